@@ -124,6 +124,7 @@ impl Database {
         }
         self.watchers.touch_these(&written);
         self.note_due(writes);
+        self.room.gauge.bulk_writes.update(|count| count + 1);
         drop(alone);
         self.tell(computed, Receipt::FULFILLED);
         Ok(computed.seen)

@@ -13,6 +13,9 @@ const COUNTED_FIRST_BYTES: u64 = 64 << 20;
 const UNCOUNTED_PART: u64 = 64;
 const COUNT_LEAD: u64 = 32;
 
+/// Changes with each write: the engine's last record, and `Gauge::bulk_writes`.
+pub(super) type WriteMark = (Seq, u64);
+
 /// The state of a part's measurement. It is empty while there is no limit.
 #[derive(Default)]
 pub struct Gauge {
@@ -24,8 +27,10 @@ pub struct Gauge {
     pub(super) progress: Signal,
     /// The nodes of collections that expired before this no longer count.
     pub(super) ended_before_ms: Cell<WallMs>,
-    /// The last size, with its time and the engine's last record.
-    pub(super) last: Cell<Option<(u64, Mono, Seq)>>,
+    /// The last size, with its time.
+    pub(super) last: Cell<Option<(u64, Mono, WriteMark)>>,
+    /// The writes of this part that have bypassed the log.
+    pub(super) bulk_writes: Cell<u64>,
 }
 
 impl Gauge {

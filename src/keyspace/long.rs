@@ -126,6 +126,7 @@ impl Database {
             (computed, out)
         })?;
         let noted = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
+        let mut built_bytes = 0;
         let (computed, answers) = loop {
             match running.resume() {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
@@ -133,7 +134,10 @@ impl Database {
                 }
                 CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
                 CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
-                CoroutineResult::Yield(Want::Store(subtrees)) => self.store_ahead(&subtrees).await?,
+                CoroutineResult::Yield(Want::Store(subtrees)) => {
+                    self.store_ahead(&subtrees).await?;
+                    built_bytes += subtrees.nodes.iter().map(|(_, node)| node.len() as u64).sum::<u64>();
+                }
                 CoroutineResult::Return(finished) => break finished,
             }
         };
@@ -145,6 +149,8 @@ impl Database {
             Err(_) => return Err(EngineError::Overloaded),
         };
         let committed = self.commit_when_possible(&computed, now_ms).await;
+        // A measurement before the commit has left these nodes out.
+        self.room.add_written(built_bytes);
         while computed.writes.dismantle() {
             io.yield_now().await;
         }

@@ -63,14 +63,14 @@ impl Database {
     /// The bytes of this part's keys and values.
     pub(super) async fn own_bytes(self: &Rc<Database>) -> Result<u64, EngineError> {
         let (gauge, limit, io) = (&self.room.gauge, self.shared.limit.get().bytes_max, self.io());
-        if let Some((bytes, ..)) = gauge.last.get().filter(|(_, at, seq)| *seq == self.engine().last() && io.now().since(*at) < SIZE_HOLDS)
-        {
+        let write_mark = || (self.engine().last(), gauge.bulk_writes.get());
+        if let Some((bytes, ..)) = gauge.last.get().filter(|(_, at, mark)| *mark == write_mark() && io.now().since(*at) < SIZE_HOLDS) {
             return Ok(bytes);
         }
         self.usage().await.renew_for(limit, io.wall_ms());
         let usage = self.usage().await;
         self.add_edits(&usage).await;
-        let (at, seq, now_ms) = (io.now(), self.engine().last(), io.wall_ms());
+        let (at, mark, now_ms) = (io.now(), write_mark(), io.wall_ms());
         let mut bytes = usage.bytes(limit, now_ms);
         if self.has(Space::Nodes) && self.has_storage() {
             let (deleted, unfinished) = self.weigh_leftovers(&usage).await?;
@@ -78,7 +78,7 @@ impl Database {
             // The sweep may have removed nodes before they were weighed, and a command may have built more.
             bytes = bytes.saturating_sub(deleted + expired).min(usage.bytes(limit, now_ms)).saturating_sub(unfinished);
         }
-        gauge.last.set(usage.is_counted().then_some((bytes, at, seq)));
+        gauge.last.set(usage.is_counted().then_some((bytes, at, mark)));
         Ok(bytes)
     }
 

@@ -5,6 +5,7 @@ use super::program::{Portion, Program, Step, Work};
 use super::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
 use super::view::Guard;
 use ringkv_command::table::{Command, CommandSpec, How};
+use ringkv_command::words::row_of;
 use ringkv_engine::{EngineError, PREFETCH_MAX};
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -32,6 +33,8 @@ pub struct Forwarded {
     pub is_resp3: bool,
     /// The commands do not count as a use of their keys.
     pub is_untouched: bool,
+    /// The transaction is a client's, so `maxmemory` may refuse it. The session's own part may not know that the database is full.
+    pub is_limited: bool,
 }
 
 /// The replies to the first of those commands. The others have not run.
@@ -44,6 +47,8 @@ pub struct Replies {
     pub times: Vec<(usize, u64)>,
     /// The replies wait for it.
     pub receipt: Receipt,
+    /// The error reply to a transaction that has not run, because the database is full.
+    pub refusal: Option<String>,
 }
 
 fn may_write(row: &CommandSpec) -> bool {
@@ -79,6 +84,9 @@ impl Database {
             ..Replies::default()
         };
         if job.rows.is_empty() {
+            if job.is_limited && !self.room.is_enough(self.shared.limit.get()) && !Box::pin(self.has_room_for(&job.program)).await? {
+                return Ok(Replies { refusal: Some(self.shared.refuse_write()), ..replies });
+            }
             Box::pin(self.run_range(job, 0..count, job.writes, Guard::Owner, &mut replies)).await?;
             self.keep_room();
         }
@@ -99,6 +107,14 @@ impl Database {
             }
         }
         Ok(replies)
+    }
+
+    /// Makes room for a transaction that may add data. A script may start in a full database, because its commands are checked one by one.
+    async fn has_room_for(self: &Rc<Database>, program: &Program) -> Result<bool, EngineError> {
+        let is_script = |step: Step<'_>| matches!(step.run, Work::Script(_));
+        let steps = || program.steps(0..program.len());
+        let adds = steps().any(|step| !is_script(step) && row_of(step.args).is_some_and(|row| row.may_add));
+        Ok(if adds || steps().any(is_script) { self.make_room().await? || !adds } else { true })
     }
 
     async fn run_single(self: &Rc<Database>, job: &Forwarded, at: usize, replies: &mut Replies) {

@@ -109,3 +109,19 @@ fn a_delete_in_any_partition_makes_room_at_once() {
         client.dialogue("set {a}more 1 -> +OK; set {b}more 1 -> +OK");
     }
 }
+
+/// A connection stays on one core, and only the owner of the key has seen the large write.
+#[test]
+fn a_full_database_refuses_the_clients_of_every_core() {
+    let folder = Folder::new();
+    let (node, mut filler) = start(&folder, &["--redis-maxmemory", "1000000", "--spread", "0"]);
+    let mut clients = [(); 2].map(|()| Typed::connect(node.redis));
+    for key in ["a", "b", "c", "d"] {
+        clients.iter_mut().for_each(|client| client.dialogue("set {a}more 1 -> +OK; set {b}more 1 -> +OK"));
+        set(&mut filler, &[(key.to_owned(), 1_050_000)]);
+        for client in &mut clients {
+            assert_eq!(client.ask(&format!("set {{{key}}}more 1")), FULL);
+        }
+        filler.dialogue(&format!("del {key} -> :1"));
+    }
+}

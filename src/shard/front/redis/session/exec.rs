@@ -17,6 +17,7 @@ use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
+const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 /// A larger transaction is freed in pieces, in the background.
 const LARGE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -59,7 +60,7 @@ impl Session {
             }
             if let Err(text) = ready {
                 self.forget_transaction();
-                self.answer().error(&format!("EXECABORT Transaction discarded because of: {text}"));
+                self.answer().error(&format!("{ABORTED}{text}"));
                 return false;
             }
         }
@@ -121,9 +122,11 @@ impl Session {
         if queue.own.is_empty() {
             let portion = Portion { range: 0..program.len(), program: program.clone() };
             let len = portion.range.len();
-            match self.executor.run_unless(&is_changed, false, Steps::Many(&portion), bytes).await? {
-                Some(at) => self.answer().array_from(at, len),
-                None => self.answer().null_array(),
+            match self.executor.run_unless(&is_changed, false, Steps::Many(&portion), bytes).await {
+                Ok(Some(at)) => self.answer().array_from(at, len),
+                Ok(None) => self.answer().null_array(),
+                Err(SessionError::Refused(text)) => self.answer().error(&format!("{ABORTED}{text}")),
+                Err(error) => return Err(error),
             }
             return Ok(());
         }

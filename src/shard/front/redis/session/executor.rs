@@ -30,6 +30,8 @@ pub(super) enum SessionError {
     Failed(EngineError),
     /// A crossing command has failed.
     Stopped(Box<Stop>),
+    /// The part that has its keys has no room.
+    Refused(Box<str>),
     /// SWAPDB gave the client another database meanwhile, or its keys have moved. The command restarts.
     Swapped,
 }
@@ -40,6 +42,7 @@ impl SessionError {
         match self {
             SessionError::Failed(error) => Some(storage_error(error)),
             SessionError::Stopped(stop) => Some(stop.text()),
+            SessionError::Refused(text) => Some(text.to_string()),
             SessionError::Swapped => None,
         }
     }

@@ -166,9 +166,12 @@ impl Executor {
         let mut replies = None;
         if let Route::There(part) = route {
             self.settle_here().await?;
-            let mut job = Forwarded { writes, ..self.job() };
+            let mut job = Forwarded { writes, is_limited: writes, ..self.job() };
             (0..steps.len()).map(|at| steps.get(at)).for_each(|step| job.program.push(step.run, step.args.iter()));
             let ran = self.redis.crossing.forward(vec![(part, job)]).await.remove(0).1?;
+            if let Some(text) = ran.refusal {
+                return Err(SessionError::Refused(text.into()));
+            }
             ran.times.iter().for_each(|(_, ns)| self.client.meter.before_ns.update(|before| before + ns));
             replies = (!ran.ends.is_empty()).then_some(ran.bytes);
         }
