@@ -1,6 +1,6 @@
 //! Brings a replica up to date that lacks more entries than the leader has in memory.
 //!
-//! The replica names its commit index. If the leader's backlog reaches back that far, the replica gets those entries. Else the leader
+//! The replica says what its log has. If the leader's backlog reaches back that far, the replica gets those entries. Else the leader
 //! offers a copy of its tables, and sends it file by file once both nodes have a turn and the replica's disk has room. A release before
 //! 0.1.2 begins with the copy at once.
 //!
@@ -22,7 +22,7 @@ use ringkv_engine::recover::{TABLES, remove_all};
 use ringkv_io::op::OpenHow;
 use ringkv_io::signal::{Either, either};
 use ringkv_io::{Class, File, Io};
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_wire::relay::Purpose;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -50,8 +50,13 @@ enum Part<'a> {
     Bytes(&'a [u8]),
     /// The copy is complete, and includes all entries up to this one.
     End(EntryId, Members),
-    /// From the replica: its commit index. It says so again to accept an offer.
-    Has(u64),
+    /// From the replica: how far its log is known to be committed, and where it ends.
+    Has {
+        commit: u64,
+        last: u64,
+    },
+    /// From the replica: it takes the offer.
+    Accept,
     /// Frames of the backlog follow, from the leader of this term.
     Backlog(u64),
     /// A copy would have about so many bytes.
@@ -67,10 +72,12 @@ impl Part<'_> {
                 out.push(2);
                 out.extend_from_slice(bytes);
             }
-            Part::Has(index) => {
+            Part::Has { commit, last } => {
                 out.push(5);
-                put_varint(out, *index);
+                put_varint(out, *commit);
+                put_varint(out, *last);
             }
+            Part::Accept => out.push(8),
             Part::Backlog(term) => {
                 out.push(6);
                 put_varint(out, *term);
@@ -94,34 +101,37 @@ impl Part<'_> {
             (1, name) => Part::File(std::str::from_utf8(name).ok().filter(|name| is_inside(name)).ok_or(Malformed("no file of a copy"))?),
             (2, bytes) if !bytes.is_empty() && bytes.len().is_multiple_of(BLOCK_BYTES) => Part::Bytes(bytes),
             (3, _) => Part::End(read_id(&mut reader)?, read_members(&mut reader)?),
-            (5, _) => Part::Has(reader.varint()?),
+            (5, _) => Part::Has { commit: reader.varint()?, last: reader.varint()? },
             (6, _) => Part::Backlog(reader.varint()?),
             (7, _) => Part::Offer(reader.varint()?),
+            (8, _) => Part::Accept,
             _ => return Err(Malformed("an unknown part of a copy")),
         })
     }
 
-    async fn send(&self, replica: &Replica, line: &Line) -> Result<(), EngineError> {
-        let sent = replica.io.within(PART_MAX, line.send(|out| self.put(out))).await;
+    async fn send(&self, replica: &Replica, stream: &Stream) -> Result<(), EngineError> {
+        let sent = replica.io.within(PART_MAX, stream.send(|out| self.put(out))).await;
         sent.flatten().ok_or_else(|| std::io::Error::other("the node does not take it").into())
     }
 }
 
-async fn receive<'a>(io: &Io, line: &'a mut Line) -> Option<Part<'a>> {
-    Part::read(io.within(PART_MAX, line.receive()).await??).ok()
+async fn receive<'a>(io: &Io, stream: &'a mut Stream) -> Option<Part<'a>> {
+    Part::read(io.within(PART_MAX, stream.receive()).await??).ok()
 }
 
 /// Waits for the node's turn, which lasts until the result is dropped. None: it has not come.
 async fn await_turn(replica: &Replica, direction: Direction, bytes: u64) -> Option<Option<impl Drop + '_>> {
     let until = replica.io.now().plus(TURN_MAX);
-    while bytes >= SMALL_BYTES {
+    if bytes < SMALL_BYTES {
+        return Some(None);
+    }
+    loop {
         if let Some(turn) = replica.setup.resources.begin_copy(direction, bytes) {
             return Some(Some(turn));
         }
         (replica.io.now() < until).then_some(())?;
         replica.io.sleep(TURN_EVERY).await;
     }
-    Some(None)
 }
 
 /// Whether this path stays within a data folder, at most one folder deep.
@@ -134,18 +144,20 @@ fn is_inside(name: &str) -> bool {
 ///
 /// # Errors
 /// Of the disk, or of the connection.
-pub(crate) async fn send(replica: &Replica, to: NodeId, line: &mut Line) -> Result<(), EngineError> {
+pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> Result<(), EngineError> {
     // A replica that gets nothing asks again when it next hears from the leader.
     let stats = replica.engine().stats();
     let bytes = stats.table_bytes + replica.engine().unflushed_bytes() as u64;
-    if !line.is_older() {
-        let has = receive(&replica.io, line).await.filter(|_| replica.leader() == Some(replica.me));
-        let Some(Part::Has(index)) = has else { return Ok(()) };
+    if !stream.is_older() {
+        let has = receive(&replica.io, stream).await.filter(|_| replica.leader() == Some(replica.me));
+        let Some(Part::Has { commit, last }) = has else { return Ok(()) };
+        // After a start, a replica's commit index is older than what it had acknowledged.
+        let index = commit.max(last.min(replica.held_by_all()));
         if index > 0 && replica.backlog.reaches_back_to(index) {
-            return send_backlog(replica, line, index).await;
+            return send_backlog(replica, stream, index).await;
         }
-        Part::Offer(bytes).send(replica, line).await?;
-        let Some(Part::Has(_)) = receive(&replica.io, line).await else { return Ok(()) };
+        Part::Offer(bytes).send(replica, stream).await?;
+        let Some(Part::Accept) = receive(&replica.io, stream).await else { return Ok(()) };
     }
     let Some(_turn) = await_turn(replica, Direction::Sending, bytes).await else { return Ok(()) };
     if founding::ask(replica, to).await.is_none_or(|(_, status)| replica.is_newcomer(to, status.has_data()) && !replica.admits(to)) {
@@ -155,26 +167,26 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, line: &mut Line) -> Resu
     let mut tables = BTreeSet::new();
     let snapshot = replica.setup.plan.data.join(format!("copy-{:016x}", io.random_u64()));
     while replica.leader() == Some(replica.me) {
-        Part::Pass.send(replica, line).await?;
-        replica.backlog.resume(line.is_older());
+        Part::Pass.send(replica, stream).await?;
+        replica.backlog.resume(stream.is_older());
         let Start { applied, members, .. } = replica.start();
-        let sent = send_snapshot(replica, line, &snapshot, &mut tables).await;
+        let sent = send_snapshot(replica, stream, &snapshot, &mut tables).await;
         remove_all(io, &snapshot).await.and(sent)?;
-        if replica.has_entries_behind(applied) || !line.is_older() && replica.backlog.reaches_back_to(applied.index) {
-            return Part::End(applied, members).send(replica, line).await;
+        if replica.has_entries_behind(applied) || !stream.is_older() && replica.backlog.reaches_back_to(applied.index) {
+            return Part::End(applied, members).send(replica, stream).await;
         }
     }
     Ok(())
 }
 
 /// Sends the entries after an index, up to the newest that is applied. Raft's own messages go on from there.
-async fn send_backlog(replica: &Replica, line: &Line, mut index: u64) -> Result<(), EngineError> {
+async fn send_backlog(replica: &Replica, stream: &Stream, mut index: u64) -> Result<(), EngineError> {
     let (io, term) = (&replica.io, replica.status().term);
     io.set_class(Class::Replication);
-    Part::Backlog(term).send(replica, line).await?;
+    Part::Backlog(term).send(replica, stream).await?;
     while let Some((frame, last)) = replica.read_backlog(index).await
         && replica.status().term == term
-        && let Some(Ok(_)) = io.within(PART_MAX, io.send(&line.socket, frame)).await
+        && let Some(Ok(_)) = io.within(PART_MAX, io.send(&stream.socket, frame)).await
     {
         index = last;
     }
@@ -182,7 +194,7 @@ async fn send_backlog(replica: &Replica, line: &Line, mut index: u64) -> Result<
 }
 
 /// `tables` names the tables that earlier passes have sent.
-async fn send_snapshot(replica: &Replica, line: &Line, snapshot: &Path, tables: &mut BTreeSet<String>) -> Result<(), EngineError> {
+async fn send_snapshot(replica: &Replica, stream: &Stream, snapshot: &Path, tables: &mut BTreeSet<String>) -> Result<(), EngineError> {
     let io = &replica.io;
     io.set_class(Class::Replication);
     let mut files = Vec::new();
@@ -204,10 +216,10 @@ async fn send_snapshot(replica: &Replica, line: &Line, snapshot: &Path, tables: 
     }
     for (name, bytes) in files {
         let file = io.open(&snapshot.join(&name), OpenHow::Read).await?;
-        Part::File(&name).send(replica, line).await?;
+        Part::File(&name).send(replica, stream).await?;
         for at in (0..bytes).step_by(PART_BYTES) {
             let len = PART_BYTES.min((bytes - at) as usize).next_multiple_of(BLOCK_BYTES);
-            Part::Bytes(&io.read(&file, at, len).await?).send(replica, line).await?;
+            Part::Bytes(&io.read(&file, at, len).await?).send(replica, stream).await?;
         }
     }
     Ok(())
@@ -229,14 +241,15 @@ async fn commits_stall(replica: &Replica) {
 
 /// Fetches a copy whenever the replica needs one. Its next life begins with it.
 pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
+    let mut mismatch_at = None;
     while !replica.is_over() {
         replica.changed.until(|| replica.copy_from.get().is_some()).await;
         let Some(from) = replica.copy_from.get() else { continue };
         let start = Start { data: replica.start().data + 1, ..replica.start() };
         let data = replica.setup.plan.data.join(start.data_name());
         let another_leads = replica.changed.until(|| replica.leader().is_some_and(|leader| leader != from));
-        let fetched = match either(catch_up(&replica, from), another_leads).await {
-            Either::One(Some((line, _turn))) => fetch(&replica, from, line, &data).await,
+        let fetched = match either(catch_up(&replica, from, &mut mismatch_at), another_leads).await {
+            Either::One(Some((stream, _turn))) => fetch(&replica, from, stream, &data).await,
             _ => Ok(None),
         };
         match fetched {
@@ -253,17 +266,24 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
 }
 
 /// Takes the leader's backlog. If a copy is needed instead, and may begin, returns its stream and this node's turn.
-async fn catch_up(replica: &Replica, from: NodeId) -> Option<(Line, Option<impl Drop + '_>)> {
+/// `mismatch_at` is the commit index at which a backlog did not fit the log.
+async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Option<u64>) -> Option<(Stream, Option<impl Drop + use<'a>>)> {
     let (io, setup) = (&replica.io, &replica.setup);
-    let mut line = setup.nodes.open(from, &Purpose::Copy).await.ok()?;
+    let mut stream = setup.nodes.open(from, &Purpose::Copy).await.ok()?;
     let mut bytes = 0;
-    if !line.is_older() {
-        Part::Has(replica.commit()).send(replica, &line).await.ok()?;
-        bytes = match receive(io, &mut line).await? {
+    if !stream.is_older() {
+        let commit = replica.commit();
+        let last = if *mismatch_at == Some(commit) { commit } else { replica.status().last.1 };
+        Part::Has { commit, last }.send(replica, &stream).await.ok()?;
+        bytes = match receive(io, &mut stream).await? {
             Part::Offer(bytes) => bytes,
             Part::Backlog(term) => loop {
-                let entries = io.within(PART_MAX, line.receive()).await??.strip_prefix(&[ENTRIES_TAG])?;
+                let entries = io.within(PART_MAX, stream.receive()).await??.strip_prefix(&[ENTRIES_TAG])?;
                 replica.take_backlog(from, term, entries).await.ok()?;
+                if replica.commit() == commit {
+                    *mismatch_at = Some(commit);
+                    return None;
+                }
                 setup.host.note_copied();
             },
             _ => return None,
@@ -273,7 +293,7 @@ async fn catch_up(replica: &Replica, from: NodeId) -> Option<(Line, Option<impl 
     let free = io.free_bytes(&io.open(&setup.plan.data.join(START), OpenHow::Read).await.ok()?).await.ok()?;
     let needed = if turn.is_some() { setup.resources.arriving_bytes() } else { bytes } + replica.spare_bytes();
     if free < needed {
-        drop((line, turn));
+        drop((stream, turn));
         if !replica.has_warned_of_room.replace(true) {
             let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
             setup.host.warn(&format!("a copy of {} waits for room on the disk: it needs {needed} MiB, and {free} are free", setup.name()));
@@ -281,14 +301,14 @@ async fn catch_up(replica: &Replica, from: NodeId) -> Option<(Line, Option<impl 
         io.sleep(NO_ROOM_PAUSE).await;
         return None;
     }
-    if !line.is_older() {
-        Part::Has(replica.commit()).send(replica, &line).await.ok()?;
+    if !stream.is_older() {
+        Part::Accept.send(replica, &stream).await.ok()?;
     }
-    Some((line, turn))
+    Some((stream, turn))
 }
 
 /// Returns `None` if the copy is incomplete.
-async fn fetch(replica: &Replica, from: NodeId, mut line: Line, data: &Path) -> Result<Option<(EntryId, Members)>, EngineError> {
+async fn fetch(replica: &Replica, from: NodeId, mut stream: Stream, data: &Path) -> Result<Option<(EntryId, Members)>, EngineError> {
     let io = &replica.io;
     remove_all(io, data).await?;
     io.make_durable_dir(data).await?;
@@ -296,7 +316,7 @@ async fn fetch(replica: &Replica, from: NodeId, mut line: Line, data: &Path) -> 
     let mut open: Option<(File, u64)> = None;
     loop {
         let another_leads = replica.changed.until(|| replica.leader().is_some_and(|leader| leader != from));
-        let Either::One(Some(part)) = either(receive(io, &mut line), another_leads).await else { return Ok(None) };
+        let Either::One(Some(part)) = either(receive(io, &mut stream), another_leads).await else { return Ok(None) };
         if let Some((file, _)) = open.take_if(|_| !matches!(part, Part::Bytes(_))) {
             io.sync(&file).await?;
         }
@@ -326,7 +346,7 @@ async fn fetch(replica: &Replica, from: NodeId, mut line: Line, data: &Path) -> 
                 // A copy leaves the disk to the logs for half of the time.
                 io.sleep(io.now().since(began).min(STALLED)).await;
             }
-            Part::Has(_) | Part::Backlog(_) | Part::Offer(_) => return Ok(None),
+            Part::Has { .. } | Part::Accept | Part::Backlog(_) | Part::Offer(_) => return Ok(None),
             Part::End(applied, members) => return sync_folders(io, data).await.map(|()| Some((applied, members))),
         }
     }

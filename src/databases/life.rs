@@ -20,7 +20,7 @@ use ringkv_keyspace::leading::Leading;
 use ringkv_peers::Order;
 use ringkv_peers::bridge::endpoint_of;
 use ringkv_peers::inbox::Delivery;
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_peers::summary::{Traffic, put_status};
 use ringkv_peers::watcher::STATUS_EVERY;
 use ringkv_runtime::plan::StartFailure;
@@ -218,7 +218,7 @@ impl Life {
     }
 
     /// Sends the status whenever it has changed.
-    async fn keep_telling(&self, to: u64, line: &Line) -> Option<()> {
+    async fn keep_telling(&self, to: u64, line: &Stream) -> Option<()> {
         let (replica, io) = (&self.replica, &self.replica.io);
         let serves_now = || self.serving().is_some() && !replica.is_alone();
         let (mut summaries, mut last) = (Summaries::new(to, self.serving().map(|shard| &**shard)), None);
@@ -236,7 +236,7 @@ impl Life {
         Some(())
     }
 
-    async fn serve_line(&self, from: u64, mut line: Line) -> Option<()> {
+    async fn serve_line(&self, from: u64, mut line: Stream) -> Option<()> {
         let replica = &self.replica;
         let io = &self.replica.io;
         match Purpose::read(io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??).ok()? {

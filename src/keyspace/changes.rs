@@ -7,7 +7,7 @@
 //! Before a row is overwritten, the parts that still need it are stored whole; `ring` decides when. `replay` applies the rows after a
 //! restart.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::kept::{CollectionCache, Head, Name, Turn, Whole};
 use super::ring::{Bounds, Slot};
 use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version};
@@ -27,7 +27,7 @@ const LENT_STEP: usize = 1 << 20;
 const ALONE: Bounds = Bounds { rows: 64 * 1024, parts: 96 * 1024 };
 const IN_CLUSTER: Bounds = Bounds { rows: 8 * 1024, parts: 8 * 1024 };
 
-impl Database {
+impl DatabasePart {
     pub(super) fn bounds(&self) -> Bounds {
         let bounds = if self.engine().has_journal() { IN_CLUSTER } else { ALONE };
         Bounds { rows: if self.engine().has_changes() { bounds.rows.min(self.shared.change_rows) } else { 0 }, ..bounds }

@@ -2,7 +2,7 @@
 //! log record.
 
 use super::computed::Computed;
-use super::database::Database;
+use super::database::DatabasePart;
 use super::places::{order_of, time_of};
 use super::watchers::{number_of, number_of_node};
 use ringkv_base::record::{Body, Expiry, Kind, Record, Version};
@@ -20,12 +20,12 @@ const ROWS_AT_ONCE: usize = 64;
 /// How many nodes are dropped from memory between two checks of the time slice.
 const NODES_AT_ONCE: usize = 4096;
 
-impl Database {
+impl DatabasePart {
     /// Commits the writes of commands and notifies the observer. The replies may be sent once the receipt is fulfilled.
     ///
     /// # Errors
     /// Nothing was stored.
-    pub(super) fn commit(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    pub(super) fn commit(self: &Rc<DatabasePart>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         computed.writes.check_invariants();
         debug_assert!(computed.writes.has_changes() || !self.has_pending_edits(), "the writes count every edit in place");
         let durability = self.durability();
@@ -76,7 +76,7 @@ impl Database {
     ///
     /// # Errors
     /// Nothing was stored.
-    pub(super) async fn commit_large(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    pub(super) async fn commit_large(self: &Rc<DatabasePart>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let io = self.io();
         let writes = &computed.writes;
         self.observe_clocks(writes);
@@ -188,7 +188,7 @@ impl Database {
         Ok(())
     }
 
-    fn tell(self: &Rc<Database>, computed: &Computed, receipt: Receipt) {
+    fn tell(self: &Rc<DatabasePart>, computed: &Computed, receipt: Receipt) {
         self.shared.figures.ran(&computed.ran, &computed.writes);
         if !computed.writes.is_empty() {
             self.room.wrote(computed.writes.len(), computed.writes.bytes());

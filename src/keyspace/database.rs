@@ -26,7 +26,7 @@ use std::rc::Rc;
 ///
 /// A caller waits until `turns` admits its commands, creates an `Attempt`, and calls `run`. After `Retry::Load` it calls `Attempt::load`
 /// and runs the commands again. After `Retry::Yield` it calls `run_long`. The other methods serve those two, or background upkeep.
-pub struct Database {
+pub struct DatabasePart {
     pub shared: Rc<Shared>,
     /// Where its keys are stored. It never changes.
     pub volume: u8,
@@ -60,12 +60,19 @@ pub struct Database {
     pub(super) unfinished_from: Cell<u64>,
 }
 
-impl Database {
+impl DatabasePart {
     /// Creates a database whose number equals its volume. `seed` seeds the hash tables: see `base::map`.
-    pub fn new(shared: &Rc<Shared>, Part { partition, volume }: Part, index: u16, vnodes: u32, seed: u64, core_bytes: usize) -> Database {
+    pub fn new(
+        shared: &Rc<Shared>,
+        Part { partition, volume }: Part,
+        index: u16,
+        vnodes: u32,
+        seed: u64,
+        core_bytes: usize,
+    ) -> DatabasePart {
         assert!(volume < VOLUMES);
         let home = vnode_of_volume(volume, vnodes) as PartitionId;
-        Database {
+        DatabasePart {
             index,
             map: RefCell::new(Rc::new(plain_map(volume, vnodes))),
             is_spread: Cell::new(partition != home),

@@ -1,6 +1,6 @@
 //! The databases of a core, and the routing to those of other cores.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::places::{INDEXES, Part, is_strict, plain_map, vnode_of_volume};
 use super::shared::Shared;
 use super::volumes::Volumes;
@@ -21,8 +21,9 @@ pub struct Databases {
     core: u16,
     cores: u16,
     vnodes: u32,
-    /// By `Database::index`: the homes of the numbered databases, and then other parts as they come. All entries from `end` on are empty.
-    databases: Box<[OnceCell<Rc<Database>>]>,
+    /// By `DatabasePart::index`: the homes of the numbered databases, and then other parts as they come. All entries from `end` on are
+    /// empty.
+    databases: Box<[OnceCell<Rc<DatabasePart>>]>,
     end: Cell<usize>,
     volumes: Cell<Volumes>,
     /// The newest map of each volume that this core has heard of. It is for routing: each part checks what it owns.
@@ -72,12 +73,12 @@ impl Databases {
         self.end.get() + 2 * usize::from(VOLUMES) >= INDEXES
     }
 
-    fn create(&self, part: Part, index: u16) -> Rc<Database> {
-        Rc::new(Database::new(&self.shared, part, index, self.vnodes, self.shared.seed, self.shared.core_bytes))
+    fn create(&self, part: Part, index: u16) -> Rc<DatabasePart> {
+        Rc::new(DatabasePart::new(&self.shared, part, index, self.vnodes, self.shared.seed, self.shared.core_bytes))
     }
 
     /// A part in one of this core's partitions. A new one owns no key until it gets a map.
-    pub fn part(&self, part: Part) -> &Rc<Database> {
+    pub fn part(&self, part: Part) -> &Rc<DatabasePart> {
         let index = self.index_of(part);
         self.databases[usize::from(index)].get_or_init(|| {
             let (database, shared) = (self.create(part, index), &self.shared);
@@ -101,32 +102,32 @@ impl Databases {
     }
 
     /// The database that clients know by `number`, or a part of it, if this core has one.
-    pub fn get(&self, number: u8) -> Option<&Rc<Database>> {
+    pub fn get(&self, number: u8) -> Option<&Rc<DatabasePart>> {
         let volume = self.volumes.get().of(number)?;
         // The clients of a strict namespace stay on any core.
         let partition = || Some(self.map(volume).home()).filter(|home| self.is_here(*home)).unwrap_or(self.core);
         self.parts_of(volume).next().or_else(|| is_strict(volume).then(|| self.part(Part { partition: partition(), volume })))
     }
 
-    /// The database with this `Database::index`.
-    pub fn at(&self, index: u16) -> Option<&Rc<Database>> {
+    /// The database with this `DatabasePart::index`.
+    pub fn at(&self, index: u16) -> Option<&Rc<DatabasePart>> {
         self.databases.get(usize::from(index))?.get()
     }
 
     /// This core's parts of a volume. The home of a numbered database comes first.
-    pub fn parts_of(&self, volume: u8) -> impl Iterator<Item = &Rc<Database>> {
+    pub fn parts_of(&self, volume: u8) -> impl Iterator<Item = &Rc<DatabasePart>> {
         let home = self.databases[..DATABASES.into()].get(usize::from(volume));
         let others = &self.databases[DATABASES.into()..self.end.get()];
         home.into_iter().chain(others).filter_map(OnceCell::get).filter(move |part| part.volume == volume)
     }
 
     /// All databases and parts of this core.
-    pub fn all(&self) -> impl Iterator<Item = &Rc<Database>> {
+    pub fn all(&self) -> impl Iterator<Item = &Rc<DatabasePart>> {
         self.databases[..self.end.get()].iter().filter_map(OnceCell::get)
     }
 
     /// The same without strict namespaces.
-    pub fn numbered(&self) -> impl Iterator<Item = &Rc<Database>> {
+    pub fn numbered(&self) -> impl Iterator<Item = &Rc<DatabasePart>> {
         self.all().filter(|database| !database.is_strict())
     }
 
@@ -189,7 +190,7 @@ impl Databases {
     }
 
     /// Applies a new mapping of numbers to volumes. Calls `changed` for each database of this core whose number has changed.
-    pub fn set_volumes(&self, volumes: Volumes, mut changed: impl FnMut(&Database)) {
+    pub fn set_volumes(&self, volumes: Volumes, mut changed: impl FnMut(&DatabasePart)) {
         self.volumes.set(volumes);
         for database in self.all() {
             let number = volumes.number_of(database.volume);

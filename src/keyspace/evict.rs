@@ -4,7 +4,7 @@
 //!
 //! The limit of a spread database holds for all parts together. Its home asks them for their sizes, and has each evict its share.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::figures::Count;
 use super::parts::Evicted;
 use super::places::{PLACES, Part};
@@ -43,12 +43,12 @@ const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// A size that was costly to find holds this many times as long as that took.
 const MEASURE_PAUSE_FACTOR: u32 = 20;
 
-impl Database {
+impl DatabasePart {
     /// Lets a write go on when there is room in its database, which it makes if it may. False: there is none.
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn make_room(self: &Rc<Database>) -> Result<bool, EngineError> {
+    pub async fn make_room(self: &Rc<DatabasePart>) -> Result<bool, EngineError> {
         let room = &self.room;
         loop {
             if room.is_enough(self.shared.limit.get()) {
@@ -66,7 +66,7 @@ impl Database {
     }
 
     /// Makes room in the background: after writes that no session of this part has checked, after a start, and under a new limit.
-    pub(super) fn keep_room(self: &Rc<Database>) {
+    pub(super) fn keep_room(self: &Rc<DatabasePart>) {
         let room = &self.room;
         let has_changed = !room.is_known.get() || room.written.get() > 0;
         if !room.is_enough(self.shared.limit.get()) && has_changed && !room.is_making.get() && self.shared.counts.is_kept.get() {
@@ -75,7 +75,7 @@ impl Database {
         }
     }
 
-    async fn ask_home_for_room(self: &Rc<Database>) -> Result<bool, EngineError> {
+    async fn ask_home_for_room(self: &Rc<DatabasePart>) -> Result<bool, EngineError> {
         // These bytes count here until the answer includes them. Else writers would pass meanwhile.
         let (written, limit) = (self.room.written.get(), self.shared.limit.get().bytes_max);
         let (fits, taken) = match self.shared.parts()?.make_room(self.volume, written).await {
@@ -131,7 +131,7 @@ impl Database {
         found.into_iter().map(|(part, bytes)| Ok((part, bytes?))).collect()
     }
 
-    async fn look_and_evict(self: &Rc<Database>) -> Result<bool, EngineError> {
+    async fn look_and_evict(self: &Rc<DatabasePart>) -> Result<bool, EngineError> {
         let room = &self.room;
         loop {
             let (written, was_refused) = (room.written.get(), room.refused.get().is_some_and(|at| self.io().now().since(at) < REFUSED));
@@ -202,7 +202,7 @@ impl Database {
     }
 
     /// Removes keys until `wanted` bytes are free, or no more may go. The part has `taken` bytes.
-    pub(super) async fn evict(self: &Rc<Database>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
+    pub(super) async fn evict(self: &Rc<DatabasePart>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
         let (usage, limit) = (self.usage().await, self.shared.limit.get());
         let (mut freed, mut vain) = (0, 0);
         while freed < wanted && vain <= VAIN_KEYS_MAX && limit == self.shared.limit.get() {
@@ -260,10 +260,10 @@ impl Shared {
 }
 
 /// Somebody makes room; others wait for that.
-struct Making(Rc<Database>);
+struct Making(Rc<DatabasePart>);
 
 impl Making {
-    fn begin(database: &Rc<Database>) -> Making {
+    fn begin(database: &Rc<DatabasePart>) -> Making {
         database.room.is_making.set(true);
         Making(database.clone())
     }

@@ -4,7 +4,7 @@
 //! Both are listed under their deadlines (`Space::Times`, `Space::Ends`), in the order of time. So the first row tells whether anything is
 //! due, however many there are. A few hundred fields go at once, between the commands of clients.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::places::time_of;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
@@ -45,7 +45,7 @@ const LISTS: [List; 2] = [
 
 impl List {
     /// Removes what is due in a database.
-    async fn go_through(&self, database: &Rc<Database>) -> Result<(), EngineError> {
+    async fn go_through(&self, database: &Rc<DatabasePart>) -> Result<(), EngineError> {
         let due = database.due(self.space);
         loop {
             let (from_ms, now_ms) = (due.from_ms.get(), database.io().wall_ms().saturating_sub(self.stay_ms));
@@ -63,7 +63,7 @@ impl List {
     }
 
     /// Goes through a page of it.
-    async fn look(&self, database: &Rc<Database>, from_ms: WallMs, now_ms: WallMs) -> Result<(), EngineError> {
+    async fn look(&self, database: &Rc<DatabasePart>, from_ms: WallMs, now_ms: WallMs) -> Result<(), EngineError> {
         let due = database.due(self.space);
         let (rows, next) = database.page(self.space, database.token_at(from_ms), PAGE).await?;
         for row in rows {
@@ -81,7 +81,7 @@ impl List {
     }
 
     /// Keeps removing what is due, as long as the core lives.
-    async fn keep_going(self, database: Rc<Database>) {
+    async fn keep_going(self, database: Rc<DatabasePart>) {
         let (due, io) = (database.due(self.space), database.io());
         while !database.shared.common.is_ending() {
             let outcome = self.go_through(&database).await;
@@ -94,14 +94,14 @@ impl List {
     }
 }
 
-async fn run(database: &Rc<Database>, command: Command, words: &[&[u8]]) -> Result<(), EngineError> {
+async fn run(database: &Rc<DatabasePart>, command: Command, words: &[&[u8]]) -> Result<(), EngineError> {
     let mut args = OwnedArgs::default();
     words.iter().for_each(|word| args.push(word));
     database.run_for_node(command, &args).await.map(drop)
 }
 
 /// Lists the large collections that expire, in a database that an earlier release wrote.
-async fn list_all(database: &Rc<Database>) -> Result<(), EngineError> {
+async fn list_all(database: &Rc<DatabasePart>) -> Result<(), EngineError> {
     let mark = database.key(Space::Ends, &ALL_LISTED);
     if !database.has(Space::Nodes) || database.engine().read_value(mark, 0).await?.is_some() {
         return Ok(());
@@ -119,14 +119,14 @@ async fn list_all(database: &Rc<Database>) -> Result<(), EngineError> {
 }
 
 /// The same until it is done.
-async fn keep_listing(database: Rc<Database>) {
+async fn keep_listing(database: Rc<DatabasePart>) {
     while !database.shared.common.is_ending() && list_all(&database).await.is_err() {
         database.io().sleep(AGAIN).await;
     }
 }
 
 /// Keeps removing what expires in a database, as long as its core lives.
-pub(super) fn begin(database: &Rc<Database>) {
+pub(super) fn begin(database: &Rc<DatabasePart>) {
     for list in LISTS {
         drop(database.io().spawn(Class::Background, list.keep_going(database.clone())));
     }

@@ -3,7 +3,7 @@
 //! The session of the client (`front::redis::session::export`) takes all cores through the steps of `Step`, in their order. Writers wait
 //! only between `Hold` and `Freeze`. The file is made piece by piece, as fast as the client reads it.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::databases::Databases;
 use super::frozen::FrozenDatabase;
 use super::run::storage_error;
@@ -57,11 +57,11 @@ struct Moment {
     now_ms: WallMs,
     receipt: Receipt,
     /// Each with the number that it had then.
-    databases: Vec<(u8, Rc<Database>)>,
+    databases: Vec<(u8, Rc<DatabasePart>)>,
 }
 
 impl Moment {
-    fn of<'a>(&'a self, database: &'a Database) -> FrozenDatabase<'a> {
+    fn of<'a>(&'a self, database: &'a DatabasePart) -> FrozenDatabase<'a> {
         FrozenDatabase { database, frozen: &self.frozen, now_ms: self.now_ms }
     }
 }

@@ -21,7 +21,7 @@ use ringkv_command::table::{Flag, How};
 use ringkv_command::words::row_of;
 use ringkv_engine::Engine;
 use ringkv_io::Io;
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::{Answer, Args, RequestReader};
 use std::cell::{Cell, RefCell};
@@ -50,10 +50,10 @@ impl Follower {
         Follower { io: io.clone(), engine: engine.clone(), group, vnodes, scripting: Scripting::default(), maps: RefCell::default() }
     }
 
-    /// Answers questions until the line ends. `has_data` says whether the engine is that of a member of the group.
-    pub async fn serve(&self, mut line: Line, has_data: &dyn Fn() -> bool) -> Option<()> {
+    /// Answers questions until the stream ends. `has_data` says whether the engine is that of a member of the group.
+    pub async fn serve(&self, mut stream: Stream, has_data: &dyn Fn() -> bool) -> Option<()> {
         loop {
-            let (&[volume, is_resp3], commands) = line.receive().await?.split_first_chunk()?;
+            let (&[volume, is_resp3], commands) = stream.receive().await?.split_first_chunk()?;
             let (mut reader, mut replies) = (RequestReader::new(REDIS_REQUEST_BYTES_MAX), Vec::new());
             reader.feed(commands);
             while replies.len() < ANSWER_BYTES
@@ -68,7 +68,7 @@ impl Follower {
                     self.io.yield_now().await;
                 }
             }
-            line.send(|out| out.extend_from_slice(&replies)).await?;
+            stream.send(|out| out.extend_from_slice(&replies)).await?;
         }
     }
 

@@ -3,7 +3,7 @@
 //! The reader runs as a coroutine, like a long command, but keeps nobody out. The engine's copy of a busy collection may lack edits that
 //! only the change rows have. They are applied to each part that is read, as `replay` does after a restart.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::long::CommandCoroutine;
 use super::replay::{Dated, changes_of};
 use super::run::storage_error;
@@ -117,7 +117,7 @@ impl Keyspace for FrozenView<'_> {
 
 /// One database at one moment.
 pub(super) struct FrozenDatabase<'a> {
-    pub database: &'a Database,
+    pub database: &'a DatabasePart,
     pub frozen: &'a Frozen,
     pub now_ms: WallMs,
 }

@@ -1,8 +1,8 @@
 //! The data of the Redis databases, without their clients.
 //!
-//! A `Database` owns the data of one database. Commands run in it and read through a `View`. Their writes are committed as one log record,
-//! and a `Receipt` says when their replies may be sent. The client side learns of each commit through `Observer`. It calls this crate
-//! directly; this crate reaches it only through that trait.
+//! A `DatabasePart` owns the data of one database. Commands run in it and read through a `View`. Their writes are committed as one log
+//! record, and a `Receipt` says when their replies may be sent. The client side learns of each commit through `Observer`. It calls this
+//! crate directly; this crate reaches it only through that trait.
 //!
 //! | files | contents |
 //! | --- | --- |

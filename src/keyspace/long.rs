@@ -4,7 +4,7 @@
 //! reads instead of starting again. Other writes to its database wait until it ends. Reads go on, and see the state before the command.
 
 use super::computed::Computed;
-use super::database::Database;
+use super::database::DatabasePart;
 use super::pins::Pins;
 use super::program::{Portion, Work};
 use super::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
@@ -67,10 +67,10 @@ impl<T> Drop for CommandCoroutine<T> {
 }
 
 /// While this guard lives, the sweep skips the database's new nodes.
-struct Unfinished<'a>(&'a Database);
+struct Unfinished<'a>(&'a DatabasePart);
 
 impl<'a> Unfinished<'a> {
-    fn begin(database: &'a Database) -> Unfinished<'a> {
+    fn begin(database: &'a DatabasePart) -> Unfinished<'a> {
         database.unfinished_from.set(database.engine().next_version().hlc());
         Unfinished(database)
     }
@@ -82,14 +82,14 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-impl Database {
+impl DatabasePart {
     /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` without running them if `is_lost` is true once
     /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
     ///
     /// # Errors
     /// Nothing was committed. The only `Retry` is `Barred::Foreign`.
     pub async fn run_long(
-        self: &Rc<Database>,
+        self: &Rc<DatabasePart>,
         program: Portion,
         (is_alone, is_resp3): (bool, bool),
         guard: Guard,
@@ -105,7 +105,7 @@ impl Database {
 
     /// Returns `None` if the commands have met a key of another partition.
     async fn run_in_slices(
-        self: &Rc<Database>,
+        self: &Rc<DatabasePart>,
         program: Portion,
         is_resp3: bool,
         guard: Guard,
@@ -159,7 +159,11 @@ impl Database {
 
     /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released
     /// value can be read again.
-    pub(super) async fn fetch_some(self: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>, pins: &RefCell<Pins>) -> Result<(), EngineError> {
+    pub(super) async fn fetch_some(
+        self: &Rc<DatabasePart>,
+        missing: Vec<(Space, Vec<u8>)>,
+        pins: &RefCell<Pins>,
+    ) -> Result<(), EngineError> {
         let bytes_max = self.shared.pinned_bytes_max();
         if pins.borrow().bytes() > bytes_max {
             pins.borrow_mut().clear();
@@ -182,7 +186,7 @@ impl Database {
         Receipt::of_all(self.engine()).fulfilled(self.engine()).await
     }
 
-    async fn commit_when_possible(self: &Rc<Database>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    async fn commit_when_possible(self: &Rc<DatabasePart>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let writes = &computed.writes;
         // In a cluster, every write must go through the replicated log.
         let is_large = !self.engine().has_journal() && (writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);

@@ -1,6 +1,6 @@
 //! The interface from databases to the client side: commit notifications, and the questions of scripts about the server.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use ringkv_base::codec::Malformed;
 use ringkv_command::db::{Done, Writes};
 use ringkv_command::table::Server;
@@ -16,19 +16,19 @@ use std::sync::Arc;
 /// What a database needs from the client side. The Redis port implements it.
 pub trait Observer {
     /// Called after each commit. Clients may be notified of the writes once the receipt is fulfilled.
-    fn committed(self: Rc<Self>, database: &Rc<Database>, writes: &Writes, receipt: Receipt);
+    fn committed(self: Rc<Self>, database: &Rc<DatabasePart>, writes: &Writes, receipt: Receipt);
 
     /// Called at the coordinator after a crossing command has committed, with its messages and events.
     fn announced(&self, volume: u8, writes: &Writes, receipt: Receipt);
 
     /// Called at each part that has stored writes of a crossing command. `by` is the id of its client.
-    fn delivered(self: Rc<Self>, database: &Rc<Database>, writes: &Writes, by: u64, receipt: Receipt);
+    fn delivered(self: Rc<Self>, database: &Rc<DatabasePart>, writes: &Writes, by: u64, receipt: Receipt);
 
     /// Called after all keys of a part were removed.
-    fn emptied(self: Rc<Self>, database: &Rc<Database>);
+    fn emptied(self: Rc<Self>, database: &Rc<DatabasePart>);
 
     /// Called when the keys at these places may have got another owner.
-    fn moved(&self, database: &Database, places: &Range<u64>);
+    fn moved(&self, database: &DatabasePart, places: &Range<u64>);
 
     /// Called when a client that caches its reads has read a key in a crossing command.
     fn has_read(&self, client: u64, key: &[u8]);

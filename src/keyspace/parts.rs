@@ -23,7 +23,7 @@ pub trait Parts {
     /// About `limit` keys from the first of these places on, and the place where the next ones begin. Keys of later places may be missing.
     fn page(self: Rc<Self>, volume: u8, places: Range<u64>, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
 
-    /// See `Database::size`.
+    /// See `DatabasePart::size`.
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;
 
     /// The bytes of each part. Unless the look `is_locked`, a key that moves meanwhile may count twice or not at all.
@@ -32,6 +32,6 @@ pub trait Parts {
     /// Has a part free `wanted` of its `taken` bytes.
     fn evict(self: Rc<Self>, part: Part, policy: Policy, wanted: u64, taken: u64) -> Asked<Evicted>;
 
-    /// Has the home of a database make room: see `Database::make_room`. Returns whether there is room, and the size of all parts.
+    /// Has the home of a database make room: see `DatabasePart::make_room`. Returns whether there is room, and the size of all parts.
     fn make_room(self: Rc<Self>, volume: u8, written: u64) -> Asked<(bool, u64)>;
 }

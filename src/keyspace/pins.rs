@@ -1,6 +1,6 @@
 //! Values that a command has had to wait for, because only the disk had them. A pin holds as long as nobody writes to its key.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::kept::Name;
 use super::watchers::Touched;
 use ringkv_base::record::{Body, Record, Version};
@@ -87,7 +87,7 @@ impl Pins {
     }
 }
 
-impl Database {
+impl DatabasePart {
     /// A part that somebody else has taken up meanwhile: the engine may lack its last changes.
     fn kept_part(&self, space: Space, key: &[u8]) -> Option<Owned> {
         let kept = self.shared.kept.borrow();
@@ -109,7 +109,7 @@ pub(crate) struct Large {
     pub len: usize,
 }
 
-impl Database {
+impl DatabasePart {
     /// Loads keys together, but for long strings: those come back, with their length.
     ///
     /// # Errors

@@ -41,7 +41,7 @@ pub(crate) const ALL_CHANGES: Range<NamespaceId> = CHANGES..NOTES;
 pub const PARTITIONS: NamespaceId = SCRIPTS + 1;
 
 const _: () = assert!(PARTITIONS < named_namespaces(DATABASES).start);
-/// The bound on `Database::index`. A node with one core may have the parts of all partitions.
+/// The bound on `DatabasePart::index`. A node with one core may have the parts of all partitions.
 pub const INDEXES: usize = DATABASES as usize * (CORES_MAX + 1) + 3 * VOLUMES as usize;
 
 /// The keys of one volume that lie in one partition.

@@ -91,6 +91,10 @@ impl Program {
         self.steps.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
     /// Memory that it takes.
     pub fn bytes(&self) -> usize {
         self.words.memory() + self.steps.capacity() * size_of::<(u32, u16)>()

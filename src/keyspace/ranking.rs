@@ -1,6 +1,6 @@
 //! Orders of sorted sets in memory: loading one that somebody needs, and what the background does for them. See `command/rank_indexes.rs`.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::databases::Databases;
 use super::program::{Step, Work as Run};
 use super::run::{Attempt, Retry, RunError};
@@ -19,12 +19,12 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(2);
 /// What `lift` and `fill` answer while there is something left to do, and `has_rank_index` for yes.
 const MORE: &[u8] = b":1\r\n";
 
-impl Database {
+impl DatabasePart {
     /// Makes the order of a set in memory. This writes nothing, so it does not matter who has the database alone.
     ///
     /// # Errors
     /// Of the disk.
-    pub(super) async fn fill_ranks(self: &Rc<Database>, key: &[u8]) -> Result<(), EngineError> {
+    pub(super) async fn fill_ranks(self: &Rc<DatabasePart>, key: &[u8]) -> Result<(), EngineError> {
         let (mut attempt, mut said, words) = (Attempt::new(self), Vec::new(), words_of(key));
         loop {
             said.clear();
@@ -49,7 +49,7 @@ impl Database {
     }
 
     /// A set gets an order in memory, and what is stored of its order goes.
-    async fn lift(self: &Rc<Database>, key: &[u8]) -> Result<(), EngineError> {
+    async fn lift(self: &Rc<DatabasePart>, key: &[u8]) -> Result<(), EngineError> {
         while self.run_for_node(lift, &words_of(key)).await? == MORE {
             self.fill_ranks(key).await?;
         }
@@ -57,7 +57,7 @@ impl Database {
     }
 
     /// Stores the order of a set, so that another partition can read it.
-    pub(super) async fn store_order(self: &Rc<Database>, key: &[u8]) -> Result<(), EngineError> {
+    pub(super) async fn store_order(self: &Rc<DatabasePart>, key: &[u8]) -> Result<(), EngineError> {
         self.shared.rank_indexes.borrow_mut().keep_stored(self.index, key, self.io().wall_ms());
         let said = self.run_for_node(settle, &words_of(key)).await?;
         if said.starts_with(b"-ERR") { Err(EngineError::TooLarge) } else { Ok(()) }

@@ -1,6 +1,6 @@
 //! Reads the next leaves of a long queue from the disk while its clients take the items of the last one.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::kept::Name;
 use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_command::db::Space;
@@ -29,9 +29,9 @@ impl ReadAhead {
     }
 }
 
-impl Database {
+impl DatabasePart {
     /// `ids`: the nearest first. Nothing depends on it: a command that needs a leaf reads it, and tells of a disk that fails.
-    pub(super) fn read_ahead(self: &Rc<Database>, ids: &[u64]) {
+    pub(super) fn read_ahead(self: &Rc<DatabasePart>, ids: &[u64]) {
         for &id in ids {
             let mut ahead = self.ahead.borrow_mut();
             if !ahead.take_up(id) || self.has_node_in_memory(id) {

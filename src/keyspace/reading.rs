@@ -1,4 +1,5 @@
-//! Runs a read command on the cells of an engine, without a `Database`. That is right for a strict namespace, whose cells are always whole.
+//! Runs a read command on the cells of an engine, without a `DatabasePart`. That is right for a strict namespace, whose cells are always
+//! whole.
 //!
 //! The command runs within one turn, so it sees one moment. If it needs the disk it starts again, and uses a loaded cell only while that is
 //! known to be the newest.

@@ -2,7 +2,7 @@
 //! part that it belongs to, so it does no harm to read the rows again.
 
 use super::changes::slot_of;
-use super::database::Database;
+use super::database::DatabasePart;
 use super::edit::Change;
 use super::kept::Head;
 use super::places::{PLACES, place_of};
@@ -50,14 +50,14 @@ fn damaged(what: Malformed) -> EngineError {
     EngineError::corrupt("a row of changes", 0, what)
 }
 
-/// The changes of one part, out of all that `Database::by_part` has sorted.
+/// The changes of one part, out of all that `DatabasePart::by_part` has sorted.
 pub(super) fn changes_of<'a, 'r>(sorted: &'a [Dated<'r>], part: (Space, &[u8])) -> &'a [Dated<'r>] {
     let wanted = (place_of(part.1), part);
     let rest = &sorted[sorted.partition_point(|dated| (dated.place, dated.change.of) < wanted)..];
     &rest[..rest.iter().take_while(|dated| dated.change.of == part).count()]
 }
 
-impl Database {
+impl DatabasePart {
     /// Makes the changes that only rows have. Before anybody sees the database.
     ///
     /// # Errors

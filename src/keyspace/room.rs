@@ -32,7 +32,7 @@ impl Measured {
 pub struct Room {
     /// `maxmemory` holds for it.
     pub is_limited: bool,
-    /// What `Database::measure` found last. Unlike `taken` it also follows deletes and expiry.
+    /// What `DatabasePart::measure` found last. Unlike `taken` it also follows deletes and expiry.
     pub size: Cell<Measured>,
     /// Until when that holds, and for about how many keys.
     pub size_holds: Cell<Option<(Mono, u64)>>,

@@ -2,7 +2,7 @@
 //! turn, it starts again as a long command: see `long`.
 
 use super::computed::{Computed, Edits};
-use super::database::Database;
+use super::database::DatabasePart;
 use super::figures::{Looks, RunCounts};
 use super::long::BEHIND_PAUSE;
 use super::pins::Pins;
@@ -72,7 +72,7 @@ pub struct Attempt {
 }
 
 impl Attempt {
-    pub fn new(database: &Database) -> Attempt {
+    pub fn new(database: &DatabasePart) -> Attempt {
         let io = database.io();
         let now_ms = io.wall_ms();
         let random = io.random_u64();
@@ -91,13 +91,13 @@ impl Attempt {
         }
     }
 
-    pub fn of_bundle(database: &Database, bundle: Bundle, rows: &[&CommandSpec]) -> Attempt {
+    pub fn of_bundle(database: &DatabasePart, bundle: Bundle, rows: &[&CommandSpec]) -> Attempt {
         let has_elements = rows.iter().any(|row| row.element > 0);
         Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(database) }
     }
 
     /// The view through which its commands read.
-    pub(super) fn view<'a>(&'a self, database: &'a Database, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
+    pub(super) fn view<'a>(&'a self, database: &'a DatabasePart, yielder: Option<&'a Yielder<'a>>) -> View<'a> {
         View {
             engine: &database.shared.common.engine,
             database,
@@ -123,7 +123,7 @@ impl Attempt {
     }
 
     /// Reuses the attempt for another command, or starts a new one if this one has loaded much.
-    pub(crate) fn lightened(self, database: &Database) -> Attempt {
+    pub(crate) fn lightened(self, database: &DatabasePart) -> Attempt {
         if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(database) } else { self }
     }
 
@@ -131,7 +131,7 @@ impl Attempt {
     ///
     /// # Errors
     /// A disk has failed.
-    pub async fn prepare(&mut self, database: &Rc<Database>, retry: Retry) -> Result<usize, EngineError> {
+    pub async fn prepare(&mut self, database: &Rc<DatabasePart>, retry: Retry) -> Result<usize, EngineError> {
         match retry {
             Retry::Load(missing) => self.load(database, missing).await?,
             Retry::Barred(Barred::Locked { place, writes }) => {
@@ -154,7 +154,7 @@ impl Attempt {
     ///
     /// # Errors
     /// A disk read failed.
-    pub async fn load(&mut self, database: &Rc<Database>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
+    pub async fn load(&mut self, database: &Rc<DatabasePart>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
         let admit = &database.shared.common.admit;
         let at_once = admit.reads_at_once(read_bytes_max(&missing));
         let mut missing = missing.into_iter();
@@ -196,7 +196,7 @@ fn read_bytes_max(missing: &[(Space, Vec<u8>)]) -> usize {
 pub enum Retry {
     /// Load these keys from disk.
     Load(Vec<(Space, Vec<u8>)>),
-    /// The commands take too long for one turn. Run them with `Database::run_long`, which yields to other clients.
+    /// The commands take too long for one turn. Run them with `DatabasePart::run_long`, which yields to other clients.
     Yield,
     /// Pause, because flushes or compactions are behind.
     Backoff,
@@ -278,14 +278,14 @@ pub(super) fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
     }
 }
 
-impl Database {
+impl DatabasePart {
     /// Runs commands atomically and commits their writes as one log record. Their replies are appended to `answer`, and may be sent once
     /// the receipt is fulfilled. A command that fails gets an error reply and writes nothing; the others still run.
     ///
     /// # Errors
     /// Nothing was committed, and `answer` is as it was.
     pub fn run<'a>(
-        self: &Rc<Database>,
+        self: &Rc<DatabasePart>,
         steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
         attempt: &Attempt,
         answer: &mut Answer<'_>,
@@ -405,7 +405,7 @@ impl Database {
 
     /// Loads keys into `pins`, until the pins hold more than `full_at` bytes.
     pub(super) async fn fetch(
-        self: &Rc<Database>,
+        self: &Rc<DatabasePart>,
         missing: Vec<(Space, Vec<u8>)>,
         pins: &RefCell<Pins>,
         full_at: usize,

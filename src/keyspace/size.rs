@@ -4,7 +4,7 @@
 //! adds the edits that only memory and change rows have. And it leaves out nodes that no key owns: those of collections that were deleted,
 //! have expired or have moved, and those of commands that have not committed.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::kept::Whole;
 use super::places::time_of;
 use super::sweep::{TreeWalk, leftovers};
@@ -24,9 +24,9 @@ use std::time::Duration;
 const SIZE_HOLDS: Duration = Duration::from_millis(20);
 const PAGE_ROWS: usize = 1024;
 
-impl Database {
+impl DatabasePart {
     /// The engine's figures for this part, once enough of it is counted.
-    pub(super) async fn usage(self: &Rc<Database>) -> Rc<Usage> {
+    pub(super) async fn usage(self: &Rc<DatabasePart>) -> Rc<Usage> {
         let gauge = &self.room.gauge;
         let follow = || self.engine().follow_usage(&[Space::Keys, Space::Nodes].map(|space| self.namespace(space)), self.vnode);
         let usage = gauge.usage.borrow_mut().get_or_insert_with(follow).clone();
@@ -42,7 +42,7 @@ impl Database {
     }
 
     /// Counts until that is done or the disk fails. After a failure the size stays too low, and the next measurement tries again.
-    async fn count_rows(self: Rc<Database>) {
+    async fn count_rows(self: Rc<DatabasePart>) {
         let gauge = &self.room.gauge;
         let uncounted = || gauge.usage.borrow().clone().filter(|usage| !usage.is_counted() && !self.shared.common.is_ending());
         while let Some(usage) = uncounted() {
@@ -61,7 +61,7 @@ impl Database {
     }
 
     /// The bytes of this part's keys and values.
-    pub(super) async fn own_bytes(self: &Rc<Database>) -> Result<u64, EngineError> {
+    pub(super) async fn own_bytes(self: &Rc<DatabasePart>) -> Result<u64, EngineError> {
         let (gauge, limit, io) = (&self.room.gauge, self.shared.limit.get().bytes_max, self.io());
         let write_mark = || (self.engine().last(), gauge.bulk_writes.get());
         if let Some((bytes, ..)) = gauge.last.get().filter(|(_, at, mark)| *mark == write_mark() && io.now().since(*at) < SIZE_HOLDS) {

@@ -4,7 +4,7 @@
 //! A long command also lists the new nodes that it stores ahead (`command::tree::build`), and takes them off the list when it commits. Only
 //! what a finished command has left on the list is removed.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::figures::Count;
 use super::ids::is_given_since;
 use ringkv_base::record::{Kind, Record, Token};
@@ -20,7 +20,7 @@ const AT_ONCE: usize = 256;
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// `gone` is called as soon as they are.
-async fn delete(database: &Database, space: Space, keys: Vec<Vec<u8>>, gone: impl FnOnce()) -> Result<(), EngineError> {
+async fn delete(database: &DatabasePart, space: Space, keys: Vec<Vec<u8>>, gone: impl FnOnce()) -> Result<(), EngineError> {
     if keys.is_empty() {
         return Ok(());
     }
@@ -47,7 +47,7 @@ impl TreeWalk {
     }
 
     /// The next id. A node that is missing was removed after its children.
-    pub(super) async fn next(&mut self, database: &Database) -> Result<Option<u64>, EngineError> {
+    pub(super) async fn next(&mut self, database: &DatabasePart) -> Result<Option<u64>, EngineError> {
         while let Some((id, height)) = self.stack.pop() {
             if height <= 1 {
                 return Ok(Some(id));
@@ -71,7 +71,7 @@ pub(super) struct Leftovers {
     pub next: Option<Token>,
 }
 
-pub(super) async fn leftovers(database: &Database, from: Token, limit: usize) -> Result<Leftovers, EngineError> {
+pub(super) async fn leftovers(database: &DatabasePart, from: Token, limit: usize) -> Result<Leftovers, EngineError> {
     // Before the page is read: a command may commit meanwhile, and then the page has rows that are gone.
     let finished_below = database.unfinished_from.get().min(database.engine().next_version().hlc());
     let builders_ended = database.builders_ended.get();
@@ -88,7 +88,7 @@ pub(super) async fn leftovers(database: &Database, from: Token, limit: usize) ->
 ///
 /// # Errors
 /// Of the disk.
-pub(crate) async fn sweep(database: &Database) -> Result<(), EngineError> {
+pub(crate) async fn sweep(database: &DatabasePart) -> Result<(), EngineError> {
     let mut from = database.has(Space::Remains).then(|| database.token_at(0));
     while let Some(token) = from {
         let Leftovers { finished, next, .. } = leftovers(database, token, AT_ONCE).await?;
@@ -107,7 +107,7 @@ pub(crate) async fn sweep(database: &Database) -> Result<(), EngineError> {
     Ok(())
 }
 
-async fn delete_nodes(database: &Database, ids: Vec<u64>) -> Result<(), EngineError> {
+async fn delete_nodes(database: &DatabasePart, ids: Vec<u64>) -> Result<(), EngineError> {
     let keys = ids.iter().map(|id| id.to_be_bytes().to_vec()).collect();
     delete(database, Space::Nodes, keys, || database.forget_nodes(ids.into_iter())).await
 }

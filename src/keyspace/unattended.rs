@@ -1,6 +1,6 @@
 //! Runs commands that have no session on this core: internal ones, and those that another core forwards to the owner of their keys.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::program::{Portion, Program, Step, Work};
 use super::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
 use super::view::Guard;
@@ -55,12 +55,12 @@ fn may_write(row: &CommandSpec) -> bool {
     row.is_write || matches!(row.how, How::Eval)
 }
 
-impl Database {
+impl DatabasePart {
     /// Runs an internal command on what this part stores, however long it takes, and returns its reply.
     ///
     /// # Errors
     /// Nothing was committed.
-    pub(crate) async fn run_for_node(self: &Rc<Database>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
+    pub(crate) async fn run_for_node(self: &Rc<DatabasePart>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
         let mut job = Forwarded { writes: true, ..Forwarded::default() };
         job.program.push(Work::Pure(run), words.args().iter());
         let mut replies = Replies::default();
@@ -72,7 +72,7 @@ impl Database {
     ///
     /// # Errors
     /// A transaction could not be stored. Independent commands get error replies instead.
-    pub async fn run_forwarded(self: &Rc<Database>, job: &Forwarded) -> Result<Replies, EngineError> {
+    pub async fn run_forwarded(self: &Rc<DatabasePart>, job: &Forwarded) -> Result<Replies, EngineError> {
         let (common, count) = (&self.shared.common, job.program.len());
         let cost = pace::cost(job.program.word_bytes(), count);
         if job.writes && !common.may_write(cost) {
@@ -110,14 +110,14 @@ impl Database {
     }
 
     /// Makes room for a transaction that may add data. A script may start in a full database, because its commands are checked one by one.
-    async fn has_room_for(self: &Rc<Database>, program: &Program) -> Result<bool, EngineError> {
+    async fn has_room_for(self: &Rc<DatabasePart>, program: &Program) -> Result<bool, EngineError> {
         let is_script = |step: Step<'_>| matches!(step.run, Work::Script(_));
         let steps = || program.steps(0..program.len());
         let adds = steps().any(|step| !is_script(step) && row_of(step.args).is_some_and(|row| row.may_add));
         Ok(if adds || steps().any(is_script) { self.make_room().await? || !adds } else { true })
     }
 
-    async fn run_single(self: &Rc<Database>, job: &Forwarded, at: usize, replies: &mut Replies) {
+    async fn run_single(self: &Rc<DatabasePart>, job: &Forwarded, at: usize, replies: &mut Replies) {
         let row = job.rows[at];
         let refusal = match if row.may_add { self.make_room().await } else { Ok(true) } {
             Ok(true) => {
@@ -136,7 +136,7 @@ impl Database {
     }
 
     /// Returns false if none of the commands has run.
-    fn run_bundle(self: &Rc<Database>, job: &Forwarded, range: Range<usize>, replies: &mut Replies) -> bool {
+    fn run_bundle(self: &Rc<DatabasePart>, job: &Forwarded, range: Range<usize>, replies: &mut Replies) -> bool {
         let writes = may_write(job.rows[range.start]);
         if self.number.get() != job.number || !self.turns.admits(writes) || writes && !self.room.is_enough(self.shared.limit.get()) {
             return false;
@@ -162,7 +162,7 @@ impl Database {
     }
 
     fn try_range(
-        self: &Rc<Database>,
+        self: &Rc<DatabasePart>,
         job: &Forwarded,
         range: Range<usize>,
         attempt: &Attempt,
@@ -176,7 +176,7 @@ impl Database {
 
     /// Runs commands atomically, and waits for what they need. It adds no reply if they belong to another partition or database.
     async fn run_range(
-        self: &Rc<Database>,
+        self: &Rc<DatabasePart>,
         job: &Forwarded,
         range: Range<usize>,
         writes: bool,

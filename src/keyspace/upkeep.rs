@@ -1,6 +1,6 @@
 //! What goes on in the background in the databases of a core, as long as it lives.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::databases::Databases;
 use super::expiry;
 use super::places::{NOTES, PLACES, order_of};
@@ -37,7 +37,7 @@ async fn keep_freeing(databases: Rc<Databases>) {
     let (common, mut told) = (&databases.shared.common, 0);
     while !common.is_ending() {
         common.io.tick(LOOK_EVERY).await;
-        databases.numbered().filter(|database| database.has(Space::Keys)).for_each(Database::keep_room);
+        databases.numbered().filter(|database| database.has(Space::Keys)).for_each(DatabasePart::keep_room);
         let (engine, expired) = (&common.engine, common.engine.expired());
         if engine.has_journal() && expired > told {
             // A follower's clock stands at the newest write. A tombstone is a write that a full disk takes, too.
@@ -104,7 +104,7 @@ async fn keep_counting(databases: Rc<Databases>) {
     }
 }
 
-async fn count_page(database: &Database) -> Result<(), EngineError> {
+async fn count_page(database: &DatabasePart) -> Result<(), EngineError> {
     let (counts, index) = (&database.shared.counts, database.index);
     let from = database.token_at(counts.begin(index));
     match database.page(Space::Keys, from, PAGE_KEYS).await {

@@ -1,6 +1,6 @@
 //! Serves a command's reads from memory and from the values loaded for it (`pins`). Keys that need the disk are recorded as missing.
 
-use super::database::Database;
+use super::database::DatabasePart;
 use super::figures::Looks;
 use super::ids::new_id;
 use super::kept::{Head, Name};
@@ -48,7 +48,7 @@ pub enum Guard {
 /// itself.
 pub(crate) struct View<'a> {
     pub engine: &'a Engine,
-    pub database: &'a Database,
+    pub database: &'a DatabasePart,
     pub pins: &'a RefCell<Pins>,
     /// Suspends a long command. Without it, a command that has to wait starts again.
     pub yielder: Option<&'a Yielder<'a>>,

@@ -2,7 +2,7 @@
 //! served meanwhile.
 
 use super::counts::Size;
-use super::database::Database;
+use super::database::DatabasePart;
 use super::places::{PLACES, place_of};
 use ringkv_base::record::{Kind, Record, Token};
 use ringkv_command::db::{CommandError, Listed, Page, Space};
@@ -28,7 +28,7 @@ const EMPTIED_BYTES_MAX: usize = 16 << 20;
 /// About what RESP adds to a key.
 const KEY_FRAME_BYTES: usize = 8;
 
-impl Database {
+impl DatabasePart {
     /// Keys from a token on, and where the next ones begin.
     ///
     /// # Errors

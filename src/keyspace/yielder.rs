@@ -14,7 +14,7 @@ pub(crate) enum Want {
     Store(Subtrees),
 }
 
-/// The handle with which a long command suspends its coroutine. `Database::run_long` does what it wants, and resumes it.
+/// The handle with which a long command suspends its coroutine. `DatabasePart::run_long` does what it wants, and resumes it.
 pub(crate) struct Yielder<'a> {
     pub inner: &'a corosensei::Yielder<(), Want>,
     pub ended: &'a Ended,

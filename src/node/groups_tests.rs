@@ -38,7 +38,7 @@ impl Cluster {
 
     #[track_caller]
     fn await_answer(&mut self, line: &str, part: &str) {
-        let has_come = (0..120).any(|_| {
+        let has_come = (0..20).any(|_| {
             self.pass(1);
             self.say(1, line).contains(part)
         });
@@ -67,7 +67,7 @@ impl Cluster {
     /// The sockets of a node, and the messages that it sends in a second.
     fn idle_cost(&self) -> (u64, u64) {
         self.world.kill(self.node(self.members().end() + 1).machine);
-        self.pass(8);
+        self.pass(6);
         let (nodes, (_, before)) = (*self.members().end(), self.world.traffic());
         self.pass(10);
         let (connections, sent) = self.world.traffic();
@@ -85,24 +85,63 @@ fn an_idle_node_costs_little_more_in_a_larger_cluster() {
 #[ignore = "it simulates 320 cores; `scripts/bench.sh groups` runs it"]
 fn twenty_nodes_of_sixteen_cores_need_few_sockets() {
     let (sockets, messages) = Cluster::spread(20, 16, VNODES_DEFAULT).idle_cost();
-    println!("{sockets} sockets, {messages} messages a second");
-    assert!(sockets <= 2_000);
+    let counted = format!("{sockets} sockets, and sends about {} messages", messages.next_multiple_of(100));
+    assert!(sockets <= 2_000 && include_str!("../../docs/sizing.md").replace(',', "").contains(&counted.replace(',', "")), "{counted}");
+}
+
+/// Runs a command for longer than an election takes. Returns its answer.
+fn run_without_election(cluster: &mut Cluster, words: &[&[u8]]) -> String {
+    // Simulated time passes only when a core reads its clock.
+    for id in cluster.members() {
+        cluster.world.faults(cluster.node(id).machine, |faults| (faults.pause_one_in, faults.pause_us_max) = (1, 2_000));
+    }
+    let (terms, began) = (cluster.sum("partition_terms"), cluster.world.now());
+    let answer = cluster.talk(600, (1, REDIS), vec![request(words)]);
+    let took = cluster.world.now().since(began);
+    cluster.pass(3);
+    assert!(took > Duration::from_secs(3), "{took:?} is too short for an election: {answer}");
+    assert_eq!((cluster.sum("partition_terms"), cluster.sum("partitions_leading")), (terms, 3));
+    answer
 }
 
 #[test]
 fn a_long_script_costs_no_group_of_its_core_the_leadership() {
+    let script = b"for n = 1, 70000000 do end return redis.call('incr', KEYS[1])";
+    assert_eq!(run_without_election(&mut Cluster::spread(3, 1, VNODES), &[b"eval", script, b"1", b"n"]), ":1\r\n");
+}
+
+#[test]
+fn a_large_command_costs_no_group_of_its_core_the_leadership() {
     let mut cluster = Cluster::spread(3, 1, VNODES);
-    // Simulated time passes only when a core reads its clock.
-    for id in cluster.members() {
-        cluster.world.faults(cluster.node(id).machine, |faults| (faults.pause_one_in, faults.pause_us_max) = (1, 200));
+    let rounds = 100;
+    for round in 0..rounds {
+        let members: String = (0..1_000).map(|at| format!(" {at}")).collect();
+        assert_eq!(cluster.say(1, &format!("rpush {{a}}from{members}")), format!(":{}000\r\n", round + 1));
     }
-    let (terms, began) = (cluster.sum("partition_terms"), cluster.world.now());
-    let script = b"for n = 1, 20000000 do end for n = 1, 3000 do redis.call('rpush', KEYS[1], n) end return redis.call('llen', KEYS[1])";
-    assert_eq!(cluster.talk(600, (1, REDIS), vec![request(&[b"eval", script, b"1", b"list"])]), ":3000\r\n");
-    let took = cluster.world.now().since(began);
-    cluster.pass(3);
-    assert!(took > Duration::from_secs(3), "{took:?} is too short for an election");
-    assert_eq!(cluster.sum("partition_terms"), terms);
+    assert_eq!(run_without_election(&mut cluster, &[b"sort", b"{a}from", b"store", b"{a}to"]), format!(":{rounds}000\r\n"));
+}
+
+#[test]
+fn groups_that_have_filled_their_disks_go_on_reading_and_deleting() {
+    let mut cluster = Cluster::spread(3, 2, 64);
+    for machine in cluster.members().map(|id| cluster.node(id).machine) {
+        cluster.world.set_capacity(machine, cluster.world.disk_bytes(machine) + (8 << 20));
+    }
+    let (mut stored, mut refused) = (Vec::new(), 0);
+    while refused < 200 {
+        let key = stored.len() as u64 + refused;
+        match cluster.fill(1, key..key + 1) {
+            answer if answer == OK => stored.push(key),
+            answer if answer.starts_with("-OOM ") => refused += 1,
+            answer => panic!("{answer}"),
+        }
+    }
+    cluster.pass(5);
+    for key in &stored {
+        assert_eq!(cluster.say(2, &format!("strlen {key}")), format!(":{VALUE_BYTES}\r\n"));
+        assert_eq!(cluster.say(3, &format!("del {key}")), ":1\r\n");
+    }
+    cluster.await_answer("mset a 1 b 2 c 3 d 4 e 5 f 6", OK);
 }
 
 #[test]

@@ -59,10 +59,15 @@ pub(super) struct Node {
 impl Node {
     fn start(world: &World, id: u64, machine: MachineId, founding: &Topology) -> Node {
         let mut plan = plan(World::ip(machine), Arc::default());
-        plan.publish_every = 2 * STEP;
+        let is_large = founding.nodes().iter().map(|node| node.spec.cores).sum::<u16>() > 100;
+        plan.publish_every = if is_large { 10 * STEP } else { 2 * STEP };
         let log = join(&mut plan, id, founding.clone());
         let plan = Arc::new(plan);
-        let (replicas, wakers) = (Replicas::alike(&plan, plan.engine.clone()), Wakers::new(plan.cores.into()));
+        let (mut replicas, wakers) = (Replicas::alike(&plan, plan.engine.clone()), Wakers::new(plan.cores.into()));
+        if is_large {
+            // The first group logs a map for each partition in one entry.
+            (replicas.first.engine.wal_segment_bytes, replicas.first.engine.wal_pending_bytes_max) = (2 << 20, 4 << 20);
+        }
         for (core, ends) in mailbox::mesh(plan.cores.into()).into_iter().enumerate() {
             drop(world.start(machine, core, &wakers, |io| run_core(io, ends, plan.clone(), replicas.clone())));
         }

@@ -3,9 +3,9 @@
 use super::bridge::DatabasesBridge;
 use super::dial::{LinkWish, Network};
 use super::inbox::{Delivery, ReplicaInbox};
-use super::line::Line;
 use super::nodes::Nodes;
 use super::notice::{ConnectionUse, Notice, Order};
+use super::stream::Stream;
 use super::switch::Switch;
 use super::watcher::LeaderWatcher;
 use ringkv_base::limits::HELLO_MS_MAX;
@@ -85,7 +85,7 @@ impl Peers {
     }
 
     /// The first stream for a group starts the replica on a node that is to have one.
-    fn accept(&self, group: GroupId, from: u64, mut line: Line) {
+    fn accept(&self, group: GroupId, from: u64, mut line: Stream) {
         if !is_group(group) || self.watcher.has_ended(group) {
             return;
         }
@@ -124,7 +124,7 @@ impl Peers {
         let io = &self.switch.io;
         match used {
             ConnectionUse::Link(traffic) => drop(io.spawn(Class::Control, self.switch.clone().serve(from, traffic, socket, rest))),
-            ConnectionUse::Stream(group) => self.accept(group, from, Line::new(io, socket, &rest)),
+            ConnectionUse::Stream(group) => self.accept(group, from, Stream::new(io, socket, &rest)),
         }
     }
 

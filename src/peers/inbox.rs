@@ -1,7 +1,7 @@
 //! The work that waits for one replica. The inbox outlasts the replica's lives.
 
-use super::line::Line;
 use super::notice::Order;
+use super::stream::Stream;
 use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 const WAITING_MAX: usize = 16 * 1024;
 
 pub enum Delivery {
-    Stream { from: u64, line: Line },
+    Stream { from: u64, line: Stream },
     Order(Order),
 }
 

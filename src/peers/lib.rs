@@ -10,7 +10,7 @@
 //! | modules | contents |
 //! | --- | --- |
 //! | `links`, `dialler`, `dial` | a link's buffer; connecting and the keepalive, also for quorum links; the hello |
-//! | `line`, `credits`, `switch` | a stream as its users see it; its flow control; its way over links and mail |
+//! | `stream`, `credits`, `switch` | a stream as its users see it; its flow control; its way over links and mail |
 //! | `nodes`, `published`, `bridge`, `announce` | the cluster as a group sees it; what all cores share; addresses for clients |
 //! | `dispatch`, `notice`, `inbox` | `Peers`; mail between cores; the work that waits for a replica |
 //! | `watcher`, `heard`, `summary`, `routing`, `masters` | who leads each group; what leaders tell all nodes; where keys and slots are |
@@ -23,13 +23,13 @@ pub mod dialler;
 mod dispatch;
 mod heard;
 pub mod inbox;
-pub mod line;
 pub mod links;
 pub mod masters;
 pub mod nodes;
 mod notice;
 pub mod published;
 pub mod routing;
+pub mod stream;
 pub mod summary;
 mod switch;
 #[cfg(test)]

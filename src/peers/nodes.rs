@@ -2,7 +2,7 @@
 
 use super::announce::Contacts;
 use super::dial::{TrafficClass, Unreached};
-use super::line::Line;
+use super::stream::Stream;
 use super::switch::Switch;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
@@ -48,7 +48,7 @@ impl Nodes {
     }
 
     /// Opens a stream to a node's replica, and says what for. It fails within two seconds.
-    pub fn open<'a>(&'a self, node: u64, purpose: &'a Purpose) -> Boxed<'a, Result<Line, Unreached>> {
+    pub fn open<'a>(&'a self, node: u64, purpose: &'a Purpose) -> Boxed<'a, Result<Stream, Unreached>> {
         let (traffic, is_watched) = match purpose {
             Purpose::Letters | Purpose::Status => (TrafficClass::Control, true),
             Purpose::Group(_) => (TrafficClass::Requests, true),
@@ -56,9 +56,9 @@ impl Nodes {
             Purpose::Copy => (TrafficClass::Copies, false),
         };
         Box::pin(async move {
-            let line = self.switch.open(node, self.group, traffic, is_watched).await?;
-            line.send(|out| purpose.put(out)).await.ok_or(Unreached::Silent)?;
-            Ok(line)
+            let stream = self.switch.open(node, self.group, traffic, is_watched).await?;
+            stream.send(|out| purpose.put(out)).await.ok_or(Unreached::Silent)?;
+            Ok(stream)
         })
     }
 }

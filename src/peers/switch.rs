@@ -8,9 +8,9 @@ mod links;
 
 use super::credits::End;
 use super::dial::Network;
-use super::line::Line;
 use super::links::{Link, Links};
 use super::notice::{Notice, Packet};
+use super::stream::Stream;
 use ringkv_cluster::groups::{GroupId, core_of_group};
 use ringkv_io::Io;
 use ringkv_io::signal::Signal;
@@ -54,7 +54,7 @@ pub(crate) struct Switch {
     /// Sends mail to another core.
     pub post: Box<dyn Fn(u16, Notice)>,
     /// Takes a new stream for a group, from a node.
-    accept: Box<dyn Fn(GroupId, u64, Line)>,
+    accept: Box<dyn Fn(GroupId, u64, Stream)>,
     ends: RefCell<BTreeMap<EndId, Rc<End>>>,
     last_stream: Cell<u64>,
     /// The packets of this turn for each core, this one included.
@@ -76,7 +76,7 @@ impl Switch {
         network: Rc<dyn Network>,
         cores: u16,
         post: Box<dyn Fn(u16, Notice)>,
-        accept: Box<dyn Fn(GroupId, u64, Line)>,
+        accept: Box<dyn Fn(GroupId, u64, Stream)>,
     ) -> Switch {
         Switch {
             io: io.clone(),
@@ -104,7 +104,7 @@ impl Switch {
         core_of_group(group, self.cores)
     }
 
-    fn add_end(self: &Rc<Switch>, id: EndId, send: impl Fn(&Switch, StreamMessage) + 'static) -> Line {
+    fn add_end(self: &Rc<Switch>, id: EndId, send: impl Fn(&Switch, StreamMessage) + 'static) -> Stream {
         let weak = Rc::downgrade(self);
         let end = End::new(move |message| {
             let Some(switch) = weak.upgrade() else { return };
@@ -114,11 +114,11 @@ impl Switch {
             send(&switch, message);
         });
         self.ends.borrow_mut().insert(id, end.clone());
-        Line::new(&self.io, self.io.carried_socket(&end.inlet, end.clone()), &[])
+        Stream::new(&self.io, self.io.carried_socket(&end.inlet, end.clone()), &[])
     }
 
     /// Opens a stream over a link that is up, or without one to this node.
-    fn open_over(self: &Rc<Switch>, link: Option<u32>, group: GroupId, is_watched: bool) -> Line {
+    fn open_over(self: &Rc<Switch>, link: Option<u32>, group: GroupId, is_watched: bool) -> Stream {
         self.last_stream.update(|last| last + 1);
         let (stream, core, from) = (self.last_stream.get(), self.core_of(group), Some(self.network.me()));
         let send = move |switch: &Switch, message| match link {

@@ -4,7 +4,7 @@ use crate::credits::WINDOW_BYTES;
 use crate::dial::{Attempt, Called, LinkWish, Network};
 use crate::dispatch::SNAPSHOT_TRIES;
 use crate::inbox::Delivery;
-use crate::line::Line;
+use crate::stream::Stream;
 use crate::{Notice, Order, Peers};
 use ringkv_base::prng::{Prng, seeds};
 use ringkv_cluster::databases::Placement;
@@ -57,7 +57,7 @@ async fn listen(io: Io, peers: Rc<Peers>) {
     }
 }
 
-async fn echo(mut line: Line) -> Option<()> {
+async fn echo(mut line: Stream) -> Option<()> {
     line.receive().await?;
     loop {
         let body = line.receive().await?.to_vec();
@@ -68,7 +68,7 @@ async fn echo(mut line: Line) -> Option<()> {
 /// A node whose replicas echo.
 fn start(world: &World, me: u64, cores: u16) -> (MachineId, Vec<Rc<Peers>>) {
     let (machine, wakers, bridge) = (world.add_machine(Faults::default()), Wakers::new(cores.into()), Arc::default());
-    let mail: Rc<[RefCell<Vec<(u16, Notice)>>]> = (0..cores).map(|_| RefCell::default()).collect();
+    let mail: Rc<[_]> = (0..cores).map(|_| RefCell::<Vec<(u16, Notice)>>::default()).collect();
     let start_core = |core: u16| {
         let (io, posted, mail) = (world.spawn_core(machine, core.into(), &wakers), mail.clone(), mail.clone());
         let post = Box::new(move |to: u16, notice| posted[usize::from(to)].borrow_mut().push((core, notice)));
@@ -106,7 +106,7 @@ fn run(seed: u64, test: impl AsyncFnOnce(Rc<Peers>, World, [MachineId; 2]) + 'st
     world.end();
 }
 
-async fn echoes(line: &mut Line, body: &[u8]) -> bool {
+async fn echoes(line: &mut Stream, body: &[u8]) -> bool {
     line.send(|out| out.extend_from_slice(body)).await.is_some() && line.receive().await == Some(body)
 }
 
@@ -136,7 +136,7 @@ fn a_lost_path_ends_streams_and_a_short_loss_does_not() {
     run(1, async |peers, world, [here, there]| {
         let (nodes, io) = (peers.watcher.nodes.of_group(301), &peers.switch.io);
         let mut lines = [nodes.open(2, &Purpose::Status).await.unwrap(), nodes.open(2, &Purpose::Reads).await.unwrap()];
-        for (ms, survives) in [(500, true), (4_000, false)] {
+        for (ms, survives) in [(500, true), (6_000, false)] {
             world.cut(here, there);
             io.sleep(ms * STEP).await;
             world.heal(here, there);

@@ -10,12 +10,13 @@
 use super::bridge::{DatabasesBridge, name_of};
 use super::dial::Unreached;
 use super::heard::SharedHeard;
-use super::line::Line;
 use super::nodes::Nodes;
 use super::notice::Notice;
 use super::routing::RoutingTable;
+use super::stream::Stream;
 use super::summary::{DatabasesView, ReplicaView, Traffic, read_status};
 use ringkv_base::limits::DATABASES;
+use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::signal::{Either, Signal, either};
@@ -184,25 +185,22 @@ impl LeaderWatcher {
     async fn keep_probing(self: Rc<LeaderWatcher>) {
         loop {
             if let Some(Leader { node, .. }) = self.leader().filter(|leader| leader.node != self.nodes.me()) {
-                self.note_dial(node, self.nodes.switch.call(node, self.group())).await.ok();
+                self.note_dial(node, self.io.now(), self.nodes.switch.call(node, self.group()).await.err());
             }
             let nodes = self.nodes.placement().map_or(1, |placement| placement.nodes.len());
             self.io.sleep(PROBE_EVERY * nodes.div_ceil(PROBING_NODES).max(1) as u32).await;
         }
     }
 
-    /// Waits for a dial, and remembers whether the way to the node is blocked.
-    async fn note_dial<T>(&self, node: u64, dial: impl Future<Output = Result<T, Unreached>>) -> Result<T, Unreached> {
-        let began = self.io.now();
-        let dialled = dial.await;
+    /// Remembers whether the way to a node is blocked.
+    fn note_dial(&self, node: u64, began: Mono, failure: Option<Unreached>) {
         let has_address = self.nodes.switch.network.address(node).is_some();
         self.heard.update(|heard| {
             let since = heard.blocked.remove(&node).map_or(began, |(since, _)| since);
-            if has_address && let Err(why @ (Unreached::Blocked | Unreached::Tls)) = dialled {
+            if has_address && let Some(why @ (Unreached::Blocked | Unreached::Tls)) = failure {
                 heard.blocked.insert(node, (since, why));
             }
         });
-        dialled
     }
 
     /// Why this node cannot connect to a leader that serves others.
@@ -283,12 +281,16 @@ impl LeaderWatcher {
 
     async fn watch(self: Rc<LeaderWatcher>, node: u64) {
         while self.holders().contains(&node) {
-            let why = match self.note_dial(node, self.nodes.open(node, &Purpose::Status)).await {
-                Ok(line) => {
-                    self.listen(node, line).await;
+            let began = self.io.now();
+            let why = match self.nodes.open(node, &Purpose::Status).await {
+                Ok(stream) => {
+                    self.listen(node, stream).await;
                     Unreached::Silent
                 }
-                Err(why) => why,
+                Err(why) => {
+                    self.note_dial(node, began, Some(why));
+                    why
+                }
             };
             // This node's replica begins a new life when it stops leading, and is not missing for that.
             let restarts = node == self.nodes.me() && matches!(self.said_by(node), Some(Ok(status)) if status.has_leader);
@@ -302,11 +304,11 @@ impl LeaderWatcher {
     }
 
     /// Takes a node's status until the stream ends, or the node has nothing to do with the group any more.
-    async fn listen(&self, node: u64, mut line: Line) -> Option<()> {
+    async fn listen(&self, node: u64, mut stream: Stream) -> Option<()> {
         let (mut routing, mut serves, mut due) = (Arc::<RoutingTable>::default(), false, Some(self.io.now().plus(SILENT_AFTER)));
         while serves || self.holders().contains(&node) {
-            let is_older = line.is_older();
-            let Either::One(frame) = either(line.receive(), self.io.tick(LOOK_EVERY)).await else {
+            let is_older = stream.is_older();
+            let Either::One(frame) = either(stream.receive(), self.io.tick(LOOK_EVERY)).await else {
                 match due {
                     Some(due) => (self.io.now() < due).then_some(())?,
                     None if self.nodes.switch.is_late(node) => _ = self.heard.update(|heard| heard.heard_at.remove(&node)),
@@ -325,7 +327,10 @@ impl LeaderWatcher {
                     heard.summary = Some((from, summary));
                 }
                 heard.heard_at.insert(node, self.io.now());
-                heard.said.insert(node, Some(Ok(status)));
+                // A stream opens without an answer, so only its first status shows that the way is free.
+                if !matches!(heard.said.insert(node, Some(Ok(status))), Some(Some(Ok(_)))) {
+                    heard.blocked.remove(&node);
+                }
                 serves && is_newest && heard.routing.replace(routing.clone()).is_none_or(|last| !Arc::ptr_eq(&last, &routing))
             });
             self.judge(has_new_routing);

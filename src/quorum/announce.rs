@@ -1,6 +1,5 @@
 //! Core 0 fetches what the other nodes announce to clients (`ringkv_peers::announce`). It asks a node again when gossip shows a new
-//! incarnation
-//! of it, as after a restart with other flags.
+//! incarnation of it, as after a restart with other flags.
 
 use super::cluster::Cluster;
 use ringkv_base::time::Mono;

@@ -41,7 +41,7 @@ use ringkv_keyspace::shared::Shared;
 use ringkv_keyspace::upkeep;
 use ringkv_peers::announce::Announcement;
 use ringkv_peers::bridge::{ENDED_SUFFIX, group_in};
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_peers::{Notice, Peers};
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::hints::Handoff;
@@ -395,7 +395,7 @@ pub fn serve_group<'a>(
 }
 
 /// Serves a connection from the leader of another group.
-pub fn take_link(shard: &Shard, from: GroupId, line: Line) -> Boxed<'static, ()> {
+pub fn take_link(shard: &Shard, from: GroupId, line: Stream) -> Boxed<'static, ()> {
     Box::pin(shard.redis.crossing.clone().take_link(from, line))
 }
 

@@ -1,6 +1,6 @@
 //! Lines between leaders, and recovery when a line or a leader is lost.
 //!
-//! A *line* joins a coordinator's leader to a host's leader, and keeps the order of messages. [`Line`] is the coordinator's end;
+//! A *line* joins a coordinator's leader to a host's leader, and keeps the order of messages. [`LockEpochs`] is the coordinator's end;
 //! [`Guests`] has the host's ends. On a lone node, "decided" means on disk, and a term is one start.
 //!
 //! - **A host answers** only when all that it shows is decided, it has its lease, and its log names the coordinator as a *guest*. Locks
@@ -54,13 +54,13 @@ enum Phase {
     Open,
 }
 
-/// A coordinator's end of its lines to one host.
+/// A coordinator's end of its lines to one host. Each line is an epoch: its locks end with it.
 ///
 /// When `wants` says so, call `open` and log the fence. Send whatever `next_due` gives. Commands ask for locks while `current` names a
 /// line, and check `keeps_locks_of` before they commit. The line ends with `broke`, `close` or the next `open`.
 #[derive(Debug)]
-pub struct Line<R> {
-    /// The caller pushes, acknowledges and pops rows here, but takes due ones from [`Line::next_due`].
+pub struct LockEpochs<R> {
+    /// The caller pushes, acknowledges and pops rows here, but takes due ones from [`LockEpochs::next_due`].
     pub outbox: Outbox<R>,
     term: u64,
     fence: Fence,
@@ -68,13 +68,13 @@ pub struct Line<R> {
     pub(crate) planted: Plant,
 }
 
-impl<R> Line<R> {
+impl<R> LockEpochs<R> {
     /// The end of a new leader in `term`, with the fence and rows of its log. If there was a line before, a new one is wanted at once:
     /// the host may hold locks of the last leader.
-    pub fn new(term: u64, fence: Option<Fence>, outbox: Outbox<R>) -> Line<R> {
+    pub fn new(term: u64, fence: Option<Fence>, outbox: Outbox<R>) -> LockEpochs<R> {
         assert!(fence.is_none_or(|fence| fence.line.term <= term), "the term fell");
         let phase = if fence.is_some() || !outbox.is_empty() { Phase::Wanted } else { Phase::Closed };
-        Line { outbox, term, fence: fence.unwrap_or_default(), phase, planted: Plant::default() }
+        LockEpochs { outbox, term, fence: fence.unwrap_or_default(), phase, planted: Plant::default() }
     }
 
     /// Asks for a line, because a command needs one or the host has called. See [`Guests::missing`].
@@ -96,7 +96,7 @@ impl<R> Line<R> {
     /// Begins a new line. The caller logs the fence at `position`.
     ///
     /// # Panics
-    /// Unless [`Line::wants`] is true.
+    /// Unless [`LockEpochs::wants`] is true.
     pub fn open(&mut self, host_term: u64, position: u64) -> Fence {
         assert!(self.wants(host_term), "no line to term {host_term} is wanted");
         self.fence = Fence { line: LineId { term: self.term, number: self.fence.line.number + 1 }, host_term };
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_new_line_sends_its_outbox_before_it_settles() {
-        let mut line = Line::new(2, Some(Fence { line: LineId { term: 1, number: 1 }, host_term: 5 }), Outbox::default());
+        let mut line = LockEpochs::new(2, Some(Fence { line: LineId { term: 1, number: 1 }, host_term: 5 }), Outbox::default());
         line.outbox.push(40, 0, 1, 'a');
         assert!(!line.wants(4));
         let fence = line.open(5, 9);

@@ -114,7 +114,7 @@ impl Backlog {
 }
 
 impl Replica {
-    fn held_by_all(&self) -> u64 {
+    pub(crate) fn held_by_all(&self) -> u64 {
         self.state.borrow().group.min_match_index()
     }
 

@@ -153,7 +153,7 @@ fn is_about_data(how: How) -> bool {
 }
 
 impl Draft<'_> {
-    /// A command that fails gets an error reply, and the others still run: see `Database::run`.
+    /// A command that fails gets an error reply, and the others still run: see `DatabasePart::run`.
     fn run_all(&mut self, portion: &Portion, volumes: &Volumes, number: u8, is_resp3: bool) -> Result<Ran, CommandError> {
         let (mut ran, mut replies) =
             (Ran { number, ..Ran::default() }, Vec::with_capacity((self.fetched.borrow().bytes * 5 / 4).clamp(64, REPLIES_BYTES_USUAL)));

@@ -1,7 +1,7 @@
 //! Rule X4: a crossing command commits with one record in its coordinator's log.
 
 use super::Crossing;
-use super::messages::{Delivery, Line, Request};
+use super::messages::{Delivery, Pair, Request};
 use super::share::Share;
 use super::transaction::{Outcome, Stop, Transaction};
 use crate::figures::Count;
@@ -108,7 +108,7 @@ impl Transaction {
 fn row_of(owner: Owner, by: u64, shares: &[Share]) -> Delivery {
     let mut bytes = Vec::with_capacity(1024);
     shares.iter().for_each(|share| share.encode(&mut bytes));
-    let line = Line { coordinator: owner.coordinator, host: shares[0].part.partition };
+    let line = Pair { coordinator: owner.coordinator, host: shares[0].part.partition };
     Delivery { line, number: 0, owner: Some(owner), by, bytes: bytes.into() }
 }
 

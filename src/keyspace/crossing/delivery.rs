@@ -2,7 +2,7 @@
 
 use super::Crossing;
 use super::host::empty;
-use super::messages::{Delivery, Line, Message, Request};
+use super::messages::{Delivery, Message, Pair, Request};
 use super::share::Share;
 use crate::long::BEHIND_PAUSE;
 use ringkv_base::record::Version;
@@ -42,8 +42,8 @@ struct Incoming {
 #[derive(Default)]
 pub(super) struct Lines {
     /// Those for other groups are in their links.
-    outboxes: RefCell<BTreeMap<Line, Outbox<Posted>>>,
-    inboxes: RefCell<BTreeMap<Line, Incoming>>,
+    outboxes: RefCell<BTreeMap<Pair, Outbox<Posted>>>,
+    inboxes: RefCell<BTreeMap<Pair, Incoming>>,
     /// The rows in the log, with their bytes. They are in an outbox, or acknowledged and not yet deleted.
     rows: Cell<usize>,
     bytes: Cell<usize>,
@@ -93,7 +93,7 @@ impl Lines {
         self.free.replace((0..self.slots_end.get().min(4 * ROWS_MAX as Slot)).filter(|slot| !taken.contains(slot)).collect());
     }
 
-    pub(super) fn set_mark(&self, line: Line, mark: u64) {
+    pub(super) fn set_mark(&self, line: Pair, mark: u64) {
         self.inboxes.borrow_mut().insert(line, Incoming { inbox: Inbox::new(mark), rows: VecDeque::new() });
     }
 }
@@ -134,13 +134,13 @@ impl Crossing {
     }
 
     /// The inbox for the rows of a line. Another group has one outbox for all partitions of this one.
-    pub(super) fn inbox_of(&self, line: Line) -> Line {
-        if self.other_group(line.coordinator).is_some() { Line { host: self.databases.here(), ..line } } else { line }
+    pub(super) fn inbox_of(&self, line: Pair) -> Pair {
+        if self.other_group(line.coordinator).is_some() { Pair { host: self.databases.here(), ..line } } else { line }
     }
 
     /// Waits until all rows that another group has sent are stored.
     pub(super) async fn wait_for_rows(&self, coordinator: PartitionId) {
-        let line = Line { coordinator, host: self.databases.here() };
+        let line = Pair { coordinator, host: self.databases.here() };
         self.lines.emptier.until(|| self.lines.inboxes.borrow().get(&line).is_none_or(|incoming| incoming.rows.is_empty())).await;
     }
 
@@ -199,7 +199,7 @@ impl Crossing {
         }
     }
 
-    pub(super) fn take_acknowledgement(&self, line: Line, number: u64) {
+    pub(super) fn take_acknowledgement(&self, line: Pair, number: u64) {
         self.lines.outboxes.borrow_mut().get_mut(&line).expect("the row came from there").acknowledge(number);
         self.lines.has_work.raise();
     }
@@ -213,11 +213,11 @@ impl Crossing {
         }
     }
 
-    fn incoming<R>(&self, line: Line, look: impl FnOnce(&mut Incoming) -> R) -> R {
+    fn incoming<R>(&self, line: Pair, look: impl FnOnce(&mut Incoming) -> R) -> R {
         look(self.lines.inboxes.borrow_mut().get_mut(&line).expect("a row has come"))
     }
 
-    async fn work_off(self: Rc<Crossing>, line: Line) {
+    async fn work_off(self: Rc<Crossing>, line: Pair) {
         while let Some(delivery) = self.incoming(line, |incoming| incoming.rows.front().cloned()) {
             if self.common.io.slice_is_over() {
                 self.common.io.yield_now().await;

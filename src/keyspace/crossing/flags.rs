@@ -5,7 +5,7 @@
 
 use super::Crossing;
 use super::messages::Message;
-use crate::database::Database;
+use crate::database::DatabasePart;
 use crate::watchers::Touched;
 use ringkv_command::db::Space;
 use std::cell::RefCell;
@@ -71,7 +71,7 @@ impl Crossing {
         watch
     }
 
-    pub(super) fn watch_for(self: &Rc<Crossing>, core: u16, flag: u64, database: &Database, key: &[u8], is_absent: bool) {
+    pub(super) fn watch_for(self: &Rc<Crossing>, core: u16, flag: u64, database: &DatabasePart, key: &[u8], is_absent: bool) {
         let (touched, crossing) = (database.watchers.watch(Space::Keys, key), Rc::downgrade(self));
         if is_absent {
             database.watchers.note_absent(&touched);

@@ -2,7 +2,7 @@
 
 use super::messages::{Read, Reply, Request, Value, Values};
 use super::{Answered, Crossing};
-use crate::database::Database;
+use crate::database::DatabasePart;
 use crate::ids::GROUP_IDS_FROM;
 use crate::places::Part;
 use crate::run::Attempt;
@@ -27,7 +27,7 @@ const USUAL_BYTES: usize = 128;
 
 /// What one try of a crossing command holds in one part.
 pub(super) struct Visit {
-    database: Rc<Database>,
+    database: Rc<DatabasePart>,
     held: Held,
     is_builder: Cell<bool>,
     script: Cell<Option<Rc<RunningScript>>>,
@@ -113,7 +113,7 @@ impl Crossing {
     }
 
     /// Under `interval`, a command that only reads does not wait for the disk.
-    fn must_be_decided(database: &Database, mode: Mode) -> bool {
+    fn must_be_decided(database: &DatabasePart, mode: Mode) -> bool {
         mode == Mode::Exclusive || database.durability() == Durability::Sync
     }
 
@@ -228,7 +228,7 @@ impl Crossing {
 }
 
 /// Removes all keys of a part that a crossing command has locked.
-pub(super) async fn empty(database: &Rc<Database>) -> Result<Receipt, EngineError> {
+pub(super) async fn empty(database: &Rc<DatabasePart>) -> Result<Receipt, EngineError> {
     let emptied = database.empty().await;
     if let Some(observer) = database.shared.observer() {
         observer.emptied(database);

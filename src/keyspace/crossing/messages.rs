@@ -38,7 +38,7 @@ pub enum Message {
     Deliver(Delivery),
     /// The host has the rows up to this number on disk.
     Acknowledge {
-        line: Line,
+        line: Pair,
         number: u64,
     },
     /// The sender's log has failed. The next start decides whether its last commands have committed.
@@ -56,7 +56,7 @@ impl Letter for Message {}
 
 /// The way from a coordinator's outbox to a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Line {
+pub struct Pair {
     pub coordinator: PartitionId,
     pub host: PartitionId,
 }
@@ -64,7 +64,7 @@ pub struct Line {
 /// An outbox row on its way.
 #[derive(Clone)]
 pub struct Delivery {
-    pub line: Line,
+    pub line: Pair,
     /// A value of the coordinator's clock.
     pub number: u64,
     /// Who holds the locks. Nobody does for a row from before the start.

@@ -111,7 +111,7 @@ impl Crossing {
             moves: mover::Moves::default(),
             tally: RefCell::default(),
             needs_recovery: if leading.is_some() { engine.has_namespace(PARTITIONS) } else { engine.has_partitions() },
-            groups: leading.map(|leading| groups::Groups::new(leading)),
+            groups: leading.map(groups::Groups::new),
         });
         if crossing.groups.is_some() {
             shared.common.groups.get_or_init(|| Rc::<Crossing>::downgrade(&crossing));
@@ -210,7 +210,7 @@ impl Crossing {
         self.ask_all(requests).await.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    /// Runs commands in the parts that own their keys: see `Database::run_forwarded`. The receipts are of this core.
+    /// Runs commands in the parts that own their keys: see `DatabasePart::run_forwarded`. The receipts are of this core.
     pub async fn forward(self: &Rc<Crossing>, jobs: Vec<(Part, Forwarded)>) -> Vec<(Part, Result<Replies, EngineError>)> {
         let answers = self.ask_all(jobs.into_iter().map(|(part, job)| (part, Request::Run(job)))).await;
         let replies_of = |reply| if let Reply::Ran(replies) = reply { replies } else { unreachable!("the reply to `Run`") };

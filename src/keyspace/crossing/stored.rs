@@ -17,7 +17,7 @@
 use super::Crossing;
 use super::delivery::Slot;
 use super::groups::Roster;
-use super::messages::{Delivery, Line, Reply, Request};
+use super::messages::{Delivery, Pair, Reply, Request};
 use super::share::Share;
 use crate::coded::Coded;
 use crate::places::{PARTITIONS, Part, place_of, token_at};
@@ -44,7 +44,7 @@ const PIECE_BYTES: usize = VALUE_BYTES_MAX / 2;
 const LISTED_AT_ONCE: usize = 1024;
 
 /// The pieces of each outbox row, by their indexes. The rows are in the order of their numbers.
-type Pieces = BTreeMap<(u64, Line), BTreeMap<u8, (Slot, Vec<u8>)>>;
+type Pieces = BTreeMap<(u64, Pair), BTreeMap<u8, (Slot, Vec<u8>)>>;
 
 /// What a start has read so far.
 #[derive(Default)]
@@ -123,7 +123,7 @@ impl Crossing {
         bytes.chunks(PIECE_BYTES).zip(0..).map(put).collect()
     }
 
-    pub(super) fn delete_row(&self, batch: &mut Batch, line: Line, slots: &[Slot], version: Version) {
+    pub(super) fn delete_row(&self, batch: &mut Batch, line: Pair, slots: &[Slot], version: Version) {
         slots.iter().for_each(|slot| batch.push(self.key(line.coordinator, &row_key(*slot)), Kind::Head, b"", &Record::tombstone(version)));
     }
 
@@ -176,9 +176,9 @@ impl Crossing {
         match (key.u8()?, key.rest()) {
             (MAP, _) if self.databases.is_full() => return Err(Malformed("too many parts for one core; start the node with more cores")),
             (MAP, &[volume]) if volume < VOLUMES => self.set_map(Part { partition, volume }, KeyMap::decode(value.rest())?),
-            (MARK, _) => self.lines.set_mark(Line { coordinator: key.u16()?, host: partition }, value.u64()?),
+            (MARK, _) => self.lines.set_mark(Pair { coordinator: key.u16()?, host: partition }, value.u64()?),
             (ROW, _) => {
-                let line = Line { coordinator: partition, host: value.u16()? };
+                let line = Pair { coordinator: partition, host: value.u16()? };
                 let row = loaded.pieces.entry((value.u64()?, line)).or_default();
                 row.insert(value.u8()?, (key.u32()?, value.rest().to_vec()));
             }

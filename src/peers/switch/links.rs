@@ -6,8 +6,8 @@
 use super::{Carrying, Switch};
 use crate::dial::{Attempt, LinkWish, TrafficClass, Unreached};
 use crate::dialler::{self, Dialler};
-use crate::line::Line;
 use crate::links::{At, Link, LinkState, Links};
+use crate::stream::Stream;
 use ringkv_base::drill;
 use ringkv_base::limits::{LINK_CONNECT_MS_MAX, LINKS_MAX};
 use ringkv_base::time::Mono;
@@ -68,7 +68,7 @@ impl Switch {
         group: GroupId,
         traffic: TrafficClass,
         is_watched: bool,
-    ) -> Result<Line, Unreached> {
+    ) -> Result<Stream, Unreached> {
         if node == self.network.me() {
             return Ok(self.open_over(None, group, is_watched));
         }
@@ -89,10 +89,10 @@ impl Switch {
     }
 
     /// Makes a new connection. It is returned only if the node runs an older release.
-    pub(crate) async fn call(&self, node: u64, group: GroupId) -> Result<Option<Line>, Unreached> {
+    pub(crate) async fn call(&self, node: u64, group: GroupId) -> Result<Option<Stream>, Unreached> {
         let called = self.io.within(CONNECT_MAX, self.greet_for(node, group, TrafficClass::Control)).await.unwrap_or(Err(None));
         let called = called.map_err(|refusal| Unreached::of(refusal.as_deref()))?;
-        Ok((!called.has_streams).then(|| Line::new(&self.io, called.socket, &called.rest)))
+        Ok((!called.has_streams).then(|| Stream::new(&self.io, called.socket, &called.rest)))
     }
 
     async fn greet_for(&self, node: u64, group: GroupId, traffic: TrafficClass) -> Attempt {

@@ -5,7 +5,7 @@ use super::log::{Change, Log, Row, State};
 use super::world::{Context, Wire};
 use super::{Bug, Key, PARTITIONS, Value, Violation};
 use crate::PartitionId;
-use crate::line::{Due, Fence, Guests, Line, LineId, Progress};
+use crate::line::{Due, Fence, Guests, LineId, LockEpochs, Progress};
 use crate::locks::{Claim, Locks, Owner, Verdict};
 use crate::outbox::Outbox;
 
@@ -54,7 +54,7 @@ pub(super) struct Leader {
     pub(super) log: Log,
     pub(super) locks: Locks,
     pub(super) guests: Guests,
-    pub(super) lines: [Line<Row>; PARTITIONS],
+    pub(super) lines: [LockEpochs<Row>; PARTITIONS],
     /// Replies that its own commands have not taken yet, each with its host.
     pub(super) replies: Vec<(usize, Owner, Reply)>,
     pending: Vec<Pending>,
@@ -62,7 +62,7 @@ pub(super) struct Leader {
 
 impl Leader {
     pub(super) fn new(partition: usize, term: u64, mut state: State, context: &Context) -> Leader {
-        let planted = if let Some(Bug::Line(planted)) = context.bug { Some(planted) } else { None };
+        let planted = if let Some(Bug::LockEpochs(planted)) = context.bug { Some(planted) } else { None };
         if context.has(Bug::ForgetsRowNumber) {
             state.last_row_number = state.rows.iter().flat_map(|rows| rows.keys().copied()).max().unwrap_or(0);
         }
@@ -73,7 +73,7 @@ impl Leader {
             for (number, row) in &state.rows[host] {
                 outbox.push(*number, 0, row.writes.len(), row.clone());
             }
-            let mut line = Line::new(term, state.fences[host], outbox);
+            let mut line = LockEpochs::new(term, state.fences[host], outbox);
             line.planted.bug = planted;
             line
         });

@@ -36,7 +36,7 @@ type Value = Vec<Name>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    Line(Planted),
+    LockEpochs(Planted),
     /// A younger command waits for an older one's lock.
     AlwaysWaits,
     /// A read of one key ignores locks.
@@ -113,19 +113,19 @@ fn every_planted_bug_is_found() {
     for (bug, violation, first_seed) in [
         (Bug::AlwaysWaits, NeverEnds, 0),
         (Bug::GetPassesLock, NotSerializable, 0),
-        (Bug::Line(Planted::ShowsUndecided), NotExactlyOnce, 59),
-        (Bug::Line(Planted::GuestNotLogged), NotExactlyOnce, 33),
+        (Bug::LockEpochs(Planted::ShowsUndecided), NotExactlyOnce, 59),
+        (Bug::LockEpochs(Planted::GuestNotLogged), NotExactlyOnce, 33),
         (Bug::NoNote, NotExactlyOnce, 4),
         (Bug::NoLease, NotSerializable, 616),
-        (Bug::Line(Planted::DeliversUndecided), NotExactlyOnce, 4),
-        (Bug::Line(Planted::NoMark), NotExactlyOnce, 31),
-        (Bug::Line(Planted::AcknowledgesEarly), NotExactlyOnce, 22),
+        (Bug::LockEpochs(Planted::DeliversUndecided), NotExactlyOnce, 4),
+        (Bug::LockEpochs(Planted::NoMark), NotExactlyOnce, 31),
+        (Bug::LockEpochs(Planted::AcknowledgesEarly), NotExactlyOnce, 22),
         (Bug::UnlocksAtBreak, NotExactlyOnce, 4),
-        (Bug::Line(Planted::SettlesEarly), NotExactlyOnce, 31),
-        (Bug::Line(Planted::KeepsRunning), NotExactlyOnce, 25),
-        (Bug::Line(Planted::OldLineTaken), NeverEnds, 0),
-        (Bug::Line(Planted::NoFence), NotExactlyOnce, 1259),
-        (Bug::Line(Planted::ServesUnsettled), NotExactlyOnce, 5),
+        (Bug::LockEpochs(Planted::SettlesEarly), NotExactlyOnce, 31),
+        (Bug::LockEpochs(Planted::KeepsRunning), NotExactlyOnce, 25),
+        (Bug::LockEpochs(Planted::OldLineTaken), NeverEnds, 0),
+        (Bug::LockEpochs(Planted::NoFence), NotExactlyOnce, 1259),
+        (Bug::LockEpochs(Planted::ServesUnsettled), NotExactlyOnce, 5),
         (Bug::PatientAtSeveral, NeverEnds, 0),
         (Bug::ChecksOwnerEarly, MisplacedKey, 1),
         (Bug::ScansOldPartitions, MisplacedKey, 128),

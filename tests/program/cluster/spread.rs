@@ -7,6 +7,7 @@ use crate::common::{BINARY, Folder, Node, becomes, one_core, run, two_cores};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::cell::Cell;
+use std::fs;
 use std::net::SocketAddr;
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -231,4 +232,32 @@ fn a_spread_node_grows_into_a_cluster_and_each_new_node_takes_its_share() {
         assert!(keys.iter().all(|keys| keys.abs_diff(KEYS / 4) < KEYS / 40), "{keys:?}");
     });
     is_filled(cluster.node(3));
+}
+
+/// The names of a node's own threads, and the number of its TCP sockets whose other end it holds, too.
+fn threads_and_self_sockets(node: &Node) -> (Vec<String>, usize) {
+    let entries = |name: &str| fs::read_dir(format!("/proc/{}/{name}", node.pid())).unwrap().flatten().map(|entry| entry.path());
+    let names = entries("task").filter_map(|task| fs::read_to_string(task.join("comm")).ok());
+    let held: Vec<_> = entries("fd").filter_map(|fd| fs::read_link(fd).ok()).collect();
+    let table = fs::read_to_string("/proc/net/tcp").unwrap();
+    let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let ends: Vec<_> = rows.filter(|row| held.contains(&format!("socket:[{}]", row[9]).into())).map(|row| (row[1], row[2])).collect();
+    assert!(!ends.is_empty());
+    (names.filter(|name| name.starts_with("ringkv")).collect(), ends.iter().filter(|(here, there)| ends.contains(&(there, here))).count())
+}
+
+#[test]
+fn partitions_need_no_thread_and_no_socket_of_their_own_also_with_more_cores_than_cpus() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let (folder, port) = (Folder::new(), free_ports(1)[0]);
+    let cores = ringkv::io::host::allowed_cpus().first_chunk().map_or("0-3".to_owned(), |[a, b, c, d]| format!("{a},{b},{c},{d}"));
+    let line = format!("--node-id 1 --founders 1=127.0.0.1:{port} --port {port} --gossip-port {} --cores {cores}", port + 1);
+    let node =
+        Node::start(&folder.data(), &line.split(' ').chain(["--memory", "256MiB", "--vnodes", "64", "--spin-us", "0"]).collect::<Vec<_>>());
+    fill(&node);
+    let (threads, _) = threads_and_self_sockets(&node);
+    answers(&node, &[("database spread 0", "+OK")]);
+    keys_at_rest(&node, 4);
+    is_filled(&node);
+    assert_eq!(threads_and_self_sockets(&node), (threads, 0));
 }

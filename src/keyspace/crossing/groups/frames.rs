@@ -14,7 +14,7 @@ use ringkv_command::db::Use;
 use ringkv_command::nodes::Subtrees;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
 use ringkv_spread::line::{Fence, LineId};
@@ -202,7 +202,7 @@ impl Frame {
     }
 
     /// The next message. None: the connection has ended, is silent, or carries nonsense.
-    pub(super) async fn receive(line: &mut Line) -> Option<Frame> {
+    pub(super) async fn receive(line: &mut Stream) -> Option<Frame> {
         let mut pieces = Vec::new();
         while pieces.len() < MESSAGE_BYTES_MAX {
             let (has_more, piece) = line.receive_watched(SILENT_AFTER).await?.split_first()?;

@@ -3,7 +3,7 @@
 //! A new leader has lost the locks of the last one. So it locks all its keys, until each coordinator that its log names as a *guest* has
 //! opened a line and sent its outbox.
 
-use super::super::messages::{Delivery, Line, Reply, Request};
+use super::super::messages::{Delivery, Pair, Reply, Request};
 use super::super::{Answered, Crossing};
 use super::cluster_down;
 use super::frames::{Frame, PULSE_EVERY};
@@ -16,7 +16,7 @@ use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Class, Socket};
-use ringkv_peers::line::Line as Connection;
+use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
 use ringkv_spread::line::Progress;
@@ -116,7 +116,7 @@ impl Crossing {
     }
 
     /// Serves the connection from another group's leader, until it ends or the next one comes.
-    pub async fn take_link(self: Rc<Crossing>, from: GroupId, mut connection: Connection) {
+    pub async fn take_link(self: Rc<Crossing>, from: GroupId, mut connection: Stream) {
         let groups = self.groups();
         let Some(Frame::Hello(term)) = Frame::receive(&mut connection).await else { return };
         let last = groups.visitors.borrow().get(&from).cloned();
@@ -176,7 +176,7 @@ impl Crossing {
     async fn hear_guest(self: &Rc<Crossing>, from: GroupId, visitor: &Rc<Visitor>, frame: Frame) -> Option<()> {
         let groups = self.groups();
         let has_line = groups.guests.borrow().current(from).is_some();
-        let line = |host| Line { coordinator: from, host };
+        let line = |host| Pair { coordinator: from, host };
         match frame {
             Frame::Pulse => {}
             Frame::Word(word) => self.databases.shared.observer()?.hear_group(&word).ok()?,

@@ -14,7 +14,7 @@ use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Socket};
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
-use ringkv_spread::line::{Due, Fence, Line};
+use ringkv_spread::line::{Due, Fence, LockEpochs};
 use ringkv_spread::map::KeyMap;
 use ringkv_spread::outbox::Outbox;
 use ringkv_wire::relay::Purpose;
@@ -51,7 +51,7 @@ struct Asked {
 pub(in crate::crossing) struct Link {
     group: GroupId,
     pub(super) watcher: Rc<LeaderWatcher>,
-    pub line: RefCell<Line<Posted>>,
+    pub line: RefCell<LockEpochs<Posted>>,
     tenure: RefCell<Rc<Tenure>>,
     is_up: Cell<bool>,
     /// What is sent next. Without a connection it has only words for the first group.
@@ -171,7 +171,7 @@ impl Crossing {
         let groups = self.groups();
         debug_assert_ne!(group, groups.me);
         let (tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work) = Default::default();
-        let (watcher, line) = (groups.watcher.of(group), RefCell::new(Line::new(groups.leading.term, fence, outbox)));
+        let (watcher, line) = (groups.watcher.of(group), RefCell::new(LockEpochs::new(groups.leading.term, fence, outbox)));
         let link = Rc::new(Link { group, watcher, line, tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work });
         groups.links.borrow_mut().insert(group, link.clone());
         drop(self.common.io.spawn(Class::Foreground, self.clone().keep_linked(link.clone())));

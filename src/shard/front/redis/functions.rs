@@ -15,7 +15,7 @@ use ringkv_command::glob::{self, fits};
 use ringkv_command::strings::integer;
 use ringkv_command::table::{Action, Server};
 use ringkv_engine::EngineError;
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_script::library::{Change, Libraries, Library};
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -212,7 +212,7 @@ pub(super) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs) -> Re
 }
 
 /// Stores what differs, as one record, and waits until it is durable: functions are never less so than that.
-async fn store_functions(redis: &Redis, database: &Database, old: &Libraries, new: &Libraries) -> Result<(), EngineError> {
+async fn store_functions(redis: &Redis, database: &DatabasePart, old: &Libraries, new: &Libraries) -> Result<(), EngineError> {
     let is_new = |library: &&Rc<Library>| old.by_name.get(&library.name).is_none_or(|known| known.code != library.code);
     let stored = database.commit_rows(true, |batch, version| {
         for name in old.by_name.keys().filter(|name| !new.by_name.contains_key(*name)) {

@@ -9,7 +9,7 @@ use ringkv_command::{lists, sorted_sets};
 use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::commands::Commands;
 use ringkv_keyspace::crossing::messages::Wishes;
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::Work;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_spread::locks::Mode;
@@ -21,7 +21,7 @@ use std::rc::Rc;
 ///
 /// # Errors
 /// Of the disk.
-pub(crate) async fn put_back(redis: &Redis, database: &Rc<Database>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
+pub(crate) async fn put_back(redis: &Redis, database: &Rc<DatabasePart>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
     let Some((run, words)) = undo(waiter.action, waiter.args.args(), answer) else { return Ok(()) };
     let mut job = Forwarded { number: database.number.get(), writes: true, ..Forwarded::default() };
     job.program.push(Work::Pure(run), words.args().iter());

@@ -10,7 +10,7 @@ use ringkv_command::db::{New, Space, Writes};
 use ringkv_command::keys::type_of;
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::{Portion, Step, Work};
 use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, is_nothing, storage_error};
 use ringkv_keyspace::view::Guard;
@@ -27,7 +27,7 @@ enum Obstacle {
 }
 
 /// Something was written: whoever waits for it takes it now.
-pub(super) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<Database>, writes: &Writes) {
+pub(super) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes) {
     let lines = redis.waiters.of(database.index);
     if lines.is_empty() {
         return;
@@ -39,12 +39,12 @@ pub(super) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<Database>, writes: 
 }
 
 /// The same after a change to a whole database.
-pub(super) fn serve_all_waiters(redis: &Rc<Redis>, database: &Rc<Database>) {
+pub(super) fn serve_all_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>) {
     redis.waiters.of(database.index).all_changed();
     serve_ready(redis, database);
 }
 
-pub(super) fn serve_ready(redis: &Rc<Redis>, database: &Rc<Database>) {
+pub(super) fn serve_ready(redis: &Rc<Redis>, database: &Rc<DatabasePart>) {
     let lines = redis.waiters.of(database.index);
     if lines.is_serving.replace(true) {
         return;
@@ -62,7 +62,7 @@ pub(super) fn serve_ready(redis: &Rc<Redis>, database: &Rc<Database>) {
 }
 
 /// Serves those who wait at a key once what is in the way is gone.
-async fn serve_later(redis: Rc<Redis>, database: Rc<Database>, key: Vec<u8>, mut attempt: Attempt, mut obstacle: Obstacle) {
+async fn serve_later(redis: Rc<Redis>, database: Rc<DatabasePart>, key: Vec<u8>, mut attempt: Attempt, mut obstacle: Obstacle) {
     let waiters = &redis.waiters;
     let lines = waiters.of(database.index);
     // There was nothing for these, which took long to find out. Should the key change meanwhile, it is looked at again.
@@ -98,7 +98,7 @@ async fn serve_later(redis: Rc<Redis>, database: Rc<Database>, key: Vec<u8>, mut
 }
 
 /// Serves those who wait at a key, as long as there is something for them. There is nothing for `passed`.
-fn serve_key(redis: &Rc<Redis>, database: &Rc<Database>, key: &[u8], attempt: &Attempt, passed: &[Rc<Waiter>]) -> Result<(), Obstacle> {
+fn serve_key(redis: &Rc<Redis>, database: &Rc<DatabasePart>, key: &[u8], attempt: &Attempt, passed: &[Rc<Waiter>]) -> Result<(), Obstacle> {
     let lines = redis.waiters.of(database.index);
     for wish in lines.wishes(key) {
         let mut turn = 0;
@@ -122,7 +122,7 @@ fn serve_key(redis: &Rc<Redis>, database: &Rc<Database>, key: &[u8], attempt: &A
 /// Runs a waiting client's command. False: there is nothing for those who want the same.
 fn serve(
     redis: &Rc<Redis>,
-    database: &Rc<Database>,
+    database: &Rc<DatabasePart>,
     (key, wish): (&[u8], &Wish),
     waiter: &Waiter,
     attempt: &Attempt,
@@ -164,7 +164,7 @@ fn serve(
 }
 
 /// The same for a command that takes long. Its client may go meanwhile.
-async fn serve_long(redis: &Rc<Redis>, database: &Rc<Database>, waiter: &Waiter) -> Result<bool, EngineError> {
+async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter) -> Result<bool, EngineError> {
     let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
     let is_resp3 = waiter.client.about.borrow().is_resp3;
     waiter.client.note_doubt();
@@ -198,12 +198,12 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<Database>, waiter: &Waiter)
 }
 
 /// The command needs a key of another partition, so its session runs it again.
-fn send_away(redis: &Redis, database: &Database, waiter: &Waiter) {
+fn send_away(redis: &Redis, database: &DatabasePart, waiter: &Waiter) {
     redis.waiters.remove(database.index, waiter);
     waiter.send_away();
 }
 
-fn give_error(redis: &Redis, database: &Database, waiter: &Waiter, error: &EngineError) {
+fn give_error(redis: &Redis, database: &DatabasePart, waiter: &Waiter, error: &EngineError) {
     // It may have given up meanwhile.
     if waiter.is_in_line.get() {
         redis.waiters.give(database.index, waiter, Receipt::FULFILLED, format!("-{}\r\n", storage_error(error)).into_bytes());

@@ -47,7 +47,7 @@ use crate::front::shard::Shard;
 use access::Access;
 use blocking::{Behind, Blocking, wait_seconds, with_last_ids};
 use bundle::Pipeline;
-use executor::{Carried, Executor};
+use executor::{Carried, CommandRunner};
 use messages::{stop_listening, subscribe, unsubscribe};
 use output::End;
 use ringkv_acl::DEFAULT;
@@ -59,7 +59,7 @@ use ringkv_command::streams;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::{Io, Socket};
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Step, Work};
@@ -100,14 +100,14 @@ fn small<F>(handled: F) -> F {
 
 /// One connection on one core. The session dispatches; its parts hold the state and do the work.
 ///
-/// `read` is the loop. It passes each request to `handle`, then `is_allowed` and `carry_out` follow. Commands on keys go to the `Executor`,
-/// and all others to `own`.
+/// `read` is the loop. It passes each request to `handle`, then `is_allowed` and `carry_out` follow. Commands on keys go to the
+/// `CommandRunner`, and all others to `own`.
 struct Session {
     shard: Rc<Shard>,
     redis: Rc<Redis>,
     client: Rc<Client>,
     access: Access,
-    executor: Executor,
+    executor: CommandRunner,
     transaction: Transaction,
     pipeline: Pipeline,
     scatter: scatter::Scatter,
@@ -116,7 +116,7 @@ struct Session {
 }
 
 impl Session {
-    fn new(shard: Rc<Shard>, client: Rc<Client>, database: Rc<Database>) -> Session {
+    fn new(shard: Rc<Shard>, client: Rc<Client>, database: Rc<DatabasePart>) -> Session {
         let redis = shard.redis.clone();
         let names = client.about.borrow().all_names();
         for (kind, name) in &names {
@@ -127,7 +127,7 @@ impl Session {
         redis.monitors.set(&client, is_monitor);
         Session {
             access: Access::new(&shard, client.clone()),
-            executor: Executor::new(redis.clone(), client.clone(), database),
+            executor: CommandRunner::new(redis.clone(), client.clone(), database),
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
             scatter: scatter::Scatter::default(),

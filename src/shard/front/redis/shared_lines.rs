@@ -12,7 +12,7 @@ use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_cluster::groups::GroupId;
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
-use ringkv_peers::line;
+use ringkv_peers::stream::Stream;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::flow::budget::Budget;
 use ringkv_wire::relay::{Introduction, SessionState, Sharing};
@@ -158,7 +158,7 @@ impl Job {
 
 /// Each client has at most one job on a line.
 #[derive(Default)]
-struct Line {
+struct Lane {
     jobs: RefCell<VecDeque<Rc<Job>>>,
     work: Signal,
     /// The last round of reads was lost.
@@ -168,7 +168,7 @@ struct Line {
 /// The shared lines of a core.
 #[derive(Default)]
 pub(crate) struct SharedLines {
-    lines: RefCell<BTreeMap<LineKey, Rc<Line>>>,
+    lines: RefCell<BTreeMap<LineKey, Rc<Lane>>>,
     /// By group and node.
     to_replicas: RefCell<BTreeMap<(GroupId, u64), Rc<Pool>>>,
 }
@@ -176,7 +176,7 @@ pub(crate) struct SharedLines {
 /// The lines to one replica: see `nearest`. Each takes one question at a time.
 pub(crate) struct Pool {
     pub turns: Rc<Budget>,
-    pub idle: RefCell<Vec<line::Line>>,
+    pub idle: RefCell<Vec<Stream>>,
 }
 
 impl SharedLines {
@@ -189,7 +189,7 @@ impl SharedLines {
     pub(crate) fn send(self: &Rc<SharedLines>, watcher: &Rc<LeaderWatcher>, key: LineKey, requests: Messages) -> Rc<Job> {
         let mut lines = self.lines.borrow_mut();
         let line = lines.entry(key).or_insert_with(|| {
-            let line = Rc::new(Line::default());
+            let line = Rc::new(Lane::default());
             drop(watcher.io.spawn(Class::Foreground, self.clone().keep_sending(watcher.of(key.group), key, line.clone())));
             line
         });
@@ -200,7 +200,7 @@ impl SharedLines {
         job
     }
 
-    async fn keep_sending(self: Rc<SharedLines>, watcher: Rc<LeaderWatcher>, key: LineKey, line: Rc<Line>) {
+    async fn keep_sending(self: Rc<SharedLines>, watcher: Rc<LeaderWatcher>, key: LineKey, line: Rc<Lane>) {
         let LineKey { used, database, is_resp3, user, .. } = key;
         let state = SessionState { database, is_resp3, user, is_known: true, ..SessionState::default() };
         let sharing = if let LineUse::Shared(sharing) = used { Some(sharing) } else { None };
@@ -261,7 +261,7 @@ async fn run_round(upstream: &mut Upstream, requests: &[u8], answers: &mut Vec<u
     }
 }
 
-impl Line {
+impl Lane {
     /// Fills a round from the first jobs, and returns how many those are.
     fn next_round(&self, round: &mut Vec<u8>, jobs_max: usize) -> usize {
         round.clear();
@@ -303,7 +303,7 @@ impl Line {
 mod tests {
     use super::*;
 
-    fn job_on(line: &Line, requests: &[&str]) -> Rc<Job> {
+    fn job_on(line: &Lane, requests: &[&str]) -> Rc<Job> {
         let mut messages = Messages::default();
         requests.iter().for_each(|request| messages.push(request.as_bytes()));
         let (answers, outcome, ended, is_sent) = Default::default();
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn what_a_round_leaves_is_sent_again_and_handed_back_only_if_it_comes_first() {
-        let (line, mut round) = (Line::default(), Vec::new());
+        let (line, mut round) = (Lane::default(), Vec::new());
         let jobs = [job_on(&line, &["a"]), job_on(&line, &["b", "c", "d"]), job_on(&line, &["e"])];
         let ended = || jobs.each_ref().map(|job| job.outcome.borrow().is_some());
         assert_eq!((line.next_round(&mut round, 9), &round[..]), (3, &b"abcde"[..]));

@@ -14,7 +14,7 @@ use super::Redis;
 use super::words::{Question, SwapQuestion, Told, Word};
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_engine::{EngineError, KeyRef};
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::volumes::Volumes;
 use std::rc::Rc;
 
@@ -24,7 +24,7 @@ const STORED: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, 
 const IS_SPREAD: &str = "ERR a cluster cannot swap a spread database; gather it first with `ringkv database gather`";
 
 /// A database of this core, or the core that has it. Waits for the end of a swap.
-pub(super) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<Database>, u16> {
+pub(super) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<DatabasePart>, u16> {
     let swaps = &redis.swaps;
     swaps.over.until(|| swaps.held.borrow().is_empty()).await;
     redis.databases.get(number).cloned().ok_or_else(|| redis.databases.core_of(number))

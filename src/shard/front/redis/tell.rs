@@ -15,7 +15,7 @@ use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_io::Boxed;
 use ringkv_io::signal::race;
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::observer::Observer;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, Args};
@@ -28,7 +28,7 @@ use std::sync::Arc;
 const EXPIRED_MAX: usize = 100_000;
 
 impl Observer for Redis {
-    fn committed(self: Rc<Redis>, database: &Rc<Database>, writes: &Writes, receipt: Receipt) {
+    fn committed(self: Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes, receipt: Receipt) {
         announce(&self, database.number.get(), writes, receipt);
         self.tracking.wrote(database, writes, receipt);
         serve_waiters(&self, database, writes);
@@ -38,16 +38,16 @@ impl Observer for Redis {
         announce(self, self.databases.volumes().number_of(volume), writes, receipt);
     }
 
-    fn delivered(self: Rc<Redis>, database: &Rc<Database>, writes: &Writes, by: u64, receipt: Receipt) {
+    fn delivered(self: Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes, by: u64, receipt: Receipt) {
         self.tracking.wrote_as(by, writes, receipt);
         serve_waiters(&self, database, writes);
     }
 
-    fn emptied(self: Rc<Redis>, database: &Rc<Database>) {
+    fn emptied(self: Rc<Redis>, database: &Rc<DatabasePart>) {
         serve_all_waiters(&self, database);
     }
 
-    fn moved(&self, database: &Database, places: &Range<u64>) {
+    fn moved(&self, database: &DatabasePart, places: &Range<u64>) {
         self.tracking.moved(places, |key| !database.owns(key));
         self.waiters.send_away_if(database.index, |waiter| !waiter.keys().all(|key| database.owns(key)));
     }

@@ -14,7 +14,7 @@ use ringkv_base::record::SLOT_BITS;
 use ringkv_command::db::{Space, Writes};
 use ringkv_command::table::{Flag, find};
 use ringkv_io::Class;
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::Step;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
@@ -132,7 +132,7 @@ impl Tracking {
     }
 
     /// A client's commands are about to run. Where it keeps copies of what they read, that is noted at the database.
-    pub(crate) fn begin<'a>(&self, client: &Client, database: &Database, steps: impl Iterator<Item = Step<'a>>) {
+    pub(crate) fn begin<'a>(&self, client: &Client, database: &DatabasePart, steps: impl Iterator<Item = Step<'a>>) {
         self.acting.set(client.about.borrow().id);
         if !client.keeps_reads() {
             return;
@@ -149,7 +149,7 @@ impl Tracking {
     }
 
     /// They have run.
-    pub(crate) fn end(&self, database: &Database) {
+    pub(crate) fn end(&self, database: &DatabasePart) {
         self.acting.set(0);
         if self.is_reading.take() {
             database.reads.take();
@@ -157,7 +157,7 @@ impl Tracking {
     }
 
     /// Commands have run: remembers what they read, and tells who keeps copies of what they wrote.
-    pub(crate) fn wrote(&self, database: &Database, writes: &Writes, receipt: Receipt) {
+    pub(crate) fn wrote(&self, database: &DatabasePart, writes: &Writes, receipt: Receipt) {
         let by = self.acting.get();
         if self.is_reading.get()
             && let Some(reads) = database.reads.borrow_mut().as_mut()

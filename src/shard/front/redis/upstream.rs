@@ -13,7 +13,7 @@
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_io::signal::{Either, either};
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
 use ringkv_runtime::conn::move_behind;
 use ringkv_runtime::flow::budget::{Budget, Reservation};
@@ -132,7 +132,7 @@ impl Round {
 pub struct Upstream {
     watcher: Rc<LeaderWatcher>,
     client: Introduction,
-    line: Option<Line>,
+    line: Option<Stream>,
     /// The term in which the client was last served.
     term: u64,
     /// What the client has sent from the beginning of the round's first request on.
@@ -279,7 +279,7 @@ impl Upstream {
     }
 
     /// None: that node does not lead.
-    async fn introduce(&mut self, leader: Leader) -> Option<Result<Line, Stranded>> {
+    async fn introduce(&mut self, leader: Leader) -> Option<Result<Stream, Stranded>> {
         let io = self.watcher.io.clone();
         loop {
             let wait = self.round.as_ref().and_then(|round| round.wait(io.now()));

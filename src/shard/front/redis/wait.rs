@@ -120,7 +120,7 @@ pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> V
 
 /// All who wait on a core.
 pub(crate) struct Waiters {
-    /// By `Database::index`.
+    /// By `DatabasePart::index`.
     databases: Box<[OnceCell<Box<Lines>>]>,
     last_turn: Cell<u64>,
     count: Cell<usize>,

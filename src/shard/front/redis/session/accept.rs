@@ -16,7 +16,7 @@ use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
 use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_keyspace::figures::Count;
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
 use ringkv_runtime::mailbox::{Letter, Mail};
@@ -175,7 +175,7 @@ fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, (about, is
 }
 
 /// A client that a node relays to this one, which leads in `term`.
-pub fn take_relayed(shard: Rc<Shard>, line: Line, client: &Introduction, term: u64) -> ringkv_io::Boxed<'_, ()> {
+pub fn take_relayed(shard: Rc<Shard>, line: Stream, client: &Introduction, term: u64) -> ringkv_io::Boxed<'_, ()> {
     Box::pin(async move {
         let counted = Counted::new(&shard.common);
         // The commands of a shared line never cross, so they keep no group from ending.

@@ -1,6 +1,6 @@
 //! Blocking commands (BLPOP and the like, XREAD and XREADGROUP with BLOCK), WAIT, and waiting for the end of CLIENT PAUSE.
 
-use super::executor::{Carried, Executor, SessionError, Steps};
+use super::executor::{Carried, CommandRunner, SessionError, Steps};
 use super::output::End;
 use super::rounds::Waiting;
 use super::routing::Route;
@@ -50,7 +50,7 @@ pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
 }
 
 /// Replaces `$` and `+` in XREAD by ids, so that entries added during the wait come after them.
-pub(super) async fn with_last_ids(executor: &mut Executor, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
+pub(super) async fn with_last_ids(executor: &mut CommandRunner, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
     if args.is(0, "xreadgroup") || !args.iter().any(|word| matches!(word, b"$" | b"+")) {
         return Ok(args.to_owned());
     }
@@ -98,7 +98,7 @@ impl Blocking {
     /// form.
     pub(super) async fn run_or_wait(
         &mut self,
-        executor: &mut Executor,
+        executor: &mut CommandRunner,
         row: &CommandSpec,
         run: Command,
         seconds: Result<Option<f64>, &'static str>,
@@ -165,7 +165,7 @@ impl Blocking {
 
     /// Decides how a command waits in a spread database. If its keys lie in one partition, it waits in line there, and its connection
     /// moves to that core. Otherwise it gets a watch, and is tried again whenever one of its keys is written.
-    fn watch_for(&self, executor: &mut Executor, steps: &[Step<'_>]) -> Result<Option<Watch>, SessionError> {
+    fn watch_for(&self, executor: &mut CommandRunner, steps: &[Step<'_>]) -> Result<Option<Watch>, SessionError> {
         // While keys move, a line in one partition could miss them.
         let is_moving = executor.redis.databases.map(executor.database.volume).is_moving();
         match executor.route(Steps::Few(steps)) {
@@ -181,7 +181,7 @@ impl Blocking {
     /// Runs the form of a command that does not wait. Returns the offset of its answer, and false if it was only checked for errors.
     async fn try_first(
         &self,
-        executor: &mut Executor,
+        executor: &mut CommandRunner,
         row: &CommandSpec,
         (run, args): (Command, Args<'_>),
         wishes: &[(Vec<u8>, Wish)],
@@ -218,7 +218,7 @@ impl Blocking {
     }
 
     /// Waits until the client is served and its answer is durable. It keeps reading the socket, to notice when the client leaves.
-    async fn wait(&mut self, executor: &Executor, waiter: &Waiter, waiting: Waiting<'_>) -> WaitEnd {
+    async fn wait(&mut self, executor: &CommandRunner, waiter: &Waiter, waiting: Waiting<'_>) -> WaitEnd {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
         let until = (waiting.until < FOREVER).then_some(waiting.until);
         let mut marking = pin!(waiting.keep_marking(executor));
@@ -267,7 +267,7 @@ impl Blocking {
     }
 
     /// WAIT and WAITAOF. They do not wait for more replicas than there are, so a node by itself waits only for its own disk.
-    pub(super) async fn wait_for_copies(&self, executor: &mut Executor, args: Args<'_>) -> Carried {
+    pub(super) async fn wait_for_copies(&self, executor: &mut CommandRunner, args: Args<'_>) -> Carried {
         let copies = match Copies::parse(args) {
             Ok(copies) => copies,
             Err(error) => {
@@ -321,7 +321,7 @@ impl Blocking {
     }
 
     /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.
-    pub(super) async fn wait_out_pause(&mut self, executor: &mut Executor, transaction: &Transaction, row: &CommandSpec) {
+    pub(super) async fn wait_out_pause(&mut self, executor: &mut CommandRunner, transaction: &Transaction, row: &CommandSpec) {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
         let has_writes =
             matches!(row.how, How::Own(Server::Exec)) && transaction.queue.as_ref().is_some_and(|queue| queue.queued.may_write);
@@ -355,7 +355,7 @@ impl Blocking {
     }
 }
 
-async fn end_wait(executor: &mut Executor, waiter: &Waiter, end: WaitEnd) -> Carried {
+async fn end_wait(executor: &mut CommandRunner, waiter: &Waiter, end: WaitEnd) -> Carried {
     match end {
         WaitEnd::Given(receipt, bytes) => {
             executor.output.depend_on(receipt);

@@ -5,7 +5,7 @@
 //! first such read. Scripts count as writes.
 
 use super::access::Access;
-use super::executor::{Executor, Steps};
+use super::executor::{CommandRunner, Steps};
 use super::transaction::Transaction;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Wants;
@@ -14,7 +14,7 @@ use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::tree::is_same;
 use ringkv_command::words::row_of;
 use ringkv_engine::PREFETCH_MAX;
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::{Attempt, Bundle};
@@ -38,7 +38,7 @@ fn kind_of(row: &CommandSpec) -> Option<Bundle> {
 
 /// Whether the client may run such commands now, and nobody could tell that they ran as a bundle. That excludes transactions and monitors.
 #[inline]
-pub(super) fn may_bundle(executor: &Executor, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
+pub(super) fn may_bundle(executor: &CommandRunner, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
     let (client, database, redis) = (&executor.client, &executor.database, &executor.redis);
     let is_plain = !transaction.is_open() && client.wants.get() == Wants::All && !client.conn.is_listening();
     let is_served = client.about.borrow().is_known && !access.is_elsewhere() && !executor.is_swapped();
@@ -62,7 +62,7 @@ impl Pipeline {
     /// Prefetches the keys of the next requests into the CPU cache, because a cache miss costs as much as the rest of a small request.
     ///
     /// `prefetched` requests are covered already. Returns how many are covered after the next one. The parsed words stay in `ahead`.
-    pub(super) fn prefetch(&mut self, database: &Database, reader: &RequestReader, prefetched: usize) -> usize {
+    pub(super) fn prefetch(&mut self, database: &DatabasePart, reader: &RequestReader, prefetched: usize) -> usize {
         self.ahead.clear();
         if prefetched > 0 {
             return prefetched - 1;
@@ -83,7 +83,7 @@ impl Pipeline {
     /// Runs up to `count` of the next requests as a bundle, and returns how many ran. 0 means that the next one must run by itself.
     pub(super) fn run_bundle(
         &mut self,
-        executor: &mut Executor,
+        executor: &mut CommandRunner,
         access: &Access,
         transaction: &Transaction,
         reader: &mut RequestReader,
@@ -146,7 +146,7 @@ impl Pipeline {
     /// Runs the bundle, and returns how many of its commands ran.
     fn run_these(
         &mut self,
-        executor: &mut Executor,
+        executor: &mut CommandRunner,
         access: &Access,
         transaction: &Transaction,
         (reader, ahead): (&RequestReader, &Ahead),

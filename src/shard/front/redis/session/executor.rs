@@ -8,7 +8,7 @@ use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
 use ringkv_base::time::Mono;
 use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::transaction::Stop;
-use ringkv_keyspace::database::Database;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::{Portion, Step};
 use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
 use ringkv_keyspace::turns::Alone;
@@ -93,11 +93,11 @@ impl<'a> Steps<'a> {
 }
 
 /// The part of a session that commands run in. `run` is the usual entry; it calls `try_steps` until nothing is missing.
-pub(super) struct Executor {
+pub(super) struct CommandRunner {
     pub redis: Rc<Redis>,
     pub client: Rc<Client>,
     /// The selected database, or a part of it on this core.
-    pub database: Rc<Database>,
+    pub database: Rc<DatabasePart>,
     pub output: Output,
     /// Set while a read-only command runs for a client that watches no key. It may then see a key's last durable value, not the newest.
     pub may_be_older: bool,
@@ -108,10 +108,10 @@ pub(super) struct Executor {
     pub habit: Habit,
 }
 
-impl Executor {
-    pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<Database>) -> Executor {
+impl CommandRunner {
+    pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<DatabasePart>) -> CommandRunner {
         let output = Output::new(client.clone(), &redis.common.engine);
-        Executor { redis, client, database, output, may_be_older: false, deadline: None, watched: Vec::new(), habit: Habit::default() }
+        CommandRunner { redis, client, database, output, may_be_older: false, deadline: None, watched: Vec::new(), habit: Habit::default() }
     }
 
     /// Evicts keys from a database that has reached its memory limit. Callers on the hot path check `room.is_enough` first. A script may
@@ -119,7 +119,7 @@ impl Executor {
     ///
     /// # Errors
     /// The database is full and no key may be evicted, or the disk failed.
-    pub(super) async fn find_room(&mut self, database: &Rc<Database>, is_script: bool) -> Result<(), String> {
+    pub(super) async fn find_room(&mut self, database: &Rc<DatabasePart>, is_script: bool) -> Result<(), String> {
         if database.room.is_enough(self.redis.shared.limit.get()) {
             return Ok(());
         }
@@ -155,7 +155,7 @@ impl Executor {
     /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.
     pub(super) fn try_steps(
         &mut self,
-        database: &Rc<Database>,
+        database: &Rc<DatabasePart>,
         steps: Steps<'_>,
         attempt: &Attempt,
         loads: usize,

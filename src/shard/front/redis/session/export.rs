@@ -3,7 +3,7 @@
 //! No stream of changes follows the file, so a replica would go stale without notice. Therefore SYNC is refused unless the client has said
 //! `REPLCONF rdb-only 1`. The file is sent as a diskless Redis master sends it: `$EOF:`, a random mark, the file, and the mark again.
 
-use super::executor::Executor;
+use super::executor::CommandRunner;
 use super::output::End;
 use crate::front::redis::Redis;
 use crate::front::redis::server::alone::NO_REPLICAS;
@@ -41,7 +41,7 @@ pub(super) struct Wish {
 }
 
 /// SYNC, PSYNC or REPLCONF.
-pub(super) async fn sync(executor: &mut Executor, wish: &mut Wish, args: Args<'_>) {
+pub(super) async fn sync(executor: &mut CommandRunner, wish: &mut Wish, args: Args<'_>) {
     let done = if args.is(0, "replconf") {
         configure(wish, args).map(|()| executor.output.answer().ok())
     } else if args.is(0, "sync") && wish.is_file_only && executor.deadline.is_none() {
@@ -75,7 +75,7 @@ fn configure(wish: &mut Wish, args: Args<'_>) -> Done {
 ///
 /// # Errors
 /// The file has not begun.
-async fn export(executor: &mut Executor, wish: Wish) -> Done {
+async fn export(executor: &mut CommandRunner, wish: Wish) -> Done {
     if executor.redis.common.engine.has_journal()
         && !wish.is_functions_only
         && executor.redis.databases.numbered().any(|it| !it.map().is_plain())
@@ -104,7 +104,7 @@ async fn export(executor: &mut Executor, wish: Wish) -> Done {
     Ok(())
 }
 
-async fn send_file(executor: &mut Executor, cores: &Cores, wish: Wish, contents: Contents, libraries: &[Arc<[u8]>]) -> Done {
+async fn send_file(executor: &mut CommandRunner, cores: &Cores, wish: Wish, contents: Contents, libraries: &[Arc<[u8]>]) -> Done {
     let io = executor.redis.common.io.clone();
     let mark = format!("{:016x}{:016x}{:08x}", io.random_u64(), io.random_u64(), io.random_u64() as u32);
     send(executor, format!("$EOF:{mark}\r\n").into_bytes()).await?;
@@ -129,7 +129,7 @@ async fn send_file(executor: &mut Executor, cores: &Cores, wish: Wish, contents:
 }
 
 /// Sends bytes, and waits until few are left unread.
-async fn send(executor: &mut Executor, bytes: Vec<u8>) -> Done {
+async fn send(executor: &mut CommandRunner, bytes: Vec<u8>) -> Done {
     executor.output.bytes = bytes;
     executor.output.give();
     let (conn, io) = (&executor.client.conn, &executor.redis.common.io);

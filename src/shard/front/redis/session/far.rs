@@ -1,6 +1,6 @@
 //! Commands that other cores take part in: MOVE, COPY to another database, FLUSHDB, FLUSHALL, DATABASE, CLIENT LIST and CLIENT KILL.
 
-use super::executor::{Carried, Executor, Steps};
+use super::executor::{Carried, CommandRunner, Steps};
 use super::output::End;
 use super::routing::Route;
 use crate::front::redis::server::{KillWho, ListWho, in_order};
@@ -14,7 +14,7 @@ use ringkv_wire::resp::Args;
 use std::sync::Arc;
 
 /// MOVE or COPY.
-pub(super) async fn between(executor: &mut Executor, row: &'static CommandSpec, run: Command, args: Args<'_>) -> Carried {
+pub(super) async fn between(executor: &mut CommandRunner, row: &'static CommandSpec, run: Command, args: Args<'_>) -> Carried {
     let target = target_of(args);
     if target == Ok(None) {
         return executor.run(&[Step { run: Work::Pure(run), args }], Some(args.bytes())).await.map(drop);
@@ -29,13 +29,13 @@ pub(super) async fn between(executor: &mut Executor, row: &'static CommandSpec, 
 }
 
 /// Runs MOVE, COPY, FLUSHDB or FLUSHALL as a crossing command.
-pub(super) async fn across(executor: &mut Executor, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+pub(super) async fn across(executor: &mut CommandRunner, row: &'static CommandSpec, args: Args<'_>) -> Carried {
     executor.output.give();
     Box::pin(executor.run_elsewhere(Route::Crossing, &|| false, Steps::Few(&[Step { run: Work::Own(row), args }]), true)).await.map(drop)
 }
 
 /// DATABASE.
-pub(super) async fn database(executor: &mut Executor, args: Args<'_>) -> Carried {
+pub(super) async fn database(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
     executor.output.give();
     let told = executor.redis.ask_core(0, Question::Database(Arc::new(args.to_owned()))).await?;
     executor.add_replies(&told.text);
@@ -43,7 +43,7 @@ pub(super) async fn database(executor: &mut Executor, args: Args<'_>) -> Carried
 }
 
 /// CLIENT LIST, CLIENT KILL and CLIENT UNBLOCK.
-pub(super) async fn clients(executor: &mut Executor, args: Args<'_>) -> Carried {
+pub(super) async fn clients(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
     let (redis, words) = (executor.redis.clone(), Arc::new(args.to_owned()));
     if args.is(1, "list") {
         match ListWho::parse(args) {

@@ -3,7 +3,7 @@
 
 use super::Session;
 use super::blocking::Restart;
-use super::executor::{Carried, Executor};
+use super::executor::{Carried, CommandRunner};
 use super::output::End;
 use super::transaction::{Queue, Queued};
 use crate::front::redis::client::{Client, Wants};
@@ -116,7 +116,7 @@ impl Session {
     }
 }
 
-pub(super) async fn swap_databases(executor: &mut Executor, args: Args<'_>) -> Carried {
+pub(super) async fn swap_databases(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
     let numbers = match numbers_of(args) {
         Ok(numbers) => numbers,
         Err(text) => {

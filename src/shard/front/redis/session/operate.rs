@@ -1,6 +1,6 @@
 //! Commands by which operators look at the node and steer it: those that wait for other cores or for the disk.
 
-use super::executor::{Executor, SessionError};
+use super::executor::{CommandRunner, SessionError};
 use super::output::End;
 use crate::front::redis::facts::Facts;
 use crate::front::redis::measure::KEEPER;
@@ -28,7 +28,7 @@ const OLD_DUMP: &str = "ERR the dump.rdb in the data folder is not updated by th
                         export FILE` for an RDB backup, and move dump.rdb away";
 
 /// Carries out commands of this file. False: it is another one.
-pub(super) async fn operate(executor: &mut Executor, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, SessionError> {
+pub(super) async fn operate(executor: &mut CommandRunner, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, SessionError> {
     let done = match what {
         Server::Monitor => monitor(executor).await?,
         Server::Slowlog => ask_log(executor, args).await?,
@@ -51,7 +51,7 @@ pub(super) async fn operate(executor: &mut Executor, what: Server, row: &Command
     Ok(true)
 }
 
-async fn monitor(executor: &mut Executor) -> Result<Done, SessionError> {
+async fn monitor(executor: &mut CommandRunner) -> Result<Done, SessionError> {
     executor.output.give();
     let (redis, client) = (executor.redis.clone(), executor.client.clone());
     client.about.borrow_mut().is_monitor = true;
@@ -64,7 +64,7 @@ async fn monitor(executor: &mut Executor) -> Result<Done, SessionError> {
 }
 
 /// SLOWLOG and LATENCY: the core that keeps them for the node answers.
-async fn ask_log(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+async fn ask_log(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
     executor.redis.profiler.settle(&executor.client.meter);
     executor.output.give();
     let is_resp3 = executor.client.about.borrow().is_resp3;
@@ -75,7 +75,7 @@ async fn ask_log(executor: &mut Executor, args: Args<'_>) -> Result<Done, Sessio
 }
 
 /// LATENCY HISTOGRAM, of all cores together.
-async fn histogram(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+async fn histogram(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
     executor.redis.profiler.settle(&executor.client.meter);
     executor.output.give();
     let told = executor.redis.ask_cores(Question::Operator(OperatorQuestion::Times)).await?;
@@ -98,7 +98,7 @@ async fn histogram(executor: &mut Executor, args: Args<'_>) -> Result<Done, Sess
 }
 
 /// CLIENT PAUSE and UNPAUSE. Clients of all cores have stopped when it answers.
-async fn pause(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+async fn pause(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
     let word = if args.is(1, "unpause") {
         OperatorWord::Unpause
     } else {
@@ -120,7 +120,7 @@ async fn pause(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionE
 }
 
 /// SAVE and BGSAVE. All is in the log anyway; SAVE waits until it is on the disk, too.
-async fn save(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+async fn save(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
     // After an answer of success, a backup job would copy the old file.
     if executor.redis.common.node.redis().has_redis_dump.load(Ordering::Relaxed) {
         return Ok(Err(OLD_DUMP.into()));
@@ -139,7 +139,7 @@ async fn save(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionEr
 }
 
 /// SHUTDOWN: the process ends as after SIGTERM. Its data is on disk with SAVE, and with NOSAVE, too.
-async fn shut_down(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+async fn shut_down(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
     let is_said = |word: &str| (1..args.len()).any(|at| args.is(at, word));
     let known = ["nosave", "save", "now", "force", "abort"];
     let is_odd = (1..args.len()).any(|at| !known.iter().any(|word| args.is(at, word)));
@@ -165,7 +165,7 @@ async fn shut_down(executor: &mut Executor, args: Args<'_>) -> Result<Done, Sess
 }
 
 /// The words of MEMORY about the whole node.
-async fn node_memory(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+async fn node_memory(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
     executor.output.give();
     let redis = executor.redis.clone();
     let mut all = OwnedArgs::default();
@@ -180,7 +180,7 @@ async fn node_memory(executor: &mut Executor, args: Args<'_>) -> Result<Done, Se
     Ok(memory(&redis, args, &facts, clients, &mut executor.output.answer()))
 }
 
-async fn debug(executor: &mut Executor, args: Args<'_>) -> Result<Done, SessionError> {
+async fn debug(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
     if args.is(1, "sleep") && args.len() == 3 {
         let pause = Duration::from_secs_f64(parse_f64(&args[2]).unwrap_or(0.0).clamp(0.0, SLEEP_S_MAX));
         executor.output.give();

@@ -3,7 +3,7 @@
 
 use super::Session;
 use super::blocking::FOREVER;
-use super::executor::Executor;
+use super::executor::CommandRunner;
 use super::output::End;
 use super::transaction::Transaction;
 use crate::front::redis::client::{About, Port};
@@ -12,7 +12,7 @@ use crate::front::shard::Shard;
 use ringkv_base::limits::ROUND_NOTE_MS;
 use ringkv_base::time::Mono;
 use ringkv_io::SocketAddr;
-use ringkv_peers::line::Line;
+use ringkv_peers::stream::Stream;
 use ringkv_wire::relay::{Introduction, Reply, Wait};
 use ringkv_wire::resp::{Args, RequestReader};
 use std::future::{pending, poll_fn};
@@ -38,7 +38,7 @@ impl Resumed {
 
 /// Where the requests of a relayed client come from.
 pub(super) struct Rounds {
-    pub line: Line,
+    pub line: Stream,
     pub relayed: Rc<Relayed>,
     /// How far earlier leaders got with the first round. It is taken when that round arrives.
     first: Option<Progress>,
@@ -49,7 +49,7 @@ pub(super) struct Rounds {
 
 impl Rounds {
     /// Answers a node that introduces a client. Returns `None` if the client cannot continue.
-    pub(super) async fn welcome(shard: &Shard, line: Line, client: &Introduction, term: u64) -> Option<(About, Rounds)> {
+    pub(super) async fn welcome(shard: &Shard, line: Stream, client: &Introduction, term: u64) -> Option<(About, Rounds)> {
         let Ok(Some(progress)) = progress_of(&shard.common.engine, client).await else {
             line.send(|out| Reply::Bye.put(out)).await;
             return None;
@@ -67,7 +67,7 @@ impl Rounds {
     /// Ends the current round, receives the next one, and returns its size in bytes.
     pub(super) async fn next_round(
         &mut self,
-        executor: &mut Executor,
+        executor: &mut CommandRunner,
         transaction: &mut Transaction,
         reader: &mut RequestReader,
     ) -> Result<usize, End> {
@@ -158,7 +158,7 @@ pub(super) struct Waiting<'a> {
 
 impl Waiting<'_> {
     /// The answers of earlier requests must have been given.
-    pub(super) fn mark(self, executor: &Executor) {
+    pub(super) fn mark(self, executor: &CommandRunner) {
         let Some(relayed) = &executor.client.relayed else { return };
         let left = self.until.since(executor.redis.common.io.now());
         let left_ms = (self.until < FOREVER).then(|| left.as_nanos().div_ceil(1_000_000) as u64);
@@ -169,7 +169,7 @@ impl Waiting<'_> {
     }
 
     /// Renews the mark until the client is served. It never returns.
-    pub(super) async fn keep_marking(self, executor: &Executor) {
+    pub(super) async fn keep_marking(self, executor: &CommandRunner) {
         while executor.client.relayed.is_some() {
             executor.redis.common.io.sleep(MARK_EVERY).await;
             if !executor.client.is_served.get() {

@@ -3,7 +3,7 @@
 //! Commands whose keys lie in one partition run there. All others are crossing commands. That is always right, so a wrong guess only costs
 //! time.
 
-use super::executor::{Executor, SessionError, Steps};
+use super::executor::{CommandRunner, SessionError, Steps};
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_command::table::Flag;
 use ringkv_command::words::row_of;
@@ -23,7 +23,7 @@ const WINDOW: u32 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
-    /// In `Executor::database`.
+    /// In `CommandRunner::database`.
     Here,
     There(Part),
     Crossing,
@@ -41,7 +41,7 @@ pub(super) struct Habit {
     pub wanted: Option<u16>,
 }
 
-impl Executor {
+impl CommandRunner {
     /// Decides where commands run. For `Route::Here` it selects the part.
     pub(super) fn route(&mut self, steps: Steps<'_>) -> Route {
         let (databases, volume) = (self.redis.databases.clone(), self.database.volume);

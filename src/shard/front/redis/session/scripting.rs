@@ -1,6 +1,6 @@
 //! Commands about scripts and functions that other cores take part in.
 
-use super::executor::{Carried, Executor};
+use super::executor::{Carried, CommandRunner};
 use crate::front::redis::functions::{function_word, kill_script};
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
@@ -17,7 +17,7 @@ pub(super) async fn yield_between_scripts(io: &Io, row: Option<&CommandSpec>) {
 }
 
 /// FUNCTION, and SCRIPT KILL.
-pub(super) async fn function(executor: &mut Executor, args: Args<'_>) -> Carried {
+pub(super) async fn function(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
     executor.output.give();
     let (redis, at) = (executor.redis.clone(), executor.output.bytes.len());
     let done = if args.is(0, "script") {

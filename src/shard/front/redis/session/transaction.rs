@@ -1,6 +1,6 @@
 //! The state of MULTI and WATCH: the commands that a client has queued, and the keys that it watches. `exec` runs them.
 
-use super::executor::{Carried, Executor};
+use super::executor::{Carried, CommandRunner};
 use super::messages::yield_within;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
@@ -95,7 +95,7 @@ impl Transaction {
         client.queued.set(None);
     }
 
-    pub(super) async fn watch(&mut self, executor: &mut Executor, args: Args<'_>) -> Carried {
+    pub(super) async fn watch(&mut self, executor: &mut CommandRunner, args: Args<'_>) -> Carried {
         for key in args.from(1).iter() {
             let watch = executor.database.is_spread().then(|| executor.redis.crossing.new_watch());
             let touched = watch.as_ref().map_or_else(|| executor.database.watchers.watch(Space::Keys, key), |watch| watch.touched.clone());

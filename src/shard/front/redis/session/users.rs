@@ -1,7 +1,7 @@
 //! The command ACL. A change is answered when it is on disk, in a cluster at most nodes.
 
 use super::access::Access;
-use super::executor::Executor;
+use super::executor::CommandRunner;
 use super::output::End;
 use crate::front::redis::Redis;
 use crate::front::redis::server::cut;
@@ -74,7 +74,7 @@ fn password(bits: i64) -> Result<Vec<u8>, &'static str> {
     Ok(digits.into_iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
 }
 
-pub(super) async fn acl(executor: &mut Executor, access: &Access, row: &CommandSpec, args: Args<'_>) {
+pub(super) async fn acl(executor: &mut CommandRunner, access: &Access, row: &CommandSpec, args: Args<'_>) {
     let done = match row.action {
         Action::AclSetuser | Action::AclDeluser | Action::AclLoad | Action::AclSave => change_users(executor, row, args).await,
         _ => show_users(executor, access, row, args),
@@ -85,7 +85,7 @@ pub(super) async fn acl(executor: &mut Executor, access: &Access, row: &CommandS
 }
 
 /// `CONFIG SET requirepass`: the user `default` has this password and no other. An empty one lets everybody in.
-pub(super) async fn require_password(executor: &mut Executor, access: &Access, password: &[u8]) {
+pub(super) async fn require_password(executor: &mut CommandRunner, access: &Access, password: &[u8]) {
     if access.password().is_some() {
         let why = "the password comes from a file; change that, and restart the node";
         return executor.output.answer().error(&format!("ERR CONFIG SET failed (possibly related to argument 'requirepass') - {why}"));
@@ -95,7 +95,7 @@ pub(super) async fn require_password(executor: &mut Executor, access: &Access, p
     acl(executor, access, row_of(words.args()).expect("there is ACL SETUSER"), words.args()).await;
 }
 
-fn show_users(executor: &mut Executor, access: &Access, row: &CommandSpec, args: Args<'_>) -> Done {
+fn show_users(executor: &mut CommandRunner, access: &Access, row: &CommandSpec, args: Args<'_>) -> Done {
     let (redis, table, text) = (executor.redis.clone(), executor.redis.common.users.table(), |at| cut(&args[at]));
     // The password of the port's file is one of the user `default`.
     let shown = |user: &User| {
@@ -174,7 +174,7 @@ async fn fetch_users(redis: &Redis) -> Done {
     Err("ERR most nodes do not answer, so the aclfile may be out of date. Nothing has changed".into())
 }
 
-async fn change_users(executor: &mut Executor, row: &CommandSpec, args: Args<'_>) -> Done {
+async fn change_users(executor: &mut CommandRunner, row: &CommandSpec, args: Args<'_>) -> Done {
     if row.action == Action::AclLoad && executor.redis.common.users.file.is_some() {
         fetch_users(&executor.redis).await?;
     }

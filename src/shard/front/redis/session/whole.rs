@@ -1,6 +1,6 @@
 //! Commands about a whole database or all of them: KEYS, SCAN, DBSIZE, RANDOMKEY and INFO.
 
-use super::executor::{Carried, Executor, SessionError};
+use super::executor::{Carried, CommandRunner, SessionError};
 use crate::front::redis::server::info::{ask_info, in_cluster_mode};
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_command::db::{CommandError, NOT_INTEGER};
@@ -13,7 +13,7 @@ use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 
 /// With a `share`, KEYS, SCAN and DBSIZE cover only that.
-pub(super) async fn whole(executor: &mut Executor, what: Server, args: Args<'_>, share: Option<&SlotShare>) -> Carried {
+pub(super) async fn whole(executor: &mut CommandRunner, what: Server, args: Args<'_>, share: Option<&SlotShare>) -> Carried {
     let (redis, database) = (executor.redis.clone(), executor.database.clone());
     match what {
         Server::Keys => database.keys(&args[1], share, &mut executor.output.answer()).await?,
@@ -48,7 +48,7 @@ pub(super) async fn whole(executor: &mut Executor, what: Server, args: Args<'_>,
 
 /// `NATIVE-SCAN from end limit` lists the keys at some places. The reply has the next place or 0, and then for each key its name, its
 /// clock, its milliseconds to live, and 1 if it is a string.
-async fn native_scan(executor: &mut Executor, args: Args<'_>) -> Carried {
+async fn native_scan(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
     let number = |at: usize| parse_i64(&args[at]).and_then(|number| u64::try_from(number).ok()).filter(|number| *number <= PLACES);
     let Some(((from, end), limit)) = number(1).zip(number(2)).zip(number(3)).filter(|((from, end), limit)| from < end && *limit > 0) else {
         executor.output.answer().error(NOT_INTEGER);

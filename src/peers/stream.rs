@@ -6,18 +6,18 @@ use ringkv_wire::relay::{Frames, put_frame};
 use std::time::Duration;
 
 /// Dropping it ends the stream.
-pub struct Line {
+pub struct Stream {
     io: Io,
     pub socket: Socket,
     frames: Frames,
 }
 
-impl Line {
+impl Stream {
     /// `rest`: what came over the socket already.
-    pub fn new(io: &Io, socket: Socket, rest: &[u8]) -> Line {
+    pub fn new(io: &Io, socket: Socket, rest: &[u8]) -> Stream {
         let mut frames = Frames::default();
         frames.feed(rest);
-        Line { io: io.clone(), socket, frames }
+        Stream { io: io.clone(), socket, frames }
     }
 
     /// Whether the other end runs a release before 0.1.2. The stream then is a connection of its own, and both ends send keepalives.
@@ -53,7 +53,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for Stream {
     fn drop(&mut self) {
         self.io.close(&self.socket);
     }
