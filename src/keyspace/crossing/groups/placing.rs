@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long new groups may take to get leaders.
+/// How long the next new group may take to get a leader.
 const FOUNDING_MAX: Duration = Duration::from_secs(15);
 const FOUNDING_PAUSE: Duration = Duration::from_millis(50);
 const NODES_CHANGE: &str = "TRYAGAIN the cluster's nodes are changing; a database can be spread when `ringkv cluster status` shows no move";
@@ -37,9 +37,10 @@ impl Crossing {
         }
         let partitions = self.even_partitions(map.target()).ok_or_else(|| Stop::Refused(NODES_CHANGE.to_owned()))?;
         self.enlist(&partitions).await?;
-        let until = io.now().plus(FOUNDING_MAX);
-        for group in &partitions {
-            let link = self.link(*group);
+        // A group begins when it is first asked, so all are asked at once.
+        let links: Vec<_> = partitions.iter().map(|group| self.link(*group)).collect();
+        for link in links {
+            let until = io.now().plus(FOUNDING_MAX);
             while !link.is_up() {
                 if io.now() >= until || self.common.is_ending() {
                     let why = link.watcher.trouble();
