@@ -100,7 +100,7 @@ fn show(line: &str) {
 }
 
 fn serve(config: &config::Config) -> i32 {
-    host::join_free_memory_early();
+    host::tune_allocator();
     if std::env::var_os(drill::VARIABLE).is_some() {
         drill::allow();
     }

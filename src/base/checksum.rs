@@ -1,6 +1,6 @@
 //! Checksums and hashes: xxh3 for both. Checksums guard against rot and torn writes, not against an enemy.
 
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 /// The checksum of a block of bytes on disk or in a peer frame.
 #[inline]
@@ -12,6 +12,13 @@ pub fn checksum(bytes: &[u8]) -> u64 {
 #[inline]
 pub fn hash64(bytes: &[u8]) -> u64 {
     xxh3_64(bytes)
+}
+
+/// `hash64` of these parts, one behind the other.
+pub fn hash64_of_parts(parts: &[&[u8]]) -> u64 {
+    let mut hasher = Xxh3Default::new();
+    parts.iter().for_each(|part| hasher.update(part));
+    hasher.digest()
 }
 
 /// A hash whose seed a client cannot know, for tables in memory.

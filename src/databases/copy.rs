@@ -9,7 +9,7 @@
 
 use super::folder::{START, Start};
 use super::founding;
-use super::replica::backlog::ENTRIES_TAG;
+use super::replica::backlog::read_entries;
 use super::replica::{Over, Replica};
 use super::resources::Direction;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
@@ -278,8 +278,9 @@ async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Opti
         bytes = match receive(io, &mut stream).await? {
             Part::Offer(bytes) => bytes,
             Part::Backlog(term) => loop {
-                let entries = io.within(PART_MAX, stream.receive()).await??.strip_prefix(&[ENTRIES_TAG])?;
-                replica.take_backlog(from, term, entries).await.ok()?;
+                let entries = read_entries(io.within(PART_MAX, stream.receive()).await??).ok()?;
+                stream.release();
+                replica.take_backlog(from, term, entries).await;
                 if replica.commit() == commit {
                     *mismatch_at = Some(commit);
                     return None;

@@ -12,7 +12,7 @@
 //! | `resources`, `memory` | the node's memory, disk and turns for copies; the rule that divides memory |
 //! | `life` | a replica from opening to closing, and its incoming connections |
 //! | `replica` | drives the Raft group: log, elections, leases and clock; applies committed entries to the engine |
-//! | `lines` | outgoing connections to the other replicas |
+//! | `lines`, `send_queue` | the streams to the other replicas; what waits for them |
 //! | `copy` | brings a replica up to date that is far behind: with the backlog, or with a copy |
 //! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
 //! | `folder` | the files of a replica, its snapshots, and their verification |
@@ -29,6 +29,7 @@ mod lines;
 mod memory;
 mod replica;
 mod resources;
+mod send_queue;
 mod supervisor;
 
 pub use folder::verify;

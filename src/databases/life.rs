@@ -247,7 +247,11 @@ impl Life {
                     let frame = line.receive().await?;
                     match Note::read(frame).ok()? {
                         Some(note) => replica.on_note(from, note),
-                        None => replica.on_envelope(from, read_envelope(frame).ok()?),
+                        None => {
+                            let envelope = read_envelope(frame).ok()?;
+                            line.release();
+                            replica.on_envelope(from, envelope);
+                        }
                     }
                     if io.slice_is_over() {
                         io.yield_now().await;

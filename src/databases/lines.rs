@@ -5,7 +5,8 @@
 //! also takes pulses as keepalives. One that sends empty pulses gets no notes.
 
 use super::replica::Replica;
-use ringkv_cluster::raft::codec::{Envelope, put_envelope};
+use super::send_queue::SendQueue;
+use ringkv_cluster::raft::codec::Envelope;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::NodeId;
 use ringkv_io::signal::{Signal, race};
@@ -17,9 +18,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Messages with entries are dropped while this many bytes are queued for a node. Other messages are small, and have the higher bound.
-const ENTRIES_BYTES_MAX: usize = 8 << 20;
-const WAITING_BYTES_MAX: usize = 32 << 20;
 const RETRY: Duration = Duration::from_millis(50);
 const PULSE_EVERY: Duration = Duration::from_millis(500);
 const SILENT_AFTER: Duration = Duration::from_secs(2);
@@ -29,7 +27,7 @@ const READS_NOTES: u8 = 1;
 /// The messages that are queued for one node.
 #[derive(Default)]
 struct Outbox {
-    frames: RefCell<Vec<u8>>,
+    frames: RefCell<SendQueue>,
     work: Signal,
     /// A note was to be sent, so a connection is wanted.
     is_wanted: Cell<bool>,
@@ -69,17 +67,15 @@ impl Lines {
     /// Sends an envelope as soon as there is a connection.
     pub(crate) fn send(self: &Rc<Lines>, to: NodeId, envelope: &Envelope) {
         let outbox = self.outbox(to);
-        if outbox.frames.borrow().len() < if envelope.entry_bytes().is_some() { ENTRIES_BYTES_MAX } else { WAITING_BYTES_MAX } {
-            put_frame(&mut outbox.frames.borrow_mut(), |out| put_envelope(out, envelope));
-            outbox.work.raise();
-        }
+        outbox.frames.borrow_mut().push(envelope);
+        outbox.work.raise();
     }
 
     /// Sends a note if the receiver is known to read it. Else the note is lost, but the node is dialled.
     pub(crate) fn send_note(self: &Rc<Lines>, to: NodeId, note: &Note) {
         let outbox = self.outbox(to);
-        if outbox.reads_notes.get() == Some(true) && outbox.frames.borrow().len() < WAITING_BYTES_MAX {
-            put_frame(&mut outbox.frames.borrow_mut(), |out| note.put(out));
+        if outbox.reads_notes.get() == Some(true) {
+            outbox.frames.borrow_mut().push_note(note);
         }
         outbox.is_wanted.set(true);
         outbox.work.raise();
@@ -122,8 +118,9 @@ impl Lines {
                 self.is_renewed.set(true);
                 let socket = line.socket.clone();
                 let sending = async {
+                    let next = || outbox.frames.borrow_mut().take();
                     has_work().await;
-                    while io.send(&socket, outbox.frames.take()).await.is_ok() {
+                    while io.send(&socket, next()).await.is_ok() {
                         has_work().await;
                     }
                 };

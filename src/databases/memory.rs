@@ -9,6 +9,11 @@ use std::ops::RangeInclusive;
 const MEMTABLE_FIFTEENTHS: usize = 2;
 /// Of the caches, 1 / this is divided evenly, so a quiet leader keeps some.
 const EVEN_PART: f64 = 4.0;
+/// Entries up to this size fit into the node's buffers. Of a larger one, memory has about so many copies on its way through a node.
+pub(crate) const USUAL_ENTRY_BYTES: usize = 3 << 20;
+const ENTRY_COPIES: usize = 10;
+/// Engines keep at least 1 / this of the budget.
+const LEAST_PART: usize = 8;
 
 /// What engines may take.
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +21,14 @@ pub struct Budget {
     pub all_bytes: usize,
     /// Of that, the most for replicas.
     pub replicas_bytes: usize,
+}
+
+impl Budget {
+    /// What is left beside the copies of such an entry.
+    pub(crate) fn beside(self, entry_bytes: usize) -> Budget {
+        let left = self.all_bytes.saturating_sub(ENTRY_COPIES * entry_bytes.saturating_sub(USUAL_ENTRY_BYTES));
+        Budget { all_bytes: left.max(self.all_bytes / LEAST_PART), ..self }
+    }
 }
 
 #[derive(Clone, Debug)]

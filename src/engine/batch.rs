@@ -135,14 +135,16 @@ impl Batch {
         self.record.len()
     }
 
-    /// The same memory for another batch; what grew for a large value is not kept.
+    /// The same memory for another batch.
     pub(super) fn renewed(mut self, urgent: bool) -> Batch {
-        if self.record.capacity() > SPARE_BYTES_MAX {
-            return Batch::new(urgent);
-        }
         self.clear();
         self.urgent = urgent;
         self
+    }
+
+    #[inline]
+    pub(super) fn is_worth_keeping(&self) -> bool {
+        self.record.capacity() <= SPARE_BYTES_MAX
     }
 
     /// Empties it for the next use; its memory stays.

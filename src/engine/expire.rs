@@ -65,7 +65,7 @@ impl Lags {
     }
 }
 
-/// Reclaims up to `batch_max` expired cells of a memtable; true if more are due. `has_lease` (place, version of the deadline) says whether
+/// Reclaims up to `batch_max` expired cells of a memtable; true if more are due. `is_newest` (place, version of the deadline) says whether
 /// no table can know a newer deadline; each is reported to `expired` once it is counted.
 pub(crate) fn expire_memory(
     memtable: &mut Memtable,

@@ -522,8 +522,8 @@ impl Memtable {
         self.deadlines.first().map(|&(deadline_ms, _)| deadline_ms)
     }
 
-    /// Pops the earliest deadline up to `now_ms`, or returns `None` if there is none. The cell becomes its remnant only if `has_lease`
-    /// confirms that no table has a newer deadline. `has_lease` gets the place and the version of the deadline.
+    /// Pops the earliest deadline up to `now_ms`, or returns `None` if there is none. The cell becomes its remnant only if `is_newest`
+    /// confirms that no table has a newer deadline. `is_newest` gets the place and the version of the deadline.
     pub(crate) fn pop_expired(&mut self, now_ms: WallMs, is_newest: impl FnOnce(&[u8], Version) -> bool) -> Option<Expired> {
         let Some(&(deadline_ms, addr)) = self.deadlines.first().filter(|(deadline_ms, _)| *deadline_ms <= now_ms) else {
             self.counted_ms = self.counted_ms.max(now_ms);

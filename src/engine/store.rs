@@ -445,7 +445,7 @@ impl Engine {
 
     /// Keeps a batch's memory for the next one.
     pub fn give_back(&self, batch: Batch) {
-        self.core.spare_batch.set(Some(batch));
+        self.core.spare_batch.set(Some(batch).filter(Batch::is_worth_keeping));
     }
 
     /// Stores a batch and returns its sequence. It is visible at once, and durable when `durable()` reaches that sequence.

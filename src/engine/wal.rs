@@ -11,7 +11,8 @@
 
 use super::format::Identity;
 use super::format::wal::{
-    GROUP_HEADER_BYTES, GroupHead, RECORD_BYTES_MAX, WAL_BLOCK_PAYLOAD_BYTES, blocks_of, fill_group, put_framed, set_ceiling, start_payload,
+    GROUP_HEADER_BYTES, GroupHead, RECORD_BYTES_MAX, WAL_BLOCK_PAYLOAD_BYTES, blocks_of, fill_blocks, put_framed, set_ceiling,
+    start_payload,
 };
 use super::wal_replay::WalReader;
 use super::wal_segments::{Ring, Segment, prepare};
@@ -44,6 +45,8 @@ const GROUP_RETRY: Duration = Duration::from_millis(20);
 const FULL_PART: f64 = 0.9;
 /// See `WalConfig::begins_short`. So much of the first segment is written ahead. The log is in use once half of that is taken.
 const SHORT_BYTES: usize = 8 << 20;
+/// A larger group takes several writes, so that memory does not hold it twice. It is valid only with all its blocks.
+const WRITE_BLOCKS_MAX: usize = (4 << 20) / BLOCK_BYTES;
 /// Free segments kept ready.
 const SEGMENTS_AHEAD: usize = 1;
 /// The clock ceiling is this far above the last issued version: 100 ms, in hybrid clock units. An announced write waits for a group only if
@@ -606,12 +609,13 @@ impl Inner {
 
     async fn write(&self, launch: &Launch) -> std::io::Result<u64> {
         let Launch { segment, start, head, payload, .. } = launch;
-        let bytes = head.blocks as usize * BLOCK_BYTES;
-        let mut buf = self.io.buf_to_fill(bytes);
-        fill_group(&mut buf, payload, head, segment.seed, *start);
-        let sync = self.planted != Some(Planted::SyncSkipped);
-        self.io.write(&segment.file, u64::from(*start) * BLOCK_BYTES as u64, buf, sync).await?;
-        Ok(bytes as u64)
+        let (blocks, sync) = (head.blocks as usize, self.planted != Some(Planted::SyncSkipped));
+        for first in (0..blocks).step_by(WRITE_BLOCKS_MAX) {
+            let mut buf = self.io.buf_to_fill((blocks - first).min(WRITE_BLOCKS_MAX) * BLOCK_BYTES);
+            fill_blocks(&mut buf, first, payload, head, segment.seed, *start);
+            self.io.write(&segment.file, ((*start as usize + first) * BLOCK_BYTES) as u64, buf, sync).await?;
+        }
+        Ok((blocks * BLOCK_BYTES) as u64)
     }
 
     fn done(&self, last: Seq, ceiling: u64, bytes: u64) {

@@ -243,12 +243,18 @@ pub fn nudge(process: u32, what: Nudge) -> io::Result<()> {
 }
 
 /// Has the allocator join free memory as it is freed. By default it keeps small pieces apart and joins all of them at once when a large one
-/// is freed: after a transaction of a million commands that takes tens of milliseconds. Said before any thread begins.
-pub fn join_free_memory_early() {
+/// is freed: after a transaction of a million commands that takes tens of milliseconds.
+///
+/// Also has it give the copies of large values back at once. By default it learns to keep up to 64 MiB of them for each thread.
+///
+/// Said before any thread begins.
+pub fn tune_allocator() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: the call takes two numbers and changes only how the allocator works.
+    // SAFETY: each call takes two numbers and changes only how the allocator works.
     unsafe {
         libc::mallopt(libc::M_MXFAST, 0);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 6 << 20);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 12 << 20);
     }
 }
 

@@ -250,11 +250,9 @@ impl Io {
     pub fn set_class(&self, class: Class) {
         self.inner.tasks.new_class.set(Some(class));
     }
-    /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner. Of several scopes,
-    /// the longest rest counts.
+    /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner.
     pub fn set_rest(&self, rest: Duration) {
-        self.scope.rest.set(rest);
-        self.inner.rest.length.set(self.inner.scopes.borrow().iter().fold(self.inner.root.rest.get(), |most, it| most.max(it.rest.get())));
+        self.inner.rest.length.set(rest);
     }
     /// How often the core has rested.
     pub fn rests(&self) -> u64 {

@@ -24,8 +24,6 @@ pub(super) struct Scope {
     pub turn_end: RefCell<Option<TurnEnd>>,
     /// When each awaited write to the disk began, oldest first.
     pub writing: RefCell<Vec<Mono>>,
-    /// See `Io::set_rest`.
-    pub rest: Cell<Duration>,
     pub has_ended: Cell<bool>,
 }
 
@@ -36,7 +34,6 @@ impl Scope {
             wall_bounds: Cell::new((0, WallMs::MAX)),
             turn_end: RefCell::default(),
             writing: RefCell::default(),
-            rest: Cell::default(),
             has_ended: Cell::new(false),
         })
     }
@@ -61,7 +58,6 @@ impl Io {
         let result = main(Io { inner: inner.clone(), scope: scope.clone() }).await;
         scope.has_ended.set(true);
         inner.scopes.borrow_mut().retain(|other| other.id != scope.id);
-        self.set_rest(self.scope.rest.get());
         drop(scope.turn_end.take());
         drop(inner.tasks.take_of(scope.id));
         for id in inner.operations_of(scope.id) {

@@ -163,6 +163,7 @@ impl DatabasePart {
     }
 
     /// The engine namespace that stores one of its spaces.
+    #[inline]
     pub fn namespace(&self, space: Space) -> NamespaceId {
         namespace_of(self.volume, space)
     }

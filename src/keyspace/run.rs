@@ -91,6 +91,7 @@ impl Attempt {
         }
     }
 
+    #[inline]
     pub fn of_bundle(database: &DatabasePart, bundle: Bundle, rows: &[&CommandSpec]) -> Attempt {
         let has_elements = rows.iter().any(|row| row.element > 0);
         Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(database) }

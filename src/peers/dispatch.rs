@@ -15,7 +15,7 @@ use ringkv_engine::EngineError;
 use ringkv_io::signal::{Signal, all};
 use ringkv_io::{Boxed, Class, Io, Socket};
 use ringkv_wire::relay::{Purpose, Status};
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::{Rc, Weak};
@@ -29,6 +29,8 @@ static MALFORMED: Meaning = counter("stream_frames_malformed_total", "Links of t
 /// A replica drops its tasks when it gives up the lead. Its next life is then asked for the snapshot.
 pub(crate) const SNAPSHOT_TRIES: usize = 3;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// Marks the stream of an `own_link`.
+const NO_GROUP: GroupId = GroupId::MAX;
 
 pub struct Peers {
     pub(crate) switch: Rc<Switch>,
@@ -39,6 +41,8 @@ pub struct Peers {
     inboxes: RefCell<BTreeMap<GroupId, Rc<ReplicaInbox>>>,
     /// Raised when there is a new inbox. The supervisor then starts its replica.
     pub opened: Signal,
+    /// Takes the other end of an `own_link`.
+    pub on_own_link: OnceCell<Box<dyn Fn(Socket)>>,
 }
 
 impl Peers {
@@ -46,21 +50,28 @@ impl Peers {
     pub fn new(io: &Io, network: Rc<dyn Network>, bridge: Arc<DatabasesBridge>, cores: u16, post: Box<dyn Fn(u16, Notice)>) -> Rc<Peers> {
         Rc::new_cyclic(|weak: &Weak<Peers>| {
             let weak = weak.clone();
-            let accept = move |group, from, line| {
-                if let Some(peers) = weak.upgrade() {
-                    peers.accept(group, from, line);
+            let accept = move |group, from, socket| {
+                let Some(peers) = weak.upgrade() else { return };
+                match peers.on_own_link.get().filter(|_| group == NO_GROUP && from == peers.switch.network.me()) {
+                    Some(serve) => serve(socket),
+                    None => peers.accept(group, from, Stream::new(&peers.switch.io, socket, &[])),
                 }
             };
             let switch = Rc::new(Switch::new(io, network, cores, post, Box::new(accept)));
             drop(io.spawn(Class::Control, switch.clone().keep_watching()));
             let watcher = LeaderWatcher::first(Nodes { switch: switch.clone(), group: FIRST }, &bridge);
-            Peers { switch, bridge, watcher, inboxes: RefCell::default(), opened: Signal::new() }
+            Peers { switch, bridge, watcher, inboxes: RefCell::default(), opened: Signal::new(), on_own_link: OnceCell::new() }
         })
     }
 
     /// The core that runs a group on this node.
     pub fn core_of(&self, group: GroupId) -> u16 {
         self.switch.core_of(group)
+    }
+
+    /// A connection by mail to a core of this node, for a link of the quorum protocol.
+    pub fn own_link(&self, core: u16) -> Socket {
+        self.switch.open_socket(None, (NO_GROUP, core), false)
     }
 
     /// This core has a replica of the group from now on.

@@ -211,14 +211,14 @@ impl Links {
         self.all.borrow().get(index as usize).cloned()
     }
 
-    /// A message was written to the link.
+    /// A message was written to the link, and a client may wait for it.
     #[inline]
     pub fn mark_used(&self, link: &Rc<Link>) {
         link.feel(Pulse::used);
         self.mark_dirty(link);
     }
 
-    /// The same for a keepalive.
+    /// The same for a keepalive or for work in the background.
     #[inline]
     pub fn mark_dirty(&self, link: &Rc<Link>) {
         if !link.dirty.replace(true) {

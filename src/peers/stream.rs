@@ -40,12 +40,16 @@ impl Stream {
         self.io.send(&self.socket, out).await.ok().map(drop)
     }
 
-    /// The body of the next frame. None: the connection has ended, or the frame is damaged. Nothing is lost if this is dropped early.
-    pub async fn receive(&mut self) -> Option<&[u8]> {
+    /// Frees the frames that were received, unless the next one is here already. They may have been large.
+    pub fn release(&mut self) {
         if !self.frames.is_ready() {
-            // The last frame may have been large, and the next may be long in coming.
             self.frames.feed(&[]);
         }
+    }
+
+    /// The body of the next frame. None: the connection has ended, or the frame is damaged. Nothing is lost if this is dropped early.
+    pub async fn receive(&mut self) -> Option<&[u8]> {
+        self.release();
         while !self.frames.is_ready() {
             self.frames.feed(&self.io.receive_chunk(&self.socket).await.ok()??);
         }

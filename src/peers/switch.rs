@@ -12,8 +12,8 @@ use super::links::{Link, Links};
 use super::notice::{Notice, Packet};
 use super::stream::Stream;
 use ringkv_cluster::groups::{GroupId, core_of_group};
-use ringkv_io::Io;
 use ringkv_io::signal::Signal;
+use ringkv_io::{Io, Socket};
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ pub(crate) struct Switch {
     /// Sends mail to another core.
     pub post: Box<dyn Fn(u16, Notice)>,
     /// Takes a new stream for a group, from a node.
-    accept: Box<dyn Fn(GroupId, u64, Stream)>,
+    accept: Box<dyn Fn(GroupId, u64, Socket)>,
     ends: RefCell<BTreeMap<EndId, Rc<End>>>,
     last_stream: Cell<u64>,
     /// The packets of this turn for each core, this one included.
@@ -76,7 +76,7 @@ impl Switch {
         network: Rc<dyn Network>,
         cores: u16,
         post: Box<dyn Fn(u16, Notice)>,
-        accept: Box<dyn Fn(GroupId, u64, Stream)>,
+        accept: Box<dyn Fn(GroupId, u64, Socket)>,
     ) -> Switch {
         Switch {
             io: io.clone(),
@@ -104,7 +104,7 @@ impl Switch {
         core_of_group(group, self.cores)
     }
 
-    fn add_end(self: &Rc<Switch>, id: EndId, send: impl Fn(&Switch, StreamMessage) + 'static) -> Stream {
+    fn add_end(self: &Rc<Switch>, id: EndId, send: impl Fn(&Switch, StreamMessage) + 'static) -> Socket {
         let weak = Rc::downgrade(self);
         let end = End::new(move |message| {
             let Some(switch) = weak.upgrade() else { return };
@@ -114,13 +114,18 @@ impl Switch {
             send(&switch, message);
         });
         self.ends.borrow_mut().insert(id, end.clone());
-        Stream::new(&self.io, self.io.carried_socket(&end.inlet, end.clone()), &[])
+        self.io.carried_socket(&end.inlet, end.clone())
     }
 
     /// Opens a stream over a link that is up, or without one to this node.
     fn open_over(self: &Rc<Switch>, link: Option<u32>, group: GroupId, is_watched: bool) -> Stream {
+        Stream::new(&self.io, self.open_socket(link, (group, self.core_of(group)), is_watched), &[])
+    }
+
+    /// `core` counts only without a link.
+    pub(crate) fn open_socket(self: &Rc<Switch>, link: Option<u32>, (group, core): (GroupId, u16), is_watched: bool) -> Socket {
         self.last_stream.update(|last| last + 1);
-        let (stream, core, from) = (self.last_stream.get(), self.core_of(group), Some(self.network.me()));
+        let (stream, from) = (self.last_stream.get(), Some(self.network.me()));
         let send = move |switch: &Switch, message| match link {
             Some(link) => switch.say(link, stream, &message),
             None => switch.mail(core, Packet { link, stream, from, message }),

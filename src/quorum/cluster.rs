@@ -455,9 +455,6 @@ impl Cluster {
         }
         self.requests.flush(self);
         self.links.flush();
-        if let Some(peers) = &self.peers {
-            peers.flush();
-        }
     }
 
     /// A topology that is durable on this node: every request under way hears of it.

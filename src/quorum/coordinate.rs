@@ -197,6 +197,7 @@ impl Requests {
         let Ok(link) = cluster.link(At { node: to, core }) else { return false };
         let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
         cluster.say(&link, frame, head, message);
+        cluster.links.mark_used(&link);
         true
     }
 

@@ -1,7 +1,7 @@
 //! Outgoing links to the cores of other nodes. A link is opened on first use, and sends all messages of a turn at once.
 //!
 //! A link carries this core's requests and their answers. The other core's requests come over a link of its own (`replicate`). In the first
-//! three frames both sides prove that they have the cluster key (`ringkv_wire::peer_hello`).
+//! three frames both sides prove that they have the cluster key (`ringkv_wire::peer_hello`). A link within a node goes by mail.
 //!
 //! When a link breaks or cannot be opened, every request that waits on it is told. The link is retried after a pause, and no request waits
 //! for it meanwhile. A link that stays silent is checked, and replaced if it is stuck (`ringkv_peers::dialler`). The send buffer is
@@ -13,7 +13,7 @@ use ringkv_base::limits::LINK_BYTES_MAX;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::pulse::{Beat, LOOK_EVERY, QUORUM, stretch};
 use ringkv_io::{Class, Io, SocketAddr};
-use ringkv_peers::dial::{Attempt, Caller, call};
+use ringkv_peers::dial::{Attempt, Called, Caller, call};
 use ringkv_peers::dialler::{self, Dialler};
 use ringkv_peers::links::{At, Link, LinkState, Links, Unreachable};
 use ringkv_wire::frame::Frame;
@@ -37,19 +37,19 @@ impl Cluster {
     /// Writes a message to a link; it leaves at the end of the turn.
     pub fn say(&self, link: &Rc<Link>, id: u64, head: Head, message: &Message<'_>) {
         encode(&mut link.out.borrow_mut(), id, head, message);
-        self.links.mark_used(link);
+        self.links.mark_dirty(link);
     }
 
     /// The same for a repair message.
     pub(crate) fn say_repair(&self, link: &Rc<Link>, id: u64, head: Head, message: &RepairMessage) {
         encode_repair(&mut link.out.borrow_mut(), id, head, message);
-        self.links.mark_used(link);
+        self.links.mark_dirty(link);
     }
 
     /// The same for a message about moving vnodes.
     pub(crate) fn say_move(&self, link: &Rc<Link>, id: u64, head: Head, message: &MoveMessage) {
         encode_move(&mut link.out.borrow_mut(), id, head, message);
-        self.links.mark_used(link);
+        self.links.mark_dirty(link);
     }
 
     /// Logs a warning about a peer, unless it was logged recently.
@@ -72,6 +72,7 @@ pub(crate) async fn watch(cluster: Rc<Cluster>) {
                     encode(&mut link.out.borrow_mut(), NOBODY, head, &Message::AskClock);
                     cluster.links.mark_dirty(&link);
                 }
+                Beat::Silent if link.at.node == cluster.me && cluster.peers.is_some() => {}
                 Beat::Silent if cluster.planted != Some(Planted::SilentLinkKept) => dialler::check(&cluster, link),
                 Beat::Silent | Beat::Well => {}
             }
@@ -107,6 +108,11 @@ impl Dialler for Cluster {
     }
 
     async fn greet(&self, at: At) -> Attempt {
+        if let Some(peers) = self.peers.as_ref().filter(|_| at.node == self.me) {
+            return (at.core < self.node.cores)
+                .then(|| Called { socket: peers.own_link(at.core), rest: Vec::new(), has_streams: false })
+                .ok_or(None);
+        }
         let address = self.address_of(at.node).ok_or_else(|| Some("its address is no IP address and port".to_owned()))?;
         call(&self.io, &self.caller(), address, (at.node, at.core), None).await
     }

@@ -478,10 +478,15 @@ pub async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, non
         }
         return cluster.io.close(&socket);
     };
+    serve_proven(cluster, socket, hello.from, rest).await;
+}
+
+/// Serves a link of the node `from` until it ends.
+pub(super) async fn serve_proven(cluster: &Rc<Cluster>, socket: Socket, from: u64, rest: Vec<u8>) {
     let conn = Rc::new(Conn::new(&cluster.admit, Some((cluster.io.clone(), socket.clone()))));
     cluster.connections.add(&conn, &socket);
-    read(cluster, &socket, &conn, hello.from, rest).await;
-    cluster.catch_up_around(hello.from);
+    read(cluster, &socket, &conn, from, rest).await;
+    cluster.catch_up_around(from);
     conn.close();
     let until = cluster.io.now().plus(Duration::from_secs(1));
     let _ = within(&cluster.io, until, conn.drained.until(|| !conn.is_sending())).await;

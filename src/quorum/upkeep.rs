@@ -1,6 +1,7 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
+use super::replicate::serve_proven;
 use super::{announce, bridge, catch_up, forget, health, moves, past, peers, repair};
 use ringkv_io::Class;
 use std::rc::Rc;
@@ -8,6 +9,14 @@ use std::rc::Rc;
 /// Begins all of it.
 pub fn begin(cluster: &Rc<Cluster>) {
     let io = &cluster.io;
+    let weak = Rc::downgrade(cluster);
+    let serve_own_link = move |socket| {
+        let Some(ours) = weak.upgrade() else { return };
+        drop(ours.io.clone().spawn(Class::Foreground, async move { serve_proven(&ours, socket, ours.me, Vec::new()).await }));
+    };
+    if let Some(peers) = &cluster.peers {
+        peers.on_own_link.get_or_init(|| Box::new(serve_own_link));
+    }
     let ours = cluster.clone();
     drop(io.spawn(Class::Foreground, async move { ours.requests.keep_time(&ours).await }));
     drop(io.spawn(Class::Foreground, peers::watch(cluster.clone())));

@@ -199,6 +199,7 @@ impl Common {
     }
 
     /// Sends the answers that waited for the log, after it has advanced or failed.
+    #[inline]
     pub fn on_durable(&self, outcome: &Result<Seq, String>) {
         let durable = outcome.as_ref().map_or(Receipt::LAST, |seq| Receipt::of(*seq));
         self.answer_pending(

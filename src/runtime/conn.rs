@@ -220,6 +220,7 @@ impl Conn {
     }
 
     /// Whether another request may be accepted.
+    #[inline]
     pub fn has_room(&self) -> bool {
         self.out_bytes() < self.out_max()
             && self.pending.get() < CONNECTION_REQUESTS_MAX

@@ -215,6 +215,7 @@ impl Common {
     }
 
     /// When a request that came now must be answered.
+    #[inline]
     pub fn deadline(&self, deadline_ms: u32) -> Mono {
         let ms = if deadline_ms == 0 { DEADLINE_MS_DEFAULT } else { deadline_ms.min(DEADLINE_MS_MAX) };
         self.io.now().plus(Duration::from_millis(u64::from(ms)))
@@ -225,6 +226,7 @@ impl Common {
         self.namespaces.borrow().get(id).cloned()
     }
 
+    #[inline]
     pub fn has_namespace(&self, id: u32) -> bool {
         self.namespaces.borrow().get(id).is_some()
     }

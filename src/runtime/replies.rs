@@ -6,6 +6,7 @@ use ringkv_base::time::WallMs;
 use ringkv_wire::command::{Namespace as WireNamespace, Reply, Value};
 
 /// The reply to a get of a string that lies in one piece; None: chunks have to be read.
+#[inline]
 pub fn value_reply<'a>(cell: Option<&Record<'a>>, now_ms: WallMs) -> Option<Reply<'a>> {
     match cell.filter(|cell| cell.is_live(now_ms)) {
         None => Some(Reply::Absent),

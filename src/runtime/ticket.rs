@@ -49,6 +49,7 @@ impl Ticket {
     }
 
     /// The connection of the client, if this core has it.
+    #[inline]
     pub fn client(&self) -> Option<&Conn> {
         match &self.origin {
             Origin::Connection(conn) => Some(conn),
@@ -58,6 +59,7 @@ impl Ticket {
     }
 
     /// The client has written the key of this token: see `OwnWrites`.
+    #[inline]
     pub fn note_write(&self, token: Token, receipt: Receipt) {
         if let Some(conn) = self.client() {
             conn.own_writes.note(token, receipt);

@@ -508,7 +508,9 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         welcome::start(shard);
     }
     drop(io.spawn(Class::Foreground, tick(shard.clone())));
-    drop(io.spawn(Class::Foreground, keep_resting(shard.clone(), plan.registry.clone())));
+    if !shard.common.engine.has_journal() {
+        drop(io.spawn(Class::Foreground, keep_resting(shard.clone(), plan.registry.clone())));
+    }
     drop(io.spawn(Class::Background, cut_connections(shard.clone())));
     let (published, registry, every) = (shard.clone(), plan.registry.clone(), plan.publish_every);
     drop(io.spawn(Class::Background, async move {
@@ -546,16 +548,18 @@ async fn tick(shard: Rc<Shard>) {
     }
 }
 
-/// Lets the core rest while its host throttles it.
+/// Lets the core rest while its host throttles it. The requests that it relays count too, and those of the groups that it leads.
 async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
     let (mut rests, mut counted) = (Rests::default(), 0);
     while !shard.common.is_closing() {
         shard.common.io.tick(rests::WINDOW).await;
-        let all = shard.common.stats.requests() + shard.redis.figures.total(Count::Commands);
+        let shards = [vec![shard.clone()], shard.leaders()].concat();
+        let served: u64 = shards.iter().map(|it| it.common.stats.requests() + it.redis.figures.total(Count::Commands)).sum();
+        let all = served + shard.redis.shared_lines.requests.get();
         let rest = registry.rest();
         let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), !rest.is_zero());
         // Rests slow flushes and merges down.
-        let has_headroom = shard.common.pace.has_headroom(rests::WINDOW, &shard.common.engine);
+        let has_headroom = shards.iter().fold(true, |all, it| all & it.common.pace.has_headroom(rests::WINDOW, &it.common.engine));
         shard.common.io.set_rest(if is_resting && has_headroom { rest } else { Duration::ZERO });
     }
 }
@@ -790,6 +794,9 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
         journal.end_turn();
     }
     let any_left = shard.common.answers.flush(shard.common.io.now(), has_worked);
+    if let Some(peers) = shard.peers() {
+        peers.flush();
+    }
     shard.common.mailbox.flush();
     any_wait || any_left
 }

@@ -8,7 +8,7 @@
 //! `End`. Only then does the next round begin. So at most one round is in doubt when the leader is lost. If answers are to reach the client
 //! before the `End`, a `Mark` follows them. It says where another leader can go on.
 
-use ringkv_base::checksum::hash64;
+use ringkv_base::checksum::{hash64, hash64_of_parts};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::VOLUMES;
 use ringkv_base::time::WallMs;
@@ -27,6 +27,13 @@ pub fn put_frame(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     let (header, body) = out[at..].split_at_mut(HEADER_BYTES);
     header[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());
     header[4..].copy_from_slice(&hash64(body).to_le_bytes());
+}
+
+/// Appends the beginning of a frame whose body is `head` and then `tail`. The caller sends `tail` behind it.
+pub fn put_frame_head(out: &mut Vec<u8>, head: &[u8], tail: &[u8]) {
+    out.extend(((head.len() + tail.len()) as u32).to_le_bytes());
+    out.extend(hash64_of_parts(&[head, tail]).to_le_bytes());
+    out.extend_from_slice(head);
 }
 
 /// Whether these bytes are exactly one undamaged frame.

@@ -32,6 +32,19 @@ pub enum Envelope {
 }
 
 impl Envelope {
+    /// If it carries a payload of at least so many bytes: its encoding up to that payload, and the payload.
+    pub fn split(&self, bytes_min: usize) -> Option<(Vec<u8>, Payload)> {
+        self.entry_bytes().filter(|bytes| *bytes >= bytes_min)?;
+        let (mut empty, mut head) = (self.clone(), Vec::new());
+        let Envelope::Raft { message: Message { body: Body::Append { entry, .. }, .. }, .. } = &mut empty else { return None };
+        let Data::Batch(payload) = &mut entry.as_mut()?.data else { return None };
+        let payload = std::mem::take(payload);
+        put_envelope(&mut head, &empty);
+        assert_eq!(head.pop(), Some(0), "an envelope ends with its payload");
+        put_varint(&mut head, payload.len() as u64);
+        Some((head, payload))
+    }
+
     /// The size of the entry's payload, if the envelope carries an entry.
     pub fn entry_bytes(&self) -> Option<usize> {
         let Envelope::Raft { message: Message { body: Body::Append { entry, .. }, .. }, .. } = self else { return None };

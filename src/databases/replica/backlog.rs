@@ -30,7 +30,7 @@ const SEGMENTS_MIN: usize = 4;
 const OLDER_FACTOR: usize = 8;
 const ROOM_EVERY: Duration = Duration::from_millis(1);
 /// The first byte of a block's frame. The others are in `copy`.
-pub(crate) const ENTRIES_TAG: u8 = 4;
+const ENTRIES_TAG: u8 = 4;
 
 /// An entry, with the id of the one before it.
 struct Recent {
@@ -113,6 +113,13 @@ impl Backlog {
     }
 }
 
+/// The entries of a block's frame, and the id of the one before them.
+pub(crate) fn read_entries(frame: &[u8]) -> Result<(EntryId, Vec<Entry<Payload>>), Malformed> {
+    let reader = &mut Reader::new(frame.strip_prefix(&[ENTRIES_TAG]).ok_or(Malformed("no block of a backlog"))?);
+    let prev = read_id(reader)?;
+    Ok((prev, std::iter::from_fn(|| (!reader.is_empty()).then(|| read_entry(reader))).collect::<Result<_, _>>()?))
+}
+
 impl Replica {
     pub(crate) fn held_by_all(&self) -> u64 {
         self.state.borrow().group.min_match_index()
@@ -142,6 +149,7 @@ impl Replica {
     pub(super) fn keep(&self, prev: EntryId, entry: Entry<Payload>) -> usize {
         let recent = Recent { prev, entry };
         let bytes = recent.bytes();
+        self.setup.resources.note_entry(self.io.now(), bytes);
         self.backlog.recent_bytes.update(|all| all + bytes);
         self.backlog.recent.borrow_mut().push_back(recent);
         bytes
@@ -152,8 +160,9 @@ impl Replica {
         let (backlog, held) = (&self.backlog, self.held_by_all());
         self.forget_recent(held);
         backlog.given_up_at.update(|at| at.filter(|at| *at == held));
-        // At a start nobody is known to lack anything. Later, the disk may be too slow.
-        if held == 0 && self.leader().is_none() && self.surplus(0).is_some() || self.surplus(2 * self.entry_bytes_max()).is_some() {
+        // At a start nobody is known to lack anything, and a replica that catches up is the last itself. Or the disk is too slow.
+        let is_needless = held == 0 && self.leader().is_none() || self.copy_from.get().is_some();
+        if is_needless && self.surplus(0).is_some() || self.surplus(2 * self.entry_bytes_max()).is_some() {
             self.give_up_backlog();
         }
         while let Some(oldest) = self.surplus(0).filter(|_| backlog.given_up_at.get().is_some()) {
@@ -229,16 +238,11 @@ impl Replica {
     }
 
     /// Takes the entries of such a frame, as the `Append` messages that the leader of `term` would have sent for them.
-    pub(crate) async fn take_backlog(&self, leader: NodeId, term: u64, entries: &[u8]) -> Result<(), Malformed> {
-        let reader = &mut Reader::new(entries);
-        let mut prev = read_id(reader)?;
-        while !reader.is_empty() {
-            let recent = Recent { prev, entry: read_entry(reader)? };
+    pub(crate) async fn take_backlog(&self, leader: NodeId, term: u64, (mut prev, entries): (EntryId, Vec<Entry<Payload>>)) {
+        for entry in entries {
+            let recent = Recent { prev, entry };
             let id = EntryId { term: recent.entry.term, index: prev.index.saturating_add(1) };
-            while self.log_takes(recent.bytes()).is_err() || self.is_busy_with_entries() {
-                self.io.sleep(ROOM_EVERY).await;
-                self.apply();
-            }
+            self.await_room_for(recent.bytes()).await;
             let body = Body::Append { prev, entry: Some(recent.entry), commit: id.index, min_match_index: 0 };
             if id.index > self.commit() {
                 self.on_envelope(leader, Envelope::Raft { generation: None, message: Message { term, body } });
@@ -248,11 +252,16 @@ impl Replica {
                 self.io.yield_now().await;
             }
         }
-        Ok(())
+        // The next frame may be large. It stays at the leader until there is room.
+        self.await_room_for(0).await;
     }
 
-    /// Whether more entries would only pile up in memory.
-    fn is_busy_with_entries(&self) -> bool {
-        !self.state.borrow().group.has_applied_all() || self.log.pending_bytes() > self.recent_bytes_max()
+    /// Waits while more entries would only pile up in memory.
+    async fn await_room_for(&self, bytes: usize) {
+        let is_busy = || !self.state.borrow().group.has_applied_all() || self.log.pending_bytes() > self.recent_bytes_max();
+        while self.log_takes(bytes).is_err() || is_busy() {
+            self.io.sleep(ROOM_EVERY).await;
+            self.apply();
+        }
     }
 }

@@ -158,8 +158,14 @@ pub fn blocks_of(payload_bytes: usize) -> usize {
 /// Lays `payload` out in `blocks` (exactly `head.blocks` long) for a group that starts at block `start` of its segment.
 pub fn fill_group(blocks: &mut [u8], payload: &[u8], head: &GroupHead, seed: SegmentSeed, start: u32) {
     assert_eq!(blocks.len(), head.blocks as usize * BLOCK_BYTES);
+    fill_blocks(blocks, 0, payload, head, seed, start);
+}
+
+/// The same for some blocks of the group, from its block `first` on.
+pub fn fill_blocks(blocks: &mut [u8], first: usize, payload: &[u8], head: &GroupHead, seed: SegmentSeed, start: u32) {
     assert_eq!(blocks_of(payload.len()), head.blocks as usize);
-    for (index, (block, part)) in blocks.chunks_exact_mut(BLOCK_BYTES).zip(payload.chunks(WAL_BLOCK_PAYLOAD_BYTES)).enumerate() {
+    for (block, (index, part)) in blocks.chunks_exact_mut(BLOCK_BYTES).zip(payload.chunks(WAL_BLOCK_PAYLOAD_BYTES).enumerate().skip(first))
+    {
         block[..WAL_BLOCK_HEADER_BYTES].fill(0);
         block[WAL_BLOCK_HEADER_BYTES + part.len()..].fill(0);
         block[8..12].copy_from_slice(&BLOCK_MAGIC.to_le_bytes());

@@ -7,6 +7,7 @@ use super::transaction::{Outcome, Stop, Transaction};
 use crate::figures::Count;
 use crate::long::BEHIND_PAUSE;
 use crate::places::PLACES;
+use crate::places::Part;
 use ringkv_base::record::Version;
 use ringkv_command::db::Writes;
 use ringkv_engine::{Batch, EngineError, Seq};
@@ -80,6 +81,7 @@ impl Transaction {
         posted.sort_by_key(|share| share.part);
         let rows = posted.chunk_by(|one, next| one.part.partition == next.part.partition);
         let rows: Vec<Delivery> = rows.map(|shares| row_of(self.owner, by, shares)).collect();
+        let posted: Vec<(Part, usize)> = posted.into_iter().map(|share| (share.part, share.record_bytes())).collect();
         let own = crossing.prepare(own);
         let (seq, version) = loop {
             if !rows.is_empty() && !crossing.lines.has_room() {
@@ -92,11 +94,11 @@ impl Transaction {
             }
         };
         // A session checks `maxmemory` at its own part, which must ask again even if all of its writes go elsewhere.
-        for share in posted.iter().filter(|_| crossing.databases.shared.limit.get().bytes_max > 0) {
-            crossing.databases.parts_of(share.part.volume).for_each(|part| part.room.add_written(share.record_bytes() as u64));
+        for (to, bytes) in posted.iter().filter(|_| crossing.databases.shared.limit.get().bytes_max > 0) {
+            crossing.databases.parts_of(to.volume).for_each(|part| part.room.add_written(*bytes as u64));
         }
         // These hosts free the locks when they have stored their rows.
-        self.visited.retain(|visited| !posted.iter().any(|share| share.part == visited.part));
+        self.visited.retain(|visited| !posted.iter().any(|(to, _)| *to == visited.part));
         self.release();
         let receipt = crossing.common.receipt(seq, durability);
         crossing.stored(&own, (seq, version), by, receipt);

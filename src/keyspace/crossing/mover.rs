@@ -194,6 +194,7 @@ impl Transaction {
         }
         self.fetch().await?;
         let ((cursor, is_single), outcome) = self.compute(move |draft| step.run(draft)).await?;
+        self.fetched.borrow_mut().drop_values();
         stride.is_single = is_single;
         let cost = pace::cost(outcome.shares.iter().map(Share::record_bytes).sum(), 1);
         self.store_map(outcome.shares, &self.parts_at(volume, &(0..PLACES)), &map.advanced(cursor)).await?;

@@ -45,6 +45,7 @@ impl KeyLocks {
     }
 
     /// Somebody holds the key: a write of it must wait its turn.
+    #[inline]
     pub fn is_held(&self, hash: u64) -> bool {
         let held = self.held.borrow();
         !held.is_empty() && held.contains_key(&hash)
@@ -61,6 +62,7 @@ impl KeyLocks {
     }
 
     /// A task holds the key alone, or waits for it: who wants to `share` it must wait as well.
+    #[inline]
     pub fn is_held_alone(&self, hash: u64) -> bool {
         let held = self.held.borrow();
         !held.is_empty() && held.get(&hash).is_some_and(|held| !held.is_shared())

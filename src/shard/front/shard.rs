@@ -46,6 +46,10 @@ impl Shard {
         self.leaders.borrow().get(&group)?.upgrade()
     }
 
+    pub(crate) fn leaders(&self) -> Vec<Rc<Shard>> {
+        self.leaders.borrow().values().filter_map(Weak::upgrade).collect()
+    }
+
     pub(crate) fn peers(&self) -> Option<&Rc<Peers>> {
         self.cluster.as_ref()?.peers.as_ref()
     }

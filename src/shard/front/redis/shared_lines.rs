@@ -171,6 +171,8 @@ pub(crate) struct SharedLines {
     lines: RefCell<BTreeMap<LineKey, Rc<Lane>>>,
     /// By group and node.
     to_replicas: RefCell<BTreeMap<(GroupId, u64), Rc<Pool>>>,
+    /// How many were sent so far.
+    pub requests: Cell<u64>,
 }
 
 /// The lines to one replica: see `nearest`. Each takes one question at a time.
@@ -187,6 +189,7 @@ impl SharedLines {
 
     /// `watcher` is that of the first group.
     pub(crate) fn send(self: &Rc<SharedLines>, watcher: &Rc<LeaderWatcher>, key: LineKey, requests: Messages) -> Rc<Job> {
+        self.requests.update(|all| all + requests.len() as u64);
         let mut lines = self.lines.borrow_mut();
         let line = lines.entry(key).or_insert_with(|| {
             let line = Rc::new(Lane::default());
