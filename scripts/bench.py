@@ -15,7 +15,9 @@ import statistics
 import subprocess
 import sys
 import time
+from functools import partial
 
+import bench_cores
 import bench_groups
 import bench_growing
 import bench_import
@@ -685,7 +687,7 @@ def three_nodes(*more: str):
     return founded(3, "--memory", "1GiB", *more)
 
 
-def founded(count: int, *more: str) -> "Several":
+def founded(count: int, *more: str, cores: "str | None" = None) -> "Several":
     ports = [free_port() for _ in range(count)]
     founders = ",".join("%d=127.0.0.1:%d" % (node, port) for node, port in enumerate(ports, 1))
     # Gossip is as far from the native port at every node.
@@ -694,7 +696,7 @@ def founded(count: int, *more: str) -> "Several":
     for node, port in enumerate(ports, 1):
         gossip[1] = str(port + 1)
         flags = ["--node-id", str(node), "--founders", founders, *gossip, "--spin-us", "0", *more]
-        nodes.append(Node("bench-cluster-%d" % node, *flags, fresh=True, port=port))
+        nodes.append(Node("bench-cluster-%d" % node, *flags, cores=cores, fresh=True, port=port))
     return Several(nodes)
 
 
@@ -797,12 +799,18 @@ def spread_row() -> None:
     end_peers()
 
 
-def groups() -> None:
-    """One database over the nodes of a cluster: see bench_groups.py."""
-    def join(number: int, known: Node) -> Node:
+GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + bench_cores.PARTS}
+
+
+def groups(names: list[str]) -> None:
+    """One database over the nodes of a cluster: see bench_groups.py and bench_cores.py."""
+    def found(count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None) -> list[Node]:
+        return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores).servers
+
+    def join(number: int, known: Node, memory: str) -> Node:
         port = free_port()
         flags = ["--node-id", str(number), "--join", f"127.0.0.1:{known.port}", "--gossip-port", str(port + 1), "--spin-us", "0"]
-        return Node(f"bench-cluster-{number}", *flags, *bench_groups.FLAGS, fresh=True, port=port)
+        return Node(f"bench-cluster-{number}", *flags, *bench_groups.FLAGS, "--memory", memory, fresh=True, port=port)
 
     def against_redis(nodes: list[Node]) -> tuple[float, float]:
         ours, peers = Several(nodes), three_redis()
@@ -812,7 +820,8 @@ def groups() -> None:
         peers.stop()
         return statistics.median(one for one, _ in passes), statistics.median(other for _, other in passes)
 
-    bench_groups.run(bench_groups.Makers(lambda count: founded(count, *bench_groups.FLAGS).servers, join, against_redis))
+    for name in names:
+        GROUP_PARTS[name](bench_groups.Makers(found, join, against_redis, lambda: three_redis().target, end_peers))
 
 
 def tail() -> None:
@@ -968,11 +977,11 @@ ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_po
 BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
 BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
 ROWS["import"] = import_row
-ROWS.update(groups=groups, tail=tail)
-BY_NAME += ("groups", "tail")
+ROWS.update({name: partial(groups, [name]) for name in GROUP_PARTS}, groups=partial(groups, list(GROUP_PARTS)), tail=tail)
+BY_NAME += ("groups", *GROUP_PARTS, "tail")
 FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
-FOLDERS += ("bench-cluster-4", "bench-cluster-5", "bench-cluster-6", "bench-cluster-7", "bench-cluster-8")
+FOLDERS += tuple(f"bench-cluster-{node}" for node in range(4, 13))
 
 
 def main():

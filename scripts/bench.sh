@@ -7,7 +7,8 @@
 #                                  get, some 15 minutes), larger (its last part: collections of four times the memory, beside
 #                                  Kvrocks), growing (resident memory while each type grows), strict (the databases of three
 #                                  nodes), tls, memcached (its port), conflicts (CRDTs and siblings), instructions (counted by valgrind),
-#                                  spread (one database on two cores), groups (one database on several nodes),
+#                                  spread (one database on two cores), groups (one database on several nodes, some 40 minutes; its
+#                                  parts are groups-three, -growth, -scaling, -size, -simulated, -tail, -resident and -away),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #

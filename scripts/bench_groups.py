@@ -15,12 +15,12 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from pathlib import Path
 
 from bench_redis import KEYS, PASSES, REQUESTS, WRITES, Server, bench
 from measure import RELEASE, Node, bounded, scaled
 
-FLAGS = ("--memory", "1GiB", "--redis-port", "0", "--redis-cluster-port", "0", "--redis-memory", "75%")
+FLAGS = ("--redis-port", "0", "--redis-cluster-port", "0")
+MEMORY = "1GiB"
 GET = "get key:__rand_int__"
 IDLE_SECONDS = scaled(20, 2)
 MASTER_CONNECTIONS = 16
@@ -31,11 +31,14 @@ PATIENCE_SECONDS = 300
 class Makers:
     """What bench.py does for this row."""
 
-    found: Callable[[int], list[Node]]
-    # Starts the node with this id, which joins the cluster of that node.
-    join: Callable[[int, Node], Node]
+    # Starts so many nodes. Their memory and their cores may follow.
+    found: Callable[..., list[Node]]
+    # Starts the node with this id, which joins the cluster of that node, with so much memory.
+    join: Callable[[int, Node, str], Node]
     # CPU of all servers for a SET at this node, and the same for Redis with two replicas.
     against_redis: Callable[[list[Node]], tuple[float, float]]
+    three_redis: Callable[[], str]
+    end_peers: Callable[[], None]
 
 
 class Client:
@@ -49,6 +52,10 @@ class Client:
         self.socket.sendall(line.encode() + b"\r\n")
         first = self.replies.readline().decode()
         return self.replies.read(int(first[1:]) + 2).decode()[:-2] if re.match(r"\$\d", first) else first.strip()
+
+    def set(self, key: str, value: bytes) -> None:
+        self.socket.sendall(b"*3\r\n$3\r\nset\r\n$%d\r\n%b\r\n$%d\r\n%b" % (len(key), key.encode(), len(value), value))
+        self.seconds("")
 
     def seconds(self, line: str) -> float:
         began = time.monotonic()
@@ -88,20 +95,6 @@ def as_cluster_clients(nodes: list[Node], command: str, requests: int, masters: 
     return [1e6 * (node.cpu_seconds() - had) / requests for node, had in zip(nodes, before, strict=True)]
 
 
-def idle_percent(nodes: list[Node]) -> float:
-    """The share of a core that three idle replicas take. Each has a thread that is named after its partition."""
-    time.sleep(IDLE_SECONDS / 2)
-    tasks = [task for node in nodes for task in Path(f"/proc/{node.pid}/task").iterdir()]
-    threads = [task for task in tasks if (task / "comm").read_text().startswith("ringkv-p")]
-
-    def seconds() -> float:
-        return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
-
-    before = seconds()
-    time.sleep(IDLE_SECONDS)
-    return float(100 * (seconds() - before) / IDLE_SECONDS * 3 / len(threads))
-
-
 def spread(nodes: list[Node]) -> list[str]:
     """Spreads the empty database 0. Returns a key of each partition."""
     subprocess.run([f"{RELEASE}/ringkv", "database", "spread", "0", "--port", str(nodes[0].port)], check=True, capture_output=True)
@@ -122,14 +115,14 @@ def first_leader(nodes: list[Node]) -> Node:
 
 
 def costs(nodes: list[Node], keys: list[str], makers: Makers) -> None:
-    leader, alone = first_leader(nodes), Node("bench-cluster-0", *FLAGS, "--spin-us", "0", fresh=True)
+    leader, alone = first_leader(nodes), Node("bench-cluster-0", *FLAGS, "--memory", MEMORY, "--spin-us", "0", fresh=True)
     ours = Server("spread", leader.redis_port, cpu_of(nodes), ("--dbnum", "0"))
     plain = Server("plain", leader.redis_port, cpu_of(nodes), ("--dbnum", "1"))
     lone = Server("lone", alone.redis_port, alone.cpu_seconds, ("--dbnum", "0"))
     for server in (ours, plain, lone):
         bench(server, WRITES["SET"], 16, 3 * KEYS)
     as_cluster_clients(nodes, WRITES["SET"], 3 * KEYS)
-    races = [("SET: CPU over an unspread database's", plain, WRITES["SET"], 2), ("GET: CPU over a lone node's", lone, GET, 1.3)]
+    races = [("SET: CPU over an unspread database's", plain, WRITES["SET"], 2), ("GET: CPU over a lone node's", lone, GET, 1.2)]
     for what, other, command, goal in races:
         sides: dict[str, Callable[[str], float]] = {
             "plain": lambda command: bench(ours, command, 16, REQUESTS).cpu_us,
@@ -138,7 +131,8 @@ def costs(nodes: list[Node], keys: list[str], makers: Makers) -> None:
         for kind, cost in sides.items():
             rounds = [(cost(command), bench(other, command, 16, REQUESTS).cpu_us) for _ in range(PASSES)]
             one, two = sorted(rounds, key=lambda pair: pair[0] / pair[1])[PASSES // 2]
-            bounded("groups", f"P=16, {kind} clients, {what} ({one:.1f} and {two:.1f} µs)", one / two, high=goal, unit=" ×")
+            high = 1.3 if (kind, command) == ("plain", GET) else goal
+            bounded("groups", f"P=16, {kind} clients, {what} ({one:.1f} and {two:.1f} µs)", one / two, high=high, unit=" ×")
     alone.stop()
     one, two = makers.against_redis(nodes)
     bounded("groups", f"P=16, SET: CPU over that of Redis with two replicas ({one:.1f} and {two:.1f} µs)", one / two, high=0.5, unit=" ×")
@@ -224,7 +218,7 @@ def growth(makers: Makers) -> None:
     bench(Server("spread", nodes[0].redis_port, cpu_of(nodes), ("--dbnum", "0")), WRITES["SET"], 16, KEYS)
 
     def join() -> None:
-        nodes.append(makers.join(len(nodes) + 1, nodes[0]))
+        nodes.append(makers.join(len(nodes) + 1, nodes[0], MEMORY))
         shares[:] = Client(nodes[0]).keys_at_rest(len(nodes))
 
     waits = longest_waits(nodes[0], keys, join)
@@ -235,13 +229,14 @@ def growth(makers: Makers) -> None:
         node.kill()
 
 
-def run(makers: Makers) -> None:
+def three(makers: Makers) -> None:
     nodes = makers.found(3)
     keys = spread(nodes)
-    bounded("groups", "an idle group, all three replicas: share of a core", idle_percent(nodes), high=0.05, unit=" %")
+    time.sleep(IDLE_SECONDS / 2)
     costs(nodes, keys, makers)
     failures(nodes, keys)
     for node in nodes:
         node.kill()
-    growth(makers)
-    scaling(makers)
+
+
+PARTS: list[Callable[[Makers], None]] = [three, growth, scaling]

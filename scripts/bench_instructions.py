@@ -21,7 +21,7 @@ KEYS = scaled(10_000, 1_000)
 REQUESTS = scaled(40_000, 10_000)
 PIPELINE = 16
 CONNECTIONS = 8
-RATIO_MAX = 1.05
+RATIO_MAX = 1.03
 
 # Sends so many requests to a node, with or without a waiting worker.
 Load = Callable[[Node, int, bool], object]

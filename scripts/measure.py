@@ -88,6 +88,8 @@ class Node:
 
     def __init__(self, name, *flags, cores=None, fresh=False, port=0, program=None):
         self.data = os.path.join(WORK, name)
+        # Starts it on the same data, once it has ended.
+        self.again = lambda: Node(name, *flags, cores=cores, port=port, program=program)
         if fresh:
             shutil.rmtree(self.data, ignore_errors=True)
         os.makedirs(WORK, exist_ok=True)

@@ -1,0 +1,195 @@
+"""What the replicas of a spread database take of their nodes. The row `groups` of scripts/bench.sh runs all of it, and each function of
+`PARTS` is a row, too.
+
+Packets and bytes are counted on loopback, so nothing else should use it meanwhile.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import bench_tail
+from bench_groups import IDLE_SECONDS, PATIENCE_SECONDS, Client, Makers, cpu_of, spread
+from bench_tail import Side
+from measure import CPUS, KEY_BYTES, MIB, RELEASE, ROOT, Node, bounded, disk_usage, load, result, scaled
+
+SMALL_MEMORY_MIB, SLACK_MIB = 128, 64
+DATA_BYTES, MISSED_BYTES = scaled(10**10, 10**9), scaled(10**9, 10**8)
+AWAY_VALUE_BYTES = 16_000
+
+
+@dataclass(frozen=True)
+class Idle:
+    """The mean of a cluster's nodes."""
+
+    threads: float
+    sockets: float
+    self_sockets: float
+    packets: float
+    disk_mib: float
+    cpu_percent: float
+
+
+def loopback(counter: str) -> int:
+    return int(Path("/sys/class/net/lo/statistics", counter).read_text())
+
+
+def side_of(node: Node) -> Side:
+    return Side("ringkv", f"redis://127.0.0.1:{node.redis_port}")
+
+
+def sockets_of(node: Node) -> set[str]:
+    found = set[str]()
+    for descriptor in Path(f"/proc/{node.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            found.update(re.findall(r"^socket:\[(\d+)", os.readlink(descriptor)))
+    return found
+
+
+def self_sockets(node: Node) -> int:
+    held = sockets_of(node)
+    ends = {(row[1], row[2]) for row in map(str.split, Path("/proc/net/tcp").read_text().splitlines()) if row[9] in held}
+    return sum((there, here) in ends for here, there in ends)
+
+
+def data_threads(node: Node) -> int:
+    """All but the main thread, those of the control core and the folder's watch, and the kernel's workers."""
+    names = [(task / "comm").read_text().strip() for task in Path(f"/proc/{node.pid}/task").iterdir()]
+    return sum(name.startswith("ringkv-") and name not in ("ringkv-control", "ringkv-folder") for name in names)
+
+
+def idle(makers: Makers, count: int) -> Idle:
+    """Nodes of two cores. Each core has had clients."""
+    nodes = makers.found(count, "256MiB", ",".join(map(str, CPUS[:2])) if len(CPUS) > 1 else "0,1")
+    time.sleep(count)
+    subprocess.run([f"{RELEASE}/ringkv", "database", "spread", "0", "--port", str(nodes[0].port)], check=True, capture_output=True)
+    for node in nodes:
+        load(side_of(node), "--conns", "16", "--requests", "3000", "--value", "10", "--mix", "get=50,put=50")
+    time.sleep(IDLE_SECONDS / 2)
+    packets, cpu = loopback("tx_packets"), cpu_of(nodes)()
+    time.sleep(IDLE_SECONDS)
+    got = Idle(
+        packets=(loopback("tx_packets") - packets) / IDLE_SECONDS / count,
+        cpu_percent=100 * (cpu_of(nodes)() - cpu) / IDLE_SECONDS / count,
+        threads=sum(map(data_threads, nodes)) / count,
+        sockets=sum(len(sockets_of(node)) for node in nodes) / count,
+        self_sockets=sum(map(self_sockets, nodes)) / count,
+        disk_mib=sum(sum(disk_usage(node.data)) for node in nodes) / MIB / count,
+    )
+    for node in nodes:
+        node.kill()
+    return got
+
+
+def size(makers: Makers) -> None:
+    small, large = idle(makers, 3), idle(makers, 12)
+    bounded("groups", "12 × 2: threads that serve data, a core", large.threads / 2, low=1, high=1)
+    bounded("groups", "12 × 2: sockets from a node to itself", large.self_sockets, high=0)
+    bounded("groups", f"12 × 2: sockets of a node (3 × 2: {small.sockets:.0f})", large.sockets, high=160, digits=0)
+    what = f"packets of an idle node, 12 × 2 over 3 × 2 ({large.packets:.0f} and {small.packets:.0f} a second)"
+    bounded("groups", what, large.packets / small.packets, high=1.5, unit=" ×")
+    bounded("groups", f"12 × 2: CPU of an idle node (3 × 2: {small.cpu_percent:.1f} %)", large.cpu_percent, unit=" %", digits=1)
+    bounded("groups", "disk of an empty node, a core", max(small.disk_mib, large.disk_mib) / 2, high=100, unit=" MiB", digits=0)
+
+
+def simulated(_: Makers) -> None:
+    """The test compares its counts with the goal, and with docs/sizing.md."""
+    words = ["cargo", "test", "--locked", "--workspace", "--features", "ringkv/tokio", "--lib", "--", "--ignored", "twenty_nodes"]
+    ran = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
+    has_passed = ran.returncode == 0 and "ok. 1 passed" in ran.stdout
+    got = "as in docs/sizing.md" if has_passed else (ran.stdout or ran.stderr)[-600:]
+    result("groups", "20 × 16, simulated: sockets of a node", "≤ 2000", got, has_passed)
+
+
+def tail(makers: Makers) -> None:
+    """The load of the row `tail`, from plain clients of one node."""
+    nodes, keys = makers.found(3), bench_tail.FEW_KEYS
+    spread(nodes)
+    sides = [bench_tail.fill(side, keys) for side in (side_of(nodes[0]), Side(bench_tail.PEER, makers.three_redis()))]
+    for rate in (10_000, 20_000):
+        rounds = [[bench_tail.one_pass(side, keys, rate, rate + number) for side in sides] for number in range(bench_tail.PASSES)]
+        ours, theirs = (bench_tail.median_of(list(passes)) for passes in zip(*rounds, strict=True))
+        for what, one, two, goal in [("p50", ours.get_p50, theirs.get_p50, None), ("p99", ours.get_p99, theirs.get_p99, 0.5)]:
+            bounded("groups", f"{rate}/s: {what} of GET over Redis's ({one:.0f} and {two:.0f} µs)", one / two, high=goal, unit=" ×")
+    makers.end_peers()
+    for node in nodes:
+        node.kill()
+
+
+def await_replicas(node: Node) -> None:
+    """Waits until the node may stop, so until its peers have all data."""
+    until, words = time.monotonic() + PATIENCE_SECONDS, [f"{RELEASE}/ringkv", "cluster", "can-stop", "--port", str(node.port)]
+    while (said := subprocess.run(words, capture_output=True, text=True, check=False)).returncode != 0:
+        if time.monotonic() > until:
+            raise RuntimeError(said.stdout + said.stderr)
+        time.sleep(1)
+
+
+def resident(makers: Makers) -> None:
+    memory = f"{SMALL_MEMORY_MIB}MiB"
+    nodes = makers.found(3, memory)
+    client, large = Client(nodes[0]), [2**20 * mib - 1024 for mib in (16, 16, 16, 8, 8, 4, 2, 1)]
+
+    def judge(event: str, goal: int | None = SMALL_MEMORY_MIB + SLACK_MIB) -> None:
+        running = [node for node in nodes if node.process.poll() is None]
+        peaks = [int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{node.pid}/status").read_text())[0]) / 1024 for node in running]
+        bounded("groups", f"most resident memory {event}", max(peaks), high=goal, unit=" MiB", digits=0)
+        for node in running:
+            Path(f"/proc/{node.pid}/clear_refs").write_text("5")
+
+    load(side_of(nodes[0]), "--fill", "--pipeline", "4", *bench_tail.keys_of(scaled(200_000, 20_000)))
+    load(side_of(nodes[0]), "--requests", "200k", "--mix", "get=100", *bench_tail.keys_of(scaled(200_000, 20_000)))
+    for at, count in enumerate(large):
+        client.set(f"large{at}", os.urandom(count))
+    # A command takes more while it runs: see --memory in tuning.md.
+    time.sleep(2)
+    judge("while values of up to 16 MiB are set", None)
+    client.seconds("database spread 0")
+    client.keys_at_rest(3)
+    judge("through `spread`")
+    for number in (4, 5):
+        nodes.append(makers.join(number, nodes[0], memory))
+        client.keys_at_rest(number)
+    judge("through two joins")
+    for at in (1, 2):
+        nodes[at].kill()
+        client.keys_at_rest(5)
+        judge(f"through a failover of node {at + 1}")
+        for number, count in enumerate(large):
+            client.set(f"large{number}", os.urandom(count))
+        time.sleep(2)
+        judge("while the values are set again", None)
+        nodes[at] = nodes[at].again()
+        for node in nodes:
+            await_replicas(node)
+        judge(f"while node {at + 1} catches up")
+    for node in nodes:
+        node.kill()
+
+
+def away(makers: Makers) -> None:
+    nodes = makers.found(3)
+    spread(nodes)
+    flags = ["--keys", str(DATA_BYTES // AWAY_VALUE_BYTES), "--key-size", str(KEY_BYTES), "--value", str(AWAY_VALUE_BYTES), "--conns", "32"]
+    load(side_of(nodes[0]), "--fill", *flags, seconds_max=3600)
+    await_replicas(nodes[0])
+    nodes[2].kill()
+    load(side_of(nodes[0]), "--mix", "put=100", "--dist", "uniform", "--requests", str(MISSED_BYTES // AWAY_VALUE_BYTES), *flags)
+    sent, began = loopback("tx_bytes"), time.monotonic()
+    nodes[2] = nodes[2].again()
+    await_replicas(nodes[0])
+    seconds = time.monotonic() - began
+    what = f"a node has missed {MISSED_BYTES / 1e9:g} GB of {DATA_BYTES / 1e9:g} GB: bytes sent in its {seconds:.0f} s of catching up"
+    bounded("groups", what, (loopback("tx_bytes") - sent) / 1e9, high=1.5 * MISSED_BYTES / 1e9, unit=" GB")
+    for node in nodes:
+        node.kill()
+
+
+PARTS: list[Callable[[Makers], None]] = [size, simulated, tail, resident, away]
