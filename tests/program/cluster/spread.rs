@@ -24,12 +24,14 @@ fn show(node: &Node) -> String {
 /// The keys of each partition, once they are at rest.
 fn keys_at_rest(node: &Node, partitions: usize) -> Vec<usize> {
     let mut keys = Vec::new();
-    let is_spread = becomes(MOVE_PATIENCE, || {
+    let mut count_keys = || {
         let shown = show(node);
         let counts = shown.lines().filter(|line| line.starts_with("partition ")).filter_map(|line| line.split(' ').nth(2)?.parse().ok());
         keys = counts.collect();
         shown.contains("state: spread") && keys.len() == partitions
-    });
+    };
+    // DBSIZE waits until the last keys of the move have arrived.
+    let is_spread = becomes(MOVE_PATIENCE, || count_keys() && answer(node, "dbsize").starts_with(':') && count_keys());
     assert!(is_spread, "{}\n{}", show(node), node.said());
     keys
 }

@@ -111,13 +111,13 @@ fn state_of(map: &KeyMap) -> &'static str {
 /// Lines of a name, a colon and a value. An empty line stands between two databases.
 async fn show(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     let only = args.get(2).map(number_of).transpose()?;
+    // The maps come first: a move may end while the keys are counted.
+    let maps: Vec<_> = (0..DATABASES).map(|number| volume_of(redis, number)).map(|volume| (volume, redis.databases.map(volume))).collect();
     let mut facts = Facts::default();
     let cores = Box::pin(redis.ask_cores(Question::Facts { needs_sizes: false })).await.map_err(|error| format!("ERR {error}"))?.facts;
     cores.iter().for_each(|of_core| facts.add(of_core));
     let mut text = String::new();
-    for number in 0..DATABASES {
-        let volume = volume_of(redis, number);
-        let map = redis.databases.map(volume);
+    for (number, (volume, map)) in (0..DATABASES).zip(maps) {
         let keys = |facts: &Facts| facts.sizes.iter().filter(|size| size.database == u16::from(volume)).map(|size| size.keys).sum::<u64>();
         if !only.map_or(number == 0 || !map.is_plain() || keys(&facts) > 0, |only| only == number) {
             continue;
