@@ -30,8 +30,10 @@ use std::rc::Rc;
 
 /// An answer takes no further reply from this size on.
 const ANSWER_BYTES: usize = 512 * 1024;
-/// A command that still misses a cell after so many loads is declined.
-const LOADS_MAX: usize = 16;
+/// A command that still misses a cell after so many loads is declined. A script needs one for each key that memory lacks.
+const LOADS_MAX: usize = 256;
+/// So is one that had to load the same cells again so many times, because writes came in between.
+const RELOADS_MAX: usize = 16;
 
 /// See the module.
 pub struct Follower {
@@ -89,15 +91,16 @@ impl Follower {
         if let Ok(map) = self.engine.peek(key, decoded) {
             return map;
         }
-        self.engine.read(key).await.ok()?;
-        self.engine.peek(key, decoded).ok()?
+        let (last, found) = (self.engine.last(), self.engine.read(key).await.ok()?);
+        // A follower has no cache until it is read.
+        if self.engine.last() == last { decoded(found.cell().as_ref(), last) } else { self.engine.peek(key, decoded).ok()? }
     }
 
     /// Appends the reply, or nothing.
     async fn read(&self, volume: u8, args: Args<'_>, has_data: &dyn Fn() -> bool, answer: &mut Answer<'_>) -> Option<()> {
         let row = row_of(args).filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len()))?;
         let (mut reading, moment) = (Reading::new(&self.engine, false), (self.io.host_wall_ms(), self.io.random_u64()));
-        for _ in 0..LOADS_MAX {
+        for loads in 0..LOADS_MAX {
             let map = self.map(volume).await.filter(|_| has_data() && !self.engine.is_voiding())?;
             let first = Cell::new(None);
             let locate = |space, key: &[u8]| {
@@ -111,7 +114,7 @@ impl Follower {
                 How::Eval => self.scripting.run(db, args, answer).map(drop),
                 _ => Err("ERR that command needs a session".into()),
             });
-            (tried == Tried::Missed).then_some(())?;
+            (tried == Tried::Missed && loads < reading.loaded_cells() + RELOADS_MAX).then_some(())?;
             reading.load().await.ok()?;
         }
         None

@@ -77,6 +77,10 @@ impl<'a> Reading<'a> {
         }
     }
 
+    pub(crate) fn loaded_cells(&self) -> usize {
+        self.loaded.len()
+    }
+
     /// Reads what the last run has missed.
     pub async fn load(&mut self) -> Result<(), EngineError> {
         for (namespace, token, key) in std::mem::take(&mut self.missing) {
