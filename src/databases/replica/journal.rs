@@ -11,6 +11,8 @@ use ringkv_engine::{EngineError, Seq};
 const PENDING_BYTES_MAX: usize = 2 << 20;
 /// How many entries may be unanswered. One is written while the next is on the network; more would only make each entry smaller.
 pub(super) const UNCOMMITTED_MAX: u64 = 2;
+/// A smaller batch waits until the entry before it is committed. Its own flush on three disks would cost more than that wait.
+const SECOND_ENTRY_BYTES_MIN: usize = 16 * 1024;
 /// What an entry takes in the log beside its records, and room for a vote behind it.
 const ENTRY_BYTES: usize = 1024;
 /// The log refuses entries when it is this full.
@@ -90,7 +92,8 @@ impl Journal for Replica {
         let is_early = self.is_early(&state);
         let last = group.last().index;
         let answered = group.commit().max(self.early.answered.get());
-        if last - answered >= UNCOMMITTED_MAX || !if is_early { group.has_room_ahead() } else { group.has_room() } {
+        let unanswered_max = if is_early || state.pending.len() >= SECOND_ENTRY_BYTES_MIN { UNCOMMITTED_MAX } else { 1 };
+        if last - answered >= unanswered_max || !if is_early { group.has_room_ahead() } else { group.has_room() } {
             return;
         }
         match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
