@@ -12,6 +12,7 @@ pub struct Announce {
     pub native: Option<u16>,
     pub redis: Option<u16>,
     pub redis_cluster: Option<u16>,
+    pub redis_replica: Option<u16>,
     pub sentinel: Option<u16>,
 }
 
@@ -52,8 +53,9 @@ impl Announce {
             "native" | "port" => &mut self.native,
             "redis" => &mut self.redis,
             "redis-cluster" => &mut self.redis_cluster,
+            "redis-replica" => &mut self.redis_replica,
             "sentinel" => &mut self.sentinel,
-            _ => return Err(format!("`{name}` is none of native, redis, redis-cluster and sentinel")),
+            _ => return Err(format!("`{name}` is none of native, redis, redis-cluster, redis-replica and sentinel")),
         };
         let port = text.parse().ok().filter(|port| *port != 0).ok_or_else(|| format!("`{text}` is no port from 1 to 65535"))?;
         match known.replace(port) {
@@ -69,6 +71,7 @@ impl Announce {
         let ports = [
             ("redis", announce.redis, settings.redis_port != Some(parse::Port::Off)),
             ("redis-cluster", announce.redis_cluster, settings.redis_cluster_port.is_some()),
+            ("redis-replica", announce.redis_replica, settings.redis_replica_port.is_some()),
             ("sentinel", announce.sentinel, settings.sentinel_port.is_some()),
         ];
         match ports.into_iter().find(|(_, port, is_open)| port.is_some() && !is_open) {

@@ -16,6 +16,7 @@ const NUMBERS: &[&str] = &[
     "weight",
     "gossip-port",
     "redis-cluster-port",
+    "redis-replica-port",
     "sentinel-port",
     "memcached-port",
     "memcached-database",

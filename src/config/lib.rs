@@ -136,6 +136,7 @@ pub struct Config {
     pub is_redis_optional: bool,
     /// Where clients of Redis Cluster connect, and the strict namespace that they see; `None`: nowhere, and the oldest.
     pub redis_cluster: Option<SocketAddr>,
+    pub redis_replica: Option<SocketAddr>,
     pub redis_cluster_namespace: Option<String>,
     /// The database that they see instead.
     pub redis_cluster_database: Option<u8>,
@@ -280,6 +281,9 @@ struct Settings {
     /// Port that shows a strict namespace to clients of Redis Cluster; 0 draws a free one. There is none unless said
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub redis_cluster_port: Option<u16>,
+    /// A second such port, under which CLUSTER SLOTS lists this node as a replica. There is none unless said
+    #[arg(long, value_name = "N", help_heading = DISCOVERY)]
+    pub redis_replica_port: Option<u16>,
     /// The strict namespace that this port shows; the oldest unless said
     #[arg(long, value_name = "NAME", help_heading = DISCOVERY)]
     pub redis_cluster_namespace: Option<String>,
@@ -378,6 +382,7 @@ impl Settings {
             redis_cluster_port: self.redis_cluster_port.or(under.redis_cluster_port),
             redis_cluster_namespace: self.redis_cluster_namespace.or(under.redis_cluster_namespace),
             redis_cluster_database: self.redis_cluster_database.or(under.redis_cluster_database),
+            redis_replica_port: self.redis_replica_port.or(under.redis_replica_port),
             memcached_port: self.memcached_port.or(under.memcached_port),
             spread: self.spread.or(under.spread),
             memcached_database: self.memcached_database.or(under.memcached_database),
@@ -444,6 +449,8 @@ impl Settings {
         let redis = self.redis(native, admin)?;
         let redis_cluster = self.redis_cluster(native, admin, redis)?;
         let taken = [("port", Some(native)), ("admin-port", Some(admin)), ("redis-port", redis), ("redis-cluster-port", redis_cluster)];
+        let redis_replica = self.redis_replica(redis_cluster, &taken)?;
+        let taken = [&taken[..], &[("redis-replica-port", redis_replica)]].concat();
         let sentinel = redis::sentinel(&self, native.ip(), redis.is_some(), &taken)?;
         let (memcached, memcached_database) =
             memcached::resolve(&self, native, &[&taken[..], &[("sentinel-port", sentinel.listen)]].concat())?;
@@ -482,6 +489,7 @@ impl Settings {
             unixsocket,
             announce,
             redis_cluster,
+            redis_replica,
             memcached,
             memcached_database,
             redis_cluster_namespace: self.redis_cluster_namespace,
@@ -495,10 +503,7 @@ impl Settings {
             quiet: self.quiet.unwrap_or(false),
             spin: check_micros("spin-us", self.spin_us.unwrap_or(SPIN_US_DEFAULT), SPIN_US_MAX)?,
             rest: check_micros("rest-us", self.rest_us.unwrap_or(REST_US_DEFAULT), REST_US_MAX)?,
-            io: match &self.io {
-                Some(word) => parse::backend(word).map_err(|why| Refusal::config(format!("io: {why}")))?,
-                None => None,
-            },
+            io: self.io.as_deref().map_or(Ok(None), parse::backend).map_err(|why| Refusal::config(format!("io: {why}")))?,
             vnodes: self.vnodes.map(check_vnodes).transpose()?,
             cluster,
         })
@@ -542,6 +547,12 @@ impl Settings {
             Some(_) => Ok(None),
             None => Ok(Some(SocketAddr::new(native.ip(), port))),
         }
+    }
+
+    fn redis_replica(&self, redis_cluster: Option<SocketAddr>, taken: Ports<'_>) -> Result<Option<SocketAddr>, Refusal> {
+        let Some(port) = self.redis_replica_port else { return Ok(None) };
+        let beside = redis_cluster.ok_or_else(|| Refusal::config("redis-replica-port needs a redis-cluster-port"))?;
+        check_port("redis-replica-port", port, taken).map(|()| Some(SocketAddr::new(beside.ip(), port)))
     }
 
     /// Where clients of Redis Cluster connect.

@@ -41,6 +41,7 @@ pub use supervisor::{ReplicaSize, Replicas, run_core};
 
 use ringkv_base::metrics::Report;
 use ringkv_io::Io;
+use ringkv_keyspace::follower::Follower;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
 use ringkv_peers::watcher::LeaderWatcher;
@@ -71,6 +72,9 @@ pub trait Host {
 
     /// The replica takes clients in this shard, or no longer does.
     fn set_leader(&self, _leader: Option<&Rc<Shard>>) {}
+
+    /// The clients of this core may read there, as long as it lives.
+    fn set_follower(&self, _follower: &Rc<Follower>) {}
 
     /// Whether people look at the nodes, so that a leader sends them a `Summary`. Simulations do without.
     fn has_observers(&self) -> bool {

@@ -16,15 +16,18 @@ use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::{Boxed, Class, Io};
+use ringkv_keyspace::follower::Standing;
 use ringkv_keyspace::leading::Leading;
 use ringkv_peers::Order;
 use ringkv_peers::bridge::endpoint_of;
 use ringkv_peers::inbox::Delivery;
+use ringkv_peers::nodes::LANE;
 use ringkv_peers::stream::Stream;
 use ringkv_peers::summary::{Traffic, put_status};
 use ringkv_peers::watcher::STATUS_EVERY;
 use ringkv_runtime::plan::StartFailure;
 use ringkv_shard::Follower;
+use ringkv_shard::front::redis::jobs::serve::serve_lane;
 use ringkv_shard::front::redis::origins;
 use ringkv_shard::front::redis::session::accept;
 use ringkv_shard::front::shard::Shard;
@@ -57,7 +60,7 @@ struct Life {
     replica: Rc<Replica>,
     /// Set once this node leads.
     shard: OnceCell<Rc<Shard>>,
-    follower: Follower,
+    follower: Rc<Follower>,
 }
 
 /// Runs one life of a replica after another, until its inbox is stopped.
@@ -98,7 +101,11 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
         return Ok(Ended::Again);
     }
     let replica = Replica::open(io, setup).await?;
-    let follower = Follower::new(io, replica.engine(), setup.nodes.group(), replica.store.vnodes());
+    let weak = Rc::downgrade(&replica);
+    let standing = Box::new(move || weak.upgrade().map_or(Standing::Empty, |replica| replica.standing()));
+    let follower =
+        Rc::new(Follower::new(io, replica.engine(), setup.nodes.group(), replica.store.vnodes(), replica.row_indexes(), standing));
+    setup.host.set_follower(&follower);
     let life = Rc::new(Life { replica: replica.clone(), shard: OnceCell::new(), follower });
     let noting = io.spawn(Class::Replication, replica.clone().keep_noting_start());
     drop(io.spawn(Class::Control, replica.clone().keep_time()));
@@ -239,7 +246,11 @@ impl Life {
     async fn serve_line(&self, from: u64, mut line: Stream) -> Option<()> {
         let replica = &self.replica;
         let io = &self.replica.io;
-        match Purpose::read(io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??).ok()? {
+        let first = io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??;
+        if first == LANE {
+            return serve_lane(self.serving()?.clone(), line, replica.status().term, replica.planted == Some(Planted::NoteIgnored)).await;
+        }
+        match Purpose::read(first).ok()? {
             Purpose::Letters => {
                 io.set_class(Class::Control);
                 drop(io.spawn(Class::Control, keep_pulsing(replica.clone(), from, line.socket.clone())));
@@ -264,7 +275,7 @@ impl Life {
                     replica.setup.host.warn(&format!("a copy of {} for node {from} failed: {error}", replica.setup.name()));
                 }
             }
-            Purpose::Reads => Box::pin(self.follower.serve(line, &|| replica.has_applied_any())).await?,
+            Purpose::Reads => Box::pin(self.follower.serve(line)).await?,
             Purpose::Group(group) => start::take_link(self.serving()?, group, line).await,
             Purpose::Client(mut client) => {
                 client.is_repeated &= replica.planted != Some(Planted::NoteIgnored);

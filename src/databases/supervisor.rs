@@ -8,6 +8,7 @@ use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::EngineConfig;
 use ringkv_io::signal::race;
 use ringkv_io::{Boxed, Class, Io};
+use ringkv_keyspace::follower::Follower;
 use ringkv_peers::Peers;
 use ringkv_peers::bridge::{endpoint_of, folder_of, name_of};
 use ringkv_peers::inbox::ReplicaInbox;
@@ -186,6 +187,10 @@ impl Host for NodeHost {
 
     fn note_copied(&self) {
         self.core.peers.bridge.copied_at.store(self.core.shard.common.io.now().0, Ordering::Relaxed);
+    }
+
+    fn set_follower(&self, follower: &Rc<Follower>) {
+        self.core.shard.set_follower(self.group, follower);
     }
 
     fn set_leader(&self, leader: Option<&Rc<Shard>>) {

@@ -6,6 +6,7 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::OwnedArgs;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
 pub type Decoded<T> = Result<T, Malformed>;
@@ -89,11 +90,13 @@ macro_rules! coded_enum {
 macro_rules! coded_as {
     ($type:ty, $other:ty, $to:expr, $from:expr) => {
         impl $crate::coded::Coded for $type {
+            #[inline]
             fn put(&self, out: &mut Vec<u8>) {
                 let to: fn(&$type) -> $other = $to;
                 $crate::coded::Coded::put(&to(self), out);
             }
 
+            #[inline]
             fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::coded::Decoded<$type> {
                 let from: fn($other) -> Option<$type> = $from;
                 from($crate::coded::Coded::read(reader)?).ok_or(ringkv_base::codec::Malformed(concat!("an impossible ", stringify!($type))))
@@ -105,10 +108,12 @@ macro_rules! coded_as {
 pub use {coded_as, coded_enum, coded_struct};
 
 impl Coded for u8 {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         out.push(*self);
     }
 
+    #[inline]
     fn read(reader: &mut Reader<'_>) -> Decoded<u8> {
         reader.u8()
     }
@@ -123,10 +128,12 @@ impl Coded for u8 {
 }
 
 impl Coded for u64 {
+    #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, *self);
     }
 
+    #[inline]
     fn read(reader: &mut Reader<'_>) -> Decoded<u64> {
         reader.varint()
     }
@@ -176,6 +183,16 @@ impl<T: Coded> Coded for Arc<T> {
 
     fn read(reader: &mut Reader<'_>) -> Decoded<Arc<T>> {
         T::read(reader).map(Arc::new)
+    }
+}
+
+impl<T: Coded> Coded for Rc<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Rc<T>> {
+        T::read(reader).map(Rc::new)
     }
 }
 

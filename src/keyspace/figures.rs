@@ -283,6 +283,15 @@ impl CoreCounters {
         self.counts[what as usize]
     }
 
+    /// Only the counts that are about keys, and not about clients.
+    pub fn of_data(&self) -> CoreCounters {
+        let mut kept = CoreCounters { all_evicted: self.all_evicted, ..CoreCounters::default() };
+        for what in [Count::Expired, Count::Evicted, Count::Refused, Count::Freed] {
+            kept.counts[what as usize] = self.count(what);
+        }
+        kept
+    }
+
     /// A second.
     pub fn rate(&self, what: Count) -> f64 {
         RATES.iter().position(|rate| *rate == what).map_or(0.0, |at| self.rates[at])

@@ -1,30 +1,34 @@
-//! A replica of a cluster's group answers reads of strict namespaces from its own engine, with or without a leader.
+//! A replica of a cluster's group answers reads from its own engine, with or without a leader.
 //!
 //! It shows only committed writes, and all keys of a command lie in one partition. So a read may be old, but never shows half of a write.
 //! What it cannot answer that way it *declines*, and the client's node asks the leader.
 //!
 //! | frame | body |
 //! | --- | --- |
-//! | question | volume `u8`, is_resp3 `u8`, commands in RESP |
+//! | question | database `u8`, is_resp3 `u8`, commands in RESP |
 //! | answer | for each of the first commands its reply behind its length; an empty one declines |
 
 use super::crossing::stored::{key_at, map_key};
 use super::places::{Part, is_strict, key_in, plain_map};
 use super::reading::{Reading, Tried};
 use super::scripting::Scripting;
+use crate::places::vnode_of_volume;
+use crate::reading::Rows;
+use crate::row_index::RowIndexes;
+use crate::volumes::{VOLUMES_KEY, Volumes};
 use ringkv_base::codec::put_bytes;
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, VOLUMES};
 use ringkv_base::record::{Body, Record, Version};
-use ringkv_cluster::groups::{FIRST, GroupId, group_of};
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::db::Space;
-use ringkv_command::table::{Flag, How};
+use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_command::words::row_of;
-use ringkv_engine::Engine;
+use ringkv_engine::{Engine, KeyRef, Seq};
 use ringkv_io::Io;
 use ringkv_peers::stream::Stream;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::{Answer, Args, RequestReader};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -35,6 +39,19 @@ const LOADS_MAX: usize = 256;
 /// So is one that had to load the same cells again so many times, because writes came in between.
 const RELOADS_MAX: usize = 16;
 
+/// What a replica's engine has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// Nothing that belongs to the group.
+    Empty,
+    Follows,
+    /// Its writes do not pass `RowIndexes`.
+    Leads,
+}
+
+/// The volume of a database, and its map.
+type Placed = (u8, Rc<KeyMap>);
+
 /// See the module.
 pub struct Follower {
     io: Io,
@@ -42,28 +59,49 @@ pub struct Follower {
     group: GroupId,
     vnodes: u32,
     scripting: Scripting,
+    standing: Box<dyn Fn() -> Standing>,
+    rows: Rc<RowIndexes>,
     /// The maps that were decoded last, by volume, each with the version of its row.
     maps: RefCell<BTreeMap<u8, (Version, Rc<KeyMap>)>>,
+    /// The last database that was read, and where its keys lay as of this record.
+    last: RefCell<Option<(u8, Seq, Placed)>>,
 }
 
 impl Follower {
     /// `vnodes` are those of the engine's folder.
-    pub fn new(io: &Io, engine: &Engine, group: GroupId, vnodes: u32) -> Follower {
-        Follower { io: io.clone(), engine: engine.clone(), group, vnodes, scripting: Scripting::default(), maps: RefCell::default() }
+    pub fn new(
+        io: &Io,
+        engine: &Engine,
+        group: GroupId,
+        vnodes: u32,
+        rows: Rc<RowIndexes>,
+        standing: Box<dyn Fn() -> Standing>,
+    ) -> Follower {
+        Follower {
+            rows,
+            standing,
+            last: RefCell::default(),
+            io: io.clone(),
+            engine: engine.clone(),
+            group,
+            vnodes,
+            scripting: Scripting::default(),
+            maps: RefCell::default(),
+        }
     }
 
-    /// Answers questions until the stream ends. `has_data` says whether the engine is that of a member of the group.
-    pub async fn serve(&self, mut stream: Stream, has_data: &dyn Fn() -> bool) -> Option<()> {
+    /// Answers questions until the stream ends.
+    pub async fn serve(&self, mut stream: Stream) -> Option<()> {
         loop {
-            let (&[volume, is_resp3], commands) = stream.receive().await?.split_first_chunk()?;
+            let (&[number, is_resp3], commands) = stream.receive().await?.split_first_chunk()?;
             let (mut reader, mut replies) = (RequestReader::new(REDIS_REQUEST_BYTES_MAX), Vec::new());
             reader.feed(commands);
             while replies.len() < ANSWER_BYTES
                 && let Some(args) = reader.next_request().ok()?
             {
                 let mut reply = Vec::new();
-                if is_strict(volume) && volume < VOLUMES {
-                    self.read(volume, args, has_data, &mut Answer { out: &mut reply, is_resp3: is_resp3 != 0 }).await;
+                if let Some(row) = row_of(args).filter(|row| number < VOLUMES && row.has_flag(Flag::ReadOnly) && row.takes(args.len())) {
+                    self.read(number, (row, args), &mut Answer { out: &mut reply, is_resp3: is_resp3 != 0 }).await;
                 }
                 put_bytes(&mut replies, &reply);
                 if self.io.slice_is_over() {
@@ -74,48 +112,83 @@ impl Follower {
         }
     }
 
-    /// The map as of this turn.
-    async fn map(&self, volume: u8) -> Option<Rc<KeyMap>> {
-        let (plain, name) = (|| plain_map(volume, self.vnodes), map_key(volume));
-        let key = key_at(if self.group == FIRST { plain().home() } else { self.group }, self.vnodes, &name);
-        let decoded = |cell: Option<&Record<'_>>, _| match cell {
-            Some(Record { body: Body::Bytes(bytes), version, .. }) => {
-                let mut maps = self.maps.borrow_mut();
-                if maps.get(&volume).is_none_or(|(known, _)| known != version) {
-                    maps.insert(volume, (*version, Rc::new(KeyMap::decode(bytes).ok()?)));
-                }
-                maps.get(&volume).map(|(_, map)| map.clone())
-            }
-            _ => Some(Rc::new(plain())),
-        };
-        if let Ok(map) = self.engine.peek(key, decoded) {
-            return map;
+    fn part_of(&self, volume: u8) -> Part {
+        Part { partition: if self.group == FIRST { vnode_of_volume(volume, self.vnodes) as GroupId } else { self.group }, volume }
+    }
+
+    /// Where the keys of a database lie in this turn. `cell` shows a stored row.
+    fn placed(&self, number: u8, mut cell: impl FnMut(KeyRef<'_>, &mut dyn FnMut(Option<&Record<'_>>)) -> Option<()>) -> Option<Placed> {
+        if let Some((.., placed)) = self.last.borrow().as_ref().filter(|(known, seq, _)| (*known, *seq) == (number, self.engine.last())) {
+            return Some(placed.clone());
         }
-        let (last, found) = (self.engine.last(), self.engine.read(key).await.ok()?);
-        // A follower has no cache until it is read.
-        if self.engine.last() == last { decoded(found.cell().as_ref(), last) } else { self.engine.peek(key, decoded).ok()? }
+        let (mut volume, mut map) = (Some(number), None);
+        if !is_strict(number) {
+            cell(VOLUMES_KEY, &mut |cell| {
+                if let Some(Record { body: Body::Bytes(bytes), .. }) = cell {
+                    volume = Volumes::decode(bytes).ok().and_then(|volumes| volumes.of(number));
+                }
+            })?;
+        }
+        let volume = volume?;
+        cell(key_at(self.part_of(volume).partition, self.vnodes, &map_key(volume)), &mut |cell| {
+            let (mut maps, version) = (self.maps.borrow_mut(), cell.map_or(Version::ZERO, |cell| cell.version));
+            let decode = || match cell {
+                Some(Record { body: Body::Bytes(bytes), .. }) => KeyMap::decode(bytes).ok(),
+                _ => Some(plain_map(volume, self.vnodes)),
+            };
+            map = maps.get(&volume).filter(|(known, _)| *known == version).map(|(_, map)| map.clone()).or_else(|| decode().map(Rc::new));
+            maps.extend(map.clone().map(|map| (volume, (version, map))));
+        })?;
+        self.last.replace(Some((number, self.engine.last(), (volume, map.clone()?))));
+        Some((volume, map?))
+    }
+
+    /// Runs a command once.
+    fn run(
+        &self,
+        reading: &mut Reading<'_>,
+        number: u8,
+        (row, args): (&CommandSpec, Args<'_>),
+        seed: u64,
+        answer: &mut Answer<'_>,
+    ) -> Tried {
+        let standing = (self.standing)();
+        if standing == Standing::Empty || self.engine.is_voiding() {
+            return Tried::Declined;
+        }
+        let Some((volume, map)) = self.placed(number, |key, show| reading.row(key, show)) else { return reading.without_answer() };
+        let known = || self.rows.get(volume).filter(|_| standing == Standing::Follows);
+        reading.rows = if is_strict(volume) { Rows::None } else { known().map_or(Rows::Unknown, Rows::Known) };
+        let part = self.part_of(volume);
+        let locate = |space, key: &[u8]| {
+            let key = (space != Space::Keys || map.owner(key) == part.partition).then(|| key_in(part, self.vnodes, space, key))?;
+            Some((key.namespace, key.token))
+        };
+        reading.run(&locate, (self.io.host_wall_ms(), seed), answer, |db, answer| match row.how {
+            How::Run(run) => db.run(run, args, answer),
+            How::Eval => self.scripting.run(db, args, answer).map(drop),
+            _ => Err("ERR that command needs a session".into()),
+        })
+    }
+
+    /// Appends the reply to a read, if memory has all that it needs.
+    pub fn read_at_once(&self, number: u8, command: (&CommandSpec, Args<'_>), answer: &mut Answer<'_>) -> bool {
+        self.run(&mut Reading::new(&self.engine, false), number, command, self.io.random_u64(), answer) == Tried::Answered
     }
 
     /// Appends the reply, or nothing.
-    async fn read(&self, volume: u8, args: Args<'_>, has_data: &dyn Fn() -> bool, answer: &mut Answer<'_>) -> Option<()> {
-        let row = row_of(args).filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len()))?;
-        let (mut reading, moment) = (Reading::new(&self.engine, false), (self.io.host_wall_ms(), self.io.random_u64()));
+    async fn read(&self, number: u8, command: (&CommandSpec, Args<'_>), answer: &mut Answer<'_>) -> Option<()> {
+        let (mut reading, seed) = (Reading::new(&self.engine, false), self.io.random_u64());
         for loads in 0..LOADS_MAX {
-            let map = self.map(volume).await.filter(|_| has_data() && !self.engine.is_voiding())?;
-            let first = Cell::new(None);
-            let locate = |space, key: &[u8]| {
-                let partition = if space == Space::Keys { map.owner(key) } else { first.get()? };
-                let is_own = group_of(partition) == self.group && first.replace(Some(partition)).is_none_or(|first| first == partition);
-                let key = is_own.then(|| key_in(Part { partition, volume }, self.vnodes, space, key))?;
-                Some((key.namespace, key.token))
-            };
-            let tried = reading.run(&locate, moment, answer, |db, answer| match row.how {
-                How::Run(run) => db.run(run, args, answer),
-                How::Eval => self.scripting.run(db, args, answer).map(drop),
-                _ => Err("ERR that command needs a session".into()),
-            });
-            (tried == Tried::Missed && loads < reading.loaded_cells() + RELOADS_MAX).then_some(())?;
-            reading.load().await.ok()?;
+            (loads <= reading.loaded_cells() + RELOADS_MAX).then_some(())?;
+            match self.run(&mut reading, number, command, seed, answer) {
+                Tried::Missed => reading.load().await.ok()?,
+                Tried::Declined if matches!(reading.rows, Rows::Wanted) && (self.standing)() == Standing::Follows => {
+                    let volume = self.last.borrow().as_ref().map(|(.., (volume, _))| *volume)?;
+                    self.rows.load(&self.engine, self.part_of(volume), self.vnodes).await;
+                }
+                _ => break,
+            }
         }
         None
     }

@@ -36,6 +36,9 @@ pub trait Observer {
     /// Whether a blocked client waits at one of the written keys.
     fn is_awaited(&self, index: u16, writes: &Writes) -> bool;
 
+    /// Waits until the published messages are queued for their subscribers on all cores. None: they are.
+    fn deliver_messages(self: Rc<Self>) -> Option<Boxed<'static, ()>>;
+
     /// How many clients would receive a message on this channel.
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize;
 

@@ -1,5 +1,6 @@
 //! Commands that run as one: a single one, a script, or all of a transaction.
 
+use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::shorten::shorten;
 use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_command::words::row_of;
@@ -59,7 +60,7 @@ impl<'a> Step<'a> {
 }
 
 /// Commands that run as one, with their words in one piece of memory: a bulk job sends a million of them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Program {
     /// Each different one once.
     works: Vec<Work>,
@@ -74,17 +75,32 @@ impl Program {
     }
 
     /// The bytes of all its words.
-    pub(crate) fn word_bytes(&self) -> usize {
+    pub fn word_bytes(&self) -> usize {
         self.words.args().span_bytes()
     }
 
     pub fn push<'a>(&mut self, work: Work, words: impl Iterator<Item = &'a [u8]>) {
+        self.add_step(work, self.words.len());
+        words.for_each(|word| self.words.push(word));
+    }
+
+    /// Reads the words of a command. `work_of` may refuse them.
+    pub(crate) fn push_read(&mut self, reader: &mut Reader<'_>, work_of: impl FnOnce(Args<'_>) -> Option<Work>) -> Result<(), Malformed> {
+        let first = self.words.len();
+        for _ in 0..reader.varint()? {
+            self.words.push(reader.bytes()?);
+        }
+        self.add_step(work_of(self.words.args().from(first)).ok_or(Malformed("an impossible command"))?, first);
+        Ok(())
+    }
+
+    #[inline]
+    fn add_step(&mut self, work: Work, first: usize) {
         let known = self.works.iter().position(|known| known.is(work)).unwrap_or_else(|| {
             self.works.push(work);
             self.works.len() - 1
         });
-        self.steps.push((self.words.len() as u32, known as u16));
-        words.for_each(|word| self.words.push(word));
+        self.steps.push((first as u32, known as u16));
     }
 
     pub fn len(&self) -> usize {

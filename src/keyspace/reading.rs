@@ -1,9 +1,10 @@
-//! Runs a read command on the cells of an engine, without a `DatabasePart`. That is right for a strict namespace, whose cells are always
-//! whole.
+//! Runs a read command on the cells of an engine, without a `DatabasePart`. The cells of a strict namespace are always whole.
+//! Collections of a database also need their change rows (`row_index`).
 //!
 //! The command runs within one turn, so it sees one moment. If it needs the disk it starts again, and uses a loaded cell only while that is
 //! known to be the newest.
 
+use crate::row_index::RowIndex;
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version};
@@ -13,6 +14,7 @@ use ringkv_command::table::Server;
 use ringkv_engine::{Engine, EngineError, KeyRef, Seq, Whole};
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// A command that has loaded more is given up.
 const LOADED_BYTES_MAX: usize = 4 * VALUE_BYTES_MAX;
@@ -33,6 +35,16 @@ pub enum Tried {
     Declined,
 }
 
+/// The change rows of what is read.
+#[derive(Clone)]
+pub(crate) enum Rows {
+    None,
+    Known(Rc<RowIndex>),
+    Unknown,
+    /// The last run was declined for want of them.
+    Wanted,
+}
+
 /// One command, over all of its runs.
 pub struct Reading<'a> {
     engine: &'a Engine,
@@ -42,11 +54,12 @@ pub struct Reading<'a> {
     loaded: BTreeMap<Name, (Seq, Whole)>,
     loaded_bytes: usize,
     missing: Vec<Name>,
+    pub(crate) rows: Rows,
 }
 
 impl<'a> Reading<'a> {
     pub fn new(engine: &'a Engine, is_static: bool) -> Reading<'a> {
-        Reading { engine, is_static, loaded: BTreeMap::new(), loaded_bytes: 0, missing: Vec::new() }
+        Reading { engine, is_static, loaded: BTreeMap::new(), loaded_bytes: 0, missing: Vec::new(), rows: Rows::None }
     }
 
     /// Runs the command once. What it writes is dropped, as when it meets an expired key.
@@ -75,6 +88,15 @@ impl<'a> Reading<'a> {
             // The leader may know better, as with a larger quota.
             _ => Tried::Declined,
         }
+    }
+
+    /// Shows a row that says where keys lie. None: see `without_answer`.
+    pub(crate) fn row(&mut self, key: KeyRef<'_>, show: &mut dyn FnMut(Option<&Record<'_>>)) -> Option<()> {
+        View { reading: self, locate: &|_, _| Some((key.namespace, key.token)), is_declined: false }.cell(Space::Keys, key.key, show).ok()
+    }
+
+    pub(crate) fn without_answer(&self) -> Tried {
+        if self.missing.is_empty() { Tried::Declined } else { Tried::Missed }
     }
 
     pub(crate) fn loaded_cells(&self) -> usize {
@@ -147,16 +169,31 @@ impl View<'_, '_> {
 
 impl Keyspace for View<'_, '_> {
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
+        let (rows, mut lacks_rows) = (self.reading.rows.clone(), false);
         self.cell(space, key, &mut |cell| {
-            show(cell.and_then(|cell| {
-                let content = match cell.body {
-                    Body::Bytes(bytes) => Content::String(bytes),
-                    Body::Collection { of, context, .. } => Content::Collection { of, bytes: context },
-                    _ => return None,
-                };
-                Some(Stored { content, deadline_ms: cell.expiry.deadline_ms })
-            }));
-        })
+            let (cell, of, bytes) = match cell.map(|cell| (cell, cell.body)) {
+                Some((cell, Body::Bytes(bytes))) => (cell, None, bytes),
+                Some((cell, Body::Collection { of, context, .. })) => (cell, Some(of), context),
+                _ => return show(None),
+            };
+            let bytes = match if of.is_some() || space == Space::Nodes { &rows } else { &Rows::None } {
+                Rows::None => Some(bytes.into()),
+                Rows::Known(index) => index.changed((space, key), cell.version, bytes),
+                Rows::Unknown | Rows::Wanted => None,
+            };
+            let Some(bytes) = bytes.as_deref() else { return lacks_rows = true };
+            let content = of.map_or(Content::String(bytes), |of| Content::Collection { of, bytes });
+            show(Some(Stored { content, deadline_ms: cell.expiry.deadline_ms }));
+        })?;
+        if lacks_rows && matches!(rows, Rows::Unknown) {
+            self.reading.rows = Rows::Wanted;
+        }
+        if lacks_rows { self.decline() } else { Ok(()) }
+    }
+
+    /// Only the leader has the order of a busy sorted set.
+    fn need_index(&mut self, _: u64) -> Done {
+        self.decline()
     }
 
     fn version_of(&mut self, key: &[u8]) -> Result<Version, CommandError> {

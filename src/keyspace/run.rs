@@ -11,6 +11,7 @@ use super::scripting::gate_of;
 use super::shared::Shared;
 use super::view::{Guard, View, Visibility};
 use super::yielder::Yielder;
+use crate::scripting::Scripting;
 use ringkv_base::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::WallMs;
@@ -466,13 +467,25 @@ impl Shared {
     }
 
     #[inline]
-    pub(super) fn run_step(&self, db: &mut Db<'_>, volume: u8, Step { run, args }: Step<'_>, answer: &mut Answer<'_>) -> Done {
+    pub(super) fn run_step(&self, db: &mut Db<'_>, volume: u8, step: Step<'_>, answer: &mut Answer<'_>) -> Done {
+        self.run_step_on(&self.scripting, db, volume, step, answer)
+    }
+
+    #[inline]
+    pub(super) fn run_step_on(
+        &self,
+        scripting: &Scripting,
+        db: &mut Db<'_>,
+        volume: u8,
+        Step { run, args }: Step<'_>,
+        answer: &mut Answer<'_>,
+    ) -> Done {
         db.work(1)?;
         match run {
             Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
             Work::Script(user) => {
                 db.gate = (!self.common.users.is_unbounded(user)).then(|| gate_of(self.common.clone(), user, volume, args));
-                if let Some(script) = self.scripting.run(db, args, answer)?
+                if let Some(script) = scripting.run(db, args, answer)?
                     && let Some(observer) = self.observer()
                 {
                     observer.learned(script);

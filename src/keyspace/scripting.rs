@@ -52,6 +52,15 @@ impl RunningScript {
     }
 }
 
+/// The most long crossing scripts of a core that have a machine of their own. A further one locks its whole database.
+const OWN_MACHINES_MAX: usize = 4;
+
+/// A script that waits for locks must not hold the core's machine, because the holders of those locks may need it.
+pub(crate) struct OwnMachine {
+    pub scripting: Scripting,
+    _counted: Rc<()>,
+}
+
 /// See the module.
 #[derive(Default)]
 pub struct Scripting {
@@ -59,6 +68,8 @@ pub struct Scripting {
     /// A script runs, or has stopped between two slices.
     is_running: Cell<bool>,
     long: RefCell<Vec<Weak<RunningScript>>>,
+    /// Each `OwnMachine` holds a clone.
+    own_machines: Rc<()>,
 }
 
 impl Scripting {
@@ -90,6 +101,22 @@ impl Scripting {
         let done = self.machine().and_then(|machine| machine.run(db, args, answer));
         self.is_running.set(false);
         done
+    }
+
+    /// Gives `own` a machine that can run this command. None: there is none to be had.
+    pub(crate) fn prepare_own(&self, own: &mut Option<OwnMachine>, args: Args<'_>) -> Option<()> {
+        (own.is_some() || Rc::strong_count(&self.own_machines) <= OWN_MACHINES_MAX).then_some(())?;
+        let own = own.get_or_insert_with(|| OwnMachine { scripting: Scripting::default(), _counted: self.own_machines.clone() });
+        let (shared, own) = (self.machine().ok()?, own.scripting.machine().ok()?);
+        let word = args[0].to_ascii_lowercase();
+        if word.starts_with(b"evalsha") {
+            shared.text_of(&args[1]).map_or(Ok(()), |text| own.restore(&text, false)).ok()?;
+        } else if word.starts_with(b"eval") {
+            shared.restore(&args[1], false).ok()?;
+        } else if own.libraries().is_none() {
+            own.adopt(&shared.libraries()?.codes().cloned().collect::<Vec<_>>());
+        }
+        Some(())
     }
 
     /// Notes a script that takes long, until the result is dropped. `words`: of the command; `is_only`: it is no part of a transaction.

@@ -1,9 +1,12 @@
-//! Runs commands that have no session on this core: internal ones, and those that another core forwards to the owner of their keys.
+//! Runs commands that have no session on this core: internal ones, and those that another core or node sends to their partition.
 
 use super::database::DatabasePart;
 use super::program::{Portion, Program, Step, Work};
 use super::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
 use super::view::Guard;
+pub use crate::forwarded::{Forwarded, Replies};
+use crate::forwarded::{may_write, steps_of};
+use ringkv_command::db::FIRST_SLICE;
 use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_command::words::row_of;
 use ringkv_engine::{EngineError, PREFETCH_MAX};
@@ -21,38 +24,21 @@ pub const LOADS_MAX: usize = 24;
 /// Forwarded commands stop once their replies have this many bytes. The session sends the rest again.
 const REPLIES_BYTES_MAX: usize = 256 * 1024;
 
-/// Commands of a client whose keys seem to lie in one partition.
-#[derive(Default)]
-pub struct Forwarded {
-    /// The database as the client knows it.
-    pub number: u8,
-    pub program: Program,
-    /// The row of each command, if they are independent. Without rows, they are one transaction.
-    pub rows: Vec<&'static CommandSpec>,
-    pub writes: bool,
-    pub is_resp3: bool,
-    /// The commands do not count as a use of their keys.
-    pub is_untouched: bool,
-    /// The transaction is a client's, so `maxmemory` may refuse it. The session's own part may not know that the database is full.
-    pub is_limited: bool,
+/// Why the next unit of a job has not run from memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Halt {
+    /// Others have a turn first.
+    Yields,
+    /// It needs a key of another partition, or one that a crossing command has locked.
+    Crosses,
+    Waits,
 }
 
-/// The replies to the first of those commands. The others have not run.
-#[derive(Default)]
-pub struct Replies {
-    pub bytes: Vec<u8>,
-    /// Where each reply ends. A transaction has one end.
-    pub ends: Vec<usize>,
-    /// How many nanoseconds each command took that ran by itself, by its position.
-    pub times: Vec<(usize, u64)>,
-    /// The replies wait for it.
-    pub receipt: Receipt,
-    /// The error reply to a transaction that has not run, because the database is full.
-    pub refusal: Option<String>,
-}
-
-fn may_write(row: &CommandSpec) -> bool {
-    row.is_write || matches!(row.how, How::Eval)
+/// Where the quick commands and scripts end that may run together from `at` on.
+fn end_of_bundle(job: &Forwarded, at: usize) -> usize {
+    let is_short = |row: &CommandSpec| row.is_quick && matches!(row.how, How::Run(_)) || matches!(row.how, How::Eval) && may_write(row);
+    let is_alike = |row: &&&CommandSpec| is_short(row) && may_write(row) == may_write(job.rows[at]);
+    at + job.rows[at..].iter().take(PREFETCH_MAX).take_while(is_alike).count()
 }
 
 impl DatabasePart {
@@ -94,8 +80,7 @@ impl DatabasePart {
         while replies.ends.len() < job.rows.len() && replies.bytes.len() < REPLIES_BYTES_MAX {
             let at = replies.ends.len();
             if at >= single_until {
-                let is_alike = |row: &&&CommandSpec| row.is_quick && may_write(row) == may_write(job.rows[at]);
-                let end = at + job.rows[at..].iter().take(PREFETCH_MAX).take_while(is_alike).count();
+                let end = end_of_bundle(job, at);
                 if end > at && self.run_bundle(job, at..end, &mut replies) {
                     continue;
                 }
@@ -107,6 +92,48 @@ impl DatabasePart {
             }
         }
         Ok(replies)
+    }
+
+    /// Runs the next unit of a job within this turn, or with `may_bundle` several quick commands.
+    pub fn run_next(self: &Rc<DatabasePart>, job: &Forwarded, replies: &mut Replies, may_bundle: bool) -> Result<(), Halt> {
+        let unit = job.unit_at(replies.ends.len());
+        let (steps, bundle) = (job.program.steps(steps_of(&unit)), unit.start..end_of_bundle(job, unit.start));
+        let writes = job.rows[unit.clone()].iter().any(|row| may_write(row));
+        let has_room = || {
+            let all = job.program.steps(unit.start..unit.end.max(bundle.end));
+            self.room.is_enough(self.shared.limit.get())
+                && self.shared.common.may_write(pace::cost(all.clone().map(|step| step.args.span_bytes()).sum(), all.len()))
+        };
+        let is_pure = steps.len() <= FIRST_SLICE as usize && !steps.clone().any(|step| matches!(step.run, Work::Own(_)));
+        if !is_pure || !self.turns.admits(writes) || writes && !has_room() {
+            return Err(Halt::Waits);
+        }
+        let is_simple = unit.len() == 1 && matches!(job.rows[unit.start].keys, (1, 1, _));
+        let mut is_own = true;
+        for step in steps.filter(|_| !is_simple && self.is_spread()) {
+            step.for_each_key(|key| is_own = is_own && self.owns(key));
+        }
+        if !is_own {
+            return Err(Halt::Crosses);
+        }
+        if may_bundle && bundle.len() > 1 && self.run_bundle(job, bundle.clone(), replies) {
+            return Ok(());
+        }
+        let is_quick = !bundle.is_empty() && matches!(job.rows[unit.start].how, How::Run(_));
+        let is_timed = !may_bundle || !is_quick || job.program.step(unit.start).args.len() > PREFETCH_MAX;
+        let (attempt, at, began) = (Attempt::new(self), replies.bytes.len(), is_timed.then(|| self.io().read_clock()));
+        attempt.may_be_older.set(!job.writes && !job.sees_newest && unit.end == 1 && self.may_show_older());
+        replies.begin_unit(&unit);
+        if let Err(error) = self.try_range(job, steps_of(&unit), &attempt, replies) {
+            replies.bytes.truncate(at);
+            let crosses = matches!(error, RunError::Retry(Retry::Barred(barred)) if barred == Barred::Foreign || !is_simple);
+            return Err(if crosses && self.is_spread() { Halt::Crosses } else { Halt::Waits });
+        }
+        match began {
+            Some(began) => replies.end_unit(&unit, self.io().read_clock().since(began).as_nanos() as u64),
+            None => replies.ends.push(replies.bytes.len()),
+        }
+        Ok(())
     }
 
     /// Makes room for a transaction that may add data. A script may start in a full database, because its commands are checked one by one.
@@ -145,7 +172,7 @@ impl DatabasePart {
         let mut attempt = Attempt::of_bundle(self, if writes { Bundle::Writes } else { Bundle::Reads }, &job.rows[range.clone()]);
         attempt.ends = Some(RefCell::new(std::mem::take(&mut replies.ends)));
         // The session has waited until all that its client saw before was durable.
-        attempt.may_be_older.set(!writes && replies.receipt == Receipt::FULFILLED && self.may_show_older());
+        attempt.may_be_older.set(!job.sees_newest && !writes && replies.receipt == Receipt::FULFILLED && self.may_show_older());
         let has_run = self.try_range(job, range.clone(), &attempt, replies).is_ok();
         replies.ends = attempt.ends.take().unwrap_or_default().into_inner();
         if !has_run {

@@ -6,9 +6,14 @@
 
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{DATABASES, VOLUMES};
+use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_engine::KeyRef;
 
 /// The first number of the stored form.
 const FORMAT: u64 = 1;
+
+/// Where the table lies: token 0 belongs to core 0 whatever the number of cores.
+pub const VOLUMES_KEY: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: b"databases" };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Volumes {

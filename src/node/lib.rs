@@ -143,7 +143,16 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let gossip = config.cluster.as_ref().map(|cluster| cluster.gossip);
     // Sentinel's answers need the Redis port.
     let redis = config.sentinel.listen.and(config.redis);
-    let ports = [Some(config.native), Some(config.admin), redis, config.redis_cluster, config.sentinel.listen, config.memcached, gossip];
+    let ports = [
+        Some(config.native),
+        Some(config.admin),
+        redis,
+        config.redis_cluster,
+        config.redis_replica,
+        config.sentinel.listen,
+        config.memcached,
+        gossip,
+    ];
     match host::await_ports(&ports, gossip) {
         PortsWait::Free => {}
         PortsWait::InUse(address) => return Err(port_in_use(config, address)),
@@ -192,6 +201,7 @@ fn port_in_use(config: &Config, address: SocketAddr) -> Failure {
         native if native == config.native => "--port",
         admin if admin == config.admin => "--admin-port",
         slots if Some(slots) == config.redis_cluster => "--redis-cluster-port",
+        replica if Some(replica) == config.redis_replica => "--redis-replica-port",
         memcached if Some(memcached) == config.memcached => "--memcached-port",
         redis if Some(redis) == config.redis => "--redis-port",
         sentinel if Some(sentinel) == config.sentinel.listen => "--sentinel-port",
@@ -293,6 +303,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             is_optional: config.is_redis_optional,
             slots: SlotsPlan {
                 listen: config.redis_cluster,
+                as_replica: config.redis_replica,
                 namespace: config.redis_cluster_namespace.clone(),
                 database: config.redis_cluster_database,
                 bound: Arc::default(),

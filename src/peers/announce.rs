@@ -19,6 +19,7 @@ pub struct Announcement {
     pub redis: u16,
     pub redis_cluster: u16,
     pub sentinel: u16,
+    pub redis_replica: u16,
     /// The number of its release. Empty if that is not known.
     pub release: String,
 }
@@ -31,6 +32,7 @@ impl Announcement {
             out.extend_from_slice(&port.to_le_bytes());
         }
         put_bytes(&mut out, self.release.as_bytes());
+        out.extend_from_slice(&self.redis_replica.to_le_bytes());
         out
     }
 
@@ -44,6 +46,7 @@ impl Announcement {
             redis_cluster: reader.u16()?,
             sentinel: reader.u16()?,
             release: if reader.is_empty() { "0.1.0".to_owned() } else { read_word(&mut reader)? },
+            redis_replica: if reader.is_empty() { 0 } else { reader.u16()? },
         })
     }
 }
@@ -61,6 +64,8 @@ fn read_word(reader: &mut Reader<'_>) -> Result<String, Malformed> {
 pub struct Contact {
     pub host: String,
     pub port: u16,
+    /// 0: it is not listed as a replica.
+    pub replica_port: u16,
     pub is_alive: bool,
 }
 
@@ -103,6 +108,7 @@ impl Announcements {
             redis: port(|it| it.redis),
             redis_cluster: port(|it| it.redis_cluster),
             sentinel: port(|it| it.sentinel),
+            redis_replica: port(|it| it.redis_replica),
             release: env!("CARGO_PKG_VERSION").to_owned(),
         });
     }

@@ -8,6 +8,7 @@ use super::notice::{ConnectionUse, Notice, Order};
 use super::stream::Stream;
 use super::switch::Switch;
 use super::watcher::LeaderWatcher;
+use crate::nodes::CLIENT_SIDE;
 use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
@@ -32,6 +33,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// Marks the stream of an `own_link`.
 const NO_GROUP: GroupId = GroupId::MAX;
 
+type OnVisitor = Box<dyn Fn(u64, Stream)>;
+
 pub struct Peers {
     pub(crate) switch: Rc<Switch>,
     pub bridge: Arc<DatabasesBridge>,
@@ -43,6 +46,8 @@ pub struct Peers {
     pub opened: Signal,
     /// Takes the other end of an `own_link`.
     pub on_own_link: OnceCell<Box<dyn Fn(Socket)>>,
+    /// Takes the other end of `Nodes::visit`, with the node that it comes from.
+    pub on_visitor: OnceCell<OnVisitor>,
 }
 
 impl Peers {
@@ -60,7 +65,15 @@ impl Peers {
             let switch = Rc::new(Switch::new(io, network, cores, post, Box::new(accept)));
             drop(io.spawn(Class::Control, switch.clone().keep_watching()));
             let watcher = LeaderWatcher::first(Nodes { switch: switch.clone(), group: FIRST }, &bridge);
-            Peers { switch, bridge, watcher, inboxes: RefCell::default(), opened: Signal::new(), on_own_link: OnceCell::new() }
+            Peers {
+                switch,
+                bridge,
+                watcher,
+                inboxes: RefCell::default(),
+                opened: Signal::new(),
+                on_own_link: OnceCell::new(),
+                on_visitor: OnceCell::new(),
+            }
         })
     }
 
@@ -97,6 +110,9 @@ impl Peers {
 
     /// The first stream for a group starts the replica on a node that is to have one.
     fn accept(&self, group: GroupId, from: u64, mut line: Stream) {
+        if let Some(serve) = self.on_visitor.get().filter(|_| group == CLIENT_SIDE) {
+            return serve(from, line);
+        }
         if !is_group(group) || self.watcher.has_ended(group) {
             return;
         }

@@ -38,6 +38,7 @@ pub struct Masters {
     pub contacts: Arc<Contacts>,
     layout: Layout,
     of_group: BTreeMap<GroupId, u64>,
+    owners: BTreeMap<GroupId, Vec<u64>>,
 }
 
 impl Masters {
@@ -56,11 +57,17 @@ impl Masters {
         first.io.within(NEWS_MAX, news).await;
         let contacts = first.nodes.contacts()?;
         let of_group = watchers.iter().map(|watcher| Some((watcher.group(), master_of(watcher, &contacts)?))).collect::<Option<_>>()?;
-        Some(Masters { contacts, layout: map.target().clone(), of_group })
+        let owners = watchers.iter().filter_map(|watcher| Some((watcher.group(), watcher.nodes.placement()?.owners.clone()))).collect();
+        Some(Masters { contacts, owners, layout: map.target().clone(), of_group })
     }
 
     pub fn of_slot(&self, slot: u16) -> u64 {
         self.of_group[&group_of_slot(&self.layout, slot)]
+    }
+
+    /// The nodes that have replicas of a slot.
+    pub fn owners_of_slot(&self, slot: u16) -> &[u64] {
+        self.owners.get(&group_of_slot(&self.layout, slot)).map_or(&[], |owners| owners)
     }
 
     pub fn share_of(self, node: u64) -> SlotShare {

@@ -11,6 +11,11 @@ use ringkv_wire::relay::Purpose;
 use std::rc::Rc;
 use std::sync::Arc;
 
+/// The first frame of a lane, in the place of a `Purpose`.
+pub const LANE: &[u8] = &[6];
+/// In the place of a group: the stream ends at the core that has its link.
+pub(crate) const CLIENT_SIDE: GroupId = GroupId::MAX - 1;
+
 /// Cheap to clone. `Network` describes the facts.
 #[derive(Clone)]
 pub struct Nodes {
@@ -45,6 +50,24 @@ impl Nodes {
 
     pub fn contacts(&self) -> Option<Arc<Contacts>> {
         self.switch.network.contacts()
+    }
+
+    pub fn is_alive(&self, node: u64) -> bool {
+        self.switch.network.is_alive(node)
+    }
+
+    /// Opens a stream for jobs to a node's replica.
+    pub fn open_lane(&self, node: u64) -> Boxed<'_, Result<Stream, Unreached>> {
+        Box::pin(async move {
+            let stream = self.switch.open(node, self.group, TrafficClass::Requests, false).await?;
+            stream.send(|out| out.extend_from_slice(LANE)).await.ok_or(Unreached::Silent)?;
+            Ok(stream)
+        })
+    }
+
+    /// Opens a stream to the client side of another node: see `Peers::on_visitor`.
+    pub fn visit(&self, node: u64) -> Boxed<'_, Result<Stream, Unreached>> {
+        Box::pin(self.switch.open(node, CLIENT_SIDE, TrafficClass::Requests, true))
     }
 
     /// Opens a stream to a node's replica, and says what for. It fails within two seconds.

@@ -17,6 +17,8 @@ pub struct RoutingTable {
     pub ending: Vec<GroupId>,
     /// The groups that have ended. This is no hint: they had no keys, and their numbers are never used again.
     pub ended: Vec<GroupId>,
+    /// The settings of the Redis port, as that encodes them. Releases before 0.1.3 send none.
+    pub settings: Vec<u8>,
 }
 
 fn put_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
@@ -43,6 +45,7 @@ impl RoutingTable {
         put_varint(out, self.idle_seconds);
         put_groups(out, &self.ending);
         put_groups(out, &self.ended);
+        put_bytes(out, &self.settings);
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Result<RoutingTable, Malformed> {
@@ -51,7 +54,8 @@ impl RoutingTable {
         let idle_seconds = reader.varint()?;
         // Releases before 0.1.2 send no more.
         let (ending, ended) = if reader.is_empty() { (Vec::new(), Vec::new()) } else { (read_groups(reader)?, read_groups(reader)?) };
-        Ok(RoutingTable { groups, maps, idle_seconds, ending, ended })
+        let settings = if reader.is_empty() { Vec::new() } else { reader.bytes()?.to_vec() };
+        Ok(RoutingTable { groups, maps, idle_seconds, ending, ended, settings })
     }
 
     /// None: the database is not spread.

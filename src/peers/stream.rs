@@ -40,6 +40,11 @@ impl Stream {
         self.io.send(&self.socket, out).await.ok().map(drop)
     }
 
+    /// Whether `receive` would return at once.
+    pub fn has_frame(&self) -> bool {
+        self.frames.is_ready()
+    }
+
     /// Frees the frames that were received, unless the next one is here already. They may have been large.
     pub fn release(&mut self) {
         if !self.frames.is_ready() {

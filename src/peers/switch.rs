@@ -11,6 +11,7 @@ use super::dial::Network;
 use super::links::{Link, Links};
 use super::notice::{Notice, Packet};
 use super::stream::Stream;
+use crate::nodes::CLIENT_SIDE;
 use ringkv_cluster::groups::{GroupId, core_of_group};
 use ringkv_io::signal::Signal;
 use ringkv_io::{Io, Socket};
@@ -101,7 +102,7 @@ impl Switch {
     }
 
     pub(crate) fn core_of(&self, group: GroupId) -> u16 {
-        core_of_group(group, self.cores)
+        if group == CLIENT_SIDE { self.core() } else { core_of_group(group, self.cores) }
     }
 
     fn add_end(self: &Rc<Switch>, id: EndId, send: impl Fn(&Switch, StreamMessage) + 'static) -> Socket {

@@ -428,6 +428,19 @@ impl LeaderWatcher {
         self.leader()
     }
 
+    /// For the first group's watcher: whether any group has a leader.
+    #[inline]
+    pub fn has_any_leader(self: &Rc<LeaderWatcher>) -> bool {
+        self.leader().is_some() || self.others().iter().any(|other| other.leader().is_some())
+    }
+
+    /// Waits until that is so. False: the first group is down, and no other has a leader.
+    pub async fn find_any(self: &Rc<LeaderWatcher>) -> bool {
+        self.begin();
+        self.changed.until(|| self.has_any_leader() || self.is_down()).await;
+        self.has_any_leader()
+    }
+
     /// As `find`, and waits until every holder was tried.
     pub async fn hear_all(self: &Rc<LeaderWatcher>) {
         self.find().await;

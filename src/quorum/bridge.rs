@@ -64,7 +64,15 @@ fn contacts(cluster: &Cluster, topology: &Topology, doubted: &[u64]) -> Contacts
     let is_alive = |node: u64| if cluster.registry.is_some() { !doubted.contains(&node) } else { cluster.is_alive(node) };
     let contact = |node: u64| {
         let announced = if node == caller.me { announcements.own() } else { others.get(&node) }.filter(|it| it.redis_cluster != 0)?;
-        Some((node, Contact { host: announced.host.clone(), port: announced.redis_cluster, is_alive: is_alive(node) }))
+        Some((
+            node,
+            Contact {
+                host: announced.host.clone(),
+                port: announced.redis_cluster,
+                replica_port: announced.redis_replica,
+                is_alive: is_alive(node),
+            },
+        ))
     };
     let alive = topology.members().filter(|node| is_alive(node.spec.id)).count();
     Contacts {

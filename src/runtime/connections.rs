@@ -22,7 +22,10 @@ impl Connections {
 
     pub fn add(&self, conn: &Rc<Conn>, socket: &Socket) {
         let mut open = self.open.borrow_mut();
-        open.retain(|(conn, _)| conn.strong_count() > 0);
+        // Those that have ended are removed in bulk, so that adding many takes linear time.
+        if open.len() > self.count() + self.count() / 8 {
+            open.retain(|(conn, _)| conn.strong_count() > 0);
+        }
         open.push((Rc::downgrade(conn), socket.clone()));
     }
 

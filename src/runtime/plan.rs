@@ -186,6 +186,8 @@ impl MemcachedPlan {
 pub struct SlotsPlan {
     /// None: there is no such port.
     pub listen: Option<SocketAddr>,
+    /// The same port once more, for the clients of its replicas.
+    pub as_replica: Option<SocketAddr>,
     /// The strict namespace that it shows. None: the oldest.
     pub namespace: Option<String>,
     /// The database that it shows instead. None: database 0, if that is spread and there is no strict namespace.

@@ -7,7 +7,9 @@ use super::adopt::adopt_databases;
 use crate::front::census::Census;
 use crate::front::redis::client::Port;
 use crate::front::redis::count::core_memory;
-use crate::front::redis::server::config::load_settings;
+use crate::front::redis::jobs::lanes::Lanes;
+use crate::front::redis::post::HOST;
+use crate::front::redis::server::config::{follow_settings, load_settings};
 use crate::front::redis::session::accept::{self, Moved};
 use crate::front::redis::spread::{spread_in_cluster, spread_new_databases};
 use crate::front::redis::stored_scripts::{load_scripts, store_scripts};
@@ -42,6 +44,7 @@ use ringkv_keyspace::upkeep;
 use ringkv_peers::announce::Announcement;
 use ringkv_peers::bridge::{ENDED_SUFFIX, group_in};
 use ringkv_peers::stream::Stream;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_peers::{Notice, Peers};
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::hints::Handoff;
@@ -63,7 +66,7 @@ use std::cell::Cell;
 use std::io::ErrorKind;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 /// How often connections that hold up others are looked for.
@@ -152,7 +155,7 @@ async fn open(io: &Io, mailbox: &Rc<Mailbox>, plan: &Arc<Plan>) -> Result<Rc<Sha
     let engine = open_engine(io, mailbox, plan, &layout, config).await?;
     wait_for_wall_clock(io, &engine, plan.cluster.is_some()).await;
     plan.cluster.iter().for_each(|cluster| cluster.taken.note(&engine.taken_over()));
-    let shard = assemble(io, mailbox, plan, engine, &layout, None).await?;
+    let shard = assemble(io, mailbox, plan, engine, &layout, None, None).await?;
     if shard.cluster.is_none() {
         shard.redis.crossing.load().await?;
     }
@@ -337,6 +340,7 @@ async fn assemble(
     engine: Engine,
     layout: &Arc<NodeStore>,
     leading: Option<Leading>,
+    watcher: Option<&Rc<LeaderWatcher>>,
 ) -> Result<Rc<Shard>, StartFailure> {
     let (seed, memory_bytes) = (io.random_u64(), plan.memory_bytes);
     // A leader's buffers come on top of those of its core.
@@ -348,7 +352,8 @@ async fn assemble(
     let shared = Rc::new(Shared::new(common.clone(), seed, plan.memory_bytes));
     let group = leading.as_ref().map(|leading| leading.nodes.group());
     let databases = Rc::new(Databases::new(&shared, (core, node.cores), group, node.vnodes));
-    let redis = Rc::new(Redis::new(databases, leading, common.io.wall_ms(), &plan.redis.settings));
+    let lanes = cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()).or(watcher).map(Lanes::new);
+    let redis = Rc::new(Redis::new(databases, leading, lanes, common.io.wall_ms(), &plan.redis.settings));
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
         lanes: Default::default(),
@@ -359,9 +364,14 @@ async fn assemble(
         merging,
         tls_acceptor: Default::default(),
         leaders: Default::default(),
-        host: Default::default(),
+        guests: Default::default(),
     });
     let observer: Weak<Redis> = Rc::downgrade(&shard.redis);
+    if let Some(peers) = shard.peers() {
+        let (redis, io) = (observer.clone(), io.clone());
+        let serve = move |node, stream| drop(redis.upgrade().map(|redis| io.spawn(Class::Foreground, redis.serve_visitor(node, stream))));
+        peers.on_visitor.get_or_init(|| Box::new(serve));
+    }
     shared.set_observer(observer);
     Ok(shard)
 }
@@ -380,7 +390,7 @@ pub fn serve_group<'a>(
     Box::pin(async move {
         let ends = mailbox::mesh(1).pop().expect("one core");
         let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
-        let shard = assemble(io, &mailbox, plan, engine, layout, Some(leading)).await?;
+        let shard = assemble(io, &mailbox, plan, engine, layout, Some(leading), None).await?;
         shard.redis.crossing.load().await?;
         load_settings(&shard.redis).await?;
         load_scripts(&shard.redis).await?;
@@ -391,6 +401,19 @@ pub fn serve_group<'a>(
         drop(io.spawn(Class::Foreground, spread_in_cluster(shard.redis.clone())));
         drop(io.spawn(Class::Foreground, opening::keep_opening(shard.redis.clone())));
         Ok(shard)
+    })
+}
+
+/// For the simulator: only the Redis port of a cluster's node, at `plan.listen`.
+pub fn serve_clients<'a>(io: &'a Io, plan: &'a Arc<Plan>, watcher: &'a Rc<LeaderWatcher>) -> Boxed<'a, Result<(), StartFailure>> {
+    Box::pin(async move {
+        let (mailbox, layout) = (Rc::new(Mailbox::new(io.clone(), mailbox::mesh(1).remove(0))), open_store(io, plan).await?);
+        let (engine, _) = Engine::open(io, &layout, plan.engine.clone()).await?;
+        let shard = assemble(io, &mailbox, plan, engine, &layout, None, Some(watcher)).await?;
+        let weak = Rc::downgrade(&shard);
+        io.set_turn_end(Box::new(move |has_worked| weak.upgrade().is_some_and(|shard| settle(&shard, has_worked))));
+        accept::listen(shard, io.listen(plan.listen).await.map_err(|error| StartFailure::Listen(plan.listen, error))?, Port::Redis).await;
+        Ok(())
     })
 }
 
@@ -416,6 +439,11 @@ pub fn disconnect(shard: &Shard) {
         shard.common.io.close(&socket);
     }
     shard.redis.clients.on_fulfilled(Some("another node leads"));
+    shard.guests.close();
+    // The next leader may commit what these messages were about.
+    if shard.redis.channels.last_held().is_some() {
+        shard.redis.post.send_message(HOST, Word::Missed);
+    }
 }
 
 /// Prepares the databases of a cluster for another leader. Clients are served meanwhile.
@@ -477,6 +505,11 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         if let Some(shard) = weak.upgrade() {
             shard.redis.clients.on_fulfilled(outcome.as_ref().err().map(String::as_str));
             shard.redis.channels.send_held();
+            if outcome.is_ok() {
+                shard.guests.on_fulfilled(&shard.common.engine)
+            } else {
+                shard.guests.close()
+            }
             shard.redis.crossing.on_durable(outcome.as_ref().err().map(String::as_str));
             shard.common.on_durable(&outcome);
         }
@@ -544,6 +577,11 @@ async fn tick(shard: Rc<Shard>) {
             end_forbidden(&shard.redis);
         }
         shard.redis.figures.sample(shard.common.io.now());
+        follow_settings(&shard.redis);
+        if shard.redis.lanes.is_some() {
+            let others = shard.common.node.announcements().others();
+            shard.redis.knows_older.set(others.values().any(|other| ["0.1.0", "0.1.1", "0.1.2"].contains(&&*other.release)));
+        }
         shard.common.engine.look_at_clock(shard.common.io.wall_ms());
     }
 }
@@ -555,7 +593,7 @@ async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
         shard.common.io.tick(rests::WINDOW).await;
         let shards = [vec![shard.clone()], shard.leaders()].concat();
         let served: u64 = shards.iter().map(|it| it.common.stats.requests() + it.redis.figures.total(Count::Commands)).sum();
-        let all = served + shard.redis.shared_lines.requests.get();
+        let all = served + shard.redis.shared_lines.requests.get() + shards.iter().map(|it| it.guests.commands.get()).sum::<u64>();
         let rest = registry.rest();
         let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), !rest.is_zero());
         // Rests slow flushes and merges down.
@@ -646,10 +684,11 @@ async fn read_mail_meanwhile(shard: &Rc<Shard>, plan: &Plan) -> Result<(), Start
 async fn open_ports(shard: &Rc<Shard>, plan: &Plan) -> Result<SocketAddr, StartFailure> {
     let (io, redis) = (&shard.common.io, &plan.redis);
     let native = io.listen(plan.listen).await.map_err(|error| StartFailure::Listen(plan.listen, error))?;
-    let mut listeners = Vec::new();
+    let (mut listeners, as_replica) = (Vec::new(), AtomicU16::new(0));
     for (port, address, bound) in [
         (Port::Redis, redis.listen, &plan.redis_port),
         (Port::Cluster, redis.slots.listen, &*redis.slots.bound),
+        (Port::Cluster, redis.slots.as_replica, &as_replica),
         (Port::Sentinel, redis.sentinel.listen, &*redis.sentinel.bound),
         (Port::Memcached { database: redis.memcached.database }, redis.memcached.listen, &*redis.memcached.bound),
     ] {
@@ -673,6 +712,7 @@ async fn open_ports(shard: &Rc<Shard>, plan: &Plan) -> Result<SocketAddr, StartF
         native: address.port(),
         redis: plan.redis_port.load(Ordering::Relaxed),
         redis_cluster: redis.slots.port(),
+        redis_replica: as_replica.into_inner(),
         sentinel: redis.sentinel.port(),
         ..Announcement::default()
     });
@@ -791,6 +831,7 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
     if let Some(journal) = shard.common.engine.journal() {
         store_scripts(&shard.redis);
         shard.redis.clients.notes.store(&shard.common.engine, shard.common.io.wall_ms(), journal.room_bytes());
+        shard.guests.store_notes(&shard.common, journal.room_bytes());
         journal.end_turn();
     }
     let any_left = shard.common.answers.flush(shard.common.io.now(), has_worked);
@@ -807,6 +848,7 @@ async fn drain(shard: &Rc<Shard>, plan: &Plan, replicas: Option<Task<()>>) {
     let step = Duration::from_millis(1);
     if let Some(peers) = shard.peers() {
         peers.opened.raise();
+        shard.redis.say_bye();
     }
     // Leaders hand over meanwhile.
     while replicas.as_ref().is_some_and(|replicas| !replicas.is_done()) {
@@ -814,6 +856,7 @@ async fn drain(shard: &Rc<Shard>, plan: &Plan, replicas: Option<Task<()>>) {
         io.sleep(step).await;
     }
     let until = io.now().plus(DRAIN_MAX);
+    io.within(Duration::from_secs(1), shard.redis.await_visitors()).await;
     while (shard.common.admit.waiting() > 0 || shard.redis.crossing.is_busy()) && io.now() < until {
         take_mail(shard);
         io.sleep(step).await;

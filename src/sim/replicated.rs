@@ -6,13 +6,14 @@
 //! Replicas, watchers and upstreams are production code. The topology is played here: each machine learns a placement a little later.
 
 mod clients;
+#[cfg(test)]
+mod failover_tests;
 mod interval;
 mod machines;
 mod newcomer;
+mod port;
 #[cfg(test)]
 mod refusal_tests;
-#[cfg(test)]
-mod relay_tests;
 #[cfg(test)]
 mod sick_tests;
 

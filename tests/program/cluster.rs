@@ -9,6 +9,7 @@ mod outages;
 mod partitions;
 mod pods;
 mod restored;
+mod route;
 mod sentinel;
 mod slots;
 mod spread;
@@ -64,7 +65,7 @@ fn flags(at: usize, ports: &[u16]) -> Vec<String> {
     let (port, gossip) = (ports[at], ports[at] + 1);
     let line = format!(
         "--node-id {} --founders {} --port {port} --gossip-port {gossip} --cores {} --spin-us 0 --memory 64MiB \
-         --redis-cluster-port 0 --sentinel-port 0",
+         --redis-cluster-port 0 --redis-replica-port 0 --sentinel-port 0",
         at + 1,
         founders(ports),
         cpus[at % cpus.len()]

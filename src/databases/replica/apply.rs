@@ -8,6 +8,8 @@ use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Data, Entry, EntryId};
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::signal::race;
+use ringkv_keyspace::follower::Standing;
+use ringkv_keyspace::row_index::RowIndexes;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::path::Path;
@@ -33,12 +35,13 @@ pub(super) struct Applied {
     covered: RefCell<VecDeque<Covered>>,
     /// Tables have the engine's records up to here.
     pub flushed: Cell<Seq>,
+    rows: Rc<RowIndexes>,
 }
 
 impl Applied {
     pub(crate) fn new(start: &Start) -> Applied {
         let first = Covered { id: start.applied, last: 0, members: Rc::new(start.members.clone()) };
-        Applied { covered: RefCell::new([first].into()), flushed: Cell::new(0) }
+        Applied { covered: RefCell::new([first].into()), flushed: Cell::new(0), rows: Rc::default() }
     }
 
     fn newest(&self) -> Covered {
@@ -97,8 +100,16 @@ impl Replica {
     }
 
     /// Whether the engine has the data of some moment of the group.
-    pub(crate) fn has_applied_any(&self) -> bool {
-        self.applied.newest().id.index > 0 && !self.is_over()
+    pub(crate) fn standing(&self) -> Standing {
+        match self.applied.covered.borrow().back().is_some_and(|newest| newest.id.index > 0) && !self.is_over() {
+            false => Standing::Empty,
+            true if self.is_serving.get() => Standing::Leads,
+            true => Standing::Follows,
+        }
+    }
+
+    pub(crate) fn row_indexes(&self) -> Rc<RowIndexes> {
+        self.applied.rows.clone()
     }
 
     /// Gives the engine the records that it lacks. Returns the sequence of the batch's last one.
@@ -108,7 +119,12 @@ impl Replica {
         let has = engine.last();
         let read = read_batch(payload, |seq, record| {
             if taken.is_ok() {
-                taken = if seq > has { engine.take_record(seq, record).map(|()| seq) } else { Ok(seq) };
+                taken = if seq > has {
+                    self.applied.rows.take_record(record);
+                    engine.take_record(seq, record).map(|()| seq)
+                } else {
+                    Ok(seq)
+                };
             }
         });
         read.map_err(|what| EngineError::corrupt("an entry of the databases' log", 0, what)).and(taken)

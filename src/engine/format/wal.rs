@@ -382,10 +382,10 @@ pub struct BatchReader<'a> {
 /// A cell of a batch, checked.
 pub struct BatchCell<'a> {
     /// The encoded place.
-    pub(crate) place: &'a [u8],
+    pub place: &'a [u8],
     /// How much of it names the key.
     pub(crate) prefix_len: usize,
-    pub(crate) cell: Record<'a>,
+    pub cell: Record<'a>,
 }
 
 impl BatchReader<'_> {

@@ -18,12 +18,15 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::Mode;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// The keys of so many commands are collected without a pause.
 const STEPS_AT_ONCE: usize = 1024;
 /// Replies get room for the fetched values from the start, up to this size.
 const REPLIES_BYTES_USUAL: usize = 32 * 1024;
+/// Longer replies need a session, which counts their memory.
+const BATCH_REPLIES_BYTES_MAX: usize = 1 << 20;
 
 /// Commands that run atomically.
 pub struct Commands<'a> {
@@ -37,18 +40,22 @@ pub struct Commands<'a> {
     pub watched: &'a [(u8, Vec<u8>)],
     /// Asked once they are. If it says true, nothing runs.
     pub is_lost: &'a dyn Fn() -> bool,
+    /// Set for a batch of several clients: the steps of each command or transaction. It is refused if one fails or takes long.
+    pub units: &'a [Range<usize>],
 }
 
 impl Commands<'_> {
     /// One command without a client.
     pub fn one(number: u8, step: Step<'_>) -> Commands<'static> {
-        Commands { portion: Portion::of(&[step]), number, is_resp3: false, client: 0, watched: &[], is_lost: &|| false }
+        Commands { portion: Portion::of(&[step]), number, is_resp3: false, client: 0, watched: &[], is_lost: &|| false, units: &[] }
     }
 }
 
 #[derive(Default)]
 pub struct Ran {
     pub replies: Vec<u8>,
+    /// For a batch: where the reply to each step ends.
+    pub ends: Vec<usize>,
     /// The commands about the connection or the server, which the session runs afterwards. Each has its index in the program, and the
     /// offset in `replies` at which its reply belongs.
     pub left: Vec<(usize, usize)>,
@@ -65,10 +72,13 @@ impl Crossing {
         let each_try = async |transaction: &mut Transaction| {
             let Some((ran, outcome)) = transaction.run(commands).await? else { return Ok(None) };
             if transaction.visited.len() > 1 && ran.emptied.is_empty() {
-                let first = commands.portion.steps().next();
-                let is_program = mode == Mode::Exclusive && commands.portion.range.len() > 1
-                    || first.is_some_and(|step| matches!(step.run, Work::Script(_)));
-                self.tally.borrow_mut().count(commands.number, transaction.fetched.borrow().names().args(), is_program);
+                self.tally.borrow_mut().count(
+                    commands.number,
+                    &commands.portion,
+                    commands.units,
+                    mode,
+                    transaction.fetched.borrow().names().args(),
+                );
             }
             Ok(Some(Ran { receipt: transaction.commit(outcome, commands.client).await?, ..ran }))
         };
@@ -98,7 +108,7 @@ impl Transaction {
             step.for_each_key(|key| self.want(volume, key));
             match step.run {
                 Work::Own(row) if matches!(row.how, How::Own(Server::Select)) => number = number_of(&step.args[1]).unwrap_or(number),
-                Work::Script(_) if self.has_whole() && self.script.is_none() => {
+                Work::Script(_) if commands.units.is_empty() && self.script.is_none() => {
                     self.script = Some((volume, step.args.to_owned(), commands.portion.range.len() == 1));
                 }
                 _ => {}
@@ -112,7 +122,16 @@ impl Transaction {
             return Ok(None);
         }
         let (portion, number, is_resp3) = (commands.portion.clone(), commands.number, commands.is_resp3);
-        let done = self.compute(move |draft| draft.run_all(&portion, &volumes, number, is_resp3)).await?;
+        let is_batch = !commands.units.is_empty();
+        let done = self
+            .compute(move |draft| {
+                if is_batch {
+                    draft.run_batch(&portion, (number, volume_of(&volumes, number)), is_resp3)
+                } else {
+                    draft.run_all(&portion, &volumes, number, is_resp3)
+                }
+            })
+            .await?;
         // SWAPDB cannot begin while the locks are held, and it has told every core before it frees its own.
         if self.crossing.databases.volumes() == volumes { Ok(Some(done)) } else { Err(Stop::Again) }
     }
@@ -157,7 +176,7 @@ impl Draft<'_> {
     fn run_all(&mut self, portion: &Portion, volumes: &Volumes, number: u8, is_resp3: bool) -> Result<Ran, CommandError> {
         let (mut ran, mut replies) =
             (Ran { number, ..Ran::default() }, Vec::with_capacity((self.fetched.borrow().bytes * 5 / 4).clamp(64, REPLIES_BYTES_USUAL)));
-        let answer = &mut Answer { out: &mut replies, is_resp3 };
+        let (answer, mut own) = (&mut Answer { out: &mut replies, is_resp3 }, None);
         let wants_misses = self.databases.shared.events.borrow().contains(Class::Miss as u8 as char);
         for (Step { run, args }, index) in portion.steps().zip(portion.range.clone()) {
             let (at, volume) = (answer.out.len(), volume_of(volumes, ran.number));
@@ -167,6 +186,10 @@ impl Draft<'_> {
                 Work::Own(_) => {
                     ran.left.push((index, at));
                     continue;
+                }
+                Work::Script(_) if self.yielder.is_some() && shared.scripting.prepare_own(&mut own, args).is_some() => {
+                    let scripting = &own.as_ref().expect("it is prepared").scripting;
+                    self.with(volume, |db| shared.run_step_on(scripting, db, volume, Step { run, args }, answer))
                 }
                 // A core has one Lua machine. Who holds it must not wait for a lock.
                 Work::Script(_) if self.yielder.is_some() && self.need_whole(VolumeSet::of(volume), false).is_err() => {
@@ -197,6 +220,30 @@ impl Draft<'_> {
             self.with(number, |db| db.write_whole())?;
         }
         Ok(Ran { replies, ..ran })
+    }
+
+    /// See `Commands::units`. A command that lacks a value does not stop the others, so one round fetches for all.
+    fn run_batch(&mut self, portion: &Portion, (number, volume): (u8, u8), is_resp3: bool) -> Result<Ran, CommandError> {
+        const APART: &str = "ERR these commands cannot share a commit";
+        let (shared, mut is_whole) = (&self.databases.shared, true);
+        if self.yielder.is_some() || shared.events.borrow().contains(Class::Miss as u8 as char) {
+            return Err(APART.into());
+        }
+        let mut ran = Ran { number, replies: Vec::with_capacity(self.fetched.borrow().bytes * 5 / 4 + 64), ..Ran::default() };
+        for step in portion.steps() {
+            match self.with(volume, |db| shared.run_step(db, volume, step, &mut Answer { out: &mut ran.replies, is_resp3 })) {
+                Ok(()) => self.ran.looked(step.args, self.looks),
+                Err(CommandError::Reply(_)) if is_whole => return Err(APART.into()),
+                Err(_) => is_whole = false,
+            }
+            ran.ends.push(ran.replies.len());
+            self.check_bounds(ran.replies.len())?;
+            let fetched = &mut *self.fetched.borrow_mut();
+            if fetched.need.take().is_some() || fetched.is_long || ran.replies.len() > BATCH_REPLIES_BYTES_MAX {
+                return Err(APART.into());
+            }
+        }
+        if is_whole { Ok(ran) } else { Err(CommandError::Retry) }
     }
 
     fn run_own(&mut self, how: How, args: Args<'_>, volumes: &Volumes, ran: &mut Ran, answer: &mut Answer<'_>) -> Done {

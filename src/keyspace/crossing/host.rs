@@ -92,6 +92,11 @@ impl Crossing {
             (Request::Run(job), _) => {
                 let mut replies = self.databases.part(part).run_forwarded(&job).await?;
                 replies.receipt = self.decided(from, replies.receipt).await?;
+                if let Some(delivered) =
+                    self.databases.shared.observer().filter(|_| job.rows.is_empty()).and_then(|it| it.deliver_messages())
+                {
+                    delivered.await;
+                }
                 Ok(Reply::Ran(replies))
             }
             (request, Some(visit)) => Box::pin(self.serve_visit(from, &visit, request)).await,

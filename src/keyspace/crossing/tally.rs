@@ -1,7 +1,10 @@
 //! Counts crossing commands by the prefix of their keys, so that an operator sees which keys to keep together.
 
+use crate::program::{Portion, Work};
+use ringkv_spread::locks::Mode;
 use ringkv_spread::map::{KeyMap, Kind};
 use ringkv_wire::resp::Args;
+use std::ops::Range;
 
 /// Further prefixes count as none.
 const PREFIXES_MAX: usize = 32;
@@ -19,7 +22,7 @@ pub struct Tally {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
     pub database: u8,
-    /// All keys of these commands begin with it. It ends with their first colon, or is empty.
+    /// All keys of these commands begin with it. See `prefix_of`.
     pub prefix: Vec<u8>,
     pub commands: u64,
     /// The scripts and writing transactions among them.
@@ -33,11 +36,34 @@ impl Counted {
     }
 }
 
+/// What all keys have up to their first colon. The colon belongs to it, unless it is a whole key.
+fn prefix_of<'a>(keys: impl Iterator<Item = &'a [u8]>) -> &'a [u8] {
+    let start =
+        |key: &'a [u8]| key.split_inclusive(|byte| *byte == b':').next().filter(|it| it.len() <= PREFIX_BYTES_MAX).unwrap_or_default();
+    let shared = |one: &'a [u8], other: &'a [u8]| {
+        let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
+        if short == long || long.strip_suffix(b":") == Some(short) { short } else { &[] }
+    };
+    keys.map(start).reduce(shared).unwrap_or_default()
+}
+
 impl Tally {
-    pub(super) fn count(&mut self, database: u8, keys: Args<'_>, is_program: bool) {
-        let first = keys.get(0).unwrap_or_default();
-        let prefix = &first[..first.iter().take(PREFIX_BYTES_MAX).position(|byte| *byte == b':').map_or(0, |colon| colon + 1)];
-        let counted = self.of(database, if keys.iter().all(|key| key.starts_with(prefix)) { prefix } else { b"" });
+    /// `keys` are all that the commands have used.
+    pub(super) fn count(&mut self, number: u8, portion: &Portion, units: &[Range<usize>], mode: Mode, keys: Args<'_>) {
+        let (shared, whole) = (prefix_of(keys.iter()), [portion.range.clone()]);
+        for unit in if units.is_empty() { &whole } else { units } {
+            let (mut steps, mut named) = (portion.program.steps(unit.clone()), Vec::new());
+            // In a batch, only the keys that a command names can be told from those of the others.
+            if shared.is_empty() && units.len() > 1 {
+                steps.clone().for_each(|step| step.for_each_key(|key| named.push(key)));
+            }
+            let is_program = mode == Mode::Exclusive && unit.len() > 1 || steps.any(|step| matches!(step.run, Work::Script(_)));
+            self.count_one(number, if named.is_empty() { shared } else { prefix_of(named.into_iter()) }, is_program);
+        }
+    }
+
+    fn count_one(&mut self, database: u8, prefix: &[u8], is_program: bool) {
+        let counted = self.of(database, prefix);
         counted.commands += 1;
         counted.programs += u64::from(is_program);
     }
@@ -68,12 +94,11 @@ impl Tally {
 mod tests {
     use super::*;
     use ringkv_spread::map::{Layout, Rule};
-    use ringkv_wire::resp::OwnedArgs;
 
     #[test]
     fn only_a_common_prefix_counts_and_their_number_is_bounded() {
         let mut tally = Tally::default();
-        let mut count = |keys: &str| tally.count(0, keys.split(' ').map(str::as_bytes).collect::<OwnedArgs>().args(), true);
+        let mut count = |keys: &str| tally.count_one(0, prefix_of(keys.split(' ').map(str::as_bytes)), true);
         count("a:1 b:1");
         (0..SUGGESTED_FROM).for_each(|_| count("jobs:mail:1 jobs:wait"));
         (0..500).for_each(|user| count(&format!("{user}:a {user}:b")));

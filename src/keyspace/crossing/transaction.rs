@@ -421,10 +421,6 @@ impl Transaction {
         Err(Stop::Again)
     }
 
-    pub(super) fn has_whole(&self) -> bool {
-        !self.whole.volumes.is_empty()
-    }
-
     async fn run_long<T>(&mut self, mut running: CommandCoroutine<T>) -> Result<T, Stop> {
         let (crossing, owner) = (self.crossing.clone(), self.owner);
         let mut noted = None;

@@ -44,6 +44,7 @@ pub(crate) fn announcements(config: &Config) -> Announcements {
         native: said.native.unwrap_or(0),
         redis: said.redis.unwrap_or(0),
         redis_cluster: said.redis_cluster.unwrap_or(0),
+        redis_replica: said.redis_replica.unwrap_or(0),
         sentinel: said.sentinel.unwrap_or(0),
         ..Announcement::default()
     });

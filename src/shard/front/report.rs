@@ -21,6 +21,7 @@ static REDIS_ERRORS: Meaning = counter("redis_errors_total", "Commands of Redis 
 static REDIS_EVICTED: Meaning = counter("redis_evicted_total", "Keys of Redis clients that made room for others.");
 static REDIS_REFUSED: Meaning =
     counter("redis_writes_refused_total", "Writes of Redis clients refused because their database has reached its maxmemory.");
+static REPEATED: Meaning = counter("redis_jobs_repeated_total", "Commands or pipelines that were sent again, as after a failover.");
 static PARTITIONS: Meaning = gauge("database_partitions", "Partitions of a spread database.");
 static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a database have moved, from 0 to 1, while they do.");
 static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions, by the common prefix of their keys.");
@@ -56,16 +57,15 @@ fn strict_keys(shard: &Shard, volume: u8) -> Option<u64> {
     Some(watcher.keys_of(volume)? * members.min(RF_DEFAULT) as u64 / members as u64)
 }
 
-/// What the leader of a cluster's first group tells all nodes. It is empty for other groups, and until a database is spread.
+/// What the leader of a cluster's first group tells all nodes. It is empty for other groups.
 pub fn routing_of(shard: &Shard) -> RoutingTable {
     let databases = &shard.redis.databases;
     let maps = databases.changed_maps().into_iter().filter(|(_, map)| !map.is_plain());
     let maps: Vec<_> = maps.map(|(volume, map)| (databases.volumes().number_of(volume), map)).collect();
     let groups = shard.redis.crossing.routing_of_groups();
-    if databases.here() != FIRST || maps.is_empty() && groups == RoutingTable::default() {
-        return RoutingTable::default();
-    }
-    RoutingTable { maps, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64, ..groups }
+    let Some(first) = shard.redis.crossing.groups.as_ref().filter(|groups| groups.me == FIRST) else { return RoutingTable::default() };
+    let settings = shard.redis.settings.shared(first.leading.term);
+    RoutingTable { maps, settings, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64, ..groups }
 }
 
 fn report_spread(shard: &Shard, report: &mut Report) {
@@ -97,6 +97,7 @@ fn report_clients(shard: &Shard, report: &mut Report) {
     report.count(&REDIS_COMMANDS, &[], figures.current.get(Count::Commands) + relayed.commands);
     report.count(&REDIS_ERRORS, &[], figures.current.get(Count::Errors) + relayed.errors);
     report.count(&REDIS_EVICTED, &[], figures.total(Count::Evicted));
+    shard.redis.lanes.iter().for_each(|lanes| report.count(&REPEATED, &[], lanes.repeated()));
     report.count(&REDIS_REFUSED, &[], figures.total(Count::Refused));
     let served = shard.common.connections.all().iter().filter(|(conn, _)| conn.is_client.get() && !conn.closed.get()).count();
     let of_others = shard.redis.clients.all().iter().filter(|client| client.relayed.is_some()).count();

@@ -103,7 +103,7 @@ impl Shard {
             Command::Call(call) if self.is_for_namespace(&ticket, call) => return self.call_namespace(ticket, request.deadline_ms, call),
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
             Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
-            Command::Call(call) => return serve_call(self, ticket, request.deadline_ms, call),
+            Command::Call(call) => return serve_call(self, ticket, request, call),
             Command::Snapshot { .. } if self.is_part(&ticket) => self.common.core(),
             // Core 0 handles what concerns the whole node.
             Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,

@@ -2,16 +2,18 @@
 
 use super::census::Census;
 use super::redis::Redis;
+use super::redis::jobs::serve::Guests;
 use super::strict::queue::Lanes;
 use super::tls_acceptor::TlsAcceptor;
 use ringkv_base::time::WallMs;
 use ringkv_cluster::groups::GroupId;
+use ringkv_keyspace::follower::Follower;
 use ringkv_peers::Peers;
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::Merging;
 use ringkv_runtime::Common;
 use ringkv_runtime::namespaces::NamespaceTable;
-use std::cell::{OnceCell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -26,20 +28,26 @@ pub struct Shard {
     pub(crate) merging: Rc<Merging>,
     pub(crate) lanes: Lanes,
     pub(crate) tls_acceptor: TlsAcceptor,
+    /// At the leader of a group: the lanes that lead here.
+    pub(crate) guests: Guests,
     /// The shards of the groups that this core leads.
     pub(crate) leaders: RefCell<BTreeMap<GroupId, Weak<Shard>>>,
-    /// In such a shard: that of the core.
-    pub(crate) host: OnceCell<Weak<Shard>>,
 }
 
 impl Shard {
-    /// Says which shard takes the clients of a group on this core.
-    pub fn set_leader(self: &Rc<Shard>, group: GroupId, leader: Option<&Rc<Shard>>) {
-        self.leaders.borrow_mut().remove(&group);
-        if let Some(leader) = leader {
-            leader.host.get_or_init(|| Rc::downgrade(self));
-            self.leaders.borrow_mut().insert(group, Rc::downgrade(leader));
-        }
+    /// Says which shard takes the jobs of a group on this core.
+    pub fn set_leader(&self, group: GroupId, leader: Option<&Rc<Shard>>) {
+        let Some(lanes) = &self.redis.lanes else { return };
+        match leader {
+            Some(leader) => self.leaders.borrow_mut().insert(group, Rc::downgrade(leader)),
+            None => self.leaders.borrow_mut().remove(&group),
+        };
+        lanes.set_leaders(&self.leaders.borrow());
+        self.redis.set_leaders(self.leaders().iter().map(|leader| &leader.redis));
+    }
+
+    pub fn set_follower(&self, group: GroupId, follower: &Rc<Follower>) {
+        self.redis.lanes.iter().for_each(|lanes| drop(lanes.followers.borrow_mut().insert(group, Rc::downgrade(follower))));
     }
 
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<Rc<Shard>> {
@@ -61,7 +69,7 @@ impl Shard {
 
     /// Whether the node is in a cluster. The Redis databases then run at the leaders of their groups.
     pub(crate) fn has_databases_elsewhere(&self) -> bool {
-        self.cluster.is_some()
+        self.redis.lanes.is_some()
     }
 
     /// Milliseconds since 1970. In a cluster, a wall clock that is far off is corrected by those of the other nodes.

@@ -139,6 +139,13 @@ impl Directed {
         })
     }
 
+    /// Sends a command, and does not wait for it.
+    pub(super) fn begin_call(&self, node: usize, words: Vec<String>) {
+        let (io, node) = (self.io.clone(), address(self.machine(node)));
+        drop(self.io.spawn(Class::Foreground, async move { call(&mut Quiet::open(io, node).await?, &words).await }));
+        self.run.world.wake(self.clients, 0);
+    }
+
     /// The answer to `ringkv cluster WORDS`.
     pub(super) fn order(&self, node: usize, words: &str) -> String {
         let words = words.to_owned();

@@ -7,12 +7,11 @@ use ringkv_io::signal::all;
 use ringkv_io::sim::World;
 use std::time::Duration;
 
-/// Enough clients that each group gets the session of one.
 const CLIENTS: usize = 16;
 
-/// The node still takes the silent leaders for alive when the clients come, and tries to open their sessions there.
+/// The node still takes the silent leaders for alive when the clients come.
 #[test]
-fn a_client_stays_connected_when_the_group_of_its_session_goes_down() {
+fn a_client_stays_connected_when_the_groups_of_its_database_go_down() {
     let mut cluster = Directed::new(3, 1);
     let node = SocketAddr::new(World::ip(cluster.machine(0)), REDIS_PORT);
     let spread = move |io| async move {

@@ -9,6 +9,7 @@
 //! | deadlines | a key that was made permanent stays |
 //! | a list through an outage | only its end is lost, and nothing that `WAIT`, `WAITAOF` or `SAVE` has covered |
 
+use super::port::Connection;
 use crate::databases::shapes::Shape;
 use crate::databases::{Model, apply, draw, encoded, lines, read_model, strings};
 use ringkv_base::prng::Prng;
@@ -17,8 +18,6 @@ use ringkv_cluster::linearize::{Did, Op, is_linearizable};
 use ringkv_io::sim::World;
 use ringkv_io::{Class, Task};
 use ringkv_peers::watcher::LeaderWatcher;
-use ringkv_shard::front::redis::upstream::{Event, Upstream};
-use ringkv_wire::relay::{Introduction, SessionState};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -92,7 +91,7 @@ struct Talker {
     history: Rc<History>,
     prng: Prng,
     database: u8,
-    upstream: Option<Upstream>,
+    connection: Option<Connection>,
 }
 
 impl Talker {
@@ -102,57 +101,41 @@ impl Talker {
         !self.history.is_over.get()
     }
 
-    /// A connection whose outcomes are unknown may still be at work at the leader, so the next one has that ended first.
-    async fn connect(&mut self) -> Upstream {
+    async fn connect(&mut self) -> Connection {
         loop {
-            let state = SessionState { is_known: true, ..SessionState::default() };
-            let address = format!("10.9.9.{}:1", self.database);
-            let mut upstream = Upstream::new(&self.watcher, Introduction { state, address: address.clone(), ..Introduction::default() });
-            let kill = if self.database == 0 { "ping".to_owned() } else { format!("client kill addr {address}") };
-            let first = encoded(&lines(&[&format!("select {}", self.database), &kill]));
-            if upstream.connect().await.is_ok() && self.round(&mut upstream, &first, &mut Vec::new()).await.is_some() {
-                return upstream;
+            let connection = Connection::open(&self.watcher.io).await;
+            if connection
+                .ask(format!("select {}\r\nping\r\n", self.database).as_bytes(), 2)
+                .await
+                .is_some_and(|said| said.ends_with(b"PONG\r\n"))
+            {
+                return connection;
             }
             self.watcher.io.sleep(Duration::from_millis(200)).await;
         }
     }
 
-    async fn round(&self, upstream: &mut Upstream, bytes: &[u8], answers: &mut Vec<u8>) -> Option<()> {
-        upstream.send(bytes).await;
-        let mut is_repeated = false;
-        loop {
-            match upstream.receive(answers).await {
-                Event::Answers | Event::Waits => {}
-                Event::End => break,
-                Event::Bye | Event::ShutDown => return None,
-                Event::Lost => {
-                    upstream.connect().await.ok()?;
-                    upstream.repeat().await;
-                    is_repeated = true;
-                }
-            }
-        }
-        add(&self.history.repeated, usize::from(is_repeated));
-        Some(())
-    }
-
-    /// Sends commands, now and then cut into two rounds. The strings of each answer; none if the outcome is unknown, or a full disk or
+    /// Sends commands, now and then cut into two pieces. The strings of each answer; none if the outcome is unknown, or a full disk or
     /// another leader has refused one.
     async fn ask(&mut self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
-        let mut upstream = match self.upstream.take() {
-            Some(upstream) => upstream,
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
             None => self.connect().await,
         };
-        let (bytes, mut said, mut at) = (encoded(commands), Vec::new(), 0);
+        let (bytes, leader, mut at) = (encoded(commands), self.watcher.leader(), 0);
         let (first, second) = bytes.split_at(if self.prng.one_in(4) { self.prng.below(bytes.len() as u64) as usize } else { 0 });
         add(&self.history.commands, commands.len());
-        for part in [first, second].into_iter().filter(|part| !part.is_empty()) {
-            if self.round(&mut upstream, part, &mut said).await.is_none() {
-                add(&self.history.unknown, 1);
-                return None;
-            }
+        if !first.is_empty() {
+            connection.ask(first, 0).await;
+            self.watcher.io.sleep(Duration::from_millis(1)).await;
         }
-        self.upstream = Some(upstream);
+        let said = connection.ask(second, commands.len()).await;
+        let Some(said) = said.filter(|said| !said.windows(12).any(|word| word == b"-CLUSTERDOWN")) else {
+            add(&self.history.unknown, 1);
+            return None;
+        };
+        add(&self.history.repeated, usize::from(leader.is_some() && leader != self.watcher.leader()));
+        self.connection = Some(connection);
         let mut answers = vec![Vec::new(); commands.len()];
         if answers.iter_mut().try_for_each(|found| strings(&said, &mut at, found)).is_none() || at != said.len() {
             self.history.fail(format!("{commands:?} were answered by {}", said.escape_ascii()));
@@ -292,7 +275,7 @@ impl Talker {
 pub(crate) fn start(watchers: &[Rc<LeaderWatcher>], history: &Rc<History>, has_interval: bool, prng: &mut Prng) -> Vec<Task<()>> {
     let start = |number: usize| {
         let (watcher, database) = (&watchers[number % watchers.len()], [MODEL_DATABASE, 2, 3].get(number).copied().unwrap_or(0));
-        let talker = Talker { watcher: watcher.clone(), history: history.clone(), prng: prng.fork(), database, upstream: None };
+        let talker = Talker { watcher: watcher.clone(), history: history.clone(), prng: prng.fork(), database, connection: None };
         watcher.io.spawn(Class::Foreground, async move {
             match number {
                 0 => talker.use_all_types().await,
@@ -311,7 +294,7 @@ pub(crate) fn start(watchers: &[Rc<LeaderWatcher>], history: &Rc<History>, has_i
 
 /// Pushes to a list until the outage begins, and then looks what is left of it.
 pub(crate) async fn write_into(outage: Rc<Outage>, watcher: Rc<LeaderWatcher>, history: Rc<History>, prng: Prng) {
-    let mut talker = Talker { watcher, history: history.clone(), prng, database: 0, upstream: None };
+    let mut talker = Talker { watcher, history: history.clone(), prng, database: 0, connection: None };
     talker.insist("del outage").await;
     talker.insist("config set appendfsync everysec").await;
     talker.insist("save").await;
@@ -349,7 +332,7 @@ pub(crate) async fn write_into(outage: Rc<Outage>, watcher: Rc<LeaderWatcher>, h
 
 /// Checks everything at rest, and waits until all replicas have it.
 pub(crate) async fn look(watcher: Rc<LeaderWatcher>, history: Rc<History>) {
-    let mut talker = Talker { watcher, history: history.clone(), prng: Prng::new(1), database: 0, upstream: None };
+    let mut talker = Talker { watcher, history: history.clone(), prng: Prng::new(1), database: 0, connection: None };
     let left: BTreeSet<String> = talker.insist("lrange queue 0 -1").await.into_iter().collect();
     let (model, permanent) = {
         let known = history.known.borrow();
@@ -372,7 +355,7 @@ pub(crate) async fn look(watcher: Rc<LeaderWatcher>, history: Rc<History>) {
     if !outlived.is_empty() && talker.insist("lrange outage 0 -1").await != outlived {
         history.fail("a list differs from what it was after the last outage".to_owned());
     }
-    (talker.database, talker.upstream) = (MODEL_DATABASE, None);
+    (talker.database, talker.connection) = (MODEL_DATABASE, None);
     talker.compare(&model).await;
     while talker.insist("wait 2 0").await != [":2"] {}
 }

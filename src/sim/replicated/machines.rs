@@ -55,7 +55,9 @@ impl Machine {
     /// Starts a core for clients.
     pub(crate) fn watcher(self: Rc<Machine>) -> Rc<LeaderWatcher> {
         let io = self.history.world.spawn_core(self.id, 0, &Wakers::new(1));
-        self.peers(&io).watcher.clone()
+        let watcher = self.peers(&io).watcher.clone();
+        super::port::open(&watcher);
+        watcher
     }
 
     fn peers(self: Rc<Machine>, io: &Io) -> Rc<Peers> {

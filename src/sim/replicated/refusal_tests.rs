@@ -1,11 +1,10 @@
 //! Clients that cannot be served are told why, and soon.
 
+use super::port::Connection;
 use super::{Run, Setup};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_io::{Class, Task};
 use ringkv_peers::watcher::LeaderWatcher;
-use ringkv_shard::front::redis::upstream::{Event, Stranded, Upstream};
-use ringkv_wire::relay::{Introduction, SessionState};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -52,37 +51,21 @@ fn a_node_whose_clock_is_far_off_says_so_at_once() {
     let (machine, watcher) = run.sites[0].clone();
     let mut connect = |clock_off_ms| {
         machine.set_clock_off(clock_off_ms);
-        let mut upstream = Upstream::new(&watcher, Introduction::default());
-        let connecting = watcher.io.spawn(Class::Foreground, async move { upstream.connect().await });
+        let connecting = ask_once(&watcher, "exists a\r\n".to_owned());
         run.pass(200).unwrap();
         connecting.take_result()
     };
-    assert_eq!(connect(2_000), Some(Ok(())), "the leader's clock is the one that counts");
-    assert_eq!(connect(-3_600_000), Some(Err(Stranded::NoLeader)));
-    assert_eq!(watcher.trouble(), "its clock is off");
-    assert_eq!(connect(0), Some(Ok(())));
+    assert_eq!(connect(2_000), Some(Some(b":0\r\n".to_vec())), "the leader's clock is the one that counts");
+    assert_eq!(connect(-3_600_000), Some(Some(b"-CLUSTERDOWN its clock is off\r\n".to_vec())));
+
+    assert_eq!(connect(0), Some(Some(b":0\r\n".to_vec())));
     run.world.end();
 }
 
-/// Sends a request as a relay does, to one leader after the other. The task ends with the answers, or with the reason why there are none.
-pub(super) fn relay(watcher: &Rc<LeaderWatcher>, request: String) -> Task<Result<Vec<u8>, Stranded>> {
-    let state = SessionState { is_known: true, ..SessionState::default() };
-    let mut upstream = Upstream::new(watcher, Introduction { state, ..Introduction::default() });
-    watcher.io.spawn(Class::Foreground, async move {
-        upstream.connect().await?;
-        upstream.send(request.as_bytes()).await;
-        let mut answers = Vec::new();
-        loop {
-            match upstream.receive(&mut answers).await {
-                Event::Answers | Event::Waits => {}
-                Event::Lost => {
-                    upstream.connect().await?;
-                    upstream.repeat().await;
-                }
-                _ => return Ok(answers),
-            }
-        }
-    })
+/// Sends a request over a new connection. The task ends with the reply, unless the connection ends first.
+pub(super) fn ask_once(watcher: &Rc<LeaderWatcher>, request: String) -> Task<Option<Vec<u8>>> {
+    let io = watcher.io.clone();
+    watcher.io.spawn(Class::Foreground, async move { Connection::open(&io).await.ask(request.as_bytes(), 1).await })
 }
 
 /// The node is started again at once.
@@ -97,7 +80,7 @@ fn restart(run: &mut Run, node: usize) {
 fn a_request_ends_at_most_two_leaders() {
     let (mut run, _) = led();
     let watcher = run.sites[0].1.clone();
-    let (deadly, mut crashes) = (relay(&watcher, format!("eval '{DEADLY_SCRIPT}' 0\r\n")), 0);
+    let (deadly, mut crashes) = (ask_once(&watcher, format!("eval '{DEADLY_SCRIPT}' 0\r\n")), 0);
     while !deadly.is_done() && crashes < 4 {
         if let Some(victim) = next_victim(&run.world, Duration::from_millis(50)) {
             crashes += 1;
@@ -106,10 +89,10 @@ fn a_request_ends_at_most_two_leaders() {
         }
         run.nodes.iter_mut().for_each(|node| node.keep_alive().unwrap());
     }
-    assert_eq!((crashes, deadly.take_result()), (2, Some(Err(Stranded::Ended))));
-    let harmless = relay(&watcher, "incr a\r\n".to_owned());
+    assert_eq!((crashes, deadly.take_result()), (2, Some(None)));
+    let harmless = ask_once(&watcher, "incr a\r\n".to_owned());
     run.wait("the cluster does not recover", |_| harmless.is_done()).unwrap();
-    assert_eq!(harmless.take_result(), Some(Ok(b":1\r\n".to_vec())));
+    assert_eq!(harmless.take_result(), Some(Some(b":1\r\n".to_vec())));
     run.world.end();
 }
 
@@ -117,15 +100,15 @@ fn a_request_ends_at_most_two_leaders() {
 fn a_client_that_only_waits_outlives_any_number_of_leaders() {
     let (mut run, _) = led();
     let watcher = run.sites[0].1.clone();
-    let waiting = relay(&watcher, "blpop queue 0\r\n".to_owned());
+    let waiting = ask_once(&watcher, "blpop queue 0\r\n".to_owned());
     for _ in 0..3 {
         run.pass(1_000).unwrap();
         let leader = watcher.leader().expect("somebody leads");
         restart(&mut run, leader.node as usize - 1);
         run.wait("nobody takes over", |_| watcher.leader().is_some_and(|next| next.term > leader.term)).unwrap();
     }
-    let _pushing = relay(&watcher, "rpush queue job\r\n".to_owned());
+    let _pushing = ask_once(&watcher, "rpush queue job\r\n".to_owned());
     run.wait("the client gets nothing", |_| waiting.is_done()).unwrap();
-    assert_eq!(waiting.take_result(), Some(Ok(b"*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n".to_vec())));
+    assert_eq!(waiting.take_result(), Some(Some(b"*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n".to_vec())));
     run.world.end();
 }

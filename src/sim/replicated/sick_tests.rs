@@ -1,7 +1,7 @@
 //! A leader that is half dead gives way, and clients of the other nodes go on. All times are simulated.
 
 use super::Run;
-use super::refusal_tests::{led_with, relay};
+use super::refusal_tests::{ask_once, led_with};
 use ringkv_base::time::Mono;
 use ringkv_io::Class;
 use ringkv_io::sim::MachineId;
@@ -29,8 +29,8 @@ impl Writer {
         drop(watcher.io.clone().spawn(Class::Foreground, async move {
             for number in 0_u64.. {
                 let value: String = (0..60).map(|_| format!("{:016x}", watcher.io.random_u64())).collect();
-                match relay(&watcher, format!("set k{number} {value}\r\n")).await {
-                    Ok(answer) if answer == b"+OK\r\n" => {
+                match ask_once(&watcher, format!("set k{number} {value}\r\n")).await {
+                    Some(answer) if answer == b"+OK\r\n" => {
                         let now = watcher.io.now();
                         seen.longest_gap.update(|gap| gap.max(now.since(seen.last_written.replace(now))));
                         seen.written.update(|count| count + 1);
@@ -142,9 +142,9 @@ fn leadership_stays_if_all_disks_are_full() {
     assert!(settled <= first.map(|term| term + 2), "the replicas notice within a second of each other, and yet the term is {settled:?}");
     run.pass(70_000).unwrap();
     assert_eq!(term(&run), settled);
-    let deleting = relay(&run.sites[0].1, "del k0\r\n".to_owned());
+    let deleting = ask_once(&run.sites[0].1, "del k0\r\n".to_owned());
     run.wait("a delete hangs", |_| deleting.is_done()).unwrap();
-    assert_eq!(deleting.take_result(), Some(Ok(b":1\r\n".to_vec())));
+    assert_eq!(deleting.take_result(), Some(Some(b":1\r\n".to_vec())));
     run.world.end();
 }
 

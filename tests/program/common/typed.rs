@@ -45,6 +45,11 @@ impl Typed {
         }
     }
 
+    /// As `answer`, but it is empty if the connection has ended.
+    pub fn try_answer(&mut self) -> String {
+        if self.reader.fill_buf().is_ok() { self.answer() } else { String::new() }
+    }
+
     /// As `ask`, but the answer is empty if the connection has ended.
     pub fn try_ask(&mut self, line: &str) -> String {
         let sent = self.reader.get_mut().write_all(format!("{line}\r\n").as_bytes());

@@ -1,9 +1,10 @@
 //! What the leaders of two groups send each other, and its bytes. A connection leads from a coordinator to a host.
 
 use super::super::messages::{Read, Reply, Request, Value, Values, Wishes};
-use crate::coded::{Coded, coded_as, coded_enum, coded_struct};
+use crate::coded::{coded_as, coded_enum, coded_struct};
 use crate::counts::Size;
 use crate::crossing::tally::{Counted, Tally};
+use crate::outgoing::{put_message, receive_message};
 use crate::parts::Evicted;
 use crate::places::Part;
 use crate::volumes::Volumes;
@@ -20,17 +21,11 @@ use ringkv_spread::PartitionId;
 use ringkv_spread::line::{Fence, LineId};
 use ringkv_spread::locks::{Claim, Mode, Owner};
 use ringkv_spread::map::KeyMap;
-use ringkv_wire::relay::put_frame;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// With a release before 0.1.2, each end sends a pulse this often, and ends a connection over which nothing has come for `SILENT_AFTER`.
+/// With a release before 0.1.2, each end sends a pulse this often.
 pub(super) const PULSE_EVERY: Duration = Duration::from_millis(1000);
-const SILENT_AFTER: Duration = Duration::from_secs(3);
-/// A message is sent in pieces of this size. The first byte of each says whether more follow.
-const PIECE_BYTES: usize = 1 << 20;
-/// No request of a client, and no answer to one, is longer.
-const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 pub(super) enum Frame {
     /// The first message of each end: the sender's term.
@@ -182,46 +177,19 @@ pub(super) fn expected(request: &Request) -> Expected {
 }
 
 impl Frame {
-    /// Appends it as frames of `wire::relay`.
     pub(super) fn send(&self, out: &mut Vec<u8>) {
-        let at = out.len();
-        put_frame(out, |out| {
-            out.push(0);
-            self.put(out);
-        });
-        if out.len() - at > PIECE_BYTES {
-            out.truncate(at);
-            let bytes = self.encoded();
-            for (index, piece) in bytes.chunks(PIECE_BYTES).enumerate() {
-                put_frame(out, |out| {
-                    out.push(u8::from((index + 1) * PIECE_BYTES < bytes.len()));
-                    out.extend_from_slice(piece);
-                });
-            }
-        }
+        put_message(self, out);
     }
 
-    /// The next message. None: the connection has ended, is silent, or carries nonsense.
     pub(super) async fn receive(line: &mut Stream) -> Option<Frame> {
-        let mut pieces = Vec::new();
-        while pieces.len() < MESSAGE_BYTES_MAX {
-            let (has_more, piece) = line.receive_watched(SILENT_AFTER).await?.split_first()?;
-            if *has_more == 0 && pieces.is_empty() {
-                return Frame::decode(piece).ok();
-            }
-            pieces.extend_from_slice(piece);
-            if *has_more == 0 {
-                return Frame::decode(&pieces).ok();
-            }
-        }
-        None
+        receive_message(line).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coded::try_damaged;
+    use crate::coded::{Coded, try_damaged};
 
     const PART: Part = Part { partition: 300, volume: 2 };
     const OWNER: Owner = Owner { age: 5, coordinator: 0, number: 9 };

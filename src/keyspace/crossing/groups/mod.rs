@@ -19,10 +19,11 @@ use super::messages::{Message, Reply, Request};
 use super::{Crossing, Slot};
 use crate::leading::Leading;
 use crate::places::Part;
+use crate::program::Step;
 use frames::Frame;
 use guests::Visitor;
 pub(super) use link::{Link, Tenure};
-use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_io::signal::{Signal, all};
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::OtherGroups;
@@ -134,6 +135,15 @@ impl Crossing {
     /// Whether this is a group's leader, and the cluster has other groups.
     pub fn has_other_groups(&self) -> bool {
         self.groups.as_ref().is_some_and(Groups::are_several)
+    }
+
+    /// Whether all groups have a leader whose keys a command names.
+    pub fn has_hosts(&self, number: u8, step: Step<'_>) -> bool {
+        let links = self.groups().links.borrow();
+        let Some(volume) = self.databases.volumes().of(number).filter(|_| !links.values().all(|link| link.is_up())) else { return true };
+        let (map, mut are_up) = (self.databases.map(volume), true);
+        step.for_each_key(|key| are_up &= links.get(&group_of(map.owner(key))).is_none_or(|link| link.is_up()));
+        are_up
     }
 
     /// `tell` for another group. Requests go through `ask_group`, and rows through the link's outbox.

@@ -1,13 +1,14 @@
 //! What the cores of a node ask each other, and how they answer.
 
 use super::Redis;
+use super::client::Port;
 use super::count::{core_facts, good_facts};
 use super::functions::{change_functions, tell_functions};
 use super::operate::{answer_operator, hear_operator};
 use super::settings::Source;
 use super::spread::database_command;
 use super::swap::{adopt_volumes, answer_swap};
-use super::words::{Question, Told, Word};
+use super::words::{OperatorWord, Question, Told, Word};
 use crate::front::redis::server::clients::{client_lines, kill_clients};
 use crate::front::redis::server::config::{change_settings, keep_settings};
 use ringkv_command::db::CommandError;
@@ -33,12 +34,19 @@ impl Redis {
             Word::Operator(word) => hear_operator(self, from, word),
             Word::Ended { connection } => self.calls.end_waiting(from as u16, connection),
             Word::Message { kind, channel, text } => drop(self.channels.deliver(kind, &channel, &text, Receipt::FULFILLED)),
-            Word::Missed => self.cut_listeners(),
+            Word::Missed => self.hear_for(None, word),
+            Word::For(visitor, word) => self.hear_for(visitor, *word),
+            Word::From(visitor, word) => self.hear(visitor, *word),
+            Word::Left => {
+                self.channels.forget_listeners_of(from);
+                hear_operator(self, from, OperatorWord::Monitors { count: 0 });
+            }
+            Word::Settings(bytes) => self.settings.adopt(&bytes),
             Word::ForgetFunctions => {
                 self.functions_forgotten.update(|count| count + 1);
                 self.shared.scripting.started().inspect(|scripts| scripts.forget_libraries());
             }
-            Word::Greeting(_) => unreachable!("only groups greet each other"),
+            Word::Greeting(_) => {}
             Word::Cached(news) => self.tracking.hear(news),
             Word::Listeners { kind, name, count } => self.channels.hear_of_listeners(from, (kind, &name), count),
         }
@@ -46,7 +54,11 @@ impl Redis {
 
     /// Disconnects the clients that may have missed a message.
     pub(super) fn cut_listeners(&self) {
-        self.clients.all().iter().filter(|client| client.conn.is_listening()).for_each(|client| client.cut());
+        self.clients
+            .all()
+            .iter()
+            .filter(|client| client.conn.is_listening() && client.about.borrow().port != Port::Sentinel)
+            .for_each(|client| client.cut());
     }
 
     /// Asks all other cores and groups, and answers for this one.
@@ -95,6 +107,11 @@ impl Redis {
         let mut told = Told::default();
         match question {
             Question::Nothing => {}
+            Question::Delivered => self.await_visitors().await,
+            Question::PassedOn if self.is_other_group() => {}
+            Question::PassedOn => drop(self.ask_others(Question::Nothing).await),
+            Question::Visit(node) => self.visit_now(node).await,
+            Question::HasCalled => told.count = self.post.visits.has_called().into(),
             Question::Configure(pairs) => told.text = change_settings(self, &pairs).await,
             Question::KeepSettings => told.text = keep_settings(self).await?,
             Question::ResetStats => self.reset_stats(),

@@ -57,6 +57,8 @@ pub(crate) struct Job {
     pub database: u8,
     pub args: OwnedArgs,
     pub deadline: Mono,
+    /// It asks for level `one`.
+    pub reads_anywhere: bool,
     /// Set once it has run.
     pub ran: Option<Ran>,
     /// What its answer takes while it waits.

@@ -3,6 +3,7 @@
 //! Answers leave in the order of the requests. None leaves before the commits that it depends on are durable. So a read never shows what a
 //! crash could lose, and a worker never sees a job before the job's data.
 
+use super::jobs::JobOutput;
 use super::relayed::{Notes, Relayed};
 use super::times::Meter;
 use super::unread;
@@ -280,6 +281,8 @@ pub(crate) struct Client {
     pub tally: Tally,
     /// Set if another node has the client's connection.
     pub relayed: Option<Rc<Relayed>>,
+    /// Set if it stands for the caller of a job. Its answers go there.
+    pub job: Option<Rc<dyn JobOutput>>,
     /// That node, if it is not the leader itself.
     pub origin: Option<u64>,
     /// Its blocked command has been served.
@@ -334,6 +337,7 @@ impl Client {
             meter: Meter::default(),
             tally: Tally::default(),
             relayed: None,
+            job: None,
             origin: clients.shared.figures.origin.get(),
             is_served: Cell::new(false),
         }
@@ -362,6 +366,9 @@ impl Client {
 
     /// Sends answers after all earlier ones, once the receipt is fulfilled. A client above its output limit is disconnected.
     pub(crate) fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
+        if let Some(job) = &self.job {
+            return job.give(receipt, answers);
+        }
         match &self.relayed {
             Some(relayed) => self.send(receipt, &mut relayed.frames_of(answers)),
             None => self.send(receipt, answers),
@@ -571,6 +578,9 @@ impl Client {
 
     /// See `Notes::wrote`.
     pub(crate) fn note_answers(&self, requests: usize, pending: &[u8]) {
+        if let Some(job) = &self.job {
+            if requests == 0 { job.note_replies() } else { job.note_served(pending) }
+        }
         if let Some(relayed) = &self.relayed {
             self.clients.notes.wrote(relayed, requests, pending, self.state());
         }
@@ -578,6 +588,9 @@ impl Client {
 
     /// See `Notes::doubt`.
     pub(crate) fn note_doubt(&self) {
+        if let Some(job) = &self.job {
+            job.note_doubt();
+        }
         if let Some(relayed) = &self.relayed {
             self.clients.notes.doubt(relayed);
         }
@@ -624,6 +637,13 @@ fn is_full(conn: &Conn) -> bool {
     budget.held() >= if conn.is_listening() { budget.max() / 2 } else { budget.max() }
 }
 
+/// In a cluster, the id of a client has that of its node above so many bits. It still fits into a double.
+const ID_BITS: u32 = 37;
+
+pub(crate) fn is_client_of(id: u64, node: u64) -> bool {
+    (id >> ID_BITS) as u16 == node as u16
+}
+
 /// The clients of a core.
 pub(crate) struct Clients {
     pub common: Rc<Common>,
@@ -631,6 +651,8 @@ pub(crate) struct Clients {
     /// All clients, by id.
     all: RefCell<BTreeMap<u64, Weak<Client>>>,
     last: Cell<u64>,
+    /// The id of a node in a cluster, or 0.
+    node: u64,
     /// The clients that have answers waiting for a receipt.
     waiting: RefCell<Vec<Rc<Client>>>,
     pub notes: Notes,
@@ -638,8 +660,9 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// `group` is that of a cluster's leader, or 0.
-    pub(crate) fn new(shared: &Rc<Shared>, group: u16) -> Clients {
+    pub(crate) fn new(shared: &Rc<Shared>, group: u16, node: u64) -> Clients {
         Clients {
+            node,
             common: shared.common.clone(),
             shared: shared.clone(),
             all: RefCell::default(),
@@ -656,12 +679,16 @@ impl Clients {
         let cores = u64::from(self.common.node.cores);
         self.last.set(self.last.get() + 1);
         self.shared.figures.add(Count::Connections, 1);
-        self.last.get() * cores + core + 1 - cores
+        let id = self.last.get() * cores + core + 1 - cores;
+        if self.node == 0 { id } else { u64::from(self.node as u16) << ID_BITS | (id % (1 << ID_BITS)) }
     }
 
     pub(crate) fn add(&self, client: &Rc<Client>) {
         let mut all = self.all.borrow_mut();
-        all.retain(|_, client| client.strong_count() > 0);
+        // Those that have gone are removed in bulk, so that adding many takes linear time.
+        if all.len() > 2 * self.common.connections.count() {
+            all.retain(|_, client| client.strong_count() > 0);
+        }
         all.insert(client.about.borrow().id, Rc::downgrade(client));
     }
 

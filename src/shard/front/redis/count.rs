@@ -26,7 +26,7 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
     figures.note_memory(memory.total());
     let (tracked_keys, tracked_items) = redis.tracking.sizes();
     let (blocking_keys, group_keys) = redis.waiters.keys();
-    Facts {
+    let mut facts = Facts {
         core: databases.here(),
         crossings: redis.crossing.tally.borrow().clone(),
         locks: databases.all().map(|database| database.turns.locked() as u64).sum(),
@@ -37,7 +37,9 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
         fullest: databases.all().map(|database| database.room.size.get()).fold(Measured::default(), Measured::max),
         all_clients: (clients.len() + others.len()) as u64,
         clients: clients.len() as u64,
-        blocked: (redis.waiters.count() as u64 + redis.pause.waiting.get() as u64).saturating_sub(blocked_others as u64),
+        blocked: ((if redis.lanes.is_some() { clients.iter().filter(|it| it.is_waiting.get()).count() } else { redis.waiters.count() }
+            + redis.pause.waiting.get()) as u64)
+            .saturating_sub(blocked_others as u64),
         blocking_keys,
         group_keys,
         watched_keys: databases.all().map(|database| database.watchers.count()).sum::<usize>() as u64,
@@ -49,7 +51,21 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
         log_bytes: redis.common.engine.wal_stats().live_bytes,
         unsynced: redis.common.engine.last().saturating_sub(redis.common.engine.synced()),
         times: redis.profiler.times.all(),
+    };
+    // A node counts what happens to the keys of the partitions that it leads.
+    for leader in redis.leaders() {
+        let Facts { counted, blocking_keys, group_keys, watched_keys, tracked_keys, tracked_items, .. } = core_facts(&leader);
+        facts.add(&Facts {
+            counted: counted.of_data(),
+            blocking_keys,
+            group_keys,
+            watched_keys,
+            tracked_keys,
+            tracked_items,
+            ..Facts::default()
+        });
     }
+    facts
 }
 
 /// The same once the sizes of its databases are known well.

@@ -31,9 +31,10 @@ coded_enum!(Word {
     8 => ForgetScripts,
     9 => ForgetFunctions,
     10 => Operator(word),
+    11 => Settings(bytes),
 });
 coded_enum!(OperatorWord { 0 => Pause { ms, is_for_all }, 1 => Unpause, 2 => Monitors { count }, 3 => Command(line) });
-coded_enum!(News { 0 => Changed { keys, by }, 1 => Read { key, clients, by }, 2 => AllVoid });
+coded_enum!(News { 0 => Changed { keys, by }, 1 => Read { key, clients, by }, 2 => AllVoid, 3 => Void { to, keys }, 4 => Gone(id) });
 coded_enum!(Topic { 0 => Channel, 1 => Pattern, 2 => Shard, 3 => Prefix });
 coded_enum!(Question {
     0 => Nothing,
@@ -45,6 +46,10 @@ coded_enum!(Question {
     6 => Operator(question),
     7 => Functions,
     8 => EndScript(is_function),
+    9 => PassedOn,
+    10 => Visit(node),
+    11 => HasCalled,
+    12 => Target(id),
 });
 coded_enum!(OperatorQuestion { 0 => Save, 1 => Copies(replicas) });
 coded_struct!(Greeting { volumes, settings, listeners, monitors });
@@ -90,7 +95,7 @@ impl Question {
     fn needs_all_groups(&self) -> Option<bool> {
         match self {
             Question::Functions | Question::Operator(OperatorQuestion::Save | OperatorQuestion::Copies(_)) => Some(true),
-            Question::Nothing | Question::Facts { .. } | Question::ResetStats | Question::EndScript(_) => Some(false),
+            Question::PassedOn | Question::Nothing | Question::Facts { .. } | Question::ResetStats | Question::EndScript(_) => Some(false),
             Question::Clients(_) | Question::Kill(..) | Question::Unblock { .. } => Some(false),
             _ => None,
         }
@@ -171,7 +176,9 @@ impl Redis {
         self.channels.set_far_listeners(Some(listeners));
         self.monitors.set_elsewhere(far_core(&self.common), *monitors);
         // Until now this group has not known which prefixes clients track.
-        self.tracking.void_all();
+        if self.host().is_none_or(|host| host.has_older_nodes()) {
+            self.tracking.void_all();
+        }
     }
 
     fn take_volumes(&self, volumes: Volumes) {

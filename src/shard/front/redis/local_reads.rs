@@ -1,7 +1,8 @@
 //! Answers the reads of a relayed client at once, if its own core leads their partition and has their values in memory.
 
 use super::client::Client;
-use super::router::only_key;
+use super::coordinator::only_key;
+
 use super::shared_lines::JOB_ANSWER_BYTES_MAX;
 use crate::front::shard::Shard;
 use ringkv_acl::selector::AclRequest;

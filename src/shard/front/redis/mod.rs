@@ -4,13 +4,14 @@
 //! | --- | --- |
 //! | `session`, `client` | connections: requests, answers, transactions |
 //! | `tell` | what clients hear of commits: messages, events of keys |
-//! | `wait`, `serve` | clients that wait for data, and how they get it |
+//! | `wait`, `serve`, `herds` | clients that wait for data, and how they get it |
 //! | `channels`, `tracking`, `unread` | messages; clients that keep copies of keys; what clients leave unread |
 //! | `swap`, `target` | SWAPDB; another server, to which MIGRATE sends keys |
 //! | `spread` | the command that spreads a database over the cores |
 //! | `functions` | scripts and functions of a node |
-//! | `relay`, `relayed`, `stored_scripts` | in a cluster: clients of other nodes than the leader, and what the next leader needs for them |
-//! | `router`, `shared_lines`, `groups` | in a cluster with a spread database: where commands go, and what the groups tell each other |
+//! | `jobs`, `coordinator` | in a cluster: how commands reach the leader of a partition, and which one that is |
+//! | `post`, `groups`, `stored_scripts` | in a cluster: what nodes and groups tell each other; scripts for the next leader |
+//! | `relay`, `relayed`, `router`, `shared_lines` | the way to the leaders while some node has a release before 0.1.3 |
 //! | `nearest` | in a cluster: reads of a strict namespace that any replica may answer |
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `sentinel` | what clients of Redis Sentinel are told |
@@ -25,10 +26,13 @@ pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod channels;
 pub(crate) mod client;
+mod coordinator;
 pub(crate) mod count;
 pub(crate) mod facts;
 pub(crate) mod functions;
 mod groups;
+mod herds;
+pub mod jobs;
 pub(crate) mod latency;
 mod local_reads;
 pub(crate) mod measure;
@@ -37,6 +41,7 @@ pub(crate) mod nearest;
 pub(crate) mod operate;
 pub mod origins;
 pub(crate) mod pause;
+pub(crate) mod post;
 pub(crate) mod put_back;
 mod redirects;
 pub(crate) mod relay;
@@ -65,6 +70,10 @@ pub(crate) mod words;
 
 use channels::Channels;
 use client::Clients;
+use coordinator::Contended;
+use herds::Herds;
+use jobs::lanes::Lanes;
+use post::{HOST, Post};
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::WallMs;
 use ringkv_cluster::groups::FIRST;
@@ -72,17 +81,18 @@ use ringkv_command::db::CommandError;
 use ringkv_io::signal::Signal;
 use ringkv_io::usage::wall_us;
 use ringkv_keyspace::crossing::Crossing;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::export::Exports;
 use ringkv_keyspace::figures::{Count, Figures};
 use ringkv_keyspace::leading::Leading;
-use ringkv_keyspace::places::volume_of;
+use ringkv_keyspace::places::{Part, volume_of};
 use ringkv_keyspace::shared::Shared;
 use ringkv_runtime::Common;
 use ringkv_script::Scripts;
 use settings::Source;
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::{Rc, Weak};
 use words::Pairs;
 
 /// One core's part of the Redis port: its databases, its clients, and what they wait for or subscribe to.
@@ -120,14 +130,34 @@ pub struct Redis {
     pub(crate) shared_lines: Rc<shared_lines::SharedLines>,
     /// How often the first group has said that the functions have changed.
     functions_forgotten: Cell<u64>,
+    /// How many scripts its clients have brought.
+    learned: Cell<u64>,
+    pub(crate) post: Rc<Post>,
+    /// Set at a node of a cluster, whose databases lie at the leaders of their groups.
+    pub(crate) lanes: Option<Rc<Lanes>>,
+    /// The client sides of the groups that this core leads. Each of them has this one as its host.
+    leaders: RefCell<Vec<Weak<Redis>>>,
+    host: OnceCell<Weak<Redis>>,
+    contended: Contended,
+    herds: Rc<Herds>,
+    /// Some node has announced a release before 0.1.3.
+    pub(crate) knows_older: Cell<bool>,
 }
 
 impl Redis {
     /// `settings` are those of the operator. `leading` is set at the leader of a cluster's group.
-    pub(crate) fn new(databases: Rc<Databases>, leading: Option<Leading>, now_ms: WallMs, settings: &Pairs) -> Redis {
+    pub(crate) fn new(
+        databases: Rc<Databases>,
+        leading: Option<Leading>,
+        lanes: Option<Rc<Lanes>>,
+        now_ms: WallMs,
+        settings: &Pairs,
+    ) -> Redis {
         let shared = databases.shared.clone();
         let group = leading.as_ref().map_or(FIRST, |leading| leading.nodes.group());
-        let (clients, channels) = (Rc::new(Clients::new(&shared, group)), Rc::new(Channels::new(&shared.common, group != FIRST)));
+        let (post, node) = (Rc::new(Post::new(&shared.common)), lanes.as_ref().map_or(0, |lanes| lanes.watcher.nodes.me()));
+        let (clients, channels) =
+            (Rc::new(Clients::new(&shared, group, node)), Rc::new(Channels::new(&shared.common, &post, group != FIRST)));
         let redis = Redis {
             common: shared.common.clone(),
             crossing: Crossing::new(&databases, leading),
@@ -147,11 +177,19 @@ impl Redis {
             expired: RefCell::default(),
             has_expired: Signal::default(),
             pause: Default::default(),
-            monitors: monitor::Monitors::new(&shared),
+            monitors: monitor::Monitors::new(&shared, &post),
             profiler: measure::Profiler::new(&shared),
             asked: words::Questions::default(),
             shared_lines: Rc::default(),
             functions_forgotten: Cell::new(0),
+            learned: Cell::new(0),
+            post,
+            lanes,
+            leaders: RefCell::default(),
+            host: OnceCell::new(),
+            contended: Contended::default(),
+            herds: Rc::default(),
+            knows_older: Cell::new(false),
             databases,
             shared,
         };
@@ -159,10 +197,45 @@ impl Redis {
         redis
     }
 
+    pub(crate) fn set_leaders<'a>(self: &Rc<Redis>, leaders: impl Iterator<Item = &'a Rc<Redis>>) {
+        self.leaders.replace(leaders.map(Rc::downgrade).collect());
+        for leader in self.leaders() {
+            let host = leader.host.get_or_init(|| Rc::downgrade(self));
+            leader.post.host.get_or_init(|| host.clone());
+        }
+        self.show_scripts_of_leaders();
+    }
+
+    pub(crate) fn leaders(&self) -> Vec<Rc<Redis>> {
+        self.leaders.borrow().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    fn host(&self) -> Option<Rc<Redis>> {
+        self.host.get()?.upgrade()
+    }
+
+    /// Whether some node takes no jobs, so that clients are relayed.
+    pub(crate) fn has_older_nodes(&self) -> bool {
+        self.knows_older.get()
+            || self.lanes.as_ref().and_then(|lanes| lanes.watcher.routing()).is_some_and(|routing| routing.settings.is_empty())
+    }
+
+    /// A leader on this core follows its monitors.
+    pub(crate) fn show_scripts_of_leaders(&self) {
+        self.leaders().iter().for_each(|leader| leader.monitors.set_elsewhere(HOST, self.monitors.is_on().into()));
+    }
+
+    /// A part of a database, if this core has one. In a cluster that is an empty one, so clients stay on their cores.
+    fn database_of_session(&self, number: u8) -> Option<&Rc<DatabasePart>> {
+        let empty = || self.databases.part(Part { partition: self.common.core(), volume: number });
+        self.databases.get(number).or_else(|| self.lanes.is_some().then(empty))
+    }
+
     /// CONFIG RESETSTAT.
     fn reset_stats(&self) {
         self.profiler.times.reset();
         self.figures.reset();
+        self.leaders().iter().for_each(|leader| leader.reset_stats());
     }
 
     /// The time of day in microseconds. It never goes back, also where the clock was set back.

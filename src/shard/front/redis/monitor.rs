@@ -3,13 +3,15 @@
 //! Each core knows how many monitors the others have. Where there is none, a command costs one look at a flag.
 
 use super::client::Client;
+use super::post::Post;
 use super::secrets::{quote, without_secrets};
-use super::words::{OperatorWord, Word, far_core};
+use super::words::{OperatorWord, far_core};
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_keyspace::shared::Shared;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Args;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -17,14 +19,21 @@ use std::sync::Arc;
 pub(crate) struct Monitors {
     shared: Rc<Shared>,
     here: RefCell<Vec<Rc<Client>>>,
-    /// How many each other core has.
-    elsewhere: RefCell<Vec<usize>>,
+    post: Rc<Post>,
+    /// The other cores and the visitors that have some.
+    elsewhere: RefCell<BTreeSet<usize>>,
     is_on: Cell<bool>,
 }
 
 impl Monitors {
-    pub(crate) fn new(shared: &Rc<Shared>) -> Monitors {
-        Monitors { shared: shared.clone(), here: RefCell::default(), elsewhere: RefCell::default(), is_on: Cell::new(false) }
+    pub(crate) fn new(shared: &Rc<Shared>, post: &Rc<Post>) -> Monitors {
+        Monitors {
+            post: post.clone(),
+            shared: shared.clone(),
+            here: RefCell::default(),
+            elsewhere: RefCell::default(),
+            is_on: Cell::new(false),
+        }
     }
 
     /// Somebody wants to see commands.
@@ -42,18 +51,12 @@ impl Monitors {
 
     /// Another core has so many.
     pub(crate) fn set_elsewhere(&self, core: usize, count: usize) {
-        {
-            let mut elsewhere = self.elsewhere.borrow_mut();
-            if elsewhere.len() <= core {
-                elsewhere.resize(core + 1, 0);
-            }
-            elsewhere[core] = count;
-        }
+        _ = if count > 0 { self.elsewhere.borrow_mut().insert(core) } else { self.elsewhere.borrow_mut().remove(&core) };
         self.look();
     }
 
     fn look(&self) {
-        let is_on = !self.here.borrow().is_empty() || self.elsewhere.borrow().iter().any(|count| *count > 0);
+        let is_on = !self.here.borrow().is_empty() || !self.elsewhere.borrow().is_empty();
         self.is_on.set(is_on);
         self.shared.are_scripts_shown.set(is_on);
     }
@@ -69,7 +72,8 @@ pub(crate) enum Giver<'a> {
 impl Monitors {
     /// Shows a command to all monitors, those of other cores too. Only if `Monitors::is_on`.
     pub(crate) fn show(&self, giver: Giver<'_>, database: u8, row: &CommandSpec, args: Args<'_>) {
-        if row.has_flag(Flag::Admin) {
+        // The caller's own node shows the commands of a job.
+        if row.has_flag(Flag::Admin) || matches!(giver, Giver::Client(Client { job: Some(_), .. })) {
             return;
         }
         let common = &self.shared.common;
@@ -85,12 +89,17 @@ impl Monitors {
             quote(word, &mut line);
         }
         line.extend(b"\r\n");
-        self.show_line(&line);
-        let line: Arc<[u8]> = line.into();
-        for (core, count) in self.elsewhere.borrow().iter().enumerate() {
-            if *count > 0 && (core == far_core(common) || !common.mailbox.is_far_behind(core)) {
-                Word::from(OperatorWord::Command(line.clone())).send(common, core);
-            }
+        self.spread_line(&line.into());
+    }
+
+    /// A core that is far behind misses the line.
+    pub(crate) fn spread_line(&self, line: &Arc<[u8]>) {
+        let common = &self.shared.common;
+        self.show_line(line);
+        for to in
+            self.elsewhere.borrow().iter().filter(|to| **to == far_core(common) || !common.mailbox.is_far_behind(self.post.core_of(**to)))
+        {
+            self.post.send_message(*to, OperatorWord::Command(line.clone()).into());
         }
     }
 
@@ -114,6 +123,6 @@ impl Monitors {
             here.len()
         };
         self.look();
-        Word::from(OperatorWord::Monitors { count }).tell_others(&self.shared.common);
+        self.post.tell_interest(OperatorWord::Monitors { count }.into());
     }
 }

@@ -1,4 +1,4 @@
-//! Reads of a strict namespace at level `one`, in a cluster. They go to the nearest replica that answers (`keyspace::follower`).
+//! Reads at level `one`, or after READONLY, in a cluster. They go to the nearest replica that answers (`keyspace::follower`).
 
 use super::shared_lines::Messages;
 use crate::front::shard::Shard;

@@ -17,7 +17,8 @@ const COPIES_WAIT: Duration = Duration::from_millis(100);
 /// Tells all cores, and waits until they have heard it.
 pub(super) async fn tell_all(redis: &Rc<Redis>, word: OperatorWord) -> Result<(), EngineError> {
     Word::from(word.clone()).tell_others(&redis.common);
-    hear_operator(redis, usize::from(redis.common.core()), word);
+    hear_operator(redis, usize::from(redis.common.core()), word.clone());
+    redis.ask_nodes(Some(word.into()), Question::Nothing).await;
     redis.ask_cores(Question::Nothing).await.map(drop)
 }
 
@@ -27,6 +28,7 @@ pub(super) fn hear_operator(redis: &Rc<Redis>, from: usize, word: OperatorWord) 
         OperatorWord::Unpause => redis.pause.end(),
         OperatorWord::Monitors { count } if from != usize::from(redis.common.core()) => {
             redis.monitors.set_elsewhere(from, count);
+            redis.show_scripts_of_leaders();
         }
         OperatorWord::Monitors { .. } => {}
         OperatorWord::Command(line) => redis.monitors.show_line(&line),

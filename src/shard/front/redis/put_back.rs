@@ -33,11 +33,6 @@ pub(crate) async fn put_back(redis: &Redis, database: &Rc<DatabasePart>, waiter:
     Ok(())
 }
 
-/// What this command takes is lost with its answer.
-pub(crate) fn can_go_back(action: Action) -> bool {
-    matches!(action, Action::Blpop | Action::Brpop | Action::Blmpop | Action::Bzpop)
-}
-
 /// The command that undoes one that answered this.
 fn undo(action: Action, args: Args<'_>, answer: &[u8]) -> Option<(Command, OwnedArgs)> {
     if !answer.starts_with(b"*") {

@@ -1,6 +1,8 @@
 //! A Redis client of a node in a cluster. If this node leads the databases, they get the connection itself. Else the client is relayed to
 //! the leader, and stays connected when another node takes over (`redis::upstream`). While a database is spread, every client is relayed,
 //! and `router` says to which group each command goes.
+//!
+//! This way is used only while some node has a release before 0.1.3, which takes no `jobs`.
 
 use super::client::{ALL_NODES, About, Client};
 use super::local_reads::{LocalReads, has_rights};
@@ -81,6 +83,7 @@ pub(crate) async fn serve(
         local_reads: LocalReads::default(),
     };
     let ended = relay.run(&socket).await;
+    let goes_on = ended.is_ok() && relay.is_outdated() && !relay.upstream.state().is_bound && !io.has_ended(&socket);
     let Relay { upstream, said, redirects, .. } = relay;
     // An error would say that an open round has not happened, and nobody knows that.
     if ended == Err(Stranded::NoLeader) && !upstream.is_busy() {
@@ -90,6 +93,7 @@ pub(crate) async fn serve(
     }
     let back = upstream
         .given_back()
+        .or(goes_on.then(|| (upstream.state(), &[][..])))
         .map(|(state, unread)| (client.about_to_leave().with_state(state), [unread, &said[..], redirects.held()].concat()));
     drop(upstream);
     conn.drained.until(|| conn.closed.get() || client.is_quiet() && !conn.is_sending()).await;
@@ -139,6 +143,9 @@ impl Relay<'_> {
         self.begin().await?;
         loop {
             client.room().await;
+            if self.is_outdated() {
+                return Ok(());
+            }
             if !self.upstream.is_busy() && !client.conn.closed.get() && self.advance().await? {
                 continue;
             }
@@ -168,7 +175,7 @@ impl Relay<'_> {
                     io.sleep(LOST_PAUSE).await;
                     return Event::Answers;
                 }
-                upstream.receive(&mut answers).await
+                io.within(LINGER, upstream.receive(&mut answers)).await.unwrap_or(Event::Answers)
             };
             match either(heard, received).await {
                 Either::One(Some(chunk)) => self.redirects.take(&client.commands_of(&chunk), said, io.now()),
@@ -181,7 +188,7 @@ impl Relay<'_> {
                         Event::End if upstream.given_back().is_some() => return Ok(()),
                         Event::Answers | Event::Waits | Event::End => {}
                         Event::ShutDown => drop(nudge(std::process::id(), Nudge::Terminate)),
-                        Event::Bye => return Ok(()),
+                        Event::Bye => return Err(Stranded::Ended),
                         // Commands for other partitions do not wait for this group's election.
                         Event::Lost if self.can_move() && self.upstream.unfinished() == 0 && self.is_spread() => {
                             self.lost_at = Some(io.now())
@@ -198,6 +205,13 @@ impl Relay<'_> {
                 }
             }
         }
+    }
+
+    /// Whether all nodes take jobs by now, and the client is between two requests. A subscriber is disconnected then.
+    fn is_outdated(&self) -> bool {
+        let is_at_rest =
+            !self.upstream.is_busy() && self.pieces.is_empty() && self.upstream.unfinished() == 0 && !self.upstream.state().is_in_multi;
+        is_at_rest && !self.shard.redis.has_older_nodes()
     }
 
     /// Opens the client's own line.

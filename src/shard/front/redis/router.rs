@@ -4,10 +4,11 @@
 //! session. That group runs any command, so the session's place only changes the cost. The exception is commands about the server or about
 //! subscriptions: only the first group takes them.
 
+use super::coordinator::only_key;
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, ROUND_BYTES_MAX};
 use ringkv_base::record::slot_of;
 use ringkv_cluster::groups::{GroupId, group_of};
-use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_spread::map::{KeyMap, Kind};
 use ringkv_wire::reply::Batch;
@@ -33,13 +34,6 @@ pub(super) fn needs_first_group(row: &CommandSpec, args: Args<'_>) -> bool {
         How::Own(_) => true,
         _ => false,
     }
-}
-
-/// The key of a command that has exactly one, and never waits.
-pub(super) fn only_key<'a>(row: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
-    let (first, last, _) = row.keys;
-    let is_one = first == 1 && (last == 1 || last < 0 && args.len() as i64 + i64::from(last) == 1);
-    args.get(1).filter(|_| is_one && matches!(row.how, How::Run(_)) && !row.has_flag(Flag::MovableKeys))
 }
 
 /// A single-key command.

@@ -1,7 +1,7 @@
 //! One connection of the Redis port. The session reads requests, runs them one after the other, and answers in the same order.
 //!
 //! A session runs on the core that owns its database. The connection moves to another core when the client selects a database there. For a
-//! spread database, see `routing`.
+//! spread database, see `routing`. In a cluster it stays where it is, and sends jobs (`plan`, `forward`).
 
 pub mod accept;
 mod access;
@@ -9,25 +9,31 @@ mod blocking;
 mod bundle;
 mod caching;
 pub(crate) mod call;
+mod call_jobs;
 mod call_relay;
 mod cluster_view;
 mod exec;
 mod executor;
 mod export;
 mod far;
+mod forward;
+mod headless;
 mod login;
 mod merging;
 mod messages;
 mod migrate;
+mod moved;
 mod moving;
+mod near;
 mod operate;
 mod output;
+mod plan;
 mod rounds;
 mod routing;
 mod scatter;
 mod scripting;
 mod sentinel;
-mod transaction;
+pub(crate) mod transaction;
 mod users;
 mod whole;
 
@@ -63,6 +69,7 @@ use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
@@ -110,7 +117,8 @@ struct Session {
     executor: CommandRunner,
     transaction: Transaction,
     pipeline: Pipeline,
-    scatter: scatter::Scatter,
+    round: plan::Round,
+    moved: moved::MovedSlots,
     blocking: Blocking,
     export: export::Wish,
 }
@@ -130,7 +138,8 @@ impl Session {
             executor: CommandRunner::new(redis.clone(), client.clone(), database),
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
-            scatter: scatter::Scatter::default(),
+            round: plan::Round::default(),
+            moved: moved::MovedSlots::default(),
             blocking: Blocking::default(),
             export: export::Wish::default(),
             shard,
@@ -153,6 +162,7 @@ impl Session {
             session.blocking.resumed = Some(again.until);
             session.handle(again.words.args()).await;
         }
+        session.deliver_published().await;
         Some((session.executor.output.needed, session.executor.output.bytes))
     }
 
@@ -161,6 +171,15 @@ impl Session {
         let mut prefetched = 0;
         loop {
             loop {
+                let is_far = self.access.has_databases_elsewhere && !reader.rest().is_empty() && self.blocking.again.is_none();
+                if is_far && let Some(count) = self.run_ahead(reader).await {
+                    reservation = None;
+                    self.client.take_turns(count).await;
+                    match self.executor.output.end_or_give().await {
+                        Some(end) => return end,
+                        None => continue,
+                    }
+                }
                 if (self.access.is_merging() || self.access.shows_slots || self.executor.database.is_spread() && self.is_due(reader))
                     && let Some(end) = Box::pin(self.ask_ahead(reader)).await
                 {
@@ -176,7 +195,7 @@ impl Session {
                 }
                 let again = self.blocking.again.take();
                 self.blocking.resumed = again.as_ref().map(|again| again.until);
-                if again.is_none() {
+                if again.is_none() && !self.access.has_databases_elsewhere {
                     prefetched = self.pipeline.prefetch(&self.executor.database, reader, prefetched);
                     let bundled = self.pipeline.run_bundle(&mut self.executor, &self.access, &self.transaction, reader, prefetched + 1);
                     if bundled > 0 {
@@ -207,17 +226,8 @@ impl Session {
                     return end;
                 }
             }
-            if self.refuses_native(reader.rest()) {
-                return End::Done;
-            }
-            self.end_input(rounds.as_deref());
-            // A large request that is still arriving counts against the core's budget for unfinished requests.
-            if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
-                reservation = self.redis.common.admit.unfinished.take(reader.unfinished()).await;
-            }
-            self.client.room().await;
-            if self.client.conn.closed.get() {
-                return End::Broken;
+            if let Some(end) = self.end_input(rounds.as_deref(), reader, &mut reservation).await {
+                return end;
             }
             if let Err(end) = self.receive(socket, rounds.as_deref_mut(), reader).await {
                 return end;
@@ -225,15 +235,25 @@ impl Session {
         }
     }
 
-    /// Called when all complete requests have run.
+    /// Called when all complete requests have run. It waits until there is room for more.
     #[inline]
-    fn end_input(&mut self, rounds: Option<&Rounds>) {
+    async fn end_input(&mut self, rounds: Option<&Rounds>, reader: &RequestReader, reservation: &mut Option<Reservation>) -> Option<End> {
+        if self.refuses_native(reader.rest()) {
+            return Some(End::Done);
+        }
+        self.deliver_published().await;
         if let Some(rounds) = rounds {
             // The end of the round follows these answers.
             rounds.relayed.place_marks(None);
         }
         self.redis.profiler.settle(&self.client.meter);
         self.executor.output.give();
+        // A large request that is still arriving counts against the core's budget for unfinished requests.
+        if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
+            *reservation = self.redis.common.admit.unfinished.take(reader.unfinished()).await;
+        }
+        self.client.room().await;
+        self.client.conn.closed.get().then_some(End::Broken)
     }
 
     /// Passes on what has arrived while a command blocked. If the command restarts here, that stays under the bound of `Behind`.
@@ -242,6 +262,7 @@ impl Session {
         if self.blocking.again.is_none() || self.executor.output.end.is_some() {
             let Behind { bytes, .. } = std::mem::take(&mut self.blocking.behind);
             if !bytes.is_empty() {
+                self.redis.figures.add(Count::BytesIn, bytes.len() as u64);
                 reader.feed(&self.client.commands_of(&bytes));
             }
         }
@@ -270,7 +291,35 @@ impl Session {
     /// Whether the client of a spread database is to move to another core now, or its next commands are to be scattered.
     #[inline(never)]
     fn is_due(&mut self, reader: &RequestReader) -> bool {
-        self.blocking.again.is_none() && (self.next_core().is_some() || self.plan_scatter(reader))
+        !self.access.has_databases_elsewhere && self.blocking.again.is_none() && (self.next_core().is_some() || self.plan_round(reader))
+    }
+
+    /// Runs the next requests of a client whose database lies elsewhere, and returns how many they were. None: the next needs `handle`.
+    async fn run_ahead(&mut self, reader: &mut RequestReader) -> Option<usize> {
+        if reader.rest()[0].is_ascii_alphabetic() && self.client.about.borrow().is_known {
+            plan::spell_out(reader);
+        }
+        let group = self.group_of_read(reader);
+        let mut count = group.and_then(|group| self.read_here(reader, group));
+        if let Some(group) = group.filter(|_| count.is_none() && self.client.about.borrow().reads_anywhere) {
+            count = match self.read_own_replica(reader, group) {
+                None => Box::pin(self.read_nearest(reader, group)).await,
+                count => count,
+            };
+        }
+        if count.is_none() && self.plan_round(reader) {
+            count = Some(self.scatter(reader).await);
+        }
+        count
+    }
+
+    /// See `Redis::deliver_published`.
+    #[inline]
+    async fn deliver_published(&mut self) {
+        if std::mem::take(&mut self.executor.output.may_have_published) && self.redis.channels.is_owing() {
+            self.redis.profiler.settle(&self.client.meter);
+            Box::pin(self.redis.deliver_published()).await;
+        }
     }
 
     fn next_core(&self) -> Option<u16> {
@@ -292,7 +341,7 @@ impl Session {
             let count = self.scatter(reader).await;
             self.client.take_turns(count).await;
             let end = self.executor.output.end_or_give().await;
-            if end.is_some() || !self.plan_scatter(reader) {
+            if end.is_some() || !self.plan_round(reader) {
                 return end;
             }
         }
@@ -341,6 +390,7 @@ impl Session {
 
     /// Answers with an error. Inside a transaction this also makes EXEC fail.
     fn refuse(&mut self, text: &str) {
+        self.blocking.membership = None;
         self.transaction.void();
         self.answer().error(text);
     }
@@ -425,7 +475,14 @@ impl Session {
         }
         self.client.last_command.set(Some(row));
         if !self.client.about.borrow().is_known && !row.is_open {
-            self.refuse("NOAUTH Authentication required.");
+            // A health check without a password must see that, too.
+            let down = self
+                .redis
+                .lanes
+                .as_ref()
+                .map(|lanes| &lanes.watcher)
+                .filter(|it| it.is_down() && !it.has_any_leader() && self.is_tested(row));
+            self.refuse(&down.map_or_else(|| "NOAUTH Authentication required.".to_owned(), |it| format!("{CLUSTER_DOWN}{}", it.trouble())));
             return false;
         }
         if !row.takes(args.len()) {
@@ -442,7 +499,7 @@ impl Session {
             self.refuse_for_rights(row, args);
             return false;
         }
-        if matches!(row.how, How::Own(_)) && self.redis.is_other_group() && needs_first_group(row, args) {
+        if matches!(row.how, How::Own(_)) && self.redis.is_other_group() && self.client.job.is_none() && needs_first_group(row, args) {
             self.refuse(&format!("ERR in a spread database, a transaction with '{}' must be sent in one piece", row.name));
             return false;
         }
@@ -499,6 +556,7 @@ impl Session {
         }
         if row.may_add
             && !self.executor.database.room.is_enough(self.redis.shared.limit.get())
+            && !self.access.has_databases_elsewhere
             && let Err(text) = Box::pin(self.executor.find_room(&self.executor.database.clone(), matches!(row.how, How::Eval))).await
         {
             return self.refuse(&text);
@@ -517,7 +575,11 @@ impl Session {
         if self.redis.monitors.is_on() && !is_shown_later {
             self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
         }
+        self.executor.output.may_have_published |=
+            matches!(row.how, How::Eval | How::Own(Server::Publish | Server::Spublish | Server::Exec));
         let done = match row.how {
+            How::Own(what) => Box::pin(self.own(what, row, args)).await,
+            _ if self.access.has_databases_elsewhere => return Box::pin(self.forward(row, args)).await,
             How::Run(run) => {
                 self.executor.may_be_older = !row.is_write && self.transaction.watched.is_empty();
                 let done = self.executor.run(&[Step { run: Work::Pure(run), args }], row.is_write.then_some(args.bytes())).await;
@@ -525,20 +587,8 @@ impl Session {
                 done.map(drop)
             }
             How::Eval => self.executor.run(&[Step { run: Work::Script(self.access.user()), args }], Some(args.bytes())).await.map(drop),
-            How::Wait(run, place) => {
-                let seconds = wait_seconds(&args[if place == 0 { args.len() - 1 } else { place }]);
-                // The non-blocking form has no timeout in front of its keys.
-                let asked = if place == 0 { args.to_owned() } else { without(args, place) };
-                Box::pin(self.blocking.run_or_wait(&mut self.executor, row, run, seconds.map(Some), (args, asked))).await
-            }
-            How::WaitIf(run) => match Box::pin(with_last_ids(&mut self.executor, args)).await {
-                Ok(asked) => {
-                    Box::pin(self.blocking.run_or_wait(&mut self.executor, row, run, streams::wait_seconds(args), (args, asked))).await
-                }
-                Err(error) => Err(error),
-            },
+            How::Wait(..) | How::WaitIf(_) => Box::pin(self.run_blocking(row, args)).await,
             How::Between(run) => Box::pin(far::between(&mut self.executor, row, run, args)).await,
-            How::Own(what) => Box::pin(self.own(what, row, args)).await,
         };
         if let Err(error) = done {
             let Some(text) = error.text() else { return self.blocking.begin_anew(args) };
@@ -550,6 +600,17 @@ impl Session {
         }
     }
 
+    async fn run_blocking(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+        let (run, seconds, asked) = match row.how {
+            How::Wait(run, 0) => (run, wait_seconds(&args[args.len() - 1]).map(Some), args.to_owned()),
+            // The non-blocking form has no timeout in front of its keys.
+            How::Wait(run, place) => (run, wait_seconds(&args[place]).map(Some), without(args, place)),
+            How::WaitIf(run) => (run, streams::wait_seconds(args), Box::pin(with_last_ids(&mut self.executor, args)).await?),
+            _ => unreachable!("no other command blocks"),
+        };
+        self.blocking.run_or_wait(&mut self.executor, row, run, seconds, (args, asked)).await
+    }
+
     // Commands about the connection, the server or a whole database.
 
     async fn own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
@@ -558,11 +619,24 @@ impl Session {
             self.redis.common.io.sleep(Duration::from_millis(1)).await;
         }
         yield_between_scripts(&self.redis.common.io, Some(row)).await;
+        if matches!(what, Server::Publish | Server::Spublish | Server::Pubsub) {
+            self.redis.call_visitors().await;
+        } else if self.access.has_databases_elsewhere
+            && !self.access.is_merging()
+            && !self.access.shows_slots
+            && Box::pin(self.forward_own(what, row, args)).await
+        {
+            return Ok(());
+        }
         if let Some(node) = self.access.slots_node
             && let Some(done) = Box::pin(self.own_for_cluster(node, what, row, args)).await
         {
             return done;
         }
+        self.own_here(what, row, args).await
+    }
+
+    async fn own_here(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         let (redis, client) = (&self.redis, &self.client);
         match what {
             Server::Multi if self.transaction.is_open() => self.answer().error("ERR MULTI calls can not be nested"),
@@ -658,7 +732,7 @@ impl Session {
                 output.end = Some(End::Done);
                 Ok(())
             }
-            Server::Pubsub => messages::pubsub(redis, output, args),
+            Server::Pubsub => messages::pubsub(redis, client, output, args),
             Server::Time => {
                 server::time(redis.time_us(), &mut output.answer());
                 Ok(())

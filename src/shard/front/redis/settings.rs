@@ -9,6 +9,7 @@
 mod table;
 
 use super::words::Pairs;
+use ringkv_keyspace::coded::Coded;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::values::{OutputLimit, OutputLimits, SettingValues};
 use ringkv_runtime::node::NodeInfo;
@@ -126,6 +127,9 @@ pub(crate) struct Settings {
     databases: Rc<Databases>,
     pub values: Rc<SettingValues>,
     rows: RefCell<Vec<Current>>,
+    /// How often one was changed here; and the term and that count of the first group's leader, as of the last `adopt`.
+    changes: Cell<u64>,
+    adopted: Cell<(u64, u64)>,
 }
 
 /// The row of a name, also of one that older versions of Redis had.
@@ -144,7 +148,7 @@ impl Settings {
     pub(crate) fn new(databases: &Rc<Databases>) -> Settings {
         let row = |setting: &Setting| Current { text: setting.default.to_owned(), giver: Source::Default, given: None };
         let (values, rows) = (databases.shared.values.clone(), RefCell::new(SETTINGS.iter().map(row).collect()));
-        let settings = Settings { databases: databases.clone(), values, rows };
+        let settings = Settings { databases: databases.clone(), values, rows, changes: Cell::new(0), adopted: Cell::default() };
         settings.settle();
         settings
     }
@@ -196,6 +200,7 @@ impl Settings {
             row.given = Some(text.clone());
         }
         (row.text, row.giver) = (text, giver);
+        self.changes.update(|changes| changes + 1);
     }
 
     /// A flag or the configuration file says what this one is.
@@ -210,6 +215,27 @@ impl Settings {
 
     fn text(&self, at: usize) -> String {
         self.rows.borrow()[at].text.clone()
+    }
+
+    /// What the leader of the first group tells all nodes in `term`: those that differ from their defaults.
+    pub(crate) fn shared(&self, term: u64) -> Vec<u8> {
+        let rows = self.rows.borrow();
+        let given = rows.iter().zip(SETTINGS).filter(|(row, setting)| row.giver != Source::Default && setting.can_change());
+        ((term, self.changes.get()), given.map(|(row, setting)| (setting.name.to_owned(), row.text.clone())).collect::<Pairs>()).encoded()
+    }
+
+    /// Takes those, unless it has newer ones.
+    pub(crate) fn adopt(&self, bytes: &[u8]) {
+        if Coded::decode(bytes).is_ok_and(|version: (u64, u64)| version > self.adopted.get())
+            && let Ok((version, pairs)) = <((u64, u64), Pairs)>::decode(bytes)
+        {
+            self.adopted.set(version);
+            self.settle();
+            for pair in pairs.chunks(1) {
+                // One that this version does not know has no effect.
+                let _ = self.change(pair, Source::Client);
+            }
+        }
     }
 
     /// All that can be changed.

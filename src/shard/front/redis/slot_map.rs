@@ -1,5 +1,7 @@
-//! What CLUSTER tells the clients of Redis Cluster. Replicas are not named: every node is one for some slots and a master for others, which
-//! clients do not expect. `ringkv_peers::masters` says who the masters are.
+//! What CLUSTER tells the clients of Redis Cluster. `ringkv_peers::masters` says who the masters are.
+//!
+//! Every node is a replica for some slots and a master for others. Clients keep one role for each address, and would miss masters or read
+//! old data unasked. So CLUSTER SLOTS lists a node as a replica only under a second port.
 //!
 //! Silent nodes stay in the map. As in Redis, they are flagged `fail` by a node that has a majority, and `fail?` by one that has none.
 //! CLUSTER SLOTS names such a node as a replica of the silent masters, so that clients still know it if those never come back.
@@ -35,6 +37,9 @@ struct SlotMap {
     epoch: u64,
     has_majority: bool,
     masters: BTreeMap<u64, Master>,
+    /// The nodes under their second ports, and which of them have the slots from each one on.
+    replicas: BTreeMap<u64, Master>,
+    replicas_from: BTreeMap<u32, Vec<u64>>,
 }
 
 impl Master {
@@ -63,21 +68,41 @@ impl SlotMap {
         let (name, host, port) = (run_id(shard, me), node.announcements().own_host(client), node.announced_slots_port());
         let master = Master { name: name.clone(), host, port, is_silent: false, runs: vec![(0, SLOTS - 1)] };
         let epoch = shard.common.epoch.get();
-        SlotMap { me, my_name: name, epoch, has_majority: true, masters: [(me, master)].into() }
+        SlotMap {
+            me,
+            my_name: name,
+            epoch,
+            has_majority: true,
+            masters: [(me, master)].into(),
+            replicas: BTreeMap::new(),
+            replicas_from: BTreeMap::new(),
+        }
     }
 
     /// A database of a cluster, for a client of the node `me`.
     fn of_database(known: &Masters, me: u64) -> SlotMap {
         let Contacts { cluster, epoch, has_majority, ref nodes } = *known.contacts;
-        let master = |(node, Contact { host, port, is_alive }): (&u64, &Contact)| {
+        let master = |(node, Contact { host, port, is_alive, .. }): (&u64, &Contact)| {
             (*node, Master { name: name_of(cluster, *node), host: host.clone(), port: *port, is_silent: !is_alive, runs: vec![] })
         };
         let mut masters: BTreeMap<_, _> = nodes.iter().map(master).collect();
+        let replica = |(node, it): (&u64, &Contact)| {
+            (*node, Master { name: name_of(!cluster, *node), port: it.replica_port, ..master((node, it)).1 })
+        };
+        let replicas: BTreeMap<_, _> = nodes.iter().filter(|(_, it)| it.is_alive && it.replica_port != 0).map(replica).collect();
+        let mut replicas_from = BTreeMap::<u32, Vec<u64>>::new();
+        for slot in (0..SLOTS).filter(|_| !replicas.is_empty()) {
+            let owners =
+                known.owners_of_slot(slot as u16).iter().filter(|node| **node != known.of_slot(slot as u16) && replicas.contains_key(node));
+            if replicas_from.last_key_value().is_none_or(|(_, last)| !last.iter().eq(owners.clone())) {
+                replicas_from.insert(slot, owners.copied().collect());
+            }
+        }
         for slot in 0..SLOTS {
             let master = masters.get_mut(&known.of_slot(slot as u16)).expect("masters have contacts");
             master.add(slot, slot);
         }
-        SlotMap { me, my_name: name_of(cluster, me), epoch, has_majority, masters }
+        SlotMap { me, my_name: name_of(cluster, me), epoch, has_majority, masters, replicas, replicas_from }
     }
 
     /// CLUSTER NODES.
@@ -115,14 +140,19 @@ impl SlotMap {
 
     /// CLUSTER SLOTS.
     fn slots(&self, out: &mut Answer<'_>) {
-        let runs: BTreeMap<_, _> = self.masters.values().flat_map(|master| master.runs.iter().map(move |run| (*run, master))).collect();
+        let mut runs = BTreeMap::new();
+        for (master, &(first, last)) in self.masters.values().flat_map(|master| master.runs.iter().map(move |run| (master, run))) {
+            let cuts = self.replicas_from.range(first + 1..last + 1).map(|(slot, _)| *slot);
+            runs.extend([first].into_iter().chain(cuts.clone()).zip(cuts.chain([last + 1])).map(|(from, end)| ((from, end - 1), master)));
+        }
         out.array(runs.len());
         for ((first, last), master) in runs {
             let replica = self.masters.get(&self.me).filter(|_| master.is_silent && !self.has_majority);
-            out.array(3 + usize::from(replica.is_some()));
+            let others = self.replicas_from.range(..=first).next_back().map_or(&[][..], |(_, nodes)| nodes);
+            out.array(3 + usize::from(replica.is_some()) + others.len());
             out.int(first.into());
             out.int(last.into());
-            for node in std::iter::once(master).chain(replica) {
+            for node in std::iter::once(master).chain(replica).chain(others.iter().map(|node| &self.replicas[node])) {
                 out.array(4);
                 out.bulk(node.host.as_bytes());
                 out.int(node.port.into());

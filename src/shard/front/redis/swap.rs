@@ -12,14 +12,10 @@
 
 use super::Redis;
 use super::words::{Question, SwapQuestion, Told, Word};
-use ringkv_base::record::NAMESPACE_SYSTEM;
-use ringkv_engine::{EngineError, KeyRef};
+use ringkv_engine::EngineError;
 use ringkv_keyspace::database::DatabasePart;
-use ringkv_keyspace::volumes::Volumes;
+use ringkv_keyspace::volumes::{VOLUMES_KEY, Volumes};
 use std::rc::Rc;
-
-/// Where the table lies: token 0 belongs to core 0 whatever the number of cores.
-const STORED: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: b"databases" };
 
 const IS_SPREAD: &str = "ERR a cluster cannot swap a spread database; gather it first with `ringkv database gather`";
 
@@ -27,7 +23,7 @@ const IS_SPREAD: &str = "ERR a cluster cannot swap a spread database; gather it 
 pub(super) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<DatabasePart>, u16> {
     let swaps = &redis.swaps;
     swaps.over.until(|| swaps.held.borrow().is_empty()).await;
-    redis.databases.get(number).cloned().ok_or_else(|| redis.databases.core_of(number))
+    redis.database_of_session(number).cloned().ok_or_else(|| redis.databases.core_of(number))
 }
 
 pub(super) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Result<Told, EngineError> {
@@ -94,7 +90,7 @@ async fn hold(redis: &Rc<Redis>, volumes: &[u8]) -> Result<(), EngineError> {
 
 async fn store_volumes(redis: &Redis, volumes: &Volumes) -> Result<(), EngineError> {
     let mut batch = redis.common.engine.batch(true);
-    batch.put_value(STORED, &volumes.encode(), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
+    batch.put_value(VOLUMES_KEY, &volumes.encode(), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
     let stored = redis.common.engine.write(&batch);
     redis.common.engine.give_back(batch);
     redis.common.engine.wait_synced(stored?).await
@@ -102,7 +98,7 @@ async fn store_volumes(redis: &Redis, volumes: &Volumes) -> Result<(), EngineErr
 
 /// Another group keeps the table of the first, with the records of this turn.
 pub(super) fn store_volumes_beside(redis: &Redis, volumes: &Volumes) {
-    redis.common.store_beside(STORED, Some(&volumes.encode()));
+    redis.common.store_beside(VOLUMES_KEY, Some(&volumes.encode()));
 }
 
 fn tell_volumes(redis: &Redis, volumes: Volumes) {
@@ -121,7 +117,7 @@ pub(super) fn adopt_volumes(redis: &Redis, volumes: Volumes) {
 /// # Errors
 /// Of the disk.
 pub(crate) async fn load_volumes(redis: &Rc<Redis>) -> Result<(), EngineError> {
-    let Some(value) = redis.common.engine.read_value(STORED, redis.common.io.wall_ms()).await? else { return Ok(()) };
+    let Some(value) = redis.common.engine.read_value(VOLUMES_KEY, redis.common.io.wall_ms()).await? else { return Ok(()) };
     let volumes = Volumes::decode(&value.bytes).map_err(|error| EngineError::corrupt("the databases' volumes", 0, error))?;
     // The other cores read this before any client comes to them.
     tell_volumes(redis, volumes);

@@ -61,6 +61,10 @@ impl Observer for Redis {
         !lines.is_empty() && writes.rows().iter().any(|write| write.space == Space::Keys && lines.has_line_at(&write.key))
     }
 
+    fn deliver_messages(self: Rc<Redis>) -> Option<Boxed<'static, ()>> {
+        self.channels.is_owing().then(|| Box::pin(async move { self.deliver_published().await }) as Boxed<'static, ()>)
+    }
+
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize {
         self.channels.listeners(if is_sharded { Topic::Shard } else { Topic::Channel }, channel)
     }
@@ -74,6 +78,7 @@ impl Observer for Redis {
     }
 
     fn learned(&self, script: Arc<[u8]>) {
+        self.learned.update(|count| count + 1);
         // Clients on other cores may call the script by its hash, too.
         Word::Script { text: script, is_loaded: false }.tell_others(&self.common);
     }
@@ -119,8 +124,9 @@ pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
         redis.has_expired.until(|| !redis.expired.borrow().is_empty()).await;
         // CLIENT PAUSE also holds these notifications back, unless there are too many.
         let are_few = |_: &Mono| redis.expired.borrow().len() < EXPIRED_MAX;
-        while let Some(until) = redis.pause.until(redis.common.io.now()).filter(are_few) {
-            let changed = race(redis.pause.changed.wait(), redis.has_expired.wait());
+        let paused = redis.host().unwrap_or_else(|| redis.clone());
+        while let Some(until) = paused.pause.until(redis.common.io.now()).filter(are_few) {
+            let changed = race(paused.pause.changed.wait(), redis.has_expired.wait());
             race(changed, redis.common.io.sleep_until(until)).await;
         }
         for (index, key) in redis.expired.take() {
@@ -148,10 +154,10 @@ fn tell_events(redis: &Redis, number: u8, events: &[Event], receipt: Receipt) {
     for event in events.iter().filter(|event| has(event.class as u8 as char)) {
         if has('K') {
             let channel = [format!("__keyspace@{number}__:").as_bytes(), &event.key].concat();
-            redis.channels.publish(&channel, event.name.as_bytes(), receipt);
+            redis.channels.notify(&channel, event.name.as_bytes(), receipt);
         }
         if has('E') {
-            redis.channels.publish(format!("__keyevent@{number}__:{}", event.name).as_bytes(), &event.key, receipt);
+            redis.channels.notify(format!("__keyevent@{number}__:{}", event.name).as_bytes(), &event.key, receipt);
         }
     }
 }

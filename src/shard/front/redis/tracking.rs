@@ -8,6 +8,7 @@
 
 use super::channels::Channels;
 use super::client::{Client, Clients};
+use super::post::HOST;
 use super::words::{News, Word};
 use ringkv_base::checksum::hash64;
 use ringkv_base::record::SLOT_BITS;
@@ -19,7 +20,7 @@ use ringkv_keyspace::program::Step;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -51,6 +52,8 @@ pub(crate) struct Tracking {
     is_reading: Cell<bool>,
     /// Some readers may be clients of other cores.
     has_far_readers: Cell<bool>,
+    /// The clients of this core that have sent CLIENT TRACKING ON.
+    caching: RefCell<BTreeSet<u64>>,
 }
 
 /// Who has read which keys.
@@ -118,7 +121,23 @@ impl Readers {
 impl Tracking {
     pub(crate) fn new(clients: &Rc<Clients>, channels: &Rc<Channels>) -> Tracking {
         let (clients, channels, readers) = (clients.clone(), channels.clone(), Readers::default());
-        Tracking { clients, channels, readers, acting: Cell::new(0), is_reading: Cell::new(false), has_far_readers: Cell::new(false) }
+        Tracking {
+            clients,
+            channels,
+            readers,
+            acting: Cell::new(0),
+            is_reading: Cell::new(false),
+            has_far_readers: Cell::new(false),
+            caching: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn set_caching(&self, id: u64, caches: bool) {
+        _ = if caches { self.caching.borrow_mut().insert(id) } else { self.caching.borrow_mut().remove(&id) };
+    }
+
+    pub(crate) fn has_clients(&self) -> bool {
+        !self.caching.borrow().is_empty()
     }
 
     /// Somebody may want to hear of changed keys.
@@ -138,6 +157,7 @@ impl Tracking {
             return;
         }
         self.is_reading.set(true);
+        self.has_far_readers.update(|has| has || client.job.is_some());
         let mut reads = Vec::new();
         for Step { args, .. } in steps {
             // What a script reads is noted when it does.
@@ -243,6 +263,12 @@ impl Tracking {
 
     /// Tells a client, or who is told in its place, that its copies of these keys are void, or all.
     pub(crate) fn void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
+        if let Some(job) = &client.job {
+            if client.keeps_reads() {
+                job.void_cache();
+            }
+            return;
+        }
         let (redirect, is_gone) = match &client.about.borrow().tracking {
             Some(mode) => (mode.redirect, mode.is_target_gone),
             None => return,
@@ -354,13 +380,15 @@ impl Tracking {
     /// A client of this core has gone that was told in the place of others.
     pub(crate) fn target_gone(&self, id: u64) {
         self.hear(News::Gone(id));
-        Word::Cached(News::Gone(id)).tell_others(&self.clients.common);
+        self.channels.post.tell_interest(Word::Cached(News::Gone(id)));
     }
 
     fn tell_cores(&self, word: &Word) {
         let common = &self.clients.common;
         common.other_cores().for_each(|core| _ = word.clone().send_message(common, core));
         word.tell_groups(common);
+        self.channels.post.visits.tell(word.clone());
+        self.channels.post.send_message(HOST, word.clone());
     }
 
     /// What another core says of changed keys.

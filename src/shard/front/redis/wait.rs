@@ -59,6 +59,11 @@ pub(crate) struct Waiter {
     pub is_long: Cell<bool>,
 }
 
+/// What this command takes is lost with its answer.
+pub(crate) fn can_go_back(action: Action) -> bool {
+    matches!(action, Action::Blpop | Action::Brpop | Action::Blmpop | Action::Bzpop)
+}
+
 impl Waiter {
     pub(crate) fn new(client: Rc<Client>, row: &CommandSpec, run: Command, args: OwnedArgs, wishes: Vec<(Vec<u8>, Wish)>) -> Rc<Waiter> {
         let (turn, is_in_line, is_sent_away) = (Cell::new(0), Cell::new(false), Cell::new(false));

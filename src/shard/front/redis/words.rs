@@ -48,6 +48,14 @@ pub(crate) enum Word {
         is_loaded: bool,
     },
     ForgetScripts,
+    /// In a cluster: the settings of the first group. See `Settings::shared`.
+    Settings(Arc<[u8]>),
+    /// A visitor of the sender has said this.
+    From(usize, Box<Word>),
+    /// That visitor's stream has ended.
+    Left,
+    /// For a visitor of the receiver; or for the receiver and all its visitors.
+    For(Option<usize>, Box<Word>),
     /// In a cluster: the functions have changed at the first group.
     ForgetFunctions,
     /// In a cluster: the first word of the first group over a new connection.
@@ -93,6 +101,7 @@ impl Letter for Word {
             Word::Told { told, .. } => told.text.len(),
             Word::Operator(word) => word.bytes(),
             Word::Script { text, .. } => text.len(),
+            Word::From(_, word) | Word::For(_, word) => word.bytes(),
             _ => 0,
         }
     }
@@ -100,7 +109,7 @@ impl Letter for Word {
     fn sort(&self) -> Sort {
         match self {
             Word::Missed => Sort::Missed,
-            Word::Message { .. } | Word::Cached(_) => Sort::Message,
+            Word::For(..) | Word::Message { .. } | Word::Cached(_) => Sort::Message,
             _ => Sort::Any,
         }
     }
@@ -140,6 +149,14 @@ impl Word {
 pub(crate) enum Question {
     /// Answered once all mail before it was read.
     Nothing,
+    /// The same, once your visitors have taken it, too.
+    Delivered,
+    /// The same, once the first group has passed it on to the others.
+    PassedOn,
+    /// Visit this node now, if your clients listen.
+    Visit(u64),
+    /// Count 1 if you may have published.
+    HasCalled,
     /// Your figures.
     Facts {
         /// The answer waits until the sizes of the databases are known.
@@ -182,7 +199,11 @@ impl Question {
     /// Bytes that it takes on its way.
     fn bytes(&self) -> usize {
         match self {
-            Question::Nothing
+            Question::Delivered
+            | Question::PassedOn
+            | Question::Visit(_)
+            | Question::HasCalled
+            | Question::Nothing
             | Question::Facts { .. }
             | Question::KeepSettings
             | Question::ResetStats

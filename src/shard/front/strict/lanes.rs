@@ -1,8 +1,10 @@
-//! Runs the jobs of a lane in batches, by the ways that the clients of the Redis port use: `Crossing::forward` on a single node, and the
-//! shared lines in a cluster. A job that its partition hands back runs apart, in a session.
+//! Runs the jobs of a lane in batches, by the ways that the clients of the Redis port use: `Crossing::forward` on a single node, and
+//! `redis::jobs` in a cluster. A job that its partition hands back runs apart, in a session.
 
 use super::queue::{Job, Lane};
 use super::translate::frames_of;
+use crate::front::redis::jobs::lanes::Sent;
+use crate::front::redis::jobs::{self, Answered, Caller, Unanswered};
 use crate::front::redis::nearest;
 use crate::front::redis::session::call::run_apart;
 use crate::front::redis::shared_lines::{self, LineKey, LineUse, Messages, Outcome};
@@ -11,10 +13,8 @@ use ringkv_base::limits::{CHUNK_BYTES, ROUND_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::group_of;
 use ringkv_cluster::quorum::majority;
-use ringkv_command::table::How;
 use ringkv_io::{Class, within};
 use ringkv_keyspace::places::Part;
-use ringkv_keyspace::program::Work;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_quorum::merging::failure::Failure;
@@ -150,9 +150,14 @@ impl Worker {
     }
 
     async fn run_at_leader(&self, mut batch: Vec<Job>) {
-        let sent = OnceCell::new();
+        let (sent, as_job) = (OnceCell::new(), OnceCell::new());
         let running = async {
             match self.watcher() {
+                Some(_) if !self.shard.redis.has_older_nodes() => match as_job.get_or_init(|| self.send_job(&batch)).outcome().await {
+                    Ok(Answered { replies, .. }) => (Messages::new(replies.ends, replies.bytes), Outcome::Returned),
+                    Err(Unanswered::Refused(why)) => (Messages::default(), Outcome::Refused(why)),
+                    Err(Unanswered::Unknown) => (Messages::default(), Outcome::Unknown),
+                },
                 Some(watcher) => {
                     let job = sent.get_or_init(|| self.send(watcher, &batch));
                     let outcome = job.outcome().await;
@@ -161,7 +166,10 @@ impl Worker {
                 None => Box::pin(self.run_here(&batch)).await,
             }
         };
-        let Some((answers, outcome)) = self.await_batch(&batch, running, || sent.get().is_some_and(|job| job.withdraw())).await else {
+        let Some((answers, outcome)) = self
+            .await_batch(&batch, running, || sent.get().is_some_and(|job| job.withdraw()) || as_job.get().is_some_and(|job| job.withdraw()))
+            .await
+        else {
             return self.put_back(batch.into_iter());
         };
         for (job, answer) in batch.iter().zip(answers.iter()) {
@@ -197,6 +205,19 @@ impl Worker {
         self.fail(&job, &Failure { message: why.trim_start_matches("CLUSTERDOWN ").to_owned().into(), ..failure });
     }
 
+    fn commands_of(&self, batch: &[Job]) -> Forwarded {
+        let mut commands = Forwarded { number: self.lane.volume, is_resp3: true, ..Forwarded::default() };
+        batch.iter().for_each(|job| commands.push(job.row, job.args.args(), job.user));
+        commands
+    }
+
+    /// A blocking command answers at once.
+    fn send_job(&self, batch: &[Job]) -> Rc<Sent> {
+        let caller = Caller { user: batch[0].user, patience_ms: batch[0].may_block().then_some(0), ..Caller::default() };
+        let job = jobs::Job { commands: self.commands_of(batch), caller };
+        self.shard.redis.lanes.as_ref().expect("a cluster has lanes").send(group_of(self.lane.partition), Rc::new(job))
+    }
+
     fn send(&self, watcher: &Rc<LeaderWatcher>, batch: &[Job]) -> Rc<shared_lines::Job> {
         let used = match &batch[0] {
             first if first.may_block() => LineUse::Impatient,
@@ -217,13 +238,7 @@ impl Worker {
             let (receipt, answer) = run_apart(shard, (volume, first.user), until, &first.args).await.unwrap_or_default();
             (receipt, Messages::new(Vec::from_iter(Some(answer.len()).filter(|len| *len > 0)), answer))
         } else {
-            let mut all = Forwarded { number: volume, is_resp3: true, ..Forwarded::default() };
-            for job in batch {
-                all.program
-                    .push(if let How::Run(run) = job.row.how { Work::Pure(run) } else { Work::Script(job.user) }, job.args.args().iter());
-                all.rows.push(job.row);
-                all.writes |= job.may_write();
-            }
+            let all = self.commands_of(batch);
             let part = Part { partition: self.lane.partition, volume };
             let Ok(replies) = shard.redis.crossing.forward(vec![(part, all)]).await.remove(0).1 else {
                 return (Messages::default(), Outcome::Unknown);

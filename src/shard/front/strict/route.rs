@@ -52,6 +52,7 @@ fn offered(args: Args<'_>) -> Result<&'static CommandSpec, Failure> {
     use Server::{Dbsize, Echo, Flushdb, Keys, NativeScan, Ping, Randomkey, Scan};
     let row = row_of(args).ok_or_else(|| format!("ERR unknown command '{}'", args[0].escape_ascii()))?;
     match row.how {
+        _ if !row.takes(args.len()) => Err(format!("ERR wrong number of arguments for '{}' command", row.name).into()),
         How::Own(Dbsize | Echo | Flushdb | Keys | NativeScan | Ping | Randomkey | Scan) => Ok(row),
         How::Own(_) => Err(format!("ERR a strict namespace has no {}", row.name.to_ascii_uppercase()).into()),
         _ => Ok(row),

@@ -151,6 +151,9 @@ impl<'a> Sentinel<'a> {
         let Some(cluster) = self.shard.cluster.as_ref().filter(|_| self.view.usable > 1) else {
             return Err("NOGOODSLAVE No suitable replica to promote".into());
         };
+        if cluster.watcher.as_ref().and_then(|watcher| watcher.routing()).is_some_and(|routing| !routing.maps.is_empty()) {
+            return Err("NOGOODSLAVE Every node leads a part of the keys. A node hands its part over when it is stopped".into());
+        }
         if leader == cluster.me {
             hand_over(cluster);
         } else if cluster.errand(leader, 0, Errand::HandOver, cluster.deadline(FAILOVER_MS_MAX)).await.is_err() {

@@ -3,6 +3,7 @@
 
 use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
+use crate::front::redis::post::HOST;
 use crate::front::redis::settings::Source;
 use crate::front::redis::words::{Pairs, Question, Word};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
@@ -10,6 +11,7 @@ use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_command::db::SYNTAX;
 use ringkv_command::glob::{self, fits};
 use ringkv_engine::{EngineError, KeyRef};
+use ringkv_io::Class;
 use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -48,6 +50,7 @@ pub(in crate::front::redis) async fn config_command(
     answer: &mut Answer<'_>,
 ) -> Result<(), EngineError> {
     let refused = if args.is(1, "get") {
+        follow_settings(redis);
         // All patterns together are bounded as one is.
         match glob::check(&args.from(2).iter().collect::<Vec<_>>().join(&b'*')) {
             Ok(()) => show_settings(redis, client, args.from(2), answer),
@@ -61,10 +64,11 @@ pub(in crate::front::redis) async fn config_command(
         // The next leader is to have them, too.
         if refused.is_empty() && redis.common.engine.has_journal() {
             keep_settings(redis).await?;
+            tell_nodes(redis).await;
         }
         refused
     } else if args.is(1, "resetstat") {
-        redis.ask_cores(Question::ResetStats).await?;
+        redis.ask_everybody(Question::ResetStats).await?;
         Vec::new()
     } else if args.is(1, "rewrite") {
         redis.ask_core(0, Question::KeepSettings).await?.text
@@ -78,6 +82,27 @@ pub(in crate::front::redis) async fn config_command(
         answer.error(String::from_utf8_lossy(&refused).trim_start_matches('-').trim_end());
     }
     Ok(())
+}
+
+/// The first group's leader waits until all nodes that run have its settings.
+async fn tell_nodes(redis: &Redis) {
+    let Some((host, groups)) = redis.host().filter(|host| !host.has_older_nodes()).zip(redis.crossing.groups.as_ref()) else { return };
+    let word = Word::Settings(redis.settings.shared(groups.leading.term).into());
+    word.tell_others(&host.common);
+    host.hear(HOST, word.clone());
+    // The task belongs to the core, which outlives this leader.
+    let telling = host.common.io.clone().spawn(Class::Foreground, async move {
+        host.ask_nodes(Some(word), Question::Nothing).await;
+        host.ask_others(Question::Nothing).await;
+    });
+    telling.await;
+}
+
+/// Any other node gets them with the routing table.
+pub(crate) fn follow_settings(redis: &Redis) {
+    if let Some(routing) = redis.lanes.as_ref().and_then(|lanes| lanes.watcher.routing()) {
+        redis.settings.adopt(&routing.settings);
+    }
 }
 
 fn show_settings(redis: &Redis, client: &Client, patterns: Args<'_>, answer: &mut Answer<'_>) {

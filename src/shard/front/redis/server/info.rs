@@ -1,7 +1,7 @@
 //! INFO: the figures of all cores together, under the names that dashboards and exporters look for. What a node does not have, such as
 //! replicas or forks, is 0 there, as it is on a Redis server without them.
 //!
-//! In a cluster the leader answers. Figures about clients and commands are those of the node that was asked (`origins`).
+//! In a cluster, figures about clients and commands are those of the node that was asked.
 
 use super::memory::MemoryUse;
 use crate::front::redis::Redis;
@@ -19,6 +19,7 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
 use ringkv_wire::resp::Args;
 use std::fmt::Write as _;
+use std::rc::Rc;
 
 type Section = fn(&Redis, &Facts, &mut String);
 
@@ -84,6 +85,33 @@ pub(in crate::front::redis) async fn ask_info(redis: &Redis, sections: Args<'_>)
         good_facts(redis).await;
     }
     info_text(redis, sections, &told.facts)
+}
+
+/// Those of the wanted sections that are about the databases. In a cluster, the first group has them.
+pub(in crate::front::redis) fn sections_of_data(sections: Args<'_>) -> impl Iterator<Item = &'static [u8]> {
+    ["Memory", "Persistence", "Replication", "Spread", "Keyspace"]
+        .into_iter()
+        .filter(move |name| is_wanted(sections, name))
+        .map(str::as_bytes)
+}
+
+/// The text of a node in a cluster. `of_data` is the first group's, as far as that has answered.
+pub(in crate::front::redis) async fn ask_info_of_node(redis: &Rc<Redis>, sections: Args<'_>, of_data: &str) -> String {
+    let question = Question::Facts { needs_sizes: false };
+    let mut facts = redis.ask_others(question.clone()).await.facts;
+    if is_wanted(sections, "Clients") || is_wanted(sections, "Stats") {
+        for other in redis.ask_nodes(None, question).await.facts {
+            let mut sums = Facts { all_clients: other.all_clients, ..Facts::default() };
+            (sums.counted.all_commands, sums.counted.all_evicted) = (other.counted.all_commands, other.counted.all_evicted);
+            facts.push(sums);
+        }
+    }
+    let own = info_text(redis, sections, &facts);
+    let better = |section: &str| of_data.split("\r\n\r\n").find(|other| other.lines().next() == section.lines().next());
+    own.split_terminator("\r\n\r\n")
+        .map(|section| format!("{}\r\n", better(section).unwrap_or(section).trim_end()))
+        .collect::<Vec<_>>()
+        .join("\r\n")
 }
 
 /// Lines of names and values.

@@ -23,7 +23,7 @@ use ringkv_runtime::mailbox::{Letter, Mail};
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::relay::{Introduction, Reply};
 use ringkv_wire::resp::RequestReader;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// While a core takes no more connections, one that is to move there looks again after this long.
@@ -41,8 +41,6 @@ pub(crate) struct Moved {
     pub about: About,
     session_state: SessionState,
     pub rest: Vec<u8>,
-    /// It is new, and the first group's leader runs on the core to which it goes.
-    is_for_leader: bool,
 }
 
 impl Letter for Moved {}
@@ -119,50 +117,32 @@ fn begin_as(shard: &Rc<Shard>, socket: Socket, about: About, rest: Vec<u8>) {
         return drop(io.spawn(Class::Foreground, deny(shard.clone(), socket, port, Reason::Connections)));
     }
     let counted = Counted::new(&shard.common);
-    if is_relayed_at_once(shard, port) {
-        return drop(io.spawn(Class::Foreground, deal_out(shard.clone(), counted, socket, (about, true), rest)));
+    if let Some(core) = core_for(shard, &about) {
+        return drop(io.spawn(Class::Foreground, deal_out(shard.clone(), core, socket, about, rest)));
     }
     drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
 }
 
-/// Where namespaces stand behind databases, a client logs in and selects one without a leader.
-fn is_relayed_at_once(shard: &Shard, port: Port) -> bool {
-    port.shows_databases() && shard.has_databases_elsewhere() && !shard.common.node.redis().has_merging()
+/// The other core that is to serve a new client of a cluster. While this node leads the client's whole database, that is
+/// the leader's core. Otherwise all cores take their share.
+fn core_for(shard: &Shard, about: &About) -> Option<usize> {
+    let (peers, cores) = (shard.peers().filter(|_| about.port != Port::Sentinel)?, u64::from(shard.common.node.cores));
+    let is_plain = about.port != Port::Cluster && peers.watcher.routing().is_none_or(|routing| routing.map(about.database).is_none());
+    let is_led = is_plain && peers.watcher.leader().is_some_and(|leader| leader.node == shard.me());
+    // Core 0 accepts all connections, and its ids are one number of cores apart.
+    let core = if is_led { peers.core_of(FIRST) } else { (about.id / cores % cores) as u16 };
+    (core != shard.common.core() && shard.common.mailbox.has_room_for_connections(core.into())).then_some(core.into())
 }
 
-/// Whether a new client can do without a relay, because this node leads its whole database.
-async fn is_led_here(shard: &Shard, about: &About) -> bool {
-    let Some(peers) = shard.peers() else { return false };
-    let is_plain = peers.watcher.routing().is_none_or(|routing| routing.map(about.database).is_none());
-    is_plain && peers.watcher.find().await.is_some_and(|leader| leader.node == shard.me())
-}
-
-/// Takes a client to the core that is to serve it. While a database is spread, all cores take their share of the relaying.
-async fn deal_out(shard: Rc<Shard>, counted: Counted, socket: Socket, (mut about, is_new): (About, bool), mut rest: Vec<u8>) {
-    let (common, cores) = (&shard.common, u64::from(shard.common.node.cores));
-    let is_for_leader = is_new && is_led_here(&shard, &about).await;
-    let core = usize::from(match shard.peers() {
-        Some(peers) if is_for_leader => peers.core_of(FIRST),
-        // Core 0 accepts all connections, and its ids are one number of cores apart.
-        Some(peers) if peers.watcher.routing().is_some_and(|routing| !routing.maps.is_empty()) => (about.id / cores % cores) as u16,
-        _ => common.core(),
-    });
-    if core == usize::from(common.core()) || !common.mailbox.has_room_for_connections(core) {
-        return send_to_leader(shard, counted, socket, (about, is_for_leader), rest);
-    }
-    if let Ok((parcel, unread)) = common.io.detach(socket).await {
+async fn deal_out(shard: Rc<Shard>, core: usize, socket: Socket, mut about: About, mut rest: Vec<u8>) {
+    if let Ok((parcel, unread)) = shard.common.io.detach(socket).await {
         rest.append(&mut about.commands_of(&unread));
-        common
-            .mailbox
-            .send(core, Mail::Letter(Box::new(Moved { parcel, about, session_state: SessionState::none(), rest, is_for_leader })));
+        send_moved(&shard, core, Moved { parcel, about, session_state: SessionState::none(), rest });
     }
 }
 
-/// Gives a client to the leader on this core if it is for that one. Else relays it, until it goes or comes back.
-fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, (about, is_for_leader): (About, bool), said: Vec<u8>) {
-    if let Some(leader) = shard.leader_of(FIRST).filter(|_| is_for_leader) {
-        return begin_as(&leader, socket, About { translator: about.translator, ..about_new(&leader, about.address, about.port) }, said);
-    }
+/// Relays a client until it goes or comes back.
+fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: About, said: Vec<u8>) {
     let Some(watcher) = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.clone()) else { return shard.common.io.close(&socket) };
     drop(shard.common.io.clone().spawn(Class::Foreground, async move {
         if let Some((socket, about, unread)) = relay::serve(&shard, &watcher, socket, about, said).await {
@@ -201,9 +181,6 @@ pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
         Ok(socket) if shard.common.connections.count() > CORE_CONNECTIONS_MAX => {
             deny(shard, socket, moved.about.port, Reason::Connections).await
         }
-        Ok(socket) if is_relayed_at_once(&shard, moved.about.port) => {
-            send_to_leader(shard, counted, socket, (moved.about, moved.is_for_leader), moved.rest)
-        }
         Ok(socket) => {
             serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
         }
@@ -238,6 +215,9 @@ async fn serve(
             session.unpack(session_state);
             let end = session.read(&socket, rounds.as_deref_mut(), &mut reader).await;
             stop_listening(&shard.redis, &client);
+            if end == End::Refused {
+                super::listen_on(&shard.common.io, &socket).await;
+            }
             (end, session.pack(&client))
         }
         // SWAPDB has moved it since the connection came or left for here.
@@ -255,10 +235,7 @@ async fn serve(
         conn.drained.until(|| conn.closed.get() || !conn.is_sending()).await;
         conn.close();
         let (about, said) = (client.about_to_leave(), [&session_state.request(), reader.rest()].concat());
-        if about.port.slots_node().is_some() {
-            return Box::pin(deal_out(shard, counted, socket, (about, false), said)).await;
-        }
-        return send_to_leader(shard, counted, socket, (about, false), said);
+        return send_to_leader(shard, counted, socket, about, said);
     }
     if let End::Moves(core) = end
         && has_room_at(&shard, &conn, core).await
@@ -266,7 +243,7 @@ async fn serve(
         let mut about = client.about_to_leave();
         if let Ok((parcel, unread)) = shard.common.io.detach(socket).await {
             let rest = [reader.rest(), &about.commands_of(&unread)].concat();
-            send_moved(&shard, core, Moved { parcel, about, session_state, rest, is_for_leader: false });
+            send_moved(&shard, core, Moved { parcel, about, session_state, rest });
         }
         return conn.close();
     }
@@ -276,18 +253,13 @@ async fn serve(
     shard.common.io.close(&socket);
 }
 
-/// The first group's leader gives a connection back to its own core, when the database has been spread.
 fn send_moved(shard: &Shard, core: usize, moved: Moved) {
-    if shard.redis.crossing.groups.is_none() {
-        shard.common.mailbox.send(core, Mail::Letter(Box::new(moved)));
-    } else if let Some(host) = shard.host.get().and_then(Weak::upgrade) {
-        drop(host.common.io.spawn(Class::Foreground, adopt(host.clone(), moved)));
-    }
+    shard.common.mailbox.send(core, Mail::Letter(Box::new(moved)));
 }
 
 /// Waits until a core takes another connection: after SWAPDB, all clients of a database may come at once. False: the client has gone.
 async fn has_room_at(shard: &Shard, conn: &Conn, core: usize) -> bool {
-    let has_room = || shard.redis.crossing.groups.is_some() || shard.common.mailbox.has_room_for_connections(core);
+    let has_room = || shard.common.mailbox.has_room_for_connections(core);
     while !conn.closed.get() && !shard.common.is_closing() && !has_room() {
         shard.common.io.sleep(MOVE_PAUSE).await;
     }

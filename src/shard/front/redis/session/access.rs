@@ -24,6 +24,8 @@ pub(super) struct Access {
     pub is_sentinel: bool,
     /// See `Shard::has_databases_elsewhere`.
     pub has_databases_elsewhere: bool,
+    /// See `Session::is_admitted`.
+    pub is_admitted: bool,
 }
 
 impl Access {
@@ -31,7 +33,7 @@ impl Access {
         let port = client.about.borrow().port;
         let (shows_slots, is_sentinel) = (port == Port::Cluster, port == Port::Sentinel);
         let (slots_node, has_databases_elsewhere) = (port.slots_node(), shard.has_databases_elsewhere());
-        Access { redis: shard.redis.clone(), client, shows_slots, slots_node, is_sentinel, has_databases_elsewhere }
+        Access { redis: shard.redis.clone(), client, shows_slots, slots_node, is_sentinel, has_databases_elsewhere, is_admitted: false }
     }
 
     /// Whether a namespace with a conflict policy stands behind the client's database.

@@ -5,9 +5,11 @@ use super::output::End;
 use super::rounds::Waiting;
 use super::routing::Route;
 use super::transaction::Transaction;
-use crate::front::redis::put_back::{can_go_back, put_back};
+use crate::front::redis::herds::Membership;
+use crate::front::redis::put_back::put_back;
 use crate::front::redis::serve::serve_ready;
 use crate::front::redis::server::alone::Copies;
+use crate::front::redis::wait::can_go_back;
 use crate::front::redis::wait::{Waiter, Wish, wishes_of};
 use crate::front::redis::words::{OperatorQuestion, Question};
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
@@ -83,6 +85,8 @@ pub(super) struct Blocking {
     pub again: Option<Restart>,
     /// Set if the running command was restarted, here or by a new leader. It blocks no longer than until then.
     pub resumed: Option<Mono>,
+    /// A command that restarts keeps its place.
+    pub membership: Option<Membership>,
 }
 
 impl Blocking {
@@ -111,7 +115,8 @@ impl Blocking {
             return Ok(());
         }
         let steps = [Step { run: Work::Pure(run), args: asked.args() }];
-        let watch = if seconds.is_some() && executor.database.is_spread() { self.watch_for(executor, &steps)? } else { None };
+        let had = self.membership.take();
+        let mut watch = if seconds.is_some() && executor.database.is_spread() { self.watch_for(executor, &steps)? } else { None };
         let (client, redis, database) = (executor.client.clone(), executor.redis.clone(), executor.database.clone());
         let epoch = database.map().epoch;
         let (at, has_run) = self.try_first(executor, row, (run, asked.args()), &wishes, watch.as_ref()).await?;
@@ -132,6 +137,9 @@ impl Blocking {
         client.conn.begin_request();
         let until = self.end_of_wait(redis.common.io.now(), seconds).min(executor.deadline.unwrap_or(FOREVER));
         let waiting = Waiting { until, words: args.is(0, "xread").then(|| words.args()) };
+        let (is_watching, joins) = (watch.is_some(), || redis.herds.join(database.volume, row, &waiter, had));
+        let membership = (is_watching && popped.is_none()).then(joins).flatten();
+        watch.take_if(|_| membership.as_ref().is_some_and(|membership| !membership.is_first()));
         match popped {
             Some((receipt, answer)) => waiter.give(receipt, answer),
             None => {
@@ -141,7 +149,7 @@ impl Blocking {
                 if let Some(watch) = &watch {
                     let waiter = waiter.clone();
                     watch.touched.on_raise(move || waiter.send_away());
-                } else if database.map().epoch != epoch || !waiter.keys().all(|key| database.owns(key)) {
+                } else if !is_watching && (database.map().epoch != epoch || !waiter.keys().all(|key| database.owns(key))) {
                     // The command may have run in another partition, where something has come since.
                     waiter.send_away();
                 }
@@ -157,7 +165,7 @@ impl Blocking {
         client.begin_answer();
         client.conn.end_request();
         if matches!(end, WaitEnd::SentAway) {
-            self.again = Some(Restart { words, until });
+            (self.again, self.membership) = (Some(Restart { words, until }), membership);
             return Err(SessionError::Swapped);
         }
         end_wait(executor, &waiter, end).await

@@ -108,7 +108,7 @@ pub(super) async fn tracking(redis: &Rc<Redis>, client: &Rc<Client>, output: &mu
         Err(stop) => return say_stop(output, stop),
     };
     if let Some(id) = asked.redirect
-        && redis.ask_cores(Question::Target(id)).await?.count == 0
+        && redis.ask_everybody(Question::Target(id)).await?.count == 0
     {
         output.answer().error("ERR The client ID you want redirect to does not exist");
         return Ok(());
@@ -122,6 +122,7 @@ pub(super) async fn tracking(redis: &Rc<Redis>, client: &Rc<Client>, output: &mu
                 mode.prefixes.iter().for_each(|prefix| redis.channels.listen_to(client, Topic::Prefix, prefix));
                 client.about.borrow_mut().tracking = Some(mode);
                 client.conn.set_listening(true);
+                redis.tracking.set_caching(client.about.borrow().id, true);
                 be_known(redis).await;
             }
             Err(stop) => return say_stop(output, stop),
@@ -144,6 +145,7 @@ pub(super) fn stop_tracking(redis: &Rc<Redis>, client: &Rc<Client>) {
     let mode = client.about.borrow_mut().tracking.take().unwrap_or_default();
     mode.prefixes.iter().for_each(|prefix| redis.channels.stop_listening(client, Topic::Prefix, prefix));
     client.names_kept.set(false);
+    redis.tracking.set_caching(client.about.borrow().id, false);
 }
 
 /// CLIENT CACHING: about the next command, or transaction.

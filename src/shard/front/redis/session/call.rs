@@ -8,9 +8,11 @@
 //! lies on another core, that core fetches the answer when there is room.
 
 use super::Session;
+use super::call_jobs::{fail_call, is_plain, read_nearest, send_calls};
 use super::call_relay::relay_calls;
 use crate::front::redis::calls::{Job, Lane, Ran};
 use crate::front::redis::client::{About, Client};
+use crate::front::redis::jobs::Unanswered;
 use crate::front::redis::words::Word;
 use crate::front::shard::Shard;
 use ringkv_acl::{DEFAULT, NODE, UserId};
@@ -21,7 +23,7 @@ use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::{Class, SocketAddr, within};
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::program::{Step, Work};
-use ringkv_keyspace::run::Attempt;
+use ringkv_keyspace::run::{Attempt, CLUSTER_DOWN};
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::flow::commits::Pending;
@@ -29,7 +31,7 @@ use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::{Holds, Mail};
 use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
+use ringkv_wire::command::{Call, Command, ErrorCode, Level, LevelsAsked, List, Request};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, encode_request};
 use ringkv_wire::resp::Answer;
@@ -64,8 +66,8 @@ fn wants_connection(row: &CommandSpec) -> bool {
 }
 
 /// A call from a client of this core, or from another core.
-pub(crate) fn serve_call(shard: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
-    let database = call.database as u8;
+pub(crate) fn serve_call(shard: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, call: &Call<'_>) {
+    let (database, deadline_ms) = (call.database as u8, request.deadline_ms);
     let (user, words) = match (&ticket.origin, named_user(call.words[0])) {
         (Origin::Core { .. }, Some(user)) if database != FETCH => (user, &call.words[1..]),
         (Origin::Core { .. }, _) => (DEFAULT, &call.words[..]),
@@ -82,7 +84,7 @@ pub(crate) fn serve_call(shard: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, ca
         }
         origin => {
             let connection = if let Origin::Connection(conn) = origin { shard.redis.calls.number_of(conn) } else { 0 };
-            let owner = shard.redis.databases.core_of(database);
+            let owner = if shard.has_databases_elsewhere() { shard.common.core() } else { shard.redis.databases.core_of(database) };
             if owner != shard.common.core() {
                 let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
                 let words = mark.as_deref().map_or(List::Borrowed(words), |mark| [&[mark], words].concat().into());
@@ -105,6 +107,7 @@ pub(crate) fn serve_call(shard: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, ca
             ran: None,
             reservation: None,
             wanted: 0,
+            reads_anywhere: request.levels.read == Some(Level::One),
             _bytes: None,
         },
     );
@@ -229,13 +232,25 @@ async fn work_off(shard: &Rc<Shard>, lane: Lane, mut job: Job) {
         // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
         if let Some(watcher) = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref())
             && job.row().is_none_or(|row| !matches!(row.how, How::Own(Server::Shutdown)))
-            && (within(&shard.common.io, job.deadline, watcher.find()).await.flatten().is_some() || !watcher.is_unfounded())
         {
-            return relay_calls(shard, watcher, lane, job, &asked_by).await;
+            if let Some(reply) = read_nearest(shard, watcher, &job).await {
+                job.ran(Receipt::FULFILLED, &reply);
+                return show(shard, job).await;
+            }
+            within(&shard.common.io, job.deadline, watcher.find_any()).await;
+            if shard.redis.has_older_nodes() {
+                return relay_calls(shard, watcher, lane, job, &asked_by).await;
+            } else if is_plain(shard, &job) {
+                return send_calls(shard, lane, job).await;
+            }
         }
         let Some((receipt, answer)) = Session::run_call(shard, asked_by, job.deadline, &job.args).await else {
             return shard.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
         };
+        if shard.cluster.is_some() && (answer.is_empty() || answer[1..].starts_with(CLUSTER_DOWN.as_bytes())) {
+            let refusal = answer.get(1..).map(|text| Unanswered::Refused(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()));
+            return fail_call(shard, &job, &refusal.unwrap_or(Unanswered::Unknown));
+        }
         job.ran(receipt, &answer);
         show(shard, job).await;
     });

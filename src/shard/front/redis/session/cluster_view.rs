@@ -41,11 +41,7 @@ impl Session {
         let number = shown_database(&self.shard).ok().filter(|_| !self.transaction.is_open())?;
         self.client.about.borrow_mut().port = Port::Slots { node: self.shard.me() };
         self.access = Access::new(&self.shard, self.client.clone());
-        if self.access.has_databases_elsewhere {
-            self.client.about.borrow_mut().database = number;
-        } else {
-            self.go_to(number);
-        }
+        self.go_to(number);
         self.executor.output.end_or_give().await
     }
 

@@ -17,7 +17,7 @@ use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
-const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+pub(super) const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
 /// A larger transaction is freed in pieces, in the background.
 const LARGE_BYTES: usize = 4 * 1024 * 1024;
 
@@ -40,7 +40,7 @@ impl Session {
         let needs_all = queue.is_write || !queue.own.is_empty();
         let redis = self.redis.clone();
         let numbers: Vec<u8> = queue.databases.iter().copied().chain([self.executor.database.number.get()]).collect();
-        for number in numbers {
+        for number in numbers.into_iter().filter(|_| redis.lanes.is_none()) {
             let database = redis.databases.get(number);
             let mut ready = match database {
                 _ if !may_add => Ok(()),
@@ -102,6 +102,7 @@ impl Session {
         // Others may change a watched key until the moment in which the commands run.
         let is_changed = || watched.iter().any(|watched| watched.touched.get() || has_expired(watched));
         let is_lost = self.client.about.borrow().has_lost_watch || is_changed();
+        let watching = self.transaction.watching.take();
         self.forget_transaction();
         if queue.is_void {
             self.answer().error("EXECABORT Transaction discarded because of previous errors.");
@@ -118,6 +119,10 @@ impl Session {
                     redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
                 }
             }
+        }
+        if self.access.has_databases_elsewhere {
+            Box::pin(self.forward_transaction(program, watching)).await;
+            return Ok(());
         }
         if queue.own.is_empty() {
             let portion = Portion { range: 0..program.len(), program: program.clone() };
@@ -218,7 +223,7 @@ impl Session {
         Ok(())
     }
 
-    async fn own_queued(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+    pub(super) async fn own_queued(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         match row.how {
             How::Own(Server::Flushdb) => {
                 let redis = self.redis.clone();

@@ -149,7 +149,10 @@ impl CommandRunner {
     /// Whether a read may return a key's last durable value while a newer write waits for the log. It may not if the client has seen or
     /// written something that is not durable yet, if the client caches its reads, or if answers do not wait for the disk anyway.
     fn sees_durable(&self) -> bool {
-        self.output.is_all_durable(&self.redis.common.engine) && !self.client.keeps_reads() && self.database.may_show_older()
+        self.output.is_all_durable(&self.redis.common.engine)
+            && self.client.job.as_ref().is_none_or(|job| !job.sees_newest())
+            && !self.client.keeps_reads()
+            && self.database.may_show_older()
     }
 
     /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.

@@ -40,6 +40,19 @@ pub(super) struct Wish {
     field_deadlines: FieldDeadlines,
 }
 
+impl Wish {
+    /// The REPLCONF that asks for the same.
+    pub(super) fn words(self) -> Vec<&'static [u8]> {
+        let deadlines = ["redis", "valkey"].into_iter().find(|word| FieldDeadlines::of(word.as_bytes()) == Some(self.field_deadlines));
+        let words = ["replconf", "rdb-only", if self.is_file_only { "1" } else { "0" }, "field-deadlines", deadlines.unwrap_or("drop")];
+        words
+            .into_iter()
+            .chain(["rdb-filter-only", "functions"].into_iter().filter(|_| self.is_functions_only))
+            .map(str::as_bytes)
+            .collect()
+    }
+}
+
 /// SYNC, PSYNC or REPLCONF.
 pub(super) async fn sync(executor: &mut CommandRunner, wish: &mut Wish, args: Args<'_>) {
     let done = if args.is(0, "replconf") {
@@ -129,7 +142,10 @@ async fn send_file(executor: &mut CommandRunner, cores: &Cores, wish: Wish, cont
 }
 
 /// Sends bytes, and waits until few are left unread.
-async fn send(executor: &mut CommandRunner, bytes: Vec<u8>) -> Done {
+pub(super) async fn send(executor: &mut CommandRunner, bytes: Vec<u8>) -> Done {
+    if let Some(job) = &executor.client.job {
+        return if job.send_piece(bytes).await { Ok(()) } else { Err(CLIENT_GONE.into()) };
+    }
     executor.output.bytes = bytes;
     executor.output.give();
     let (conn, io) = (&executor.client.conn, &executor.redis.common.io);

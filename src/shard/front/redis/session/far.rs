@@ -48,7 +48,7 @@ pub(super) async fn clients(executor: &mut CommandRunner, args: Args<'_>) -> Car
     if args.is(1, "list") {
         match ListWho::parse(args) {
             Ok(_) => {
-                let told = redis.ask_cores(Question::Clients(words)).await?;
+                let told = redis.ask_everybody(Question::Clients(words)).await?;
                 executor.output.answer().text(&in_order(&String::from_utf8_lossy(&told.text)));
             }
             Err(text) => executor.output.answer().error(&text),
@@ -62,7 +62,7 @@ pub(super) async fn clients(executor: &mut CommandRunner, args: Args<'_>) -> Car
         } else if args.len() == 4 && !is_error && !args.is(3, "timeout") {
             executor.output.answer().error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
         } else if let Some(id) = parse_i64(&args[2]) {
-            let count = redis.ask_cores(Question::Unblock { id, is_error }).await?.count;
+            let count = redis.ask_everybody(Question::Unblock { id, is_error }).await?.count;
             executor.output.answer().count(count);
         } else {
             executor.output.answer().error(NOT_INTEGER);
@@ -78,7 +78,7 @@ pub(super) async fn clients(executor: &mut CommandRunner, args: Args<'_>) -> Car
     };
     // Who ends itself gets its answer first.
     let (me, ends_me) = (executor.client.about.borrow().id, !who.spares_me && who.means(&executor.client, &redis));
-    let count = redis.ask_cores(Question::Kill(words, me)).await?.count + usize::from(ends_me);
+    let count = redis.ask_everybody(Question::Kill(words, me)).await?.count + usize::from(ends_me);
     match (args.len() == 3, count) {
         (true, 0) => executor.output.answer().error("ERR No such client"),
         (true, _) => executor.output.answer().ok(),

@@ -119,12 +119,23 @@ impl Session {
         if self.names_merging_database(row, args) {
             self.refuse(&needs_order(row.name.as_bytes()));
         } else if !self.access.is_merging() {
-            let is_about_slots = self.access.slots_node.is_some() && matches!(row.how, How::Own(Server::Cluster));
-            if !is_away || row.has_flag(Flag::Handshake) || is_about_slots {
+            let is_about_slots = matches!(row.how, How::Own(Server::Cluster));
+            if !is_away
+                || row.has_flag(Flag::Handshake) && !self.is_tested(row)
+                || is_about_slots
+                || matches!(row.how, How::Own(Server::Shutdown))
+            {
                 return false;
+            } else if !self.admit(row).await {
+                return true;
+            } else if self.redis.has_older_nodes() && self.executor.deadline.is_none() {
+                self.blocking.begin_anew(args);
+                self.executor.output.end =
+                    Some(if self.client.state().is_bound || self.transaction.is_open() { End::Done } else { End::Relayed });
+                self.client.about.borrow_mut().has_lost_watch = self.transaction.watching.is_some();
+            } else {
+                return self.redirection(row, args).map(|error| self.refuse(&error)).is_some();
             }
-            self.blocking.begin_anew(args);
-            self.executor.output.end = Some(End::Relayed);
         } else if matches!(row.how, How::Own(Server::Multi)) {
             // Libraries send the whole transaction before they read this. None of it may run.
             self.transaction.queue.get_or_insert_default();

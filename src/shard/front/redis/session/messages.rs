@@ -35,6 +35,7 @@ pub(super) async fn yield_within(redis: &Rc<Redis>, args: Args<'_>) {
 
 /// Waits until the other cores know to what this client listens: it hears all that is sent once it has its answer.
 pub(super) async fn be_known(redis: &Rc<Redis>) {
+    redis.ask_nodes(None, Question::Nothing).await;
     redis.ask_others(Question::Nothing).await;
 }
 
@@ -71,29 +72,34 @@ fn tell_count(client: &Rc<Client>, output: &mut Output, word: &[u8], name: Optio
 
 /// Ends its part in messages and in MONITOR.
 pub(super) fn stop_listening(redis: &Rc<Redis>, client: &Rc<Client>) {
-    redis.monitors.set(client, false);
+    if redis.monitors.has(client) {
+        redis.monitors.set(client, false);
+        redis.show_scripts_of_leaders();
+    }
+    redis.tracking.set_caching(client.about.borrow().id, false);
     let names = client.about.borrow().all_names();
     names.iter().for_each(|(kind, name)| redis.channels.stop_listening(client, *kind, name));
 }
 
-pub(super) fn pubsub(redis: &Rc<Redis>, output: &mut Output, args: Args<'_>) -> Done {
-    let channels = &redis.channels;
+/// A client of Redis Cluster asks every master and adds up the answers, so it gets only this node's counts.
+pub(super) fn pubsub(redis: &Rc<Redis>, client: &Client, output: &mut Output, args: Args<'_>) -> Done {
+    let active = |kind, pattern| redis.channels.active_among(kind, pattern, !client.about.borrow().port.is_for_cluster_clients());
     let kind = if args.is(1, "shardchannels") || args.is(1, "shardnumsub") { Topic::Shard } else { Topic::Channel };
     let mut answer = output.answer();
     if (args.is(1, "channels") || args.is(1, "shardchannels")) && args.len() <= 3 {
         args.get(2).map_or(Ok(()), glob::check)?;
-        let active = channels.active_as(kind, args.get(2));
+        let active = active(kind, args.get(2));
         answer.array(active.len());
         active.keys().for_each(|name| answer.bulk(name));
     } else if args.is(1, "numsub") || args.is(1, "shardnumsub") {
-        let active = channels.active_as(kind, None);
+        let active = active(kind, None);
         answer.array(2 * (args.len() - 2));
         for name in args.from(2).iter() {
             answer.bulk(name);
             answer.count(active.get(name).copied().unwrap_or(0));
         }
     } else if args.is(1, "numpat") && args.len() == 2 {
-        answer.count(channels.patterns());
+        answer.count(active(Topic::Pattern, None).len());
     } else {
         return Err(format!("ERR unknown subcommand '{}'. Try PUBSUB HELP.", args[1].escape_ascii()).into());
     }

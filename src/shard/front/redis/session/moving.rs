@@ -104,7 +104,7 @@ impl Session {
     /// Works with another database from now on: here, or on the core that has it.
     pub(super) fn go_to(&mut self, number: u8) {
         self.client.about.borrow_mut().database = number;
-        match self.redis.databases.get(number) {
+        match self.redis.database_of_session(number) {
             Some(database) => self.executor.database = database.clone(),
             None => self.leave_for(self.redis.databases.core_of(number)),
         }

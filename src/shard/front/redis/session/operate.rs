@@ -1,6 +1,7 @@
 //! Commands by which operators look at the node and steer it: those that wait for other cores or for the disk.
 
 use super::executor::{CommandRunner, SessionError};
+use super::messages::be_known;
 use super::output::End;
 use crate::front::redis::facts::Facts;
 use crate::front::redis::measure::KEEPER;
@@ -58,7 +59,8 @@ async fn monitor(executor: &mut CommandRunner) -> Result<Done, SessionError> {
     client.conn.set_listening(true);
     redis.monitors.set(&client, true);
     // What others do from the answer on is shown.
-    redis.ask_cores(Question::Nothing).await?;
+    redis.show_scripts_of_leaders();
+    be_known(&redis).await;
     executor.output.answer().ok();
     Ok(Ok(()))
 }

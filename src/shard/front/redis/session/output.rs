@@ -16,6 +16,8 @@ pub(super) const GATHERED_BYTES_MAX: usize = 64 * 1024;
 pub(super) enum End {
     /// The connection closes after the pending answers are sent.
     Done,
+    /// The same, and the client may still be sending.
+    Refused,
     /// The connection closes at once.
     Broken,
     /// The connection moves to this core.
@@ -38,13 +40,24 @@ pub(super) struct Output {
     pub reservations: Vec<Reservation>,
     /// Set if the session ends after the running command.
     pub end: Option<End>,
+    /// A command may have published a message since the last `Session::deliver_published`.
+    pub may_have_published: bool,
 }
 
 impl Output {
     pub(super) fn new(client: Rc<Client>, engine: &Engine) -> Output {
         // The client may have written on this core in an earlier session.
         let seen = Receipt::of_all(engine);
-        Output { client, bytes: Vec::new(), needed: Receipt::FULFILLED, seen, begun: 0, reservations: Vec::new(), end: None }
+        Output {
+            client,
+            bytes: Vec::new(),
+            needed: Receipt::FULFILLED,
+            seen,
+            begun: 0,
+            reservations: Vec::new(),
+            end: None,
+            may_have_published: false,
+        }
     }
 
     /// A writer for the next answer, in the client's version of RESP.

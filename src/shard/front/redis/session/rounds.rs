@@ -159,6 +159,7 @@ pub(super) struct Waiting<'a> {
 impl Waiting<'_> {
     /// The answers of earlier requests must have been given.
     pub(super) fn mark(self, executor: &CommandRunner) {
+        executor.client.job.iter().for_each(|job| job.apply_cancel());
         let Some(relayed) = &executor.client.relayed else { return };
         let left = self.until.since(executor.redis.common.io.now());
         let left_ms = (self.until < FOREVER).then(|| left.as_nanos().div_ceil(1_000_000) as u64);
@@ -170,6 +171,9 @@ impl Waiting<'_> {
 
     /// Renews the mark until the client is served. It never returns.
     pub(super) async fn keep_marking(self, executor: &CommandRunner) {
+        if let Some(job) = &executor.client.job {
+            job.keep_telling_wait(executor.output.all_seen(), self.until, self.words).await;
+        }
         while executor.client.relayed.is_some() {
             executor.redis.common.io.sleep(MARK_EVERY).await;
             if !executor.client.is_served.get() {

@@ -15,6 +15,7 @@ use ringkv_keyspace::places::Part;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::storage_error;
 use ringkv_keyspace::unattended::Forwarded;
+use ringkv_runtime::conn::move_behind;
 use ringkv_spread::locks::Mode;
 use ringkv_spread::map::Kind;
 
@@ -96,9 +97,9 @@ impl CommandRunner {
         let (habit, databases, common) = (std::mem::take(&mut self.habit), &self.redis.databases, &self.redis.common);
         let (map, mut about) = (databases.map(self.database.volume), self.client.about.borrow_mut());
         if common.engine.has_journal() {
-            // In a cluster the client's node routes. A connection that the leader has itself goes back to the node's core 0.
+            // In a cluster the client's node routes.
             about.is_placed = true;
-            self.habit.wanted = self.client.relayed.is_none().then_some(0);
+
             return;
         }
         let partitions = map.target().partitions();
@@ -148,6 +149,7 @@ impl CommandRunner {
             number: about.database,
             is_resp3: about.is_resp3,
             is_untouched: self.client.tally.is_no_touch.get(),
+            sees_newest: !self.client.tally.watched.borrow().is_empty(),
             ..Forwarded::default()
         }
     }
@@ -187,6 +189,11 @@ impl CommandRunner {
         Ok(self.add_replies(&ran.unwrap_or_default().replies))
     }
 
+    /// `add_replies` without a copy.
+    pub(super) fn take_replies(&mut self, mut replies: Vec<u8>) {
+        move_behind(&mut self.output.bytes, &mut replies);
+    }
+
     /// Returns their offset in the output.
     pub(super) fn add_replies(&mut self, replies: &[u8]) -> usize {
         let at = self.output.bytes.len();
@@ -207,7 +214,7 @@ impl CommandRunner {
     ) -> Result<Option<Ran>, SessionError> {
         let client = self.client.about.borrow().id;
         let Forwarded { number, is_resp3, is_untouched, .. } = self.job();
-        let commands = Commands { portion: steps.to_portion(), number, is_resp3, client, watched: &self.watched, is_lost };
+        let commands = Commands { portion: steps.to_portion(), number, is_resp3, client, watched: &self.watched, is_lost, units: &[] };
         let reads =
             |step: Step<'_>| matches!(step.run, Work::Script(_)) || row_of(step.args).is_some_and(|row| row.has_flag(Flag::ReadOnly));
         let reader = (self.client.keeps_reads() && commands.portion.steps().any(reads)).then_some(client);

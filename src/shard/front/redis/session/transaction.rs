@@ -4,6 +4,7 @@ use super::executor::{Carried, CommandRunner};
 use super::messages::yield_within;
 use crate::front::redis::Redis;
 use crate::front::redis::client::Client;
+use crate::front::redis::jobs::lanes::Watching;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
@@ -21,7 +22,7 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 const RESERVED_AT_ONCE: usize = 256 * 1024;
 
 /// A key whose change makes the next EXEC fail.
-pub(super) struct Watched {
+pub(crate) struct Watched {
     pub touched: Touched,
     /// When the key expires, which counts as a change. 0 means never.
     pub deadline_ms: WallMs,
@@ -37,6 +38,8 @@ pub(super) struct Transaction {
     /// Set from MULTI until EXEC or DISCARD.
     pub queue: Option<Queue>,
     pub watched: Vec<Watched>,
+    /// Set instead if a leader has the watched keys.
+    pub watching: Option<Watching>,
 }
 
 impl Transaction {
@@ -121,6 +124,7 @@ impl Transaction {
 
     pub(super) fn unwatch(&mut self, client: &Client) {
         self.watched.clear();
+        self.watching = None;
         client.tally.watched.borrow_mut().clear();
         client.about.borrow_mut().has_lost_watch = false;
     }

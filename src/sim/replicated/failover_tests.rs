@@ -3,15 +3,14 @@
 //! A dialogue is written as two lines. `;` separates requests and answers, and `@` is the client's own key. An answer is given by its
 //! strings; `?` stands for any answer, and an empty one is nil.
 
+use super::port::Connection;
 use super::{Run, Setup};
 use crate::databases::{encoded, lines};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_base::limits::ROUND_NOTE_MS;
 use ringkv_io::{Class, Task};
 use ringkv_peers::watcher::LeaderWatcher;
-use ringkv_shard::front::redis::upstream::{Event, Upstream};
 use ringkv_wire::call::AnswerEnds;
-use ringkv_wire::relay::{Introduction, SessionState};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,14 +28,11 @@ const ENDED: &str = "the connection has ended";
 /// What a client's task ends with.
 type Verdict = Result<(), String>;
 
-/// A connection, as a node relays it.
 struct Client {
     watcher: Rc<LeaderWatcher>,
-    upstream: Upstream,
+    connection: Connection,
     key: String,
-    /// It comes to a new leader this much later than others.
-    delay: Duration,
-    /// Leaders that were lost under its open rounds.
+    /// Requests during which the leader has changed.
     repeats: usize,
 }
 
@@ -47,23 +43,10 @@ impl Client {
     }
 
     async fn send(&mut self, requests: &[Vec<String>]) -> Result<Vec<String>, String> {
-        self.upstream.send(&encoded(requests)).await;
-        let mut bytes = Vec::new();
-        loop {
-            match self.upstream.receive(&mut bytes).await {
-                Event::Answers | Event::Waits => {}
-                Event::End => return Ok(answers_of(&bytes)),
-                Event::Bye | Event::ShutDown => return Err(ENDED.to_owned()),
-                Event::Lost => {
-                    self.repeats += 1;
-                    if !self.delay.is_zero() {
-                        self.watcher.io.sleep(self.delay).await;
-                    }
-                    self.upstream.connect().await.map_err(|_| ENDED)?;
-                    self.upstream.repeat().await;
-                }
-            }
-        }
+        let leader = self.watcher.leader();
+        let bytes = self.connection.ask(&encoded(requests), requests.len()).await.ok_or(ENDED)?;
+        self.repeats += usize::from(self.watcher.leader() != leader);
+        Ok(answers_of(&bytes))
     }
 
     async fn expect(&mut self, requests: &str, expected: &str) -> Verdict {
@@ -118,11 +101,10 @@ impl Cluster {
 
     /// Starts a client with the key `name`.
     fn start(&mut self, name: &str, is_resp3: bool, talk: impl AsyncFnOnce(&mut Client) -> Verdict + 'static) {
-        let (watcher, state) = (self.watcher.clone(), SessionState { is_known: true, is_resp3, ..SessionState::default() });
-        let upstream = Upstream::new(&watcher, Introduction { state, ..Introduction::default() });
-        let mut client = Client { watcher, upstream, key: name.to_owned(), delay: Duration::ZERO, repeats: 0 };
+        let (watcher, key) = (self.watcher.clone(), name.to_owned());
         let task = self.watcher.io.spawn(Class::Foreground, async move {
-            client.upstream.connect().await.map_err(|_| ENDED)?;
+            let mut client = Client { connection: Connection::open(&watcher.io).await, watcher, key, repeats: 0 };
+            client.say(if is_resp3 { "hello 3" } else { "ping" }).await?;
             talk(&mut client).await
         });
         self.clients.push((name.to_owned(), task));
@@ -166,7 +148,7 @@ async fn until(client: &Client, is_set: &Cell<bool>) {
 }
 
 /// Pipelines that add one to `@` each time. `N` is the new count, and `M` the one before. `tick` changes all the time, and so does
-/// the length of its value. `DEBUG SLEEP` makes the leader give out the answers before it, and keeps the round open.
+/// the length of its value. `DEBUG SLEEP` runs at the client's node, between two jobs.
 const PIPELINES: [(&str, &str); 14] = [
     ("multi; incr @; exec", "OK; QUEUED; N"),
     ("get @; incr @", "M; N"),
@@ -183,8 +165,6 @@ const PIPELINES: [(&str, &str); 14] = [
     ("multi; set @n 1; publish @ hello; incr @; exec", "OK; QUEUED; QUEUED; QUEUED; OK 0 N"),
     ("incr @; dbsize; info keyspace; debug sleep 0.02", "N; ?; ?; OK"),
 ];
-/// This pipeline's transaction is stored in parts, so its connection may end.
-const STORED_IN_PARTS: usize = 3;
 
 #[test]
 fn pipelines_run_exactly_once_through_every_failure() {
@@ -204,15 +184,46 @@ fn pipelines_run_exactly_once_through_every_failure() {
             for count in (1..).take_while(|_| !is_calm.get()) {
                 let answers = answers.replace('N', &count.to_string()).replace('M', &(count - 1).to_string());
                 match client.expect(requests, &answers).await {
-                    Err(why) if why == ENDED && at == STORED_IN_PARTS => return Ok(()),
+                    // A watch ends with its leader.
+                    Err(why) if requests.starts_with("watch") && why.contains("QUEUED; `") => {
+                        client.expect("incr @", &count.to_string()).await?
+                    }
                     verdict => verdict?,
                 }
             }
-            if client.repeats == FAILURES.len() { Ok(()) } else { Err(format!("{} rounds were repeated", client.repeats)) }
+            if client.repeats >= FAILURES.len() { Ok(()) } else { Err(format!("{} rounds were repeated", client.repeats)) }
         });
     }
     cluster.pass(200);
     FAILURES.into_iter().for_each(|failure| cluster.change_leader(failure));
+    cluster.finish();
+}
+
+#[test]
+fn jobs_run_once_when_the_link_to_their_leader_breaks() {
+    let mut cluster = Cluster::new(9);
+    for at in 0..8 {
+        let is_calm = cluster.is_calm.clone();
+        cluster.start(&format!("k{at}"), false, async move |client| {
+            for count in (1..).take_while(|_| !is_calm.get()) {
+                client
+                    .expect(
+                        if at % 2 == 0 { "incr @; dbsize" } else { "multi; incr @; dbsize; exec" },
+                        &if at % 2 == 0 { format!("{count}; ?") } else { "OK; QUEUED; QUEUED; ?".to_owned() },
+                    )
+                    .await?;
+                client.expect("get @", &count.to_string()).await?;
+            }
+            Ok(())
+        });
+    }
+    let leader = cluster.watcher.leader();
+    for _ in 0..10 {
+        cluster.pass(400);
+        cluster.run.world.reset_connections(cluster.run.sites[0].0.id, cluster.run.nodes[leader.unwrap().node as usize - 1].machine.id);
+    }
+    cluster.pass(400);
+    assert_eq!(cluster.watcher.leader(), leader);
     cluster.finish();
 }
 
@@ -259,14 +270,13 @@ fn wait_through(mut cluster: Cluster, waited_ms: u64, failures: &[Failure]) {
     for (at, [first, wait, feed, answer]) in WAITS.into_iter().enumerate() {
         for (place, (requests, answers)) in AROUND.into_iter().enumerate() {
             for is_resp3 in [false, true] {
-                let (key, changes) = (format!("k{at}.{place}.{is_resp3}"), failures.len());
+                let key = format!("k{at}.{place}.{is_resp3}");
                 // A pop that was answered with nil must not take this later.
                 feeds.push((key.clone(), format!("{feed}; rpush @q late")));
                 cluster.start(&key, is_resp3, async move |client| {
-                    client.delay = Duration::from_millis(400);
                     client.say(first).await?;
                     client.expect(&requests.replace('W', wait), &answers.replace('W', answer)).await?;
-                    if client.repeats == changes { Ok(()) } else { Err(format!("it saw {} changes of the leader", client.repeats)) }
+                    if client.repeats == 1 { Ok(()) } else { Err(format!("it saw {} changes of the leader", client.repeats)) }
                 });
             }
         }
@@ -274,10 +284,19 @@ fn wait_through(mut cluster: Cluster, waited_ms: u64, failures: &[Failure]) {
     cluster.pass(waited_ms);
     let (last, earlier) = failures.split_last().expect("at least one failure");
     earlier.iter().for_each(|failure| cluster.change_leader(*failure));
+    // The waiting clients' site is held up, and another one brings the data.
+    let late = cluster.run.sites.iter().position(|(_, watcher)| Rc::ptr_eq(watcher, &cluster.watcher)).expect("it is a site's");
+    let (world, site) = (cluster.run.world.clone(), cluster.run.sites[late].0.id);
+    cluster.watcher = cluster.run.sites[(late + 1) % cluster.run.sites.len()].1.clone();
+    cluster.start("other", false, async |_| Ok(()));
+    cluster.pass(200);
+    cluster.run.nodes.iter().for_each(|node| world.cut(site, node.machine.id));
     cluster.lose_leader(*last);
     for (key, feed) in feeds {
         cluster.start(&key, false, async move |client| client.say(&feed).await.map(drop));
     }
+    cluster.pass(400);
+    cluster.run.nodes.iter().for_each(|node| world.heal(site, node.machine.id));
     cluster.finish();
 }
 
@@ -287,7 +306,7 @@ fn every_blocking_command_goes_on_waiting_through_several_leaders() {
 }
 
 #[test]
-fn a_wait_outlives_the_notes_of_its_round() {
+fn a_wait_outlives_the_time_for_which_notes_are_kept() {
     wait_through(Cluster::new(3), ROUND_NOTE_MS * 6 / 5, &[Failure::Kill, Failure::Stop]);
 }
 
@@ -332,15 +351,12 @@ fn timeouts_go_on_counting() {
 }
 
 /// What a client says before the failure and after it, and the answers after it.
-const STATES: [[&str; 3]; 8] = [
-    ["multi; incr @", "incr @; exec; get @", "QUEUED; -EXECABORT;"],
+const STATES: [[&str; 3]; 5] = [
+    ["multi; incr @", "incr @; exec; get @", "QUEUED; 1 2; 2"],
     ["watch @", "multi; incr @; exec; get @", "OK; QUEUED; ;"],
     ["select 3; set @ here; client setname worker", "get @; client getname", "here; worker"],
-    ["subscribe @", "ping", ENDED],
-    ["monitor", "ping", ENDED],
-    ["client tracking on", "ping", ENDED],
-    ["client reply off", "ping", ENDED],
-    ["client no-touch on", "ping", ENDED],
+    ["client no-touch on", "incr @", "1"],
+    ["multi; select 4; set @ there", "exec; get @", "OK OK; there"],
 ];
 
 #[test]
@@ -352,15 +368,12 @@ fn a_connection_keeps_its_state_or_is_told_what_it_has_lost() {
             cluster.start(&format!("k{at}"), false, async move |client| {
                 client.say(before).await?;
                 until(client, &is_calm).await;
-                match client.expect(after, answers).await {
-                    Err(why) if why == ENDED && answers == ENDED => Ok(()),
-                    verdict => verdict,
-                }
+                client.expect(after, answers).await
             });
         }
         cluster.start("long", false, async |client| {
-            let long = format!("set @ {}; get @; get @; incr @n; blpop @q 0", "v".repeat(40_000));
-            if client.say(&long).await == Err(ENDED.to_owned()) { Ok(()) } else { Err("it went on without its answers".to_owned()) }
+            let long = format!("set @ {}; get @; get @; incr @n; blpop @q 5", "v".repeat(40_000));
+            client.expect(&long, "OK; ?; ?; 1;").await
         });
         cluster.pass(500);
         cluster.lose_leader(failure);

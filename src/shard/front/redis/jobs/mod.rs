@@ -1,0 +1,112 @@
+//! Jobs: how the commands of a client reach the leader of a partition. The client's state stays with its connection.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `frames` | what goes over a lane, and its bytes |
+//! | `lanes` | the sender: it finds the leader, and sends open jobs again after a failover |
+//! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
+//! | `together` | crossing commands of several jobs share their locks and one commit |
+//! | `notes` | what the log keeps, so that each job runs once |
+
+mod frames;
+pub mod lanes;
+mod notes;
+pub(crate) mod running;
+pub mod serve;
+mod together;
+
+use ringkv_acl::UserId;
+use ringkv_base::time::Mono;
+use ringkv_command::table::{Flag, How, Server};
+use ringkv_io::Boxed;
+use ringkv_keyspace::forwarded::Replies;
+use ringkv_keyspace::unattended::Forwarded;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::Args;
+
+/// Commands of one client, which run in their order. A blocking command has a job of its own.
+#[derive(Default)]
+pub struct Job {
+    pub commands: Forwarded,
+    pub caller: Caller,
+}
+
+/// What a partition must know of the client.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Caller {
+    pub id: u64,
+    pub user: UserId,
+    /// It has sent CLIENT TRACKING. The flag says whether it caches what these commands read.
+    pub tracking: Option<bool>,
+    /// For WATCH and EXEC: the name of its watch, and how many keys that has so far.
+    pub watch: Option<(u64, usize)>,
+    /// See `Port::Slots`.
+    pub slots_node: Option<u64>,
+    /// The command has blocked before, and times out after this long.
+    pub left_ms: Option<u64>,
+    /// A native call blocks no longer than this.
+    pub patience_ms: Option<u64>,
+}
+
+/// The replies to the first commands of a job. The others have not run.
+#[derive(Default)]
+pub struct Answered {
+    pub replies: Replies,
+    /// How long those commands took that `Replies::times` does not name.
+    pub shared_ns: u64,
+    pub hits: u64,
+    pub misses: u64,
+    /// All that the client caches is void.
+    pub voids_cache: bool,
+    /// The client's connection ends behind the replies.
+    pub closes: bool,
+}
+
+/// Why a job has no replies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unanswered {
+    /// It has had no effect. This is the error reply.
+    Refused(String),
+    /// Nobody knows whether it has run.
+    Unknown,
+}
+
+pub type Outcome = Result<Answered, Unanswered>;
+
+/// Why a blocking job is to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cancel {
+    Gone,
+    /// CLIENT UNBLOCK.
+    Timeout,
+    Error,
+}
+
+impl Job {
+    /// Whether it may run twice.
+    pub(crate) fn only_reads(&self) -> bool {
+        self.commands.rows.iter().all(|row| row.has_flag(Flag::ReadOnly) || matches!(row.how, How::Own(Server::Info)))
+    }
+}
+
+/// The job that a client without a socket stands for.
+pub(crate) trait JobOutput {
+    /// See `Forwarded::sees_newest`.
+    fn sees_newest(&self) -> bool;
+    /// Appends a part of the next reply.
+    fn give(&self, receipt: Receipt, bytes: &mut Vec<u8>);
+    /// Notes the commands that are through. Call it in the turn of their last write.
+    fn note_replies(&self);
+    /// The same for a blocked command that is served.
+    fn note_served(&self, reply: &[u8]);
+    /// A command has written or is about to, and its reply is not known yet.
+    fn note_doubt(&self);
+    /// See `Answered::voids_cache`.
+    fn void_cache(&self);
+    /// Passes on a `Cancel` that came before the command blocked.
+    fn apply_cancel(&self);
+    /// Tells the sender again and again that the job blocks. The ids in `words` depend on `seen`. It returns when the job is served.
+    fn keep_telling_wait<'a>(&'a self, seen: Receipt, until: Mono, words: Option<Args<'a>>) -> Boxed<'a, ()>;
+    /// Sends bytes of an export, and waits until the sender has taken them. False: the client has gone.
+    fn send_piece(&self, bytes: Vec<u8>) -> Boxed<'_, bool>;
+}
