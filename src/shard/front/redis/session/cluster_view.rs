@@ -1,5 +1,4 @@
-//! A client of Redis Cluster. Its session is an ordinary one, but for the commands here. In a cluster it logs in and asks for the slots at
-//! its own node, so that needs no leader. Then `relay` takes over, and sends it `MOVED`.
+//! A client of Redis Cluster. Its session is an ordinary one, but for the commands here. `moved` redirects it.
 
 use super::Session;
 use super::access::Access;
