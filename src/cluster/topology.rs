@@ -114,6 +114,8 @@ pub enum Change {
     /// What has not moved stays where it is: who was to leave remains, and who joined remains with what it has got. A new weight stays, and
     /// counts from the next change on.
     Cancel,
+    /// The same, but the joining node remains even without a vnode.
+    CancelKeepingNewcomer,
 }
 
 /// A change with what its author believes.
@@ -432,8 +434,9 @@ impl Topology {
             Change::Relocate { node, native, gossip, cores } => next.relocate(*node, (native, gossip), *cores)?,
             Change::Found if self.is_founded() => return Err(Refused::Founded),
             Change::Found => {}
-            Change::Cancel if self.pending.is_empty() => return Err(Refused::NothingPending),
-            Change::Cancel => next.cancel(),
+            Change::Cancel | Change::CancelKeepingNewcomer if self.pending.is_empty() => return Err(Refused::NothingPending),
+            Change::Cancel => next.cancel(false),
+            Change::CancelKeepingNewcomer => next.cancel(true),
             _ if !self.pending.is_empty() => return Err(Refused::MovePending { vnodes: self.pending.len() }),
             Change::Factor { .. } if !self.is_founded() => return Err(Refused::NotFounded),
             Change::Factor { rf } if !RFS.contains(rf) || self.has_factor(*rf) => return Err(Refused::Factor { rf: *rf }),
@@ -548,7 +551,7 @@ impl Topology {
         Ok(())
     }
 
-    fn cancel(&mut self) {
+    fn cancel(&mut self, keeps_newcomer: bool) {
         for (vnode, _) in std::mem::take(&mut self.pending) {
             self.since[vnode as usize] = self.epoch;
         }
@@ -556,7 +559,7 @@ impl Topology {
         let owning = self.owning();
         for (node, owns) in self.nodes.iter_mut().zip(owning) {
             node.state = match node.state {
-                NodeState::Joining if !owns => NodeState::Leaving,
+                NodeState::Joining if !owns && !keeps_newcomer => NodeState::Leaving,
                 _ => NodeState::Member,
             };
         }

@@ -360,6 +360,11 @@ impl LeaderWatcher {
         self.heard.get().said.get(&node).cloned().flatten()
     }
 
+    /// Whether a node has a log of the group. None: it does not answer.
+    pub fn has_data_at(&self, node: u64) -> Option<bool> {
+        Some(self.said_by(node)?.ok()?.has_data())
+    }
+
     fn is_missing(&self, node: u64) -> bool {
         matches!(self.said_by(node), Some(Err(_)))
     }
@@ -456,6 +461,11 @@ impl LeaderWatcher {
         !has_data && self.nodes.placement().is_none_or(|placement| placement.most_owners(is_empty))
     }
 
+    /// Whether some replica has the voters that `placement` is on its way to.
+    pub fn has_new_voters(&self, placement: &Placement) -> bool {
+        self.heard.get().said.values().flatten().flatten().any(|status| status.settled_epoch >= placement.since)
+    }
+
     /// Whether the databases' vnode may flip: the group has the members that `placement` is on its way to, or there is no group.
     pub fn has_moved(self: &Rc<LeaderWatcher>, placement: &Placement) -> bool {
         self.begin();
@@ -465,7 +475,7 @@ impl LeaderWatcher {
         let said = &self.heard.get().said;
         // A replica that does not know of the move yet may still found the group.
         let stays_unfounded = self.is_unfounded() && said.values().flatten().flatten().all(|status| status.epoch >= placement.since);
-        have_all && said.values().flatten().flatten().any(is_settled) || stays_unfounded
+        have_all && self.has_new_voters(placement) || stays_unfounded
     }
 
     /// Why there is no leader, for people.

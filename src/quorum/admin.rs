@@ -7,11 +7,13 @@ use ringkv_base::limits::{LINK_CONNECT_MS_MAX, RF_DEFAULT, WORDS_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::takeover::Move;
-use ringkv_cluster::topology::{Change, NodeSpec, Proposal, Refused, Topology};
+use ringkv_cluster::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Topology};
 use ringkv_cluster::words::{Asked, Candidate, Words};
 use ringkv_cluster::{majorities, takeover, topology_codec, words};
+use ringkv_io::signal::all;
 use ringkv_io::tls::NodeTls;
 use ringkv_io::{Class, SocketAddr, within};
+use ringkv_peers::bridge::name_of;
 use ringkv_peers::links::At;
 use ringkv_runtime::mailbox::{Mail, ROOM_EVERY};
 use ringkv_runtime::ticket::Ticket;
@@ -28,6 +30,12 @@ use std::time::Duration;
 const TRIED_EVERY: Duration = Duration::from_millis(10);
 /// How long a member may take for a change that was handed to it.
 const HANDED_MAX: Duration = Duration::from_secs(12);
+/// How long a cancel waits to hear the replicas of groups.
+const GROUPS_HEARD_MAX: Duration = Duration::from_secs(2);
+
+fn newcomer_of(topology: &Topology) -> Option<u64> {
+    topology.nodes().iter().find(|node| node.state == NodeState::Joining).map(|node| node.spec.id)
+}
 /// How often a node asks to be let in.
 const ASK_IN_EVERY: Duration = Duration::from_millis(500);
 
@@ -138,7 +146,7 @@ impl Cluster {
     async fn make_change(self: &Rc<Cluster>, topology: &Topology, asked: Asked, deadline: Mono) -> Result<String, String> {
         let is_cancel = asked == Asked::Cancel;
         self.try_all(topology).await;
-        let change = self.change(asked)?;
+        let change = if is_cancel { self.way_to_cancel(topology).await? } else { self.change(asked)? };
         let loses = words::loses(topology, &change);
         // Nothing else is cancelled than what was under way when it was asked for.
         let meant: Vec<Move> = takeover::moves(topology).collect();
@@ -154,10 +162,41 @@ impl Cluster {
         let after = self.propose(change, deadline).await?;
         let moving = after.moving().len();
         Ok(match moving {
-            _ if is_cancel => format!("epoch {}: what has not moved stays where it is", after.epoch()),
+            _ if is_cancel => {
+                let kept = newcomer_of(topology).filter(|node| after.index_of(*node).is_some());
+                let kept = kept.map(|node| format!("; node {node} has data and stays a member until `cluster leave {node}`"));
+                format!("epoch {}: what has not moved stays where it is{}", after.epoch(), kept.unwrap_or_default())
+            }
             0 => format!("epoch {}: done, nothing has to move", after.epoch()),
             _ => format!("epoch {}: {moving} vnodes move; `cluster status` shows how far they are{loses}", after.epoch()),
         })
+    }
+
+    /// A group changes its voters before its vnode flips. So a joining node that owns nothing may have a vote that its group needs.
+    async fn way_to_cancel(&self, topology: &Topology) -> Result<Change, String> {
+        let Some((first, newcomer)) = self.watcher.as_ref().zip(newcomer_of(topology)) else {
+            return Ok(Change::Cancel);
+        };
+        self.io.within(GROUPS_HEARD_MAX, first.hear_all()).await;
+        let mut watchers = [first.others(), vec![first.clone()]].concat();
+        watchers.retain(|watcher| watcher.nodes.placement().is_some_and(|it| it.newcomers().any(|node| node == newcomer)));
+        self.io.within(GROUPS_HEARD_MAX, all(watchers.iter().map(|watcher| watcher.hear_all()).collect())).await;
+        if watchers.iter().any(|watcher| watcher.has_data_at(newcomer) == Some(true)) {
+            return Ok(Change::CancelKeepingNewcomer);
+        }
+        for watcher in watchers.iter().filter(|it| !it.is_unfounded() && it.has_data_at(newcomer).is_none()) {
+            let placement = watcher.nodes.placement().filter(|it| watcher.leader().is_none() || watcher.has_new_voters(it));
+            if let Some(down) =
+                placement.and_then(|it| it.destination.iter().copied().find(|node| *node != newcomer && !self.is_alive(*node)))
+            {
+                let name = name_of(watcher.group());
+                return Err(format!(
+                    "refused: nodes {down}, {newcomer} are down, and this change could leave {name} without a live majority; start one of \
+                     them again first"
+                ));
+            }
+        }
+        Ok(Change::Cancel)
     }
 
     /// Finds out which nodes answer. Who has just started takes the others for alive, and the dead among them, too.

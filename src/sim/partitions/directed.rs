@@ -10,7 +10,7 @@ use ringkv_client::{Answer, ClientError, Data};
 use ringkv_cluster::topology::Topology;
 use ringkv_io::sim::{Faults, MachineId};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, Io};
+use ringkv_io::{Class, Io, Task};
 use ringkv_wire::command::{Command, Level, LevelsAsked};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -123,9 +123,8 @@ impl Directed {
 
     /// Runs a conversation with a node to its end.
     fn talk<T: 'static>(&self, node: usize, talk: impl AsyncFnOnce(&mut Quiet) -> Result<T, String> + 'static) -> Result<T, String> {
-        let (io, node) = (self.io.clone(), address(self.machine(node)));
-        let task = self.io.spawn(Class::Foreground, async move { talk(&mut Quiet::open(io, node).await?).await });
-        self.run.world.wake(self.clients, 0);
+        let node = address(self.machine(node));
+        let task = self.spawn(async move |io| talk(&mut Quiet::open(io, node).await?).await);
         self.run.world.run_until(Duration::from_secs(60), || task.is_done());
         task.take_result().expect("a node answers in time")
     }
@@ -139,21 +138,31 @@ impl Directed {
         })
     }
 
+    /// Starts a task on the machine of the clients.
+    pub(super) fn spawn<T: 'static>(&self, work: impl AsyncFnOnce(Io) -> T + 'static) -> Task<T> {
+        let io = self.io.clone();
+        let task = self.io.spawn(Class::Foreground, async move { work(io).await });
+        self.run.world.wake(self.clients, 0);
+        task
+    }
+
     /// Sends a command, and does not wait for it.
     pub(super) fn begin_call(&self, node: usize, words: Vec<String>) {
-        let (io, node) = (self.io.clone(), address(self.machine(node)));
-        drop(self.io.spawn(Class::Foreground, async move { call(&mut Quiet::open(io, node).await?, &words).await }));
-        self.run.world.wake(self.clients, 0);
+        let node = address(self.machine(node));
+        drop(self.spawn(async move |io| call(&mut Quiet::open(io, node).await?, &words).await));
     }
 
     /// The answer to `ringkv cluster WORDS`.
     pub(super) fn order(&self, node: usize, words: &str) -> String {
+        self.try_order(node, words).unwrap()
+    }
+
+    pub(super) fn try_order(&self, node: usize, words: &str) -> Result<String, String> {
         let words = words.to_owned();
-        let said = self.talk(node, async move |quiet| match quiet.ask(0, Command::Cluster { words: &words }).await? {
+        self.talk(node, async move |quiet| match quiet.ask(0, Command::Cluster { words: &words }).await? {
             Ok(Answer::Text(text)) => Ok(text),
             other => Err(format!("{other:?}")),
-        });
-        said.unwrap()
+        })
     }
 
     /// Starts a client at a node. It pauses between two writes.

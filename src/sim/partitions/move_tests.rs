@@ -116,6 +116,29 @@ fn a_partition_moves_although_a_node_restarts_during_the_copy() {
     }
 }
 
+/// The newcomer gets its votes before any vnode flips. With a dead owner, its groups have no majority without it.
+#[test]
+fn a_cancelled_join_takes_no_majority_from_a_group() {
+    let mut cluster = Directed::new(3, 1);
+    cluster.run.start(NEW);
+    cluster.kill(OLD);
+    cluster.pass(3);
+    cluster.order(0, &join_words(&cluster.run.specs[NEW]));
+    // The newcomer gets no plain data, so no vnode flips.
+    cluster.run.world.cut(cluster.machine(NEW), cluster.machine(0));
+    cluster.pass(3);
+    assert!(cluster.order(0, "status").contains("moving: 0 of"));
+    assert!(cluster.try_order(0, "cancel").unwrap_err().contains("nodes 3, 4 are down"));
+    assert!(cluster.order(1, "cancel").contains("node 4 has data and stays"));
+    cluster.run.world.heal(cluster.machine(NEW), cluster.machine(0));
+    cluster.pass(10);
+    cluster.order(1, "leave 4");
+    await_rest(&cluster);
+    for key in keys() {
+        assert_eq!(cluster.call(0, None, &["incr", &key]), Ok(Data::Number(1)));
+    }
+}
+
 const STALLED: &str = "no progress";
 
 #[test]
