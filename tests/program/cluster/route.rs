@@ -40,11 +40,11 @@ fn only_a_writer_ends_a_watch(cluster: &Cluster, _: u32) -> Scene {
     for at in 0..12 {
         expect(&mut client, &format!("watch w{at}"), "+OK")?;
         expect(&mut client, &format!("watch v{at}"), "+OK")?;
-        expect(&mut client, &format!("set blob {}", "v".repeat(400_000)), "+OK")?;
+        expect(&mut client, &format!("*3\r\n$3\r\nset\r\n$4\r\nblob\r\n$400000\r\n{}", "v".repeat(400_000)), "+OK")?;
         expect(&mut client, "script exists none", "[:0]")?;
         expect(&mut other, &format!("set {}{at} 1", if at % 2 == 0 { "u" } else { "v" }), "+OK")?;
         ["multi", "set x 1", "echo between", "get x"].iter().try_for_each(|line| expect(&mut client, line, "+"))?;
-        expect(&mut client, "exec", if at % 2 == 0 { "[+OK between 1]" } else { "nil" })?;
+        expect(&mut client, "exec", if at % 2 == 0 { "[+OK between 1]" } else { "*-1" })?;
     }
     Ok(())
 }

@@ -23,6 +23,7 @@ use ringkv_keyspace::program::{Program, Step};
 use ringkv_keyspace::run::{CLUSTER_DOWN, is_nothing};
 use ringkv_keyspace::watchers::Touched;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::refusals::Reason;
 use ringkv_wire::reply::reply_len;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::rc::Rc;
@@ -105,11 +106,12 @@ impl CommandRunner {
         // An error would say that the command has not happened.
         let Unanswered::Refused(text) = why else { return self.output.end = Some(End::Done) };
         self.output.answer().error(text);
-        self.end_if_refused_whole();
+        self.note_refusal();
     }
 
-    /// A client whose whole database has no leader is disconnected, because it may find one through another node.
-    fn end_if_refused_whole(&mut self) {
+    /// Counts a refusal. A client whose whole database has no leader is disconnected, because it may find one through another node.
+    fn note_refusal(&mut self) {
+        self.redis.common.stats.refusals.add(Reason::NoLeader);
         let About { database, reads_anywhere, port, .. } = *self.client.about.borrow();
         if !reads_anywhere
             && !port.is_for_cluster_clients()
@@ -137,7 +139,7 @@ impl Session {
         let is_transaction = self.transaction.is_open() || matches!(row.how, How::Own(Server::Multi | Server::Watch | Server::Unwatch));
         if !self.is_admitted() && !is_transaction {
             self.refuse(&format!("{CLUSTER_DOWN}{}", watcher.trouble()));
-            self.executor.end_if_refused_whole();
+            self.executor.note_refusal();
             return false;
         }
         true
