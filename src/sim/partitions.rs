@@ -14,6 +14,8 @@ mod lock_tests;
 #[cfg(test)]
 mod move_tests;
 #[cfg(test)]
+mod pipeline_tests;
+#[cfg(test)]
 mod sick_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};

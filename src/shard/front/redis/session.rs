@@ -64,6 +64,7 @@ use ringkv_command::docs::help;
 use ringkv_command::streams;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
+use ringkv_io::signal::either;
 use ringkv_io::{Io, Socket};
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::figures::Count;
@@ -366,6 +367,11 @@ impl Session {
                 chunk.len()
             }
         };
+        if self.access.has_databases_elsewhere {
+            // A round may take a commit, so it gets all requests that have arrived.
+            either(self.client.conn.take_in(&mut self.blocking.behind.bytes, plan::BYTES_MAX), async {}).await;
+            self.take_input_behind(reader);
+        }
         let (redis, client) = (&self.redis, &self.client);
         client.conn.has_heard.set(true);
         client.asked.set(redis.common.io.now());

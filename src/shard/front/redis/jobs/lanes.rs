@@ -12,6 +12,7 @@ use ringkv_command::words::row_of;
 use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Io};
 use ringkv_keyspace::follower::Follower;
+use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::outgoing::{Outgoing, put_message, receive_message};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
@@ -67,6 +68,8 @@ struct State {
     tries: usize,
     cancel: Option<Cancel>,
     piece: Option<Vec<u8>>,
+    /// See `Lane::keep_replies`.
+    kept: Option<Box<Replies>>,
     outcome: Option<Outcome>,
 }
 
@@ -204,8 +207,8 @@ impl Lanes {
     pub fn send(self: &Rc<Lanes>, group: GroupId, job: Rc<Job>) -> Rc<Sent> {
         let lane = self.lane(group, job.caller.watch.is_none() && job.commands.program.word_bytes() > ROUND_BYTES_MAX);
         lane.last_number.update(|last| last + 1);
-        let (last, earlier, wait, tries, cancel, piece, outcome) = Default::default();
-        let state = RefCell::new(State { job, since: self.watcher.io.now(), last, earlier, wait, tries, cancel, piece, outcome });
+        let (last, earlier, wait, tries, cancel, piece, kept, outcome) = Default::default();
+        let state = RefCell::new(State { job, since: self.watcher.io.now(), last, earlier, wait, tries, cancel, piece, kept, outcome });
         let sent = Rc::new(Sent { lane: Rc::downgrade(&lane), number: lane.last_number.get(), state, changed: Signal::new() });
         lane.open.borrow_mut().insert(sent.number, sent.clone());
         lane.open_max.update(|max| max.max(lane.open.borrow().len()));
@@ -273,12 +276,27 @@ impl Lane {
         Some(())
     }
 
+    /// Takes the replies of a leader on this core before they are committed. Its note has empty ones, which say how many of them count.
+    pub(super) fn keep_replies(&self, number: u64, ends: &[usize], bytes: &[u8]) {
+        if let Some(sent) = self.open.borrow().get(&number) {
+            sent.state.borrow_mut().kept = Some(Box::new(Replies { ends: ends.into(), bytes: bytes.into(), ..Replies::default() }));
+        }
+    }
+
     /// None: the message is about no open job.
     pub(super) fn hear(&self, message: FromLeader) -> Option<()> {
         let sent = |number| self.open.borrow().get(&number).cloned().inspect(|sent: &Rc<Sent>| sent.changed.raise());
         match message {
-            FromLeader::Done { number, answered } => {
+            FromLeader::Done { number, mut answered } => {
                 self.acknowledged.update(|count| count + 1);
+                if answered.replies.ends.last() == Some(&0)
+                    && !answered.closes
+                    && let Some(mut kept) = sent(number)?.state.borrow_mut().kept.take()
+                {
+                    kept.ends.truncate(answered.replies.ends.len());
+                    kept.bytes.truncate(kept.ends.last().copied().unwrap_or(0));
+                    answered.replies = *kept;
+                }
                 self.end(number, Ok(answered))?;
             }
             FromLeader::InDoubt { number } => self.end(number, Err(Unanswered::Unknown))?,

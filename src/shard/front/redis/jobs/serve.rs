@@ -25,6 +25,7 @@ use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::receipt::Receipt;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ use std::time::Duration;
 const UNSENT_BYTES_MAX: usize = 4 << 20;
 /// A job ends early once its replies have so many bytes. Its session sends the rest again.
 const REPLIES_BYTES_MAX: usize = 256 * 1024;
+/// Replies of this size stay out of the log if their sender is on this core.
+const KEPT_BYTES: Range<usize> = 512..2 * REPLIES_BYTES_MAX;
 const AT_WORK_PAUSE: Duration = Duration::from_millis(5);
 
 /// How far a job has got.
@@ -45,10 +48,11 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Whether no further command of the job runs. The replies up to a write must fit into a note.
-    pub(super) fn is_over(&self, job: &Job) -> bool {
+    /// Whether no further command of the job runs. The replies up to a write must fit into a note, unless the sender keeps them.
+    fn is_over(&self, job: &Job, are_kept: bool) -> bool {
         let replies = &self.answered.replies;
-        let bytes_max = |row: &CommandSpec| if row.has_flag(Flag::ReadOnly) { REPLIES_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX / 2 };
+        let bytes_max =
+            |row: &CommandSpec| if are_kept || row.has_flag(Flag::ReadOnly) { REPLIES_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX / 2 };
         self.answered.closes || job.commands.rows.get(replies.ends.len()).is_none_or(|row| replies.bytes.len() >= bytes_max(row))
     }
 }
@@ -242,7 +246,7 @@ impl Guest {
     /// Runs the next commands of a job, as long as they wait for nothing.
     pub(super) fn run_from_memory(self: &Rc<Guest>, shard: &Shard, number: u64, job: &Job, progress: &mut Progress) -> Result<(), Halt> {
         let (redis, io, engine) = (&shard.redis, &shard.common.io, &shard.common.engine);
-        if progress.is_over(job) {
+        if progress.is_over(job, self.lane.is_some()) {
             return Ok(());
         }
         let is_plain = job.caller.tracking.is_none() && job.caller.watch.is_none();
@@ -255,7 +259,7 @@ impl Guest {
             if engine.last() != last {
                 written = Some(replies.ends.len());
             }
-            if ran.is_err() || progress.is_over(job) {
+            if ran.is_err() || progress.is_over(job, self.lane.is_some()) {
                 break ran;
             }
             if io.slice_is_over() {
@@ -276,6 +280,13 @@ impl Guest {
     pub(super) fn note(self: &Rc<Guest>, shard: &Shard, number: u64, replies: Option<(&[usize], &[u8])>) -> Rc<Slot> {
         if !self.notes.borrow().is_due() {
             shard.guests.noting.borrow_mut().push(self.clone());
+        }
+        if let Some((ends, bytes)) = replies
+            && let Some(end) = ends.last().filter(|end| KEPT_BYTES.contains(end) && !self.is_closed())
+            && let Some(lane) = self.lane.as_ref().and_then(Weak::upgrade)
+        {
+            lane.keep_replies(number, ends, &bytes[..*end]);
+            return self.notes.borrow_mut().add(number, Some((&vec![0; ends.len()], b"")));
         }
         self.notes.borrow_mut().add(number, replies)
     }

@@ -8,13 +8,14 @@ use super::access::Access;
 use super::bundle::may_bundle;
 use crate::front::redis::client::Wants;
 use crate::front::redis::coordinator::{Choice, only_key};
-use ringkv_base::limits::REDIS_REQUEST_BYTES_MAX;
+use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, VNODES_MAX};
+use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_cluster::groups::{FIRST, group_of};
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_keyspace::run::Bundle;
 use ringkv_spread::PartitionId;
-use ringkv_spread::map::KeyMap;
+use ringkv_spread::map::{KeyMap, Kind, Layout};
 use ringkv_wire::reply::Batch;
 use ringkv_wire::resp::{Ahead, Args, RequestReader};
 
@@ -24,6 +25,21 @@ pub(super) const BYTES_MAX: usize = 256 * 1024;
 const CROSSING_READS_MAX: usize = 16;
 /// In the place of a partition: the client gets `MOVED`.
 pub(super) const REDIRECTED: PartitionId = PartitionId::MAX;
+
+/// Added to a group: the request goes into that group's second job, which only reads.
+pub(super) const APART: PartitionId = 1 << 15;
+/// Fewer reads before a write are not worth a job.
+const READS_APART_MIN: usize = 4;
+
+const _: () = assert!(2 * VNODES_MAX <= APART as u32, "no group has that bit");
+
+/// So many commands behind a write may go along with it.
+const ALONG_MAX: usize = 8;
+
+/// Whether a command needs no partition, but can run at one. Between the writes of a pipeline it does, or each would wait for its commit.
+fn goes_along(row: &CommandSpec) -> bool {
+    matches!(row.how, How::Own(Server::Publish | Server::Ping | Server::Echo | Server::Time))
+}
 
 /// The next round of a session.
 #[derive(Default)]
@@ -52,6 +68,26 @@ impl Round {
         let row = self.planned.last().map(|(row, _)| *row).or(last).filter(|row| row.is_named(args)).or_else(|| row_of(args))?;
         (row.takes(args.len()) && !row.has_words && access.has_rights(row, args)).then_some((row, args))
     }
+
+    /// A job's note has all replies up to its last write, so the values of reads would go into the log. But a pipeline keeps its order only
+    /// within a slot. So the reads of slots that this round of simple commands does not write get jobs of their own.
+    fn set_reads_apart(&mut self, reader: &RequestReader, layout: &Layout) {
+        let reads = |(row, _): &(&CommandSpec, PartitionId)| row.has_flag(Flag::ReadOnly);
+        if self.planned.iter().rev().skip_while(|it| reads(it)).filter(|it| reads(it)).count() < READS_APART_MIN {
+            return;
+        }
+        let (mut written, key_at) = ([0_u64; (1 << SLOT_BITS) / 64], |at| reader.args_ahead(&self.ahead, at).get(1).unwrap_or_default());
+        for at in (0..self.planned.len()).filter(|at| !reads(&self.planned[*at])) {
+            let slot = usize::from(slot_of(key_at(at)));
+            written[slot / 64] |= 1 << (slot % 64);
+        }
+        for (at, (_, group)) in self.planned.iter_mut().enumerate() {
+            let slot = usize::from(slot_of(key_at(at)));
+            if written[slot / 64] & (1 << (slot % 64)) == 0 && layout.kind_of(key_at(at)) == Kind::Spread {
+                *group |= APART;
+            }
+        }
+    }
 }
 
 impl Session {
@@ -77,7 +113,11 @@ impl Session {
         if round.is_crossing {
             self.plan_reads(reader);
         } else if is_far && !self.plan_redirections(reader) {
+            let simple = self.round.planned.len();
             while self.plan_unit(reader, map) {}
+            if let Some(map) = map.filter(|map| simple > READS_APART_MIN && simple == self.round.planned.len() && !map.is_moving()) {
+                self.round.set_reads_apart(reader, map.target());
+            }
         }
         self.round.planned.len() > usize::from(!is_far)
     }
@@ -127,7 +167,8 @@ impl Session {
             let unit = || (start..round.planned.len()).map(|at| (round.planned[at].0, reader.args_ahead(&round.ahead, at)));
             let Choice { group, is_crossing } = self.redis.choose(map, unit());
             let first = before.first().map_or(group, |(_, first)| *first);
-            let suits = (group == first || is_crossing) && before.iter().all(|(_, other)| *other == first);
+            let suits =
+                (group == first || is_crossing || goes_along(round.planned[start].0)) && before.iter().all(|(_, other)| *other == first);
             (suits && unit().all(|(row, args)| self.redirection(row, args).is_none())).then_some(first)
         });
         match group {
@@ -141,11 +182,14 @@ impl Session {
     fn read_unit(&mut self, reader: &RequestReader) -> Option<()> {
         let (round, mut is_in_multi) = (&mut self.round, false);
         loop {
-            let (row, _) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)?;
+            let (row, args) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)?;
             match row.how {
                 How::Run(_) | How::Eval if !row.has_flag(Flag::NoMulti) => {}
                 How::Own(Server::Multi) if !is_in_multi && self.transaction.watching.is_none() => is_in_multi = true,
                 How::Own(Server::Publish) if is_in_multi => {}
+                How::WaitIf(_) if !(1..args.len()).any(|at| args.is(at, "block")) => {}
+                _ if goes_along(row)
+                    && round.planned.iter().rev().take(ALONG_MAX).any(|(row, _)| row.is_write || matches!(row.how, How::Eval)) => {}
                 How::Own(Server::Exec) if is_in_multi => is_in_multi = false,
                 _ => return None,
             }
@@ -172,5 +216,29 @@ pub(super) fn spell_out(reader: &mut RequestReader) {
         arrays.bytes.extend_from_slice(&reader.rest()[reader.rest().len() - left..]);
         *reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
         reader.feed(&arrays.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkv_spread::map::Rule;
+
+    /// The positions of the requests that are set apart.
+    fn apart(lines: &str) -> Vec<usize> {
+        let (mut reader, mut round) = (RequestReader::new(BYTES_MAX), Round::default());
+        reader.feed(lines.replace(';', "\r\n").as_bytes());
+        spell_out(&mut reader);
+        while reader.look_ahead(&mut round.ahead, BYTES_MAX) {
+            round.planned.push((row_of(reader.args_ahead(&round.ahead, round.planned.len())).unwrap(), FIRST));
+        }
+        round.set_reads_apart(&reader, &Layout::plain(0).with_rule(Rule { kind: Kind::Spread, prefix: Vec::new() }, vec![300]).unwrap());
+        (0..round.planned.len()).filter(|at| round.planned[*at].1 == APART).collect()
+    }
+
+    #[test]
+    fn reads_stay_with_the_writes_of_their_slot_or_group() {
+        assert_eq!(apart("get a;get {b}1;get rq:x;get c;incr {b}2;incr rq:y;get {b}3;get a;"), [0, 3, 7]);
+        assert_eq!(apart("incr x;get a;get b;get c;get d;"), [0; 0], "reads behind the last write are in no note");
     }
 }

@@ -5,7 +5,7 @@
 use super::Session;
 use super::executor::{SessionError, Steps};
 use super::output::End;
-use super::plan::{BYTES_MAX, REDIRECTED, Round};
+use super::plan::{APART, BYTES_MAX, REDIRECTED, Round};
 use super::routing::Route;
 use crate::front::redis::client::Wants;
 use crate::front::redis::jobs::{Job, Unanswered};
@@ -176,7 +176,7 @@ impl Session {
             let caller = self.executor.caller();
             let send = |(part, commands): (Part, Forwarded)| {
                 let job = Job { commands, caller };
-                (part.partition, job.only_reads(), lanes.send(part.partition, Rc::new(job)))
+                (part.partition, job.only_reads(), lanes.send(part.partition & !APART, Rc::new(job)))
             };
             for (partition, only_reads, sent) in jobs.into_iter().map(send).collect::<Vec<_>>() {
                 if receives {
@@ -218,7 +218,7 @@ impl Session {
         let room = if wanted > 0 { self.redis.common.admit.answers.take(wanted).await } else { None };
         let (_, commands) = self.jobs_of(round, reader, (at..round.planned.len()).filter(|at| round.planned[*at].1 == partition)).remove(0);
         self.redis.profiler.settle(&self.client.meter);
-        let outcome = self.outcome_of(Rc::new(Job { commands, caller: self.executor.caller() }), Some(partition)).await;
+        let outcome = self.outcome_of(Rc::new(Job { commands, caller: self.executor.caller() }), Some(partition & !APART)).await;
         self.client.meter.begin(self.redis.common.io.now());
         let replies = outcome.map(|answered| self.executor.take_answered(answered));
         drop(room);

@@ -1,0 +1,64 @@
+//! What the pipelines of Redis clients put into the log.
+
+use super::directed::{Directed, keys};
+use crate::databases::{REDIS_PORT, Talk, encoded, lines};
+use ringkv_io::SocketAddr;
+use ringkv_io::sim::World;
+use std::time::Duration;
+
+#[test]
+fn a_deposed_leaders_own_clients_get_the_replies_that_its_notes_lack() {
+    let cluster = Directed::new(3, 1);
+    let (world, own, others) = (&cluster.run.world, cluster.machine(0), [1, 2].map(|node| cluster.machine(node)));
+    let node = SocketAddr::new(World::ip(own), REDIS_PORT);
+    drop(cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
+    cluster.pass(5);
+    let start = |key: String| {
+        cluster.spawn(async move |io| {
+            let (talk, value) = (Talk::open(&io, node).await?, |round: u32| format!("{round:0600}"));
+            talk.ask(&lines(&[&format!("mset {key} {} {key}.read same", value(0))])).await?;
+            for round in 1..10 {
+                io.sleep(Duration::from_millis(100)).await;
+                let (read, write) = (format!("get {key}.read"), format!("getset {key} {}", value(round)));
+                let answers = talk.ask(&lines(&[&read, &read, &read, &read, &write, &format!("get {key}")])).await?;
+                assert_eq!(answers.concat(), ["same", "same", "same", "same", &value(round - 1), &value(round)]);
+            }
+            Some(())
+        })
+    };
+    let clients: Vec<_> = keys().into_iter().map(start).collect();
+    world.run_for(Duration::from_millis(400));
+    // The others store the next entry, and the leader does not hear of that.
+    others.iter().for_each(|other| world.cut(*other, own));
+    world.run_for(Duration::from_millis(120));
+    others.iter().for_each(|other| world.cut(own, *other));
+    world.run_for(Duration::from_millis(1_600));
+    for other in others {
+        world.heal(own, other);
+        world.heal(other, own);
+    }
+    cluster.pass(10);
+    assert!(clients.iter().all(|client| client.take_result() == Some(Some(()))), "a client was disconnected");
+    assert!(cluster.run.figure(0, "redis_jobs_repeated_total") > 0);
+}
+
+/// Clients that multiplex one connection send this way.
+#[test]
+fn writes_that_arrive_one_by_one_share_their_commits() {
+    let cluster = Directed::new(3, 1);
+    (1..3).for_each(|node| cluster.run.world.faults(cluster.machine(node), |faults| faults.net_us = 5_000));
+    let (node, before) = (SocketAddr::new(World::ip(cluster.machine(0)), REDIS_PORT), cluster.run.figure(0, "databases_log_index"));
+    let client = cluster.spawn(async move |io| {
+        let socket = io.connect(node).await.ok()?;
+        for _ in 0..200 {
+            io.send(&socket, encoded(&lines(&["incr n", "publish news x", "ping", "xread streams none 0"]))).await.ok()?;
+            io.sleep(Duration::from_micros(200)).await;
+        }
+        io.sleep(Duration::from_secs(5)).await;
+        Talk::open(&io, node).await?.ask(&lines(&["get n"])).await
+    });
+    cluster.pass(6);
+    assert_eq!(client.take_result().flatten().unwrap(), [["200"]]);
+    let entries = cluster.run.figure(0, "databases_log_index") - before;
+    assert!((1..30).contains(&entries), "{entries}");
+}
