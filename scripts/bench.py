@@ -25,6 +25,7 @@ import bench_instructions
 import bench_larger
 import bench_overwrite
 import bench_redis
+import bench_route
 import bench_spread
 import bench_tail
 import measure
@@ -799,11 +800,11 @@ def spread_row() -> None:
     end_peers()
 
 
-GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + bench_cores.PARTS}
+GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS}
 
 
 def groups(names: list[str]) -> None:
-    """One database over the nodes of a cluster: see bench_groups.py and bench_cores.py."""
+    """One database over the nodes of a cluster: see bench_groups.py, bench_cores.py and bench_route.py."""
     def found(count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None) -> list[Node]:
         return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores).servers
 
@@ -821,7 +822,7 @@ def groups(names: list[str]) -> None:
         return statistics.median(one for one, _ in passes), statistics.median(other for _, other in passes)
 
     for name in names:
-        GROUP_PARTS[name](bench_groups.Makers(found, join, against_redis, lambda: three_redis().target, end_peers))
+        GROUP_PARTS[name](bench_groups.Makers(found, join, against_redis, three_redis, end_peers))
 
 
 def tail() -> None:

@@ -8,7 +8,8 @@
 #                                  Kvrocks), growing (resident memory while each type grows), strict (the databases of three
 #                                  nodes), tls, memcached (its port), conflicts (CRDTs and siblings), instructions (counted by valgrind),
 #                                  spread (one database on two cores), groups (one database on several nodes, some 40 minutes; its
-#                                  parts are groups-three, -growth, -scaling, -size, -simulated, -tail, -resident and -away),
+#                                  parts are groups-three, -growth, -scaling, -size, -simulated, -tail, -resident, -away,
+#                                  -masters, -unpipelined, -readonly and -queues),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #

@@ -112,7 +112,7 @@ def tail(makers: Makers) -> None:
     """The load of the row `tail`, from plain clients of one node."""
     nodes, keys = makers.found(3), bench_tail.FEW_KEYS
     spread(nodes)
-    sides = [bench_tail.fill(side, keys) for side in (side_of(nodes[0]), Side(bench_tail.PEER, makers.three_redis()))]
+    sides = [bench_tail.fill(side, keys) for side in (side_of(nodes[0]), Side(bench_tail.PEER, makers.three_redis().target))]
     for rate in (10_000, 20_000):
         rounds = [[bench_tail.one_pass(side, keys, rate, rate + number) for side in sides] for number in range(bench_tail.PASSES)]
         ours, theirs = (bench_tail.median_of(list(passes)) for passes in zip(*rounds, strict=True))

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from typing import Protocol
 
 from bench_redis import KEYS, PASSES, REQUESTS, WRITES, Server, bench
 from measure import RELEASE, Node, bounded, scaled
@@ -27,6 +28,14 @@ MASTER_CONNECTIONS = 16
 PATIENCE_SECONDS = 300
 
 
+class Peers(Protocol):
+    """Redis with two replicas."""
+
+    target: str
+
+    def cpu_seconds(self) -> float: ...
+
+
 @dataclass(frozen=True)
 class Makers:
     """What bench.py does for this row."""
@@ -37,7 +46,7 @@ class Makers:
     join: Callable[[int, Node, str], Node]
     # CPU of all servers for a SET at this node, and the same for Redis with two replicas.
     against_redis: Callable[[list[Node]], tuple[float, float]]
-    three_redis: Callable[[], str]
+    three_redis: Callable[[], Peers]
     end_peers: Callable[[], None]
 
 
@@ -211,6 +220,22 @@ def scaling(makers: Makers) -> None:
         bounded("groups", f"the busiest of {count} nodes: its share of all CPU", 100 * got[count][0] / got[count][1], unit=" %", digits=0)
 
 
+def masters(makers: Makers) -> None:
+    """Three processes on one CPU cost more than one, whatever they do. So here the same load also goes to three lone nodes."""
+    nodes, flags = makers.found(3), (*FLAGS, "--memory", MEMORY, "--spin-us", "0", "--redis-cluster-database", "0")
+    lone = [Node(f"bench-cluster-{number}", *flags, fresh=True) for number in (4, 5, 6)]
+    spread(nodes)
+    time.sleep(IDLE_SECONDS / 2)
+    for side in (nodes, lone):
+        as_cluster_clients(side, WRITES["SET"], 3 * KEYS)
+    time.sleep(IDLE_SECONDS)
+    rounds = [[sum(as_cluster_clients(side, GET, 2 * REQUESTS)) for side in (nodes, lone)] for _ in range(3 * PASSES)]
+    ratio, one, two = statistics.median_low((one / two, one, two) for one, two in rounds)
+    bounded("groups", f"P=16, cluster clients, GET: CPU over three lone nodes' ({one:.1f} and {two:.1f} µs)", ratio, high=1.2, unit=" ×")
+    for node in nodes + lone:
+        node.kill()
+
+
 def growth(makers: Makers) -> None:
     nodes = makers.found(3)
     keys = spread(nodes)
@@ -239,4 +264,4 @@ def three(makers: Makers) -> None:
         node.kill()
 
 
-PARTS: list[Callable[[Makers], None]] = [three, growth, scaling]
+PARTS: list[Callable[[Makers], None]] = [three, masters, growth, scaling]

@@ -1,21 +1,19 @@
 """The row `spread` of scripts/bench.sh: one database on two cores, beside redis-server and beside a database that is not spread.
 
 On a machine with two CPUs the load shares one of them with the node. CPU time is comparable there, but rates and waits are not what
-a larger machine gives. The queues are installed from PyPI and npm into the folder of the figures.
+a larger machine gives.
 """
 
 from __future__ import annotations
 
 import socket
-import statistics
 import subprocess
-import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 
+import bench_queues
 from bench_redis import KEYS, REQUESTS, Server, bench, race
-from measure import CPUS, RELEASE, WORK, Missing, Node, bounded, scaled
+from measure import CPUS, RELEASE, Missing, Node, bounded, scaled
 
 MOVED_KEYS = scaled(10_000_000, 100_000)
 TRANSFER = "redis.call('decrby', KEYS[1], 1) return redis.call('incrby', KEYS[2], 1)"
@@ -27,26 +25,6 @@ COSTS = {
     "MSET of 10 keys": ("mset" + 10 * " key:__rand_int__ __data__", 2.0, 10),
     "a transfer in Lua": (f'eval "{TRANSFER}" 2 account:__rand_int__ account:__rand_int__', 3.0, 10),
 }
-# Each takes a port, and prints jobs a second.
-RQ = """
-import sys, time, redis, rq
-queue = rq.Queue(connection=redis.Redis("127.0.0.1", int(sys.argv[1])))
-began = time.monotonic()
-for _ in range(300):
-    queue.enqueue("os.getpid")
-rq.SimpleWorker([queue], connection=queue.connection).work(burst=True, logging_level="ERROR")
-assert queue.count == 0 and queue.failed_job_registry.count == 0
-print(300 / (time.monotonic() - began))
-"""
-BULLMQ = """
-const { Queue, Worker } = require("bullmq");
-const connection = { host: "127.0.0.1", port: Number(process.argv[1]) }, jobs = 5000, began = Date.now();
-let done = 0;
-new Worker("mail", async () => {}, { connection, concurrency: 50 }).on("completed", () => {
-    if (++done === jobs) { console.log(1000 * jobs / (Date.now() - began)); process.exit(0); }
-});
-new Queue("mail", { connection }).addBulk(Array.from({ length: jobs }, (_, at) => ({ name: "send", data: { at } })));
-"""
 
 
 def start(name: str, *flags: str) -> Node:
@@ -75,18 +53,8 @@ def costs(redis: Server) -> None:
 
 
 def queues() -> None:
-    folder = Path(WORK, "queues").absolute()
-    if not (folder / "node_modules").exists():
-        subprocess.run([sys.executable, "-m", "venv", folder], check=True)
-        subprocess.run([folder / "bin/pip", "install", "--quiet", "rq"], check=True, capture_output=True)
-        subprocess.run(["npm", "install", "--silent", "--prefix", folder, "bullmq", "ioredis"], check=True)
     nodes = [start("bench-redis", "--spread", "0"), start("bench-cpu")]
-    for name, program in {"BullMQ": ["node", "-e", BULLMQ], "RQ": [str(folder / "bin/python"), "-c", RQ]}.items():
-        ratios = []
-        for _ in range(5):
-            spread, plain = (float(subprocess.check_output([*program, str(node.redis_port)], cwd=folder, timeout=300)) for node in nodes)
-            ratios.append(spread / plain)
-        bounded("spread", f"{name}, jobs a second: spread over not spread", statistics.median(ratios), low=0.9)
+    bench_queues.compare("spread", ["BullMQ", "RQ"], (nodes[0].redis_port, 0), (nodes[1].redis_port, 0), 0.9)
     for node in nodes:
         node.kill()
 

@@ -1,0 +1,103 @@
+"""Parts of the row `groups` of scripts/bench.sh: what ordinary applications cost on three nodes. They know one node, and do not pipeline.
+
+The peer is Redis with two replicas and `appendfsync always`. It does not wait for its replicas here, so it promises less.
+"""
+
+from __future__ import annotations
+
+import random
+import statistics
+import subprocess
+import time
+from collections.abc import Callable
+
+import bench_queues
+from bench_groups import FLAGS, IDLE_SECONDS, MEMORY, Client, Makers, cpu_of, spread
+from bench_redis import PASSES, REQUESTS, Server, bench
+from bench_spread import TRANSFER
+from measure import RELEASE, Node, bounded
+
+KEYS = 50_000
+LIMITER = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('pexpire', KEYS[1], 60000) end return n"
+# The command, its goal, and by how much it gets fewer requests.
+COSTS = {
+    "SET": ("set key:__rand_int__ __data__", 1.5, 10),
+    "GET": ("get key:__rand_int__", 1.3, 5),
+    "MGET of 10": ("mget" + 10 * " key:__rand_int__", 2.0, 20),
+    "MSET of 10": ("mset" + 10 * " key:__rand_int__ __data__", 3.0, 60),
+    "a script on one key": (f'eval "{LIMITER}" 1 limit:__rand_int__', 1.5, 20),
+    "a script on two keys": (f'eval "{TRANSFER}" 2 account:__rand_int__ account:__rand_int__', 3.0, 40),
+    "the same, and all share one of them": (f'eval "{TRANSFER}" 2 account:__rand_int__ total', 3.0, 40),
+    "PUBLISH": ("publish channel:__rand_int__ __data__", 1.3, 10),
+    "connect and GET": ("-k 0 get key:__rand_int__", 1.5, 80),
+}
+READ_KEYS = 10_000
+READERS = 50
+
+
+def report(what: str, rounds: list[tuple[float, float]], goal: float) -> None:
+    ratio, one, two = statistics.median_low((one / two, one, two) for one, two in rounds)
+    bounded("groups", f"{what} ({one:.1f} and {two:.1f} µs)", ratio, high=goal, unit=" ×")
+
+
+def unpipelined(makers: Makers) -> None:
+    """Each node takes the clients in turn."""
+    nodes, peers = makers.found(3), makers.three_redis()
+    spread(nodes)
+    time.sleep(IDLE_SECONDS / 2)
+    for database, kind in enumerate(["spread", "not spread"]):
+        flags = ("--dbnum", str(database))
+        redis = Server("redis", int(peers.target.rsplit(":", 1)[1]), peers.cpu_seconds, flags)
+        for name, (command, goal, weight) in COSTS.items():
+            sides = [side for node in nodes for side in (Server(kind, node.redis_port, cpu_of(nodes), flags), redis)]
+            costs = [bench(side, command, 1, REQUESTS // weight, KEYS).cpu_us for side in sides]
+            report(f"{kind}, {name}: CPU over Redis's", list(zip(costs[::2], costs[1::2], strict=True)), goal)
+    makers.end_peers()
+    for node in nodes:
+        node.kill()
+
+
+def read_cost(nodes: list[Node], command: bytes, key: bytes, last_line: bytes) -> float:
+    """µs of CPU for a read after READONLY, which redis-benchmark cannot send."""
+    clients, draw = [Client(nodes[0]) for _ in range(READERS)], random.Random(1)
+    for client in clients:
+        client.ask("readonly")
+    before, rounds = cpu_of(nodes)(), REQUESTS // 5 // READERS
+    for _ in range(rounds):
+        for client in clients:
+            name = b"%b:%012d" % (key, draw.randrange(READ_KEYS))
+            client.socket.sendall(b"*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(command), command, len(name), name))
+        for client in clients:
+            if not (reply := client.socket.recv(4096)).endswith(last_line):
+                raise RuntimeError(f"{command!r}: {reply!r}")
+    return 1e6 * (cpu_of(nodes)() - before) / (rounds * READERS)
+
+
+def readonly(makers: Makers) -> None:
+    nodes, alone = makers.found(3), Node("bench-cluster-0", *FLAGS, "--memory", MEMORY, "--spin-us", "0", fresh=True)
+    spread(nodes)
+    value = "x" * 100
+    lines = "".join(f"set key:{at:012} {value}\r\nhset hash:{at:012} a 1 b 2 c {value}\r\n" for at in range(READ_KEYS))
+    for node in (nodes[0], alone):
+        subprocess.run(["redis-cli", "-p", str(node.redis_port), "--pipe"], input=lines.encode(), check=True, capture_output=True)
+    time.sleep(IDLE_SECONDS / 2)
+    for command, key in [(b"GET", b"key"), (b"HGETALL", b"hash")]:
+        load = (command, key, f"{value}\r\n".encode())
+        rounds = [(read_cost(nodes, *load), read_cost([alone], *load)) for _ in range(PASSES)]
+        report(f"{command.decode()} after READONLY: CPU over a lone node's", rounds, 1.2)
+    for node in [*nodes, alone]:
+        node.kill()
+
+
+def queues(makers: Makers) -> None:
+    nodes = makers.found(3)
+    words = [f"{RELEASE}/ringkv", "database", "spread", "0", "--queues-too", "--port", str(nodes[0].port)]
+    subprocess.run(words, check=True, capture_output=True)
+    time.sleep(IDLE_SECONDS / 2)
+    names = ["Dramatiq", "Bee-Queue", "Kombu, 200 workers", "BullMQ"]
+    bench_queues.compare("groups", names, (nodes[0].redis_port, 0), (nodes[0].redis_port, 1), 0.5)
+    for node in nodes:
+        node.kill()
+
+
+PARTS: list[Callable[[Makers], None]] = [unpipelined, readonly, queues]
