@@ -14,19 +14,19 @@ from collections.abc import Callable
 import bench_queues
 from bench_groups import FLAGS, IDLE_SECONDS, MEMORY, Client, Makers, cpu_of, spread
 from bench_redis import PASSES, REQUESTS, Server, bench
-from bench_spread import TRANSFER
+from bench_spread import EVAL_TRANSFER, GET, MGET, MSET, SET, TRANSFER
 from measure import RELEASE, Node, bounded
 
 KEYS = 50_000
 LIMITER = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('pexpire', KEYS[1], 60000) end return n"
 # The command, its goal, and by how much it gets fewer requests.
 COSTS = {
-    "SET": ("set key:__rand_int__ __data__", 1.5, 10),
-    "GET": ("get key:__rand_int__", 1.3, 5),
-    "MGET of 10": ("mget" + 10 * " key:__rand_int__", 2.0, 20),
-    "MSET of 10": ("mset" + 10 * " key:__rand_int__ __data__", 3.0, 60),
+    "SET": (SET, 1.5, 10),
+    "GET": (GET, 1.3, 5),
+    "MGET of 10": (MGET, 2.0, 20),
+    "MSET of 10": (MSET, 3.0, 60),
     "a script on one key": (f'eval "{LIMITER}" 1 limit:__rand_int__', 1.5, 20),
-    "a script on two keys": (f'eval "{TRANSFER}" 2 account:__rand_int__ account:__rand_int__', 3.0, 40),
+    "a script on two keys": (EVAL_TRANSFER, 3.0, 40),
     "the same, and all share one of them": (f'eval "{TRANSFER}" 2 account:__rand_int__ total', 3.0, 40),
     "PUBLISH": ("publish channel:__rand_int__ __data__", 1.3, 10),
     "connect and GET": ("-k 0 get key:__rand_int__", 1.5, 80),

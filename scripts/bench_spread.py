@@ -17,13 +17,18 @@ from measure import CPUS, RELEASE, Missing, Node, bounded, scaled
 
 MOVED_KEYS = scaled(10_000_000, 100_000)
 TRANSFER = "redis.call('decrby', KEYS[1], 1) return redis.call('incrby', KEYS[2], 1)"
+SET = "set key:__rand_int__ __data__"
+GET = "get key:__rand_int__"
+MGET = "mget" + 10 * " key:__rand_int__"
+MSET = "mset" + 10 * " key:__rand_int__ __data__"
+EVAL_TRANSFER = f'eval "{TRANSFER}" 2 account:__rand_int__ account:__rand_int__'
 # The command, its goal, and what it costs in simple requests.
 COSTS = {
-    "SET": ("set key:__rand_int__ __data__", 0.8, 1),
-    "GET": ("get key:__rand_int__", 0.8, 1),
-    "MGET of 10 keys": ("mget" + 10 * " key:__rand_int__", 1.5, 5),
-    "MSET of 10 keys": ("mset" + 10 * " key:__rand_int__ __data__", 2.0, 10),
-    "a transfer in Lua": (f'eval "{TRANSFER}" 2 account:__rand_int__ account:__rand_int__', 3.0, 10),
+    "SET": (SET, 0.8, 1),
+    "GET": (GET, 0.8, 1),
+    "MGET of 10 keys": (MGET, 1.5, 5),
+    "MSET of 10 keys": (MSET, 2.0, 10),
+    "a transfer in Lua": (EVAL_TRANSFER, 3.0, 10),
 }
 
 
@@ -40,7 +45,7 @@ def costs(redis: Server) -> None:
     node = start("bench-redis", "--spread", "0")
     servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis]
     for server in servers:
-        bench(server, COSTS["SET"][0], 16, 3 * KEYS)
+        bench(server, SET, 16, 3 * KEYS)
     for what, (command, goal, weight) in COSTS.items():
         before = busy_seconds(node)
         got = race(servers, command, 16, REQUESTS // weight)

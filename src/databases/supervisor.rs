@@ -1,5 +1,5 @@
 //! Runs the replicas of one core, on a real node and in the simulator. If a replica fails, the node goes on: it serves plain values, and
-//! relays Redis clients to the other replicas.
+//! sends the commands of Redis clients to the other replicas.
 
 use super::resources::{Resources, Role};
 use super::{Ended, Host, Setup, folder, live};

@@ -239,7 +239,7 @@ impl Replica {
     }
 
     /// The first owner, if it is another node and could lead. The first group has a preferred leader only while a database is spread,
-    /// because a hand-over disconnects its subscribers.
+    /// because a hand-over pauses its clients and ends their watches.
     fn preferred(&self) -> Option<NodeId> {
         let (nodes, group) = (&self.setup.nodes, &self.state.borrow().group);
         let first =

@@ -1,6 +1,6 @@
 //! The cluster as clients of Redis Sentinel see it (Redis's "Sentinel client spec"). Each node is a Sentinel.
 //!
-//! The master is the leader of the databases. Every node relays to the leader, so a node names itself if it has no better answer: during an
+//! The master is the leader of the databases. Every node reaches the leader, so a node names itself if it has no better answer: during an
 //! election, or if the leader has no Redis port. A node that hears no majority names no master: it hangs up, like a dead Sentinel.
 //!
 //! No replicas are listed. Every Redis port takes writes and says `master` to ROLE, and clients reject a replica that does so.
