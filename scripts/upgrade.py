@@ -2,6 +2,8 @@
 
 The nodes begin with the program of COMMIT. One goes back to it once. The clients of `histories.py` work throughout, others transfer
 between partitions, and a cache evicts. After each step, every node must have all data and show the right release of each node.
+
+A release before 0.1.3 cannot run beside this one. Then one node must refuse to start, and all are upgraded at once.
 """
 
 from __future__ import annotations
@@ -15,7 +17,9 @@ import sys
 import threading
 import time
 import urllib.request
+import zlib
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from failover_redis import MEMBERS, Address, await_whole, cluster, connect, fill_collections
 from histories import REST_S, RedisLink, RefusedError, is_right_under, native
@@ -96,11 +100,33 @@ def upgrade(nodes: list[Address], old: str, new: str) -> None:
         print(f"releases {', '.join(releases)}: all data is there", flush=True)
 
 
+def files_of(folder: Path) -> dict[Path, int]:
+    return {path: zlib.crc32(path.read_bytes()) for path in folder.rglob("*") if path.is_file()}
+
+
+def upgrade_at_once(nodes: list[Address], new: str) -> None:
+    assert cluster("end", "3")
+    root = Path(os.environ["RINGKV_CLUSTER"])
+    before = files_of(root / "node-3")
+    assert before and not cluster("restart", "3", new) and files_of(root / "node-3") == before
+    assert "Upgrade every node to 0.1.3" in (root / "node-3.log").read_text()
+    print("beside older nodes it does not start, and changes nothing", flush=True)
+    assert all(cluster("end", number) for number in "12") and all(cluster("restart", number, new) for number in "123")
+    assert await_whole(nodes)
+    for node in nodes:
+        check_data(node)
+    check_cache(nodes[0], 0, 0.95)
+    print("all nodes at once: all data is there")
+
+
 def main(target: str, new: str) -> int:
     nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
     old, is_over = os.environ["RINGKV_BINARY"], threading.Event()
     assert await_whole(nodes)
     fill(old, nodes[0])
+    if [int(number) for number in release_of(old).split(".")] < [0, 1, 3]:
+        upgrade_at_once(nodes, new)
+        return 0
     with ThreadPoolExecutor(len(nodes)) as threads:
         transfers = [threads.submit(transfer, node, is_over) for node in nodes]
         try:

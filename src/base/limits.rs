@@ -57,7 +57,7 @@ pub const STRICT_RUN_MS_MAX: u64 = 5_000;
 pub const REDIS_REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
 /// The largest answer to a command, and the memory for the elements that it gathers. A core of over 1 GiB allows a quarter of its memory.
 pub const REDIS_ANSWER_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
-/// Bytes of a Redis client that a node relays to the leader at a time, and keeps of an unfinished request for the next leader.
+/// The bytes of requests in a usual job. A larger one takes a lane of its own.
 pub const ROUND_BYTES_MAX: usize = 256 * 1024;
 /// Answers of such a round that are logged with its writes. With more, the connection does not outlive the leader.
 pub const ROUND_ANSWER_BYTES_MAX: usize = 64 * 1024;

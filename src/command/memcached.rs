@@ -1,7 +1,7 @@
 //! The text protocol and the meta commands of memcached 1.6, as a view of one Redis database. The source is memcached's `protocol.txt`.
 //!
 //! A [`Translator`] sits at the client's socket. It turns each request into one Redis command, and that command's reply back. So sessions,
-//! users, relaying and replication see an ordinary Redis client. Three commands do the work, and answer with memcached's text in a bulk
+//! users, routing and replication see an ordinary Redis client. Three commands do the work, and answer with memcached's text in a bulk
 //! string:
 //!
 //! | command | requests |

@@ -148,17 +148,15 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> 
     // A replica that gets nothing asks again when it next hears from the leader.
     let stats = replica.engine().stats();
     let bytes = stats.table_bytes + replica.engine().unflushed_bytes() as u64;
-    if !stream.is_older() {
-        let has = receive(&replica.io, stream).await.filter(|_| replica.leader() == Some(replica.me));
-        let Some(Part::Has { commit, last }) = has else { return Ok(()) };
-        // After a start, a replica's commit index is older than what it had acknowledged.
-        let index = commit.max(last.min(replica.held_by_all()));
-        if index > 0 && replica.backlog.reaches_back_to(index) {
-            return send_backlog(replica, stream, index).await;
-        }
-        Part::Offer(bytes).send(replica, stream).await?;
-        let Some(Part::Accept) = receive(&replica.io, stream).await else { return Ok(()) };
+    let has = receive(&replica.io, stream).await.filter(|_| replica.leader() == Some(replica.me));
+    let Some(Part::Has { commit, last }) = has else { return Ok(()) };
+    // After a start, a replica's commit index is older than what it had acknowledged.
+    let index = commit.max(last.min(replica.held_by_all()));
+    if index > 0 && replica.backlog.reaches_back_to(index) {
+        return send_backlog(replica, stream, index).await;
     }
+    Part::Offer(bytes).send(replica, stream).await?;
+    let Some(Part::Accept) = receive(&replica.io, stream).await else { return Ok(()) };
     let Some(_turn) = await_turn(replica, Direction::Sending, bytes).await else { return Ok(()) };
     if founding::ask(replica, to).await.is_none_or(|(_, status)| replica.is_newcomer(to, status.has_data()) && !replica.admits(to)) {
         return Ok(());
@@ -168,11 +166,11 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> 
     let snapshot = replica.setup.plan.data.join(format!("copy-{:016x}", io.random_u64()));
     while replica.leader() == Some(replica.me) {
         Part::Pass.send(replica, stream).await?;
-        replica.backlog.resume(stream.is_older());
+        replica.backlog.resume();
         let Start { applied, members, .. } = replica.start();
         let sent = send_snapshot(replica, stream, &snapshot, &mut tables).await;
         remove_all(io, &snapshot).await.and(sent)?;
-        if replica.has_entries_behind(applied) || !stream.is_older() && replica.backlog.reaches_back_to(applied.index) {
+        if replica.has_entries_behind(applied) || replica.backlog.reaches_back_to(applied.index) {
             return Part::End(applied, members).send(replica, stream).await;
         }
     }
@@ -270,26 +268,23 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
 async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Option<u64>) -> Option<(Stream, Option<impl Drop + use<'a>>)> {
     let (io, setup) = (&replica.io, &replica.setup);
     let mut stream = setup.nodes.open(from, &Purpose::Copy).await.ok()?;
-    let mut bytes = 0;
-    if !stream.is_older() {
-        let commit = replica.commit();
-        let last = if *mismatch_at == Some(commit) { commit } else { replica.status().last.1 };
-        Part::Has { commit, last }.send(replica, &stream).await.ok()?;
-        bytes = match receive(io, &mut stream).await? {
-            Part::Offer(bytes) => bytes,
-            Part::Backlog(term) => loop {
-                let entries = read_entries(io.within(PART_MAX, stream.receive()).await??).ok()?;
-                stream.release();
-                replica.take_backlog(from, term, entries).await;
-                if replica.commit() == commit {
-                    *mismatch_at = Some(commit);
-                    return None;
-                }
-                setup.host.note_copied();
-            },
-            _ => return None,
-        };
-    }
+    let commit = replica.commit();
+    let last = if *mismatch_at == Some(commit) { commit } else { replica.status().last.1 };
+    Part::Has { commit, last }.send(replica, &stream).await.ok()?;
+    let bytes = match receive(io, &mut stream).await? {
+        Part::Offer(bytes) => bytes,
+        Part::Backlog(term) => loop {
+            let entries = read_entries(io.within(PART_MAX, stream.receive()).await??).ok()?;
+            stream.release();
+            replica.take_backlog(from, term, entries).await;
+            if replica.commit() == commit {
+                *mismatch_at = Some(commit);
+                return None;
+            }
+            setup.host.note_copied();
+        },
+        _ => return None,
+    };
     let turn = await_turn(replica, Direction::Receiving, bytes).await?;
     let free = io.free_bytes(&io.open(&setup.plan.data.join(START), OpenHow::Read).await.ok()?).await.ok()?;
     let needed = if turn.is_some() { setup.resources.arriving_bytes() } else { bytes } + replica.spare_bytes();
@@ -302,9 +297,7 @@ async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Opti
         io.sleep(NO_ROOM_PAUSE).await;
         return None;
     }
-    if !stream.is_older() {
-        Part::Accept.send(replica, &stream).await.ok()?;
-    }
+    Part::Accept.send(replica, &stream).await.ok()?;
     Some((stream, turn))
 }
 

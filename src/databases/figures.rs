@@ -3,9 +3,8 @@
 use super::replica::Replica;
 use ringkv_base::metrics::{Meaning, Report, gauge};
 use ringkv_peers::routing::RoutingTable;
-use ringkv_peers::summary::{Summary, Traffic};
+use ringkv_peers::summary::Summary;
 use ringkv_runtime::stats::{MEMORY_HITS, MEMORY_MISSES};
-use ringkv_shard::front::redis::origins::traffic_of;
 use ringkv_shard::front::report::{database_keys, report, routing_of};
 use ringkv_shard::front::shard::Shard;
 
@@ -29,9 +28,7 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     let stats = replica.engine().stats();
     let mut figures = shard.map_or_else(Report::new, report);
     figures.retain(|name| {
-        name.starts_with("redis_")
-            || ["refused_total", "request_duration_seconds", "connections", "clients"].contains(&name)
-            || name.starts_with("write")
+        name.starts_with("redis_") || ["refused_total", "request_duration_seconds"].contains(&name) || name.starts_with("write")
     });
     let mut of_engine = Report::new();
     replica.engine().report(&mut of_engine);
@@ -65,20 +62,13 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
 }
 
 /// The summaries that go to one node over one connection.
+#[derive(Default)]
 pub(crate) struct Summaries {
-    node: u64,
-    /// What was counted before the connection began, or has been sent.
-    told: Traffic,
     /// The last routing table that was sent.
     routing: RoutingTable,
 }
 
 impl Summaries {
-    /// `shard` is set if this node leads.
-    pub(crate) fn new(node: u64, shard: Option<&Shard>) -> Summaries {
-        Summaries { node, told: shard.map(|shard| traffic_of(shard, node)).unwrap_or_default(), routing: RoutingTable::default() }
-    }
-
     pub(crate) fn next(&mut self, replica: &Replica, shard: &Shard) -> Option<Summary> {
         let routing = Some(routing_of(shard)).filter(|routing| *routing != self.routing);
         if !replica.setup.host.has_observers() && routing.is_none() {
@@ -87,9 +77,6 @@ impl Summaries {
         if let Some(routing) = &routing {
             self.routing.clone_from(routing);
         }
-        let all = traffic_of(shard, self.node);
-        let before = std::mem::replace(&mut self.told, all);
-        let traffic = Traffic { commands: all.commands - before.commands, errors: all.errors - before.errors };
-        Some(Summary { traffic, keys: database_keys(shard), lags: replica.lags(), routing })
+        Some(Summary { keys: database_keys(shard), lags: replica.lags(), routing })
     }
 }

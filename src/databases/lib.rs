@@ -1,7 +1,7 @@
 //! The Redis databases of a cluster, replicated by Raft groups on three nodes each (`ringkv_cluster::groups`). There is one group until a
 //! database is spread. Each replica has its own engine and log, and runs on its group's core. A leader serves its partition as a core of a
-//! single node would. It answers a write once a majority has it on disk, or under `interval` in memory. Nodes relay their clients to the
-//! leaders (`ringkv_shard::front::redis::upstream`).
+//! single node would. It answers a write once a majority has it on disk, or under `interval` in memory. Commands come to it as jobs
+//! (`ringkv_redis::jobs`).
 //!
 //! A node fills [`Replicas`], and calls [`run_core`] on each core. That calls [`live`] for each replica, with a [`Setup`] and a [`Host`].
 //! [`verify`] checks the folder of a replica that is not running.
@@ -92,7 +92,7 @@ pub enum Planted {
     LeaseIgnored,
     /// A replica acknowledges entries that are not on its disk.
     AcknowledgesEarly,
-    /// A repeated round runs again from its beginning.
+    /// A repeated job runs again from its beginning.
     NoteIgnored,
     /// A follower reclaims expired values by its own clock.
     OwnClock,

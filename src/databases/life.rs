@@ -23,13 +23,11 @@ use ringkv_peers::bridge::endpoint_of;
 use ringkv_peers::inbox::Delivery;
 use ringkv_peers::nodes::LANE;
 use ringkv_peers::stream::Stream;
-use ringkv_peers::summary::{Traffic, put_status};
+use ringkv_peers::summary::put_status;
 use ringkv_peers::watcher::STATUS_EVERY;
 use ringkv_runtime::plan::StartFailure;
 use ringkv_shard::Follower;
 use ringkv_shard::front::redis::jobs::serve::serve_lane;
-use ringkv_shard::front::redis::origins;
-use ringkv_shard::front::redis::session::accept;
 use ringkv_shard::front::shard::Shard;
 use ringkv_shard::start;
 use ringkv_wire::command::Durability;
@@ -225,16 +223,15 @@ impl Life {
     }
 
     /// Sends the status whenever it has changed.
-    async fn keep_telling(&self, to: u64, line: &Stream) -> Option<()> {
+    async fn keep_telling(&self, line: &Stream) -> Option<()> {
         let (replica, io) = (&self.replica, &self.replica.io);
         let serves_now = || self.serving().is_some() && !replica.is_alone();
-        let (mut summaries, mut last) = (Summaries::new(to, self.serving().map(|shard| &**shard)), None);
+        let (mut summaries, mut last) = (Summaries::default(), None);
         while !replica.is_over() && !io.has_ended(&line.socket) {
             let serves = serves_now();
             let (status, summary) =
                 (Status { serves, ..replica.status() }, self.serving().and_then(|shard| summaries.next(replica, shard)));
-            let has_traffic = summary.as_ref().is_some_and(|summary| summary.traffic != Traffic::default());
-            if has_traffic || line.is_older() || last.as_ref().is_none_or(|(told, summed)| (told, summed) != (&status, &summary)) {
+            if last.as_ref().is_none_or(|(told, summed)| (told, summed) != (&status, &summary)) {
                 line.send(|out| put_status(out, &status, summary.as_ref())).await?;
                 last = Some((status, summary));
             }
@@ -269,7 +266,7 @@ impl Life {
                     }
                 }
             }
-            Purpose::Status => self.keep_telling(from, &line).await?,
+            Purpose::Status => self.keep_telling(&line).await?,
             Purpose::Copy => {
                 if let Err(error) = copy::send(replica, from, &mut line).await {
                     replica.setup.host.warn(&format!("a copy of {} for node {from} failed: {error}", replica.setup.name()));
@@ -277,12 +274,8 @@ impl Life {
             }
             Purpose::Reads => Box::pin(self.follower.serve(line)).await?,
             Purpose::Group(group) => start::take_link(self.serving()?, group, line).await,
-            Purpose::Client(mut client) => {
-                client.is_repeated &= replica.planted != Some(Planted::NoteIgnored);
-                let shard = self.serving()?;
-                let session = accept::take_relayed(shard.clone(), line, &client, replica.status().term);
-                if from == replica.me { session.await } else { origins::count_for(shard, from, session).await }
-            }
+            // Only releases before 0.1.3 need this.
+            Purpose::Client(_) => {}
         }
         Some(())
     }

@@ -1,8 +1,7 @@
 //! The streams over which a replica sends messages to the others. Messages on a broken stream are lost, and Raft resends what matters.
 //!
-//! The receiver sends a *pulse* back at the start and at each change. It says whether the receiver understands the notes of `interval`, how
-//! its disk is doing, whether its node fails to open new connections to the sender, and whether its clock is off. A release before 0.1.2
-//! also takes pulses as keepalives. One that sends empty pulses gets no notes.
+//! The receiver sends a *pulse* back at the start and at each change. It says how its disk is doing, whether its node fails to open new
+//! connections to the sender, and whether its clock is off.
 
 use super::replica::Replica;
 use super::send_queue::SendQueue;
@@ -20,8 +19,7 @@ use std::time::Duration;
 
 const RETRY: Duration = Duration::from_millis(50);
 const PULSE_EVERY: Duration = Duration::from_millis(500);
-const SILENT_AFTER: Duration = Duration::from_secs(2);
-/// The first byte of a pulse from a version that understands notes.
+/// The first byte of a pulse. Release 0.1.3 sends no notes without it.
 const READS_NOTES: u8 = 1;
 
 /// The messages that are queued for one node.
@@ -31,8 +29,8 @@ struct Outbox {
     work: Signal,
     /// A note was to be sent, so a connection is wanted.
     is_wanted: Cell<bool>,
-    /// Whether the receiver reads notes. None until the first pulse of the connection.
-    reads_notes: Cell<Option<bool>>,
+    /// The connection has had its first pulse.
+    is_up: Cell<bool>,
     /// The receiver's disk, as of its last pulse.
     disk: Cell<Disk>,
     /// The receiver's node cannot open new connections to this one.
@@ -71,23 +69,19 @@ impl Lines {
         outbox.work.raise();
     }
 
-    /// Sends a note if the receiver is known to read it. Else the note is lost, but the node is dialled.
+    /// Sends a note if there is a connection. Else the note is lost, but the node is dialled.
     pub(crate) fn send_note(self: &Rc<Lines>, to: NodeId, note: &Note) {
         let outbox = self.outbox(to);
-        if outbox.reads_notes.get() == Some(true) {
+        if outbox.is_up.get() {
             outbox.frames.borrow_mut().push_note(note);
         }
         outbox.is_wanted.set(true);
         outbox.work.raise();
     }
 
-    fn reads_notes(&self, node: NodeId) -> Option<bool> {
-        self.outboxes.borrow().get(&node)?.reads_notes.get()
-    }
-
     /// Whether there is a connection to a node, over which it sends pulses.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
-        self.reads_notes(node).is_some()
+        self.outboxes.borrow().get(&node).is_some_and(|outbox| outbox.is_up.get())
     }
 
     /// The state of a node's disk, as of its last pulse.
@@ -105,11 +99,6 @@ impl Lines {
         self.is_up(node) && self.disk(node) == Disk::Well && self.outboxes.borrow().get(&node).is_some_and(|it| !it.is_clock_off.get())
     }
 
-    /// Whether the node runs a version that does not know `interval`.
-    pub(crate) fn is_older(&self, node: NodeId) -> bool {
-        self.reads_notes(node) == Some(false)
-    }
-
     async fn keep_up(self: Rc<Lines>, to: NodeId, outbox: Rc<Outbox>) {
         let (io, has_work) = (&self.io, || outbox.work.until(|| !outbox.frames.borrow().is_empty()));
         loop {
@@ -125,8 +114,8 @@ impl Lines {
                     }
                 };
                 let listening = async {
-                    while let Some(pulse) = line.receive_watched(SILENT_AFTER).await {
-                        outbox.reads_notes.set(Some(pulse.first().is_some_and(|byte| *byte >= READS_NOTES)));
+                    while let Some(pulse) = line.receive().await {
+                        outbox.is_up.set(true);
                         outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
                         outbox.is_blocked.set(pulse.get(2) == Some(&1));
                         outbox.is_clock_off.set(pulse.get(3) == Some(&1));
@@ -134,7 +123,7 @@ impl Lines {
                 };
                 race(sending, listening).await;
             }
-            outbox.reads_notes.set(None);
+            outbox.is_up.set(false);
             outbox.disk.take();
             outbox.is_blocked.set(false);
             outbox.is_wanted.set(false);
@@ -152,7 +141,7 @@ pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socke
         let is_blocked = replica.setup.host.blocked_leader() == Some(to);
         let is_clock_off = replica.setup.host.clock_trouble().is_some();
         put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), is_clock_off.into()]));
-        let is_due = std::mem::replace(&mut last, pulse.clone()) != pulse || !socket.is_carried();
+        let is_due = std::mem::replace(&mut last, pulse.clone()) != pulse;
         if is_due && replica.io.send(&socket, pulse).await.is_err() {
             return;
         }

@@ -62,6 +62,12 @@ impl Databases {
         self.core
     }
 
+    /// Whether other nodes may have parts of these databases.
+    #[inline]
+    pub fn spans_nodes(&self) -> bool {
+        self.is_group
+    }
+
     /// The index that a part has, or is to get.
     fn index_of(&self, part: Part) -> u16 {
         debug_assert!(self.is_here(part.partition));

@@ -1,6 +1,4 @@
 //! What a core counts of its databases and their clients. Counting is one addition to a plain cell.
-//!
-//! The leader of a cluster's databases counts the clients of each node apart: see `front::redis::origins`.
 
 use crate::coded::coded_as;
 use ringkv_base::time::{Mono, WallMs};
@@ -12,7 +10,6 @@ use ringkv_wire::resp::Args;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 use std::time::Duration;
 
 /// What is counted.
@@ -98,36 +95,34 @@ impl RunCounts {
     }
 }
 
-/// The counters of one node's clients. They only rise; what CONFIG RESETSTAT was told is kept apart.
+/// The counters of a core. They only rise.
 #[derive(Default)]
-pub struct Counters {
+pub struct Figures {
     counts: [Cell<u64>; COUNTS],
     /// As they were at the last CONFIG RESETSTAT.
     reset: RefCell<[u64; COUNTS]>,
     errors: RefCell<BTreeMap<String, u64>>,
     samples: RefCell<VecDeque<(Mono, [u64; RATES.len()])>>,
+    pub refusals: Refusals,
+    /// The most memory that was in use.
+    peak_bytes: Cell<u64>,
+    saved_ms: Cell<WallMs>,
 }
 
-impl Counters {
+impl Figures {
     /// Since the core began.
-    pub fn get(&self, what: Count) -> u64 {
+    #[inline]
+    pub fn total(&self, what: Count) -> u64 {
         self.counts[what as usize].get()
     }
 
-    /// Exchanges all but `Count::Changes`, which is about the data and so the same for all nodes.
-    pub fn swap(&self, other: &Counters) {
-        self.counts.iter().zip(&other.counts).take(Count::Changes as usize).for_each(|(ours, theirs)| ours.swap(theirs));
-        self.reset.swap(&other.reset);
-        self.errors.swap(&other.errors);
-        self.samples.swap(&other.samples);
-    }
-
-    fn sample(&self, now: Mono) {
+    /// Call it again and again.
+    pub fn sample(&self, now: Mono) {
         let mut samples = self.samples.borrow_mut();
         if samples.back().is_some_and(|(at, _)| now.since(*at) < SAMPLE_EVERY) {
             return;
         }
-        samples.push_back((now, RATES.map(|what| self.get(what))));
+        samples.push_back((now, RATES.map(|what| self.total(what))));
         if samples.len() > SAMPLES + 1 {
             samples.pop_front();
         }
@@ -145,45 +140,19 @@ impl Counters {
         std::array::from_fn(|at| self.counts[at].get() - reset[at])
     }
 
-    fn reset(&self) {
+    /// CONFIG RESETSTAT.
+    pub fn reset(&self) {
         let mut reset = self.reset.borrow_mut();
         *reset = std::array::from_fn(|at| self.counts[at].get());
         reset[Count::Changes as usize] = 0;
         self.errors.borrow_mut().clear();
         self.samples.borrow_mut().clear();
     }
-}
 
-/// The counters of a core.
-#[derive(Default)]
-pub struct Figures {
-    /// Where counts go now.
-    pub current: Counters,
-    /// The other node whose client runs now.
-    pub origin: Cell<Option<u64>>,
-    /// By node. While a node is the `origin`, its place has the counters of this node.
-    others: RefCell<BTreeMap<u64, Rc<Counters>>>,
-    pub refusals: Refusals,
-    /// The most memory that was in use.
-    peak_bytes: Cell<u64>,
-    saved_ms: Cell<WallMs>,
-}
-
-impl Figures {
     #[inline]
     pub fn add(&self, what: Count, more: u64) {
-        let cell = &self.current.counts[what as usize];
+        let cell = &self.counts[what as usize];
         cell.set(cell.get() + more);
-    }
-
-    /// Of the clients of all nodes, since the core began.
-    pub fn total(&self, what: Count) -> u64 {
-        self.current.get(what) + self.others.borrow().values().map(|counters| counters.get(what)).sum::<u64>()
-    }
-
-    /// The counters of another node's clients.
-    pub fn of_node(&self, node: u64) -> Rc<Counters> {
-        self.others.borrow_mut().entry(node).or_default().clone()
     }
 
     /// The answer to a command, or to a part of it: if it is an error, it counts.
@@ -196,7 +165,7 @@ impl Figures {
     fn failed(&self, text: &str) {
         self.add(Count::Errors, 1);
         Reason::of_redis(text).iter().for_each(|reason| self.refusals.add(*reason));
-        let (code, mut errors) = (text.split_whitespace().next().unwrap_or("ERR"), self.current.errors.borrow_mut());
+        let (code, mut errors) = (text.split_whitespace().next().unwrap_or("ERR"), self.errors.borrow_mut());
         if let Some(count) = errors.get_mut(code) {
             *count += 1;
         } else if errors.len() < ERRORS_MAX {
@@ -215,35 +184,22 @@ impl Figures {
         }
     }
 
-    /// To be called again and again.
-    pub fn sample(&self, now: Mono) {
-        self.current.sample(now);
-        self.others.borrow().values().for_each(|counters| counters.sample(now));
-    }
-
     pub fn note_memory(&self, bytes: u64) {
         self.peak_bytes.set(self.peak_bytes.get().max(bytes));
     }
 
-    /// The current counters, since the last CONFIG RESETSTAT.
+    /// The counters since the last CONFIG RESETSTAT.
     pub fn counted(&self) -> CoreCounters {
-        let counts = self.current.since_reset();
-        let of_others: u64 = self.others.borrow().values().map(|counters| counters.since_reset()[Count::Commands as usize]).sum();
+        let counts = self.since_reset();
         CoreCounters {
             counts,
-            all_commands: counts[Count::Commands as usize] + of_others,
+            all_commands: counts[Count::Commands as usize],
             all_evicted: self.total(Count::Evicted),
-            errors: self.current.errors.borrow().clone(),
-            rates: self.current.rates(),
+            errors: self.errors.borrow().clone(),
+            rates: self.rates(),
             peak_bytes: self.peak_bytes.get(),
             saved_ms: self.saved_ms.get(),
         }
-    }
-
-    /// CONFIG RESETSTAT, for all nodes.
-    pub fn reset(&self) {
-        self.current.reset();
-        self.others.borrow().values().for_each(|counters| counters.reset());
     }
 }
 

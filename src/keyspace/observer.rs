@@ -57,16 +57,12 @@ pub trait Observer {
     /// Fetches the function libraries, if this core does not have them.
     fn fetch_functions(self: Rc<Self>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>>;
 
-    /// In a cluster: the words with which a connection between the first group and another begins. `has_missed` says that earlier words
-    /// were dropped.
-    fn greeting(&self, has_missed: bool) -> Vec<Vec<u8>>;
+    /// In a cluster: the words with which a connection between the first group and another begins.
+    fn greeting(&self) -> Vec<Vec<u8>>;
 
     /// Takes a word of another group's client side.
     fn hear_group(self: Rc<Self>, word: &[u8]) -> Result<(), Malformed>;
 
     /// Answers a question of another group's client side.
     fn answer_group(self: Rc<Self>, question: Vec<u8>) -> Boxed<'static, Result<Vec<u8>, EngineError>>;
-
-    /// Called when the connection ends over which such words came. Some may be lost.
-    fn group_lost(&self);
 }

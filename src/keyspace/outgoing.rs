@@ -7,10 +7,7 @@ use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_wire::relay::put_frame;
 use std::cell::RefCell;
-use std::time::Duration;
 
-/// The stream of a release before 0.1.2 ends if nothing comes over it for this long.
-const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// A message is sent in pieces of this size. The first byte of each says whether more follow.
 const PIECE_BYTES: usize = 1 << 20;
 /// No request of a client, and no answer to one, is longer.
@@ -36,11 +33,11 @@ pub fn put_message(message: &impl Coded, out: &mut Vec<u8>) {
     }
 }
 
-/// The next message. None: the stream has ended, is silent, or carries nonsense.
+/// The next message. None: the stream has ended, or carries nonsense.
 pub async fn receive_message<T: Coded>(stream: &mut Stream) -> Option<T> {
     let mut pieces = Vec::new();
     while pieces.len() < MESSAGE_BYTES_MAX {
-        let (has_more, piece) = stream.receive_watched(SILENT_AFTER).await?.split_first()?;
+        let (has_more, piece) = stream.receive().await?.split_first()?;
         if *has_more == 0 && pieces.is_empty() {
             return T::decode(piece).ok();
         }

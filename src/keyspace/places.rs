@@ -30,7 +30,7 @@ const ENDS: NamespaceId = FUNCTIONS + 1;
 /// The first of those that have the changes of nodes.
 const CHANGES: NamespaceId = ENDS + DATABASES as u32;
 
-/// In a cluster: what relayed clients were answered last, and scripts.
+/// In a cluster: the notes of jobs, and scripts.
 pub const NOTES: NamespaceId = CHANGES + DATABASES as u32;
 pub const SCRIPTS: NamespaceId = NOTES + 1;
 

@@ -7,6 +7,7 @@ mod found;
 mod join;
 pub(super) mod names;
 mod newest;
+mod older;
 mod restored;
 
 use super::{Failure, News};
@@ -78,6 +79,7 @@ impl Membership {
             }
         };
         let key = restored::StartKey::new(key, config, cluster)?;
+        older::check(&cluster.seeds, &key, backend)?;
         let settled = match cluster.founders.is_empty() {
             true => join::settle(config, cluster, backend, &key, warn)?,
             false => found::settle(config, cluster, backend, &key, warn)?,

@@ -1,6 +1,7 @@
 //! Opens a link to another node: to one of its cores, or to its databases.
 
 use super::announce::Contacts;
+use crate::release;
 use ringkv_base::drill;
 use ringkv_base::limits::HELLO_BYTES_MAX;
 use ringkv_cluster::databases::Placement;
@@ -63,8 +64,6 @@ pub struct Called {
     pub socket: Socket,
     /// What came over it already.
     pub rest: Vec<u8>,
-    /// The node has granted a `LinkWish`.
-    pub has_streams: bool,
 }
 
 /// The error is a sentence where the other side refuses.
@@ -78,15 +77,11 @@ pub enum Unreached {
     Blocked,
     /// The TLS handshake fails.
     Tls,
-    /// Its program knows no such group.
-    Older,
 }
 
 impl Unreached {
     pub(crate) fn of(refusal: Option<&str>) -> Unreached {
         match refusal {
-            // Released programs say it with these words.
-            Some(why) if why.contains(", and core ") && why.ends_with(" is wanted") => Unreached::Older,
             Some(why) if why.starts_with("TLS: ") => Unreached::Tls,
             _ => Unreached::Blocked,
         }
@@ -102,8 +97,8 @@ pub trait Network {
 
     fn address(&self, node: u64) -> Option<SocketAddr>;
 
-    /// Connects to a node's databases. An older release takes the connection as one stream to `group`.
-    fn call(&self, node: u64, group: GroupId, wish: LinkWish) -> Boxed<'_, Attempt>;
+    /// Connects to a node's databases.
+    fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt>;
 
     /// Where groups can be led. None while vnodes move.
     fn seats(&self) -> Option<PlacementPlan> {
@@ -120,6 +115,14 @@ pub trait Network {
         false
     }
 
+    /// Whether a node is known to run a release that this one cannot work with.
+    fn is_outdated(&self, _node: u64) -> bool {
+        false
+    }
+    /// Whether all nodes are known to run a later release than `release::OLDEST`.
+    fn are_all_upgraded(&self) -> bool {
+        true
+    }
     /// Where clients of Redis Cluster reach the nodes. None until that is known.
     fn contacts(&self) -> Option<Arc<Contacts>> {
         None
@@ -180,8 +183,11 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
     if !caller.key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof) {
         return Err(Some("it has another cluster key, or one node is of a restored cluster".to_owned()));
     }
+    if granted != wish {
+        return Err(Some(release::too_old()));
+    }
     let mut proof = Vec::new();
     peer_hello::encode_proof(&mut proof, &caller.key.prove(&transcript(true, &hello, &welcome.nonce)));
     io.send(&socket, proof).await.map_err(|_| None)?;
-    Ok(Called { socket, rest: said, has_streams: wish.is_some() && granted == wish })
+    Ok(Called { socket, rest: said })
 }

@@ -1,10 +1,10 @@
 //! One core's part in the databases of its cluster: it takes connections, streams and mail to where they belong.
 
 use super::bridge::DatabasesBridge;
-use super::dial::{LinkWish, Network};
+use super::dial::{LinkWish, Network, TrafficClass};
 use super::inbox::{Delivery, ReplicaInbox};
 use super::nodes::Nodes;
-use super::notice::{ConnectionUse, Notice, Order};
+use super::notice::{Notice, Order};
 use super::stream::Stream;
 use super::switch::Switch;
 use super::watcher::LeaderWatcher;
@@ -59,7 +59,7 @@ impl Peers {
                 let Some(peers) = weak.upgrade() else { return };
                 match peers.on_own_link.get().filter(|_| group == NO_GROUP && from == peers.switch.network.me()) {
                     Some(serve) => serve(socket),
-                    None => peers.accept(group, from, Stream::new(&peers.switch.io, socket, &[])),
+                    None => peers.accept(group, from, Stream::new(&peers.switch.io, socket)),
                 }
             };
             let switch = Rc::new(Switch::new(io, network, cores, post, Box::new(accept)));
@@ -130,40 +130,33 @@ impl Peers {
         }));
     }
 
-    /// Takes a connection from a node that has shown the cluster's key. Without a wish, it is one stream to `group`.
-    pub fn take_connection(&self, from: u64, (group, wish): (GroupId, Option<LinkWish>), socket: Socket, rest: Vec<u8>) {
-        let (core, used) = match wish {
-            Some(LinkWish { core, traffic }) => (core % self.switch.cores, ConnectionUse::Link(traffic)),
-            None => (self.core_of(group), ConnectionUse::Stream(group)),
-        };
+    /// Takes a connection from a node that has shown the cluster's key.
+    pub fn take_connection(&self, from: u64, LinkWish { core, traffic }: LinkWish, socket: Socket, rest: Vec<u8>) {
+        let core = core % self.switch.cores;
         if core == self.switch.core() {
-            return self.serve(from, used, socket, rest);
+            return self.serve(from, traffic, socket, rest);
         }
         let switch = self.switch.clone();
         drop(self.switch.io.spawn(Class::Control, async move {
             if let Ok((parcel, unread)) = switch.io.detach(socket).await {
-                (switch.post)(core, Notice::Connection { from, used, parcel, rest: [rest, unread].concat() });
+                (switch.post)(core, Notice::Connection { from, traffic, parcel, rest: [rest, unread].concat() });
             }
         }));
     }
 
-    fn serve(&self, from: u64, used: ConnectionUse, socket: Socket, rest: Vec<u8>) {
-        let io = &self.switch.io;
-        match used {
-            ConnectionUse::Link(traffic) => drop(io.spawn(Class::Control, self.switch.clone().serve(from, traffic, socket, rest))),
-            ConnectionUse::Stream(group) => self.accept(group, from, Stream::new(io, socket, &rest)),
-        }
+    fn serve(&self, from: u64, traffic: TrafficClass, socket: Socket, rest: Vec<u8>) {
+        drop(self.switch.io.spawn(Class::Control, self.switch.clone().serve(from, traffic, socket, rest)));
     }
 
     /// Takes mail from another core.
     pub fn hear(self: &Rc<Peers>, core: u16, notice: Notice) {
         match notice {
             Notice::Packets(packets) => packets.into_iter().for_each(|packet| self.switch.take(core, packet)),
-            Notice::Connection { from, used, parcel, rest } => {
+            Notice::Connection { from, traffic, parcel, rest } => {
                 let peers = self.clone();
                 drop(self.switch.io.spawn(Class::Control, async move {
                     if let Ok(socket) = peers.switch.io.attach(parcel).await {
-                        peers.serve(from, used, socket, rest);
+                        peers.serve(from, traffic, socket, rest);
                     }
                 }));
             }

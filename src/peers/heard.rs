@@ -2,7 +2,7 @@
 
 use super::dial::Unreached;
 use super::routing::RoutingTable;
-use super::summary::{Summary, Traffic};
+use super::summary::Summary;
 use ringkv_base::time::Mono;
 use ringkv_wire::relay::Status;
 use std::collections::BTreeMap;
@@ -30,8 +30,6 @@ pub(crate) struct Heard {
     pub blocked: BTreeMap<u64, (Mono, Unreached)>,
     /// The last summary, and the leader that sent it.
     pub summary: Option<(Leader, Summary)>,
-    /// What the clients of this node have done at the leaders on other nodes.
-    pub traffic: Traffic,
     /// None until a leader was heard.
     pub routing: Option<Arc<RoutingTable>>,
 }

@@ -52,6 +52,10 @@ impl Nodes {
         self.switch.network.contacts()
     }
 
+    pub fn are_all_upgraded(&self) -> bool {
+        self.switch.network.are_all_upgraded()
+    }
+
     pub fn is_alive(&self, node: u64) -> bool {
         self.switch.network.is_alive(node)
     }

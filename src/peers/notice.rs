@@ -13,7 +13,7 @@ pub enum Notice {
     /// A connection from a node that has shown the cluster's key, and what came over it already.
     Connection {
         from: u64,
-        used: ConnectionUse,
+        traffic: TrafficClass,
         parcel: Parcel,
         rest: Vec<u8>,
     },
@@ -22,13 +22,6 @@ pub enum Notice {
     Watch(GroupId),
     /// The group has another leader, or that has sent another routing table.
     Changed(GroupId),
-}
-
-#[derive(Clone, Copy)]
-pub enum ConnectionUse {
-    Link(TrafficClass),
-    /// It is one stream of an older release.
-    Stream(GroupId),
 }
 
 /// What any core may ask of a replica.

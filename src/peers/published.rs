@@ -4,7 +4,7 @@ use super::announce::Contacts;
 use super::bridge::{DatabasesBridge, Directory, endpoint_of};
 use super::dial::{Attempt, LinkWish, Network, call};
 use ringkv_cluster::databases::Placement;
-use ringkv_cluster::groups::{GroupId, PlacementPlan, vnode_of};
+use ringkv_cluster::groups::{FIRST, GroupId, PlacementPlan, vnode_of};
 use ringkv_io::{Boxed, Io, SocketAddr};
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -67,11 +67,19 @@ impl Network for Published {
         self.directory()?.addresses.iter().find(|(id, _)| *id == node).map(|(_, address)| *address)
     }
 
-    fn call(&self, node: u64, group: GroupId, wish: LinkWish) -> Boxed<'_, Attempt> {
+    fn is_outdated(&self, node: u64) -> bool {
+        self.directory().is_some_and(|directory| directory.releases.outdated.contains(&node))
+    }
+
+    fn are_all_upgraded(&self) -> bool {
+        self.directory().is_some_and(|directory| directory.releases.are_all_upgraded)
+    }
+
+    fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {
         let known = self.address(node).zip(self.directory().map(|directory| directory.caller.clone()));
         Box::pin(async move {
-            let (address, caller) = known.ok_or(None)?;
-            call(&self.io, &caller, address, (node, endpoint_of(group)), Some(wish)).await
+            let (address, caller) = known.filter(|_| !self.is_outdated(node)).ok_or(None)?;
+            call(&self.io, &caller, address, (node, endpoint_of(FIRST)), Some(wish)).await
         })
     }
 }

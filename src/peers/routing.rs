@@ -17,7 +17,7 @@ pub struct RoutingTable {
     pub ending: Vec<GroupId>,
     /// The groups that have ended. This is no hint: they had no keys, and their numbers are never used again.
     pub ended: Vec<GroupId>,
-    /// The settings of the Redis port, as that encodes them. Releases before 0.1.3 send none.
+    /// The settings of the Redis port, as that encodes them.
     pub settings: Vec<u8>,
 }
 
@@ -52,9 +52,7 @@ impl RoutingTable {
         let groups = read_groups(reader)?;
         let maps = (0..reader.varint()?).map(|_| Ok((reader.u8()?, KeyMap::decode(reader.bytes()?)?))).collect::<Result<_, Malformed>>()?;
         let idle_seconds = reader.varint()?;
-        // Releases before 0.1.2 send no more.
-        let (ending, ended) = if reader.is_empty() { (Vec::new(), Vec::new()) } else { (read_groups(reader)?, read_groups(reader)?) };
-        let settings = if reader.is_empty() { Vec::new() } else { reader.bytes()?.to_vec() };
+        let (ending, ended, settings) = (read_groups(reader)?, read_groups(reader)?, reader.bytes()?.to_vec());
         Ok(RoutingTable { groups, maps, idle_seconds, ending, ended, settings })
     }
 

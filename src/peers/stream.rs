@@ -3,7 +3,6 @@
 use ringkv_base::drill;
 use ringkv_io::{Io, Socket};
 use ringkv_wire::relay::{Frames, put_frame};
-use std::time::Duration;
 
 /// Dropping it ends the stream.
 pub struct Stream {
@@ -13,21 +12,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// `rest`: what came over the socket already.
-    pub fn new(io: &Io, socket: Socket, rest: &[u8]) -> Stream {
-        let mut frames = Frames::default();
-        frames.feed(rest);
-        Stream { io: io.clone(), socket, frames }
-    }
-
-    /// Whether the other end runs a release before 0.1.2. The stream then is a connection of its own, and both ends send keepalives.
-    pub fn is_older(&self) -> bool {
-        !self.socket.is_carried()
-    }
-
-    /// As `receive`. The stream of an older release also ends if no frame comes within `silence_max`.
-    pub async fn receive_watched(&mut self, silence_max: Duration) -> Option<&[u8]> {
-        if self.is_older() { self.io.clone().within(silence_max, self.receive()).await? } else { self.receive().await }
+    pub fn new(io: &Io, socket: Socket) -> Stream {
+        Stream { io: io.clone(), socket, frames: Frames::default() }
     }
 
     /// Sends a frame whose body `fill` appends. None: the connection has ended.

@@ -1,30 +1,15 @@
-//! What only the leader of a cluster's databases knows, and other nodes show: the keys, the lag of replicas, and what their clients did.
+//! What only the leader of a cluster's databases knows, and other nodes show: the keys, and the lag of replicas.
 //!
-//! The leader appends a `Summary` to each `Status` that it sends. An older node ignores those bytes, and an older leader sends none.
+//! The leader appends a `Summary` to each `Status` that it sends.
 
 use super::routing::RoutingTable;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_cluster::raft::codec::{put_some, read_some};
 use ringkv_wire::relay::Status;
 
-/// What the clients of one node have done.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
-    pub commands: u64,
-    pub errors: u64,
-}
-
-impl Traffic {
-    pub fn plus(self, more: Traffic) -> Traffic {
-        Traffic { commands: self.commands.saturating_add(more.commands), errors: self.errors.saturating_add(more.errors) }
-    }
-}
-
 /// See the module. A later version may append more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Of the receiver's clients, since the last summary on this connection. So the receiver's sums outlast leaders.
-    pub traffic: Traffic,
     /// The numbers of the databases that hold anything, each with its keys if they have been counted.
     pub keys: Vec<(u8, Option<u64>)>,
     /// The other voters, each with the number of entries that it lacks.
@@ -35,8 +20,8 @@ pub struct Summary {
 
 impl Summary {
     fn put(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.traffic.commands);
-        put_varint(out, self.traffic.errors);
+        // Two counts that nobody uses.
+        out.extend([0, 0]);
         put_varint(out, self.keys.len() as u64);
         for (number, keys) in &self.keys {
             out.push(*number);
@@ -53,11 +38,11 @@ impl Summary {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Summary, Malformed> {
-        let traffic = Traffic { commands: reader.varint()?, errors: reader.varint()? };
+        let _unused = (reader.varint()?, reader.varint()?);
         let keys = (0..reader.varint()?).map(|_| Ok((reader.u8()?, read_some(reader)?))).collect::<Result<_, Malformed>>()?;
         let lags = (0..reader.varint()?).map(|_| Ok((reader.varint()?, reader.varint()?))).collect::<Result<_, Malformed>>()?;
         let routing = if reader.is_empty() { None } else { Some(RoutingTable::read(reader)?) };
-        Ok(Summary { traffic, keys, lags, routing })
+        Ok(Summary { keys, lags, routing })
     }
 }
 
@@ -106,7 +91,7 @@ mod tests {
     fn both_versions_read_the_status_and_a_cut_summary_is_none() {
         let status = Status { term: 300, last: (300, 70_000), serves: true, ..Status::default() };
         let keys = vec![(0, Some(9)), (3, None)];
-        let summary = Summary { traffic: Traffic { commands: 500, errors: 1 }, keys, lags: vec![(2, 400)], routing: None };
+        let summary = Summary { keys, lags: vec![(2, 400)], routing: None };
         let (mut bare, mut whole) = (Vec::new(), Vec::new());
         put_status(&mut bare, &status, None);
         put_status(&mut whole, &status, Some(&summary));

@@ -120,7 +120,7 @@ impl Switch {
 
     /// Opens a stream over a link that is up, or without one to this node.
     fn open_over(self: &Rc<Switch>, link: Option<u32>, group: GroupId, is_watched: bool) -> Stream {
-        Stream::new(&self.io, self.open_socket(link, (group, self.core_of(group)), is_watched), &[])
+        Stream::new(&self.io, self.open_socket(link, (group, self.core_of(group)), is_watched))
     }
 
     /// `core` counts only without a link.

@@ -37,11 +37,11 @@ impl Network for Pair {
         Some(SocketAddr::from(([10, 0, 0, node as u8], 7)))
     }
 
-    fn call(&self, node: u64, _: GroupId, wish: LinkWish) -> Boxed<'_, Attempt> {
+    fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {
         Box::pin(async move {
             let socket = self.0.connect(self.address(node).unwrap()).await.map_err(|_| None)?;
             self.0.send(&socket, wish.id().to_le_bytes().to_vec()).await.map_err(|_| None)?;
-            Ok(Called { socket, rest: Vec::new(), has_streams: true })
+            Ok(Called { socket, rest: Vec::new() })
         })
     }
 }
@@ -52,7 +52,7 @@ async fn listen(io: Io, peers: Rc<Peers>) {
     while let Ok((socket, _)) = io.accept(&listener).await {
         if let Ok(Some(chunk)) = io.receive_chunk(&socket).await {
             let (id, rest) = chunk.split_first_chunk().unwrap();
-            peers.take_connection(1, (FIRST, LinkWish::of_id(u64::from_le_bytes(*id))), socket, rest.to_vec());
+            peers.take_connection(1, LinkWish::of_id(u64::from_le_bytes(*id)).unwrap(), socket, rest.to_vec());
         }
     }
 }

@@ -14,7 +14,7 @@ use super::nodes::Nodes;
 use super::notice::Notice;
 use super::routing::RoutingTable;
 use super::stream::Stream;
-use super::summary::{DatabasesView, ReplicaView, Traffic, read_status};
+use super::summary::{DatabasesView, ReplicaView, read_status};
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
@@ -30,14 +30,13 @@ use std::time::Duration;
 
 pub use super::heard::Leader;
 
-/// A replica sends small changes of its status at most this often. To an older release it also repeats it this often.
+/// A replica sends small changes of its status at most this often.
 pub const STATUS_EVERY: Duration = Duration::from_millis(250);
-/// A replica counts as missing if its first status takes this long, or any status of an older release.
+/// A replica counts as missing if its first status takes this long.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// New clients are not sent to a replica after this long without a sign of life.
 const LATE_AFTER: Duration = STATUS_EVERY.saturating_mul(3);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-const OLDER_PAUSE: Duration = Duration::from_secs(1);
 /// Clients are refused once a majority has been missing for this long: a restart of a replica takes less.
 const MISSING_MAX: Duration = Duration::from_secs(1);
 /// Clients wait so long for an election, and for the new leader to read its log.
@@ -61,8 +60,6 @@ pub struct LeaderWatcher {
     is_awaited: Cell<bool>,
     /// Raised when the leader or the stage changes, and again and again while there is no leader.
     pub changed: Signal,
-    /// Each relayed client holds a clone.
-    clients: Rc<()>,
     others: RefCell<BTreeMap<GroupId, Rc<LeaderWatcher>>>,
 }
 
@@ -87,7 +84,6 @@ impl LeaderWatcher {
             is_watching: Cell::new(false),
             is_awaited: Cell::new(false),
             changed: Signal::new(),
-            clients: Rc::default(),
             others: RefCell::default(),
         });
         watcher.refresh();
@@ -185,7 +181,7 @@ impl LeaderWatcher {
     async fn keep_probing(self: Rc<LeaderWatcher>) {
         loop {
             if let Some(Leader { node, .. }) = self.leader().filter(|leader| leader.node != self.nodes.me()) {
-                self.note_dial(node, self.io.now(), self.nodes.switch.call(node, self.group()).await.err());
+                self.note_dial(node, self.io.now(), self.nodes.switch.probe(node).await.err());
             }
             let nodes = self.nodes.placement().map_or(1, |placement| placement.nodes.len());
             self.io.sleep(PROBE_EVERY * nodes.div_ceil(PROBING_NODES).max(1) as u32).await;
@@ -297,7 +293,7 @@ impl LeaderWatcher {
             self.heard.update(|heard| heard.said.insert(node, (!restarts).then_some(Err(why))));
             self.judge(false);
             if !restarts {
-                self.io.sleep(if why == Unreached::Older { OLDER_PAUSE } else { LOOK_EVERY }).await;
+                self.io.sleep(LOOK_EVERY).await;
             }
         }
         self.heard.update(|heard| (heard.said.remove(&node), heard.heard_at.remove(&node)));
@@ -307,7 +303,6 @@ impl LeaderWatcher {
     async fn listen(&self, node: u64, mut stream: Stream) -> Option<()> {
         let (mut routing, mut serves, mut due) = (Arc::<RoutingTable>::default(), false, Some(self.io.now().plus(SILENT_AFTER)));
         while serves || self.holders().contains(&node) {
-            let is_older = stream.is_older();
             let Either::One(frame) = either(stream.receive(), self.io.tick(LOOK_EVERY)).await else {
                 match due {
                     Some(due) => (self.io.now() < due).then_some(())?,
@@ -317,12 +312,11 @@ impl LeaderWatcher {
                 continue;
             };
             let (status, mut summary) = read_status(frame?).ok()?;
-            (serves, due) = (status.serves, is_older.then(|| self.io.now().plus(SILENT_AFTER)));
+            (serves, due) = (status.serves, None);
             routing = summary.as_mut().and_then(|summary| summary.routing.take()).map_or(routing, Arc::new);
             let from = Leader { term: status.term, node };
             let is_newest = self.leader().is_none_or(|leader| leader <= from);
             let has_new_routing = self.heard.update(|heard| {
-                heard.traffic = summary.as_ref().map_or(heard.traffic, |summary| heard.traffic.plus(summary.traffic));
                 if let Some(summary) = summary.filter(|_| is_newest) {
                     heard.summary = Some((from, summary));
                 }
@@ -341,19 +335,6 @@ impl LeaderWatcher {
     /// Whether a node with the databases answers in time. This notices a frozen or cut-off node sooner than an election does.
     pub fn hears(&self, node: u64) -> bool {
         node == self.nodes.me() || self.heard.get().heard_at.get(&node).is_some_and(|at| self.io.now().since(*at) <= LATE_AFTER)
-    }
-
-    pub fn traffic(&self) -> Traffic {
-        self.others.borrow().values().fold(self.heard.get().traffic, |sum, other| sum.plus(other.heard.get().traffic))
-    }
-
-    /// Counts a relayed client until the result is dropped.
-    pub fn count_client(&self) -> Rc<()> {
-        self.clients.clone()
-    }
-
-    pub fn clients(&self) -> usize {
-        Rc::strong_count(&self.clients) - 1
     }
 
     fn said_by(&self, node: u64) -> Option<Result<Status, Unreached>> {
@@ -418,12 +399,7 @@ impl LeaderWatcher {
     pub fn is_down(&self) -> bool {
         let is_late = |(led, majority)| self.io.now().since(led) > ELECTION_MAX || self.io.now().since(majority) > MISSING_MAX;
         let is_gone = || self.stage.get() == Stage::Ended || self.heard.get().last_seen.is_some_and(is_late);
-        self.leader().is_none() && (is_gone() || self.has_older() || self.why_blocked().is_some())
-    }
-
-    /// The group cannot be founded, because a node runs an older program.
-    fn has_older(&self) -> bool {
-        self.is_unfounded() && self.heard.get().said.values().any(|said| *said == Some(Err(Unreached::Older)))
+        self.leader().is_none() && (is_gone() || self.why_blocked().is_some())
     }
 
     /// Waits for a leader, unless the databases are down.
@@ -456,7 +432,7 @@ impl LeaderWatcher {
 
     /// The group does not exist yet: a majority of its owners has no data of it.
     pub fn is_unfounded(&self) -> bool {
-        let is_empty = |node| self.said_by(node).is_some_and(|said| said.map_or_else(|why| why == Unreached::Older, |it| !it.has_data()));
+        let is_empty = |node| self.has_data_at(node) == Some(false);
         let has_data = self.heard.get().said.values().flatten().flatten().any(Status::has_data);
         !has_data && self.nodes.placement().is_none_or(|placement| placement.most_owners(is_empty))
     }
@@ -491,7 +467,7 @@ impl LeaderWatcher {
         let missing = listed(placement.holders().into_iter().filter(|node| self.is_missing(*node)));
         let stuck = listed(placement.holders().into_iter().filter(|node| self.is_stuck(*node)));
         match () {
-            () if self.is_unfounded() => "the databases begin when all nodes run, with a program that has databases in clusters".to_owned(),
+            () if self.is_unfounded() => "the databases begin when all nodes run".to_owned(),
             () if !stuck.is_empty() => format!("the databases need a majority whose disks answer; the disk hangs at {stuck}"),
             () if missing.is_empty() => "the databases have no leader that this node reaches".to_owned(),
             () if placement.most_owners(|node| !self.is_missing(node)) && !self.has_voters(&placement) => {

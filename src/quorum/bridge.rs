@@ -4,13 +4,13 @@ use super::cluster::Cluster;
 use super::health;
 use super::replicate::{Proven, prove};
 use ringkv_base::limits::HELLO_MS_MAX;
-use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::Topology;
 use ringkv_io::Socket;
 use ringkv_peers::announce::{Contact, Contacts};
 use ringkv_peers::bridge::{DatabasesBridge, Directory};
 use ringkv_peers::dial::LinkWish;
+use ringkv_peers::release::Releases;
 use ringkv_runtime::health::ended_certificate;
 use ringkv_wire::peer_hello::PeerHello;
 use std::rc::Rc;
@@ -20,17 +20,10 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Passes on a connection whose hello was answered, once it has shown that it has the cluster's key.
-pub async fn pass_link(
-    cluster: &Cluster,
-    wanted: (GroupId, Option<LinkWish>),
-    socket: Socket,
-    hello: &PeerHello,
-    nonce: &[u8; 16],
-    rest: Vec<u8>,
-) {
+pub async fn pass_link(cluster: &Cluster, wish: LinkWish, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
     let proven = cluster.io.within(Duration::from_millis(HELLO_MS_MAX), prove(cluster, &socket, hello, nonce, rest)).await;
     if let (Some(Proven::Yes(rest)), Some(peers)) = (proven, &cluster.peers) {
-        peers.take_connection(hello.from, wanted, socket, rest);
+        peers.take_connection(hello.from, wish, socket, rest);
     }
 }
 
@@ -49,11 +42,16 @@ fn publish(cluster: &Cluster, bridge: &DatabasesBridge) {
         cluster.clock_is_refused(now, wall_ms).or_else(|| ended_certificate(wall_ms)).or_else(|| cluster.watcher.as_ref()?.why_blocked());
     let doubted = health::doubted(cluster, &topology);
     let contacts = Arc::new(contacts(cluster, &topology, &doubted));
+    // Only a node with gossip learns releases. The others are simulated, and run one program.
+    let (announced, others) = (cluster.node.announcements().others(), topology.nodes().iter().map(|node| node.spec.id));
+    let others = others.filter(|node| *node != cluster.me && cluster.registry.is_some());
+    let releases = Releases::of(others.map(|node| (node, announced.get(&node).map_or("", |it| &it.release))));
     let is_same = |last: Arc<Directory>| {
         (&last.addresses, &last.why_refused, &last.doubted, &last.contacts) == (&addresses, &why_refused, &doubted, &contacts)
+            && last.releases == releases
     };
     if !bridge.directory().is_some_and(is_same) {
-        bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted, contacts });
+        bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted, contacts, releases });
     }
 }
 

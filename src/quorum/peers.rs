@@ -109,9 +109,7 @@ impl Dialler for Cluster {
 
     async fn greet(&self, at: At) -> Attempt {
         if let Some(peers) = self.peers.as_ref().filter(|_| at.node == self.me) {
-            return (at.core < self.node.cores)
-                .then(|| Called { socket: peers.own_link(at.core), rest: Vec::new(), has_streams: false })
-                .ok_or(None);
+            return (at.core < self.node.cores).then(|| Called { socket: peers.own_link(at.core), rest: Vec::new() }).ok_or(None);
         }
         let address = self.address_of(at.node).ok_or_else(|| Some("its address is no IP address and port".to_owned()))?;
         call(&self.io, &self.caller(), address, (at.node, at.core), None).await

@@ -23,6 +23,7 @@ use ringkv_engine::{EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
 use ringkv_peers::dial::LinkWish;
+use ringkv_peers::release;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
 use ringkv_runtime::flow::budget::Reservation;
@@ -105,7 +106,8 @@ impl Cluster {
             Ok(hello) => hello,
             Err(error) => return refuse(error.what),
         };
-        if let Err(why) = self.judge_peer(&hello) {
+        let wish = LinkWish::of_id(frame.id);
+        if let Err(why) = self.judge_peer(&hello, wish) {
             self.notice(hello.from, "turned away", || format!("a link of node {} is refused: {why}", hello.from));
             return refuse(&why);
         }
@@ -118,13 +120,12 @@ impl Cluster {
         let wall_ms = self.io.wall_ms();
         let mut welcome = Vec::new();
         peer_hello::encode_welcome(&mut welcome, &PeerWelcome { version, from: self.me, boot: self.boot, epoch, wall_ms, nonce, proof });
-        let wish = LinkWish::of_id(frame.id);
         set_frame_id(&mut welcome, wish.map_or(0, LinkWish::id));
         FirstFrame::Welcome { hello, nonce, welcome, wish }
     }
 
     /// Checks whether a link is acceptable. The error is shown on both nodes.
-    fn judge_peer(&self, hello: &PeerHello) -> Result<(), String> {
+    fn judge_peer(&self, hello: &PeerHello, wish: Option<LinkWish>) -> Result<(), String> {
         let topology = self.topology();
         let me = self.me;
         let off_ms = hello.wall_ms.abs_diff(self.io.wall_ms());
@@ -158,6 +159,10 @@ impl Cluster {
             return Err(format!("node id {me} is taken: this node has it"));
         }
         let is_for_databases = group_at(hello.core).is_some() && self.peers.is_some();
+        let is_outdated = || self.node.announcements().others().get(&hello.from).is_some_and(|it| release::is_outdated(&it.release));
+        if is_for_databases && (wish.is_none() || is_outdated()) {
+            return Err(release::too_old());
+        }
         if !is_for_databases && hello.core >= self.node.cores {
             return Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core));
         }

@@ -1,5 +1,5 @@
-//! A node that is of no cluster yet asks one of a cluster for its topology: before it has shards, over a link like any other's. Both show
-//! that they have the cluster's key; the node does not know yet which cluster and which node it talks to, and says so with zeros.
+//! A node that starts asks another for its topology or its release. It does so before it has shards, over a link like any other's. Both
+//! show that they have the cluster's key. Zeros stand for the cluster and the node, which it may not know yet.
 
 use ringkv_base::limits::{HELLO_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use ringkv_base::time::WallMs;
@@ -8,11 +8,13 @@ use ringkv_cluster::gossip::wire::{Key, RESTORES_MAX};
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology_codec;
 use ringkv_io::{Boxed, Io, Socket, SocketAddr};
+use ringkv_peers::announce::Announcement;
+use ringkv_runtime::errand::Errand;
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
 use ringkv_wire::native::kind::ERROR;
-use ringkv_wire::peer::{Head, Message, decode, encode};
+use ringkv_wire::peer::{Head, Message, Refusal, decode, encode};
 use ringkv_wire::peer_hello;
 use ringkv_wire::peer_hello::{PEER_VERSION_MIN, PeerHello, peer_version, transcript};
 use std::time::Duration;
@@ -35,57 +37,91 @@ pub fn fetch_topology<'a>(
     wall_ms: WallMs,
 ) -> Boxed<'a, Result<(Topology, u16), String>> {
     Box::pin(async move {
-        let gone = |error: std::io::Error| format!("{address}: {error}");
-        let socket = io.connect_node(address).await.map_err(gone)?;
-        let mut nonce = [0; 16];
-        nonce[..8].copy_from_slice(&io.random_u64().to_le_bytes());
-        nonce[8..].copy_from_slice(&io.random_u64().to_le_bytes());
-        let hello = PeerHello {
-            version_min: PEER_VERSION_MIN,
-            version_max: peer_version(),
-            cluster: CLUSTER_UNKNOWN,
-            vnodes: 0,
-            from: ANY_NODE,
-            to: ANY_NODE,
-            boot: io.random_u64(),
-            core: 0,
-            epoch: 0,
-            wall_ms,
-            nonce,
-        };
-        let mut bytes = Vec::new();
-        peer_hello::encode_hello(&mut bytes, &hello);
-        io.send(&socket, bytes).await.map_err(gone)?;
-        let mut said = Vec::new();
-        let welcome = next_frame(io, &socket, &mut said, HELLO_BYTES_MAX, |frame| {
-            if frame.kind == ERROR {
-                return Err(match decode_reply(frame.kind, frame.body) {
-                    Ok(Reply::Error(error)) => error.message.to_owned(),
-                    _ => "it refuses".to_owned(),
-                });
-            }
-            peer_hello::decode_welcome(frame).map_err(|error| error.what.to_owned())
-        });
-        let welcome = welcome.await.map_err(|why| format!("{address}: {why}"))?;
-        let is_its = |key: &Key| key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof);
-        let Some(key) = (0..=RESTORES_MAX).map(|count| key.of_restore(count)).find(is_its) else {
-            return Err(format!("{address}: it has another cluster key"));
-        };
-        if let Some(ours) = restores.filter(|ours| *ours != key.restores()) {
-            return Err(format!("{address}: it is of restore {}, and this node of restore {ours}; those are two clusters", key.restores()));
-        }
-        let mut bytes = Vec::new();
-        peer_hello::encode_proof(&mut bytes, &key.prove(&transcript(true, &hello, &welcome.nonce)));
-        encode(&mut bytes, 1, Head { epoch: 0, deadline_ms: VISIT_MAX.as_millis() as u32 }, &Message::FetchTopology);
-        io.send(&socket, bytes).await.map_err(gone)?;
-        let topology = next_frame(io, &socket, &mut said, PEER_FRAME_BYTES_MAX, |frame| match decode(frame) {
-            Ok((_, Message::Topology { bytes })) => topology_codec::decode(bytes).map_err(|error| error.to_string()),
+        let read = |message: Message<'_>| match message {
+            Message::Topology { bytes } => topology_codec::decode(bytes).map_err(|error| error.to_string()),
             _ => Err("its answer is no topology".to_owned()),
-        });
-        let topology = topology.await.map_err(|why| format!("{address}: {why}"))?;
-        io.close(&socket);
-        Ok((topology, key.restores()))
+        };
+        ask(io, address, (key, restores), wall_ms, &Message::FetchTopology, read).await
     })
+}
+
+/// The release of the node at `address`, if it answers. See `fetch_topology`.
+pub fn fetch_release<'a>(
+    io: &'a Io,
+    address: SocketAddr,
+    key: &'a Key,
+    restores: Option<u16>,
+    wall_ms: WallMs,
+) -> Boxed<'a, Option<String>> {
+    Box::pin(async move {
+        let read = |message: Message<'_>| {
+            Ok(match message {
+                Message::Errand { bytes } => Announcement::decode(bytes).ok().map(|it| it.release),
+                // Early builds do not know the question.
+                Message::Refused { why: Refusal::NotReplica } => Some("0.1.0".to_owned()),
+                _ => None,
+            })
+        };
+        ask(io, address, (key, restores), wall_ms, &Message::Errand { bytes: &Errand::Announcement.encode() }, read).await.ok()?.0
+    })
+}
+
+async fn ask<T>(
+    io: &Io,
+    address: SocketAddr,
+    (key, restores): (&Key, Option<u16>),
+    wall_ms: WallMs,
+    question: &Message<'_>,
+    read: impl Fn(Message<'_>) -> Result<T, String>,
+) -> Result<(T, u16), String> {
+    let gone = |error: std::io::Error| format!("{address}: {error}");
+    let socket = io.connect_node(address).await.map_err(gone)?;
+    let mut nonce = [0; 16];
+    nonce[..8].copy_from_slice(&io.random_u64().to_le_bytes());
+    nonce[8..].copy_from_slice(&io.random_u64().to_le_bytes());
+    let hello = PeerHello {
+        version_min: PEER_VERSION_MIN,
+        version_max: peer_version(),
+        cluster: CLUSTER_UNKNOWN,
+        vnodes: 0,
+        from: ANY_NODE,
+        to: ANY_NODE,
+        boot: io.random_u64(),
+        core: 0,
+        epoch: 0,
+        wall_ms,
+        nonce,
+    };
+    let mut bytes = Vec::new();
+    peer_hello::encode_hello(&mut bytes, &hello);
+    io.send(&socket, bytes).await.map_err(gone)?;
+    let mut said = Vec::new();
+    let welcome = next_frame(io, &socket, &mut said, HELLO_BYTES_MAX, |frame| {
+        if frame.kind == ERROR {
+            return Err(match decode_reply(frame.kind, frame.body) {
+                Ok(Reply::Error(error)) => error.message.to_owned(),
+                _ => "it refuses".to_owned(),
+            });
+        }
+        peer_hello::decode_welcome(frame).map_err(|error| error.what.to_owned())
+    });
+    let welcome = welcome.await.map_err(|why| format!("{address}: {why}"))?;
+    let is_its = |key: &Key| key.is_proven(&transcript(false, &hello, &welcome.nonce), &welcome.proof);
+    let Some(key) = (0..=RESTORES_MAX).map(|count| key.of_restore(count)).find(is_its) else {
+        return Err(format!("{address}: it has another cluster key"));
+    };
+    if let Some(ours) = restores.filter(|ours| *ours != key.restores()) {
+        return Err(format!("{address}: it is of restore {}, and this node of restore {ours}; those are two clusters", key.restores()));
+    }
+    let mut bytes = Vec::new();
+    peer_hello::encode_proof(&mut bytes, &key.prove(&transcript(true, &hello, &welcome.nonce)));
+    encode(&mut bytes, 1, Head { epoch: 0, deadline_ms: VISIT_MAX.as_millis() as u32 }, question);
+    io.send(&socket, bytes).await.map_err(gone)?;
+    let answer =
+        next_frame(io, &socket, &mut said, PEER_FRAME_BYTES_MAX, |frame| read(decode(frame).map_err(|error| error.what.to_owned())?.1));
+    let answer = answer.await.map_err(|why| format!("{address}: {why}"))?;
+    io.close(&socket);
+    Ok((answer, key.restores()))
 }
 
 /// Reads until there is a frame, and takes it out of what was read.

@@ -193,6 +193,11 @@ impl Common {
         self.engine.give_back(batch);
     }
 
+    /// Whether `store_beside` can take a long value in this turn.
+    pub fn has_room_beside(&self, bytes: usize) -> bool {
+        self.engine.journal().is_none_or(|journal| bytes < journal.room_bytes() / 4)
+    }
+
     /// The receipt of a write, by which its client is answered.
     #[inline]
     pub fn receipt(&self, seq: Seq, durability: Durability) -> Receipt {

@@ -37,7 +37,6 @@ pub use ringkv_quorum as replica;
 /// Other paths to modules of lower crates.
 #[doc(hidden)]
 pub mod common {
-    pub use crate::front::redis::upstream;
     pub use ringkv_peers::*;
     pub use ringkv_runtime::*;
 }

@@ -431,14 +431,8 @@ pub fn mark_partitions(engine: &Engine) -> Boxed<'_, ()> {
     })
 }
 
-/// Ends all connections of such a shard at once.
+/// Ends all lanes of such a shard at once.
 pub fn disconnect(shard: &Shard) {
-    for (conn, socket) in shard.common.connections.all() {
-        conn.abandon();
-        conn.close();
-        shard.common.io.close(&socket);
-    }
-    shard.redis.clients.on_fulfilled(Some("another node leads"));
     shard.guests.close();
     // The next leader may commit what these messages were about.
     if shard.redis.channels.last_held().is_some() {
@@ -578,22 +572,18 @@ async fn tick(shard: Rc<Shard>) {
         }
         shard.redis.figures.sample(shard.common.io.now());
         follow_settings(&shard.redis);
-        if shard.redis.lanes.is_some() {
-            let others = shard.common.node.announcements().others();
-            shard.redis.knows_older.set(others.values().any(|other| ["0.1.0", "0.1.1", "0.1.2"].contains(&&*other.release)));
-        }
         shard.common.engine.look_at_clock(shard.common.io.wall_ms());
     }
 }
 
-/// Lets the core rest while its host throttles it. The requests that it relays count too, and those of the groups that it leads.
+/// Lets the core rest while its host throttles it. The requests of the groups that it leads count too.
 async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
     let (mut rests, mut counted) = (Rests::default(), 0);
     while !shard.common.is_closing() {
         shard.common.io.tick(rests::WINDOW).await;
         let shards = [vec![shard.clone()], shard.leaders()].concat();
         let served: u64 = shards.iter().map(|it| it.common.stats.requests() + it.redis.figures.total(Count::Commands)).sum();
-        let all = served + shard.redis.shared_lines.requests.get() + shards.iter().map(|it| it.guests.commands.get()).sum::<u64>();
+        let all = served + shards.iter().map(|it| it.guests.commands.get()).sum::<u64>();
         let rest = registry.rest();
         let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), !rest.is_zero());
         // Rests slow flushes and merges down.
@@ -830,7 +820,6 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
     }
     if let Some(journal) = shard.common.engine.journal() {
         store_scripts(&shard.redis);
-        shard.redis.clients.notes.store(&shard.common.engine, shard.common.io.wall_ms(), journal.room_bytes());
         shard.guests.store_notes(&shard.common, journal.room_bytes());
         journal.end_turn();
     }

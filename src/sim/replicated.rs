@@ -1,4 +1,4 @@
-//! The databases of a simulated cluster: five replicas, of which a placement names three, and clients that are relayed to the leader. Nodes
+//! The databases of a simulated cluster: five replicas, of which a placement names three, and clients whose jobs go to the leader. Nodes
 //! lose power, stand still, are cut off or firewalled, get wrong clocks and hung or full disks, and the databases move. At the end all
 //! owners but one are given up.
 //! Every third seed has `interval` durability, and in another third a joining node loses its disk.
@@ -141,8 +141,6 @@ impl Run {
         let history = Rc::new(History::new(&world, setup.seed));
         let nodes: Vec<Node> = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), &mut prng)).collect();
         let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.watcher())).collect();
-        // Some seeds are rolling upgrades.
-        nodes.iter().for_each(|node| node.machine.is_older.set(setup.seed % 8 == 7));
         let (owners, all) = (vec![1, 2, 3], (1..=NODES as u64).collect());
         let placement = Arc::new(Placement { epoch: 2, since: 1, destination: owners.clone(), owners, nodes: all, leaving: None });
         Run {

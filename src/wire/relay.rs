@@ -4,9 +4,8 @@
 //! length u32 LE | checksum u64 LE of the body | body: a tag, then varints and strings behind their lengths
 //! ```
 //!
-//! A node *relays* a client to the leader in *rounds*. It sends one frame with what the client has said, and gets `Reply` frames up to an
-//! `End`. Only then does the next round begin. So at most one round is in doubt when the leader is lost. If answers are to reach the client
-//! before the `End`, a `Mark` follows them. It says where another leader can go on.
+//! Nodes do not use `Purpose::Client`, `Reply` and their parts. Those are how releases before 0.1.3 pass a client on to a leader, and they
+//! stay because the released Rust API has them.
 
 use ringkv_base::checksum::{hash64, hash64_of_parts};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};

@@ -26,8 +26,6 @@ const ENTRIES_MAX: usize = 1 << 15;
 const BLOCK_BYTES: usize = 256 * 1024;
 /// The file may be as large as the tables, or as so many segments of the log.
 const SEGMENTS_MIN: usize = 4;
-/// Memory holds this many times as much while a copy goes to a release that takes no backlog.
-const OLDER_FACTOR: usize = 8;
 const ROOM_EVERY: Duration = Duration::from_millis(1);
 /// The first byte of a block's frame. The others are in `copy`.
 const ENTRIES_TAG: u8 = 4;
@@ -67,7 +65,6 @@ pub(crate) struct Backlog {
     file: RefCell<Option<File>>,
     /// What all replicas had when the file was given up. It is of use again once they have more, or a copy begins.
     given_up_at: Cell<Option<u64>>,
-    is_for_older: Cell<bool>,
     work: Signal,
 }
 
@@ -107,9 +104,8 @@ impl Backlog {
     }
 
     /// A copy begins, whose receiver will need the entries after it.
-    pub(crate) fn resume(&self, is_for_older: bool) {
+    pub(crate) fn resume(&self) {
         self.given_up_at.set(None);
-        self.is_for_older.set(is_for_older);
     }
 }
 
@@ -126,8 +122,7 @@ impl Replica {
     }
 
     fn recent_bytes_max(&self) -> usize {
-        let usual = (self.engine().memtable_bytes() / 2).max(self.setup.plan.engine.wal_segment_bytes / 16);
-        if self.backlog.is_for_older.get() { OLDER_FACTOR * usual } else { usual }
+        (self.engine().memtable_bytes() / 2).max(self.setup.plan.engine.wal_segment_bytes / 16)
     }
 
     /// The index of the oldest entry in memory, if memory is over its bound by more than `slack` bytes. The newest entry always stays: the

@@ -144,15 +144,15 @@ impl Replica {
         }
     }
 
-    /// Tells the followers whether to send receipts. The mode is off during a membership change, or if a member runs an older version. A
-    /// new or an older member would fall behind a leader that answers early.
+    /// Tells the followers whether to send receipts. The mode is off during a membership change, because a new member would fall behind a
+    /// leader that answers early.
     fn announce_mode(&self, now: Mono) {
         let (term, is_settled, was_on) = {
             let State { group, interval, .. } = &*self.state.borrow();
             (group.term(), group.is_settled(), interval.term() == Some(group.term()))
         };
         let members = self.members();
-        let is_on = self.is_asked_early() && is_settled && !members.all().any(|node| self.lines.is_older(node));
+        let is_on = self.is_asked_early() && is_settled;
         self.set_early_term(is_on.then_some(term));
         if is_on != was_on || is_on && now >= self.early.tell_at.get() {
             self.early.tell_at.set(now.plus(TELL_EVERY));
@@ -166,7 +166,7 @@ impl Replica {
         let is_late = doubts_since.get().is_some_and(|since| now.since(since) > PATIENCE);
         let placement = self.setup.nodes.placement();
         let is_removed = |node| placement.as_ref().is_some_and(|it| is_late && (!it.nodes.contains(&node) || it.leaving == Some(node)));
-        let is_excused = |node| self.lines.is_older(node) || is_removed(node) && !self.lines.is_up(node);
+        let is_excused = |node| is_removed(node) && !self.lines.is_up(node);
         let asked = {
             let State { group, interval, .. } = &mut *self.state.borrow_mut();
             interval.ask(group, is_excused)

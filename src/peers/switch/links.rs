@@ -17,7 +17,7 @@ use ringkv_io::{Class, Io, Socket, SocketAddr};
 use ringkv_wire::frame::Frame;
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -35,8 +35,6 @@ pub(super) struct Dials {
     wanted_at: RefCell<BTreeMap<(u64, u16), Mono>>,
     /// Why the last attempt to reach each node has failed.
     failures: RefCell<BTreeMap<u64, Unreached>>,
-    /// The nodes whose release needs a connection for each stream.
-    older: RefCell<BTreeSet<u64>>,
     accepted: Cell<u32>,
 }
 
@@ -72,34 +70,16 @@ impl Switch {
         if node == self.network.me() {
             return Ok(self.open_over(None, group, is_watched));
         }
-        let is_older = || self.dials.older.borrow().contains(&node);
-        // The second try follows news of the node's release.
-        for _ in 0..2 {
-            if is_older() {
-                if let Some(line) = self.call(node, group).await? {
-                    return Ok(line);
-                }
-            } else if let Some(link) = self.await_link(At { node, core: traffic as u16 }).await {
-                return Ok(self.open_over(Some(link.index), group, is_watched));
-            } else if !is_older() {
-                break;
-            }
+        if let Some(link) = self.await_link(At { node, core: traffic as u16 }).await {
+            return Ok(self.open_over(Some(link.index), group, is_watched));
         }
         Err(self.dials.failures.borrow().get(&node).copied().unwrap_or(Unreached::Blocked))
     }
 
-    /// Makes a new connection. It is returned only if the node runs an older release.
-    pub(crate) async fn call(&self, node: u64, group: GroupId) -> Result<Option<Stream>, Unreached> {
-        let called = self.io.within(CONNECT_MAX, self.greet_for(node, group, TrafficClass::Control)).await.unwrap_or(Err(None));
-        let called = called.map_err(|refusal| Unreached::of(refusal.as_deref()))?;
-        Ok((!called.has_streams).then(|| Stream::new(&self.io, called.socket, &called.rest)))
-    }
-
-    async fn greet_for(&self, node: u64, group: GroupId, traffic: TrafficClass) -> Attempt {
-        let called = self.network.call(node, group, LinkWish { core: self.core(), traffic }).await?;
-        let mut older = self.dials.older.borrow_mut();
-        _ = if called.has_streams { older.remove(&node) } else { older.insert(node) };
-        Ok(called)
+    /// Tries whether a node takes a new connection.
+    pub(crate) async fn probe(&self, node: u64) -> Result<(), Unreached> {
+        let called = self.io.within(CONNECT_MAX, self.greet(At { node, core: TrafficClass::Control as u16 })).await.unwrap_or(Err(None));
+        called.map(drop).map_err(|refusal| Unreached::of(refusal.as_deref()))
     }
 
     /// The link, if it works now or after its next attempt.
@@ -152,7 +132,7 @@ impl Switch {
             for (link, is_incoming, streams) in links {
                 let is_over =
                     if is_incoming { link.pulse.get().is_unanswered_for(ABANDONED_LOOKS) } else { streams == 0 && !self.wants(link.at) };
-                if is_over || drill::is_cut_off() {
+                if is_over || drill::is_cut_off() || self.network.is_outdated(link.at.node) {
                     link.close();
                 } else {
                     self.look(&link, is_incoming, if self.network.is_alive(link.at.node) { stretch } else { 1 });
@@ -201,12 +181,11 @@ impl Dialler for Switch {
     }
 
     fn wants(&self, at: At) -> bool {
-        let is_recent = self.dials.wanted_at.borrow().get(&(at.node, at.core)).is_some_and(|at| self.io.now().since(*at) < WANTED);
-        is_recent && !self.dials.older.borrow().contains(&at.node)
+        self.dials.wanted_at.borrow().get(&(at.node, at.core)).is_some_and(|at| self.io.now().since(*at) < WANTED)
     }
 
     async fn greet(&self, at: At) -> Attempt {
-        Some(self.greet_for(at.node, FIRST, traffic_of(at)).await?).filter(|called| called.has_streams).ok_or(None)
+        self.network.call(at.node, LinkWish { core: self.core(), traffic: traffic_of(at) }).await
     }
 
     fn on_up(self: &Rc<Switch>, link: &Rc<Link>) {

@@ -33,7 +33,7 @@ pub struct Admit {
     pub loaded: Rc<Budget>,
     /// Bytes of large requests whose end has not come.
     pub unfinished: Rc<Budget>,
-    /// Bytes of commands that transactions have queued, or that a relay keeps for the next leader, beyond what is free to each.
+    /// Bytes of commands that transactions have queued, beyond what is free to each.
     pub queued: Rc<Budget>,
     /// What one command or transaction may write.
     pub written_max: usize,

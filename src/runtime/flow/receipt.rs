@@ -31,6 +31,11 @@ impl Receipt {
         Receipt(engine.last())
     }
 
+    /// For an answer that may show any key. It waits only for a replicated log, where another leader could contradict it.
+    pub fn of_shown(engine: &Engine) -> Receipt {
+        if engine.has_journal() { Receipt::of_all(engine) } else { Receipt::FULFILLED }
+    }
+
     /// Of both.
     #[must_use]
     pub fn and(self, other: Receipt) -> Receipt {

@@ -91,17 +91,14 @@ fn report_spread(shard: &Shard, report: &mut Report) {
 
 /// A client and its commands count at the node that has its connection, so the figures of all nodes add up.
 fn report_clients(shard: &Shard, report: &mut Report) {
-    let (figures, watcher) = (&shard.redis.figures, shard.cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()));
-    // The leaders say what the clients of the whole node have done.
-    let relayed = watcher.filter(|_| shard.common.core() == 0).map(|watcher| watcher.traffic()).unwrap_or_default();
-    report.count(&REDIS_COMMANDS, &[], figures.current.get(Count::Commands) + relayed.commands);
-    report.count(&REDIS_ERRORS, &[], figures.current.get(Count::Errors) + relayed.errors);
+    let figures = &shard.redis.figures;
+    report.count(&REDIS_COMMANDS, &[], figures.total(Count::Commands));
+    report.count(&REDIS_ERRORS, &[], figures.total(Count::Errors));
     report.count(&REDIS_EVICTED, &[], figures.total(Count::Evicted));
     shard.redis.lanes.iter().for_each(|lanes| report.count(&REPEATED, &[], lanes.repeated()));
     report.count(&REDIS_REFUSED, &[], figures.total(Count::Refused));
     let served = shard.common.connections.all().iter().filter(|(conn, _)| conn.is_client.get() && !conn.closed.get()).count();
-    let of_others = shard.redis.clients.all().iter().filter(|client| client.relayed.is_some()).count();
-    report.count(&CLIENTS, &[], (served.saturating_sub(of_others) + watcher.map_or(0, |watcher| watcher.clients())) as u64);
+    report.count(&CLIENTS, &[], served as u64);
 }
 
 /// All figures of this core.

@@ -94,10 +94,10 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
             if !matches!(within(&io, until, io.send(&socket, welcome)).await, Some(Ok(_))) {
                 return io.close(&socket);
             }
-            if let Some(group) = group_at(hello.core)
+            if let Some(wish) = group_at(hello.core).and(wish)
                 && let Some(cluster) = &shard.cluster
             {
-                bridge::pass_link(cluster, (group, wish), socket, &hello, &nonce, rest).await;
+                bridge::pass_link(cluster, wish, socket, &hello, &nonce, rest).await;
             } else if hello.core == shard.common.core()
                 && let Some(cluster) = &shard.cluster
             {

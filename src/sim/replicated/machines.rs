@@ -31,8 +31,6 @@ pub(crate) struct Machine {
     pub me: u64,
     pub placement: RefCell<Option<Arc<Placement>>>,
     pub blocked_leader: Cell<Option<u64>>,
-    /// Connections to it carry one stream each, as those to a release before 0.1.2 do.
-    pub is_older: Cell<bool>,
     clock_off_ms: Cell<i64>,
     history: Rc<History>,
 }
@@ -46,7 +44,6 @@ impl Machine {
             me,
             placement: RefCell::default(),
             blocked_leader: Cell::new(None),
-            is_older: Cell::new(false),
             clock_off_ms: Cell::new(0),
             history: history.clone(),
         })
@@ -118,27 +115,27 @@ impl Network for Dialler {
         self.machine.clock_trouble().filter(|_| self.machine.clock_off_ms.get().unsigned_abs() > GOSSIP_CLOCK_MS_MAX)
     }
 
-    fn call(&self, node: u64, _: GroupId, wish: LinkWish) -> Boxed<'_, Attempt> {
+    fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {
         let greeted = async move {
             let socket = self.io.connect(address_of(node)).await.ok()?;
             self.io.send(&socket, vec![(self.me() << 4 | wish.id()) as u8]).await.ok()?;
             let answer = self.io.receive_chunk(&socket).await.ok()??;
-            Some(Called { socket, rest: answer[1..].to_vec(), has_streams: answer[0] == 1 })
+            Some(Called { socket, rest: answer[1..].to_vec() })
         };
         Box::pin(async { greeted.await.ok_or(None) })
     }
 }
 
-async fn listen(io: Io, me: u64, is_older: bool, peers: Rc<Peers>) {
-    let greet = async |io: Io, socket: Socket, is_older: bool, peers: Rc<Peers>| {
+async fn listen(io: Io, me: u64, peers: Rc<Peers>) {
+    let greet = async |io: Io, socket: Socket, peers: Rc<Peers>| {
         let hello = u64::from(io.receive_chunk(&socket).await.ok()??[0]);
-        io.send(&socket, vec![u8::from(!is_older)]).await.ok()?;
-        peers.take_connection(hello >> 4, (FIRST, LinkWish::of_id(hello & 0xF).filter(|_| !is_older)), socket, Vec::new());
+        io.send(&socket, vec![1]).await.ok()?;
+        peers.take_connection(hello >> 4, LinkWish::of_id(hello & 0xF)?, socket, Vec::new());
         Some(())
     };
     let Ok(listener) = io.listen(address_of(me)).await else { return };
     while let Ok((socket, _)) = io.accept(&listener).await {
-        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, is_older, peers.clone())));
+        drop(io.spawn(Class::Foreground, greet(io.clone(), socket, peers.clone())));
     }
 }
 
@@ -180,8 +177,7 @@ impl Node {
             let (plan, resources) = (self.plan.clone(), Replicas::alike(&self.plan, self.plan.engine.clone()).resources);
             self.life = Some(world.start(machine.id, 0, &Wakers::new(1), |io| {
                 let peers = machine.clone().peers(&io);
-                // A restart upgrades it.
-                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, machine.is_older.take(), peers.clone())));
+                drop(io.spawn(Class::Foreground, listen(io.clone(), machine.me, peers.clone())));
                 self.inbox = peers.open(FIRST);
                 let (nodes, watcher, inbox) = (peers.watcher.nodes.clone(), peers.watcher.clone(), self.inbox.clone());
                 live(io, Setup { plan, nodes, watcher, host: machine, inbox, resources, last_life: Ended::Again })

@@ -15,11 +15,9 @@ use ringkv_base::limits::VOLUMES;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::db::Space;
 use ringkv_engine::EngineError;
-use ringkv_io::signal::all;
 use ringkv_peers::routing::RoutingTable;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::line::{Fence, LineId};
-use ringkv_wire::relay::Purpose;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,14 +45,6 @@ impl Crossing {
         !is_changing && (0..VOLUMES).all(|volume| !self.databases.map(volume).partitions().contains(&group))
     }
 
-    /// Whether all nodes answer, and know that groups can end.
-    async fn are_all_nodes_current(&self) -> bool {
-        let nodes = &self.groups().leading.nodes;
-        let Some(placement) = nodes.placement() else { return false };
-        let is_current = async |node: u64| nodes.open(node, &Purpose::Status).await.is_ok_and(|line| !line.is_older());
-        !all(placement.nodes.iter().copied().map(&is_current).collect()).await.contains(&false)
-    }
-
     /// At the first group's leader: takes each unused group one step further.
     pub(super) async fn end_unused(self: &Rc<Crossing>) -> Result<(), EngineError> {
         let (groups, engine) = (self.groups(), &self.common.engine);
@@ -64,7 +54,7 @@ impl Crossing {
             unused.retain(|group| !used.contains(group));
         }
         let Some(seats) = unused.first().and_then(|_| groups.leading.nodes.seats()) else { return Ok(()) };
-        if groups.roster.borrow().ended.len() >= seats.ended_max() || !self.are_all_nodes_current().await {
+        if groups.roster.borrow().ended.len() >= seats.ended_max() {
             return Ok(());
         }
         for group in unused {

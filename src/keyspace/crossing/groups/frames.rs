@@ -22,15 +22,10 @@ use ringkv_spread::line::{Fence, LineId};
 use ringkv_spread::locks::{Claim, Mode, Owner};
 use ringkv_spread::map::KeyMap;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// With a release before 0.1.2, each end sends a pulse this often.
-pub(super) const PULSE_EVERY: Duration = Duration::from_millis(1000);
 
 pub(super) enum Frame {
     /// The first message of each end: the sender's term.
     Hello(u64),
-    Pulse,
     /// For the client side: see `Observer::hear_group`.
     Word(Vec<u8>),
     /// The sender is a host that needs a line from the receiver (X7).
@@ -69,7 +64,6 @@ pub(super) enum Frame {
 
 coded_enum!(Frame {
     0 => Hello(term),
-    1 => Pulse,
     2 => Word(bytes),
     3 => Call,
     4 => Open(fence),

@@ -6,7 +6,7 @@
 use super::super::messages::{Delivery, Pair, Reply, Request};
 use super::super::{Answered, Crossing};
 use super::cluster_down;
-use super::frames::{Frame, PULSE_EVERY};
+use super::frames::Frame;
 use crate::leading::Planted;
 use crate::places::Part;
 use crate::turns::{OLDEST, claim_of_all};
@@ -141,19 +141,10 @@ impl Crossing {
 
     async fn keep_answering(&self, visitor: &Visitor, socket: &Socket) {
         let io = &self.common.io;
-        let sending = async {
+        visitor.work.until(|| visitor.is_over.get() || !visitor.out.borrow().is_empty()).await;
+        while !visitor.is_over.get() && io.send(socket, visitor.out.take()).await.is_ok() {
             visitor.work.until(|| visitor.is_over.get() || !visitor.out.borrow().is_empty()).await;
-            while !visitor.is_over.get() && io.send(socket, visitor.out.take()).await.is_ok() {
-                visitor.work.until(|| visitor.is_over.get() || !visitor.out.borrow().is_empty()).await;
-            }
-        };
-        let pulsing = async {
-            while !self.common.is_ending() {
-                io.sleep(PULSE_EVERY).await;
-                visitor.send(&Frame::Pulse);
-            }
-        };
-        if socket.is_carried() { sending.await } else { race(sending, pulsing).await }
+        }
     }
 
     /// The coordinator's locks stay until its next line settles.
@@ -167,9 +158,6 @@ impl Crossing {
         line.inspect(|line| groups.guests.borrow_mut().broke(from, *line));
         groups.changed.raise();
         self.flags.unwatch_all_of(from);
-        if let Some(observer) = self.databases.shared.observer().filter(|_| groups.partners().contains(&from)) {
-            observer.group_lost();
-        }
     }
 
     /// None: the connection ends.
@@ -178,7 +166,6 @@ impl Crossing {
         let has_line = groups.guests.borrow().current(from).is_some();
         let line = |host| Pair { coordinator: from, host };
         match frame {
-            Frame::Pulse => {}
             Frame::Word(word) => self.databases.shared.observer()?.hear_group(&word).ok()?,
             Frame::Call => self.link(from).want_line(),
             Frame::Unwatch(flag) => self.flags.unwatch(from, flag),

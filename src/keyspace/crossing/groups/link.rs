@@ -7,7 +7,7 @@ use super::super::delivery::Posted;
 use super::super::messages::{Delivery, Reply, Request};
 use super::super::{Answered, Crossing, Slot};
 use super::cluster_down;
-use super::frames::{Expected, Frame, PULSE_EVERY, expected};
+use super::frames::{Expected, Frame, expected};
 use crate::places::Part;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_engine::EngineError;
@@ -27,9 +27,10 @@ const RETRY: Duration = Duration::from_millis(20);
 const DOWN_PAUSE: Duration = Duration::from_millis(100);
 /// Requests fail if a leader takes no connection for this long.
 const CONNECT_MAX: Duration = Duration::from_secs(15);
-/// A line is closed after so many pulses without a command.
-const IDLE_PULSES: u32 = 5;
-/// Messages for clients are dropped while this many bytes wait. The first group then disconnects its subscribers.
+/// A line is closed after so many looks without a command.
+const IDLE_LOOKS: u32 = 5;
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Words are dropped while this many bytes wait. The connection then begins anew.
 const WORD_BYTES_MAX: usize = 32 << 20;
 
 /// The locks that a host has granted so far. A command holds this while it relies on them.
@@ -63,7 +64,7 @@ pub(in crate::crossing) struct Link {
     asked: RefCell<BTreeMap<u64, Asked>>,
     /// At the first group: the maps as of the fence.
     maps: RefCell<Vec<(u8, KeyMap)>>,
-    idle_pulses: Cell<u32>,
+    idle_looks: Cell<u32>,
     work: Signal,
 }
 
@@ -73,7 +74,7 @@ impl Link {
     }
 
     pub(in crate::crossing) fn tenure(&self) -> Rc<Tenure> {
-        self.idle_pulses.set(0);
+        self.idle_looks.set(0);
         self.tenure.borrow().clone()
     }
 
@@ -170,9 +171,9 @@ impl Crossing {
     pub(in crate::crossing) fn open_link(self: &Rc<Crossing>, group: GroupId, fence: Option<Fence>, outbox: Outbox<Posted>) -> Rc<Link> {
         let groups = self.groups();
         debug_assert_ne!(group, groups.me);
-        let (tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work) = Default::default();
+        let (tenure, is_up, out, has_missed, held, asked, maps, idle_looks, work) = Default::default();
         let (watcher, line) = (groups.watcher.of(group), RefCell::new(LockEpochs::new(groups.leading.term, fence, outbox)));
-        let link = Rc::new(Link { group, watcher, line, tenure, is_up, out, has_missed, held, asked, maps, idle_pulses, work });
+        let link = Rc::new(Link { group, watcher, line, tenure, is_up, out, has_missed, held, asked, maps, idle_looks, work });
         groups.links.borrow_mut().insert(group, link.clone());
         drop(self.common.io.spawn(Class::Foreground, self.clone().keep_linked(link.clone())));
         link
@@ -228,7 +229,8 @@ impl Crossing {
         first = io.send(&socket, first).await.ok()?;
         let Frame::Hello(host_term) = Frame::receive(&mut connection).await? else { return None };
         if groups.me == FIRST || link.group == FIRST {
-            let words = self.databases.shared.observer()?.greeting(link.has_missed.take());
+            let words = self.databases.shared.observer()?.greeting();
+            link.has_missed.set(false);
             words.into_iter().for_each(|word| Frame::Word(word).send(&mut first));
         }
         first.append(&mut link.out.borrow_mut());
@@ -240,7 +242,7 @@ impl Crossing {
             link.want_line();
         }
         let receiving = async { while self.hear_host(link, Frame::receive(&mut connection).await).is_some() {} };
-        race(race(self.keep_sending(link, &socket, host_term, fence), self.keep_pulsing(link, !socket.is_carried())), receiving).await;
+        race(race(self.keep_sending(link, &socket, host_term, fence), self.keep_closing(link)), receiving).await;
         Some(())
     }
 
@@ -283,21 +285,20 @@ impl Crossing {
                 Due::Settle => {
                     Frame::Settle(link.maps.take()).send(out);
                     out.append(&mut link.held.borrow_mut());
-                    link.idle_pulses.set(0);
+                    link.idle_looks.set(0);
                 }
             }
         }
     }
 
-    /// Closes the line when it is idle. Only an older release needs pulses.
-    async fn keep_pulsing(&self, link: &Link, is_older: bool) {
+    /// Closes the line when it is idle.
+    async fn keep_closing(&self, link: &Link) {
         while !self.common.is_ending() {
-            self.common.io.sleep(PULSE_EVERY).await;
+            self.common.io.sleep(LOOK_EVERY).await;
             let is_used = Rc::strong_count(&link.tenure.borrow()) > 1 || link.asked.borrow().values().any(|asked| asked.frame.is_none());
-            link.idle_pulses.update(|pulses| if is_used { 0 } else { pulses.saturating_add(1) });
-            let closes = link.idle_pulses.get() >= IDLE_PULSES && link.line.borrow_mut().close();
-            if closes || is_older {
-                link.send(if closes { &Frame::Close } else { &Frame::Pulse });
+            link.idle_looks.update(|looks| if is_used { 0 } else { looks.saturating_add(1) });
+            if link.idle_looks.get() >= IDLE_LOOKS && link.line.borrow_mut().close() {
+                link.send(&Frame::Close);
             }
         }
     }
@@ -305,7 +306,6 @@ impl Crossing {
     /// None: the connection ends.
     fn hear_host(self: &Rc<Crossing>, link: &Link, frame: Option<Frame>) -> Option<()> {
         match frame? {
-            Frame::Pulse => {}
             Frame::Reply { ticket, answer } => link.take_reply(ticket, answer)?,
             Frame::Acknowledge(number) => {
                 link.line.borrow_mut().outbox.acknowledge(number);

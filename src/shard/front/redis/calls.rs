@@ -1,6 +1,5 @@
 //! Calls of native clients that this core carries out, as it keeps them: see `session::call`.
 
-use crate::front::redis::upstream::Upstream;
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag};
@@ -46,8 +45,6 @@ pub(crate) struct Calls {
     pub fetched: Signal,
     pub last_kept: Cell<u64>,
     pub connections: Cell<u32>,
-    /// In a cluster: idle connections to the leader, each with its database.
-    pub upstreams: RefCell<Vec<(u8, Upstream)>>,
 }
 
 /// A call on its way.

@@ -8,7 +8,7 @@
 
 use super::client::{Client, Port, Topic};
 use super::post::{HOST, Post};
-use super::words::{Listened, Word, far_core};
+use super::words::Word;
 use ringkv_command::glob::fits;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -40,12 +40,10 @@ pub(crate) struct Channels {
     /// The cores that may not have all words yet, each with the number of its last one.
     pub owed: RefCell<BTreeMap<usize, u64>>,
     sent: Cell<u64>,
-    /// This group does not know who listens at the first one, so it sends all messages there.
-    is_unaware: Cell<bool>,
 }
 
 impl Channels {
-    pub(crate) fn new(common: &Rc<Common>, post: &Rc<Post>, is_unaware: bool) -> Channels {
+    pub(crate) fn new(common: &Rc<Common>, post: &Rc<Post>) -> Channels {
         Channels {
             post: post.clone(),
             published: Cell::new(0),
@@ -57,7 +55,6 @@ impl Channels {
             common: common.clone(),
             here: RefCell::default(),
             elsewhere: RefCell::default(),
-            is_unaware: Cell::new(is_unaware),
         }
     }
 
@@ -125,9 +122,6 @@ impl Channels {
             counts.iter().for_each(|(at, count)| *cores.entry(*at).or_default() += count);
         }
         cores.extend(self.post.host().and_then(|host| host.listeners(kind, channel)).map(|count| (HOST, count)));
-        if self.is_unaware.get() {
-            cores.entry(far_core(&self.common)).or_default();
-        }
         cores
     }
 
@@ -259,15 +253,6 @@ impl Channels {
             clients.iter().for_each(|client| say(client, &[b"pmessage", pattern, channel, text]));
         }
         heard
-    }
-
-    /// Replaces what this group knows of the listeners at the first one.
-    pub(super) fn set_far_listeners(&self, listeners: Option<&[Listened]>) {
-        self.is_unaware.set(listeners.is_none());
-        self.elsewhere.take();
-        for (kind, (name, count)) in listeners.unwrap_or_default() {
-            self.hear_of_listeners(far_core(&self.common), (*kind, name), *count);
-        }
     }
 
     /// A visitor has left.

@@ -4,7 +4,6 @@
 //! crash could lose, and a worker never sees a job before the job's data.
 
 use super::jobs::JobOutput;
-use super::relayed::{Notes, Relayed};
 use super::times::Meter;
 use super::unread;
 use ringkv_acl::{DEFAULT, UserId};
@@ -21,7 +20,6 @@ use ringkv_runtime::Common;
 use ringkv_runtime::conn::{Conn, move_behind};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::stats::REDIS;
-use ringkv_wire::relay::{Reply, SessionState, Wait, put_frame};
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -33,9 +31,6 @@ const FULL_PAUSE: Duration = Duration::from_millis(5);
 
 /// A client yields to others after this many commands. If they are small, that is less than a millisecond.
 const COMMANDS_IN_A_ROW: usize = 128;
-
-/// A client with a longer name cannot be carried over to another leader.
-const NAME_BYTES_MAX: usize = 1024;
 
 /// Which answers a client wants (CLIENT REPLY).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,12 +204,6 @@ impl About {
         commands_of(self.translator.as_deref_mut(), bytes).into_owned()
     }
 
-    /// The same client in the state that it had at another leader.
-    pub(crate) fn with_state(self, state: &SessionState) -> About {
-        let SessionState { database, is_resp3, is_known, user, watches, names: [name, library, library_version], .. } = state.clone();
-        About { database, is_resp3, is_known, user, has_lost_watch: watches, name, library, library_version, ..self }
-    }
-
     /// The names of its subscriptions of one kind.
     pub(crate) fn names(&mut self, kind: Topic) -> &mut BTreeSet<Vec<u8>> {
         match kind {
@@ -279,12 +268,8 @@ pub(crate) struct Client {
     past_limit_since: Cell<Option<Mono>>,
     pub meter: Meter,
     pub tally: Tally,
-    /// Set if another node has the client's connection.
-    pub relayed: Option<Rc<Relayed>>,
     /// Set if it stands for the caller of a job. Its answers go there.
     pub job: Option<Rc<dyn JobOutput>>,
-    /// That node, if it is not the leader itself.
-    pub origin: Option<u64>,
     /// Its blocked command has been served.
     pub is_served: Cell<bool>,
     /// Set for a client of the memcached port. All bytes from and to its socket pass through it.
@@ -336,9 +321,7 @@ impl Client {
             past_limit_since: Cell::new(None),
             meter: Meter::default(),
             tally: Tally::default(),
-            relayed: None,
             job: None,
-            origin: clients.shared.figures.origin.get(),
             is_served: Cell::new(false),
         }
     }
@@ -369,13 +352,6 @@ impl Client {
         if let Some(job) = &self.job {
             return job.give(receipt, answers);
         }
-        match &self.relayed {
-            Some(relayed) => self.send(receipt, &mut relayed.frames_of(answers)),
-            None => self.send(receipt, answers),
-        }
-    }
-
-    fn send(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
         if self.conn.closed.get() {
             answers.clear();
         }
@@ -551,68 +527,11 @@ impl Client {
             self.clients.common.io.yield_now().await;
         }
     }
-}
 
-/// These methods do nothing unless another node relays the client.
-impl Client {
-    /// Sends a message to the relaying node, after all earlier answers.
-    pub(crate) fn tell_node(self: &Rc<Client>, reply: &Reply<'_>) {
-        self.tell_node_after(Receipt::FULFILLED, reply);
-    }
-
-    fn tell_node_after(self: &Rc<Client>, receipt: Receipt, reply: &Reply<'_>) {
-        if self.relayed.is_some() {
-            let mut frame = Vec::new();
-            put_frame(&mut frame, |out| reply.put(out));
-            self.send(receipt, &mut frame);
-        }
-    }
-
-    /// Sends a mark before the running request, once the receipt is fulfilled. All earlier answers must have been given, and no others.
-    pub(crate) fn mark(self: &Rc<Client>, receipt: Receipt, wait: Option<Wait>) {
-        let Some(relayed) = &self.relayed else { return };
-        if let Some(mark) = relayed.mark(|| self.state(), self.clients.common.io.wall_ms(), wait) {
-            self.tell_node_after(receipt, &Reply::Mark(mark));
-        }
-    }
-
-    /// See `Notes::wrote`.
-    pub(crate) fn note_answers(&self, requests: usize, pending: &[u8]) {
-        if let Some(job) = &self.job {
-            if requests == 0 { job.note_replies() } else { job.note_served(pending) }
-        }
-        if let Some(relayed) = &self.relayed {
-            self.clients.notes.wrote(relayed, requests, pending, self.state());
-        }
-    }
-
-    /// See `Notes::doubt`.
+    /// See `JobOutput::note_doubt`.
     pub(crate) fn note_doubt(&self) {
         if let Some(job) = &self.job {
             job.note_doubt();
-        }
-        if let Some(relayed) = &self.relayed {
-            self.clients.notes.doubt(relayed);
-        }
-    }
-}
-
-impl Client {
-    /// The state that another leader needs to continue with this client.
-    pub(crate) fn state(&self) -> SessionState {
-        let about = self.about.borrow();
-        let names = [&about.name, &about.library, &about.library_version];
-        let has_long_names = names.iter().any(|name| name.len() > NAME_BYTES_MAX);
-        SessionState {
-            database: about.database,
-            is_resp3: about.is_resp3,
-            is_known: about.is_known,
-            user: about.user,
-            is_in_multi: self.queued.get().is_some(),
-            watches: about.has_lost_watch || !self.tally.watched.borrow().is_empty(),
-            is_bound: self.hears() || self.wants.get() != Wants::All || self.tally.is_no_touch.get() || has_long_names,
-            goes_home: false,
-            names: if has_long_names { Default::default() } else { names.map(Vec::clone) },
         }
     }
 
@@ -655,21 +574,17 @@ pub(crate) struct Clients {
     node: u64,
     /// The clients that have answers waiting for a receipt.
     waiting: RefCell<Vec<Rc<Client>>>,
-    pub notes: Notes,
 }
 
 impl Clients {
-    /// `group` is that of a cluster's leader, or 0.
-    pub(crate) fn new(shared: &Rc<Shared>, group: u16, node: u64) -> Clients {
+    pub(crate) fn new(shared: &Rc<Shared>, node: u64) -> Clients {
         Clients {
             node,
             common: shared.common.clone(),
             shared: shared.clone(),
             all: RefCell::default(),
-            // The ids of groups differ, and fit into a double.
-            last: Cell::new(u64::from(group) << 40),
+            last: Cell::new(0),
             waiting: RefCell::default(),
-            notes: Notes::default(),
         }
     }
 

@@ -21,8 +21,8 @@ pub(crate) fn core_memory(redis: &Redis) -> Memory {
 pub(super) fn core_facts(redis: &Redis) -> Facts {
     let memory = core_memory(redis);
     let (figures, databases) = (&redis.figures, &redis.databases);
-    let (clients, others): (Vec<_>, Vec<_>) = redis.clients.all().into_iter().partition(|client| client.origin == figures.origin.get());
-    let blocked_others = others.iter().filter(|client| client.is_waiting.get() || client.tally.is_paused.get()).count();
+    let clients = redis.clients.all();
+    let waiting = if redis.lanes.is_some() { clients.iter().filter(|it| it.is_waiting.get()).count() } else { redis.waiters.count() };
     figures.note_memory(memory.total());
     let (tracked_keys, tracked_items) = redis.tracking.sizes();
     let (blocking_keys, group_keys) = redis.waiters.keys();
@@ -35,11 +35,9 @@ pub(super) fn core_facts(redis: &Redis) -> Facts {
         sizes: databases.numbered().filter_map(|database| database.estimated_size()).collect(),
         memory,
         fullest: databases.all().map(|database| database.room.size.get()).fold(Measured::default(), Measured::max),
-        all_clients: (clients.len() + others.len()) as u64,
+        all_clients: clients.len() as u64,
         clients: clients.len() as u64,
-        blocked: ((if redis.lanes.is_some() { clients.iter().filter(|it| it.is_waiting.get()).count() } else { redis.waiters.count() }
-            + redis.pause.waiting.get()) as u64)
-            .saturating_sub(blocked_others as u64),
+        blocked: (waiting + redis.pause.waiting.get()) as u64,
         blocking_keys,
         group_keys,
         watched_keys: databases.all().map(|database| database.watchers.count()).sum::<usize>() as u64,

@@ -1,20 +1,19 @@
 //! What the client sides of a cluster's groups tell and ask each other: the words and questions of cores (`words`) that cross to another
 //! group, and their bytes.
 //!
-//! The first group has the subscribers, monitors and caching clients, and decides about settings, scripts and functions. The others are
-//! told those, and send it their messages. To each side the other one looks like one more core (`words::far_core`).
+//! The first group decides about settings, scripts and functions, and tells the others.
 
 use super::Redis;
 use super::client::Topic;
 use super::facts::{Facts, Memory};
-use super::origins::count_in;
+use super::post::HOST;
 use super::server::config::store_settings_beside;
 use super::settings::Source;
 use super::swap::{adopt_volumes, store_volumes_beside};
-use super::words::{Greeting, News, OperatorQuestion, OperatorWord, Question, Told, Word, far_core};
+use super::words::{Greeting, News, OperatorQuestion, OperatorWord, Pairs, Question, Told, Word};
 use ringkv_cluster::groups::FIRST;
 use ringkv_engine::EngineError;
-use ringkv_keyspace::coded::{Coded, Decoded, coded_enum, coded_struct};
+use ringkv_keyspace::coded::{Coded, Decoded, coded_as, coded_enum, coded_struct};
 use ringkv_keyspace::volumes::Volumes;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -52,7 +51,10 @@ coded_enum!(Question {
     12 => Target(id),
 });
 coded_enum!(OperatorQuestion { 0 => Save, 1 => Copies(replicas) });
-coded_struct!(Greeting { volumes, settings, listeners, monitors });
+// Release 0.1.3 reads two more counts.
+coded_as!(Greeting, ((Volumes, Pairs), (u64, u64)), |it| ((it.volumes, it.settings.clone()), (0, 0)), |((volumes, settings), _)| {
+    Some(Greeting { volumes, settings })
+});
 coded_struct!(Told { facts, text, count, codes, ..Told::default() });
 coded_struct!(Facts {
     core,
@@ -80,11 +82,7 @@ impl Word {
     pub(super) fn leaves_group(&self, is_first: bool) -> bool {
         match self {
             Word::Script { .. } => true,
-            Word::Greeting(_) | Word::Listeners { .. } | Word::Configure(_) | Word::Volumes(_) => is_first,
-            Word::ForgetScripts | Word::ForgetFunctions => is_first,
-            Word::Operator(OperatorWord::Pause { .. } | OperatorWord::Unpause | OperatorWord::Monitors { .. }) => is_first,
-            Word::Message { .. } | Word::Missed | Word::Operator(OperatorWord::Command(_)) => !is_first,
-            Word::Cached(News::Changed { .. } | News::Read { .. } | News::AllVoid) => !is_first,
+            Word::Greeting(_) | Word::Configure(_) | Word::Volumes(_) | Word::ForgetScripts | Word::ForgetFunctions => is_first,
             _ => false,
         }
     }
@@ -96,7 +94,6 @@ impl Question {
         match self {
             Question::Functions | Question::Operator(OperatorQuestion::Save | OperatorQuestion::Copies(_)) => Some(true),
             Question::PassedOn | Question::Nothing | Question::Facts { .. } | Question::ResetStats | Question::EndScript(_) => Some(false),
-            Question::Clients(_) | Question::Kill(..) | Question::Unblock { .. } => Some(false),
             _ => None,
         }
     }
@@ -117,8 +114,7 @@ impl Redis {
         let mut all = Told::default();
         let groups = self.crossing.groups.as_ref().filter(|groups| groups.are_several());
         let Some((groups, needs_all)) = groups.zip(question.needs_all_groups()) else { return Ok(all) };
-        let origin = self.figures.origin.get().unwrap_or(groups.leading.nodes.me());
-        let asked = (origin, question.clone()).encoded();
+        let asked = (groups.leading.nodes.me(), question.clone()).encoded();
         for answer in Box::pin(self.crossing.ask_partners(&asked, needs_all)).await {
             match answer.and_then(|told| Told::decode(&told).map_err(|what| format!("the answer of another group: {}", what.0))) {
                 Ok(told) => all.add(told),
@@ -129,26 +125,18 @@ impl Redis {
         Ok(all)
     }
 
-    /// See `Observer::answer_group`. Clients are counted for the node that the asking client is connected to.
+    /// See `Observer::answer_group`.
     pub(super) async fn answer_other_group(self: Rc<Redis>, asked: Vec<u8>) -> Result<Vec<u8>, EngineError> {
-        let (origin, question) = <(u64, Question)>::decode(&asked).map_err(|what| EngineError::corrupt("a question", 0, what))?;
-        let is_own = self.crossing.groups.as_ref().is_some_and(|groups| groups.leading.nodes.me() == origin);
-        let answering = Box::pin(self.answer_question(question));
-        Ok(if is_own { answering.await } else { count_in(&self, origin, answering).await }?.encoded())
+        let (_node, question) = <(u64, Question)>::decode(&asked).map_err(|what| EngineError::corrupt("a question", 0, what))?;
+        Ok(Box::pin(self.answer_question(question)).await?.encoded())
     }
 
     /// See `Observer::greeting`.
-    pub(super) fn greet(&self, has_missed: bool) -> Vec<Vec<u8>> {
+    pub(super) fn greet(&self) -> Vec<Vec<u8>> {
         if self.is_other_group() {
-            return has_missed.then(|| Word::Missed.encoded()).into_iter().collect();
+            return Vec::new();
         }
-        let of_kind = |kind| self.channels.active_as(kind, None).into_iter().map(move |counted| (kind, counted));
-        let greeting = Greeting {
-            volumes: self.databases.volumes(),
-            settings: self.settings.all(),
-            listeners: Topic::ALL.into_iter().flat_map(of_kind).collect(),
-            monitors: self.monitors.count(),
-        };
+        let greeting = Greeting { volumes: self.databases.volumes(), settings: self.settings.all() };
         let scripts = self.shared.scripting.started().map(|scripts| scripts.texts()).unwrap_or_default();
         let scripts = scripts.into_iter().map(|(text, is_loaded)| Word::Script { text, is_loaded });
         [Word::Greeting(Arc::new(greeting)), Word::ForgetFunctions].into_iter().chain(scripts).map(|word| word.encoded()).collect()
@@ -157,28 +145,22 @@ impl Redis {
     /// See `Observer::hear_group`. What the first group decides is stored here, because this group's next leader may not reach it.
     pub(super) fn hear_other_group(self: &Rc<Redis>, bytes: &[u8]) -> Decoded<()> {
         match Word::decode(bytes)? {
-            Word::Greeting(greeting) => self.take_greeting(&greeting),
+            Word::Greeting(greeting) => {
+                self.take_volumes(greeting.volumes);
+                self.take_settings(&greeting.settings);
+            }
             Word::Configure(pairs) => self.take_settings(&pairs),
             Word::Volumes(volumes) => self.take_volumes(volumes),
-            word => {
+            word if word.leaves_group(true) => {
                 if matches!(word, Word::Script { .. }) && !self.is_other_group() {
                     word.tell_others(&self.common);
                 }
-                self.hear(far_core(&self.common), word);
+                self.hear(HOST, word);
             }
+            // Release 0.1.3 also sends words for clients. Those come from its node, too.
+            _ => {}
         }
         Ok(())
-    }
-
-    fn take_greeting(&self, Greeting { volumes, settings, listeners, monitors }: &Greeting) {
-        self.take_volumes(*volumes);
-        self.take_settings(settings);
-        self.channels.set_far_listeners(Some(listeners));
-        self.monitors.set_elsewhere(far_core(&self.common), *monitors);
-        // Until now this group has not known which prefixes clients track.
-        if self.host().is_none_or(|host| host.has_older_nodes()) {
-            self.tracking.void_all();
-        }
     }
 
     fn take_volumes(&self, volumes: Volumes) {
@@ -198,11 +180,6 @@ impl Redis {
         if !changed.is_empty() {
             store_settings_beside(self);
         }
-    }
-
-    /// See `Observer::group_lost`.
-    pub(super) fn lose_other_group(&self) {
-        if self.is_other_group() { self.channels.set_far_listeners(None) } else { self.cut_listeners() }
     }
 }
 

@@ -11,13 +11,11 @@
 //! | `functions` | scripts and functions of a node |
 //! | `jobs`, `coordinator` | in a cluster: how commands reach the leader of a partition, and which one that is |
 //! | `post`, `groups`, `stored_scripts` | in a cluster: what nodes and groups tell each other; scripts for the next leader |
-//! | `relay`, `relayed`, `router`, `shared_lines` | the way to the leaders while some node has a release before 0.1.3 |
 //! | `nearest` | in a cluster: reads of a strict namespace that any replica may answer |
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `sentinel` | what clients of Redis Sentinel are told |
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
-//! | `origins` | at the leader of a cluster: the clients of each node are counted apart |
 //! | `operate` | what operators ask of all cores: `pause` and `monitor` |
 //! | `measure` | how long commands take: `times`, `slowlog` and `latency` |
 
@@ -34,26 +32,19 @@ mod groups;
 mod herds;
 pub mod jobs;
 pub(crate) mod latency;
-mod local_reads;
 pub(crate) mod measure;
 pub(crate) mod monitor;
 pub(crate) mod nearest;
 pub(crate) mod operate;
-pub mod origins;
 pub(crate) mod pause;
 pub(crate) mod post;
 pub(crate) mod put_back;
-mod redirects;
-pub(crate) mod relay;
-pub(crate) mod relayed;
-mod router;
 pub(crate) mod secrets;
 pub(crate) mod sentinel;
 pub(crate) mod serve;
 pub(crate) mod server;
 pub mod session;
 pub(crate) mod settings;
-pub(crate) mod shared_lines;
 mod slot_map;
 pub(crate) mod slowlog;
 pub(crate) mod spread;
@@ -64,7 +55,6 @@ pub(crate) mod tell;
 pub(crate) mod times;
 pub(crate) mod tracking;
 pub(crate) mod unread;
-pub mod upstream;
 pub(crate) mod wait;
 pub(crate) mod words;
 
@@ -76,7 +66,6 @@ use jobs::lanes::Lanes;
 use post::{HOST, Post};
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::WallMs;
-use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::CommandError;
 use ringkv_io::signal::Signal;
 use ringkv_io::usage::wall_us;
@@ -126,8 +115,8 @@ pub struct Redis {
     pub(crate) profiler: measure::Profiler,
     /// Open questions to other cores.
     pub(crate) asked: words::Questions,
-    /// At a node of a cluster: the lines that its clients share.
-    pub(crate) shared_lines: Rc<shared_lines::SharedLines>,
+    /// At a node of a cluster: its streams for reads at level `one`.
+    pools: nearest::Pools,
     /// How often the first group has said that the functions have changed.
     functions_forgotten: Cell<u64>,
     /// How many scripts its clients have brought.
@@ -140,8 +129,6 @@ pub struct Redis {
     host: OnceCell<Weak<Redis>>,
     contended: Contended,
     herds: Rc<Herds>,
-    /// Some node has announced a release before 0.1.3.
-    pub(crate) knows_older: Cell<bool>,
 }
 
 impl Redis {
@@ -154,10 +141,8 @@ impl Redis {
         settings: &Pairs,
     ) -> Redis {
         let shared = databases.shared.clone();
-        let group = leading.as_ref().map_or(FIRST, |leading| leading.nodes.group());
         let (post, node) = (Rc::new(Post::new(&shared.common)), lanes.as_ref().map_or(0, |lanes| lanes.watcher.nodes.me()));
-        let (clients, channels) =
-            (Rc::new(Clients::new(&shared, group, node)), Rc::new(Channels::new(&shared.common, &post, group != FIRST)));
+        let (clients, channels) = (Rc::new(Clients::new(&shared, node)), Rc::new(Channels::new(&shared.common, &post)));
         let redis = Redis {
             common: shared.common.clone(),
             crossing: Crossing::new(&databases, leading),
@@ -180,7 +165,7 @@ impl Redis {
             monitors: monitor::Monitors::new(&shared, &post),
             profiler: measure::Profiler::new(&shared),
             asked: words::Questions::default(),
-            shared_lines: Rc::default(),
+            pools: nearest::Pools::default(),
             functions_forgotten: Cell::new(0),
             learned: Cell::new(0),
             post,
@@ -189,7 +174,6 @@ impl Redis {
             host: OnceCell::new(),
             contended: Contended::default(),
             herds: Rc::default(),
-            knows_older: Cell::new(false),
             databases,
             shared,
         };
@@ -212,12 +196,6 @@ impl Redis {
 
     fn host(&self) -> Option<Rc<Redis>> {
         self.host.get()?.upgrade()
-    }
-
-    /// Whether some node takes no jobs, so that clients are relayed.
-    pub(crate) fn has_older_nodes(&self) -> bool {
-        self.knows_older.get()
-            || self.lanes.as_ref().and_then(|lanes| lanes.watcher.routing()).is_some_and(|routing| routing.settings.is_empty())
     }
 
     /// A leader on this core follows its monitors.

@@ -5,7 +5,7 @@
 use super::client::Client;
 use super::post::Post;
 use super::secrets::{quote, without_secrets};
-use super::words::{OperatorWord, far_core};
+use super::words::OperatorWord;
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_keyspace::shared::Shared;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -96,9 +96,7 @@ impl Monitors {
     pub(crate) fn spread_line(&self, line: &Arc<[u8]>) {
         let common = &self.shared.common;
         self.show_line(line);
-        for to in
-            self.elsewhere.borrow().iter().filter(|to| **to == far_core(common) || !common.mailbox.is_far_behind(self.post.core_of(**to)))
-        {
+        for to in self.elsewhere.borrow().iter().filter(|to| !common.mailbox.is_far_behind(self.post.core_of(**to))) {
             self.post.send_message(*to, OperatorWord::Command(line.clone()).into());
         }
     }

@@ -1,18 +1,33 @@
 //! Reads at level `one`, or after READONLY, in a cluster. They go to the nearest replica that answers (`keyspace::follower`).
 
-use super::shared_lines::Messages;
 use crate::front::shard::Shard;
 use ringkv_base::codec::Reader;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
+use ringkv_peers::stream::Stream;
 use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_runtime::flow::budget::Budget;
 use ringkv_wire::relay::Purpose;
-use ringkv_wire::resp::Args;
+use ringkv_wire::resp::{Answer, Args};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// After this long the next replica is asked.
 const ANSWER_MAX: Duration = Duration::from_millis(1500);
+
+/// The most streams of a core to one replica.
+const STREAMS_MAX: usize = 4;
+
+/// The streams to one replica. Each takes one question at a time.
+pub(crate) struct Pool {
+    turns: Rc<Budget>,
+    idle: RefCell<Vec<Stream>>,
+}
+
+/// By group and node.
+pub(crate) type Pools = RefCell<BTreeMap<(GroupId, u64), Rc<Pool>>>;
 
 /// Whether a replica can answer a command. It knows no users, so it runs only the scripts of a user without limits.
 pub(crate) fn may_read(row: &CommandSpec, args: Args<'_>, is_unbounded: bool) -> bool {
@@ -39,7 +54,7 @@ pub(crate) async fn read(
     first: &Rc<LeaderWatcher>,
     (group, volume): (GroupId, u8),
     is_resp3: bool,
-    requests: &Messages,
+    requests: &[Args<'_>],
 ) -> Vec<Option<Vec<u8>>> {
     let (mut replies, mut is_cut) = (vec![None; requests.len()], false);
     for replica in replicas(shard, first, group) {
@@ -48,7 +63,11 @@ pub(crate) async fn read(
             break;
         }
         let mut question = vec![volume, is_resp3.into()];
-        open.iter().for_each(|at| question.extend_from_slice(requests.get(*at).expect("it is one of them")));
+        let mut request = Answer { out: &mut question, is_resp3: false };
+        for args in open.iter().map(|at| requests[*at]) {
+            request.array(args.len());
+            args.iter().for_each(|word| request.bulk(word));
+        }
         let Some(answer) = first.io.within(ANSWER_MAX, ask(shard, first, replica, &question)).await.flatten() else { continue };
         let mut reader = Reader::new(&answer);
         for at in open {
@@ -68,7 +87,8 @@ pub(crate) async fn read(
 }
 
 async fn ask(shard: &Shard, first: &Rc<LeaderWatcher>, (group, node): (GroupId, u64), question: &[u8]) -> Option<Vec<u8>> {
-    let pool = shard.redis.shared_lines.to_replica(group, node);
+    let new = || Rc::new(Pool { turns: Budget::new(STREAMS_MAX), idle: RefCell::default() });
+    let pool = shard.redis.pools.borrow_mut().entry((group, node)).or_insert_with(new).clone();
     let _turn = pool.turns.take(1).await;
     let idle = std::iter::from_fn(|| pool.idle.borrow_mut().pop()).find(|line| !first.io.has_ended(&line.socket));
     let mut line = match idle {

@@ -189,7 +189,9 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
             waiter.empty_at.set(changes.get());
             if waiter.is_in_line.get() {
                 // Nothing was taken, so the next leader may run the command again.
-                waiter.client.note_answers(0, &[]);
+                if let Some(job) = &waiter.client.job {
+                    job.note_replies();
+                }
             }
             return Ok(false);
         }

@@ -10,7 +10,6 @@ mod bundle;
 mod caching;
 pub(crate) mod call;
 mod call_jobs;
-mod call_relay;
 mod cluster_view;
 mod exec;
 mod executor;
@@ -28,7 +27,6 @@ mod near;
 mod operate;
 mod output;
 mod plan;
-mod rounds;
 mod routing;
 mod scatter;
 mod scripting;
@@ -40,7 +38,6 @@ mod whole;
 use super::client::{Client, Topic, Wants};
 use super::functions::script_word;
 use super::monitor::Giver;
-use super::router::needs_first_group;
 use super::server::clients::client_word;
 use super::server::config::config_command;
 use super::server::cut;
@@ -57,7 +54,7 @@ use executor::{Carried, CommandRunner};
 use messages::{stop_listening, subscribe, unsubscribe};
 use output::End;
 use ringkv_acl::DEFAULT;
-use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
+use ringkv_base::limits::UNFINISHED_BYTES_FREE;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::docs::help;
@@ -77,7 +74,6 @@ use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use ringkv_wire::frame::hello_id;
 use ringkv_wire::native::encode_reply;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs, RequestReader};
-use rounds::Rounds;
 use scripting::yield_between_scripts;
 use std::fmt::Display;
 use std::pin::pin;
@@ -167,7 +163,7 @@ impl Session {
         Some((session.executor.output.needed, session.executor.output.bytes))
     }
 
-    async fn read(&mut self, socket: &Socket, mut rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> End {
+    async fn read(&mut self, socket: &Socket, reader: &mut RequestReader) -> End {
         let mut reservation = None::<Reservation>;
         let mut prefetched = 0;
         loop {
@@ -186,14 +182,6 @@ impl Session {
                 {
                     return end;
                 }
-                if let Some(rounds) = &rounds
-                    && rounds.relayed.ends_early(self.blocking.again.is_some(), self.executor.output.bytes.len())
-                {
-                    self.blocking.again = None;
-                    *reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
-                    prefetched = 0;
-                    break;
-                }
                 let again = self.blocking.again.take();
                 self.blocking.resumed = again.as_ref().map(|again| again.until);
                 if again.is_none() && !self.access.has_databases_elsewhere {
@@ -202,7 +190,7 @@ impl Session {
                     if bundled > 0 {
                         prefetched = prefetched + 1 - bundled;
                         self.client.take_turns(bundled).await;
-                        if let Some(end) = self.end_or_give(rounds.as_deref(), reader).await {
+                        if let Some(end) = self.executor.output.end_or_give().await {
                             return end;
                         }
                         continue;
@@ -213,24 +201,21 @@ impl Session {
                 match again.as_ref().map_or_else(|| reader.next_request(), |again| Ok(Some(again.words.args()))) {
                     Ok(Some(args)) => {
                         reservation = None;
-                        match rounds.as_deref_mut() {
-                            Some(rounds) => self.handle_relayed(rounds, args).await,
-                            None => small(self.handle(args)).await,
-                        }
+                        small(self.handle(args)).await;
                         self.take_input_behind(reader);
                         self.take_turns().await;
                     }
                     Ok(None) => break,
                     Err(error) => return self.refuse_protocol(socket, error.0).await,
                 }
-                if let Some(end) = self.end_or_give(rounds.as_deref(), reader).await {
+                if let Some(end) = self.executor.output.end_or_give().await {
                     return end;
                 }
             }
-            if let Some(end) = self.end_input(rounds.as_deref(), reader, &mut reservation).await {
+            if let Some(end) = self.end_input(reader, &mut reservation).await {
                 return end;
             }
-            if let Err(end) = self.receive(socket, rounds.as_deref_mut(), reader).await {
+            if let Err(end) = self.receive(socket, reader).await {
                 return end;
             }
         }
@@ -238,15 +223,11 @@ impl Session {
 
     /// Called when all complete requests have run. It waits until there is room for more.
     #[inline]
-    async fn end_input(&mut self, rounds: Option<&Rounds>, reader: &RequestReader, reservation: &mut Option<Reservation>) -> Option<End> {
+    async fn end_input(&mut self, reader: &RequestReader, reservation: &mut Option<Reservation>) -> Option<End> {
         if self.refuses_native(reader.rest()) {
             return Some(End::Done);
         }
         self.deliver_published().await;
-        if let Some(rounds) = rounds {
-            // The end of the round follows these answers.
-            rounds.relayed.place_marks(None);
-        }
         self.redis.profiler.settle(&self.client.meter);
         self.executor.output.give();
         // A large request that is still arriving counts against the core's budget for unfinished requests.
@@ -267,18 +248,6 @@ impl Session {
                 reader.feed(&self.client.commands_of(&bytes));
             }
         }
-    }
-
-    /// Called after a request or a bundle. See `Output::end_or_give`.
-    #[inline]
-    async fn end_or_give(&mut self, rounds: Option<&Rounds>, reader: &RequestReader) -> Option<End> {
-        if let Some(rounds) = rounds {
-            self.place_marks(rounds, reader);
-            if rounds.relayed.has_waited.take() && !reader.rest().is_empty() && self.executor.output.end.is_none() {
-                Box::pin(self.tell_end_of_wait()).await;
-            }
-        }
-        self.executor.output.end_or_give().await
     }
 
     /// Answers a request that is not valid RESP. The session ends, because it cannot find the start of the next request.
@@ -354,18 +323,11 @@ impl Session {
         yield_between_scripts(&self.redis.common.io, self.pipeline.last_row).await;
     }
 
-    async fn receive(&mut self, socket: &Socket, rounds: Option<&mut Rounds>, reader: &mut RequestReader) -> Result<(), End> {
-        let bytes = match rounds {
-            Some(rounds) => {
-                let bytes = rounds.next_round(&mut self.executor, &mut self.transaction, reader).await?;
-                self.place_marks(rounds, reader);
-                bytes
-            }
-            None => {
-                let chunk = self.redis.common.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
-                reader.feed(&self.client.commands_of(&chunk));
-                chunk.len()
-            }
+    async fn receive(&mut self, socket: &Socket, reader: &mut RequestReader) -> Result<(), End> {
+        let bytes = {
+            let chunk = self.redis.common.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
+            reader.feed(&self.client.commands_of(&chunk));
+            chunk.len()
         };
         if self.access.has_databases_elsewhere {
             // A round may take a commit, so it gets all requests that have arrived.
@@ -503,10 +465,6 @@ impl Session {
         }
         if !self.access.has_rights(row, args) {
             self.refuse_for_rights(row, args);
-            return false;
-        }
-        if matches!(row.how, How::Own(_)) && self.redis.is_other_group() && self.client.job.is_none() && needs_first_group(row, args) {
-            self.refuse(&format!("ERR in a spread database, a transaction with '{}' must be sent in one piece", row.name));
             return false;
         }
         if is_strict(self.client.about.borrow().database) && leaves_namespace(row, args) {

@@ -127,7 +127,7 @@ async fn show(redis: &Rc<Redis>, args: Args<'_>, answer: &mut Answer<'_>) -> Don
             _ = writeln!(text, "progress:{:.1}", map.progress_percent());
             redis.crossing.trouble(volume).iter().for_each(|why| _ = writeln!(text, "trouble:{why}"));
         }
-        let is_cluster = redis.common.engine.has_journal();
+        let is_cluster = redis.databases.spans_nodes();
         for core in map.partitions().into_iter().map(|it| redis.databases.core_of_partition(it)).collect::<BTreeSet<_>>() {
             let count = cores.iter().find(|of_core| of_core.core == core).map_or("no answer".to_owned(), |it| format!("{} keys", keys(it)));
             _ = writeln!(text, "{} {core}:{count}", if is_cluster { "partition" } else { "core" });

@@ -16,7 +16,7 @@ fn key_of(hash: &[u8]) -> KeyRef<'_> {
 /// Stores the scripts that have come, and deletes those that have gone. A value is 1 if SCRIPT LOAD has brought it, else 0; then the
 /// text. What the log does not take now is left to a later turn.
 pub(crate) fn store_scripts(redis: &Redis) {
-    let Some(scripts) = redis.shared.scripting.started().filter(|_| redis.common.engine.has_journal()) else { return };
+    let Some(scripts) = redis.shared.scripting.started().filter(|_| redis.databases.spans_nodes()) else { return };
     scripts.take_changes(|hash, script| {
         let (mut batch, version) = (redis.common.engine.batch(true), redis.common.engine.stamp(redis.common.io.wall_ms()));
         match script {

@@ -56,7 +56,7 @@ async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<Vec<u8>, EngineEr
     let after = before.swapped(one, other);
     let stored = match hold(redis, &both[..count]).await {
         // No move can begin while the homes are held.
-        Ok(()) if redis.common.engine.has_journal() && count == 2 && both.iter().any(|volume| !redis.databases.map(*volume).is_plain()) => {
+        Ok(()) if redis.databases.spans_nodes() && count == 2 && both.iter().any(|volume| !redis.databases.map(*volume).is_plain()) => {
             redis.ask_cores(Question::Swap(SwapQuestion::LetGo)).await?;
             return Ok(format!("-{IS_SPREAD}\r\n").into_bytes());
         }

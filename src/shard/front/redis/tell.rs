@@ -87,8 +87,8 @@ impl Observer for Redis {
         Box::pin(async move { know_functions(&self).await })
     }
 
-    fn greeting(&self, has_missed: bool) -> Vec<Vec<u8>> {
-        self.greet(has_missed)
+    fn greeting(&self) -> Vec<Vec<u8>> {
+        self.greet()
     }
 
     fn hear_group(self: Rc<Redis>, word: &[u8]) -> Result<(), Malformed> {
@@ -97,10 +97,6 @@ impl Observer for Redis {
 
     fn answer_group(self: Rc<Redis>, question: Vec<u8>) -> Boxed<'static, Result<Vec<u8>, EngineError>> {
         Box::pin(self.answer_other_group(question))
-    }
-
-    fn group_lost(&self) {
-        self.lose_other_group();
     }
 }
 

@@ -5,8 +5,7 @@ use ringkv_command::table::CommandSpec;
 use ringkv_io::Io;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
-use std::rc::Rc;
+use std::collections::HashMap;
 use std::time::Duration;
 
 /// Powers of two, in microseconds.
@@ -69,8 +68,6 @@ impl Figure {
 pub(crate) struct Times {
     /// By the place of the name in memory, which is found faster than the name.
     rows: RefCell<HashMap<usize, (&'static str, Figure), Plain>>,
-    /// Of the clients of other nodes: see `origins`.
-    others: RefCell<BTreeMap<u64, Rc<Times>>>,
 }
 
 type Plain = std::hash::BuildHasherDefault<PlainHasher>;
@@ -113,16 +110,6 @@ impl Times {
 
     pub(crate) fn reset(&self) {
         self.rows.borrow_mut().clear();
-        self.others.borrow().values().for_each(|times| times.reset());
-    }
-
-    /// The times of another node's clients.
-    pub(super) fn of_node(&self, node: u64) -> Rc<Times> {
-        self.others.borrow_mut().entry(node).or_default().clone()
-    }
-
-    pub(super) fn swap(&self, other: &Times) {
-        self.rows.swap(&other.rows);
     }
 }
 

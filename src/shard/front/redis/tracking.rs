@@ -386,7 +386,6 @@ impl Tracking {
     fn tell_cores(&self, word: &Word) {
         let common = &self.clients.common;
         common.other_cores().for_each(|core| _ = word.clone().send_message(common, core));
-        word.tell_groups(common);
         self.channels.post.visits.tell(word.clone());
         self.channels.post.send_message(HOST, word.clone());
     }

@@ -89,7 +89,9 @@ impl Waiter {
 
     pub(crate) fn give(&self, receipt: Receipt, answer: Vec<u8>) {
         self.client.is_served.set(true);
-        self.client.note_answers(1, &answer);
+        if let Some(job) = &self.client.job {
+            job.note_served(&answer);
+        }
         *self.given.borrow_mut() = Some((receipt, answer));
         self.woken.raise();
     }

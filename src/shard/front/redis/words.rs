@@ -75,21 +75,11 @@ pub(crate) enum Word {
     },
 }
 
-/// A name that clients listen to, and how many they are.
-pub(crate) type Listened = (Topic, (Vec<u8>, usize));
-
 /// What another group must know of the first.
 #[derive(Debug)]
 pub(crate) struct Greeting {
     pub volumes: Volumes,
     pub settings: Pairs,
-    pub listeners: Vec<Listened>,
-    pub monitors: usize,
-}
-
-/// The number by which the leader of a group names the other groups, as if they were one more core: see `groups`.
-pub(crate) fn far_core(common: &Common) -> usize {
-    common.mailbox.cores()
 }
 
 impl Letter for Word {
@@ -118,7 +108,7 @@ impl Letter for Word {
 impl Word {
     /// Tells another core. What there is no room for waits.
     pub(crate) fn send(self, common: &Common, core: usize) {
-        if core == far_core(common) { self.tell_groups(common) } else { common.mailbox.send_letter(core, Box::new(self)) }
+        common.mailbox.send_letter(core, Box::new(self));
     }
 
     /// Tells the other groups of a cluster, if it is for them.
@@ -128,12 +118,8 @@ impl Word {
         }
     }
 
-    /// The same with what nobody can wait with. False: it was lost.
+    /// `send` for a word that nobody can wait with. False: it was lost.
     pub(crate) fn send_message(self, common: &Common, core: usize) -> bool {
-        if core == far_core(common) {
-            self.tell_groups(common);
-            return true;
-        }
         common.mailbox.send_message(core, Box::new(self), || Box::new(Word::Missed))
     }
 

@@ -4,23 +4,21 @@
 use super::queue::{Job, Lane};
 use super::translate::frames_of;
 use crate::front::redis::jobs::lanes::Sent;
-use crate::front::redis::jobs::{self, Answered, Caller, Unanswered};
+use crate::front::redis::jobs::{self, Caller, Unanswered};
 use crate::front::redis::nearest;
 use crate::front::redis::session::call::run_apart;
-use crate::front::redis::shared_lines::{self, LineKey, LineUse, Messages, Outcome};
 use crate::front::shard::Shard;
 use ringkv_base::limits::{CHUNK_BYTES, ROUND_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::group_of;
 use ringkv_cluster::quorum::majority;
 use ringkv_io::{Class, within};
+use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::places::Part;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_wire::command::ErrorCode;
-use ringkv_wire::relay::Sharing;
-use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::collections::btree_map::Entry;
 use std::pin::pin;
@@ -30,11 +28,6 @@ use std::time::Duration;
 const BATCH_JOBS_MAX: usize = 256;
 /// While a batch runs, the jobs behind it are checked this often for passed deadlines.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// So many jobs of a core can run apart in one partition at a time.
-const OWN_LINES: u32 = 8;
-
-/// What has become of a batch: the answers to its first jobs, and the fate of the others.
-type Ran = (Messages, Outcome);
 
 /// Appends a job that `admit` has counted.
 pub(super) fn push(shard: &Rc<Shard>, lane: Lane, job: Job) {
@@ -150,38 +143,26 @@ impl Worker {
     }
 
     async fn run_at_leader(&self, mut batch: Vec<Job>) {
-        let (sent, as_job) = (OnceCell::new(), OnceCell::new());
+        let sent = self.watcher().map(|_| self.send_job(&batch));
         let running = async {
-            match self.watcher() {
-                Some(_) if !self.shard.redis.has_older_nodes() => match as_job.get_or_init(|| self.send_job(&batch)).outcome().await {
-                    Ok(Answered { replies, .. }) => (Messages::new(replies.ends, replies.bytes), Outcome::Returned),
-                    Err(Unanswered::Refused(why)) => (Messages::default(), Outcome::Refused(why)),
-                    Err(Unanswered::Unknown) => (Messages::default(), Outcome::Unknown),
-                },
-                Some(watcher) => {
-                    let job = sent.get_or_init(|| self.send(watcher, &batch));
-                    let outcome = job.outcome().await;
-                    (job.answers.take(), outcome)
-                }
+            match &sent {
+                Some(sent) => sent.outcome().await.map(|answered| answered.replies),
                 None => Box::pin(self.run_here(&batch)).await,
             }
         };
-        let Some((answers, outcome)) = self
-            .await_batch(&batch, running, || sent.get().is_some_and(|job| job.withdraw()) || as_job.get().is_some_and(|job| job.withdraw()))
-            .await
-        else {
+        let Some(outcome) = self.await_batch(&batch, running, || sent.as_ref().is_some_and(|sent| sent.withdraw())).await else {
             return self.put_back(batch.into_iter());
         };
-        for (job, answer) in batch.iter().zip(answers.iter()) {
+        for (job, answer) in batch.iter().zip(outcome.iter().flat_map(Replies::iter)) {
             self.answer(job, answer).await;
         }
-        let mut left = batch.split_off(answers.len());
+        let mut left = batch.split_off(outcome.as_ref().map_or(0, |replies| replies.ends.len()));
         match outcome {
-            Outcome::Returned if answers.len() > 0 => {}
-            Outcome::Returned if !left[0].is_apart => left[0].is_apart = true,
-            Outcome::Returned => self.fail(&left[0], &Failure::new(ErrorCode::Overloaded, "the partition did not run the request")),
-            Outcome::Refused(why) => return left.into_iter().for_each(|job| self.refuse(job, &why)),
-            Outcome::Unknown => {
+            Ok(replies) if !replies.ends.is_empty() => {}
+            Ok(_) if !left[0].is_apart => left[0].is_apart = true,
+            Ok(_) => self.fail(&left[0], &Failure::new(ErrorCode::Overloaded, "the partition did not run the request")),
+            Err(Unanswered::Refused(why)) => return left.into_iter().for_each(|job| self.refuse(job, &why)),
+            Err(Unanswered::Unknown) => {
                 // Clients do not repeat a request after this code. It may be what ends leaders.
                 let lost = Failure::new(ErrorCode::Failed, "two leaders were lost while they had this request, or its line has broken");
                 for job in left.iter().filter(|job| job.may_write() || job.is_script() || job.is_apart) {
@@ -218,43 +199,28 @@ impl Worker {
         self.shard.redis.lanes.as_ref().expect("a cluster has lanes").send(group_of(self.lane.partition), Rc::new(job))
     }
 
-    fn send(&self, watcher: &Rc<LeaderWatcher>, batch: &[Job]) -> Rc<shared_lines::Job> {
-        let used = match &batch[0] {
-            first if first.may_block() => LineUse::Impatient,
-            first if first.is_apart => LineUse::Own(self.lane.connection % OWN_LINES),
-            // A script that only reads may end its leaders too, so it must not be repeated as reads are.
-            _ if batch.iter().any(|job| job.may_write() || job.is_script()) => LineUse::Shared(Sharing::Writes),
-            _ => LineUse::Shared(Sharing::Reads),
-        };
-        let key = LineKey { group: group_of(self.lane.partition), used, database: self.lane.volume, is_resp3: true, user: batch[0].user };
-        self.shard.redis.shared_lines.send(watcher, key, Messages::of_commands(batch.iter().map(|job| job.args.args())))
-    }
-
     /// On a single node.
-    async fn run_here(&self, batch: &[Job]) -> Ran {
+    async fn run_here(&self, batch: &[Job]) -> Result<Replies, Unanswered> {
         let (shard, first, volume) = (&self.shard, &batch[0], self.lane.volume);
-        let (receipt, answers) = if first.is_apart {
+        let replies = if first.is_apart {
             let until = if first.may_block() { shard.common.io.now() } else { first.deadline };
             let (receipt, answer) = run_apart(shard, (volume, first.user), until, &first.args).await.unwrap_or_default();
-            (receipt, Messages::new(Vec::from_iter(Some(answer.len()).filter(|len| *len > 0)), answer))
+            Replies { receipt, ends: Vec::from_iter(Some(answer.len()).filter(|len| *len > 0)), bytes: answer, ..Replies::default() }
         } else {
             let all = self.commands_of(batch);
             let part = Part { partition: self.lane.partition, volume };
-            let Ok(replies) = shard.redis.crossing.forward(vec![(part, all)]).await.remove(0).1 else {
-                return (Messages::default(), Outcome::Unknown);
-            };
-            (replies.receipt, Messages::new(replies.ends, replies.bytes))
+            shard.redis.crossing.forward(vec![(part, all)]).await.remove(0).1.map_err(|_| Unanswered::Unknown)?
         };
-        if let Err(error) = receipt.fulfilled(&shard.common.engine).await {
+        if let Err(error) = replies.receipt.fulfilled(&shard.common.engine).await {
             let failure = Failure::from(error);
             batch.iter().filter(|job| !job.may_write()).for_each(|job| self.fail(job, &failure));
-            return (Messages::default(), Outcome::Unknown);
+            return Err(Unanswered::Unknown);
         }
-        (answers, Outcome::Returned)
+        Ok(replies)
     }
 
     async fn read_nearest(&self, watcher: &Rc<LeaderWatcher>, mut batch: Vec<Job>) {
-        let (shard, requests) = (&self.shard, Messages::of_commands(batch.iter().map(|job| job.args.args())));
+        let (shard, requests) = (&self.shard, Vec::from_iter(batch.iter().map(|job| job.args.args())));
         let reading = nearest::read(shard, watcher, (group_of(self.lane.partition), self.lane.volume), true, &requests);
         let answers = self.await_batch(&batch, reading, || false).await.unwrap_or_default();
         self.put_back(batch.split_off(answers.len()).into_iter());

@@ -323,7 +323,7 @@ impl Guest {
 
 /// The leader's counts of hits and misses.
 pub(crate) fn looks_of(redis: &Redis) -> (u64, u64) {
-    (redis.figures.current.get(Count::Hits), redis.figures.current.get(Count::Misses))
+    (redis.figures.total(Count::Hits), redis.figures.total(Count::Misses))
 }
 
 /// A client's node counts its hits and misses. These are the ones since `before`.

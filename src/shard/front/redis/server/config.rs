@@ -62,7 +62,7 @@ pub(in crate::front::redis) async fn config_command(
         let pairs = (2..args.len()).step_by(2).map(|at| (word(at), word(at + 1))).collect();
         let refused = redis.ask_core(0, Question::Configure(Arc::new(pairs))).await?.text;
         // The next leader is to have them, too.
-        if refused.is_empty() && redis.common.engine.has_journal() {
+        if refused.is_empty() && redis.databases.spans_nodes() {
             keep_settings(redis).await?;
             tell_nodes(redis).await;
         }
@@ -86,7 +86,7 @@ pub(in crate::front::redis) async fn config_command(
 
 /// The first group's leader waits until all nodes that run have its settings.
 async fn tell_nodes(redis: &Redis) {
-    let Some((host, groups)) = redis.host().filter(|host| !host.has_older_nodes()).zip(redis.crossing.groups.as_ref()) else { return };
+    let Some((host, groups)) = redis.host().zip(redis.crossing.groups.as_ref()) else { return };
     let word = Word::Settings(redis.settings.shared(groups.leading.term).into());
     word.tell_others(&host.common);
     host.hear(HOST, word.clone());
@@ -152,7 +152,7 @@ pub(in crate::front::redis) async fn keep_settings(redis: &Redis) -> Result<Vec<
 /// Another group keeps the settings of the first, with the records of this turn.
 pub(in crate::front::redis) fn store_settings_beside(redis: &Redis) {
     let kept = encode(&redis.settings.changed().0);
-    if redis.common.engine.journal().is_some_and(|journal| kept.len() < journal.room_bytes() / 4) {
+    if redis.common.has_room_beside(kept.len()) {
         redis.common.store_beside(KEPT, Some(&kept));
     }
 }

@@ -1,12 +1,10 @@
-//! How a connection gets its session: from the port, from another core, or in a cluster from the node that has taken it in.
+//! How a connection gets its session: from the port, or from another core.
 
 use super::Session;
 use super::messages::stop_listening;
 use super::moving::SessionState;
 use super::output::End;
-use super::rounds::Rounds;
 use crate::front::redis::client::{About, Client, Port};
-use crate::front::redis::relay;
 use crate::front::redis::swap::find_database;
 use crate::front::shard::Shard;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
@@ -16,12 +14,10 @@ use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
 use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
 use ringkv_keyspace::figures::Count;
-use ringkv_peers::stream::Stream;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
 use ringkv_runtime::mailbox::{Letter, Mail};
 use ringkv_runtime::refusals::Reason;
-use ringkv_wire::relay::{Introduction, Reply};
 use ringkv_wire::resp::RequestReader;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,8 +25,6 @@ use std::time::Duration;
 /// While a core takes no more connections, one that is to move there looks again after this long.
 const MOVE_PAUSE: Duration = Duration::from_millis(1);
 
-/// A client waits so long at a time while this node and the leader know different namespaces.
-const NEWS_PAUSE: Duration = Duration::from_millis(50);
 const NO_PASSWORD: &str = "DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
                            --redis-password-file";
 const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
@@ -120,7 +114,7 @@ fn begin_as(shard: &Rc<Shard>, socket: Socket, about: About, rest: Vec<u8>) {
     if let Some(core) = core_for(shard, &about) {
         return drop(io.spawn(Class::Foreground, deal_out(shard.clone(), core, socket, about, rest)));
     }
-    drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest), None)));
+    drop(io.spawn(Class::Foreground, serve(shard.clone(), counted, socket, (about, SessionState::none(), rest))));
 }
 
 /// The other core that is to serve a new client of a cluster. While this node leads the client's whole database, that is
@@ -141,39 +135,6 @@ async fn deal_out(shard: Rc<Shard>, core: usize, socket: Socket, mut about: Abou
     }
 }
 
-/// Relays a client until it goes or comes back.
-fn send_to_leader(shard: Rc<Shard>, counted: Counted, socket: Socket, about: About, said: Vec<u8>) {
-    let Some(watcher) = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.clone()) else { return shard.common.io.close(&socket) };
-    drop(shard.common.io.clone().spawn(Class::Foreground, async move {
-        if let Some((socket, about, unread)) = relay::serve(&shard, &watcher, socket, about, said).await {
-            if !shard.common.node.redis().is_merging(about.database) {
-                shard.common.io.sleep(NEWS_PAUSE).await;
-            }
-            serve(shard, counted, socket, (about, SessionState::none(), unread), None).await;
-        }
-    }));
-}
-
-/// A client that a node relays to this one, which leads in `term`.
-pub fn take_relayed(shard: Rc<Shard>, line: Stream, client: &Introduction, term: u64) -> ringkv_io::Boxed<'_, ()> {
-    Box::pin(async move {
-        let counted = Counted::new(&shard.common);
-        // The commands of a shared line never cross, so they keep no group from ending.
-        let Some(_session) = (if client.sharing.is_some() { Some(Rc::default()) } else { shard.redis.crossing.admit_session() }) else {
-            return;
-        };
-        let Some((about, rounds)) = Rounds::welcome(&shard, line, client, term).await else { return };
-        if shard.common.connections.count() <= CORE_CONNECTIONS_MAX {
-            return serve(shard, counted, rounds.line.socket.clone(), (about, SessionState::none(), Vec::new()), Some(Box::new(rounds)))
-                .await;
-        }
-        shard.common.stats.refusals.add(Reason::Connections);
-        for reply in [Reply::Answers(&Port::Redis.error(TOO_MANY_CLIENTS)), Reply::Bye] {
-            rounds.line.send(|out| reply.put(out)).await;
-        }
-    })
-}
-
 /// A connection from another core.
 pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
     let counted = Counted::new(&shard.common);
@@ -182,29 +143,18 @@ pub(crate) async fn adopt(shard: Rc<Shard>, moved: Moved) {
             deny(shard, socket, moved.about.port, Reason::Connections).await
         }
         Ok(socket) => {
-            serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest), None).await;
+            serve(shard, counted, socket, (moved.about, moved.session_state, moved.rest)).await;
         }
         Err(_) => {}
     }
 }
 
-async fn serve(
-    shard: Rc<Shard>,
-    counted: Counted,
-    socket: Socket,
-    (about, session_state, rest): (About, SessionState, Vec<u8>),
-    mut rounds: Option<Box<Rounds>>,
-) {
+async fn serve(shard: Rc<Shard>, _counted: Counted, socket: Socket, (about, session_state, rest): (About, SessionState, Vec<u8>)) {
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
-    let is_shared = rounds.as_ref().is_some_and(|rounds| rounds.relayed.sharing.is_some());
-    conn.is_client.set(!is_shared);
+    conn.is_client.set(true);
     shard.common.connections.add(&conn, &socket);
-    let mut client = Client::new(about, conn.clone(), &shard.redis.clients);
-    client.relayed = rounds.as_ref().map(|rounds| rounds.relayed.clone());
-    let client = Rc::new(client);
-    if !is_shared {
-        shard.redis.clients.add(&client);
-    }
+    let client = Rc::new(Client::new(about, conn.clone(), &shard.redis.clients));
+    shard.redis.clients.add(&client);
     let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
     reader.feed(&rest);
     drop(rest);
@@ -213,7 +163,7 @@ async fn serve(
         Ok(database) => {
             let mut session = Session::new(shard.clone(), client.clone(), database);
             session.unpack(session_state);
-            let end = session.read(&socket, rounds.as_deref_mut(), &mut reader).await;
+            let end = session.read(&socket, &mut reader).await;
             stop_listening(&shard.redis, &client);
             if end == End::Refused {
                 super::listen_on(&shard.common.io, &socket).await;
@@ -228,14 +178,7 @@ async fn serve(
         shard.redis.tracking.target_gone(id);
     }
     if end != End::Broken {
-        client.tell_node(&Reply::Bye);
         conn.drained.until(|| conn.closed.get() || client.is_quiet()).await;
-    }
-    if end == End::Relayed && !conn.closed.get() {
-        conn.drained.until(|| conn.closed.get() || !conn.is_sending()).await;
-        conn.close();
-        let (about, said) = (client.about_to_leave(), [&session_state.request(), reader.rest()].concat());
-        return send_to_leader(shard, counted, socket, about, said);
     }
     if let End::Moves(core) = end
         && has_room_at(&shard, &conn, core).await

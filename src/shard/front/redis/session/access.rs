@@ -115,9 +115,9 @@ impl Access {
         self.password().is_none() && self.redis.common.users.table().is_open()
     }
 
-    /// The hash of the password that the client's own node asks for.
+    /// The hash of the password that this node asks for.
     pub(super) fn password(&self) -> Option<[u8; 32]> {
-        self.client.relayed.as_ref().map_or_else(|| self.redis.common.node.redis().password_hash(), |relayed| relayed.password)
+        self.redis.common.node.redis().password_hash()
     }
 
     /// Checks a command again outside a transaction, because the user may have lost a right since it arrived.

@@ -2,7 +2,6 @@
 
 use super::executor::{Carried, CommandRunner, SessionError, Steps};
 use super::output::End;
-use super::rounds::Waiting;
 use super::routing::Route;
 use super::transaction::Transaction;
 use crate::front::redis::herds::Membership;
@@ -27,7 +26,6 @@ use ringkv_runtime::conn::Conn;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::receipt::{COPIES_EVERY, Receipt};
 use ringkv_wire::number::parse_f64;
-use ringkv_wire::relay::Reply;
 use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -143,8 +141,9 @@ impl Blocking {
         match popped {
             Some((receipt, answer)) => waiter.give(receipt, answer),
             None => {
-                client.tell_node(&Reply::Waits);
-                waiting.mark(executor);
+                if let Some(job) = &executor.client.job {
+                    job.apply_cancel();
+                }
                 redis.waiters.add(database.index, &waiter);
                 if let Some(watch) = &watch {
                     let waiter = waiter.clone();
@@ -229,7 +228,7 @@ impl Blocking {
     async fn wait(&mut self, executor: &CommandRunner, waiter: &Waiter, waiting: Waiting<'_>) -> WaitEnd {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
         let until = (waiting.until < FOREVER).then_some(waiting.until);
-        let mut marking = pin!(waiting.keep_marking(executor));
+        let mut telling = pin!(waiting.keep_telling(executor));
         let (is_gone, log_ended) = (Cell::new(false), RefCell::new(None));
         loop {
             if is_gone.get() || client.conn.has_ended() {
@@ -270,7 +269,7 @@ impl Blocking {
                     (None, None) => std::future::pending().await,
                 }
             };
-            race(race(marking.as_mut(), told), race(taking_in, time)).await;
+            race(race(telling.as_mut(), told), race(taking_in, time)).await;
         }
     }
 
@@ -288,16 +287,16 @@ impl Blocking {
         let redis = executor.redis.clone();
         let (engine, io, conn) = (&redis.common.engine, &redis.common.io, executor.client.conn.clone());
         let receipt = Receipt::of_all(engine);
-        if copies.local.is_some() || executor.client.relayed.is_some() {
+        if copies.local.is_some() {
             executor.output.give();
         }
-        if copies.local == Some(true) && executor.database.is_spread() && !engine.has_journal() {
+        if copies.local == Some(true) && executor.database.is_spread() && !redis.databases.spans_nodes() {
             redis.ask_others(Question::Operator(OperatorQuestion::Save)).await;
         }
         // The fewest replicas that have the writes of another group, once all have synced them.
         let elsewhere = Cell::new((!redis.crossing.has_other_groups()).then_some(usize::MAX));
         let copied = async {
-            if copies.local == Some(true) || engine.has_journal() {
+            if copies.local == Some(true) || redis.databases.spans_nodes() {
                 receipt.synced(engine).await?;
             }
             while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
@@ -315,12 +314,14 @@ impl Blocking {
         };
         let until = self.end_of_wait(io.now(), copies.timeout_ms as f64 / 1000.0);
         let limit = until.min(io.now().plus(Duration::from_secs_f64(SECONDS_MAX)));
-        let marking = async {
+        let telling = async {
             let waiting = Waiting { until, words: None };
-            waiting.mark(executor);
-            waiting.keep_marking(executor).await;
+            if let Some(job) = &executor.client.job {
+                job.apply_cancel();
+            }
+            waiting.keep_telling(executor).await;
         };
-        if let Some(Either::One(copied)) = within(io, limit, either(copied, marking)).await {
+        if let Some(Either::One(copied)) = within(io, limit, either(copied, telling)).await {
             copied?;
         }
         let replicas = receipt.copies(engine).0.min(elsewhere.get().unwrap_or(0));
@@ -382,6 +383,24 @@ async fn end_wait(executor: &mut CommandRunner, waiter: &Waiter, end: WaitEnd) -
         }
     }
     Ok(())
+}
+
+/// A command that waits.
+#[derive(Clone, Copy)]
+struct Waiting<'a> {
+    until: Mono,
+    /// Another leader runs these in the request's place.
+    words: Option<Args<'a>>,
+}
+
+impl Waiting<'_> {
+    /// Tells the sender of a job that it waits. It never returns.
+    async fn keep_telling(self, executor: &CommandRunner) {
+        if let Some(job) = &executor.client.job {
+            job.keep_telling_wait(executor.output.all_seen(), self.until, self.words).await;
+        }
+        std::future::pending().await
+    }
 }
 
 /// How a wait ends.

@@ -186,7 +186,6 @@ impl Pipeline {
         executor.output.depend_on(receipt);
         let rows = &rows[..attempt.ran.get()];
         executor.output.may_have_published |= redis.channels.is_owing() && rows.iter().any(|row| matches!(row.how, How::Eval));
-        executor.output.note_requests(rows.len(), kind == Bundle::Writes);
         redis.figures.add(Count::Commands, rows.len() as u64);
         redis.profiler.measured_together(&executor.client, rows);
         executor.client.last.set(redis.common.io.now());

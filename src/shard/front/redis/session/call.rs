@@ -9,7 +9,6 @@
 
 use super::Session;
 use super::call_jobs::{fail_call, is_plain, read_nearest, send_calls};
-use super::call_relay::relay_calls;
 use crate::front::redis::calls::{Job, Lane, Ran};
 use crate::front::redis::client::{About, Client};
 use crate::front::redis::jobs::Unanswered;
@@ -238,9 +237,7 @@ async fn work_off(shard: &Rc<Shard>, lane: Lane, mut job: Job) {
                 return show(shard, job).await;
             }
             within(&shard.common.io, job.deadline, watcher.find_any()).await;
-            if shard.redis.has_older_nodes() {
-                return relay_calls(shard, watcher, lane, job, &asked_by).await;
-            } else if is_plain(shard, &job) {
+            if is_plain(shard, &job) {
                 return send_calls(shard, lane, job).await;
             }
         }

@@ -5,7 +5,6 @@ use super::forward::RETURN_PAUSE;
 use crate::front::redis::calls::{Job as Call, Lane};
 use crate::front::redis::jobs::{Caller, Job, Unanswered};
 use crate::front::redis::nearest;
-use crate::front::redis::shared_lines::Messages;
 use crate::front::shard::Shard;
 use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_command::table::How;
@@ -36,7 +35,7 @@ pub(super) async fn read_nearest(shard: &Shard, watcher: &Rc<LeaderWatcher>, cal
     let row = call.row().filter(|row| call.reads_anywhere && is_plain(shard, call) && nearest::may_read(row, args, is_unbounded))?;
     let group =
         shard.redis.choose(watcher.routing().as_ref().and_then(|routing| routing.map(call.database)), [(row, args)].into_iter()).group;
-    nearest::read(shard, watcher, (group, call.database), true, &Messages::of_commands([args].into_iter())).await.pop()?
+    nearest::read(shard, watcher, (group, call.database), true, &[args]).await.pop()?
 }
 
 pub(super) fn fail_call(shard: &Shard, call: &Call, why: &Unanswered) {

@@ -240,7 +240,6 @@ impl CommandRunner {
                     drop(attempt);
                     return Box::pin(self.run_long(is_lost, is_alone, steps, bytes.is_some())).await;
                 }
-                Err(RunError::Retry(Retry::Barred(_))) if self.is_shared() => return Err(SessionError::Swapped),
                 Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break,
                 Err(RunError::Retry(retry)) => loads += Box::pin(attempt.prepare(&database, retry)).await?,
                 Err(RunError::Failed(error)) => return Err(error.into()),
@@ -308,16 +307,9 @@ impl CommandRunner {
         }
     }
 
-    /// In a cluster, holds the answer back until everything that the command may have read or written is committed.
+    /// Holds the answer back until no other leader can contradict what the command may have read or written.
     pub(super) fn wait_for_all(&mut self) {
-        if self.redis.common.engine.has_journal() {
-            self.output.needed = Receipt::of_all(&self.redis.common.engine);
-        }
-    }
-
-    /// Whether many clients share the connection. A command that would wait for a lock, or needs another partition, is not run then.
-    pub(super) fn is_shared(&self) -> bool {
-        self.client.relayed.as_ref().is_some_and(|relayed| relayed.sharing.is_some())
+        self.output.depend_on(Receipt::of_shown(&self.redis.common.engine));
     }
 
     /// Whether SWAPDB has given the client's database number to another database than the one held here.

@@ -15,7 +15,6 @@ use ringkv_command::rdb::snapshot::{Contents, footer, header, put_library};
 use ringkv_command::rdb::write::FieldDeadlines;
 use ringkv_io::signal::{Either, either};
 use ringkv_keyspace::export::{PIECE_BYTES, Step};
-use ringkv_wire::relay::Reply;
 use ringkv_wire::resp::Args;
 use std::pin::pin;
 use std::rc::Rc;
@@ -89,15 +88,13 @@ fn configure(wish: &mut Wish, args: Args<'_>) -> Done {
 /// # Errors
 /// The file has not begun.
 async fn export(executor: &mut CommandRunner, wish: Wish) -> Done {
-    if executor.redis.common.engine.has_journal()
+    if executor.redis.databases.spans_nodes()
         && !wish.is_functions_only
         && executor.redis.databases.numbered().any(|it| !it.map().is_plain())
     {
         return Err(IS_SPREAD.into());
     }
     executor.output.give();
-    // A relaying node passes the bytes on as they come, and only as fast as its client reads.
-    executor.client.tell_node(&Reply::Waits);
     let io = executor.redis.common.io.clone();
     let cores = Cores { redis: executor.redis.clone(), id: io.random_u64() };
     let mut prepared = pin!(cores.prepare(wish));

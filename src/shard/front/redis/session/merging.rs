@@ -1,7 +1,6 @@
 //! Databases behind which a namespace with a conflict policy stands. Their commands become native requests of this node.
 //!
-//! In a cluster such a client needs no leader. It stays on a core of its own node, is relayed when it uses another database, and comes back
-//! when it selects this one again.
+//! In a cluster such a client needs no leader.
 
 use super::Session;
 use super::output::End;
@@ -15,7 +14,6 @@ use ringkv_keyspace::figures::Count;
 use ringkv_wire::call::Item;
 use ringkv_wire::command::{Command, LevelsAsked, Request};
 use ringkv_wire::number::parse_i64;
-use ringkv_wire::relay::{Reply, SessionState};
 use ringkv_wire::resp::{Ahead, Args, RequestReader};
 use std::rc::Rc;
 
@@ -29,17 +27,10 @@ pub(super) fn is_own(args: Args<'_>) -> bool {
 }
 
 impl Session {
-    /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order. A leader gives the client
-    /// back to its node instead.
+    /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order.
     pub(super) async fn merge_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
         if self.blocking.again.is_some() || self.transaction.is_open() || self.client.is_subscribed() {
             return None;
-        }
-        if self.redis.common.engine.has_journal() {
-            self.executor.output.give();
-            let state = SessionState { goes_home: true, ..self.client.state() };
-            self.client.tell_node(&Reply::End { unfinished: reader.rest().len() as u64, state });
-            return Some(End::Done);
         }
         let redis = self.redis.clone();
         let mut ahead = Ahead::default();
@@ -110,7 +101,7 @@ impl Session {
         self.answer_from(&self.ask_namespace(args), args).await;
     }
 
-    /// True: a namespace has answered the command, or the leader will, or it was refused.
+    /// True: a namespace has answered the command, or it was refused.
     pub(super) async fn went_elsewhere(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         if self.access.shows_slots {
             return self.answer_without_database(row, args).await;
@@ -126,16 +117,8 @@ impl Session {
                 || matches!(row.how, How::Own(Server::Shutdown))
             {
                 return false;
-            } else if !self.admit(row).await {
-                return true;
-            } else if self.redis.has_older_nodes() && self.executor.deadline.is_none() {
-                self.blocking.begin_anew(args);
-                self.executor.output.end =
-                    Some(if self.client.state().is_bound || self.transaction.is_open() { End::Done } else { End::Relayed });
-                self.client.about.borrow_mut().has_lost_watch = self.transaction.watching.is_some();
-            } else {
-                return self.redirection(row, args).map(|error| self.refuse(&error)).is_some();
             }
+            return !self.admit(row).await || self.redirection(row, args).map(|error| self.refuse(&error)).is_some();
         } else if matches!(row.how, How::Own(Server::Multi)) {
             // Libraries send the whole transaction before they read this. None of it may run.
             self.transaction.queue.get_or_insert_default();

@@ -26,17 +26,6 @@ pub(super) struct SessionState {
 }
 
 impl SessionState {
-    /// The command that comes next, as a client sends it.
-    pub(crate) fn request(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        if let Some(Restart { words, .. }) = &self.again {
-            let mut out = ringkv_wire::resp::Answer { out: &mut bytes, is_resp3: false };
-            out.array(words.len());
-            words.args().iter().for_each(|word| out.bulk(word));
-        }
-        bytes
-    }
-
     /// Of a client that has said nothing yet.
     pub(crate) fn none() -> SessionState {
         SessionState { again: None, queue: None, wants: Wants::All, is_no_evict: false, is_no_touch: false }

@@ -6,7 +6,6 @@ use crate::front::redis::client::{About, Wants};
 use crate::front::redis::coordinator::only_key;
 use crate::front::redis::jobs::serve::looks_of;
 use crate::front::redis::nearest;
-use crate::front::redis::shared_lines::Messages;
 use arrayvec::ArrayVec;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
@@ -133,7 +132,7 @@ impl Session {
             };
             nearest::may_read(row, args, redis.common.users.is_unbounded(user)) && choice().group == group
         });
-        let requests = Messages::of_commands((0..rows.len()).map(|at| reader.args_ahead(&self.round.ahead, at)));
+        let requests = Vec::from_iter((0..rows.len()).map(|at| reader.args_ahead(&self.round.ahead, at)));
         redis.profiler.settle(&self.client.meter);
         let replies = nearest::read(&self.shard, &lanes.watcher, (group, database), is_resp3, &requests).await;
         self.client.meter.begin(redis.common.io.now());

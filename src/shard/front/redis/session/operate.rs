@@ -17,7 +17,6 @@ use ringkv_command::table::{Action, CommandSpec, Server};
 use ringkv_io::host::{Nudge, nudge};
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_wire::number::parse_f64;
-use ringkv_wire::relay::Reply;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -152,14 +151,8 @@ async fn shut_down(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done,
         return Ok(Err("ERR No shutdown in progress.".into()));
     }
     executor.output.give();
-    let saved = executor.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await;
-    // A group without a leader is no reason to keep this node running.
-    if !executor.redis.crossing.has_other_groups() {
-        saved?;
-    }
-    executor.client.tell_node(&Reply::ShutDown);
-    let ended = if executor.client.relayed.is_some() { Ok(()) } else { nudge(std::process::id(), Nudge::Terminate) };
-    match ended {
+    executor.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+    match nudge(std::process::id(), Nudge::Terminate) {
         Ok(()) => executor.output.end = Some(End::Done),
         Err(error) => return Ok(Err(format!("ERR the node cannot end itself: {error}").into())),
     }

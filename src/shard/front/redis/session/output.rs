@@ -22,8 +22,6 @@ pub(super) enum End {
     Broken,
     /// The connection moves to this core.
     Moves(usize),
-    /// The client is relayed to the leader of the cluster's databases from now on.
-    Relayed,
 }
 
 /// A command writes with `answer` and names the commits that it saw with `depend_on`. Later `give` hands all of it to the client.
@@ -81,11 +79,7 @@ impl Output {
 
     /// Hands the answers to the client, which sends them when their receipt is fulfilled.
     pub(super) fn give(&mut self) {
-        if self.client.relayed.is_some() {
-            self.give_to_node();
-        } else {
-            self.client.give(self.needed, &mut self.bytes);
-        }
+        self.client.give(self.needed, &mut self.bytes);
         self.seen = self.seen.and(self.needed);
         self.needed = Receipt::FULFILLED;
         self.begun = 0;
@@ -94,16 +88,6 @@ impl Output {
             self.client.conn.recount();
             self.reservations.clear();
         }
-    }
-
-    /// The node of a relayed client passes answers on when a mark follows them. No mark can follow a part of an answer.
-    fn give_to_node(&mut self) {
-        let Some(relayed) = self.client.relayed.as_ref().filter(|_| !self.bytes.is_empty()) else { return };
-        if self.begun != self.bytes.len() || self.end.is_some() {
-            relayed.place_marks(None);
-        }
-        self.client.give(self.needed, &mut self.bytes);
-        self.client.mark(Receipt::FULFILLED, None);
     }
 
     /// The receipt of all that the client has read or written so far.
@@ -138,14 +122,5 @@ impl Output {
         {
             self.client.names_kept.set(false);
         }
-    }
-
-    /// For a relayed client: records that this many requests are done. Their answers are the last ones in `bytes`.
-    pub(super) fn note_requests(&self, requests: usize, has_written: bool) {
-        let Some(relayed) = &self.client.relayed else { return };
-        if has_written {
-            self.client.note_answers(requests, &self.bytes);
-        }
-        relayed.ran(requests);
     }
 }

@@ -123,8 +123,7 @@ impl Session {
     }
 
     fn may_scatter_here(&self) -> bool {
-        !self.redis.common.engine.has_journal()
-            && may_bundle(&self.executor, &self.access, &self.transaction, Bundle::Reads)
+        may_bundle(&self.executor, &self.access, &self.transaction, Bundle::Reads)
             && self.executor.database.turns.admits(true)
             && !self.redis.profiler.wants_each_time()
     }
@@ -137,12 +136,7 @@ impl Session {
         let is_plain = !self.transaction.is_open() && matches!(client.wants.get(), Wants::All | Wants::None) && !client.names_kept.get();
         let reads_anywhere = about.reads_anywhere;
         drop(about);
-        may_use_keys
-            && is_plain
-            && !self.redis.pause.is_on()
-            && !self.access.is_merging()
-            && !self.redis.has_older_nodes()
-            && (reads_anywhere || self.is_admitted())
+        may_use_keys && is_plain && !self.redis.pause.is_on() && !self.access.is_merging() && (reads_anywhere || self.is_admitted())
     }
 
     /// Consecutive quick reads of several keys, such as MGET, share their messages.

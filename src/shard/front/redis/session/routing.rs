@@ -67,8 +67,8 @@ impl CommandRunner {
         } else if databases.is_here(partition) {
             self.database = databases.part(part).clone();
             Route::Here
-        } else if self.redis.common.engine.has_journal() {
-            // The note of a relayed client must lie in the same log as its write.
+        } else if self.redis.databases.spans_nodes() {
+            // The note of a job must lie in the same log as its write.
             Route::Crossing
         } else if self.watched.is_empty() && self.client.about.borrow().tracking.is_none() {
             Route::There(part)
@@ -96,12 +96,6 @@ impl CommandRunner {
     fn place(&mut self, core: Option<u16>, key: &[u8]) {
         let (habit, databases, common) = (std::mem::take(&mut self.habit), &self.redis.databases, &self.redis.common);
         let (map, mut about) = (databases.map(self.database.volume), self.client.about.borrow_mut());
-        if common.engine.has_journal() {
-            // In a cluster the client's node routes.
-            about.is_placed = true;
-
-            return;
-        }
         let partitions = map.target().partitions();
         // Core 0 accepts all connections, and its ids are one number of cores apart.
         let dealt = databases.core_of_partition(partitions[(about.id / u64::from(common.node.cores)) as usize % partitions.len()]);
@@ -121,9 +115,7 @@ impl CommandRunner {
     pub(super) fn can_move(&self) -> bool {
         let client = &self.client;
         let has_state = client.conn.is_listening() || client.about.borrow().is_monitor || !client.tally.watched.borrow().is_empty();
-        // A node does not know these settings of a client that comes back to it.
-        let is_bound = self.redis.common.engine.has_journal() && client.state().is_bound;
-        !has_state && !is_bound && self.deadline.is_none() && self.output.bytes.is_empty() && client.is_quiet()
+        !has_state && self.deadline.is_none() && self.output.bytes.is_empty() && client.is_quiet()
     }
 
     /// Whether the flags of the watched keys are right without a lock.
@@ -162,9 +154,6 @@ impl CommandRunner {
         steps: Steps<'_>,
         writes: bool,
     ) -> Result<Option<usize>, SessionError> {
-        if self.is_shared() {
-            return Err(SessionError::Swapped);
-        }
         let mut replies = None;
         if let Route::There(part) = route {
             self.settle_here().await?;

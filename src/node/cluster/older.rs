@@ -1,0 +1,34 @@
+//! A node does not start beside one whose release it cannot work with. It finds that out before it changes anything.
+
+use super::restored::StartKey;
+use super::run_briefly;
+use crate::Failure;
+use ringkv_config::{HostPort, exit};
+use ringkv_io::driver::Backend;
+use ringkv_io::signal::all;
+use ringkv_io::{SocketAddr, host};
+use ringkv_peers::release;
+use ringkv_quorum::visit::fetch_release;
+use std::time::Duration;
+
+/// A node that takes longer counts as down. If it is too old, its links to the databases are refused later.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+/// Asks the nodes that the operator has named.
+pub(super) fn check(seeds: &[HostPort], key: &StartKey, backend: Backend) -> Result<(), Failure> {
+    let addresses: Vec<SocketAddr> = seeds.iter().filter_map(|seed| seed.resolve(host::lookup)).collect();
+    let (key, restores) = (key.of_file.clone(), key.restores.get());
+    let outdated = run_briefly(backend, move |io| async move {
+        let ask = async |address| {
+            let release = io.within(ANSWER_MAX, fetch_release(&io, address, &key, restores, host::wall_ms())).await??;
+            release::is_outdated(&release).then_some(address)
+        };
+        all(addresses.into_iter().map(&ask).collect()).await.into_iter().flatten().next()
+    })?;
+    match outdated {
+        Some(address) => {
+            Err(Failure::new(exit::CONFIG, format!("this node cannot work with the one at {address}: {}", release::too_old())))
+        }
+        None => Ok(()),
+    }
+}
