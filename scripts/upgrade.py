@@ -107,9 +107,9 @@ def files_of(folder: Path) -> dict[Path, int]:
 def upgrade_at_once(nodes: list[Address], new: str) -> None:
     assert cluster("end", "3")
     root = Path(os.environ["RINGKV_CLUSTER"])
-    before = files_of(root / "node-3")
-    assert before and not cluster("restart", "3", new) and files_of(root / "node-3") == before
-    assert "Upgrade every node to 0.1.3" in (root / "node-3.log").read_text()
+    before = files_of(root / "node3")
+    assert before and not cluster("restart", "3", new) and files_of(root / "node3") == before
+    assert "Upgrade every node to 0.1.3" in (root / "node3.err").read_text()
     print("beside older nodes it does not start, and changes nothing", flush=True)
     assert all(cluster("end", number) for number in "12") and all(cluster("restart", number, new) for number in "123")
     assert await_whole(nodes)

@@ -11,7 +11,7 @@
 //! | `io`, `engine` | the executor and its drivers; the storage of one core |
 //! | `cluster`, `command`, `script`, `acl`, `conflict` | rules without I/O: replication, Redis commands, Lua, users, CRDTs |
 //! | `peers`, `runtime`, `quorum`, `keyspace` | links between nodes; what a core shares; plain values; Redis databases |
-//! | `shard`, `databases` | one core of a node; the replicated databases of a cluster |
+//! | `redis`, `shard`, `databases` | the Redis port; one core of a node; the replicated databases of a cluster |
 //! | `config`, `control`, `node`, `tools`, `sim` | flags, the admin port, the process, the other commands, the simulator |
 //!
 //! # The life of a GET

@@ -407,10 +407,23 @@ fn imports(source: &Source, modules: &[Vec<&str>]) -> Vec<usize> {
     found
 }
 
+#[test]
+fn the_redis_port_does_not_name_replication() {
+    let mut files = Vec::new();
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/redis"), &mut files);
+    assert!(files.len() > 20);
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap();
+        for word in ["journal", "::raft", "has_lease", "ringkv_quorum"] {
+            assert!(!text.contains(word), "{} names {word}", file.display());
+        }
+    }
+}
+
 /// Files that reach each other over their imports, and how many there may be.
 #[test]
 fn few_files_of_a_core_import_each_other_in_a_circle() {
-    for folder in ["src/peers", "src/runtime", "src/quorum", "src/keyspace", "src/shard"] {
+    for folder in ["src/peers", "src/runtime", "src/quorum", "src/keyspace", "src/redis", "src/shard"] {
         check_circles(folder);
     }
 }

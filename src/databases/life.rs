@@ -25,9 +25,9 @@ use ringkv_peers::nodes::LANE;
 use ringkv_peers::stream::Stream;
 use ringkv_peers::summary::put_status;
 use ringkv_peers::watcher::STATUS_EVERY;
+use ringkv_redis::jobs::serve::serve_lane;
 use ringkv_runtime::plan::StartFailure;
 use ringkv_shard::Follower;
-use ringkv_shard::front::redis::jobs::serve::serve_lane;
 use ringkv_shard::front::shard::Shard;
 use ringkv_shard::start;
 use ringkv_wire::command::Durability;
@@ -123,7 +123,7 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
     figures::publish(&replica, None);
     io.sleep(DRAIN_PAUSE).await;
     if let Some(shard) = life.shard.get() {
-        start::disconnect(shard);
+        shard.redis.stop_leading();
     }
     // Only one task at a time writes `START`.
     noting.await;
@@ -245,7 +245,8 @@ impl Life {
         let io = &self.replica.io;
         let first = io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??;
         if first == LANE {
-            return serve_lane(self.serving()?.clone(), line, replica.status().term, replica.planted == Some(Planted::NoteIgnored)).await;
+            return serve_lane(self.serving()?.redis.clone(), line, replica.status().term, replica.planted == Some(Planted::NoteIgnored))
+                .await;
         }
         match Purpose::read(first).ok()? {
             Purpose::Letters => {

@@ -190,10 +190,10 @@ impl Host for NodeHost {
     }
 
     fn set_follower(&self, follower: &Rc<Follower>) {
-        self.core.shard.set_follower(self.group, follower);
+        self.core.shard.redis.set_follower(self.group, follower);
     }
 
     fn set_leader(&self, leader: Option<&Rc<Shard>>) {
-        self.core.shard.set_leader(self.group, leader);
+        self.core.shard.redis.set_leader(self.group, leader.map(|leader| &leader.redis));
     }
 }

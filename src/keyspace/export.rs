@@ -1,6 +1,6 @@
 //! One core's part of an export: its databases as they were at one moment, as a part of an RDB file.
 //!
-//! The session of the client (`front::redis::session::export`) takes all cores through the steps of `Step`, in their order. Writers wait
+//! The session of the client (`ringkv_redis::session::export`) takes all cores through the steps of `Step`, in their order. Writers wait
 //! only between `Hold` and `Freeze`. The file is made piece by piece, as fast as the client reads it.
 
 use super::database::DatabasePart;

@@ -50,7 +50,7 @@ const PROBING_NODES: usize = 50;
 pub struct LeaderWatcher {
     pub io: Io,
     pub nodes: Nodes,
-    bridge: Arc<DatabasesBridge>,
+    pub bridge: Arc<DatabasesBridge>,
     heard: Arc<SharedHeard>,
     /// This core's copies of what requests need.
     leader: Cell<Option<Leader>>,

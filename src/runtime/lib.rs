@@ -19,6 +19,7 @@ pub mod replies;
 pub mod stats;
 pub mod strict;
 pub mod ticket;
+pub mod tls_acceptor;
 pub mod users;
 
 use crate::flow::admit::Admit;
@@ -69,6 +70,7 @@ pub struct Common {
     pub node: Rc<NodeInfo>,
     pub answers: Answers,
     pub connections: Connections,
+    pub tls_acceptor: tls_acceptor::TlsAcceptor,
     pub users: users::CoreUsers,
     /// Set in the shard of a group's leader.
     pub groups: OnceCell<Weak<dyn OtherGroups>>,
@@ -98,6 +100,7 @@ impl Common {
             stats: Stats::default(),
             answers: Answers::default(),
             connections: Connections::default(),
+            tls_acceptor: tls_acceptor::TlsAcceptor::default(),
             users: users::CoreUsers::new(&node.redis().users),
             groups: OnceCell::new(),
             // The leader of a group is the only core that its engine has.

@@ -8,7 +8,7 @@
 //! - [`Plan`](ringkv_runtime::plan::Plan) says what to start: the data folder, the ports, the memory and the cluster.
 //! - [`Shard`](front::shard::Shard) holds the parts of one core, and routes native requests to them.
 //! - [`Common`](ringkv_runtime::Common) is the part that all others use: the engine, memory budgets, mail, and the way back to a client.
-//! - [`Redis`](front::redis::Redis) is the part for the Redis port: its databases, its clients and their subscriptions.
+//! - [`Redis`](ringkv_redis::Redis) is the part for the Redis port: its databases, its clients and their subscriptions.
 //!
 //! # Order of calls
 //!
@@ -25,7 +25,7 @@
 //! | --- | --- |
 //! | `start` | opens, runs and closes a shard |
 //! | `adopt` | hands the databases of a single node over to its new cluster |
-//! | `front` | connections, and the requests of native and Redis clients |
+//! | `front` | connections, and the requests of native clients |
 
 mod adopt;
 pub mod front;

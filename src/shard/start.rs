@@ -5,24 +5,11 @@
 
 use super::adopt::adopt_databases;
 use crate::front::census::Census;
-use crate::front::redis::client::Port;
-use crate::front::redis::count::core_memory;
-use crate::front::redis::jobs::lanes::Lanes;
-use crate::front::redis::post::HOST;
-use crate::front::redis::server::config::{follow_settings, load_settings};
-use crate::front::redis::session::accept::{self, Moved};
-use crate::front::redis::spread::{spread_in_cluster, spread_new_databases};
-use crate::front::redis::stored_scripts::{load_scripts, store_scripts};
-use crate::front::redis::swap::load_volumes;
-use crate::front::redis::tell::keep_telling_expired;
-use crate::front::redis::words::Word;
-use crate::front::redis::{Redis, sentinel};
 use crate::front::report::report;
-use crate::front::rights::end_forbidden;
 use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::strict::{convert, opening};
-use crate::front::{session, welcome};
+use crate::front::{for_redis, session, welcome};
 use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
@@ -36,7 +23,6 @@ use ringkv_io::signal::{Either, either};
 use ringkv_io::{Boxed, Class, Io, SocketAddr, Task};
 use ringkv_keyspace::crossing::messages::Message;
 use ringkv_keyspace::databases::Databases;
-use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::leading::Leading;
 use ringkv_keyspace::places::PARTITIONS;
 use ringkv_keyspace::shared::Shared;
@@ -50,6 +36,10 @@ use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::hints::Handoff;
 use ringkv_quorum::merging::Merging;
 use ringkv_quorum::{decisions, past, replicate};
+use ringkv_redis::jobs::lanes::Lanes;
+use ringkv_redis::rights::end_forbidden;
+use ringkv_redis::spread::{spread_in_cluster, spread_new_databases};
+use ringkv_redis::{Port, Redis};
 use ringkv_runtime::Common;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::errand::Errand;
@@ -362,17 +352,8 @@ async fn assemble(
         cluster,
         redis,
         merging,
-        tls_acceptor: Default::default(),
-        leaders: Default::default(),
-        guests: Default::default(),
     });
-    let observer: Weak<Redis> = Rc::downgrade(&shard.redis);
-    if let Some(peers) = shard.peers() {
-        let (redis, io) = (observer.clone(), io.clone());
-        let serve = move |node, stream| drop(redis.upgrade().map(|redis| io.spawn(Class::Foreground, redis.serve_visitor(node, stream))));
-        peers.on_visitor.get_or_init(|| Box::new(serve));
-    }
-    shared.set_observer(observer);
+    shard.redis.attach(Rc::<Shard>::downgrade(&shard), shard.peers());
     Ok(shard)
 }
 
@@ -392,9 +373,7 @@ pub fn serve_group<'a>(
         let mailbox = Rc::new(Mailbox::new(io.clone(), ends));
         let shard = assemble(io, &mailbox, plan, engine, layout, Some(leading), None).await?;
         shard.redis.crossing.load().await?;
-        load_settings(&shard.redis).await?;
-        load_scripts(&shard.redis).await?;
-        load_volumes(&shard.redis).await?;
+        shard.redis.load().await?;
         replay_changes(&shard).await?;
         spawn_services(&shard, plan);
         shard.redis.crossing.begin_leading().await?;
@@ -412,7 +391,11 @@ pub fn serve_clients<'a>(io: &'a Io, plan: &'a Arc<Plan>, watcher: &'a Rc<Leader
         let shard = assemble(io, &mailbox, plan, engine, &layout, None, Some(watcher)).await?;
         let weak = Rc::downgrade(&shard);
         io.set_turn_end(Box::new(move |has_worked| weak.upgrade().is_some_and(|shard| settle(&shard, has_worked))));
-        accept::listen(shard, io.listen(plan.listen).await.map_err(|error| StartFailure::Listen(plan.listen, error))?, Port::Redis).await;
+        shard
+            .redis
+            .clone()
+            .listen(io.listen(plan.listen).await.map_err(|error| StartFailure::Listen(plan.listen, error))?, Port::Redis)
+            .await;
         Ok(())
     })
 }
@@ -429,15 +412,6 @@ pub fn mark_partitions(engine: &Engine) -> Boxed<'_, ()> {
             let _ = engine.allow_partitions().await;
         }
     })
-}
-
-/// Ends all lanes of such a shard at once.
-pub fn disconnect(shard: &Shard) {
-    shard.guests.close();
-    // The next leader may commit what these messages were about.
-    if shard.redis.channels.last_held().is_some() {
-        shard.redis.post.send_message(HOST, Word::Missed);
-    }
 }
 
 /// Prepares the databases of a cluster for another leader. Clients are served meanwhile.
@@ -497,14 +471,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
             registry.stopped(core, why);
         }
         if let Some(shard) = weak.upgrade() {
-            shard.redis.clients.on_fulfilled(outcome.as_ref().err().map(String::as_str));
-            shard.redis.channels.send_held();
-            if outcome.is_ok() {
-                shard.guests.on_fulfilled(&shard.common.engine)
-            } else {
-                shard.guests.close()
-            }
-            shard.redis.crossing.on_durable(outcome.as_ref().err().map(String::as_str));
+            shard.redis.on_durable(outcome.as_ref().err().map(String::as_str));
             shard.common.on_durable(&outcome);
         }
     }));
@@ -515,14 +482,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         if !shard.redis.crossing.needs_recovery {
             upkeep::begin(&shard.redis.databases);
         }
-        let told = shard.clone();
-        drop(io.spawn(Class::Foreground, async move { keep_telling_expired(&told.redis).await }));
-        let weak = Rc::downgrade(shard);
-        shard.common.engine.on_expired(Box::new(move |namespace, key| {
-            if let Some(shard) = weak.upgrade() {
-                shard.redis.on_expired(namespace, key);
-            }
-        }));
+        shard.redis.begin_expiring();
     }
     if plan.has_census {
         drop(io.spawn(Class::Background, shard.census.clone().keep()));
@@ -542,7 +502,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     let (published, registry, every) = (shard.clone(), plan.registry.clone(), plan.publish_every);
     drop(io.spawn(Class::Background, async move {
         while !published.common.is_closing() {
-            published.redis.figures.note_memory(core_memory(&published.redis).total());
+            published.redis.note_memory();
             registry.publish(published.common.core(), report(&published));
             registry.took(published.common.stats.take_longest());
             registry.publish_files(published.common.core(), published.common.engine.live_files());
@@ -570,8 +530,7 @@ async fn tick(shard: Rc<Shard>) {
         if std::mem::replace(&mut generation, shard.common.users.generation()) != generation {
             end_forbidden(&shard.redis);
         }
-        shard.redis.figures.sample(shard.common.io.now());
-        follow_settings(&shard.redis);
+        shard.redis.tick();
         shard.common.engine.look_at_clock(shard.common.io.wall_ms());
     }
 }
@@ -581,13 +540,12 @@ async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
     let (mut rests, mut counted) = (Rests::default(), 0);
     while !shard.common.is_closing() {
         shard.common.io.tick(rests::WINDOW).await;
-        let shards = [vec![shard.clone()], shard.leaders()].concat();
-        let served: u64 = shards.iter().map(|it| it.common.stats.requests() + it.redis.figures.total(Count::Commands)).sum();
-        let all = served + shards.iter().map(|it| it.guests.commands.get()).sum::<u64>();
+        let ports = [vec![shard.redis.clone()], shard.redis.leaders()].concat();
+        let all: u64 = ports.iter().map(|it| it.common.stats.requests() + it.commands()).sum();
         let rest = registry.rest();
         let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), !rest.is_zero());
         // Rests slow flushes and merges down.
-        let has_headroom = shards.iter().fold(true, |all, it| all & it.common.pace.has_headroom(rests::WINDOW, &it.common.engine));
+        let has_headroom = ports.iter().fold(true, |all, it| all & it.common.pace.has_headroom(rests::WINDOW, &it.common.engine));
         shard.common.io.set_rest(if is_resting && has_headroom { rest } else { Duration::ZERO });
     }
 }
@@ -614,9 +572,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     }
                     Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
                     Ok(Errand::Announcement) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::announce::give(cluster, &ticket)),
-                    Ok(Errand::HandOver) => {
-                        shard.cluster.iter().for_each(|cluster| sentinel::answers::hand_over_for_peer(cluster, &ticket))
-                    }
+                    Ok(Errand::HandOver) => shard.cluster.iter().for_each(|cluster| for_redis::hand_over_for_peer(cluster, &ticket)),
                     _ => shard.merging.on_errand(ticket, head, bytes),
                 }
             }
@@ -629,17 +585,16 @@ async fn cut_connections(shard: Rc<Shard>) {
     while !shard.common.is_closing() {
         shard.common.io.tick(STALLED_EVERY).await;
         session::cut_stalled(&shard);
-        let idle_seconds = shard.redis.settings.values.idle_seconds.get();
+        let idle_seconds = shard.redis.idle_seconds();
         if idle_seconds > 0 {
-            session::cut_idle(&shard, Duration::from_secs(idle_seconds as u64));
+            session::cut_idle(&shard, Duration::from_secs(idle_seconds));
         }
     }
 }
 
 async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
     if shard.cluster.is_none() {
-        load_settings(&shard.redis).await?;
-        load_volumes(&shard.redis).await?;
+        shard.redis.load().await?;
         match either(Box::pin(open_partitions(shard)), read_mail_meanwhile(shard, plan)).await {
             Either::One(opened) => opened.map_err(StartFailure::from).inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?,
             Either::Other(ended) => return ended,
@@ -709,10 +664,7 @@ async fn open_ports(shard: &Rc<Shard>, plan: &Plan) -> Result<SocketAddr, StartF
     plan.port.store(address.port(), Ordering::Release);
     drop(io.spawn(Class::Foreground, session::listen(shard.clone(), native)));
     for (listener, port) in listeners {
-        drop(io.spawn(Class::Foreground, accept::listen(shard.clone(), listener, port)));
-    }
-    if redis.sentinel.listen.is_some() && shard.cluster.is_some() {
-        drop(io.spawn(Class::Foreground, sentinel::events::keep_telling(shard.clone())));
+        drop(io.spawn(Class::Foreground, shard.redis.clone().listen(listener, port)));
     }
     Ok(address)
 }
@@ -798,13 +750,7 @@ fn open_letter(shard: &Rc<Shard>, core: usize, letter: Box<dyn Letter>) {
         Ok(notice) => return shard.peers().expect("all cores have them").hear(core as u16, *notice),
         Err(other) => other,
     };
-    match letter.downcast::<Word>() {
-        Ok(word) => shard.redis.hear(core, *word),
-        Err(letter) => {
-            let moved = letter.downcast::<Moved>().expect("there are four sorts of letters");
-            drop(shard.common.io.spawn(Class::Foreground, accept::adopt(shard.clone(), *moved)));
-        }
-    }
+    shard.redis.open_letter(core, letter);
 }
 
 fn learn_topology(shard: &Shard, topology: &Arc<Topology>) {
@@ -819,8 +765,7 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
         cluster.settle();
     }
     if let Some(journal) = shard.common.engine.journal() {
-        store_scripts(&shard.redis);
-        shard.guests.store_notes(&shard.common, journal.room_bytes());
+        shard.redis.store_notes(&|| journal.room_bytes());
         journal.end_turn();
     }
     let any_left = shard.common.answers.flush(shard.common.io.now(), has_worked);

@@ -1,7 +1,6 @@
 //! The figures that a core publishes, for metrics and the operator's page.
 
 use super::shard::Shard;
-use crate::front::redis::spread::shown;
 use ringkv_base::limits::{DATABASES, RF_DEFAULT};
 use ringkv_base::metrics::peak;
 use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
@@ -10,6 +9,7 @@ use ringkv_command::db::Space;
 use ringkv_io::tls::NodeTls;
 use ringkv_keyspace::figures::Count;
 use ringkv_peers::routing::RoutingTable;
+use ringkv_redis::spread::shown;
 use ringkv_runtime::{refusals, stats};
 use std::collections::BTreeMap;
 
@@ -64,8 +64,8 @@ pub fn routing_of(shard: &Shard) -> RoutingTable {
     let maps: Vec<_> = maps.map(|(volume, map)| (databases.volumes().number_of(volume), map)).collect();
     let groups = shard.redis.crossing.routing_of_groups();
     let Some(first) = shard.redis.crossing.groups.as_ref().filter(|groups| groups.me == FIRST) else { return RoutingTable::default() };
-    let settings = shard.redis.settings.shared(first.leading.term);
-    RoutingTable { maps, settings, idle_seconds: shard.redis.settings.values.idle_seconds.get() as u64, ..groups }
+    let settings = shard.redis.shared_settings(first.leading.term);
+    RoutingTable { maps, settings, idle_seconds: shard.redis.idle_seconds(), ..groups }
 }
 
 fn report_spread(shard: &Shard, report: &mut Report) {

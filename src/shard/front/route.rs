@@ -8,7 +8,6 @@ use super::several;
 use super::shard::Shard;
 use super::strict::route::route_strict;
 use super::{execute, perform};
-use crate::front::redis::session::call::{lacks_password, serve_call};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of};
@@ -16,6 +15,7 @@ use ringkv_base::time::Mono;
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
+use ringkv_redis::session::call::{lacks_password, serve_call};
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Kept;
 use ringkv_runtime::flow::bundle::Bundle;
@@ -103,7 +103,7 @@ impl Shard {
             Command::Call(call) if self.is_for_namespace(&ticket, call) => return self.call_namespace(ticket, request.deadline_ms, call),
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
             Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
-            Command::Call(call) => return serve_call(self, ticket, request, call),
+            Command::Call(call) => return serve_call(&self.redis, ticket, request, call),
             Command::Snapshot { .. } if self.is_part(&ticket) => self.common.core(),
             // Core 0 handles what concerns the whole node.
             Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
@@ -120,8 +120,7 @@ impl Shard {
     /// Whether a client calls a database behind which a namespace stands.
     fn is_for_namespace(&self, ticket: &Ticket, call: &Call<'_>) -> bool {
         // A call that lacks the password takes the route of the other databases, and is refused there.
-        let is_refused =
-            || matches!(&ticket.origin, Origin::Connection(conn) if conn.login.get().is_some_and(|(user, _)| lacks_password(self, user)));
+        let is_refused = || matches!(&ticket.origin, Origin::Connection(conn) if conn.login.get().is_some_and(|(user, _)| lacks_password(&self.redis, user)));
         !ticket.is_from_within()
             && u8::try_from(call.database).is_ok_and(|number| self.common.node.redis().is_merging(number))
             && !is_refused()

@@ -4,9 +4,7 @@
 use super::rights::check_rights;
 use super::route::RequestFrame;
 use super::shard::Shard;
-use super::tls_acceptor::Entered;
 use super::welcome::welcome;
-use crate::front::redis::session::call::end_calls;
 use arrayvec::ArrayVec;
 use ringkv_acl::UserId;
 use ringkv_base::limits::{
@@ -21,6 +19,7 @@ use ringkv_peers::bridge::group_at;
 use ringkv_quorum::bridge;
 use ringkv_quorum::replicate;
 use ringkv_quorum::replicate::FirstFrame;
+use ringkv_redis::session::call::end_calls;
 use ringkv_runtime::conn::{Conn, Upload};
 use ringkv_runtime::connections::Counted;
 use ringkv_runtime::flow::budget::Reservation;
@@ -29,6 +28,7 @@ use ringkv_runtime::mailbox::{Greeting, Mail, PeerConnection};
 use ringkv_runtime::refusals::Reason;
 use ringkv_runtime::stats::Timed;
 use ringkv_runtime::ticket::{Origin, Ticket};
+use ringkv_runtime::tls_acceptor::Entered;
 use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
 use ringkv_wire::frame::{FrameError, FrameReader, Frames};
 use ringkv_wire::native::{Form, decode_request, encode_reply, put_goodbye};
@@ -71,7 +71,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
     let _counted = Counted::new(&shard.common);
     let until = io.now().plus(Duration::from_millis(HELLO_MS_MAX));
     let Some(Some(Entered { mut said, is_refused })) =
-        within(&io, until, Box::pin(shard.tls_acceptor.enter(&shard.common, &socket, from))).await
+        within(&io, until, Box::pin(shard.common.tls_acceptor.enter(&shard.common, &socket, from))).await
     else {
         return io.close(&socket);
     };
@@ -257,7 +257,7 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
     shard.common.mark_dirty(&conn);
     shard.common.connections.add(&conn, &socket);
     let is_whole = read(shard, &socket, &conn, rest).await;
-    end_calls(shard, &conn);
+    end_calls(&shard.redis, &conn);
     if is_whole {
         // The client has closed its sending side. Its pending requests are still answered.
         conn.drained.until(|| conn.closed.get() || conn.pending() == 0 && conn.out_bytes() == 0).await;
@@ -418,8 +418,7 @@ pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
     let mut excess = shard.common.admit.answers.excess();
     let requests = shard.common.admit.unfinished.has_waiters();
     let now = shard.common.io.now();
-    shard.redis.clients.cut_unread();
-    shard.redis.tracking.keep_table_small();
+    shard.redis.keep_within_limits();
     if excess == 0 && !requests {
         return;
     }

@@ -164,7 +164,7 @@ async fn best_holders(shard: &Shard, vnodes: &[u32]) -> Result<BTreeMap<u32, (Ho
         }
     }
     for (vnode, holding) in vnodes.iter().zip(own_holdings(shard, vnodes).await?) {
-        let ours = rank(shard.me(), *vnode, holding);
+        let ours = rank(shard.redis.me(), *vnode, holding);
         best.entry(*vnode).and_modify(|known| *known = ours.max(*known)).or_insert(ours);
     }
     Ok(best)
@@ -185,7 +185,7 @@ async fn convert_some(shard: &Rc<Shard>, open: &mut Vec<u32>) -> Result<(), Fail
         shard.common.node.redis().strict.are_nodes_upgraded.store(true, Ordering::Release);
         let is_due = |(holding, ..): &(Holding, u64, u64)| !holding.is_converted && holding.last.index > 0;
         open.retain(|vnode| best.get(vnode).is_none_or(is_due));
-        let ours: Vec<u32> = best.iter().filter(|(_, best)| is_due(best) && best.2 == shard.me()).map(|(vnode, _)| *vnode).collect();
+        let ours: Vec<u32> = best.iter().filter(|(_, best)| is_due(best) && best.2 == shard.redis.me()).map(|(vnode, _)| *vnode).collect();
         if !ours.is_empty() && !are_open(shard) {
             return Err("their partitions have no leaders yet".into());
         }

@@ -3,10 +3,6 @@
 
 use super::queue::{Job, Lane};
 use super::translate::frames_of;
-use crate::front::redis::jobs::lanes::Sent;
-use crate::front::redis::jobs::{self, Caller, Unanswered};
-use crate::front::redis::nearest;
-use crate::front::redis::session::call::run_apart;
 use crate::front::shard::Shard;
 use ringkv_base::limits::{CHUNK_BYTES, ROUND_BYTES_MAX};
 use ringkv_base::time::Mono;
@@ -18,6 +14,10 @@ use ringkv_keyspace::places::Part;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_quorum::merging::failure::Failure;
+use ringkv_redis::jobs::lanes::Sent;
+use ringkv_redis::jobs::{self, Caller, Unanswered};
+use ringkv_redis::nearest;
+use ringkv_redis::session::call::run_apart;
 use ringkv_wire::command::ErrorCode;
 use std::collections::VecDeque;
 use std::collections::btree_map::Entry;
@@ -204,7 +204,7 @@ impl Worker {
         let (shard, first, volume) = (&self.shard, &batch[0], self.lane.volume);
         let replies = if first.is_apart {
             let until = if first.may_block() { shard.common.io.now() } else { first.deadline };
-            let (receipt, answer) = run_apart(shard, (volume, first.user), until, &first.args).await.unwrap_or_default();
+            let (receipt, answer) = run_apart(&shard.redis, (volume, first.user), until, &first.args).await.unwrap_or_default();
             Replies { receipt, ends: Vec::from_iter(Some(answer.len()).filter(|len| *len > 0)), bytes: answer, ..Replies::default() }
         } else {
             let all = self.commands_of(batch);
@@ -221,7 +221,7 @@ impl Worker {
 
     async fn read_nearest(&self, watcher: &Rc<LeaderWatcher>, mut batch: Vec<Job>) {
         let (shard, requests) = (&self.shard, Vec::from_iter(batch.iter().map(|job| job.args.args())));
-        let reading = nearest::read(shard, watcher, (group_of(self.lane.partition), self.lane.volume), true, &requests);
+        let reading = nearest::read(&shard.redis, watcher, (group_of(self.lane.partition), self.lane.volume), true, &requests);
         let answers = self.await_batch(&batch, reading, || false).await.unwrap_or_default();
         self.put_back(batch.split_off(answers.len()).into_iter());
         for (job, answer) in batch.into_iter().zip(answers) {

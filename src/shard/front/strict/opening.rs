@@ -1,10 +1,10 @@
 //! Spreads each strict namespace over all cores, and tells operators about its partitions. Until then its home serves all of its keys.
 
-use crate::front::redis::Redis;
 use crate::front::shard::Shard;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, group_of};
 use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_redis::Redis;
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
 use std::collections::BTreeSet;
@@ -51,7 +51,7 @@ pub(super) fn map_of<R>(shard: &Shard, volume: u8, look: impl FnOnce(&KeyMap) ->
 fn leaders(shard: &Shard) -> Vec<(PartitionId, Option<u64>)> {
     let table = shard.common.namespaces();
     let partitions: BTreeSet<PartitionId> = table.volumes().flat_map(|(volume, _)| map_of(shard, volume, KeyMap::partitions)).collect();
-    let leader = |partition| watcher_of(shard).map_or(Some(shard.me()), |first| Some(first.of(group_of(partition)).leader()?.node));
+    let leader = |partition| watcher_of(shard).map_or(Some(shard.redis.me()), |first| Some(first.of(group_of(partition)).leader()?.node));
     partitions.into_iter().map(|partition| (partition, leader(partition))).collect()
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn await_open(shard: &Shard, until: Mono) {
 
 /// What `ringkv cluster partitions` says.
 pub(crate) async fn describe(shard: &Shard) -> String {
-    let mut nodes = vec![shard.me()];
+    let mut nodes = vec![shard.redis.me()];
     if let Some((cluster, watcher)) = shard.cluster.as_ref().zip(watcher_of(shard)) {
         watcher.find().await;
         for other in watcher.others() {

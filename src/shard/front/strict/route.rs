@@ -4,7 +4,6 @@ use super::opening::map_of;
 use super::queue::{Job, Lane};
 use super::translate::command_of;
 use super::{lanes, scan};
-use crate::front::redis::nearest;
 use crate::front::several;
 use crate::front::shard::Shard;
 use ringkv_acl::{DEFAULT, NODE};
@@ -12,6 +11,7 @@ use ringkv_base::record::slot_of;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_quorum::merging::failure::Failure;
+use ringkv_redis::nearest;
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
 use ringkv_runtime::namespaces::PAUSED;
 use ringkv_runtime::ticket::{Origin, Ticket};
@@ -63,7 +63,7 @@ fn begin(shard: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>, volume: u8, 
     let (shape, words) = command_of(&request.command, default_ttl_ms);
     let (args, row) = (words.args(), offered(words.args())?);
     let (connection, login) = match &ticket.origin {
-        Origin::Connection(conn) => (shard.redis.calls.number_of(conn), conn.login.get().map_or(DEFAULT, |(user, _)| user)),
+        Origin::Connection(conn) => (shard.redis.number_of(conn), conn.login.get().map_or(DEFAULT, |(user, _)| user)),
         _ => (0, NODE),
     };
     let is_plain = matches!(row.how, How::Run(_) | How::Eval) && row.takes(args.len()) && !row.has_words;

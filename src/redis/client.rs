@@ -1,0 +1,658 @@
+//! A client of the Redis port: its settings, and its answers between the session and the socket.
+//!
+//! Answers leave in the order of the requests. None leaves before the commits that it depends on are durable. So a read never shows what a
+//! crash could lose, and a worker never sees a job before the job's data.
+
+use super::jobs::JobOutput;
+use super::times::Meter;
+use super::unread;
+use ringkv_acl::{DEFAULT, UserId};
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CONNECTION_REQUESTS_MAX};
+use ringkv_base::time::Mono;
+use ringkv_command::memcached::Translator;
+use ringkv_command::table::CommandSpec;
+use ringkv_io::SocketAddr;
+use ringkv_io::signal::{Signal, race};
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::shared::Shared;
+use ringkv_keyspace::watchers::Touched;
+use ringkv_runtime::Common;
+use ringkv_runtime::conn::{Conn, move_behind};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::stats::REDIS;
+use std::borrow::Cow;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+/// While the core's budget for answers is used up, a waiting client checks again after this pause.
+const FULL_PAUSE: Duration = Duration::from_millis(5);
+
+/// A client yields to others after this many commands. If they are small, that is less than a millisecond.
+const COMMANDS_IN_A_ROW: usize = 128;
+
+/// Which answers a client wants (CLIENT REPLY).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Wants {
+    All,
+    None,
+    /// All but the next one.
+    SkipNext,
+    /// All but this one.
+    Skip,
+}
+
+/// The kinds of subscription. Each kind has its own set of names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Topic {
+    Channel,
+    Pattern,
+    /// A sharded channel. On a single node it differs from a channel only in its commands.
+    Shard,
+    /// A prefix of keys whose invalidations a client wants (CLIENT TRACKING with BCAST).
+    Prefix,
+}
+
+impl Topic {
+    pub(crate) const ALL: [Topic; 4] = [Topic::Channel, Topic::Pattern, Topic::Shard, Topic::Prefix];
+
+    /// The name of the command that subscribes, or with `is_end` of the one that unsubscribes.
+    pub(crate) fn word(self, is_end: bool) -> &'static [u8] {
+        match (self, is_end) {
+            (Topic::Pattern, false) => b"psubscribe",
+            (Topic::Pattern, true) => b"punsubscribe",
+            (Topic::Shard, false) => b"ssubscribe",
+            (Topic::Shard, true) => b"sunsubscribe",
+            (_, false) => b"subscribe",
+            (_, true) => b"unsubscribe",
+        }
+    }
+}
+
+/// Which of its reads a client caches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Keeps {
+    #[default]
+    All,
+    /// OPTIN: only reads that follow CLIENT CACHING YES.
+    Named,
+    /// OPTOUT: all reads but those that follow CLIENT CACHING NO.
+    Others,
+}
+
+/// The options of CLIENT TRACKING.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mode {
+    /// The id of the client that receives the invalidations instead. 0 means none.
+    pub redirect: u64,
+    pub is_broadcast: bool,
+    pub keeps: Keeps,
+    /// NOLOOP: the client's own writes send it no invalidation.
+    pub skips_own: bool,
+    pub prefixes: BTreeSet<Vec<u8>>,
+    /// The target of `redirect` has disconnected.
+    pub is_target_gone: bool,
+    /// An invalidation could not be delivered to that target.
+    pub is_broken: bool,
+}
+
+/// The port through which a client came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// The Redis port, or the Unix socket.
+    Redis,
+    /// The port for clients of Redis Cluster, while it has nothing to show.
+    Cluster,
+    /// The same port while it shows a database. `node` is the one that the client has called.
+    Slots {
+        node: u64,
+    },
+    Sentinel,
+    Memcached {
+        database: u8,
+    },
+}
+
+/// In the place of a node in `Port::Slots`: the client has sent ASKING first, so it sees all slots and gets no `MOVED`.
+pub(crate) const ALL_NODES: u64 = u64::MAX;
+
+impl Port {
+    /// Whether its clients use the databases, so that in a cluster the leader serves them.
+    pub(crate) fn shows_databases(self) -> bool {
+        matches!(self, Port::Redis | Port::Slots { .. } | Port::Memcached { .. })
+    }
+
+    pub(crate) fn slots_node(self) -> Option<u64> {
+        if let Port::Slots { node } = self { Some(node) } else { None }
+    }
+
+    pub(crate) fn is_for_cluster_clients(self) -> bool {
+        matches!(self, Port::Cluster | Port::Slots { .. })
+    }
+
+    /// An error of Redis, as clients of this port read it.
+    pub(crate) fn error(self, text: &str) -> Vec<u8> {
+        format!("{}{text}\r\n", if matches!(self, Port::Memcached { .. }) { "SERVER_ERROR " } else { "-" }).into_bytes()
+    }
+}
+
+/// The state of a client that moves with its connection to another core.
+#[derive(Clone, Debug)]
+pub(crate) struct About {
+    pub id: u64,
+    pub address: SocketAddr,
+    pub since: Mono,
+    pub name: Vec<u8>,
+    pub library: Vec<u8>,
+    pub library_version: Vec<u8>,
+    pub is_resp3: bool,
+    /// The client has authenticated, or needs no password.
+    pub is_known: bool,
+    pub user: UserId,
+    pub database: u8,
+    pub channels: BTreeSet<Vec<u8>>,
+    pub patterns: BTreeSet<Vec<u8>>,
+    pub shard_channels: BTreeSet<Vec<u8>>,
+    /// Set if client-side caching is on.
+    pub tracking: Option<Mode>,
+    /// Other clients redirect their invalidations to this one.
+    pub is_target: bool,
+    /// The client has sent MONITOR.
+    pub is_monitor: bool,
+    /// The client watched keys on the core that it left, so its next EXEC fails.
+    pub has_lost_watch: bool,
+    /// The client has used a spread database, and was given a core for it.
+    pub is_placed: bool,
+    /// A client of Redis Cluster has sent READONLY. Only its own node knows that.
+    pub reads_anywhere: bool,
+    pub port: Port,
+    /// Set for a client of the memcached port while it is on its way. A `Client` takes it out.
+    pub translator: Option<Box<Translator>>,
+}
+
+impl About {
+    /// A client that has just connected.
+    pub(crate) fn new(id: u64, address: SocketAddr, since: Mono) -> About {
+        About {
+            id,
+            address,
+            since,
+            name: Vec::new(),
+            library: Vec::new(),
+            library_version: Vec::new(),
+            is_resp3: false,
+            is_known: false,
+            user: DEFAULT,
+            database: 0,
+            channels: BTreeSet::new(),
+            patterns: BTreeSet::new(),
+            shard_channels: BTreeSet::new(),
+            tracking: None,
+            is_target: false,
+            is_monitor: false,
+            has_lost_watch: false,
+            is_placed: false,
+            reads_anywhere: false,
+            port: Port::Redis,
+            translator: None,
+        }
+    }
+
+    /// The commands that bytes from the socket mean, for a client that is on its way.
+    pub(crate) fn commands_of(&mut self, bytes: &[u8]) -> Vec<u8> {
+        commands_of(self.translator.as_deref_mut(), bytes).into_owned()
+    }
+
+    /// The names of its subscriptions of one kind.
+    pub(crate) fn names(&mut self, kind: Topic) -> &mut BTreeSet<Vec<u8>> {
+        match kind {
+            Topic::Channel => &mut self.channels,
+            Topic::Pattern => &mut self.patterns,
+            Topic::Shard => &mut self.shard_channels,
+            Topic::Prefix => &mut self.tracking.get_or_insert_default().prefixes,
+        }
+    }
+
+    /// All of its subscriptions.
+    pub(crate) fn all_names(&self) -> Vec<(Topic, Vec<u8>)> {
+        let prefixes = self.tracking.iter().flat_map(|mode| &mode.prefixes).map(|name| (Topic::Prefix, name.clone()));
+        let named = |kind| move |name: &Vec<u8>| (kind, name.clone());
+        let channels = self.channels.iter().map(named(Topic::Channel)).chain(self.patterns.iter().map(named(Topic::Pattern)));
+        channels.chain(self.shard_channels.iter().map(named(Topic::Shard))).chain(prefixes).collect()
+    }
+}
+
+#[inline]
+fn commands_of<'a>(translator: Option<&mut Translator>, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+    let Some(translator) = translator else { return bytes.into() };
+    let mut commands = Vec::with_capacity(2 * bytes.len() + 64);
+    translator.requests(bytes, &mut commands);
+    commands.into()
+}
+
+/// A connected client, as its session and the rest of the core see it.
+///
+/// The session calls `begin_answer` and `end_answer` around each command, and `give` with the answers. Others call `push` to send it
+/// messages. `Clients::on_fulfilled` releases what waited for the log.
+pub(crate) struct Client {
+    clients: Rc<Clients>,
+    pub about: RefCell<About>,
+    pub conn: Rc<Conn>,
+    pub wants: Cell<Wants>,
+    pub last: Cell<Mono>,
+    pub last_command: Cell<Option<&'static CommandSpec>>,
+    /// The number of queued commands, while a transaction is open.
+    pub queued: Cell<Option<usize>>,
+    /// The client is blocked on keys (`wait`).
+    pub is_waiting: Cell<bool>,
+    /// Set by CLIENT UNBLOCK: true for ERROR, false for TIMEOUT.
+    pub unblocked: Cell<Option<bool>>,
+    pub woken: Signal,
+    /// When the running commands arrived.
+    pub asked: Cell<Mono>,
+    /// Answers that wait for their receipts, each with the time at which its requests arrived.
+    held: RefCell<VecDeque<(Receipt, Mono, Vec<u8>)>>,
+    /// A command is running. Push messages wait in `pushed` and follow its answer.
+    is_answering: Cell<bool>,
+    pushed: RefCell<Vec<u8>>,
+    /// The receipt that `pushed` waits for.
+    pushed_after: Cell<Receipt>,
+    /// The running command answers with push messages. They are sent even after CLIENT REPLY OFF.
+    pub answers_by_push: Cell<bool>,
+    /// CLIENT CACHING applies to the next command.
+    pub names_kept: Cell<bool>,
+    /// Commands since the client last yielded.
+    in_a_row: Cell<usize>,
+    /// Since when its unread output has been above the soft limit of its class.
+    past_limit_since: Cell<Option<Mono>>,
+    pub meter: Meter,
+    pub tally: Tally,
+    /// Set if it stands for the caller of a job. Its answers go there.
+    pub job: Option<Rc<dyn JobOutput>>,
+    /// Its blocked command has been served.
+    pub is_served: Cell<bool>,
+    /// Set for a client of the memcached port. All bytes from and to its socket pass through it.
+    translator: RefCell<Option<Box<Translator>>>,
+}
+
+/// Figures and flags of a client, mostly for CLIENT LIST.
+#[derive(Default)]
+pub(crate) struct Tally {
+    /// Bytes of requests that have arrived and not run yet.
+    pub input_bytes: Cell<usize>,
+    /// Bytes of the running command. `queue_bytes` are those of the queued ones.
+    pub argument_bytes: Cell<usize>,
+    pub queue_bytes: Cell<usize>,
+    /// The keys that it watches.
+    pub watched: RefCell<Vec<Touched>>,
+    /// It waits for the end of CLIENT PAUSE.
+    pub is_paused: Cell<bool>,
+    pub is_no_evict: Cell<bool>,
+    /// Its commands do not count as a use of their keys.
+    pub is_no_touch: Cell<bool>,
+    /// The client is changing users. It stays connected until it has the answer, even if it deletes its own user.
+    pub changes_users: Cell<bool>,
+}
+
+impl Client {
+    pub(crate) fn new(mut about: About, conn: Rc<Conn>, clients: &Rc<Clients>) -> Client {
+        let now = clients.common.io.now();
+        Client {
+            clients: clients.clone(),
+            translator: RefCell::new(about.translator.take()),
+            about: RefCell::new(about),
+            conn,
+            wants: Cell::new(Wants::All),
+            last: Cell::new(now),
+            last_command: Cell::new(None),
+            queued: Cell::new(None),
+            is_waiting: Cell::new(false),
+            unblocked: Cell::new(None),
+            woken: Signal::default(),
+            asked: Cell::new(now),
+            held: RefCell::default(),
+            is_answering: Cell::new(false),
+            pushed: RefCell::default(),
+            pushed_after: Cell::default(),
+            answers_by_push: Cell::new(false),
+            names_kept: Cell::new(false),
+            in_a_row: Cell::new(0),
+            past_limit_since: Cell::new(None),
+            meter: Meter::default(),
+            tally: Tally::default(),
+            job: None,
+            is_served: Cell::new(false),
+        }
+    }
+
+    /// The commands that bytes from the socket mean.
+    #[inline]
+    pub(crate) fn commands_of<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+        commands_of(self.translator.borrow_mut().as_deref_mut(), bytes)
+    }
+
+    /// The state with which the connection goes on elsewhere.
+    pub(crate) fn about_to_leave(&self) -> About {
+        About { translator: self.translator.take(), ..self.about.borrow().clone() }
+    }
+
+    /// Turns RESP answers into the client's protocol.
+    #[inline]
+    fn translate(&self, answers: &mut Vec<u8>) {
+        if let Some(translator) = self.translator.borrow_mut().as_mut() {
+            let mut replies = Vec::with_capacity(answers.capacity());
+            translator.replies(answers, &mut replies);
+            *answers = replies;
+        }
+    }
+
+    /// Sends answers after all earlier ones, once the receipt is fulfilled. A client above its output limit is disconnected.
+    pub(crate) fn give(self: &Rc<Client>, receipt: Receipt, answers: &mut Vec<u8>) {
+        if let Some(job) = &self.job {
+            return job.give(receipt, answers);
+        }
+        if self.conn.closed.get() {
+            answers.clear();
+        }
+        if answers.is_empty() {
+            return;
+        }
+        // A quiet write has no reply. It is held all the same, because the next reply acknowledges it.
+        self.translate(answers);
+        let (clients, common) = (&self.clients, &self.clients.common);
+        clients.shared.figures.add(Count::BytesOut, answers.len() as u64);
+        let mut held = self.held.borrow_mut();
+        if held.is_empty() && receipt.is_fulfilled(&common.engine) {
+            self.conn.append(answers);
+            common.stats.took(REDIS, common.io.now().since(self.asked.get()));
+            common.mark_dirty(&self.conn);
+        } else {
+            if held.is_empty() {
+                clients.waiting.borrow_mut().push(self.clone());
+            }
+            self.conn.begin_request();
+            self.conn.held_bytes.set(self.conn.held_bytes.get() + answers.len());
+            let mut own = Vec::new();
+            move_behind(&mut own, answers);
+            held.push_back((receipt, self.asked.get(), own));
+        }
+        drop(held);
+        self.keep_within_limits();
+    }
+
+    /// Sends the held answers whose receipts are fulfilled. Returns false if some still wait.
+    fn release(&self) -> bool {
+        let common = &self.clients.common;
+        let mut held = self.held.borrow_mut();
+        while held.front().is_some_and(|(receipt, ..)| receipt.is_fulfilled(&common.engine)) {
+            let Some((_, asked, mut answers)) = held.pop_front() else { break };
+            self.conn.held_bytes.set(self.conn.held_bytes.get() - answers.len());
+            self.conn.end_request();
+            if !self.conn.closed.get() {
+                self.conn.append(&mut answers);
+                common.stats.took(REDIS, common.io.now().since(asked));
+                common.mark_dirty(&self.conn);
+            }
+        }
+        held.is_empty()
+    }
+
+    /// Called when the log has failed. Drops the held answers, sends an error and closes the connection.
+    fn give_up(&self, why: &str) {
+        self.forget_held();
+        self.conn.append(&mut self.about.borrow().port.error(&format!("MISCONF {why}")));
+        self.conn.flush();
+        self.conn.close();
+    }
+
+    fn forget_held(&self) {
+        let held = self.held.take();
+        let bytes: usize = held.iter().map(|(.., answers)| answers.len()).sum();
+        self.conn.held_bytes.set(self.conn.held_bytes.get() - bytes);
+        for _ in &held {
+            self.conn.end_request();
+        }
+    }
+
+    /// Sends a push message. It never lands in the middle of an answer.
+    pub(crate) fn push(self: &Rc<Client>, receipt: Receipt, words: &mut Vec<u8>) {
+        if !self.is_answering.get() {
+            return self.give(receipt, words);
+        }
+        self.pushed_after.set(self.pushed_after.get().and(receipt));
+        self.conn.held_bytes.set(self.conn.held_bytes.get() + words.len());
+        self.pushed.borrow_mut().append(words);
+        self.keep_within_limits();
+    }
+
+    /// Called when a command starts.
+    pub(crate) fn begin_answer(&self) {
+        self.is_answering.set(true);
+    }
+
+    /// Called when the answer is complete or the command blocks. Returns the push messages that arrived meanwhile, with their receipt.
+    pub(crate) fn end_answer(&self) -> (Receipt, Vec<u8>) {
+        self.is_answering.set(false);
+        if self.conn.is_listening() && !self.hears() {
+            self.conn.set_listening(false);
+        }
+        let pushed = self.pushed.take();
+        self.conn.held_bytes.set(self.conn.held_bytes.get() - pushed.len());
+        (self.pushed_after.take(), pushed)
+    }
+
+    /// Disconnects this client if it is above its output limit. If subscribers together are above their budget, disconnects the one that
+    /// holds most, because a publisher cannot wait for room.
+    fn keep_within_limits(&self) {
+        if self.conn.out_bytes() <= CONNECTION_OUT_BYTES_FREE {
+            return self.past_limit_since.set(None);
+        }
+        self.conn.recount();
+        let (clients, common) = (&self.clients, &self.clients.common);
+        let limits = clients.shared.values.output_limits.get();
+        let limit = if self.is_subscribed() { limits.pubsub } else { limits.normal };
+        let mut since = self.past_limit_since.get();
+        let is_past = unread::is_past(limit, self.conn.out_bytes(), &mut since, common.io.now());
+        self.past_limit_since.set(since);
+        let messages = &common.admit.messages;
+        if is_past {
+            self.cut();
+        } else if self.conn.is_listening() && messages.held() > messages.max() {
+            let listening = clients.all().into_iter().filter(|client| client.conn.is_listening());
+            if let Some(largest) = listening.max_by_key(|client| client.conn.shared_bytes()) {
+                largest.cut();
+            }
+        }
+    }
+
+    /// Disconnects a client that does not read, and drops its unsent output.
+    pub(crate) fn cut(&self) {
+        self.clients.common.stats.cut();
+        self.forget_held();
+        self.conn.abandon();
+        self.end();
+    }
+
+    /// Closes the connection and its socket, so that the session's read returns at once.
+    pub(crate) fn end(&self) {
+        let common = &self.clients.common;
+        self.conn.close();
+        if let Some(socket) = common.connections.socket_of(&self.conn) {
+            common.io.close(&socket);
+        }
+    }
+
+    /// Waits until the session may make more answers. A slow reader's answers are buffered while the core's budget lasts. After that the
+    /// session stops reading requests until some client takes answers. `cut_stalled` disconnects clients that take none.
+    pub(crate) async fn room(&self) {
+        let (conn, io) = (&self.conn, &self.clients.common.io);
+        conn.drained.until(|| conn.pending() < CONNECTION_REQUESTS_MAX || conn.closed.get()).await;
+        while !conn.closed.get() && conn.out_bytes() > CONNECTION_OUT_BYTES_FREE && is_full(conn) {
+            race(conn.drained.wait(), io.sleep(FULL_PAUSE)).await;
+        }
+    }
+
+    /// How many batches of answers wait for the log, and their bytes.
+    pub(crate) fn held(&self) -> (usize, usize) {
+        (self.held.borrow().len(), self.conn.held_bytes.get())
+    }
+
+    /// Nothing waits to be sent.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.held.borrow().is_empty() && self.conn.out_bytes() == 0
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        let about = self.about.borrow();
+        !about.channels.is_empty() || !about.patterns.is_empty() || !about.shard_channels.is_empty()
+    }
+
+    /// Whether the client may receive push messages.
+    fn hears(&self) -> bool {
+        let about = self.about.borrow();
+        about.tracking.is_some()
+            || about.is_target
+            || about.is_monitor
+            || !about.channels.is_empty()
+            || !about.patterns.is_empty()
+            || !about.shard_channels.is_empty()
+    }
+
+    /// Counts commands that have run, and yields now and then. Otherwise a pipeline of a million would block the core for a second.
+    pub(crate) async fn take_turns(&self, commands: usize) {
+        self.in_a_row.set(self.in_a_row.get() + commands);
+        if self.in_a_row.get() >= COMMANDS_IN_A_ROW {
+            self.in_a_row.set(0);
+            self.clients.common.io.yield_now().await;
+        }
+    }
+
+    /// See `JobOutput::note_doubt`.
+    pub(crate) fn note_doubt(&self) {
+        if let Some(job) = &self.job {
+            job.note_doubt();
+        }
+    }
+
+    /// Whether the client caches what its next command reads.
+    pub(crate) fn keeps_reads(&self) -> bool {
+        // Every tracking client is listening, so other clients skip the borrow.
+        self.conn.is_listening()
+            && self.about.borrow().tracking.as_ref().is_some_and(|mode| {
+                let is_kept = match mode.keeps {
+                    Keeps::All => true,
+                    Keeps::Named => self.names_kept.get(),
+                    Keeps::Others => !self.names_kept.get(),
+                };
+                is_kept && !mode.is_broadcast
+            })
+    }
+}
+
+/// Whether the budget that this connection draws on is used up. Listening clients stop at half of theirs; the rest is kept for messages.
+fn is_full(conn: &Conn) -> bool {
+    let budget = conn.shared_budget();
+    budget.held() >= if conn.is_listening() { budget.max() / 2 } else { budget.max() }
+}
+
+/// In a cluster, the id of a client has that of its node above so many bits. It still fits into a double.
+const ID_BITS: u32 = 37;
+
+pub(crate) fn is_client_of(id: u64, node: u64) -> bool {
+    (id >> ID_BITS) as u16 == node as u16
+}
+
+/// The clients of a core.
+pub(crate) struct Clients {
+    pub common: Rc<Common>,
+    pub shared: Rc<Shared>,
+    /// All clients, by id.
+    all: RefCell<BTreeMap<u64, Weak<Client>>>,
+    last: Cell<u64>,
+    /// The id of a node in a cluster, or 0.
+    node: u64,
+    /// The clients that have answers waiting for a receipt.
+    waiting: RefCell<Vec<Rc<Client>>>,
+}
+
+impl Clients {
+    pub(crate) fn new(shared: &Rc<Shared>, node: u64) -> Clients {
+        Clients {
+            node,
+            common: shared.common.clone(),
+            shared: shared.clone(),
+            all: RefCell::default(),
+            last: Cell::new(0),
+            waiting: RefCell::default(),
+        }
+    }
+
+    /// An id that no client of this node has had.
+    pub(crate) fn next_id(&self) -> u64 {
+        let core = u64::from(self.common.core());
+        let cores = u64::from(self.common.node.cores);
+        self.last.set(self.last.get() + 1);
+        self.shared.figures.add(Count::Connections, 1);
+        let id = self.last.get() * cores + core + 1 - cores;
+        if self.node == 0 { id } else { u64::from(self.node as u16) << ID_BITS | (id % (1 << ID_BITS)) }
+    }
+
+    pub(crate) fn add(&self, client: &Rc<Client>) {
+        let mut all = self.all.borrow_mut();
+        // Those that have gone are removed in bulk, so that adding many takes linear time.
+        if all.len() > 2 * self.common.connections.count() {
+            all.retain(|_, client| client.strong_count() > 0);
+        }
+        all.insert(client.about.borrow().id, Rc::downgrade(client));
+    }
+
+    /// The connected client with this id.
+    pub(crate) fn get(&self, id: u64) -> Option<Rc<Client>> {
+        self.all.borrow().get(&id).and_then(Weak::upgrade).filter(|client| !client.conn.closed.get())
+    }
+
+    pub(crate) fn all(&self) -> Vec<Rc<Client>> {
+        self.all.borrow().values().filter_map(Weak::upgrade).filter(|client| !client.conn.closed.get()).collect()
+    }
+
+    /// CLIENT UNBLOCK. Returns how many clients were unblocked: 0 or 1.
+    pub(crate) fn unblock(&self, id: i64, is_error: bool) -> usize {
+        let is_meant = |client: &&Rc<Client>| client.is_waiting.get() && client.about.borrow().id as i64 == id;
+        let clients = self.all();
+        let Some(client) = clients.iter().find(is_meant) else { return 0 };
+        client.unblocked.set(Some(is_error));
+        client.woken.raise();
+        1
+    }
+
+    /// Called when more receipts are fulfilled, or when the log has failed.
+    pub(crate) fn on_fulfilled(&self, failed: Option<&str>) {
+        if self.waiting.borrow().is_empty() {
+            return;
+        }
+        let mut waiting = self.waiting.take();
+        match failed {
+            None => waiting.retain(|client| !client.release()),
+            Some(why) => {
+                for client in waiting.drain(..) {
+                    client.give_up(why);
+                    self.common.mark_dirty(&client.conn);
+                }
+            }
+        }
+        waiting.append(&mut self.waiting.borrow_mut());
+        self.waiting.replace(waiting);
+    }
+
+    /// Disconnects clients that have been above a soft limit for too long, and stalled subscribers whose memory others need.
+    pub(crate) fn cut_unread(&self) {
+        let now = self.common.io.now();
+        for client in self.all() {
+            client.keep_within_limits();
+            if client.conn.is_listening() && is_full(&client.conn) && client.conn.is_stuck(now) {
+                client.cut();
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! What goes over a lane, and its bytes.
+
+use super::{Answered, Caller, Cancel, Job};
+use ringkv_base::codec::Reader;
+use ringkv_base::time::WallMs;
+use ringkv_keyspace::coded::{Coded, Decoded, coded_enum, coded_struct};
+use ringkv_keyspace::unattended::Forwarded;
+use ringkv_wire::resp::OwnedArgs;
+use std::rc::Rc;
+
+/// Names one connection of a lane. It is drawn at random.
+pub(crate) type LaneId = (u64, u64);
+
+/// The first message of a sender. The leader answers with its term.
+#[derive(Clone)]
+pub(crate) struct Hello {
+    pub id: LaneId,
+    /// The connections over which open jobs were sent before, oldest first.
+    pub earlier: Vec<LaneId>,
+    /// Each of those has at most so many notes.
+    pub slots: u32,
+}
+
+pub(crate) enum ToLeader {
+    /// The sender has got `acknowledged` of `FromLeader::Done` over this connection.
+    Run {
+        number: u64,
+        acknowledged: u64,
+        is_repeated: bool,
+        job: Rc<Job>,
+    },
+    Cancel {
+        number: u64,
+        why: Cancel,
+    },
+    /// The client has taken a `Piece`.
+    More {
+        number: u64,
+    },
+    Unwatch {
+        name: u64,
+    },
+}
+
+pub(crate) enum FromLeader {
+    Done {
+        number: u64,
+        answered: Answered,
+    },
+    /// An earlier leader has stored a part of the job.
+    InDoubt {
+        number: u64,
+    },
+    /// The job blocks, and had taken nothing at `at_ms`. If there are `words`, another leader runs those: they have the ids for `$`.
+    Waits {
+        number: u64,
+        at_ms: WallMs,
+        left_ms: u64,
+        words: OwnedArgs,
+    },
+    /// The next bytes of an export.
+    Piece {
+        number: u64,
+        bytes: Vec<u8>,
+    },
+}
+
+coded_struct!(Hello { id, earlier, slots });
+coded_enum!(ToLeader {
+    0 => Run { number, acknowledged, is_repeated, job },
+    1 => Cancel { number, why },
+    2 => More { number },
+    3 => Unwatch { name },
+});
+coded_enum!(FromLeader {
+    0 => Done { number, answered },
+    1 => InDoubt { number },
+    2 => Waits { number, at_ms, left_ms, words },
+    3 => Piece { number, bytes },
+});
+coded_enum!(Cancel { 0 => Gone, 1 => Timeout, 2 => Error });
+coded_struct!(Caller { id, user, tracking, watch, slots_node, left_ms, patience_ms });
+coded_struct!(Answered { replies, shared_ns, hits, misses, voids_cache, closes });
+
+impl Coded for Job {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.caller.put(out);
+        self.commands.put(out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Job> {
+        let caller = Caller::read(reader)?;
+        Ok(Job { commands: Forwarded::read(reader, caller.user)?, caller })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkv_command::words::row_of;
+    use ringkv_keyspace::coded::try_damaged;
+    use ringkv_keyspace::unattended::Replies;
+
+    fn job_of(lines: &[&str]) -> Job {
+        let mut job = Job { caller: Caller { id: 7, watch: Some((9, 2)), ..Caller::default() }, ..Job::default() };
+        for line in lines {
+            let words: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
+            job.commands.push(row_of(words.args()).unwrap(), words.args(), 0);
+        }
+        job
+    }
+
+    #[test]
+    fn damaged_frames_are_refused_or_mean_something() {
+        let job = Rc::new(job_of(&["get a", "multi", "set b 1", "eval return 0", "exec"]));
+        try_damaged::<ToLeader>(&ToLeader::Run { number: 3, acknowledged: 2, is_repeated: true, job }.encoded());
+        let replies = Replies { bytes: b":1\r\n+OK\r\n".into(), ends: vec![4, 4, 9], times: vec![(2, 900)], ..Replies::default() };
+        try_damaged::<FromLeader>(&FromLeader::Done { number: 3, answered: Answered { replies, ..Answered::default() } }.encoded());
+        try_damaged::<Hello>(&Hello { id: (1, 2), earlier: vec![(3, 4)], slots: 5 }.encoded());
+    }
+
+    #[test]
+    fn a_job_has_only_whole_commands_and_transactions() {
+        for lines in [&["get"][..], &["multi", "get a"], &["exec"], &["multi", "multi", "exec"], &[]] {
+            assert!(Job::decode(&job_of(lines).encoded()).is_err(), "{lines:?}");
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! The leader's end of a lane. A job runs at once if memory can answer it. Any other gets a task (`running`). Replies wait for their
+//! receipts, and so for the leader's lease.
+
+use super::frames::{FromLeader, Hello, ToLeader};
+use super::lanes::{Lane, LocalGuest, LocalLeader};
+use super::notes::{self, Noted, Notes, Slot};
+use super::running::Running;
+use super::together::Together;
+use super::{Answered, Cancel, Job};
+use crate::Redis;
+use crate::session::transaction::Watched;
+use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
+use ringkv_command::table::{CommandSpec, Flag};
+use ringkv_engine::Engine;
+use ringkv_io::signal::{Signal, race};
+use ringkv_io::{Boxed, Class};
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::outgoing::{Outgoing, receive_message};
+use ringkv_keyspace::unattended::Halt;
+use ringkv_peers::stream::Stream;
+use ringkv_runtime::Common;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::receipt::Receipt;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+/// A lane takes no further job while so many bytes of its replies are unsent.
+const UNSENT_BYTES_MAX: usize = 4 << 20;
+/// A job ends early once its replies have so many bytes. Its session sends the rest again.
+const REPLIES_BYTES_MAX: usize = 256 * 1024;
+/// Replies of this size stay out of the log if their sender is on this core.
+const KEPT_BYTES: Range<usize> = 512..2 * REPLIES_BYTES_MAX;
+const AT_WORK_PAUSE: Duration = Duration::from_millis(5);
+
+/// How far a job has got.
+#[derive(Default)]
+pub(crate) struct Progress {
+    pub answered: Answered,
+    /// It has the job's newest note.
+    pub(super) slot: Option<Rc<Slot>>,
+    /// For large replies.
+    pub reservations: Vec<Reservation>,
+}
+
+impl Progress {
+    /// Whether no further command of the job runs. The replies up to a write must fit into a note, unless the sender keeps them.
+    fn is_over(&self, job: &Job, are_kept: bool) -> bool {
+        let replies = &self.answered.replies;
+        let bytes_max =
+            |row: &CommandSpec| if are_kept || row.has_flag(Flag::ReadOnly) { REPLIES_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX / 2 };
+        self.answered.closes || job.commands.rows.get(replies.ends.len()).is_none_or(|row| replies.bytes.len() >= bytes_max(row))
+    }
+}
+
+/// The lanes that lead to one leader.
+#[derive(Default)]
+pub(crate) struct Guests {
+    all: RefCell<Vec<Rc<Guest>>>,
+    /// Those with a note in this turn, and those with replies that wait for the log.
+    noting: RefCell<Vec<Rc<Guest>>>,
+    holding: RefCell<Vec<Rc<Guest>>>,
+    is_closed: Cell<bool>,
+    pub(super) together: Together,
+    /// How many have come from other cores and nodes.
+    pub commands: Cell<u64>,
+}
+
+impl Guests {
+    /// Stores the notes with the records of this turn. They may take half of the room that is left there.
+    pub(crate) fn store_notes(&self, common: &Common, room_bytes: usize) {
+        if self.noting.borrow().is_empty() {
+            return;
+        }
+        let (engine, now_ms) = (&common.engine, common.io.wall_ms());
+        let (mut batch, version) = (engine.batch(true), engine.stamp(now_ms));
+        for guest in self.noting.borrow_mut().drain(..) {
+            let room_bytes = (room_bytes / 2).saturating_sub(batch.bytes());
+            guest.notes.borrow_mut().store(room_bytes, |key, note| batch.put_value(key, note, version, now_ms + ROUND_NOTE_MS));
+        }
+        engine.write_beside(&batch);
+        engine.give_back(batch);
+    }
+
+    /// Called when more receipts are fulfilled.
+    pub(crate) fn on_fulfilled(&self, engine: &Engine) {
+        self.holding.borrow_mut().retain(|guest| {
+            let mut held = guest.held.borrow_mut();
+            for (number, progress) in held.extract_if(.., |(_, progress)| progress.answered.replies.receipt.is_fulfilled(engine)) {
+                guest.send_done(number, progress);
+            }
+            !held.is_empty()
+        });
+    }
+
+    /// This node leads no longer.
+    pub(crate) fn close(&self) {
+        self.is_closed.set(true);
+        for guest in self.all.take() {
+            guest.close();
+        }
+    }
+}
+
+/// One connection of a lane.
+pub(crate) struct Guest {
+    redis: Weak<Redis>,
+    /// Set if the sender is on this core.
+    lane: Option<Weak<Lane>>,
+    out: Outgoing,
+    notes: RefCell<Notes>,
+    /// None until the notes of earlier leaders are read.
+    pub(super) noted: RefCell<Option<Noted>>,
+    pub(super) running: RefCell<BTreeMap<u64, Weak<Running>>>,
+    held: RefCell<Vec<(u64, Progress)>>,
+    /// How many jobs are done, and the notes of those whose replies the sender may not have.
+    done: Cell<u64>,
+    unacknowledged: RefCell<VecDeque<(u64, Rc<Slot>)>>,
+    pub(super) watches: RefCell<BTreeMap<u64, Vec<Watched>>>,
+    is_closed: Cell<bool>,
+    pub(super) changed: Signal,
+}
+
+/// Serves a lane of another core or node, until it ends. A planted bug makes it ignore the notes.
+pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, term: u64, ignores_notes: bool) -> Boxed<'static, Option<()>> {
+    Box::pin(async move {
+        let (io, socket) = (&redis.common.io, stream.socket.clone());
+        let mut hello: Hello = receive_message(&mut stream).await?;
+        hello.earlier.retain(|_| !ignores_notes);
+        let guest = Guest::open(&redis, hello, None)?;
+        guest.out.send(&term);
+        let receiving = async {
+            while let Some(message) = receive_message(&mut stream).await {
+                stream.release();
+                guest.clone().hear(message);
+                guest.out.until_below(UNSENT_BYTES_MAX).await;
+                if io.slice_is_over() {
+                    io.yield_now().await;
+                }
+            }
+        };
+        race(race(receiving, guest.out.keep_sending(io, &socket)), guest.changed.until(|| guest.is_closed())).await;
+        guest.close();
+        Some(())
+    })
+}
+
+impl LocalLeader for Redis {
+    fn connect(self: Rc<Redis>, term: u64, hello: Hello, lane: &Rc<Lane>) -> Option<Weak<dyn LocalGuest>> {
+        self.crossing.groups.as_ref().filter(|groups| groups.leading.term == term)?;
+        Some(Rc::<Guest>::downgrade(&Guest::open(&self, hello, Some(Rc::downgrade(lane)))?))
+    }
+}
+
+impl LocalGuest for Guest {
+    fn hear(self: Rc<Guest>, message: ToLeader) -> Option<()> {
+        let redis = self.redis.upgrade().filter(|_| !self.is_closed())?;
+        let running = |number| self.running.borrow().get(&number).and_then(Weak::upgrade);
+        match message {
+            ToLeader::Run { number, acknowledged, is_repeated, job } => {
+                let mut slots = self.unacknowledged.borrow_mut();
+                while slots.front().is_some_and(|(done, _)| *done <= acknowledged) {
+                    slots.pop_front();
+                }
+                drop(slots);
+                redis.guests.commands.update(|all| all + if self.lane.is_none() { job.commands.rows.len() as u64 } else { 0 });
+                self.begin(redis, number, job, is_repeated);
+            }
+            ToLeader::Cancel { number, why } => running(number)?.cancel(why),
+            ToLeader::More { number } => running(number)?.allow_piece(),
+            ToLeader::Unwatch { name } => drop(self.watches.borrow_mut().remove(&name)),
+        }
+        Some(())
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.get()
+    }
+
+    fn close(&self) {
+        self.is_closed.set(true);
+        self.watches.take();
+        for running in self.running.borrow().values().filter_map(Weak::upgrade) {
+            running.cancel(Cancel::Gone);
+        }
+        self.changed.raise();
+        if let Some(lane) = self.lane.as_ref().and_then(Weak::upgrade) {
+            lane.work.raise();
+        }
+    }
+}
+
+impl Guest {
+    fn open(redis: &Rc<Redis>, hello: Hello, lane: Option<Weak<Lane>>) -> Option<Rc<Guest>> {
+        (!redis.guests.is_closed.get()).then_some(())?;
+        let (out, noted, running, held, done, unacknowledged, watches, is_closed, changed) = Default::default();
+        let (notes, weak) = (RefCell::new(Notes::new(hello.id)), Rc::downgrade(redis));
+        let guest =
+            Rc::new(Guest { redis: weak, lane, out, notes, noted, running, held, done, unacknowledged, watches, is_closed, changed });
+        let earlier: Vec<_> =
+            redis.guests.all.borrow().iter().filter(|guest| hello.earlier.contains(&guest.notes.borrow().id)).cloned().collect();
+        earlier.iter().for_each(|guest| guest.close());
+        redis.guests.all.borrow_mut().retain(|guest| !guest.is_closed() || guest.is_at_work());
+        redis.guests.all.borrow_mut().push(guest.clone());
+        let (common, loading) = (redis.common.clone(), guest.clone());
+        drop(redis.common.io.spawn(Class::Foreground, async move {
+            // The notes of this leader's own connections are complete once their jobs have ended.
+            while earlier.iter().any(|guest| guest.is_at_work()) {
+                common.io.sleep(AT_WORK_PAUSE).await;
+            }
+            match notes::load(&common, &hello).await {
+                Ok(noted) => drop(loading.noted.replace(Some(noted))),
+                Err(_) => loading.close(),
+            }
+            loading.changed.raise();
+        }));
+        Some(guest)
+    }
+
+    fn is_at_work(&self) -> bool {
+        !self.running.borrow().is_empty() || self.notes.borrow().is_due()
+    }
+
+    fn begin(self: &Rc<Guest>, redis: Rc<Redis>, number: u64, job: Rc<Job>, is_repeated: bool) {
+        let (mut progress, told) = (Progress::default(), redis.told());
+        let halt = (!is_repeated).then(|| self.run_from_memory(&redis, number, &job, &mut progress));
+        if halt == Some(Ok(())) && told == redis.told() {
+            return self.finish(&redis, number, progress);
+        }
+        let running = Running::new(redis, self.clone(), number, job, progress);
+        self.running.borrow_mut().insert(number, Rc::downgrade(&running));
+        running.begin(halt, told);
+    }
+
+    /// Runs the next commands of a job, as long as they wait for nothing.
+    pub(super) fn run_from_memory(self: &Rc<Guest>, redis: &Redis, number: u64, job: &Job, progress: &mut Progress) -> Result<(), Halt> {
+        let (io, engine) = (&redis.common.io, &redis.common.engine);
+        if progress.is_over(job, self.lane.is_some()) {
+            return Ok(());
+        }
+        let is_plain = job.caller.tracking.is_none() && job.caller.watch.is_none();
+        let database = redis.databases.get(job.commands.number).filter(|_| is_plain).ok_or(Halt::Waits)?;
+        let (looks, began, timed) = (looks_of(redis), io.read_clock(), progress.answered.replies.times.len());
+        let mut written = None;
+        let halt = loop {
+            let (last, replies) = (engine.last(), &mut progress.answered.replies);
+            let ran = database.run_next(&job.commands, replies, !redis.profiler.wants_each_time() && !redis.monitors.is_on());
+            if engine.last() != last {
+                written = Some(replies.ends.len());
+            }
+            if ran.is_err() || progress.is_over(job, self.lane.is_some()) {
+                break ran;
+            }
+            if io.slice_is_over() {
+                break Err(Halt::Yields);
+            }
+        };
+        let answered = &mut progress.answered;
+        let timed_ns: u64 = answered.replies.times[timed..].iter().map(|(_, ns)| ns).sum();
+        answered.shared_ns += (io.read_clock().since(began).as_nanos() as u64).saturating_sub(timed_ns);
+        add_looks(redis, looks, answered);
+        if let Some(count) = written {
+            progress.slot = Some(self.note(redis, number, Some((&answered.replies.ends[..count], &answered.replies.bytes))));
+        }
+        halt
+    }
+
+    /// See `Notes::add`. It must be called in the turn of the write.
+    pub(super) fn note(self: &Rc<Guest>, redis: &Redis, number: u64, replies: Option<(&[usize], &[u8])>) -> Rc<Slot> {
+        if !self.notes.borrow().is_due() {
+            redis.guests.noting.borrow_mut().push(self.clone());
+        }
+        if let Some((ends, bytes)) = replies
+            && let Some(end) = ends.last().filter(|end| KEPT_BYTES.contains(end) && !self.is_closed())
+            && let Some(lane) = self.lane.as_ref().and_then(Weak::upgrade)
+        {
+            lane.keep_replies(number, ends, &bytes[..*end]);
+            return self.notes.borrow_mut().add(number, Some((&vec![0; ends.len()], b"")));
+        }
+        self.notes.borrow_mut().add(number, replies)
+    }
+
+    /// Sends the replies of a job once their receipt is fulfilled.
+    pub(super) fn finish(self: &Rc<Guest>, redis: &Redis, number: u64, progress: Progress) {
+        if progress.answered.replies.receipt.is_fulfilled(&redis.common.engine) {
+            return self.send_done(number, progress);
+        }
+        if self.held.borrow().is_empty() {
+            redis.guests.holding.borrow_mut().push(self.clone());
+        }
+        self.held.borrow_mut().push((number, progress));
+    }
+
+    fn send_done(&self, number: u64, Progress { mut answered, slot, reservations }: Progress) {
+        self.done.update(|done| done + 1);
+        self.unacknowledged.borrow_mut().extend(slot.map(|slot| (self.done.get(), slot)));
+        answered.replies.receipt = Receipt::FULFILLED;
+        if self.lane.is_none() && !self.is_closed() {
+            self.out.keep_until_sent(reservations);
+        }
+        self.send(FromLeader::Done { number, answered });
+    }
+
+    pub(super) fn send(&self, message: FromLeader) {
+        match &self.lane {
+            _ if self.is_closed() => {}
+            Some(lane) => _ = lane.upgrade().map(|lane| lane.hear(message)),
+            None => self.out.send(&message),
+        }
+    }
+}
+
+/// The leader's counts of hits and misses.
+pub(crate) fn looks_of(redis: &Redis) -> (u64, u64) {
+    (redis.figures.total(Count::Hits), redis.figures.total(Count::Misses))
+}
+
+/// A client's node counts its hits and misses. These are the ones since `before`.
+pub(crate) fn add_looks(redis: &Redis, before: (u64, u64), answered: &mut Answered) {
+    let (hits, misses) = looks_of(redis);
+    answered.hits += hits - before.0;
+    answered.misses += misses - before.1;
+}

@@ -1,0 +1,173 @@
+//! Crossing commands of several jobs run as one: they share their locks, their messages and one commit.
+//!
+//! While a batch takes its locks, the next one fills. So a key that all clients share costs one flush for each batch. No rule changes: the
+//! commands were concurrent, and a batch is one serial order of them. If a command fails or takes long, none has happened, and each runs by
+//! itself.
+
+use super::JobOutput;
+use super::running::Running;
+use super::serve::{add_looks, looks_of};
+use crate::Redis;
+use ringkv_io::Class;
+use ringkv_io::signal::Signal;
+use ringkv_keyspace::crossing::commands::Commands;
+use ringkv_keyspace::crossing::messages::Wishes;
+use ringkv_keyspace::forwarded::steps_of;
+use ringkv_keyspace::places::is_strict;
+use ringkv_keyspace::program::{Portion, Program, Work};
+use ringkv_spread::locks::Mode;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::pin;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+/// The limits of a batch: its commands, and the bytes of their words.
+const ROWS_MAX: usize = 256;
+const BYTES_MAX: usize = 256 * 1024;
+/// The next batch begins after this long, even if the last one still waits.
+const TURN_MAX: Duration = Duration::from_millis(50);
+/// A batch is taken apart after this long, so a lock that one command waits for does not hold up the others.
+const BATCH_MAX: Duration = Duration::from_millis(250);
+
+/// Jobs share a batch if they agree in all of this.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Sort {
+    number: u8,
+    is_resp3: bool,
+    writes: bool,
+}
+
+struct Member {
+    running: Weak<Running>,
+    rows: Range<usize>,
+    bytes: usize,
+}
+
+/// The crossing commands that wait at one leader.
+#[derive(Default)]
+pub(super) struct Together {
+    /// A sort is listed while its task runs.
+    waiting: RefCell<BTreeMap<Sort, VecDeque<Member>>>,
+    /// Batches are shorter by so many rows, because longer ones have failed.
+    shortened: Cell<usize>,
+}
+
+/// Runs the next commands of a job. False: the next one needs a session.
+pub(super) async fn run(running: &Rc<Running>) -> bool {
+    let (redis, commands) = (&running.redis, &running.job.commands);
+    let member = member_of(running);
+    // In a strict namespace, each write has a version of its own.
+    if member.rows.is_empty() || commands.is_untouched || is_strict(commands.number) || redis.profiler.wants_each_time() {
+        return false;
+    }
+    let sort = Sort { number: commands.number, is_resp3: commands.is_resp3, writes: commands.writes };
+    let begin = || {
+        drop(redis.common.io.spawn(Class::Foreground, keep_running(redis.clone(), sort)));
+        VecDeque::new()
+    };
+    redis.guests.together.waiting.borrow_mut().entry(sort).or_insert_with(begin).push_back(member);
+    running.changed.until(|| running.verdict.get().is_some()).await;
+    running.verdict.take() == Some(true)
+}
+
+/// The next commands, up to one that is large or names a partition without a leader.
+fn member_of(running: &Rc<Running>) -> Member {
+    let (redis, commands, first) = (&running.redis, &running.job.commands, running.next_unit().start);
+    let mut member = Member { running: Rc::downgrade(running), rows: first..first, bytes: 0 };
+    let rows_max = ROWS_MAX - running.redis.guests.together.shortened.get();
+    while member.rows.end < commands.rows.len() {
+        let unit = commands.unit_at(member.rows.end);
+        let steps = commands.program.steps(steps_of(&unit));
+        let bytes = member.bytes + steps.clone().map(|step| step.args.span_bytes()).sum::<usize>();
+        let fits = bytes <= BYTES_MAX && unit.end - first <= if member.rows.is_empty() { ROWS_MAX } else { rows_max };
+        if !fits || steps.into_iter().any(|step| matches!(step.run, Work::Own(_)) || !redis.crossing.has_hosts(commands.number, step)) {
+            break;
+        }
+        (member.rows.end, member.bytes) = (unit.end, bytes);
+    }
+    member
+}
+
+async fn keep_running(redis: Rc<Redis>, sort: Sort) {
+    let (io, together) = (&redis.common.io, &redis.guests.together);
+    while let Some(members) = together.next_batch(sort) {
+        let (redis, ended) = (redis.clone(), Rc::new(Signal::new()));
+        let (end, raised) = (ended.wait(), ended.clone());
+        drop(io.spawn(Class::Foreground, async move {
+            let has_run = run_batch(&redis, sort, &members).await.is_some();
+            let (rows, shortened) = (members.iter().map(|(_, rows)| rows.len()).sum::<usize>(), &redis.guests.together.shortened);
+            if has_run || members.len() > 1 {
+                shortened.set(if has_run { shortened.get().saturating_sub(1) } else { ROWS_MAX - rows.min(ROWS_MAX) / 2 });
+            }
+            for (running, _) in members {
+                running.verdict.set(Some(has_run));
+                running.changed.raise();
+            }
+            raised.raise();
+        }));
+        io.within(TURN_MAX, end).await;
+    }
+}
+
+type Members = Vec<(Rc<Running>, Range<usize>)>;
+
+impl Together {
+    /// None: no job waits, and the sort's task ends.
+    fn next_batch(&self, sort: Sort) -> Option<Members> {
+        let mut all = self.waiting.borrow_mut();
+        let Some(waiting) = all.get_mut(&sort).filter(|waiting| !waiting.is_empty()) else { return all.remove(&sort).and(None) };
+        let (mut rows, mut bytes) = (self.shortened.get(), 0);
+        let fits = |member: &&Member| {
+            (rows, bytes) = (rows + member.rows.len(), bytes + member.bytes);
+            rows <= ROWS_MAX && bytes <= BYTES_MAX
+        };
+        let count = waiting.iter().take_while(fits).count().max(1);
+        Some(waiting.drain(..count).filter_map(|member| Some((member.running.upgrade()?, member.rows))).collect())
+    }
+}
+
+/// None: nothing has happened.
+async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, members: &Members) -> Option<()> {
+    let (io, mut program, mut units) = (&redis.common.io, Program::default(), Vec::new());
+    for (running, rows) in members {
+        for unit in running.job.commands.units(rows.clone()) {
+            let start = program.len();
+            for step in running.job.commands.program.steps(steps_of(&unit)) {
+                program.push(step.run, step.args.iter());
+            }
+            units.push(start..program.len());
+        }
+    }
+    let portion = Portion { range: 0..program.len(), program: Rc::new(program) };
+    let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost: &|| false, units: &units };
+    let mut crossing = pin!(redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, Wishes::default()));
+    let mut ns = 0;
+    // Nothing is awaited behind the commit, so the time limit cannot hide one.
+    let timed = poll_fn(|context| {
+        let (began, looks) = (io.read_clock(), looks_of(redis));
+        let polled = crossing.as_mut().poll(context);
+        ns += io.read_clock().since(began).as_nanos() as u64;
+        if let Some((first, _)) = members.first() {
+            add_looks(redis, looks, &mut first.progress.borrow_mut().answered);
+        }
+        polled
+    });
+    let ran = io.within(BATCH_MAX, timed).await?.ok()??;
+    let (mut units_left, start_of) = (units.iter(), |step: usize| step.checked_sub(1).map_or(0, |before| ran.ends[before]));
+    for (running, rows) in members {
+        for (unit, steps) in running.job.commands.units(rows.clone()).zip(&mut units_left) {
+            let replies = &mut running.progress.borrow_mut().answered.replies;
+            replies.begin_unit(&unit);
+            replies.bytes.extend_from_slice(&ran.replies[start_of(steps.start)..start_of(steps.end)]);
+            replies.end_unit(&unit, ns / units.len() as u64);
+            replies.receipt = replies.receipt.and(ran.receipt);
+        }
+        if writes {
+            running.note_replies();
+        }
+    }
+    Some(())
+}

@@ -1,0 +1,298 @@
+//! The Redis port: its clients, its databases, and who listens for what. This crate is internal to ringkv and has no stable API.
+//!
+//! It does not know whether a partition is replicated. A write gives a receipt, and its answer waits for that. A partition that lies
+//! elsewhere takes jobs, and its leader may change.
+//!
+//! Each core has one [`Redis`] for its clients, and one more for each group that it leads. `life` has the calls that drive them.
+//!
+//! | files | what they have |
+//! | --- | --- |
+//! | `life`, `node` | what a core calls here; what is called there |
+//! | `session`, `client` | connections: requests, answers, transactions |
+//! | `tell` | what clients hear of commits: messages, events of keys |
+//! | `wait`, `serve`, `herds` | clients that wait for data, and how they get it |
+//! | `channels`, `tracking`, `unread` | messages; clients that keep copies of keys; what clients leave unread |
+//! | `swap`, `target` | SWAPDB; another server, to which MIGRATE sends keys |
+//! | `spread` | the command that spreads a database over the cores |
+//! | `functions` | scripts and functions of a node |
+//! | `jobs`, `coordinator` | in a cluster: how commands reach the leader of a partition, and which one that is |
+//! | `post`, `groups`, `stored_scripts` | in a cluster: what nodes and groups tell each other; scripts for the next leader |
+//! | `nearest` | in a cluster: reads of a strict namespace that any replica may answer |
+//! | `slot_map` | what clients of Redis Cluster are told about slots |
+//! | `sentinel` | what clients of Redis Sentinel are told |
+//! | `rights` | which rules hold for a command; who must go when users change |
+//! | `ask` | what cores ask each other |
+//! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
+//! | `operate` | what operators ask of all cores: `pause` and `monitor` |
+//! | `measure` | how long commands take: `times`, `slowlog` and `latency` |
+
+mod ask;
+mod calls;
+mod changes;
+mod channels;
+mod client;
+mod coordinator;
+mod count;
+mod facts;
+mod functions;
+mod groups;
+mod herds;
+pub mod jobs;
+mod latency;
+mod life;
+mod measure;
+mod monitor;
+pub mod nearest;
+pub mod node;
+mod operate;
+mod pause;
+mod post;
+mod put_back;
+pub mod rights;
+mod secrets;
+mod sentinel;
+mod serve;
+mod server;
+pub mod session;
+mod settings;
+mod slot_map;
+mod slowlog;
+pub mod spread;
+mod stored_scripts;
+mod swap;
+mod target;
+mod tell;
+mod times;
+mod tracking;
+mod unread;
+mod wait;
+mod words;
+
+pub use client::Port;
+
+use channels::Channels;
+use client::Clients;
+use coordinator::Contended;
+use herds::Herds;
+use jobs::lanes::Lanes;
+use jobs::lanes::LocalLeader;
+use jobs::serve::Guests;
+use post::{HOST, Post};
+use ringkv_base::record::NamespaceId;
+use ringkv_base::time::WallMs;
+use ringkv_cluster::groups::GroupId;
+use ringkv_command::db::CommandError;
+use ringkv_io::signal::Signal;
+use ringkv_io::usage::wall_us;
+use ringkv_keyspace::crossing::Crossing;
+use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::databases::Databases;
+use ringkv_keyspace::export::Exports;
+use ringkv_keyspace::figures::{Count, Figures};
+use ringkv_keyspace::follower::Follower;
+use ringkv_keyspace::leading::Leading;
+use ringkv_keyspace::places::{Part, volume_of};
+use ringkv_keyspace::shared::Shared;
+use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_runtime::Common;
+use ringkv_script::Scripts;
+use settings::Source;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use words::Pairs;
+
+/// One core's part of the Redis port: its databases, its clients, and what they wait for or subscribe to.
+pub struct Redis {
+    pub common: Rc<Common>,
+    pub databases: Rc<Databases>,
+    pub shared: Rc<Shared>,
+    pub crossing: Rc<Crossing>,
+    pub(crate) swaps: changes::Swaps,
+    pub(crate) exports: Exports,
+    pub(crate) clients: Rc<Clients>,
+    pub(crate) channels: Rc<Channels>,
+    /// Which clients cache which keys.
+    pub(crate) tracking: tracking::Tracking,
+    pub(crate) waiters: wait::Waiters,
+    /// Calls of native clients.
+    pub(crate) calls: calls::Calls,
+    pub(crate) settings: settings::Settings,
+    pub figures: Rc<Figures>,
+    /// The last answer to TIME.
+    told_us: Cell<u64>,
+    /// The Sentinel port has named this node for want of a leader, and subscribers have not heard of one since.
+    is_stand_in: Cell<bool>,
+    pub(crate) started_ms: WallMs,
+    function_changes: changes::Changes,
+    /// Expired keys, with the indexes of their databases, of which clients have not been notified yet.
+    expired: RefCell<Vec<(u16, Vec<u8>)>>,
+    has_expired: Signal,
+    pub(crate) pause: pause::Pause,
+    pub(crate) monitors: monitor::Monitors,
+    pub(crate) profiler: measure::Profiler,
+    /// Open questions to other cores.
+    pub(crate) asked: words::Questions,
+    /// At a node of a cluster: its streams for reads at level `one`.
+    pools: nearest::Pools,
+    /// How often the first group has said that the functions have changed.
+    functions_forgotten: Cell<u64>,
+    /// How many scripts its clients have brought.
+    learned: Cell<u64>,
+    pub(crate) post: Rc<Post>,
+    /// Set at a node of a cluster, whose databases lie at the leaders of their groups.
+    pub lanes: Option<Rc<Lanes>>,
+    /// The client sides of the groups that this core leads. Each of them has this one as its host.
+    leaders: RefCell<BTreeMap<GroupId, Weak<Redis>>>,
+    /// At the leader of a group: the lanes that lead here.
+    guests: Guests,
+    node: OnceCell<Weak<dyn node::Node>>,
+    host: OnceCell<Weak<Redis>>,
+    contended: Contended,
+    herds: Rc<Herds>,
+}
+
+impl Redis {
+    /// `settings` are those of the operator. `leading` is set at the leader of a cluster's group.
+    pub fn new(databases: Rc<Databases>, leading: Option<Leading>, lanes: Option<Rc<Lanes>>, now_ms: WallMs, settings: &Pairs) -> Redis {
+        let shared = databases.shared.clone();
+        let (post, node) = (Rc::new(Post::new(&shared.common)), lanes.as_ref().map_or(0, |lanes| lanes.watcher.nodes.me()));
+        let (clients, channels) = (Rc::new(Clients::new(&shared, node)), Rc::new(Channels::new(&shared.common, &post)));
+        let redis = Redis {
+            common: shared.common.clone(),
+            crossing: Crossing::new(&databases, leading),
+            swaps: Default::default(),
+            exports: Exports::default(),
+            tracking: tracking::Tracking::new(&clients, &channels),
+            clients,
+            channels,
+            waiters: wait::Waiters::new(),
+            calls: Default::default(),
+            settings: settings::Settings::new(&databases),
+            figures: shared.figures.clone(),
+            told_us: Cell::new(0),
+            is_stand_in: Cell::new(false),
+            started_ms: now_ms,
+            function_changes: Default::default(),
+            expired: RefCell::default(),
+            has_expired: Signal::default(),
+            pause: Default::default(),
+            monitors: monitor::Monitors::new(&shared, &post),
+            profiler: measure::Profiler::new(&shared),
+            asked: words::Questions::default(),
+            pools: nearest::Pools::default(),
+            functions_forgotten: Cell::new(0),
+            learned: Cell::new(0),
+            post,
+            lanes,
+            leaders: RefCell::default(),
+            host: OnceCell::new(),
+            guests: Guests::default(),
+            node: OnceCell::new(),
+            contended: Contended::default(),
+            herds: Rc::default(),
+            databases,
+            shared,
+        };
+        redis.settings.change(settings, Source::Operator).expect("the configuration was checked");
+        redis
+    }
+
+    /// Says who takes the jobs of a group on this core.
+    pub fn set_leader(self: &Rc<Redis>, group: GroupId, leader: Option<&Rc<Redis>>) {
+        let Some(lanes) = &self.lanes else { return };
+        self.leaders.borrow_mut().remove(&group);
+        if let Some(leader) = leader {
+            self.leaders.borrow_mut().insert(group, Rc::downgrade(leader));
+            let host = leader.host.get_or_init(|| Rc::downgrade(self));
+            leader.post.host.get_or_init(|| host.clone());
+        }
+        lanes
+            .leaders
+            .replace(self.leaders.borrow().iter().map(|(group, leader)| (*group, leader.clone() as Weak<dyn LocalLeader>)).collect());
+        self.show_scripts_of_leaders();
+    }
+
+    /// Clients may read there after READONLY, as long as it lives.
+    pub fn set_follower(&self, group: GroupId, follower: &Rc<Follower>) {
+        if let Some(lanes) = &self.lanes {
+            lanes.followers.borrow_mut().insert(group, Rc::downgrade(follower));
+        }
+    }
+
+    fn leader_of(&self, group: GroupId) -> Option<Rc<Redis>> {
+        self.leaders.borrow().get(&group)?.upgrade()
+    }
+
+    fn node(&self) -> Rc<dyn node::Node> {
+        self.node.get().and_then(Weak::upgrade).expect("a node outlives its clients")
+    }
+
+    /// In a cluster: the watcher of the first group, which has the others.
+    fn first_watcher(&self) -> Option<&Rc<LeaderWatcher>> {
+        Some(&self.lanes.as_ref()?.watcher)
+    }
+
+    /// This node's id in its cluster; 0 for a single node.
+    pub fn me(&self) -> u64 {
+        self.first_watcher().map_or(0, |watcher| watcher.nodes.me())
+    }
+
+    /// Whether the databases lie at the leaders of their groups.
+    fn has_databases_elsewhere(&self) -> bool {
+        self.lanes.is_some()
+    }
+
+    pub fn leaders(&self) -> Vec<Rc<Redis>> {
+        self.leaders.borrow().values().filter_map(Weak::upgrade).collect()
+    }
+
+    fn host(&self) -> Option<Rc<Redis>> {
+        self.host.get()?.upgrade()
+    }
+
+    /// A leader on this core follows its monitors.
+    pub(crate) fn show_scripts_of_leaders(&self) {
+        self.leaders().iter().for_each(|leader| leader.monitors.set_elsewhere(HOST, self.monitors.is_on().into()));
+    }
+
+    /// A part of a database, if this core has one. In a cluster that is an empty one, so clients stay on their cores.
+    fn database_of_session(&self, number: u8) -> Option<&Rc<DatabasePart>> {
+        let empty = || self.databases.part(Part { partition: self.common.core(), volume: number });
+        self.databases.get(number).or_else(|| self.lanes.is_some().then(empty))
+    }
+
+    /// CONFIG RESETSTAT.
+    fn reset_stats(&self) {
+        self.profiler.times.reset();
+        self.figures.reset();
+        self.leaders().iter().for_each(|leader| leader.reset_stats());
+    }
+
+    /// The time of day in microseconds. It never goes back, also where the clock was set back.
+    fn time_us(&self) -> u64 {
+        self.told_us.set(wall_us().max(self.told_us.get() + 1));
+        self.told_us.get()
+    }
+
+    /// The scripts of this core.
+    ///
+    /// # Errors
+    /// There is no memory for the machine that runs them.
+    fn scripts(&self) -> Result<&Scripts, CommandError> {
+        self.shared.scripting.machine()
+    }
+
+    /// Called when a key has expired. Clients are notified in a later turn.
+    pub(crate) fn on_expired(&self, namespace: NamespaceId, key: &[u8]) {
+        let owner = volume_of(namespace).and_then(|volume| self.databases.parts_of(volume).find(|part| part.owns(key)));
+        let Some(index) = owner.or_else(|| self.databases.parts_of(volume_of(namespace)?).next()).map(|part| part.index) else { return };
+        self.figures.add(Count::Expired, 1);
+        self.shared.kept.borrow_mut().expire_head(index, key, self.common.io.wall_ms());
+        let is_tracked = || self.tracking.is_on();
+        if self.shared.events.borrow().contains('x') || self.waiters.of(index).has_group_at(key) || is_tracked() {
+            self.expired.borrow_mut().push((index, key.to_vec()));
+            self.has_expired.raise();
+        }
+    }
+}

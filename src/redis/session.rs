@@ -1,0 +1,749 @@
+//! One connection of the Redis port. The session reads requests, runs them one after the other, and answers in the same order.
+//!
+//! A session runs on the core that owns its database. The connection moves to another core when the client selects a database there. For a
+//! spread database, see `routing`. In a cluster it stays where it is, and sends jobs (`plan`, `forward`).
+
+pub(crate) mod accept;
+mod access;
+mod blocking;
+mod bundle;
+mod caching;
+pub mod call;
+mod call_jobs;
+mod cluster_view;
+mod exec;
+mod executor;
+mod export;
+mod far;
+mod forward;
+mod headless;
+mod login;
+mod merging;
+mod messages;
+mod migrate;
+mod moved;
+mod moving;
+mod near;
+mod operate;
+mod output;
+mod plan;
+mod routing;
+mod scatter;
+mod scripting;
+mod sentinel;
+pub(crate) mod transaction;
+mod users;
+mod whole;
+
+use super::client::{Client, Topic, Wants};
+use super::functions::script_word;
+use super::monitor::Giver;
+use super::server::clients::client_word;
+use super::server::config::config_command;
+use super::server::cut;
+use super::slot_map::NO_SELECT;
+use super::stored_scripts::store_scripts;
+use super::swap::find_database;
+use super::words::Question;
+use super::{Redis, server};
+use access::Access;
+use blocking::{Behind, Blocking, wait_seconds, with_last_ids};
+use bundle::Pipeline;
+use executor::{Carried, CommandRunner};
+use messages::{stop_listening, subscribe, unsubscribe};
+use output::End;
+use ringkv_acl::DEFAULT;
+use ringkv_base::limits::UNFINISHED_BYTES_FREE;
+use ringkv_base::time::Mono;
+use ringkv_command::db::{CommandError, Done};
+use ringkv_command::docs::help;
+use ringkv_command::streams;
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_io::signal::either;
+use ringkv_io::{Io, Socket};
+use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::places::is_strict;
+use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::run::CLUSTER_DOWN;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
+use ringkv_wire::frame::hello_id;
+use ringkv_wire::native::encode_reply;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs, RequestReader};
+use scripting::yield_between_scripts;
+use std::fmt::Display;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+use transaction::Transaction;
+
+/// After a protocol error, input is drained for at most 10 s, or until the client is silent for 100 ms.
+const LISTEN_ON_MAX: Duration = Duration::from_secs(10);
+const LISTEN_ON_PAUSE: Duration = Duration::from_millis(100);
+
+/// Drains the client's input after a protocol error. Closing a socket with unread bytes resets it, and the client would miss the error.
+async fn listen_on(io: &Io, socket: &Socket) {
+    let until = io.now().plus(LISTEN_ON_MAX);
+    while io.now() < until
+        && let Some(Ok(Some(_))) = io.within(LISTEN_ON_PAUSE, io.receive_chunk(socket)).await
+    {}
+}
+
+/// The future of `handle` is moved for each command, so it must stay small. Rare waits are boxed for that reason.
+const HANDLED_BYTES_MAX: usize = 1280;
+
+#[inline(always)]
+fn small<F>(handled: F) -> F {
+    debug_assert!(size_of::<F>() <= HANDLED_BYTES_MAX, "{} bytes", size_of::<F>());
+    handled
+}
+
+/// One connection on one core. The session dispatches; its parts hold the state and do the work.
+///
+/// `read` is the loop. It passes each request to `handle`, then `is_allowed` and `carry_out` follow. Commands on keys go to the
+/// `CommandRunner`, and all others to `own`.
+struct Session {
+    redis: Rc<Redis>,
+    client: Rc<Client>,
+    access: Access,
+    executor: CommandRunner,
+    transaction: Transaction,
+    pipeline: Pipeline,
+    round: plan::Round,
+    moved: moved::MovedSlots,
+    blocking: Blocking,
+    export: export::Wish,
+}
+
+impl Session {
+    fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<DatabasePart>) -> Session {
+        let names = client.about.borrow().all_names();
+        for (kind, name) in &names {
+            redis.channels.listen_to(&client, *kind, name);
+        }
+        redis.tracking.void_after_move(&client);
+        let is_monitor = client.about.borrow().is_monitor;
+        redis.monitors.set(&client, is_monitor);
+        Session {
+            access: Access::new(&redis, client.clone()),
+            executor: CommandRunner::new(redis.clone(), client.clone(), database),
+            transaction: Transaction::default(),
+            pipeline: Pipeline::default(),
+            round: plan::Round::default(),
+            moved: moved::MovedSlots::default(),
+            blocking: Blocking::default(),
+            export: export::Wish::default(),
+            redis,
+            client,
+        }
+    }
+
+    /// Runs one command of a native `call`, and returns the receipt and the answer. Returns `None`, with nothing done, if another core owns
+    /// the database now.
+    async fn run_call(redis: &Rc<Redis>, client: Rc<Client>, deadline: Mono, args: &OwnedArgs) -> Option<(Receipt, Vec<u8>)> {
+        let number = client.about.borrow().database;
+        let mut session = Session::new(redis.clone(), client, find_database(redis, number).await.ok()?);
+        session.executor.deadline = Some(deadline);
+        session.handle(args.args()).await;
+        while let Some(again) = session.blocking.again.take() {
+            if session.executor.output.end.is_some() {
+                return None;
+            }
+            session.blocking.resumed = Some(again.until);
+            session.handle(again.words.args()).await;
+        }
+        session.deliver_published().await;
+        Some((session.executor.output.needed, session.executor.output.bytes))
+    }
+
+    async fn read(&mut self, socket: &Socket, reader: &mut RequestReader) -> End {
+        let mut reservation = None::<Reservation>;
+        let mut prefetched = 0;
+        loop {
+            loop {
+                let is_far = self.access.has_databases_elsewhere && !reader.rest().is_empty() && self.blocking.again.is_none();
+                if is_far && let Some(count) = self.run_ahead(reader).await {
+                    reservation = None;
+                    self.client.take_turns(count).await;
+                    match self.executor.output.end_or_give().await {
+                        Some(end) => return end,
+                        None => continue,
+                    }
+                }
+                if (self.access.is_merging() || self.access.shows_slots || self.executor.database.is_spread() && self.is_due(reader))
+                    && let Some(end) = Box::pin(self.ask_ahead(reader)).await
+                {
+                    return end;
+                }
+                let again = self.blocking.again.take();
+                self.blocking.resumed = again.as_ref().map(|again| again.until);
+                if again.is_none() && !self.access.has_databases_elsewhere {
+                    prefetched = self.pipeline.prefetch(&self.executor.database, reader, prefetched);
+                    let bundled = self.pipeline.run_bundle(&mut self.executor, &self.access, &self.transaction, reader, prefetched + 1);
+                    if bundled > 0 {
+                        prefetched = prefetched + 1 - bundled;
+                        self.client.take_turns(bundled).await;
+                        if let Some(end) = self.executor.output.end_or_give().await {
+                            return end;
+                        }
+                        continue;
+                    }
+                }
+                reader.is_stranger = !self.client.about.borrow().is_known;
+                self.client.tally.input_bytes.set(reader.rest().len());
+                match again.as_ref().map_or_else(|| reader.next_request(), |again| Ok(Some(again.words.args()))) {
+                    Ok(Some(args)) => {
+                        reservation = None;
+                        small(self.handle(args)).await;
+                        self.take_input_behind(reader);
+                        self.take_turns().await;
+                    }
+                    Ok(None) => break,
+                    Err(error) => return self.refuse_protocol(socket, error.0).await,
+                }
+                if let Some(end) = self.executor.output.end_or_give().await {
+                    return end;
+                }
+            }
+            if let Some(end) = self.end_input(reader, &mut reservation).await {
+                return end;
+            }
+            if let Err(end) = self.receive(socket, reader).await {
+                return end;
+            }
+        }
+    }
+
+    /// Called when all complete requests have run. It waits until there is room for more.
+    #[inline]
+    async fn end_input(&mut self, reader: &RequestReader, reservation: &mut Option<Reservation>) -> Option<End> {
+        if self.refuses_native(reader.rest()) {
+            return Some(End::Done);
+        }
+        self.deliver_published().await;
+        self.redis.profiler.settle(&self.client.meter);
+        self.executor.output.give();
+        // A large request that is still arriving counts against the core's budget for unfinished requests.
+        if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
+            *reservation = self.redis.common.admit.unfinished.take(reader.unfinished()).await;
+        }
+        self.client.room().await;
+        self.client.conn.closed.get().then_some(End::Broken)
+    }
+
+    /// Passes on what has arrived while a command blocked. If the command restarts here, that stays under the bound of `Behind`.
+    #[inline]
+    fn take_input_behind(&mut self, reader: &mut RequestReader) {
+        if self.blocking.again.is_none() || self.executor.output.end.is_some() {
+            let Behind { bytes, .. } = std::mem::take(&mut self.blocking.behind);
+            if !bytes.is_empty() {
+                self.redis.figures.add(Count::BytesIn, bytes.len() as u64);
+                reader.feed(&self.client.commands_of(&bytes));
+            }
+        }
+    }
+
+    /// Answers a request that is not valid RESP. The session ends, because it cannot find the start of the next request.
+    async fn refuse_protocol(&mut self, socket: &Socket, why: impl Display) -> End {
+        self.answer().error(&format!("ERR Protocol error: {why}"));
+        self.executor.output.give();
+        listen_on(&self.redis.common.io, socket).await;
+        End::Done
+    }
+
+    /// Whether the client of a spread database is to move to another core now, or its next commands are to be scattered.
+    #[inline(never)]
+    fn is_due(&mut self, reader: &RequestReader) -> bool {
+        !self.access.has_databases_elsewhere && self.blocking.again.is_none() && (self.next_core().is_some() || self.plan_round(reader))
+    }
+
+    /// Runs the next requests of a client whose database lies elsewhere, and returns how many they were. None: the next needs `handle`.
+    async fn run_ahead(&mut self, reader: &mut RequestReader) -> Option<usize> {
+        if reader.rest()[0].is_ascii_alphabetic() && self.client.about.borrow().is_known {
+            plan::spell_out(reader);
+        }
+        let group = self.group_of_read(reader);
+        let mut count = group.and_then(|group| self.read_here(reader, group));
+        if let Some(group) = group.filter(|_| count.is_none() && self.client.about.borrow().reads_anywhere) {
+            count = match self.read_own_replica(reader, group) {
+                None => Box::pin(self.read_nearest(reader, group)).await,
+                count => count,
+            };
+        }
+        if count.is_none() && self.plan_round(reader) {
+            count = Some(self.scatter(reader).await);
+        }
+        count
+    }
+
+    /// See `Redis::deliver_published`.
+    #[inline]
+    async fn deliver_published(&mut self) {
+        if std::mem::take(&mut self.executor.output.may_have_published) && self.redis.channels.is_owing() {
+            self.redis.profiler.settle(&self.client.meter);
+            Box::pin(self.redis.deliver_published()).await;
+        }
+    }
+
+    fn next_core(&self) -> Option<u16> {
+        self.executor.habit.wanted.filter(|_| !self.transaction.is_open() && self.executor.can_move())
+    }
+
+    /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace or a spread database.
+    async fn ask_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
+        if self.access.shows_slots {
+            return self.look_for_database().await;
+        }
+        if self.access.is_merging() {
+            return Box::pin(self.merge_ahead(reader)).await;
+        }
+        if let Some(core) = self.next_core() {
+            return Some(End::Moves(core.into()));
+        }
+        loop {
+            let count = self.scatter(reader).await;
+            self.client.take_turns(count).await;
+            let end = self.executor.output.end_or_give().await;
+            if end.is_some() || !self.plan_round(reader) {
+                return end;
+            }
+        }
+    }
+
+    /// Called after a command that ran outside a bundle. Yields to other clients now and then.
+    async fn take_turns(&self) {
+        self.client.take_turns(1).await;
+        yield_between_scripts(&self.redis.common.io, self.pipeline.last_row).await;
+    }
+
+    async fn receive(&mut self, socket: &Socket, reader: &mut RequestReader) -> Result<(), End> {
+        let bytes = {
+            let chunk = self.redis.common.io.receive_chunk(socket).await.map_err(|_| End::Broken)?.ok_or(End::Done)?;
+            reader.feed(&self.client.commands_of(&chunk));
+            chunk.len()
+        };
+        if self.access.has_databases_elsewhere {
+            // A round may take a commit, so it gets all requests that have arrived.
+            either(self.client.conn.take_in(&mut self.blocking.behind.bytes, plan::BYTES_MAX), async {}).await;
+            self.take_input_behind(reader);
+        }
+        let (redis, client) = (&self.redis, &self.client);
+        client.conn.has_heard.set(true);
+        client.asked.set(redis.common.io.now());
+        redis.figures.add(Count::BytesIn, bytes as u64);
+        client.meter.begin(redis.common.io.now());
+        Ok(())
+    }
+
+    /// If the input is a hello of the native protocol, answers in that protocol that this is the wrong port, and returns true.
+    fn refuses_native(&mut self, said: &[u8]) -> bool {
+        let Some(id) = hello_id(said) else { return false };
+        let why = format!("this port is for Redis clients; connect to port {}", self.redis.common.node.port());
+        encode_reply(&mut self.executor.output.bytes, id, &Reply::Error(ErrorReply::new(ErrorCode::BadRequest, &why)));
+        self.executor.output.give();
+        true
+    }
+
+    #[inline]
+    fn answer(&mut self) -> Answer<'_> {
+        self.executor.output.answer()
+    }
+
+    /// Answers with an error. Inside a transaction this also makes EXEC fail.
+    fn refuse(&mut self, text: &str) {
+        self.blocking.membership = None;
+        self.transaction.void();
+        self.answer().error(text);
+    }
+
+    fn enqueue(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+        if matches!(row.how, How::Own(Server::Select)) && self.access.slots_node.is_some() {
+            return self.refuse(NO_SELECT);
+        }
+        match self.transaction.enqueue(&self.redis, &self.client, row, args) {
+            Ok(()) => self.answer().status("QUEUED"),
+            Err(why) => self.refuse(why),
+        }
+    }
+
+    fn forget_transaction(&mut self) {
+        self.transaction.forget(&self.client);
+    }
+
+    async fn handle(&mut self, args: Args<'_>) {
+        self.redis.figures.add(Count::Commands, 1);
+        self.client.last.set(self.redis.common.io.now());
+        if self.client.wants.get() != Wants::All {
+            // The client wanted the earlier answers. They may be sent while this command waits.
+            self.executor.output.give();
+        }
+        self.executor.output.begun = self.executor.output.bytes.len();
+        self.client.begin_answer();
+        let (redis, client) = (self.redis.clone(), self.client.clone());
+        // Clients often repeat a command, so try the last row before the table.
+        self.pipeline.last_row = self.pipeline.last_row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
+        match self.pipeline.last_row {
+            _ if self.access.is_sentinel => Box::pin(self.answer_as_sentinel(args)).await,
+            Some(row) => {
+                redis.profiler.measured(&client, row, args, pin!(self.carry_out(row, args))).await;
+                if self.executor.output.bytes.get(self.executor.output.begun) == Some(&b'-') {
+                    redis.profiler.times.failed(row);
+                }
+            }
+            None if self.access.is_merging() && merging::is_own(args) => Box::pin(self.merge_own(args)).await,
+            None => self.refuse_unknown(args),
+        }
+        if self.blocking.again.is_some() {
+            // The command will restart, and has no answer yet.
+            return self.executor.output.end_answer(self.transaction.is_open());
+        }
+        // If the output was handed over while the command ran, `begun` was reset with it.
+        let at = self.executor.output.begun.min(self.executor.output.bytes.len());
+        self.redis.figures.answered(&self.executor.output.bytes[at..]);
+        let is_push = self.client.answers_by_push.take();
+        match self.client.wants.get() {
+            Wants::All => {}
+            Wants::SkipNext => self.client.wants.set(Wants::Skip),
+            wants => {
+                if !is_push {
+                    self.executor.output.bytes.truncate(at);
+                }
+                if wants == Wants::Skip {
+                    self.client.wants.set(Wants::All);
+                }
+            }
+        }
+        self.executor.output.end_answer(self.transaction.is_open());
+    }
+
+    fn refuse_unknown(&mut self, args: Args<'_>) {
+        // This is an HTTP request, which a hostile web page can make a browser send. Its body must not run as commands.
+        if self.executor.deadline.is_none() && (args.is(0, "post") || args.is(0, "host:")) {
+            self.executor.output.end = Some(End::Broken);
+            return;
+        }
+        let shown: String = args.from(1).iter().take(20).map(|word| format!("'{}' ", cut(word))).collect();
+        self.refuse(&format!("ERR unknown command '{}', with args beginning with: {shown}", cut(&args[0])));
+    }
+
+    /// Checks the subcommand, the login, the arity, the ACL, and the limits on subscribers and monitors. On failure it answers with the
+    /// error.
+    fn is_allowed(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
+        if row.has_words && args.len() > 1 {
+            let command = row.name.to_ascii_uppercase();
+            self.refuse(&format!("ERR unknown subcommand '{}'. Try {command} HELP.", cut(&args[1])));
+            return false;
+        }
+        self.client.last_command.set(Some(row));
+        if !self.client.about.borrow().is_known && !row.is_open {
+            // A health check without a password must see that, too.
+            let down = self.redis.first_watcher().filter(|it| it.is_down() && !it.has_any_leader() && self.is_tested(row));
+            self.refuse(&down.map_or_else(|| "NOAUTH Authentication required.".to_owned(), |it| format!("{CLUSTER_DOWN}{}", it.trouble())));
+            return false;
+        }
+        if !row.takes(args.len()) {
+            let why = format!("wrong number of arguments for '{}' command", row.name);
+            if matches!(row.how, How::Own(Server::Exec)) {
+                self.forget_transaction();
+                self.answer().error(&format!("EXECABORT Transaction discarded because of: {why}"));
+                return false;
+            }
+            self.refuse(&format!("ERR {why}"));
+            return false;
+        }
+        if !self.access.has_rights(row, args) {
+            self.refuse_for_rights(row, args);
+            return false;
+        }
+        if is_strict(self.client.about.borrow().database) && leaves_namespace(row, args) {
+            self.refuse(&format!("ERR {} is about the numbered databases, and not allowed in cluster mode", row.name.to_ascii_uppercase()));
+            return false;
+        }
+        let is_free = matches!(row.how, How::Own(Server::Subscribe | Server::Psubscribe | Server::Ssubscribe))
+            || matches!(row.how, How::Own(Server::Unsubscribe | Server::Punsubscribe | Server::Sunsubscribe))
+            || matches!(row.how, How::Own(Server::Ping | Server::Quit | Server::Reset));
+        if !is_free && !self.client.about.borrow().is_resp3 && self.client.is_subscribed() {
+            self.refuse(&format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                row.name
+            ));
+            return false;
+        }
+        let redis = &self.redis;
+        if redis.monitors.is_on() && redis.monitors.has(&self.client) && (row.is_write || row.has_flag(Flag::ReadOnly)) {
+            self.refuse("ERR Replica can't interact with the keyspace");
+            return false;
+        }
+        true
+    }
+
+    fn refuse_for_rights(&mut self, row: &CommandSpec, args: Args<'_>) {
+        if self.redis.common.users.table().get(self.access.user()).is_none() {
+            self.executor.output.end = Some(End::Broken);
+        }
+        let why = self.access.denial(row, args, self.transaction.is_open());
+        if matches!(row.how, How::Own(Server::Exec)) {
+            self.forget_transaction();
+            return self.refuse(&format!("EXECABORT Transaction discarded because of: {why}"));
+        }
+        self.refuse(&why);
+    }
+
+    async fn carry_out(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+        self.client.tally.argument_bytes.set(args.span_bytes());
+        if !self.is_allowed(row, args) || self.access.may_be_elsewhere() && Box::pin(self.went_elsewhere(row, args)).await {
+            return;
+        }
+        if self.redis.pause.is_on() {
+            Box::pin(self.blocking.wait_out_pause(&mut self.executor, &self.transaction, row)).await;
+            if self.executor.output.end.is_some() {
+                return;
+            }
+        }
+        if moving::needs_database(row) && self.executor.is_swapped() && !Box::pin(self.follow_swap(args)).await {
+            return;
+        }
+        if matches!(row.how, How::Own(Server::Exec)) && !Box::pin(self.can_exec()).await {
+            return;
+        }
+        if row.may_add
+            && !self.executor.database.room.is_enough(self.redis.shared.limit.get())
+            && !self.access.has_databases_elsewhere
+            && let Err(text) = Box::pin(self.executor.find_room(&self.executor.database.clone(), matches!(row.how, How::Eval))).await
+        {
+            return self.refuse(&text);
+        }
+        if self.transaction.is_open() && !is_never_queued(row) {
+            return self.enqueue(row, args);
+        }
+        if (row.is_write || matches!(row.how, How::Eval)) && !self.executor.database.turns.admits(true) {
+            self.executor.output.give();
+            if let Err(CommandError::Reply(text)) = Box::pin(self.executor.database.wait_for_script()).await {
+                return self.refuse(&text);
+            }
+        }
+        // Monitors see EXEC after the commands of its transaction. A monitor does not see its own RESET or QUIT.
+        let is_shown_later = matches!(row.how, How::Own(Server::Exec | Server::Reset | Server::Quit));
+        if self.redis.monitors.is_on() && !is_shown_later {
+            self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
+        }
+        self.executor.output.may_have_published |=
+            matches!(row.how, How::Eval | How::Own(Server::Publish | Server::Spublish | Server::Exec));
+        let done = match row.how {
+            How::Own(what) => Box::pin(self.own(what, row, args)).await,
+            _ if self.access.has_databases_elsewhere => return Box::pin(self.forward(row, args)).await,
+            How::Run(run) => {
+                self.executor.may_be_older = !row.is_write && self.transaction.watched.is_empty();
+                let done = self.executor.run(&[Step { run: Work::Pure(run), args }], row.is_write.then_some(args.bytes())).await;
+                self.executor.may_be_older = false;
+                done.map(drop)
+            }
+            How::Eval => self.executor.run(&[Step { run: Work::Script(self.access.user()), args }], Some(args.bytes())).await.map(drop),
+            How::Wait(..) | How::WaitIf(_) => Box::pin(self.run_blocking(row, args)).await,
+            How::Between(run) => Box::pin(far::between(&mut self.executor, row, run, args)).await,
+        };
+        if let Err(error) = done {
+            let Some(text) = error.text() else { return self.blocking.begin_anew(args) };
+            self.answer().error(&text);
+        }
+        let monitors = &self.redis.monitors;
+        if is_shown_later && monitors.is_on() && !monitors.has(&self.client) {
+            self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
+        }
+    }
+
+    async fn run_blocking(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+        let (run, seconds, asked) = match row.how {
+            How::Wait(run, 0) => (run, wait_seconds(&args[args.len() - 1]).map(Some), args.to_owned()),
+            // The non-blocking form has no timeout in front of its keys.
+            How::Wait(run, place) => (run, wait_seconds(&args[place]).map(Some), without(args, place)),
+            How::WaitIf(run) => (run, streams::wait_seconds(args), Box::pin(with_last_ids(&mut self.executor, args)).await?),
+            _ => unreachable!("no other command blocks"),
+        };
+        self.blocking.run_or_wait(&mut self.executor, row, run, seconds, (args, asked)).await
+    }
+
+    // Commands about the connection, the server or a whole database.
+
+    async fn own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+        // Many of these commands send mail to other cores, so wait until none of them is far behind.
+        while (0..self.redis.common.mailbox.cores()).any(|core| self.redis.common.mailbox.is_far_behind(core)) {
+            self.redis.common.io.sleep(Duration::from_millis(1)).await;
+        }
+        yield_between_scripts(&self.redis.common.io, Some(row)).await;
+        if matches!(what, Server::Publish | Server::Spublish | Server::Pubsub) {
+            self.redis.call_visitors().await;
+        } else if self.access.has_databases_elsewhere
+            && !self.access.is_merging()
+            && !self.access.shows_slots
+            && Box::pin(self.forward_own(what, row, args)).await
+        {
+            return Ok(());
+        }
+        if let Some(node) = self.access.slots_node
+            && let Some(done) = Box::pin(self.own_for_cluster(node, what, row, args)).await
+        {
+            return done;
+        }
+        self.own_here(what, row, args).await
+    }
+
+    async fn own_here(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+        let (redis, client) = (&self.redis, &self.client);
+        match what {
+            Server::Multi if self.transaction.is_open() => self.answer().error("ERR MULTI calls can not be nested"),
+            Server::Multi => {
+                self.transaction.begin(&self.client);
+                self.answer().ok();
+            }
+            Server::Discard if !self.transaction.is_open() => self.answer().error("ERR DISCARD without MULTI"),
+            Server::Discard => {
+                self.forget_transaction();
+                self.answer().ok();
+            }
+            Server::Exec => return self.exec().await,
+            Server::Acl => users::acl(&mut self.executor, &self.access, row, args).await,
+            Server::Watch if self.transaction.is_open() => self.answer().error("ERR WATCH inside MULTI is not allowed"),
+            Server::Watch => return self.transaction.watch(&mut self.executor, args).await,
+            Server::Unwatch => {
+                self.transaction.unwatch(&self.client);
+                self.answer().ok();
+            }
+            Server::Select => self.select(args),
+            Server::Replication if row.action == Action::Sync => export::sync(&mut self.executor, &mut self.export, args).await,
+            Server::Migrate => return migrate::migrate(&mut self.executor, args).await,
+            Server::Swapdb => return moving::swap_databases(&mut self.executor, args).await,
+            Server::Reset => self.reset(),
+            Server::Subscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Channel).await,
+            Server::Psubscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Pattern).await,
+            Server::Ssubscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Shard).await,
+            Server::Unsubscribe => unsubscribe(redis, client, &mut self.executor.output, args, Topic::Channel),
+            Server::Punsubscribe => unsubscribe(redis, client, &mut self.executor.output, args, Topic::Pattern),
+            Server::Sunsubscribe => unsubscribe(redis, client, &mut self.executor.output, args, Topic::Shard),
+            Server::Client if args.is(1, "tracking") && args.len() > 2 => {
+                return caching::tracking(redis, client, &mut self.executor.output, args).await;
+            }
+            Server::Client if args.is(1, "trackinginfo") && args.len() == 2 => caching::tracking_info(client, &mut self.executor.output),
+            Server::Client if args.is(1, "getredir") && args.len() == 2 => caching::redirection(client, &mut self.executor.output),
+            Server::Database => return far::database(&mut self.executor, args).await,
+            Server::Flushdb | Server::Flushall => return far::across(&mut self.executor, row, args).await,
+            Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey | Server::Info => {
+                self.executor.output.give();
+                return whole::whole(&mut self.executor, what, args, None).await;
+            }
+            Server::Config if args.len() == 4 && args.is(1, "set") && args.is(2, "requirepass") => {
+                users::require_password(&mut self.executor, &self.access, &args[3]).await
+            }
+            Server::Config => config_command(redis, client, args, &mut self.executor.output.answer()).await?,
+            Server::Script if args.is(1, "kill") && args.len() == 2 => return scripting::function(&mut self.executor, args).await,
+            Server::Function => return scripting::function(&mut self.executor, args).await,
+            Server::Client if matches!(row.action, Action::ClientList | Action::ClientKill | Action::ClientUnblock) => {
+                return far::clients(&mut self.executor, args).await;
+            }
+            Server::Wait | Server::Waitaof => return self.blocking.wait_for_copies(&mut self.executor, args).await,
+            _ if operate::operate(&mut self.executor, what, row, args).await? => {}
+            _ => self.without_keys(what, row, args).await,
+        }
+        Ok(())
+    }
+
+    async fn without_keys(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) {
+        let at = self.executor.output.bytes.len();
+        if let Err(CommandError::Reply(text)) = self.at_once(what, row, args) {
+            self.executor.output.bytes.truncate(at);
+            self.answer().error(&text);
+        }
+        // The program may call its script over another connection next, which may be on another core.
+        if what == Server::Script && (self.executor.database.is_spread() || self.redis.crossing.has_other_groups()) {
+            self.redis.ask_others(Question::Nothing).await;
+        }
+    }
+
+    /// Runs a command that needs no keys and waits for nothing.
+    fn at_once(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
+        let (redis, client, output) = (&self.redis, &self.client, &mut self.executor.output);
+        match what {
+            Server::Ping => login::ping(client, output, args),
+            Server::Auth => login::auth(&self.access, client, output, args),
+            Server::Hello => login::hello(&self.access, client, output, args),
+            Server::Client if args.is(1, "caching") && args.len() == 3 => caching::caching(client, output, args),
+            Server::Client => client_word(redis, client, args, &mut output.answer()),
+            Server::Command => server::command(row, args, &mut output.answer()),
+            Server::Help => {
+                help(row, &mut output.answer());
+                Ok(())
+            }
+            Server::Publish | Server::Spublish => {
+                let kind = if what == Server::Spublish { Topic::Shard } else { Topic::Channel };
+                let heard = redis.channels.publish_as(kind, &args[1], &args[2], output.needed);
+                output.answer().count(heard);
+                Ok(())
+            }
+            Server::Quit => {
+                output.answer().ok();
+                output.end = Some(End::Done);
+                Ok(())
+            }
+            Server::Pubsub => messages::pubsub(redis, client, output, args),
+            Server::Time => {
+                server::time(redis.time_us(), &mut output.answer());
+                Ok(())
+            }
+            Server::Script => {
+                script_word(redis, args, &mut output.answer())?;
+                store_scripts(redis);
+                self.executor.wait_for_all();
+                Ok(())
+            }
+            _ => server::small_talk(what, row.action, args, redis.common.io.wall_ms(), &mut output.answer()),
+        }
+    }
+
+    fn reset(&mut self) {
+        self.forget_transaction();
+        stop_listening(&self.redis, &self.client);
+        {
+            let mut about = self.client.about.borrow_mut();
+            about.channels.clear();
+            about.patterns.clear();
+            about.shard_channels.clear();
+            about.tracking = None;
+            about.is_monitor = false;
+            about.reads_anywhere = false;
+            about.name.clear();
+            about.is_resp3 = false;
+            about.is_known = self.access.is_open();
+            about.user = DEFAULT;
+        }
+        self.client.conn.set_listening(false);
+        self.client.wants.set(Wants::All);
+        self.answer().status("RESET");
+        if self.access.slots_node.is_none() {
+            self.go_to(0);
+        }
+    }
+}
+
+/// Whether a command runs at once even inside a transaction.
+fn is_never_queued(row: &CommandSpec) -> bool {
+    matches!(row.how, How::Own(Server::Exec | Server::Discard | Server::Multi | Server::Watch | Server::Quit | Server::Reset))
+}
+
+/// Whether a command would take a client of a strict namespace to other data.
+fn leaves_namespace(row: &CommandSpec, args: Args<'_>) -> bool {
+    match row.how {
+        How::Own(Server::Swapdb | Server::Database) => true,
+        How::Between(_) => args.is(0, "move") || (3..args.len()).any(|at| args.is(at, "db")),
+        _ => row.action == Action::Sync,
+    }
+}
+
+/// The words of a command, without the one at `place`.
+fn without(args: Args<'_>, place: usize) -> OwnedArgs {
+    let mut rest = OwnedArgs::default();
+    args.iter().enumerate().filter(|(at, _)| *at != place).for_each(|(_, word)| rest.push(word));
+    rest
+}

@@ -1,0 +1,210 @@
+//! How a connection gets its session: from the port, or from another core.
+
+use super::Session;
+use super::messages::stop_listening;
+use super::moving::SessionState;
+use super::output::End;
+use crate::Redis;
+use crate::client::{About, Client, Port};
+use crate::swap::find_database;
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_cluster::groups::{FIRST, core_of_group};
+use ringkv_command::memcached::Translator;
+use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
+use ringkv_io::unix::UNIX_ADDRESS;
+use ringkv_io::{Class, Listener, Parcel, Socket, SocketAddr, within};
+use ringkv_keyspace::figures::Count;
+use ringkv_runtime::conn::Conn;
+use ringkv_runtime::connections::Counted;
+use ringkv_runtime::mailbox::{Letter, Mail};
+use ringkv_runtime::refusals::Reason;
+use ringkv_wire::resp::RequestReader;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// While a core takes no more connections, one that is to move there looks again after this long.
+const MOVE_PAUSE: Duration = Duration::from_millis(1);
+
+const NO_PASSWORD: &str = "DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
+                           --redis-password-file";
+const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+
+/// A connection on its way to another core, with what it has sent and nobody has read.
+pub(crate) struct Moved {
+    pub parcel: Parcel,
+    pub about: About,
+    session_state: SessionState,
+    pub rest: Vec<u8>,
+}
+
+impl Letter for Moved {}
+
+/// Takes connections in until the core closes.
+pub(crate) async fn listen(redis: Rc<Redis>, listener: Listener, port: Port) {
+    let io = redis.common.io.clone();
+    while !redis.common.is_closing() {
+        match io.accept(&listener).await {
+            Ok((socket, address)) if redis.common.node.redis().is_protected && !address.ip().is_loopback() => {
+                drop(io.spawn(Class::Foreground, deny(redis.clone(), socket, port, Reason::NoPassword)));
+            }
+            // A Unix socket has no TLS.
+            Ok((socket, UNIX_ADDRESS)) => begin(&redis, socket, (UNIX_ADDRESS, port), Vec::new()),
+            Ok((socket, address)) if NodeTls::current().is_some() && redis.common.connections.count() < CORE_CONNECTIONS_MAX => {
+                drop(io.spawn(Class::Foreground, enter(redis.clone(), Counted::new(&redis.common), socket, (address, port))));
+            }
+            Ok((socket, address)) => begin(&redis, socket, (address, port), Vec::new()),
+            Err(_) if !redis.common.is_closing() => {
+                redis.common.stats.refusals.add(Reason::Connections);
+                io.sleep(Duration::from_millis(10)).await;
+            }
+            Err(_) => return,
+        }
+    }
+}
+
+/// A new connection to a node with TLS.
+async fn enter(redis: Rc<Redis>, counted: Counted, socket: Socket, (address, port): (SocketAddr, Port)) {
+    let Some(entered) = redis.common.tls_acceptor.enter(&redis.common, &socket, address).await else { return };
+    if entered.is_refused {
+        redis.figures.add(Count::Rejected, 1);
+        redis.common.io.within(Duration::from_secs(1), redis.common.io.send(&socket, port.error(&format!("DENIED {PLAIN_REFUSED}")))).await;
+        return super::listen_on(&redis.common.io, &socket).await;
+    }
+    drop(counted);
+    begin(&redis, socket, (address, port), entered.said);
+}
+
+/// Says why a client is not served.
+async fn deny(redis: Rc<Redis>, socket: Socket, port: Port, reason: Reason) {
+    redis.figures.add(Count::Rejected, 1);
+    redis.common.stats.refusals.add(reason);
+    let why = if reason == Reason::NoPassword { NO_PASSWORD } else { TOO_MANY_CLIENTS };
+    let _ =
+        within(&redis.common.io, redis.common.io.now().plus(Duration::from_secs(1)), redis.common.io.send(&socket, port.error(why))).await;
+    redis.common.io.close(&socket);
+}
+
+/// A new connection, and the bytes that came over it already.
+fn begin(redis: &Rc<Redis>, socket: Socket, (address, port): (SocketAddr, Port), said: Vec<u8>) {
+    let mut about = about_new(redis, address, port);
+    let rest = about.commands_of(&said);
+    begin_as(redis, socket, about, rest);
+}
+
+fn about_new(redis: &Redis, address: SocketAddr, port: Port) -> About {
+    let mut about = About {
+        is_known: redis.common.node.redis().password.is_none() && redis.common.users.table().is_open(),
+        port,
+        ..About::new(redis.clients.next_id(), address, redis.common.io.now())
+    };
+    if let Port::Memcached { database } = port {
+        about.database = database;
+        about.translator = Some(Box::new(Translator::new(database, !about.is_known)));
+    }
+    about
+}
+
+fn begin_as(redis: &Rc<Redis>, socket: Socket, about: About, rest: Vec<u8>) {
+    let port = about.port;
+    let io = &redis.common.io;
+    if redis.common.connections.count() >= CORE_CONNECTIONS_MAX {
+        return drop(io.spawn(Class::Foreground, deny(redis.clone(), socket, port, Reason::Connections)));
+    }
+    let counted = Counted::new(&redis.common);
+    if let Some(core) = core_for(redis, &about) {
+        return drop(io.spawn(Class::Foreground, deal_out(redis.clone(), core, socket, about, rest)));
+    }
+    drop(io.spawn(Class::Foreground, serve(redis.clone(), counted, socket, (about, SessionState::none(), rest))));
+}
+
+/// The other core that is to serve a new client of a cluster. While this node leads the client's whole database, that is
+/// the leader's core. Otherwise all cores take their share.
+fn core_for(redis: &Redis, about: &About) -> Option<usize> {
+    let (watcher, cores) = (redis.first_watcher().filter(|_| about.port != Port::Sentinel)?, u64::from(redis.common.node.cores));
+    let is_plain = about.port != Port::Cluster && watcher.routing().is_none_or(|routing| routing.map(about.database).is_none());
+    let is_led = is_plain && watcher.leader().is_some_and(|leader| leader.node == redis.me());
+    // Core 0 accepts all connections, and its ids are one number of cores apart.
+    let core = if is_led { core_of_group(FIRST, redis.common.node.cores) } else { (about.id / cores % cores) as u16 };
+    (core != redis.common.core() && redis.common.mailbox.has_room_for_connections(core.into())).then_some(core.into())
+}
+
+async fn deal_out(redis: Rc<Redis>, core: usize, socket: Socket, mut about: About, mut rest: Vec<u8>) {
+    if let Ok((parcel, unread)) = redis.common.io.detach(socket).await {
+        rest.append(&mut about.commands_of(&unread));
+        send_moved(&redis, core, Moved { parcel, about, session_state: SessionState::none(), rest });
+    }
+}
+
+/// A connection from another core.
+pub(crate) async fn adopt(redis: Rc<Redis>, moved: Moved) {
+    let counted = Counted::new(&redis.common);
+    match redis.common.io.attach(moved.parcel).await {
+        Ok(socket) if redis.common.connections.count() > CORE_CONNECTIONS_MAX => {
+            deny(redis, socket, moved.about.port, Reason::Connections).await
+        }
+        Ok(socket) => {
+            serve(redis, counted, socket, (moved.about, moved.session_state, moved.rest)).await;
+        }
+        Err(_) => {}
+    }
+}
+
+async fn serve(redis: Rc<Redis>, _counted: Counted, socket: Socket, (about, session_state, rest): (About, SessionState, Vec<u8>)) {
+    let conn = Rc::new(Conn::new(&redis.common.admit, Some((redis.common.io.clone(), socket.clone()))));
+    conn.is_client.set(true);
+    redis.common.connections.add(&conn, &socket);
+    let client = Rc::new(Client::new(about, conn.clone(), &redis.clients));
+    redis.clients.add(&client);
+    let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+    reader.feed(&rest);
+    drop(rest);
+    let number = client.about.borrow().database;
+    let (end, session_state) = match find_database(&redis, number).await {
+        Ok(database) => {
+            let mut session = Session::new(redis.clone(), client.clone(), database);
+            session.unpack(session_state);
+            let end = session.read(&socket, &mut reader).await;
+            stop_listening(&redis, &client);
+            if end == End::Refused {
+                super::listen_on(&redis.common.io, &socket).await;
+            }
+            (end, session.pack(&client))
+        }
+        // SWAPDB has moved it since the connection came or left for here.
+        Err(core) => (End::Moves(usize::from(core)), session_state),
+    };
+    let (id, is_target) = (client.about.borrow().id, client.about.borrow().is_target);
+    if is_target && !matches!(end, End::Moves(_)) {
+        redis.tracking.target_gone(id);
+    }
+    if end != End::Broken {
+        conn.drained.until(|| conn.closed.get() || client.is_quiet()).await;
+    }
+    if let End::Moves(core) = end
+        && has_room_at(&redis, &conn, core).await
+    {
+        let mut about = client.about_to_leave();
+        if let Ok((parcel, unread)) = redis.common.io.detach(socket).await {
+            let rest = [reader.rest(), &about.commands_of(&unread)].concat();
+            send_moved(&redis, core, Moved { parcel, about, session_state, rest });
+        }
+        return conn.close();
+    }
+    conn.close();
+    let until = redis.common.io.now().plus(Duration::from_secs(1));
+    let _ = within(&redis.common.io, until, conn.drained.until(|| !conn.is_sending())).await;
+    redis.common.io.close(&socket);
+}
+
+fn send_moved(redis: &Redis, core: usize, moved: Moved) {
+    redis.common.mailbox.send(core, Mail::Letter(Box::new(moved)));
+}
+
+/// Waits until a core takes another connection: after SWAPDB, all clients of a database may come at once. False: the client has gone.
+async fn has_room_at(redis: &Redis, conn: &Conn, core: usize) -> bool {
+    let has_room = || redis.common.mailbox.has_room_for_connections(core);
+    while !conn.closed.get() && !redis.common.is_closing() && !has_room() {
+        redis.common.io.sleep(MOVE_PAUSE).await;
+    }
+    !conn.closed.get() && !redis.common.is_closing()
+}

@@ -1,0 +1,387 @@
+//! `call` of the native protocol: commands of this port for clients of the other one.
+//!
+//! The core that has the database carries a call out, with the same rows of the table as for its own clients: at once where memory can
+//! answer, else as a session of one command. The calls of one connection to one database are a lane: they take effect in the order in which
+//! they came, so what comes behind one that waits for a disk waits, too. A command that waits for others (BLPOP) lets its lane go on.
+//!
+//! An answer that is too large to be made unasked waits until its client's connection has room, and so does its lane. Where the connection
+//! lies on another core, that core fetches the answer when there is room.
+
+use super::Session;
+use super::call_jobs::{fail_call, is_plain, read_nearest, send_calls};
+use crate::Redis;
+use crate::calls::{Job, Lane, Ran};
+use crate::client::{About, Client};
+use crate::jobs::Unanswered;
+use crate::words::Word;
+use ringkv_acl::{DEFAULT, NODE, UserId};
+use ringkv_base::limits::{CHUNK_BYTES, DATABASES};
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_io::Boxed;
+use ringkv_io::{Class, SocketAddr, within};
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::run::{Attempt, CLUSTER_DOWN};
+use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
+use ringkv_runtime::conn::Conn;
+use ringkv_runtime::flow::commits::Pending;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::mailbox::{Holds, Mail};
+use ringkv_runtime::ticket::{Origin, Ticket};
+use ringkv_wire::command::{Call, Command, ErrorCode, Level, LevelsAsked, List, Request};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, encode_request};
+use ringkv_wire::resp::Answer;
+use ringkv_wire::resp::OwnedArgs;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+const NO_DATABASE: &str = "there are databases 0 to 15";
+/// A call that goes to another core for a user other than `default` begins with a word of this and the user's id.
+const AS_USER: &[u8] = b"\0user";
+
+fn named_user(word: &[u8]) -> Option<UserId> {
+    word.strip_prefix(AS_USER)?.try_into().ok().map(UserId::from_le_bytes)
+}
+
+const NO_PASSWORD: &str = "the databases have a password (--redis-password-file), which this port cannot ask for: give the node a \
+                           --secret-file, too";
+const GONE: &str = "its connection has ended";
+const NO_ROOM: &str = "answers wait to be read, and there was no room for this one in time";
+const SWAPPED: &str = "SWAPDB has given this number to another database meanwhile; nothing was done, so send it again";
+/// Between cores, in the place of a database: fetches the answer of this number.
+const FETCH: u8 = u8::MAX;
+const _: () = assert!(DATABASES < FETCH);
+
+/// It asks about a connection of the Redis port, or changes it.
+fn wants_connection(row: &CommandSpec) -> bool {
+    use Server::*;
+    matches!(row.how, How::Own(Auth | Client | Hello | Monitor | Quit | Reset | Select))
+        || matches!(row.how, How::Own(Multi | Exec | Discard | Watch | Unwatch))
+        || matches!(row.how, How::Own(Subscribe | Psubscribe | Ssubscribe | Unsubscribe | Punsubscribe | Sunsubscribe))
+}
+
+/// A call from a client of this core, or from another core.
+pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call: &Call<'_>) {
+    let (database, deadline_ms) = (call.database as u8, request.deadline_ms);
+    let (user, words) = match (&ticket.origin, named_user(call.words[0])) {
+        (Origin::Core { .. }, Some(user)) if database != FETCH => (user, &call.words[1..]),
+        (Origin::Core { .. }, _) => (DEFAULT, &call.words[..]),
+        (_, Some(_)) => return redis.common.fail(&ticket, ErrorCode::BadRequest, "no command has such a name"),
+        (Origin::Connection(conn), None) => (conn.login.get().map_or(DEFAULT, |(user, _)| user), &call.words[..]),
+        (_, None) => (NODE, &call.words[..]),
+    };
+    let lane = match &ticket.origin {
+        Origin::Core { .. } if database == FETCH => return give_kept(redis, &ticket, call),
+        Origin::Core { core, .. } => Lane { core: *core, connection: call.database >> 8, database },
+        _ if call.database >= u32::from(DATABASES) => return redis.common.fail(&ticket, ErrorCode::BadRequest, NO_DATABASE),
+        _ if lacks_password(redis, user) => {
+            return redis.common.fail(&ticket, ErrorCode::Unauthorized, NO_PASSWORD);
+        }
+        origin => {
+            let connection = if let Origin::Connection(conn) = origin { redis.calls.number_of(conn) } else { 0 };
+            let owner = if redis.has_databases_elsewhere() { redis.common.core() } else { redis.databases.core_of(database) };
+            if owner != redis.common.core() {
+                let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
+                let words = mark.as_deref().map_or(List::Borrowed(words), |mark| [&[mark], words].concat().into());
+                let call = Call { database: connection << 8 | call.database, words };
+                return pass_call_on(redis, owner, ticket, encoded(deadline_ms, call));
+            }
+            Lane { core: owner, connection, database }
+        }
+    };
+    let args = words.iter().copied().collect();
+    begin_call(
+        redis,
+        lane,
+        Job {
+            ticket,
+            user,
+            database,
+            args,
+            deadline: redis.common.deadline(deadline_ms),
+            ran: None,
+            reservation: None,
+            wanted: 0,
+            reads_anywhere: request.levels.read == Some(Level::One),
+            _bytes: None,
+        },
+    );
+}
+
+/// The Redis port asks `default` for a password, and the native port has not.
+pub fn lacks_password(redis: &Redis, user: UserId) -> bool {
+    user == DEFAULT
+        && redis.common.node.redis().password.is_some()
+        && redis.common.node.secret.is_none()
+        && redis.common.users.table().is_open()
+}
+
+/// No room is held for its answer: that would be missing for the answers before it in its lane, and they for it.
+fn pass_call_on(redis: &Redis, owner: u16, ticket: Ticket, (form, body): (Form, Vec<u8>)) {
+    redis.common.stats.forwarded();
+    let held = Holds { kept: redis.common.keep(&ticket, body.len()), room: None, bytes: ANSWER_BYTES_GUESS };
+    if let Err(ticket) = redis.common.mailbox.forward(usize::from(owner), ticket, held, form, &body) {
+        redis.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_FORWARDS);
+    }
+}
+
+fn begin_call(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
+    let is_first = !redis.calls.lanes.borrow().contains_key(&lane);
+    if is_first {
+        run_at_once(redis, lane.database, &mut job);
+        if show_at_once(redis, &job) {
+            return;
+        }
+    }
+    keep_answer(redis, &mut job);
+    if !redis.common.admit.begin() {
+        return match job.stamp().filter(|_| job.ran.is_some()) {
+            Some(version) => redis.common.unknown(&job.ticket, version, TOO_MANY_WAIT),
+            None => redis.common.fail(&job.ticket, ErrorCode::Overloaded, TOO_MANY_WAIT),
+        };
+    }
+    job._bytes = redis.common.keep(&job.ticket, job.args.args().bytes());
+    redis.calls.lanes.borrow_mut().entry(lane).or_default().push_back(job);
+    if is_first {
+        let (io, redis) = (&redis.common.io, redis.clone());
+        drop(io.spawn(Class::Foreground, async move {
+            while let Some(job) = redis.calls.next(lane) {
+                work_off(&redis, lane, job).await;
+                redis.common.admit.end();
+            }
+        }));
+    }
+}
+
+/// Runs a call if that needs nothing but memory. Else nothing has happened, and a session finds out what is in the way.
+fn run_at_once(redis: &Rc<Redis>, number: u8, job: &mut Job) {
+    let (args, Some(database)) = (job.args.args(), redis.databases.get(number)) else { return };
+    // A session waits for the end of a pause, and shows what it does to monitors.
+    if redis.pause.is_on() || redis.monitors.is_on() {
+        return;
+    }
+    let Some(row) = job.row().filter(|row| {
+        !row.has_words
+            && row.takes(args.len())
+            && !redis.has_databases_elsewhere()
+            && database.turns.admits(row.is_write || matches!(row.how, How::Eval))
+    }) else {
+        return;
+    };
+    let run = match row.how {
+        How::Run(run) => Work::Pure(run),
+        How::Eval => Work::Script(job.user),
+        _ => return,
+    };
+    // A session makes room in a database that has reached its limit, or says that there is none.
+    if row.may_add && !database.room.is_enough(redis.shared.limit.get()) {
+        return;
+    }
+    if !row.has_flag(Flag::ReadOnly) && !redis.common.may_write(pace::cost(args.bytes(), 1)) {
+        return;
+    }
+    let mut out = Vec::new();
+    let mut answer = Answer { out: &mut out, is_resp3: true };
+    if let Ok(receipt) = database.run([Step { run, args }].into_iter(), &Attempt::new(database), &mut answer) {
+        redis.figures.add(Count::Commands, 1);
+        job.ran(receipt, &out);
+    }
+}
+
+/// Answers a call that has run, once the log has what the answer depends on. False: it has not run, or the answer has to wait for room.
+fn show_at_once(redis: &Redis, job: &Job) -> bool {
+    let room = job.ticket.room().min(CHUNK_BYTES);
+    let Some(Ran { receipt, frames }) = job.ran.as_ref().filter(|ran| ran.frames.len() <= room) else { return false };
+    if receipt.is_fulfilled(&redis.common.engine) {
+        redis.common.answer_frame(&job.ticket, &frames[..], true);
+    } else {
+        let held = Pending { receipt: *receipt, deadline: job.deadline, ticket: job.ticket.clone(), stamp: job.stamp() };
+        redis.common.hold(held, |out| out.extend_from_slice(frames));
+    }
+    true
+}
+
+/// Carries out what had to wait, in its lane.
+async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
+    if job.ran.is_some() {
+        return show(redis, job).await;
+    }
+    if redis.common.io.now() >= job.deadline {
+        return redis.common.fail(&job.ticket, ErrorCode::DeadlinePassed, TOO_LATE);
+    }
+    if let Some(row) = job.row().filter(|row| wants_connection(row)) {
+        let name = row.name.to_ascii_uppercase();
+        job.ran(Receipt::FULFILLED, format!("-ERR {name} is about a connection of the Redis port, and works only there\r\n").as_bytes());
+        return show(redis, job).await;
+    }
+    if !room_for_answer(redis, &mut job).await {
+        return;
+    }
+    if redis.calls.has_ended(lane) && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
+        return redis.common.fail(&job.ticket, ErrorCode::Stopped, GONE);
+    }
+    let client = client_of_call(redis, job.database, job.user);
+    let (owned, asked_by) = (redis.clone(), client.clone());
+    let mut running = Box::pin(async move {
+        let redis = &owned;
+        // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
+        if let Some(watcher) = redis.first_watcher()
+            && job.row().is_none_or(|row| !matches!(row.how, How::Own(Server::Shutdown)))
+        {
+            if let Some(reply) = read_nearest(redis, watcher, &job).await {
+                job.ran(Receipt::FULFILLED, &reply);
+                return show(redis, job).await;
+            }
+            within(&redis.common.io, job.deadline, watcher.find_any()).await;
+            if is_plain(redis, &job) {
+                return send_calls(redis, lane, job).await;
+            }
+        }
+        let Some((receipt, answer)) = Session::run_call(redis, asked_by, job.deadline, &job.args).await else {
+            return redis.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
+        };
+        if redis.has_databases_elsewhere() && (answer.is_empty() || answer[1..].starts_with(CLUSTER_DOWN.as_bytes())) {
+            let refusal = answer.get(1..).map(|text| Unanswered::Refused(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()));
+            return fail_call(redis, &job, &refusal.unwrap_or(Unanswered::Unknown));
+        }
+        job.ran(receipt, &answer);
+        show(redis, job).await;
+    });
+    let is_over = poll_fn(|context| match running.as_mut().poll(context) {
+        Poll::Ready(()) => Poll::Ready(true),
+        Poll::Pending if client.is_waiting.get() => Poll::Ready(false),
+        Poll::Pending => Poll::Pending,
+    });
+    if !is_over.await {
+        if redis.calls.has_ended(lane) {
+            client.conn.close();
+        }
+        let mut patient = redis.calls.patient.borrow_mut();
+        patient.retain(|(_, conn)| conn.strong_count() > 0);
+        patient.push((lane, Rc::downgrade(&client.conn)));
+        drop(redis.common.io.spawn(Class::Foreground, running));
+    }
+}
+
+/// Runs one command of a user in a database of this core, in a session of its own. See `Session::run_call`.
+pub fn run_apart<'a>(
+    redis: &'a Rc<Redis>,
+    (database, user): (u8, UserId),
+    until: Mono,
+    args: &'a OwnedArgs,
+) -> Boxed<'a, Option<(Receipt, Vec<u8>)>> {
+    Box::pin(async move { Session::run_call(redis, client_of_call(redis, database, user), until, args).await })
+}
+
+/// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
+fn client_of_call(redis: &Redis, database: u8, user: UserId) -> Rc<Client> {
+    let about = About {
+        is_resp3: true,
+        is_known: true,
+        user,
+        database,
+        ..About::new(0, SocketAddr::from(([0, 0, 0, 0], 0)), redis.common.io.now())
+    };
+    Rc::new(Client::new(about, Rc::new(Conn::new(&redis.common.admit, None)), &redis.clients))
+}
+
+/// Counts an answer that has to wait. Where there is no room for it, a read takes none, and is done again when there is.
+fn keep_answer(redis: &Redis, job: &mut Job) {
+    let Some(bytes) = job.ran.as_ref().map(|ran| ran.frames.len()) else { return };
+    if job.reservation.is_none() {
+        job.reservation = redis.common.admit.called.try_take(bytes);
+    }
+    if job.reservation.is_none() && job.stamp().is_none() {
+        (job.ran, job.wanted) = (None, bytes);
+    }
+}
+
+/// Waits for the room that an answer lacked. False: there was none in time, and the client was told.
+async fn room_for_answer(redis: &Redis, job: &mut Job) -> bool {
+    if job.wanted > 0 && job.reservation.is_none() {
+        job.reservation = within(&redis.common.io, job.deadline, redis.common.admit.called.take(job.wanted)).await.flatten();
+        if job.reservation.is_none() {
+            redis.common.fail(&job.ticket, ErrorCode::Overloaded, NO_ROOM);
+            return false;
+        }
+    }
+    true
+}
+
+/// Answers a call that has run, when the log has what the answer depends on and the client's connection has room.
+pub(super) async fn show(redis: &Rc<Redis>, mut job: Job) {
+    if show_at_once(redis, &job) {
+        return;
+    }
+    keep_answer(redis, &mut job);
+    if job.ran.is_none() {
+        if !room_for_answer(redis, &mut job).await {
+            return;
+        }
+        let Some((receipt, answer)) = run_apart(redis, (job.database, job.user), job.deadline, &job.args).await else {
+            return redis.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
+        };
+        job.ran(receipt, &answer);
+    }
+    let Some(Ran { receipt, frames }) = job.ran.take() else { return };
+    let give_up = |code: ErrorCode, why: &str| match job.stamp() {
+        Some(version) => redis.common.unknown(&job.ticket, version, why),
+        None => redis.common.fail(&job.ticket, code, why),
+    };
+    if let Err(error) = receipt.fulfilled(&redis.common.engine).await {
+        return give_up(ErrorCode::Stopped, &error.to_string());
+    }
+    let Origin::Core { core, ticket, .. } = job.ticket.origin else {
+        return match redis.common.room_for(&job.ticket, frames.len(), job.deadline).await {
+            Err((code, why)) => give_up(code, why),
+            Ok(_room) => redis.common.answer_frame(&job.ticket, frames, true),
+        };
+    };
+    let calls = &redis.calls;
+    let number = calls.last_kept.get() + 1;
+    calls.last_kept.set(number);
+    let bytes = frames.len();
+    calls.kept.borrow_mut().insert(number, frames);
+    let left_ms = job.deadline.since(redis.common.io.now()).as_millis().max(1);
+    let name = number.to_le_bytes();
+    let (form, body) = encoded(left_ms as u32, Call { database: u32::from(FETCH), words: List::Borrowed(&[&name]) });
+    redis.common.mailbox.send(usize::from(core), Mail::NeedsRoom { ticket, bytes, form, body });
+    within(&redis.common.io, job.deadline, calls.fetched.until(|| !calls.kept.borrow().contains_key(&number))).await;
+    calls.kept.borrow_mut().remove(&number);
+}
+
+/// The connection of another core has room for an answer that waits here.
+fn give_kept(redis: &Redis, ticket: &Ticket, call: &Call<'_>) {
+    let number = call.words.first().and_then(|name| Some(u64::from_le_bytes((*name).try_into().ok()?)));
+    let frames = number.and_then(|number| redis.calls.kept.borrow_mut().remove(&number));
+    redis.calls.fetched.raise();
+    match frames {
+        Some(frames) => redis.common.answer_frame(ticket, frames, true),
+        None => redis.common.unknown(ticket, Version::ZERO, NO_ROOM),
+    }
+}
+
+/// A native connection takes in nothing more: its calls wait for nobody any longer.
+pub fn end_calls(redis: &Redis, conn: &Conn) {
+    let connection = conn.calls_as.get();
+    if connection == 0 {
+        return;
+    }
+    redis.calls.end_waiting(redis.common.core(), connection);
+    for core in (0..redis.common.mailbox.cores()).filter(|core| *core != usize::from(redis.common.core())) {
+        Word::Ended { connection }.send(&redis.common, core);
+    }
+}
+
+/// A call as it travels between cores.
+fn encoded(deadline_ms: u32, call: Call<'_>) -> (Form, Vec<u8>) {
+    let request = Request { deadline_ms, namespace: 0, levels: LevelsAsked::default(), command: Command::Call(call) };
+    let mut frame = Vec::new();
+    encode_request(&mut frame, 0, &request);
+    (Form::from(&request), frame.split_off(HEADER_BYTES))
+}

@@ -1,0 +1,340 @@
+//! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
+
+use super::output::{GATHERED_BYTES_MAX, Output};
+use super::routing::{Habit, Route};
+use crate::Redis;
+use crate::client::Client;
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
+use ringkv_base::time::Mono;
+use ringkv_engine::EngineError;
+use ringkv_keyspace::crossing::transaction::Stop;
+use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::program::{Portion, Step};
+use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
+use ringkv_keyspace::turns::Alone;
+use ringkv_keyspace::unattended::LOADS_MAX;
+use ringkv_keyspace::view::Guard;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::flow::receipt::Receipt;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// A transaction with more steps runs as a long command, in slices.
+const STEPS_AT_ONCE: usize = 4096;
+
+/// Why a command did not run. It has had no effect.
+#[derive(Debug)]
+pub(super) enum SessionError {
+    Failed(EngineError),
+    /// A crossing command has failed.
+    Stopped(Box<Stop>),
+    /// The part that has its keys has no room.
+    Refused(Box<str>),
+    /// SWAPDB gave the client another database meanwhile, or its keys have moved. The command restarts.
+    Swapped,
+}
+
+impl SessionError {
+    /// The error reply, unless the command restarts.
+    pub(super) fn text(&self) -> Option<String> {
+        match self {
+            SessionError::Failed(error) => Some(storage_error(error)),
+            SessionError::Stopped(stop) => Some(stop.text()),
+            SessionError::Refused(text) => Some(text.to_string()),
+            SessionError::Swapped => None,
+        }
+    }
+}
+
+impl From<Stop> for SessionError {
+    fn from(stop: Stop) -> SessionError {
+        SessionError::Stopped(Box::new(stop))
+    }
+}
+
+impl From<EngineError> for SessionError {
+    fn from(error: EngineError) -> SessionError {
+        SessionError::Failed(error)
+    }
+}
+
+pub(super) type Carried = Result<(), SessionError>;
+
+/// Commands that run atomically.
+#[derive(Clone, Copy)]
+pub(super) enum Steps<'a> {
+    Few(&'a [Step<'a>]),
+    Many(&'a Portion),
+}
+
+impl<'a> Steps<'a> {
+    pub(super) fn get(self, at: usize) -> Step<'a> {
+        match self {
+            Steps::Few(steps) => steps[at],
+            Steps::Many(portion) => portion.program.step(portion.range.start + at),
+        }
+    }
+
+    pub(super) fn to_portion(self) -> Portion {
+        match self {
+            Steps::Few(steps) => Portion::of(steps),
+            Steps::Many(portion) => portion.clone(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Steps::Few(steps) => steps.len(),
+            Steps::Many(portion) => portion.range.len(),
+        }
+    }
+}
+
+/// The part of a session that commands run in. `run` is the usual entry; it calls `try_steps` until nothing is missing.
+pub(super) struct CommandRunner {
+    pub redis: Rc<Redis>,
+    pub client: Rc<Client>,
+    /// The selected database, or a part of it on this core.
+    pub database: Rc<DatabasePart>,
+    pub output: Output,
+    /// Set while a read-only command runs for a client that watches no key. It may then see a key's last durable value, not the newest.
+    pub may_be_older: bool,
+    /// The deadline of a native `call`. Blocking commands stop waiting then.
+    pub deadline: Option<Mono>,
+    /// Set during EXEC: the watched keys, with their volumes.
+    pub watched: Vec<(u8, Vec<u8>)>,
+    pub habit: Habit,
+}
+
+impl CommandRunner {
+    pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<DatabasePart>) -> CommandRunner {
+        let output = Output::new(client.clone(), &redis.common.engine);
+        CommandRunner { redis, client, database, output, may_be_older: false, deadline: None, watched: Vec::new(), habit: Habit::default() }
+    }
+
+    /// Evicts keys from a database that has reached its memory limit. Callers on the hot path check `room.is_enough` first. A script may
+    /// start in a full database, because its commands are checked one by one.
+    ///
+    /// # Errors
+    /// The database is full and no key may be evicted, or the disk failed.
+    pub(super) async fn find_room(&mut self, database: &Rc<DatabasePart>, is_script: bool) -> Result<(), String> {
+        if database.room.is_enough(self.redis.shared.limit.get()) {
+            return Ok(());
+        }
+        self.output.give();
+        match database.make_room().await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                let error = self.redis.shared.refuse_write();
+                if is_script { Ok(()) } else { Err(error) }
+            }
+            Err(error) => Err(storage_error(&error)),
+        }
+    }
+
+    /// Runs commands atomically, and waits for what they need. `bytes` is the size of a write, and `None` for a read.
+    ///
+    /// Returns the offset of the answer in `output.bytes`. Earlier answers may have been handed to the client meanwhile.
+    pub(super) async fn run(&mut self, steps: &[Step<'_>], bytes: Option<usize>) -> Result<usize, SessionError> {
+        self.run_unless(&|| false, false, Steps::Few(steps), bytes).await.map(Option::unwrap_or_default)
+    }
+
+    /// `run` for a caller that holds the database's lock.
+    pub(super) async fn run_alone(&mut self, steps: Steps<'_>, bytes: Option<usize>) -> Carried {
+        self.run_unless(&|| false, true, steps, bytes).await.map(drop)
+    }
+
+    /// Whether a read may return a key's last durable value while a newer write waits for the log. It may not if the client has seen or
+    /// written something that is not durable yet, if the client caches its reads, or if answers do not wait for the disk anyway.
+    fn sees_durable(&self) -> bool {
+        self.output.is_all_durable(&self.redis.common.engine)
+            && self.client.job.as_ref().is_none_or(|job| !job.sees_newest())
+            && !self.client.keeps_reads()
+            && self.database.may_show_older()
+    }
+
+    /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.
+    pub(super) fn try_steps(
+        &mut self,
+        database: &Rc<DatabasePart>,
+        steps: Steps<'_>,
+        attempt: &Attempt,
+        loads: usize,
+    ) -> Result<Receipt, RunError> {
+        self.begin_reads(steps);
+        attempt.may_be_older.set(self.may_be_older && loads == 0 && self.sees_durable());
+        database.room.is_untouched.set(self.client.tally.is_no_touch.get());
+        let tried = match steps {
+            _ if loads > LOADS_MAX => Err(RunError::Retry(Retry::Yield)),
+            Steps::Few(steps) => database.run(steps.iter().copied(), attempt, &mut self.output.answer()),
+            Steps::Many(portion) if portion.range.len() > STEPS_AT_ONCE => Err(RunError::Retry(Retry::Yield)),
+            Steps::Many(portion) => database.run(portion.steps(), attempt, &mut self.output.answer()),
+        };
+        database.room.is_untouched.set(false);
+        self.redis.tracking.end(database);
+        tried
+    }
+
+    /// Like `run`, but asks `is_lost` just before each try, and returns `None` without running if that says true. `is_alone` means that the
+    /// caller holds the database's lock.
+    pub(super) async fn run_unless(
+        &mut self,
+        is_lost: &dyn Fn() -> bool,
+        is_alone: bool,
+        steps: Steps<'_>,
+        bytes: Option<usize>,
+    ) -> Result<Option<usize>, SessionError> {
+        if let Some(bytes) = bytes {
+            let (common, cost) = (&self.redis.common, pace::cost(bytes, steps.len()));
+            if !common.may_write(cost) {
+                self.output.give();
+                Box::pin(common.pace.join(cost, common.io.now(), &common.engine).come()).await;
+            }
+        }
+        if self.database.is_spread()
+            && let route @ (Route::There(_) | Route::Crossing) = self.route(steps)
+        {
+            return Box::pin(self.run_elsewhere(route, is_lost, steps, bytes.is_some())).await;
+        }
+        let database = self.database.clone();
+        // The holder of the lock must not wait for other clients to free memory. A native call accounts for its answer itself.
+        let is_counted = !is_alone && self.deadline.is_none();
+        let (mut attempt, mut reservation, mut loads) = (Attempt::new(&database), None, 0);
+        loop {
+            // Check in each round: another client may have locked the database while this one waited for the disk.
+            if !is_alone && !database.turns.admits(bytes.is_some()) {
+                self.output.give();
+                drop(attempt);
+                Box::pin(database.turns.admitted(bytes.is_some())).await;
+                attempt = Attempt::new(&database);
+            }
+            if is_lost() {
+                return Ok(None);
+            }
+            if !is_alone && self.is_swapped() {
+                return Err(SessionError::Swapped);
+            }
+            if !self.watched.is_empty() && !self.are_watched_at_hand() {
+                break;
+            }
+            let at = self.output.bytes.len();
+            match self.try_steps(&database, steps, &attempt, loads) {
+                Ok(receipt) => {
+                    let beyond = (self.output.bytes.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
+                    if beyond > 0 && is_counted && reservation.is_none() {
+                        reservation = self.redis.common.admit.answers.try_take(beyond);
+                        if reservation.is_none() && bytes.is_none() {
+                            drop(attempt);
+                            reservation = Box::pin(self.wait_for_answer_room(at, beyond)).await;
+                            attempt = Attempt::new(&database);
+                            continue;
+                        }
+                    }
+                    self.output.reservations.extend(reservation);
+                    self.output.depend_on(receipt);
+                    return Ok(Some(at));
+                }
+                Err(RunError::Retry(Retry::Yield)) => {
+                    drop(attempt);
+                    return Box::pin(self.run_long(is_lost, is_alone, steps, bytes.is_some())).await;
+                }
+                Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break,
+                Err(RunError::Retry(retry)) => loads += Box::pin(attempt.prepare(&database, retry)).await?,
+                Err(RunError::Failed(error)) => return Err(error.into()),
+            }
+        }
+        drop((attempt, reservation));
+        Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, bytes.is_some())).await
+    }
+
+    /// Drops the answer from `at` on while it waits for memory. The caller repeats the read afterwards.
+    async fn wait_for_answer_room(&mut self, at: usize, bytes: usize) -> Option<Reservation> {
+        self.output.bytes.truncate(at);
+        self.output.bytes.shrink_to(GATHERED_BYTES_MAX);
+        self.output.give();
+        self.redis.common.admit.answers.take(bytes).await
+    }
+
+    async fn run_long(
+        &mut self,
+        is_lost: &dyn Fn() -> bool,
+        is_alone: bool,
+        steps: Steps<'_>,
+        writes: bool,
+    ) -> Result<Option<usize>, SessionError> {
+        self.output.give();
+        let database = self.database.clone();
+        let is_resp3 = self.client.about.borrow().is_resp3;
+        let is_swapped = Cell::new(false);
+        let is_off = || {
+            is_lost() || {
+                is_swapped.set(!is_alone && self.is_swapped());
+                is_swapped.get()
+            }
+        };
+        let (receipt, mut answers) = match database.run_long(steps.to_portion(), (is_alone, is_resp3), Guard::Owner, &is_off).await {
+            Ok(Some(done)) => done,
+            Ok(None) => return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) },
+            Err(RunError::Retry(_)) => return Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, writes)).await,
+            Err(RunError::Failed(error)) => return Err(error.into()),
+        };
+        self.output.depend_on(receipt);
+        self.void_long_reads();
+        let at = self.output.bytes.len();
+        if at == 0 {
+            self.output.bytes = answers
+        } else {
+            self.output.bytes.append(&mut answers)
+        }
+        Ok(Some(at))
+    }
+
+    /// Called before the steps run. With client-side caching, the keys that they read are tracked.
+    fn begin_reads(&self, steps: Steps<'_>) {
+        let tracking = &self.redis.tracking;
+        match steps {
+            Steps::Few(steps) => tracking.begin(&self.client, &self.database, steps.iter().copied()),
+            Steps::Many(portion) => tracking.begin(&self.client, &self.database, portion.steps()),
+        }
+    }
+
+    /// Called after a long command. Others may have changed what it read, so the client's whole cache is invalidated.
+    fn void_long_reads(&self) {
+        if self.client.keeps_reads() {
+            self.redis.tracking.void(&self.client, None, Receipt::FULFILLED);
+        }
+    }
+
+    /// Holds the answer back until no other leader can contradict what the command may have read or written.
+    pub(super) fn wait_for_all(&mut self) {
+        self.output.depend_on(Receipt::of_shown(&self.redis.common.engine));
+    }
+
+    /// Whether SWAPDB has given the client's database number to another database than the one held here.
+    pub(super) fn is_swapped(&self) -> bool {
+        self.database.number.get() != self.client.about.borrow().database
+    }
+
+    /// Locks the client's database and the `selected` ones. Returns `None` if SWAPDB has moved one of those to another core.
+    pub(super) async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, SessionError> {
+        let redis = &self.redis;
+        loop {
+            let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);
+            let Some(databases) = numbers().map(|number| redis.databases.get(number)).collect::<Option<Vec<_>>>() else { return Ok(None) };
+            // Lock in the order of volumes, as SWAPDB does, to avoid deadlock.
+            let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&self.database]).map(|found| (found.volume, found)).collect();
+            let mut alone = Vec::new();
+            for database in in_order.values() {
+                alone.push(database.turns.take().await?);
+            }
+            if self.is_swapped() || in_order.values().any(|database| database.is_spread()) {
+                return Err(SessionError::Swapped);
+            }
+            if numbers().all(|number| redis.databases.get(number).is_some_and(|database| in_order.contains_key(&database.volume))) {
+                return Ok(Some(alone));
+            }
+        }
+    }
+}

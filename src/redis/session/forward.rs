@@ -1,0 +1,341 @@
+//! Sends one command or transaction to a partition as a job, where no database lies on the session's core. `scatter` does that for
+//! pipelines.
+
+use super::Session;
+use super::blocking::FOREVER;
+use super::executor::CommandRunner;
+use super::output::End;
+use crate::client::About;
+use crate::jobs::lanes::{Lanes, Sent, Watching};
+use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
+use crate::rights::as_it_came;
+use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
+use crate::wait::can_go_back;
+use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_command::table::{Action, CommandSpec, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_io::signal::{Either, either, race};
+use ringkv_io::within;
+use ringkv_keyspace::crossing::commands::number_of;
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::forwarded::Replies;
+use ringkv_keyspace::program::{Program, Step};
+use ringkv_keyspace::run::{CLUSTER_DOWN, is_nothing};
+use ringkv_keyspace::watchers::Touched;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::refusals::Reason;
+use ringkv_wire::reply::reply_len;
+use ringkv_wire::resp::{Args, OwnedArgs};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A group that has ended gives jobs back. They are sent again so often, with this pause, while news of the maps is on its way.
+const RETURNS_MAX: usize = 500;
+pub(super) const RETURN_PAUSE: Duration = Duration::from_millis(20);
+const RETURNED: &str = "TRYAGAIN the partition of this command has ended, and this node does not know the new one yet";
+/// The leader ends a native call at its deadline. The reply may take this long on top.
+const WAY_BACK: Duration = Duration::from_secs(1);
+/// How often a blocked job looks whether its group is to end.
+const ENDING_EVERY: Duration = Duration::from_secs(2);
+
+/// Where a command runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Place {
+    Connection,
+    /// Any partition of the database can run it.
+    Partition,
+    /// It is about settings, scripts, functions or all databases.
+    FirstGroup,
+}
+
+pub(super) fn place_of(row: &CommandSpec, args: Args<'_>) -> Place {
+    use Server::*;
+    match row.how {
+        How::Own(Dbsize | Flushall | Flushdb | Keys | Migrate | NativeScan | Randomkey | Scan | Watch) => Place::Partition,
+        How::Own(Debug) if args.is(1, "object") => Place::Partition,
+        How::Own(Database | Function | Save | Script | Swapdb | Wait | Waitaof) => Place::FirstGroup,
+        How::Own(Config) if args.is(1, "rewrite") || args.is(1, "set") && !(args.len() == 4 && args.is(2, "requirepass")) => {
+            Place::FirstGroup
+        }
+        How::Own(Debug) if args.is(1, "reload") || args.is(1, "loadaof") => Place::FirstGroup,
+        How::Own(Memory) if args.is(1, "stats") => Place::FirstGroup,
+        How::Own(_) => Place::Connection,
+        _ => Place::Partition,
+    }
+}
+
+impl CommandRunner {
+    pub(super) fn lanes(&self) -> Rc<Lanes> {
+        self.redis.lanes.clone().expect("the databases lie elsewhere")
+    }
+
+    pub(super) fn caller(&self) -> Caller {
+        let about = self.client.about.borrow();
+        Caller {
+            id: about.id,
+            user: about.user,
+            tracking: about.tracking.is_some().then(|| self.client.keeps_reads()),
+            slots_node: about.port.slots_node(),
+            patience_ms: self.deadline.map(|deadline| deadline.since(self.redis.common.io.now()).as_millis() as u64),
+            ..Caller::default()
+        }
+    }
+
+    /// A job with commands that the session has made itself.
+    pub(super) fn job_of(&self, commands: &[&[&[u8]]]) -> Job {
+        let mut job = Job { commands: self.job(), caller: self.caller() };
+        commands.iter().for_each(|words| push_words(&mut job, words));
+        job
+    }
+
+    /// Takes what a leader has sent beside its replies.
+    pub(super) fn take_answered(&mut self, answered: Answered) -> Replies {
+        self.redis.figures.add(Count::Hits, answered.hits);
+        self.redis.figures.add(Count::Misses, answered.misses);
+        if answered.voids_cache {
+            self.redis.tracking.void(&self.client, None, Receipt::FULFILLED);
+        }
+        if answered.closes {
+            self.output.end = Some(End::Done);
+        }
+        answered.replies
+    }
+
+    /// Answers a command that no leader has answered.
+    pub(super) fn say_unanswered(&mut self, why: &Unanswered) {
+        // An error would say that the command has not happened.
+        let Unanswered::Refused(text) = why else { return self.output.end = Some(End::Done) };
+        self.output.answer().error(text);
+        self.note_refusal();
+    }
+
+    /// Counts a refusal. A client whose whole database has no leader is disconnected, because it may find one through another node.
+    fn note_refusal(&mut self) {
+        self.redis.common.stats.refusals.add(Reason::NoLeader);
+        let About { database, reads_anywhere, port, .. } = *self.client.about.borrow();
+        if !reads_anywhere
+            && !port.is_for_cluster_clients()
+            && self.lanes().watcher.routing().is_none_or(|routing| routing.map(database).is_none())
+        {
+            self.output.end.get_or_insert(End::Refused);
+        }
+    }
+}
+
+fn push_words(job: &mut Job, words: &[&[u8]]) {
+    let words: OwnedArgs = words.iter().copied().collect();
+    job.commands.push(row_of(words.args()).expect("the command exists"), words.args(), job.caller.user);
+}
+
+impl Session {
+    /// Waits until some partition has a leader. Otherwise it refuses the command, so that clients and balancers choose another node.
+    pub(super) async fn admit(&mut self, row: &CommandSpec) -> bool {
+        let (watcher, io) = (self.executor.lanes().watcher.clone(), self.redis.common.io.clone());
+        if !watcher.has_any_leader() {
+            self.executor.output.give();
+            within(&io, self.executor.deadline.unwrap_or(FOREVER), watcher.find_any()).await;
+        }
+        // Only EXEC is refused, or the rest of a transaction could run without its beginning.
+        let is_transaction = self.transaction.is_open() || matches!(row.how, How::Own(Server::Multi | Server::Watch | Server::Unwatch));
+        if !self.is_admitted() && !is_transaction {
+            self.refuse(&format!("{CLUSTER_DOWN}{}", watcher.trouble()));
+            self.executor.note_refusal();
+            return false;
+        }
+        true
+    }
+
+    /// Whether a command tests the node. Where some keys need no leader, a client must be able to get to them.
+    pub(super) fn is_tested(&self, row: &CommandSpec) -> bool {
+        let needs_leader =
+            self.access.slots_node.is_none() && !self.redis.common.node.redis().has_merging() && !self.client.about.borrow().reads_anywhere;
+        needs_leader && matches!(row.how, How::Own(Server::Ping | Server::Echo))
+    }
+
+    /// A node that is in trouble takes no new clients.
+    pub(super) fn is_admitted(&mut self) -> bool {
+        let Some(lanes) = &self.redis.lanes else { return true };
+        self.access.is_admitted = self.access.is_admitted || lanes.watcher.nodes.why_refused().is_none();
+        self.access.is_admitted && lanes.watcher.has_any_leader()
+    }
+
+    /// Runs a command at a partition.
+    pub(super) async fn forward(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+        let mut job = self.executor.job_of(&[]);
+        job.commands.push(row, args, job.caller.user);
+        let mut group = (place_of(row, args) == Place::FirstGroup).then_some(FIRST);
+        if matches!(row.how, How::Own(Server::Watch)) {
+            // All watched keys are known at one leader, which also runs EXEC.
+            let begin = || self.executor.lanes().watch(self.redis.group_for(&job.commands));
+            let watching = self.transaction.watching.get_or_insert_with(begin);
+            (group, job.caller.watch) = (Some(watching.group), Some((watching.name, watching.keys)));
+            watching.keys += args.len() - 1;
+            self.client.tally.watched.borrow_mut().resize(watching.keys, Touched::default());
+        }
+        if let Some(replies) = self.run_job(job, group).await {
+            self.executor.take_replies(replies.bytes);
+        }
+    }
+
+    /// EXEC. Commands about the connection or the node run after the commit.
+    pub(super) async fn forward_transaction(&mut self, program: &Program, watching: Option<Watching>) {
+        let mut job = self.executor.job_of(&[&[b"multi"]]);
+        job.caller.watch = watching.as_ref().map(|watching| (watching.name, watching.keys));
+        let (mut group, mut left, mut selected) = (watching.as_ref().map(|watching| watching.group), Vec::new(), None);
+        for (at, Step { args, .. }) in program.steps(0..program.len()).enumerate() {
+            let (row, words) = as_it_came(args).expect("only known commands are queued");
+            let goes = match (row.how, place_of(row, args)) {
+                (How::Own(Server::Select | Server::Publish | Server::Spublish), _) | (_, Place::Partition) => true,
+                (How::Own(Server::Wait | Server::Waitaof), _) | (_, Place::Connection) => false,
+                (_, Place::FirstGroup) => *group.get_or_insert(FIRST) == FIRST,
+            };
+            if matches!(row.how, How::Own(Server::Select)) {
+                selected = number_of(&args[1]).ok().or(selected);
+            }
+            if goes {
+                job.commands.push(row, words.args(), job.caller.user)
+            } else {
+                left.push((at, row))
+            }
+            self.client.take_turns(1).await;
+        }
+
+        push_words(&mut job, &[b"exec"]);
+        let Some(Replies { bytes, .. }) = self.run_job(job, group).await else { return };
+        let has_run = bytes.starts_with(b"*") && !is_nothing(&bytes);
+        if let Some(number) = selected.filter(|_| has_run) {
+            self.go_to(number);
+        }
+        if left.is_empty() || !has_run {
+            return self.executor.take_replies(bytes);
+        }
+        self.answer().array(program.len());
+        let (mut rest, mut next) = (bytes.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default(), 0);
+        for (at, row) in left {
+            for _ in std::mem::replace(&mut next, at + 1)..at {
+                self.executor.add_replies(rest.split_off(..reply_len(rest).unwrap_or(0)).unwrap_or_default());
+            }
+            if let Some(text) = self.own_queued(row, program.step(at).args).await.err().and_then(|error| error.text()) {
+                self.answer().error(&text);
+            }
+        }
+        self.executor.add_replies(rest);
+    }
+
+    /// INFO.
+    pub(super) async fn info_of_node(&mut self, sections: Args<'_>) {
+        let words: Vec<&[u8]> = [&b"info"[..]].into_iter().chain(sections_of_data(sections)).collect();
+        let mut of_data = Vec::new();
+        if words.len() > 1 {
+            let mut job = self.executor.job_of(&[&words]);
+            job.commands.is_resp3 = false;
+            of_data = self.outcome_of(Rc::new(job), Some(FIRST)).await.unwrap_or_default().replies.bytes;
+        }
+        let of_data = String::from_utf8_lossy(&of_data);
+        let text = ask_info_of_node(&self.redis, sections, of_data.split_once('\n').unwrap_or_default().1).await;
+        let is_cluster = self.client.about.borrow().port.is_for_cluster_clients();
+        self.answer().text(&if is_cluster { in_cluster_mode(&text) } else { text });
+    }
+
+    /// Runs a command about the server that needs a partition. False: it needs none.
+    pub(super) async fn forward_own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> bool {
+        match what {
+            Server::Cluster if matches!(row.action, Action::Readonly | Action::Readwrite) => {
+                self.client.about.borrow_mut().reads_anywhere = row.action == Action::Readonly;
+                self.answer().ok();
+            }
+            Server::Info => self.info_of_node(args.from(1)).await,
+            Server::Watch if self.transaction.is_open() => return false,
+            Server::Replication if args.is(0, "sync") && self.executor.deadline.is_none() => {
+                if let Some(replies) = self.run_job(self.executor.job_of(&[&self.export.words(), &[b"sync"]]), Some(FIRST)).await {
+                    self.executor.add_replies(replies.get(1).unwrap_or_default());
+                }
+            }
+            _ if place_of(row, args) != Place::Connection => self.forward(row, args).await,
+            _ => return false,
+        }
+        true
+    }
+
+    /// Runs a job at a group, or where its keys lie. None: the client has its error, or the session ends.
+    pub(super) async fn run_job(&mut self, job: Job, group: Option<GroupId>) -> Option<Replies> {
+        self.deliver_published().await;
+        let outcome = self.outcome_of(Rc::new(job), group).await;
+        let answered = outcome.inspect_err(|why| self.executor.say_unanswered(why)).ok()?;
+        self.client.meter.add(Duration::from_nanos(answered.shared_ns + answered.replies.times.iter().map(|(_, ns)| ns).sum::<u64>()));
+        Some(self.executor.take_answered(answered))
+    }
+
+    /// An answer has at least one reply.
+    pub(super) async fn outcome_of(&mut self, mut job: Rc<Job>, mut group: Option<GroupId>) -> Outcome {
+        let (lanes, io) = (self.executor.lanes(), self.redis.common.io.clone());
+        let row = *job.commands.rows.last().expect("a job has a command");
+        if can_go_back(row.action) && self.client.conn.has_ended() {
+            return Err(Unanswered::Unknown);
+        }
+        let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(WAY_BACK));
+        for _ in 0..RETURNS_MAX {
+            let group = group.take().unwrap_or_else(|| self.redis.group_for(&job.commands));
+            let sent = lanes.send(group, job);
+            self.client.conn.begin_request();
+            let outcome = within(&io, until, self.attend(row, group, &sent)).await;
+            self.client.conn.end_request();
+            match outcome {
+                Some(Ok(answered)) if answered.replies.ends.is_empty() => io.sleep(RETURN_PAUSE).await,
+                Some(outcome) => return outcome,
+                None if sent.withdraw() => return Err(Unanswered::Refused(format!("{CLUSTER_DOWN}{}", lanes.watcher.of(group).trouble()))),
+                None => {
+                    sent.cancel(Cancel::Gone);
+                    return Err(Unanswered::Unknown);
+                }
+            }
+            job = sent.job(io.now());
+        }
+        Err(Unanswered::Refused(RETURNED.to_owned()))
+    }
+
+    /// Waits for a job. If it may block, this also watches the client.
+    async fn attend(&mut self, row: &CommandSpec, group: GroupId, sent: &Sent) -> Outcome {
+        let takes = matches!(row.how, How::Wait(..) | How::WaitIf(_));
+        if !takes && !matches!(row.how, How::Own(Server::Wait | Server::Waitaof | Server::Replication)) {
+            return sent.outcome().await;
+        }
+        let (redis, client, watcher) = (self.redis.clone(), self.client.clone(), self.executor.lanes().watcher.of(group));
+        let (mut is_gone, mut is_recalled) = (false, false);
+        client.unblocked.set(None);
+        self.executor.output.give();
+        while !sent.is_over() && !is_gone {
+            if let Some(piece) = sent.take_piece() {
+                is_gone = super::export::send(&mut self.executor, piece).await.is_err();
+                if is_gone {
+                    client.cut();
+                }
+                continue;
+            }
+            if takes && sent.has_blocked() && !client.is_waiting.replace(true) {
+                self.executor.output.end_answer(false);
+                self.executor.output.give();
+            }
+            if let Some(is_error) = client.unblocked.take() {
+                is_recalled = false;
+                sent.cancel(if is_error { Cancel::Error } else { Cancel::Timeout });
+            } else if takes && watcher.is_ending() && !std::mem::replace(&mut is_recalled, true) {
+                sent.cancel(Cancel::Error);
+            }
+            let told = race(race(sent.changed.wait(), client.woken.wait()), redis.common.io.sleep(ENDING_EVERY));
+            let gone =
+                race(self.blocking.behind.take_in(&redis.common, &client.conn), client.conn.drained.until(|| client.conn.closed.get()));
+            is_gone = matches!(either(told, gone).await, Either::Other(()));
+        }
+        if client.is_waiting.take() {
+            client.asked.set(redis.common.io.now());
+            client.begin_answer();
+        }
+        if is_gone {
+            sent.cancel(Cancel::Gone);
+        }
+        let outcome = sent.outcome().await;
+        outcome
+            .map(|answered| if is_recalled && answered.replies.bytes.starts_with(b"-UNBLOCKED") { Answered::default() } else { answered })
+    }
+}

@@ -1,0 +1,152 @@
+//! Databases behind which a namespace with a conflict policy stands. Their commands become native requests of this node.
+//!
+//! In a cluster such a client needs no leader.
+
+use super::Session;
+use super::output::End;
+use crate::client::Wants;
+use crate::node::NamespaceCall;
+use crate::rights::row_for_rules;
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_conflict::commands::{self, needs_order};
+use ringkv_keyspace::figures::Count;
+use ringkv_wire::call::Item;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Ahead, Args, RequestReader};
+use std::rc::Rc;
+
+/// Commands of a pipeline that are under way together, and the bytes of their requests.
+const AHEAD_MAX: usize = 128;
+const AHEAD_BYTES_MAX: usize = 256 * 1024;
+
+/// A command that only such namespaces have.
+pub(super) fn is_own(args: Args<'_>) -> bool {
+    commands::named(&args[0]).is_some()
+}
+
+impl Session {
+    /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order.
+    pub(super) async fn merge_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
+        if self.blocking.again.is_some() || self.transaction.is_open() || self.client.is_subscribed() {
+            return None;
+        }
+        let redis = self.redis.clone();
+        let mut ahead = Ahead::default();
+        while self.client.about.borrow().is_known
+            && self.client.wants.get() == Wants::All
+            && !redis.pause.is_on()
+            && !redis.monitors.is_on()
+        {
+            let mut asked = Vec::new();
+            ahead.clear();
+            while asked.len() < AHEAD_MAX && reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX) {
+                let args = reader.args_ahead(&ahead, asked.len());
+                let (Some(own), Some(row)) = (args.get(0).and_then(commands::named), row_of(args)) else { break };
+                let is_small = own.is_write && own.takes(args.len()) || row.has_flag(Flag::SmallRead);
+                if !is_small || !self.access.has_rights(row, args) {
+                    break;
+                }
+                asked.push(self.ask_namespace(args));
+            }
+            for (at, request) in asked.iter().enumerate() {
+                self.answer_from(request, reader.args_ahead(&ahead, at)).await;
+            }
+            reader.skip(&ahead, asked.len());
+            redis.figures.add(Count::Commands, asked.len() as u64);
+            match self.executor.output.end_or_give().await {
+                None if !asked.is_empty() => self.client.last.set(self.redis.common.io.now()),
+                end => return end,
+            }
+        }
+        None
+    }
+
+    fn ask_namespace(&self, args: Args<'_>) -> Rc<dyn NamespaceCall> {
+        let namespace = self.redis.common.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
+        self.redis.node().call_namespace(namespace, args)
+    }
+
+    async fn answer_from(&mut self, request: &Rc<dyn NamespaceCall>, args: Args<'_>) {
+        let is_status = ["set", "setex", "psetex", "hmset", "resolve", "type", "flushdb"].iter().any(|name| args.is(0, name));
+        let mut out = self.answer();
+        let mut show = |item: Item<'_>| match item {
+            Item::Null => out.null(),
+            Item::Number(number) => out.int(number),
+            Item::Bytes(text) if is_status => out.status(&String::from_utf8_lossy(text)),
+            Item::Bytes(bytes) => out.bulk(bytes),
+            Item::Array(len) if args.is(0, "smembers") => out.set(len as usize),
+            Item::Array(len) => out.array(len as usize),
+            Item::Map(pairs) => out.map(pairs as usize),
+            Item::Error(text) => out.error(text),
+        };
+        if let Err(text) = request.answer(&mut show).await {
+            out.error(&text);
+        }
+    }
+
+    /// One command, by itself.
+    pub(super) async fn merge_own(&mut self, args: Args<'_>) {
+        if !self.client.about.borrow().is_known {
+            return self.refuse("NOAUTH Authentication required.");
+        }
+        if let Some(row) = row_for_rules(args).filter(|row| !self.access.has_rights(row, args)) {
+            return self.refuse_for_rights(row, args);
+        }
+        if self.transaction.is_open() {
+            return self.refuse(&needs_order(b"multi"));
+        }
+        self.answer_from(&self.ask_namespace(args), args).await;
+    }
+
+    /// True: a namespace has answered the command, or it was refused.
+    pub(super) async fn went_elsewhere(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
+        if self.access.shows_slots {
+            return self.answer_without_database(row, args).await;
+        }
+        let is_away = self.access.has_databases_elsewhere;
+        if self.names_merging_database(row, args) {
+            self.refuse(&needs_order(row.name.as_bytes()));
+        } else if !self.access.is_merging() {
+            let is_about_slots = matches!(row.how, How::Own(Server::Cluster));
+            if !is_away
+                || row.has_flag(Flag::Handshake) && !self.is_tested(row)
+                || is_about_slots
+                || matches!(row.how, How::Own(Server::Shutdown))
+            {
+                return false;
+            }
+            return !self.admit(row).await || self.redirection(row, args).map(|error| self.refuse(&error)).is_some();
+        } else if matches!(row.how, How::Own(Server::Multi)) {
+            // Libraries send the whole transaction before they read this. None of it may run.
+            self.transaction.queue.get_or_insert_default();
+            self.refuse(&needs_order(b"multi"));
+        } else {
+            let is_about_node = row.has_flag(Flag::InConnectionGroup) || row.has_flag(Flag::AboutNode);
+            let is_keyless = matches!(row.how, How::Own(_)) && row.has_flag(Flag::Loading) && !super::moving::needs_database(row);
+            if is_about_node || is_keyless && !is_away || matches!(row.how, How::Own(Server::Exec | Server::Discard)) {
+                return false;
+            }
+            self.blocking.wait_out_pause(&mut self.executor, &self.transaction, row).await;
+            if self.executor.output.end.is_none() {
+                self.merge_own(args).await;
+            }
+        }
+        true
+    }
+
+    /// A transaction, a swap or a copy would reach the strict database that a namespace hides.
+    fn names_merging_database(&self, row: &CommandSpec, args: Args<'_>) -> bool {
+        let is_one = |at: usize| {
+            let number = args.get(at).and_then(parse_i64).and_then(|number| u8::try_from(number).ok());
+            number.is_some_and(|number| self.redis.common.node.redis().is_merging(number))
+        };
+        match (row.how, row.action) {
+            (How::Own(Server::Select), _) => self.transaction.is_open() && is_one(1),
+            (How::Own(Server::Swapdb), _) => is_one(1) || is_one(2),
+            (_, Action::Move) => is_one(2),
+            (_, Action::Copy) => (3..args.len()).any(|at| args.is(at, "db") && is_one(at + 1)),
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Reads that need no job: those of a partition that this core leads, and after READONLY those that a replica can answer.
+
+use super::Session;
+use super::output::GATHERED_BYTES_MAX;
+use crate::client::{About, Wants};
+use crate::coordinator::only_key;
+use crate::jobs::serve::looks_of;
+use crate::nearest;
+use arrayvec::ArrayVec;
+use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
+use ringkv_cluster::groups::{FIRST, GroupId, group_of};
+use ringkv_command::table::{CommandSpec, Flag, How};
+use ringkv_command::words::row_of;
+use ringkv_engine::PREFETCH_MAX;
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::program::{Step, Work};
+use ringkv_keyspace::run::{Attempt, Bundle};
+use ringkv_wire::resp::{Args, RequestReader};
+
+/// The most bytes of requests that are looked at.
+const BYTES_MAX: usize = 16 * 1024;
+
+type Rows = ArrayVec<&'static CommandSpec, PREFETCH_MAX>;
+
+impl Session {
+    /// The group of the next request's first key, if that request only reads.
+    pub(super) fn group_of_read(&mut self, reader: &RequestReader) -> Option<GroupId> {
+        self.round.ahead.clear();
+        let args = reader.look_ahead(&mut self.round.ahead, BYTES_MAX).then(|| reader.args_ahead(&self.round.ahead, 0))?;
+        self.pipeline.last_row = self.pipeline.last_row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
+        let row = self.pipeline.last_row.filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len()))?;
+        let routing = self.redis.lanes.as_ref()?.watcher.routing();
+        let map = routing.as_ref().and_then(|routing| routing.map(self.client.about.borrow().database));
+        let group = match only_key(row, args) {
+            Some(key) => map.map_or(FIRST, |map| group_of(map.owner(key))),
+            None => Some(self.redis.choose(map, [(row, args)].into_iter())).filter(|choice| !choice.is_crossing)?.group,
+        };
+        let is_plain = !self.client.conn.is_listening() && self.client.wants.get() == Wants::All && !self.redis.monitors.is_on();
+        (is_plain && self.may_send_rounds()).then_some(group)
+    }
+
+    /// The rows of the next requests, as long as they are such reads.
+    #[inline]
+    fn rows_ahead(&mut self, reader: &RequestReader, count_max: usize, is_taken: impl Fn(&CommandSpec, Args<'_>) -> bool) -> Rows {
+        let (mut rows, ahead) = (Rows::new(), &mut self.round.ahead);
+        while rows.len() < count_max && (rows.len() < ahead.count() || reader.look_ahead(ahead, BYTES_MAX)) {
+            let args = reader.args_ahead(ahead, rows.len());
+            match rows.last().copied().or(self.pipeline.last_row).filter(|row| row.is_named(args)).or_else(|| row_of(args)) {
+                Some(row) if row.takes(args.len()) && is_taken(row, args) && self.access.has_rights(row, args) => rows.push(row),
+                _ => break,
+            }
+        }
+        rows
+    }
+
+    /// Answers the next reads from the memory of a leader on this core, and returns how many they were.
+    pub(super) fn read_here(&mut self, reader: &mut RequestReader, group: GroupId) -> Option<usize> {
+        let redis = self.redis.clone();
+        let leader = self.redis.leader_of(group).filter(|_| !self.client.tally.is_no_touch.get())?;
+        let database = leader.databases.get(self.client.about.borrow().database).filter(|database| database.turns.admits(false))?;
+        let is_quick = redis.profiler.may_be_quick(self.pipeline.last_row?, reader.args_ahead(&self.round.ahead, 0));
+        // The pipeline of a plain client has keys of all partitions, and a round serves it better.
+        let is_mixed = self.access.slots_node.is_none() && database.is_spread() && self.round.ahead.range(0).end < reader.rest().len();
+        (!is_mixed || self.client.about.borrow().reads_anywhere).then_some(())?;
+        let rows = self.rows_ahead(reader, if is_quick && !is_mixed { PREFETCH_MAX } else { 1 }, |row, args| {
+            matches!(row.how, How::Run(_)) && !row.is_write && !row.has_words && (!is_quick || redis.profiler.may_be_quick(row, args))
+        });
+        let steps = rows.iter().enumerate().map(|(at, row)| match row.how {
+            How::Run(run) => Step { run: Work::Pure(run), args: reader.args_ahead(&self.round.ahead, at) },
+            _ => unreachable!("no other command is taken"),
+        });
+        if rows.is_empty() {
+            return None;
+        } else if rows.len() > 1 {
+            database.prefetch(steps.clone().map(|step| step.args.likely_key()), false);
+        }
+        let (attempt, output, looks) = (Attempt::of_bundle(database, Bundle::Reads, &rows), &mut self.executor.output, looks_of(&leader));
+        // All that this client has seen is durable. EXEC promises that the reads since WATCH were current.
+        attempt.may_be_older.set(self.transaction.watching.is_none() && database.may_show_older());
+        let begun = output.bytes.len();
+        let receipt = database.run(steps, &attempt, &mut output.answer()).ok()?;
+        let beyond = (output.bytes.len() - begun).saturating_sub(CONNECTION_OUT_BYTES_FREE);
+        let reservation = (beyond > 0).then(|| redis.common.admit.answers.try_take(beyond));
+        // A fulfilled receipt includes the leader's lease.
+        if !receipt.is_fulfilled(&leader.common.engine) || matches!(reservation, Some(None)) {
+            output.bytes.truncate(begun);
+            output.bytes.shrink_to(GATHERED_BYTES_MAX);
+            return None;
+        }
+        output.reservations.extend(reservation.flatten());
+        let (hits, misses) = looks_of(&leader);
+        redis.figures.add(Count::Hits, hits - looks.0);
+        redis.figures.add(Count::Misses, misses - looks.1);
+        Some(self.take_reads(reader, &rows[..attempt.ran.get()]))
+    }
+
+    fn take_reads(&mut self, reader: &mut RequestReader, rows: &[&'static CommandSpec]) -> usize {
+        let (profiler, first) = (&self.redis.profiler, reader.args_ahead(&self.round.ahead, 0));
+        match rows {
+            [row] if !profiler.may_be_quick(row, first) => {
+                profiler.took(&self.client, row, first, self.client.meter.since(self.redis.common.io.read_clock()))
+            }
+            _ => profiler.measured_together(&self.client, rows),
+        }
+        reader.skip(&self.round.ahead, rows.len());
+        self.note_ran(rows.len(), rows.last().copied());
+        rows.len()
+    }
+
+    /// After READONLY: answers the next read from the memory of a replica on this core.
+    pub(super) fn read_own_replica(&mut self, reader: &mut RequestReader, group: GroupId) -> Option<usize> {
+        let (follower, row) = (self.redis.lanes.as_ref()?.followers.borrow().get(&group)?.upgrade()?, self.pipeline.last_row?);
+        let (args, number) = (reader.args_ahead(&self.round.ahead, 0), self.client.about.borrow().database);
+        let may_read =
+            matches!(row.how, How::Run(_)) && !row.has_words && self.transaction.watching.is_none() && self.access.has_rights(row, args);
+        let has_room = self.redis.common.admit.answers.held() < self.redis.common.admit.answers.max();
+        (may_read && has_room && follower.read_at_once(number, (row, args), &mut self.executor.output.answer()))
+            .then(|| self.take_reads(reader, &[row]))
+    }
+
+    /// After READONLY: lets a replica answer the next reads, and returns how many they were.
+    pub(super) async fn read_nearest(&mut self, reader: &mut RequestReader, group: GroupId) -> Option<usize> {
+        let About { database, is_resp3, user, .. } = *self.client.about.borrow();
+        // EXEC promises that the reads since WATCH were current.
+        self.transaction.watching.is_none().then_some(())?;
+        let (redis, lanes) = (self.redis.clone(), self.executor.lanes());
+        let routing = lanes.watcher.routing();
+        let rows = self.rows_ahead(reader, PREFETCH_MAX, |row, args| {
+            let choice = || {
+                redis.choose(routing.as_ref().and_then(|routing| routing.map(database)), row_of(args).map(|row| (row, args)).into_iter())
+            };
+            nearest::may_read(row, args, redis.common.users.is_unbounded(user)) && choice().group == group
+        });
+        let requests = Vec::from_iter((0..rows.len()).map(|at| reader.args_ahead(&self.round.ahead, at)));
+        redis.profiler.settle(&self.client.meter);
+        let replies = nearest::read(&self.redis, &lanes.watcher, (group, database), is_resp3, &requests).await;
+        self.client.meter.begin(redis.common.io.now());
+        let count = replies.into_iter().map_while(|reply| Some(self.executor.add_replies(&reply?))).count();
+        (count > 0).then(|| self.take_reads(reader, &rows[..count]))
+    }
+}

@@ -1,0 +1,251 @@
+//! Runs a round of requests (`plan`) as jobs, one for each partition. They go by call, by mail or over a lane, all at the same time.
+//!
+//! Each partition runs its commands in their order, and the replies keep the order of the requests.
+
+use super::Session;
+use super::executor::{SessionError, Steps};
+use super::output::End;
+use super::plan::{APART, BYTES_MAX, REDIRECTED, Round};
+use super::routing::Route;
+use crate::client::Wants;
+use crate::jobs::{Job, Unanswered};
+use crate::monitor::Giver;
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::time::Mono;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_io::signal::either;
+use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::forwarded::Replies;
+use ringkv_keyspace::places::Part;
+use ringkv_keyspace::program::{Program, Step, Work};
+use ringkv_keyspace::unattended::Forwarded;
+use ringkv_spread::PartitionId;
+use ringkv_wire::resp::{Args, RequestReader};
+use std::rc::Rc;
+
+/// During a round of more commands, the session receives the next ones.
+const LONG_ROUND: usize = 32;
+
+/// What one partition has answered.
+struct Share {
+    partition: PartitionId,
+    replies: Result<Replies, Unanswered>,
+    /// The first reply that the client has not got.
+    next: usize,
+    /// There was no memory for so many bytes of replies, so they were dropped.
+    dropped: usize,
+}
+
+fn step_of<'a>(row: &CommandSpec, args: Args<'a>) -> Step<'a> {
+    let How::Run(run) = row.how else { unreachable!("no other command is planned") };
+    Step { run: Work::Pure(run), args }
+}
+
+impl Session {
+    /// Runs the planned requests, and returns how many they were.
+    pub(super) async fn scatter(&mut self, reader: &mut RequestReader) -> usize {
+        let (mut round, redis) = (std::mem::take(&mut self.round), self.redis.clone());
+        for (at, (row, _)) in round.planned.iter().enumerate().take_while(|_| redis.monitors.is_on()) {
+            redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, reader.args_ahead(&round.ahead, at));
+        }
+        self.deliver_published().await;
+        self.client.conn.begin_request();
+        self.client.begin_answer();
+        if round.is_crossing {
+            Box::pin(self.read_together(&round, reader)).await
+        } else {
+            self.run_in_parts(&round, reader).await
+        }
+        self.executor.output.end_answer(false);
+        self.client.conn.end_request();
+        let count = round.planned.len();
+        reader.skip(&round.ahead, count);
+        if !self.blocking.behind.bytes.is_empty() {
+            // A reader frees what it has consumed only when it runs dry.
+            let rest = std::mem::replace(reader, RequestReader::new(REDIS_REQUEST_BYTES_MAX));
+            reader.feed(rest.rest());
+            self.take_input_behind(reader);
+        }
+        self.note_ran(count, round.planned.last().map(|(row, _)| *row));
+        round.redirections.clear();
+        self.round = round;
+        count
+    }
+
+    #[inline]
+    pub(super) fn note_ran(&mut self, count: usize, last: Option<&'static CommandSpec>) {
+        self.redis.figures.add(Count::Commands, count as u64);
+        self.pipeline.last_row = last;
+        self.client.last_command.set(last);
+        self.client.last.set(self.redis.common.io.now());
+    }
+
+    async fn read_together(&mut self, round: &Round, reader: &RequestReader) {
+        let rows: Vec<_> = round.planned.iter().map(|(row, _)| *row).collect();
+        let steps: Vec<_> = rows.iter().enumerate().map(|(at, row)| step_of(row, reader.args_ahead(&round.ahead, at))).collect();
+        self.redis.profiler.settle(&self.client.meter);
+        if self.executor.run(&steps, None).await.is_ok() {
+            self.client.meter.before_ns.take();
+            self.client.meter.begin(self.redis.common.io.now());
+            return self.redis.profiler.measured_together(&self.client, &rows);
+        }
+        for (row, step) in rows.into_iter().zip(steps) {
+            Box::pin(self.run_left_over(row, step.args)).await;
+        }
+    }
+
+    async fn run_in_parts(&mut self, round: &Round, reader: &RequestReader) {
+        let jobs = self.jobs_of(round, reader, 0..round.planned.len());
+        let behind = reader.rest().len() - round.ahead.range(round.planned.len() - 1).end;
+        let is_long = (round.planned.len() > LONG_ROUND || behind > 0) && behind < BYTES_MAX / 4;
+        let mut shares = self.run_jobs(jobs, is_long).await;
+        let (mut redirections, mut is_in_multi) = (round.redirections.iter(), false);
+        for (at, (row, partition)) in round.planned.iter().enumerate() {
+            let args = reader.args_ahead(&round.ahead, at);
+            let mut share = shares.iter_mut().find(|share| share.partition == *partition);
+            if let Some(share) = share.as_mut().filter(|share| share.replies.as_ref().is_ok_and(|replies| replies.ends.len() == share.next))
+            {
+                if !self.access.has_databases_elsewhere {
+                    Box::pin(self.run_left_over(row, args)).await;
+                    continue;
+                }
+                **share = Box::pin(self.run_rest(round, reader, at, share.dropped)).await;
+            }
+            let (begun, mut ns) = (self.executor.output.bytes.len(), None);
+            let was_in_multi = is_in_multi;
+            is_in_multi = matches!(row.how, How::Own(Server::Multi)) || is_in_multi && !matches!(row.how, How::Own(Server::Exec));
+            if is_in_multi {
+                self.answer().status(if was_in_multi { "QUEUED" } else { "OK" });
+            }
+            match share {
+                None => self.answer().error(redirections.next().expect("a command without a job is redirected")),
+                Some(Share { replies: Ok(replies), next, .. }) => {
+                    self.executor.add_replies(replies.get(*next).expect("the rest was sent again"));
+                    self.executor.output.depend_on(replies.receipt);
+                    ns = replies.times.binary_search_by_key(next, |(position, _)| *position).ok().map(|found| replies.times[found].1);
+                    *next += 1;
+                }
+                Some(Share { replies: Err(Unanswered::Unknown), .. }) => return self.executor.output.end = Some(End::Done),
+                Some(_) if is_in_multi => {}
+                Some(Share { replies: Err(why), .. }) => self.executor.say_unanswered(why),
+            }
+            self.count_reply(row, args, begun, ns);
+        }
+    }
+
+    #[inline]
+    fn count_reply(&mut self, row: &'static CommandSpec, args: Args<'_>, begun: usize, ns: Option<u64>) {
+        let (redis, bytes) = (&self.redis, &mut self.executor.output.bytes);
+        if bytes.get(begun) == Some(&b'-') {
+            redis.figures.answered(&bytes[begun..]);
+            redis.profiler.times.failed(row);
+        }
+        match ns {
+            Some(ns) => redis.profiler.took(&self.client, row, args, ns),
+            None => redis.profiler.measured_together(&self.client, &[row]),
+        }
+        if self.client.wants.get() != Wants::All {
+            bytes.truncate(begun);
+        }
+    }
+
+    /// The jobs for some requests of a round.
+    fn jobs_of(&mut self, round: &Round, reader: &RequestReader, requests: impl Iterator<Item = usize>) -> Vec<(Part, Forwarded)> {
+        let (mut jobs, volume, user) = (Vec::<(Part, Forwarded)>::new(), self.executor.database.volume, self.access.user());
+        for at in requests.filter(|at| round.planned[*at].1 != REDIRECTED) {
+            let ((row, partition), args) = (round.planned[at], reader.args_ahead(&round.ahead, at));
+            let index = jobs.iter().position(|(known, _)| known.partition == partition).unwrap_or_else(|| {
+                let count = round.planned[at..].iter().filter(|(_, other)| *other == partition).count();
+                let program = Program::with_capacity(count, count * args.len(), (count * args.span_bytes()).min(BYTES_MAX));
+                jobs.push((Part { partition, volume }, Forwarded { program, rows: Vec::with_capacity(count), ..self.executor.job() }));
+                jobs.len() - 1
+            });
+            jobs[index].1.push(row, args, user);
+            if !self.access.has_databases_elsewhere {
+                self.executor.note_use(Some(self.redis.databases.core_of_partition(partition)), &args[1]);
+            }
+        }
+        jobs
+    }
+
+    /// Sends all jobs, and waits for them. With `receives`, more input arrives meanwhile.
+    async fn run_jobs(&mut self, jobs: Vec<(Part, Forwarded)>, receives: bool) -> Vec<Share> {
+        let (redis, mut shares, mut ns) = (self.redis.clone(), Vec::with_capacity(jobs.len()), 0);
+        redis.profiler.settle(&self.client.meter);
+        if let Some(lanes) = &redis.lanes {
+            let caller = self.executor.caller();
+            let send = |(part, commands): (Part, Forwarded)| {
+                let job = Job { commands, caller };
+                (part.partition, job.only_reads(), lanes.send(part.partition & !APART, Rc::new(job)))
+            };
+            for (partition, only_reads, sent) in jobs.into_iter().map(send).collect::<Vec<_>>() {
+                if receives {
+                    let receiving = self.client.conn.take_in(&mut self.blocking.behind.bytes, BYTES_MAX);
+                    Box::pin(either(sent.changed.until(|| sent.is_over()), receiving)).await;
+                }
+                let outcome = sent.outcome().await.inspect(|answered| ns += answered.shared_ns);
+                let replies = outcome.map(|answered| self.executor.take_answered(answered));
+                shares.push(self.new_share(partition, replies, only_reads));
+            }
+        } else {
+            shares.extend(jobs.iter().map(|(part, _)| self.new_share(part.partition, Ok(Replies::default()), false)));
+            // If the log has failed, each command finds that out by itself.
+            let is_settled = self.executor.settle_here().await.is_ok();
+            for (part, replies) in if is_settled { Box::pin(redis.crossing.forward(jobs)).await } else { Vec::new() } {
+                shares.iter_mut().find(|share| share.partition == part.partition).expect("it was asked").replies =
+                    Ok(replies.unwrap_or_default());
+            }
+        }
+        self.client.meter.begin(Mono(redis.common.io.read_clock().0.saturating_sub(ns)));
+        shares
+    }
+
+    /// Reads for whose replies there is no memory run again later.
+    fn new_share(&self, partition: PartitionId, replies: Result<Replies, Unanswered>, may_repeat: bool) -> Share {
+        let beyond = replies.as_ref().map_or(0, |replies| replies.bytes.len().saturating_sub(CONNECTION_OUT_BYTES_FREE));
+        let dropped = if may_repeat && beyond > 0 && self.redis.common.admit.answers.try_take(beyond).is_none() { beyond } else { 0 };
+        Share { partition, replies: if dropped > 0 { Ok(Replies::default()) } else { replies }, next: 0, dropped }
+    }
+
+    /// Sends the requests from `at` on again that their partition has left, once the client has room for more replies.
+    async fn run_rest(&mut self, round: &Round, reader: &RequestReader, at: usize, wanted: usize) -> Share {
+        let partition = round.planned[at].1;
+        self.executor.output.give();
+        self.client.room().await;
+        if self.executor.output.end == Some(End::Done) || self.client.conn.closed.get() {
+            return self.new_share(partition, Err(Unanswered::Unknown), false);
+        }
+        let room = if wanted > 0 { self.redis.common.admit.answers.take(wanted).await } else { None };
+        let (_, commands) = self.jobs_of(round, reader, (at..round.planned.len()).filter(|at| round.planned[*at].1 == partition)).remove(0);
+        self.redis.profiler.settle(&self.client.meter);
+        let outcome = self.outcome_of(Rc::new(Job { commands, caller: self.executor.caller() }), Some(partition & !APART)).await;
+        self.client.meter.begin(self.redis.common.io.now());
+        let replies = outcome.map(|answered| self.executor.take_answered(answered));
+        drop(room);
+        self.new_share(partition, replies, false)
+    }
+
+    /// Runs a command that its partition has left: its key has moved, the database was swapped, or the replies before it were large.
+    async fn run_left_over(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+        let steps = [step_of(row, args)];
+        let (executor, number) = (&mut self.executor, self.client.about.borrow().database);
+        if executor.output.end_or_give().await.is_some() {
+            return;
+        }
+        if row.may_add
+            && let Err(text) = executor.find_room_in(number).await
+        {
+            return executor.output.answer().error(&text);
+        }
+        let mut done = executor.run(&steps, row.is_write.then_some(args.bytes())).await.map(drop);
+        if matches!(done, Err(SessionError::Swapped)) {
+            // The connection cannot follow its database now: later commands of the round have run.
+            done = executor.run_elsewhere(Route::Crossing, &|| false, Steps::Few(&steps), row.is_write).await.map(drop);
+        }
+        if let Some(text) = done.err().and_then(|error| error.text()) {
+            executor.output.answer().error(&text);
+        }
+        self.client.meter.begin(self.redis.common.io.now());
+        self.redis.profiler.measured_together(&self.client, &[row]);
+    }
+}

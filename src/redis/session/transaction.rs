@@ -1,0 +1,228 @@
+//! The state of MULTI and WATCH: the commands that a client has queued, and the keys that it watches. `exec` runs them.
+
+use super::executor::{Carried, CommandRunner};
+use super::messages::yield_within;
+use crate::Redis;
+use crate::client::Client;
+use crate::jobs::lanes::Watching;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
+use ringkv_command::expiry::pexpiretime;
+use ringkv_command::server::publish;
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_keyspace::crossing::commands::{number_of, target_of};
+use ringkv_keyspace::crossing::flags::Watch;
+use ringkv_keyspace::program::{Program, Step, Work};
+use ringkv_keyspace::watchers::Touched;
+use ringkv_runtime::flow::admit::Admit;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_wire::resp::{Args, OwnedArgs};
+
+/// A transaction reserves memory in steps of this size. The first step is free.
+const RESERVED_AT_ONCE: usize = 256 * 1024;
+
+/// A key whose change makes the next EXEC fail.
+pub(crate) struct Watched {
+    pub touched: Touched,
+    /// When the key expires, which counts as a change. 0 means never.
+    pub deadline_ms: WallMs,
+    pub volume: u8,
+    pub key: Vec<u8>,
+    /// Keeps the flag at the key's host, if the database is spread.
+    _watch: Option<Watch>,
+}
+
+/// The part of a session that holds its transaction. The methods also keep the figures that CLIENT LIST shows up to date.
+#[derive(Default)]
+pub(super) struct Transaction {
+    /// Set from MULTI until EXEC or DISCARD.
+    pub queue: Option<Queue>,
+    pub watched: Vec<Watched>,
+    /// Set instead if a leader has the watched keys.
+    pub watching: Option<Watching>,
+}
+
+impl Transaction {
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// MULTI.
+    pub(super) fn begin(&mut self, client: &Client) {
+        self.queue = Some(Queue::default());
+        client.queued.set(Some(0));
+    }
+
+    /// Makes EXEC fail, if a transaction is open.
+    pub(super) fn void(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.queued.is_void = true;
+        }
+    }
+
+    /// Adds a command to the open transaction.
+    ///
+    /// # Errors
+    /// The command is not allowed in a transaction, or there is no memory for it.
+    pub(super) fn enqueue(
+        &mut self,
+        redis: &Redis,
+        client: &Client,
+        row: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<(), &'static str> {
+        if row.has_flag(Flag::NoMulti) {
+            return Err("ERR Command not allowed inside a transaction");
+        }
+        if let Some(why) = cannot_join(row) {
+            return Err(why);
+        }
+        let queue = self.queue.as_mut().expect("the caller has seen that a transaction is open");
+        if !queue.is_covered(&redis.common.admit) {
+            return Err("ERR the transaction is too large: others have queued commands, too, or it takes half of the node's memory");
+        }
+        queue.queued.checked.get_or_insert(redis.common.users.generation());
+        let is_spread = || redis.databases.get(client.about.borrow().database).is_some_and(|database| database.is_spread());
+        queue.queued.add(row, args, client.about.borrow().user, is_spread);
+        client.queued.set(Some(queue.len()));
+        client.tally.queue_bytes.set(queue.bytes());
+        Ok(())
+    }
+
+    /// Drops the queued commands and the watched keys.
+    pub(super) fn forget(&mut self, client: &Client) {
+        self.queue = None;
+        self.unwatch(client);
+        client.tally.queue_bytes.set(0);
+        client.queued.set(None);
+    }
+
+    pub(super) async fn watch(&mut self, executor: &mut CommandRunner, args: Args<'_>) -> Carried {
+        for key in args.from(1).iter() {
+            let watch = executor.database.is_spread().then(|| executor.redis.crossing.new_watch());
+            let touched = watch.as_ref().map_or_else(|| executor.database.watchers.watch(Space::Keys, key), |watch| watch.touched.clone());
+            let asked: OwnedArgs = [b"watch", key].into_iter().collect();
+            let steps = [Step { run: Work::Pure(pexpiretime), args: asked.args() }];
+            let at = match &watch {
+                Some(watch) => Box::pin(executor.run_watching(watch, &steps, false)).await?,
+                None => executor.run(&steps, None).await?,
+            };
+            let said = executor.output.bytes.split_off(at);
+            let deadline_ms =
+                std::str::from_utf8(said.get(1..).unwrap_or_default()).ok().and_then(|text| text.trim_end().parse().ok()).unwrap_or(0);
+            if said == b":-2\r\n" {
+                executor.database.watchers.note_absent(&touched);
+            }
+            executor.client.tally.watched.borrow_mut().push(touched.clone());
+            self.watched.push(Watched { touched, deadline_ms, volume: executor.database.volume, key: key.to_vec(), _watch: watch });
+            yield_within(&executor.redis, args).await;
+        }
+        executor.output.answer().ok();
+        Ok(())
+    }
+
+    pub(super) fn unwatch(&mut self, client: &Client) {
+        self.watched.clear();
+        self.watching = None;
+        client.tally.watched.borrow_mut().clear();
+        client.about.borrow_mut().has_lost_watch = false;
+    }
+}
+
+/// Why this command is not allowed in a transaction: it could not be atomic with the other commands.
+fn cannot_join(row: &CommandSpec) -> Option<&'static str> {
+    match row.how {
+        How::Own(Server::Migrate) => Some("ERR MIGRATE is not supported inside a transaction"),
+        How::Own(Server::Swapdb) => Some("ERR SWAPDB is not supported inside a transaction"),
+        _ => None,
+    }
+}
+
+/// The commands that a transaction has queued so far.
+#[derive(Default)]
+pub(super) struct Queued {
+    pub program: Program,
+    /// Some command may write.
+    pub is_write: bool,
+    /// Some command may add data.
+    pub may_add: bool,
+    /// Some command may write or publish, so CLIENT PAUSE WRITE holds EXEC back.
+    pub may_write: bool,
+    /// A command could not be queued: none will run.
+    pub is_void: bool,
+    /// The indexes of the commands that the session runs itself (`How::Own`).
+    pub own: Vec<usize>,
+    /// The databases that it selects, or copies to.
+    pub databases: Vec<u8>,
+    /// The generation of the user table when the first command was allowed. EXEC checks the rights again if it has changed.
+    pub checked: Option<u64>,
+}
+
+/// The queued commands, with their part of the core's memory budget for transactions.
+#[derive(Default)]
+pub(super) struct Queue {
+    pub queued: Queued,
+    reservations: Vec<Reservation>,
+    /// The memory that the reservations cover.
+    reserved: usize,
+}
+
+impl Queue {
+    /// Rebuilds the queue after a move to this core. If there is no memory for it here, EXEC will fail.
+    pub(crate) fn of(queued: Queued, admit: &Admit) -> Queue {
+        let mut queue = Queue { queued, ..Queue::default() };
+        if !queue.is_covered(admit) {
+            queue.queued = Queued { is_void: true, ..Queued::default() };
+        }
+        queue
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queued.program.len()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.queued.program.bytes()
+    }
+
+    /// Reserves memory for what is queued. Returns false if the budget is used up.
+    fn is_covered(&mut self, admit: &Admit) -> bool {
+        while self.bytes() > self.reserved {
+            if self.reserved > 0 {
+                let Some(reservation) = admit.queued.try_take(RESERVED_AT_ONCE) else { return false };
+                self.reservations.push(reservation);
+            }
+            self.reserved += RESERVED_AT_ONCE;
+        }
+        true
+    }
+}
+
+impl Queued {
+    fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId, is_spread: impl Fn() -> bool) {
+        self.is_write |= row.is_write || matches!(row.how, How::Eval);
+        self.may_add |= row.may_add && !matches!(row.how, How::Eval);
+        self.may_write |= row.is_write || row.has_flag(Flag::MayWrite);
+        let work = match row.how {
+            How::Eval => Work::Script(user),
+            // The non-blocking form has no timeout in front of its keys.
+            How::Wait(run, place) if place > 0 => {
+                return self.program.push(Work::Pure(run), args.iter().enumerate().filter(|(at, _)| *at != place).map(|(_, word)| word));
+            }
+            How::Between(_) if target_of(args) != Ok(None) => self.add_own(row, target_of(args).ok().flatten()),
+            How::Run(run) | How::WaitIf(run) | How::Between(run) | How::Wait(run, _) => Work::Pure(run),
+            // So the transaction can run in the partition of its keys.
+            How::Own(Server::Publish) if is_spread() => Work::Pure(publish),
+            How::Own(Server::Select) => self.add_own(row, number_of(&args[1]).ok()),
+            How::Own(_) => self.add_own(row, None),
+        };
+        self.program.push(work, args.iter());
+    }
+
+    fn add_own(&mut self, row: &'static CommandSpec, database: Option<u8>) -> Work {
+        self.own.push(self.program.len());
+        self.databases.extend(database.filter(|number| !self.databases.contains(number)));
+        Work::Own(row)
+    }
+}

@@ -1,0 +1,67 @@
+//! Commands about a whole database or all of them: KEYS, SCAN, DBSIZE, RANDOMKEY and INFO.
+
+use super::executor::{Carried, CommandRunner, SessionError};
+use crate::server::info::{ask_info, in_cluster_mode};
+use ringkv_base::limits::SCAN_ENTRIES_MAX;
+use ringkv_command::db::{CommandError, NOT_INTEGER};
+use ringkv_command::scan::ScanOptions;
+use ringkv_command::table::Server;
+use ringkv_keyspace::places::PLACES;
+use ringkv_peers::masters::SlotShare;
+use ringkv_runtime::replies::remaining;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::Args;
+
+/// With a `share`, KEYS, SCAN and DBSIZE cover only that.
+pub(super) async fn whole(executor: &mut CommandRunner, what: Server, args: Args<'_>, share: Option<&SlotShare>) -> Carried {
+    let (redis, database) = (executor.redis.clone(), executor.database.clone());
+    match what {
+        Server::Keys => database.keys(&args[1], share, &mut executor.output.answer()).await?,
+        Server::Scan => match ScanOptions::parse(args, 1) {
+            Ok(options) => database.scan_keys(&options, share, &mut executor.output.answer()).await?,
+            Err(CommandError::Reply(text)) => executor.output.answer().error(&text),
+            Err(CommandError::Retry) => {}
+        },
+        Server::NativeScan => native_scan(executor, args).await?,
+        Server::Dbsize => match database.size(share).await {
+            Some(size) => executor.output.answer().int(size.keys as i64),
+            None => executor.output.answer().error("MISCONF the keys cannot be counted, because reads of the disk fail or hang"),
+        },
+        Server::Randomkey => {
+            let key = database.random_key().await?;
+            executor.output.answer().bulk_or_null(key.as_deref());
+        }
+        _ => {
+            let text = ask_info(&redis, args.from(1)).await;
+            let is_cluster = executor.client.about.borrow().port.is_for_cluster_clients();
+            executor.output.answer().text(&if is_cluster { in_cluster_mode(&text) } else { text });
+        }
+    }
+    executor.wait_for_all();
+    if matches!(what, Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey) && executor.is_swapped() {
+        // It may have read what others have written since then.
+        executor.output.bytes.clear();
+        return Err(SessionError::Swapped);
+    }
+    Ok(())
+}
+
+/// `NATIVE-SCAN from end limit` lists the keys at some places. The reply has the next place or 0, and then for each key its name, its
+/// clock, its milliseconds to live, and 1 if it is a string.
+async fn native_scan(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
+    let number = |at: usize| parse_i64(&args[at]).and_then(|number| u64::try_from(number).ok()).filter(|number| *number <= PLACES);
+    let Some(((from, end), limit)) = number(1).zip(number(2)).zip(number(3)).filter(|((from, end), limit)| from < end && *limit > 0) else {
+        executor.output.answer().error(NOT_INTEGER);
+        return Ok(());
+    };
+    let (heads, next) = executor.database.clone().keys_within(from..end, SCAN_ENTRIES_MAX.min(limit as usize)).await?;
+    let (now_ms, mut answer) = (executor.redis.common.io.wall_ms(), executor.output.answer());
+    answer.array(1 + 4 * heads.len());
+    answer.int(next.unwrap_or(0) as i64);
+    for head in heads {
+        answer.bulk(&head.key);
+        let left_ms = remaining(head.deadline_ms, now_ms).unwrap_or(0);
+        [head.version.first_hlc(), left_ms, head.collection.is_none().into()].into_iter().for_each(|number| answer.int(number as i64));
+    }
+    Ok(())
+}
