@@ -150,10 +150,10 @@ impl Databases {
             .collect()
     }
 
-    /// Routes by this map from now on, unless a newer one is known.
+    /// Routes by the news in this map from now on.
     pub(crate) fn learn_map(&self, volume: u8, map: &KeyMap) {
-        if map.epoch > self.map(volume).epoch {
-            self.maps[usize::from(volume)].replace(Rc::new(map.clone()));
+        if self.map(volume).lags_behind(map) {
+            self.maps[usize::from(volume)].replace(Rc::new(self.map(volume).merged(map)));
         }
     }
 

@@ -12,6 +12,7 @@
 
 #[cfg(test)]
 mod checker;
+mod layout;
 pub mod line;
 pub mod locks;
 pub mod map;

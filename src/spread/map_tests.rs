@@ -1,6 +1,9 @@
 //! Rules, moves, and the frozen forms of placement and of the stored map.
 
 use super::*;
+use crate::layout::bucket_of;
+use ringkv_base::limits::VNODES_MAX;
+use ringkv_base::record::slot_of;
 
 fn rule(kind: Kind, prefix: &str) -> Rule {
     Rule { kind, prefix: prefix.into() }
@@ -95,6 +98,38 @@ fn a_move_ends_or_is_undone() {
     assert_eq!((done.epoch, done.plan, done.is_moving(), done.target()), (3, 2, false, &spread));
     assert_eq!(quarter.turned().advanced(0), KeyMap { epoch: 4, plan: 2, ..KeyMap::plain(0) });
     assert!(!done.begin(spread).is_moving());
+}
+
+/// A move from `from` partitions to `to`, just begun.
+fn divided(from: u16, to: u16) -> KeyMap {
+    KeyMap::plain(0).begin(layout(from, &[(Kind::Spread, "")])).advanced(PLACES).begin(layout(to, &[(Kind::Spread, "")])).divided()
+}
+
+#[test]
+fn only_partitions_that_lose_keys_move_and_only_those_that_get_them_take_part() {
+    let ways = |map: KeyMap| Vec::from_iter(map.open_sources().map(|(source, _)| (source, map.targets_of(source))));
+    assert_eq!(ways(divided(3, 4)), [(0, vec![3]), (1, vec![3]), (2, vec![3])]);
+    assert_eq!(ways(divided(4, 3)), [(3, vec![0, 1, 2])]);
+    assert_eq!(ways(divided(3, 3).begin(Layout::plain(0)).divided()), [(1, vec![0]), (2, vec![0])]);
+}
+
+#[test]
+fn the_steps_of_sources_merge_in_any_order_and_can_be_undone() {
+    let begun = divided(2, 3);
+    let (one, other) = (begun.stepped(0, PLACES), begun.stepped(1, PLACES / 2));
+    let both = one.merged(&other);
+    assert_eq!((&both, both.progress_percent(), one.changed_in(&both)), (&other.merged(&one).merged(&begun), 75.0, 0..PLACES / 2));
+    assert!(one.lags_behind(&other) && other.lags_behind(&one) && !both.lags_behind(&one));
+    let back = both.turned().advanced(PLACES / 4 * 3).turned();
+    assert_eq!((&back.cursors[..], &back.merged(&both)), (&[(0, PLACES / 4 * 3), (1, PLACES / 2)][..], &back));
+    for map in [&both, &both.turned(), &back] {
+        let mut bytes = Vec::new();
+        map.encode(&mut bytes);
+        assert!(bytes.ends_with(b"\x01\0\0\0\0\0\0\0\x02\0"), "the stored form of the last source");
+        assert_eq!(KeyMap::decode(&bytes).as_ref(), Ok(map));
+        assert!(KeyMap::decode(&[&bytes[..], &[0; 10]].concat()).is_err());
+    }
+    assert_eq!(both.merged(&both.stepped(1, PLACES)).advanced(PLACES).old, begun.new);
 }
 
 const FROZEN: &[u8] = b"\x01\x03\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x34\x12\0\0\0\0\0\0\x01\

@@ -169,8 +169,8 @@ impl Crossing {
         let (mut batch, version) = (engine.batch(is_urgent), engine.stamp(self.common.io.wall_ms()));
         for (share, writes) in shares {
             self.databases.part(share.part).put_share(&mut batch, writes, version);
-            if share.map.is_some() {
-                self.put_map(&mut batch, share, version);
+            if let Some(map) = &share.map {
+                self.put_map(&mut batch, share.part, map, version);
             }
         }
         add(&mut batch, version);
@@ -187,9 +187,10 @@ impl Crossing {
             let database = self.databases.part(share.part);
             database.stored_share(writes, version, seq);
             let Some(map) = &share.map else { continue };
-            let places = changed_places(&database.map(), map);
-            database.set_map(Rc::new(map.clone()));
-            self.databases.learn_map(database.volume, map);
+            let map = Rc::new(database.map().merged(map));
+            let places = changed_places(&database.map(), &map);
+            self.databases.learn_map(database.volume, &map);
+            database.set_map(map);
             database.watchers.touch_places(&places);
             if let Some(observer) = &observer {
                 observer.moved(database, &places);
@@ -210,10 +211,5 @@ impl Crossing {
 /// The places whose keys may have another owner in the next map. All count when a move begins, because sessions then route otherwise.
 fn changed_places(had: &KeyMap, next: &KeyMap) -> Range<u64> {
     // Watches and cached keys are listed by hash, so their places in another order are not known.
-    match (had.is_moving() && had.order == Order::Hash, next.is_moving()) {
-        (false, _) => 0..PLACES,
-        (true, true) => had.cursor.min(next.cursor)..had.cursor.max(next.cursor),
-        (true, false) if had.is_undoing => 0..had.cursor,
-        (true, false) => had.cursor..PLACES,
-    }
+    if had.is_moving() && had.order == Order::Hash { had.changed_in(next) } else { 0..PLACES }
 }

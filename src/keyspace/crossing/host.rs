@@ -218,6 +218,12 @@ impl Crossing {
                     return observer.answer_group(question).await.map(Reply::Told);
                 }
                 Request::Maps => return Ok(Reply::Maps(self.databases.all().map(|part| (part.volume, (*part.map()).clone())).collect())),
+                Request::Move => {
+                    let trouble = self.move_own_keys(part).await.err().map(|stop| stop.text());
+                    let map = (*self.databases.map(part.volume)).clone();
+                    self.decided(from, Receipt::of_all(&self.common.engine)).await?;
+                    return Ok(Reply::Moved(map, trouble));
+                }
                 Request::Retire => return self.retire().await,
                 Request::Hold => self.hold_lines().await?,
                 Request::LetGo => self.let_lines_go(),

@@ -116,6 +116,8 @@ pub enum Request {
         wanted: u64,
         taken: u64,
     },
+    /// For a source of a divided move: take some steps.
+    Move,
     /// For the client side of another group: see `Observer::answer_group`.
     Ask(Vec<u8>),
     /// The others are for a whole core. Return the maps of its parts.
@@ -193,6 +195,8 @@ pub enum Reply {
     Bytes(u64),
     Evicted(Evicted),
     Told(Vec<u8>),
+    /// The source's map, and why its last step has failed.
+    Moved(KeyMap, Option<String>),
     Maps(Vec<(u8, KeyMap)>),
 }
 

@@ -1,11 +1,15 @@
-//! Changes the map of a database, and moves its keys while clients work. Only core 0 does this, or the first group of a cluster.
+//! Changes the map of a database, and moves its keys while clients work. Core 0 leads that, or the first group of a cluster.
 //!
-//! Each step is a crossing command. It locks the next places in all parts, removes the keys that leave, stores them at their new owners,
-//! and gives every part the map with the new cursor. So a crash leaves each key in exactly one part.
+//! Each step is a crossing command. It locks the next places, removes the keys that leave, stores them at their new owners, and gives the
+//! parts the new cursor. So a crash leaves each key in exactly one part.
+//!
+//! In a divided move (`KeyMap`), each source takes its own steps, and locks only itself and its targets. The leader of the move asks the
+//! sources to go on, and collects their cursors. It takes the steps itself, for all parts, if all keys come from it, while a move is undone,
+//! and while a node runs release 0.1.3.
 
 use super::Crossing;
 use super::draft::Draft;
-use super::messages::Wishes;
+use super::messages::{Reply, Request, Wishes};
 use super::share::{Share, share_of};
 use super::transaction::{Stop, Transaction};
 use crate::places::{PLACES, Part, is_strict, order_of};
@@ -15,9 +19,10 @@ use ringkv_command::db::CommandError;
 use ringkv_command::keys::{Taken, put_copy, take};
 use ringkv_command::roots_of;
 use ringkv_engine::store_scan::Head;
-use ringkv_io::Class;
+use ringkv_io::{Boxed, Class};
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_spread::PartitionId;
 use ringkv_spread::locks::{Claim, Mode};
 use ringkv_spread::map::{KeyMap, Kind, Layout, Rule};
 use std::cell::{Cell, RefCell};
@@ -32,6 +37,11 @@ const MEMORY_OF_KEY: usize = 128 * 1024;
 const STEP_PART: usize = 16;
 /// A collection with a tree of this height moves in a step of its own, so that no other key is locked for long.
 const LARGE_HEIGHT: u8 = 3;
+/// So many sources move at a time, each for this long. Then they report.
+const SOURCES_MAX: usize = 32;
+const SHIFT: Duration = Duration::from_millis(250);
+/// The pause after a shift without news: the sources may not have the map yet.
+const IDLE_PAUSE: Duration = Duration::from_millis(5);
 const FAILED_PAUSE: Duration = Duration::from_secs(1);
 const IS_MOVING: &str = "BUSY the keys of this database are moving. Wait for the end of the move, or undo it";
 
@@ -49,13 +59,35 @@ struct Move {
     is_running: Cell<bool>,
     /// Why the last step has failed.
     trouble: RefCell<Option<String>>,
+    stride: Cell<Stride>,
+}
+
+/// A partition of this core that moves its own keys.
+struct Source {
+    partition: PartitionId,
+    /// Of the map that has these targets.
+    epoch: u64,
+    targets: Vec<Part>,
+}
+
+impl Source {
+    fn is_open(&self, map: &KeyMap) -> bool {
+        map.epoch == self.epoch && map.open_sources().any(|(source, _)| source == self.partition)
+    }
 }
 
 /// How many places the next step locks.
+#[derive(Clone, Copy)]
 struct Stride {
     places: u64,
     /// The next place has a large collection.
     is_single: bool,
+}
+
+impl Default for Stride {
+    fn default() -> Stride {
+        Stride { places: PLACES, is_single: false }
+    }
 }
 
 impl Crossing {
@@ -99,7 +131,8 @@ impl Crossing {
             if now.plan != map.plan || now.is_undoing != map.is_undoing {
                 return Err(Stop::Again);
             }
-            transaction.store_map(Vec::new(), &parts, &next_of(&now)).await
+            let divides = !now.is_moving() && self.groups.as_ref().is_none_or(|groups| groups.leading.nodes.are_all_upgraded());
+            transaction.store_map(Vec::new(), &parts, &if divides { next_of(&now).divided() } else { next_of(&now) }).await
         };
         Transaction::new(self, Mode::Exclusive, Wishes::default()).repeat(each_try).await?;
         self.resume_move(volume);
@@ -114,33 +147,78 @@ impl Crossing {
 
     async fn keep_moving(self: Rc<Crossing>, volume: u8) {
         let (state, common) = (&self.moves.0[usize::from(volume)], &self.common);
-        let mut stride = Stride { places: PLACES, is_single: false };
         while self.databases.map(volume).is_moving() && !common.is_ending() {
-            let mut transaction =
-                Transaction::new(&self, Mode::Exclusive, Wishes { is_silent: true, with_versions: true, ..Wishes::default() });
-            let stepped = transaction.repeat(async |transaction| transaction.step(volume, &mut stride).await).await;
-            drop(transaction);
-            let had = state.trouble.replace(stepped.as_ref().err().map(Stop::text));
-            match stepped {
-                Ok(cost) if common.may_write(cost) => common.io.yield_now().await,
-                Ok(cost) => common.pace.join(cost, common.io.now(), &common.engine).come().await,
-                Err(stop) => {
-                    if had.is_none() && !common.is_ending() {
-                        let name = common.node.redis().strict.name_of(volume).map(|name| format!("namespace {name}"));
-                        let name = name.unwrap_or_else(|| format!("database {}", self.databases.volumes().number_of(volume)));
-                        common.node.warn(&format!("the keys of {name} cannot move now: {}", stop.text()));
-                    }
-                    stride.places = stride.places.div_ceil(2);
-                    common.io.sleep(FAILED_PAUSE).await;
+            let has_sources = self.databases.map(volume).open_sources().next().is_some();
+            let moved = if has_sources { self.run_shift(volume).await } else { self.take_step(volume, None).await };
+            let had = state.trouble.replace(moved.as_ref().err().map(Stop::text));
+            if let Err(stop) = moved {
+                if had.is_none() && !common.is_ending() {
+                    let name = common.node.redis().strict.name_of(volume).map(|name| format!("namespace {name}"));
+                    let name = name.unwrap_or_else(|| format!("database {}", self.databases.volumes().number_of(volume)));
+                    common.node.warn(&format!("the keys of {name} cannot move now: {}", stop.text()));
                 }
+                common.io.sleep(FAILED_PAUSE).await;
             }
         }
         state.is_running.set(false);
     }
+
+    /// Lets the sources move that are furthest behind.
+    async fn run_shift(self: &Rc<Crossing>, volume: u8) -> Result<(), Stop> {
+        let before = self.databases.map(volume);
+        let mut sources: Vec<_> = before.open_sources().collect();
+        sources.sort_by_key(|(_, cursor)| *cursor);
+        let requests = sources.into_iter().take(SOURCES_MAX).map(|(partition, _)| (Part { partition, volume }, Request::Move));
+        let mut moved = Ok(());
+        for (_, answer) in self.ask_all(requests).await {
+            match answer {
+                Ok(Reply::Moved(map, trouble)) => {
+                    self.databases.learn_map(volume, &map);
+                    moved = trouble.map_or(moved, |text| Err(Stop::Refused(text)));
+                }
+                Ok(_) => unreachable!("the reply to `Move`"),
+                Err(error) => moved = Err(error.into()),
+            }
+        }
+        if !before.lags_behind(&self.databases.map(volume)) {
+            self.common.io.sleep(IDLE_PAUSE).await;
+        }
+        moved
+    }
+
+    /// One shift of a source.
+    pub(super) async fn move_own_keys(self: &Rc<Crossing>, Part { partition, volume }: Part) -> Result<(), Stop> {
+        let (map, until) = (self.databases.map(volume), self.common.io.now().plus(SHIFT));
+        let source = Source {
+            partition,
+            epoch: map.epoch,
+            targets: map.targets_of(partition).into_iter().map(|partition| Part { partition, volume }).collect(),
+        };
+        while source.is_open(&self.databases.map(volume)) && self.common.io.now() < until && !self.common.is_ending() {
+            self.take_step(volume, Some(&source)).await?;
+        }
+        Ok(())
+    }
+
+    /// One step of a source or of all parts, at the pace of other writes.
+    fn take_step<'a>(self: &'a Rc<Crossing>, volume: u8, source: Option<&'a Source>) -> Boxed<'a, Result<(), Stop>> {
+        Box::pin(async move {
+            let (state, common) = (&self.moves.0[usize::from(volume)], &self.common);
+            let (mut stride, wishes) = (state.stride.get(), Wishes { is_silent: true, with_versions: true, ..Wishes::default() });
+            let stepped =
+                Transaction::new(self, Mode::Exclusive, wishes).repeat(async |it| it.step(volume, source, &mut stride).await).await;
+            state.stride.set(if stepped.is_ok() { stride } else { Stride { places: stride.places.div_ceil(2), ..stride } });
+            match stepped? {
+                cost if common.may_write(cost) => common.io.yield_now().await,
+                cost => common.pace.join(cost, common.io.now(), &common.engine).come().await,
+            }
+            Ok(())
+        })
+    }
 }
 
 impl Transaction {
-    /// Commits shares together with a new map for all parts, and waits until that is durable.
+    /// Commits shares together with a new map for these parts, and waits until that is durable.
     async fn store_map(&mut self, mut shares: Vec<Share>, parts: &[Part], map: &KeyMap) -> Result<(), Stop> {
         parts.iter().for_each(|part| share_of(&mut shares, *part).map = Some(map.clone()));
         self.store(shares, 0).await?;
@@ -150,41 +228,74 @@ impl Transaction {
         Ok(Receipt::of_all(engine).fulfilled(engine).await?)
     }
 
-    /// Moves the next keys. Returns the cost of its writes, for the pace.
-    async fn step(&mut self, volume: u8, stride: &mut Stride) -> Result<usize, Stop> {
+    /// Ends a divided move whose sources are through.
+    async fn finish(&mut self, volume: u8, map: &KeyMap) -> Result<(), Stop> {
+        self.lock(&[volume], &claim_of_all(true)).await?;
+        if self.crossing.databases.map(volume).epoch != map.epoch {
+            return Err(Stop::Again);
+        }
+        self.store_map(Vec::new(), &self.parts_at(volume, &(0..PLACES)), &map.advanced(PLACES)).await
+    }
+
+    /// Locks the next places of a source or of all parts, and lists the keys there that change their owner. None: the stride was too long.
+    async fn plan_step(
+        &mut self,
+        (volume, map): (u8, &KeyMap),
+        source: Option<&Source>,
+        stride: &mut Stride,
+    ) -> Result<Option<Step>, Stop> {
         let databases = self.crossing.databases.clone();
-        let map = databases.map(volume);
-        debug_assert!(map.is_moving(), "only a step ends a move");
-        let places = if stride.is_single { 1 } else { stride.places };
-        let mut range =
-            if map.is_undoing { map.cursor.saturating_sub(places)..map.cursor } else { map.cursor..(map.cursor + places).min(PLACES) };
+        let cursor_in = |map: &KeyMap| source.map_or(map.cursor, |source| map.cursor_of(source.partition));
+        let (cursor, places) = (cursor_in(map), if stride.is_single { 1 } else { stride.places });
+        let mut range = if map.is_undoing { cursor.saturating_sub(places)..cursor } else { cursor..(cursor + places).min(PLACES) };
+        let parts = source.map_or_else(|| self.parts_at(volume, &(0..PLACES)), |source| vec![Part { partition: source.partition, volume }]);
         // An empty range would not conflict with a change of the map.
-        let locked = range.start..range.end.max(range.start + 1);
-        self.lock(&[volume], &Claim { range: Some(locked), ..claim_of_all(true) }).await?;
-        if databases.map(volume).epoch != map.epoch {
+        self.lock_parts(&parts, &Claim { range: Some(range.start..range.end.max(range.start + 1)), ..claim_of_all(true) }).await?;
+        if databases.map(volume).epoch != map.epoch || cursor_in(&databases.map(volume)) != cursor {
             return Err(Stop::Again);
         }
         let limit = (databases.shared.core_bytes / MEMORY_OF_KEY).clamp(8, STEP_KEYS);
-        let (mut heads, next) = self.list(volume, range.start..PLACES, limit).await?;
+        let (mut heads, next) = self.list_in(parts, range.start, limit).await?;
         let listed = next.unwrap_or(PLACES) - range.start;
         // Keys are listed upwards. So a step downwards must have all of its range.
         stride.places = if map.is_undoing { (listed - listed / 4).min(2 * stride.places) } else { listed + listed / 4 }.clamp(1, PLACES);
         if map.is_undoing && range.start + listed < range.end {
-            return Ok(0);
+            return Ok(None);
         }
         range.end = range.end.min(range.start + listed);
-        heads.retain(|head| range.contains(&map.order.place(&head.key)) && map.old.owner(&head.key) != map.new.owner(&head.key));
+        heads.retain(|head| range.contains(&map.order.place(&head.key)) && map.owner(&head.key) != map.target().owner(&head.key));
+        // Other sources may have brought keys here since `map` was read.
+        heads.retain(|head| source.is_none_or(|source| map.old.owner(&head.key) == source.partition));
         if map.is_undoing {
             heads.reverse();
         }
-        let step = Step {
+        Ok(Some(Step {
             volume,
             target: Rc::new(map.target().clone()),
             heads,
             range,
             is_downwards: map.is_undoing,
             bytes_max: databases.shared.common.engine.record_bytes_max() / STEP_PART,
-        };
+        }))
+    }
+
+    /// Moves the next keys. Returns the cost of its writes, for the pace.
+    async fn step(&mut self, volume: u8, source: Option<&Source>, stride: &mut Stride) -> Result<usize, Stop> {
+        let map = self.crossing.databases.map(volume);
+        // The move may have turned since the caller looked.
+        if source.map_or(map.open_sources().next().is_some(), |source| !source.is_open(&map)) {
+            return Ok(0);
+        }
+        assert!(map.is_moving(), "only a step ends a move");
+        if source.is_none() && map.is_divided() {
+            return self.finish(volume, &map).await.map(|()| 0);
+        }
+        let Some(step) = self.plan_step((volume, &map), source, stride).await? else { return Ok(0) };
+        if let Some(Source { targets, .. }) = source {
+            // One place of the last step is among them, so a source never runs ahead of a slow target.
+            self.lock_parts(targets, &Claim { range: Some(step.range.start.saturating_sub(1)..step.range.end), ..claim_of_all(true) })
+                .await?;
+        }
         let mut bytes = 0;
         for head in &step.heads {
             bytes += head.bytes;
@@ -197,7 +308,13 @@ impl Transaction {
         self.fetched.borrow_mut().drop_values();
         stride.is_single = is_single;
         let cost = pace::cost(outcome.shares.iter().map(Share::record_bytes).sum(), 1);
-        self.store_map(outcome.shares, &self.parts_at(volume, &(0..PLACES)), &map.advanced(cursor)).await?;
+        let (parts, next) = match source {
+            Some(&Source { partition, ref targets, .. }) => {
+                ([targets, &[Part { partition, volume }][..]].concat(), map.stepped(partition, cursor))
+            }
+            None => (self.parts_at(volume, &(0..PLACES)), map.advanced(cursor)),
+        };
+        self.store_map(outcome.shares, &parts, &next).await?;
         Ok(cost)
     }
 }

@@ -86,7 +86,7 @@ impl Share {
         4 * CELL_BYTES + self.encoded_map().len() + bytes + bytes / 512
     }
 
-    pub(super) fn encoded_map(&self) -> Vec<u8> {
+    fn encoded_map(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Some(map) = &self.map {
             map.encode(&mut bytes);

@@ -79,8 +79,11 @@ impl Crossing {
         key_at(partition, self.common.node.vnodes, key)
     }
 
-    pub(super) fn put_map(&self, batch: &mut Batch, share: &Share, version: Version) {
-        batch.put_value(self.key(share.part.partition, &map_key(share.part.volume)), &share.encoded_map(), version, 0);
+    /// Stores a part's map with these news.
+    pub(super) fn put_map(&self, batch: &mut Batch, part: Part, news: &KeyMap, version: Version) {
+        let mut bytes = Vec::new();
+        self.databases.part(part).map().merged(news).encode(&mut bytes);
+        batch.put_value(self.key(part.partition, &map_key(part.volume)), &bytes, version, 0);
     }
 
     pub(super) fn put_mark(&self, batch: &mut Batch, Delivery { line, number, .. }: &Delivery, version: Version) {
@@ -220,8 +223,8 @@ impl Crossing {
         for (volume, map) in maps {
             self.databases.learn_map(volume, &map);
             for partition in map.partitions().into_iter().filter(|partition| self.databases.is_here(*partition)) {
-                // Only a salvaged folder has a part with an older map.
-                if self.databases.part(Part { partition, volume }).map().epoch < map.epoch {
+                // All rows are delivered, so this changes what a part owns only in a salvaged folder.
+                if self.databases.part(Part { partition, volume }).map().lags_behind(&map) {
                     self.set_map(Part { partition, volume }, map.clone());
                 }
             }

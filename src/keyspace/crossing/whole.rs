@@ -20,10 +20,15 @@ const PART_KEYS_MIN: usize = 128;
 impl Transaction {
     /// See `Parts::page`.
     pub(super) async fn list(&self, volume: u8, places: Range<u64>, limit: usize) -> Result<(Vec<Head>, Option<u64>), Stop> {
-        let (parts, from) = (self.parts_at(volume, &places), places.start);
+        self.list_in(self.parts_at(volume, &places), places.start, limit).await
+    }
+
+    pub(super) async fn list_in(&self, parts: Vec<Part>, from: u64, limit: usize) -> Result<(Vec<Head>, Option<u64>), Stop> {
         let each = (2 * limit / parts.len()).max(PART_KEYS_MIN).min(limit);
         let (mut all, mut end) = (Vec::new(), PLACES);
-        for (_, answer) in self.crossing.ask_all(parts.into_iter().map(|part| (part, Request::Page { from, limit: each }))).await {
+        for (Part { volume, .. }, answer) in
+            self.crossing.ask_all(parts.into_iter().map(|part| (part, Request::Page { from, limit: each }))).await
+        {
             let Reply::Page(heads, next) = answer? else { unreachable!("the reply to `Page`") };
             all.extend(heads.into_iter().map(|head| (order_of(volume).place(&head.key), head)));
             end = end.min(next.unwrap_or(PLACES));

@@ -30,7 +30,7 @@ pub(super) struct Attempt {
     owner: Owner,
     refused_by: Option<usize>,
     visits: BTreeMap<usize, Visit>,
-    /// The map at the first step; for a move, the map that it will commit.
+    /// The map at the first step.
     map: Option<KeyMap>,
     range: Option<Range<u64>>,
     /// The answer waits until the coordinator's log is decided up to here.
@@ -85,9 +85,47 @@ impl Attempt {
             self.begin(leader, context);
         } else if self.visits.values().all(|visit| !visit.is_awaited) {
             let wanted = self.wanted(leader, context);
-            if wanted.is_empty() { self.commit(leader, context) } else { self.ask(wanted, leader, context) }
+            if self.is_overtaken(leader, context) {
+                self.restart(leader, context)
+            } else if wanted.is_empty() {
+                self.commit(leader, context)
+            } else {
+                self.ask(wanted, leader, context)
+            }
         }
         None
+    }
+
+    /// Whether the move has changed since this step chose its range.
+    fn is_overtaken(&self, leader: &Leader, context: &Context) -> bool {
+        let position = |map: &KeyMap| (map.epoch, map.cursor_of(self.owner.coordinator));
+        match self.operation {
+            Operation::Move => self.map.as_ref().is_some_and(|map| map.epoch != leader.map().epoch),
+            Operation::Step => !context.has(Bug::StepsByOldMap) && self.map.as_ref().map(position) != Some(position(&leader.map())),
+            _ => false,
+        }
+    }
+
+    /// The map that it commits.
+    fn next_map(&self, leader: &Leader, context: &mut Context) -> Option<KeyMap> {
+        let (range, map) = (self.range.as_ref()?, leader.map());
+        Some(match self.operation {
+            Operation::Step => {
+                context.count("step of a source");
+                self.map.as_ref()?.stepped(self.owner.coordinator, range.end)
+            }
+            _ if !map.is_moving() => {
+                let begun = map.begin(next_layout(map.target(), context));
+                if context.prng.one_in(4) { begun } else { begun.divided() }
+            }
+            _ if (range.end > PLACES || map.is_divided()) && context.prng.one_in(3) => map.turned(),
+            _ if map.is_divided() && map.open_sources().next().is_none() => {
+                context.count("end of a divided move");
+                map.advanced(PLACES)
+            }
+            _ if range.end > PLACES || map.is_divided() => map,
+            _ => map.advanced(if map.is_undoing { range.start } else { range.end }),
+        })
     }
 
     fn begin(&mut self, leader: &mut Leader, context: &mut Context) {
@@ -107,10 +145,11 @@ impl Attempt {
                 self.map = Some(state.map.clone());
                 self.range = Some(range.clone());
             }
-            Operation::Move => {
-                let (map, range) = next_map(&state.map, context);
+            Operation::Move | Operation::Step => {
+                let map = leader.map();
+                self.range = range_of(&self.operation, &map, self.owner.coordinator, context);
+                self.answer = self.range.is_none().then(Vec::new);
                 self.map = Some(map);
-                self.range = range;
             }
         }
     }
@@ -129,13 +168,15 @@ impl Attempt {
     /// The partitions to ask next, each with its keys.
     fn wanted(&self, leader: &Leader, context: &Context) -> BTreeMap<usize, Vec<Key>> {
         let state = &leader.log.state;
+        let routing = leader.map();
+        let owner = |key: Key| usize::from(routing.owner(KEYS[key]));
         let mut wanted = BTreeMap::<usize, Vec<Key>>::new();
         let unvisited = |host| (!self.uses(host)).then_some((host, Vec::new()));
         match &self.operation {
             Operation::Keys { keys, .. } => {
                 for key in keys {
                     if !self.visits.values().flat_map(|visit| &visit.values).any(|(known, _)| known == key) {
-                        wanted.entry(state.owner(*key)).or_default().push(*key);
+                        wanted.entry(owner(*key)).or_default().push(*key);
                     }
                 }
             }
@@ -145,6 +186,11 @@ impl Attempt {
                 wanted.extend(map.partitions().into_iter().map(usize::from).chain([leader.partition]).filter_map(unvisited));
             }
             Operation::Move => wanted.extend((0..PARTITIONS).filter_map(unvisited)),
+            Operation::Step if !self.uses(leader.partition) && self.refused_by.is_none() => wanted.extend(unvisited(leader.partition)),
+            Operation::Step => {
+                let targets = self.map.iter().flat_map(|map| map.targets_of(self.owner.coordinator)).map(usize::from);
+                wanted.extend(targets.chain([leader.partition]).filter_map(unvisited));
+            }
         }
         if let Some(first) = self.refused_by.and_then(|host| wanted.remove_entry(&host)) {
             return BTreeMap::from([first]);
@@ -152,7 +198,7 @@ impl Attempt {
         if let Operation::Keys { keys, is_script: true, .. } = &self.operation
             && let Some(key) = keys.iter().find(|key| wanted.values().any(|missing| missing.contains(key)))
         {
-            return BTreeMap::from([(state.owner(*key), vec![*key])]);
+            return BTreeMap::from([(owner(*key), vec![*key])]);
         }
         wanted
     }
@@ -183,7 +229,10 @@ impl Attempt {
 
     pub(super) fn hear(&mut self, host: usize, reply: Reply, leader: &mut Leader, context: &mut Context) {
         match reply {
-            Reply::Granted { values, shown } => {
+            Reply::Granted { values, shown, map } => {
+                if let Some(map) = map {
+                    leader.heard = leader.heard.merged(&map);
+                }
                 let visit = self.visits.get_mut(&host).expect("the host was asked");
                 visit.is_awaited = false;
                 visit.values.extend(values);
@@ -195,7 +244,10 @@ impl Attempt {
                 self.restart(leader, context);
                 self.refused_by = Some(host);
             }
-            Reply::NotOwner => self.restart(leader, context),
+            Reply::NotOwner(map) => {
+                leader.heard = leader.heard.merged(&map);
+                self.restart(leader, context);
+            }
         }
     }
 
@@ -217,7 +269,7 @@ impl Attempt {
     fn commit(&mut self, leader: &mut Leader, context: &mut Context) {
         let answer: Answer = self.visits.values().flat_map(|visit| visit.values.clone()).collect();
         if !self.operation.only_reads() {
-            let mut writes = self.writes(context);
+            let mut writes = self.writes(self.next_map(leader, context).as_ref(), context);
             let mut batch = std::mem::take(&mut writes[leader.partition]);
             let number = leader.log.state.last_row_number + context.prng.between(1, 9);
             self.shown = leader.log.last() + 1;
@@ -236,16 +288,18 @@ impl Attempt {
         self.answer = Some(answer);
     }
 
-    fn writes(&self, context: &mut Context) -> [Vec<Change>; PARTITIONS] {
+    fn writes(&self, new_map: Option<&KeyMap>, context: &mut Context) -> [Vec<Change>; PARTITIONS] {
         let mut writes: [Vec<Change>; PARTITIONS] = Default::default();
-        let new_map = self.map.as_ref().filter(|_| matches!(self.operation, Operation::Move));
+        let is_step = matches!(self.operation, Operation::Step);
+        let source = usize::from(self.owner.coordinator);
         if new_map.is_some_and(|map| map.is_undoing) {
             context.count("undo");
         }
         for (host, visit) in &self.visits {
-            writes[*host].extend(new_map.cloned().map(Change::Map));
+            writes[*host].extend(new_map.cloned().map(if context.has(Bug::ReplacesMap) { Change::MapUnmerged } else { Change::Map }));
             for (key, value) in &visit.values {
-                let owner = new_map.map_or(*host, |map| usize::from(map.owner(KEYS[*key])));
+                let may_move = |map: &&KeyMap| !is_step || *host == source && usize::from(map.old.owner(KEYS[*key])) == source;
+                let owner = new_map.filter(may_move).map_or(*host, |map| usize::from(map.owner(KEYS[*key])));
                 if owner != *host {
                     context.count("moved key");
                     writes[*host].push(Change::Value(*key, None));
@@ -259,17 +313,18 @@ impl Attempt {
     }
 }
 
-/// A random next map, and the places whose layout it changes. Beginning and turning change none, and lock nothing.
-fn next_map(map: &KeyMap, context: &mut Context) -> (KeyMap, Option<Range<u64>>) {
-    if !map.is_moving() {
-        return (map.begin(next_layout(map.target(), context)), None);
-    }
-    if context.prng.one_in(5) {
-        return (map.turned(), None);
-    }
+/// The places that a change of the map locks. None: the partition has no step to take.
+fn range_of(operation: &Operation, map: &KeyMap, partition: PartitionId, context: &mut Context) -> Option<Range<u64>> {
     let step = context.prng.between(PLACES / 8, PLACES);
-    let cursor = if map.is_undoing { map.cursor.saturating_sub(step) } else { PLACES.min(map.cursor + step) };
-    (map.advanced(cursor), Some(cursor.min(map.cursor)..cursor.max(map.cursor)))
+    Some(match operation {
+        Operation::Step => {
+            map.open_sources().find(|(source, _)| *source == partition).map(|(_, from)| from..PLACES.min(from + 2 * step))?
+        }
+        _ if map.is_divided() && context.has(Bug::TurnsUnlocked) => 0..1,
+        _ if !map.is_moving() || map.is_divided() || context.prng.one_in(5) => 0..PLACES + 1,
+        _ if map.is_undoing => map.cursor.saturating_sub(step)..map.cursor,
+        _ => map.cursor..PLACES.min(map.cursor + step),
+    })
 }
 
 pub(super) fn next_layout(layout: &Layout, context: &mut Context) -> Layout {

@@ -18,6 +18,8 @@ pub(super) enum Operation {
     Scan { range: Range<u64>, stops_local: bool },
     /// One change of the map.
     Move,
+    /// One step of a source in a divided move, if the partition is one.
+    Step,
 }
 
 impl Operation {
@@ -29,7 +31,7 @@ impl Operation {
     }
 
     pub(super) fn only_reads(&self) -> bool {
-        self.written().is_empty() && !matches!(self, Operation::Move)
+        self.written().is_empty() && !matches!(self, Operation::Move | Operation::Step)
     }
 }
 
@@ -58,7 +60,7 @@ pub(super) fn check(commands: &[Command], values: &[Value]) -> Result<(), Violat
         let expected = match operation {
             Operation::Keys { keys, .. } => keys.clone(),
             Operation::Scan { range, .. } => keys_in(range).collect(),
-            Operation::Move => continue,
+            Operation::Move | Operation::Step => continue,
         };
         if answer.len() != expected.len() || !expected.iter().all(|key| answer.iter().any(|(shown, _)| shown == key)) {
             return Err(Violation::MisplacedKey);

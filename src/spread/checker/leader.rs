@@ -6,7 +6,8 @@ use super::world::{Context, Wire};
 use super::{Bug, Key, PARTITIONS, Value, Violation};
 use crate::PartitionId;
 use crate::line::{Due, Fence, Guests, LineId, LockEpochs, Progress};
-use crate::locks::{Claim, Locks, Owner, Verdict};
+use crate::locks::{Claim, Locks, Mode, Owner, Verdict};
+use crate::map::KeyMap;
 use crate::outbox::Outbox;
 
 pub(super) struct Request {
@@ -21,9 +22,11 @@ pub(super) enum Reply {
     Granted {
         values: Answer,
         shown: u64,
+        /// Set for an exclusive range.
+        map: Option<KeyMap>,
     },
     Die,
-    NotOwner,
+    NotOwner(KeyMap),
 }
 
 pub(super) enum ToHost {
@@ -58,6 +61,8 @@ pub(super) struct Leader {
     /// Replies that its own commands have not taken yet, each with its host.
     pub(super) replies: Vec<(usize, Owner, Reply)>,
     pending: Vec<Pending>,
+    /// The maps in those replies, merged.
+    pub(super) heard: KeyMap,
 }
 
 impl Leader {
@@ -78,7 +83,23 @@ impl Leader {
             line
         });
         let locks = Locks::new(context.now, 100);
-        Leader { partition, term, is_deposed: false, log: Log::new(state), locks, guests, lines, replies: Vec::new(), pending: Vec::new() }
+        Leader {
+            partition,
+            term,
+            is_deposed: false,
+            log: Log::new(state),
+            locks,
+            guests,
+            lines,
+            replies: Vec::new(),
+            pending: Vec::new(),
+            heard: KeyMap::plain(0),
+        }
+    }
+
+    /// The map that it routes by.
+    pub(super) fn map(&self) -> KeyMap {
+        self.heard.merged(&self.log.state.map)
     }
 
     pub(super) fn progress(&self, context: &Context) -> Progress {
@@ -215,11 +236,11 @@ impl Leader {
     fn lock(&mut self, Pending { request, waits_since, .. }: &Pending, context: &mut Context) -> Option<Reply> {
         let owns_all = request.keys.iter().all(|key| self.log.state.owner(*key) == self.partition);
         if context.has(Bug::ChecksOwnerEarly) && waits_since.is_none() && !owns_all {
-            return Some(Reply::NotOwner);
+            return Some(Reply::NotOwner(self.log.decided_state.map.clone()));
         }
         let (event, reply) = match self.locks.acquire(request.owner, &request.claim, request.is_patient || context.has(Bug::AlwaysWaits)) {
             Verdict::Granted if owns_all || context.has(Bug::ChecksOwnerEarly) => ("grant", Some(self.read_all(request, context))),
-            Verdict::Granted => ("not owner", Some(Reply::NotOwner)),
+            Verdict::Granted => ("not owner", Some(Reply::NotOwner(self.log.decided_state.map.clone()))),
             Verdict::Wait => ("wait", None),
             Verdict::Die => ("die", Some(Reply::Die)),
             Verdict::Full => unreachable!("the table has room for all keys"),
@@ -231,9 +252,18 @@ impl Leader {
     fn read_all(&self, request: &Request, context: &mut Context) -> Reply {
         let in_range: Vec<Key> = request.claim.range.iter().flat_map(keys_in).collect();
         let stored = in_range.iter().filter(|key| self.log.state.values[**key].is_some());
+        let map = (request.claim.range.is_some() && request.claim.mode == Mode::Exclusive).then(|| self.log.state.map.clone());
         Reply::Granted {
             values: request.keys.iter().chain(stored).map(|key| (*key, self.read(*key, context))).collect(),
-            shown: request.keys.iter().chain(&in_range).map(|key| self.log.changed_at[*key]).max().unwrap_or(0),
+            shown: request
+                .keys
+                .iter()
+                .chain(&in_range)
+                .map(|key| self.log.changed_at[*key])
+                .chain(map.as_ref().map(|_| self.log.last()))
+                .max()
+                .unwrap_or(0),
+            map,
         }
     }
 

@@ -17,12 +17,30 @@ pub(super) struct Row {
 pub(super) enum Change {
     Value(Key, Option<Value>),
     Map(KeyMap),
+    /// For a planted bug.
+    MapUnmerged(KeyMap),
     Note(Name, Answer),
-    Row { host: usize, number: u64, row: Row },
-    Delivered { host: usize, number: u64 },
-    Fence { host: usize, fence: Fence },
-    Mark { coordinator: usize, number: u64 },
-    Guest { coordinator: usize, is_guest: bool },
+    Row {
+        host: usize,
+        number: u64,
+        row: Row,
+    },
+    Delivered {
+        host: usize,
+        number: u64,
+    },
+    Fence {
+        host: usize,
+        fence: Fence,
+    },
+    Mark {
+        coordinator: usize,
+        number: u64,
+    },
+    Guest {
+        coordinator: usize,
+        is_guest: bool,
+    },
 }
 
 #[derive(Clone)]
@@ -58,7 +76,8 @@ impl State {
         for change in batch.iter().cloned() {
             match change {
                 Change::Value(key, value) => self.values[key] = value,
-                Change::Map(map) => self.map = map,
+                Change::Map(map) => self.map = self.map.merged(&map),
+                Change::MapUnmerged(map) => self.map = map,
                 Change::Note(name, answer) => drop(self.notes.insert(name, answer)),
                 Change::Row { host, number, row } => {
                     self.rows[host].insert(number, row);
@@ -79,7 +98,7 @@ pub(super) struct Log {
     pub(super) decided: u64,
     /// The position of each key's last change.
     pub(super) changed_at: [u64; KEYS.len()],
-    decided_state: State,
+    pub(super) decided_state: State,
     undecided: VecDeque<Vec<Change>>,
 }
 

@@ -2,14 +2,14 @@
 //!
 //! **Commands.** A write appends its name to keys and returns what they held, so a lost, repeated or reordered write shows. There are
 //! reads and writes of one key without locks, of several keys at once, and of one key after another, as in a script. Scans lock a
-//! range. Partition 0 begins, advances and turns moves, one step at a time.
+//! range. Partition 0 begins, advances and turns moves, one step at a time. In a divided move, the sources take their own steps.
 //!
 //! **Faults.** Raft is taken as given: a successor keeps the decided log and any prefix of the rest. A deposed leader runs on for a
 //! while, but decides nothing and has no lease. Logs, lines and commands stall. A line can break, and a prefix of its messages may still
 //! arrive late. Idle lines close. A client repeats an unanswered command at the next leader of the same partition. In every fourth run
 //! deposed leaders keep their leases; those runs have no read-only commands.
 //!
-//! **Checks.** All commands end. No lock, request or row is left. All maps agree, and each key lies at its owner only. Each write has
+//! **Checks.** All commands end. No lock, request or row is left. All maps have one epoch, and each key lies at its owner only. Each write has
 //! happened once, and the answers are strictly serializable.
 //!
 //! Left out are `WATCH`, blocking commands, expiry, full lock tables, and starvation under a load that never ends.
@@ -57,6 +57,12 @@ enum Bug {
     ForgetsRowNumber,
     /// A host does not call its missing guests.
     NeverCalls,
+    /// A partition takes the map of a source's step in the place of its own.
+    ReplacesMap,
+    /// A source does not look at its map again once it has its lock.
+    StepsByOldMap,
+    /// A divided move turns while sources take steps.
+    TurnsUnlocked,
 }
 
 /// What a run has found.
@@ -91,6 +97,8 @@ fn the_rules_hold() {
         "not owner",
         "moved key",
         "undo",
+        "step of a source",
+        "end of a divided move",
     ];
     for event in events {
         assert!(counts.get(event).copied().unwrap_or(0) >= (seeds.end - seeds.start) / 50, "{event} is too rare: {counts:?}");
@@ -109,28 +117,31 @@ fn a_seed_repeats() {
 #[test]
 fn every_planted_bug_is_found() {
     use Violation::*;
-    // Each seed shows its bug. After a change of the checker the search goes on from there; the rarest bug shows once in 4,000 runs.
+    // Each seed shows its bug. After a change of the checker the search goes on from there; the rarest bug shows once in 5,000 runs.
     for (bug, violation, first_seed) in [
-        (Bug::AlwaysWaits, NeverEnds, 0),
-        (Bug::GetPassesLock, NotSerializable, 0),
-        (Bug::LockEpochs(Planted::ShowsUndecided), NotExactlyOnce, 59),
-        (Bug::LockEpochs(Planted::GuestNotLogged), NotExactlyOnce, 33),
+        (Bug::AlwaysWaits, NeverEnds, 1),
+        (Bug::GetPassesLock, NotSerializable, 10),
+        (Bug::LockEpochs(Planted::ShowsUndecided), NotExactlyOnce, 91),
+        (Bug::LockEpochs(Planted::GuestNotLogged), NotExactlyOnce, 64),
         (Bug::NoNote, NotExactlyOnce, 4),
-        (Bug::NoLease, NotSerializable, 616),
-        (Bug::LockEpochs(Planted::DeliversUndecided), NotExactlyOnce, 4),
+        (Bug::NoLease, NotSerializable, 1925),
+        (Bug::LockEpochs(Planted::DeliversUndecided), NotExactlyOnce, 7),
         (Bug::LockEpochs(Planted::NoMark), NotExactlyOnce, 31),
-        (Bug::LockEpochs(Planted::AcknowledgesEarly), NotExactlyOnce, 22),
-        (Bug::UnlocksAtBreak, NotExactlyOnce, 4),
-        (Bug::LockEpochs(Planted::SettlesEarly), NotExactlyOnce, 31),
-        (Bug::LockEpochs(Planted::KeepsRunning), NotExactlyOnce, 25),
+        (Bug::LockEpochs(Planted::AcknowledgesEarly), NotExactlyOnce, 30),
+        (Bug::UnlocksAtBreak, NotExactlyOnce, 35),
+        (Bug::LockEpochs(Planted::SettlesEarly), NotExactlyOnce, 69),
+        (Bug::LockEpochs(Planted::KeepsRunning), NotExactlyOnce, 74),
         (Bug::LockEpochs(Planted::OldLineTaken), NeverEnds, 0),
-        (Bug::LockEpochs(Planted::NoFence), NotExactlyOnce, 1259),
-        (Bug::LockEpochs(Planted::ServesUnsettled), NotExactlyOnce, 5),
-        (Bug::PatientAtSeveral, NeverEnds, 0),
+        (Bug::LockEpochs(Planted::NoFence), NotExactlyOnce, 6447),
+        (Bug::LockEpochs(Planted::ServesUnsettled), NotExactlyOnce, 12),
+        (Bug::PatientAtSeveral, NeverEnds, 1),
         (Bug::ChecksOwnerEarly, MisplacedKey, 1),
-        (Bug::ScansOldPartitions, MisplacedKey, 128),
-        (Bug::ForgetsRowNumber, NotExactlyOnce, 4),
-        (Bug::NeverCalls, NeverEnds, 18),
+        (Bug::ScansOldPartitions, MisplacedKey, 300),
+        (Bug::ForgetsRowNumber, NotExactlyOnce, 5),
+        (Bug::NeverCalls, NeverEnds, 32),
+        (Bug::ReplacesMap, MisplacedKey, 2),
+        (Bug::StepsByOldMap, MisplacedKey, 2),
+        (Bug::TurnsUnlocked, MisplacedKey, 372),
     ] {
         let seed = (first_seed..30_000).find(|seed| World::new(*seed, Some(bug)).run() == Err(violation));
         let seed = seed.unwrap_or_else(|| panic!("{bug:?} was not found"));

@@ -203,12 +203,15 @@ impl World {
             }
         }
         let states: Vec<&State> = self.nodes.iter().map(|node| &node.leader.log.state).collect();
+        let map = states.iter().fold(KeyMap::plain(0), |map, state| map.merged(&state.map));
+        let owner = |key: Key| usize::from(map.owner(KEYS[key]));
         for (partition, state) in states.iter().enumerate() {
-            if state.map != states[0].map || (0..KEYS.len()).any(|key| state.values[key].is_some() != (state.owner(key) == partition)) {
+            let is_right = |key: Key| [state.values[key].is_some(), state.owner(key) == partition] == [owner(key) == partition; 2];
+            if state.map.epoch != map.epoch || !(0..KEYS.len()).all(is_right) {
                 return Err(Violation::MisplacedKey);
             }
         }
-        let values: Vec<_> = (0..KEYS.len()).filter_map(|key| states[states[0].owner(key)].values[key].clone()).collect();
+        let values: Vec<_> = (0..KEYS.len()).filter_map(|key| states[owner(key)].values[key].clone()).collect();
         history::check(&self.context.commands, &values)
     }
 
@@ -253,6 +256,9 @@ impl World {
         let leader = &self.nodes[at].leader;
         let context = &mut self.context;
         let is_moving = context.commands.iter().any(|command| command.answer.is_none() && matches!(command.operation, Operation::Move));
+        if leader.map().open_sources().any(|(source, _)| usize::from(source) == leader.partition) && context.prng.one_in(2) {
+            return Operation::Step;
+        }
         if leader.partition == 0 && !is_moving && context.prng.one_in(2) {
             return Operation::Move;
         }

@@ -90,6 +90,7 @@ coded_enum!(Request {
     9 => Evict { policy, wanted, taken },
     10 => Ask(question),
     11 => Retire,
+    12 => Move,
 });
 coded_enum!(Reply {
     0 => Done,
@@ -105,6 +106,7 @@ coded_enum!(Reply {
     10 => Evicted(evicted),
     11 => Told(told),
     12 => Again,
+    13 => Moved(map, trouble),
 });
 coded_enum!(Mode { 0 => Shared, 1 => Exclusive });
 coded_enum!(Use { 0 => IdleMs(ms), 1 => Frequency(count) });
@@ -161,6 +163,7 @@ pub(super) fn expected(request: &Request) -> Expected {
         Request::Lock { .. } => |reply| matches!(reply, Reply::Locked { seen: Receipt::FULFILLED, .. }) || is_refusal(reply),
         Request::Page { .. } => |reply| matches!(reply, Reply::Page(..)),
         Request::Retire => |reply| matches!(reply, Reply::Done | Reply::Again),
+        Request::Move => |reply| matches!(reply, Reply::Moved(..)),
         Request::Count => |reply| matches!(reply, Reply::Count(_)),
         Request::MakeRoom { .. } => |reply| matches!(reply, Reply::Room { .. }),
         Request::Measure => |reply| matches!(reply, Reply::Bytes(_)),

@@ -274,7 +274,7 @@ impl Crossing {
         fence
     }
 
-    fn send_due(&self, link: &Link) {
+    pub(super) fn send_due(&self, link: &Link) {
         let (mut line, out, decided) = (link.line.borrow_mut(), &mut *link.out.borrow_mut(), self.common.engine.synced());
         while let Some(due) = line.next_due(decided) {
             match due {

@@ -158,7 +158,12 @@ impl Crossing {
     }
 
     pub(super) fn ask_group(self: &Rc<Crossing>, group: GroupId, part: Part, request: Request) -> Rc<Slot> {
-        self.link(group).ask(self.next_number(), part, self.databases.volumes().swaps(), request)
+        let link = self.link(group);
+        // Decided rows go first, so the request does not meet the locks that they free.
+        if link.is_up() && link.line.borrow().current().is_some() {
+            self.send_due(&link);
+        }
+        link.ask(self.next_number(), part, self.databases.volumes().swaps(), request)
     }
 
     /// Asks the client side of other groups: see `Observer::answer_group`. The first group asks all, and the others ask the first. Unless
