@@ -113,7 +113,7 @@ impl LeaderWatcher {
         if group == FIRST { self.clone() } else { self.others.borrow_mut().entry(group).or_insert_with(new).clone() }
     }
 
-    /// For the first group's watcher: the last routing table that a leader has sent. None until a leader was heard.
+    /// For the first group's watcher: the last routing table that a leader has sent, perhaps before this node started.
     #[inline]
     pub fn routing(&self) -> Option<Rc<RoutingTable>> {
         self.routing.borrow().clone()
@@ -382,11 +382,23 @@ impl LeaderWatcher {
             std::mem::replace(&mut heard.leader, leader)
         });
         if last != leader || has_new_routing {
-            self.refresh();
-            for core in (0..switch.cores).filter(|core| *core != switch.core()) {
-                (switch.post)(core, Notice::Changed(self.group()));
-            }
+            self.tell_cores();
         }
+    }
+
+    fn tell_cores(&self) {
+        let switch = &self.nodes.switch;
+        self.refresh();
+        for core in (0..switch.cores).filter(|core| *core != switch.core()) {
+            (switch.post)(core, Notice::Changed(self.group()));
+        }
+    }
+
+    /// For the first group's watcher: all cores use this table until a leader is heard.
+    pub fn assume(self: &Rc<LeaderWatcher>, routing: RoutingTable) {
+        self.heard.update(|heard| _ = heard.routing.get_or_insert_with(|| Arc::new(routing)));
+        self.tell_cores();
+        self.others();
     }
 
     /// The leader, as far as this core knows now.

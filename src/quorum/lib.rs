@@ -35,6 +35,7 @@ pub mod replicate;
 pub mod requests;
 pub(crate) mod shares;
 mod stalls;
+mod stored_routing;
 pub(crate) mod takeovers;
 pub(crate) mod trees;
 pub mod upkeep;

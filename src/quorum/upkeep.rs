@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::replicate::serve_proven;
 use super::{announce, bridge, catch_up, forget, health, moves, past, peers, repair};
+use crate::stored_routing;
 use ringkv_io::Class;
 use std::rc::Rc;
 
@@ -34,6 +35,7 @@ pub fn begin(cluster: &Rc<Cluster>) {
         if let Some(peers) = &cluster.peers {
             drop(io.spawn(Class::Foreground, bridge::keep_publishing(cluster.clone(), peers.bridge.clone())));
             drop(io.spawn(Class::Foreground, health::keep_watching(cluster.clone(), peers.watcher.clone())));
+            drop(io.spawn(Class::Foreground, stored_routing::keep(cluster.clone(), peers.watcher.clone())));
             if let Some(registry) = &cluster.registry {
                 drop(io.spawn(Class::Foreground, announce::keep_fetching(cluster.clone(), registry.clone())));
             }
