@@ -12,10 +12,10 @@ import time
 from collections.abc import Callable
 
 import bench_queues
-from bench_groups import FLAGS, IDLE_SECONDS, MEMORY, Client, Makers, cpu_of, spread
+from bench_groups import FLAGS, IDLE_SECONDS, MEMORY, Client, Makers, cpu_of, longest_waits, spread
 from bench_redis import PASSES, REQUESTS, Server, bench
 from bench_spread import EVAL_TRANSFER, GET, MGET, MSET, SET, TRANSFER
-from measure import RELEASE, Node, bounded
+from measure import RELEASE, Node, bounded, scaled
 
 KEYS = 50_000
 LIMITER = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('pexpire', KEYS[1], 60000) end return n"
@@ -100,4 +100,35 @@ def queues(makers: Makers) -> None:
         node.kill()
 
 
-PARTS: list[Callable[[Makers], None]] = [unpipelined, readonly, queues]
+def join_seconds(makers: Makers, keys: int) -> float:
+    """From the start of a fourth node until the keys are at rest. Writers go on, and any error ends the run."""
+    nodes = makers.found(3)
+    probes = spread(nodes)
+    with subprocess.Popen(["redis-cli", "-p", str(nodes[0].redis_port), "--pipe"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as cli:
+        assert cli.stdin
+        cli.stdin.writelines(b"*3\r\n$3\r\nset\r\n$16\r\nkey:%012d\r\n$32\r\n%032d\r\n" % (at, at) for at in range(keys))
+    assert cli.returncode == 0
+    time.sleep(IDLE_SECONDS / 2)
+    took = list[float]()
+
+    def join() -> None:
+        began = time.monotonic()
+        nodes.append(makers.join(len(nodes) + 1, nodes[0], MEMORY))
+        Client(nodes[0]).keys_at_rest(len(nodes))
+        took.append(time.monotonic() - began)
+
+    waits = longest_waits(nodes[0], probes, join)
+    bounded("groups", f"a join with {keys:,} keys, without an error: longest wait", max(waits), unit=" ms", digits=0)
+    client = Client(nodes[-1])
+    assert all(client.ask(f"get key:{at:012}") == f"{at:032}" for at in range(0, keys, keys // READ_KEYS))
+    for node in nodes:
+        node.kill()
+    return took[0]
+
+
+def joins(makers: Makers) -> None:
+    small, large = (join_seconds(makers, times * scaled(1_000_000, READ_KEYS)) for times in (1, 10))
+    bounded("groups", f"a join with ten times the keys: time ({large:.0f} and {small:.0f} s)", large / small, high=12, unit=" ×")
+
+
+PARTS: list[Callable[[Makers], None]] = [unpipelined, readonly, queues, joins]

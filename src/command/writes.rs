@@ -275,6 +275,11 @@ impl Writes {
         self.memory
     }
 
+    /// Gives the next command a first slice of its own. Returns how much of the last one was used.
+    pub fn renew_slice(&mut self) -> u32 {
+        FIRST_SLICE.saturating_sub(std::mem::replace(&mut self.left, FIRST_SLICE))
+    }
+
     /// Prevents the commit. Every further command fails, as if too much had been written.
     pub(super) fn abort(&mut self) {
         (self.memory, self.memory_max) = (self.memory.max(1), 0);

@@ -4,6 +4,8 @@ use super::refusals_tests::{REDIS, VNODES};
 use super::simulated::{Cluster, founding};
 use ringkv_base::limits::VNODES_DEFAULT;
 use ringkv_base::prng::Prng;
+use ringkv_cluster::databases::Placement;
+use ringkv_cluster::groups::{FIRST, vnode_of};
 use ringkv_wire::reply::Batch;
 use std::time::Duration;
 
@@ -200,4 +202,61 @@ fn groups_without_keys_end_and_others_take_their_place() {
     cluster.await_answer("database show 0", "state:spread");
     assert_eq!(cluster.say(3, "dbsize"), ":60\r\n");
     assert_eq!(cluster.names(1, "databases").difference(&folders).count(), 5);
+}
+
+#[test]
+fn sources_that_are_also_targets_exchange_their_keys_through_a_failover() {
+    let mut cluster = Cluster::spread(3, 2, 64);
+    let keys = |round: u64| (0..200).map(move |at| format!("k:{}:{round}", at + round));
+    for round in 0..20 {
+        assert_eq!(cluster.say(1, &keys(round).fold("mset".to_owned(), |line, key| format!("{line} {key} 1"))), OK);
+    }
+    for rule in ["together", "spread"] {
+        let [leader, other, _] = cluster.roles();
+        assert_eq!(cluster.say(leader, &format!("database {rule} 0 k:*:")), OK);
+        cluster.world.kill(cluster.node(other).machine);
+        cluster.restart(other);
+        cluster.await_answer("database show 0", "state:spread");
+        for round in 0..20 {
+            assert_eq!(cluster.say(2, &keys(round).fold("exists".to_owned(), |line, key| format!("{line} {key}"))), ":200\r\n");
+        }
+        assert_eq!(cluster.say(3, "dbsize"), ":4000\r\n");
+    }
+}
+
+#[test]
+fn a_pipeline_of_scripts_with_undeclared_keys_shares_its_commits() {
+    let mut cluster = Cluster::spread(3, 1, VNODES);
+    // It takes too much work for one batch. A wrong guess about a key makes it fail, and so does the 50th run.
+    let script = "local n = redis.call('incr', KEYS[1]) for _ = 1, 100 do redis.call('get', 'step') end \
+                  redis.call('set', 'job' .. n, redis.call('get', 'job' .. (n - 1)) + redis.call('get', 'step')) \
+                  if n == 50 then return redis.call('lpop', 'step') end return n";
+    assert_eq!(cluster.say(1, "mset job0 0 step 3"), OK);
+    let sha = cluster.talk(60, (1, REDIS), vec![request(&[b"script", b"load", script.as_bytes()])]);
+    cluster.pass(1);
+    let before = cluster.total(1, "databases_log_index");
+    cluster.talk(60, (1, REDIS), vec![request(&[b"evalsha", &sha.as_bytes()[5..45], b"3", b"a", b"b", b"c"]).repeat(200)]);
+    cluster.await_answer("mget a job200", "$3\r\n200\r\n$3\r\n600\r\n");
+    let entries = cluster.total(1, "databases_log_index") - before;
+    assert!(entries < 100, "{entries} entries");
+}
+
+#[test]
+fn a_node_that_starts_while_the_first_group_is_down_reaches_the_others() {
+    let mut cluster = Cluster::spread(6, 1, 64);
+    (0..30).for_each(|key| assert_eq!(cluster.say(1, &format!("set {key} v")), OK));
+    // The lines of the first group close.
+    cluster.pass(10);
+    let owners = Placement::of_vnode(&founding(6, 1, 64), vnode_of(FIRST)).unwrap().owners;
+    let other = cluster.members().find(|id| !owners.contains(id)).unwrap();
+    owners[..2].iter().for_each(|id| cluster.world.kill(cluster.node(*id).machine));
+    let served = |cluster: &mut Cluster| {
+        cluster.pass(10);
+        Vec::from_iter((0..30).filter(|key| cluster.say(other, &format!("get {key}")) == "$1\r\nv\r\n"))
+    };
+    let before = served(&mut cluster);
+    cluster.world.kill(cluster.node(other).machine);
+    cluster.restart(other);
+    assert!((1..30).contains(&before.len()), "{before:?}");
+    assert_eq!(served(&mut cluster), before);
 }

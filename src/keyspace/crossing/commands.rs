@@ -25,8 +25,6 @@ use std::rc::Rc;
 const STEPS_AT_ONCE: usize = 1024;
 /// Replies get room for the fetched values from the start, up to this size.
 const REPLIES_BYTES_USUAL: usize = 32 * 1024;
-/// Longer replies need a session, which counts their memory.
-const BATCH_REPLIES_BYTES_MAX: usize = 1 << 20;
 
 /// Commands that run atomically.
 pub struct Commands<'a> {
@@ -40,7 +38,7 @@ pub struct Commands<'a> {
     pub watched: &'a [(u8, Vec<u8>)],
     /// Asked once they are. If it says true, nothing runs.
     pub is_lost: &'a dyn Fn() -> bool,
-    /// Set for a batch of several clients: the steps of each command or transaction. It is refused if one fails or takes long.
+    /// Set for a batch of several clients: the steps of each command or transaction. See `batch`.
     pub units: &'a [Range<usize>],
 }
 
@@ -54,7 +52,8 @@ impl Commands<'_> {
 #[derive(Default)]
 pub struct Ran {
     pub replies: Vec<u8>,
-    /// For a batch: where the reply to each step ends.
+    /// For a batch: how many units have run, and where the reply to each of their steps ends.
+    pub units: usize,
     pub ends: Vec<usize>,
     /// The commands about the connection or the server, which the session runs afterwards. Each has its index in the program, and the
     /// offset in `replies` at which its reply belongs.
@@ -75,7 +74,7 @@ impl Crossing {
                 self.tally.borrow_mut().count(
                     commands.number,
                     &commands.portion,
-                    commands.units,
+                    &commands.units[..ran.units],
                     mode,
                     transaction.fetched.borrow().names().args(),
                 );
@@ -122,16 +121,11 @@ impl Transaction {
             return Ok(None);
         }
         let (portion, number, is_resp3) = (commands.portion.clone(), commands.number, commands.is_resp3);
-        let is_batch = !commands.units.is_empty();
-        let done = self
-            .compute(move |draft| {
-                if is_batch {
-                    draft.run_batch(&portion, (number, volume_of(&volumes, number)), is_resp3)
-                } else {
-                    draft.run_all(&portion, &volumes, number, is_resp3)
-                }
-            })
-            .await?;
+        let done = if commands.units.is_empty() {
+            self.compute(move |draft| draft.run_all(&portion, &volumes, number, is_resp3)).await?
+        } else {
+            Box::pin(self.run_batch(commands, volume_of(&volumes, number))).await?
+        };
         // SWAPDB cannot begin while the locks are held, and it has told every core before it frees its own.
         if self.crossing.databases.volumes() == volumes { Ok(Some(done)) } else { Err(Stop::Again) }
     }
@@ -220,30 +214,6 @@ impl Draft<'_> {
             self.with(number, |db| db.write_whole())?;
         }
         Ok(Ran { replies, ..ran })
-    }
-
-    /// See `Commands::units`. A command that lacks a value does not stop the others, so one round fetches for all.
-    fn run_batch(&mut self, portion: &Portion, (number, volume): (u8, u8), is_resp3: bool) -> Result<Ran, CommandError> {
-        const APART: &str = "ERR these commands cannot share a commit";
-        let (shared, mut is_whole) = (&self.databases.shared, true);
-        if self.yielder.is_some() || shared.events.borrow().contains(Class::Miss as u8 as char) {
-            return Err(APART.into());
-        }
-        let mut ran = Ran { number, replies: Vec::with_capacity(self.fetched.borrow().bytes * 5 / 4 + 64), ..Ran::default() };
-        for step in portion.steps() {
-            match self.with(volume, |db| shared.run_step(db, volume, step, &mut Answer { out: &mut ran.replies, is_resp3 })) {
-                Ok(()) => self.ran.looked(step.args, self.looks),
-                Err(CommandError::Reply(_)) if is_whole => return Err(APART.into()),
-                Err(_) => is_whole = false,
-            }
-            ran.ends.push(ran.replies.len());
-            self.check_bounds(ran.replies.len())?;
-            let fetched = &mut *self.fetched.borrow_mut();
-            if fetched.need.take().is_some() || fetched.is_long || ran.replies.len() > BATCH_REPLIES_BYTES_MAX {
-                return Err(APART.into());
-            }
-        }
-        if is_whole { Ok(ran) } else { Err(CommandError::Retry) }
     }
 
     fn run_own(&mut self, how: How, args: Args<'_>, volumes: &Volumes, ran: &mut Ran, answer: &mut Answer<'_>) -> Done {

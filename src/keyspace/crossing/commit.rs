@@ -154,7 +154,7 @@ impl Crossing {
                 Err(_) => self.lines.free_slots(slots),
             }
         }
-        logged
+        logged.inspect(|_| self.delete_acknowledged())
     }
 
     /// Logs one record with the writes of shares, and what `add` puts into it.

@@ -6,6 +6,7 @@ use super::messages::{Delivery, Message, Pair, Request};
 use super::share::Share;
 use crate::long::BEHIND_PAUSE;
 use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
 use ringkv_engine::{EngineError, Planted, Seq};
 use ringkv_io::Class;
 use ringkv_io::signal::{Signal, race};
@@ -22,6 +23,8 @@ const ROWS_MAX: usize = 16 * 1024;
 const BYTES_MAX: usize = 32 << 20;
 /// How long a commit waits for room in the outboxes, and a snapshot for their delivery.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// In a cluster, the deletion of a row waits this long for the next commit. By itself it would cost a flush of three disks.
+const DELETED_AFTER: Duration = Duration::from_millis(20);
 const OUTBOX_FULL: &str = "TRYAGAIN the outbox for other partitions is full: one of them does not store its writes. Nothing has happened";
 
 /// The number in the key of an outbox row. Slots are used again, so most rows are overwritten before they reach a table.
@@ -47,6 +50,9 @@ pub(super) struct Lines {
     /// The rows in the log, with their bytes. They are in an outbox, or acknowledged and not yet deleted.
     rows: Cell<usize>,
     bytes: Cell<usize>,
+    acknowledged: RefCell<Vec<Posted>>,
+    /// When those are deleted at the latest.
+    delete_at: Cell<Option<Mono>>,
     free: RefCell<Vec<Slot>>,
     slots_end: Cell<Slot>,
     /// How many snapshots keep new rows out.
@@ -153,18 +159,21 @@ impl Crossing {
 
     /// Sends the rows and acknowledgements that have become durable, and deletes acknowledged rows.
     async fn keep_posting(self: Rc<Crossing>) {
-        let (lines, mut messages, mut acknowledged) = (&self.lines, Vec::new(), Vec::new());
+        let (lines, io, mut messages) = (&self.lines, &self.common.io, Vec::new());
         while !self.common.io.is_shutting_down() {
             let (woken, durable) = (lines.has_work.wait(), self.common.engine.synced());
             for (line, outbox) in lines.outboxes.borrow_mut().iter_mut() {
                 while let Some((_, row)) = outbox.next_due(durable) {
                     messages.push((line.host, Message::Deliver(row.delivery.clone())));
                 }
-                acknowledged.extend(std::iter::from_fn(|| outbox.pop_acknowledged()).map(|(_, row)| row));
+                lines.acknowledged.borrow_mut().extend(std::iter::from_fn(|| outbox.pop_acknowledged()).map(|(_, row)| row));
             }
             if let Some(groups) = &self.groups {
                 groups.for_each_link(|link| {
-                    acknowledged.extend(std::iter::from_fn(|| link.line.borrow_mut().outbox.pop_acknowledged()).map(|(_, row)| row))
+                    lines
+                        .acknowledged
+                        .borrow_mut()
+                        .extend(std::iter::from_fn(|| link.line.borrow_mut().outbox.pop_acknowledged()).map(|(_, row)| row))
                 });
                 groups.changed.raise();
             }
@@ -174,14 +183,24 @@ impl Crossing {
                 );
             }
             messages.drain(..).for_each(|(partition, message)| self.tell(self.databases.core_of_partition(partition), message));
-            self.delete(&mut acknowledged);
-            if acknowledged.is_empty() { woken.await } else { race(woken, self.common.io.sleep(BEHIND_PAUSE)).await }
+            if self.groups.is_none() || !lines.has_room() || lines.delete_at.get().is_some_and(|at| at <= io.now()) {
+                self.delete_acknowledged();
+            }
+            if lines.acknowledged.borrow().is_empty() {
+                woken.await;
+            } else {
+                let at = lines.delete_at.get().unwrap_or(io.now().plus(DELETED_AFTER));
+                lines.delete_at.set(Some(at));
+                race(woken, io.sleep_until(at)).await;
+            }
         }
     }
 
     /// The rows stay in the list if the log does not take their deletion now.
-    fn delete(&self, rows: &mut Vec<Posted>) {
+    pub(super) fn delete_acknowledged(&self) {
         const AT_ONCE: usize = 1024;
+        let rows = &mut *self.lines.acknowledged.borrow_mut();
+        self.lines.delete_at.set(None);
         while !rows.is_empty() {
             let first = rows.len().saturating_sub(AT_ONCE);
             let deleted = self.write(&[], false, |batch, version| {

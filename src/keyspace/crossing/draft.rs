@@ -164,7 +164,12 @@ impl Keyspace for View<'_> {
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
         debug_assert_eq!(space, Space::Keys, "only upkeep reads other rows");
         let mut fetched = self.fetched.borrow_mut();
-        let stored = if self.is_blank() { None } else { fetched.key(self.volume, key).ok_or(CommandError::Retry)?.1 };
+        let guess = fetched.guesses.then_some(None);
+        let stored = if self.is_blank() {
+            None
+        } else {
+            fetched.key(self.volume, key).map(|(_, stored)| stored).or(guess).ok_or(CommandError::Retry)?
+        };
         self.looks.all += 1;
         self.looks.found += u64::from(stored.is_some_and(|stored| stored.deadline_ms == 0 || stored.deadline_ms > self.now_ms));
         show(stored);
@@ -285,7 +290,8 @@ impl Keyspace for View<'_> {
     }
 
     fn log(&mut self, line: &str) {
-        if let Some(observer) = self.databases.shared.observer() {
+        // A line behind a wrong guess may be untrue.
+        if let Some(observer) = self.databases.shared.observer().filter(|_| !self.fetched.borrow().lacks_any()) {
             observer.log(line);
         }
     }

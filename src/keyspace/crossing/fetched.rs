@@ -24,6 +24,8 @@ const WANTED_AT_ONCE: usize = 1024;
 const READ_AHEAD: usize = 256;
 /// There is room for so many keys from the start.
 const USUAL_KEYS: usize = 14;
+/// So many nodes are remembered for the next batch of scripts.
+pub(super) const HOT_NODES_MAX: usize = 16;
 
 #[derive(Default)]
 enum State {
@@ -80,6 +82,10 @@ pub(super) struct Fetched {
     pub bytes: usize,
     pub with_versions: bool,
     pub wants_functions: bool,
+    /// A key that is wanted counts as missing meanwhile: see `batch`.
+    pub guesses: bool,
+    /// With `guesses`: the first nodes that commands have looked at.
+    pub used_nodes: Vec<u64>,
     pub need: Option<Need>,
     /// The command needs more than one slice.
     pub is_long: bool,
@@ -106,6 +112,8 @@ impl Fetched {
             bytes: 0,
             with_versions,
             wants_functions: false,
+            guesses: false,
+            used_nodes: Vec::new(),
             need: None,
             is_long: false,
             wanted_page: None,
@@ -169,6 +177,9 @@ impl Fetched {
     /// The same for a node. One that no fetched parent names does not exist.
     pub(super) fn node(&mut self, id: u64) -> Option<Option<&[u8]>> {
         let Some(node) = self.nodes.get_mut(&id) else { return Some(None) };
+        if self.guesses && self.used_nodes.len() < HOT_NODES_MAX && !self.used_nodes.contains(&id) {
+            self.used_nodes.push(id);
+        }
         if matches!(node.state, State::Unknown) {
             node.state = State::Wanted;
             self.wanted_nodes.push_back(id);
@@ -197,6 +208,11 @@ impl Fetched {
 
     pub(super) fn wants_more(&self) -> bool {
         !self.wanted_keys.is_empty() || !self.wanted_nodes.is_empty()
+    }
+
+    /// Whether a command has missed something since the last fetch.
+    pub(super) fn lacks_any(&self) -> bool {
+        self.wants_more() || self.wants_functions
     }
 
     /// Takes what the next round asks for.

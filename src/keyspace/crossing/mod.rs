@@ -13,12 +13,13 @@
 //! | --- | --- |
 //! | `messages`, `host` | what cores send each other; how a host answers |
 //! | `transaction`, `fetched`, `draft` | the coordinator's locks; the values that it has; the keyspace that its commands see |
-//! | `commands`, `whole`, `flags` | the commands of clients; looks at all keys; watched keys |
+//! | `commands`, `batch`, `whole`, `flags` | the commands of one client, and of several; looks at all keys; watched keys |
 //! | `share`, `commit`, `delivery` | the writes for each host; logging them; outboxes and inboxes |
 //! | `stored` | the rows on disk, and recovery |
 //! | `mover`, `tally` | moving keys; counts for operators |
 //! | `groups` | the connections between the groups of a cluster, and recovery when one fails |
 
+mod batch;
 pub mod commands;
 mod commit;
 mod delivery;
@@ -68,6 +69,8 @@ pub struct Crossing {
     flags: flags::Tables,
     lines: delivery::Lines,
     moves: mover::Moves,
+    /// See `batch`. The newest come first.
+    hot_nodes: RefCell<Vec<u64>>,
     pub tally: RefCell<tally::Tally>,
     /// The folder had partitions at the start, so background work waits for their recovery.
     pub needs_recovery: bool,
@@ -109,6 +112,7 @@ impl Crossing {
             flags: flags::Tables::default(),
             lines: delivery::Lines::default(),
             moves: mover::Moves::default(),
+            hot_nodes: RefCell::default(),
             tally: RefCell::default(),
             needs_recovery: if leading.is_some() { engine.has_namespace(PARTITIONS) } else { engine.has_partitions() },
             groups: leading.map(groups::Groups::new),

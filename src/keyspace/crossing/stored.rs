@@ -18,7 +18,6 @@ use super::Crossing;
 use super::delivery::Slot;
 use super::groups::Roster;
 use super::messages::{Delivery, Pair, Reply, Request};
-use super::share::Share;
 use crate::coded::Coded;
 use crate::places::{PARTITIONS, Part, place_of, token_at};
 use ringkv_base::codec::{Malformed, Reader};

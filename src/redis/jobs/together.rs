@@ -1,8 +1,7 @@
 //! Crossing commands of several jobs run as one: they share their locks, their messages and one commit.
 //!
-//! While a batch takes its locks, the next one fills. So a key that all clients share costs one flush for each batch. No rule changes: the
-//! commands were concurrent, and a batch is one serial order of them. If a command fails or takes long, none has happened, and each runs by
-//! itself.
+//! While a batch commits, the next one fills. So a key that all clients share costs one flush for each batch. No rule changes: the
+//! commands were concurrent, and a batch is one serial order of them. A command that fails or takes long runs by itself.
 
 use super::JobOutput;
 use super::running::Running;
@@ -12,11 +11,13 @@ use ringkv_io::Class;
 use ringkv_io::signal::Signal;
 use ringkv_keyspace::crossing::commands::Commands;
 use ringkv_keyspace::crossing::messages::Wishes;
+use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::forwarded::steps_of;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Portion, Program, Work};
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::Mode;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::ops::Range;
@@ -51,7 +52,7 @@ struct Member {
 pub(super) struct Together {
     /// A sort is listed while its task runs.
     waiting: RefCell<BTreeMap<Sort, VecDeque<Member>>>,
-    /// Batches are shorter by so many rows, because longer ones have failed.
+    /// Batches are shorter by so many rows, because longer ones have ended early.
     shortened: Cell<usize>,
 }
 
@@ -64,13 +65,18 @@ pub(super) async fn run(running: &Rc<Running>) -> bool {
         return false;
     }
     let sort = Sort { number: commands.number, is_resp3: commands.is_resp3, writes: commands.writes };
+    queue_of(redis, sort).push_back(member);
+    running.changed.until(|| running.verdict.get().is_some()).await;
+    running.verdict.take() == Some(true)
+}
+
+/// The jobs of a sort that wait. Its task runs from now on.
+fn queue_of(redis: &Rc<Redis>, sort: Sort) -> RefMut<'_, VecDeque<Member>> {
     let begin = || {
         drop(redis.common.io.spawn(Class::Foreground, keep_running(redis.clone(), sort)));
         VecDeque::new()
     };
-    redis.guests.together.waiting.borrow_mut().entry(sort).or_insert_with(begin).push_back(member);
-    running.changed.until(|| running.verdict.get().is_some()).await;
-    running.verdict.take() == Some(true)
+    RefMut::map(redis.guests.together.waiting.borrow_mut(), |all| all.entry(sort).or_insert_with(begin))
 }
 
 /// The next commands, up to one that is large or names a partition without a leader.
@@ -97,14 +103,13 @@ async fn keep_running(redis: Rc<Redis>, sort: Sort) {
         let (redis, ended) = (redis.clone(), Rc::new(Signal::new()));
         let (end, raised) = (ended.wait(), ended.clone());
         drop(io.spawn(Class::Foreground, async move {
-            let has_run = run_batch(&redis, sort, &members).await.is_some();
-            let (rows, shortened) = (members.iter().map(|(_, rows)| rows.len()).sum::<usize>(), &redis.guests.together.shortened);
-            if has_run || members.len() > 1 {
-                shortened.set(if has_run { shortened.get().saturating_sub(1) } else { ROWS_MAX - rows.min(ROWS_MAX) / 2 });
-            }
-            for (running, _) in members {
-                running.verdict.set(Some(has_run));
-                running.changed.raise();
+            let outcome = run_batch(&redis, sort, &members).await;
+            redis.guests.together.settle(&redis, sort, members, outcome);
+            // Until then, the next batch would only meet the locks of this one.
+            if let Ended::Ran { receipt, .. } = outcome
+                && sort.writes
+            {
+                _ = receipt.fulfilled(&redis.common.engine).await;
             }
             raised.raise();
         }));
@@ -114,7 +119,46 @@ async fn keep_running(redis: Rc<Redis>, sort: Sort) {
 
 type Members = Vec<(Rc<Running>, Range<usize>)>;
 
+/// What has become of a batch.
+#[derive(Clone, Copy)]
+enum Ended {
+    /// Its first rows have run.
+    Ran {
+        rows: usize,
+        receipt: Receipt,
+    },
+    /// Its first command cannot be in a batch.
+    Refused,
+    Failed,
+}
+
 impl Together {
+    /// Lets the members go on. Those that the batch has not come to are the first of the next one.
+    fn settle(&self, redis: &Rc<Redis>, sort: Sort, members: Members, outcome: Ended) {
+        let (all, rows_max) = (members.iter().map(|(_, rows)| rows.len()).sum::<usize>(), ROWS_MAX - self.shortened.get());
+        let (reached, next_max) = match outcome {
+            Ended::Ran { rows, .. } if rows == all => (all, rows_max + rows_max.div_ceil(8)),
+            Ended::Ran { rows, .. } => (rows, rows),
+            Ended::Refused => (1, rows_max / 2),
+            Ended::Failed => (all, rows_max / 2),
+        };
+        self.shortened.set(ROWS_MAX - next_max.clamp(1, ROWS_MAX));
+        let (mut before, mut left) = (0, Vec::new());
+        for (running, rows) in members {
+            match (before >= reached).then(|| member_of(&running)).filter(|member| !member.rows.is_empty()) {
+                Some(member) => left.push(member),
+                None => {
+                    running.verdict.set(Some(before < reached && matches!(outcome, Ended::Ran { .. })));
+                    running.changed.raise();
+                }
+            }
+            before += rows.len();
+        }
+        for member in left.into_iter().rev() {
+            queue_of(redis, sort).push_front(member);
+        }
+    }
+
     /// None: no job waits, and the sort's task ends.
     fn next_batch(&self, sort: Sort) -> Option<Members> {
         let mut all = self.waiting.borrow_mut();
@@ -129,8 +173,7 @@ impl Together {
     }
 }
 
-/// None: nothing has happened.
-async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, members: &Members) -> Option<()> {
+async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, members: &Members) -> Ended {
     let (io, mut program, mut units) = (&redis.common.io, Program::default(), Vec::new());
     for (running, rows) in members {
         for unit in running.job.commands.units(rows.clone()) {
@@ -155,11 +198,20 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
         }
         polled
     });
-    let ran = io.within(BATCH_MAX, timed).await?.ok()??;
+    let ran = match io.within(BATCH_MAX, timed).await {
+        Some(Ok(Some(ran))) => ran,
+        Some(Err(Stop::Refused(_))) => return Ended::Refused,
+        _ => return Ended::Failed,
+    };
+    let (units, mut done) = (&units[..ran.units], 0);
     let (mut units_left, start_of) = (units.iter(), |step: usize| step.checked_sub(1).map_or(0, |before| ran.ends[before]));
     for (running, rows) in members {
+        if units_left.len() == 0 {
+            break;
+        }
         for (unit, steps) in running.job.commands.units(rows.clone()).zip(&mut units_left) {
             let replies = &mut running.progress.borrow_mut().answered.replies;
+            done += unit.len();
             replies.begin_unit(&unit);
             replies.bytes.extend_from_slice(&ran.replies[start_of(steps.start)..start_of(steps.end)]);
             replies.end_unit(&unit, ns / units.len() as u64);
@@ -169,5 +221,5 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
             running.note_replies();
         }
     }
-    Some(())
+    Ended::Ran { rows: done, receipt: ran.receipt }
 }
