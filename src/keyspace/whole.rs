@@ -128,8 +128,8 @@ impl DatabasePart {
     /// # Errors
     /// Of the disk.
     pub async fn scan_keys(&self, options: &ScanOptions, share: Option<&SlotShare>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
-        let resumed = share.map_or(Resumed { place: options.cursor, is_filtered: false }, |share| share.resume(options.cursor));
-        let (grain, shown) = (if share.is_some() { SlotShare::GRAIN } else { 1 }, share.filter(|_| resumed.is_filtered));
+        let resumed = share.map_or(Resumed { place: options.cursor, tag: 0 }, |share| share.resume(options.cursor));
+        let (grain, shown) = (if share.is_some() { SlotShare::GRAIN } else { 1 }, share.filter(|_| resumed.is_filtered()));
         let is_wanted =
             |head: &Head| options.wants_type(head.collection) && shown.is_none_or(|it| it.has_key(&head.key)) && options.wants(&head.key);
         let (mut found, mut bytes, mut from, mut pages) = (Vec::new(), 0, Some(resumed.place), options.key_pages());

@@ -5,8 +5,9 @@
 
 use super::announce::Contacts;
 use super::watcher::LeaderWatcher;
-use ringkv_base::checksum::hash64;
+use ringkv_base::checksum::{hash64, hash64_seeded};
 use ringkv_base::record::slot_of;
+use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_spread::map::{KeyMap, Layout};
 use std::collections::BTreeMap;
@@ -20,8 +21,11 @@ const NEWS_MAX: Duration = Duration::from_millis(300);
 /// A cursor has the upper 37 bits of a place, and then 16 bits that stand for the share.
 const GRAIN_BITS: u32 = 13;
 const TAG_BITS: u32 = 16;
-/// The tag of a scan that shows the keys of all slots.
-const UNFILTERED: u16 = 0;
+/// The tags of scans that show the keys of all slots: since a change of the masters, or from their first page on.
+const OVERTAKEN: u16 = 0;
+const WHOLE: u16 = 1;
+/// A client goes from one master's last page to the next master within this time.
+const NEXT_MASTER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The group of a slot.
 pub fn group_of_slot(layout: &Layout, slot: u16) -> GroupId {
@@ -72,7 +76,9 @@ impl Masters {
 
     pub fn share_of(self, node: u64) -> SlotShare {
         let groups = self.of_group.iter().filter(|(_, master)| **master == node).map(|(group, _)| *group).collect();
-        SlotShare { layout: self.layout, groups }
+        let numbers = self.layout.partitions().iter().map(|partition| u64::from(*partition)).chain(self.of_group.values().copied());
+        let masters = hash64(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>());
+        SlotShare { layout: self.layout, groups, masters, is_unsettled: false }
     }
 }
 
@@ -90,14 +96,45 @@ fn master_of(watcher: &LeaderWatcher, contacts: &Contacts) -> Option<u64> {
 pub struct SlotShare {
     layout: Layout,
     pub groups: Vec<GroupId>,
+    /// A hash of which master has which slots.
+    masters: u64,
+    /// A new scan shows the keys of all slots: see `RecentScans`.
+    is_unsettled: bool,
+}
+
+/// Many clients scan the masters one after another. If slots move meanwhile to a master that such a client has passed or does not know,
+/// its next master must show all keys. One leader runs the scans of all masters, so it sees when one of them was overtaken by a change.
+#[derive(Default)]
+pub struct RecentScans {
+    /// The masters at the last page, and its time.
+    last: Option<(u64, Mono)>,
+    overtaken_at: Option<Mono>,
+}
+
+impl RecentScans {
+    /// Call it before each page.
+    pub fn note(&mut self, share: &mut SlotShare, cursor: u64, now: Mono) {
+        let is_recent = |at: Mono| now.since(at) <= NEXT_MASTER_WITHIN;
+        let has_changed = self.last.replace((share.masters, now)).is_some_and(|(masters, at)| masters != share.masters && is_recent(at));
+        if has_changed || share.resume(cursor).tag == OVERTAKEN {
+            self.overtaken_at = Some(now);
+        }
+        share.is_unsettled = self.overtaken_at.is_some_and(is_recent);
+    }
 }
 
 /// Where a scan of one master goes on.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Resumed {
     pub place: u64,
-    /// False: the master's slots have changed since the scan began. It shows all keys from now on, so it misses none of its old slots.
-    pub is_filtered: bool,
+    pub tag: u16,
+}
+
+impl Resumed {
+    /// Whether it shows only the keys of its master.
+    pub fn is_filtered(&self) -> bool {
+        self.tag > WHOLE
+    }
 }
 
 impl SlotShare {
@@ -109,17 +146,22 @@ impl SlotShare {
     }
 
     fn tag(&self) -> u16 {
-        let numbers = self.layout.partitions().iter().chain(&self.groups);
-        (hash64(&numbers.flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>()) as u16).max(UNFILTERED + 1)
+        (hash64_seeded(&self.groups.iter().flat_map(|group| group.to_le_bytes()).collect::<Vec<u8>>(), self.masters) as u16).max(WHOLE + 1)
     }
 
     pub fn resume(&self, cursor: u64) -> Resumed {
-        Resumed { place: cursor >> TAG_BITS << GRAIN_BITS, is_filtered: cursor == 0 || cursor as u16 == self.tag() }
+        let tag = match cursor {
+            0 if self.is_unsettled => WHOLE,
+            0 => self.tag(),
+            _ if [WHOLE, self.tag()].contains(&(cursor as u16)) => cursor as u16,
+            _ => OVERTAKEN,
+        };
+        Resumed { place: cursor >> TAG_BITS << GRAIN_BITS, tag }
     }
 
-    pub fn cursor(&self, Resumed { place, is_filtered }: Resumed) -> u64 {
+    pub fn cursor(&self, Resumed { place, tag }: Resumed) -> u64 {
         debug_assert!(place > 0 && place.is_multiple_of(SlotShare::GRAIN));
-        place >> GRAIN_BITS << TAG_BITS | u64::from(if is_filtered { self.tag() } else { UNFILTERED })
+        place >> GRAIN_BITS << TAG_BITS | u64::from(tag)
     }
 }
 
@@ -130,7 +172,7 @@ mod tests {
 
     fn share(groups: &[GroupId]) -> SlotShare {
         let layout = Layout::plain(0).with_rule(Rule { kind: Kind::Spread, prefix: Vec::new() }, vec![300, 301]).expect("it is sound");
-        SlotShare { layout, groups: groups.to_vec() }
+        SlotShare { layout, groups: groups.to_vec(), masters: 1, is_unsettled: false }
     }
 
     #[test]
@@ -146,11 +188,33 @@ mod tests {
     #[test]
     fn a_cursor_fits_53_bits_and_shows_all_keys_once_the_share_has_changed() {
         let (before, after, place) = (share(&[0, 301]), share(&[0]), PLACES - SlotShare::GRAIN);
-        assert_eq!(before.resume(0), Resumed { place: 0, is_filtered: true });
-        let cursor = before.cursor(Resumed { place, is_filtered: true });
+        assert_eq!(before.resume(0), Resumed { place: 0, tag: before.tag() });
+        let cursor = before.cursor(Resumed { place, tag: before.tag() });
         assert!(cursor < 1 << 53);
-        assert_eq!(before.resume(cursor), Resumed { place, is_filtered: true });
-        assert_eq!(after.resume(cursor), Resumed { place, is_filtered: false });
-        assert!(!before.resume(after.cursor(after.resume(cursor))).is_filtered);
+        assert_eq!(before.resume(cursor), Resumed { place, tag: before.tag() });
+        assert_eq!(after.resume(cursor), Resumed { place, tag: OVERTAKEN });
+        assert!(!before.resume(after.cursor(after.resume(cursor))).is_filtered());
+    }
+
+    #[test]
+    fn the_master_behind_an_overtaken_scan_shows_all_keys_and_later_ones_do_not() {
+        let mut recent = RecentScans::default();
+        // Returns whether the page was filtered, and the next cursor.
+        let mut page = |masters: u64, cursor: u64, second: u64| {
+            let mut share = SlotShare { masters, ..share(&[300]) };
+            recent.note(&mut share, cursor, Mono(0).plus(Duration::from_secs(second)));
+            let resumed = share.resume(cursor);
+            (resumed.is_filtered(), share.cursor(Resumed { place: SlotShare::GRAIN, ..resumed }))
+        };
+        let first = page(1, 0, 0);
+        let overtaken = page(2, first.1, 60);
+        let last = page(2, overtaken.1, 120);
+        let next = page(2, 0, 121);
+        assert_eq!(
+            [first, overtaken, last, next, page(2, next.1, 130), page(2, 0, 131)].map(|it| it.0),
+            [true, false, false, false, false, true]
+        );
+        assert!(!page(3, 0, 132).0, "a change between two masters");
+        assert!(page(4, 0, 200).0, "a change without a scan");
     }
 }

@@ -93,6 +93,7 @@ use ringkv_keyspace::follower::Follower;
 use ringkv_keyspace::leading::Leading;
 use ringkv_keyspace::places::{Part, volume_of};
 use ringkv_keyspace::shared::Shared;
+use ringkv_peers::masters::RecentScans;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::Common;
 use ringkv_script::Scripts;
@@ -150,6 +151,7 @@ pub struct Redis {
     host: OnceCell<Weak<Redis>>,
     contended: Contended,
     herds: Rc<Herds>,
+    scans: RefCell<RecentScans>,
 }
 
 impl Redis {
@@ -191,6 +193,7 @@ impl Redis {
             node: OnceCell::new(),
             contended: Contended::default(),
             herds: Rc::default(),
+            scans: RefCell::default(),
             databases,
             shared,
         };

@@ -10,6 +10,7 @@ use crate::client::{ALL_NODES, Port};
 use crate::functions::know_functions;
 use crate::server::info::{in_cluster_mode, info_text};
 use crate::slot_map::{NO_MAP, NO_SELECT, answer_cluster};
+use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_peers::masters::{Masters, SlotShare};
 use ringkv_runtime::namespaces::PAUSED;
@@ -76,7 +77,12 @@ impl Session {
             }
             (Server::Keys | Server::Scan | Server::Dbsize, _) if self.redis.crossing.groups.is_some() && node != ALL_NODES => {
                 match self.share_of(node).await {
-                    Some(share) => {
+                    Some(mut share) => {
+                        if what == Server::Scan
+                            && let Ok(options) = ScanOptions::parse(args, 1)
+                        {
+                            self.redis.scans.borrow_mut().note(&mut share, options.cursor, self.redis.common.io.now());
+                        }
                         self.executor.output.give();
                         return Some(whole::whole(&mut self.executor, what, args, Some(&share)).await);
                     }

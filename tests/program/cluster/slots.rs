@@ -73,8 +73,13 @@ fn keep_order_after_moved(cluster: &Cluster) -> Result<(), String> {
 #[test]
 fn clients_of_redis_cluster_see_a_spread_database_and_its_leaders() {
     let mut cluster = spread_cluster();
+    let has_scanned = std::cell::Cell::new(false);
     without_election(&cluster, |_| {
         wait_for_masters(&cluster, &[0, 1, 2]);
+        // Scans repeat keys for five seconds after one that met an election.
+        if has_scanned.replace(true) {
+            std::thread::sleep(std::time::Duration::from_secs(6));
+        }
         masters_share_the_keys(&cluster).then_some(()).ok_or("the masters do not share the keys".to_owned())
     });
     without_election(&cluster, |_| keep_order_after_moved(&cluster));
