@@ -4,7 +4,6 @@ use super::refusals_tests::{REDIS, VNODES};
 use super::simulated::{Cluster, founding};
 use ringkv_base::limits::VNODES_DEFAULT;
 use ringkv_base::prng::Prng;
-use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, vnode_of};
 use ringkv_wire::reply::Batch;
 use std::time::Duration;
@@ -216,6 +215,7 @@ fn sources_that_are_also_targets_exchange_their_keys_through_a_failover() {
         assert_eq!(cluster.say(leader, &format!("database {rule} 0 k:*:")), OK);
         cluster.world.kill(cluster.node(other).machine);
         cluster.restart(other);
+        cluster.pass(6);
         cluster.await_answer("database show 0", "state:spread");
         for round in 0..20 {
             assert_eq!(cluster.say(2, &keys(round).fold("exists".to_owned(), |line, key| format!("{line} {key}"))), ":200\r\n");
@@ -247,7 +247,7 @@ fn a_node_that_starts_while_the_first_group_is_down_reaches_the_others() {
     (0..30).for_each(|key| assert_eq!(cluster.say(1, &format!("set {key} v")), OK));
     // The lines of the first group close.
     cluster.pass(10);
-    let owners = Placement::of_vnode(&founding(6, 1, 64), vnode_of(FIRST)).unwrap().owners;
+    let owners = Vec::from_iter(founding(6, 1, 64).replicas(vnode_of(FIRST), 3).owners.iter().map(|at| u64::from(*at) + 1));
     let other = cluster.members().find(|id| !owners.contains(id)).unwrap();
     owners[..2].iter().for_each(|id| cluster.world.kill(cluster.node(*id).machine));
     let served = |cluster: &mut Cluster| {

@@ -528,6 +528,13 @@ impl Client {
         }
     }
 
+    /// See `JobOutput::apply_cancel`.
+    pub(crate) fn apply_cancel(&self) {
+        if let Some(job) = &self.job {
+            job.apply_cancel();
+        }
+    }
+
     /// See `JobOutput::note_doubt`.
     pub(crate) fn note_doubt(&self) {
         if let Some(job) = &self.job {

@@ -4,8 +4,8 @@
 //! parts the new cursor. So a crash leaves each key in exactly one part.
 //!
 //! In a divided move (`KeyMap`), each source takes its own steps, and locks only itself and its targets. The leader of the move asks the
-//! sources to go on, and collects their cursors. It takes the steps itself, for all parts, if all keys come from it, while a move is undone,
-//! and while a node runs release 0.1.3.
+//! sources to go on, and collects their cursors. It takes the steps itself, for all parts, if all keys come from it, while a move is
+//! undone, and while a node runs release 0.1.3.
 
 use super::Crossing;
 use super::draft::Draft;

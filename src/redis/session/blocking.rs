@@ -141,9 +141,7 @@ impl Blocking {
         match popped {
             Some((receipt, answer)) => waiter.give(receipt, answer),
             None => {
-                if let Some(job) = &executor.client.job {
-                    job.apply_cancel();
-                }
+                executor.client.apply_cancel();
                 redis.waiters.add(database.index, &waiter);
                 if let Some(watch) = &watch {
                     let waiter = waiter.clone();
@@ -316,9 +314,7 @@ impl Blocking {
         let limit = until.min(io.now().plus(Duration::from_secs_f64(SECONDS_MAX)));
         let telling = async {
             let waiting = Waiting { until, words: None };
-            if let Some(job) = &executor.client.job {
-                job.apply_cancel();
-            }
+            executor.client.apply_cancel();
             waiting.keep_telling(executor).await;
         };
         if let Some(Either::One(copied)) = within(io, limit, either(copied, telling)).await {

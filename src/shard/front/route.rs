@@ -120,7 +120,10 @@ impl Shard {
     /// Whether a client calls a database behind which a namespace stands.
     fn is_for_namespace(&self, ticket: &Ticket, call: &Call<'_>) -> bool {
         // A call that lacks the password takes the route of the other databases, and is refused there.
-        let is_refused = || matches!(&ticket.origin, Origin::Connection(conn) if conn.login.get().is_some_and(|(user, _)| lacks_password(&self.redis, user)));
+        let is_refused = || match &ticket.origin {
+            Origin::Connection(conn) => conn.login.get().is_some_and(|(user, _)| lacks_password(&self.redis, user)),
+            _ => false,
+        };
         !ticket.is_from_within()
             && u8::try_from(call.database).is_ok_and(|number| self.common.node.redis().is_merging(number))
             && !is_refused()

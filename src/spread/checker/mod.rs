@@ -9,8 +9,8 @@
 //! arrive late. Idle lines close. A client repeats an unanswered command at the next leader of the same partition. In every fourth run
 //! deposed leaders keep their leases; those runs have no read-only commands.
 //!
-//! **Checks.** All commands end. No lock, request or row is left. All maps have one epoch, and each key lies at its owner only. Each write has
-//! happened once, and the answers are strictly serializable.
+//! **Checks.** All commands end. No lock, request or row is left. All maps have one epoch, and each key lies at its owner only. Each write
+//! has happened once, and the answers are strictly serializable.
 //!
 //! Left out are `WATCH`, blocking commands, expiry, full lock tables, and starvation under a load that never ends.
 //! `RINGKV_SEEDS=0..100000 cargo test -p ringkv-spread the_rules_hold` runs more seeds.
