@@ -173,14 +173,14 @@ impl DatabasePart {
     }
 
     /// How many keys it has, or the groups of a share have. None: the disk has not given any of them to count.
-    pub async fn size(&self, share: Option<&SlotShare>) -> Option<Size> {
+    pub async fn size(&self, share: Option<&SlotShare>) -> Result<Option<Size>, EngineError> {
         let groups = share.map(|share| share.groups.clone());
-        match groups {
+        Ok(match groups {
             Some(groups) if groups.is_empty() => Some(Size::default()),
-            _ if self.is_strict() => self.count_keys(share).await.ok(),
-            _ if self.needs_locks() => self.shared.parts().ok()?.size(self.volume, groups).await.ok()?,
+            _ if self.is_strict() => Some(self.count_keys(share).await?),
+            _ if self.needs_locks() => self.shared.parts()?.size(self.volume, groups).await?,
             _ => self.own_size().await,
-        }
+        })
     }
 
     /// Goes through all keys. No sample is exact enough if they lie by slot: one tag may have most of them.

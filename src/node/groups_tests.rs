@@ -259,4 +259,6 @@ fn a_node_that_starts_while_the_first_group_is_down_reaches_the_others() {
     cluster.restart(other);
     assert!((1..30).contains(&before.len()), "{before:?}");
     assert_eq!(served(&mut cluster), before);
+    let size = cluster.say(other, "dbsize");
+    assert!(size.starts_with("-CLUSTERDOWN "), "{size}");
 }

@@ -23,7 +23,7 @@ pub(super) async fn whole(executor: &mut CommandRunner, what: Server, args: Args
             Err(CommandError::Retry) => {}
         },
         Server::NativeScan => native_scan(executor, args).await?,
-        Server::Dbsize => match database.size(share).await {
+        Server::Dbsize => match database.size(share).await? {
             Some(size) => executor.output.answer().int(size.keys as i64),
             None => executor.output.answer().error("MISCONF the keys cannot be counted, because reads of the disk fail or hang"),
         },
