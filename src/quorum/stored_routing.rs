@@ -22,8 +22,8 @@ pub(crate) async fn keep(cluster: Rc<Cluster>, watcher: Rc<LeaderWatcher>) {
     let value = cluster.engine.read_value(KEY, 0).await.ok().flatten();
     let mut stored = Rc::new(value.and_then(|value| RoutingTable::read(&mut Reader::new(&value.bytes)).ok()).unwrap_or_default());
     if !stored.maps.is_empty() {
-        // Replicas are removed only on a leader's word: the groups may have been restored from older snapshots than this table.
-        watcher.assume(RoutingTable { ending: Vec::new(), ended: Vec::new(), ..(*stored).clone() });
+        // Ends of groups and settings count only from a leader: snapshots may have been restored, or the flags changed.
+        watcher.assume(RoutingTable { groups: stored.groups.clone(), maps: stored.maps.clone(), ..RoutingTable::default() });
     }
     while !cluster.is_closing() {
         if let Some(routing) =

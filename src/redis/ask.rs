@@ -1,16 +1,16 @@
 //! What the cores of a node ask each other, and how they answer.
 
-use super::Redis;
-use super::client::Port;
-use super::count::{core_facts, good_facts};
-use super::functions::{change_functions, tell_functions};
-use super::operate::{answer_operator, hear_operator};
-use super::settings::Source;
-use super::spread::database_command;
-use super::swap::{adopt_volumes, answer_swap};
-use super::words::{OperatorWord, Question, Told, Word};
+use crate::Redis;
+use crate::client::Port;
+use crate::count::{core_facts, good_facts};
+use crate::functions::{change_functions, tell_functions};
+use crate::operate::{answer_operator, hear_operator};
 use crate::server::clients::{client_lines, kill_clients};
 use crate::server::config::{change_settings, keep_settings};
+use crate::settings::Source;
+use crate::spread::database_command;
+use crate::swap::{adopt_volumes, answer_swap};
+use crate::words::{OperatorWord, Question, Told, Word};
 use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
 use ringkv_io::Class;

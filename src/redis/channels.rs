@@ -6,9 +6,9 @@
 //! Too much may wait for a core that is busy. PUBLISH waits then. Scripts and events of keys cannot: their messages are lost, and the core
 //! disconnects its subscribers, who subscribe again. None stays connected and misses something.
 
-use super::client::{Client, Port, Topic};
-use super::post::{HOST, Post};
-use super::words::Word;
+use crate::client::{Client, Port, Topic};
+use crate::post::{HOST, Post};
+use crate::words::Word;
 use ringkv_command::glob::fits;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;

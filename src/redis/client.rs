@@ -3,9 +3,9 @@
 //! Answers leave in the order of the requests. None leaves before the commits that it depends on are durable. So a read never shows what a
 //! crash could lose, and a worker never sees a job before the job's data.
 
-use super::jobs::JobOutput;
-use super::times::Meter;
-use super::unread;
+use crate::jobs::JobOutput;
+use crate::times::Meter;
+use crate::unread;
 use ringkv_acl::{DEFAULT, UserId};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CONNECTION_REQUESTS_MAX};
 use ringkv_base::time::Mono;

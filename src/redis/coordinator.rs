@@ -3,7 +3,7 @@
 //! A crossing command goes to the partition of a key that other commands have just used, because a coordinator frees its own locks at once
 //! (X4), and commands at one coordinator share a commit. Otherwise a leader on this core saves a hop.
 
-use super::Redis;
+use crate::Redis;
 use arrayvec::ArrayVec;
 use ringkv_base::checksum::hash64;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};

@@ -1,7 +1,7 @@
 //! The figures of this core as they are now.
 
-use super::Redis;
-use super::facts::{Facts, Memory};
+use crate::Redis;
+use crate::facts::{Facts, Memory};
 use ringkv_keyspace::room::Measured;
 
 /// Memory that this core has in use.

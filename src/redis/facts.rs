@@ -1,6 +1,6 @@
 //! What INFO adds up over the cores: the figures of one core at one moment, for whichever core was asked.
 
-use super::times::{Figure, add_times};
+use crate::times::{Figure, add_times};
 use ringkv_keyspace::counts::Size;
 use ringkv_keyspace::crossing::tally::Tally;
 use ringkv_keyspace::figures::CoreCounters;

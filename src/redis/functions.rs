@@ -3,12 +3,12 @@
 //! Each core knows all scripts. Functions are data: core 0 has them on disk, each library under its name. It alone changes
 //! them, and a change counts once every core has it.
 
-use super::Redis;
-use super::server;
-use super::server::alone::Copies;
-use super::server::unknown_word;
-use super::words::{Question, Told, Word};
+use crate::Redis;
+use crate::server;
+use crate::server::alone::Copies;
 use crate::server::info::info_text;
+use crate::server::unknown_word;
+use crate::words::{Question, Told, Word};
 use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::{CommandError, Done, NOT_FOR_SCRIPTS, Space};
 use ringkv_command::glob::{self, fits};

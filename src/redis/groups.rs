@@ -3,14 +3,14 @@
 //!
 //! The first group decides about settings, scripts and functions, and tells the others.
 
-use super::Redis;
-use super::client::Topic;
-use super::facts::{Facts, Memory};
-use super::post::HOST;
-use super::server::config::store_settings_beside;
-use super::settings::Source;
-use super::swap::{adopt_volumes, store_volumes_beside};
-use super::words::{Greeting, News, OperatorQuestion, OperatorWord, Pairs, Question, Told, Word};
+use crate::Redis;
+use crate::client::Topic;
+use crate::facts::{Facts, Memory};
+use crate::post::HOST;
+use crate::server::config::store_settings_beside;
+use crate::settings::Source;
+use crate::swap::{adopt_volumes, store_volumes_beside};
+use crate::words::{Greeting, News, OperatorQuestion, OperatorWord, Pairs, Question, Told, Word};
 use ringkv_cluster::groups::FIRST;
 use ringkv_engine::EngineError;
 use ringkv_keyspace::coded::{Coded, Decoded, coded_as, coded_enum, coded_struct};

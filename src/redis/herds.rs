@@ -1,8 +1,8 @@
 //! Clients that block on the same keys of several partitions form a *herd*. Only the one that has waited longest watches the keys. When it
 //! leaves, the next one tries. So a push wakes one worker, however many wait.
 
-use super::wait::Waiter;
-use super::wait::can_go_back;
+use crate::wait::Waiter;
+use crate::wait::can_go_back;
 use ringkv_command::table::{CommandSpec, How};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

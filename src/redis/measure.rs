@@ -4,11 +4,11 @@
 //! cost of a small command. Consecutive quick commands therefore share one reading, and the elapsed time is divided among them. Every
 //! other command is timed by itself. So are quick ones if the slow log's threshold is below a millisecond, or LATENCY is switched on.
 
-use super::client::Client;
-use super::latency::{Latency, Span};
-use super::slowlog::{Entry, SlowLog};
-use super::times::{Meter, Times};
-use super::words::{OperatorWord, Word};
+use crate::client::Client;
+use crate::latency::{Latency, Span};
+use crate::slowlog::{Entry, SlowLog};
+use crate::times::{Meter, Times};
+use crate::words::{OperatorWord, Word};
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_keyspace::shared::Shared;
 use ringkv_keyspace::values::SettingValues;

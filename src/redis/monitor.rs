@@ -2,10 +2,10 @@
 //!
 //! Each core knows how many monitors the others have. Where there is none, a command costs one look at a flag.
 
-use super::client::Client;
-use super::post::Post;
-use super::secrets::{quote, without_secrets};
-use super::words::OperatorWord;
+use crate::client::Client;
+use crate::post::Post;
+use crate::secrets::{quote, without_secrets};
+use crate::words::OperatorWord;
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_keyspace::shared::Shared;
 use ringkv_runtime::flow::receipt::Receipt;

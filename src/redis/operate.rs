@@ -2,8 +2,8 @@
 //!
 //! Core 0 keeps the slow log and the events of LATENCY for the whole node, so they have one order.
 
-use super::Redis;
-use super::words::{OperatorQuestion, OperatorWord, Question, Told, Word};
+use crate::Redis;
+use crate::words::{OperatorQuestion, OperatorWord, Question, Told, Word};
 use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
 use ringkv_runtime::flow::receipt::Receipt;

@@ -2,8 +2,8 @@
 //!
 //! An answer waits until the log has what it shows. Redis has no such moment between taking and sending, so nothing may be lost in it.
 
-use super::Redis;
-use super::wait::Waiter;
+use crate::Redis;
+use crate::wait::Waiter;
 use ringkv_command::table::{Action, Command};
 use ringkv_command::{lists, sorted_sets};
 use ringkv_engine::EngineError;

@@ -3,9 +3,9 @@
 //! A waiting client's command runs again, in its place. Where that needs something from the disk, a task loads it and goes on from there;
 //! those who come meanwhile stand behind. A client whose stream has ended is passed over.
 
-use super::Redis;
-use super::put_back::put_back;
-use super::wait::{Waiter, Wish};
+use crate::Redis;
+use crate::put_back::put_back;
+use crate::wait::{Waiter, Wish};
 use ringkv_command::db::{New, Space, Writes};
 use ringkv_command::keys::type_of;
 use ringkv_engine::EngineError;

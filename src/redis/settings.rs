@@ -8,7 +8,7 @@
 
 mod table;
 
-use super::words::Pairs;
+use crate::words::Pairs;
 use ringkv_keyspace::coded::Coded;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::values::{OutputLimit, OutputLimits, SettingValues};

@@ -6,8 +6,8 @@
 //! Silent nodes stay in the map. As in Redis, they are flagged `fail` by a node that has a majority, and `fail?` by one that has none.
 //! CLUSTER SLOTS names such a node as a replica of the silent masters, so that clients still know it if those never come back.
 
-use super::client::Client;
 use crate::Redis;
+use crate::client::Client;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{Action, CommandSpec};

@@ -1,7 +1,7 @@
 //! SLOWLOG: commands that kept their core busy for long.
 
-use super::client::Client;
-use super::secrets::without_secrets;
+use crate::client::Client;
+use crate::secrets::without_secrets;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Done;
 use ringkv_command::table::CommandSpec;

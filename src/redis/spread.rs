@@ -1,9 +1,9 @@
 //! The command `DATABASE`, which spreads a database or gathers it, and what `INFO` says about that. Core 0 answers it, or the first
 //! group of a cluster.
 
-use super::Redis;
-use super::facts::Facts;
-use super::words::Question;
+use crate::Redis;
+use crate::facts::Facts;
+use crate::words::Question;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_engine::EngineError;

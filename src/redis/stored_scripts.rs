@@ -1,7 +1,7 @@
 //! In a cluster, scripts are stored with the data. A connection outlives its leader there, and libraries count on a script being known for
 //! as long as their connection lasts.
 
-use super::Redis;
+use crate::Redis;
 use ringkv_base::record::{Kind, Record};
 use ringkv_engine::{EngineError, KeyRef};
 use ringkv_keyspace::places::SCRIPTS;

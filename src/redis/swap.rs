@@ -10,8 +10,8 @@
 //! So no client sees one database swapped and the other not. A session looks before each command whether its database has another volume
 //! now (`Session::find_database`), and a command that has waited for the volume begins anew with the other one.
 
-use super::Redis;
-use super::words::{Question, SwapQuestion, Told, Word};
+use crate::Redis;
+use crate::words::{Question, SwapQuestion, Told, Word};
 use ringkv_engine::EngineError;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::volumes::{VOLUMES_KEY, Volumes};

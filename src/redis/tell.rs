@@ -1,12 +1,12 @@
 //! Notifies clients of commits: Pub/Sub messages of scripts, keyspace notifications, invalidations for client-side caching, and the
 //! commands of scripts for MONITOR. It also serves blocked clients. Messages and answers wait for the commit's receipt.
 
-use super::Redis;
-use super::client::Topic;
-use super::functions::{answer_script, know_functions};
-use super::monitor::Giver;
-use super::serve::{serve_all_waiters, serve_ready, serve_waiters};
-use super::words::Word;
+use crate::Redis;
+use crate::client::Topic;
+use crate::functions::{answer_script, know_functions};
+use crate::monitor::Giver;
+use crate::serve::{serve_all_waiters, serve_ready, serve_waiters};
+use crate::words::Word;
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{Class, Done, Event, Space, Writes};

@@ -6,10 +6,10 @@
 //! What a client has read stays with the core where it did. When its connection moves to another core, all of its copies are declared void.
 //! So are those of everybody when a database is emptied.
 
-use super::channels::Channels;
-use super::client::{Client, Clients};
-use super::post::HOST;
-use super::words::{News, Word};
+use crate::channels::Channels;
+use crate::client::{Client, Clients};
+use crate::post::HOST;
+use crate::words::{News, Word};
 use ringkv_base::checksum::hash64;
 use ringkv_base::record::SLOT_BITS;
 use ringkv_command::db::{Space, Writes};

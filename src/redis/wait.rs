@@ -2,7 +2,7 @@
 //!
 //! `serve` gives them what comes. A write finds those whom it serves by its keys, so it costs nothing however many others wait.
 
-use super::client::Client;
+use crate::client::Client;
 use ringkv_command::streams::Reading;
 use ringkv_command::table::{Action, Command, CommandSpec, How};
 use ringkv_io::signal::Signal;

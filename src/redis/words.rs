@@ -1,10 +1,10 @@
 //! What the cores of a node tell and ask each other about the clients of the Redis port.
 
-use super::client::Topic;
-use super::facts::Facts;
-use super::latency::Span;
-use super::slowlog::Entry;
-use super::times::Figure;
+use crate::client::Topic;
+use crate::facts::Facts;
+use crate::latency::Span;
+use crate::slowlog::Entry;
+use crate::times::Figure;
 use ringkv_io::signal::Signal;
 use ringkv_keyspace::coded::Coded;
 use ringkv_keyspace::export::Step;
