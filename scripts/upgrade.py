@@ -111,7 +111,10 @@ def upgrade_at_once(nodes: list[Address], new: str) -> None:
     assert before and not cluster("restart", "3", new) and files_of(root / "node3") == before
     assert "Upgrade every node to 0.1.3" in (root / "node3.err").read_text()
     print("beside older nodes it does not start, and changes nothing", flush=True)
-    assert all(cluster("end", number) for number in "12") and all(cluster("restart", number, new) for number in "123")
+    assert all(cluster("end", number) for number in "12")
+    # Each start waits for a majority.
+    with ThreadPoolExecutor(len(nodes)) as threads:
+        assert all(threads.map(lambda number: cluster("restart", number, new), "123"))
     assert await_whole(nodes)
     for node in nodes:
         check_data(node)
