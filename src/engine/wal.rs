@@ -720,7 +720,8 @@ impl Inner {
         }
         let mut state = self.state.borrow_mut();
         state.preparing = false;
-        state.disk_full = state.disk_full && state.ring.free.is_empty();
+        // A log that needs no segment does not try the disk again, so nothing else would clear this.
+        state.disk_full = state.disk_full && state.is_short(&self.config);
         drop(state);
         self.work.raise();
     }

@@ -259,6 +259,29 @@ fn a_full_disk_refuses_appends_and_takes_them_again_when_there_is_room() {
     result.unwrap().unwrap();
 }
 
+/// A log that needs no segment does not try the disk again. Its node would refuse writes for as long as the log calls the disk full.
+#[test]
+fn a_log_that_needs_no_further_segment_does_not_call_the_disk_full() {
+    let world = World::new(4);
+    let (inside, machine) = (world.clone(), world.add_machine(Faults::default()));
+    world.set_capacity(machine, SEGMENT_BYTES as u64 + 8 * 4096);
+    let result = on(&world, machine, move |io| async move {
+        io.make_dir(Path::new("/wal")).await?;
+        let (wal, _) = Wal::open(&io, Path::new("/wal"), WalConfig { begins_short: true, ..config(0) }, &mut |_, _| Ok(())).await?;
+        for _ in 0..10 {
+            wal.wait(wal.append(b"one block of sixteen", true)?).await?;
+        }
+        io.sleep(Duration::from_secs(5)).await;
+        assert!(wal.is_disk_full(), "a second segment does not fit");
+        wal.release(10);
+        wal.wait(wal.append(b"the only segment begins anew", true)?).await?;
+        inside.set_capacity(machine, 100 * SEGMENT_BYTES as u64);
+        io.sleep(Duration::from_secs(5)).await;
+        Ok::<_, EngineError>(wal.is_disk_full())
+    });
+    assert!(!result.unwrap().unwrap());
+}
+
 #[test]
 fn a_failed_write_stops_the_log_for_good() {
     let world = World::new(5);
