@@ -303,6 +303,15 @@ fn have_databases_moved(cluster: &Cluster, topology: &Topology, vnode: u32) -> b
     false
 }
 
+/// Whether a node that leaves may still be a voter. After a cancelled move, a group can have a voter that does not own its vnode. So the
+/// last vnode of a leave waits for all groups.
+fn may_need_leaver(cluster: &Cluster, topology: &Topology) -> bool {
+    let routing = cluster.watcher.as_ref().and_then(|first| first.routing());
+    let all = routing.iter().flat_map(|routing| routing.groups.iter().copied()).chain([groups::FIRST]);
+    topology.nodes().iter().any(|node| node.state == NodeState::Leaving)
+        && all.filter(|group| !have_databases_moved(cluster, topology, groups::vnode_of(*group))).count() > 0
+}
+
 /// The strict data of an earlier release does not move, so no node that runs may leave before it is converted. A dead one must.
 pub(super) fn waits_for_conversion(cluster: &Cluster, topology: &Topology) -> bool {
     let is_given_up = |node: &Node| node.state == NodeState::Leaving && node.spec.id != cluster.me && !cluster.is_alive(node.spec.id);
@@ -325,6 +334,9 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
         let mut moves = ready(&topology, &taken);
         moves.retain(|of| have_databases_moved(cluster, &topology, of.vnode));
         moves.retain(|_| !waits_for_conversion(cluster, &topology));
+        if moves.len() == topology.moving().len() && may_need_leaver(cluster, &topology) {
+            moves.pop();
+        }
         let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < wait;
         if moves.is_empty() || waits {
             continue;
