@@ -17,12 +17,14 @@ import sys
 import time
 from functools import partial
 
+import bench_backup
 import bench_cores
 import bench_groups
 import bench_growing
 import bench_import
 import bench_instructions
 import bench_larger
+import bench_overview
 import bench_overwrite
 import bench_redis
 import bench_route
@@ -800,11 +802,10 @@ def spread_row() -> None:
     end_peers()
 
 
-GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS}
+GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS}
 
 
-def groups(names: list[str]) -> None:
-    """One database over the nodes of a cluster: see bench_groups.py, bench_cores.py and bench_route.py."""
+def makers() -> bench_groups.Makers:
     def found(count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None) -> list[Node]:
         return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores).servers
 
@@ -821,8 +822,13 @@ def groups(names: list[str]) -> None:
         peers.stop()
         return statistics.median(one for one, _ in passes), statistics.median(other for _, other in passes)
 
+    return bench_groups.Makers(found, join, against_redis, three_redis, end_peers)
+
+
+def groups(names: list[str]) -> None:
+    """One database over the nodes of a cluster."""
     for name in names:
-        GROUP_PARTS[name](bench_groups.Makers(found, join, against_redis, three_redis, end_peers))
+        GROUP_PARTS[name](makers())
 
 
 def tail() -> None:
@@ -979,7 +985,8 @@ BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "
 BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
 ROWS["import"] = import_row
 ROWS.update({name: partial(groups, [name]) for name in GROUP_PARTS}, groups=partial(groups, list(GROUP_PARTS)), tail=tail)
-BY_NAME += ("groups", *GROUP_PARTS, "tail")
+ROWS["overview"] = lambda: bench_overview.overview(makers(), redis_with_log("always"))
+BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview")
 FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 FOLDERS += tuple(f"bench-cluster-{node}" for node in range(4, 13))

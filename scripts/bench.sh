@@ -9,7 +9,8 @@
 #                                  nodes), tls, memcached (its port), conflicts (CRDTs and siblings), instructions (counted by valgrind),
 #                                  spread (one database on two cores), groups (one database on several nodes, some 40 minutes; its
 #                                  parts are groups-three, -growth, -scaling, -size, -simulated, -tail, -resident, -away,
-#                                  -masters, -unpipelined, -readonly and -queues),
+#                                  -masters, -unpipelined, -readonly, -queues, -joins, -backup and -bulk),
+#                                  overview (the first table of docs/performance.md; writes target/figures/overview.md),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #

@@ -14,9 +14,11 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -26,6 +28,7 @@ from pathlib import Path
 from typing import Any
 
 PATIENCE_S = 180
+KEY, NAME = "<img/src=x/onerror=alert(1)>", "<script>alert(2)</script>"
 # The browser is to talk to the nodes and to nobody else.
 BROWSER_FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-sync"]
 BROWSER_FLAGS += ["--disable-component-update", "--no-proxy-server"]
@@ -54,6 +57,24 @@ def running(words: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
             yield process
         finally:
             process.terminate()
+
+
+@contextmanager
+def busy_client(port: int) -> Iterator[None]:
+    """A client with HTML in its name and in its key. It runs one slow script, and then keeps counting."""
+    is_over = threading.Event()
+
+    def work() -> None:
+        with socket.create_connection(("127.0.0.1", port)) as connection:
+            connection.sendall(f"client setname {NAME}\r\neval 'for i = 1, 2e7 do end' 1 {KEY}\r\n".encode())
+            while connection.recv(4096) and not is_over.wait(0.01):
+                connection.sendall(f"incr {KEY}\r\n".encode())
+
+    threading.Thread(target=work, daemon=True).start()
+    try:
+        yield
+    finally:
+        is_over.set()
 
 
 class Browser:
@@ -110,7 +131,8 @@ def check(binary: str, port: int, shots: Path | None, folder: Path, stack: ExitS
     subprocess.run([*redis, "--pipe"], input="".join(f"set key{at} v\n" for at in range(1500)).encode(), capture_output=True, check=True)
     for words in (["carts", "--on-conflict", "crdt", "--redis-database", "5"], ["locks", "--strict"]):
         wait_for(f"the namespace {words[0]} is made", partial(create, *words))
-    stack.enter_context(running([*redis, "-r", "-1", "-i", "0.01", "incr", "count"], folder / "load.log"))
+    wait_for("database 0 is spread", lambda: "state: spread" in ringkv("database", "spread", "0"))
+    stack.enter_context(busy_client(int(redis[-1])))
 
     stack.enter_context(running(["chromedriver", "--port=0"], folder / "driver.log"))
     said = wait_for("chromedriver runs", lambda: re.search(r"successfully on port (\d+)", (folder / "driver.log").read_text()))
@@ -119,14 +141,17 @@ def check(binary: str, port: int, shots: Path | None, folder: Path, stack: ExitS
     # The busy follower comes last.
     for node in sorted(nodes, key=lambda node: node is follower):
         browser.ask("POST", "/url", {"url": f"http://{node['admin']}/"})
-        browser.shows("Healthy", f"Node {leader} leads", r"database 0\s+1,501", r"carts\s+crdt.*database 5", r"locks\s+strict")
-        browser.shows(r"entry \d+\s+(none|\d+ entr)", *(re.escape(node[name]) for name in ("native", "admin", "redis")))
+        browser.shows("Healthy", "Database 0 is spread", r"database 0\s+1,501", r"carts\s+crdt.*database 5", r"locks\s+strict")
+        browser.shows(r"of its 3 partitions\s+(none|\d+ entr)", *(re.escape(node[name]) for name in ("native", "admin", "redis")))
         browser.shows(*([r"Clients\s+1\s", r"Requests a second\s+[1-9]"] if node is follower else [r"Clients\s+0\s"]))
+    browser.shows("3 of 3 have a leader", *(re.escape(f"{command}{KEY}") + ".*" + re.escape(NAME) for command in ("\n", "EVAL ")))
+    if browser.evaluate("document.querySelector('img, script')"):
+        sys.exit("FAILED: a user's text has become HTML")
     browser.shoot(shots and shots / "follower.png", 1100)
     browser.shoot(shots and shots / "phone.png", 380)
 
     os.kill(int(nodes[leader - 1]["pid"]), signal.SIGKILL)
-    browser.shows(f"Node (?!{leader})\\d leads", r"does not answer\s+unknown", r"database 0\s+1,501")
+    browser.shows("0 of 3 have a leader and all replicas", r"does not answer", r"database 0\s+1,501")
     browser.shoot(shots and shots / "failover.png", 1100, "dark")
     messages = [entry["message"] for entry in browser.ask("POST", "/se/log", {"type": "browser"})]
     if complaints := [message for message in messages if message.startswith("http") and "favicon" not in message]:
@@ -145,7 +170,7 @@ def main() -> None:
         args.shots.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="ringkv-page.") as folder, ExitStack() as stack:
         check(args.binary, args.port, args.shots, Path(folder), stack)
-    print("each node's page shows its clients, the databases, the leader, the lag, the namespaces and the ports")
+    print("each node's page shows its clients, the databases, the partitions, hot keys, slow commands, the namespaces and the ports")
 
 
 if __name__ == "__main__":

@@ -113,7 +113,9 @@ install_all() {
     install -D -m 0755 -- "$binary" "$bin"
     for script in preflight.sh tune.sh; do install -D -m 0755 -- "$here/$script" "$lib/$script"; done
     install -D -m 0644 -- "$here/host.sh" "$lib/host.sh"
-    for unit in ringkv.service ringkv-tune.service; do sed "s|/usr/local/|$prefix/|" "$here/systemd/$unit" | put "$units/$unit"; done
+    for unit in ringkv.service ringkv-tune.service ringkv-snapshot.{service,timer}; do
+        sed "s|/usr/local/|$prefix/|" "$here/systemd/$unit" | put "$units/$unit"
+    done
     install_help
     if ! [ -e "$config/node.toml" ]; then
         install -d -m 0750 -- "$config"
@@ -137,7 +139,8 @@ install_all() {
 uninstall_all() {
     if [ -e "$units/ringkv.service" ]; then manager disable --now ringkv.service; fi
     if [ -e "$units/ringkv-tune.service" ]; then manager disable --now ringkv-tune.service; fi
-    rm -f -- "$units/ringkv.service" "$units/ringkv-tune.service" "$bin" "$lib"/{preflight,tune,host}.sh
+    if [ -e "$units/ringkv-snapshot.timer" ]; then manager disable --now ringkv-snapshot.timer; fi
+    rm -f -- "$units"/ringkv{,-tune,-snapshot}.service "$units/ringkv-snapshot.timer" "$bin" "$lib"/{preflight,tune,host}.sh
     rm -f -- "$pages/ringkv.1.gz" "$pages"/ringkv-*.1.gz "${completions[@]}"
     if [ -d "$lib" ]; then rmdir --ignore-fail-on-non-empty -- "$lib"; fi
     manager daemon-reload

@@ -20,6 +20,9 @@ use std::time::Duration;
 #[global_allocator]
 static ALLOCATOR: BySize = BySize;
 
+/// A backup into a file begins again when a leader changes.
+const BACKUP_TRIES: u32 = 5;
+
 fn main() {
     std::process::exit(run());
 }
@@ -43,7 +46,9 @@ fn run() -> i32 {
         Ok(Command::Backup { file, no_users, no_settings, target }) => {
             backup(&file, Extras { users: !no_users, settings: !no_settings }, &target)
         }
-        Ok(Command::Restore { file, users, settings, target }) => restore(&file, Extras { users, settings }, &target),
+        Ok(Command::Restore { file, users, settings, selection, target }) => {
+            restore(&file, (Extras { users, settings }, &selection), &target)
+        }
         Ok(Command::Import(run)) => import(&run),
         Ok(Command::Export(run)) => {
             secret_of(run.target.secret_file.as_deref()).map_or_else(|code| code, |password| tell(ringkv::export::run(&run, password)))
@@ -51,6 +56,7 @@ fn run() -> i32 {
         Ok(Command::Config(ConfigRun { check: Some(file), .. })) => check_config(&file),
         Ok(Command::Config(run)) => ringkv::config_files::from_redis(&run.from_redis, &print, &complain),
         Ok(Command::Probe(dir)) => ringkv::probe::run(dir.as_deref(), &print),
+        Ok(Command::Verify(file)) if file == Path::new("-") || file.is_file() => check_backup(&file),
         Ok(Command::Verify(dir)) => ringkv::verify::run(&dir, &print, &complain),
         Ok(Command::Salvage { from, to }) => ringkv::verify::salvage(&from, &to, &print, &complain),
         Ok(Command::Inspect(what)) => ringkv::verify::inspect(&what, &mut std::io::stdout().lock(), &complain),
@@ -181,18 +187,28 @@ fn backup(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
         backup::save_with(&config, extras, &host::wall_ms, &mut std::io::stdout().lock(), &mut leave_out)
     } else {
         let cannot = |error| format!("the backup cannot be written: {}", explain_at(file, error));
-        Draft::create(file).map_err(cannot).and_then(|mut draft| {
-            let saved = backup::save_with(&config, extras, &host::wall_ms, &mut draft, &mut leave_out)?;
-            draft.finish().map_err(cannot).map(|()| saved)
-        })
+        let mut tries = 1..BACKUP_TRIES;
+        loop {
+            let saved = Draft::create(file).map_err(cannot).and_then(|mut draft| {
+                let saved = backup::save_with(&config, extras, &host::wall_ms, &mut draft, &mut leave_out)?;
+                draft.finish().map_err(cannot).map(|()| saved)
+            });
+            match saved {
+                Err(why) if backup::has_lost_cut(&why) && tries.next().is_some() => complain(&format!("{why}; beginning again")),
+                saved => break saved,
+            }
+        }
     };
     tell(saved.and_then(|saved| {
+        if saved.is_scanned {
+            complain("this backup is not of one moment: that needs a user who may read all keys, and release 0.1.5 on all nodes");
+        }
         let said = format!("saved {} keys of {}, {} bytes{}", saved.keys, places(&saved), saved.bytes, beside_keys(&saved));
         if missed == 0 { Ok(said) } else { Err(format!("{said}; the backup is incomplete, and lacks the {missed} things named above")) }
     }))
 }
 
-fn restore(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
+fn restore(file: &Path, wanted: (Extras, &config::command::Selection), target: &config::Whole) -> i32 {
     let config = match whole(target) {
         Ok(config) => config,
         Err(code) => return code,
@@ -203,18 +219,31 @@ fn restore(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
         complain(&why);
     };
     let restored = if file == Path::new("-") {
-        backup::restore(&config, extras, &host::wall_ms, &mut std::io::stdin().lock(), &mut fail)
+        backup::restore_some(&config, wanted, &host::wall_ms, &mut std::io::stdin().lock(), &mut fail)
     } else {
         let opened = read_through(file).map_err(|error| format!("the backup cannot be read: {}", explain_at(file, error)));
-        opened.and_then(|mut opened| backup::restore(&config, extras, &host::wall_ms, &mut opened, &mut fail))
+        opened.and_then(|mut opened| backup::restore_some(&config, wanted, &host::wall_ms, &mut opened, &mut fail))
     };
     tell(restored.and_then(|put| {
+        for number in (0..16).filter(|number| put.rules_not_asked >> number & 1 == 1) {
+            complain(&format!("database {number} is not spread as in the backup; --settings restores its rules"));
+        }
         if put.users_not_asked > 0 {
             complain(&format!("the backup also has {} users; --users restores them", put.users_not_asked));
         }
         let said = format!("restored {} keys of {}; {} had expired{}", put.keys, places(&put), put.expired, beside_keys(&put));
         if missed == 0 { Ok(said) } else { Err(format!("{said}; the restore is incomplete, and lacks the {missed} things named above")) }
     }))
+}
+
+fn check_backup(file: &Path) -> i32 {
+    let checked = if file == Path::new("-") {
+        backup::check(&mut std::io::stdin().lock())
+    } else {
+        read_through(file).map_err(|error| explain_at(file, error)).and_then(|mut opened| backup::check(&mut opened))
+    };
+    checked.iter().flatten().for_each(|line| print(line));
+    tell(checked.map(|_| "the backup is sound".to_owned()))
 }
 
 fn beside_keys(tally: &backup::Tally) -> String {

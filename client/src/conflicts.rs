@@ -128,6 +128,11 @@ macro_rules! methods {
                 data::read(self.command(catalog(&["database", namespace, &number(database)]))$($wait)*?)
             }
 
+            /// Removes a namespace with all its keys. The nodes free their disks in the background.
+            pub $($async)? fn namespace_remove(self: $this, name: &str) -> Result<(), ClientError> {
+                data::read(self.command(catalog(&["remove", name]))$($wait)*?)
+            }
+
             /// The namespaces that have a conflict policy.
             pub $($async)? fn policies(self: $this) -> Result<Vec<PolicyInfo>, ClientError> {
                 if self.server().features & FEATURE_POLICIES == 0 {

@@ -28,3 +28,4 @@ pub mod record;
 pub mod shorten;
 pub mod stopwatch;
 pub mod time;
+pub mod units;

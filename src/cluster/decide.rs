@@ -1,6 +1,5 @@
 //! Deciding what follows a topology: single-decree Paxos for each epoch (Lamport, "Paxos Made Simple", 2001). Epoch e + 1 is chosen among
-//! the nodes that epoch e names (`acceptors`), so two changes of one epoch cannot both happen: that is the compare-and-set of DESIGN.md
-//! section 4.
+//! the nodes that epoch e names (`acceptors`), so two changes of one epoch cannot both happen.
 //!
 //! An **acceptor** answers for its own epoch only: of an older one the decision was made, and it says so; a newer one it has to learn
 //! first. What it promises and accepts is durable before it answers (`Step::Persist`); when its topology is replaced, the register begins

@@ -16,7 +16,7 @@
 //!
 //! A round here is one `Timing::gossip`. `member` holds the order of statements, `table` their merging, `probe` the probes, `receive` what
 //! comes in and whom it is refused, `wire` the bytes, `refusal` the reasons. A verdict decides nothing by itself: who owns what is the
-//! topology's business (DESIGN.md, section 4), of which gossip carries only the newest epoch.
+//! topology's business, of which gossip carries only the newest epoch.
 
 pub mod clocks;
 pub mod fuzz;

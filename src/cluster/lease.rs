@@ -1,8 +1,8 @@
 //! Leases, which let a leader answer reads from its own memory (Gray and Cheriton, "Leases", 1989; Ongaro's thesis, section 6.4.1). This
 //! module is pure: times are arguments.
 //!
-//! A core (the grantor) grants a lease to a core of another node (the holder), for all groups that they share. Until the lease ends, the
-//! grantor votes against no leader on that core that it follows. Each side measures the time with its own clock, which may drift by
+//! A replica (the grantor) grants a lease to a replica of its group on another node (the holder). Until the lease ends, the
+//! grantor does not vote against the holder, if it follows it. Each side measures the time with its own clock, which may drift by
 //! `DRIFT_PER_MILLE`. The holder counts from when it sent the request, and the grantor from when the request arrived. So the lease ends at
 //! the holder first.
 //!

@@ -1,6 +1,6 @@
 //! The topology: nodes, which of them own which vnode, and which vnodes are moving, at an epoch. An immutable value, replaced whole.
 //!
-//! A change is a decision (DESIGN.md section 4): it is made for one epoch and gives the next, or is refused because another change came
+//! A change is a decision: it is made for one epoch and gives the next, or is refused because another change came
 //! first (compare and set). It only marks vnodes as moving. Each of them has then two groups of replicas (`quorum`), until it is told
 //! that its pending owners have taken over (rule M2): `MoveDone` flips it. When the last has flipped, who joined is a member and who
 //! leaves is gone. One change is under way at a time; `Cancel` gives up what has not flipped, and leaves a topology as sound as any.

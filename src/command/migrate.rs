@@ -3,6 +3,7 @@
 pub mod dump_piece;
 pub mod piece;
 pub(crate) mod restore_piece;
+pub mod rows;
 
 use super::db::{CommandError, Db, Done, NOT_INTEGER, SYNTAX};
 use super::dump::pack;

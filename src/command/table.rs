@@ -5,7 +5,7 @@ mod facts;
 pub use facts::{Action, Flag};
 
 use super::db::{Db, Done};
-use super::migrate::{dump_piece::dump_piece, restore_piece::restore_piece};
+use super::migrate::{dump_piece::dump_piece, restore_piece::restore_keys, restore_piece::restore_piece};
 use super::{bits, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
 use super::{memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
@@ -26,6 +26,7 @@ pub enum Server {
     Cluster,
     Command,
     Config,
+    Cut,
     Database,
     Dbsize,
     Debug,
@@ -308,6 +309,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("config", -2, "", (0, 0, 0), "", "", ("server", "2.0.0"), Own(Server::Config)).with_words(),
     row("copy", -3, "write denyoom", (1, 2, 1), "keyspace", "RO access 1 0 1;OW update 2 0 1", ("generic", "6.2.0"), Between(keys::copy))
         .does(Action::Copy),
+    row("cut", -2, "readonly admin noscript no_multi", (0, 0, 0), "", "", ("server", "7.4.0"), Own(Server::Cut)),
     row("database", -2, "admin noscript no_multi", (0, 0, 0), "", "", ("server", "7.4.0"), Own(Server::Database)),
     row("dbsize", 1, "readonly fast", (0, 0, 0), "keyspace", "", ("server", "1.0.0"), Own(Server::Dbsize)),
     row("debug", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Debug)),
@@ -489,6 +491,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("restore", -4, "write denyoom", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("generic", "2.6.0"), Run(dump::restore)),
     row("restore-asking", -4, "write denyoom asking", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("server", "3.0.0"),
         Run(dump::restore)),
+    row("restore-keys", -4, "write denyoom", (1, -1, 3), "keyspace dangerous", "OW update 1 -1 3", ("generic", "7.4.0"), Run(restore_keys)),
     row("restore-piece", -4, "write denyoom", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("generic", "7.4.0"), Run(restore_piece)),
     row("role", 1, "noscript loading stale fast", (0, 0, 0), "admin dangerous", "", ("server", "2.8.12"), Own(Server::Role)),
     row("rpop", -2, "write fast", (1, 1, 1), "list", "RW access delete 1 0 1", ("list", "1.0.0"), Run(lists::rpop)),

@@ -16,6 +16,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+mod backup;
 mod check;
 mod database;
 mod export;
@@ -38,6 +39,7 @@ pub enum Command {
         file: PathBuf,
         users: bool,
         settings: bool,
+        selection: Selection,
         target: Whole,
     },
     /// Copy a Redis server's databases into a node.
@@ -96,6 +98,7 @@ pub struct LocalRun {
 
 pub use super::import::ImportRun;
 pub use super::target::{Target, Whole, flag_among};
+pub use backup::{Selection, SnapshotFlags};
 pub use check::{ConfigRun, check};
 pub use export::ExportRun;
 pub use from_redis::{Converted, Files, convert};
@@ -151,6 +154,7 @@ pub enum Word {
     Conflicts(Conflicts),
     Snapshot {
         name: String,
+        flags: SnapshotFlags,
     },
     /// Sends these words of the command DATABASE, if there are any. Then shows a database, or all that are in use.
     Database {
@@ -185,6 +189,9 @@ pub enum KeyForm {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Namespaces {
     List,
+    Remove {
+        name: String,
+    },
     Create {
         name: String,
         ttl: Option<Duration>,
@@ -418,7 +425,7 @@ enum Verb {
     },
     /// Print the node's figures
     Info(TargetFlags),
-    /// List, create or alter namespaces
+    /// List, create, alter or remove namespaces
     #[command(visible_alias = "namespace")]
     Ns {
         #[command(subcommand)]
@@ -455,6 +462,8 @@ enum Verb {
         #[arg(long)]
         settings: bool,
         #[command(flatten)]
+        selection: Selection,
+        #[command(flatten)]
         target: NodeFlags,
     },
     /// Copy a Redis server, or its dump.rdb or append-only files, into a running node
@@ -468,9 +477,11 @@ enum Verb {
         #[command(subcommand)]
         verb: database::DatabaseVerb,
     },
-    /// Take a snapshot of the node's files
+    /// Take a snapshot of the files of a node, or of the whole cluster
     Snapshot {
         name: String,
+        #[command(flatten)]
+        flags: SnapshotFlags,
         #[command(flatten)]
         target: TargetFlags,
     },
@@ -485,6 +496,7 @@ enum Verb {
     /// plan CHANGE         Print what one of these changes would move
     /// cancel              Stop a change; what has not moved stays
     /// databases           Which nodes have the databases of Redis clients, and which leads
+    /// partitions          Print each partition with its leader, replicas, lag, size and load
     /// can-stop [ID]       Exit code 0 if the others can go on without this node now
     /// repair              Compare this node's replicas with the others'
     /// lost ID...          Go on without nodes that never come back
@@ -496,7 +508,7 @@ enum Verb {
         #[command(flatten)]
         target: TargetFlags,
     },
-    /// Check the data folder of a stopped node
+    /// Check the data folder of a stopped node, a snapshot, or a backup file; `-` reads a backup from standard input
     Verify {
         #[arg(value_parser = path())]
         dir: PathBuf,
@@ -605,6 +617,15 @@ enum NsVerb {
         #[command(flatten)]
         target: TargetFlags,
     },
+    /// Remove a namespace with all its keys
+    Remove {
+        name: String,
+        /// Confirm that its keys are deleted for good
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        target: TargetFlags,
+    },
     /// Change a namespace
     Alter {
         name: String,
@@ -663,8 +684,8 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Backup { file, no_users, no_settings, target } => {
             return Ok(Parsed::Done(Command::Backup { file, no_users, no_settings, target: whole(target)? }));
         }
-        Verb::Restore { file, users, settings, target } => {
-            return Ok(Parsed::Done(Command::Restore { file, users, settings, target: whole(target)? }));
+        Verb::Restore { file, users, settings, selection, target } => {
+            return Ok(Parsed::Done(Command::Restore { file, users, settings, selection, target: whole(target)? }));
         }
         Verb::Completion { shell } => return Err(completion(shell)),
         Verb::Man { command } => return Err(manual(command.as_deref())),
@@ -685,7 +706,7 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Info(target) => (target, Word::Info),
         Verb::Ns { verb } => namespaces(verb)?,
         Verb::Database { verb } => verb.word(),
-        Verb::Snapshot { name, target } => (target, Word::Snapshot { name }),
+        Verb::Snapshot { name, flags, target } => (target, Word::Snapshot { name, flags }),
         Verb::Cluster { words, target } => (target, Word::Cluster { words: words.join(" ") }),
         about_keys => word_about_keys(about_keys, &mut database)?,
     };
@@ -782,6 +803,10 @@ fn manual(command: Option<&str>) -> Refusal {
 
 fn namespaces(verb: NsVerb) -> Result<(TargetFlags, Word), Refusal> {
     let (target, word) = match verb {
+        NsVerb::Remove { yes: false, .. } => {
+            return Err(Refusal::config("ns remove deletes all keys of the namespace for good; add --yes"));
+        }
+        NsVerb::Remove { name, target, .. } => (target, Namespaces::Remove { name }),
         NsVerb::List(target) => (target, Namespaces::List),
         NsVerb::Create { name, ttl, durability, compression, levels, replicas, on_conflict, strict, redis_database, target } => {
             let namespace = Namespaces::Create { name, ttl, durability, compression, levels: levels.unwrap_or_default(), replicas };

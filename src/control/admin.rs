@@ -85,7 +85,7 @@ fn answer(request: &Request<Incoming>, source: &dyn Source) -> Response<Full<Byt
         return response;
     }
     match request.uri().path() {
-        "/" => text(StatusCode::OK, page::HTML, overview::html(&source.overview())),
+        "/" => text(StatusCode::OK, page::HTML, overview::html(&source.overview(), request.uri().query() == Some("all"))),
         // Names that this version has changed.
         "/metrics" if request.uri().query() == Some("names=old") => {
             text(StatusCode::OK, page::PROMETHEUS, source.metrics() + &source.former_metrics())

@@ -14,6 +14,8 @@ pub struct Overview {
     pub troubles: Vec<Trouble>,
     /// It stands above the cards.
     pub nodes: Table,
+    /// A sentence for each move that is under way.
+    pub moves: Vec<String>,
     pub cards: Vec<Card>,
     /// They stand below the cards.
     pub tables: Vec<Table>,
@@ -52,6 +54,11 @@ impl Cell {
         Cell { text: text.into(), class: Some("dim") }
     }
 
+    /// A text of a user, which may be long.
+    pub fn code(text: impl Into<String>) -> Cell {
+        Cell { text: text.into(), class: Some("code") }
+    }
+
     /// Green or red.
     pub fn judged(text: impl Into<String>, is_well: bool) -> Cell {
         Cell { text: text.into(), class: Some(if is_well { "good" } else { "bad" }) }
@@ -59,7 +66,7 @@ impl Cell {
 }
 
 /// A figure now, and as a line.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Card {
     pub name: &'static str,
     pub value: String,
@@ -68,6 +75,8 @@ pub struct Card {
     pub share: Option<f64>,
     /// Oldest first; none where nothing was measured.
     pub points: Vec<Option<f64>>,
+    /// Writes a value of the axis.
+    pub unit: fn(f64) -> String,
 }
 
 impl Overview {
@@ -89,8 +98,11 @@ const HEAD: &str = concat!(
     "</style>"
 );
 
-pub(super) fn html(overview: &Overview) -> String {
-    let Overview { title, about, troubles, nodes, cards, tables } = overview;
+/// A table shows so many rows, unless the page is asked for all.
+pub const ROWS_SHOWN: usize = 24;
+
+pub(super) fn html(overview: &Overview, shows_all: bool) -> String {
+    let Overview { title, about, troubles, nodes, moves, cards, tables } = overview;
     let mut out = String::from(HEAD);
     let _ = write!(out, "<h1>ringkv {}</h1><p class=\"dim\">{}</p>", escape(title), escape(about));
     if troubles.is_empty() {
@@ -99,13 +111,16 @@ pub(super) fn html(overview: &Overview) -> String {
     for Trouble { what, remedy } in troubles {
         let _ = write!(out, "<div class=\"wrong\"><strong class=\"bad\">{}</strong><p>{}</p></div>", escape(what), escape(remedy));
     }
-    put_table(&mut out, nodes);
+    for sentence in moves {
+        let _ = write!(out, "<p class=\"move\">{}</p>", escape(sentence));
+    }
+    put_table(&mut out, nodes, true);
     if !cards.is_empty() {
         out.push_str("<h2>The last 15 minutes</h2><div class=\"cards\">");
         cards.iter().for_each(|card| put_card(&mut out, card));
         out.push_str("</div>");
     }
-    tables.iter().for_each(|table| put_table(&mut out, table));
+    tables.iter().for_each(|table| put_table(&mut out, table, shows_all));
     out.push_str(
         "<p class=\"dim\">All figures: <a href=\"/info\">as text</a>, <a href=\"/info?json\">as JSON</a>, \
          <a href=\"/metrics\">for Prometheus</a>; <a href=\"/health\">health</a></html>\n",
@@ -113,7 +128,7 @@ pub(super) fn html(overview: &Overview) -> String {
     out
 }
 
-fn put_table(out: &mut String, table: &Table) {
+fn put_table(out: &mut String, table: &Table, shows_all: bool) {
     let Table { title, note, heads, rows } = table;
     if rows.is_empty() && note.is_empty() {
         return;
@@ -127,7 +142,8 @@ fn put_table(out: &mut String, table: &Table) {
     }
     out.push_str("<div class=\"wide\"><table><tr>");
     heads.iter().for_each(|head| _ = write!(out, "<th>{}", escape(head)));
-    for row in rows {
+    let shown = if shows_all { rows.len() } else { ROWS_SHOWN.min(rows.len()) };
+    for row in &rows[..shown] {
         out.push_str("<tr>");
         for Cell { text, class } in row {
             let class = class.map(|class| format!(" class=\"{class}\"")).unwrap_or_default();
@@ -135,6 +151,9 @@ fn put_table(out: &mut String, table: &Table) {
         }
     }
     out.push_str("</table></div>");
+    if shown < rows.len() {
+        let _ = write!(out, "<p><a href=\"/?all\">Show all {}</a></p>", rows.len());
+    }
 }
 
 /// Size of a drawing, which is stretched to its card.
@@ -142,12 +161,14 @@ const WIDTH: f64 = 300.0;
 const HEIGHT: f64 = 48.0;
 
 fn put_card(out: &mut String, card: &Card) {
-    let Card { name, value, note, share, points } = card;
+    let Card { name, value, note, share, points, unit } = card;
     let _ = write!(out, "<div class=\"card\">{}<b>{}</b><span class=\"dim\">{}</span>", escape(name), escape(value), escape(note));
     if let Some(share) = share {
         let _ = write!(out, "<meter min=\"0\" max=\"1\" low=\"0.8\" high=\"0.9\" optimum=\"0\" value=\"{share:.3}\"></meter>");
     }
     let highest = points.iter().flatten().copied().fold(0.0, f64::max);
+    let top = if highest > 0.0 { unit(highest) } else { String::new() };
+    let _ = write!(out, "<div class=\"chart\"><div class=\"y\"><span>{}</span><span>0</span></div>", escape(&top));
     let _ = write!(
         out,
         "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" preserveAspectRatio=\"none\" role=\"img\" aria-label=\"{} over the last 15 minutes\">",
@@ -163,7 +184,7 @@ fn put_card(out: &mut String, card: &Card) {
         }
         out.push_str("\"/>");
     }
-    out.push_str("</svg></div>");
+    out.push_str("</svg><div class=\"x\"><span>−15 min</span><span>−10</span><span>−5</span><span>now</span></div></div></div>");
 }
 
 #[cfg(test)]
@@ -172,16 +193,21 @@ mod tests {
 
     #[test]
     fn the_page_shows_every_figure_and_runs_nothing_it_is_told() {
-        let page = html(&Overview::of_info(Err("<script>".to_owned()), "keys:12\n<b>:&\n"));
+        let page = html(&Overview::of_info(Err("<script>".to_owned()), "keys:12\n<b>:&\n"), false);
         assert!(page.contains("<tr><td>keys<td>12") && page.contains("&lt;script&gt;") && page.contains("<td>&lt;b&gt;<td>&amp;"));
-        assert!(!page.contains("<script>") && html(&Overview::of_info(Ok(()), "")).contains("Healthy"));
+        assert!(!page.contains("<script>") && html(&Overview::of_info(Ok(()), ""), false).contains("Healthy"));
     }
 
     #[test]
     fn who_is_gone_is_named_and_lines_have_gaps() {
         let nodes = Table { rows: vec![vec![Cell::plain("10.0.0.2:7400"), Cell::judged("dead", false)]], ..Table::default() };
-        let card = Card { name: "requests", points: vec![Some(1.0), Some(2.0), None, Some(4.0)], ..Card::default() };
-        let page = html(&Overview { nodes, cards: vec![card], ..Overview::default() });
+        let card = Card {
+            name: "requests",
+            points: vec![Some(1.0), Some(2.0), None, Some(4.0)],
+            note: String::new(),
+            unit: |value| value.to_string(),
+        };
+        let page = html(&Overview { nodes, cards: vec![card], ..Overview::default() }, false);
         assert!(page.contains("10.0.0.2:7400<td class=\"bad\">dead"));
         assert_eq!(page.matches("<polyline").count(), 2);
         assert!(page.contains("0.0,35.0 100.0,24.0 ") && page.contains("300.0,2.0 "), "{page}");

@@ -168,7 +168,8 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> 
         Part::Pass.send(replica, stream).await?;
         replica.backlog.resume();
         let Start { applied, members, .. } = replica.start();
-        let sent = send_snapshot(replica, stream, &snapshot, &mut tables).await;
+        let sent = send_snapshot(replica, (to, stream), &snapshot, &mut tables).await;
+        replica.copies.borrow_mut().remove(&to);
         remove_all(io, &snapshot).await.and(sent)?;
         if replica.has_entries_behind(applied) || replica.backlog.reaches_back_to(applied.index) {
             return Part::End(applied, members).send(replica, stream).await;
@@ -192,11 +193,16 @@ async fn send_backlog(replica: &Replica, stream: &Stream, mut index: u64) -> Res
 }
 
 /// `tables` names the tables that earlier passes have sent.
-async fn send_snapshot(replica: &Replica, stream: &Stream, snapshot: &Path, tables: &mut BTreeSet<String>) -> Result<(), EngineError> {
+async fn send_snapshot(
+    replica: &Replica,
+    (to, stream): (u64, &Stream),
+    snapshot: &Path,
+    tables: &mut BTreeSet<String>,
+) -> Result<(), EngineError> {
     let io = &replica.io;
     io.set_class(Class::Replication);
     let mut files = Vec::new();
-    match either(replica.link_data(snapshot), commits_stall(replica)).await {
+    match either(replica.link_data(None, snapshot), commits_stall(replica)).await {
         Either::One(linked) => linked?,
         Either::Other(()) => {
             replica.end(Over::Resigned);
@@ -212,13 +218,16 @@ async fn send_snapshot(replica: &Replica, stream: &Stream, snapshot: &Path, tabl
             files.push((entry.name, entry.bytes));
         }
     }
+    let (all, mut sent) = (files.iter().map(|(_, bytes)| bytes).sum::<u64>(), 0);
     for (name, bytes) in files {
         let file = io.open(&snapshot.join(&name), OpenHow::Read).await?;
         Part::File(&name).send(replica, stream).await?;
         for at in (0..bytes).step_by(PART_BYTES) {
             let len = PART_BYTES.min((bytes - at) as usize).next_multiple_of(BLOCK_BYTES);
             Part::Bytes(&io.read(&file, at, len).await?).send(replica, stream).await?;
+            replica.copies.borrow_mut().insert(to, 100 * (sent + at) / all);
         }
+        sent += bytes;
     }
     Ok(())
 }

@@ -2,11 +2,14 @@
 
 use super::replica::Replica;
 use ringkv_base::metrics::{Meaning, Report, gauge};
+use ringkv_base::time::Mono;
+use ringkv_keyspace::figures::Count;
 use ringkv_peers::routing::RoutingTable;
 use ringkv_peers::summary::Summary;
 use ringkv_runtime::stats::{MEMORY_HITS, MEMORY_MISSES};
 use ringkv_shard::front::report::{database_keys, report, routing_of};
 use ringkv_shard::front::shard::Shard;
+use std::time::Duration;
 
 static PARTITIONS: Meaning = gauge("partitions", "Partitions that this node has a replica of.");
 static PARTITIONS_LED: Meaning = gauge("partitions_leading", "Partitions that this node leads.");
@@ -28,7 +31,10 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     let stats = replica.engine().stats();
     let mut figures = shard.map_or_else(Report::new, report);
     figures.retain(|name| {
-        name.starts_with("redis_") || ["refused_total", "request_duration_seconds"].contains(&name) || name.starts_with("write")
+        name.starts_with("redis_")
+            || name.starts_with("crossing_")
+            || ["together_suggested", "refused_total", "request_duration_seconds"].contains(&name)
+            || name.starts_with("write")
     });
     let mut of_engine = Report::new();
     replica.engine().report(&mut of_engine);
@@ -61,11 +67,17 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     replica.setup.host.publish(figures);
 }
 
+const MEASURE_EVERY: Duration = Duration::from_secs(2);
+
 /// The summaries that go to one node over one connection.
 #[derive(Default)]
 pub(crate) struct Summaries {
     /// The last routing table that was sent.
     routing: RoutingTable,
+    /// When size and load were last measured, and how many keys had been used by then.
+    measured: Option<(Mono, u64)>,
+    bytes: u64,
+    load: u64,
 }
 
 impl Summaries {
@@ -77,6 +89,21 @@ impl Summaries {
         if let Some(routing) = &routing {
             self.routing.clone_from(routing);
         }
-        Some(Summary { keys: database_keys(shard), lags: replica.lags(), routing })
+        self.measure(replica, shard);
+        let copies = replica.copies.borrow().iter().map(|(node, percent)| (*node, *percent)).collect();
+        Some(Summary { keys: database_keys(shard), lags: replica.lags(), copies, bytes: self.bytes, load: self.load, routing })
+    }
+
+    fn measure(&mut self, replica: &Replica, shard: &Shard) {
+        let now = replica.io.now();
+        if self.measured.is_some_and(|(at, _)| now.since(at) < MEASURE_EVERY) {
+            return;
+        }
+        let used: u64 = [Count::Hits, Count::Misses, Count::Changes].into_iter().map(|count| shard.redis.figures.total(count)).sum();
+        if let Some((at, before)) = self.measured.replace((now, used)) {
+            self.load = (used.saturating_sub(before) as f64 / now.since(at).as_secs_f64()).ceil() as u64;
+        }
+        let stats = replica.engine().stats();
+        self.bytes = stats.table_bytes + stats.memtable_bytes as u64;
     }
 }

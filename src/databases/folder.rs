@@ -10,15 +10,19 @@ use ringkv_cluster::raft::codec::{Payload, put_id, put_members, put_some, read_i
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Change, EntryId, NodeId};
 use ringkv_cluster::raft::{Group, recover};
+use ringkv_engine::Frozen;
 use ringkv_engine::format::Identity;
 use ringkv_engine::recover::{NodeConfig, NodeStore, exists, remove_all};
 use ringkv_engine::verify_folder::{Damage, FolderReport, verify_folder};
 use ringkv_engine::wal_replay::WalReader;
 use ringkv_engine::wal_segments::segment_number;
 use ringkv_engine::{Engine, EngineConfig, EngineError, Seq};
+use ringkv_io::Boxed;
 use ringkv_io::Io;
 use ringkv_io::op::OpenHow;
+use ringkv_keyspace::leading::Snapshots;
 use ringkv_peers::bridge::{ADOPTED_FOLDER, ENDED_SUFFIX, folder_of, group_in};
+use ringkv_runtime::node::SNAPSHOTS_FOLDER;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
@@ -221,7 +225,7 @@ pub(crate) async fn read_log(io: &Io, root: &Path, start: &Start) -> Result<Reco
 ///
 /// # Errors
 /// Of the disk.
-pub(crate) async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineError> {
+pub(crate) async fn snapshot(replica: &Replica, frozen: Option<&Frozen>, to: &Path) -> Result<(), EngineError> {
     let io = &replica.io;
     let root = to.join(folder_of(replica.setup.nodes.group()));
     let start = Start { released: 0, members: Members::default(), is_marked: false, ..replica.start() };
@@ -230,8 +234,15 @@ pub(crate) async fn snapshot(replica: &Replica, to: &Path) -> Result<(), EngineE
         remove_all(io, &root).await?;
     }
     io.make_durable_dir(&root).await?;
-    replica.link_data(&root.join(start.data_name())).await?;
+    replica.link_data(frozen, &root.join(start.data_name())).await?;
     start.write(io, &root).await
+}
+
+/// The other copies in the snapshot are from before the cut. So this one has the newest log, and a restored group begins with it.
+impl Snapshots for Replica {
+    fn snapshot<'a>(&'a self, frozen: &'a Frozen, name: &'a str) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(async move { snapshot(self, Some(frozen), &self.setup.plan.data.with_file_name(SNAPSHOTS_FOLDER).join(name)).await })
+    }
 }
 
 /// Verifies the databases in a node's data folder, and adds the findings to `report`.

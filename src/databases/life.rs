@@ -156,7 +156,13 @@ impl Life {
         replica.changed.until(|| replica.may_serve()).await;
         replica.begin_serving();
         let (setup, term) = (&replica.setup, replica.status().term);
-        let leading = Leading { nodes: setup.nodes.clone(), watcher: setup.watcher.clone(), term, inbox: setup.inbox.clone() };
+        let leading = Leading {
+            nodes: setup.nodes.clone(),
+            watcher: setup.watcher.clone(),
+            term,
+            inbox: setup.inbox.clone(),
+            replica: Rc::<Replica>::downgrade(replica),
+        };
         let shard = start::serve_group(&replica.io, &setup.plan, replica.engine().clone(), &replica.store, leading).await?;
         let (values, has_strict) = (shard.redis.shared.values.clone(), shard.redis.shared.has_named.clone());
         replica.follow_setting(move || values.durability() == Durability::Interval && !has_strict.get());
@@ -218,7 +224,7 @@ impl Life {
             Delivery::Stream { from, line } => _ = self.serve_line(from, line).await,
             Delivery::Order(Order::HandOver) if self.serving().is_some() => self.hand_over().await,
             Delivery::Order(Order::HandOver) => {}
-            Delivery::Order(Order::Snapshot { to, done }) => drop(done.send(folder::snapshot(&self.replica, &to).await)),
+            Delivery::Order(Order::Snapshot { to, done }) => drop(done.send(folder::snapshot(&self.replica, None, &to).await)),
         }
     }
 

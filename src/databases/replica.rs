@@ -93,6 +93,8 @@ pub(crate) struct Replica {
     /// Set if the replica is far behind, and has to ask this node for its backlog or a copy.
     pub copy_from: Cell<Option<NodeId>>,
     pub has_warned_of_room: Cell<bool>,
+    /// See `Summary::copies`.
+    pub copies: RefCell<BTreeMap<NodeId, u64>>,
     /// Raised when the leader changes, a copy is needed, the mark or the disk's state changes, the replica may serve, or its life is over.
     pub changed: Signal,
 }
@@ -147,6 +149,7 @@ impl Replica {
             over: RefCell::default(),
             copy_from: Cell::new(None),
             has_warned_of_room: Cell::new(false),
+            copies: RefCell::default(),
             changed: Signal::new(),
             written: RefCell::new(begun.clone()),
             begun,

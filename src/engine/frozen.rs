@@ -5,24 +5,21 @@
 
 use super::EngineError;
 use super::batch::KeyRef;
-use super::levels::Tree;
-use super::manifest::VnodeRecords;
 use super::memtable::Memtable;
+use super::snapshot::Image;
 use super::store::Engine;
 use super::store_read::{Lookup, ReadCell, Whole, join_memtables, read_chunks};
 use super::store_scan::{Head, HeadScan};
-use super::table::Table;
 use ringkv_base::codec::Malformed;
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token};
 use ringkv_base::time::WallMs;
-use std::rc::Rc;
+use ringkv_io::Boxed;
+use std::path::Path;
 
 /// See the module.
 pub struct Frozen {
     engine: Engine,
-    memtables: Vec<Rc<Memtable>>,
-    tree: Rc<Tree<Table>>,
-    vnodes: VnodeRecords,
+    image: Image,
 }
 
 impl Engine {
@@ -31,16 +28,23 @@ impl Engine {
     /// Returns `None` if the memtable cannot be sealed now, because flushes are behind.
     pub fn freeze(&self) -> Option<Frozen> {
         let core = &self.core;
-        core.seal().then(|| Frozen {
-            engine: self.clone(),
-            memtables: core.mems.borrow().sealed.iter().map(|sealed| sealed.table.clone()).collect(),
-            tree: core.tables.tree(),
-            vnodes: core.tables.manifest().state().vnodes.clone(),
+        (!self.is_voiding() && core.seal()).then(|| {
+            let memtables = core.mems.borrow().sealed.iter().map(|sealed| (sealed.table.clone(), sealed.last)).collect();
+            Frozen { engine: self.clone(), image: Image { memtables, ..core.tables.image() } }
         })
     }
 }
 
 impl Frozen {
+    fn memtables(&self) -> impl Iterator<Item = &Memtable> {
+        self.image.memtables.iter().map(|(table, _)| &**table)
+    }
+
+    /// As `Engine::snapshot`. The data of the moment must be durable.
+    pub fn snapshot<'a>(&'a self, to: &'a Path) -> Boxed<'a, Result<(), EngineError>> {
+        Box::pin(self.engine.snapshot_of(&self.image, to))
+    }
+
     /// As `Engine::read`.
     ///
     /// # Errors
@@ -50,9 +54,12 @@ impl Frozen {
     }
 
     async fn read_place(&self, place: &[u8]) -> Result<ReadCell, EngineError> {
-        let (core, above) = (&self.engine.core, join_memtables(self.memtables.iter().map(Rc::as_ref), place));
+        let (core, above) = (&self.engine.core, join_memtables(self.memtables(), place));
         // Each string is read once, so its block is not cached.
-        Lookup::of(core, &self.tree, &self.vnodes, place).join(above, &core.tables.cache, usize::MAX).await.map(Into::into)
+        Lookup::of(core, &self.image.tree, &self.image.state.vnodes, place)
+            .join(above, &core.tables.cache, usize::MAX)
+            .await
+            .map(Into::into)
     }
 
     /// As `Engine::read_whole`.
@@ -82,7 +89,7 @@ impl Frozen {
         take: impl Fn(Head, &Record<'_>) -> T,
     ) -> Result<(Vec<T>, Option<Token>), EngineError> {
         let core = &self.engine.core;
-        let scan = HeadScan::begin(core, self.memtables.iter().map(Rc::as_ref), (namespace, vnode), from, limit);
-        scan.finish(core, self.tree.clone(), self.vnodes.get(namespace, vnode).drop_seq, now_ms, take).await
+        let scan = HeadScan::begin(core, self.memtables(), (namespace, vnode), from, limit);
+        scan.finish(core, self.image.tree.clone(), self.image.state.vnodes.get(namespace, vnode).drop_seq, now_ms, take).await
     }
 }

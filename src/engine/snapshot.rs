@@ -1,36 +1,59 @@
-//! A snapshot of a shard's tables: hard links and a manifest, in a folder that a node can open. No copy, no memory, no pause: the tables of
-//! the tree that is current when it begins, while writes and merges go on. The caller flushes first; the log is not part of it.
+//! A snapshot of a shard: hard links to its tables and a manifest, in a folder that a node can open. Writes and merges go on meanwhile. The
+//! log is not part of it.
 
 use super::EngineError;
+use super::Seq;
 use super::format::manifest::{Edit, TableId};
+use super::levels::Tree;
 use super::manifest::{State, write_new};
-use super::tables::Tables;
+use super::memtable::Memtable;
+use super::table::Table;
+use super::tables::{KEEPS_NONE, Tables};
 use std::path::Path;
+use std::rc::Rc;
+
+/// The data of a shard at one moment. Its files stay whole while it is held.
+pub(crate) struct Image {
+    pub tree: Rc<Tree<Table>>,
+    pub state: State,
+    /// Sealed memtables, oldest first, each with its last record.
+    pub memtables: Vec<(Rc<Memtable>, Seq)>,
+}
 
 impl Tables {
-    /// Links every table of the current tree into `tables_dir` and writes a manifest of them into `manifest_dir`; both folders exist and
-    /// are empty of this shard's names. Durable when it returns; gives the tables. From then on the linked tables are given back only as
-    /// a whole.
+    /// What the tables have now.
+    pub(crate) fn image(&self) -> Image {
+        Image { tree: self.tree(), state: self.manifest.state().clone(), memtables: Vec::new() }
+    }
+
+    /// Puts the tables of an image into `tables_dir`, and their manifest into `manifest_dir`. Both folders exist, and have no files of this
+    /// shard. All is durable when it returns the tables.
     ///
     /// # Errors
-    /// Of the operations. What was linked until then stays for the caller to remove.
-    pub(crate) async fn snapshot(&self, tables_dir: &Path, manifest_dir: &Path) -> Result<Vec<TableId>, EngineError> {
-        // Nothing changes the tree between the edit that protects the files and the copy of the state, which has one instant.
+    /// Of the disk. What was linked until then stays for the caller to remove.
+    pub(crate) async fn snapshot(&self, image: &Image, tables_dir: &Path, manifest_dir: &Path) -> Result<Vec<TableId>, EngineError> {
+        // Neither side may give back the front of a file that the other reads. A table that a merge has replaced goes only as a whole.
+        let mut state = State { merges: Vec::new(), ..image.state.clone() };
+        state.tables.values_mut().for_each(|record| record.linked = true);
         let turn = self.expiry.turn().await;
-        let edits: Vec<Edit> = self.manifest.state().tables.keys().copied().map(Edit::LinkTable).collect();
+        let edits = state.tables.keys().filter(|id| self.manifest.state().tables.contains_key(id)).copied().map(Edit::LinkTable).collect();
         self.adopt(edits, Vec::new(), 0).await?;
-        let tree = self.tree();
-        let mut state: State = self.manifest.state().clone();
         drop(turn);
-        // A snapshot is at rest: where a merge was under way, its inputs and outputs are a tree like any other.
-        state.merges.clear();
-        // Its records stay marked as linked: neither side may give back the front of a file that the other reads.
-        for table in tree.tables() {
+        for table in image.tree.tables() {
             match self.io.link(&table.file.path, &tables_dir.join(table.record.id.file_name())).await {
                 // Another shard that refers to the same file was first.
                 Err(error) if table.record.shared && error.kind() == std::io::ErrorKind::AlreadyExists => {}
                 other => other?,
             }
+        }
+        for (memtable, last) in image.memtables.iter().filter(|(_, last)| *last > image.state.released) {
+            for new in self.write_out(memtable, KEEPS_NONE, None).await? {
+                let linked = self.io.link(&new.file.path, &tables_dir.join(new.record.id.file_name())).await;
+                self.io.remove(&new.file.path).await.and(linked)?;
+                state.next_table = state.next_table.max(new.record.id.number + 1);
+                state.apply(&Edit::AddTable(new.record)).expect("the table is new");
+            }
+            state.released = *last;
         }
         self.io.sync_dir(tables_dir).await?;
         write_new(&self.io, manifest_dir, self.manifest.identity(), &state).await?;

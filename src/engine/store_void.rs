@@ -106,6 +106,29 @@ impl Engine {
         Ok(())
     }
 
+    /// Makes void all that this shard holds of a namespace. A write that comes meanwhile may stay.
+    pub fn void_namespace(&self, namespace: NamespaceId) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            let core = &self.core;
+            assert_ne!(namespace, NAMESPACE_SYSTEM);
+            // A full disk may get its room from the tables that go.
+            let flushed = self.flush().await;
+            let edit = |state: &State| {
+                let drop_seq = state.tables.values().map(|table| table.seqs.1 + 1).max().unwrap_or(0);
+                vec![Edit::Vnodes {
+                    namespace,
+                    first: 0,
+                    last: core.store.vnodes() - 1,
+                    record: VnodeRecord { drop_seq, ..VnodeRecord::default() },
+                }]
+            };
+            core.checked(core.tables.manifest().update(edit).await)?;
+            core.recount_usage(|other, _| other == namespace);
+            super::store::add(&core.counters.voids, 1);
+            core.tables.drop_void().await.and(flushed)
+        })
+    }
+
     /// The newest version that this shard holds in a vnode of a namespace. None: it holds nothing there.
     pub fn newest_version(&self, namespace: NamespaceId, vnode: u32) -> Option<Version> {
         let (mems, tree) = (self.core.mems.borrow(), self.core.tables.tree());

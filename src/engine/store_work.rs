@@ -7,6 +7,7 @@ use super::garbage::Surveyor;
 use super::manifest::State;
 use super::pick::Major;
 use super::room::{is_merge_due, merge_everything};
+use super::snapshot::Image;
 use super::store::{Core, Engine, Mems, add};
 use super::table::{Table, breathe};
 use super::tables::Memory;
@@ -307,14 +308,18 @@ impl Engine {
     pub fn snapshot<'a>(&'a self, to: &'a Path) -> Boxed<'a, Result<(), EngineError>> {
         Box::pin(async move {
             self.flush().await?;
-            let core = &self.core;
-            let (tables, shard) = (to.join("tables"), to.join(core.store.shard_name(core.config.core)));
-            for dir in [to, &tables, &shard] {
-                core.io.make_dir(dir).await?;
-            }
-            core.tables.snapshot(&tables, &shard).await?;
-            Ok(core.io.sync_dir(to).await?)
+            self.snapshot_of(&self.core.tables.image(), to).await
         })
+    }
+
+    pub(super) async fn snapshot_of(&self, image: &Image, to: &Path) -> Result<(), EngineError> {
+        let core = &self.core;
+        let (tables, shard) = (to.join("tables"), to.join(core.store.shard_name(core.config.core)));
+        for dir in [to, &tables, &shard] {
+            core.io.make_dir(dir).await?;
+        }
+        core.tables.snapshot(image, &tables, &shard).await?;
+        Ok(core.io.sync_dir(to).await?)
     }
 
     /// Counters and sizes.

@@ -432,7 +432,7 @@ async fn snapshot_and_open(io: Io, root: String) -> Result<(), EngineError> {
     }
     io.sync_dir(Path::new(&root)).await?;
     io.sync_dir(Path::new(&copy)).await?;
-    let linked = shard.tables.snapshot(Path::new(&tables), Path::new(&manifest)).await?;
+    let linked = shard.tables.snapshot(&shard.tables.image(), Path::new(&tables), Path::new(&manifest)).await?;
     assert!(linked.len() > 1);
     fill(&shard, 0..1500, |key| (key + 5000, 0)).await?;
     for round in 0..4 {

@@ -1,9 +1,11 @@
 //! What the keyspace of a group's leader gets from its replica.
 
+use ringkv_engine::{EngineError, Frozen};
+use ringkv_io::Boxed;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
 use ringkv_peers::watcher::LeaderWatcher;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 #[derive(Clone)]
 pub struct Leading {
@@ -12,6 +14,12 @@ pub struct Leading {
     pub watcher: Rc<LeaderWatcher>,
     pub term: u64,
     pub inbox: Rc<ReplicaInbox>,
+    pub replica: Weak<dyn Snapshots>,
+}
+
+pub trait Snapshots {
+    /// Puts decided data into this node's snapshot of that name, as the newest copy of the group.
+    fn snapshot<'a>(&'a self, frozen: &'a Frozen, name: &'a str) -> Boxed<'a, Result<(), EngineError>>;
 }
 
 /// Bugs that the simulator plants in the leaders of groups, to check its checker. They come only from `Io::planted`.
@@ -21,4 +29,6 @@ pub enum Planted {
     ServesUnsettled,
     /// A command commits although the line to one of its hosts has ended.
     KeepsLostLocks,
+    /// A cut keeps no writer out.
+    CutsWithoutHold,
 }

@@ -18,7 +18,7 @@
 //! | `turns`, `watchers` | the locks of a database; watched keys |
 //! | `whole`, `counts` | operations on all keys; key counts |
 //! | `reading`, `follower` | reading a strict namespace from an engine alone; a replica's answers to reads at `one` |
-//! | `frozen`, `export` | reading the data of one moment; writing it as an RDB file |
+//! | `frozen`, `moment` | reading the data of one moment; a host's steps in a cut |
 //! | `room`, `size`, `gauge`, `uses`, `evict` | the size of a database and its limit; eviction |
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
 //! | `figures`, `values` | statistics; settings |
@@ -38,7 +38,6 @@ pub(crate) mod due;
 pub(crate) mod edit;
 pub(crate) mod evict;
 pub(crate) mod expiry;
-pub mod export;
 pub mod figures;
 pub mod follower;
 pub mod forwarded;
@@ -50,6 +49,7 @@ pub(crate) mod kept;
 mod kept_tests;
 pub mod leading;
 pub(crate) mod long;
+pub mod moment;
 pub mod observer;
 pub mod outgoing;
 pub mod parts;

@@ -1,22 +1,27 @@
 //! What the admin port shows of a node: its figures, their last minutes, and what an operator should know of them.
 
+mod activity;
+mod cards;
 mod cores;
+mod partitions;
 mod ports;
 mod tables;
 
+use cards::cards;
 pub(crate) use ports::Bound;
 use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, gauge};
 use ringkv_base::time::Mono;
+use ringkv_base::units::{bytes, whole};
 use ringkv_cluster::gossip::member::State;
 use ringkv_config::AdminLogin;
 use ringkv_config::Config;
 use ringkv_control::Source;
 use ringkv_control::gossip::GossipFigures;
-use ringkv_control::overview::{Card, Overview, Trouble};
+use ringkv_control::overview::{Overview, Trouble};
 use ringkv_io::SocketAddr;
 use ringkv_io::host;
 use ringkv_io::tls::NodeTls;
-use ringkv_peers::summary::DatabasesView;
+use ringkv_peers::view::DatabasesView;
 use ringkv_runtime::health::{self, Ailment, Cause};
 use ringkv_runtime::plan::Plan;
 use ringkv_runtime::refusals::{REASONS, Reason, Row};
@@ -41,8 +46,6 @@ const REFUSED_FOR: Duration = Duration::from_secs(60);
 static UPTIME: Meaning = gauge("uptime_seconds", "How long the node has run.");
 static BUILD: Meaning = Meaning { name: "build_info", help: "1, with the version as its label.", kind: Kind::Gauge };
 static UNHEALTHY: Meaning = gauge("unhealthy", "1 for each reason for which this node cannot serve, and /health says 503.");
-static PARTITIONS_DOWN: Meaning = gauge("partitions_down", "Partitions of the cluster whose keys this node cannot serve.");
-static PARTITION_DOWN: Meaning = gauge("partition_down", "1 for each partition whose keys this node cannot serve; 0 is the first group.");
 static DISK_FREE: Meaning = gauge("disk_free_bytes", "Bytes of the data folder's file system that are free for data.");
 static DISK_USED: Meaning = gauge("disk_used_bytes", "Bytes that the data folder takes on its file system.");
 static DISK_SIZE: Meaning = gauge("disk_size_bytes", "Bytes of the data folder's file system.");
@@ -171,11 +174,7 @@ impl Figures {
         for (cause, name) in Cause::ALL {
             report.count(&UNHEALTHY, &[("reason", name)], u64::from(ailments.iter().any(|ailment| ailment.cause == cause)));
         }
-        let down = self.plan.registry.health.partitions_down();
-        report.count(&PARTITIONS_DOWN, &[], down.len() as u64);
-        for partition in down.keys() {
-            report.count(&PARTITION_DOWN, &[("partition", &partition.to_string())], 1);
-        }
+        partitions::report(&self.plan.registry.health.databases(), self.plan.cluster.as_ref().map(|cluster| cluster.node), &mut report);
         report.number(&UPTIME, &[], now.since(self.since).as_secs_f64().round());
         report.count(&BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
         report.count(&MEMORY_LIMIT, &[], self.memory_bytes);
@@ -217,9 +216,12 @@ impl Figures {
 
     /// The keys of which this node has a copy.
     fn keys(&self, report: &Report, databases: &DatabasesView) -> f64 {
-        let has_databases = self.plan.cluster.as_ref().is_none_or(|cluster| databases.replicas.iter().any(|it| it.node == cluster.node));
         let of_databases: f64 = databases.keys.iter().flatten().filter_map(|(_, keys)| *keys).map(|keys| keys as f64).sum();
-        report.total("keys") + if has_databases { of_databases } else { 0.0 }
+        let share_of = |node| {
+            let here: u64 = databases.replicas_on(node).filter_map(|(partition, _)| partition.keys).sum();
+            here as f64 / databases.in_use().filter_map(|partition| partition.keys).sum::<u64>().max(1) as f64
+        };
+        report.total("keys") + of_databases * self.plan.cluster.as_ref().map_or(1.0, |cluster| share_of(cluster.node))
     }
 
     /// Why the node cannot serve.
@@ -277,7 +279,7 @@ impl Figures {
         ailments.retain(|ailment| ailment.cause != Cause::CutOff);
         ailments.extend(minority.map(|why| Ailment { cause: Cause::CutOff, why }));
         if ailments.is_empty() {
-            ailments.extend(self.outages().into_iter().map(|why| Ailment { cause: Cause::Databases, why }));
+            ailments.extend(self.plan.registry.health.databases().outage().map(|why| Ailment { cause: Cause::Databases, why }));
         }
         ailments.sort_by_key(|ailment| ailment.cause);
         let trouble = |ailment: &Ailment| Some(Trouble { what: sentence(&ailment.why), remedy: ailment.cause.remedy()?.to_owned() });
@@ -360,6 +362,7 @@ impl Figures {
         let minority = self.plan.registry.health.minority();
         let (report, nodes) = (self.report(now), self.nodes(minority.is_some()));
         let databases = self.databases(&report);
+        let activity = self.plan.registry.health.activity();
         let uptime = age(now.since(self.since));
         Overview {
             title: format!("at {}", self.native),
@@ -371,8 +374,12 @@ impl Figures {
             ),
             troubles: self.troubles(now, &report, &nodes, minority),
             nodes: tables::nodes(&nodes, &databases),
+            moves: self.plan.registry.health.moves().iter().map(|words| sentence(words)).collect(),
             cards: cards(&self.history.all(), &report, self.memory_bytes, self.keys(&report, &databases)),
             tables: vec![
+                partitions::table(&databases),
+                activity::hot_keys(&activity),
+                activity::slow_commands(&activity, host::wall_ms() / 1000),
                 cores::table(&self.history.all(), &report, self.plan.cluster.is_none()),
                 tables::databases(&databases),
                 cores::spread(&report),
@@ -389,63 +396,6 @@ fn sentence(words: &str) -> String {
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).chain(['.']).collect()
 }
 
-fn cards(samples: &[Sample], report: &Report, memory_bytes: u64, keys: f64) -> Vec<Card> {
-    // Of each time between two samples; the newest is on the right, wherever the line begins.
-    let line = |value: &dyn Fn(&Sample, &Sample) -> Option<f64>| {
-        let known = samples.windows(2).map(|pair| value(&pair[0], &pair[1]));
-        let missing = SAMPLES.saturating_sub(samples.len().saturating_sub(1));
-        std::iter::repeat_n(None, missing).chain(known).collect::<Vec<Option<f64>>>()
-    };
-    let rate = |of: fn(&Sample) -> f64| line(&|a, b| Some((of(b) - of(a)).max(0.0) / b.at.since(a.at).as_secs_f64().max(0.001)));
-    let card = |name, points: Vec<Option<f64>>, show: fn(f64) -> String, note: String| {
-        let value = points.last().copied().flatten().map_or_else(|| "–".to_owned(), show);
-        Card { name, value, note, share: None, points }
-    };
-    let highest = |points: &[Option<f64>], show: fn(f64) -> String| {
-        let highest = points.iter().flatten().copied().reduce(f64::max);
-        highest.map_or_else(String::new, |value| format!("highest {}", show(value)))
-    };
-    let (requests, errors) = (rate(|sample| sample.requests), rate(|sample| sample.errors));
-    let slow = line(&|a, b| slowest(&b.times.since(&a.times), b.longest));
-    let hits = line(&|a, b| {
-        let reads = b.reads - a.reads;
-        (reads > 0.0).then(|| 100.0 * (1.0 - (b.misses - a.misses) / reads).clamp(0.0, 1.0))
-    });
-    let (memory, free) = (report.total("memory_resident_bytes"), report.total("disk_free_bytes"));
-    let used = report.total("disk_used_bytes");
-    let tables = report.total("table_bytes") + report.total("databases_table_bytes");
-    let (size, limit) = (report.total("disk_size_bytes").max(1.0), memory_bytes as f64);
-    let percent = |value: f64| format!("{value:.0} %");
-    vec![
-        Card {
-            name: "Clients",
-            value: whole(report.total("clients")),
-            note: "connected to this node".to_owned(),
-            share: None,
-            points: line(&|_, b| Some(b.clients)),
-        },
-        card("Requests a second", requests.clone(), count, highest(&requests, count)),
-        card("Latency, p99", slow.clone(), time, highest(&slow, time)),
-        card("Errors a second", errors.clone(), count, highest(&errors, count)),
-        card("Reads from memory", hits, percent, "the others read the disk".to_owned()),
-        Card { name: "Keys", value: whole(keys), note: "on this node".to_owned(), share: None, points: line(&|_, b| Some(b.keys)) },
-        Card {
-            name: "Memory",
-            value: bytes(memory),
-            note: format!("of {}", bytes(limit)),
-            share: Some((memory / limit).min(1.0)),
-            points: line(&|_, b| Some(b.memory)),
-        },
-        Card {
-            name: "Disk used by ringkv",
-            value: if used > 0.0 { bytes(used) } else { "–".to_owned() },
-            note: format!("tables {}; {} of {} free", bytes(tables), bytes(free), bytes(size)),
-            share: Some(1.0 - free / size),
-            points: line(&|_, b| Some(b.used)),
-        },
-    ]
-}
-
 fn count(value: f64) -> String {
     match value {
         ..10.0 if value > 0.0 => format!("{value:.1}"),
@@ -455,13 +405,6 @@ fn count(value: f64) -> String {
     }
 }
 
-/// With a mark at each thousand.
-fn whole(value: f64) -> String {
-    let digits = format!("{value:.0}");
-    let parts: Vec<&str> = digits.as_bytes().rchunks(3).rev().map(|part| std::str::from_utf8(part).unwrap_or_default()).collect();
-    parts.join(",")
-}
-
 fn time(seconds: f64) -> String {
     match seconds {
         ..0.01 => format!("{} ms", (seconds * 1e5).round() / 100.0),
@@ -469,13 +412,6 @@ fn time(seconds: f64) -> String {
         f64::INFINITY => "over 5 s".to_owned(),
         _ => format!("{} s", (seconds * 10.0).round() / 10.0),
     }
-}
-
-fn bytes(value: f64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let at = (0..units.len() - 1).find(|at| value < 1024f64.powi(*at as i32 + 1)).unwrap_or(units.len() - 1);
-    let value = value / 1024f64.powi(at as i32);
-    if value < 10.0 && at > 0 { format!("{value:.1} {}", units[at]) } else { format!("{value:.0} {}", units[at]) }
 }
 
 fn age(time: Duration) -> String {

@@ -2,6 +2,7 @@
 
 use super::announce::Contacts;
 use crate::release;
+use crate::release::Oldest;
 use ringkv_base::drill;
 use ringkv_base::limits::HELLO_BYTES_MAX;
 use ringkv_cluster::databases::Placement;
@@ -119,9 +120,9 @@ pub trait Network {
     fn is_outdated(&self, _node: u64) -> bool {
         false
     }
-    /// Whether all nodes are known to run a later release than `release::OLDEST`.
-    fn are_all_upgraded(&self) -> bool {
-        true
+    /// The oldest release among the other nodes.
+    fn oldest(&self) -> Oldest {
+        Oldest::default()
     }
     /// Where clients of Redis Cluster reach the nodes. None until that is known.
     fn contacts(&self) -> Option<Arc<Contacts>> {

@@ -36,6 +36,7 @@ pub mod summary;
 mod switch;
 #[cfg(test)]
 mod switch_tests;
+pub mod view;
 pub mod watcher;
 
 pub use dispatch::Peers;

@@ -4,6 +4,7 @@ use super::announce::Contacts;
 use super::dial::{TrafficClass, Unreached};
 use super::stream::Stream;
 use super::switch::Switch;
+use crate::release::Oldest;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
 use ringkv_io::Boxed;
@@ -52,8 +53,8 @@ impl Nodes {
         self.switch.network.contacts()
     }
 
-    pub fn are_all_upgraded(&self) -> bool {
-        self.switch.network.are_all_upgraded()
+    pub fn oldest(&self) -> Oldest {
+        self.switch.network.oldest()
     }
 
     pub fn is_alive(&self, node: u64) -> bool {

@@ -3,6 +3,7 @@
 use super::announce::Contacts;
 use super::bridge::{DatabasesBridge, Directory, endpoint_of};
 use super::dial::{Attempt, LinkWish, Network, call};
+use crate::release::Oldest;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId, PlacementPlan, vnode_of};
 use ringkv_io::{Boxed, Io, SocketAddr};
@@ -71,8 +72,8 @@ impl Network for Published {
         self.directory().is_some_and(|directory| directory.releases.outdated.contains(&node))
     }
 
-    fn are_all_upgraded(&self) -> bool {
-        self.directory().is_some_and(|directory| directory.releases.are_all_upgraded)
+    fn oldest(&self) -> Oldest {
+        self.directory().map_or(Oldest { known: None, has_unknown: true }, |directory| directory.releases.oldest)
     }
 
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {

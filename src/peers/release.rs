@@ -4,9 +4,35 @@
 pub const OLDEST: &str = "0.1.3";
 const OLDEST_COMMIT: &str = "02dbed85";
 
+/// The three numbers of a release.
+pub type Release = [u64; 3];
+/// The first release whose partitions move their keys side by side.
+pub const DIVIDED_MOVES: Release = [0, 1, 4];
+/// The first release that takes cuts and removes namespaces.
+pub const CUTS: Release = [0, 1, 5];
+
+/// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Oldest {
+    pub known: Option<Release>,
+    pub has_unknown: bool,
+}
+
+impl Oldest {
+    /// Whether a node is known to run an earlier release. Check this before sending a new message.
+    pub fn is_before(self, release: Release) -> bool {
+        self.known.is_some_and(|known| known < release)
+    }
+
+    /// Whether all nodes are known to run this release or a later one. Check this before writing a new format.
+    pub fn has_reached(self, release: Release) -> bool {
+        !self.has_unknown && !self.is_before(release)
+    }
+}
+
 /// None: the release is not known.
-fn numbers_of(release: &str) -> Option<Vec<u64>> {
-    release.split(['.', '-', '+']).take(3).map(|number| number.parse().ok()).collect()
+fn numbers_of(release: &str) -> Option<Release> {
+    release.split(['.', '-', '+']).take(3).map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
 
 /// Whether a release is known, and older than `OLDEST`.
@@ -26,8 +52,7 @@ pub fn too_old() -> String {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Releases {
     pub outdated: Vec<u64>,
-    /// See `Network::are_all_upgraded`.
-    pub are_all_upgraded: bool,
+    pub oldest: Oldest,
 }
 
 impl Releases {
@@ -35,7 +60,10 @@ impl Releases {
     pub fn of<'a>(mut nodes: impl Iterator<Item = (u64, &'a str)> + Clone) -> Releases {
         Releases {
             outdated: nodes.clone().filter(|(_, release)| is_outdated(release)).map(|(node, _)| node).collect(),
-            are_all_upgraded: nodes.all(|(_, release)| numbers_of(release) > numbers_of(OLDEST)),
+            oldest: Oldest {
+                known: nodes.clone().filter_map(|(_, release)| numbers_of(release)).min(),
+                has_unknown: nodes.any(|(_, release)| numbers_of(release).is_none()),
+            },
         }
     }
 }
@@ -54,7 +82,8 @@ mod tests {
             ("0.1.10-rc1", vec![], true),
         ] {
             let nodes = [(1, env!("CARGO_PKG_VERSION")), (2, release)];
-            assert_eq!(Releases::of(nodes.into_iter()), Releases { outdated, are_all_upgraded }, "{release}");
+            let releases = Releases::of(nodes.into_iter());
+            assert_eq!((releases.outdated, releases.oldest.has_reached(DIVIDED_MOVES)), (outdated, are_all_upgraded), "{release}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What only the leader of a cluster's databases knows, and other nodes show: the keys, and the lag of replicas.
+//! What only the leader of a cluster's databases knows, and other nodes show: its size and load, and the lag of replicas.
 //!
 //! The leader appends a `Summary` to each `Status` that it sends.
 
@@ -14,23 +14,32 @@ pub struct Summary {
     pub keys: Vec<(u8, Option<u64>)>,
     /// The other voters, each with the number of entries that it lacks.
     pub lags: Vec<(u64, u64)>,
+    /// The nodes that get a copy, each with the percentage that was sent.
+    pub copies: Vec<(u64, u64)>,
+    /// Of the leader's tables and memtables.
+    pub bytes: u64,
+    /// Keys that are read or written a second.
+    pub load: u64,
     /// From the first group, if it has changed since the last summary on this connection. It is empty before the first.
     pub routing: Option<RoutingTable>,
 }
 
+/// Copies are sent among the lags, with this bit in their node. Earlier releases know no such node, and ignore them.
+const COPY: u64 = 1 << 63;
+
 impl Summary {
     fn put(&self, out: &mut Vec<u8>) {
-        // Two counts that nobody uses.
-        out.extend([0, 0]);
+        put_varint(out, self.bytes);
+        put_varint(out, self.load);
         put_varint(out, self.keys.len() as u64);
         for (number, keys) in &self.keys {
             out.push(*number);
             put_some(out, *keys);
         }
-        put_varint(out, self.lags.len() as u64);
-        for (node, entries) in &self.lags {
-            put_varint(out, *node);
-            put_varint(out, *entries);
+        put_varint(out, (self.lags.len() + self.copies.len()) as u64);
+        for (node, count) in self.lags.iter().copied().chain(self.copies.iter().map(|(node, percent)| (node | COPY, *percent))) {
+            put_varint(out, node);
+            put_varint(out, count);
         }
         if let Some(routing) = &self.routing {
             routing.put(out);
@@ -38,11 +47,13 @@ impl Summary {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Summary, Malformed> {
-        let _unused = (reader.varint()?, reader.varint()?);
+        let (bytes, load) = (reader.varint()?, reader.varint()?);
         let keys = (0..reader.varint()?).map(|_| Ok((reader.u8()?, read_some(reader)?))).collect::<Result<_, Malformed>>()?;
-        let lags = (0..reader.varint()?).map(|_| Ok((reader.varint()?, reader.varint()?))).collect::<Result<_, Malformed>>()?;
+        let mut lags: Vec<(u64, u64)> =
+            (0..reader.varint()?).map(|_| Ok((reader.varint()?, reader.varint()?))).collect::<Result<_, Malformed>>()?;
         let routing = if reader.is_empty() { None } else { Some(RoutingTable::read(reader)?) };
-        Ok(Summary { keys, lags, routing })
+        let copies = lags.extract_if(.., |(node, _)| *node & COPY != 0).map(|(node, percent)| (node & !COPY, percent)).collect();
+        Ok(Summary { keys, lags, copies, bytes, load, routing })
     }
 }
 
@@ -59,28 +70,6 @@ pub(crate) fn read_status(body: &[u8]) -> Result<(Status, Option<Summary>), Malf
     let (status, mut encoded) = (Status::read(body)?, Vec::new());
     status.put(&mut encoded);
     Ok((status, body.get(encoded.len()..).and_then(|rest| Summary::read(&mut Reader::new(rest)).ok())))
-}
-
-/// A replica of the databases, as a node sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplicaView {
-    pub node: u64,
-    /// What it does, as the end of a sentence about it.
-    pub state: String,
-    pub is_well: bool,
-    /// None: it leads, or the leader has not said.
-    pub lag_entries: Option<u64>,
-}
-
-/// The databases, as a node sees them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DatabasesView {
-    pub leader: Option<u64>,
-    pub replicas: Vec<ReplicaView>,
-    /// See `Summary::keys`. None: no leader has said yet.
-    pub keys: Option<Vec<(u8, Option<u64>)>>,
-    /// `keys` come from the present leader.
-    pub is_current: bool,
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ use super::nodes::Nodes;
 use super::notice::Notice;
 use super::routing::RoutingTable;
 use super::stream::Stream;
-use super::summary::{DatabasesView, ReplicaView, read_status};
+use super::summary::read_status;
+use super::view::{DatabasesView, PartitionView, ReplicaView, SpreadView};
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
@@ -58,6 +59,7 @@ pub struct LeaderWatcher {
     stage: Cell<Stage>,
     is_watching: Cell<bool>,
     is_awaited: Cell<bool>,
+    was_out: Cell<bool>,
     /// Raised when the leader or the stage changes, and again and again while there is no leader.
     pub changed: Signal,
     others: RefCell<BTreeMap<GroupId, Rc<LeaderWatcher>>>,
@@ -76,6 +78,7 @@ impl LeaderWatcher {
         let watcher = Rc::new(LeaderWatcher {
             io: nodes.switch.io.clone(),
             heard: bridge.heard(nodes.group()),
+            was_out: Cell::new(nodes.group() == FIRST),
             nodes,
             bridge: bridge.clone(),
             leader: Cell::new(None),
@@ -506,17 +509,13 @@ impl LeaderWatcher {
 
     /// What `ringkv cluster databases` says.
     pub fn describe(self: &Rc<LeaderWatcher>) -> Result<String, String> {
-        let mut text = self.describe_group("")?;
-        for other in self.others() {
-            let name = format!("partition {}: ", other.group());
-            text += &other.describe_group(&name).map_err(|why| format!("{text}{why}"))?;
+        let mut text = String::new();
+        for PartitionView { group, leader, replicas, .. } in self.view().partitions {
+            leader.ok_or_else(|| format!("{text}{}", self.get(group).trouble()))?;
+            let name = if group == FIRST { String::new() } else { format!("partition {group}: ") };
+            text.extend(replicas.iter().map(|replica| format!("{name}node {} {}\n", replica.node, replica.state)));
         }
         Ok(text)
-    }
-
-    fn describe_group(&self, name: &str) -> Result<String, String> {
-        let (_, placement) = self.leader().zip(self.nodes.placement()).ok_or_else(|| self.trouble())?;
-        Ok(placement.holders().into_iter().map(|holder| format!("{name}node {holder} {}\n", self.state_of(holder).0)).collect())
     }
 
     /// The keys of each database in all groups, as their leaders last said.
@@ -537,21 +536,59 @@ impl LeaderWatcher {
         self.keys()?.into_iter().find(|(number, _)| *number == volume).map_or(Some(0), |(_, keys)| keys)
     }
 
-    /// What the operator's page shows.
-    pub fn view(&self) -> DatabasesView {
-        let (leader, last) = (self.leader(), &self.heard.get().summary);
-        let current = last.as_ref().filter(|(from, _)| Some(*from) == leader).map(|(_, summary)| summary);
+    /// For the first group's watcher: what operators are shown. All groups are watched from now on.
+    pub fn view(self: &Rc<LeaderWatcher>) -> DatabasesView {
+        let routing = self.routing().unwrap_or_default();
+        let in_use: BTreeSet<GroupId> = routing.maps.iter().flat_map(|(_, map)| RoutingTable::groups_of(map)).chain([FIRST]).collect();
+        let partitions: Vec<_> =
+            std::iter::once(self).chain(&self.others()).map(|it| it.partition_view(in_use.contains(&it.group()))).collect();
+        let spread = routing.maps.iter().map(|(number, map)| SpreadView {
+            number: *number,
+            partitions: map.partitions().len(),
+            moved_percent: map.is_moving().then(|| map.progress_percent()),
+        });
+        DatabasesView {
+            is_current: partitions.iter().all(|it| !it.is_in_use || it.leader.is_some()),
+            partitions,
+            spread: spread.collect(),
+            keys: self.keys().map(|keys| keys.into_iter().filter(|(number, _)| *number < DATABASES).collect()),
+        }
+    }
+
+    fn partition_view(&self, is_in_use: bool) -> PartitionView {
+        let (leader, heard, placement) = (self.leader(), self.heard.get(), self.nodes.placement());
+        let last = heard.summary.as_ref().map(|(_, summary)| summary);
+        let current = heard.summary.as_ref().filter(|(from, _)| Some(*from) == leader).map(|(_, summary)| summary);
         let replica = |node| {
             let (state, is_well) = self.state_of(node);
-            let lag_entries = current.and_then(|summary| summary.lags.iter().find(|(other, _)| *other == node)).map(|(_, lag)| *lag);
-            ReplicaView { node, state, is_well, lag_entries }
+            let of = |list: &[(u64, u64)]| list.iter().find(|(other, _)| *other == node).map(|(_, count)| *count);
+            ReplicaView {
+                node,
+                state,
+                is_well,
+                status: self.said_by(node).and_then(Result::ok).filter(|_| self.hears(node)),
+                lag_entries: current.and_then(|summary| of(&summary.lags)),
+                copied_percent: current.and_then(|summary| of(&summary.copies)),
+            }
         };
-        DatabasesView {
+        PartitionView {
+            group: self.group(),
             leader: leader.map(|leader| leader.node),
-            replicas: self.nodes.placement().iter().flat_map(|placement| placement.holders()).map(replica).collect(),
-            keys: self.keys().map(|keys| keys.into_iter().filter(|(number, _)| *number < DATABASES).collect()),
-            is_current: current.is_some(),
+            replicas: placement.iter().flat_map(|it| it.holders()).map(replica).collect(),
+            is_in_use,
+            is_moving: placement.is_some_and(|it| it.newcomers().next().is_some()),
+            trouble: self.is_out().then(|| self.trouble()),
+            keys: last.and_then(|summary| summary.keys.iter().map(|(_, keys)| *keys).sum()),
+            bytes: last.map_or(0, |summary| summary.bytes),
+            load: current.map_or(0, |summary| summary.load),
         }
+    }
+
+    /// Whether this node cannot serve the group's keys. An election does not count, unless the group was out before it.
+    fn is_out(&self) -> bool {
+        let is_out = self.why_blocked().is_some() || self.is_down() || self.leader().is_none() && self.was_out.get();
+        self.was_out.set(is_out && (self.group() == FIRST || !self.is_unfounded()));
+        self.was_out.get()
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::cluster::Cluster;
 use super::moves::is_under_way;
+use crate::health;
 use ringkv_base::limits::{LINK_CONNECT_MS_MAX, RF_DEFAULT, WORDS_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
@@ -71,22 +72,7 @@ impl Cluster {
     async fn say_words(self: &Rc<Cluster>, text: &str, deadline: Mono) -> Result<String, String> {
         let topology = self.topology();
         match words::parse(text)? {
-            Words::Status => {
-                let status = words::status(&topology, RF_DEFAULT, self.me, |node| self.is_alive(node), |node| self.release_of(node));
-                let leadership = self.watcher.iter().filter(|_| topology.is_founded()).map(|watcher| match watcher.leader() {
-                    Some(leader) => format!("node {} leads the databases, in term {}", leader.node, leader.term),
-                    None => format!("no leader: {}", watcher.trouble()),
-                });
-                let mut notes: Vec<String> = leadership.collect();
-                notes.extend(self.is_restored().then(|| format!("this is restore {} of the cluster", self.key.restores())));
-                notes.extend(self.clock_troubles(self.io.now(), self.io.wall_ms()));
-                notes.extend(self.node.health().minority());
-                notes.extend(self.moves.progress.describe(self.io.now()).filter(|_| topology.moving().len() > 0));
-                notes.extend(
-                    NodeTls::current().map(|tls| format!("the certificate of node {} ends on {}", self.me, date(tls.credentials.ends_s))),
-                );
-                Ok(notes.iter().fold(status, |status, trouble| status + trouble + "\n"))
-            }
+            Words::Status => Ok(self.status(&topology)),
             Words::Databases => {
                 let watcher = self.watcher.as_ref().ok_or("this node has no databases")?;
                 within(&self.io, deadline, watcher.hear_all()).await;
@@ -134,6 +120,27 @@ impl Cluster {
             Words::Change(_) if topology.index_of(self.me).is_none() => self.hand_on(text, deadline).await,
             Words::Change(asked) => self.make_change(&topology, asked, deadline).await,
         }
+    }
+
+    fn status(&self, topology: &Topology) -> String {
+        let status = words::status(topology, RF_DEFAULT, self.me, |node| self.is_alive(node), |node| self.release_of(node));
+        let leadership = self.watcher.iter().filter(|_| topology.is_founded()).map(|watcher| match watcher.leader() {
+            Some(leader) => format!("node {} leads the databases, in term {}", leader.node, leader.term),
+            None => format!("no leader: {}", watcher.trouble()),
+        });
+        let mut notes: Vec<String> = leadership.collect();
+        notes.extend(self.is_restored().then(|| format!("this is restore {} of the cluster", self.key.restores())));
+        notes.extend(self.clock_troubles(self.io.now(), self.io.wall_ms()));
+        notes.extend(self.node.health().minority());
+        let view = self.watcher.as_ref().map(|watcher| watcher.view()).unwrap_or_default();
+        if let all @ 2.. = view.in_use().count() {
+            let well = view.in_use().filter(|partition| partition.is_well()).count();
+            notes.push(format!("{well} of {all} partitions have a leader and all replicas; `ringkv cluster partitions` shows them"));
+            notes.extend(view.outage());
+        }
+        notes.extend(health::moves(self, &view));
+        notes.extend(NodeTls::current().map(|tls| format!("the certificate of node {} ends on {}", self.me, date(tls.credentials.ends_s))));
+        notes.iter().fold(status, |status, trouble| status + trouble + "\n")
     }
 
     /// The release that a node has last announced.

@@ -267,9 +267,10 @@ impl Cluster {
     }
 
     pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
-        // By id: there are few, and none is ever taken away.
+        // By id: there are few. A removed namespace keeps its factor, for the work that is under way.
         let ids = table.rows().iter().map(|row| row.id as usize + 1).max().unwrap_or(0);
-        let mut factors = vec![RF_DEFAULT as u8; ids];
+        let mut factors = self.factors.take();
+        factors.resize(ids.max(factors.len()), RF_DEFAULT as u8);
         table.rows().iter().for_each(|row| factors[row.id as usize] = row.replicas);
         *self.factors.borrow_mut() = factors;
         self.common.set_namespaces(table);

@@ -6,15 +6,13 @@
 use super::cluster::Cluster;
 use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::State;
-use ringkv_cluster::groups::GroupId;
 use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::words;
 use ringkv_peers::links::{At, LinkState};
-use ringkv_peers::routing::RoutingTable;
+use ringkv_peers::view::DatabasesView;
 use ringkv_peers::watcher::{LeaderWatcher, listed};
 use ringkv_runtime::health::{Ailment, Cause, Standing};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,7 +22,7 @@ const MINORITY_MAX: Duration = Duration::from_secs(1);
 
 /// Runs as long as the shard does.
 pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatcher>) {
-    let (mut majority_at, mut outage) = (None::<Mono>, Outage::new(&watcher));
+    let mut majority_at = None::<Mono>;
     watcher.begin_probing();
     while !cluster.is_ending() {
         let (now, topology) = (cluster.io.now(), cluster.topology());
@@ -32,52 +30,41 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatche
         if minority.is_none() && topology.is_founded() {
             majority_at = Some(now);
         }
-        outage.update(&watcher);
+        let databases = watcher.view();
         let found = if topology.is_founded() {
             vec![
                 (Cause::NoMember, topology.index_of(cluster.me).is_none().then(|| "this node is no member of the cluster".to_owned())),
                 (Cause::CutOff, minority.clone().filter(|_| majority_at.is_none_or(|at| now.since(at) > MINORITY_MAX))),
-                (Cause::Databases, outage.why_unhealthy()),
+                (Cause::Databases, why_unhealthy(&watcher, &databases)),
             ]
         } else {
             vec![(Cause::Unfounded, Some(words::waits_for_founders(&topology, cluster.me, |node| cluster.is_alive(node))))]
         };
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
-        let down = outage.down.iter().map(|group| (group.group(), group.trouble())).collect();
-        cluster.node.health().publish(Standing { ailments, minority, databases: watcher.view(), down });
+        cluster.node.health().publish(Standing { ailments, minority, moves: moves(&cluster, &databases), databases });
         cluster.io.tick(LOOK_EVERY).await;
     }
 }
 
-/// The partitions with keys that this node cannot serve. An election does not count, unless the group was down before it.
-struct Outage {
-    down: Vec<Rc<LeaderWatcher>>,
-    /// No partition is served.
-    is_total: bool,
+/// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.
+fn why_unhealthy(first: &Rc<LeaderWatcher>, databases: &DatabasesView) -> Option<String> {
+    let watcher = |group| if group == first.group() { first.clone() } else { first.of(group) };
+    let is_total = databases.in_use().all(|it| it.trouble.is_some() || it.group != first.group() && watcher(it.group).is_unfounded());
+    databases
+        .down()
+        .find(|it| is_total || watcher(it.group).why_blocked().is_some() || watcher(it.group).is_led_elsewhere())?
+        .trouble
+        .clone()
 }
 
-impl Outage {
-    fn new(first: &Rc<LeaderWatcher>) -> Outage {
-        Outage { down: vec![first.clone()], is_total: true }
-    }
-
-    fn update(&mut self, first: &Rc<LeaderWatcher>) {
-        let was_down: BTreeSet<GroupId> = self.down.iter().map(|group| group.group()).collect();
-        let in_use: BTreeSet<GroupId> =
-            first.routing().iter().flat_map(|routing| &routing.maps).flat_map(|(_, map)| RoutingTable::groups_of(map)).collect();
-        let others = first.others().into_iter().filter(|other| in_use.contains(&other.group()) && !other.is_unfounded());
-        let is_down = |group: &Rc<LeaderWatcher>| {
-            group.why_blocked().is_some() || group.is_down() || group.leader().is_none() && was_down.contains(&group.group())
-        };
-        let (down, served): (Vec<_>, Vec<_>) = std::iter::once(first.clone()).chain(others).partition(is_down);
-        *self = Outage { down, is_total: served.is_empty() };
-    }
-
-    /// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.
-    fn why_unhealthy(&self) -> Option<String> {
-        let counts = |group: &&Rc<LeaderWatcher>| self.is_total || group.why_blocked().is_some() || group.is_led_elsewhere();
-        self.down.iter().find(counts).map(|group| group.trouble())
-    }
+/// A sentence for each move that is under way: of vnodes, of partitions, and of keys.
+pub(crate) fn moves(cluster: &Cluster, databases: &DatabasesView) -> Vec<String> {
+    let (left, progress) = (cluster.topology().moving().len(), &cluster.moves.progress);
+    let all = if left == 0 { 0 } else { progress.vnodes.get().max(left) };
+    progress.vnodes.set(all);
+    let vnodes = (left > 0).then(|| format!("{} of {all} vnodes have reached their new nodes", all - left));
+    let stall = progress.describe(cluster.io.now()).filter(|_| left > 0);
+    vnodes.into_iter().chain(stall).chain(databases.moves(|volume| cluster.node.redis().strict.name_of(volume))).collect()
 }
 
 /// The nodes of the topology that gossip does not hold for alive. Suspects are among them.

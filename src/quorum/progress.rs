@@ -12,6 +12,8 @@ pub struct Progress {
     pub(super) epoch: Cell<u64>,
     pub(super) progress_at: Cell<Mono>,
     pub(super) is_asking: Cell<bool>,
+    /// The most vnodes that were seen moving in this change.
+    pub(super) vnodes: Cell<usize>,
     /// When it may ask the other nodes again.
     pub(super) ask_at: Cell<Mono>,
     /// Set during a stall.

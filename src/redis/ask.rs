@@ -11,7 +11,6 @@ use crate::settings::Source;
 use crate::spread::database_command;
 use crate::swap::{adopt_volumes, answer_swap};
 use crate::words::{OperatorWord, Question, Told, Word};
-use ringkv_command::db::CommandError;
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_keyspace::run::storage_error;
@@ -122,11 +121,6 @@ impl Redis {
             Question::Unblock { id, is_error } => told.count = self.clients.unblock(id, is_error),
             Question::Operator(question) => return answer_operator(self, question).await,
             Question::Swap(question) => return Box::pin(answer_swap(self, question)).await,
-            Question::Export(id, step) => match Box::pin(self.exports.step(&self.databases, id, step)).await {
-                Ok(text) => (told.count, told.text) = (1, text),
-                Err(CommandError::Reply(why)) => told.text = format!("{why}\n").into_bytes(),
-                Err(CommandError::Retry) => {}
-            },
             Question::Functions => return tell_functions(self).await,
             Question::EndScript(is_function) => {
                 let (count, why) = self.shared.scripting.end(is_function);

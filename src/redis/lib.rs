@@ -24,7 +24,7 @@
 //! | `ask` | what cores ask each other |
 //! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
 //! | `operate` | what operators ask of all cores: `pause` and `monitor` |
-//! | `measure` | how long commands take: `times`, `slowlog` and `latency` |
+//! | `measure`, `sampler` | how long commands take: `times`, `slowlog` and `latency`; which keys are hot |
 
 mod ask;
 mod calls;
@@ -49,6 +49,7 @@ mod pause;
 mod post;
 mod put_back;
 pub mod rights;
+mod sampler;
 mod secrets;
 mod sentinel;
 mod serve;
@@ -87,7 +88,6 @@ use ringkv_io::usage::wall_us;
 use ringkv_keyspace::crossing::Crossing;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::databases::Databases;
-use ringkv_keyspace::export::Exports;
 use ringkv_keyspace::figures::{Count, Figures};
 use ringkv_keyspace::follower::Follower;
 use ringkv_keyspace::leading::Leading;
@@ -110,7 +110,6 @@ pub struct Redis {
     pub shared: Rc<Shared>,
     pub crossing: Rc<Crossing>,
     pub(crate) swaps: changes::Swaps,
-    pub(crate) exports: Exports,
     pub(crate) clients: Rc<Clients>,
     pub(crate) channels: Rc<Channels>,
     /// Which clients cache which keys.
@@ -150,6 +149,7 @@ pub struct Redis {
     node: OnceCell<Weak<dyn node::Node>>,
     host: OnceCell<Weak<Redis>>,
     contended: Contended,
+    sampler: sampler::Sampler,
     herds: Rc<Herds>,
     scans: RefCell<RecentScans>,
 }
@@ -164,7 +164,6 @@ impl Redis {
             common: shared.common.clone(),
             crossing: Crossing::new(&databases, leading),
             swaps: Default::default(),
-            exports: Exports::default(),
             tracking: tracking::Tracking::new(&clients, &channels),
             clients,
             channels,
@@ -192,6 +191,7 @@ impl Redis {
             guests: Guests::default(),
             node: OnceCell::new(),
             contended: Contended::default(),
+            sampler: sampler::Sampler::default(),
             herds: Rc::default(),
             scans: RefCell::default(),
             databases,

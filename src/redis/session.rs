@@ -11,6 +11,7 @@ mod caching;
 pub mod call;
 mod call_jobs;
 mod cluster_view;
+mod cut;
 mod exec;
 mod executor;
 mod export;
@@ -334,6 +335,7 @@ impl Session {
         client.conn.has_heard.set(true);
         client.asked.set(redis.common.io.now());
         redis.figures.add(Count::BytesIn, bytes as u64);
+        redis.sampler.note(client, reader);
         client.meter.begin(redis.common.io.now());
         Ok(())
     }
@@ -628,6 +630,11 @@ impl Session {
             }
             Server::Client if args.is(1, "trackinginfo") && args.len() == 2 => caching::tracking_info(client, &mut self.executor.output),
             Server::Client if args.is(1, "getredir") && args.len() == 2 => caching::redirection(client, &mut self.executor.output),
+            Server::Cut => {
+                if let Err(CommandError::Reply(text)) = Box::pin(self.cut(row, args)).await {
+                    self.answer().error(&text);
+                }
+            }
             Server::Database => return far::database(&mut self.executor, args).await,
             Server::Flushdb | Server::Flushall => return far::across(&mut self.executor, row, args).await,
             Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey | Server::Info => {
@@ -735,7 +742,7 @@ fn is_never_queued(row: &CommandSpec) -> bool {
 /// Whether a command would take a client of a strict namespace to other data.
 fn leaves_namespace(row: &CommandSpec, args: Args<'_>) -> bool {
     match row.how {
-        How::Own(Server::Swapdb | Server::Database) => true,
+        How::Own(Server::Swapdb | Server::Database | Server::Cut) => true,
         How::Between(_) => args.is(0, "move") || (3..args.len()).any(|at| args.is(at, "db")),
         _ => row.action == Action::Sync,
     }

@@ -1,10 +1,12 @@
 //! SLOWLOG: commands that kept their core busy for long.
 
 use crate::client::Client;
+use crate::sampler::client_shown;
 use crate::secrets::without_secrets;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Done;
 use ringkv_command::table::CommandSpec;
+use ringkv_runtime::activity::SlowCommand;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell};
@@ -23,6 +25,8 @@ pub(crate) struct Entry {
     at_s: u64,
     us: u64,
     words: Vec<Vec<u8>>,
+    /// See `SlowCommand::words`.
+    brief: Vec<u8>,
     address: String,
     name: Vec<u8>,
 }
@@ -38,8 +42,13 @@ impl Entry {
         if shown < args.len() {
             words.push(format!("... ({} more arguments)", args.len() - shown).into_bytes());
         }
+        let mut key = None;
+        if row.takes(args.len()) {
+            row.for_each_key(args, |found| key = key.or(Some(found)));
+        }
+        let brief = [row.name.to_ascii_uppercase().into_bytes(), key.map(cut).unwrap_or_default()].join(&b' ');
         let about = client.about.borrow();
-        Entry { at_s: now_ms / 1000, us, words, address: about.address.to_string(), name: about.name.clone() }
+        Entry { at_s: now_ms / 1000, us, words, brief, address: about.address.to_string(), name: about.name.clone() }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -61,6 +70,16 @@ impl SlowLog {
         self.next.set(number + 1);
         entries.push_front((number, entry));
         entries.truncate(usize::try_from(len_max).unwrap_or(0).min(ENTRIES_MAX));
+    }
+
+    pub(crate) fn newest(&self) -> Vec<SlowCommand> {
+        let shown = |(_, it): &(u64, Entry)| SlowCommand {
+            at_s: it.at_s,
+            us: it.us,
+            words: it.brief.clone(),
+            client: client_shown(&it.name, &it.address),
+        };
+        self.entries.borrow().iter().take(LISTED).map(shown).collect()
     }
 
     /// SLOWLOG and its words.

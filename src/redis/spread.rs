@@ -11,6 +11,7 @@ use ringkv_io::Boxed;
 use ringkv_keyspace::crossing::commands::number_of;
 use ringkv_keyspace::parts::Parts;
 use ringkv_keyspace::places::PLACES;
+use ringkv_peers::release::CUTS;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeSet;
@@ -29,6 +30,8 @@ pub(crate) async fn database_command(redis: &Rc<Redis>, args: Args<'_>) -> Vec<u
     let answer = &mut Answer { out: &mut out, is_resp3: false };
     let done = if args.is(1, "show") && args.len() <= 3 {
         show(redis, args, answer).await
+    } else if args.is(1, "map") && args.len() == 3 {
+        show_map(redis, &args[2], answer)
     } else {
         change(redis, args).await.map(|()| answer.ok())
     };
@@ -103,6 +106,17 @@ pub fn shown(prefix: &[u8]) -> String {
         if byte.is_ascii_alphanumeric() || b":._-/*".contains(byte) { char::from(*byte).to_string() } else { format!("%{byte:02X}") }
     };
     prefix.iter().map(show).collect()
+}
+
+/// For `ringkv restore`, which sends the keys of each partition together.
+fn show_map(redis: &Redis, number: &[u8], answer: &mut Answer<'_>) -> Done {
+    if redis.crossing.groups.as_ref().is_some_and(|groups| groups.leading.nodes.oldest().is_before(CUTS)) {
+        return Err("ERR some nodes do not know RESTORE-KEYS yet".into());
+    }
+    let mut map = Vec::new();
+    redis.databases.map(volume_of(redis, number_of(number)?)).encode(&mut map);
+    answer.bulk(&map);
+    Ok(())
 }
 
 fn state_of(map: &KeyMap) -> &'static str {

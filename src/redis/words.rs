@@ -7,7 +7,6 @@ use crate::slowlog::Entry;
 use crate::times::Figure;
 use ringkv_io::signal::Signal;
 use ringkv_keyspace::coded::Coded;
-use ringkv_keyspace::export::Step;
 use ringkv_keyspace::volumes::Volumes;
 use ringkv_runtime::Common;
 use ringkv_runtime::mailbox::{Letter, Sort};
@@ -169,8 +168,6 @@ pub(crate) enum Question {
     /// Answer these words of DATABASE. Only core 0 is asked.
     Database(Arc<OwnedArgs>),
     Swap(SwapQuestion),
-    /// Take a step of the export with this id. `Told::count` is 1 if it succeeded; otherwise the text is a line with the error.
-    Export(u64, Step),
     /// The code of all libraries.
     Functions,
     /// End the script that runs, or the function.
@@ -196,7 +193,6 @@ impl Question {
             | Question::Target(_)
             | Question::Unblock { .. }
             | Question::Swap(_)
-            | Question::Export(..)
             | Question::Functions
             | Question::EndScript(_) => 0,
             Question::Operator(OperatorQuestion::Log(words, _)) => words.args().bytes(),

@@ -6,13 +6,14 @@
 //! shows as one that has fallen silent, and the reader never waits for it.
 
 use super::plan::Plan;
+use crate::activity::Activity;
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::Io;
 use ringkv_io::tls::NodeTls;
 use ringkv_peers::bridge::{group_at, name_of};
-use ringkv_peers::summary::DatabasesView;
+use ringkv_peers::view::DatabasesView;
 use ringkv_tls::node::date;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -83,8 +84,8 @@ pub struct Standing {
     /// Set as soon as the node hears no majority. That becomes an ailment only if it lasts.
     pub minority: Option<String>,
     pub databases: DatabasesView,
-    /// The partitions with keys that this node cannot serve, each with a sentence that says why.
-    pub down: BTreeMap<GroupId, String>,
+    /// A sentence for each move that is under way.
+    pub moves: Vec<String>,
 }
 
 /// A thread's last sign of life.
@@ -100,6 +101,7 @@ pub struct Health {
     /// By core.
     heartbeats: Mutex<BTreeMap<u16, Heartbeat>>,
     standing: Mutex<Standing>,
+    activity: Mutex<BTreeMap<u16, Activity>>,
 }
 
 impl Health {
@@ -129,13 +131,29 @@ impl Health {
 
     /// The partitions with keys that this node cannot serve, each with a sentence that says why.
     pub fn partitions_down(&self) -> BTreeMap<GroupId, String> {
-        lock(&self.standing).down.clone()
+        lock(&self.standing).databases.down().filter_map(|partition| Some((partition.group, partition.trouble.clone()?))).collect()
+    }
+
+    /// See `Standing::moves`.
+    pub fn moves(&self) -> Vec<String> {
+        lock(&self.standing).moves.clone()
+    }
+
+    pub fn publish_activity(&self, core: u16, activity: Activity) {
+        lock(&self.activity).insert(core, activity);
+    }
+
+    /// Of all cores together.
+    pub fn activity(&self) -> Activity {
+        let mut all = Activity::default();
+        lock(&self.activity).values().for_each(|of_core| all.add(of_core));
+        all
     }
 
     /// Whether the first group is down for all nodes, and this node serves other partitions.
     pub fn serves_without_first_group(&self) -> bool {
         let standing = lock(&self.standing);
-        standing.down.contains_key(&FIRST) && standing.ailments.is_empty() && standing.minority.is_none()
+        standing.databases.down().any(|it| it.group == FIRST) && standing.ailments.is_empty() && standing.minority.is_none()
     }
 
     fn why_hung(&self, now: Mono) -> Option<String> {

@@ -3,6 +3,7 @@
 //! A node makes one [`plan::Plan`] and one [`mailbox::mesh`]. Each core then builds a [`Common`]. This crate runs no command and has no
 //! rule of replication. It is internal to ringkv and has no stable API.
 
+pub mod activity;
 pub mod answers;
 pub mod conn;
 pub mod connections;

@@ -51,6 +51,8 @@ pub struct NamespaceTable {
     functions: BTreeMap<String, Vec<u8>>,
     /// Its strict namespaces are databases. In a table of an earlier release they wait for `front::strict::convert`.
     is_converted: bool,
+    /// The ids of removed namespaces, each with whether it was strict. They are not given again, since late writes may still come.
+    removed: BTreeMap<NamespaceId, bool>,
 }
 
 /// Why a namespace was not made or changed.
@@ -71,7 +73,7 @@ impl NamespaceError {
             NamespaceError::Exists => "a namespace of that name exists",
             NamespaceError::Missing => "no namespace of that name",
             NamespaceError::BadName => "a namespace's name has 1 to 64 letters, digits, '-', '_' or '.'",
-            NamespaceError::TooMany => "no more namespaces fit",
+            NamespaceError::TooMany => "no more namespaces fit; removed ones count, too",
             NamespaceError::BadReplicas => "a namespace has 1, 3 or 5 replicas",
             NamespaceError::Refused(why) => why,
         }
@@ -89,6 +91,8 @@ const ROW_FORMAT_REPLICAS: u64 = 4;
 const ROW_FORMAT_POLICIES: u64 = 5;
 /// The same rows. Written once strict namespaces are databases.
 const ROW_FORMAT_CONVERTED: u64 = 6;
+/// Removed namespaces stand between the rows and the functions. Written only if there are some.
+const ROW_FORMAT_REMOVED: u64 = 7;
 pub const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
 const NO_DATABASE: u8 = u8::MAX;
 /// A replica that lost its last writes would overwrite them at the others (C1).
@@ -102,7 +106,7 @@ impl NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
         let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
         let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
-        NamespaceTable { rows: vec![row], functions: BTreeMap::new(), is_converted: false }
+        NamespaceTable { rows: vec![row], functions: BTreeMap::new(), is_converted: false, removed: BTreeMap::new() }
     }
 
     pub fn rows(&self) -> &[Namespace] {
@@ -127,13 +131,13 @@ impl NamespaceTable {
         if self.by_name(name).is_some() {
             return Err(NamespaceError::Exists);
         }
-        if self.rows.len() >= NAMESPACES_MAX {
+        if self.rows.len() + self.removed.len() >= NAMESPACES_MAX {
             return Err(NamespaceError::TooMany);
         }
         if !RFS.contains(&usize::from(replicas)) {
             return Err(NamespaceError::BadReplicas);
         }
-        let id = self.rows.iter().map(|row| row.id).max().unwrap_or(NAMESPACE_SYSTEM) + 1;
+        let id = self.rows.iter().map(|row| row.id).chain(self.removed.keys().copied()).max().unwrap_or(NAMESPACE_SYSTEM) + 1;
         let mut table = self.clone();
         let (name, policy) = (name.to_owned(), Policy::Newest);
         table.rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database: None });
@@ -166,7 +170,7 @@ impl NamespaceTable {
         if policy == Policy::Strict && self.is_paused() {
             return Err(NamespaceError::Refused(PAUSED));
         }
-        if policy == Policy::Strict && self.volumes().count() >= usize::from(VOLUMES - DATABASES) {
+        if policy == Policy::Strict && self.volumes().count() + self.removed_volumes().count() >= usize::from(VOLUMES - DATABASES) {
             return Err(NamespaceError::TooMany);
         }
         let mut table = self.with(spec)?;
@@ -228,9 +232,39 @@ impl NamespaceTable {
         self.strict(None).is_some()
     }
 
-    /// The strict namespaces with their volumes. No namespace is ever deleted, so these stay.
+    /// The strict namespaces with their volumes. A removed namespace keeps its volume, so these stay.
     pub fn volumes(&self) -> impl Iterator<Item = (u8, &Namespace)> {
-        (DATABASES..VOLUMES).zip(self.rows.iter().filter(|row| row.policy == Policy::Strict))
+        let strict = self.rows.iter().filter(|row| row.policy == Policy::Strict);
+        strict.enumerate().filter_map(|(before, row)| Some((self.volume_behind(before, row.id)?, row)))
+    }
+
+    /// The volume of the strict namespace `id`, which has so many strict rows before it.
+    fn volume_behind(&self, rows: usize, id: NamespaceId) -> Option<u8> {
+        (DATABASES..VOLUMES).nth(rows + self.removed.range(..id).filter(|(_, is_strict)| **is_strict).count())
+    }
+
+    pub fn removed(&self) -> impl Iterator<Item = NamespaceId> {
+        self.removed.keys().copied()
+    }
+
+    pub fn removed_volumes(&self) -> impl Iterator<Item = u8> {
+        let strict = self.removed.iter().filter(|(_, is_strict)| **is_strict);
+        strict.filter_map(|(id, _)| self.volume_behind(self.volumes().filter(|(_, row)| row.id < *id).count(), *id))
+    }
+
+    /// The table without a namespace.
+    pub fn without(&self, name: &str) -> Result<NamespaceTable, NamespaceError> {
+        let row = self.by_name(name).ok_or(NamespaceError::Missing)?;
+        if row.id == NAMESPACE_DEFAULT {
+            return Err(NamespaceError::Refused("the namespace default cannot be removed"));
+        }
+        if self.is_paused() {
+            return Err(NamespaceError::Refused(PAUSED));
+        }
+        let mut table = self.converted();
+        table.rows.retain(|other| other.id != row.id);
+        table.removed.insert(row.id, row.policy == Policy::Strict);
+        Ok(table)
     }
 
     pub fn volume_of(&self, id: NamespaceId) -> Option<u8> {
@@ -263,6 +297,7 @@ impl NamespaceTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if !self.removed.is_empty() => ROW_FORMAT_REMOVED,
             _ if self.is_converted => ROW_FORMAT_CONVERTED,
             _ if self.has_policies() => ROW_FORMAT_POLICIES,
             _ if self.rows.iter().any(|row| usize::from(row.replicas) != RF_DEFAULT) => ROW_FORMAT_REPLICAS,
@@ -291,6 +326,13 @@ impl NamespaceTable {
                 out.push(row.database.unwrap_or(NO_DATABASE));
             }
         }
+        if format >= ROW_FORMAT_REMOVED {
+            put_varint(&mut out, self.removed.len() as u64);
+            for (id, is_strict) in &self.removed {
+                put_varint(&mut out, u64::from(*id));
+                out.push(u8::from(*is_strict));
+            }
+        }
         for (name, text) in &self.functions {
             put_bytes(&mut out, name.as_bytes());
             put_bytes(&mut out, text);
@@ -301,7 +343,7 @@ impl NamespaceTable {
     pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_CONVERTED).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_REMOVED).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
@@ -310,11 +352,7 @@ impl NamespaceTable {
         }
         let mut rows = Vec::new();
         for _ in 0..count {
-            // None is ever taken away, so ids are as many as namespaces; what is known of each is kept by its id.
-            let id = u32::try_from(reader.varint()?).map_err(|_| Malformed("namespace id too large"))?;
-            if id == NAMESPACE_SYSTEM || id as usize > NAMESPACES_MAX {
-                return Err(Malformed("a namespace id that none can have"));
-            }
+            let id = read_id(&mut reader)?;
             let name = std::str::from_utf8(reader.bytes()?).map_err(|_| Malformed("namespace name"))?.to_owned();
             let default_ttl_ms = reader.varint()?;
             let durability = match reader.u8()? {
@@ -340,13 +378,26 @@ impl NamespaceTable {
             }
             rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database });
         }
+        let mut removed = BTreeMap::new();
+        for _ in 0..if format >= ROW_FORMAT_REMOVED { reader.varint()? } else { 0 } {
+            let id = read_id(&mut reader)?;
+            if rows.iter().any(|row| row.id == id) {
+                return Err(Malformed("a removed namespace that exists"));
+            }
+            removed.insert(id, reader.u8()? != 0);
+        }
         let mut functions = BTreeMap::new();
         while format >= ROW_FORMAT_POLICIES && !reader.is_empty() && functions.len() < MERGE_FUNCTIONS_MAX {
             functions.insert(String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
         }
         reader.end()?;
-        Ok(NamespaceTable { rows, functions, is_converted: format >= ROW_FORMAT_CONVERTED })
+        Ok(NamespaceTable { rows, functions, removed, is_converted: format >= ROW_FORMAT_CONVERTED })
     }
+}
+
+fn read_id(reader: &mut Reader<'_>) -> Result<NamespaceId, Malformed> {
+    let id = u32::try_from(reader.varint()?).ok().filter(|id| *id != NAMESPACE_SYSTEM && *id as usize <= NAMESPACES_MAX);
+    id.ok_or(Malformed("a namespace id that none can have"))
 }
 
 fn is_name(name: &str) -> bool {

@@ -127,6 +127,15 @@ impl NodeInfo {
 
     /// Where snapshots are, each a data folder of its own.
     pub fn snapshots_dir(&self) -> PathBuf {
-        self.data.join("snapshots")
+        self.data.join(SNAPSHOTS_FOLDER)
     }
+}
+
+pub const SNAPSHOTS_FOLDER: &str = "snapshots";
+/// The name of a cluster's snapshot begins with this until it has the cut.
+pub const PARTIAL_SNAPSHOT: &str = "partial-";
+pub const SNAPSHOT_NAMES: &str = "a snapshot's name has 1 to 64 letters, digits, '-' or '_'";
+
+pub fn is_snapshot_name(name: &str) -> bool {
+    (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }

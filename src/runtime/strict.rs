@@ -38,6 +38,10 @@ impl StrictNamespaces {
         table.map(|table| table.volumes().map(|(volume, _)| volume).collect()).unwrap_or_default()
     }
 
+    pub fn removed_volumes(&self) -> Vec<u8> {
+        self.table().map(|table| table.removed_volumes().collect()).unwrap_or_default()
+    }
+
     /// The namespaces of the engine whose tables are packed.
     pub fn packed(&self) -> Vec<NamespaceId> {
         self.table().map(|table| table.packed()).unwrap_or_default()

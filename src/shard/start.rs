@@ -5,6 +5,7 @@
 
 use super::adopt::adopt_databases;
 use crate::front::census::Census;
+use crate::front::removed;
 use crate::front::report::report;
 use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
@@ -379,6 +380,7 @@ pub fn serve_group<'a>(
         shard.redis.crossing.begin_leading().await?;
         drop(io.spawn(Class::Foreground, spread_in_cluster(shard.redis.clone())));
         drop(io.spawn(Class::Foreground, opening::keep_opening(shard.redis.clone())));
+        drop(shard.common.io.spawn(Class::Foreground, removed::keep_emptying(shard.redis.clone())));
         Ok(shard)
     })
 }
@@ -484,6 +486,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         }
         shard.redis.begin_expiring();
     }
+    drop(io.spawn(Class::Background, removed::keep_voiding(shard.common.clone())));
     if plan.has_census {
         drop(io.spawn(Class::Background, shard.census.clone().keep()));
     }
@@ -503,6 +506,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     drop(io.spawn(Class::Background, async move {
         while !published.common.is_closing() {
             published.redis.note_memory();
+            registry.health.publish_activity(published.common.core(), published.redis.activity());
             registry.publish(published.common.core(), report(&published));
             registry.took(published.common.stats.take_longest());
             registry.publish_files(published.common.core(), published.common.engine.live_files());
@@ -600,6 +604,7 @@ async fn listen(shard: &Rc<Shard>, plan: &Plan) -> Result<(), StartFailure> {
             Either::Other(ended) => return ended,
         }
         drop(shard.common.io.spawn(Class::Foreground, opening::keep_opening(shard.redis.clone())));
+        drop(shard.common.io.spawn(Class::Foreground, removed::keep_emptying(shard.redis.clone())));
     }
     let address = open_ports(shard, plan).await.inspect_err(|failure| shard.common.mailbox.tell_failure(failure))?;
     (plan.ready)(address);

@@ -1,30 +1,36 @@
 //! `ringkv backup` and `ringkv restore`: everything that a cluster holds, through the native client, into a file and from there into any
 //! other cluster, while both serve. The other cluster may have more or fewer nodes, and later programs read older files.
 //!
-//! A backup has every write that was acknowledged before it began, and some of those that came meanwhile. Nothing is dropped in silence:
-//! both directions name each thing that they cannot copy, and go on with the rest.
+//! Databases and strict namespaces are saved as they were at one moment. Of other namespaces a backup has every write that was acknowledged
+//! before it began, and some later ones. Both directions name each thing that they cannot copy, and go on with the rest.
 //!
 //! | file | what it copies |
 //! | --- | --- |
 //! | `catalog` | namespaces, their policies, and merge functions |
 //! | `plain` | the keys of ordinary namespaces |
 //! | `merging` | the keys of namespaces with a conflict policy |
-//! | `databases`, `loader` | the keys of databases and strict namespaces: into the file, and out of it |
+//! | `cut`, `databases`, `loader` | the keys of databases and strict namespaces: into the file, and out of it |
+//! | `rules` | how databases are spread |
 //! | `server` | function libraries, users and settings |
 
 mod calls;
 mod catalog;
+mod check;
+mod cut;
 mod databases;
 pub(crate) mod file;
 mod loader;
 mod merging;
 mod plain;
 mod restore;
+mod rules;
 mod server;
 
 use calls::Home;
+pub(crate) use calls::free_databases;
+pub use check::check;
 use file::Writer;
-pub use restore::restore;
+pub use restore::{restore, restore_some};
 use ringkv_client::{Client, ClientConfig, ClientError, PolicyInfo};
 use ringkv_wire::command::{Level, LevelsAsked};
 use std::io::Write;
@@ -56,6 +62,10 @@ pub struct Tally {
     pub users_not_asked: u64,
     /// A restore counts only those that it has changed.
     pub settings: u64,
+    /// No cut could be taken, so the databases were scanned.
+    pub is_scanned: bool,
+    /// Databases that are in use and spread otherwise than in the file, as a set of bits.
+    pub rules_not_asked: u16,
 }
 
 /// The parts that are copied only if they are wanted.
@@ -108,30 +118,42 @@ pub fn save_with(
 ) -> Result<Tally, String> {
     let job = &mut Job { config, now_ms, miss: leave_out, tally: Tally::default() };
     let mut client = connect(config, "default")?;
-    let swaps = databases::swaps(&mut client)?;
     let (namespaces, policies) = (client.namespaces().map_err(say)?, client.policies().map_err(say)?);
-    let databases = databases::in_use(job, &mut client)?;
     let mut writer = Writer::begin(out).map_err(cannot_write)?;
     catalog::save_functions(job, &mut client, &mut writer)?;
     server::save(job, &mut client, extras, &mut writer)?;
-    for row in &namespaces {
-        let policy = policies.iter().find(|policy| policy.namespace == row.name);
-        policy.map_or(Ok(()), |policy| writer.policy(policy)).and_then(|()| writer.namespace(row)).map_err(cannot_write)?;
-        match policy.map(PolicyInfo::is_strict) {
-            Some(true) => databases::save(job, &mut connect(config, &row.name)?, &Home::Namespace(row.name.clone()), &mut writer)?,
-            Some(false) => plain::each_key(config, row, &mut |client, keys| merging::save(job, client, &row.name, keys, &mut writer))?,
+    let with_policies = namespaces.iter().map(|row| (row, policies.iter().find(|policy| policy.namespace == row.name)));
+    let (strict, others): (Vec<_>, Vec<_>) = with_policies.partition(|(_, policy)| policy.is_some_and(PolicyInfo::is_strict));
+    let begin = |writer: &mut Writer<'_>, row, policy: Option<&PolicyInfo>| {
+        policy.map_or(Ok(()), |policy| writer.policy(policy)).and_then(|()| writer.namespace(row)).map_err(cannot_write)
+    };
+    for (row, policy) in others {
+        begin(&mut writer, row, policy)?;
+        match policy {
+            Some(_) => plain::each_key(config, row, &mut |client, keys| merging::save(job, client, &row.name, keys, &mut writer))?,
             None => plain::save(job, row, &mut writer)?,
         }
     }
-    for &number in &databases {
-        writer.database(number).map_err(cannot_write)?;
-        databases::save(job, &mut client, &Home::Database(number), &mut writer)?;
+    let mut cut = cut::Cut::take(job)?;
+    for (row, policy) in strict {
+        begin(&mut writer, row, policy)?;
+        let home = Home::Namespace(row.name.clone());
+        match &mut cut {
+            Some(cut) => cut.save(job, &home, &mut writer)?,
+            None => databases::save(job, &mut connect(config, &row.name)?, &home, &mut writer)?,
+        }
     }
-    if !databases.is_empty() && databases::swaps(&mut client)? != swaps {
-        return Err("SWAPDB has swapped databases meanwhile, so one may be missing and another there twice: begin again".to_owned());
+    match &mut cut {
+        Some(cut) => cut.save_databases(job, &mut writer)?,
+        None => databases::save_all(job, &mut client, &mut writer)?,
     }
     let bytes = writer.end().map_err(cannot_write)?;
-    Ok(Tally { namespaces: namespaces.len() as u64, databases: databases.len() as u64, bytes, ..job.tally })
+    Ok(Tally { namespaces: namespaces.len() as u64, bytes, is_scanned: cut.is_none(), ..job.tally })
+}
+
+/// Whether a backup has failed because a leader has changed. Another try may succeed.
+pub fn has_lost_cut(why: &str) -> bool {
+    why.contains("NOCUT ")
 }
 
 fn cannot_write(error: std::io::Error) -> String {

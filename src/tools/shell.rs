@@ -6,6 +6,7 @@
 mod certs;
 mod conflicts;
 mod database;
+mod snapshot;
 mod spread;
 
 pub use certs::make_certs;
@@ -78,7 +79,7 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
         Word::Info => client.info().map_err(say)?,
         Word::Namespaces(word) => namespaces(&mut client, word)?,
         Word::Database { change, number, waits } => spread::run(&mut client, change, *number, *waits, out)?,
-        Word::Snapshot { name } => client.snapshot(name).map_err(say)?,
+        Word::Snapshot { name, flags } => snapshot::run(&request.target, &credential, name, *flags, out.warn)?,
         Word::Cluster { words } => client.cluster(words).map_err(say)?,
     };
     write(out.out, format!("{}\n", text.trim_end()).as_bytes())
@@ -121,6 +122,10 @@ pub fn with_access(config: ClientConfig, access: &config::Access) -> ClientConfi
 }
 
 fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
+    connect_with(target, credential, ClientConfig::default())
+}
+
+fn connect_with(target: &Target, credential: &[u8], defaults: ClientConfig) -> Result<Client, Failure> {
     let host = if target.host.contains(':') && !target.host.starts_with('[') { format!("[{}]", target.host) } else { target.host.clone() };
     let address = format!("{host}:{}", target.port);
     let config = ClientConfig {
@@ -131,7 +136,7 @@ fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
         levels: target.level.unwrap_or_default(),
         announce: true,
         single_connection: true,
-        ..ClientConfig::default()
+        ..defaults
     };
     Client::connect(with_access(config, &target.access)).map_err(|error| match error {
         ClientError::Disconnected(why) if why.contains("TLS") => format!("{address}: {why}"),
@@ -267,6 +272,7 @@ fn scan(nodes: &mut Visits<'_>, vnode: Option<u32>, listing: &mut Listing<'_>, o
 fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure> {
     let rows = match word {
         Namespaces::List => client.namespaces(),
+        Namespaces::Remove { name } => return client.namespace_remove(name).map(|()| format!("{name} is removed")).map_err(say),
         &Namespaces::Create { ref name, ttl, durability, compression, levels, replicas } => {
             let default_ttl = ttl.unwrap_or_default();
             let made = match (compression, levels, replicas) {

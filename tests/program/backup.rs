@@ -3,6 +3,7 @@
 mod everything;
 mod failures;
 mod pieces;
+mod selection;
 
 use crate::common::{Folder, Node, run, two_cores};
 use ringkv::client::{Argument, Client, ClientError, Data, NamespaceOptions, PutOptions, TimeToLive};
@@ -121,15 +122,14 @@ fn everything_of_one_node_is_restored_at_another() {
 }
 
 #[test]
-fn a_backup_that_would_mix_swapped_databases_says_so() {
+fn a_backup_has_each_database_once_although_they_are_swapped() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &[]);
     node.client().database(0).set(b"name", b"zero").expect("it is stored");
     let swap = || _ = Keys::of_database(&node, 0).lines("swapdb 0 1");
     let save =
         |step| ringkv::backup::save(&node.config(), &|| 0, &mut Interrupted { bytes: Vec::new(), after_bytes: 0, step }, &mut |_| ());
-    let refused = save(Some(swap)).expect_err("one database would be there twice");
-    assert!(refused.contains("SWAPDB"), "{refused}");
+    assert_eq!(save(Some(swap)).map(|tally| tally.keys), Ok(1));
     assert_eq!(save(None).map(|tally| tally.keys), Ok(1));
 }
 

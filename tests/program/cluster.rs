@@ -1,6 +1,7 @@
 //! A real cluster: three processes of the built binary on loopback, founded together. One of them is killed, stopped, started again, and
 //! what the others answer meanwhile is judged. Bounds in time are far wider than what is expected, since the machine may be busy.
 
+mod cuts;
 mod databases;
 mod dialogue;
 mod folders;

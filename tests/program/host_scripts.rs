@@ -352,6 +352,7 @@ fn a_node_is_installed_kept_over_a_second_time_and_removed() {
         ("usr/local/lib/ringkv/host.sh", 0o644),
         ("etc/systemd/system/ringkv.service", 0o644),
         ("etc/systemd/system/ringkv-tune.service", 0o644),
+        ("etc/systemd/system/ringkv-snapshot.timer", 0o644),
         ("etc/ringkv/node.toml", 0o640),
         ("usr/local/share/man/man1/ringkv.1.gz", 0o644),
         ("usr/local/share/man/man1/ringkv-backup.1.gz", 0o644),

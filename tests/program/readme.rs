@@ -4,7 +4,7 @@
 //!
 //! - A block `sh` holds commands. The comment behind a command is what it prints. After `like` stands an example, whose numbers may differ.
 //!   `…` is any output of a command that succeeds.
-//! - A command that ends with `&` runs in the background, and `kill -9 4713` kills node 3.
+//! - A command that ends with `&` runs in the background, `kill $!` ends the last of those, and `kill -9 4713` kills node 3.
 //! - `cargo run --release` starts a program that keeps running, in place of the one before it.
 //! - The next block `text` is what that program prints. Process ids may differ.
 //!
@@ -23,7 +23,7 @@ const README: &str = include_str!("../../README.md");
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The first port of the README; the others lie above it: native, Redis, admin and gossip of three nodes.
 const PORT: u16 = 7400;
-const ABOVE: [u16; 18] = [0, 77, 78, 79, 80, 90, 100, 177, 178, 179, 180, 190, 200, 277, 278, 279, 280, 290];
+const ABOVE: [u16; 23] = [0, 77, 78, 79, 80, 90, 100, 177, 178, 179, 180, 190, 200, 277, 278, 279, 280, 290, 300, 379, 390, 400, 479];
 /// Its port for Redis clients, and those of real Redis servers: each with the place where this test has it.
 const REDIS_ABOVE: u16 = 85;
 const OTHERS: [(u16, u16); 3] = [(7379, REDIS_ABOVE), (6390, 86), (6391, 87)];
@@ -164,7 +164,8 @@ impl Reader {
     fn run(&self, line: &str) -> Result<(), RanTwice> {
         let (command, said) = line.split_once('#').unwrap_or((line, ""));
         let mut script = format!("{}{}", self.exports, self.with_ports(command.trim()));
-        if command.starts_with("ringkv") && !command.contains("--port") && !command.contains("merge test") {
+        if command.starts_with("ringkv") && !command.contains("--port") && !command.contains("merge test") && !command.contains(" verify ")
+        {
             // All words behind the command of `call` belong to that.
             let port = format!(" --port {}", self.port);
             script = if script.contains("call --") { script.replacen("call", &format!("call{port}"), 1) } else { script + &port };
@@ -199,10 +200,15 @@ impl Reader {
             }
             None if line.ends_with(" &") => {
                 let mut command = Command::new("sh");
-                command.current_dir(self.folder.path()).args(["-c", &format!("exec {}", self.with_ports(line.trim_end_matches('&')))]);
+                command
+                    .current_dir(self.folder.path())
+                    .args(["-c", &format!("{}exec {}", self.exports, self.with_ports(line.trim_end_matches('&')))]);
                 self.background.push(Running::start(command));
             }
-            None if first == "ringkv" || first == "redis-cli" => self.run(line)?,
+            None if line == "kill $!" => drop(self.background.pop().expect("a command runs in the background")),
+            None if ["ringkv", "redis-cli", "du"].contains(&first) => self.run(line)?,
+            // `run` repeats a command that fails, and has a bound.
+            None if first == "until" => self.run(&line["until ".len()..].replace("; do sleep 1; done", ""))?,
             None if first == "apt-get" => are_known_packages(line),
             None => assert!(Path::new(ROOT).join(line).is_file(), "no test knows what this does: {line}"),
         }
@@ -262,6 +268,12 @@ fn the_examples_of_conflicts_run_as_typed() {
 }
 
 #[test]
+fn the_runbooks_run_as_typed() {
+    let reader = Reader::of_page(include_str!("../../docs/runbooks.md"));
+    assert!(reader.background.is_empty() && !reader.folder.path().join("ringkv-practice/node2/snapshots/monday").exists());
+}
+
+#[test]
 fn the_examples_of_strict_namespaces_run_as_typed() {
     Reader::of_page(include_str!("../../docs/strict.md"));
 }
@@ -269,19 +281,9 @@ fn the_examples_of_strict_namespaces_run_as_typed() {
 #[test]
 fn the_figures_of_the_readme_are_those_of_the_performance_page() {
     let page = std::fs::read_to_string(Path::new(ROOT).join("docs/performance.md")).expect("the page is there");
-    // What stands in the page's row for each row of the README.
-    let sources =
-        ["| `durable` | put, 50 connections, P=16", "| | P=16 |", "| `memory` |", "| | rate of the fill over RocksDB's", "| P=16 |"];
-    let rows = README.lines().skip_while(|line| !line.starts_with("| measured")).skip(2).take_while(|line| line.starts_with('|'));
-    let shown: Vec<&str> = rows.flat_map(|row| row.split('|').skip(2)).filter_map(|cell| cell.split_whitespace().next()).collect();
-    assert_eq!(shown.len(), 2 * sources.len(), "each figure has another's beside it");
-    for (source, pair) in sources.into_iter().zip(shown.chunks(2)) {
-        let has_both = |row: &str| {
-            let mut words = row.split(|c: char| !c.is_alphanumeric() && c != '.');
-            pair.iter().all(|figure| words.any(|word| word == *figure))
-        };
-        assert!(page.lines().any(|row| row.starts_with(source) && has_both(row)), "docs/performance.md has no row {source} with {pair:?}");
-    }
+    let rows: Vec<&str> = README.lines().skip_while(|line| !line.starts_with("| use |")).take_while(|line| line.starts_with('|')).collect();
+    assert!(rows.len() > 4, "the README has figures");
+    rows.iter().for_each(|row| assert!(page.lines().any(|line| line == *row), "docs/performance.md has no row {row}"));
 }
 
 /// The pages for people: all of `docs`, and those at the root.

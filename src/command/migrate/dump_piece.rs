@@ -34,7 +34,7 @@ const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// Where the next piece begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cursor {
+pub(super) enum Cursor {
     Start,
     /// `left` ends the reading of a list that grows faster than it is read.
     List {
@@ -93,9 +93,9 @@ impl Cursor {
 }
 
 /// The piece that is being filled.
-struct Piece {
-    bytes: Vec<u8>,
-    bytes_max: usize,
+pub(super) struct Piece {
+    pub bytes: Vec<u8>,
+    pub bytes_max: usize,
 }
 
 impl Piece {
@@ -138,34 +138,9 @@ pub fn dump_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     let cursor = Cursor::decode(&args[2]).map_err(|_| "ERR invalid cursor")?;
     let bytes_max = number(&args[3]).ok_or("ERR the size of a piece must be >= 0")?.min(VALUE_BYTES_MAX as u64) as usize;
     let mut piece = Piece { bytes: Vec::new(), bytes_max };
-    let found = db.look(key, |stored| {
-        stored.map(|Stored { content, deadline_ms }| match content {
-            Content::String(text) => {
-                if !is_whole || text.len() <= bytes_max {
-                    Item::String(text).put(&mut piece.bytes);
-                }
-                (None, deadline_ms)
-            }
-            Content::Collection { of, .. } => (Some(of), deadline_ms),
-        })
-    })?;
-    let Some((collection, deadline_ms)) = found else {
+    let Some((next, deadline_ms)) = read_piece(db, key, (cursor, is_whole), &mut piece)? else {
         out.null();
         return Ok(());
-    };
-    let next = match (collection, cursor) {
-        (None, Cursor::Start) => None,
-        (Some(CollectionType::List), Cursor::Start | Cursor::List { .. }) => list(db, key, cursor, &mut piece)?,
-        (Some(CollectionType::Set), Cursor::Start) => set(db, key, 0, &mut piece)?,
-        (Some(CollectionType::Set), Cursor::Set(place)) => set(db, key, place, &mut piece)?,
-        (Some(CollectionType::Hash), Cursor::Start) => hash(db, key, 0, &mut piece)?,
-        (Some(CollectionType::Hash), Cursor::Hash(place)) => hash(db, key, place, &mut piece)?,
-        (Some(CollectionType::SortedSet), Cursor::Start) => sorted_set(db, key, 0, &mut piece)?,
-        (Some(CollectionType::SortedSet), Cursor::SortedSet(place)) => sorted_set(db, key, place, &mut piece)?,
-        (Some(CollectionType::Stream), Cursor::Start | Cursor::Pending { .. } | Cursor::Entries { .. }) => {
-            stream(db, key, cursor, &mut piece)?
-        }
-        _ => return Err(CHANGED.into()),
     };
     let is_withheld = is_whole && (next.is_some() || piece.bytes.len() > bytes_max);
     let chunks = piece.bytes[..if is_withheld { 0 } else { piece.bytes.len() }].chunks(CHUNK_BYTES);
@@ -174,6 +149,40 @@ pub fn dump_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     out.int(i64::try_from(deadline_ms).unwrap_or(i64::MAX));
     chunks.for_each(|chunk| out.bulk(chunk));
     Ok(())
+}
+
+/// Fills a piece. Returns the next cursor and the key's deadline, unless the key is absent.
+pub(super) fn read_piece(
+    db: &mut Db<'_>,
+    key: &[u8],
+    (cursor, is_whole): (Cursor, bool),
+    piece: &mut Piece,
+) -> Result<Option<(Option<Cursor>, u64)>, CommandError> {
+    let found = db.look(key, |stored| {
+        stored.map(|Stored { content, deadline_ms }| match content {
+            Content::String(text) => {
+                if !is_whole || text.len() <= piece.bytes_max {
+                    Item::String(text).put(&mut piece.bytes);
+                }
+                (None, deadline_ms)
+            }
+            Content::Collection { of, .. } => (Some(of), deadline_ms),
+        })
+    })?;
+    let Some((collection, deadline_ms)) = found else { return Ok(None) };
+    let next = match (collection, cursor) {
+        (None, Cursor::Start) => None,
+        (Some(CollectionType::List), Cursor::Start | Cursor::List { .. }) => list(db, key, cursor, piece)?,
+        (Some(CollectionType::Set), Cursor::Start) => set(db, key, 0, piece)?,
+        (Some(CollectionType::Set), Cursor::Set(place)) => set(db, key, place, piece)?,
+        (Some(CollectionType::Hash), Cursor::Start) => hash(db, key, 0, piece)?,
+        (Some(CollectionType::Hash), Cursor::Hash(place)) => hash(db, key, place, piece)?,
+        (Some(CollectionType::SortedSet), Cursor::Start) => sorted_set(db, key, 0, piece)?,
+        (Some(CollectionType::SortedSet), Cursor::SortedSet(place)) => sorted_set(db, key, place, piece)?,
+        (Some(CollectionType::Stream), Cursor::Start | Cursor::Pending { .. } | Cursor::Entries { .. }) => stream(db, key, cursor, piece)?,
+        _ => return Err(CHANGED.into()),
+    };
+    Ok(Some((next, deadline_ms)))
 }
 
 fn set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
@@ -282,7 +291,7 @@ fn list(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Resul
 
 /// The last values of a piece of a list. Pushes and pops at the front shift every index, so the next piece looks for these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Anchor {
+pub(super) struct Anchor {
     /// The index behind them when they were read.
     end: u64,
     len: u64,

@@ -33,12 +33,35 @@ pub(crate) fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_
     let ttl = number(&args[2]).ok_or("ERR Invalid TTL value, must be >= 0")?;
     let deadline_ms = if is_absolute || ttl == 0 { ttl } else { db.now_ms.saturating_add(ttl).min(i64::MAX as u64) };
     db.work((args[3].len() / BYTES_OF_LOOKUP) as u32)?;
-    let items = checked(&args[3])?;
+    store(db, key, &checked(&args[3])?, deadline_ms, after)?;
+    out.ok();
+    Ok(())
+}
+
+/// `RESTORE-KEYS (key deadline piece)...` stores whole keys. A deadline counts from 1970, and 0 is none.
+pub(crate) fn restore_keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    if args.len() % 3 != 1 {
+        return Err(SYNTAX.into());
+    }
+    let deadline_at = |at: usize| number(&args[at + 1]).ok_or("ERR Invalid TTL value, must be >= 0");
+    for at in (1..args.len()).step_by(3) {
+        db.work((args[at + 2].len() / BYTES_OF_LOOKUP) as u32)?;
+        deadline_at(at)?;
+        checked(&args[at + 2])?;
+    }
+    db.want(args.from(1).iter().step_by(3))?;
+    for at in (1..args.len()).step_by(3) {
+        store(db, &args[at], &checked(&args[at + 2])?, deadline_at(at)?, None)?;
+    }
+    out.ok();
+    Ok(())
+}
+
+fn store(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, after: Option<u64>) -> Done {
     if (1..=db.now_ms).contains(&deadline_ms) {
         if db.remove(key)? {
             db.event(Class::Generic, "del", key);
         }
-        out.ok();
         return Ok(());
     }
     match (after, items[0]) {
@@ -49,16 +72,15 @@ pub(crate) fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_
     }
     match (items[0], items[0].collection()) {
         (Item::String(text), _) => db.set_string(key, text.to_vec(), deadline_ms)?,
-        (_, Some(CollectionType::List)) => add_to_list(db, key, &items, after.unwrap_or(0))?,
-        (_, Some(CollectionType::SortedSet)) => add_to_sorted_set(db, key, &items)?,
-        (_, Some(CollectionType::Stream)) => add_to_stream(db, key, &items)?,
-        _ => add_members(db, key, &items)?,
+        (_, Some(CollectionType::List)) => add_to_list(db, key, items, after.unwrap_or(0))?,
+        (_, Some(CollectionType::SortedSet)) => add_to_sorted_set(db, key, items)?,
+        (_, Some(CollectionType::Stream)) => add_to_stream(db, key, items)?,
+        _ => add_members(db, key, items)?,
     }
     if db.deadline(key)?.is_some_and(|had_ms| had_ms != deadline_ms) {
         db.set_deadline(key, deadline_ms)?;
     }
     db.event(Class::Generic, "restore", key);
-    out.ok();
     Ok(())
 }
 

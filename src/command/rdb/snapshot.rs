@@ -105,7 +105,7 @@ pub fn footer(crc: u64) -> Vec<u8> {
     [&[END][..], &crc64_after(crc, &[END]).to_le_bytes()].concat()
 }
 
-fn each_key(db: &mut Db<'_>, mut take: impl FnMut(&mut Db<'_>, Listed) -> Done) -> Done {
+pub(crate) fn each_key(db: &mut Db<'_>, mut take: impl FnMut(&mut Db<'_>, Listed) -> Done) -> Done {
     let mut from = Some(0);
     while let Some(place) = from {
         let page = db.page(place, PAGE_KEYS)?;

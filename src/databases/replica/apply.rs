@@ -6,6 +6,7 @@ use ringkv_base::limits::IDLE_TICK_MS;
 use ringkv_cluster::raft::codec::{Payload, read_batch};
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Data, Entry, EntryId};
+use ringkv_engine::Frozen;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::signal::race;
 use ringkv_keyspace::follower::Standing;
@@ -148,9 +149,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Flushes the engine, and makes `to` a data folder with links to its tables.
-    pub(crate) async fn link_data(&self, to: &Path) -> Result<(), EngineError> {
-        self.engine().snapshot(to).await?;
+    /// Makes `to` a data folder with links to the tables of a moment, or else to those of the engine after a flush.
+    pub(crate) async fn link_data(&self, frozen: Option<&Frozen>, to: &Path) -> Result<(), EngineError> {
+        frozen.map_or_else(|| self.engine().snapshot(to), |frozen| frozen.snapshot(to)).await?;
         self.store.replica_layout(&self.io, to).await
     }
 

@@ -2,7 +2,7 @@
 
 use super::Crossing;
 use super::host::empty;
-use super::messages::{Delivery, Message, Pair, Request};
+use super::messages::{Delivery, Message, Pair};
 use super::share::Share;
 use crate::long::BEHIND_PAUSE;
 use ringkv_base::record::Version;
@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The bounds on the outboxes of one core. Further commits wait.
 const ROWS_MAX: usize = 16 * 1024;
 const BYTES_MAX: usize = 32 << 20;
-/// How long a commit waits for room in the outboxes, and a snapshot for their delivery.
+/// How long a commit waits for room in the outboxes, and a start for their delivery.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// In a cluster, the deletion of a row waits this long for the next commit. By itself it would cost a flush of three disks.
 const DELETED_AFTER: Duration = Duration::from_millis(20);
@@ -55,8 +55,6 @@ pub(super) struct Lines {
     delete_at: Cell<Option<Mono>>,
     free: RefCell<Vec<Slot>>,
     slots_end: Cell<Slot>,
-    /// How many snapshots keep new rows out.
-    holds: Cell<usize>,
     /// `keep_posting` runs, and waits for `has_work`.
     is_running: Cell<bool>,
     has_work: Signal,
@@ -65,7 +63,7 @@ pub(super) struct Lines {
 
 impl Lines {
     pub(super) fn has_room(&self) -> bool {
-        self.holds.get() == 0 && self.rows.get() < ROWS_MAX && self.bytes.get() < BYTES_MAX
+        self.rows.get() < ROWS_MAX && self.bytes.get() < BYTES_MAX
     }
 
     pub(super) fn take_slot(&self) -> Slot {
@@ -292,28 +290,12 @@ impl Crossing {
         self.common.io.within(PATIENCE, room).await.ok_or_else(|| OUTBOX_FULL.to_owned())
     }
 
-    pub(super) async fn hold_lines(self: &Rc<Crossing>) -> Result<(), EngineError> {
-        self.lines.holds.update(|holds| holds + 1);
+    pub(super) async fn deliver_all(self: &Rc<Crossing>) -> Result<(), EngineError> {
         if self.outbox_rows() > 0 {
             self.wake_lines();
         }
         let delivered = self.lines.emptier.until(|| self.outbox_rows() == 0);
         let why = || EngineError::Stopped("a core does not store the writes of other partitions; its disk may be full".to_owned());
         self.common.io.within(PATIENCE, delivered).await.ok_or_else(why)
-    }
-
-    pub(super) fn let_lines_go(&self) {
-        self.lines.holds.update(|holds| holds - 1);
-        self.lines.emptier.raise();
-    }
-
-    /// Runs `work` while all outboxes of the node are empty. So snapshots of the cores agree on every crossing command.
-    pub async fn while_settled<T>(self: &Rc<Crossing>, work: impl Future<Output = T>) -> Result<T, EngineError> {
-        let done = match self.ask_cores(|| Request::Hold).await {
-            Ok(_) => Ok(work.await),
-            Err(error) => Err(error),
-        };
-        self.ask_cores(|| Request::LetGo).await?;
-        done
     }
 }

@@ -225,8 +225,8 @@ impl Crossing {
                     return Ok(Reply::Moved(map, trouble));
                 }
                 Request::Retire => return self.retire().await,
-                Request::Hold => self.hold_lines().await?,
-                Request::LetGo => self.let_lines_go(),
+                Request::DeliverAll => self.deliver_all().await?,
+                Request::Cut(id, step) => return Ok(self.serve_cut(id, step).await),
                 Request::Serve(maps) => {
                     self.adopt_maps(maps);
                     upkeep::begin(&self.databases);

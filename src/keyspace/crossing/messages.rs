@@ -1,6 +1,7 @@
 //! What coordinators and hosts send each other.
 
 use crate::counts::Size;
+use crate::moment::Step;
 use crate::parts::Evicted;
 use crate::places::Part;
 use crate::unattended::{Forwarded, Replies};
@@ -122,9 +123,10 @@ pub enum Request {
     Ask(Vec<u8>),
     /// The others are for a whole core. Return the maps of its parts.
     Maps,
-    /// Log no outbox rows from now on, and deliver those that exist.
-    Hold,
-    LetGo,
+    /// Deliver the outbox rows from before the start.
+    DeliverAll,
+    /// Take a step of the cut with this id.
+    Cut(u64, Step),
     /// From the first group to one that no map uses: see `groups/ending.rs`.
     Retire,
     /// Recovery is over, and these are the maps.
@@ -195,6 +197,8 @@ pub enum Reply {
     Bytes(u64),
     Evicted(Evicted),
     Told(Vec<u8>),
+    /// The error is a reply for the client.
+    Cut(Result<Vec<u8>, String>),
     /// The source's map, and why its last step has failed.
     Moved(KeyMap, Option<String>),
     Maps(Vec<(u8, KeyMap)>),

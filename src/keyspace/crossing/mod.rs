@@ -16,12 +16,13 @@
 //! | `commands`, `batch`, `whole`, `flags` | the commands of one client, and of several; looks at all keys; watched keys |
 //! | `share`, `commit`, `delivery` | the writes for each host; logging them; outboxes and inboxes |
 //! | `stored` | the rows on disk, and recovery |
-//! | `mover`, `tally` | moving keys; counts for operators |
+//! | `mover`, `cut`, `tally` | moving keys; one moment of all partitions; counts for operators |
 //! | `groups` | the connections between the groups of a cluster, and recovery when one fails |
 
 mod batch;
 pub mod commands;
 mod commit;
+pub mod cut;
 mod delivery;
 mod draft;
 mod fetched;
@@ -40,6 +41,7 @@ use super::databases::Databases;
 use super::places::{PARTITIONS, Part};
 use super::unattended::{Forwarded, Replies};
 use crate::leading::Leading;
+use crate::moment::Moments;
 use messages::{Message, Reply, Request};
 use ringkv_base::map::{Map, Seeded};
 use ringkv_engine::EngineError;
@@ -69,6 +71,7 @@ pub struct Crossing {
     flags: flags::Tables,
     lines: delivery::Lines,
     moves: mover::Moves,
+    moments: Rc<Moments>,
     /// See `batch`. The newest come first.
     hot_nodes: RefCell<Vec<u64>>,
     pub tally: RefCell<tally::Tally>,
@@ -112,6 +115,7 @@ impl Crossing {
             flags: flags::Tables::default(),
             lines: delivery::Lines::default(),
             moves: mover::Moves::default(),
+            moments: Rc::default(),
             hot_nodes: RefCell::default(),
             tally: RefCell::default(),
             needs_recovery: if leading.is_some() { engine.has_namespace(PARTITIONS) } else { engine.has_partitions() },

@@ -20,6 +20,7 @@ use ringkv_command::keys::{Taken, put_copy, take};
 use ringkv_command::roots_of;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::{Boxed, Class};
+use ringkv_peers::release::DIVIDED_MOVES;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
@@ -131,7 +132,8 @@ impl Crossing {
             if now.plan != map.plan || now.is_undoing != map.is_undoing {
                 return Err(Stop::Again);
             }
-            let divides = !now.is_moving() && self.groups.as_ref().is_none_or(|groups| groups.leading.nodes.are_all_upgraded());
+            let divides =
+                !now.is_moving() && self.groups.as_ref().is_none_or(|groups| groups.leading.nodes.oldest().has_reached(DIVIDED_MOVES));
             transaction.store_map(Vec::new(), &parts, &if divides { next_of(&now).divided() } else { next_of(&now) }).await
         };
         Transaction::new(self, Mode::Exclusive, Wishes::default()).repeat(each_try).await?;

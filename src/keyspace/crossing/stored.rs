@@ -209,7 +209,8 @@ impl Crossing {
     pub async fn recover(self: &Rc<Crossing>) -> Result<(), EngineError> {
         // Every core has loaded its rows once it answers.
         self.ask_cores(|| Request::Maps).await?;
-        for reply in self.while_settled(self.ask_cores(|| Request::Maps)).await?? {
+        self.ask_cores(|| Request::DeliverAll).await?;
+        for reply in self.ask_cores(|| Request::Maps).await? {
             let Reply::Maps(maps) = reply else { unreachable!("the reply to `Maps`") };
             maps.iter().for_each(|(volume, map)| self.databases.learn_map(*volume, map));
         }

@@ -3,7 +3,7 @@
 use super::whole;
 use ringkv_base::metrics::Report;
 use ringkv_control::overview::{Cell, Table};
-use ringkv_peers::summary::DatabasesView;
+use ringkv_peers::view::DatabasesView;
 
 /// A node as gossip knows it.
 pub(super) struct NodeRow {
@@ -17,9 +17,16 @@ pub(super) struct NodeRow {
 /// A node that is alone has no such table.
 pub(super) fn nodes(nodes: &[NodeRow], databases: &DatabasesView) -> Table {
     let row = |NodeRow { node, is_me, address, state, is_well }: &NodeRow| {
-        let replica = databases.replicas.iter().find(|replica| replica.node == *node);
-        let lag = match replica.and_then(|replica| replica.lag_entries) {
-            None if replica.is_some() && databases.leader != Some(*node) => Cell::dim("unknown"),
+        let replicas: Vec<_> = databases.replicas_on(*node).collect();
+        let led = replicas.iter().filter(|(partition, _)| partition.leader == Some(*node)).count();
+        let role = match (&replicas[..], replicas.iter().find(|(_, replica)| !replica.is_well)) {
+            ([], _) => Cell::dim("has no replica"),
+            (_, Some((_, replica))) => Cell::judged(&replica.state, false),
+            ([(_, replica)], _) if databases.spread.is_empty() => Cell::judged(&replica.state, true),
+            _ => Cell::judged(format!("leads {led} of its {} partitions", replicas.len()), true),
+        };
+        let lag = match replicas.iter().filter_map(|(_, replica)| replica.lag_entries).max() {
+            None if replicas.len() > led => Cell::dim("unknown"),
             None => Cell::dim("–"),
             Some(0) => Cell::plain("none"),
             Some(1) => Cell::plain("1 entry"),
@@ -29,12 +36,12 @@ pub(super) fn nodes(nodes: &[NodeRow], databases: &DatabasesView) -> Table {
             Cell::plain(if *is_me { format!("{node} (this one)") } else { node.to_string() }),
             Cell::plain(address),
             Cell::judged(state, *is_well),
-            replica.map_or_else(|| Cell::dim("has no replica"), |replica| Cell::judged(&replica.state, replica.is_well)),
+            role,
             lag,
         ]
     };
-    let note = match databases.leader {
-        _ if nodes.is_empty() => String::new(),
+    let note = match databases.leader() {
+        _ if nodes.is_empty() || !databases.spread.is_empty() => String::new(),
         Some(leader) => format!("Node {leader} leads the Redis databases. The other nodes pass their clients' commands on to it."),
         None => "This node knows no leader of the Redis databases.".to_owned(),
     };
@@ -45,7 +52,7 @@ pub(super) fn databases(databases: &DatabasesView) -> Table {
     let mut in_use: Vec<_> = databases.keys.iter().flatten().filter(|(_, keys)| *keys != Some(0)).collect();
     in_use.sort_unstable();
     let note = match &databases.keys {
-        None if databases.leader.is_some() => "The leader runs an earlier version. Its own page shows the keys.",
+        None if databases.leader().is_some() => "The leader runs an earlier version. Its own page shows the keys.",
         None => "The keys are shown once there is a leader.",
         Some(_) if !databases.is_current => "These counts are from the last leader.",
         Some(_) if in_use.is_empty() => "All databases are empty.",

@@ -6,6 +6,7 @@ use super::strict::opening::await_open;
 use ringkv_base::drill;
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
+use ringkv_peers::release::CUTS;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_quorum::namespace_changes::{Deciders, TableChange};
 use ringkv_runtime::errand::{Errand, HOLDINGS};
@@ -46,7 +47,7 @@ pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Ta
             probe_partitions(shard, deadline).await?;
         }
         // Whoever moves vnodes has to know how many replicas a namespace has before there is a key of it.
-        for new in &after.rows()[before.rows().len()..] {
+        for new in after.rows().iter().skip(before.rows().len()) {
             cluster.decide_factor(new.replicas.into(), deadline).await?;
         }
     }
@@ -155,6 +156,8 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
                 await_open(shard, Mono(deadline.0.saturating_sub(PROBE_MAX.as_nanos() as u64))).await;
             }
         }
+        [b"snapshots", ..] => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
+        [b"remove", _] => remove_namespace(shard, name, deadline).await?,
         [b"database", _, database] => {
             let database = free_database(shard, database).await?;
             change_catalog(shard, deadline, &|table| table.with_database(name, database)).await?;
@@ -175,6 +178,15 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
         _ => return Err(Failure::new(ErrorCode::BadRequest, "the catalog does not know these words")),
     }
     Ok(())
+}
+
+async fn remove_namespace(shard: &Rc<Shard>, name: &str, deadline: Mono) -> Result<(), Failure> {
+    if shard.peers().is_some_and(|peers| !peers.watcher.nodes.oldest().has_reached(CUTS)) {
+        return Err(
+            "a node is down or runs a release before 0.1.5; a namespace can be removed when all nodes are known to be upgraded".into()
+        );
+    }
+    change_catalog(shard, deadline, &|table| table.without(name)).await
 }
 
 /// The number of a database that has no keys: a namespace would hide them.

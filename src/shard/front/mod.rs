@@ -19,3 +19,6 @@ pub(crate) mod strict;
 pub(crate) mod welcome;
 
 pub use ringkv_redis as redis;
+mod partitions;
+pub(crate) mod removed;
+mod snapshots;

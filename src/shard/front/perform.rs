@@ -5,12 +5,13 @@ use super::catalog::{answer_catalog, change_catalog};
 use super::execute;
 use super::execute::Write;
 use super::shard::Shard;
+use super::snapshots;
 use ringkv_base::limits::{CHUNK_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX};
-use ringkv_base::record::{Body, Record, Version, token_of, vnode_of};
+use ringkv_base::record::{Body, Record, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Levels;
 use ringkv_cluster::words::{self, Words};
-use ringkv_engine::{EngineError, KeyRef, Seq, Value as Found};
+use ringkv_engine::{KeyRef, Seq, Value as Found};
 use ringkv_io::{Class, within};
 use ringkv_quorum::quorum::Trouble;
 use ringkv_quorum::requests::Detail;
@@ -39,9 +40,6 @@ const READS_AT_ONCE: usize = 32;
 const MULTI_VALUE_BYTES_GUESS: usize = 2048;
 /// How often a multi-get is tried anew because its values have grown meanwhile.
 pub(crate) const MULTI_GET_ROUNDS: usize = 4;
-
-/// Held by the snapshot that is being taken.
-const SNAPSHOT_LOCK: u64 = 1;
 
 /// Why a multi-get has no answer.
 pub(crate) const MULTI_TOO_LARGE: &str = "the values do not fit into one answer: ask for fewer keys";
@@ -143,17 +141,19 @@ impl Task<'_> {
                 .await
             }
             Command::NamespaceChange(change) => self.change_namespace(change).await,
-            Command::Snapshot { name } => self.snapshot(name).await,
+            Command::Snapshot { name } => {
+                match Box::pin(snapshots::take(self.shard, name)).await {
+                    Ok(text) => self.shard.common.answer(self.ticket, &Reply::Text(&text)),
+                    Err(failure) => failure.tell(&self.shard.common, self.ticket),
+                }
+                Ok(())
+            }
             Command::Catalog { words } => {
                 answer_catalog(self.shard, self.ticket, words, self.deadline).await;
                 Ok(())
             }
-            Command::Cluster { words: "partitions" } if self.shard.common.namespaces().has_strict() => {
-                self.shard.common.answer(self.ticket, &Reply::Text(&super::strict::opening::describe(self.shard).await));
-                Ok(())
-            }
             Command::Cluster { words: "partitions" } => {
-                self.shard.common.fail(self.ticket, ErrorCode::Failed, "there are no partitions until there is a strict namespace");
+                self.shard.common.answer(self.ticket, &Reply::Text(&super::partitions::describe(self.shard).await));
                 Ok(())
             }
             Command::Cluster { words } => {
@@ -556,62 +556,13 @@ impl Task<'_> {
             return Ok(());
         }
         let table = shard.common.namespaces();
-        let row = table.by_name(name).expect("just stored");
+        let Some(row) = table.by_name(name) else {
+            shard.common.fail(self.ticket, ErrorCode::Failed, "the namespace was removed meanwhile");
+            return Ok(());
+        };
         let rows = vec![wire_namespace(row)].into();
         shard.common.answer(self.ticket, &execute::namespaces_reply(&self.request.command, rows));
         Ok(())
-    }
-
-    async fn snapshot(&self, name: &str) -> Result<(), Trouble> {
-        let good = |b: u8| b.is_ascii_alphanumeric() || b"-_".contains(&b);
-        if name.is_empty() || name.len() > 64 || !name.bytes().all(good) {
-            self.shard.common.fail(self.ticket, ErrorCode::BadRequest, "a snapshot's name has 1 to 64 letters, digits, '-' or '_'");
-            return Ok(());
-        }
-        let shard = self.shard;
-        let to = shard.common.node.snapshots_dir().join(name);
-        if shard.is_part(self.ticket) {
-            shard.common.engine.snapshot(&to).await?;
-            shard.common.answer(self.ticket, &Reply::Done { version: Version::ZERO });
-            return Ok(());
-        }
-        let routing = shard.cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()?.routing());
-        if routing.is_some_and(|routing| routing.maps.iter().any(|(_, map)| map.is_moving())) {
-            shard.common.fail(self.ticket, ErrorCode::Failed, "keys move between partitions; try again when they have arrived");
-            return Ok(());
-        }
-        let _guard = shard.common.locks.lock(SNAPSHOT_LOCK).await;
-        if !self.make_snapshot_dir(name).await? {
-            shard.common.fail(self.ticket, ErrorCode::Failed, "there is a snapshot of that name, or the rest of one");
-            return Ok(());
-        }
-        match Box::pin(shard.redis.crossing.while_settled(async { shard.ask_all(self.ticket, self.request).wait().await })).await? {
-            Err((code, why)) => shard.common.fail(self.ticket, code, &why),
-            Ok(()) => {
-                if let Some(peers) = shard.peers() {
-                    peers.snapshot(&to).await?;
-                }
-                // Until the layout is there the folder is no data folder.
-                shard.common.node.store.snapshot_layout(&shard.common.io, &to).await?;
-                let text =
-                    format!("snapshot:{name}\nfolder:{}\ncores:{}\n", ringkv_io::host::absolute(&to).display(), shard.common.node.cores);
-                shard.common.answer(self.ticket, &Reply::Text(&text));
-            }
-        }
-        Ok(())
-    }
-
-    /// False: a folder of that name is there.
-    async fn make_snapshot_dir(&self, name: &str) -> Result<bool, EngineError> {
-        let (io, all) = (&self.shard.common.io, self.shard.common.node.snapshots_dir());
-        io.make_dir(&all).await?;
-        io.sync_dir(self.shard.common.node.data()).await?;
-        if io.list(&all).await?.iter().any(|entry| entry.name == name) {
-            return Ok(false);
-        }
-        io.make_dir(&all.join(name)).await?;
-        io.sync_dir(&all).await?;
-        Ok(true)
     }
 }
 

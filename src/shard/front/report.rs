@@ -71,7 +71,10 @@ pub fn routing_of(shard: &Shard) -> RoutingTable {
 fn report_spread(shard: &Shard, report: &mut Report) {
     let (databases, crossing) = (&shard.redis.databases, &shard.redis.crossing);
     let map_of = |number| databases.volumes().of(number).map(|volume| databases.map(volume)).filter(|map| !map.is_plain());
-    for (number, map) in (0..DATABASES).filter(|_| databases.here() == 0).filter_map(|number| Some((number, map_of(number)?))) {
+    let routing = shard.peers().map(|peers| peers.watcher.routing().unwrap_or_default());
+    for number in (0..DATABASES).filter(|_| databases.here() == 0) {
+        let own = map_of(number);
+        let Some(map) = routing.as_ref().map_or(own.as_deref(), |routing| routing.map(number)) else { continue };
         let labels = [("database", &*number.to_string())];
         report.count(&PARTITIONS, &labels, map.partitions().len() as u64);
         if map.is_moving() {

@@ -4,6 +4,7 @@ use super::shard::Shard;
 use ringkv_acl::selector::AclRequest;
 use ringkv_redis::rights::row_for_rules;
 use ringkv_runtime::conn::Conn;
+use ringkv_runtime::node::PARTIAL_SNAPSHOT;
 use ringkv_wire::command::{Command, Request};
 use ringkv_wire::native::WireError;
 use ringkv_wire::resp::OwnedArgs;
@@ -29,6 +30,12 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
         Command::Snapshot { .. } => &[b"save"],
         Command::Info | Command::Cluster { words: "status" | "databases" | "partitions" } => &[b"info"],
         Command::Cluster { words } if words.split_ascii_whitespace().next() == Some("can-stop") => &[b"info"],
+        // Only an administrator may remove a finished snapshot.
+        Command::Catalog { words }
+            if words[0] == b"snapshots" && words.get(2).is_none_or(|name| name.starts_with(PARTIAL_SNAPSHOT.as_bytes())) =>
+        {
+            &[b"save"]
+        }
         Command::Catalog { words } if words[0] == b"policies" => return None,
         Command::Catalog { words } if words[0] == b"functions" => &[b"function", b"list"],
         Command::Catalog { .. }

@@ -104,7 +104,6 @@ impl Shard {
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
             Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
             Command::Call(call) => return serve_call(&self.redis, ticket, request, call),
-            Command::Snapshot { .. } if self.is_part(&ticket) => self.common.core(),
             // Core 0 handles what concerns the whole node.
             Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
             Command::NamespaceMake(_) | Command::NamespaceChange(_) | Command::Snapshot { .. } | Command::Cluster { .. } => 0,
@@ -297,15 +296,6 @@ impl Shard {
         let body = &frame[ringkv_wire::frame::HEADER_BYTES..];
         let form = Form::from(request);
         if core == self.common.core() { self.run_here(ticket, request, 0, form, body) } else { self.pass_on(core, ticket, form, body) }
-    }
-
-    /// Whether this is one core's part of a request about the whole node, which core 0 has split.
-    pub(crate) fn is_part(&self, ticket: &Ticket) -> bool {
-        match ticket.origin {
-            Origin::Part(_) => true,
-            Origin::Core { core, .. } => core == 0 && self.common.core() != 0,
-            Origin::Connection(_) | Origin::Peer(_) | Origin::Local(_) | Origin::Nobody => false,
-        }
     }
 
     /// Sends a request about the whole node to every core. `Gather::wait` returns when all have answered.

@@ -3,6 +3,7 @@
 //! The appends must be strictly serializable (`appends`). A key that is moved about exists once. A database that one transaction empties
 //! and fills shows one filling. A scan misses no key, and no job of a queue is lost or taken twice. No lock and no outbox row stays.
 
+mod cut;
 pub(crate) mod groups;
 
 use super::appends::{History, Seen};
@@ -38,6 +39,7 @@ struct Shared {
     history: RefCell<History>,
     /// The last filling that was answered.
     filling: Cell<u64>,
+    cuts: Cell<u64>,
     wrong: RefCell<Option<String>>,
     /// Clients that still run.
     running: Cell<usize>,
@@ -224,6 +226,7 @@ impl Client {
                 Some(())
             }
             4 => self.shuffle().await,
+            5 if self.prng.one_in(3) => self.audit_cut().await,
             5 => self.audit().await,
             _ => self.append().await,
         }

@@ -40,7 +40,7 @@ impl std::fmt::Display for Home {
 }
 
 /// The databases that do not stand for a namespace.
-pub(super) fn free_databases(client: &mut Client) -> Result<Vec<u8>, String> {
+pub(crate) fn free_databases(client: &mut Client) -> Result<Vec<u8>, String> {
     let policies = client.policies().map_err(say)?;
     Ok((0..DATABASES).filter(|number| policies.iter().all(|policy| policy.redis_database != Some(*number))).collect())
 }

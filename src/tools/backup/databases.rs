@@ -1,4 +1,4 @@
-//! Reads the databases of Redis clients and strict namespaces into a backup, each key as pieces that `DUMP-PIECE` gives.
+//! Scans databases and strict namespaces into a backup where no cut can be taken: at older nodes, and for a user who may not read all keys.
 //!
 //! Small keys are read many at a time. A larger key is read alone: in one step if it fits into one answer, so that it is a snapshot, and
 //! else piece by piece while others may write to it.
@@ -28,7 +28,7 @@ const DUMP_SCRIPT: &[u8] = b"return {redis.call('dump', KEYS[1]), redis.call('pe
 const NO_SENSE: ClientError = ClientError::Protocol("it is no piece of a key");
 
 /// How often SWAPDB has swapped databases. None: the node cannot swap any, or lets nobody look into them.
-pub(super) fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
+fn swaps(client: &mut Client) -> Result<Option<u64>, String> {
     let Some(&number) = free_databases(client)?.first() else { return Ok(None) };
     match client.database(number).call("info", &[&"persistence"]) {
         Ok(Data::Bytes(text)) => {
@@ -47,7 +47,7 @@ pub(super) fn are_absent(error: &ClientError) -> bool {
 }
 
 /// The databases that hold something.
-pub(super) fn in_use(job: &mut Job<'_>, client: &mut Client) -> Result<Vec<u8>, String> {
+fn in_use(job: &mut Job<'_>, client: &mut Client) -> Result<Vec<u8>, String> {
     let mut found = Vec::new();
     for number in free_databases(client)? {
         match ask(client, &Home::Database(number), &[b"randomkey"])? {
@@ -62,6 +62,19 @@ pub(super) fn in_use(job: &mut Job<'_>, client: &mut Client) -> Result<Vec<u8>, 
         }
     }
     Ok(found)
+}
+
+pub(super) fn save_all(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
+    let before = swaps(client)?;
+    for number in in_use(job, client)? {
+        writer.database(number).map_err(cannot_write)?;
+        save(job, client, &Home::Database(number), writer)?;
+        job.tally.databases += 1;
+    }
+    if job.tally.databases > 0 && swaps(client)? != before {
+        return Err("SWAPDB has swapped databases meanwhile, so one may be missing and another there twice: begin again".to_owned());
+    }
+    Ok(())
 }
 
 /// Writes all keys of a database or a strict namespace.

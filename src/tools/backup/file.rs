@@ -7,14 +7,18 @@ use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_client::{Field, NamespaceInfo, NamespaceOptions, PolicyInfo};
+use ringkv_command::migrate::rows::read_row;
+use ringkv_spread::map::{Kind, Rule};
 use ringkv_wire::command::{Compression, Durability, LevelsAsked};
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
+pub(crate) use ringkv_command::migrate::rows::{Part, Row};
+
 const MAGIC: [u8; 8] = *b"RINGKVBU";
-/// Earlier programs wrote 1, 2 and 4. One changed bit must not turn a version into another.
-const VERSION: u32 = 7;
-const VERSIONS_READ: [u32; 4] = [1, 2, 4, VERSION];
+/// Earlier programs wrote 1, 2, 4 and 7. One changed bit must not turn a version into another.
+const VERSION: u32 = 8;
+const VERSIONS_READ: [u32; 5] = [1, 2, 4, 7, VERSION];
 /// A record of keys is written once it holds so much.
 const RECORD_BYTES: usize = 4 * 1024 * 1024;
 /// The longest value of a row. A piece may be longer than the longest string.
@@ -32,36 +36,7 @@ const MERGE_FUNCTION: u8 = 7;
 const LIBRARIES: u8 = 8;
 const USERS: u8 = 9;
 const SETTINGS: u8 = 10;
-
-/// A key with its value, as a record holds them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Row<'a> {
-    pub key: &'a [u8],
-    pub value: &'a [u8],
-    /// Milliseconds since 1970; 0: the key stays.
-    pub deadline_ms: u64,
-}
-
-impl<'a> Row<'a> {
-    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
-        (1..=now_ms).contains(&self.deadline_ms)
-    }
-
-    fn read(reader: &mut Reader<'a>) -> Result<Row<'a>, Malformed> {
-        Ok(Row { deadline_ms: reader.varint()?, key: reader.bytes()?, value: reader.bytes()? })
-    }
-}
-
-/// Which part of its key a piece is. The pieces of a key follow each other, and the last one has the deadline that counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
-    Whole = 0,
-    First = 1,
-    Middle = 2,
-    Last = 3,
-    /// The pieces before this one are void: the key was deleted while it was read, or it is read again.
-    Dropped = 4,
-}
+const RULES: u8 = 11;
 
 /// A record, opened.
 #[derive(Debug)]
@@ -80,6 +55,8 @@ pub(crate) enum Record {
         policy: PolicyInfo,
         lua: Vec<u8>,
     },
+    /// How the last database was spread.
+    Rules(Vec<Rule>),
     Keys(Keys),
     /// Keys of a database or a strict namespace.
     Pieces(Pieces),
@@ -115,11 +92,7 @@ pub(crate) struct Pieces(Vec<u8>);
 
 impl Pieces {
     pub(crate) fn rows(&self) -> Result<Vec<(Part, Row<'_>)>, Malformed> {
-        all(&mut Reader::new(&self.0[1..]), |reader| {
-            let parts = [Part::Whole, Part::First, Part::Middle, Part::Last, Part::Dropped];
-            let part = *parts.get(usize::from(reader.u8()?)).ok_or(Malformed("an unknown part of a key"))?;
-            Ok((part, Row::read(reader)?))
-        })
+        all(&mut Reader::new(&self.0[1..]), read_row)
     }
 }
 
@@ -166,6 +139,11 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn database(&mut self, number: u8) -> io::Result<()> {
         self.texts(&[DATABASE, number], [])
+    }
+
+    pub(crate) fn rules(&mut self, rules: &[Rule]) -> io::Result<()> {
+        let rules: Vec<_> = rules.iter().map(|rule| [&[rule.kind as u8][..], &rule.prefix].concat()).collect();
+        self.texts(&[RULES], rules.iter().map(Vec::as_slice))
     }
 
     pub(crate) fn merge_function(&mut self, name: &[u8], lua: &[u8]) -> io::Result<()> {
@@ -216,9 +194,7 @@ impl<'a> Writer<'a> {
             self.body.push(kind);
         }
         self.body.extend(part.map(|part| part as u8));
-        put_varint(&mut self.body, row.deadline_ms);
-        put_bytes(&mut self.body, row.key);
-        put_bytes(&mut self.body, row.value);
+        row.put(&mut self.body);
         self.rows += 1;
         if self.body.len() >= RECORD_BYTES { self.flush() } else { Ok(()) }
     }
@@ -322,6 +298,7 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
         LIBRARIES => Record::Libraries(reader.bytes()?.to_vec()),
         USERS => Record::Users(all(&mut reader, |reader| Ok(reader.bytes()?.to_vec()))?),
         SETTINGS => Record::Settings(all(&mut reader, |reader| Ok((reader.bytes()?.to_vec(), reader.bytes()?.to_vec())))?),
+        RULES => Record::Rules(all(&mut reader, rule)?),
         END => Record::End { rows: reader.varint()? },
         DATABASE => match reader.u8()? {
             number if number < DATABASES => Record::Database { number },
@@ -331,6 +308,12 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
     };
     reader.end()?;
     Ok(record)
+}
+
+fn rule(reader: &mut Reader<'_>) -> Result<Rule, Malformed> {
+    let mut rule = Reader::new(reader.bytes()?);
+    let kind = *[Kind::Spread, Kind::Together, Kind::Home].get(usize::from(rule.u8()?)).ok_or(Malformed("an unknown kind of rule"))?;
+    Ok(Rule { kind, prefix: rule.rest().to_vec() })
 }
 
 fn namespace(reader: &mut Reader<'_>) -> Result<Record, Malformed> {

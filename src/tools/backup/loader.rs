@@ -6,6 +6,7 @@
 
 use super::calls::{Home, Outcome, ask, data, is_transient, run, says};
 use super::file::{Part, Row};
+use super::rules;
 use super::{Job, TOGETHER_MAX, say};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::Reader;
@@ -14,10 +15,15 @@ use ringkv_base::record::slot_of;
 use ringkv_client::{Client, Data};
 use ringkv_command::migrate::piece::{self, Cut, ITEMS_MAX, Item, Progress};
 use ringkv_command::rdb::decode;
+use ringkv_spread::map::Rule;
 use ringkv_wire::command::Command;
+use std::collections::BTreeMap;
 
 /// A temporary key expires so long after its last piece, in case nobody completes it.
 const TEMPORARY_MS: u64 = 3_600_000;
+/// The bounds of one `RESTORE-KEYS`.
+const BATCH_KEYS: usize = 128;
+const BATCH_BYTES: usize = 64 * 1024;
 const DAMAGED: &str = "its value in the backup is damaged";
 
 /// A collection that is being put back.
@@ -35,11 +41,12 @@ pub(super) struct Loader {
     client: Client,
     home: Home,
     growing: Option<Growing>,
+    has_keys: bool,
 }
 
 impl Loader {
     pub(super) fn new(client: Client, home: Home) -> Loader {
-        Loader { client, home, growing: None }
+        Loader { client, home, growing: None, has_keys: false }
     }
 
     /// Takes rows of an earlier program's backup, whose values are as `DUMP` gives them.
@@ -56,6 +63,9 @@ impl Loader {
 
     pub(super) fn add(&mut self, job: &mut Job<'_>, rows: &[(Part, Row<'_>)]) -> Result<(), String> {
         let mut small = Vec::new();
+        if !rows.is_empty() && !std::mem::replace(&mut self.has_keys, true) {
+            job.tally.databases += u64::from(matches!(self.home, Home::Database(_)));
+        }
         for &(part, row) in rows {
             let begins = matches!(part, Part::Whole | Part::First);
             if self.growing.as_ref().map(|growing| &growing.key[..]) != (!begins).then_some(row.key) {
@@ -76,7 +86,7 @@ impl Loader {
                 }
             }
         }
-        small.chunks(TOGETHER_MAX).try_for_each(|rows| self.put_small(job, rows))
+        self.put_batches(job, small)?.chunks(TOGETHER_MAX).try_for_each(|rows| self.put_small(job, rows))
     }
 
     /// Whether a key still lacks its last piece.
@@ -89,6 +99,43 @@ impl Loader {
         if let Some(growing) = self.growing.take() {
             let _ = self.client.command(self.home.call(&[b"unlink", &growing.temporary]));
         }
+    }
+
+    pub(super) fn spread(&mut self, job: &mut Job<'_>, rules: &[Rule], is_asked: bool) -> Result<(), String> {
+        let Home::Database(number) = self.home else { return Ok(()) };
+        rules::restore(job, &mut self.client, number, rules, is_asked)
+    }
+
+    /// Writes the keys of each partition in batches, so that no command crosses partitions. Returns the keys that must go one by one.
+    fn put_batches<'a>(&mut self, job: &mut Job<'_>, mut rows: Vec<Row<'a>>) -> Result<Vec<Row<'a>>, String> {
+        let Home::Database(number) = self.home else { return Ok(rows) };
+        let Some(map) = rules::map_of(&mut self.client, number)? else { return Ok(rows) };
+        let (mut left, mut by_partition) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for row in rows.drain(..) {
+            by_partition.entry(map.owner(row.key)).or_default().push((row, row.deadline_ms.to_string()));
+        }
+        for rows in by_partition.values() {
+            let (mut keys, mut bytes) = (0, 0);
+            let goes_on = |(row, _): &(Row<'_>, String), _: &_| {
+                (keys, bytes) = (keys + 1, bytes + row.key.len() + row.value.len());
+                if keys == BATCH_KEYS || bytes >= BATCH_BYTES {
+                    (keys, bytes) = (0, 0);
+                }
+                keys > 0
+            };
+            let (batches, mut calls) = (Vec::from_iter(rows.chunk_by(goes_on)), Vec::new());
+            for batch in &batches {
+                let words = batch.iter().flat_map(|(row, deadline)| [row.key, deadline.as_bytes(), row.value]);
+                calls.push(self.home.call(&Vec::from_iter(std::iter::once(&b"restore-keys"[..]).chain(words))));
+            }
+            for (batch, outcome) in batches.iter().zip(run(&mut self.client, &calls, data)?) {
+                match outcome {
+                    Ok(_) => job.tally.keys += batch.len() as u64,
+                    Err(_) => left.extend(batch.iter().map(|(row, _)| *row)),
+                }
+            }
+        }
+        Ok(left)
     }
 
     fn put_small(&mut self, job: &mut Job<'_>, rows: &[Row<'_>]) -> Result<(), String> {

@@ -7,6 +7,8 @@ use super::merging::Importer;
 use super::{Extras, Job, Tally, catalog, connect, plain, say, server};
 use ringkv_base::codec::Malformed;
 use ringkv_client::{Client, ClientConfig, Field, NamespaceOptions, PolicyInfo};
+use ringkv_command::glob;
+use ringkv_config::command::Selection;
 use std::io::Read;
 
 /// Where the keys of the next record go.
@@ -23,6 +25,9 @@ enum Target {
 struct Restore<'a> {
     job: Job<'a>,
     extras: Extras,
+    selection: &'a Selection,
+    /// Whether the file has named the selected database.
+    has_selected: bool,
     /// For what belongs to no namespace.
     client: Client,
     target: Target,
@@ -44,9 +49,22 @@ pub fn restore(
     from: &mut dyn Read,
     fail: &mut dyn FnMut(String),
 ) -> Result<Tally, String> {
+    restore_some(config, (extras, &Selection::default()), now_ms, from, fail)
+}
+
+/// As `restore`. A selection leaves out the functions, too.
+pub fn restore_some(
+    config: &ClientConfig,
+    (extras, selection): (Extras, &Selection),
+    now_ms: &dyn Fn() -> u64,
+    from: &mut dyn Read,
+    fail: &mut dyn FnMut(String),
+) -> Result<Tally, String> {
+    selection.pattern.iter().try_for_each(|pattern| glob::check(pattern.as_encoded_bytes()))?;
     let mut file = Opened::new(from)?;
     let (job, client) = (Job { config, now_ms, miss: fail, tally: Tally::default() }, connect(config, "default")?);
-    let mut restore = Restore { job, extras, client, target: Target::None, policy: None, settings: None, users: None };
+    let mut restore =
+        Restore { job, extras, selection, has_selected: false, client, target: Target::None, policy: None, settings: None, users: None };
     let read = restore.read(&mut file);
     if let Target::Types(loader) = &mut restore.target {
         loader.abandon();
@@ -55,7 +73,7 @@ pub fn restore(
     restore.finish()
 }
 
-fn damaged(Malformed(what): Malformed) -> String {
+pub(super) fn damaged(Malformed(what): Malformed) -> String {
     format!("the backup is damaged: {what}")
 }
 
@@ -68,6 +86,13 @@ impl Restore<'_> {
                 return Err(damaged(Malformed("a key lacks its last piece")));
             }
             match record {
+                Record::MergeFunction { .. } | Record::Libraries(_) if *self.selection != Selection::default() => {}
+                Record::Policy { .. } | Record::Namespace { .. } if self.selection.database.is_some() => self.target = Target::Skipped,
+                Record::Rules(rules) => {
+                    if let (Target::Types(loader), None) = (&mut self.target, &self.selection.pattern) {
+                        loader.spread(&mut self.job, &rules, self.extras.settings)?;
+                    }
+                }
                 Record::MergeFunction { name, lua } => catalog::restore_function(&mut self.job, &mut self.client, &name, &lua),
                 Record::Libraries(dump) => server::restore_libraries(&mut self.job, &mut self.client, &dump)?,
                 Record::Users(lines) => self.users = Some(lines),
@@ -79,13 +104,11 @@ impl Restore<'_> {
                     self.policy = Some(policy);
                 }
                 Record::Namespace { name, options } => self.target = self.namespace(name, options)?,
-                Record::Database { number } => {
-                    self.job.tally.databases += 1;
-                    self.target = Target::Types(Loader::new(connect(self.job.config, "default")?, Home::Database(number)));
-                }
+                Record::Database { number } => self.target = self.database(number)?,
                 Record::Keys(keys) => {
-                    let rows = keys.rows().map_err(damaged)?;
+                    let mut rows = keys.rows().map_err(damaged)?;
                     rows_read += rows.len() as u64;
+                    rows.retain(|row| self.is_selected(row.key));
                     match &mut self.target {
                         Target::None => return Err(damaged(Malformed("keys of no namespace"))),
                         Target::Skipped => {}
@@ -95,8 +118,9 @@ impl Restore<'_> {
                     }
                 }
                 Record::Pieces(pieces) => {
-                    let rows = pieces.rows().map_err(damaged)?;
+                    let mut rows = pieces.rows().map_err(damaged)?;
                     rows_read += rows.len() as u64;
+                    rows.retain(|(_, row)| self.is_selected(row.key));
                     match &mut self.target {
                         Target::Skipped => {}
                         Target::Types(loader) => loader.add(&mut self.job, &rows)?,
@@ -107,6 +131,18 @@ impl Restore<'_> {
                 Record::End { .. } => return Err(damaged(Malformed("keys are missing"))),
             }
         }
+    }
+
+    fn is_selected(&self, key: &[u8]) -> bool {
+        self.selection.pattern.as_ref().is_none_or(|pattern| glob::fits(pattern.as_encoded_bytes(), key))
+    }
+
+    fn database(&mut self, number: u8) -> Result<Target, String> {
+        if self.selection.database.is_some_and(|selected| selected != number) {
+            return Ok(Target::Skipped);
+        }
+        self.has_selected = true;
+        Ok(Target::Types(Loader::new(connect(self.job.config, "default")?, Home::Database(self.selection.into.unwrap_or(number)))))
     }
 
     fn namespace(&mut self, name: String, options: NamespaceOptions) -> Result<Target, String> {
@@ -133,6 +169,9 @@ impl Restore<'_> {
     }
 
     fn finish(mut self) -> Result<Tally, String> {
+        if let Some(number) = self.selection.database.filter(|_| !self.has_selected) {
+            return Err(format!("the backup has no database {number}; `ringkv verify` lists what it has"));
+        }
         match (self.extras.settings, &self.settings) {
             (true, Some(settings)) => server::restore_settings(&mut self.job, &mut self.client, settings)?,
             (true, None) => (self.job.miss)("the backup has no settings".to_owned()),

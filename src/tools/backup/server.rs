@@ -11,7 +11,7 @@ use ringkv_command::rdb::{decode_libraries, encode_libraries};
 const PASSWORD_SETTING: &[u8] = b"requirepass";
 
 /// Where commands about the whole server are sent.
-fn home(client: &mut Client) -> Result<Home, String> {
+pub(super) fn home(client: &mut Client) -> Result<Home, String> {
     Ok(Home::Database(free_databases(client)?.first().copied().unwrap_or(0)))
 }
 

@@ -11,7 +11,7 @@ fn make(node: &Node, name: &str, policy: &str) {
 }
 
 /// A folder, a node in it, another node, and the name of a file.
-fn two_nodes() -> (Node, Node, String, Folder) {
+pub(super) fn two_nodes() -> (Node, Node, String, Folder) {
     let folder = Folder::new();
     let [from, into] = ["from", "into"].map(|name| Node::start(&folder.path().join(name), &["--vnodes", "16"]));
     (from, into, folder.path().join("saved").display().to_string(), folder)
@@ -62,7 +62,13 @@ fn a_backup_names_what_its_user_may_not_read() {
     assert!(earlier.code == 1 && earlier.err.contains("--no-users") && earlier.err.contains("--no-settings"), "{earlier:?}");
     // This user reads with DUMP, as everybody does at a node of an earlier release.
     let keys_only = save("earlier", &["--no-users", "--no-settings"]);
-    assert!(keys_only.code == 0 && keys_only.err.contains("saved 2 keys"), "{keys_only:?}");
+    assert!(
+        keys_only.code == 0
+            && keys_only.err.contains("saved 2 keys")
+            && keys_only.err.contains("not of one moment")
+            && !whole.err.contains("moment"),
+        "{keys_only:?}"
+    );
     keys.lines("flushall");
     let restored = word_with(&node, "restore", &file, &["--users"]);
     assert!(restored.code == 1 && restored.err.contains("the backup has no users"), "{restored:?}");
@@ -94,7 +100,7 @@ fn users_and_settings_come_back_only_on_request() {
 }
 
 #[test]
-fn a_large_list_that_changes_during_a_backup_is_saved_as_it_was_or_became() {
+fn a_large_list_that_changes_during_a_backup_is_saved_as_it_was() {
     let (from, into, file, _folder) = two_nodes();
     let (mut original, mut restored) = (Keys::of_database(&from, 0), Keys::of_database(&into, 0));
     (0..34_u8).for_each(|at| _ = original.call("rpush", &[b"queue", &vec![at; 512 * 1024]]));
@@ -109,15 +115,15 @@ fn a_large_list_that_changes_during_a_backup_is_saved_as_it_was_or_became() {
     let first_bytes = |list: Data| array(list).into_iter().map(|value| if let Data::Bytes(value) = value { value[0] } else { 255 });
     assert!(first_bytes(restored.lines("lrange queue 0 -1")).eq(0..34));
     copy_while("set queue replaced");
-    assert_eq!((restored.lines("get queue"), restored.lines("dbsize")), (bytes("replaced"), Data::Number(1)));
+    assert_eq!((restored.lines("llen queue"), restored.lines("dbsize")), (Data::Number(37), Data::Number(1)));
 }
 
-/// The last program that wrote versions 1, 2 and 4 wrote these files. Each version has what the one before has, and more.
+/// The last program that wrote versions 1, 2, 4 and 7 wrote these files. Each has what the one before has.
 #[test]
 fn backups_of_earlier_releases_stay_readable() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &["--vnodes", "16"]);
-    for (version, keys) in [(1, 1), (2, 7), (4, 11)] {
+    for (version, keys) in [(1, 1), (2, 7), (4, 11), (7, 11)] {
         let restored = word(&node, "restore", &format!("{}/tests/vectors/backup_v{version}.bin", env!("CARGO_MANIFEST_DIR")));
         assert!(restored.code == 0 && restored.err.contains(&format!("restored {keys} keys")), "{restored:?}");
     }

@@ -39,7 +39,10 @@ fn assert_alone(node: &Node) {
 #[test]
 fn a_restored_cluster_has_all_keys_and_talks_neither_to_its_original_nor_to_another_copy() {
     let mut live = spread_cluster();
-    (0..NODES).for_each(|at| live.snapshot(at, "monday"));
+    super::spread::under_load(&mut live, |live, work| {
+        work(live);
+        super::cuts::tool(live.node(1), "snapshot monday --cluster");
+    });
     let epoch = |live: &Cluster| status(&mut live.node(1).client()).lines().next().map(str::to_owned);
     let before = epoch(&live);
     // By mistake, the flags name the live nodes, too.

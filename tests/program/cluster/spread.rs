@@ -14,7 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
 const ACCOUNTS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
-const TRANSFER: &str = "redis.call('decr',ARGV[1]) redis.call('incr',ARGV[2]) return redis.call('incr',ARGV[3])";
+const TRANSFER: &str = "redis.call('decr',ARGV[1]) redis.call('incr',ARGV[2]) local job='job:'..ARGV[1] \
+    if redis.call('exists',job)==1 then redis.call('rename',job,job..':taken') else redis.call('rename',job..':taken',job) end \
+    return redis.call('incr',ARGV[3])";
 pub(super) const KEYS: usize = 2_000;
 
 fn show(node: &Node) -> String {
@@ -37,13 +39,16 @@ fn keys_at_rest(node: &Node, partitions: usize) -> Vec<usize> {
 }
 
 fn fill(node: &Node) {
-    let pairs: String = (0..KEYS).map(|at| format!(" key:{at} {at}")).chain(ACCOUNTS.map(|name| format!(" {name} 100"))).collect();
+    let pairs: String =
+        (0..KEYS).map(|at| format!(" key:{at} {at}")).chain(ACCOUNTS.map(|name| format!(" {name} 100 job:{name} 1"))).collect();
     let members: String = (0..2_000).map(|at| format!(" {at} m{at}")).collect();
     answers(node, &[(&format!("mset{pairs}"), "+OK"), ("zunionstore board 1 none", ":0"), (&format!("zadd board{members}"), ":2000")]);
 }
 
 pub(super) fn is_filled(node: &Node) {
     answers(node, &[("mget key:1 key:2 key:3 key:1999", "[1 2 3 1999]"), ("get key:4", "4"), ("zrange board 0 1", "[m0 m1]")]);
+    let jobs = ACCOUNTS.map(|name| format!("job:{name} job:{name}:taken")).join(" ");
+    answers(node, &[(&format!("exists {jobs}"), ":8")]);
     let sum = "local sum=0 for _,name in ipairs(ARGV) do sum=sum+redis.call('get',name) end return sum";
     answers(node, &[(&format!("eval \"{sum}\" 0 {}", ACCOUNTS.join(" ")), ":800")]);
 }
@@ -80,7 +85,7 @@ fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, is_o
 
 /// Runs `faults` while two clients of the first node work. Its second argument waits until they have done some more. They must stay
 /// connected, unless a leader's log says that it has lost its group in another way, as on a busy machine.
-fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster, &dyn Fn(&Cluster))) {
+pub(super) fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster, &dyn Fn(&Cluster))) {
     struct Ends<'a>(&'a AtomicBool);
     impl Drop for Ends<'_> {
         fn drop(&mut self) {

@@ -91,6 +91,7 @@ coded_enum!(Request {
     10 => Ask(question),
     11 => Retire,
     12 => Move,
+    13 => Cut(id, step),
 });
 coded_enum!(Reply {
     0 => Done,
@@ -107,6 +108,7 @@ coded_enum!(Reply {
     11 => Told(told),
     12 => Again,
     13 => Moved(map, trouble),
+    14 => Cut(outcome),
 });
 coded_enum!(Mode { 0 => Shared, 1 => Exclusive });
 coded_enum!(Use { 0 => IdleMs(ms), 1 => Frequency(count) });
@@ -164,6 +166,7 @@ pub(super) fn expected(request: &Request) -> Expected {
         Request::Page { .. } => |reply| matches!(reply, Reply::Page(..)),
         Request::Retire => |reply| matches!(reply, Reply::Done | Reply::Again),
         Request::Move => |reply| matches!(reply, Reply::Moved(..)),
+        Request::Cut(..) => |reply| matches!(reply, Reply::Cut(_)),
         Request::Count => |reply| matches!(reply, Reply::Count(_)),
         Request::MakeRoom { .. } => |reply| matches!(reply, Reply::Room { .. }),
         Request::Measure => |reply| matches!(reply, Reply::Bytes(_)),

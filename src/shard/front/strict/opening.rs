@@ -1,4 +1,4 @@
-//! Spreads each strict namespace over all cores, and tells operators about its partitions. Until then its home serves all of its keys.
+//! Spreads each strict namespace over all cores. Until then its home serves all of its keys.
 
 use crate::front::shard::Shard;
 use ringkv_base::time::Mono;
@@ -65,23 +65,4 @@ pub(crate) async fn await_open(shard: &Shard, until: Mono) {
     while !are_open(shard) && shard.common.io.now() < until && !shard.common.is_ending() {
         shard.common.io.sleep(LOOK_EVERY / 5).await;
     }
-}
-
-/// What `ringkv cluster partitions` says.
-pub(crate) async fn describe(shard: &Shard) -> String {
-    let mut nodes = vec![shard.redis.me()];
-    if let Some((cluster, watcher)) = shard.cluster.as_ref().zip(watcher_of(shard)) {
-        watcher.find().await;
-        for other in watcher.others() {
-            other.find().await;
-        }
-        nodes = cluster.topology().nodes().iter().map(|node| node.spec.id).collect();
-    }
-    let leaders = leaders(shard);
-    let led_by = |node| leaders.iter().filter(|(_, leader)| *leader == node).count();
-    let line = |node: &u64| match &shard.cluster {
-        Some(cluster) if !cluster.is_alive(*node) && *node != cluster.me => format!("node {node} does not answer\n"),
-        _ => format!("node {node} leads {} partitions\n", led_by(Some(*node))),
-    };
-    format!("{}{} of {} partitions have no leader\n", nodes.iter().map(line).collect::<String>(), led_by(None), leaders.len())
 }

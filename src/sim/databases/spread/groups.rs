@@ -17,6 +17,7 @@ use ringkv_keyspace::leading::Planted;
 use std::rc::Rc;
 use std::time::Duration;
 
+const CUTS: &str = "cuts checked";
 const AGAIN: Duration = Duration::from_millis(100);
 /// How long the last look may find things that are not at rest, or get no answer.
 const REST_MAX: Duration = Duration::from_secs(50);
@@ -39,8 +40,8 @@ impl Kind for Groups {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 2_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(ANSWERED, 0)];
-    const PLANTED: &'static [Planted] = &[Planted::ServesUnsettled, Planted::KeepsLostLocks];
+    const COUNTS: &'static [(&'static str, u64)] = &[(ANSWERED, 0), (CUTS, 0)];
+    const PLANTED: &'static [Planted] = &[Planted::ServesUnsettled, Planted::KeepsLostLocks, Planted::CutsWithoutHold];
     const FAULTS: Groups = Groups(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Groups>] = &few_switches();
 
@@ -48,6 +49,7 @@ impl Kind for Groups {
         match planted {
             Planted::ServesUnsettled => "serves_unsettled",
             Planted::KeepsLostLocks => "keeps_lost_locks",
+            Planted::CutsWithoutHold => "cuts_without_hold",
         }
     }
 
@@ -64,6 +66,7 @@ impl Kind for Groups {
         let answered = shared.history.borrow().answered() as u64;
         run.outcome.acknowledged += answered;
         run.outcome.counts.insert(ANSWERED, answered);
+        run.outcome.counts.insert(CUTS, shared.cuts.get());
         run.finish()
     }
 

@@ -1,0 +1,77 @@
+"""The row `overview` of scripts/bench.sh: the first table of docs/performance.md. It is written to target/figures/overview.md.
+
+Both servers have each write on disk before they answer. They take turns, and each figure is the median of its server's passes.
+"""
+
+from __future__ import annotations
+
+import statistics
+import time
+from dataclasses import astuple, dataclass
+from pathlib import Path
+
+from bench_groups import FLAGS, IDLE_SECONDS, MEMORY, Makers, cpu_of, spread
+from bench_redis import KEYS, REQUESTS, WRITES, Pass, Server, bench
+from bench_route import LIMITER
+from bench_spread import GET, MGET, MSET, SET
+from measure import WORK, Node, bounded
+
+ROUNDS = 5
+HEAD = "| use | a second | Redis | p99 in ms | Redis | CPU in µs | Redis | CPU ratio |\n" + "| --- " * 8 + "|"
+
+
+@dataclass(frozen=True)
+class Use:
+    name: str
+    command: str
+    # It gets this many times fewer requests.
+    weight: int = 8
+    pipeline: int = 1
+
+
+EVERYWHERE = [
+    Use("GET", GET, 4),
+    Use("SET", SET),
+    Use("GET, P=16", GET, 1, 16),
+    Use("SET, P=16", SET, 2, 16),
+    Use("MGET of 10", MGET),
+    Use("MSET of 10", MSET, 40),
+    Use("a rate limiter in Lua", f'eval "{LIMITER}" 1 limit:__rand_int__', 16),
+]
+ALONE = [
+    *(Use(name, WRITES[name]) for name in ("INCR", "LPUSH", "HSET", "SADD", "ZADD")),
+    Use("SCAN of 100", "scan 0 count 100", 50),
+    Use("SETBIT in 1 MB", "eval \"return redis.call('setbit', KEYS[1], 7e6 + ARGV[1], 1)\" 1 bits __rand_int__", 400),
+]
+
+
+def rate(value: float) -> str:
+    return f"{value / 1000:.0f}k" if value >= 10_000 else f"{value / 1000:.1f}k"
+
+
+def compare(where: str, sides: list[Server], uses: list[Use]) -> list[str]:
+    for side in sides:
+        bench(side, SET, 16, 3 * KEYS)
+    lines = []
+    for use in uses:
+        rounds = [[astuple(bench(side, use.command, use.pipeline, REQUESTS // use.weight)) for side in sides] for _ in range(ROUNDS)]
+        ours, peer = (Pass(*map(statistics.median, zip(*passes, strict=True))) for passes in zip(*rounds, strict=True))
+        name, ratio = f"{where}: {use.name}", ours.cpu_us / peer.cpu_us
+        bounded("overview", f"{name}: CPU over Redis's", ratio, unit=" ×")
+        figures = [f"{figure:.1f}" for figure in (ours.p99_ms, peer.p99_ms, ours.cpu_us, peer.cpu_us, ratio)]
+        lines.append(f"| {' | '.join([name, rate(ours.rate), rate(peer.rate), *figures])} |")
+    return lines
+
+
+def overview(makers: Makers, redis: Server) -> None:
+    node = Node("bench-cluster-0", *FLAGS, "--memory", MEMORY, "--spin-us", "0", fresh=True)
+    lines = compare("one node", [Server("ringkv", node.redis_port, node.cpu_seconds), redis], EVERYWHERE + ALONE)
+    node.kill()
+    makers.end_peers()
+    nodes, peers = makers.found(3), makers.three_redis()
+    spread(nodes)
+    time.sleep(IDLE_SECONDS / 2)
+    sides = [Server("ringkv", nodes[0].redis_port, cpu_of(nodes)), Server("redis", int(peers.target.rsplit(":", 1)[1]), peers.cpu_seconds)]
+    lines += compare("three nodes", sides, EVERYWHERE)
+    makers.end_peers()
+    Path(WORK, "overview.md").write_text("\n".join([HEAD, *lines, ""]), encoding="utf-8")

@@ -1,0 +1,174 @@
+//! A *cut* is the data of all databases and strict namespaces at one moment. Backups, exports and snapshots read one. Any core of a single
+//! node can take it. In a cluster the leader of the first group does.
+//!
+//! 1. Each host keeps writers out. That waits for all crossing locks, so no command is half delivered.
+//! 2. When all hold, each freezes its engine.
+//! 3. When all have frozen, each confirms that it has held and led all along, and lets its writers go on.
+//!
+//! A hold ends by itself, so a lost coordinator stops no writer for long. That fails the try, and the next one has a new id.
+
+use super::Crossing;
+use super::messages::{Reply, Request};
+use crate::coded::Coded;
+use crate::moment::{LOST, NOT_HELD, Step};
+use crate::places::Part;
+use crate::run::storage_error;
+use ringkv_cluster::groups::{FIRST, group_of};
+use ringkv_command::db::{CommandError, Done};
+use ringkv_io::Boxed;
+use ringkv_io::signal::all;
+use ringkv_peers::release::CUTS;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Writers wait at most this long in the first tries. Later tries allow more, for clusters whose commits are slow.
+const HOLD_MS: u64 = 100;
+const TRIES_OF_LIMIT: u64 = 4;
+const CONFIRM_MAX: Duration = Duration::from_secs(5);
+const KEEP_EVERY: Duration = Duration::from_secs(10);
+pub const NOT_UPGRADED: &str = "ERR one moment of a cluster needs release 0.1.5 or later on all its nodes";
+
+/// A part that may have keys in a cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CutPart {
+    /// Of its database or strict namespace.
+    pub number: u8,
+    /// A core, or a group.
+    pub host: u16,
+    pub index: u16,
+}
+
+/// Dropping it ends the cut at all hosts.
+pub struct Cut {
+    crossing: Rc<Crossing>,
+    pub id: u64,
+    hosts: BTreeSet<u16>,
+    /// Sorted.
+    pub parts: Vec<CutPart>,
+}
+
+impl Crossing {
+    /// The cores or groups that may have keys.
+    fn hosts_of_cut(&self) -> BTreeSet<u16> {
+        if self.groups.is_none() {
+            return (0..self.common.node.cores).collect();
+        }
+        self.databases.changed_maps().iter().flat_map(|(_, map)| map.partitions()).map(group_of).chain([FIRST]).collect()
+    }
+
+    /// Takes a cut, and tries again for as long as `patience` says. `meanwhile` runs while no host has a writer.
+    pub fn cut<'a>(
+        self: &'a Rc<Crossing>,
+        patience: Duration,
+        meanwhile: Option<&'a dyn Fn() -> Boxed<'a, Done>>,
+    ) -> Boxed<'a, Result<Cut, CommandError>> {
+        Box::pin(async move {
+            let (io, mut tries) = (&self.common.io, 0);
+            let until = io.now().plus(patience);
+            loop {
+                let mut cut = Cut { crossing: self.clone(), id: io.random_u64() >> 1, hosts: self.hosts_of_cut(), parts: Vec::new() };
+                if cut.hosts.len() > 1 && self.groups.as_ref().is_some_and(|groups| groups.leading.nodes.oldest().is_before(CUTS)) {
+                    cut.leave_open();
+                    return Err(NOT_UPGRADED.into());
+                }
+                let hold_ms = HOLD_MS << (tries / TRIES_OF_LIMIT).min(3);
+                match cut.take(hold_ms, meanwhile).await {
+                    Ok(()) => return Ok(cut),
+                    Err(error) if io.now() >= until || self.common.is_ending() => return Err(error),
+                    Err(_) => drop(cut),
+                }
+                io.sleep(Duration::from_millis(2 * hold_ms + io.random_u64() % (2 * hold_ms))).await;
+                tries += 1;
+            }
+        })
+    }
+
+    /// Takes a step at one host.
+    pub fn step_of_cut(self: &Rc<Crossing>, id: u64, host: u16, step: Step) -> Boxed<'_, Result<Vec<u8>, CommandError>> {
+        Box::pin(async move {
+            if host != self.databases.here() && !self.other_hosts().contains(&host) {
+                return Err(LOST.into());
+            }
+            match self.ask(Part { partition: host, volume: 0 }, Request::Cut(id, step)).await.map_err(|error| storage_error(&error))? {
+                Reply::Cut(outcome) => Ok(outcome?),
+                _ => unreachable!("the reply to `Cut`"),
+            }
+        })
+    }
+
+    fn other_hosts(&self) -> Vec<u16> {
+        if self.groups.is_some() { self.roster() } else { self.common.other_cores().map(|core| core as u16).collect() }
+    }
+
+    /// Sends `Step::Keep` or `Step::End` to all hosts, and waits for none.
+    pub fn tell_cut(self: &Rc<Crossing>, id: u64, step: &Step) {
+        let is_understood = self.groups.as_ref().is_none_or(|groups| !groups.leading.nodes.oldest().is_before(CUTS));
+        for host in self.other_hosts().into_iter().filter(|_| is_understood) {
+            self.send(Part { partition: host, volume: 0 }, Request::Cut(id, step.clone()));
+        }
+        match step {
+            Step::End => self.moments.end(id),
+            _ => self.moments.keep(id, self.common.io.now()),
+        }
+    }
+
+    pub(super) async fn serve_cut(&self, id: u64, step: Step) -> Reply {
+        let done = self.moments.step(&self.databases, self.groups.as_ref().map(|groups| &groups.leading), id, step).await;
+        Reply::Cut(done.map_err(|error| if let CommandError::Reply(text) = error { text.into_owned() } else { LOST.to_owned() }))
+    }
+}
+
+impl Cut {
+    async fn take<'a>(&mut self, hold_ms: u64, meanwhile: Option<&dyn Fn() -> Boxed<'a, Done>>) -> Done {
+        let io = &self.crossing.common.io;
+        self.ask_all(Step::Begin).await?;
+        let freeze = async {
+            self.ask_all(Step::Hold(hold_ms)).await?;
+            if self.hosts != self.crossing.hosts_of_cut() {
+                return Err(NOT_HELD.into());
+            }
+            if let Some(meanwhile) = meanwhile {
+                meanwhile().await?;
+            }
+            self.ask_all(Step::Freeze).await
+        };
+        io.within(Duration::from_millis(hold_ms), freeze).await.ok_or(NOT_HELD)??;
+        let confirmed = io.within(CONFIRM_MAX, self.ask_all(Step::Confirm)).await.ok_or(NOT_HELD)??;
+        for (host, parts) in self.hosts.iter().zip(confirmed) {
+            let parts = Vec::<(u16, u8)>::decode(&parts).map_err(|_| LOST)?;
+            self.parts.extend(parts.into_iter().map(|(index, number)| CutPart { number, host: *host, index }));
+        }
+        self.parts.sort_unstable();
+        Ok(())
+    }
+
+    pub async fn ask(&self, host: u16, step: Step) -> Result<Vec<u8>, CommandError> {
+        self.crossing.step_of_cut(self.id, host, step).await
+    }
+
+    pub async fn ask_all(&self, step: Step) -> Result<Vec<Vec<u8>>, CommandError> {
+        all(self.hosts.iter().map(|host| self.ask(*host, step.clone())).collect()).await.into_iter().collect()
+    }
+
+    /// Keeps the hosts from ending the cut. It returns when the node stops.
+    pub async fn keep(&self) {
+        while !self.crossing.common.is_ending() {
+            self.crossing.common.io.sleep(KEEP_EVERY).await;
+            self.crossing.tell_cut(self.id, &Step::Keep);
+        }
+    }
+
+    /// A client goes on with the cut, by its id.
+    pub fn leave_open(mut self) {
+        self.hosts.clear();
+    }
+}
+
+impl Drop for Cut {
+    fn drop(&mut self) {
+        if !self.hosts.is_empty() && !self.crossing.common.is_ending() {
+            self.crossing.tell_cut(self.id, &Step::End);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The command `CUT`, by which `ringkv backup` and `ringkv snapshot` use a cut (`crossing::cut`). docs/protocol.md has its words.
+//!
+//! The client keeps all state, so each request may go through another node, and may be repeated.
+
+use super::Session;
+use crate::Redis;
+use ringkv_acl::{UserId, selector::AclRequest};
+use ringkv_base::limits::DATABASES;
+use ringkv_cluster::groups::FIRST;
+use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
+use ringkv_command::table::CommandSpec;
+use ringkv_command::words::row_of;
+use ringkv_keyspace::crossing::cut::NOT_UPGRADED;
+use ringkv_keyspace::moment::{Form, Step};
+use ringkv_peers::release::CUTS;
+use ringkv_runtime::node::PARTIAL_SNAPSHOT;
+use ringkv_wire::number::parse_i64;
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
+use std::time::Duration;
+
+/// The client repeats the request after this.
+const PATIENCE: Duration = Duration::from_secs(8);
+const USAGE: &str = "ERR try CUT BEGIN, READ id host part piece, KEEP id, END id, or SNAPSHOT name";
+
+fn number<T: TryFrom<i64>>(word: &[u8]) -> Result<T, CommandError> {
+    parse_i64(word).and_then(|number| number.try_into().ok()).ok_or_else(|| NOT_INTEGER.into())
+}
+
+/// A snapshot counts as SAVE. All other words need the right to read every key.
+fn check_rights(redis: &Redis, user: UserId, args: Args<'_>) -> Done {
+    let may = |line: &str, namespace: Option<&str>| {
+        let words: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
+        let row = row_of(words.args()).expect("the command exists");
+        redis.common.users.check(user, AclRequest { row, args: words.args(), namespace }).is_ok()
+    };
+    let reads_all = |namespace: Option<&str>| may("scan 0 values", namespace) && may("dump-piece key 0 0", namespace);
+    let strict = &redis.common.node.redis().strict;
+    match args.is(1, "snapshot") {
+        true if may("save", None) => Ok(()),
+        false if reads_all(None) && strict.volumes().into_iter().all(|volume| reads_all(strict.name_of(volume).as_deref())) => Ok(()),
+        _ => Err("NOPERM this user may not copy all keys; see role:backup".into()),
+    }
+}
+
+async fn begin(redis: &Redis, out: &mut Vec<u8>) -> Done {
+    let (cut, databases) = (redis.crossing.cut(PATIENCE, None).await?, &redis.databases);
+    let mut answer = Answer { out, is_resp3: false };
+    answer.array(3);
+    answer.int(cut.id as i64);
+    answer.array(cut.parts.len());
+    for part in &cut.parts {
+        answer.array(4);
+        answer.int(part.number.into());
+        answer.bulk(redis.common.node.redis().strict.name_of(part.number).unwrap_or_default().as_bytes());
+        answer.int(part.host.into());
+        answer.int(part.index.into());
+    }
+    answer.array(DATABASES.into());
+    for volume in (0..DATABASES).filter_map(|number| databases.volumes().of(number)) {
+        let mut map = Vec::new();
+        databases.map(volume).encode(&mut map);
+        answer.bulk(&map);
+    }
+    cut.leave_open();
+    Ok(())
+}
+
+/// The replies are the same in both versions of RESP.
+async fn run(redis: &Redis, args: Args<'_>) -> Result<Vec<u8>, CommandError> {
+    let (crossing, mut out) = (&redis.crossing, Vec::new());
+    match (&args[1].to_ascii_lowercase()[..], args.len()) {
+        (b"begin", 2) => begin(redis, &mut out).await?,
+        (b"read", 6) => {
+            let step = Step::Read { index: number(&args[4])?, form: Form::Rows, piece: number(&args[5])? };
+            Answer { out: &mut out, is_resp3: false }.bulk(&crossing.step_of_cut(number(&args[2])?, number(&args[3])?, step).await?);
+        }
+        (b"keep", 3) => crossing.tell_cut(number(&args[2])?, &Step::Keep),
+        (b"end", 3) => crossing.tell_cut(number(&args[2])?, &Step::End),
+        // The snapshot of a single node has a cut already.
+        (b"snapshot", 3) if !redis.databases.spans_nodes() => {}
+        (b"snapshot", 3) if args[2].starts_with(PARTIAL_SNAPSHOT.as_bytes()) => {
+            crossing.cut(PATIENCE, None).await?.ask_all(Step::Snapshot(String::from_utf8_lossy(&args[2]).into_owned())).await?;
+        }
+        _ => return Err(USAGE.into()),
+    }
+    Ok(if out.is_empty() { b"+OK\r\n".to_vec() } else { out })
+}
+
+impl Session {
+    pub(super) async fn cut(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Done {
+        check_rights(&self.redis, self.access.user(), args)?;
+        self.executor.output.give();
+        let Some(watcher) = self.redis.first_watcher() else {
+            self.executor.take_replies(run(&self.redis, args).await?);
+            return Ok(());
+        };
+        if watcher.nodes.oldest().is_before(CUTS) {
+            return Err(NOT_UPGRADED.into());
+        }
+        // Data comes straight from its host. The first group passes the request on if this node does not know that one yet.
+        let host = args.get(3).filter(|_| args.is(1, "read")).map(number).transpose()?;
+        let group = host.filter(|host| watcher.routing().is_some_and(|routing| routing.groups.contains(host))).unwrap_or(FIRST);
+        let mut job = self.executor.job_of(&[]);
+        job.commands.push(row, args, job.caller.user);
+        if let Some(replies) = self.run_job(job, Some(group)).await {
+            self.executor.take_replies(replies.bytes);
+        }
+        Ok(())
+    }
+}
