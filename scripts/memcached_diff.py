@@ -11,6 +11,7 @@ import base64
 import random
 import re
 import socket
+import struct
 import sys
 import time
 
@@ -20,6 +21,8 @@ VALUES = [b"", b"0", b"7", b"41", b"18446744073709551615", b"1844674407370955161
 FLAGS = [b"0", b"0", b"1", b"4294967295"]
 WRONG = [b"", b"get", b"GET a", b"set a", b"set a 0 0 -1", b"incr a x", b"touch a x", b"delete a 1", b"delete", b"cas a 0 0 1", b"what"]
 WRONG += [b"get " + b"k" * 251, b"mg a v v", b"mg a Y", b"mg a Tx", b"gat x a", b"incr a -1", b"verbosity", b"verbosity 1"]
+HEADER = struct.Struct(">BBHBBHIIQ")
+NOOP = 0x0A
 
 
 class Server:
@@ -28,6 +31,7 @@ class Server:
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=60)
         self.file = self.socket.makefile("rb")
+        self.binary = socket.create_connection(("127.0.0.1", port), timeout=60).makefile("rwb")
         self.tokens: list[bytes] = []
 
     def token(self, found: re.Match[bytes]) -> bytes:
@@ -38,8 +42,24 @@ class Server:
             self.tokens.append(found[2])
         return b"%s#%d" % (found[1], self.tokens.index(found[2]))
 
+    def ask_binary(self, request: bytes) -> list[bytes]:
+        """The request's token counts back from the last one shown."""
+        while request:
+            *head, back = HEADER.unpack_from(request)
+            token, end = back and (int(self.tokens[-back]) if back <= len(self.tokens) else 2**63), HEADER.size + head[6]
+            self.binary.write(HEADER.pack(*head, token) + request[HEADER.size : end])
+            request = request[end:]
+        self.binary.write(packet(NOOP, b""))
+        self.binary.flush()
+        replies = []
+        while (reply := HEADER.unpack(self.binary.read(HEADER.size)))[1] != NOOP:
+            replies.append(b"%r %b " % (reply[:-1], self.binary.read(reply[6])) + re.sub(rb"()(\d+)", self.token, b"%d" % reply[-1]))
+        return replies
+
     def ask(self, request: bytes) -> list[bytes]:
         """The reply's lines, without what may differ."""
+        if request.startswith(b"\x80"):
+            return self.ask_binary(request)
         back = lambda found: self.tokens[-int(found[1])] if int(found[1]) <= len(self.tokens) else b"9" * 19  # noqa: E731
         self.socket.sendall(re.sub(rb"#(\d)", back, request) + b"\r\nmn\r\n")
         lines = []
@@ -106,12 +126,35 @@ def meta(draw: random.Random) -> bytes:
     )
 
 
+def packet(opcode: int, key: bytes, extras: bytes = b"", value: bytes = b"", token: int = 0) -> bytes:
+    body = extras + key + value
+    return HEADER.pack(0x80, opcode, len(key), len(extras), 0, 0, len(body), opcode * 0x01020304, token) + body
+
+
+def binary(draw: random.Random) -> bytes:
+    key, value, token = draw.choice([*KEYS, BINARY_KEY]), draw.choice(VALUES), draw.choice([0, 0, 0, 1, 2])
+    extras = struct.pack(">II", int(draw.choice(FLAGS)), draw.choice([0, 1000, 5000, int(time.time()) + 9000]))
+    step = struct.pack(">QQI", draw.choice([1, 60, 2**64 - 1]), 50, draw.choice([0, 1000, 2**32 - 1]))
+    count = packet(draw.choice([5, 6, 0x15, 0x16]), b"m", step, token=token)
+    return draw.choice(
+        [
+            packet(draw.choice([1, 2, 3, 0x11, 0x12, 0x13]), key, extras, value, token),
+            packet(draw.choice([0x0E, 0x0F, 0x19, 0x1A]), key, b"", value, token),
+            b"".join(packet(draw.choice([0, 9, 0x0C, 0x0D]), key) for key in [key, *draw.choices(KEYS, k=2)]),
+            packet(draw.choice([0x1C, 0x1D, 0x1E, 0x23, 0x24]), key, extras[4:]),
+            packet(draw.choice([4, 0x14]), key, token=token),
+            draw.choice([b"", packet(1, b"m", extras, value or b"x")]) + count + count + packet(4, b"m"),
+            packet(0x50, key, extras, value),
+        ]
+    )
+
+
 def run(seed: int, count: int, ports: list[int]) -> bool:
     draw, servers, history = random.Random(seed), [Server(port) for port in ports], []
     for server in servers:
         server.ask(b"\r\n".join(b"delete " + key for key in [*KEYS, b"n"]) + b"\r\nmd %s b" % base64.b64encode(BINARY_KEY))
     for _ in range(count):
-        request = draw.choice(WRONG) if draw.random() < 0.03 else draw.choice([classic, meta])(draw)
+        request = draw.choice(WRONG) if draw.random() < 0.03 else draw.choice([classic, meta, binary])(draw)
         ours, theirs = (server.ask(request) for server in servers)
         history.append(f"  {request.replace(KEYS[-1], b'LONG')!r} -> {theirs!r:.200}")
         if ours != theirs:

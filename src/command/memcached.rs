@@ -1,4 +1,4 @@
-//! The text protocol and the meta commands of memcached 1.6, as a view of one Redis database. The source is memcached's `protocol.txt`.
+//! The text, meta and binary protocols of memcached 1.6, as a view of one Redis database. The source is memcached's `protocol.txt`.
 //!
 //! A [`Translator`] sits at the client's socket. It turns each request into one Redis command, and that command's reply back. So sessions,
 //! users, routing and replication see an ordinary Redis client. Three commands do the work, and answer with memcached's text in a bulk
@@ -13,15 +13,18 @@
 //! `line` is the request's line. That of `get` and `gat` lacks the keys. `data` is the data block with its line end. Only the
 //! second command creates items, so only it evicts keys, and is refused in a full database.
 
+mod binary;
 mod classic;
 mod item;
 mod meta;
 mod replies;
 mod requests;
+mod stats;
 #[cfg(test)]
 mod tests;
 mod translator;
 
+pub use stats::COUNTERS;
 pub use translator::{Translator, fuzz_translator};
 
 use super::db::{CommandError, Db, Done, SYNTAX};

@@ -2,7 +2,7 @@
 
 use crate::coded::coded_as;
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_command::db::Writes;
+use ringkv_command::db::Writes;use ringkv_command::memcached::COUNTERS;
 use ringkv_command::table::{CommandSpec, Flag, How, find};
 use ringkv_runtime::refusals::{Reason, Refusals};
 use ringkv_wire::number::parse_i64;
@@ -36,7 +36,9 @@ pub enum Count {
     Changes,
 }
 
-const COUNTS: usize = Count::Changes as usize + 1;
+/// The counters of the memcached port follow those of `Count`.
+const MEMCACHED: usize = Count::Changes as usize + 1;
+const COUNTS: usize = MEMCACHED + COUNTERS.len();
 /// What INFO shows as rates.
 const RATES: [Count; 3] = [Count::Commands, Count::BytesIn, Count::BytesOut];
 /// Rates are those of the last 1.6 seconds, as in Redis.
@@ -155,7 +157,9 @@ impl Figures {
         cell.set(cell.get() + more);
     }
 
-    /// The answer to a command, or to a part of it: if it is an error, it counts.
+    pub fn add_memcached(&self, more: &[u32]) { self.counts[MEMCACHED..].iter().zip(more).for_each(|(cell, more)| cell.set(cell.get() + u64::from(*more))); }
+
+/// The answer to a command, or to a part of it: if it is an error, it counts.
     pub fn answered(&self, answer: &[u8]) {
         if answer.first() == Some(&b'-') {
             self.failed(&String::from_utf8_lossy(&answer[1..answer.len().min(64)]));
@@ -209,7 +213,7 @@ pub struct CoreCounters {
     counts: [u64; COUNTS],
     /// Commands of the clients of all nodes.
     pub all_commands: u64,
-    /// Keys that were evicted for the clients of all nodes. CONFIG RESETSTAT leaves it. It is encoded behind `counts`.
+    /// Keys that were evicted for the clients of all nodes. CONFIG RESETSTAT leaves it. It is encoded among `counts`.
     pub all_evicted: u64,
     /// Errors by their first word.
     pub errors: BTreeMap<String, u64>,
@@ -222,13 +226,13 @@ coded_as!(
     CoreCounters,
     ((Vec<u64>, Vec<f64>), (Vec<(String, u64)>, (u64, u64))),
     |it| {
-        let counts = [&it.counts[..], &[it.all_evicted]].concat();
+        let counts = [&it.counts[..MEMCACHED], &[it.all_evicted], &it.counts[MEMCACHED..]].concat();
         ((counts, it.rates.to_vec()), (it.errors.clone().into_iter().collect(), (it.all_commands, it.peak_bytes)))
     },
     |((counts, rates), (errors, (all_commands, peak_bytes)))| {
         // Another version may count more or fewer things.
-        let all_evicted = counts.get(COUNTS).or(counts.get(Count::Evicted as usize)).copied().unwrap_or(0);
-        let counts = std::array::from_fn(|at| counts.get(at).copied().unwrap_or(0));
+        let all_evicted = counts.get(MEMCACHED).or(counts.get(Count::Evicted as usize)).copied().unwrap_or(0);
+        let counts = std::array::from_fn(|at| counts.get(at + usize::from(at >= MEMCACHED)).copied().unwrap_or(0));
         let rates = std::array::from_fn(|at| rates.get(at).copied().unwrap_or(0.0));
         Some(CoreCounters { counts, all_commands, all_evicted, errors: errors.into_iter().collect(), rates, peak_bytes, saved_ms: 0 })
     }
@@ -239,7 +243,9 @@ impl CoreCounters {
         self.counts[what as usize]
     }
 
-    /// Only the counts that are about keys, and not about clients.
+    pub fn memcached(&self) -> impl Iterator<Item = (&'static str, &u64)> { COUNTERS.into_iter().zip(&self.counts[MEMCACHED..]) }
+
+/// Only the counts that are about keys, and not about clients.
     pub fn of_data(&self) -> CoreCounters {
         let mut kept = CoreCounters { all_evicted: self.all_evicted, ..CoreCounters::default() };
         for what in [Count::Expired, Count::Evicted, Count::Refused, Count::Freed] {

@@ -342,7 +342,7 @@ impl Client {
     fn translate(&self, answers: &mut Vec<u8>) {
         if let Some(translator) = self.translator.borrow_mut().as_mut() {
             let mut replies = Vec::with_capacity(answers.capacity());
-            translator.replies(answers, &mut replies);
+            translator.replies(answers, &mut replies); if let Some(counts) = translator.take_counts() { self.clients.shared.figures.add_memcached(&counts); }
             *answers = replies;
         }
     }

@@ -1,28 +1,12 @@
 //! Turns a session's RESP answers into memcached's replies. It knows which request each answer is for.
 
-use super::{VERSION, find, number};
+use super::binary::Asked;use super::stats::{self,Counted,Group};use super::{find, number};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::Write;
 
 /// The longest part of an error or of INFO that is kept.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
-
-/// memcached's statistics, and the field of INFO that each is taken from.
-const STATS: [(&str, &str); 12] = [
-    ("pid", "process_id"),
-    ("uptime", "uptime_in_seconds"),
-    ("curr_connections", "connected_clients"),
-    ("total_connections", "total_connections_received"),
-    ("rejected_connections", "rejected_connections"),
-    ("get_hits", "keyspace_hits"),
-    ("get_misses", "keyspace_misses"),
-    ("bytes_read", "total_net_input_bytes"),
-    ("bytes_written", "total_net_output_bytes"),
-    ("bytes", "used_memory"),
-    ("limit_maxbytes", "maxmemory"),
-    ("evictions", "evicted_keys"),
-];
 
 /// What the next answer means.
 #[derive(Clone, Debug)]
@@ -44,21 +28,23 @@ pub(super) enum Awaited {
     Status(&'static str),
     /// The client has said `noreply`. It would take an error for the reply to its next request.
     Nothing,
-    Login,
-    Stats,
-}
+    Login, Stats(Group),
+/// It is the text reply to a request of the binary protocol.
+Binary(Asked),}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replies {
     pub needs_login: bool,
     pub database: u8,
-    awaited: VecDeque<Awaited>,
-    /// The beginning of an answer's first line, or of INFO.
+    awaited: VecDeque<(Awaited, Option<Counted>)>,
+    /// The beginning of an answer's first line, of INFO, or of the answer to a binary request.
     kept: Vec<u8>,
     /// The bytes of a bulk string that are still to come, with its line end.
     left: usize,
-    /// The bulk string's first bytes have shown that it is an error.
-    is_error: Option<bool>,
+    /// The bulk string's first byte.
+first: Option<u8>,
+/// What has yet to be added to the core's counters.
+pub counts: Option<[u32; stats::COUNTERS.len()]>,
     /// A retrieval has ended early. Its other parts are dropped.
     is_dropping: bool,
 }
@@ -69,8 +55,7 @@ impl Replies {
     }
 
     #[inline]
-    pub(super) fn expect(&mut self, awaited: Awaited) {
-        self.awaited.push_back(awaited);
+    pub(super) fn expect(&mut self, awaited: Awaited, counted: Option<Counted>) { self.awaited.push_back((awaited,counted));
     }
 
     pub(super) fn awaited(&self) -> usize {
@@ -107,13 +92,14 @@ impl Replies {
     /// Returns the bytes that it has used.
     fn read_bulk(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> usize {
         let text = &chunk[..chunk.len().min(self.left.saturating_sub(2))];
-        match self.awaited.front() {
+        match self.awaited.front().map(|(awaited,_)| awaited) {
             Some(Awaited::Text | Awaited::Values { .. }) if !self.is_dropping => out.extend_from_slice(text),
-            Some(Awaited::Stats) => self.keep(text),
+            Some(Awaited::Stats(_)) => self.keep(text),
+// It has one value at most.
+Some(Awaited::Binary(_)) => self.kept.extend_from_slice(text),
             _ => {}
         }
-        // Values begin with VALUE, and a refusal with CLIENT_ERROR.
-        self.is_error = self.is_error.or(text.first().map(|first| *first != b'V'));
+self.first = self.first.or(text.first().copied());
         let used = chunk.len().min(self.left);
         self.left -= used;
         if self.left == 0 {
@@ -124,8 +110,16 @@ impl Replies {
 
     /// An answer is complete.
     fn finish(&mut self, error: Option<&[u8]>, out: &mut Vec<u8>) {
-        let is_refusal = self.is_error.take() == Some(true);
-        match (self.awaited.pop_front(), error) {
+let (first, (awaited, counted)) = (self.first.take(), self.awaited.pop_front().unzip());
+if let (Some(Some(counted)), None) = (counted, error) {
+let counts = self.counts.get_or_insert_default();
+counted.counters(first).iter().for_each(|at| counts[*at] += 1);
+}
+// Values begin with VALUE, and a refusal with CLIENT_ERROR.
+let is_refusal = first.is_some_and(|first| first != b'V');
+match (awaited, error) {
+(Some(Awaited::Binary(asked)), Some(error)) => asked.put_error(error, out),
+(Some(Awaited::Binary(asked)), None) => asked.put_reply(&std::mem::take(&mut self.kept), self.database, out),
             (Some(Awaited::Values { is_last } | Awaited::Refusal { is_last, .. }), _) if self.is_dropping => self.is_dropping = !is_last,
             (Some(Awaited::Values { is_last }), _) if is_refusal || error.is_some() => {
                 error.into_iter().for_each(|error| put_error(error, out));
@@ -145,7 +139,10 @@ impl Replies {
             (_, Some(error)) => put_error(error, out),
             (Some(Awaited::Login), None) => out.extend_from_slice(b"STORED\r\n"),
             (Some(Awaited::Status(text)), None) => out.extend_from_slice(text.as_bytes()),
-            (Some(Awaited::Stats), None) => put_stats(&String::from_utf8_lossy(&std::mem::take(&mut self.kept)), self.database, out),
+(Some(Awaited::Stats(group)), None) => {
+stats::each(group, &std::mem::take(&mut self.kept), self.database, |name, value| _ = write!(out, "STAT {name} {value}\r\n"));
+out.extend_from_slice(b"END\r\n");
+}
             (Some(Awaited::Text | Awaited::Values { .. }) | None, None) => {}
         }
     }
@@ -161,18 +158,4 @@ fn put_error(error: &[u8], out: &mut Vec<u8>) {
         _ => (b"SERVER_ERROR ", error),
     };
     out.extend([kind, text, b"\r\n"].into_iter().flatten());
-}
-
-fn put_stats(info: &str, database: u8, out: &mut Vec<u8>) {
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let count = |name| field(name).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    let items = field(&format!("db{database}")).and_then(|sizes| sizes.strip_prefix("keys=")?.split(',').next());
-    let mut put = |name: &str, value: &dyn std::fmt::Display| write!(out, "STAT {name} {value}\r\n").expect("a vector takes all");
-    put("version", &VERSION);
-    put("time", &(count("server_time_usec") / 1_000_000));
-    put("pointer_size", &usize::BITS);
-    STATS.iter().for_each(|(name, from)| put(name, &count(from)));
-    put("cmd_get", &(count("keyspace_hits") + count("keyspace_misses")));
-    put("curr_items", &items.unwrap_or("0"));
-    out.extend_from_slice(b"END\r\n");
 }

@@ -2,25 +2,23 @@
 //!
 //! It holds at most one line. A data block is passed on as it arrives, and a long `get` is passed on in parts.
 
-use super::meta::is_change;
+use super::meta::is_change;use super::binary;use super::stats::{self,Counted};
 use super::replies::{Awaited, Replies};
 use super::{BAD_LINE, VALUE_BYTES_MAX, VERSION, Words, number, put_number};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::borrow::Cow;
 
-const KEY_BYTES_MAX: usize = 250;
+pub(super) const KEY_BYTES_MAX: usize = 250;
 /// The longest line. That of `get` and `gat` may have any length.
 const LINE_BYTES_MAX: usize = 8192;
 /// The longest user name and password together.
-const LOGIN_BYTES_MAX: usize = 2048;
-/// A request of the binary protocol begins with this byte.
-const BINARY_MAGIC: u8 = 0x80;
+pub(super) const LOGIN_BYTES_MAX: usize = 2048;
 const UNKNOWN: &str = "ERROR\r\n";
 const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
-const GET: &[u8] = b"memcached-get";
-const SET: &[u8] = b"memcached-set";
-const UPDATE: &[u8] = b"memcached-update";
+pub(super) const GET: &[u8] = b"memcached-get";
+pub(super) const SET: &[u8] = b"memcached-set";
+pub(super) const UPDATE: &[u8] = b"memcached-update";
 
 /// What the next bytes are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,7 +33,9 @@ enum State {
     Login(usize),
     /// The rest of a line that is too long.
     RefusedLine,
-    /// The connection is closing.
+    /// The client speaks the binary protocol from here on.
+Binary,
+/// The connection is closing.
     Closed,
 }
 
@@ -45,14 +45,14 @@ pub(super) struct Requests {
     /// The beginning of a line or of a login.
     begun: Vec<u8>,
     /// A part of this line's keys was passed on.
-    has_parts: bool,
-}
+    has_parts: bool, binary: binary::Requests,}
 
 /// Where commands go, and what their replies will mean.
-struct Commands<'a> {
-    out: &'a mut Vec<u8>,
+pub(super) struct Commands<'a> {
+    pub(super) out: &'a mut Vec<u8>,
     replies: &'a mut Replies,
-}
+/// Of the next command.
+counted: Option<Counted>,}
 
 impl Commands<'_> {
     /// Begins an array (`*`) or a bulk string (`$`). Inlined, the heads of a command and of its name are constants.
@@ -70,13 +70,21 @@ impl Commands<'_> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    fn send(&mut self, words: &[&[u8]], awaited: Awaited) {
+    pub(super) fn send(&mut self, words: &[&[u8]], awaited: Awaited) {
         self.head(b'*', words.len());
         for word in words {
             self.bulk(word);
         }
-        self.replies.expect(awaited);
-    }
+        self.replies.expect(awaited, self.counted.take()); }
+
+pub(super) fn counted(&mut self, counted: Counted) -> &mut Self { self.counted = Some(counted); self }
+
+/// The value must follow, and two line ends.
+#[inline]
+pub(super) fn begin_storage(&mut self, key: &[u8], line: &[u8], length: usize, awaited: Awaited) {
+self.head(b'*', 4); self.bulk(SET); self.bulk(key); self.bulk(line); self.head(b'$', length + 2);
+self.replies.expect(awaited, self.counted.take());
+}
 
     fn reply(&mut self, text: &'static str) {
         self.send(&[b"ping"], Awaited::Fixed(Cow::Borrowed(text.as_bytes())));
@@ -88,7 +96,7 @@ impl Commands<'_> {
 struct Routing {
     is_base64: bool,
     creates: bool,
-    changes: bool,
+    changes: bool, compares: bool, decrements: bool,
 }
 
 impl Routing {
@@ -98,10 +106,14 @@ impl Routing {
         for flag in flags {
             routing.is_base64 |= flag[0] == b'b';
             routing.creates |= flag[0] == b'N';
-            routing.changes |= is_change(flag);
+            routing.changes |= is_change(flag); routing.compares |= flag[0] == b'C'; routing.decrements |= matches!(flag, [b'M', b'D' | b'd' | b'-']);
         }
         routing
     }
+}
+
+fn counted(verb: &[u8]) -> Option<Counted> {
+match verb { b"delete" | b"md" => Some(Counted::Delete), b"incr" | b"ma" => Some(Counted::Incr), b"decr" => Some(Counted::Decr), b"touch" => Some(Counted::Touch), _ => None }
 }
 
 /// The key of a meta command.
@@ -126,15 +138,9 @@ fn retrieval(line: &[u8]) -> Option<(&[u8], Words<'_>)> {
     Some((line[..line.len() - words.0.len()].trim_ascii_start(), words))
 }
 
-/// The error reply of the binary protocol, with the status "not supported".
-fn binary_refusal() -> Vec<u8> {
-    const WHY: &[u8] = b"ringkv does not speak the binary protocol of memcached; switch the client to the text protocol";
-    [&[0x81, 0, 0, 0, 0, 0, 0, 0x83][..], &(WHY.len() as u32).to_be_bytes(), &[0; 12], WHY].concat()
-}
-
 impl Requests {
     pub(super) fn feed(&mut self, mut chunk: &[u8], replies: &mut Replies, out: &mut Vec<u8>) {
-        let commands = &mut Commands { out, replies };
+        let commands = &mut Commands { out, replies, counted: None };
         while !chunk.is_empty() {
             let used = match self.state {
                 State::Line => self.read_line(chunk, commands),
@@ -143,7 +149,7 @@ impl Requests {
                     self.state = State::Line;
                     end + 1
                 }),
-                State::Closed => return,
+                State::Binary => return self.binary.feed(chunk, commands),State::Closed => return,
             };
             chunk = &chunk[used..];
         }
@@ -178,8 +184,7 @@ impl Requests {
 
     /// Returns the bytes that it has used.
     fn read_line(&mut self, chunk: &[u8], commands: &mut Commands<'_>) -> usize {
-        if self.begun.is_empty() && chunk[0] == BINARY_MAGIC {
-            self.close(binary_refusal(), commands);
+        if self.begun.is_empty() && chunk[0] == binary::MAGIC { self.state = State::Binary;
             return 0;
         }
         let chunk = &chunk[..chunk.len().min(LINE_BYTES_MAX - self.begun.len())];
@@ -239,7 +244,9 @@ impl Requests {
             b"mg" | b"md" | b"ma" => {
                 let key = words.next();
                 let routing = Routing::of(words);
-                match meta_key(key, routing.is_base64) {
+                let key = meta_key(key, routing.is_base64);
+commands.counted = counted(if routing.decrements && verb == b"ma" { b"decr" } else { verb }).filter(|_| key.is_ok());
+match key {
                     Ok(key) if verb != b"md" && routing.creates => commands.send(&[SET, &key, line, b""], Awaited::Text),
                     Ok(key) => commands.send(&[if verb == b"mg" && !routing.changes { GET } else { UPDATE }, &key, line], Awaited::Text),
                     Err(why) => commands.reply(why),
@@ -247,7 +254,7 @@ impl Requests {
             }
             b"ms" => {
                 let (key, length) = (words.next(), words.next());
-                self.storage(line, meta_key(key, Routing::of(words).is_base64), length, false, commands);
+                let routing = Routing::of(words); let counted = if routing.compares {Counted::Cas} else {Counted::Set}; self.storage(line, meta_key(key, routing.is_base64), length, false, counted, commands);
             }
             b"mn" => commands.reply("MN\r\n"),
             b"quit" => self.close(Vec::new(), commands),
@@ -278,23 +285,23 @@ impl Requests {
                 _ => self.close(BAD_LINE.into(), commands),
             },
             (b"set" | b"add" | b"replace" | b"append" | b"prepend", 4 | 5) | (b"cas", 5 | 6) => {
-                self.storage(line, key, length, is_silent, commands);
+                self.storage(line, key, length, is_silent, if verb == b"cas" {Counted::Cas} else {Counted::Set}, commands);
             }
             (b"delete", 1..=3) | (b"incr" | b"decr" | b"touch", 2 | 3) => match key {
-                Ok(key) => commands.send(&[UPDATE, &key, line], unless_silent(Awaited::Text)),
+                Ok(key) => {commands.counted = counted(verb); commands.send(&[UPDATE, &key, line], unless_silent(Awaited::Text));}
                 Err(why) => commands.send(&[b"ping"], fixed(why)),
             },
             (b"flush_all", 0..=2) => match if count == usize::from(is_silent) { Some(0) } else { number::<i64>(first) } {
-                Some(..=0) => commands.send(&[b"flushdb"], unless_silent(Awaited::Status("OK\r\n"))),
+                Some(..=0) => commands.counted(Counted::Flush).send(&[b"flushdb"], unless_silent(Awaited::Status("OK\r\n"))),
                 Some(_) => commands.send(&[b"ping"], fixed("CLIENT_ERROR ringkv has no flush_all with a delay\r\n")),
                 None => commands.send(&[b"ping"], fixed("CLIENT_ERROR invalid exptime argument\r\n")),
             },
             (b"verbosity", 1 | 2) => commands.send(&[b"ping"], fixed("OK\r\n")),
             (b"version", _) => commands.send(&[b"ping"], Awaited::Fixed(format!("VERSION {VERSION}\r\n").into_bytes().into())),
-            (b"stats", 0) => commands.send(&[b"info"], Awaited::Stats),
-            (b"stats", _) if first == b"reset" => commands.send(&[b"config", b"resetstat"], Awaited::Status("RESET\r\n")),
-            // There are no slabs, and settings have other names.
-            (b"stats", _) if matches!(first, b"settings" | b"items" | b"slabs" | b"sizes" | b"conns") => commands.reply("END\r\n"),
+(b"stats", _) => match stats::command(first) {
+Some((words, _)) if first == b"reset" => commands.send(words, Awaited::Status("RESET\r\n")),
+Some((words, group)) => commands.send(words, Awaited::Stats(group)),
+None => commands.reply(UNKNOWN), },
             _ => commands.reply(UNKNOWN),
         }
     }
@@ -305,8 +312,7 @@ impl Requests {
         line: &[u8],
         key: Result<Cow<'_, [u8]>, &'static str>,
         length: Option<&[u8]>,
-        is_silent: bool,
-        commands: &mut Commands<'_>,
+        is_silent: bool, counted: Counted, commands: &mut Commands<'_>,
     ) {
         let refusal = |text: &'static str| if is_silent { Awaited::Nothing } else { Awaited::Fixed(Cow::Borrowed(text.as_bytes())) };
         let Some(length) = length.and_then(number::<i32>).and_then(|length| usize::try_from(length).ok()) else {
@@ -321,12 +327,7 @@ impl Requests {
             }
             Ok(_) if length > VALUE_BYTES_MAX => commands.send(&[b"ping"], refusal(TOO_LARGE)),
             Ok(key) => {
-                commands.head(b'*', 4);
-                commands.bulk(SET);
-                commands.bulk(&key);
-                commands.bulk(line);
-                commands.head(b'$', length + 2);
-                commands.replies.expect(if is_silent { Awaited::Nothing } else { Awaited::Text });
+commands.counted(counted).begin_storage(&key, line, length, if is_silent { Awaited::Nothing } else { Awaited::Text });
                 self.state = State::Data(length + 2);
             }
         }
@@ -348,7 +349,7 @@ fn retrieve(head: &[u8], keys: Words<'_>, is_last: bool, commands: &mut Commands
         commands.bulk(key);
     }
     commands.bulk(head);
-    commands.replies.expect(Awaited::Values { is_last });
+    commands.replies.expect(Awaited::Values { is_last }, None);
 }
 
 /// `data` is a user's name, a space, the password and a line end.

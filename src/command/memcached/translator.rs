@@ -32,6 +32,9 @@ impl Translator {
     pub fn replies(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
         self.replies.feed(chunk, out);
     }
+
+/// By how much each of `COUNTERS` has risen since the last call.
+pub fn take_counts(&mut self) -> Option<[u32; super::COUNTERS.len()]> { self.replies.counts.take() }
 }
 
 /// The fuzz target. Any input becomes valid commands, one for each awaited reply, wherever it is cut into chunks.

@@ -23,7 +23,7 @@ use std::rc::Rc;
 
 type Section = fn(&Redis, &Facts, &mut String);
 
-const SECTIONS: [(&str, Section); 14] = [
+const SECTIONS: [(&str, Section); 15] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -38,7 +38,7 @@ const SECTIONS: [(&str, Section); 14] = [
     }),
     ("Latencystats", latency_stats),
     ("Cluster", |_, _, text| text.push_str("cluster_enabled:0\r\n")),
-    ("Spread", crate::spread::info),
+    ("Spread", crate::spread::info),("Memcached", |_, facts, text| facts.counted.memcached().for_each(|(name, count)| _ = write!(text, "memcached_{name}:{count}\r\n"))),
     ("Keyspace", |redis, facts, text| {
         let volumes = redis.databases.volumes();
         let mut sizes = [Size::default(); DATABASES as usize];
@@ -50,7 +50,7 @@ const SECTIONS: [(&str, Section); 14] = [
 ];
 
 /// They are long, so they are shown only where somebody asks for them, or for all.
-const ON_REQUEST: [&str; 2] = ["Commandstats", "Latencystats"];
+const ON_REQUEST: [&str; 3] = ["Commandstats", "Latencystats", "Memcached"];
 
 /// Whether these arguments of INFO ask for a section.
 fn is_wanted(sections: Args<'_>, name: &str) -> bool {
