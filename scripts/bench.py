@@ -18,6 +18,7 @@ import time
 from functools import partial
 
 import bench_backup
+import bench_commands
 import bench_cores
 import bench_groups
 import bench_growing
@@ -986,7 +987,8 @@ BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
 ROWS["import"] = import_row
 ROWS.update({name: partial(groups, [name]) for name in GROUP_PARTS}, groups=partial(groups, list(GROUP_PARTS)), tail=tail)
 ROWS["overview"] = lambda: bench_overview.overview(makers(), redis_with_log("always"))
-BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview")
+ROWS["commands"] = lambda: bench_commands.commands(redis_with_log("everysec"), end_peers)
+BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview", "commands")
 FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 FOLDERS += tuple(f"bench-cluster-{node}" for node in range(4, 13))

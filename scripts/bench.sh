@@ -11,6 +11,7 @@
 #                                  parts are groups-three, -growth, -scaling, -size, -simulated, -tail, -resident, -away,
 #                                  -masters, -unpipelined, -readonly, -queues, -joins, -backup and -bulk),
 #                                  overview (the first table of docs/performance.md; writes target/figures/overview.md),
+#                                  commands (every data command at three sizes; RINGKV_COMMANDS may name some),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #

@@ -36,8 +36,10 @@ pub const DISK_WAIT_MS_MAX: u64 = 1_000;
 pub const KEY_BYTES_MAX: usize = 32 * 1024;
 /// The largest value.
 pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The longest member, field or value of a collection: job queues keep whole jobs there.
+/// The longest member of a set or sorted set, and the longest name of a hash's field.
 pub const ELEMENT_BYTES_MAX: usize = 1024 * 1024;
+/// The longest value in a list or a hash: job queues keep whole jobs there. With its name and its tree's branches it fits into one commit.
+pub const ELEMENT_VALUE_BYTES_MAX: usize = 15 * 1024 * 1024;
 /// The latest deadline of a field of a hash, as in Redis: the year 4199.
 pub const FIELD_DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
 /// Databases of the Redis port, each by itself on one core.

@@ -1,5 +1,6 @@
 //! Strings as rows of bits. The first bit is the highest of the first byte.
 
+use std::ops::Range;
 use super::db::{Class, CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::strings::integer;
 use ringkv_base::limits::VALUE_BYTES_MAX;
@@ -58,7 +59,7 @@ pub(crate) fn getbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 }
 
 /// The bits that `start`, `end` and BYTE or BIT mean, from the argument at `at` on; the second: whether an end is said.
-fn bits(args: Args<'_>, at: usize, len: usize) -> Result<(std::ops::Range<usize>, bool), CommandError> {
+fn bits(args: Args<'_>, at: usize, len: usize) -> Result<(Range<usize>, bool), CommandError> {
     let unit = match args.get(at + 2) {
         None => 8,
         Some(_) if args.is(at + 2, "byte") => 8,
@@ -75,13 +76,19 @@ fn bits(args: Args<'_>, at: usize, len: usize) -> Result<(std::ops::Range<usize>
 }
 
 /// Shows the bytes that a range of bits covers, each with ones where its bits belong to the range.
-fn bytes_of(value: &[u8], range: std::ops::Range<usize>) -> impl Iterator<Item = (usize, u8, u8)> {
+fn bytes_of(value: &[u8], range: Range<usize>) -> impl Iterator<Item = (usize, u8, u8)> {
     (range.start / 8..range.end.div_ceil(8)).map(move |at| {
         let first = range.start.saturating_sub(at * 8);
         let behind = (range.end - at * 8).min(8);
         (at, value[at], (0xff_u8 >> first) & (0xff_u16 << (8 - behind)) as u8)
     })
 }
+
+/// Splits a range of bits into those before its whole words of 64 bits, the words, and the bits behind them.
+fn words_of(value: &[u8], range: Range<usize>) -> (Range<usize>, &[[u8; 8]], Range<usize>) {
+let start = range.start.next_multiple_of(8).min(range.end);
+let words = value[start / 8..range.end / 8].as_chunks().0;
+(range.start..start, words, start + 64 * words.len()..range.end) }
 
 pub(crate) fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() == 3 || args.len() > 5 {
@@ -97,7 +104,9 @@ pub(crate) fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) ->
         if index(3) < 0 && index(2) < 0 && index(2) > index(3) {
             return Ok(0);
         }
-        Ok(bytes_of(value, range).map(|(_, byte, mask)| i64::from((byte & mask).count_ones())).sum())
+        let (before, words, behind) = words_of(value, range);
+let edges = bytes_of(value, before).chain(bytes_of(value, behind)).map(|(_, byte, mask)| i64::from((byte & mask).count_ones()));
+Ok(edges.sum::<i64>() + words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum::<i64>())
     })??;
     out.int(count);
     Ok(())
@@ -117,7 +126,9 @@ pub(crate) fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         let (range, has_end) = bits(args, 3, value.len())?;
         // Without an end, the string goes on with zeros for ever.
         let behind = if wanted || has_end || range.is_empty() { -1 } else { range.end as i64 };
-        let found = bytes_of(value, range).find_map(|(at, byte, mask)| {
+        let (before, words, after) = words_of(value, range);
+let passed = before.end + 64 * words.iter().take_while(|word| **word == [if wanted { 0 } else { 0xff }; 8]).count();
+let found = bytes_of(value, before).chain(bytes_of(value, passed..after.end)).find_map(|(at, byte, mask)| {
             let hits = if wanted { byte & mask } else { !byte & mask };
             (hits != 0).then(|| (at * 8) as i64 + i64::from(hits.leading_zeros()))
         });
@@ -130,9 +141,7 @@ pub(crate) fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 /// Combines two strings byte by byte. The shorter one is padded with zeros.
 fn combine(sum: &mut Vec<u8>, value: &[u8], how: impl Fn(u8, u8) -> u8) {
     sum.resize(sum.len().max(value.len()), 0);
-    for (at, byte) in sum.iter_mut().enumerate() {
-        *byte = how(*byte, value.get(at).copied().unwrap_or(0));
-    }
+    let (shared, rest) = sum.split_at_mut(value.len()); shared.iter_mut().zip(value).for_each(|(byte, other)| *byte = how(*byte, *other)); rest.iter_mut().for_each(|byte| *byte = how(*byte, 0));
 }
 
 pub(crate) fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -3,7 +3,7 @@
 use super::db::{Class, CommandError, Db, Done};
 use super::expiry::Unit;
 use super::field_expiry::{TOO_FEW, deadline_of, fields};
-use super::hashes::check_element;
+use super::hashes::check_pairs;
 use super::members::Members;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::parse_i64;
@@ -104,7 +104,7 @@ pub(crate) fn hgetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 pub(crate) fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let mut hash = Members::hash(db, &args[1])?;
     let asked = Asked::parse(db, args, ("hsetex", "keepttl", 2))?;
-    asked.fields.iter().try_for_each(check_element)?;
+    check_pairs(asked.fields)?;
     let words: Vec<&[u8]> = asked.fields.iter().collect();
     for field in words.iter().step_by(2).filter(|_| asked.are_there.is_some()) {
         if Some(hash.get(db, field)?.is_some()) != asked.are_there {

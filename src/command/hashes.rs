@@ -5,7 +5,7 @@ use super::db::{Class, CommandError, Db, Done, NOT_FLOAT};
 use super::scan::{cursor_of, scan_members};
 use super::small;
 use super::strings::{float_sum, integer};
-use ringkv_base::limits::ELEMENT_BYTES_MAX;
+use ringkv_base::limits::{ELEMENT_BYTES_MAX,ELEMENT_VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType::Hash;
 use ringkv_wire::number::{parse_f64, parse_i64, put_i64};
 use ringkv_wire::resp::{Answer, Args};
@@ -14,12 +14,23 @@ use std::cell::Cell;
 /// The longest decimal text of an `i64`.
 const NUMBER_BYTES_MAX: usize = 20;
 
-/// Refuses a member, field, value or list element that is too long.
+/// Refuses a member or a field's name that is too long.
 pub(crate) fn check_element(bytes: &[u8]) -> Done {
     if bytes.len() <= ELEMENT_BYTES_MAX {
         return Ok(());
     }
     Err(format!("ERR an element of a collection has at most {ELEMENT_BYTES_MAX} bytes").into())
+}
+
+/// The same for a value in a list or a hash.
+pub(crate) fn check_value(bytes: &[u8]) -> Done {
+if bytes.len() <= ELEMENT_VALUE_BYTES_MAX { return Ok(()); }
+Err(format!("ERR a value in a list or a hash has at most {ELEMENT_VALUE_BYTES_MAX} bytes").into())
+}
+
+/// The same for fields and their values in turn.
+pub(crate) fn check_pairs(words: Args<'_>) -> Done {
+words.iter().enumerate().try_for_each(|(at, word)| if at % 2 == 0 { check_element(word) } else { check_value(word) })
 }
 
 /// A field and its value.
@@ -29,7 +40,7 @@ fn pairs<'a>(args: Args<'a>, name: &str) -> Result<Vec<Pair<'a>>, CommandError> 
     if !args.len().is_multiple_of(2) {
         return Err(format!("ERR wrong number of arguments for '{name}' command").into());
     }
-    args.from(2).iter().try_for_each(check_element)?;
+    check_pairs(args.from(2))?;
     let words: Vec<&[u8]> = args.from(2).iter().collect();
     Ok(words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())
 }
@@ -37,7 +48,7 @@ fn pairs<'a>(args: Args<'a>, name: &str) -> Result<Vec<Pair<'a>>, CommandError> 
 fn set(db: &mut Db<'_>, args: Args<'_>, name: &str) -> Result<i64, CommandError> {
     let new = if args.len() == 4 {
         let (field, value) = (&args[2], &args[3]);
-        [field, value].into_iter().try_for_each(check_element)?;
+        check_element(field).and_then(|()| check_value(value))?;
         small::change(db, (&args[1], field), |_| Ok(value), |db, hash| Ok(hash.put(db, field, value)?.is_none()))?.into()
     } else {
         let pairs = pairs(args, name)?;
@@ -65,7 +76,7 @@ pub(crate) fn hmset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 }
 
 pub(crate) fn hsetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    args.from(2).iter().try_for_each(check_element)?;
+    check_pairs(args.from(2))?;
     let mut hash = Members::hash(db, &args[1])?;
     let is_new = hash.get(db, &args[2])?.is_none();
     if is_new {

@@ -1,15 +1,16 @@
 //! Lists: values in the order in which they were pushed, taken from either end.
 
+use super::tree::is_same;
 use super::collection::List;
 use super::db::{Class, CommandError, Db, Done, NO_SUCH_KEY, SYNTAX};
-use super::hashes::check_element;
+use super::hashes::check_value;
 use super::queue;
 use super::sets::numkeys;
 use super::strings::{integer, part};
 use ringkv_wire::resp::{Answer, Args};
 
 fn push(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_front: bool, must_exist: bool) -> Done {
-    args.from(2).iter().try_for_each(check_element)?;
+    args.from(2).iter().try_for_each(check_value)?;
     let (class, name) = (Class::List, if is_front { "lpush" } else { "rpush" });
     if args.len() == 3
         && let Some(len) = queue::push(db, &args[1], is_front, &args[2])?
@@ -153,7 +154,7 @@ pub(crate) fn lset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     let found = List::open(db, &args[1])?;
     let (mut list, deadline_ms) = found.ok_or(NO_SUCH_KEY)?;
     let at = position(list.len(), integer(&args[2])?).ok_or("ERR index out of range")?;
-    check_element(&args[3])?;
+    check_value(&args[3])?;
     list.set_at(db, at, &args[3])?;
     list.save(db, &args[1], deadline_ms)?;
     db.event(Class::List, "lset", &args[1]);
@@ -167,14 +168,14 @@ pub(crate) fn linsert(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
         () if args.is(2, "after") => 1,
         () => return Err(SYNTAX.into()),
     };
-    check_element(&args[4])?;
+    check_value(&args[4])?;
     let Some((mut list, deadline_ms)) = List::open(db, &args[1])? else {
         out.int(0);
         return Ok(());
     };
     let (mut at, mut is_found) = (0, false);
     list.walk(db, 0, false, &mut |value| {
-        is_found = value == &args[3];
+        is_found = is_same(value, &args[3]);
         at += u64::from(!is_found);
         Ok(!is_found)
     })?;
@@ -200,7 +201,7 @@ pub(crate) fn lrem(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     let (mut at, mut quota) = (if is_back { len } else { 0 }, db.quota());
     list.walk(db, if is_back { len - 1 } else { 0 }, is_back, &mut |value| {
         at -= u64::from(is_back);
-        if value == &args[3] {
+        if is_same(value, &args[3]) {
             quota.answer(size_of::<u64>())?;
             found.push(at);
         }
@@ -275,7 +276,7 @@ pub(crate) fn lpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
         let (is_back, len) = (rank < 0, list.len());
         let (mut seen, mut skip, wanted) = (0, rank.unsigned_abs() - 1, count.unwrap_or(1));
         list.walk(db, if is_back { len - 1 } else { 0 }, is_back, &mut |value| {
-            if value == &args[2] {
+            if is_same(value, &args[2]) {
                 if skip > 0 {
                     skip -= 1;
                 } else {

@@ -151,13 +151,11 @@ impl Db<'_> {
         }
     }
 
-    /// The same as `node` for who wants to load several together.
+    /// The same for who wants to load several together.
     ///
     /// # Errors
     /// `Retry`: it is loaded by `load`.
-    pub(crate) fn node_here(&mut self, id: u64) -> Result<Vec<u8>, CommandError> {
-        self.work(NODE_COST)?;
-        self.try_node(id, &mut Some(|bytes: &[u8]| Ok(with_room(bytes))))
+    pub(crate) fn see_node_here<R>(&mut self, id: u64, show: impl FnOnce(&[u8]) -> Result<R, CommandError>) -> Result<R, CommandError> { self.work(NODE_COST)?; self.try_node(id, &mut Some(show))
     }
 
     /// Asks for a node that will be read soon.
@@ -165,8 +163,7 @@ impl Db<'_> {
     /// # Errors
     /// `Retry`: it is loaded by `load`.
     pub(super) fn has_node(&mut self, id: u64) -> Done {
-        self.work(NODE_COST)?;
-        self.try_node(id, &mut Some(|_: &[u8]| Ok(())))
+        self.see_node_here(id, |_| Ok(()))
     }
 
     /// Loads nodes together that will be read soon.

@@ -12,7 +12,7 @@ use ringkv_base::record::CollectionType;
 use ringkv_wire::resp::{Answer, Args};
 
 const COUNT_DEFAULT: u64 = 10;
-/// Elements that are copied at a time. Each may have 2 MiB.
+/// Elements that are copied at a time. 
 pub(crate) const PAGE_ELEMENTS: u64 = 64;
 /// The same for keys, which have up to 32 KiB.
 pub const PAGE_KEYS: usize = 512;
@@ -108,7 +108,7 @@ impl ScanOptions {
         let (mut items, mut page, mut quota) = (Vec::new(), Vec::new(), db.quota());
         let mut part = Answer { out: &mut items, is_resp3: out.is_resp3 };
         let (mut cursor, mut left, mut found) = (self.cursor, self.count, 0);
-        while left > 0 {
+        while left > 0 && part.out.len() < SCANNED_BYTES_MAX {
             cursor = read(db, cursor, left.min(PAGE_ELEMENTS), &mut page)?;
             left = if cursor == 0 { 0 } else { left.saturating_sub(page.len().max(1) as u64) };
             for (name, value) in page.drain(..) {

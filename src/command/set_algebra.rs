@@ -1,5 +1,6 @@
 //! What sorted sets, and plain ones among them, have in common: ZUNION, ZINTER, ZDIFF and the forms that store or only count it.
 
+use super::members::WALKED_A_LOOKUP;
 use super::collection::{Members, SortedSet};
 use super::db::{CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::gathered::Gathered;
@@ -12,8 +13,6 @@ use ringkv_base::record::CollectionType;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::resp::{Answer, Args};
 
-/// A walk passes so many members in the time that it takes to look one up.
-const WALKED_A_LOOKUP: u64 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {

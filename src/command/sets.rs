@@ -181,7 +181,7 @@ fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Members>, CommandErr
 }
 
 /// Shows the members of an intersection or a difference, until `show` says false.
-fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(Vec<u8>) -> Result<bool, CommandError>) -> Done {
+fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(&[u8]) -> Result<bool, CommandError>) -> Done {
     db.want(keys.iter())?;
     let (mut first, mut others) = (Members::set(db, &keys[0])?, open_sets(db, keys.from(1))?);
     if how == Algebra::Inter {
@@ -189,19 +189,12 @@ fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(Ve
         others.sort_by_key(Members::len);
         first = others.remove(0);
     }
-    let (mut from, mut page) = (0, Vec::new());
-    loop {
-        from = first.scan(db, from, PAGE_ELEMENTS, &mut |member, _| page.push(member.to_vec()))?;
-        'members: for member in page.drain(..) {
-            for other in &others {
-                if other.get(db, &member)?.is_some() != (how == Algebra::Inter) {
-                    continue 'members;
-                }
-            }
-            if !show(member)? {
-                return Ok(());
-            }
-        }
+let (mut from, mut bytes, mut ranges) = (0, Vec::new(), Vec::new());
+loop { bytes.clear();
+from = first.scan(db, from, 4 * PAGE_ELEMENTS, &mut |member, _| { ranges.push(bytes.len()..bytes.len() + member.len()); bytes.extend_from_slice(member); })?;
+let mut page: Vec<&[u8]> = ranges.drain(..).map(|range| &bytes[range]).collect();
+for other in &others { db.work(1)?; let mut found = other.has_each(db, &page, first.len())?.into_iter(); page.retain(|_| found.next() == Some(how == Algebra::Inter)); }
+for member in page { if !show(member)? { return Ok(()); } }
         if from == 0 {
             return Ok(());
         }
@@ -221,7 +214,7 @@ fn combine(db: &mut Db<'_>, keys: Args<'_>, how: Algebra) -> Result<Vec<Vec<u8>>
     let (mut found, mut quota) = (Vec::new(), db.quota());
     filter(db, keys, how, &mut |member| {
         quota.hold(member.len())?;
-        found.push(member);
+        found.push(member.to_vec());
         Ok(true)
     })?;
     Ok(found)

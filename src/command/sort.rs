@@ -2,7 +2,7 @@
 
 use super::collection::{List, Members, SortedSet, score_bytes};
 use super::db::{Class, CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
-use super::hashes::check_element;
+use super::hashes::check_value;
 use super::slices::{each, mapped, sorted};
 use super::strings::integer;
 use ringkv_base::limits::KEY_BYTES_MAX;
@@ -212,7 +212,7 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) 
         out.array(found.len());
         return each(db, found, |value| out.bulk_or_null(value.as_deref()));
     };
-    found.iter().flatten().try_for_each(|value| check_element(value))?;
+    found.iter().flatten().try_for_each(|value| check_value(value))?;
     let (had, len) = (db.exists(target)?, found.len());
     db.building(target, |db| List::build(db, found.into_iter().map(Option::unwrap_or_default).collect()))?.replace(db, target)?;
     match (len == 0, had) {

@@ -2,7 +2,6 @@
 
 use super::collection::{body, start_body};
 use super::db::{CommandError, Db, damaged};
-use super::hashes::check_element;
 use super::tree::{Item, Order, Shape, Tree};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
 use ringkv_base::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
@@ -304,7 +303,6 @@ impl Stream {
 /// # Errors
 /// They are too large.
 pub(crate) fn entry_of<'w, W: Iterator<Item = &'w [u8]>>(words: impl Fn() -> W) -> Result<Vec<u8>, CommandError> {
-    words().try_for_each(check_element)?;
     let bytes: usize = words().map(|word| varint_len(word.len() as u64) + word.len()).sum();
     if bytes > ENTRY_BYTES_MAX {
         return Err(format!("ERR an entry of a stream has at most {ENTRY_BYTES_MAX} bytes").into());

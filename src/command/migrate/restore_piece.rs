@@ -6,7 +6,7 @@
 use super::piece::{GroupHash, Item};
 use crate::collection::{List, Members, SortedSet};
 use crate::db::{Class, CommandError, Db, Done, SYNTAX};
-use crate::hashes::check_element;
+use crate::hashes::{check_element,check_value};
 use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
 use crate::strings::check_len;
 use ringkv_base::codec::Reader;
@@ -106,8 +106,8 @@ fn check(item: Item<'_>) -> Done {
         Item::String(text) => check_len(text.len()),
         Item::Scored { score, .. } if score.is_nan() => Err(DAMAGED.into()),
         Item::Field { deadline_ms, .. } if deadline_ms > FIELD_DEADLINE_MS_MAX => Err(DAMAGED.into()),
-        Item::ListValue(text) | Item::SetMember(text) | Item::Scored { member: text, .. } => check_element(text),
-        Item::Field { name, value, .. } => check_element(name).and_then(|()| check_element(value)),
+        Item::ListValue(text) => check_value(text), Item::SetMember(text) | Item::Scored { member: text, .. } => check_element(text),
+        Item::Field { name, value, .. } => check_element(name).and_then(|()| check_value(value)),
         Item::Entry { fields: [], .. } => Err(DAMAGED.into()),
         Item::Entry { fields, .. } if fields.len() > ENTRY_BYTES_MAX => {
             Err(format!("ERR an entry of a stream has at most {ENTRY_BYTES_MAX} bytes").into())
@@ -116,7 +116,7 @@ fn check(item: Item<'_>) -> Done {
             let mut reader = Reader::new(fields);
             while !reader.is_empty() {
                 for _field_and_value in 0..2 {
-                    check_element(reader.bytes().map_err(|_| DAMAGED)?)?;
+                    reader.bytes().map_err(|_| DAMAGED)?;
                 }
             }
             Ok(())

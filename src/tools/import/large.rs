@@ -5,10 +5,9 @@ use super::group::wall_ms;
 use super::plan::{self, Kind, PIECE_BYTES};
 use super::rights::{FORBIDDEN, forbids};
 use super::{ATTEMPTS, CHANGES, Fate, Import, Item};
-use ringkv_base::limits::ELEMENT_BYTES_MAX;
 use ringkv_wire::reply::{Batch, Reply};
 
-/// Elements of the first page. With the longest ones it still fits into a transaction of a node.
+/// Elements of the first page.
 const PAGE_FIRST: usize = 4;
 const PAGE_MAX: usize = 2048;
 
@@ -116,7 +115,7 @@ impl<'a> Import<'a> {
             self.go_on()?;
             let mut batch = Batch::default();
             plan::read_page(&mut batch, item.kind, &item.key, &cursor, pace.count);
-            self.source.bytes_max = ELEMENT_BYTES_MAX;
+            self.source.bytes_max = item.kind.bytes_max();
             let reply = self.source.ask(&batch)?.pop().unwrap_or(Reply::Null);
             if forbids(&reply) {
                 return Ok(Some(FORBIDDEN.to_owned()));
@@ -195,7 +194,7 @@ impl<'a> Import<'a> {
         if item.kind == Kind::Stream {
             return self.is_same_stream(item);
         }
-        self.node.bytes_max = ELEMENT_BYTES_MAX;
+        self.node.bytes_max = item.kind.bytes_max();
         let other = self.each_page(item, &mut |import, Page { words, before, times }| {
             let (parts, mut batch, mut at) = (plan::cut(item.kind, words), Batch::default(), *before);
             for part in &parts {
@@ -230,7 +229,7 @@ mod tests {
         assert_eq!(pace.count, PAGE_MAX);
         pace.saw(2048, 2048 * 64 * 1024);
         assert_eq!(pace.count, 16);
-        pace.saw(16, 16 * ELEMENT_BYTES_MAX);
+        pace.saw(16, 16 * PIECE_BYTES);
         assert_eq!(pace.count, 1);
         pace.saw(0, 0);
         assert_eq!(pace.count, 2);

@@ -3,7 +3,7 @@
 //! The elements of a collection are a flat list of words in the order in which the command that adds them takes them: members, values,
 //! field and value, score and member. Entries of a stream are `Reply::Array`s of an id and its fields and have functions of their own.
 
-use ringkv_base::limits::{ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{ELEMENT_BYTES_MAX,ELEMENT_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_command::migrate::piece::Item;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::reply::{Batch, Reply};
@@ -53,7 +53,10 @@ impl Kind {
         [&b"SET"[..], b"RPUSH", b"SADD", b"HSET", b"ZADD", b"XADD"][self as usize]
     }
 
-    /// Words of an element.
+    /// The longest word that a node takes.
+pub(crate) fn bytes_max(self) -> usize { match self { Kind::String | Kind::Stream => VALUE_BYTES_MAX, Kind::List | Kind::Hash => ELEMENT_VALUE_BYTES_MAX, Kind::Set | Kind::SortedSet => ELEMENT_BYTES_MAX } }
+
+/// Words of an element.
     pub(crate) fn step(self) -> usize {
         if matches!(self, Kind::Hash | Kind::SortedSet) { 2 } else { 1 }
     }
@@ -73,7 +76,7 @@ pub(crate) fn elements(kind: Kind, reply: Reply) -> Result<Words, String> {
         Reply::Array(replies) => replies,
         single => vec![single],
     };
-    let most = if kind == Kind::String { VALUE_BYTES_MAX } else { ELEMENT_BYTES_MAX };
+    let most = kind.bytes_max();
     let word = |reply: Reply| match reply {
         Reply::Bulk(word) if word.len() <= most => Ok(word),
         Reply::Bulk(word) => Err(too_long(kind, word.len() as u64)),
@@ -95,7 +98,7 @@ pub(crate) fn elements(kind: Kind, reply: Reply) -> Result<Words, String> {
 pub(crate) fn too_long(kind: Kind, len: u64) -> String {
     match kind {
         Kind::String => format!("its value has {len} bytes, and a node takes {VALUE_BYTES_MAX}"),
-        _ => format!("an element has {len} bytes, and a node takes {ELEMENT_BYTES_MAX}"),
+        _ => format!("an element has {len} bytes, and a node takes {}", kind.bytes_max()),
     }
 }
 

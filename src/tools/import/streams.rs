@@ -4,7 +4,7 @@
 
 use super::large::Pace;
 use super::{Fate, Import, Item, plan};
-use ringkv_base::limits::{ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_command::migrate::piece::{self, GroupHash, entry_fields};
 use ringkv_command::stream::Id;
 use ringkv_io::host;
@@ -214,7 +214,7 @@ impl Import<'_> {
 
     fn ask_end(&mut self, end: End, words: &[&[u8]]) -> Result<Reply, String> {
         let link = if end == End::Source { &mut self.source } else { &mut self.node };
-        link.bytes_max = ELEMENT_BYTES_MAX;
+        link.bytes_max = VALUE_BYTES_MAX;
         let reply = link.one(words)?;
         link.check(std::slice::from_ref(&reply))?;
         Ok(reply)

@@ -1,0 +1,112 @@
+"""The row `commands` of scripts/bench.sh: every data command at three sizes, beside Redis 8. bench_commands.txt has the uses.
+
+Both servers write their log in the background. One connection sends four uses at a time. RINGKV_COMMANDS may name some commands.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from bench_redis import Server
+from measure import SCALE, Node, bounded, result
+
+# Elements of a collection. A string has 20 bytes for each.
+SIZES = (10, 5_000, 50_000)
+SECONDS = max(0.01, 0.1 * SCALE)
+RATIO_MAX = 2
+# By how much ten times the size may raise the cost.
+GROWTH_MAX = {"1": 3, "n": 30}
+GROUPS = {"string", "list", "set", "hash", "sorted-set", "stream", "bitmap", "geo", "hyperloglog", "generic"}
+# These need another server, a payload or fresh state for each call, or they are for debugging.
+UNMEASURED = {"migrate", "restore", "wait", "waitaof", "pfdebug", "pfselftest", "xnack"}
+END = b"$7\r\nthe-end\r\n"
+
+
+def each(words: str) -> str:
+    return f"for i = 1, n do redis.call({words}) end"
+
+
+FILLS = {
+    "string": "redis.call('set', k, string.rep('x', 20 * n))",
+    "bits": "redis.call('setbit', k, 160 * n, 1)",
+    "list": each("'rpush', k, 'm' .. i"),
+    "set": each("'sadd', k, 'm' .. i"),
+    "set2": each("'sadd', k, 'm' .. 3 * i"),
+    "hash": each("'hset', k, 'm' .. i, i"),
+    "zset": each("'zadd', k, i, 'm' .. i"),
+    "zset2": each("'zadd', k, i, 'm' .. 3 * i"),
+    "lex": each("'zadd', k, 0, 'm' .. i"),
+    "geo": each("'geoadd', k, 13 + i * 0.618034 % 1, 52 + i * 0.414214 % 1, 'm' .. i"),
+    "hll": each("'pfadd', k, i"),
+    "stream": each("'xadd', k, i, 'f', i")
+    + " redis.call('xgroup', 'create', k, 'g', 0) redis.call('xreadgroup', 'group', 'g', 'c', 'streams', k, '>')",
+    "keys": each("'set', 'key:' .. i, i"),
+}
+
+
+def encoded(*words: str) -> bytes:
+    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode()
+
+
+class Side:
+    """A server with keys of one size. Each use gets copies of them."""
+
+    def __init__(self, server: Server, size: int) -> None:
+        self.server, self.size, self.socket = server, size, socket.create_connection(("127.0.0.1", server.port), timeout=120)
+        self.ask(encoded("flushall"))
+        for key, fill in FILLS.items():
+            self.ask(encoded("eval", f"local k, n = KEYS[1], {size} {fill}", "1", f"{key}:model"))
+
+    def ask(self, requests: bytes) -> None:
+        self.socket.sendall(requests + encoded("echo", "the-end"))
+        replies = bytearray(b"\n")
+        while not replies.endswith(END):
+            replies += self.socket.recv(1 << 20) or b"\n-ERR closed" + END
+        if b"\n-ERR" in replies or b"\n-WRONGTYPE" in replies:
+            raise RuntimeError(f"{self.server.name}: {requests[:100]!r}: {replies[:200]!r}")
+
+    def cost(self, use: str) -> float:
+        """µs of CPU. The first pass warms the caches."""
+        commands, count = [part.split() for part in use.replace("MID", str(self.size // 2)).split(";")], 0
+        keys = sorted({word for words in commands for word in words[1:]} & FILLS.keys())
+        self.ask(encoded("del", "new", "new2") + b"".join(encoded("copy", f"{key}:model", key, "replace") for key in keys))
+        for seconds in (SECONDS / 2, SECONDS):
+            first, before, until = count, self.server.cpu_seconds(), time.monotonic() + seconds
+            while count == first or time.monotonic() < until:
+                numbers, count = map(str, range(count, count + 4)), count + 4
+                self.ask(b"".join(encoded(*(word.replace("SEQ", at) for word in words)) for at in numbers for words in commands))
+        return 1e6 * (self.server.cpu_seconds() - before) / (count - first)
+
+
+def data_commands(server: Server) -> set[str]:
+    said = subprocess.run(["redis-cli", "-p", str(server.port), "--json", "command", "docs"], capture_output=True, check=True).stdout
+    return {name for name, docs in json.loads(said).items() if docs.get("group") in GROUPS}
+
+
+def commands(redis: Server, end_peers: Callable[[], None]) -> None:
+    node = Node("bench-redis", "--redis-port", "0", "--memory", "2GiB", "--spin-us", "0", "--redis-durability", "interval", fresh=True)
+    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis]
+    lines = Path(__file__).with_suffix(".txt").read_text(encoding="ascii").splitlines()
+    uses = {line.split()[1]: line for line in lines if not line.startswith("#")}
+    names = set.intersection(*map(data_commands, servers)) - UNMEASURED
+    result("commands", "data commands without a use", "none", " ".join(sorted(names - uses.keys())) or "none", names <= uses.keys())
+    wanted = os.environ.get("RINGKV_COMMANDS", "").split() or [name for name in uses if name in names]
+    ours, ratios = ({name: list[float]() for name in wanted} for _ in range(2))
+    for size in SIZES:
+        one, peer = (Side(server, size) for server in servers)
+        for name in wanted:
+            ours[name].append(one.cost(uses[name][2:]))
+            ratios[name].append(ours[name][-1] / peer.cost(uses[name][2:]))
+    end_peers()
+    for name in sorted(wanted, key=lambda name: -max(ratios[name])):
+        shown = ", ".join(f"{ratio:.1f}" for ratio in ratios[name])
+        bounded("commands", f"{name}: CPU over Redis's ({shown}; {ours[name][-1]:.0f} µs)", max(ratios[name]), high=RATIO_MAX, unit=" ×")
+    for name in wanted:
+        if (growth := ours[name][2] / ours[name][1]) > (most := GROWTH_MAX[uses[name][0]]):
+            bounded("commands", f"{name}: its cost at ten times the size", growth, high=most, unit=" ×")
