@@ -7,7 +7,6 @@ import statistics
 import subprocess
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 from bench_groups import IDLE_SECONDS, Client, Makers, cpu_of, longest_waits, spread
@@ -53,7 +52,10 @@ def pauses(nodes: list[Node], keys: list[str]) -> None:
         words = ["redis-cli", "-p", str(nodes[0].redis_port), "cut", "begin"]
         client.seconds("cut end " + subprocess.run(words, capture_output=True, text=True, check=True).stdout.split()[0])
 
-    for what, event, goal in [("a cut", cut, 50), ("no cut", partial(time.sleep, 0.02), None)]:
+    def rest() -> None:
+        time.sleep(0.02)
+
+    for what, event, goal in [("a cut", cut, 50), ("no cut", rest, None)]:
         waits = [max(longest_waits(nodes[1], keys, event)) for _ in range(CUTS)]
         figure = f"{what}: a writer's longest wait, worst of {CUTS} (median {statistics.median(waits):.0f} ms)"
         bounded("groups", figure, max(waits), high=goal, unit=" ms", digits=0)

@@ -68,7 +68,7 @@ def busy_client(port: int) -> Iterator[None]:
         with socket.create_connection(("127.0.0.1", port)) as connection:
             connection.sendall(f"client setname {NAME}\r\neval 'for i = 1, 2e7 do end' 1 {KEY}\r\n".encode())
             while connection.recv(4096) and not is_over.wait(0.01):
-                connection.sendall(f"incr {KEY}\r\n".encode())
+                connection.sendall(f"*2\r\n$4\r\nincr\r\n${len(KEY)}\r\n{KEY}\r\n".encode())
 
     threading.Thread(target=work, daemon=True).start()
     try:

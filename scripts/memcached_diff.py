@@ -144,7 +144,7 @@ def binary(draw: random.Random) -> bytes:
             packet(draw.choice([0x1C, 0x1D, 0x1E, 0x23, 0x24]), key, extras[4:]),
             packet(draw.choice([4, 0x14]), key, token=token),
             draw.choice([b"", packet(1, b"m", extras, value or b"x")]) + count + count + packet(4, b"m"),
-            packet(0x50, key, extras, value),
+            packet(0x50, b"", b"", value),
         ]
     )
 

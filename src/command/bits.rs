@@ -1,11 +1,11 @@
 //! Strings as rows of bits. The first bit is the highest of the first byte.
 
-use std::ops::Range;
 use super::db::{Class, CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::strings::integer;
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
+use std::ops::Range;
 
 const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 /// To combine so many bytes costs as much as a lookup.
@@ -86,9 +86,10 @@ fn bytes_of(value: &[u8], range: Range<usize>) -> impl Iterator<Item = (usize, u
 
 /// Splits a range of bits into those before its whole words of 64 bits, the words, and the bits behind them.
 fn words_of(value: &[u8], range: Range<usize>) -> (Range<usize>, &[[u8; 8]], Range<usize>) {
-let start = range.start.next_multiple_of(8).min(range.end);
-let words = value[start / 8..range.end / 8].as_chunks().0;
-(range.start..start, words, start + 64 * words.len()..range.end) }
+    let start = range.start.next_multiple_of(8).min(range.end);
+    let words = value[start / 8..range.end / 8].as_chunks().0;
+    (range.start..start, words, start + 64 * words.len()..range.end)
+}
 
 pub(crate) fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() == 3 || args.len() > 5 {
@@ -105,8 +106,8 @@ pub(crate) fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) ->
             return Ok(0);
         }
         let (before, words, behind) = words_of(value, range);
-let edges = bytes_of(value, before).chain(bytes_of(value, behind)).map(|(_, byte, mask)| i64::from((byte & mask).count_ones()));
-Ok(edges.sum::<i64>() + words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum::<i64>())
+        let edges = bytes_of(value, before).chain(bytes_of(value, behind)).map(|(_, byte, mask)| i64::from((byte & mask).count_ones()));
+        Ok(edges.sum::<i64>() + words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum::<i64>())
     })??;
     out.int(count);
     Ok(())
@@ -127,8 +128,8 @@ pub(crate) fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         // Without an end, the string goes on with zeros for ever.
         let behind = if wanted || has_end || range.is_empty() { -1 } else { range.end as i64 };
         let (before, words, after) = words_of(value, range);
-let passed = before.end + 64 * words.iter().take_while(|word| **word == [if wanted { 0 } else { 0xff }; 8]).count();
-let found = bytes_of(value, before).chain(bytes_of(value, passed..after.end)).find_map(|(at, byte, mask)| {
+        let passed = before.end + 64 * words.iter().take_while(|word| **word == [if wanted { 0 } else { 0xff }; 8]).count();
+        let found = bytes_of(value, before).chain(bytes_of(value, passed..after.end)).find_map(|(at, byte, mask)| {
             let hits = if wanted { byte & mask } else { !byte & mask };
             (hits != 0).then(|| (at * 8) as i64 + i64::from(hits.leading_zeros()))
         });
@@ -141,7 +142,9 @@ let found = bytes_of(value, before).chain(bytes_of(value, passed..after.end)).fi
 /// Combines two strings byte by byte. The shorter one is padded with zeros.
 fn combine(sum: &mut Vec<u8>, value: &[u8], how: impl Fn(u8, u8) -> u8) {
     sum.resize(sum.len().max(value.len()), 0);
-    let (shared, rest) = sum.split_at_mut(value.len()); shared.iter_mut().zip(value).for_each(|(byte, other)| *byte = how(*byte, *other)); rest.iter_mut().for_each(|byte| *byte = how(*byte, 0));
+    let (shared, rest) = sum.split_at_mut(value.len());
+    shared.iter_mut().zip(value).for_each(|(byte, other)| *byte = how(*byte, *other));
+    rest.iter_mut().for_each(|byte| *byte = how(*byte, 0));
 }
 
 pub(crate) fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -13,7 +13,7 @@ use super::db::{CommandError, Db, damaged};
 pub(crate) use super::members::Members;
 pub(crate) use super::scored::SortedSet;
 use super::stream::Stream;
-use super::tree::{show_leaf,Builder, Items, Order, Shape, Tree, put_item};
+use super::tree::{Builder, Items, Order, Shape, Tree, put_item, show_leaf};
 use ringkv_base::bytes::replace;
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_base::record::CollectionType;
@@ -208,8 +208,7 @@ impl List {
         }
         let mut items = Items::new(&end.leaf, LIST);
         let mut item = items.next_item()?.ok_or_else(damaged)?;
-        while !is_front && let Some(next) = items.next_item()?
-        {
+        while !is_front && let Some(next) = items.next_item()? {
             item = next;
         }
         let value = item.first.to_vec();
@@ -255,14 +254,20 @@ impl List {
 
     pub(crate) fn remove_at(&mut self, db: &mut Db<'_>, position: u64) -> Result<(), CommandError> {
         let (end, at) = match position.checked_sub(self.front.len) {
-Some(at) if at < self.middle.len() => return self.middle.remove_at(db, at),
-Some(at) => (&mut self.back, at - self.middle.len()),
-None => (&mut self.front, position) };
-db.work(1)?;
-let mut items = Items::new(&end.leaf, LIST);
-for _ in 0..at { items.next_item()?; }
-let place = items.next_item()?.ok_or_else(damaged)?.range();
-end.leaf.drain(place); end.len -= 1; Ok(()) }
+            Some(at) if at < self.middle.len() => return self.middle.remove_at(db, at),
+            Some(at) => (&mut self.back, at - self.middle.len()),
+            None => (&mut self.front, position),
+        };
+        db.work(1)?;
+        let mut items = Items::new(&end.leaf, LIST);
+        for _ in 0..at {
+            items.next_item()?;
+        }
+        let place = items.next_item()?.ok_or_else(damaged)?.range();
+        end.leaf.drain(place);
+        end.len -= 1;
+        Ok(())
+    }
 
     /// Removes `front` values from the front and `back` values from the back, whole leaves at a time where possible.
     pub(crate) fn drop_ends(&mut self, db: &mut Db<'_>, front: u64, back: u64) -> Result<(), CommandError> {
@@ -353,9 +358,16 @@ end.leaf.drain(place); end.len -= 1; Ok(()) }
 
 impl End {
     /// Returns false if `show` has stopped the walk.
-    fn walk(&self, skip: &mut u64, is_back: bool, show: &mut impl FnMut(&[u8]) -> Result<bool, CommandError>) -> Result<bool, CommandError> {
+    fn walk(
+        &self,
+        skip: &mut u64,
+        is_back: bool,
+        show: &mut impl FnMut(&[u8]) -> Result<bool, CommandError>,
+    ) -> Result<bool, CommandError> {
         if *skip >= self.len {
             *skip -= self.len;
             return Ok(true);
         }
-show_leaf(&self.leaf, LIST, (skip, is_back), &mut |item| show(item.first)) } }
+        show_leaf(&self.leaf, LIST, (skip, is_back), &mut |item| show(item.first))
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::collection::{List, Members, SortedSet};
 use super::db::{Class, CommandError, Db, Done, NOT_INTEGER, SYNTAX};
-use super::hashes::{check_element,check_value};
+use super::hashes::{check_element, check_value};
 use super::quota::{Quota, needs_too_much};
 use super::rdb::write::{Sink, payload};
 use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices};
@@ -67,7 +67,8 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
     }
     match value {
         Plain::String(text) => check_len(text.len()),
-        Plain::List(texts) => texts.iter().try_for_each(|text| check_value(text)), Plain::Set(texts) => texts.iter().try_for_each(|text| check_element(text)),
+        Plain::List(texts) => texts.iter().try_for_each(|text| check_value(text)),
+        Plain::Set(texts) => texts.iter().try_for_each(|text| check_element(text)),
         Plain::Hash(fields) => fields.iter().try_for_each(|(field, value, _)| check_element(field).and_then(|()| check_value(value))),
         Plain::SortedSet(members) => members.iter().try_for_each(|(member, _)| check_element(member)),
         Plain::Stream(stream) => {

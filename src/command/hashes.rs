@@ -5,7 +5,7 @@ use super::db::{Class, CommandError, Db, Done, NOT_FLOAT};
 use super::scan::{cursor_of, scan_members};
 use super::small;
 use super::strings::{float_sum, integer};
-use ringkv_base::limits::{ELEMENT_BYTES_MAX,ELEMENT_VALUE_BYTES_MAX};
+use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType::Hash;
 use ringkv_wire::number::{parse_f64, parse_i64, put_i64};
 use ringkv_wire::resp::{Answer, Args};
@@ -24,13 +24,15 @@ pub(crate) fn check_element(bytes: &[u8]) -> Done {
 
 /// The same for a value in a list or a hash.
 pub(crate) fn check_value(bytes: &[u8]) -> Done {
-if bytes.len() <= ELEMENT_VALUE_BYTES_MAX { return Ok(()); }
-Err(format!("ERR a value in a list or a hash has at most {ELEMENT_VALUE_BYTES_MAX} bytes").into())
+    if bytes.len() <= ELEMENT_VALUE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(format!("ERR a value in a list or a hash has at most {ELEMENT_VALUE_BYTES_MAX} bytes").into())
 }
 
 /// The same for fields and their values in turn.
 pub(crate) fn check_pairs(words: Args<'_>) -> Done {
-words.iter().enumerate().try_for_each(|(at, word)| if at % 2 == 0 { check_element(word) } else { check_value(word) })
+    words.iter().enumerate().try_for_each(|(at, word)| if at % 2 == 0 { check_element(word) } else { check_value(word) })
 }
 
 /// A field and its value.

@@ -152,13 +152,15 @@ impl Members {
     }
 
     /// Which of these members a set has. They are a page of a set with `of_len` members.
-pub(crate) fn has_each(&self, db: &mut Db<'_>, page: &[&[u8]], of_len: u64) -> Result<Vec<bool>, CommandError> {
-debug_assert!(self.times.is_empty(), "members of sets do not expire");
-if self.len() <= WALKED_A_LOOKUP * of_len { return self.tree.has_each(db, page); }
-page.iter().map(|member| self.tree.see(db, member, |found| found.is_some())).collect()
-}
+    pub(crate) fn has_each(&self, db: &mut Db<'_>, page: &[&[u8]], of_len: u64) -> Result<Vec<bool>, CommandError> {
+        debug_assert!(self.times.is_empty(), "members of sets do not expire");
+        if self.len() <= WALKED_A_LOOKUP * of_len {
+            return self.tree.has_each(db, page);
+        }
+        page.iter().map(|member| self.tree.see(db, member, |found| found.is_some())).collect()
+    }
 
-/// Adds an element, or sets a field's value and clears its deadline. Returns the previous value.
+    /// Adds an element, or sets a field's value and clears its deadline. Returns the previous value.
     pub(crate) fn put(&mut self, db: &mut Db<'_>, first: &[u8], second: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let had = self.change(db, first, second)?;
         if had.is_some() && !self.times.is_empty() {

@@ -155,7 +155,9 @@ impl Db<'_> {
     ///
     /// # Errors
     /// `Retry`: it is loaded by `load`.
-    pub(crate) fn see_node_here<R>(&mut self, id: u64, show: impl FnOnce(&[u8]) -> Result<R, CommandError>) -> Result<R, CommandError> { self.work(NODE_COST)?; self.try_node(id, &mut Some(show))
+    pub(crate) fn see_node_here<R>(&mut self, id: u64, show: impl FnOnce(&[u8]) -> Result<R, CommandError>) -> Result<R, CommandError> {
+        self.work(NODE_COST)?;
+        self.try_node(id, &mut Some(show))
     }
 
     /// Asks for a node that will be read soon.

@@ -12,7 +12,7 @@ use ringkv_base::record::CollectionType;
 use ringkv_wire::resp::{Answer, Args};
 
 const COUNT_DEFAULT: u64 = 10;
-/// Elements that are copied at a time. 
+/// Elements that are copied at a time.
 pub(crate) const PAGE_ELEMENTS: u64 = 64;
 /// The same for keys, which have up to 32 KiB.
 pub const PAGE_KEYS: usize = 512;

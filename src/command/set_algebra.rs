@@ -1,10 +1,10 @@
 //! What sorted sets, and plain ones among them, have in common: ZUNION, ZINTER, ZDIFF and the forms that store or only count it.
 
-use super::members::WALKED_A_LOOKUP;
 use super::collection::{Members, SortedSet};
 use super::db::{CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::gathered::Gathered;
 use super::lists::positive;
+use super::members::WALKED_A_LOOKUP;
 use super::scored::{Show, by_score};
 use super::slices::{each, mapped, sorted};
 use super::sorted_sets::{Scored, begin_members, put_member, store};
@@ -12,7 +12,6 @@ use super::strings::integer;
 use ringkv_base::record::CollectionType;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::resp::{Answer, Args};
-
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {

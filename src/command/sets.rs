@@ -189,12 +189,24 @@ fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(&[
         others.sort_by_key(Members::len);
         first = others.remove(0);
     }
-let (mut from, mut bytes, mut ranges) = (0, Vec::new(), Vec::new());
-loop { bytes.clear();
-from = first.scan(db, from, 4 * PAGE_ELEMENTS, &mut |member, _| { ranges.push(bytes.len()..bytes.len() + member.len()); bytes.extend_from_slice(member); })?;
-let mut page: Vec<&[u8]> = ranges.drain(..).map(|range| &bytes[range]).collect();
-for other in &others { db.work(1)?; let mut found = other.has_each(db, &page, first.len())?.into_iter(); page.retain(|_| found.next() == Some(how == Algebra::Inter)); }
-for member in page { if !show(member)? { return Ok(()); } }
+    let (mut from, mut bytes, mut ranges) = (0, Vec::new(), Vec::new());
+    loop {
+        bytes.clear();
+        from = first.scan(db, from, 4 * PAGE_ELEMENTS, &mut |member, _| {
+            ranges.push(bytes.len()..bytes.len() + member.len());
+            bytes.extend_from_slice(member);
+        })?;
+        let mut page: Vec<&[u8]> = ranges.drain(..).map(|range| &bytes[range]).collect();
+        for other in &others {
+            db.work(1)?;
+            let mut found = other.has_each(db, &page, first.len())?.into_iter();
+            page.retain(|_| found.next() == Some(how == Algebra::Inter));
+        }
+        for member in page {
+            if !show(member)? {
+                return Ok(());
+            }
+        }
         if from == 0 {
             return Ok(());
         }

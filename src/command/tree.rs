@@ -154,7 +154,10 @@ impl<'a> Items<'a> {
 /// `memcmp`, because glibc takes 100 ns for their dangling pointers.
 #[inline]
 pub fn is_same(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.last() == other.last() && one.last_chunk::<8>() == other.last_chunk::<8>() && (one.is_empty() || one == other)
+    one.len() == other.len()
+        && one.last() == other.last()
+        && one.last_chunk::<8>() == other.last_chunk::<8>()
+        && (one.is_empty() || one == other)
 }
 
 pub(crate) fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[u8]) {
@@ -463,24 +466,31 @@ impl Tree {
             items.sort_by_cached_key(|item| place_of(item.first));
         }
         let sizes: Vec<usize> = items.iter().map(|item| item.end - item.start).collect();
-        let together = |at: usize| self.are_together(items[at - 1].first, items[at].first, sizes[at - 1] + sizes[at]); let mut parts = Vec::new();
+        let together = |at: usize| self.are_together(items[at - 1].first, items[at].first, sizes[at - 1] + sizes[at]);
+        let mut parts = Vec::new();
         for part in divide(&sizes, self.leaf_bytes_max(), is_last && self.shape.order != Order::Hashed, together) {
             // Within a leaf, items stay in the order in which they were added.
             let mut ranges: Vec<Range<usize>> = items[part.clone()].iter().map(Item::range).collect();
             ranges.sort_unstable_by_key(|range| range.start);
             let bytes = ranges.into_iter().map(|range| &leaf[range]).collect::<Vec<_>>().concat();
             debug_assert!(self.is_leaf_within_bounds(&bytes, part.len()), "a split leaves no leaf too large");
-parts.push((part, bytes)); }
-let unchanged = match leaf.len() > EDITED_BYTES_MAX {
-true => db.see_node(child.id, |stored| Ok(parts.iter().position(|(_, bytes)| stored.len() > EDITED_BYTES_MAX && bytes == stored)))?,
-false => None };
-let mut new = Vec::new();
-for (at, (part, bytes)) in parts.into_iter().enumerate() {
-let id = if at == unchanged.unwrap_or(0) { child.id } else { db.keys.new_id() };
-if Some(at) != unchanged { db.put_node(id, bytes); }
-let from = if at == 0 { child.from.clone() } else { self.border(items[part.start - 1].first, items[part.start].first) };
-new.push(Child { id, len: self.counted(part.len() as u64), from });
-}
+            parts.push((part, bytes));
+        }
+        let unchanged = match leaf.len() > EDITED_BYTES_MAX {
+            true => {
+                db.see_node(child.id, |stored| Ok(parts.iter().position(|(_, bytes)| stored.len() > EDITED_BYTES_MAX && bytes == stored)))?
+            }
+            false => None,
+        };
+        let mut new = Vec::new();
+        for (at, (part, bytes)) in parts.into_iter().enumerate() {
+            let id = if at == unchanged.unwrap_or(0) { child.id } else { db.keys.new_id() };
+            if Some(at) != unchanged {
+                db.put_node(id, bytes);
+            }
+            let from = if at == 0 { child.from.clone() } else { self.border(items[part.start - 1].first, items[part.start].first) };
+            new.push(Child { id, len: self.counted(part.len() as u64), from });
+        }
         debug_assert_eq!(count_of(&new), u128::from(self.counted(items.len() as u64)), "a split of a leaf keeps every item");
         debug_assert!(
             self.shape.order != Order::Hashed || new[1..].is_sorted_by(|one, next| one.from < next.from),
@@ -495,7 +505,8 @@ new.push(Child { id, len: self.counted(part.len() as u64), from });
     }
 
     /// Whether two neighbouring items of so many bytes must stay in one leaf. A collection with large items has no order.
-fn are_together(&self, one: &[u8], next: &[u8], bytes: usize) -> bool { let is_ordered = self.len <= ORDERED_LEN_MAX && bytes <= EDITED_BYTES_MAX;
+    fn are_together(&self, one: &[u8], next: &[u8], bytes: usize) -> bool {
+        let is_ordered = self.len <= ORDERED_LEN_MAX && bytes <= EDITED_BYTES_MAX;
         self.shape.order == Order::Hashed && (place_of(one) == place_of(next) || is_ordered && mark_of(one) == mark_of(next))
     }
 
@@ -832,7 +843,10 @@ fn are_together(&self, one: &[u8], next: &[u8], bytes: usize) -> bool { let is_o
         (skip, is_back): (&mut u64, bool),
         show: &mut dyn FnMut(&Item<'_>) -> Result<bool, CommandError>,
     ) -> Result<bool, CommandError> {
-        if height == 1 { return db.see_node_here(id, |leaf| show_leaf(leaf, self.shape, (skip, is_back), show)); } let branch = db.see_node_here(id, |branch| Ok(branch.to_vec()))?;
+        if height == 1 {
+            return db.see_node_here(id, |leaf| show_leaf(leaf, self.shape, (skip, is_back), show));
+        }
+        let branch = db.see_node_here(id, |branch| Ok(branch.to_vec()))?;
         let mut children = self.children(&branch, total)?;
         if is_back {
             children.reverse();

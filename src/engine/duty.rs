@@ -5,13 +5,16 @@
 //! cycle*: it takes a small step and then pauses. The duty cycle follows from the rate of writes and the rate that `pace` would allow. It
 //! reaches 1 long before a write has to wait.
 
-use super::store::Core;
+use super::EngineError;
+use super::store::{Core, Engine};
 use ringkv_base::time::Mono;
 use std::cell::Cell;
 use std::time::Duration;
 
 /// The default of `EngineConfig::duty_min`.
 pub(crate) const DUTY_MIN: f64 = 1.0 / 16.0;
+/// The least duty cycle of `Engine::flush_gently`.
+const GENTLE_DUTY: f64 = 0.25;
 /// Work that pauses reads and writes about this many bytes in a step.
 pub(crate) const STEP_BYTES: usize = 64 * 1024;
 /// Work goes this many times as fast as it must. Then it ends with about half of its room unused.
@@ -49,6 +52,14 @@ impl Traffic {
     }
 }
 
+impl Engine {
+    /// As `flush`, but with pauses while the core has traffic.
+    pub async fn flush_gently(&self) -> Result<(), EngineError> {
+        self.core.gentle_upto.set(Some(self.core.wal.last()));
+        self.flush().await
+    }
+}
+
 impl Core {
     /// Bytes written a second lately. `None` if background work need not pause.
     fn traffic(&self) -> Option<f64> {
@@ -65,8 +76,14 @@ impl Core {
 
     /// The part of the time in which the flush should work.
     pub(super) fn flush_duty(&self) -> f64 {
-        let is_urgent = self.is_flush_awaited.get() || self.mems.borrow().sealed.len() > 1;
-        if is_urgent { 1.0 } else { self.duty(|| self.rate_by_flushes()) }
+        let sealed = &self.mems.borrow().sealed;
+        let usual = || self.duty(|| self.rate_by_flushes());
+        match sealed.front() {
+            _ if sealed.len() > 1 => 1.0,
+            Some(only) if only.void.is_none() && Some(only.last) <= self.gentle_upto.get() => usual().max(GENTLE_DUTY),
+            _ if self.is_flush_awaited.get() => 1.0,
+            _ => usual(),
+        }
     }
 
     /// The same for the merge.

@@ -189,6 +189,8 @@ pub(super) struct Core {
     pub(super) progress: Signal,
     /// A sealed memtable is needed on disk, as for a snapshot. Its flush does not pause.
     pub(super) is_flush_awaited: Cell<bool>,
+    /// Memtables up to this log record are flushed for `Engine::flush_gently`.
+    pub(super) gentle_upto: Cell<Option<Seq>>,
     pub(super) traffic: Traffic,
     pub(super) counters: Counters,
     /// Called for each expired key of a database.

@@ -287,6 +287,7 @@ pub(super) fn assemble(
         flush_work: Signal::new(),
         progress: Signal::new(),
         is_flush_awaited: Cell::new(false),
+        gentle_upto: Cell::new(None),
         traffic: Default::default(),
         counters: Counters::default(),
         expired_hook: Default::default(),

@@ -2,7 +2,8 @@
 
 use crate::coded::coded_as;
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_command::db::Writes;use ringkv_command::memcached::COUNTERS;
+use ringkv_command::db::Writes;
+use ringkv_command::memcached::COUNTERS;
 use ringkv_command::table::{CommandSpec, Flag, How, find};
 use ringkv_runtime::refusals::{Reason, Refusals};
 use ringkv_wire::number::parse_i64;
@@ -157,9 +158,11 @@ impl Figures {
         cell.set(cell.get() + more);
     }
 
-    pub fn add_memcached(&self, more: &[u32]) { self.counts[MEMCACHED..].iter().zip(more).for_each(|(cell, more)| cell.set(cell.get() + u64::from(*more))); }
+    pub fn add_memcached(&self, more: &[u32]) {
+        self.counts[MEMCACHED..].iter().zip(more).for_each(|(cell, more)| cell.set(cell.get() + u64::from(*more)));
+    }
 
-/// The answer to a command, or to a part of it: if it is an error, it counts.
+    /// The answer to a command, or to a part of it: if it is an error, it counts.
     pub fn answered(&self, answer: &[u8]) {
         if answer.first() == Some(&b'-') {
             self.failed(&String::from_utf8_lossy(&answer[1..answer.len().min(64)]));
@@ -243,9 +246,11 @@ impl CoreCounters {
         self.counts[what as usize]
     }
 
-    pub fn memcached(&self) -> impl Iterator<Item = (&'static str, &u64)> { COUNTERS.into_iter().zip(&self.counts[MEMCACHED..]) }
+    pub fn memcached(&self) -> impl Iterator<Item = (&'static str, &u64)> {
+        COUNTERS.into_iter().zip(&self.counts[MEMCACHED..])
+    }
 
-/// Only the counts that are about keys, and not about clients.
+    /// Only the counts that are about keys, and not about clients.
     pub fn of_data(&self) -> CoreCounters {
         let mut kept = CoreCounters { all_evicted: self.all_evicted, ..CoreCounters::default() };
         for what in [Count::Expired, Count::Evicted, Count::Refused, Count::Freed] {

@@ -140,7 +140,7 @@ impl Moments {
         kept.used_at.set(common.io.now());
         match step {
             // A full disk must not prevent a backup.
-            Step::Begin => drop(common.engine.flush().await),
+            Step::Begin => drop(common.engine.flush_gently().await),
             Step::Hold(ms) => kept.hold(databases, Duration::from_millis(ms).min(LOOK_EVERY)).await?,
             Step::Freeze => kept.freeze(databases)?,
             Step::Confirm => {

@@ -319,7 +319,7 @@ impl Client {
             names_kept: Cell::new(false),
             in_a_row: Cell::new(0),
             past_limit_since: Cell::new(None),
-            meter: Meter::default(),
+            meter: Meter::new(now),
             tally: Tally::default(),
             job: None,
             is_served: Cell::new(false),
@@ -342,7 +342,10 @@ impl Client {
     fn translate(&self, answers: &mut Vec<u8>) {
         if let Some(translator) = self.translator.borrow_mut().as_mut() {
             let mut replies = Vec::with_capacity(answers.capacity());
-            translator.replies(answers, &mut replies); if let Some(counts) = translator.take_counts() { self.clients.shared.figures.add_memcached(&counts); }
+            translator.replies(answers, &mut replies);
+            if let Some(counts) = translator.take_counts() {
+                self.clients.shared.figures.add_memcached(&counts);
+            }
             *answers = replies;
         }
     }

@@ -114,7 +114,6 @@ impl Times {
 }
 
 /// The times of one client's commands.
-#[derive(Default)]
 pub(crate) struct Meter {
     /// The last reading of the clock.
     read: Cell<Mono>,
@@ -126,6 +125,10 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
+    pub(crate) fn new(now: Mono) -> Meter {
+        Meter { read: Cell::new(now), before_ns: Cell::new(0), has_waited: Cell::new(false), shared: RefCell::default() }
+    }
+
     /// Requests have come, and the core begins with them.
     pub(crate) fn begin(&self, now: Mono) {
         self.read.set(now);

@@ -283,14 +283,17 @@ fn no_target_of_lua_falls_within_its_budget() {
 #[test]
 fn requests_of_memcached_clients() {
     let long = format!("\x05gat 1 {}\r\nmn\r\n", "key ".repeat(2100));
-// The opcode, and the lengths of extras, key and value.
-let packets = [[1, 8, 1, 3], [0x0d, 0, 2, 0], [5, 20, 1, 0], [0x1d, 4, 1, 0], [0x19, 0, 1, 0], [0x21, 0, 5, 9], [0x10, 0, 0, 0], [0x50, 0, 0, 4]];
-let mut binary = vec![9];
-for [opcode, extras, key, value] in packets {
-binary.extend([0x80, opcode, 0, key, extras, 0, 0, 0, 0, 0, 0, extras + key + value]);
-binary.extend([0; 12].iter().chain(b"PLAIN\0a\0".iter().cycle().take(usize::from(extras + key + value))));
-}
-    let requests: [&[u8]; 5] = [ &binary, b"\x09set k 1 0 3 noreply\r\nabc\r\ngets k l\r\ncas k 0 0 1 5\r\nx\r\nincr k 1\r\ndelete k 0\r\nflush_all 0\r\nstats\r\nquit\r\n",
+    // The opcode, and the lengths of extras, key and value.
+    let packets =
+        [[1, 8, 1, 3], [0x0d, 0, 2, 0], [5, 20, 1, 0], [0x1d, 4, 1, 0], [0x19, 0, 1, 0], [0x21, 0, 5, 9], [0x10, 0, 0, 0], [0x50, 0, 0, 4]];
+    let mut binary = vec![9];
+    for [opcode, extras, key, value] in packets {
+        binary.extend([0x80, opcode, 0, key, extras, 0, 0, 0, 0, 0, 0, extras + key + value]);
+        binary.extend([0; 12].iter().chain(b"PLAIN\0a\0".iter().cycle().take(usize::from(extras + key + value))));
+    }
+    let requests: [&[u8]; 5] = [
+        &binary,
+        b"\x09set k 1 0 3 noreply\r\nabc\r\ngets k l\r\ncas k 0 0 1 5\r\nx\r\nincr k 1\r\ndelete k 0\r\nflush_all 0\r\nstats\r\nquit\r\n",
         b"\x01ms aw== 2 b T5 MA\r\nab\r\nmg k v N3\r\nmd k I\r\nma k\r\nmn\r\n",
         b"\x04set auth 0 0 5\r\nab cd\r\nget k\r\n",
         long.as_bytes(),

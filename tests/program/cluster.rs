@@ -5,6 +5,7 @@ mod cuts;
 mod databases;
 mod dialogue;
 mod folders;
+mod large_values;
 mod memcached;
 mod outages;
 mod partitions;

@@ -296,7 +296,7 @@ fn what_a_node_cannot_hold_is_named_and_an_older_server_is_read_too() {
     source.type_in("auth p@ss");
     source.type_in("set good 1 px 5000000");
     source.ask(&[b"set", b"too\x1blong", &vec![b'x'; (16 << 20) + 1]]);
-    source.ask(&[b"hset", b"element", b"f", &vec![b'x'; (1 << 20) + 1]]);
+    source.ask(&[b"hset", b"element", b"f", &vec![b'x'; (15 << 20) + 1]]);
     source.ask(&[b"set", &[b'k'; 33_000], b"1"]);
     source.type_in("select 17");
     source.type_in("set far 1");

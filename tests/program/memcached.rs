@@ -129,15 +129,17 @@ fn a_full_database_refuses_new_items_and_still_serves_and_deletes() {
 
 #[test]
 fn stats_count_each_outcome_of_the_requests_of_all_clients() {
-let folder = Folder::new();
-let node = Node::start(&folder.data(), &PORT);
-let (mut cache, mut other) = (Cache::connect(node.memcached), Cache::connect(node.memcached));
-cache.ask("set k 0 0 1 noreply|1|add k 0 0 1|2|cas k 0 0 1 1|3|ms k 1 C1|3|cas none 0 0 1 1|4|incr k 1|ma none MD|touch k 0|delete none");
-let token = cache.token("k");
-assert_eq!(cache.ask(&format!("ms k 1 q C{token}|5|md k q|flush_all")), "OK");
-let stats = other.ask("stats").replace("|STAT", ",");
-let wanted = "cmd_set 6, total_items 2, cmd_flush 1, cas_hits 1, cas_misses 1, cas_badval 2, cmd_touch 1, touch_hits 1, \
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &PORT);
+    let (mut cache, mut other) = (Cache::connect(node.memcached), Cache::connect(node.memcached));
+    cache.ask(
+        "set k 0 0 1 noreply|1|add k 0 0 1|2|cas k 0 0 1 1|3|ms k 1 C1|3|cas none 0 0 1 1|4|incr k 1|ma none MD|touch k 0|delete none",
+    );
+    let token = cache.token("k");
+    assert_eq!(cache.ask(&format!("ms k 1 q C{token}|5|md k q|flush_all")), "OK");
+    let stats = other.ask("stats").replace("|STAT", ",");
+    let wanted = "cmd_set 6, total_items 2, cmd_flush 1, cas_hits 1, cas_misses 1, cas_badval 2, cmd_touch 1, touch_hits 1, \
         touch_misses 0, delete_hits 1, delete_misses 1, incr_hits 1, incr_misses 0, decr_hits 0, decr_misses 1,";
-assert!(stats.contains(wanted), "{stats}");
-assert!(other.ask("stats reset|stats").contains("STAT cmd_set 0|"));
+    assert!(stats.contains(wanted), "{stats}");
+    assert!(other.ask("stats reset|stats").contains("STAT cmd_set 0|"));
 }

@@ -18,7 +18,10 @@ const NO_CREATION: u64 = u32::MAX as u64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verb {
-    Get { shows_key: bool, touches: bool },
+    Get {
+        shows_key: bool,
+        touches: bool,
+    },
     Touch,
     /// With the mode of `ms`.
     Store(char),
@@ -95,7 +98,13 @@ impl Header {
                 | (Verb::Login, 0, 1.., ..=LOGIN_BYTES_MAX)
                 | (Verb::Unknown, ..)
         );
-        (is_valid && bytes[0] == MAGIC && key <= KEY_BYTES_MAX).then(|| Header { verb, extras, key, value, token: big_endian(&bytes[16..24]) })
+        (is_valid && bytes[0] == MAGIC && key <= KEY_BYTES_MAX).then(|| Header {
+            verb,
+            extras,
+            key,
+            value,
+            token: big_endian(&bytes[16..24]),
+        })
     }
 
     /// The bytes that are needed to begin the command. An item's value is passed on as it arrives.

@@ -1,6 +1,8 @@
 //! Turns a session's RESP answers into memcached's replies. It knows which request each answer is for.
 
-use super::binary::Asked;use super::stats::{self,Counted,Group};use super::{find, number};
+use super::binary::Asked;
+use super::stats::{self, Counted, Group};
+use super::{find, number};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::Write;
@@ -28,9 +30,11 @@ pub(super) enum Awaited {
     Status(&'static str),
     /// The client has said `noreply`. It would take an error for the reply to its next request.
     Nothing,
-    Login, Stats(Group),
-/// It is the text reply to a request of the binary protocol.
-Binary(Asked),}
+    Login,
+    Stats(Group),
+    /// It is the text reply to a request of the binary protocol.
+    Binary(Asked),
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Replies {
@@ -42,9 +46,9 @@ pub(super) struct Replies {
     /// The bytes of a bulk string that are still to come, with its line end.
     left: usize,
     /// The bulk string's first byte.
-first: Option<u8>,
-/// What has yet to be added to the core's counters.
-pub counts: Option<[u32; stats::COUNTERS.len()]>,
+    first: Option<u8>,
+    /// What has yet to be added to the core's counters.
+    pub counts: Option<[u32; stats::COUNTERS.len()]>,
     /// A retrieval has ended early. Its other parts are dropped.
     is_dropping: bool,
 }
@@ -55,7 +59,8 @@ impl Replies {
     }
 
     #[inline]
-    pub(super) fn expect(&mut self, awaited: Awaited, counted: Option<Counted>) { self.awaited.push_back((awaited,counted));
+    pub(super) fn expect(&mut self, awaited: Awaited, counted: Option<Counted>) {
+        self.awaited.push_back((awaited, counted));
     }
 
     pub(super) fn awaited(&self) -> usize {
@@ -92,14 +97,14 @@ impl Replies {
     /// Returns the bytes that it has used.
     fn read_bulk(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> usize {
         let text = &chunk[..chunk.len().min(self.left.saturating_sub(2))];
-        match self.awaited.front().map(|(awaited,_)| awaited) {
+        match self.awaited.front().map(|(awaited, _)| awaited) {
             Some(Awaited::Text | Awaited::Values { .. }) if !self.is_dropping => out.extend_from_slice(text),
             Some(Awaited::Stats(_)) => self.keep(text),
-// It has one value at most.
-Some(Awaited::Binary(_)) => self.kept.extend_from_slice(text),
+            // It has one value at most.
+            Some(Awaited::Binary(_)) => self.kept.extend_from_slice(text),
             _ => {}
         }
-self.first = self.first.or(text.first().copied());
+        self.first = self.first.or(text.first().copied());
         let used = chunk.len().min(self.left);
         self.left -= used;
         if self.left == 0 {
@@ -110,16 +115,16 @@ self.first = self.first.or(text.first().copied());
 
     /// An answer is complete.
     fn finish(&mut self, error: Option<&[u8]>, out: &mut Vec<u8>) {
-let (first, (awaited, counted)) = (self.first.take(), self.awaited.pop_front().unzip());
-if let (Some(Some(counted)), None) = (counted, error) {
-let counts = self.counts.get_or_insert_default();
-counted.counters(first).iter().for_each(|at| counts[*at] += 1);
-}
-// Values begin with VALUE, and a refusal with CLIENT_ERROR.
-let is_refusal = first.is_some_and(|first| first != b'V');
-match (awaited, error) {
-(Some(Awaited::Binary(asked)), Some(error)) => asked.put_error(error, out),
-(Some(Awaited::Binary(asked)), None) => asked.put_reply(&std::mem::take(&mut self.kept), self.database, out),
+        let (first, (awaited, counted)) = (self.first.take(), self.awaited.pop_front().unzip());
+        if let (Some(Some(counted)), None) = (counted, error) {
+            let counts = self.counts.get_or_insert_default();
+            counted.counters(first).iter().for_each(|at| counts[*at] += 1);
+        }
+        // Values begin with VALUE, and a refusal with CLIENT_ERROR.
+        let is_refusal = first.is_some_and(|first| first != b'V');
+        match (awaited, error) {
+            (Some(Awaited::Binary(asked)), Some(error)) => asked.put_error(error, out),
+            (Some(Awaited::Binary(asked)), None) => asked.put_reply(&std::mem::take(&mut self.kept), self.database, out),
             (Some(Awaited::Values { is_last } | Awaited::Refusal { is_last, .. }), _) if self.is_dropping => self.is_dropping = !is_last,
             (Some(Awaited::Values { is_last }), _) if is_refusal || error.is_some() => {
                 error.into_iter().for_each(|error| put_error(error, out));
@@ -139,10 +144,12 @@ match (awaited, error) {
             (_, Some(error)) => put_error(error, out),
             (Some(Awaited::Login), None) => out.extend_from_slice(b"STORED\r\n"),
             (Some(Awaited::Status(text)), None) => out.extend_from_slice(text.as_bytes()),
-(Some(Awaited::Stats(group)), None) => {
-stats::each(group, &std::mem::take(&mut self.kept), self.database, |name, value| _ = write!(out, "STAT {name} {value}\r\n"));
-out.extend_from_slice(b"END\r\n");
-}
+            (Some(Awaited::Stats(group)), None) => {
+                stats::each(group, &std::mem::take(&mut self.kept), self.database, |name, value| {
+                    _ = write!(out, "STAT {name} {value}\r\n")
+                });
+                out.extend_from_slice(b"END\r\n");
+            }
             (Some(Awaited::Text | Awaited::Values { .. }) | None, None) => {}
         }
     }

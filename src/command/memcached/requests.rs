@@ -2,8 +2,10 @@
 //!
 //! It holds at most one line. A data block is passed on as it arrives, and a long `get` is passed on in parts.
 
-use super::meta::is_change;use super::binary;use super::stats::{self,Counted};
+use super::binary;
+use super::meta::is_change;
 use super::replies::{Awaited, Replies};
+use super::stats::{self, Counted};
 use super::{BAD_LINE, VALUE_BYTES_MAX, VERSION, Words, number, put_number};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -34,8 +36,8 @@ enum State {
     /// The rest of a line that is too long.
     RefusedLine,
     /// The client speaks the binary protocol from here on.
-Binary,
-/// The connection is closing.
+    Binary,
+    /// The connection is closing.
     Closed,
 }
 
@@ -45,14 +47,17 @@ pub(super) struct Requests {
     /// The beginning of a line or of a login.
     begun: Vec<u8>,
     /// A part of this line's keys was passed on.
-    has_parts: bool, binary: binary::Requests,}
+    has_parts: bool,
+    binary: binary::Requests,
+}
 
 /// Where commands go, and what their replies will mean.
 pub(super) struct Commands<'a> {
     pub(super) out: &'a mut Vec<u8>,
     replies: &'a mut Replies,
-/// Of the next command.
-counted: Option<Counted>,}
+    /// Of the next command.
+    counted: Option<Counted>,
+}
 
 impl Commands<'_> {
     /// Begins an array (`*`) or a bulk string (`$`). Inlined, the heads of a command and of its name are constants.
@@ -75,16 +80,24 @@ impl Commands<'_> {
         for word in words {
             self.bulk(word);
         }
-        self.replies.expect(awaited, self.counted.take()); }
+        self.replies.expect(awaited, self.counted.take());
+    }
 
-pub(super) fn counted(&mut self, counted: Counted) -> &mut Self { self.counted = Some(counted); self }
+    pub(super) fn counted(&mut self, counted: Counted) -> &mut Self {
+        self.counted = Some(counted);
+        self
+    }
 
-/// The value must follow, and two line ends.
-#[inline]
-pub(super) fn begin_storage(&mut self, key: &[u8], line: &[u8], length: usize, awaited: Awaited) {
-self.head(b'*', 4); self.bulk(SET); self.bulk(key); self.bulk(line); self.head(b'$', length + 2);
-self.replies.expect(awaited, self.counted.take());
-}
+    /// The value must follow, and two line ends.
+    #[inline]
+    pub(super) fn begin_storage(&mut self, key: &[u8], line: &[u8], length: usize, awaited: Awaited) {
+        self.head(b'*', 4);
+        self.bulk(SET);
+        self.bulk(key);
+        self.bulk(line);
+        self.head(b'$', length + 2);
+        self.replies.expect(awaited, self.counted.take());
+    }
 
     fn reply(&mut self, text: &'static str) {
         self.send(&[b"ping"], Awaited::Fixed(Cow::Borrowed(text.as_bytes())));
@@ -96,7 +109,9 @@ self.replies.expect(awaited, self.counted.take());
 struct Routing {
     is_base64: bool,
     creates: bool,
-    changes: bool, compares: bool, decrements: bool,
+    changes: bool,
+    compares: bool,
+    decrements: bool,
 }
 
 impl Routing {
@@ -106,14 +121,22 @@ impl Routing {
         for flag in flags {
             routing.is_base64 |= flag[0] == b'b';
             routing.creates |= flag[0] == b'N';
-            routing.changes |= is_change(flag); routing.compares |= flag[0] == b'C'; routing.decrements |= matches!(flag, [b'M', b'D' | b'd' | b'-']);
+            routing.changes |= is_change(flag);
+            routing.compares |= flag[0] == b'C';
+            routing.decrements |= matches!(flag, [b'M', b'D' | b'd' | b'-']);
         }
         routing
     }
 }
 
 fn counted(verb: &[u8]) -> Option<Counted> {
-match verb { b"delete" | b"md" => Some(Counted::Delete), b"incr" | b"ma" => Some(Counted::Incr), b"decr" => Some(Counted::Decr), b"touch" => Some(Counted::Touch), _ => None }
+    match verb {
+        b"delete" | b"md" => Some(Counted::Delete),
+        b"incr" | b"ma" => Some(Counted::Incr),
+        b"decr" => Some(Counted::Decr),
+        b"touch" => Some(Counted::Touch),
+        _ => None,
+    }
 }
 
 /// The key of a meta command.
@@ -149,7 +172,8 @@ impl Requests {
                     self.state = State::Line;
                     end + 1
                 }),
-                State::Binary => return self.binary.feed(chunk, commands),State::Closed => return,
+                State::Binary => return self.binary.feed(chunk, commands),
+                State::Closed => return,
             };
             chunk = &chunk[used..];
         }
@@ -184,7 +208,8 @@ impl Requests {
 
     /// Returns the bytes that it has used.
     fn read_line(&mut self, chunk: &[u8], commands: &mut Commands<'_>) -> usize {
-        if self.begun.is_empty() && chunk[0] == binary::MAGIC { self.state = State::Binary;
+        if self.begun.is_empty() && chunk[0] == binary::MAGIC {
+            self.state = State::Binary;
             return 0;
         }
         let chunk = &chunk[..chunk.len().min(LINE_BYTES_MAX - self.begun.len())];
@@ -245,8 +270,8 @@ impl Requests {
                 let key = words.next();
                 let routing = Routing::of(words);
                 let key = meta_key(key, routing.is_base64);
-commands.counted = counted(if routing.decrements && verb == b"ma" { b"decr" } else { verb }).filter(|_| key.is_ok());
-match key {
+                commands.counted = counted(if routing.decrements && verb == b"ma" { b"decr" } else { verb }).filter(|_| key.is_ok());
+                match key {
                     Ok(key) if verb != b"md" && routing.creates => commands.send(&[SET, &key, line, b""], Awaited::Text),
                     Ok(key) => commands.send(&[if verb == b"mg" && !routing.changes { GET } else { UPDATE }, &key, line], Awaited::Text),
                     Err(why) => commands.reply(why),
@@ -254,7 +279,9 @@ match key {
             }
             b"ms" => {
                 let (key, length) = (words.next(), words.next());
-                let routing = Routing::of(words); let counted = if routing.compares {Counted::Cas} else {Counted::Set}; self.storage(line, meta_key(key, routing.is_base64), length, false, counted, commands);
+                let routing = Routing::of(words);
+                let counted = if routing.compares { Counted::Cas } else { Counted::Set };
+                self.storage(line, meta_key(key, routing.is_base64), length, false, counted, commands);
             }
             b"mn" => commands.reply("MN\r\n"),
             b"quit" => self.close(Vec::new(), commands),
@@ -285,10 +312,13 @@ match key {
                 _ => self.close(BAD_LINE.into(), commands),
             },
             (b"set" | b"add" | b"replace" | b"append" | b"prepend", 4 | 5) | (b"cas", 5 | 6) => {
-                self.storage(line, key, length, is_silent, if verb == b"cas" {Counted::Cas} else {Counted::Set}, commands);
+                self.storage(line, key, length, is_silent, if verb == b"cas" { Counted::Cas } else { Counted::Set }, commands);
             }
             (b"delete", 1..=3) | (b"incr" | b"decr" | b"touch", 2 | 3) => match key {
-                Ok(key) => {commands.counted = counted(verb); commands.send(&[UPDATE, &key, line], unless_silent(Awaited::Text));}
+                Ok(key) => {
+                    commands.counted = counted(verb);
+                    commands.send(&[UPDATE, &key, line], unless_silent(Awaited::Text));
+                }
                 Err(why) => commands.send(&[b"ping"], fixed(why)),
             },
             (b"flush_all", 0..=2) => match if count == usize::from(is_silent) { Some(0) } else { number::<i64>(first) } {
@@ -298,10 +328,11 @@ match key {
             },
             (b"verbosity", 1 | 2) => commands.send(&[b"ping"], fixed("OK\r\n")),
             (b"version", _) => commands.send(&[b"ping"], Awaited::Fixed(format!("VERSION {VERSION}\r\n").into_bytes().into())),
-(b"stats", _) => match stats::command(first) {
-Some((words, _)) if first == b"reset" => commands.send(words, Awaited::Status("RESET\r\n")),
-Some((words, group)) => commands.send(words, Awaited::Stats(group)),
-None => commands.reply(UNKNOWN), },
+            (b"stats", _) => match stats::command(first) {
+                Some((words, _)) if first == b"reset" => commands.send(words, Awaited::Status("RESET\r\n")),
+                Some((words, group)) => commands.send(words, Awaited::Stats(group)),
+                None => commands.reply(UNKNOWN),
+            },
             _ => commands.reply(UNKNOWN),
         }
     }
@@ -312,7 +343,9 @@ None => commands.reply(UNKNOWN), },
         line: &[u8],
         key: Result<Cow<'_, [u8]>, &'static str>,
         length: Option<&[u8]>,
-        is_silent: bool, counted: Counted, commands: &mut Commands<'_>,
+        is_silent: bool,
+        counted: Counted,
+        commands: &mut Commands<'_>,
     ) {
         let refusal = |text: &'static str| if is_silent { Awaited::Nothing } else { Awaited::Fixed(Cow::Borrowed(text.as_bytes())) };
         let Some(length) = length.and_then(number::<i32>).and_then(|length| usize::try_from(length).ok()) else {
@@ -327,7 +360,7 @@ None => commands.reply(UNKNOWN), },
             }
             Ok(_) if length > VALUE_BYTES_MAX => commands.send(&[b"ping"], refusal(TOO_LARGE)),
             Ok(key) => {
-commands.counted(counted).begin_storage(&key, line, length, if is_silent { Awaited::Nothing } else { Awaited::Text });
+                commands.counted(counted).begin_storage(&key, line, length, if is_silent { Awaited::Nothing } else { Awaited::Text });
                 self.state = State::Data(length + 2);
             }
         }

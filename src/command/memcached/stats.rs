@@ -4,8 +4,21 @@ use super::VERSION;
 
 /// The names of the counters. `Counted` gives places in this list, and messages between nodes have them in this order.
 pub const COUNTERS: [&str; 15] = [
-    "cmd_set", "total_items", "cmd_flush", "cas_hits", "cas_misses", "cas_badval", "cmd_touch", "touch_hits", "touch_misses", "delete_hits",
-    "delete_misses", "incr_hits", "incr_misses", "decr_hits", "decr_misses",
+    "cmd_set",
+    "total_items",
+    "cmd_flush",
+    "cas_hits",
+    "cas_misses",
+    "cas_badval",
+    "cmd_touch",
+    "touch_hits",
+    "touch_misses",
+    "delete_hits",
+    "delete_misses",
+    "incr_hits",
+    "incr_misses",
+    "decr_hits",
+    "decr_misses",
 ];
 
 /// Other figures, and the field of INFO that each is taken from.

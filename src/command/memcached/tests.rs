@@ -84,31 +84,37 @@ fn a_web_page_ends_the_connection() {
 
 /// A packet of the binary protocol with the opaque 7. Its body is the extras, the key and the value.
 fn packet([magic, opcode, status, token]: [u8; 4], body: [&[u8]; 3]) -> Vec<u8> {
-let (head, len) = ([magic, opcode, 0, body[1].len() as u8, body[0].len() as u8, 0, 0, status], body.concat().len() as u32);
-[&head[..], &len.to_be_bytes(), &[0, 0, 0, 7], &u64::from(token).to_be_bytes(), &body.concat()].concat()
+    let (head, len) = ([magic, opcode, 0, body[1].len() as u8, body[0].len() as u8, 0, 0, status], body.concat().len() as u32);
+    [&head[..], &len.to_be_bytes(), &[0, 0, 0, 7], &u64::from(token).to_be_bytes(), &body.concat()].concat()
 }
 
 #[test]
 fn a_binary_request_is_a_text_request_with_other_bytes() {
-let translator = &mut Translator::new(15, true);
-let mut check = |(opcode, token), body, command: &str, answer: &str, reply: Option<(u8, u8, [&[u8]; 3])>| {
-assert_eq!(commands(translator, &packet([0x80, opcode, 0, token], body)), [command]);
-let mut out = Vec::new();
-format!("{answer}\r\n").bytes().for_each(|byte| translator.replies(&[byte], &mut out));
-assert_eq!(out, reply.map(|(status, token, body)| packet([0x81, opcode, status, token], body)).unwrap_or_default(), "{command}");
-};
-let says = |status, text: &'static str| Some((status, 0, [b"", b"", text.as_bytes()]));
-let (extras, large) = (b"\0\0\0\x03\0\0\0\x09", vec![0x80; 16_000_000]);
-check((0x09, 0), [b"", b"k", b""], "memcached-get|k|gets", "-NOAUTH", says(0x20, "Auth failure."));
-check((0x20, 0), [b"", b"", b""], "ping", "-NOAUTH", says(0, "PLAIN"));
-check((0x21, 0), [b"", b"PLAIN", b"\0ada\0x"], "auth|ada|x", "-WRONGPASS", says(0x20, "Auth failure."));
-check((0x21, 0), [b"", b"PLAIN", b"ada\0ada\0a b"], "auth|ada|a b", "+OK", says(0, "Authenticated"));
-check((0x11, 5), [extras, b"k", b""], "memcached-set|k|ms - - c MS F3 T9 C5|\r\n", "$7\r\nHD c6\r\n", None);
-check((0x12, 0), [extras, b"k", b"v"], "memcached-set|k|ms - - c ME F3 T9|v\r\n", "-OOM", says(0x82, "Out of memory"));
-check((0x0d, 0), [b"", b" \n", b""], "memcached-get| \n|gets", "$19\r\nVALUE  \n 3 1 6\r\nv\r\n", Some((0, 6, [&extras[..4], b" \n", b"v"])));
-check((0x01, 0), [extras, b"k", &large], "memcached-update|k|delete", "$0\r\n", says(3, "Too large."));
-check((0x70, 0), [b"", b"", &large[..50]], "ping", "+PONG", says(0x81, "Unknown command"));
-check((0x00, 0), [b"", b"k", &large[..50]], "quit", "+OK", says(4, "Invalid arguments"));
+    let translator = &mut Translator::new(15, true);
+    let mut check = |(opcode, token), body, command: &str, answer: &str, reply: Option<(u8, u8, [&[u8]; 3])>| {
+        assert_eq!(commands(translator, &packet([0x80, opcode, 0, token], body)), [command]);
+        let mut out = Vec::new();
+        format!("{answer}\r\n").bytes().for_each(|byte| translator.replies(&[byte], &mut out));
+        assert_eq!(out, reply.map(|(status, token, body)| packet([0x81, opcode, status, token], body)).unwrap_or_default(), "{command}");
+    };
+    let says = |status, text: &'static str| Some((status, 0, [b"", b"", text.as_bytes()]));
+    let (extras, large) = (b"\0\0\0\x03\0\0\0\x09", vec![0x80; 16_000_000]);
+    check((0x09, 0), [b"", b"k", b""], "memcached-get|k|gets", "-NOAUTH", says(0x20, "Auth failure."));
+    check((0x20, 0), [b"", b"", b""], "ping", "-NOAUTH", says(0, "PLAIN"));
+    check((0x21, 0), [b"", b"PLAIN", b"\0ada\0x"], "auth|ada|x", "-WRONGPASS", says(0x20, "Auth failure."));
+    check((0x21, 0), [b"", b"PLAIN", b"ada\0ada\0a b"], "auth|ada|a b", "+OK", says(0, "Authenticated"));
+    check((0x11, 5), [extras, b"k", b""], "memcached-set|k|ms - - c MS F3 T9 C5|\r\n", "$7\r\nHD c6\r\n", None);
+    check((0x12, 0), [extras, b"k", b"v"], "memcached-set|k|ms - - c ME F3 T9|v\r\n", "-OOM", says(0x82, "Out of memory"));
+    check(
+        (0x0d, 0),
+        [b"", b" \n", b""],
+        "memcached-get| \n|gets",
+        "$19\r\nVALUE  \n 3 1 6\r\nv\r\n",
+        Some((0, 6, [&extras[..4], b" \n", b"v"])),
+    );
+    check((0x01, 0), [extras, b"k", &large], "memcached-update|k|delete", "$0\r\n", says(3, "Too large."));
+    check((0x70, 0), [b"", b"", &large[..50]], "ping", "+PONG", says(0x81, "Unknown command"));
+    check((0x00, 0), [b"", b"k", &large[..50]], "quit", "+OK", says(4, "Invalid arguments"));
 }
 
 #[test]

@@ -33,8 +33,10 @@ impl Translator {
         self.replies.feed(chunk, out);
     }
 
-/// By how much each of `COUNTERS` has risen since the last call.
-pub fn take_counts(&mut self) -> Option<[u32; super::COUNTERS.len()]> { self.replies.counts.take() }
+    /// By how much each of `COUNTERS` has risen since the last call.
+    pub fn take_counts(&mut self) -> Option<[u32; super::COUNTERS.len()]> {
+        self.replies.counts.take()
+    }
 }
 
 /// The fuzz target. Any input becomes valid commands, one for each awaited reply, wherever it is cut into chunks.

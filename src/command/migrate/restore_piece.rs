@@ -6,7 +6,7 @@
 use super::piece::{GroupHash, Item};
 use crate::collection::{List, Members, SortedSet};
 use crate::db::{Class, CommandError, Db, Done, SYNTAX};
-use crate::hashes::{check_element,check_value};
+use crate::hashes::{check_element, check_value};
 use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
 use crate::strings::check_len;
 use ringkv_base::codec::Reader;
@@ -106,7 +106,8 @@ fn check(item: Item<'_>) -> Done {
         Item::String(text) => check_len(text.len()),
         Item::Scored { score, .. } if score.is_nan() => Err(DAMAGED.into()),
         Item::Field { deadline_ms, .. } if deadline_ms > FIELD_DEADLINE_MS_MAX => Err(DAMAGED.into()),
-        Item::ListValue(text) => check_value(text), Item::SetMember(text) | Item::Scored { member: text, .. } => check_element(text),
+        Item::ListValue(text) => check_value(text),
+        Item::SetMember(text) | Item::Scored { member: text, .. } => check_element(text),
         Item::Field { name, value, .. } => check_element(name).and_then(|()| check_value(value)),
         Item::Entry { fields: [], .. } => Err(DAMAGED.into()),
         Item::Entry { fields, .. } if fields.len() > ENTRY_BYTES_MAX => {

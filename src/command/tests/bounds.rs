@@ -149,3 +149,35 @@ fn the_order_of_a_set_is_found_after_a_restart_by_a_copy_and_behind_a_rename() {
     let lines = ["rename a b", "rename b c", "zrange c 0 0"].map(str::to_owned);
     assert_eq!(memory.ask_together(&lines), "+OK +OK *1 $3 000");
 }
+
+#[test]
+fn a_large_value_is_not_written_again_for_its_neighbour() {
+    let (mut memory, large) = (Memory { is_warm: true, ..Memory::default() }, "v".repeat(100_000));
+    let twin = (0..).map(|at| format!("f{at}")).find(|name| crate::tree::mark_of(name.as_bytes()) == crate::tree::mark_of(b"a"));
+    let fields = ["a", &twin.expect("marks are short"), "b", "c", "d"].map(|field| format!("hset h {field} {large}"));
+    let inserts = ["rpush l 1V", "linsert l before 1V 2V", "linsert l after 1V 3V"].map(|line| line.replace('V', &large));
+    for line in fields.iter().chain(&inserts) {
+        let args: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
+        let Some(How::Run(run)) = find(&args.args()[0]).map(|row| row.how) else { panic!("no command on data") };
+        let written =
+            memory.run(1, |db| run(db, args.args(), &mut Answer { out: &mut Vec::new(), is_resp3: false }).map(|()| db.writes.bytes()));
+        assert!(written.is_ok_and(|bytes| (100_000..101_000).contains(&bytes)), "{}", &line[..20]);
+    }
+    assert_eq!(memory.ask("hvals h").matches(&large).count(), 5);
+    assert!([2, 1, 3].iter().all(|number| memory.ask("lpop l").contains(&format!("{number}{large}"))));
+}
+
+#[test]
+fn sets_of_any_two_sizes_have_the_right_members_in_common() {
+    let mut memory = Memory::default();
+    let sets = [(3, 7), (100, 5), (1_500, 3), (4_000, 2)];
+    for (len, step) in sets {
+        memory.ask(&(0..len).fold(format!("sadd {len}"), |line, at| line + &format!(" m{}", at * step)));
+    }
+    for ((len, step), (other, its_step)) in sets.into_iter().flat_map(|one| sets.map(|other| (one, other))) {
+        let common = (0..len).filter(|at| at * step % its_step == 0 && at * step < other * its_step).count();
+        let number = |reply: String| reply.trim_matches(|sign: char| !sign.is_ascii_digit()).parse::<usize>();
+        assert_eq!(number(memory.ask(&format!("sintercard 2 {len} {other}"))), Ok(common));
+        assert_eq!(number(memory.ask(&format!("sdiffstore rest {len} {other}"))), Ok(len - common));
+    }
+}

@@ -101,7 +101,8 @@ impl Builder {
         let mut bytes = rows[0].len(tree.shape);
         (1..rows.len()).find(|at| {
             bytes += rows[*at].len(tree.shape);
-            bytes > tree.leaf_bytes_max() && !tree.are_together(&rows[at - 1].item.0, &rows[*at].item.0, rows[at - 1].len(tree.shape) + rows[*at].len(tree.shape))
+            bytes > tree.leaf_bytes_max()
+                && !tree.are_together(&rows[at - 1].item.0, &rows[*at].item.0, rows[at - 1].len(tree.shape) + rows[*at].len(tree.shape))
         })
     }
 

@@ -24,7 +24,7 @@ pub(super) fn next(db: &mut Db<'_>, way: &Way, is_front: bool) -> Result<Vec<u64
             break;
         }
         // The pop does not wait for that branch. Where only the disk has it, it is read ahead itself.
-        ids.extend(db.node_here(branch).map_or(Ok(vec![branch]), |branch| from_end(&branch))?);
+        ids.extend(db.see_node_here(branch, |branch| Ok(from_end(branch))).unwrap_or(Ok(vec![branch]))?);
     }
     Ok(ids)
 }

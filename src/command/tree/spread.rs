@@ -13,7 +13,8 @@ const DRAWS_MAX: usize = 32;
 const SCANNED_BYTES_MAX: usize = 1 << 20;
 
 /// A leaf of a hashed tree, and the places from the first that is its own up to the first behind.
-struct Spread { id: u64,
+struct Spread {
+    id: u64,
     start: u64,
     end: u64,
 }
@@ -47,12 +48,18 @@ impl Tree {
         loop {
             leaves = leaves.saturating_sub(1);
             let ahead = (count.saturating_sub(shown) / LEAF_LEN_USUAL).min(leaves.min(AHEAD) as u64) as usize;
-let Spread { id, start, end } = self.leaf_at(db, root, from, ahead)?;
-bytes += db.see_node(id, |leaf| { let mut items = Items::new(leaf, self.shape);
-while let Some(item) = items.next_item()? {
-// What lies before was shown, if the leaf has taken up its neighbour since.
-if start == from || place_of(item.first) >= from { show(&item)?; shown += 1; } }
-Ok(leaf.len()) })?;
+            let Spread { id, start, end } = self.leaf_at(db, root, from, ahead)?;
+            bytes += db.see_node(id, |leaf| {
+                let mut items = Items::new(leaf, self.shape);
+                while let Some(item) = items.next_item()? {
+                    // What lies before was shown, if the leaf has taken up its neighbour since.
+                    if start == from || place_of(item.first) >= from {
+                        show(&item)?;
+                        shown += 1;
+                    }
+                }
+                Ok(leaf.len())
+            })?;
             if end == PLACES {
                 return Ok(0);
             }
@@ -68,62 +75,86 @@ Ok(leaf.len()) })?;
     fn leaf_at(&self, db: &mut Db<'_>, root: u64, place: u64, ahead: usize) -> Result<Spread, CommandError> {
         let (mut id, mut start, mut end) = (root, 0, PLACES);
         for below in (1..self.height).rev() {
-let (parent, mut at) = (id, 0);
-id = db.see_node(parent, |branch| {
-at = self.child_at(branch, place)?;
-let border = |child: Seen<'_>| child.from.try_into().map(u64::from_be_bytes).map_err(|_| damaged());
-let mut children = Children::new(&branch[at..]);
-let child = children.next_child()?.ok_or_else(damaged)?;
-start = if at > 0 { border(child)? } else { start };
-end = children.next_child()?.map_or(Ok(end), border)?;
-Ok(child.id) })?;
-if below == 1 && ahead > 0 {
-match db.has_node(id) {
-Err(CommandError::Retry) => { let ids = db.see_node(parent, |branch| super::child_ids(&branch[at..]))?; db.want_nodes(ids.into_iter().take(ahead + 1))?; }
-other => other?, } } }
-Ok(Spread { id, start, end }) }
+            let (parent, mut at) = (id, 0);
+            id = db.see_node(parent, |branch| {
+                at = self.child_at(branch, place)?;
+                let border = |child: Seen<'_>| child.from.try_into().map(u64::from_be_bytes).map_err(|_| damaged());
+                let mut children = Children::new(&branch[at..]);
+                let child = children.next_child()?.ok_or_else(damaged)?;
+                start = if at > 0 { border(child)? } else { start };
+                end = children.next_child()?.map_or(Ok(end), border)?;
+                Ok(child.id)
+            })?;
+            if below == 1 && ahead > 0 {
+                match db.has_node(id) {
+                    Err(CommandError::Retry) => {
+                        let ids = db.see_node(parent, |branch| super::child_ids(&branch[at..]))?;
+                        db.want_nodes(ids.into_iter().take(ahead + 1))?;
+                    }
+                    other => other?,
+                }
+            }
+        }
+        Ok(Spread { id, start, end })
+    }
 
-/// Which of these items a hashed tree has. It reads all leaves between them, so they should lie close together.
-pub(crate) fn has_each(&self, db: &mut Db<'_>, wanted: &[&[u8]]) -> Result<Vec<bool>, CommandError> {
-let (mut index, mut found) = (HashTable::with_capacity(wanted.len()), vec![false; wanted.len()]);
-// Close places differ only in their low bits, and the table also uses the high ones.
-let hash = |place: u64| place.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-let (mut from, mut last) = (PLACES, 0);
-for (at, place) in wanted.iter().map(|first| place_of(first)).enumerate() {
-index.insert_unique(hash(place), (place, at), |(place, _)| hash(*place));
-(from, last) = (from.min(place), last.max(place));
-}
-while from <= last {
-let expected = (u128::from(last - from) * u128::from(self.len) / u128::from(PLACES)) as u64;
-from = self.scan(db, from, expected, &mut |item| {
-let place = place_of(item.first);
-if let Some((_, at)) = index.find(hash(place), |(other, at)| *other == place && wanted[*at] == item.first) { found[*at] = true; }
-Ok(()) })?;
-if from == 0 { break; }
-}
-Ok(found) }
+    /// Which of these items a hashed tree has. It reads all leaves between them, so they should lie close together.
+    pub(crate) fn has_each(&self, db: &mut Db<'_>, wanted: &[&[u8]]) -> Result<Vec<bool>, CommandError> {
+        let (mut index, mut found) = (HashTable::with_capacity(wanted.len()), vec![false; wanted.len()]);
+        // Close places differ only in their low bits, and the table also uses the high ones.
+        let hash = |place: u64| place.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let (mut from, mut last) = (PLACES, 0);
+        for (at, place) in wanted.iter().map(|first| place_of(first)).enumerate() {
+            index.insert_unique(hash(place), (place, at), |(place, _)| hash(*place));
+            (from, last) = (from.min(place), last.max(place));
+        }
+        while from <= last {
+            let expected = (u128::from(last - from) * u128::from(self.len) / u128::from(PLACES)) as u64;
+            from = self.scan(db, from, expected, &mut |item| {
+                let place = place_of(item.first);
+                if let Some((_, at)) = index.find(hash(place), |(other, at)| *other == place && wanted[*at] == item.first) {
+                    found[*at] = true;
+                }
+                Ok(())
+            })?;
+            if from == 0 {
+                break;
+            }
+        }
+        Ok(found)
+    }
 
     /// An item of a hashed tree, drawn at random, each as likely as any other.
     pub(crate) fn any(&self, db: &mut Db<'_>) -> Result<OwnedItem, CommandError> {
-let pick = |leaf: &[u8], least: f64, random: u64| {
-let (mut items, mut len) = (Items::new(leaf, self.shape), 0);
-while items.next_item()?.is_some() { len += 1; }
-let Some(at) = random.checked_rem(len).filter(|_| len as f64 > least) else { return Ok(None) };
-let mut items = Items::new(leaf, self.shape);
-for _ in 0..at { items.next_item()?; }
-Ok(items.next_item()?.map(|item| (item.first.to_vec(), item.second.to_vec())))
-};
-for draws in 1..=2 * DRAWS_MAX {
-let random = db.random.next_u64();
-let drawn = match &self.root {
-Root::Leaf(leaf) => pick(leaf, 0.0, random)?,
-Root::Node(root) => {
-let place = db.random.next_u64() >> (64 - PLACE_BITS);
-let Spread { id, start, end } = self.leaf_at(db, *root, place, 0)?;
-// A leaf is drawn as often as it has places. One with few items for that is drawn again: half of all draws count.
-let usual = end.saturating_sub(start) as f64 / PLACES as f64 * self.len as f64;
-let least = if draws < DRAWS_MAX { 2.0 * usual * db.random.below(PLACES) as f64 / PLACES as f64 } else { 0.0 };
-db.see_node(id, |leaf| pick(leaf, least, random))? } };
-if let Some(item) = drawn { return Ok(item); }
+        let pick = |leaf: &[u8], least: f64, random: u64| {
+            let (mut items, mut len) = (Items::new(leaf, self.shape), 0);
+            while items.next_item()?.is_some() {
+                len += 1;
+            }
+            let Some(at) = random.checked_rem(len).filter(|_| len as f64 > least) else { return Ok(None) };
+            let mut items = Items::new(leaf, self.shape);
+            for _ in 0..at {
+                items.next_item()?;
+            }
+            Ok(items.next_item()?.map(|item| (item.first.to_vec(), item.second.to_vec())))
+        };
+        for draws in 1..=2 * DRAWS_MAX {
+            let random = db.random.next_u64();
+            let drawn = match &self.root {
+                Root::Leaf(leaf) => pick(leaf, 0.0, random)?,
+                Root::Node(root) => {
+                    let place = db.random.next_u64() >> (64 - PLACE_BITS);
+                    let Spread { id, start, end } = self.leaf_at(db, *root, place, 0)?;
+                    // A leaf is drawn as often as it has places. One with few items for that is drawn again: half of all draws count.
+                    let usual = end.saturating_sub(start) as f64 / PLACES as f64 * self.len as f64;
+                    let least = if draws < DRAWS_MAX { 2.0 * usual * db.random.below(PLACES) as f64 / PLACES as f64 } else { 0.0 };
+                    db.see_node(id, |leaf| pick(leaf, least, random))?
+                }
+            };
+            if let Some(item) = drawn {
+                return Ok(item);
+            }
+        }
+        Err(damaged())
+    }
 }
-Err(damaged()) } }

@@ -212,9 +212,11 @@ impl Tree {
     }
 
     /// The offset of the child that has a place, in a branch of a hashed tree.
-pub(super) fn child_at(&self, branch: &[u8], place: u64) -> Result<usize, CommandError> { Ok(self.choose(branch, Target::Key(&place.to_be_bytes()), (0, 0))?.place.start) }
+    pub(super) fn child_at(&self, branch: &[u8], place: u64) -> Result<usize, CommandError> {
+        Ok(self.choose(branch, Target::Key(&place.to_be_bytes()), (0, 0))?.place.start)
+    }
 
-/// Shows the leaf that has the target, or would have it, and how many items lie before.
+    /// Shows the leaf that has the target, or would have it, and how many items lie before.
     pub(super) fn look<R>(
         &self,
         db: &mut Db<'_>,

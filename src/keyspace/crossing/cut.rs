@@ -23,8 +23,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Writers wait at most this long in the first tries. Later tries allow more, for clusters whose commits are slow.
-const HOLD_MS: u64 = 100;
-const TRIES_OF_LIMIT: u64 = 4;
+const HOLD_MS: u64 = 40;
+const TRIES_OF_LIMIT: u64 = 2;
 const CONFIRM_MAX: Duration = Duration::from_secs(5);
 const KEEP_EVERY: Duration = Duration::from_secs(10);
 pub const NOT_UPGRADED: &str = "ERR one moment of a cluster needs release 0.1.5 or later on all its nodes";
@@ -72,7 +72,7 @@ impl Crossing {
                     cut.leave_open();
                     return Err(NOT_UPGRADED.into());
                 }
-                let hold_ms = HOLD_MS << (tries / TRIES_OF_LIMIT).min(3);
+                let hold_ms = HOLD_MS << (tries / TRIES_OF_LIMIT).min(4);
                 match cut.take(hold_ms, meanwhile).await {
                     Ok(()) => return Ok(cut),
                     Err(error) if io.now() >= until || self.common.is_ending() => return Err(error),

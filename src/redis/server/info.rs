@@ -38,7 +38,8 @@ const SECTIONS: [(&str, Section); 15] = [
     }),
     ("Latencystats", latency_stats),
     ("Cluster", |_, _, text| text.push_str("cluster_enabled:0\r\n")),
-    ("Spread", crate::spread::info),("Memcached", |_, facts, text| facts.counted.memcached().for_each(|(name, count)| _ = write!(text, "memcached_{name}:{count}\r\n"))),
+    ("Spread", crate::spread::info),
+    ("Memcached", |_, facts, text| facts.counted.memcached().for_each(|(name, count)| _ = write!(text, "memcached_{name}:{count}\r\n"))),
     ("Keyspace", |redis, facts, text| {
         let volumes = redis.databases.volumes();
         let mut sizes = [Size::default(); DATABASES as usize];

@@ -3,7 +3,7 @@
 //! The elements of a collection are a flat list of words in the order in which the command that adds them takes them: members, values,
 //! field and value, score and member. Entries of a stream are `Reply::Array`s of an id and its fields and have functions of their own.
 
-use ringkv_base::limits::{ELEMENT_BYTES_MAX,ELEMENT_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_command::migrate::piece::Item;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::reply::{Batch, Reply};
@@ -54,9 +54,15 @@ impl Kind {
     }
 
     /// The longest word that a node takes.
-pub(crate) fn bytes_max(self) -> usize { match self { Kind::String | Kind::Stream => VALUE_BYTES_MAX, Kind::List | Kind::Hash => ELEMENT_VALUE_BYTES_MAX, Kind::Set | Kind::SortedSet => ELEMENT_BYTES_MAX } }
+    pub(crate) fn bytes_max(self) -> usize {
+        match self {
+            Kind::String | Kind::Stream => VALUE_BYTES_MAX,
+            Kind::List | Kind::Hash => ELEMENT_VALUE_BYTES_MAX,
+            Kind::Set | Kind::SortedSet => ELEMENT_BYTES_MAX,
+        }
+    }
 
-/// Words of an element.
+    /// Words of an element.
     pub(crate) fn step(self) -> usize {
         if matches!(self, Kind::Hash | Kind::SortedSet) { 2 } else { 1 }
     }

@@ -239,3 +239,14 @@ fn writes_refused_at_maxmemory_are_counted() {
     let errors = (fact(&mut client, "errorstat_OOM"), fact(&mut client, "errorstat_EXECABORT"));
     assert!(refused >= 3 && errors == (format!("count={}", refused - 1), "count=1".to_owned()));
 }
+
+#[test]
+fn a_native_call_takes_no_longer_in_the_statistics_than_its_client_waits() {
+    let folder = crate::common::Folder::new();
+    let node = crate::common::Node::start(&folder.data(), &[]);
+    let began = std::time::Instant::now();
+    node.client().database(0).call("database", &[&"show"]).expect("it is answered");
+    let stats = crate::common::typed::Typed::connect(node.redis).ask("info commandstats");
+    let us = stats.split_once("cmdstat_database:calls=1,usec=").and_then(|(_, rest)| rest.split(',').next()?.parse::<u128>().ok());
+    assert!(us.is_some_and(|us| us <= began.elapsed().as_micros()), "{stats}");
+}

@@ -124,7 +124,8 @@ impl Asked {
             verb @ (Verb::Store(_) | Verb::Delete | Verb::Count(_)) => of_meta(verb, text, &mut counter),
             Verb::Login => Some(Packet { value: b"Authenticated", ..Packet::default() }),
             _ => {
-                let put = |name: &str, value: &str| self.put(&Packet { key: name.as_bytes(), value: value.as_bytes(), ..Packet::default() }, out);
+                let put =
+                    |name: &str, value: &str| self.put(&Packet { key: name.as_bytes(), value: value.as_bytes(), ..Packet::default() }, out);
                 stats::each(self.group, text, database, put);
                 Some(Packet::default())
             }
