@@ -40,10 +40,11 @@ pub(crate) fn setbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         Some(bit @ (0 | 1)) => bit == 1,
         _ => return Err("ERR bit is not an integer or out of range".into()),
     };
-    let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
-    let (len, had) = (value.len(), bit(&value, at));
+    let (byte, len) = db.string_part(&args[1], at / 8..at / 8 + 1)?;
+    let had = bit(&byte, at % 8);
     out.int(i64::from(had));
     if had != is_set || at / 8 >= len {
+        let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
         value.resize(len.max(at / 8 + 1), 0);
         set_bit(&mut value, at, is_set);
         db.set_string(&args[1], value, deadline_ms)?;
@@ -54,7 +55,7 @@ pub(crate) fn setbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 
 pub(crate) fn getbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let at = offset(&args[2])?;
-    out.int(look(db, &args[1], |value| i64::from(bit(value.unwrap_or_default(), at)))?);
+    out.int(bit(&db.string_part(&args[1], at / 8..at / 8 + 1)?.0, at % 8).into());
     Ok(())
 }
 
@@ -312,6 +313,16 @@ fn run_fields(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads:
     let fields = fields(args, only_reads)?;
     let ends = fields.iter().filter(|field| !matches!(field.what, What::Get)).map(|field| (field.at + field.width).div_ceil(8));
     let end = ends.max();
+    if end.is_none() && !fields.is_empty() {
+        let mut read = |field: &Field| {
+            db.string_part(&args[1], field.at / 8..(field.at + field.width).div_ceil(8))
+                .map(|(bytes, _)| Field { at: field.at % 8, ..*field }.read(&bytes))
+        };
+        let numbers = fields.iter().map(&mut read).collect::<Result<Vec<_>, _>>()?;
+        out.array(numbers.len());
+        numbers.into_iter().for_each(|number| out.int(number as i64));
+        return Ok(());
+    }
     let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
     if end.is_some_and(|end| end > VALUE_BYTES_MAX) {
         return Err(BAD_OFFSET.into());

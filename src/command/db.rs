@@ -134,6 +134,11 @@ pub trait Keyspace {
         })
     }
 
+    /// Sets or ends a `window::Window`. Returns the `whole_len` of the one before.
+    fn set_window(&mut self, _bytes: Option<Range<usize>>) -> Option<usize> {
+        None
+    }
+
     /// Prefetches nodes into the CPU cache.
     fn prefetch_nodes(&self, _ids: &[u64]) {}
 
@@ -554,12 +559,12 @@ impl<'a> Db<'a> {
     }
 
     pub fn exists(&mut self, key: &[u8]) -> Result<bool, CommandError> {
-        self.look(key, |stored| stored.is_some())
+        self.without_bytes(|db| db.look(key, |stored| stored.is_some()))
     }
 
     /// The deadline of a key (0 means never), or `None` if the key is missing.
     pub(crate) fn deadline(&mut self, key: &[u8]) -> Result<Option<WallMs>, CommandError> {
-        self.look(key, |stored| stored.map(|stored| stored.deadline_ms))
+        self.without_bytes(|db| db.look(key, |stored| stored.map(|stored| stored.deadline_ms)))
     }
 
     /// A string, and when it expires.
@@ -770,11 +775,13 @@ impl<'a> Db<'a> {
         if !self.keys.has_times() && !self.may_have_nodes() {
             return Ok(());
         }
-        let (roots, due_ms, deadline_ms) = self.look_at_all(key, |stored| match stored {
-            Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => {
-                Ok::<_, CommandError>((roots_of(of, bytes)?, due_of(of, bytes).1, deadline_ms))
-            }
-            _ => Ok((Vec::new(), 0, 0)),
+        let (roots, due_ms, deadline_ms) = self.without_bytes(|db| {
+            db.look_at_all(key, |stored| match stored {
+                Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => {
+                    Ok::<_, CommandError>((roots_of(of, bytes)?, due_of(of, bytes).1, deadline_ms))
+                }
+                _ => Ok((Vec::new(), 0, 0)),
+            })
         })??;
         self.unlist_end(key, deadline_ms, &roots);
         for (id, height) in roots {

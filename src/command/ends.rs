@@ -39,9 +39,11 @@ impl Db<'_> {
     /// # Errors
     /// `Retry`.
     pub(crate) fn roots(&mut self, key: &[u8]) -> Result<(Roots, WallMs), CommandError> {
-        self.look_at_all(key, |stored| match stored {
-            Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => Ok((roots_of(of, bytes)?, deadline_ms)),
-            _ => Ok((Vec::new(), 0)),
+        self.without_bytes(|db| {
+            db.look_at_all(key, |stored| match stored {
+                Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => Ok((roots_of(of, bytes)?, deadline_ms)),
+                _ => Ok((Vec::new(), 0)),
+            })
         })?
     }
 

@@ -22,7 +22,7 @@ const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time n
                             policies at runtime LRU and LFU data will take some time to adjust.";
 
 pub fn del(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    db.want(args.from(1).iter())?;
+    db.want_heads(args.from(1).iter())?;
     let mut gone = 0;
     for key in args.from(1).iter() {
         if db.remove(key)? {
@@ -36,7 +36,7 @@ pub fn del(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 
 /// DEL, where keys have to make room for others.
 pub fn evict(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    db.want(args.from(1).iter())?;
+    db.want_heads(args.from(1).iter())?;
     let mut removed = 0;
     for key in args.from(1).iter() {
         if db.remove(key)? {
@@ -55,7 +55,7 @@ pub fn exists(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 
 /// Counts the keys that are there, as EXISTS does, and each counts as used.
 pub(crate) fn touch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    db.want(args.from(1).iter())?;
+    db.want_heads(args.from(1).iter())?;
     let mut found = 0;
     for key in args.from(1).iter() {
         found += i64::from(db.exists(key)?);
@@ -80,7 +80,7 @@ fn type_name(content: &Content<'_>) -> &'static str {
 
 pub fn type_of(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     db.set_silent(true);
-    out.status(db.look(&args[1], |stored| stored.map_or("none", |stored| type_name(&stored.content)))?);
+    out.status(db.without_bytes(|db| db.look(&args[1], |stored| stored.map_or("none", |stored| type_name(&stored.content))))?);
     Ok(())
 }
 

@@ -78,6 +78,7 @@ mod tests;
 pub mod tree;
 mod versions;
 mod whole;
+pub mod window;
 pub mod words;
 mod writes;
 

@@ -236,7 +236,7 @@ pub(crate) fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
 
 pub(crate) fn msetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let pairs = pairs(args, "msetnx")?;
-    db.want(pairs.clone().map(|(key, _)| key))?;
+    db.want_heads(pairs.clone().map(|(key, _)| key))?;
     for (key, _) in pairs.clone() {
         if db.exists(key)? {
             out.int(0);
@@ -264,7 +264,7 @@ pub(crate) fn msetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
     let (deadline_ms, places) = (options.deadline(db, args, "msetex")?, (2..end).step_by(2));
     places.clone().try_for_each(|at| check_len(args[at + 1].len()))?;
     if options.only_new || options.only_old || options.keep_ttl {
-        db.want(places.clone().map(|at| &args[at]))?;
+        db.want_heads(places.clone().map(|at| &args[at]))?;
     }
     for at in places.clone().filter(|_| options.only_new || options.only_old) {
         if db.exists(&args[at])? == options.only_new {
@@ -291,8 +291,7 @@ pub(crate) fn append(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 }
 
 pub(crate) fn strlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let value = db.string(&args[1])?;
-    out.count(value.map_or(0, |(value, _)| value.len()));
+    out.count(db.string_part(&args[1], 0..0)?.1);
     Ok(())
 }
 
@@ -352,11 +351,11 @@ pub(crate) fn part(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
 
 pub(crate) fn getrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
-    let (value, _) = db.string(&args[1])?.unwrap_or_default();
+    let (_, len) = db.string_part(&args[1], 0..0)?;
     // An end before the first byte means the first byte here.
     let is_reversed = start < 0 && end < 0 && start > end;
-    let end = if end < 0 { end.max(-(value.len() as i64)) } else { end };
-    out.bulk(if is_reversed { b"" } else { &value[part(value.len(), start, end)] });
+    let end = if end < 0 { end.max(-(len as i64)) } else { end };
+    out.bulk(&db.string_part(&args[1], if is_reversed { 0..0 } else { part(len, start, end) })?.0);
     Ok(())
 }
 

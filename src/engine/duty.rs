@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The default of `EngineConfig::duty_min`.
 pub(crate) const DUTY_MIN: f64 = 1.0 / 16.0;
-/// The least duty cycle of `Engine::flush_gently`.
+/// The least duty cycle of `Engine::flush_gently`, and half of the highest. Writers that a flush holds up would look like no traffic.
 const GENTLE_DUTY: f64 = 0.25;
 /// Work that pauses reads and writes about this many bytes in a step.
 pub(crate) const STEP_BYTES: usize = 64 * 1024;
@@ -53,7 +53,7 @@ impl Traffic {
 }
 
 impl Engine {
-    /// As `flush`, but with pauses while the core has traffic.
+    /// As `flush`, but in small steps with pauses, unless another memtable waits.
     pub async fn flush_gently(&self) -> Result<(), EngineError> {
         self.core.gentle_upto.set(Some(self.core.wal.last()));
         self.flush().await
@@ -80,7 +80,7 @@ impl Core {
         let usual = || self.duty(|| self.rate_by_flushes());
         match sealed.front() {
             _ if sealed.len() > 1 => 1.0,
-            Some(only) if only.void.is_none() && Some(only.last) <= self.gentle_upto.get() => usual().max(GENTLE_DUTY),
+            Some(only) if only.void.is_none() && Some(only.last) <= self.gentle_upto.get() => usual().clamp(GENTLE_DUTY, 2.0 * GENTLE_DUTY),
             _ if self.is_flush_awaited.get() => 1.0,
             _ => usual(),
         }

@@ -399,7 +399,21 @@ impl Engine {
         self.peek_as(key, None, f)
     }
 
-    /// The same for who would rather see the last durable cell than wait for the newest, where others write to the key all the time.
+    /// Some bytes of a long string with this version, if memory has their chunks.
+    pub fn peek_chunks(&self, key: KeyRef<'_>, version: Version, bytes: std::ops::Range<usize>) -> Option<Vec<u8>> {
+        let mut found = Vec::new();
+        while found.len() < bytes.len() {
+            let (at, left) = (bytes.start + found.len(), bytes.len() - found.len());
+            let add = |cell: Option<&Record<'_>>, _| {
+                let Body::Bytes(chunk) = cell.filter(|cell| cell.version == version)?.body else { return None };
+                chunk.get(at % CHUNK_BYTES..CHUNK_BYTES.min(at % CHUNK_BYTES + left)).map(|part| found.extend_from_slice(part))
+            };
+            self.core.peek_place(&key.place(Kind::Chunk, &((at / CHUNK_BYTES) as u32).to_be_bytes()), None, add).ok()??;
+        }
+        Some(found)
+    }
+
+    /// Like `peek`, but shows the last durable cell and not the newest, where others write to the key all the time.
     /// `durable` is set where it is given. It is one turn's answer: what is seen together must be all durable, or all newest.
     ///
     /// # Errors

@@ -108,6 +108,7 @@ impl Attempt {
             is_long: false,
             guard: if database.is_guarded() { self.guard } else { Guard::None },
             barred: None,
+            window: None,
             missing: Vec::new(),
             seen: Receipt::FULFILLED,
             now_ms: self.now_ms,

@@ -15,6 +15,7 @@ use ringkv_command::db::{CommandError, Compact, Content, Done, Keyspace, NOT_FOR
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::rank_indexes::RankIndexes;
 use ringkv_command::table::Server;
+use ringkv_command::window::Window;
 use ringkv_engine::{Engine, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, Args};
@@ -65,6 +66,7 @@ pub(crate) struct View<'a> {
     pub guard: Guard,
     /// Why the guard has stopped the command.
     pub barred: Option<Barred>,
+    pub window: Option<Window>,
 }
 
 impl View<'_> {
@@ -119,10 +121,19 @@ impl View<'_> {
         }
     }
 
+    /// The window's bytes of a long string, if there is a window and memory has them.
+    #[cold]
+    fn window_of(&mut self, (space, key): (Space, &[u8]), version: Version, len: usize) -> Option<Vec<u8>> {
+        let window = self.window.as_mut()?;
+        let part = self.engine.peek_chunks(self.database.key(space, key), version, window.within(len))?;
+        window.whole_len = Some(len);
+        Some(part)
+    }
+
     /// Like `Keyspace::look`. `may_be_kept` is true if the kept heads were not yet searched for this key.
     fn look_in_engine(&mut self, (space, key): (Space, &[u8]), may_be_kept: bool, show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
         let now_ms = self.now_ms;
-        let mut is_shown = true;
+        let mut chunked = None;
         let is_there = Cell::new(false);
         let mut show = |seen: Option<Seen<'_>>| {
             is_there.set(seen.is_some_and(|seen| seen.deadline_ms == 0 || seen.deadline_ms > now_ms));
@@ -146,12 +157,20 @@ impl View<'_> {
                 Some(Body::Bytes(bytes)) => show(seen(Content::String(bytes))),
                 Some(Body::Collection { of, context, .. }) => show(seen(Content::Collection { of, bytes: context })),
                 // The value is stored in chunks, which must be loaded.
-                Some(Body::Chunked { .. }) => is_shown = false,
+                Some(Body::Chunked { len }) => chunked = cell.map(|cell| (cell.version, len as usize, cell.expiry.deadline_ms)),
                 _ => show(None),
             }
             Receipt::of(settled)
         });
-        if is_shown && let Ok(receipt) = peeked {
+        if let Some((version, len, deadline_ms)) = chunked
+            && let Some(part) = self.window_of((space, key), version, len)
+        {
+            show(Some(Seen { content: Content::String(&part), deadline_ms }));
+            chunked = None;
+        }
+        if chunked.is_none()
+            && let Ok(receipt) = peeked
+        {
             self.saw(receipt, is_older.get())?;
             if space == Space::Keys {
                 self.looked(key, is_there.get());
@@ -223,6 +242,10 @@ impl Keyspace for View<'_> {
         };
         show(if let New::String(bytes) = new { Some(bytes) } else { None });
         self.saw(*receipt, false)
+    }
+
+    fn set_window(&mut self, bytes: Option<Range<usize>>) -> Option<usize> {
+        std::mem::replace(&mut self.window, bytes.map(|bytes| Window { bytes, whole_len: None }))?.whole_len
     }
 
     fn prefetch_nodes(&self, ids: &[u64]) {

@@ -10,6 +10,7 @@ mod facts;
 mod fields;
 mod growing;
 mod long;
+mod long_strings;
 mod messages;
 mod migrate;
 mod operate;
