@@ -205,6 +205,8 @@ mod tests {
             name: "requests",
             points: vec![Some(1.0), Some(2.0), None, Some(4.0)],
             note: String::new(),
+            value: String::new(),
+            share: None,
             unit: |value| value.to_string(),
         };
         let page = html(&Overview { nodes, cards: vec![card], ..Overview::default() }, false);

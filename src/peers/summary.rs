@@ -80,7 +80,7 @@ mod tests {
     fn both_versions_read_the_status_and_a_cut_summary_is_none() {
         let status = Status { term: 300, last: (300, 70_000), serves: true, ..Status::default() };
         let keys = vec![(0, Some(9)), (3, None)];
-        let summary = Summary { keys, lags: vec![(2, 400)], routing: None };
+        let summary = Summary { keys, lags: vec![(2, 400)], copies: vec![(4, 60)], bytes: 9_000, load: 70, routing: None };
         let (mut bare, mut whole) = (Vec::new(), Vec::new());
         put_status(&mut bare, &status, None);
         put_status(&mut whole, &status, Some(&summary));
