@@ -184,7 +184,7 @@ fn put_card(out: &mut String, card: &Card) {
         }
         out.push_str("\"/>");
     }
-    out.push_str("</svg><div class=\"x\"><span>−15 min</span><span>−10</span><span>−5</span><span>now</span></div></div></div>");
+    out.push_str("</svg><div class=\"x\"><span>−15 min</span><span>now</span></div></div></div>");
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ pub struct Counted<T, D> {
     pub thing: T,
     /// It was seen at least so often.
     pub count: u64,
+    /// How many samples have shown it. A single one may have much weight by chance.
+    pub samples: u64,
     /// The weight of the thing that it has replaced.
     inherited: u64,
     pub details: D,
@@ -28,14 +30,21 @@ impl<T, D> Default for Frequent<T, D> {
 }
 
 impl<T: PartialEq, D: Default> Frequent<T, D> {
-    fn add(&mut self, thing: T, count: u64, len_max: usize) -> &mut D {
+    fn add(&mut self, thing: T, (count, samples): (u64, u64), len_max: usize) -> &mut D {
         let at = self.0.iter().position(|known| known.thing == thing).unwrap_or_else(|| {
             let weights = self.0.iter().map(|known| known.count + known.inherited).zip(0..);
             let lightest = weights.min().filter(|_| self.0.len() >= len_max).inspect(|(_, at)| drop(self.0.swap_remove(*at)));
-            self.0.push(Counted { thing, count: 0, inherited: lightest.map_or(0, |(weight, _)| weight), details: D::default() });
+            self.0.push(Counted {
+                thing,
+                count: 0,
+                samples: 0,
+                inherited: lightest.map_or(0, |(weight, _)| weight),
+                details: D::default(),
+            });
             self.0.len() - 1
         });
         self.0[at].count += count;
+        self.0[at].samples += samples;
         &mut self.0[at].details
     }
 
@@ -75,7 +84,7 @@ pub struct Activity {
 
 impl Activity {
     pub fn note_use(&mut self, key: (u8, Vec<u8>), client: String, weight: u64) {
-        self.keys.add(key, weight, KEYS_MAX).add(client, weight, CLIENTS_MAX);
+        self.keys.add(key, (weight, 1), KEYS_MAX).add(client, (weight, 1), CLIENTS_MAX);
         self.uses += weight;
     }
 
@@ -90,8 +99,8 @@ impl Activity {
         self.slow.extend_from_slice(&other.slow);
         self.uses += other.uses;
         for key in &other.keys.0 {
-            let clients = self.keys.add(key.thing.clone(), key.count, usize::MAX);
-            key.details.0.iter().for_each(|client| *clients.add(client.thing.clone(), client.count, usize::MAX));
+            let clients = self.keys.add(key.thing.clone(), (key.count, key.samples), usize::MAX);
+            key.details.0.iter().for_each(|client| *clients.add(client.thing.clone(), (client.count, client.samples), usize::MAX));
         }
     }
 }
@@ -108,7 +117,7 @@ mod tests {
             activity.note_use((0, key), format!("client {}", at % 10), 1);
         }
         let keys = activity.keys.sorted();
-        assert_eq!((keys.len(), &keys[0].thing.1[..], keys[1].count), (KEYS_MAX, &b"hot"[..], 1));
+        assert_eq!((keys.len(), &keys[0].thing.1[..], keys[1].samples), (KEYS_MAX, &b"hot"[..], 1));
         assert!(keys[0].count > 480 && keys[0].details.sorted()[0].thing == "client 0");
         (0..9).for_each(|_| activity.fade());
         assert!(activity.keys.sorted().is_empty());

@@ -10,6 +10,7 @@ const KEYS_SHOWN: usize = 8;
 const CLIENTS_SHOWN: usize = 3;
 /// A key is hot from this percentage of all uses on.
 const HOT_PERCENT: u64 = 2;
+const SAMPLES_MIN: u64 = 3;
 
 /// A user's bytes, with escapes if they are no plain text.
 fn shown(bytes: &[u8]) -> Cell {
@@ -19,7 +20,8 @@ fn shown(bytes: &[u8]) -> Cell {
 
 pub(super) fn hot_keys(activity: &Activity) -> Table {
     let mut rows = Vec::new();
-    for key in activity.keys.sorted().into_iter().take(KEYS_SHOWN).filter(|key| 100 * key.count >= HOT_PERCENT * activity.uses) {
+    let keys = activity.keys.sorted().into_iter().filter(|key| key.samples >= SAMPLES_MIN);
+    for key in keys.take(KEYS_SHOWN).filter(|key| 100 * key.count >= HOT_PERCENT * activity.uses) {
         let ((database, name), clients) = (&key.thing, key.details.sorted());
         let clients: Vec<&str> = clients.iter().take(CLIENTS_SHOWN).map(|client| client.thing.as_str()).collect();
         let database = if *database < DATABASES { database.to_string() } else { "strict".to_owned() };
