@@ -199,6 +199,7 @@ impl Reader {
                 assert!(killed.is_ok_and(|status| status.success()));
             }
             None if line.ends_with(" &") => {
+                let line = line.replace("--cores 0", &format!("--cores {}", crate::common::one_core()));
                 let mut command = Command::new("sh");
                 command
                     .current_dir(self.folder.path())

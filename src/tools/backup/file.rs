@@ -399,7 +399,7 @@ mod tests {
             ("06000000", "0a02687a0139"),
             ("02000000", "0303"),
         ];
-        assert!(hex.starts_with("52494e474b5642550700000000000000"), "{hex}");
+        assert!(hex.starts_with("52494e474b5642550800000000000000"), "{hex}");
         let mut rest = &hex[32..];
         for (len, body) in records {
             // A checksum of 16 digits lies between.

@@ -8,7 +8,7 @@ use crate::common::typed::Typed;
 use std::collections::BTreeSet;
 
 /// `fill` also writes eight accounts and a sorted set.
-const ALL_KEYS: usize = KEYS + 9;
+const ALL_KEYS: usize = KEYS + 17;
 
 fn connect(cluster: &Cluster, at: usize) -> Typed {
     Typed::connect(cluster.node(at).slots)

@@ -140,7 +140,7 @@ fn what_a_node_cannot_hold_is_named_with_its_offset_and_the_rest_is_copied() {
         b"\x00\x04huge",
         &long(18 << 20),
         b"\x01\x04list\x02\x01a",
-        &long(2 << 20),
+        &long((15 << 20) + 1),
         b"\xfc\x01\0\0\0\0\0\0\0\x00\x03old\x01v",
         b"\x00\x04good\x01v",
         b"\xfe\x11\x00\x03far\x01v",
