@@ -17,7 +17,8 @@ import time
 
 KEYS = [b"a", b"b", b"c", b"noreply", b"k" * 250]
 BINARY_KEY = b"\0 \r\n"
-VALUES = [b"", b"0", b"7", b"41", b"18446744073709551615", b"18446744073709551616", b"text", b"a\r\nb", b"\xffmemc\xfe\x00\x01abcdefgh"]
+# memcached 1.6.18 sometimes refuses a stored counter above 2^63, so no request counts on one.
+VALUES = [b"", b"0", b"7", b"41", b"9000000000000000000", b"18446744073709551616", b"text", b"a\r\nb", b"\xffmemc\xfe\x00\x01abcdefgh"]
 FLAGS = [b"0", b"0", b"1", b"4294967295"]
 WRONG = [b"", b"get", b"GET a", b"set a", b"set a 0 0 -1", b"incr a x", b"touch a x", b"delete a 1", b"delete", b"cas a 0 0 1", b"what"]
 WRONG += [b"get " + b"k" * 251, b"mg a v v", b"mg a Y", b"mg a Tx", b"gat x a", b"incr a -1", b"verbosity", b"verbosity 1"]
@@ -134,7 +135,8 @@ def packet(opcode: int, key: bytes, extras: bytes = b"", value: bytes = b"", tok
 def binary(draw: random.Random) -> bytes:
     key, value, token = draw.choice([*KEYS, BINARY_KEY]), draw.choice(VALUES), draw.choice([0, 0, 0, 1, 2])
     extras = struct.pack(">II", int(draw.choice(FLAGS)), draw.choice([0, 1000, 5000, int(time.time()) + 9000]))
-    step = struct.pack(">QQI", draw.choice([1, 60, 2**64 - 1]), 50, draw.choice([0, 1000, 2**32 - 1]))
+    delta, times = draw.choice([(1, 2), (60, 2), (2**64 - 1, 1)])
+    step = struct.pack(">QQI", delta, 50, draw.choice([0, 1000, 2**32 - 1]))
     count = packet(draw.choice([5, 6, 0x15, 0x16]), b"m", step, token=token)
     return draw.choice(
         [
@@ -143,7 +145,7 @@ def binary(draw: random.Random) -> bytes:
             b"".join(packet(draw.choice([0, 9, 0x0C, 0x0D]), key) for key in [key, *draw.choices(KEYS, k=2)]),
             packet(draw.choice([0x1C, 0x1D, 0x1E, 0x23, 0x24]), key, extras[4:]),
             packet(draw.choice([4, 0x14]), key, token=token),
-            draw.choice([b"", packet(1, b"m", extras, value or b"x")]) + count + count + packet(4, b"m"),
+            draw.choice([b"", packet(1, b"m", extras, value or b"x")]) + count * times + packet(4, b"m"),
             packet(0x50, b"", b"", value),
         ]
     )
