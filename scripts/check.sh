@@ -8,7 +8,7 @@
 # stands the time of each step, the slowest last, and "N passed, N failed" over all tests and steps. With CI=true a skipped step or
 # test is a failed one.
 #
-#   RINGKV_SEEDS           seeds that the simulator runs (40)
+#   RINGKV_SEEDS           seeds that the simulator runs (50)
 #   RINGKV_CLUSTER_SEEDS   seeds of clusters (40)
 #   RINGKV_NEXT_SEEDS      seeds of clusters of programs of two versions (20)
 #   RINGKV_DATABASE_SEEDS  seeds of a cluster's databases (20)
