@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub const BLOCK_BYTES: usize = 4096;
 /// What nodes keep on disk and say to each other, as one number, the newest that this program knows. A cluster is at the newest version
 /// that all its nodes know; what an older program could not read is written and said from then on only.
-pub const CLUSTER_VERSION: u16 = 1;
+pub const CLUSTER_VERSION: u16 = 2;
+/// From this version on, databases may have strings in pieces, JSON documents, Bloom filters and commits of several log records.
+pub const NEW_TYPES_VERSION: u16 = 2;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.
@@ -36,6 +38,8 @@ pub const DISK_WAIT_MS_MAX: u64 = 1_000;
 pub const KEY_BYTES_MAX: usize = 32 * 1024;
 /// The largest value.
 pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The longest string of a database, as in Redis.
+pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The longest member of a set or sorted set, and the longest name of a hash's field.
 pub const ELEMENT_BYTES_MAX: usize = 1024 * 1024;
 /// The longest value in a list or a hash: job queues keep whole jobs there. With its name and its tree's branches it fits into one commit.

@@ -184,15 +184,19 @@ pub enum CollectionType {
     Set = 2,
     SortedSet = 3,
     List = 4,
+    /// A long string in pieces. Clients see it as any other string.
+    String = 5,
     Stream = 7,
+    Json = 8,
+    Bloom = 9,
 }
 
 impl CollectionType {
     /// The type that a byte on disk stands for.
     #[inline]
     pub fn from_u8(byte: u8) -> Option<CollectionType> {
-        let all = [CollectionType::Hash, CollectionType::Set, CollectionType::SortedSet, CollectionType::List, CollectionType::Stream];
-        all.into_iter().find(|of| *of as u8 == byte)
+        use CollectionType::{Bloom, Hash, Json, List, Set, SortedSet, Stream, String};
+        [Hash, Set, SortedSet, List, String, Stream, Json, Bloom].into_iter().find(|of| *of as u8 == byte)
     }
 }
 

@@ -1,28 +1,32 @@
 //! Strings as rows of bits. The first bit is the highest of the first byte.
 
-use super::db::{Class, CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
+use super::db::{Class, CommandError, Db, Done, SYNTAX};
+use super::long_strings::{StringBuilder, Text};
 use super::strings::integer;
-use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_base::limits::STRING_BYTES_MAX;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 /// To combine so many bytes costs as much as a lookup.
 const BYTES_OF_LOOKUP: usize = 1024;
+/// A field of 64 bits that does not begin at a byte has so many.
+const FIELD_BYTES_MAX: usize = 9;
+/// BITOP combines so many bytes of each key at a time.
+const COMBINED_BYTES: usize = 256 * 1024;
 
 fn offset(text: &[u8]) -> Result<usize, CommandError> {
     let offset = parse_i64(text).and_then(|offset| usize::try_from(offset).ok());
-    offset.filter(|offset| offset / 8 < VALUE_BYTES_MAX).ok_or_else(|| BAD_OFFSET.into())
+    offset.filter(|offset| offset / 8 < STRING_BYTES_MAX).ok_or_else(|| BAD_OFFSET.into())
 }
 
-/// Shows a string without copying it; none: there is no such key.
-fn look<R>(db: &mut Db<'_>, key: &[u8], show: impl FnOnce(Option<&[u8]>) -> R) -> Result<R, CommandError> {
-    db.look(key, |stored| match stored {
-        None => Ok(show(None)),
-        Some(Stored { content: Content::String(value), .. }) => Ok(show(Some(value))),
-        Some(_) => Err(WRONG_TYPE.into()),
-    })?
+/// The byte that has a bit. Behind the end it is zero.
+fn byte_at(db: &mut Db<'_>, key: &[u8], text: &Text, at: usize) -> Result<[u8; 1], CommandError> {
+    let mut byte = [0];
+    text.read_into(db, key, at / 8, &mut byte)?;
+    Ok(byte)
 }
 
 fn bit(bytes: &[u8], at: usize) -> bool {
@@ -40,14 +44,13 @@ pub(crate) fn setbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         Some(bit @ (0 | 1)) => bit == 1,
         _ => return Err("ERR bit is not an integer or out of range".into()),
     };
-    let (byte, len) = db.string_part(&args[1], at / 8..at / 8 + 1)?;
+    let text = Text::or_empty(db, &args[1])?;
+    let mut byte = byte_at(db, &args[1], &text, at)?;
     let had = bit(&byte, at % 8);
     out.int(i64::from(had));
-    if had != is_set || at / 8 >= len {
-        let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
-        value.resize(len.max(at / 8 + 1), 0);
-        set_bit(&mut value, at, is_set);
-        db.set_string(&args[1], value, deadline_ms)?;
+    if had != is_set || at / 8 >= text.len {
+        set_bit(&mut byte, at % 8, is_set);
+        text.write(db, &args[1], at / 8 + 1, [(at / 8, &byte[..])])?;
         db.event(Class::String, "setbit", &args[1]);
     }
     Ok(())
@@ -55,7 +58,8 @@ pub(crate) fn setbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 
 pub(crate) fn getbit(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let at = offset(&args[2])?;
-    out.int(bit(&db.string_part(&args[1], at / 8..at / 8 + 1)?.0, at % 8).into());
+    let text = Text::or_empty(db, &args[1])?;
+    out.int(bit(&byte_at(db, &args[1], &text, at)?, at % 8).into());
     Ok(())
 }
 
@@ -92,24 +96,43 @@ fn words_of(value: &[u8], range: Range<usize>) -> (Range<usize>, &[[u8; 8]], Ran
     (range.start..start, words, start + 64 * words.len()..range.end)
 }
 
+/// The bits of a range that lie in a part of a string, counted from that part's start.
+fn bits_within(range: &Range<usize>, offset: usize, part: &[u8]) -> Range<usize> {
+    range.start.saturating_sub(8 * offset)..(range.end - 8 * offset).min(8 * part.len())
+}
+
+fn count_ones(value: &[u8], range: Range<usize>) -> i64 {
+    let (before, words, behind) = words_of(value, range);
+    let edges = bytes_of(value, before).chain(bytes_of(value, behind)).map(|(_, byte, mask)| i64::from((byte & mask).count_ones()));
+    edges.sum::<i64>() + words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum::<i64>()
+}
+
+/// The first bit of a range that has the wanted value.
+fn find_bit(value: &[u8], range: Range<usize>, wanted: bool) -> Option<usize> {
+    let (before, words, after) = words_of(value, range);
+    let passed = before.end + 64 * words.iter().take_while(|word| **word == [if wanted { 0 } else { 0xff }; 8]).count();
+    bytes_of(value, before).chain(bytes_of(value, passed..after.end)).find_map(|(at, byte, mask)| {
+        let hits = if wanted { byte & mask } else { !byte & mask };
+        (hits != 0).then(|| at * 8 + hits.leading_zeros() as usize)
+    })
+}
+
 pub(crate) fn bitcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() == 3 || args.len() > 5 {
         return Err(SYNTAX.into());
     }
     // Wrong words are an error without a value, too.
     bits(args, 2, 0)?;
-    let count = look(db, &args[1], |value| {
-        let Some(value) = value else { return Ok::<_, CommandError>(0) };
-        let (range, _) = bits(args, 2, value.len())?;
-        let index = |at: usize| args.get(at).and_then(parse_i64).unwrap_or(0);
-        // Two places that count from the end and are reversed mean nothing here, also where both lie before the first bit.
-        if index(3) < 0 && index(2) < 0 && index(2) > index(3) {
-            return Ok(0);
-        }
-        let (before, words, behind) = words_of(value, range);
-        let edges = bytes_of(value, before).chain(bytes_of(value, behind)).map(|(_, byte, mask)| i64::from((byte & mask).count_ones()));
-        Ok(edges.sum::<i64>() + words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum::<i64>())
-    })??;
+    let text = Text::or_empty(db, &args[1])?;
+    let ((range, _), mut count) = (bits(args, 2, text.len)?, 0);
+    let index = |at: usize| args.get(at).and_then(parse_i64).unwrap_or(0);
+    // Two places that count from the end and are reversed mean nothing here, also where both lie before the first bit.
+    if !(index(3) < 0 && index(2) < 0 && index(2) > index(3)) {
+        text.each(db, &args[1], range.start / 8..range.end.div_ceil(8), &mut |offset, part| {
+            count += count_ones(part, bits_within(&range, offset, part));
+            Ok(true)
+        })?;
+    }
     out.int(count);
     Ok(())
 }
@@ -123,20 +146,25 @@ pub(crate) fn bitpos(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         return Err(SYNTAX.into());
     }
     bits(args, 3, 0)?;
-    let at = look(db, &args[1], |value| {
-        let Some(value) = value else { return Ok::<_, CommandError>(if wanted { -1 } else { 0 }) };
-        let (range, has_end) = bits(args, 3, value.len())?;
-        // Without an end, the string goes on with zeros for ever.
-        let behind = if wanted || has_end || range.is_empty() { -1 } else { range.end as i64 };
-        let (before, words, after) = words_of(value, range);
-        let passed = before.end + 64 * words.iter().take_while(|word| **word == [if wanted { 0 } else { 0xff }; 8]).count();
-        let found = bytes_of(value, before).chain(bytes_of(value, passed..after.end)).find_map(|(at, byte, mask)| {
-            let hits = if wanted { byte & mask } else { !byte & mask };
-            (hits != 0).then(|| (at * 8) as i64 + i64::from(hits.leading_zeros()))
-        });
-        Ok(found.unwrap_or(behind))
-    })??;
-    out.int(at);
+    let Some(text) = Text::open(db, &args[1])? else {
+        out.int(if wanted { -1 } else { 0 });
+        return Ok(());
+    };
+    let (range, has_end) = bits(args, 3, text.len)?;
+    // No bit before `next` is the wanted one.
+    let (mut next, mut found) = (range.start, None);
+    text.each(db, &args[1], range.start / 8..range.end.div_ceil(8), &mut |offset, part| {
+        if !wanted && next < 8 * offset {
+            return Ok(false);
+        }
+        let within = bits_within(&range, offset, part);
+        next = 8 * offset + within.end;
+        found = find_bit(part, within, wanted).map(|at| 8 * offset + at);
+        Ok(found.is_none())
+    })?;
+    // A hole has zeros. Without an end, the string goes on with zeros for ever.
+    let is_zero_next = next < range.end || !has_end && !range.is_empty();
+    out.int(found.or((!wanted && is_zero_next).then_some(next)).map_or(-1, |at| at as i64));
     Ok(())
 }
 
@@ -157,15 +185,41 @@ pub(crate) fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     if sets_first_apart && args.len() < 5 {
         return Err(format!("ERR BITOP {} must be called with at least two source keys.", word.to_ascii_uppercase()).into());
     }
-    db.want(args.from(3).iter())?;
-    let (mut sum, _) = db.string(&args[3])?.unwrap_or_default();
-    db.work((sum.len() / BYTES_OF_LOOKUP) as u32)?;
-    // For ONE, the bits that were set twice. Otherwise the bits of all keys but the first.
-    let mut others = Vec::new();
-    for key in args.from(4).iter() {
-        let (mut value, _) = db.string(key)?.unwrap_or_default();
+    db.want_heads(args.from(3).iter())?;
+    let texts = args.from(3).iter().map(|key| Text::or_empty(db, key)).collect::<Result<Vec<_>, _>>()?;
+    let (key, len) = (&args[2], texts.iter().map(|text| text.len).max().unwrap_or(0));
+    out.count(len);
+    if len == 0 {
+        if db.remove(key)? {
+            db.event(Class::Generic, "del", key);
+        }
+        return Ok(());
+    }
+    let mut result = StringBuilder::new(key);
+    for start in (0..len).step_by(COMBINED_BYTES) {
+        let part = combined(db, word, args.from(3).iter().zip(&texts), start..len.min(start + COMBINED_BYTES))?;
+        result.push(db, &part)?;
+    }
+    result.finish(db, 0)?;
+    db.event(Class::String, "set", key);
+    Ok(())
+}
+
+/// A range of the result of BITOP.
+fn combined<'a>(
+    db: &mut Db<'_>,
+    word: &str,
+    sources: impl Iterator<Item = (&'a [u8], &'a Text)>,
+    range: Range<usize>,
+) -> Result<Vec<u8>, CommandError> {
+    // `others` has the bits that were set twice for ONE, and else the bits of all keys but the first.
+    let (mut sum, mut others, mut value) = (Vec::new(), Vec::new(), Vec::new());
+    for (at, (key, text)) in sources.enumerate() {
+        value.clear();
+        text.read(db, key, range.clone(), &mut value)?;
         db.work((value.len().max(sum.len()).max(others.len()) / BYTES_OF_LOOKUP) as u32)?;
         match word {
+            _ if at == 0 => std::mem::swap(&mut sum, &mut value),
             "and" => combine(&mut sum, &value, |one, other| one & other),
             "or" => combine(&mut sum, &value, |one, other| one | other),
             "xor" => combine(&mut sum, &value, |one, other| one ^ other),
@@ -184,15 +238,8 @@ pub(crate) fn bitop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
         "andor" => combine(&mut sum, &others, |first, other| first & other),
         _ => {}
     }
-    let key = &args[2];
-    out.count(sum.len());
-    if !sum.is_empty() {
-        db.set_string(key, sum, 0)?;
-        db.event(Class::String, "set", key);
-    } else if db.remove(key)? {
-        db.event(Class::Generic, "del", key);
-    }
-    Ok(())
+    debug_assert_eq!(sum.len(), range.len(), "the longest key fills the range");
+    Ok(sum)
 }
 
 /// What a number does that its field cannot hold.
@@ -234,7 +281,7 @@ impl Field {
         }
         let width = width as usize;
         let at = match at.strip_prefix(b"#") {
-            Some(index) => offset(index)?.checked_mul(width).filter(|at| at / 8 < VALUE_BYTES_MAX).ok_or(BAD_OFFSET)?,
+            Some(index) => offset(index)?.checked_mul(width).filter(|at| at / 8 < STRING_BYTES_MAX).ok_or(BAD_OFFSET)?,
             None => offset(at)?,
         };
         Ok(Field { is_signed, width, at, what: What::Get, overflow })
@@ -312,36 +359,31 @@ fn fields(args: Args<'_>, only_reads: bool) -> Result<Vec<Field>, CommandError> 
 fn run_fields(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) -> Done {
     let fields = fields(args, only_reads)?;
     let ends = fields.iter().filter(|field| !matches!(field.what, What::Get)).map(|field| (field.at + field.width).div_ceil(8));
-    let end = ends.max();
-    if end.is_none() && !fields.is_empty() {
-        let mut read = |field: &Field| {
-            db.string_part(&args[1], field.at / 8..(field.at + field.width).div_ceil(8))
-                .map(|(bytes, _)| Field { at: field.at % 8, ..*field }.read(&bytes))
-        };
-        let numbers = fields.iter().map(&mut read).collect::<Result<Vec<_>, _>>()?;
-        out.array(numbers.len());
-        numbers.into_iter().for_each(|number| out.int(number as i64));
-        return Ok(());
-    }
-    let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
-    if end.is_some_and(|end| end > VALUE_BYTES_MAX) {
-        return Err(BAD_OFFSET.into());
-    }
-    let mut is_changed = end.is_some_and(|end| end > value.len());
-    value.resize(value.len().max(end.unwrap_or(0)), 0);
+    let (key, len) = (&args[1], ends.max().unwrap_or(0));
+    let text = Text::or_empty(db, key)?;
+    db.check_string_len(len).map_err(|_| BAD_OFFSET)?;
+    // The bytes that earlier steps have changed, by their offsets.
+    let mut changed = BTreeMap::new();
     out.array(fields.len());
     for field in &fields {
         db.work(1)?;
-        let had = field.read(&value);
-        match field.apply(&mut value) {
+        let (place, mut buffer) = (field.at / 8..(field.at + field.width).div_ceil(8), [0; FIELD_BYTES_MAX]);
+        text.read_into(db, key, place.start, &mut buffer[..place.len()])?;
+        changed.range(place.clone()).for_each(|(at, byte)| buffer[at - place.start] = *byte);
+        let had = buffer;
+        match (Field { at: field.at % 8, ..*field }).apply(&mut buffer) {
             Some(number) => out.int(number as i64),
             None => out.null(),
         }
-        is_changed |= had != field.read(&value);
+        changed.extend(place.zip(buffer).zip(had).filter(|((_, byte), had)| byte != had).map(|(new, _)| new));
     }
-    if is_changed {
-        db.set_string(&args[1], value, deadline_ms)?;
-        db.event(Class::String, "setbit", &args[1]);
+    if !changed.is_empty() || len > text.len {
+        let (offsets, bytes): (Vec<usize>, Vec<u8>) = changed.into_iter().unzip();
+        let mut rest = &bytes[..];
+        let runs =
+            offsets.chunk_by(|one, next| one + 1 == *next).map(|run| (run[0], rest.split_off(..run.len()).expect("a byte for each")));
+        text.write(db, key, len, runs)?;
+        db.event(Class::String, "setbit", key);
     }
     Ok(())
 }

@@ -7,13 +7,17 @@
 //! | sorted set | a sorted tree of scores with members; if that has nodes, also a hashed tree from members to scores |
 //! | sorted set with a rank index | the id of the index (`rank_indexes`), then the same; the sorted tree may be empty |
 //! | stream | see `stream` |
+//! | long string | its length, then the tree of its pieces (`pieces`) |
+//! | JSON document, Bloom filter | see `json` and `bloom` |
 //! | list | its first items and its last ones, each with count and length, and between them a listed tree |
 
 use super::db::{CommandError, Db, damaged};
+use super::long_strings::{head_of, pieces_of};
 pub(crate) use super::members::Members;
 pub(crate) use super::scored::SortedSet;
 use super::stream::Stream;
 use super::tree::{Builder, Items, Order, Shape, Tree, put_item, show_leaf};
+use super::{bloom, json};
 use ringkv_base::bytes::replace;
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_base::record::CollectionType;
@@ -23,7 +27,7 @@ pub(crate) const LAYOUT: u8 = 1;
 /// The layout of a hash with expiring fields.
 pub(crate) const TIMED_LAYOUT: u8 = 2;
 /// Like `LAYOUT`, but the stored count of a branch's last child may be stale. Versions that do not know this layout refuse the key.
-const COUNTED_LAYOUT: u8 = 3;
+pub(crate) const COUNTED_LAYOUT: u8 = 3;
 /// The layout of a sorted set with a rank index. The index's id (8 bytes) comes next.
 pub(crate) const RANKED_LAYOUT: u8 = 4;
 /// The most bytes that a list's head takes besides its items.
@@ -58,6 +62,9 @@ pub fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, Comm
         CollectionType::SortedSet => return Ok(SortedSet::decode(bytes)?.roots()),
         CollectionType::List => vec![List::decode(bytes)?.middle],
         CollectionType::Stream => Stream::decode(bytes)?.trees().cloned().collect(),
+        CollectionType::String => return Ok(Vec::from_iter(pieces_of(bytes)?.root())),
+        CollectionType::Json => return json::roots(bytes),
+        CollectionType::Bloom => return bloom::roots(bytes),
     };
     Ok(trees.iter().filter_map(Tree::root).collect())
 }
@@ -79,6 +86,9 @@ pub(crate) fn copied(db: &mut Db<'_>, key: &[u8], of: CollectionType, bytes: &[u
             }
             stream.encode()
         }
+        CollectionType::String => head_of(&pieces_of(bytes)?.copied(db)?),
+        CollectionType::Json => json::copied(db, bytes)?,
+        CollectionType::Bloom => bloom::copied(db, bytes)?,
     })
 }
 

@@ -1,6 +1,7 @@
 //! Commands that compare a string before they write: the conditions of SET and DELEX, and DIGEST, as Redis 8.4 has them; DELIFEQ of Valkey.
 
 use super::db::{Class, CommandError, Content, Db, Done, WRONG_TYPE};
+use super::keys::del;
 use ringkv_wire::resp::{Answer, Args};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -47,7 +48,7 @@ pub(crate) fn digest(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 
 /// Deletes the key if it exists and `goes` says so. `goes` gets its string, or `None` for another type.
 fn delete_if(db: &mut Db<'_>, key: &[u8], out: &mut Answer<'_>, goes: impl Fn(Option<&[u8]>) -> Result<bool, CommandError>) -> Done {
-    let is_gone = db.look(key, |stored| match stored.map(|stored| stored.content) {
+    let is_gone = db.look_joined(key, |stored| match stored.map(|stored| stored.content) {
         None => Ok(false),
         Some(Content::String(value)) => goes(Some(value)),
         Some(_) => goes(None),
@@ -62,7 +63,7 @@ fn delete_if(db: &mut Db<'_>, key: &[u8], out: &mut Answer<'_>, goes: impl Fn(Op
 
 pub(crate) fn delex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     match args.len() {
-        2 => delete_if(db, &args[1], out, |_| Ok(true)),
+        2 => del(db, args, out),
         4 => delete_if(db, &args[1], out, |value| {
             let value = value.ok_or("ERR Key should be of string type if conditions are specified")?;
             Comparison::at(args, 2).ok_or("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")?.holds(Some(value), &args[3])

@@ -56,6 +56,7 @@ pub(crate) const NOT_FLOAT: &str = "ERR value is not a valid float";
 pub const NOT_FOR_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
 pub const TOO_MUCH: &str = "ERR the command or transaction writes more than this node can take at once";
+const OLDER_NODES: &str = "ERR this type needs release 0.1.6 or later on all nodes of the cluster";
 const NO_VERSIONS: &str = "ERR this command needs a database, not a namespace";
 const SHOWN_ONCE: &str = "a value is shown once";
 const DAMAGED: &str = "ERR what is stored under that key cannot be read";
@@ -180,6 +181,16 @@ pub trait Keyspace {
     /// Whether hashes of a few KiB stay inline in their key's cell. That pays off where heads are cached and edited in place.
     fn has_wide_hashes(&self) -> bool {
         false
+    }
+
+    /// Whether every node can read what `NEW_TYPES_VERSION` has added.
+    fn has_new_types(&self) -> bool {
+        true
+    }
+
+    /// Whether long strings are stored in pieces.
+    fn splits_strings(&self) -> bool {
+        self.has_new_types()
     }
 
     /// A node id that was never used.
@@ -427,6 +438,19 @@ impl<'a> Db<'a> {
         built
     }
 
+    /// See `Keyspace::has_new_types`.
+    pub fn has_new_types(&self) -> bool {
+        self.keys.has_new_types()
+    }
+
+    /// Call it before a JSON document or a Bloom filter is created.
+    ///
+    /// # Errors
+    /// Some node could not read it.
+    pub fn need_new_types(&self) -> Done {
+        if self.has_new_types() { Ok(()) } else { Err(OLDER_NODES.into()) }
+    }
+
     /// A memory quota for a reply, or for the elements that a command collects.
     pub(crate) fn quota(&self) -> Quota {
         Quota::new(self.writes.quota_bytes)
@@ -572,7 +596,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// The key holds something else.
     pub(crate) fn string(&mut self, key: &[u8]) -> Result<Option<(Vec<u8>, WallMs)>, CommandError> {
-        self.look(key, |stored| match stored {
+        self.look_joined(key, |stored| match stored {
             None => Ok(None),
             Some(Stored { content: Content::String(bytes), deadline_ms }) => Ok(Some((bytes.to_vec(), deadline_ms))),
             Some(_) => Err(WRONG_TYPE.into()),
@@ -659,21 +683,25 @@ impl<'a> Db<'a> {
 
     /// Sets a key to a string, replacing a value of any type.
     pub fn set_string(&mut self, key: &[u8], value: Vec<u8>, deadline_ms: WallMs) -> Done {
+        if self.is_long_string(&value) {
+            return self.set_in_pieces(key, &value, deadline_ms);
+        }
         self.look_for_new(key)?;
         self.let_go(key)?;
         self.write(Space::Keys, key, New::String(value), deadline_ms);
         Ok(())
     }
 
-    /// Replaces a string by the result of `change`. The deadline stays.
+    /// Replaces a whole number by the result of `change`. The deadline stays.
     ///
     /// # Errors
     /// The key holds another type, or `change` failed.
-    pub(crate) fn change_string(&mut self, key: &[u8], change: impl FnOnce(Option<&[u8]>) -> Result<Vec<u8>, CommandError>) -> Done {
+    pub(crate) fn change_number(&mut self, key: &[u8], change: impl FnOnce(Option<&[u8]>) -> Result<Vec<u8>, CommandError>) -> Done {
         let now_ms = self.now_ms;
         let mut has_parts = false;
         let (value, deadline_ms) = self.look_at_all(key, |stored| match stored {
             Some(Stored { content: Content::String(had), deadline_ms }) => Ok((change(Some(had))?, deadline_ms)),
+            Some(Stored { content: Content::Collection { of: CollectionType::String, .. }, .. }) => Err(NOT_INTEGER.into()),
             Some(stored) if !has_gone(&stored, now_ms) => Err(CommandError::from(WRONG_TYPE)),
             gone => {
                 has_parts = gone.is_some();
@@ -704,18 +732,25 @@ impl<'a> Db<'a> {
     /// # Errors
     /// `Retry`.
     pub(crate) fn save(&mut self, key: &[u8], of: CollectionType, bytes: Vec<u8>, deadline_ms: WallMs) -> Done {
-        if deadline_ms != 0 && self.may_have_nodes() {
-            let roots = roots_of(of, &bytes)?;
-            if !roots.is_empty() && self.roots(key)?.0 != roots {
-                self.list_end(key, deadline_ms, &roots);
-            }
-        }
+        self.list_new_roots(key, of, &bytes, deadline_ms)?;
         let new = Stored { content: Content::Collection { of, bytes: &bytes }, deadline_ms };
         if self.writes.leaves_value(key) && self.keys.edit_head(key, &new) {
             self.writes.edits += 1;
             self.save_parts(key, deadline_ms);
         } else {
             self.write(Space::Keys, key, New::Collection(of, bytes), deadline_ms);
+        }
+        Ok(())
+    }
+
+    /// Updates the row in `Space::Ends` of a collection whose head is about to be saved.
+    #[inline]
+    pub(super) fn list_new_roots(&mut self, key: &[u8], of: CollectionType, head: &[u8], deadline_ms: WallMs) -> Done {
+        if deadline_ms != 0 && self.may_have_nodes() {
+            let roots = roots_of(of, head)?;
+            if !roots.is_empty() && self.roots(key)?.0 != roots {
+                self.list_end(key, deadline_ms, &roots);
+            }
         }
         Ok(())
     }

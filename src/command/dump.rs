@@ -8,7 +8,7 @@ use super::rdb::write::{Sink, payload};
 use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices};
 use super::slices::{each, in_slices, mapped, sorted};
 use super::stream::{ENTRIES, Group, Pending, Stream, TOO_MANY_NAMES, entry_of};
-use super::strings::{check_len, integer};
+use super::strings::integer;
 use super::tree::Builder;
 use ringkv_base::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType;
@@ -66,7 +66,13 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
         return Err(BAD_FORMAT.into());
     }
     match value {
-        Plain::String(text) => check_len(text.len()),
+        Plain::String(text) => {
+            if text.len() > ringkv_base::limits::VALUE_BYTES_MAX {
+                Err(crate::long_strings::too_long())
+            } else {
+                Ok(())
+            }
+        }
         Plain::List(texts) => texts.iter().try_for_each(|text| check_value(text)),
         Plain::Set(texts) => texts.iter().try_for_each(|text| check_element(text)),
         Plain::Hash(fields) => fields.iter().try_for_each(|(field, value, _)| check_element(field).and_then(|()| check_value(value))),

@@ -2,8 +2,11 @@
 
 use super::collection::{List, Members, SCORE_BYTES, SortedSet, copied, roots_of};
 use super::db::{Class, CommandError, Content, Db, Done, NO_SUCH_KEY, SYNTAX, Stored, Use};
+use super::long_strings::pieces_of;
 use super::members::due_of;
 use super::stream::{Id, Stream, number};
+use super::whole::type_word;
+use super::{bloom, json};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::parse_i64;
@@ -11,6 +14,8 @@ use ringkv_wire::resp::{Answer, Args};
 
 /// Redis keeps short strings beside their key's object, and clients may ask which form one has.
 const EMBEDDED_BYTES_MAX: usize = 44;
+/// RENAME puts a longer string into pieces.
+const MOVED_BYTES_MAX: usize = 16 * 1024;
 /// No collection of more elements counts as small, whatever the settings say: all of them are looked at for that.
 const COMPACT_LEN_MAX: u64 = 16 * 1024;
 /// Whole numbers below this share one object in Redis, and the count of its users is this.
@@ -66,16 +71,7 @@ pub(crate) fn touch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 
 /// As TYPE says it.
 fn type_name(content: &Content<'_>) -> &'static str {
-    match content {
-        Content::String(_) => "string",
-        Content::Collection { of, .. } => match of {
-            CollectionType::Hash => "hash",
-            CollectionType::Set => "set",
-            CollectionType::SortedSet => "zset",
-            CollectionType::List => "list",
-            CollectionType::Stream => "stream",
-        },
-    }
+    type_word(if let Content::Collection { of, .. } = content { Some(*of) } else { None })
 }
 
 pub fn type_of(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
@@ -137,7 +133,13 @@ fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
         {
             db.writes.renamed.entry(index_id).or_insert_with(|| from.to_vec());
         }
-        put(db, to, value)?;
+        match value {
+            // This costs as much as a copy, and the next RENAME copies nothing.
+            (Taken::String(value), deadline_ms) if value.len() > MOVED_BYTES_MAX && db.keys.splits_strings() => {
+                db.set_in_pieces(to, &value, deadline_ms)?;
+            }
+            value => put(db, to, value)?,
+        }
         db.list_times(from, due_ms, 0);
         db.unlist_end(from, deadline_ms, &roots);
         db.forget(from);
@@ -287,7 +289,10 @@ fn usage(db: &mut Db<'_>, key: &[u8], samples: u64) -> Result<Option<u64>, Comma
             list.walk(db, 0, false, &mut |value| look(value.len()))?;
             list.len()
         }
-        _ => {
+        CollectionType::String => return Ok(Some(own + pieces_of(&bytes)?.stored_bytes())),
+        CollectionType::Json => return Ok(Some(own + json::node_bytes(db, &bytes)?)),
+        CollectionType::Bloom => return Ok(Some(own + bloom::node_bytes(db, &bytes)?)),
+        CollectionType::Stream => {
             let stream = Stream::open(db, key)?.map_or_else(Stream::empty, |(stream, _)| stream);
             stream.each(db, (Id::default(), Id::MAX), false, &mut |_, entry| look(entry.len()))?;
             stream.entries.len()
@@ -304,7 +309,7 @@ pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, Comm
     Ok(match value {
         Taken::String(value) if parse_i64(&value).is_some() => "int",
         Taken::String(value) if value.len() <= EMBEDDED_BYTES_MAX => "embstr",
-        Taken::String(_) => "raw",
+        Taken::String(_) | Taken::Collection(CollectionType::String | CollectionType::Json | CollectionType::Bloom, _) => "raw",
         Taken::Collection(CollectionType::Hash, _) => {
             let (hash, bytes_max) = (Members::hash(db, key)?, compact.hash.1);
             let is_small =
@@ -337,7 +342,7 @@ pub(super) fn encoding(db: &mut Db<'_>, key: &[u8]) -> Result<&'static str, Comm
             if is_small { "listpack" } else { "skiplist" }
         }
         Taken::Collection(CollectionType::Stream, _) => "stream",
-        Taken::Collection(..) => {
+        Taken::Collection(CollectionType::List, _) => {
             let list = List::open(db, key)?.map_or_else(List::empty, |(list, _)| list);
             if is_small_list(db, &list, compact.list)? { "listpack" } else { "quicklist" }
         }

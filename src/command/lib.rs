@@ -22,6 +22,7 @@
 
 pub mod ahead;
 mod bits;
+mod bloom;
 mod collection;
 mod compare;
 pub mod db;
@@ -41,10 +42,12 @@ pub mod glob;
 mod groups;
 mod hashes;
 mod hyperloglog;
+mod json;
 pub mod key_groups;
 pub mod keys;
 pub mod lift;
 pub mod lists;
+mod long_strings;
 pub mod members;
 pub mod memcached;
 pub mod migrate;
@@ -53,6 +56,7 @@ pub mod nodes;
 mod order;
 mod packed;
 mod pf;
+mod pieces;
 mod queue;
 pub mod quota;
 pub mod rank_indexes;

@@ -66,7 +66,7 @@ pub(crate) fn get(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     out.array(3 * keys.len());
     for key in keys.iter() {
         out.int(clock_if_present(db, key)? as i64);
-        bytes += db.look(key, |stored| {
+        bytes += db.look_joined(key, |stored| {
             let deadline_ms = stored.map_or(0, |stored| stored.deadline_ms);
             out.int(if deadline_ms == 0 { 0 } else { (deadline_ms - now_ms) as i64 });
             let value = stored.and_then(|stored| if let Content::String(value) = stored.content { Some(value) } else { None });

@@ -40,6 +40,15 @@ impl Quota {
         Ok(())
     }
 
+    /// Counts the bytes of a long string. The longest one fits a quota of its own size.
+    ///
+    /// # Errors
+    /// The answer is too large.
+    pub(crate) fn value(&mut self, bytes: usize) -> Done {
+        self.left = self.left.checked_sub(bytes).ok_or_else(|| answer_too_large(self.max))?;
+        Ok(())
+    }
+
     /// Counts an element that is copied into memory.
     ///
     /// # Errors

@@ -79,7 +79,7 @@ impl ScanOptions {
 
     /// `collection`: none for a string.
     pub fn wants_type(&self, collection: Option<CollectionType>) -> bool {
-        self.of_type.as_ref().is_none_or(|wanted| wanted == type_word(collection))
+        self.of_type.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(type_word(collection).as_bytes()))
     }
 
     pub fn wants(&self, name: &[u8]) -> bool {

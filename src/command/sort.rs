@@ -49,7 +49,7 @@ impl<'a> Pattern<'a> {
 
     fn value(&self, db: &mut Db<'_>, element: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let Some(key) = self.key(element) else { return Ok(None) };
-        let (string, is_hash) = db.look(&key, |stored| match stored {
+        let (string, is_hash) = db.look_joined(&key, |stored| match stored {
             Some(Stored { content: Content::String(value), .. }) => (Some(value.to_vec()), false),
             Some(Stored { content: Content::Collection { of: CollectionType::Hash, .. }, .. }) => (None, true),
             _ => (None, false),

@@ -1,13 +1,15 @@
 //! Strings and counters.
 
 use super::compare::Comparison;
-use super::db::{Class, CommandError, Db, Done, NOT_FLOAT, NOT_INTEGER, SYNTAX};
+use super::db::{Class, CommandError, Content, Db, Done, NOT_FLOAT, NOT_INTEGER, SYNTAX, Stored};
 use super::expiry::{Unit, deadline_of};
-use ringkv_base::limits::VALUE_BYTES_MAX;
+use super::long_strings::{Text, too_long};
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::{add_decimals, parse_f64, parse_i64, put_i64};
 use ringkv_wire::resp::{Answer, Args};
 
+/// Redis reads no longer string as a number.
+const FLOAT_BYTES_MAX: usize = 5 * 1024 - 1;
 /// Bytes of the table by which LCS compares two strings.
 const LCS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// To fill so many cells of it costs as much as a lookup.
@@ -17,28 +19,27 @@ pub fn integer(text: &[u8]) -> Result<i64, CommandError> {
     parse_i64(text).ok_or_else(|| NOT_INTEGER.into())
 }
 
-/// CONFIG GET tells the size under that name.
-fn too_long() -> CommandError {
-    "ERR string exceeds maximum allowed size (proto-max-bulk-len)".into()
-}
-
-pub(crate) fn check_len(len: usize) -> Done {
-    if len > VALUE_BYTES_MAX { Err(too_long()) } else { Ok(()) }
-}
-
 pub(crate) fn get(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    use super::db::{Content, Stored, WRONG_TYPE};
-    db.look(&args[1], |stored| match stored {
-        None => {
-            out.null();
-            Ok(())
+    let is_answered = db.look(&args[1], |stored| {
+        match stored {
+            None => out.null(),
+            Some(Stored { content: Content::String(value), .. }) => out.bulk(value),
+            Some(_) => return false,
         }
-        Some(Stored { content: Content::String(value), .. }) => {
-            out.bulk(value);
-            Ok(())
-        }
-        Some(_) => Err(WRONG_TYPE.into()),
-    })?
+        true
+    })?;
+    if is_answered { Ok(()) } else { answer_string(db, &args[1], out).map(drop) }
+}
+
+/// Replies with a string of any length, or with null. Returns its deadline, if it exists.
+#[inline(never)]
+fn answer_string(db: &mut Db<'_>, key: &[u8], out: &mut Answer<'_>) -> Result<Option<WallMs>, CommandError> {
+    let text = Text::open(db, key)?;
+    match &text {
+        Some(text) => text.answer(db, key, 0..text.len, out)?,
+        None => out.null(),
+    }
+    Ok(text.map(|text| text.deadline_ms))
 }
 
 /// What SET, MSETEX and GETEX may say beside key and value.
@@ -94,7 +95,7 @@ impl Options {
 pub(crate) fn set(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let options = Options::parse(args, 3, true)?;
     let deadline_ms = options.deadline(db, args, "set")?;
-    check_len(args[2].len())?;
+    db.check_string_len(args[2].len())?;
     let key = &args[1];
     if options.get || options.comparison.is_some() {
         let before = db.string(key)?;
@@ -124,7 +125,7 @@ pub(crate) fn set(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
 
 fn store(db: &mut Db<'_>, key: &[u8], value: &[u8], options: &Options, deadline_ms: Option<WallMs>) -> Done {
     let kept_ms = if options.keep_ttl { db.deadline(key)?.unwrap_or(0) } else { 0 };
-    db.set_string(key, value.to_vec(), deadline_ms.unwrap_or(kept_ms))?;
+    db.put_string(key, value, deadline_ms.unwrap_or(kept_ms))?;
     db.event(Class::String, "set", key);
     if deadline_ms.is_some() {
         db.event(Class::Generic, "expire", key);
@@ -135,7 +136,7 @@ fn store(db: &mut Db<'_>, key: &[u8], value: &[u8], options: &Options, deadline_
 pub(crate) fn setnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let is_new = !db.exists(&args[1])?;
     if is_new {
-        check_len(args[2].len())?;
+        db.check_string_len(args[2].len())?;
         store(db, &args[1], &args[2], &Options::default(), None)?;
     }
     out.int(i64::from(is_new));
@@ -144,7 +145,7 @@ pub(crate) fn setnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 
 fn set_until(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, unit: Unit, name: &str) -> Done {
     let deadline_ms = deadline_of(db.now_ms, unit, &args[2], name)?;
-    check_len(args[3].len())?;
+    db.check_string_len(args[3].len())?;
     store(db, &args[1], &args[3], &Options::default(), Some(deadline_ms))?;
     out.ok();
     Ok(())
@@ -159,30 +160,23 @@ pub(crate) fn psetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 }
 
 pub(crate) fn getset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let before = db.string(&args[1])?;
-    check_len(args[2].len())?;
-    store(db, &args[1], &args[2], &Options::default(), None)?;
-    out.bulk_or_null(before.as_ref().map(|(value, _)| &value[..]));
-    Ok(())
+    answer_string(db, &args[1], out)?;
+    db.check_string_len(args[2].len())?;
+    store(db, &args[1], &args[2], &Options::default(), None)
 }
 
 pub(crate) fn getdel(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let before = db.string(&args[1])?;
-    if before.is_some() {
+    if answer_string(db, &args[1], out)?.is_some() {
         db.remove(&args[1])?;
         db.event(Class::Generic, "del", &args[1]);
     }
-    out.bulk_or_null(before.as_ref().map(|(value, _)| &value[..]));
     Ok(())
 }
 
 pub(crate) fn getex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let options = Options::parse(args, 2, false)?;
     let key = &args[1];
-    let Some((value, had_ms)) = db.string(key)? else {
-        out.null();
-        return Ok(());
-    };
+    let Some(had_ms) = answer_string(db, key, out)? else { return Ok(()) };
     match options.deadline(db, args, "getex")? {
         Some(deadline_ms) if deadline_ms <= db.now_ms => {
             db.remove(key)?;
@@ -198,17 +192,15 @@ pub(crate) fn getex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
         }
         None => {}
     }
-    out.bulk(&value);
     Ok(())
 }
 
 pub(crate) fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    use super::db::{Content, Stored};
     db.want(args.from(1).iter())?;
     let mut quota = db.quota();
     out.array(args.len() - 1);
     for key in args.from(1).iter() {
-        db.look(key, |stored| match stored {
+        db.look_joined(key, |stored| match stored {
             Some(Stored { content: Content::String(value), .. }) => quota.answer(value.len()).map(|()| out.bulk(value)),
             _ => quota.answer(0).map(|()| out.null()),
         })??;
@@ -216,17 +208,21 @@ pub(crate) fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     Ok(())
 }
 
-fn pairs<'a>(args: Args<'a>, name: &str) -> Result<impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone, CommandError> {
+fn pairs<'a>(
+    db: &Db<'_>,
+    args: Args<'a>,
+    name: &str,
+) -> Result<impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a>, CommandError> {
     if args.len().is_multiple_of(2) {
         return Err(format!("ERR wrong number of arguments for '{name}' command").into());
     }
     let pair = move |at: usize| (args.get(at).expect("even"), args.get(at + 1).expect("even"));
-    (1..args.len()).step_by(2).try_for_each(|at| check_len(args[at + 1].len()))?;
+    (1..args.len()).step_by(2).try_for_each(|at| db.check_string_len(args[at + 1].len()))?;
     Ok((1..args.len()).step_by(2).map(pair))
 }
 
 pub(crate) fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    for (key, value) in pairs(args, "mset")? {
+    for (key, value) in pairs(db, args, "mset")? {
         db.work(0)?;
         store(db, key, value, &Options::default(), None)?;
     }
@@ -235,7 +231,7 @@ pub(crate) fn mset(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
 }
 
 pub(crate) fn msetnx(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let pairs = pairs(args, "msetnx")?;
+    let pairs = pairs(db, args, "msetnx")?;
     db.want_heads(pairs.clone().map(|(key, _)| key))?;
     for (key, _) in pairs.clone() {
         if db.exists(key)? {
@@ -262,7 +258,7 @@ pub(crate) fn msetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         return Err(SYNTAX.into());
     }
     let (deadline_ms, places) = (options.deadline(db, args, "msetex")?, (2..end).step_by(2));
-    places.clone().try_for_each(|at| check_len(args[at + 1].len()))?;
+    places.clone().try_for_each(|at| db.check_string_len(args[at + 1].len()))?;
     if options.only_new || options.only_old || options.keep_ttl {
         db.want_heads(places.clone().map(|at| &args[at]))?;
     }
@@ -281,23 +277,22 @@ pub(crate) fn msetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 }
 
 pub(crate) fn append(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
-    check_len(value.len() + args[2].len())?;
-    value.extend_from_slice(&args[2]);
-    out.count(value.len());
-    db.set_string(&args[1], value, deadline_ms)?;
+    let text = Text::or_empty(db, &args[1])?;
+    let (offset, len) = (text.len, text.len + args[2].len());
+    text.write(db, &args[1], len, [(offset, &args[2])])?;
     db.event(Class::String, "append", &args[1]);
+    out.count(len);
     Ok(())
 }
 
 pub(crate) fn strlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    out.count(db.string_part(&args[1], 0..0)?.1);
+    out.count(Text::or_empty(db, &args[1])?.len);
     Ok(())
 }
 
 fn add(db: &mut Db<'_>, key: &[u8], more: i64, out: &mut Answer<'_>) -> Done {
     let mut sum = 0;
-    db.change_string(key, |had| {
+    db.change_number(key, |had| {
         sum = had.map_or(Ok(0), integer)?.checked_add(more).ok_or("ERR increment or decrement would overflow")?;
         let mut text = Vec::new();
         put_i64(&mut text, sum);
@@ -333,6 +328,9 @@ pub(crate) fn float_sum(had: &[u8], more: &[u8], why: &'static str) -> Result<Ve
 }
 
 pub(crate) fn incrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    if Text::or_empty(db, &args[1])?.len > FLOAT_BYTES_MAX {
+        return Err(NOT_FLOAT.into());
+    }
     let (value, deadline_ms) = db.string(&args[1])?.unwrap_or_else(|| (b"0".to_vec(), 0));
     let sum = float_sum(&value, &args[2], NOT_FLOAT)?;
     out.bulk(&sum);
@@ -351,29 +349,24 @@ pub(crate) fn part(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
 
 pub(crate) fn getrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
-    let (_, len) = db.string_part(&args[1], 0..0)?;
+    let text = Text::or_empty(db, &args[1])?;
     // An end before the first byte means the first byte here.
     let is_reversed = start < 0 && end < 0 && start > end;
-    let end = if end < 0 { end.max(-(len as i64)) } else { end };
-    out.bulk(&db.string_part(&args[1], if is_reversed { 0..0 } else { part(len, start, end) })?.0);
-    Ok(())
+    let end = if end < 0 { end.max(-(text.len as i64)) } else { end };
+    text.answer(db, &args[1], if is_reversed { 0..0 } else { part(text.len, start, end) }, out)
 }
 
 pub(crate) fn setrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let Ok(offset) = usize::try_from(integer(&args[2])?) else { return Err("ERR offset is out of range".into()) };
-    let (mut value, deadline_ms) = db.string(&args[1])?.unwrap_or_default();
-    let new = &args[3];
-    if !new.is_empty() {
-        let end = offset.checked_add(new.len()).ok_or_else(too_long)?;
-        check_len(end)?;
-        value.resize(value.len().max(end), 0);
-        value[offset..end].copy_from_slice(new);
-        out.count(value.len());
-        db.set_string(&args[1], value, deadline_ms)?;
-        db.event(Class::String, "setrange", &args[1]);
+    let (text, new) = (Text::or_empty(db, &args[1])?, &args[3]);
+    if new.is_empty() {
+        out.count(text.len);
         return Ok(());
     }
-    out.count(value.len());
+    let len = offset.checked_add(new.len()).ok_or_else(too_long)?.max(text.len);
+    text.write(db, &args[1], len, [(offset, new)])?;
+    db.event(Class::String, "setrange", &args[1]);
+    out.count(len);
     Ok(())
 }
 

@@ -17,6 +17,7 @@ mod bounds;
 mod ends;
 mod extremes;
 mod fields;
+mod long_strings;
 mod newer;
 mod queues;
 mod ranked;
@@ -47,6 +48,8 @@ struct Memory {
     loads: usize,
     /// What keys hold can be changed in place, too, and hashes are wide.
     keeps_heads: bool,
+    /// Some node is too old for strings in pieces.
+    has_old_types: bool,
     /// No command may take long.
     has_one_slice: bool,
     /// How often a command has used up its slice.
@@ -92,6 +95,10 @@ impl Keyspace for Memory {
         let Some((New::Collection(of, bytes), deadline_ms)) = found else { return Ok(false) };
         show(Stored { content: Content::Collection { of: *of, bytes }, deadline_ms: *deadline_ms });
         Ok(true)
+    }
+
+    fn has_new_types(&self) -> bool {
+        !self.has_old_types
     }
 
     fn has_wide_hashes(&self) -> bool {

@@ -7,14 +7,16 @@ use ringkv_base::record::{CollectionType, SLOT_BITS};
 use ringkv_wire::resp::{Answer, Args};
 
 /// The word of a key's type.
-pub(crate) fn type_word(collection: Option<CollectionType>) -> &'static [u8] {
+pub(crate) fn type_word(collection: Option<CollectionType>) -> &'static str {
     match collection {
-        None => b"string",
-        Some(CollectionType::Hash) => b"hash",
-        Some(CollectionType::Set) => b"set",
-        Some(CollectionType::SortedSet) => b"zset",
-        Some(CollectionType::List) => b"list",
-        Some(CollectionType::Stream) => b"stream",
+        None | Some(CollectionType::String) => "string",
+        Some(CollectionType::Hash) => "hash",
+        Some(CollectionType::Set) => "set",
+        Some(CollectionType::SortedSet) => "zset",
+        Some(CollectionType::List) => "list",
+        Some(CollectionType::Stream) => "stream",
+        Some(CollectionType::Json) => "ReJSON-RL",
+        Some(CollectionType::Bloom) => "MBbloom--",
     }
 }
 

@@ -1,7 +1,7 @@
-//! Reads a part of a long string, or none of it. The engine stores such a string in chunks, and joining them all costs far more than a
-//! command on one bit or on the deadline.
+//! Reads a part of a string that is stored whole, or none of it. The engine stores one above 64 KiB in chunks, and joining them all costs
+//! far more than a command on one bit or on the deadline.
 
-use super::db::{CommandError, Content, Db, Done, Stored, WRONG_TYPE};
+use super::db::{CommandError, Content, Db, Done, damaged};
 use std::ops::Range;
 
 /// While a keyspace has a window, it may show only those bytes of a string.
@@ -34,28 +34,16 @@ impl Db<'_> {
         self.without_bytes(|db| db.want(keys))
     }
 
-    /// Those of some bytes that a string has, and its length. A missing key is an empty string.
-    ///
-    /// # Errors
-    /// The key holds something else.
-    pub(crate) fn string_part(&mut self, key: &[u8], bytes: Range<usize>) -> Result<(Vec<u8>, usize), CommandError> {
-        let window = Window { bytes: bytes.clone(), whole_len: None };
-        self.keys.set_window(Some(bytes));
-        // Only afterwards is it known whether these are all bytes. More than the window has are.
-        let found = self.look(key, |stored| match stored {
-            None => Ok((Vec::new(), None)),
-            Some(Stored { content: Content::String(shown), .. }) if shown.len() > window.bytes.len() => {
-                Ok((shown[window.within(shown.len())].to_vec(), Some(shown.len())))
-            }
-            Some(Stored { content: Content::String(shown), .. }) => Ok((shown.to_vec(), Some(shown.len()))),
-            Some(_) => Err(WRONG_TYPE),
+    /// Calls `show` with some bytes of a string that is stored whole. They lie before its end.
+    pub(crate) fn see_window<R>(&mut self, key: &[u8], bytes: Range<usize>, show: impl FnOnce(&[u8]) -> R) -> Result<R, CommandError> {
+        self.keys.set_window(Some(bytes.clone()));
+        // The keyspace shows the window or the whole string. If these are equally long, they are the same.
+        let found = self.look(key, |stored| match stored?.content {
+            Content::String(shown) if shown.len() == bytes.len() => Some(show(shown)),
+            Content::String(whole) => whole.get(bytes).map(show),
+            Content::Collection { .. } => None,
         });
-        let whole_len = self.keys.set_window(None);
-        Ok(match (found??, whole_len) {
-            ((part, None), _) => (part, 0),
-            ((part, Some(_)), Some(len)) => (part, len),
-            ((part, Some(len)), None) if len > window.bytes.len() => (part, len),
-            ((all, Some(len)), None) => (all[window.within(len)].to_vec(), len),
-        })
+        self.keys.set_window(None);
+        found?.ok_or_else(damaged)
     }
 }

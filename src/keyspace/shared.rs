@@ -9,10 +9,11 @@ use super::places::ALL_CHANGES;
 use super::scripting::Scripting;
 use super::values::SettingValues;
 use ringkv_base::eviction::Limit;
-use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
+use ringkv_base::limits::{NEW_TYPES_VERSION, REDIS_ANSWER_BYTES_MAX};
 use ringkv_command::rank_indexes::RankIndexes;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::Signal;
+use ringkv_peers::nodes::Nodes;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
@@ -65,6 +66,8 @@ pub struct Shared {
     /// Covers the writes here that crossing commands have made or read. Clients of other partitions may depend on them before they are
     /// durable here, so no read may skip them.
     pub(super) exposed: Cell<Receipt>,
+    /// Set in the shard of a group's leader.
+    pub nodes: OnceCell<Nodes>,
     pub(super) parts: OnceCell<Weak<dyn Parts>>,
     observer: OnceCell<Weak<dyn Observer>>,
 }
@@ -86,6 +89,7 @@ impl Shared {
             core_bytes,
             seed,
             exposed: Cell::default(),
+            nodes: OnceCell::new(),
             parts: OnceCell::new(),
             rank_indexes: Rc::new(RefCell::new(RankIndexes::new(core_bytes / EACH_PART, seed))),
             has_ranking: Signal::new(),
@@ -111,6 +115,11 @@ impl Shared {
     /// The size of a command's `Quota`, and the bound on all answers of a transaction.
     pub(crate) fn quota_bytes(&self) -> usize {
         (self.core_bytes / QUOTA_PART).max(REDIS_ANSWER_BYTES_MAX)
+    }
+
+    /// See `Keyspace::has_new_types`.
+    pub(crate) fn has_new_types(&self) -> bool {
+        self.nodes.get().map_or_else(|| self.common.engine.format() >= NEW_TYPES_VERSION, Nodes::has_new_types)
     }
 
     /// Said once, before anything runs.

@@ -285,6 +285,15 @@ impl Keyspace for View<'_> {
         self.database.has_wide_hashes()
     }
 
+    fn has_new_types(&self) -> bool {
+        self.database.shared.has_new_types()
+    }
+
+    /// A strict namespace serves native clients, which get and put whole values.
+    fn splits_strings(&self) -> bool {
+        !self.database.is_strict() && self.has_new_types()
+    }
+
     fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> bool {
         // A long command cannot edit in place: other commands would see its uncommitted changes.
         self.yielder.is_none() && self.database.edit_node(id, place, new)

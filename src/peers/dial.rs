@@ -124,6 +124,10 @@ pub trait Network {
     fn oldest(&self) -> Oldest {
         Oldest::default()
     }
+    /// Whether every node knows `NEW_TYPES_VERSION`.
+    fn has_new_types(&self) -> bool {
+        true
+    }
     /// Where clients of Redis Cluster reach the nodes. None until that is known.
     fn contacts(&self) -> Option<Arc<Contacts>> {
         None

@@ -57,6 +57,10 @@ impl Nodes {
         self.switch.network.oldest()
     }
 
+    pub fn has_new_types(&self) -> bool {
+        self.switch.network.has_new_types()
+    }
+
     pub fn is_alive(&self, node: u64) -> bool {
         self.switch.network.is_alive(node)
     }

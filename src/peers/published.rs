@@ -3,7 +3,8 @@
 use super::announce::Contacts;
 use super::bridge::{DatabasesBridge, Directory, endpoint_of};
 use super::dial::{Attempt, LinkWish, Network, call};
-use crate::release::Oldest;
+use crate::release::{NEW_TYPES, Oldest};
+use ringkv_base::limits::NEW_TYPES_VERSION;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId, PlacementPlan, vnode_of};
 use ringkv_io::{Boxed, Io, SocketAddr};
@@ -74,6 +75,11 @@ impl Network for Published {
 
     fn oldest(&self) -> Oldest {
         self.directory().map_or(Oldest { known: None, has_unknown: true }, |directory| directory.releases.oldest)
+    }
+
+    /// The cluster's version rises about a second after the last node has started. Clients need not wait for that.
+    fn has_new_types(&self) -> bool {
+        self.directory().is_some_and(|directory| directory.topology.version() >= NEW_TYPES_VERSION) || self.oldest().has_reached(NEW_TYPES)
     }
 
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {

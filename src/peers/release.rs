@@ -10,6 +10,8 @@ pub type Release = [u64; 3];
 pub const DIVIDED_MOVES: Release = [0, 1, 4];
 /// The first release that takes cuts and removes namespaces.
 pub const CUTS: Release = [0, 1, 5];
+/// The first release that knows `NEW_TYPES_VERSION`.
+pub const NEW_TYPES: Release = [0, 1, 6];
 
 /// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -49,6 +49,7 @@ fn publish(cluster: &Cluster, bridge: &DatabasesBridge) {
     let is_same = |last: Arc<Directory>| {
         (&last.addresses, &last.why_refused, &last.doubted, &last.contacts) == (&addresses, &why_refused, &doubted, &contacts)
             && last.releases == releases
+            && last.topology.version() == topology.version()
     };
     if !bridge.directory().is_some_and(is_same) {
         bridge.publish(Directory { caller: cluster.caller(), addresses, topology, why_refused, doubted, contacts, releases });

@@ -597,6 +597,16 @@ impl Answer<'_> {
         self.out.extend_from_slice(b"\r\n");
     }
 
+    /// Begins a bulk string. The caller appends exactly `len` bytes to `out`, and calls `end_bulk`.
+    pub fn begin_bulk(&mut self, len: usize) {
+        self.head(b'$', len as i64);
+        self.out.reserve(len + 2);
+    }
+
+    pub fn end_bulk(&mut self) {
+        self.out.extend_from_slice(b"\r\n");
+    }
+
     /// Writes the null reply for a missing value.
     pub fn null(&mut self) {
         self.out.extend_from_slice(if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" });

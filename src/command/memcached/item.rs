@@ -88,7 +88,7 @@ impl Head {
 /// Calls `show` with an item. A key of another type is a miss, as for MGET.
 #[inline]
 pub(super) fn see<R>(db: &mut Db<'_>, key: &[u8], show: impl FnOnce(Head, &[u8]) -> R) -> Result<Option<R>, CommandError> {
-    db.look(key, |stored| match stored {
+    db.look_joined(key, |stored| match stored {
         Some(Stored { content: Content::String(bytes), deadline_ms }) => {
             let (head, value) = Head::read(bytes, deadline_ms);
             Some(show(head, value))

@@ -158,7 +158,7 @@ pub(super) fn read_piece(
     (cursor, is_whole): (Cursor, bool),
     piece: &mut Piece,
 ) -> Result<Option<(Option<Cursor>, u64)>, CommandError> {
-    let found = db.look(key, |stored| {
+    let found = db.look_joined(key, |stored| {
         stored.map(|Stored { content, deadline_ms }| match content {
             Content::String(text) => {
                 if !is_whole || text.len() <= piece.bytes_max {

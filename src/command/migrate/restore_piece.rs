@@ -8,7 +8,6 @@ use crate::collection::{List, Members, SortedSet};
 use crate::db::{Class, CommandError, Db, Done, SYNTAX};
 use crate::hashes::{check_element, check_value};
 use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
-use crate::strings::check_len;
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX};
 use ringkv_base::record::CollectionType;
@@ -103,7 +102,13 @@ fn checked(piece: &[u8]) -> Result<Vec<Item<'_>>, CommandError> {
 
 fn check(item: Item<'_>) -> Done {
     match item {
-        Item::String(text) => check_len(text.len()),
+        Item::String(text) => {
+            if text.len() > ringkv_base::limits::VALUE_BYTES_MAX {
+                Err(crate::long_strings::too_long())
+            } else {
+                Ok(())
+            }
+        }
         Item::Scored { score, .. } if score.is_nan() => Err(DAMAGED.into()),
         Item::Field { deadline_ms, .. } if deadline_ms > FIELD_DEADLINE_MS_MAX => Err(DAMAGED.into()),
         Item::ListValue(text) => check_value(text),

@@ -106,7 +106,7 @@ impl Writer<'_> {
     /// Writes the key's value, and returns its deadline. `None`: there is no such key.
     pub(super) fn put(&mut self, db: &mut Db<'_>) -> Result<Option<WallMs>, CommandError> {
         let key = self.key;
-        let found = db.look(key, |stored| {
+        let found = db.look_joined(key, |stored| {
             stored.map(|Stored { content, deadline_ms }| match content {
                 Content::String(text) => {
                     put_text(self.begin(STRING, deadline_ms), text);
@@ -140,6 +140,7 @@ impl Writer<'_> {
             }
             Some(CollectionType::Hash) => self.hash(db, deadline_ms)?,
             Some(CollectionType::Stream) => self.stream(db, deadline_ms)?,
+            Some(CollectionType::String | CollectionType::Json | CollectionType::Bloom) => return Err(damaged()),
         }
         self.sink.drain()?;
         Ok(Some(deadline_ms))

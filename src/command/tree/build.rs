@@ -43,6 +43,8 @@ struct Level {
 pub(crate) struct Builder {
     tree: Tree,
     pushed: usize,
+    /// The number of items was not known at the start.
+    is_growing: bool,
     /// Items that are in no leaf yet, their bytes, and the border before them.
     rows: Vec<Row>,
     rows_bytes: usize,
@@ -61,6 +63,7 @@ impl Builder {
         Builder {
             tree: Tree { len, ..Tree::new(shape) },
             pushed: 0,
+            is_growing: false,
             rows: Vec::new(),
             rows_bytes: 0,
             from: Vec::new(),
@@ -69,6 +72,12 @@ impl Builder {
             finished_bytes: 0,
             listed: Vec::new(),
         }
+    }
+
+    /// For a sorted or listed tree with any number of items.
+    pub(crate) fn growing(shape: Shape) -> Builder {
+        assert_ne!(shape.order, Order::Hashed, "the leaves of a hashed tree depend on its length");
+        Builder { is_growing: true, ..Builder::new(shape, 0) }
     }
 
     /// Adds an item that lies behind all others.
@@ -81,6 +90,7 @@ impl Builder {
 
     fn push_row(&mut self, db: &mut Db<'_>, row: Row) -> Done {
         self.pushed += 1;
+        self.tree.len += u64::from(self.is_growing);
         self.rows_bytes += row.len(self.tree.shape);
         self.rows.push(row);
         while self.rows_bytes > self.tree.leaf_bytes_max() && !self.is_small() {

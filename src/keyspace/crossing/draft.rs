@@ -188,6 +188,14 @@ impl Keyspace for View<'_> {
         !self.databases.shared.common.engine.has_journal() && !is_strict(self.volume)
     }
 
+    fn has_new_types(&self) -> bool {
+        self.databases.shared.has_new_types()
+    }
+
+    fn splits_strings(&self) -> bool {
+        !is_strict(self.volume) && self.has_new_types()
+    }
+
     fn new_id(&mut self) -> u64 {
         new_id(&self.databases.shared.common.engine, self.databases.here(), self.now_ms)
     }

@@ -1,0 +1,176 @@
+//! A long sequence of bytes in pieces, so that a change costs only what it changes. Long strings and Bloom filters are stored this way.
+//!
+//! The pieces are the items of a sorted tree: the piece's number (4 bytes, big-endian), then exactly `PIECE_BYTES` bytes. Each has a leaf
+//! of its own. A missing piece is a hole: it reads as zeros and takes no room. All bytes behind the end are zero.
+
+use super::db::{CommandError, Db, Done, damaged};
+use super::tree::{Builder, Order, Shape, Tree};
+use ringkv_base::codec::{Reader, put_varint};
+use std::ops::Range;
+
+/// A piece takes one disk read.
+pub(crate) const PIECE_BYTES: usize = 4096;
+const SHAPE: Shape = Shape { order: Order::Sorted, has_second: true };
+/// A read of more pieces walks the tree, which loads missing nodes together. Fewer are looked up one by one.
+const LOOKED_UP_MAX: usize = 2;
+
+fn key_of(number: usize) -> [u8; 4] {
+    u32::try_from(number).expect("callers bound the length").to_be_bytes()
+}
+
+fn is_zero(bytes: &[u8]) -> bool {
+    bytes.chunks(64).all(|some| some.iter().fold(0, |all, byte| all | byte) == 0)
+}
+
+/// The part of the pieces that lies in a key's head. After a change, the caller stores the result of `encode`.
+#[derive(Clone, Debug)]
+pub(crate) struct Pieces {
+    len: usize,
+    tree: Tree,
+}
+
+impl Pieces {
+    /// So many zeros.
+    #[allow(dead_code, reason = "for Bloom filters")]
+    pub(crate) fn zeros(len: usize) -> Pieces {
+        Pieces { len, tree: Tree::new(SHAPE) }
+    }
+
+    /// Reads the rest of a head.
+    pub(crate) fn decode(mut reader: Reader<'_>) -> Result<Pieces, CommandError> {
+        let len = reader.varint().ok().filter(|len| *len / PIECE_BYTES as u64 <= u64::from(u32::MAX)).ok_or_else(damaged)?;
+        Ok(Pieces { len: len as usize, tree: Tree::read(SHAPE, &mut reader)? })
+    }
+
+    /// Appends the end of a head.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.len as u64);
+        self.tree.encode(out);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The bytes of all pieces, without the holes.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.tree.len() * PIECE_BYTES as u64
+    }
+
+    /// The id and height of the tree's root, unless all is a hole.
+    pub(crate) fn root(&self) -> Option<(u64, u8)> {
+        self.tree.root()
+    }
+
+    /// Adds zeros until there are at least `len` bytes.
+    pub(crate) fn grow(&mut self, len: usize) {
+        self.len = self.len.max(len);
+    }
+
+    /// The same bytes in nodes of their own.
+    pub(crate) fn copied(&self, db: &mut Db<'_>) -> Result<Pieces, CommandError> {
+        Ok(Pieces { len: self.len, tree: self.tree.copied(db)? })
+    }
+
+    /// Calls `show` with the offset and the bytes of each stored part of a range, in order, until it returns false. It skips holes.
+    pub(crate) fn each(
+        &self,
+        db: &mut Db<'_>,
+        range: Range<usize>,
+        show: &mut dyn FnMut(usize, &[u8]) -> Result<bool, CommandError>,
+    ) -> Done {
+        let range = range.start..range.end.min(self.len);
+        if range.is_empty() {
+            return Ok(());
+        }
+        let numbers = range.start / PIECE_BYTES..range.end.div_ceil(PIECE_BYTES);
+        let mut show_piece = |number: usize, piece: &[u8]| {
+            let first = number * PIECE_BYTES;
+            let (start, end) = (range.start.max(first), range.end.min(first + PIECE_BYTES));
+            show(start, piece.get(start - first..end - first).ok_or_else(damaged)?)
+        };
+        if numbers.len() <= LOOKED_UP_MAX {
+            for number in numbers {
+                if !self.tree.see(db, &key_of(number), |piece| piece.map_or(Ok(true), |piece| show_piece(number, piece)))?? {
+                    break;
+                }
+            }
+            return Ok(());
+        }
+        let from = if numbers.start == 0 { 0 } else { self.tree.rank(db, &key_of(numbers.start))? };
+        self.tree.walk(db, from, false, &mut |item| {
+            let number = u32::from_be_bytes(item.first.try_into().map_err(|_| damaged())?) as usize;
+            Ok(number < numbers.end && show_piece(number, item.second)? && number + 1 < numbers.end)
+        })
+    }
+
+    /// Appends those bytes of a range that lie before the end.
+    pub(crate) fn read(&self, db: &mut Db<'_>, range: Range<usize>, out: &mut Vec<u8>) -> Done {
+        let (begun, len) = (out.len(), range.end.min(self.len).saturating_sub(range.start));
+        out.reserve(len);
+        self.each(db, range.clone(), &mut |offset, bytes| {
+            out.resize(begun + offset - range.start, 0);
+            out.extend_from_slice(bytes);
+            Ok(true)
+        })?;
+        db.writes.pay_for(len);
+        out.resize(begun + len, 0);
+        Ok(())
+    }
+
+    /// Overwrites bytes, and grows to hold them. Only these bytes are logged, unless a piece is new or is not in memory.
+    pub(crate) fn write(&mut self, db: &mut Db<'_>, mut offset: usize, mut bytes: &[u8]) -> Done {
+        self.grow(offset + bytes.len());
+        while !bytes.is_empty() {
+            let (key, at) = (key_of(offset / PIECE_BYTES), offset % PIECE_BYTES);
+            let (here, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - at));
+            if !self.tree.overwrite(db, &key, at, here)? && !is_zero(here) {
+                let mut piece = vec![0; PIECE_BYTES];
+                piece[at..at + here.len()].copy_from_slice(here);
+                self.tree.put(db, &key, &piece)?;
+            }
+            (offset, bytes) = (offset + here.len(), rest);
+        }
+        Ok(())
+    }
+}
+
+/// Builds pieces from first to last, in little memory: see `tree::build`. Call `push` any number of times, then `finish`.
+pub(crate) struct PiecesBuilder {
+    builder: Builder,
+    len: usize,
+    /// The bytes of the last piece, while it is not full.
+    last: Vec<u8>,
+}
+
+impl PiecesBuilder {
+    pub(crate) fn new() -> PiecesBuilder {
+        PiecesBuilder { builder: Builder::growing(SHAPE), len: 0, last: Vec::new() }
+    }
+
+    pub(crate) fn push(&mut self, db: &mut Db<'_>, mut bytes: &[u8]) -> Done {
+        while !bytes.is_empty() {
+            let (here, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - self.last.len()));
+            self.last.extend_from_slice(here);
+            (self.len, bytes) = (self.len + here.len(), rest);
+            if self.last.len() == PIECE_BYTES {
+                self.end_piece(db)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn end_piece(&mut self, db: &mut Db<'_>) -> Done {
+        if is_zero(&self.last) {
+            self.last.clear();
+            return db.work(1);
+        }
+        self.last.resize(PIECE_BYTES, 0);
+        self.builder.push(db, (key_of((self.len - 1) / PIECE_BYTES).to_vec(), std::mem::take(&mut self.last)))
+    }
+
+    pub(crate) fn finish(mut self, db: &mut Db<'_>) -> Result<Pieces, CommandError> {
+        self.end_piece(db)?;
+        Ok(Pieces { len: self.len, tree: self.builder.finish(db)? })
+    }
+}
