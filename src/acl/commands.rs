@@ -10,7 +10,7 @@ pub(crate) const WRITE: u8 = 2;
 
 /// In the order of Redis.
 pub const CATEGORIES: &str = "keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast slow \
-                              blocking dangerous connection transaction scripting";
+                              blocking dangerous connection transaction scripting json bloom";
 
 /// All commands, and all words of those that have several.
 pub fn all() -> impl Iterator<Item = &'static CommandSpec> {

@@ -373,6 +373,8 @@ pub enum Class {
     Hash = b'h' as isize,
     SortedSet = b'z' as isize,
     Stream = b't' as isize,
+    /// The types that are modules in Redis: JSON documents and Bloom filters.
+    Module = b'd' as isize,
     Expired = b'x' as isize,
     Evicted = b'e' as isize,
     /// A key was created. `A` does not include this class.

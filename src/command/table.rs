@@ -7,7 +7,7 @@ pub use facts::{Action, Flag};
 use super::db::{Db, Done};
 use super::migrate::{dump_piece::dump_piece, restore_piece::restore_keys, restore_piece::restore_piece};
 use super::{bits, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
-use super::{memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
+use super::{json, memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
 use ringkv_base::bytes::is_word;
@@ -409,6 +409,34 @@ pub static TABLE: &[CommandSpec] = &[
     row("incrbyfloat", 3, "write denyoom fast", (1, 1, 1), "string",
         "RW access update 1 0 1", ("string", "2.6.0"), Run(strings::incrbyfloat)),
     row("info", -1, "loading stale", (0, 0, 0), "dangerous", "", ("server", "1.0.0"), Own(Server::Info)).with(Flag::AboutNode),
+    row("json.arrappend", -3, "write denyoom", (1, 1, 1), "json",
+        "RW access update 1 0 1", ("json", "1.0.0"), Run(json::arrays::arrappend)),
+    row("json.arrindex", -4, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::arrindex)),
+    row("json.arrinsert", -5, "write denyoom", (1, 1, 1), "json",
+        "RW access update 1 0 1", ("json", "1.0.0"), Run(json::arrays::arrinsert)),
+    row("json.arrlen", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::arrlen)),
+    row("json.arrpop", -2, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::arrays::arrpop)),
+    row("json.arrtrim", 5, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::arrays::arrtrim)),
+    row("json.clear", -2, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "2.0.0"), Run(json::writes::clear)),
+    row("json.debug", -2, "", (0, 0, 0), "", "", ("json", "1.0.0"), Run(json::reads::memory)).with_words(),
+    row("json.del", -2, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::writes::del)),
+    row("json.forget", -2, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::writes::del)),
+    row("json.get", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::get)),
+    row("json.merge", -4, "write denyoom", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "2.6.0"), Run(json::writes::merge)),
+    row("json.mget", -3, "readonly", (1, -2, 1), "json", "RO access 1 -2 1", ("json", "1.0.0"), Run(json::reads::mget)),
+    row("json.mset", -4, "write denyoom", (1, -1, 3), "json", "RW access update 1 -1 3", ("json", "2.6.0"), Run(json::writes::mset)),
+    row("json.numincrby", 4, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::scalars::numincrby)),
+    row("json.nummultby", 4, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::scalars::nummultby)),
+    row("json.numpowby", 4, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::scalars::numpowby)),
+    row("json.objkeys", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::objkeys)),
+    row("json.objlen", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::objlen)),
+    row("json.resp", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::resp)),
+    row("json.set", -4, "write denyoom", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::writes::set)),
+    row("json.strappend", -3, "write denyoom", (1, 1, 1), "json",
+        "RW access update 1 0 1", ("json", "1.0.0"), Run(json::scalars::strappend)),
+    row("json.strlen", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::strlen)),
+    row("json.toggle", 3, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "2.0.0"), Run(json::scalars::toggle)),
+    row("json.type", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::type_of)),
     row("keys", 2, "readonly", (0, 0, 0), "keyspace dangerous", "", ("generic", "1.0.0"), Own(Server::Keys)),
     row("lastsave", 1, "loading stale fast", (0, 0, 0), "admin dangerous", "", ("server", "1.0.0"), Own(Server::Lastsave)),
     row("latency", -2, "", (0, 0, 0), "", "", ("server", "2.8.13"), Own(Server::Latency)).with_words().with(Flag::OnClusterPort),
@@ -646,6 +674,12 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
         slot = (slot + 1) % SLOTS;
     }
     None
+}
+
+/// The error for a command of Redis 8 that is left out on purpose, if this is one.
+pub fn left_out(name: &[u8]) -> Option<&'static str> {
+    let is_search = name.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"ft."));
+    is_search.then_some("ERR unknown command: search (FT.*) is not part of ringkv")
 }
 
 const SLOTS: usize = 1024;

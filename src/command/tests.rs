@@ -17,6 +17,7 @@ mod bounds;
 mod ends;
 mod extremes;
 mod fields;
+mod json;
 mod long_strings;
 mod newer;
 mod queues;

@@ -22,6 +22,7 @@ use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_base::prefetch::prefetch_lines;
 use std::ops::Range;
+pub(super) use twins::Address;
 pub(super) use way::Descent;
 use way::{Change, Way, head_of, is_above};
 
@@ -29,6 +30,7 @@ mod branch;
 mod build;
 mod popped;
 mod spread;
+mod twins;
 mod way;
 
 /// The largest inline leaf. With the bytes that a change adds it stays within 1 KiB, up to which allocators are fast.

@@ -91,6 +91,8 @@ pub static WORDS: &[CommandSpec] = &[
     word("function|load", -3, "write denyoom noscript", (0, 0, 0), "scripting", "", ("scripting", "7.0.0")),
     word("function|restore", -3, "write denyoom noscript", (0, 0, 0), "scripting", "", ("scripting", "7.0.0")),
     word("function|stats", 2, "noscript allow_busy", (0, 0, 0), "scripting", "", ("scripting", "7.0.0")),
+    word("json.debug|help", 2, "loading stale", (0, 0, 0), "json", "", ("json", "1.0.0")),
+    word("json.debug|memory", -3, "readonly", (2, 2, 1), "json", "RO access 2 0 1", ("json", "1.0.0")),
     word("latency|doctor", 2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
     word("latency|graph", 3, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),
     word("latency|help", 2, "loading stale", (0, 0, 0), "", "", ("server", "2.8.13")),

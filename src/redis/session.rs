@@ -59,7 +59,7 @@ use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::docs::help;
 use ringkv_command::streams;
-use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
+use ringkv_command::table::{Action, CommandSpec, Flag, How, Server, left_out};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::either;
 use ringkv_io::{Io, Socket};
@@ -426,6 +426,9 @@ impl Session {
         if self.executor.deadline.is_none() && (args.is(0, "post") || args.is(0, "host:")) {
             self.executor.output.end = Some(End::Broken);
             return;
+        }
+        if let Some(error) = left_out(&args[0]) {
+            return self.refuse(error);
         }
         let shown: String = args.from(1).iter().take(20).map(|word| format!("'{}' ", cut(word))).collect();
         self.refuse(&format!("ERR unknown command '{}', with args beginning with: {shown}", cut(&args[0])));

@@ -4,7 +4,7 @@ use super::flags::Flags;
 use super::host::{Host, Work};
 use super::machine::MEMORY_BYTES_MAX;
 use ringkv_command::db::{CommandError, Db, Done, NOT_FOR_SCRIPTS};
-use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_command::table::{CommandSpec, Flag, How, Server, left_out};
 use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
@@ -100,7 +100,7 @@ impl Host for Commands<'_, '_> {
     }
 
     fn command(&mut self, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
-        let row = row_of(args).ok_or("ERR Unknown Redis command called from script")?;
+        let row = row_of(args).ok_or_else(|| args.get(0).and_then(left_out).unwrap_or("ERR Unknown Redis command called from script"))?;
         if !row.takes(args.len()) {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }

@@ -10,7 +10,7 @@ use ringkv_base::prng::Prng;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 
 /// A line for each form, and lines that make the keys behind `=`.
-const FORMS: &str = include_str!("../../../tests/vectors/redis.txt");
+const FORMS: &str = concat!(include_str!("../../../tests/vectors/redis.txt"), include_str!("../../../tests/vectors/modules.txt"));
 /// What Redis 7.4.1 answers to them: behind two spaces, and where RESP3 differs, behind `3 `.
 const ANSWERS: &str = include_str!("../../../tests/vectors/redis_answers.txt");
 const NUMBERS: &str = "0 -0 +0 1 -1 +1 01 2 -2 100 127 128 255 256 -2147483649 -2147483648 2147483647 2147483648 4294967295 4294967296 \

@@ -9,6 +9,10 @@ const NO_REPLICATION: &str = "ERR a node by itself does not replicate to or from
 pub(crate) const NO_REPLICAS: &str =
     "ERR ringkv cannot be the master of a Redis replica. `ringkv export` or `redis-cli --rdb` (6.2 or later) writes an RDB file";
 const NO_MODULES: &str = "ERR MODULE command not allowed. Modules of Redis cannot run here";
+/// Clients look for these names before they use JSON documents and Bloom filters, which are built in here.
+const MODULES: [&str; 2] = ["ReJSON", "bf"];
+/// The release of Redis whose commands of those modules are there: 8.8.0.
+const MODULE_VERSION: i64 = 80_800;
 
 const BAD_TIMEOUT: &str = "ERR timeout is not an integer or out of range";
 
@@ -97,6 +101,13 @@ pub(crate) fn module(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
     if !args.is(1, "list") {
         return Err(NO_MODULES.into());
     }
-    answer.array(0);
+    answer.array(MODULES.len());
+    for name in MODULES {
+        answer.map(4);
+        ["name", name, "ver"].iter().for_each(|word| answer.bulk(word.as_bytes()));
+        answer.int(MODULE_VERSION);
+        ["path", "", "args"].iter().for_each(|word| answer.bulk(word.as_bytes()));
+        answer.array(0);
+    }
     Ok(())
 }
