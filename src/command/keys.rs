@@ -291,7 +291,7 @@ fn usage(db: &mut Db<'_>, key: &[u8], samples: u64) -> Result<Option<u64>, Comma
         }
         CollectionType::String => return Ok(Some(own + pieces_of(&bytes)?.stored_bytes())),
         CollectionType::Json => return Ok(Some(own + json::node_bytes(db, &bytes)?)),
-        CollectionType::Bloom => return Ok(Some(own + bloom::node_bytes(db, &bytes)?)),
+        CollectionType::Bloom => return Ok(Some(own + bloom::node_bytes(&bytes)?)),
         CollectionType::Stream => {
             let stream = Stream::open(db, key)?.map_or_else(Stream::empty, |(stream, _)| stream);
             stream.each(db, (Id::default(), Id::MAX), false, &mut |_, entry| look(entry.len()))?;

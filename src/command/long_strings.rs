@@ -6,7 +6,7 @@
 
 use super::collection::{COUNTED_LAYOUT, body};
 use super::db::{CommandError, Content, Db, Done, New, Space, Stored, WRONG_TYPE};
-use super::pieces::{PIECE_BYTES, Pieces, PiecesBuilder};
+use super::pieces::{PIECE_BYTES, Pieces, PiecesBuilder, Show};
 use ringkv_base::limits::{STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
@@ -67,13 +67,7 @@ impl Text {
     }
 
     /// Calls `show` with the offset and the bytes of each stored part of a range, in order, until it returns false. It skips holes.
-    pub(crate) fn each(
-        &self,
-        db: &mut Db<'_>,
-        key: &[u8],
-        range: Range<usize>,
-        show: &mut dyn FnMut(usize, &[u8]) -> Result<bool, CommandError>,
-    ) -> Done {
+    pub(crate) fn each(&self, db: &mut Db<'_>, key: &[u8], range: Range<usize>, show: &mut Show<'_>) -> Done {
         let range = range.start..range.end.min(self.len);
         match &self.pieces {
             Some(pieces) => pieces.each(db, range, show),

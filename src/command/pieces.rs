@@ -4,21 +4,33 @@
 //! of its own. A missing piece is a hole: it reads as zeros and takes no room. All bytes behind the end are zero.
 
 use super::db::{CommandError, Db, Done, damaged};
-use super::tree::{Builder, Order, Shape, Tree};
+use super::tree::{Builder, Items, Order, Shape, Tree};
 use ringkv_base::codec::{Reader, put_varint};
 use std::ops::Range;
 
 /// A piece takes one disk read.
 pub(crate) const PIECE_BYTES: usize = 4096;
+pub(crate) const ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
 const SHAPE: Shape = Shape { order: Order::Sorted, has_second: true };
 /// A read of more pieces walks the tree, which loads missing nodes together. Fewer are looked up one by one.
 const LOOKED_UP_MAX: usize = 2;
+
+/// The id of a piece's leaf, and the offset of its bytes there.
+type Place = (u64, usize);
+/// Takes the offset and the bytes of a stored part, and returns whether to go on.
+pub(crate) type Show<'s> = dyn FnMut(usize, &[u8]) -> Result<bool, CommandError> + 's;
 
 fn key_of(number: usize) -> [u8; 4] {
     u32::try_from(number).expect("callers bound the length").to_be_bytes()
 }
 
-fn is_zero(bytes: &[u8]) -> bool {
+/// The offset of a piece's bytes in a leaf. `None`: the leaf has another piece.
+fn place_in(leaf: &[u8], number: usize) -> Result<Option<usize>, CommandError> {
+    let item = Items::new(leaf, SHAPE).next_item()?.filter(|item| item.second.len() == PIECE_BYTES && item.range().end == leaf.len());
+    Ok((item.ok_or_else(damaged)?.first == key_of(number)).then(|| leaf.len() - PIECE_BYTES))
+}
+
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(64).all(|some| some.iter().fold(0, |all, byte| all | byte) == 0)
 }
 
@@ -31,7 +43,6 @@ pub(crate) struct Pieces {
 
 impl Pieces {
     /// So many zeros.
-    #[allow(dead_code, reason = "for Bloom filters")]
     pub(crate) fn zeros(len: usize) -> Pieces {
         Pieces { len, tree: Tree::new(SHAPE) }
     }
@@ -72,13 +83,52 @@ impl Pieces {
         Ok(Pieces { len: self.len, tree: self.tree.copied(db)? })
     }
 
-    /// Calls `show` with the offset and the bytes of each stored part of a range, in order, until it returns false. It skips holes.
-    pub(crate) fn each(
-        &self,
+    /// Calls `show` with a piece. Returns its result, and the piece's leaf and its offset there. `None`: the piece is a hole.
+    fn find<R>(&self, db: &mut Db<'_>, number: usize, show: impl FnOnce(&[u8]) -> R) -> Result<Option<(R, Place)>, CommandError> {
+        let Some(id) = self.tree.leaf_with(db, u32::from_be_bytes(key_of(number)))? else { return Ok(None) };
+        db.see_node(id, |leaf| Ok(place_in(leaf, number)?.map(|at| (show(&leaf[at..]), (id, at)))))
+    }
+
+    /// Calls `show` with a range that lies in one piece.
+    pub(crate) fn see<R>(&self, db: &mut Db<'_>, range: Range<usize>, show: impl Fn(&[u8]) -> R) -> Result<R, CommandError> {
+        let within = range.start % PIECE_BYTES..range.start % PIECE_BYTES + range.len();
+        let found = self.find(db, range.start / PIECE_BYTES, |piece| show(&piece[within.clone()]))?;
+        Ok(found.map_or_else(|| show(&ZEROS[within]), |(shown, _)| shown))
+    }
+
+    /// Lets `change` edit the bytes from an offset on, which lie in one piece. `zeros` is the buffer for them. `change` returns whether
+    /// it has changed them, and so does this.
+    pub(crate) fn change(
+        &mut self,
         db: &mut Db<'_>,
-        range: Range<usize>,
-        show: &mut dyn FnMut(usize, &[u8]) -> Result<bool, CommandError>,
-    ) -> Done {
+        offset: usize,
+        zeros: &mut [u8],
+        change: impl FnOnce(&mut [u8]) -> bool,
+    ) -> Result<bool, CommandError> {
+        let found = self.find(db, offset / PIECE_BYTES, |piece| zeros.copy_from_slice(&piece[offset % PIECE_BYTES..][..zeros.len()]))?;
+        let is_changed = change(zeros);
+        if is_changed {
+            self.store(db, found.map(|((), place)| place), offset, zeros)?;
+        }
+        Ok(is_changed)
+    }
+
+    /// Overwrites bytes of one piece, which `find` has found at `place`.
+    fn store(&mut self, db: &mut Db<'_>, place: Option<Place>, offset: usize, bytes: &[u8]) -> Done {
+        let at = offset % PIECE_BYTES;
+        match place {
+            Some((id, first)) => db.edit_node(id, first + at..first + at + bytes.len(), bytes),
+            None if is_zero(bytes) => Ok(()),
+            None => {
+                let mut piece = ZEROS;
+                piece[at..at + bytes.len()].copy_from_slice(bytes);
+                self.tree.put(db, &key_of(offset / PIECE_BYTES), &piece).map(drop)
+            }
+        }
+    }
+
+    /// Calls `show` with the offset and the bytes of each stored part of a range, in order, until it returns false. It skips holes.
+    pub(crate) fn each(&self, db: &mut Db<'_>, range: Range<usize>, show: &mut Show<'_>) -> Done {
         let range = range.start..range.end.min(self.len);
         if range.is_empty() {
             return Ok(());
@@ -91,7 +141,7 @@ impl Pieces {
         };
         if numbers.len() <= LOOKED_UP_MAX {
             for number in numbers {
-                if !self.tree.see(db, &key_of(number), |piece| piece.map_or(Ok(true), |piece| show_piece(number, piece)))?? {
+                if !self.find(db, number, |piece| show_piece(number, piece))?.map_or(Ok(true), |(goes_on, _)| goes_on)? {
                     break;
                 }
             }
@@ -122,13 +172,9 @@ impl Pieces {
     pub(crate) fn write(&mut self, db: &mut Db<'_>, mut offset: usize, mut bytes: &[u8]) -> Done {
         self.grow(offset + bytes.len());
         while !bytes.is_empty() {
-            let (key, at) = (key_of(offset / PIECE_BYTES), offset % PIECE_BYTES);
-            let (here, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - at));
-            if !self.tree.overwrite(db, &key, at, here)? && !is_zero(here) {
-                let mut piece = vec![0; PIECE_BYTES];
-                piece[at..at + here.len()].copy_from_slice(here);
-                self.tree.put(db, &key, &piece)?;
-            }
+            let (here, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - offset % PIECE_BYTES));
+            let found = self.find(db, offset / PIECE_BYTES, |_| ())?;
+            self.store(db, found.map(|((), place)| place), offset, here)?;
             (offset, bytes) = (offset + here.len(), rest);
         }
         Ok(())

@@ -6,7 +6,7 @@ pub use facts::{Action, Flag};
 
 use super::db::{Db, Done};
 use super::migrate::{dump_piece::dump_piece, restore_piece::restore_keys, restore_piece::restore_piece};
-use super::{bits, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
+use super::{bits, bloom, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
 use super::{json, memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
@@ -278,6 +278,17 @@ pub static TABLE: &[CommandSpec] = &[
     row("asking", 1, "fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)).does(Action::Asking),
     row("auth", -2, "noscript loading stale fast no_auth allow_busy", (0, 0, 0), "connection",
         "", ("connection", "1.0.0"), Own(Server::Auth)).with(Flag::Handshake),
+    row("bf.add", 3, "write denyoom", (1, 1, 1), "bloom", "RW insert 1 0 1", ("bf", "1.0.0"), Run(bloom::add)).quick(),
+    row("bf.card", 2, "readonly fast", (1, 1, 1), "bloom", "RO access 1 0 1", ("bf", "2.4.4"), Run(bloom::card)),
+    row("bf.debug", 2, "readonly fast", (1, 1, 1), "bloom", "RO access 1 0 1", ("bf", "1.0.0"), Run(bloom::debug)),
+    row("bf.exists", 3, "readonly fast", (1, 1, 1), "bloom", "RO access 1 0 1", ("bf", "1.0.0"), Run(bloom::exists)),
+    row("bf.info", -2, "readonly fast", (1, 1, 1), "bloom", "RO access 1 0 1", ("bf", "1.0.0"), Run(bloom::info)),
+    row("bf.insert", -4, "write denyoom", (1, 1, 1), "bloom", "RW insert 1 0 1", ("bf", "1.0.0"), Run(bloom::insert)).quick(),
+    row("bf.loadchunk", 4, "write denyoom", (1, 1, 1), "bloom", "RW update 1 0 1", ("bf", "1.0.0"), Run(bloom::loadchunk)),
+    row("bf.madd", -3, "write denyoom", (1, 1, 1), "bloom", "RW insert 1 0 1", ("bf", "1.0.0"), Run(bloom::madd)).quick(),
+    row("bf.mexists", -3, "readonly fast", (1, 1, 1), "bloom", "RO access 1 0 1", ("bf", "1.0.0"), Run(bloom::mexists)),
+    row("bf.reserve", -4, "write denyoom", (1, 1, 1), "bloom", "RW insert 1 0 1", ("bf", "1.0.0"), Run(bloom::reserve)).quick(),
+    row("bf.scandump", 3, "readonly", (1, 1, 1), "bloom", "RO access 1 0 1", ("bf", "1.0.0"), Run(bloom::scandump)),
     row("bgrewriteaof", 1, "admin noscript no_async_loading", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Bgrewriteaof)),
     row("bgsave", -1, "admin noscript no_async_loading", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Bgsave)),
     row("bitcount", -2, "readonly", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "2.6.0"), Run(bits::bitcount)),

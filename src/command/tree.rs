@@ -28,6 +28,7 @@ use way::{Change, Way, head_of, is_above};
 
 mod branch;
 mod build;
+mod numbered;
 mod popped;
 mod spread;
 mod twins;
@@ -592,20 +593,6 @@ impl Tree {
         }
         self.put_at(db, way, (place, len), (first, second), before.is_none())?;
         Ok(before)
-    }
-
-    /// Overwrites bytes of an item's second string, from offset `at` on. Returns false if no node has the item.
-    pub(crate) fn overwrite(&self, db: &mut Db<'_>, first: &[u8], at: usize, new: &[u8]) -> Result<bool, CommandError> {
-        let Some(id) = self.way(db, Target::Key(first))?.id else { return Ok(false) };
-        let found = db.see_node(id, |leaf| {
-            let item = Items::new(leaf, self.shape).find(|item| is_same(item.first, first))?;
-            Ok(item.map(|item| item.end - item.second.len()..item.end))
-        })?;
-        let Some(second) = found else { return Ok(false) };
-        if at + new.len() > second.len() {
-            return Err(damaged());
-        }
-        db.edit_node(id, second.start + at..second.start + at + new.len(), new).map(|()| true)
     }
 
     /// Adds an item that sorts after all others of a sorted tree, without a search.

@@ -586,6 +586,12 @@ impl Answer<'_> {
         self.head(b':', number);
     }
 
+    /// Writes a boolean in RESP3, and 0 or 1 in RESP2.
+    #[inline]
+    pub fn boolean(&mut self, is_so: bool) {
+        self.out.extend_from_slice([[b":0\r\n", b":1\r\n"], [b"#f\r\n", b"#t\r\n"]][usize::from(self.is_resp3)][usize::from(is_so)]);
+    }
+
     pub fn count(&mut self, count: usize) {
         self.head(b':', count as i64);
     }

@@ -44,6 +44,7 @@ fn end_of(text: &[u8], is_resp3: bool) -> Option<usize> {
     match sign {
         b'+' | b'-' => Some(behind),
         b':' => number().map(|_| behind),
+        b'#' if is_resp3 => matches!(head, b"t" | b"f").then_some(behind),
         b'_' if is_resp3 => Some(behind),
         b',' if is_resp3 => std::str::from_utf8(head).ok()?.parse::<f64>().ok().map(|_| behind),
         b'$' | b'*' if number()? == -1 && !is_resp3 => Some(behind),
@@ -91,6 +92,8 @@ fn try_out(memory: &mut Memory, line: &[Vec<u8>], is_resp3: bool, keeps: bool) {
         Ok(()) => assert_eq!(end_of(&out, is_resp3), Some(out.len()), "{}: {}", shown(line), out[..out.len().min(200)].escape_ascii()),
         Err(CommandError::Reply(text)) => {
             let is_code = text.split(' ').next().is_some_and(|word| word.bytes().all(|byte| byte.is_ascii_uppercase()));
+            // Redis has errors of Bloom filters without a code.
+            let is_code = is_code || row.name.starts_with("bf.");
             // It may repeat words of the request.
             let said: usize = line.iter().map(Vec::len).sum();
             assert!(is_code && text.len() <= 4 * said + 1000, "{}: {text}", shown(line));

@@ -6,7 +6,7 @@ use crate::pieces::PIECE_BYTES;
 
 impl Memory {
     /// The reply to a command, or its error.
-    fn reply(&mut self, words: &[&[u8]]) -> Vec<u8> {
+    pub(super) fn reply(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let (mut args, mut out) = (OwnedArgs::default(), Vec::new());
         words.iter().for_each(|word| args.push(word));
         let (How::Run(run) | How::Between(run)) = find(words[0]).expect("a command").how else { panic!("it is not pure") };
@@ -21,7 +21,7 @@ impl Memory {
         matches!(self.rows[&(Space::Keys as u8, key.into())].0, New::Collection(CollectionType::String, _))
     }
 
-    fn stored_bytes(&self) -> usize {
+    pub(super) fn stored_bytes(&self) -> usize {
         self.rows.values().map(|(new, _)| if let New::String(bytes) | New::Collection(_, bytes) = new { bytes.len() } else { 0 }).sum()
     }
 }
