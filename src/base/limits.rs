@@ -42,8 +42,10 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The longest member of a set or sorted set, and the longest name of a hash's field.
 pub const ELEMENT_BYTES_MAX: usize = 1024 * 1024;
-/// The longest value in a list or a hash: job queues keep whole jobs there. With its name and its tree's branches it fits into one commit.
-pub const ELEMENT_VALUE_BYTES_MAX: usize = 15 * 1024 * 1024;
+/// The longest value in a list or a hash: job queues keep whole jobs there.
+pub const ELEMENT_VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The longest node of a collection's tree: one such value with its name, or one entry of a stream.
+pub const NODE_BYTES_MAX: usize = ELEMENT_VALUE_BYTES_MAX + 2 * ELEMENT_BYTES_MAX;
 /// The latest deadline of a field of a hash, as in Redis: the year 4199.
 pub const FIELD_DEADLINE_MS_MAX: u64 = (1 << 46) - 1;
 /// Databases of the Redis port, each by itself on one core.
@@ -59,8 +61,10 @@ pub const PARTITION_NAMESPACES: std::ops::Range<u32> = 1024..DATABASE_NAMESPACE_
 pub const STRICT_WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX / 2;
 /// How long a script of a strict namespace may run. The writers of its partition wait meanwhile.
 pub const STRICT_RUN_MS_MAX: u64 = 5_000;
-/// The largest request of the Redis port.
+/// Every node takes requests of this size at the Redis port. One with more memory takes larger ones: see `REQUEST_PART`.
 pub const REDIS_REQUEST_BYTES_MAX: usize = VALUE_BYTES_MAX + 1024 * 1024;
+/// The values of a request may take 1 / this of a core's memory. On its way through a cluster, memory has several copies of them.
+pub const REQUEST_PART: usize = 16;
 /// The largest answer to a command, and the memory for the elements that it gathers. A core of over 1 GiB allows a quarter of its memory.
 pub const REDIS_ANSWER_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
 /// The bytes of requests in a usual job. A larger one takes a lane of its own.

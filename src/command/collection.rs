@@ -194,7 +194,11 @@ impl List {
         }
         let end = if is_front { &mut self.front } else { &mut self.back };
         let at = if is_front { 0 } else { end.leaf.len() };
-        replace(&mut end.leaf, at..at, &item);
+        if end.len == 0 && item.len() > bytes_max {
+            end.leaf = item;
+        } else {
+            replace(&mut end.leaf, at..at, &item);
+        }
         end.len += 1;
         // A large value does not fit into the key's cell.
         if end.leaf.len() > bytes_max {

@@ -188,8 +188,8 @@ pub trait Keyspace {
         true
     }
 
-    /// Whether long strings are stored in pieces.
-    fn splits_strings(&self) -> bool {
+    /// Whether long strings are stored in pieces, and nodes and commits may be larger than a log record.
+    fn has_large_values(&self) -> bool {
         self.has_new_types()
     }
 

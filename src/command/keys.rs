@@ -135,7 +135,7 @@ fn move_key(db: &mut Db<'_>, from: &[u8], to: &[u8]) -> Done {
         }
         match value {
             // This costs as much as a copy, and the next RENAME copies nothing.
-            (Taken::String(value), deadline_ms) if value.len() > MOVED_BYTES_MAX && db.keys.splits_strings() => {
+            (Taken::String(value), deadline_ms) if value.len() > MOVED_BYTES_MAX && db.keys.has_large_values() => {
                 db.set_in_pieces(to, &value, deadline_ms)?;
             }
             value => put(db, to, value)?,

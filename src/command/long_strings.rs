@@ -116,7 +116,7 @@ impl Text {
             None => {
                 db.check_string_len(len)?;
                 let (mut value, _) = db.string(key)?.unwrap_or_default();
-                if len <= PIECE_BYTES || !db.keys.splits_strings() {
+                if len <= PIECE_BYTES || !db.keys.has_large_values() {
                     value.resize(len, 0);
                     parts.into_iter().for_each(|(offset, bytes)| value[offset..offset + bytes.len()].copy_from_slice(bytes));
                     return db.set_string(key, value, self.deadline_ms);
@@ -157,7 +157,7 @@ impl<'k> StringBuilder<'k> {
     pub(crate) fn push(&mut self, db: &mut Db<'_>, bytes: &[u8]) -> Done {
         self.len += bytes.len();
         db.check_string_len(self.len)?;
-        if self.pieces.is_none() && (self.len <= WHOLE_BYTES_MAX || !db.keys.splits_strings()) {
+        if self.pieces.is_none() && (self.len <= WHOLE_BYTES_MAX || !db.keys.has_large_values()) {
             self.whole.extend_from_slice(bytes);
             return Ok(());
         }
@@ -178,7 +178,7 @@ impl Db<'_> {
     /// No string may be so long.
     #[inline]
     pub(crate) fn check_string_len(&self, len: usize) -> Done {
-        if len <= VALUE_BYTES_MAX || len <= STRING_BYTES_MAX && self.keys.splits_strings() { Ok(()) } else { Err(too_long()) }
+        if len <= VALUE_BYTES_MAX || len <= STRING_BYTES_MAX && self.keys.has_large_values() { Ok(()) } else { Err(too_long()) }
     }
 
     /// Builds the pieces of a value for `key`.
@@ -204,7 +204,7 @@ impl Db<'_> {
 
     #[inline]
     pub(super) fn is_long_string(&self, value: &[u8]) -> bool {
-        value.len() > WHOLE_BYTES_MAX && self.keys.splits_strings()
+        value.len() > WHOLE_BYTES_MAX && self.keys.has_large_values()
     }
 
     #[cold]

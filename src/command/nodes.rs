@@ -1,9 +1,9 @@
 //! Nodes of large collections, as commands read and write them: each under a number of its own.
 
-use super::db::{CommandError, Db, Done, Writes, damaged};
+use super::db::{CommandError, Db, Done, TOO_MUCH, Writes, damaged};
 use hashbrown::HashTable;
 use ringkv_base::bytes::replace;
-use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_base::limits::{NODE_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::shorten::shorten;
 use std::ops::Range;
 
@@ -183,6 +183,9 @@ impl Db<'_> {
     /// See `Keyspace::store_ahead`.
     pub(super) fn store_ahead(&mut self, subtrees: Subtrees) -> Done {
         self.writes.nodes.forget_leaves();
+        if !subtrees.nodes.iter().all(|(_, node)| self.takes_node(node)) {
+            return Err(TOO_MUCH.into());
+        }
         self.keys.store_ahead(subtrees)
     }
 
@@ -229,7 +232,15 @@ impl Db<'_> {
     }
 
     pub(crate) fn put_node(&mut self, id: u64, bytes: Vec<u8>) {
+        if !self.takes_node(&bytes) {
+            self.writes.abort();
+        }
         self.writes.put_node(NodeWrite { id, bytes: Some(bytes), is_full: false });
+    }
+
+    #[inline]
+    fn takes_node(&self, bytes: &[u8]) -> bool {
+        bytes.len() <= VALUE_BYTES_MAX || bytes.len() <= NODE_BYTES_MAX && self.keys.has_large_values()
     }
 
     /// Stores a leaf that is full, and lets memory forget it.
@@ -267,7 +278,7 @@ impl Writes {
     pub fn put_node(&mut self, write: NodeWrite) {
         self.nodes.forget_leaves();
         let new = len(&write);
-        if new > VALUE_BYTES_MAX {
+        if new > NODE_BYTES_MAX {
             self.abort();
         }
         let had = self.nodes.put(write).map(|write| len(&write));

@@ -62,7 +62,7 @@ impl Quota {
 
 #[cold]
 fn answer_too_large(max: usize) -> CommandError {
-    format!("ERR the answer would have more than {} MiB", max >> 20).into()
+    format!("ERR the answer would have more than {} MiB; the bound is a quarter of what a core has of --memory", max >> 20).into()
 }
 
 #[cold]

@@ -4,7 +4,7 @@ use super::collection::{body, start_body};
 use super::db::{CommandError, Db, damaged};
 use super::tree::{Item, Order, Shape, Tree};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
-use ringkv_base::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::{parse_i64, put_i64};
@@ -16,8 +16,8 @@ const HEAD_BYTES: usize = 64;
 const ID_BYTES: usize = 16;
 /// To decode so many bytes of groups and consumers costs as much as a lookup.
 const BYTES_OF_LOOKUP: usize = 256;
-/// The largest entry as it is stored. Its leaf is one value of the engine, and has its id and some lengths, too.
-pub(crate) const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX - 4096;
+/// The largest entry as it is stored. It has room for the longest value and its field's name.
+pub const ENTRY_BYTES_MAX: usize = ELEMENT_VALUE_BYTES_MAX + ELEMENT_BYTES_MAX;
 pub(crate) const TOO_MANY_NAMES: &str = "ERR the stream has too many groups and consumers";
 
 /// Milliseconds since 1970, and a number among those of the same millisecond.

@@ -48,6 +48,29 @@ impl Db<'_> {
         Ok(())
     }
 
+    /// Like `write_whole`, but a key that had no deadline gets only its new one. So the writes do not depend on a value that may expire
+    /// before they are stored.
+    ///
+    /// # Errors
+    /// As `work`.
+    pub fn write_expiring_whole(&mut self) -> Done {
+        for at in 0..self.writes.rows.len() {
+            let Write { space: Space::Keys, key, new: new @ (New::Deadline | New::Parts), .. } = &self.writes.rows[at] else { continue };
+            let (key, mut needs_value) = (key.clone(), *new == New::Parts);
+            self.work(1)?;
+            while let Err(stop) = self.keys.look(Space::Keys, &key, &mut |had| needs_value |= had.is_some_and(|had| had.deadline_ms != 0)) {
+                if stop != CommandError::Retry {
+                    return Err(stop);
+                }
+                self.load()?;
+            }
+            if needs_value {
+                self.write_again(&key)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes a key with the value and the deadline that it has.
     pub(crate) fn write_again(&mut self, key: &[u8]) -> Done {
         let (new, deadline_ms) = self.look_in(Space::Keys, key, |stored| match stored {

@@ -317,6 +317,17 @@ impl Writes {
         (std::mem::take(&mut self.rows), self.nodes.take())
     }
 
+    /// Frees the nodes and the bytes of strings, once they are stored. What clients are told needs neither.
+    pub fn drop_values(&mut self) {
+        self.nodes.take();
+        for row in &mut self.rows {
+            if let New::String(bytes) = &mut row.new {
+                *bytes = Vec::new();
+            }
+        }
+        self.bytes = self.rows.iter().map(Write::len).sum();
+    }
+
     /// Adds a write, or replaces that of the same key.
     pub fn put(&mut self, write: Write) {
         self.has_parts |= matches!(write.space, Space::Times | Space::Ends);

@@ -2,7 +2,7 @@
 
 use super::format::wal::{BatchReader, LogRecord, parse_record, put_batch_cell, start_batch};
 use super::format::{key_prefix_len, parse_place, put_place, unescape};
-use ringkv_base::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, NODE_BYTES_MAX};
 use ringkv_base::record::{Body, Expiry, Kind, NamespaceId, Record, Token, Version};
 use ringkv_base::time::WallMs;
 
@@ -95,16 +95,27 @@ impl Batch {
 
     /// Adds a string: its head, and above `CHUNK_BYTES` its chunks, which have no deadline of their own: they die with their head.
     pub fn put_value(&mut self, key: KeyRef<'_>, value: &[u8], version: Version, deadline_ms: WallMs) {
-        assert!(value.len() <= VALUE_BYTES_MAX, "{} bytes", value.len());
+        assert!(value.len() <= NODE_BYTES_MAX, "{} bytes", value.len());
         let expiry = Expiry { version, deadline_ms };
         if value.len() <= CHUNK_BYTES {
             self.push(key, Kind::Head, b"", &Record { version, body: Body::Bytes(value), expiry });
             return;
         }
-        let body = Body::Chunked { len: value.len() as u32 };
+        self.put_head_of_chunks(key, value.len(), version, deadline_ms);
+        self.put_chunks(key, 0, value, version);
+    }
+
+    /// Adds the head of a string in chunks. Its chunks must have the same version, and be in this batch or in earlier ones.
+    pub fn put_head_of_chunks(&mut self, key: KeyRef<'_>, len: usize, version: Version, deadline_ms: WallMs) {
+        let (body, expiry) = (Body::Chunked { len: len as u32 }, Expiry { version, deadline_ms });
         self.push(key, Kind::Head, b"", &Record { version, body, expiry });
-        for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
-            self.push(key, Kind::Chunk, &(number as u32).to_be_bytes(), &Record::value(version, chunk));
+    }
+
+    /// Adds the chunks of a string from an offset on. Nobody sees them before their head.
+    pub fn put_chunks(&mut self, key: KeyRef<'_>, offset: usize, bytes: &[u8], version: Version) {
+        assert!(offset.is_multiple_of(CHUNK_BYTES), "a chunk begins there");
+        for (chunk, number) in bytes.chunks(CHUNK_BYTES).zip((offset / CHUNK_BYTES) as u32..) {
+            self.push(key, Kind::Chunk, &number.to_be_bytes(), &Record::value(version, chunk));
         }
     }
 
@@ -113,9 +124,7 @@ impl Batch {
         match cell.body {
             Body::Bytes(value) if value.len() > CHUNK_BYTES => {
                 self.push(key, kind, element, &Record { body: Body::Chunked { len: value.len() as u32 }, ..*cell });
-                for (number, chunk) in value.chunks(CHUNK_BYTES).enumerate() {
-                    self.push(key, Kind::Chunk, &(number as u32).to_be_bytes(), &Record::value(cell.version, chunk));
-                }
+                self.put_chunks(key, 0, value, cell.version);
             }
             _ => self.push(key, kind, element, cell),
         }
@@ -190,6 +199,7 @@ mod tests {
     use super::super::format::wal::RECORD_BYTES_MAX;
     use super::*;
     use ringkv_base::limits::KEY_BYTES_MAX;
+    use ringkv_base::limits::VALUE_BYTES_MAX;
     use ringkv_base::record::token_of;
 
     #[test]

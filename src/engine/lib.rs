@@ -23,7 +23,7 @@
 mod batch;
 pub mod block;
 pub mod budget;
-mod bulk;
+pub mod bulk;
 #[cfg(test)]
 mod bulk_tests;
 mod busy;

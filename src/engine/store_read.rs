@@ -69,6 +69,11 @@ impl Whole {
         })
     }
 
+    /// Takes the bytes of a large string, without a copy. `cell` shows only its head then.
+    pub fn take_chunks(&mut self) -> Option<Vec<u8>> {
+        self.chunks.take()
+    }
+
     /// As in `ReadCell`.
     #[inline]
     pub fn settled(&self) -> Seq {
@@ -126,7 +131,7 @@ pub(super) async fn read_chunks(
     len: usize,
     read: impl AsyncFn(Vec<u8>) -> Result<ReadCell, EngineError>,
 ) -> Result<Option<Vec<u8>>, EngineError> {
-    let mut bytes = Vec::with_capacity(len.min(ringkv_base::limits::VALUE_BYTES_MAX));
+    let mut bytes = Vec::with_capacity(len.min(ringkv_base::limits::NODE_BYTES_MAX));
     for number in 0..len.div_ceil(CHUNK_BYTES) as u32 {
         match read(key.place(Kind::Chunk, &number.to_be_bytes())).await?.cell() {
             Some(Record { version: of, body: Body::Bytes(part), .. }) if of == version => bytes.extend_from_slice(part),

@@ -5,16 +5,20 @@ use super::computed::Computed;
 use super::database::DatabasePart;
 use super::places::{order_of, time_of};
 use super::watchers::{number_of, number_of_node};
+use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::record::{Body, Expiry, Kind, Record, Version};
 use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_command::db::{New, Space, Write, Writes};
 use ringkv_command::nodes::{Subtrees, remains_key};
+use ringkv_engine::bulk::Bulk;
 use ringkv_engine::{Batch, EngineError, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
 use std::collections::HashSet;
 use std::rc::Rc;
 
+/// What a cell takes in a log record beside its key and value, at most.
+pub(super) const CELL_BYTES: usize = 80;
 /// How many writes are encoded between two checks of the time slice.
 const ROWS_AT_ONCE: usize = 64;
 /// How many nodes are dropped from memory between two checks of the time slice.
@@ -94,7 +98,12 @@ impl DatabasePart {
         }
         for nodes in writes.nodes().chunks(ROWS_AT_ONCE) {
             batch.clear();
-            nodes.iter().for_each(|node| self.put_node(&mut batch, node.id, node.bytes.as_deref(), version));
+            for node in nodes {
+                match node.bytes.as_deref() {
+                    Some(long) if long.len() > CHUNK_BYTES => self.add_long_node(&mut bulk, node.id, long, version).await?,
+                    bytes => self.put_node(&mut batch, node.id, bytes, version),
+                }
+            }
             bulk.add(&batch)?;
             if io.slice_is_over() {
                 io.yield_now().await;
@@ -128,6 +137,22 @@ impl DatabasePart {
         drop(alone);
         self.tell(computed, Receipt::FULFILLED);
         Ok(computed.seen)
+    }
+
+    /// Adds a node a chunk at a time, so that memory has no further copy of it.
+    async fn add_long_node(&self, bulk: &mut Bulk, id: u64, node: &[u8], version: Version) -> Result<(), EngineError> {
+        let (name, mut batch) = (id.to_be_bytes(), Batch::new(true));
+        let key = self.key(Space::Nodes, &name);
+        batch.put_head_of_chunks(key, node.len(), version, 0);
+        for (chunk, offset) in node.chunks(CHUNK_BYTES).zip((0..).step_by(CHUNK_BYTES)) {
+            batch.put_chunks(key, offset, chunk, version);
+            bulk.add(&batch)?;
+            batch.clear();
+            if self.io().slice_is_over() {
+                self.io().yield_now().await;
+            }
+        }
+        Ok(())
     }
 
     /// Later writes of these keys get higher clocks than those that they keep.
@@ -186,6 +211,32 @@ impl DatabasePart {
         })?;
         self.room.wrote(nodes.len(), nodes.iter().map(|(_, node)| node.len()).sum());
         Ok(())
+    }
+
+    /// Stores a node as several log records: a tombstone, its chunks, and then its head. Nobody may use the node meanwhile. `admit` gets
+    /// each batch.
+    ///
+    /// # Errors
+    /// The node may be missing.
+    pub(super) async fn store_long_node(&self, id: u64, node: &[u8], admit: &dyn Fn(&mut Batch)) -> Result<(), EngineError> {
+        let (shared, name) = (&self.shared, id.to_be_bytes());
+        let key = self.key(Space::Nodes, &name);
+        let write = |fill: &dyn Fn(&mut Batch, Version)| {
+            self.commit_rows(true, |batch, version| {
+                fill(batch, version);
+                admit(batch);
+            })?;
+            self.forget_nodes(std::iter::once(id));
+            self.watchers.touch_nodes(std::iter::once(id));
+            Ok(())
+        };
+        shared.write_paced(|| write(&|batch, version| self.put_node(batch, id, None, version))).await?;
+        let (version, step) = (self.engine().stamp(self.io().wall_ms()), shared.parcel_bytes());
+        for (chunks, offset) in node.chunks(step).zip((0..).step_by(step)) {
+            shared.write_paced(|| write(&|batch, _| batch.put_chunks(key, offset, chunks, version))).await?;
+        }
+        self.room.wrote(1, node.len());
+        shared.write_paced(|| write(&|batch, _| batch.put_head_of_chunks(key, node.len(), version, 0))).await
     }
 
     fn tell(self: &Rc<DatabasePart>, computed: &Computed, receipt: Receipt) {

@@ -8,7 +8,7 @@
 //! | question | database `u8`, is_resp3 `u8`, commands in RESP |
 //! | answer | for each of the first commands its reply behind its length; an empty one declines |
 
-use super::crossing::stored::{key_at, map_key};
+use super::crossing::stored::{PARTIAL_KEY, key_at, map_key};
 use super::places::{Part, is_strict, key_in, plain_map};
 use super::reading::{Reading, Tried};
 use super::scripting::Scripting;
@@ -116,7 +116,7 @@ impl Follower {
         Part { partition: if self.group == FIRST { vnode_of_volume(volume, self.vnodes) as GroupId } else { self.group }, volume }
     }
 
-    /// Where the keys of a database lie in this turn. `cell` shows a stored row.
+    /// Where the keys of a database lie in this turn, unless a large commit is partly stored. `cell` shows a stored row.
     fn placed(&self, number: u8, mut cell: impl FnMut(KeyRef<'_>, &mut dyn FnMut(Option<&Record<'_>>)) -> Option<()>) -> Option<Placed> {
         if let Some((.., placed)) = self.last.borrow().as_ref().filter(|(known, seq, _)| (*known, *seq) == (number, self.engine.last())) {
             return Some(placed.clone());
@@ -129,7 +129,10 @@ impl Follower {
                 }
             })?;
         }
-        let volume = volume?;
+        let (volume, mut is_partial) = (volume?, false);
+        let partial = key_at(self.part_of(volume).partition, self.vnodes, PARTIAL_KEY);
+        cell(partial, &mut |cell| is_partial = cell.is_some_and(|cell| matches!(cell.body, Body::Bytes(_))))?;
+        (!is_partial).then_some(())?;
         cell(key_at(self.part_of(volume).partition, self.vnodes, &map_key(volume)), &mut |cell| {
             let (mut maps, version) = (self.maps.borrow_mut(), cell.map_or(Version::ZERO, |cell| cell.version));
             let decode = || match cell {

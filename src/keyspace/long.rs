@@ -3,6 +3,7 @@
 //! Such a command runs as a coroutine and yields after each slice of work, so the core serves other clients meanwhile. It waits for disk
 //! reads instead of starting again. Other writes to its database wait until it ends. Reads go on, and see the state before the command.
 
+use super::commit::CELL_BYTES;
 use super::computed::Computed;
 use super::database::DatabasePart;
 use super::pins::Pins;
@@ -13,8 +14,9 @@ use super::view::Guard;
 use super::yielder::{Want, Yielder};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult};
+use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::time::WallMs;
-use ringkv_command::db::{Done, Space};
+use ringkv_command::db::{Done, Space, Writes};
 use ringkv_command::nodes::Subtrees;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::race;
@@ -135,8 +137,8 @@ impl DatabasePart {
                 CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
                 CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
                 CoroutineResult::Yield(Want::Store(subtrees)) => {
-                    self.store_ahead(&subtrees).await?;
                     built_bytes += subtrees.nodes.iter().map(|(_, node)| node.len() as u64).sum::<u64>();
+                    self.store_ahead(subtrees).await?;
                 }
                 CoroutineResult::Return(finished) => break finished,
             }
@@ -148,7 +150,7 @@ impl DatabasePart {
             Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(None),
             Err(_) => return Err(EngineError::Overloaded),
         };
-        let committed = self.commit_when_possible(&computed, now_ms).await;
+        let committed = self.commit_when_possible(&mut computed, now_ms).await;
         // A measurement before the commit has left these nodes out.
         self.room.add_written(built_bytes);
         while computed.writes.dismantle() {
@@ -173,23 +175,38 @@ impl DatabasePart {
         self.fetch(missing, pins, full_at).await
     }
 
-    pub(super) async fn store_ahead(&self, subtrees: &Subtrees) -> Result<(), EngineError> {
-        loop {
-            let stored = if self.engine().is_behind() { Err(EngineError::Overloaded) } else { self.commit_subtrees(subtrees) };
-            match stored {
-                Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
-                other => break other?,
+    pub(super) async fn store_ahead(&self, mut subtrees: Subtrees) -> Result<(), EngineError> {
+        let shared = &self.shared;
+        let long: Vec<_> = subtrees.nodes.extract_if(.., |(_, node)| node.len() > shared.commit_bytes_max()).collect();
+        // Only a leaf can be that long. It is listed until its parent is stored, so that the sweep finds its chunks.
+        for (id, leaf) in long {
+            shared.write_paced(|| self.commit_subtrees(&Subtrees { listed: vec![(id, 1)], ..Subtrees::default() })).await?;
+            self.store_long_node(id, &leaf, &|_| ()).await?;
+            if !subtrees.listed.contains(&(id, 1)) {
+                subtrees.unlisted.push((id, 1));
             }
         }
-        // Wait for the disk, or the unwritten nodes would pile up in the log's buffer.
-        self.engine().hurry();
-        Receipt::of_all(self.engine()).fulfilled(self.engine()).await
+        shared.write_paced(|| self.commit_subtrees(&subtrees)).await
     }
 
-    async fn commit_when_possible(self: &Rc<DatabasePart>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    /// Whether one log record cannot hold these writes, and they may take several.
+    #[inline]
+    pub(super) fn needs_several_records(&self, writes: &Writes) -> bool {
+        let bytes = writes.bytes() + CELL_BYTES * writes.len();
+        bytes > CHUNK_BYTES && bytes > self.shared.commit_bytes_max() && self.shared.has_large_values(self.volume)
+    }
+
+    async fn commit_when_possible(self: &Rc<DatabasePart>, computed: &mut Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         let writes = &computed.writes;
         // In a cluster, every write must go through the replicated log.
-        let is_large = !self.engine().has_journal() && (writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
+        let (is_replicated, needs_several) = (self.engine().has_journal(), self.needs_several_records(writes));
+        if is_replicated && needs_several {
+            let receipt = self.shared.parts()?.commit_in_parcels(self.part(), &mut computed.writes).await?;
+            self.shared.figures.ran(&computed.ran, &computed.writes);
+            self.shared.observer().inspect(|observer| observer.announced(self.volume, &computed.writes, receipt));
+            return Ok(receipt);
+        }
+        let is_large = !is_replicated && (needs_several || writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
         loop {
             let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
             match committed {

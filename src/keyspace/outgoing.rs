@@ -25,6 +25,7 @@ pub fn put_message(message: &impl Coded, out: &mut Vec<u8>) {
             rest = out.split_off(at + 1 + PIECE_BYTES);
         }
     });
+    out.reserve(rest.len() + rest.len() / 1024);
     for (index, piece) in rest.chunks(PIECE_BYTES).enumerate() {
         put_frame(out, |out| {
             out.push(u8::from((index + 1) * PIECE_BYTES < rest.len()));

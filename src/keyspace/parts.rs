@@ -4,9 +4,11 @@ use super::counts::Size;
 use super::places::Part;
 use ringkv_base::eviction::Policy;
 use ringkv_cluster::groups::GroupId;
+use ringkv_command::db::Writes;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Boxed;
+use ringkv_runtime::flow::receipt::Receipt;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -22,6 +24,9 @@ pub struct Evicted {
 pub trait Parts {
     /// About `limit` keys from the first of these places on, and the place where the next ones begin. Keys of later places may be missing.
     fn page(self: Rc<Self>, volume: u8, places: Range<u64>, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
+
+    /// Commits writes of one part that a log record cannot hold, and takes their rows and nodes. The caller keeps other writers out.
+    fn commit_in_parcels<'a>(self: Rc<Self>, part: Part, writes: &'a mut Writes) -> Boxed<'a, Result<Receipt, EngineError>>;
 
     /// See `DatabasePart::size`.
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;

@@ -144,8 +144,9 @@ impl DatabasePart {
     /// Of the disk.
     pub(super) async fn load_large(&self, Large { space, key, .. }: Large) -> Result<Pin, EngineError> {
         let touched = self.watchers.watch(space, &key);
-        let whole = self.engine().read_whole(self.key(space, &key)).await?;
-        Ok(Pin { space, value: own(whole.cell().as_ref(), Receipt::of(whole.settled())), key, touched })
+        let mut whole = self.engine().read_whole(self.key(space, &key)).await?;
+        let (chunks, head) = (whole.take_chunks(), own(whole.cell().as_ref(), Receipt::of(whole.settled())));
+        Ok(Pin { space, value: Owned { new: chunks.map_or(head.new, New::String), ..head }, key, touched })
     }
 }
 

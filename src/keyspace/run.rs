@@ -232,9 +232,7 @@ impl From<EngineError> for RunError {
 pub fn storage_error(error: &EngineError) -> String {
     match error {
         EngineError::DiskFull => DISK_FULL.to_owned(),
-        EngineError::TooLarge => {
-            format!("{TOO_MUCH} (in a cluster, {} MiB), or has run into another bound. Nothing of it has happened", VALUE_BYTES_MAX >> 20)
-        }
+        EngineError::TooLarge => format!("{TOO_MUCH} (see --memory), or has run into another bound. Nothing of it has happened"),
         EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) || why == TOO_SLOW => why.clone(),
         other => format!("MISCONF {other}"),
     }
@@ -301,7 +299,7 @@ impl DatabasePart {
         let done = self.compute(steps, attempt, None, answer).and_then(|computed| match computed.writes.len() {
             // A blocked client must be served right after the write that it waits for, before the next command runs.
             _ if attempt.bundle == Some(Bundle::Writes) && self.is_awaited(&computed.writes) => Err(RunError::Retry(Retry::Yield)),
-            0..=WRITTEN_AT_ONCE => Ok(self.commit(&computed, attempt.now_ms)?),
+            0..=WRITTEN_AT_ONCE if !self.needs_several_records(&computed.writes) => Ok(self.commit(&computed, attempt.now_ms)?),
             _ => Err(RunError::Retry(Retry::Yield)),
         });
         if done.is_err() {
@@ -382,6 +380,13 @@ impl DatabasePart {
         }
         if self.is_strict() && Db::new(&mut view, &mut writes, &mut random, attempt.now_ms).write_whole().is_err() {
             return Err(RunError::Retry(retry_of(view)));
+        }
+        if yielder.is_some() && self.engine().has_journal() && self.needs_several_records(&writes) {
+            match Db::new(&mut view, &mut writes, &mut random, attempt.now_ms).write_expiring_whole() {
+                Ok(()) => {}
+                Err(CommandError::Retry) => return Err(RunError::Retry(retry_of(view))),
+                Err(CommandError::Reply(_)) => return Err(RunError::Failed(EngineError::TooLarge)),
+            }
         }
         check_outcome(&mut view, &writes).map_err(RunError::Retry)?;
         Ok(Computed { writes, seen: view.seen, ran, edits })

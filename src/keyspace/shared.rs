@@ -3,13 +3,14 @@
 use super::counts::Counts;
 use super::figures::Figures;
 use super::kept::CollectionCache;
+use super::long::BEHIND_PAUSE;
 use super::observer::Observer;
 use super::parts::Parts;
-use super::places::ALL_CHANGES;
+use super::places::{ALL_CHANGES, is_strict};
 use super::scripting::Scripting;
 use super::values::SettingValues;
 use ringkv_base::eviction::Limit;
-use ringkv_base::limits::{NEW_TYPES_VERSION, REDIS_ANSWER_BYTES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION, REDIS_ANSWER_BYTES_MAX};
 use ringkv_command::rank_indexes::RankIndexes;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::Signal;
@@ -34,6 +35,8 @@ const CHANGE_ROWS_MIN: usize = 64;
 const PINNED_PART: usize = 64;
 const PINNED_BYTES_MIN: usize = 2 << 20;
 const QUOTA_PART: usize = 4;
+/// A parcel has about 1 / this of the largest log record: 1 MiB.
+const PARCEL_PART: usize = 17;
 
 /// See the module.
 pub struct Shared {
@@ -120,6 +123,40 @@ impl Shared {
     /// See `Keyspace::has_new_types`.
     pub(crate) fn has_new_types(&self) -> bool {
         self.nodes.get().map_or_else(|| self.common.engine.format() >= NEW_TYPES_VERSION, Nodes::has_new_types)
+    }
+
+    /// See `Keyspace::has_large_values`. A strict namespace serves native clients, which get and put whole values.
+    pub(crate) fn has_large_values(&self, volume: u8) -> bool {
+        !is_strict(volume) && self.has_new_types()
+    }
+
+    /// A commit with more bytes is stored as several log records, if `has_large_values`.
+    #[inline]
+    pub(crate) fn commit_bytes_max(&self) -> usize {
+        self.common.engine.record_bytes_max() / 4 * 3
+    }
+
+    /// The size of each of those records.
+    pub(crate) fn parcel_bytes(&self) -> usize {
+        (self.common.engine.record_bytes_max() / PARCEL_PART).next_multiple_of(CHUNK_BYTES)
+    }
+
+    /// Calls `write` again while flushes, compactions or the log are behind.
+    pub(crate) async fn write_when_possible<T>(&self, write: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
+        loop {
+            match if self.common.engine.is_behind() { Err(EngineError::Overloaded) } else { write() } {
+                Err(EngineError::Overloaded) if !self.common.is_ending() => self.common.io.sleep(BEHIND_PAUSE).await,
+                other => return other,
+            }
+        }
+    }
+
+    /// The same, and then it waits for the disk. Otherwise a series of large records would pile up in the log's buffer.
+    pub(crate) async fn write_paced<T>(&self, write: impl Fn() -> Result<T, EngineError>) -> Result<(), EngineError> {
+        let engine = &self.common.engine;
+        self.write_when_possible(write).await?;
+        engine.hurry();
+        Receipt::of_all(engine).fulfilled(engine).await
     }
 
     /// Said once, before anything runs.

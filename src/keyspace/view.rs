@@ -289,9 +289,8 @@ impl Keyspace for View<'_> {
         self.database.shared.has_new_types()
     }
 
-    /// A strict namespace serves native clients, which get and put whole values.
-    fn splits_strings(&self) -> bool {
-        !self.database.is_strict() && self.has_new_types()
+    fn has_large_values(&self) -> bool {
+        self.database.shared.has_large_values(self.database.volume)
     }
 
     fn edit_node(&mut self, id: u64, place: Range<usize>, new: &[u8]) -> bool {

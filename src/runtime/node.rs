@@ -3,6 +3,7 @@
 use super::health::{Health, ailments};
 use super::namespaces::Durability;
 use super::plan::{Plan, RedisPlan};
+use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, REQUEST_PART, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::metrics::Report;
 use ringkv_engine::recover::NodeStore;
 use ringkv_io::{Io, IpAddr};
@@ -47,6 +48,16 @@ impl NodeInfo {
         let ailments = ailments(&self.plan, io.read_clock(), io.host_wall_ms());
         let state = ailments.first().map_or("ok", |ailment| &ailment.why);
         format!("node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\n{}", self.node_id, self.vnodes, self.cores, self.report().info())
+    }
+
+    /// The longest value in a request of the Redis port.
+    pub fn value_bytes_max(&self) -> usize {
+        (self.plan.memory_bytes / REQUEST_PART).clamp(VALUE_BYTES_MAX, STRING_BYTES_MAX)
+    }
+
+    /// The largest request of the Redis port.
+    pub fn request_bytes_max(&self) -> usize {
+        self.value_bytes_max() + (REDIS_REQUEST_BYTES_MAX - VALUE_BYTES_MAX)
     }
 
     /// Of the namespace that a fresh node begins with.

@@ -336,7 +336,7 @@ async fn assemble(
     let (seed, memory_bytes) = (io.random_u64(), plan.memory_bytes);
     // A leader's buffers come on top of those of its core.
     let buffer_bytes = if leading.is_some() { (memory_bytes / 4).max(memory_bytes.min(LEADER_BYTES_MIN)) } else { memory_bytes };
-    let admit = Admit::new(buffer_bytes / 4, buffer_bytes / 8, (buffer_bytes / 4).max(CORE_ANSWER_BYTES_MIN));
+    let admit = Admit::with_written_max(buffer_bytes / 4, buffer_bytes / 8, (buffer_bytes / 4).max(CORE_ANSWER_BYTES_MIN), memory_bytes);
     let common = Rc::new(Common::new(io, engine, admit, mailbox.clone(), NodeInfo::new(plan, layout), seed));
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());

@@ -245,6 +245,11 @@ impl RequestReader {
         }
     }
 
+    /// A reader with the same bound, and without input.
+    pub fn emptied(&self) -> RequestReader {
+        RequestReader::new(self.request_bytes_max)
+    }
+
     pub fn feed(&mut self, chunk: &[u8]) {
         if self.left.is_none() && self.start == self.bytes.len() {
             self.bytes.clear();
@@ -379,7 +384,8 @@ impl RequestReader {
                 }
                 let so_far = (self.at - self.start) as u64;
                 if so_far.saturating_add(len as u64) > self.request_bytes_max as u64 {
-                    return lost(format!("invalid bulk length: a request has at most {} bytes", self.request_bytes_max));
+                    let hint = "with more --memory a node takes larger ones";
+                    return lost(format!("invalid bulk length: a request has at most {} bytes; {hint}", self.request_bytes_max));
                 }
                 len as usize
             }

@@ -9,6 +9,7 @@ mod earlier;
 mod facts;
 mod fields;
 mod growing;
+mod large_values;
 mod long;
 mod long_strings;
 mod messages;

@@ -1,6 +1,7 @@
 //! Rule X4: a crossing command commits with one record in its coordinator's log.
 
 use super::Crossing;
+use super::delivery::Slot;
 use super::messages::{Delivery, Pair, Request};
 use super::share::Share;
 use super::transaction::{Outcome, Stop, Transaction};
@@ -17,6 +18,9 @@ use ringkv_spread::map::{KeyMap, Order};
 use ringkv_wire::command::Durability;
 use std::ops::Range;
 use std::rc::Rc;
+
+/// The most that a crossing command writes. An outbox row is one message to its host.
+pub(super) const CROSSING_BYTES_MAX: usize = 768 << 20;
 
 /// A share for a part of this core, with its rows and nodes taken out.
 pub(super) type Prepared = (Share, Writes);
@@ -50,7 +54,10 @@ impl Transaction {
     pub(super) async fn store(&mut self, mut shares: Vec<Share>, by: u64) -> Result<Receipt, Stop> {
         let (crossing, durability) = (self.crossing.clone(), self.durability());
         let engine = &crossing.common.engine;
-        if shares.iter().map(Share::record_bytes).sum::<usize>() > engine.record_bytes_max() {
+        let (shared, bytes) = (&crossing.databases.shared, shares.iter().map(Share::record_bytes).sum::<usize>());
+        let may_be_large = |share: &Share| share.map.is_none() && shared.has_large_values(share.part.volume);
+        let is_large = bytes > shared.commit_bytes_max() && shares.iter().all(may_be_large);
+        if bytes > if is_large { CROSSING_BYTES_MAX } else { engine.record_bytes_max() } {
             return Err(Stop::TooLarge);
         }
         // A delivery cannot be refused, so a full host refuses now.
@@ -74,35 +81,43 @@ impl Transaction {
         }
         let adds_data = shares.iter().any(Share::adds_data);
         let (own, mut posted): (Vec<_>, Vec<_>) =
-            shares.into_iter().partition(|share| crossing.databases.is_here(share.part.partition) && !share.is_emptied);
+            shares.into_iter().partition(|share| crossing.databases.is_here(share.part.partition) && !share.is_emptied && !is_large);
         if !posted.is_empty() || own.iter().any(|share| share.map.is_some()) {
             crossing.allow_partitions().await?;
         }
         posted.sort_by_key(|share| share.part);
-        let rows = posted.chunk_by(|one, next| one.part.partition == next.part.partition);
-        let rows: Vec<Delivery> = rows.map(|shares| row_of(self.owner, by, shares)).collect();
-        let posted: Vec<(Part, usize)> = posted.into_iter().map(|share| (share.part, share.record_bytes())).collect();
-        let own = crossing.prepare(own);
-        let (seq, version) = loop {
-            if !rows.is_empty() && !crossing.lines.has_room() {
-                Box::pin(crossing.wait_for_lines()).await.map_err(Stop::Refused)?;
-            }
-            self.check_locks()?;
-            match crossing.log(&own, &rows, (adds_data, durability)) {
-                Err(EngineError::Overloaded) if !crossing.common.is_ending() => crossing.common.io.sleep(BEHIND_PAUSE).await,
-                logged => break logged?,
-            }
+        let sizes: Vec<(Part, usize)> = posted.iter().map(|share| (share.part, share.record_bytes())).collect();
+        let (own, flags) = (crossing.prepare(own), (adds_data, durability));
+        let (seq, version) = if is_large {
+            Box::pin(self.log_in_parcels(posted, by, flags)).await?
+        } else {
+            let rows = posted.chunk_by(|one, next| one.part.partition == next.part.partition);
+            let rows: Vec<Delivery> = rows.map(|shares| row_of(self.owner, by, shares)).collect();
+            drop(posted);
+            crossing.log_when_possible(&own, (&rows, &mut []), flags, &|| self.check_locks()).await?
         };
         // A session checks `maxmemory` at its own part, which must ask again even if all of its writes go elsewhere.
-        for (to, bytes) in posted.iter().filter(|_| crossing.databases.shared.limit.get().bytes_max > 0) {
+        for (to, bytes) in sizes.iter().filter(|_| shared.limit.get().bytes_max > 0) {
             crossing.databases.parts_of(to.volume).for_each(|part| part.room.add_written(*bytes as u64));
         }
         // These hosts free the locks when they have stored their rows.
-        self.visited.retain(|visited| !posted.iter().any(|(to, _)| *to == visited.part));
+        self.visited.retain(|visited| !sizes.iter().any(|(to, _)| *to == visited.part));
         self.release();
         let receipt = crossing.common.receipt(seq, durability);
         crossing.stored(&own, (seq, version), by, receipt);
         Ok(receipt)
+    }
+
+    /// Commits shares that one record cannot hold.
+    async fn log_in_parcels(&self, mut shares: Vec<Share>, by: u64, flags: (bool, Durability)) -> Result<(Seq, Version), Stop> {
+        let (crossing, mut rows) = (&self.crossing, Vec::new());
+        while let Some(host) = shares.first().map(|share| share.part.partition) {
+            let (line, some) =
+                (Pair { coordinator: self.owner.coordinator, host }, shares.extract_if(.., |share| share.part.partition == host));
+            rows.push(crossing.row_in_parcels(line, (Some(self.owner), by), some.collect()).await);
+        }
+        let mut ahead = crossing.log_ahead(&rows, flags.0).await?;
+        crossing.log_when_possible(&[], (&rows, &mut ahead.slots), flags, &|| self.check_locks()).await
     }
 }
 
@@ -132,10 +147,30 @@ impl Crossing {
         shares.into_iter().map(prepared).collect()
     }
 
+    /// Logs a commit, and posts its rows. `ahead` has the pieces of each row that is in parcels. `check` runs right before the commit.
+    pub(super) async fn log_when_possible(
+        self: &Rc<Crossing>,
+        own: &[Prepared],
+        (rows, ahead): (&[Delivery], &mut [Vec<Slot>]),
+        flags: (bool, Durability),
+        check: &dyn Fn() -> Result<(), Stop>,
+    ) -> Result<(Seq, Version), Stop> {
+        loop {
+            if !rows.is_empty() && !self.lines.has_room() {
+                Box::pin(self.wait_for_lines()).await.map_err(Stop::Refused)?;
+            }
+            check()?;
+            match self.log(own, (rows, ahead), flags) {
+                Err(EngineError::Overloaded) if !self.common.is_ending() => self.common.io.sleep(BEHIND_PAUSE).await,
+                logged => return Ok(logged?),
+            }
+        }
+    }
+
     fn log(
         self: &Rc<Crossing>,
         own: &[Prepared],
-        rows: &[Delivery],
+        (rows, ahead): (&[Delivery], &mut [Vec<Slot>]),
         (adds_data, durability): (bool, Durability),
     ) -> Result<(Seq, Version), EngineError> {
         let is_urgent = !rows.is_empty() || durability == Durability::Sync;
@@ -143,14 +178,20 @@ impl Crossing {
         let numbered = |row: &Delivery| Delivery { number: self.common.engine.stamp(self.common.io.wall_ms()).hlc(), ..row.clone() };
         let (rows, mut slots) = (rows.iter().map(numbered).collect::<Vec<_>>(), Vec::with_capacity(rows.len()));
         let logged = self.write(own, is_urgent, |batch, version| {
-            slots.extend(rows.iter().map(|row| self.put_row(batch, row, version)));
+            slots.extend(rows.iter().enumerate().map(|(at, row)| match ahead.get(at) {
+                Some(pieces) => self.put_list_of_pieces(batch, row, pieces, version),
+                None => self.put_row(batch, row, version),
+            }));
             if !adds_data {
                 batch.admit_like_deletes();
             }
         });
-        for (row, slots) in rows.into_iter().zip(slots) {
+        for (at, (row, mut slots)) in rows.into_iter().zip(slots).enumerate() {
             match logged {
-                Ok((seq, _)) => self.post(row, slots, seq),
+                Ok((seq, _)) => {
+                    slots.extend(ahead.get_mut(at).map(std::mem::take).unwrap_or_default());
+                    self.post(row, slots, seq);
+                }
                 Err(_) => self.lines.free_slots(slots),
             }
         }
@@ -181,8 +222,7 @@ impl Crossing {
 
     /// Updates the parts after `write`, and then tells their clients. Blocked ones are served at once, if the locks are free.
     pub(super) fn stored(&self, shares: &[Prepared], (seq, version): (Seq, Version), by: u64, receipt: Receipt) {
-        let shared = &self.databases.shared;
-        let observer = shared.observer();
+        let observer = self.databases.shared.observer();
         for (share, writes) in shares {
             let database = self.databases.part(share.part);
             database.stored_share(writes, version, seq);
@@ -196,12 +236,17 @@ impl Crossing {
                 observer.moved(database, &places);
             }
         }
+        self.tell_delivered(shares, by, receipt);
+    }
+
+    pub(super) fn tell_delivered(&self, shares: &[Prepared], by: u64, receipt: Receipt) {
+        let shared = &self.databases.shared;
         // A key that only moves has not changed.
         for (share, writes) in shares.iter().filter(|(share, _)| share.map.is_none()) {
             let database = self.databases.part(share.part);
             shared.figures.add(Count::Changes, writes.keys() as u64);
             database.keep_room();
-            if let Some(observer) = observer.clone() {
+            if let Some(observer) = shared.observer() {
                 observer.delivered(database, writes, by, receipt);
             }
         }

@@ -1,9 +1,10 @@
 //! Rule X5: durable outbox rows go to their hosts in order. A host stores each once, and acknowledges it when that is durable.
 
 use super::Crossing;
+use super::commit::Prepared;
 use super::host::empty;
 use super::messages::{Delivery, Message, Pair};
-use super::share::Share;
+use super::share::{Share, has_parcels};
 use crate::long::BEHIND_PAUSE;
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
@@ -53,6 +54,8 @@ pub(super) struct Lines {
     acknowledged: RefCell<Vec<Posted>>,
     /// When those are deleted at the latest.
     delete_at: Cell<Option<Mono>>,
+    /// The lines whose row in parcels is partly stored.
+    pub partial: RefCell<BTreeSet<Pair>>,
     free: RefCell<Vec<Slot>>,
     slots_end: Cell<Slot>,
     /// `keep_posting` runs, and waits for `has_work`.
@@ -84,6 +87,18 @@ impl Lines {
     /// The same for a host that is no other group.
     pub(super) fn add(&self, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
         self.add_to(self.outboxes.borrow_mut().entry(delivery.line).or_default(), delivery, slots, seq);
+    }
+
+    /// Has pieces deleted that were logged ahead, and that no row lists.
+    pub(super) fn discard(&self, coordinator: PartitionId, slots: Vec<Slot>) {
+        let delivery = Delivery { line: Pair { coordinator, host: coordinator }, number: 0, owner: None, by: 0, bytes: [].into() };
+        self.rows.update(|rows| rows + 1);
+        self.acknowledged.borrow_mut().push(Posted { delivery, slots });
+    }
+
+    /// Waits until a host that is no other group has acknowledged all rows of a line.
+    pub(super) async fn wait_for_outbox(&self, line: Pair) {
+        self.emptier.until(|| self.outboxes.borrow().get(&line).is_none_or(Outbox::is_empty)).await;
     }
 
     /// Whether such a row has not been acknowledged.
@@ -262,10 +277,13 @@ impl Crossing {
 
     /// Stores a row's writes together with its number, and frees its locks. Emptying is repeated until the number is stored.
     async fn apply(&self, delivery: &Delivery) -> Result<(), EngineError> {
-        let (engine, shared) = (&self.common.engine, &self.databases.shared);
+        let engine = &self.common.engine;
+        engine.observe(Version::put(delivery.number, 0));
+        if has_parcels(&delivery.bytes) {
+            return Box::pin(self.apply_parcels(delivery)).await;
+        }
         let shares =
             Share::decode_all(delivery.line.host, &delivery.bytes).map_err(|what| EngineError::corrupt("an outbox row", 0, what))?;
-        engine.observe(Version::put(delivery.number, 0));
         for share in shares.iter().filter(|share| share.is_emptied) {
             Box::pin(empty(self.databases.part(share.part))).await?;
         }
@@ -276,12 +294,17 @@ impl Crossing {
                 batch.admit_like_deletes();
             }
         })?;
-        shared.exposed.set(Receipt::of(seq));
+        self.end_delivery(delivery, &shares, seq);
+        self.stored(&shares, (seq, version), delivery.by, Receipt::FULFILLED);
+        Ok(())
+    }
+
+    /// Frees the locks of a row whose number the log has at `seq`.
+    pub(super) fn end_delivery(&self, delivery: &Delivery, shares: &[Prepared], seq: Seq) {
+        self.databases.shared.exposed.set(Receipt::of(seq));
         if let Some(owner) = delivery.owner {
             shares.iter().for_each(|(share, _)| self.end_visit(owner, share.part));
         }
-        self.stored(&shares, (seq, version), delivery.by, Receipt::FULFILLED);
-        Ok(())
     }
 
     /// The error is the reply for the client.

@@ -1,5 +1,6 @@
 //! One run of a crossing command at its coordinator. It reads fetched values, and buffers its writes for each database.
 
+use super::commit::CROSSING_BYTES_MAX;
 use super::fetched::{Fetched, Need};
 use crate::databases::Databases;
 use crate::figures::{Looks, RunCounts};
@@ -109,10 +110,18 @@ impl Draft<'_> {
         self.sections.iter().map(|section| section.writes.bytes()).sum()
     }
 
+    #[inline]
+    fn bytes_max(&self) -> usize {
+        let shared = &self.databases.shared;
+        let record_bytes = shared.common.engine.record_bytes_max();
+        let may_be_large = || self.sections.iter().all(|section| shared.has_large_values(section.volume));
+        if self.bytes() > record_bytes && may_be_large() { shared.common.admit.written_max.min(CROSSING_BYTES_MAX) } else { record_bytes }
+    }
+
     /// Stops a command that has run into a bound.
     pub(super) fn check_bounds(&self, reply_bytes: usize) -> Done {
         let is_over = |Section { writes, .. }: &Section| writes.memory() > writes.memory_max || reply_bytes > writes.quota_bytes;
-        if self.sections.iter().any(is_over) || self.bytes() > self.databases.shared.common.engine.record_bytes_max() {
+        if self.sections.iter().any(is_over) || self.bytes() > self.bytes_max() {
             return stop(self.fetched, Need::Less);
         }
         Ok(())
@@ -192,8 +201,8 @@ impl Keyspace for View<'_> {
         self.databases.shared.has_new_types()
     }
 
-    fn splits_strings(&self) -> bool {
-        !is_strict(self.volume) && self.has_new_types()
+    fn has_large_values(&self) -> bool {
+        self.databases.shared.has_large_values(self.volume)
     }
 
     fn new_id(&mut self) -> u64 {

@@ -186,7 +186,7 @@ impl Crossing {
             Request::Build { subtrees, .. } => {
                 database.builders_begun.update(|begun| begun + u64::from(!visit.is_builder.replace(true)));
                 subtrees.nodes.iter().filter(|(id, _)| *id < GROUP_IDS_FROM).for_each(|(id, _)| engine.observe(Version::put(*id, 0)));
-                database.store_ahead(&subtrees).await?;
+                database.store_ahead(subtrees).await?;
             }
             _ => unreachable!("no other request has a visit"),
         }

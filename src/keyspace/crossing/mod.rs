@@ -15,6 +15,7 @@
 //! | `transaction`, `fetched`, `draft` | the coordinator's locks; the values that it has; the keyspace that its commands see |
 //! | `commands`, `batch`, `whole`, `flags` | the commands of one client, and of several; looks at all keys; watched keys |
 //! | `share`, `commit`, `delivery` | the writes for each host; logging them; outboxes and inboxes |
+//! | `parcels` | commits that are too large for one log record |
 //! | `stored` | the rows on disk, and recovery |
 //! | `mover`, `cut`, `tally` | moving keys; one moment of all partitions; counts for operators |
 //! | `groups` | the connections between the groups of a cluster, and recovery when one fails |
@@ -31,6 +32,7 @@ mod groups;
 mod host;
 pub mod messages;
 pub(crate) mod mover;
+mod parcels;
 mod share;
 pub(super) mod stored;
 pub mod tally;

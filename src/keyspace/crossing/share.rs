@@ -4,9 +4,10 @@
 
 use super::draft::Draft;
 use super::fetched::Fetched;
+use crate::commit::CELL_BYTES;
 use crate::places::Part;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::{VALUE_BYTES_MAX, VOLUMES};
+use ringkv_base::limits::{NODE_BYTES_MAX, VOLUMES};
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Content, New, Space, Write, Writes};
@@ -25,8 +26,9 @@ const STRING: u8 = 0x81;
 const DEADLINE: u8 = 0x82;
 /// Added to the number of a space: the row ends with the clock that its key keeps.
 const HAS_CLOCK: u8 = 0x80;
-/// What a cell takes in a log record beside its key and value, at most.
-const CELL_BYTES: usize = 80;
+/// The flags in a share's second byte.
+const EMPTIED: u8 = 1;
+const PARCEL: u8 = 2;
 /// A value that expires sooner than this is stored again with its new deadline.
 const EXPIRES_SOON_MS: u64 = 10_000;
 
@@ -35,6 +37,8 @@ pub(super) struct Share {
     pub part: Part,
     /// All keys are removed first.
     pub is_emptied: bool,
+    /// It is one of the parts into which a large share was cut: see `parcels`.
+    is_parcel: bool,
     pub map: Option<KeyMap>,
     rows: Vec<Row>,
     nodes: Vec<NodeWrite>,
@@ -52,7 +56,7 @@ struct Row {
 /// Finds or adds the share of a part.
 pub(super) fn share_of(shares: &mut Vec<Share>, part: Part) -> &mut Share {
     let at = shares.iter().position(|share| share.part == part).unwrap_or_else(|| {
-        shares.push(Share { part, is_emptied: false, map: None, rows: Vec::with_capacity(8), nodes: Vec::new() });
+        shares.push(Share { rows: Vec::with_capacity(8), ..Share::empty(part) });
         shares.len() - 1
     });
     &mut shares[at]
@@ -65,7 +69,64 @@ fn value_of(new: &New) -> &[u8] {
     }
 }
 
+impl Row {
+    fn record_bytes(&self) -> usize {
+        CELL_BYTES + 2 * self.write.key.len() + value_of(&self.write.new).len()
+    }
+}
+
+fn record_bytes_of(node: &NodeWrite) -> usize {
+    CELL_BYTES + node.bytes.as_ref().map_or(0, Vec::len)
+}
+
+/// Takes the first items, as many as fit into `bytes_max` and at least one.
+fn take_some<T>(items: &mut std::vec::IntoIter<T>, bytes_max: usize, bytes_of: impl Fn(&T) -> usize) -> Vec<T> {
+    let mut bytes = 0;
+    let fit = items.as_slice().iter().take_while(|item| {
+        bytes += bytes_of(item);
+        bytes <= bytes_max
+    });
+    let count = fit.count().max(1);
+    items.take(count).collect()
+}
+
+/// Whether an outbox row has parcels.
+pub(super) fn has_parcels(row: &[u8]) -> bool {
+    row.get(1).is_some_and(|flags| flags & PARCEL != 0)
+}
+
 impl Share {
+    fn empty(part: Part) -> Share {
+        Share { part, is_emptied: false, is_parcel: false, map: None, rows: Vec::new(), nodes: Vec::new() }
+    }
+
+    /// Takes the rows and nodes of a command in one part, after `Db::write_expiring_whole`.
+    pub(super) fn of_writes(part: Part, writes: &mut Writes) -> Share {
+        let (rows, nodes) = writes.take_rows();
+        let rows = rows.into_iter().map(|write| Row { clock: clock_of(writes, &write), had_ms: 0, write }).collect();
+        Share { rows, nodes, ..Share::empty(part) }
+    }
+
+    /// Cuts it into shares of at most `bytes_max`, or of one node or row. Nodes come first.
+    pub(super) fn into_parcels(self, bytes_max: usize) -> impl Iterator<Item = Share> {
+        assert!(self.map.is_none(), "a step of a move fits into one record");
+        let (part, mut is_emptied, mut nodes, mut rows) = (self.part, self.is_emptied, self.nodes.into_iter(), self.rows.into_iter());
+        std::iter::from_fn(move || {
+            let mut parcel = Share { is_parcel: true, is_emptied: std::mem::take(&mut is_emptied), ..Share::empty(part) };
+            parcel.nodes = take_some(&mut nodes, bytes_max, record_bytes_of);
+            if parcel.nodes.is_empty() {
+                parcel.rows = take_some(&mut rows, bytes_max, Row::record_bytes);
+            }
+            (parcel.is_emptied || parcel.has_writes()).then_some(parcel)
+        })
+    }
+
+    /// Takes a parcel's only node, if it is longer than `bytes`.
+    pub(super) fn take_node_above(&mut self, bytes: usize) -> Option<(u64, Vec<u8>)> {
+        let node = self.nodes.pop_if(|node| node.bytes.as_ref().is_some_and(|node| node.len() > bytes))?;
+        Some((node.id, node.bytes?))
+    }
+
     pub(super) fn has_writes(&self) -> bool {
         !self.rows.is_empty() || !self.nodes.is_empty() || self.map.is_some()
     }
@@ -80,9 +141,7 @@ impl Share {
 
     /// A bound on what it adds to a log record, as a row or at its host.
     pub(super) fn record_bytes(&self) -> usize {
-        let rows = self.rows.iter().map(|Row { write, .. }| CELL_BYTES + 2 * write.key.len() + value_of(&write.new).len());
-        let nodes = self.nodes.iter().map(|node| CELL_BYTES + node.bytes.as_ref().map_or(0, Vec::len));
-        let bytes: usize = rows.chain(nodes).sum();
+        let bytes: usize = self.rows.iter().map(Row::record_bytes).chain(self.nodes.iter().map(record_bytes_of)).sum();
         4 * CELL_BYTES + self.encoded_map().len() + bytes + bytes / 512
     }
 
@@ -107,7 +166,7 @@ impl Share {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend([self.part.volume, u8::from(self.is_emptied)]);
+        out.extend([self.part.volume, u8::from(self.is_emptied) * EMPTIED + u8::from(self.is_parcel) * PARCEL]);
         put_bytes(out, &self.encoded_map());
         put_varint(out, self.rows.len() as u64);
         for Row { write, had_ms, clock } in &self.rows {
@@ -140,29 +199,41 @@ impl Share {
     pub(super) fn decode_all(partition: PartitionId, bytes: &[u8]) -> Result<Vec<Share>, Malformed> {
         let (mut reader, mut shares) = (Reader::new(bytes), Vec::new());
         while !reader.is_empty() {
-            let volume = reader.u8()?;
-            if !(0..VOLUMES).contains(&volume) {
-                return Err(Malformed("a share of an unknown volume"));
-            }
-            let share = share_of(&mut shares, Part { partition, volume });
-            share.is_emptied = reader.u8()? != 0;
-            let map = reader.bytes()?;
-            share.map = if map.is_empty() { None } else { Some(KeyMap::decode(map)?) };
-            for _ in 0..reader.varint()? {
-                share.rows.push(read_row(&mut reader)?);
-            }
-            for _ in 0..reader.varint()? {
-                let (id, [is_there, is_full], bytes) = (reader.varint()?, reader.array()?, read_value(&mut reader)?);
-                share.nodes.push(NodeWrite { id, bytes: (is_there != 0).then_some(bytes), is_full: is_full != 0 });
-            }
+            shares.push(Share::decode(partition, &mut reader)?);
         }
         Ok(shares)
     }
+
+    /// Reads the next one.
+    pub(super) fn decode(partition: PartitionId, reader: &mut Reader<'_>) -> Result<Share, Malformed> {
+        let [volume, flags] = reader.array()?;
+        if !(0..VOLUMES).contains(&volume) {
+            return Err(Malformed("a share of an unknown volume"));
+        }
+        let mut share =
+            Share { is_emptied: flags & EMPTIED != 0, is_parcel: flags & PARCEL != 0, ..Share::empty(Part { partition, volume }) };
+        let map = reader.bytes()?;
+        share.map = if map.is_empty() { None } else { Some(KeyMap::decode(map)?) };
+        for _ in 0..reader.varint()? {
+            share.rows.push(read_row(reader)?);
+        }
+        for _ in 0..reader.varint()? {
+            let (id, [is_there, is_full], bytes) = (reader.varint()?, reader.array()?, read_value(reader)?);
+            share.nodes.push(NodeWrite { id, bytes: (is_there != 0).then_some(bytes), is_full: is_full != 0 });
+        }
+        Ok(share)
+    }
+}
+
+/// The clock by which clients know a written value, or 0 if it gets that of its host's commit.
+fn clock_of(writes: &Writes, write: &Write) -> u64 {
+    let shown = || writes.stamp.map(Version::hlc).filter(|_| write.new != New::Deadline);
+    writes.clocks.get(&write.key).copied().or_else(shown).filter(|_| write.space == Space::Keys).unwrap_or(0)
 }
 
 fn read_value(reader: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
     let bytes = reader.bytes()?;
-    if bytes.len() > VALUE_BYTES_MAX { Err(Malformed("a value that is too long")) } else { Ok(bytes.to_vec()) }
+    if bytes.len() > NODE_BYTES_MAX { Err(Malformed("a value that is too long")) } else { Ok(bytes.to_vec()) }
 }
 
 fn read_row(reader: &mut Reader<'_>) -> Result<Row, Malformed> {
@@ -206,8 +277,7 @@ impl Draft<'_> {
                     None if section.is_emptied => Part { partition: self.fetched.borrow_mut().map(volume).owner(key), volume },
                     None => self.fetched.borrow_mut().part_of_locked(volume, key),
                 };
-                let shown = || section.writes.stamp.map(Version::hlc).filter(|_| write.new != New::Deadline);
-                let clock = section.writes.clocks.get(key).copied().or_else(shown).filter(|_| write.space == Space::Keys).unwrap_or(0);
+                let clock = clock_of(&section.writes, &write);
                 share_of(&mut shares, part).rows.push(Row { clock, ..self.whole_row(volume, write)? });
             }
         }

@@ -5,9 +5,13 @@
 //! | `m`, volume | the map of that volume's part |
 //! | `k`, coordinator (2 bytes) | the mark: the number of the last row from there that is stored here (8 bytes) |
 //! | `o`, slot (4 bytes) | a piece of an outbox row: host (2 bytes), number (8), index of the piece (1), bytes |
+//! | `p` | the coordinators (2 bytes each) whose row in parcels is partly stored here |
 //! | `f`, host (2 bytes) | in a cluster: the fence of the last line to that group, as three varints |
 //! | `g`, coordinator (2 bytes) | in a cluster: nothing; that group is a guest |
 //! | `r` | in a cluster: the three lists of a `Roster`, each as its length and its groups, in varints |
+//!
+//! A row in parcels has one such piece, with the index 255. Its bytes are the slots of the pieces that were logged ahead, in their order.
+//! Those have the number 0.
 //!
 //! Numbers are little-endian. The rows lie in the partition's vnode, so they follow it to another core.
 //!
@@ -38,6 +42,10 @@ const ROW: u8 = b'o';
 const FENCE: u8 = b'f';
 const GUEST: u8 = b'g';
 const ROSTER: u8 = b'r';
+pub(crate) const PARTIAL_KEY: &[u8] = &[PARTIAL];
+const PARTIAL: u8 = b'p';
+/// The index of the piece that lists the others.
+const LIST_INDEX: u8 = u8::MAX;
 /// A row can be longer than a value.
 const PIECE_BYTES: usize = VALUE_BYTES_MAX / 2;
 const LISTED_AT_ONCE: usize = 1024;
@@ -49,6 +57,8 @@ type Pieces = BTreeMap<(u64, Pair), BTreeMap<u8, (Slot, Vec<u8>)>>;
 #[derive(Default)]
 struct Loaded {
     pieces: Pieces,
+    /// The pieces that were logged ahead, with their coordinators.
+    ahead: BTreeMap<(PartitionId, Slot), Vec<u8>>,
     fences: BTreeMap<GroupId, Fence>,
     guests: Vec<GroupId>,
     roster: Roster,
@@ -115,14 +125,40 @@ impl Crossing {
         }
     }
 
+    fn put_piece(&self, batch: &mut Batch, (line, slot): (Pair, Slot), (number, index): (u64, u8), piece: &[u8], version: Version) {
+        let value = [&line.host.to_le_bytes()[..], &number.to_le_bytes(), &[index], piece].concat();
+        batch.put_value(self.key(line.coordinator, &row_key(slot)), &value, version, 0);
+    }
+
     /// Returns the slots that the row takes.
     pub(super) fn put_row(&self, batch: &mut Batch, Delivery { line, number, bytes, .. }: &Delivery, version: Version) -> Vec<Slot> {
         let put = |(piece, index): (&[u8], u8)| {
-            let (slot, value) = (self.lines.take_slot(), [&line.host.to_le_bytes()[..], &number.to_le_bytes(), &[index], piece].concat());
-            batch.put_value(self.key(line.coordinator, &row_key(slot)), &value, version, 0);
+            let slot = self.lines.take_slot();
+            self.put_piece(batch, (*line, slot), (*number, index), piece, version);
             slot
         };
         bytes.chunks(PIECE_BYTES).zip(0..).map(put).collect()
+    }
+
+    pub(super) fn put_piece_ahead(&self, batch: &mut Batch, place: (Pair, Slot), piece: &[u8], version: Version) {
+        self.put_piece(batch, place, (0, 0), piece, version);
+    }
+
+    /// Like `put_row`, for a row whose bytes were logged ahead.
+    pub(super) fn put_list_of_pieces(&self, batch: &mut Batch, row: &Delivery, ahead: &[Slot], version: Version) -> Vec<Slot> {
+        let (slot, list) = (self.lines.take_slot(), ahead.iter().flat_map(|slot| slot.to_le_bytes()).collect::<Vec<u8>>());
+        self.put_piece(batch, (row.line, slot), (row.number, LIST_INDEX), &list, version);
+        vec![slot]
+    }
+
+    /// Stores whether the row of a line is partly stored, beside those of the other lines to its host.
+    pub(super) fn put_partial(&self, batch: &mut Batch, line: Pair, is_partial: bool, version: Version) {
+        let (partial, key) = (self.lines.partial.borrow(), self.key(line.host, PARTIAL_KEY));
+        let lines = partial.iter().filter(|other| other.host == line.host && (is_partial || **other != line));
+        match &lines.flat_map(|line| line.coordinator.to_le_bytes()).collect::<Vec<u8>>()[..] {
+            [] => batch.push(key, Kind::Head, b"", &Record::tombstone(version)),
+            coordinators => batch.put_value(key, coordinators, version, 0),
+        }
     }
 
     pub(super) fn delete_row(&self, batch: &mut Batch, line: Pair, slots: &[Slot], version: Version) {
@@ -150,27 +186,34 @@ impl Crossing {
                 from = next;
             }
         }
-        self.take_up(loaded);
-        Ok(())
+        self.take_up(loaded).map_err(|what| EngineError::corrupt("the rows of a partition", 0, what))
     }
 
-    fn take_up(self: &Rc<Crossing>, Loaded { pieces, fences, guests, roster }: Loaded) {
-        self.lines.set_taken(&pieces.values().flat_map(|row| row.values().map(|(slot, _)| *slot)).collect());
+    fn take_up(self: &Rc<Crossing>, Loaded { pieces, mut ahead, fences, guests, roster }: Loaded) -> Result<(), Malformed> {
+        let slots = pieces.values().flat_map(|row| row.values().map(|(slot, _)| *slot));
+        self.lines.set_taken(&slots.chain(ahead.keys().map(|(_, slot)| *slot)).collect());
         let mut outboxes: BTreeMap<GroupId, Outbox<_>> = fences.keys().map(|group| (*group, Outbox::default())).collect();
         for ((number, line), pieces) in pieces {
-            let (slots, bytes): (Vec<Slot>, Vec<Vec<u8>>) = pieces.into_values().unzip();
+            let is_listed = pieces.contains_key(&LIST_INDEX);
+            let (mut slots, mut bytes): (Vec<Slot>, Vec<Vec<u8>>) = pieces.into_values().unzip();
+            for slot in bytes.pop_if(|_| is_listed).unwrap_or_default().as_chunks().0.iter().map(|slot| Slot::from_le_bytes(*slot)) {
+                bytes.push(ahead.remove(&(line.coordinator, slot)).ok_or(Malformed("an outbox row lacks a piece"))?);
+                slots.push(slot);
+            }
             let (delivery, seq) = (Delivery { line, number, owner: None, by: 0, bytes: bytes.concat().into() }, self.common.engine.last());
             match self.other_group(line.host) {
                 Some(group) => self.lines.add_to(outboxes.entry(group).or_default(), delivery, slots, seq),
                 None => self.lines.add(delivery, slots, seq),
             }
         }
-        let Some(groups) = &self.groups else { return };
+        ahead.into_keys().for_each(|(coordinator, slot)| self.lines.discard(coordinator, vec![slot]));
+        let Some(groups) = &self.groups else { return Ok(()) };
         let records = guests.into_iter().map(|guest| (guest, GuestRecord { mark: 0, is_guest: true }));
         groups.guests.replace(Guests::new(groups.leading.term, records));
         groups.ended_decided.set(roster.ended.len());
         groups.roster.replace(roster);
         outboxes.into_iter().for_each(|(group, outbox)| drop(self.open_link(group, fences.get(&group).copied(), outbox)));
+        Ok(())
     }
 
     fn take_row(&self, partition: PartitionId, key: &[u8], value: &[u8], loaded: &mut Loaded) -> Result<(), Malformed> {
@@ -181,8 +224,17 @@ impl Crossing {
             (MARK, _) => self.lines.set_mark(Pair { coordinator: key.u16()?, host: partition }, value.u64()?),
             (ROW, _) => {
                 let line = Pair { coordinator: partition, host: value.u16()? };
-                let row = loaded.pieces.entry((value.u64()?, line)).or_default();
-                row.insert(value.u8()?, (key.u32()?, value.rest().to_vec()));
+                let (number, index, slot, bytes) = (value.u64()?, value.u8()?, key.u32()?, value.rest().to_vec());
+                if number == 0 {
+                    loaded.ahead.insert((partition, slot), bytes);
+                } else {
+                    loaded.pieces.entry((number, line)).or_default().insert(index, (slot, bytes));
+                }
+            }
+            (PARTIAL, _) => {
+                let lines =
+                    value.rest().as_chunks().0.iter().map(|bytes| Pair { coordinator: u16::from_le_bytes(*bytes), host: partition });
+                self.lines.partial.borrow_mut().extend(lines);
             }
             (FENCE, _) => _ = loaded.fences.insert(key.u16()?, Fence::read(&mut value)?),
             (GUEST, _) => loaded.guests.push(key.u16()?),

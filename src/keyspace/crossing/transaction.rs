@@ -3,6 +3,7 @@
 //! A try that meets the lock of an older command frees everything. The next try keeps the age, and first waits for that lock. So every
 //! command becomes the oldest in the end, and then none makes it give way.
 
+use super::commit::CROSSING_BYTES_MAX;
 use super::draft::{Draft, Section, Whole};
 use super::fetched::{Fetched, Need, Wanted};
 use super::groups::Tenure;
@@ -64,9 +65,9 @@ impl Stop {
         match self {
             Stop::Again => "TRYAGAIN another command has the keys".to_owned(),
             Stop::TooLarge => format!(
-                "ERR a command over several partitions or databases writes at most {} MiB, with 80 bytes added for each key. \
+                "ERR a command over several partitions or databases writes at most what a core has of --memory, and {} MiB. \
                  This one writes more, or has run into another bound. Nothing of it has happened",
-                VALUE_BYTES_MAX >> 20
+                CROSSING_BYTES_MAX >> 20
             ),
             Stop::Refused(text) => text.clone(),
             Stop::Failed(error) => storage_error(error),

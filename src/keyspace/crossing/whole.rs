@@ -8,14 +8,21 @@ use crate::parts::{Asked, Evicted, Parts};
 use crate::places::{PLACES, Part, order_of};
 use ringkv_base::eviction::Policy;
 use ringkv_cluster::groups::{GroupId, group_of};
+use ringkv_command::db::Writes;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
+use ringkv_io::Boxed;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Claim, Mode};
 use std::ops::Range;
 use std::rc::Rc;
 
 /// Each part is asked for at least so many keys, or for the whole page. So one page has all keys of a small database.
 const PART_KEYS_MIN: usize = 128;
+
+fn error_of(stop: Stop) -> EngineError {
+    if let Stop::Failed(error) = stop { error } else { EngineError::Overloaded }
+}
 
 impl Transaction {
     /// See `Parts::page`.
@@ -55,7 +62,7 @@ impl Crossing {
             look(transaction).await
         };
         let looked = Transaction::new(self, Mode::Shared, Wishes::default()).repeat(each_try).await;
-        looked.map_err(|stop| if let Stop::Failed(error) = stop { error } else { EngineError::Overloaded })
+        looked.map_err(error_of)
     }
 
     /// Waits until the parts of a volume have all that was committed so far.
@@ -70,6 +77,10 @@ impl Crossing {
 }
 
 impl Parts for Crossing {
+    fn commit_in_parcels<'a>(self: Rc<Self>, part: Part, writes: &'a mut Writes) -> Boxed<'a, Result<Receipt, EngineError>> {
+        Box::pin(async move { Crossing::commit_in_parcels(&self, part, writes).await.map_err(error_of) })
+    }
+
     fn page(self: Rc<Self>, volume: u8, places: Range<u64>, limit: usize) -> Asked<(Vec<Head>, Option<u64>)> {
         Box::pin(async move { self.look(volume, places.clone(), async |it| it.list(volume, places.clone(), limit).await).await })
     }

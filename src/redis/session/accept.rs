@@ -7,7 +7,7 @@ use super::output::End;
 use crate::Redis;
 use crate::client::{About, Client, Port};
 use crate::swap::find_database;
-use ringkv_base::limits::{CORE_CONNECTIONS_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::limits::CORE_CONNECTIONS_MAX;
 use ringkv_cluster::groups::{FIRST, core_of_group};
 use ringkv_command::memcached::Translator;
 use ringkv_io::tls::{NodeTls, PLAIN_REFUSED};
@@ -155,7 +155,7 @@ async fn serve(redis: Rc<Redis>, _counted: Counted, socket: Socket, (about, sess
     redis.common.connections.add(&conn, &socket);
     let client = Rc::new(Client::new(about, conn.clone(), &redis.clients));
     redis.clients.add(&client);
-    let mut reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+    let mut reader = RequestReader::new(redis.common.node.request_bytes_max());
     reader.feed(&rest);
     drop(rest);
     let number = client.about.borrow().database;

@@ -8,7 +8,7 @@ use super::access::Access;
 use super::bundle::may_bundle;
 use crate::client::Wants;
 use crate::coordinator::{Choice, only_key};
-use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, VNODES_MAX};
+use ringkv_base::limits::VNODES_MAX;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_cluster::groups::{FIRST, group_of};
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
@@ -197,7 +197,7 @@ impl Session {
 
 /// Turns the inline commands at the front of the input into arrays, so that they can be planned. Files for `redis-cli --pipe` have them.
 pub(super) fn spell_out(reader: &mut RequestReader) {
-    let (mut copy, mut arrays, mut left) = (RequestReader::new(REDIS_REQUEST_BYTES_MAX), Batch::default(), 0);
+    let (mut copy, mut arrays, mut left) = (reader.emptied(), Batch::default(), 0);
     copy.feed(reader.rest());
     while !copy.rest().is_empty()
         && let Ok(Some(args)) = copy.next_request()
@@ -208,7 +208,7 @@ pub(super) fn spell_out(reader: &mut RequestReader) {
     }
     if !arrays.bytes.is_empty() {
         arrays.bytes.extend_from_slice(&reader.rest()[reader.rest().len() - left..]);
-        *reader = RequestReader::new(REDIS_REQUEST_BYTES_MAX);
+        *reader = reader.emptied();
         reader.feed(&arrays.bytes);
     }
 }

@@ -10,7 +10,7 @@ use super::routing::Route;
 use crate::client::Wants;
 use crate::jobs::{Job, Unanswered};
 use crate::monitor::Giver;
-use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_io::signal::either;
@@ -62,7 +62,7 @@ impl Session {
         reader.skip(&round.ahead, count);
         if !self.blocking.behind.bytes.is_empty() {
             // A reader frees what it has consumed only when it runs dry.
-            let rest = std::mem::replace(reader, RequestReader::new(REDIS_REQUEST_BYTES_MAX));
+            let rest = std::mem::replace(reader, reader.emptied());
             reader.feed(rest.rest());
             self.take_input_behind(reader);
         }

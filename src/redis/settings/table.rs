@@ -6,7 +6,7 @@ use super::{OutputLimit, OutputLimits, Refusal, Setting, bytes_of, setting};
 use ringkv_acl::DEFAULT;
 use ringkv_base::events;
 use ringkv_base::eviction::{Limit, Policy};
-use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, DATABASES};
 use ringkv_runtime::node::NodeInfo;
 
 const MAX: i64 = i64::MAX;
@@ -135,7 +135,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
         }),
     ),
     setting("port", Text, "", Fact(|node| node.redis_port().to_string())),
-    setting("proto-max-bulk-len", Text, "", Fact(|_| VALUE_BYTES_MAX.to_string())),
+    setting("proto-max-bulk-len", Text, "", Fact(|node| node.value_bytes_max().to_string())),
     setting("protected-mode", Text, "", Fact(|node| if node.redis().is_protected { "yes" } else { "no" }.to_owned())),
     setting("rdb-key-save-delay", Number(-INT - 1, INT), "0", Nowhere),
     setting("rdbchecksum", YesNo, "yes", Fixed),

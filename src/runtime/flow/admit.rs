@@ -49,12 +49,16 @@ impl Admit {
     /// `bytes_max` for what is read, `kept_max` for requests that wait and for those that are coming in, `answers_max` for answers and for
     /// messages that nobody has read.
     pub fn new(bytes_max: usize, kept_max: usize, answers_max: usize) -> Rc<Admit> {
+        Admit::with_written_max(bytes_max, kept_max, answers_max, 4 * bytes_max)
+    }
+
+    pub fn with_written_max(bytes_max: usize, kept_max: usize, answers_max: usize, written_max: usize) -> Rc<Admit> {
         let zero = || Cell::new(0);
         let (bytes, reads) = (Budget::new(bytes_max), Budget::new(CORE_READS_MAX));
         let budget = || Budget::new(kept_max);
         let (called, loaded, unfinished) = (budget(), budget(), budget());
         let (answers, messages) = (Budget::new(answers_max), Budget::new(answers_max));
-        let (kept_freed, queued, written_max) = (Signal::default(), Budget::new(2 * bytes_max), 4 * bytes_max);
+        let (kept_freed, queued) = (Signal::default(), Budget::new(2 * bytes_max));
         let (waiting, kept) = (zero(), zero());
         Rc::new(Admit {
             bytes,

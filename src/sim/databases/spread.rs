@@ -3,6 +3,7 @@
 //! The appends must be strictly serializable (`appends`). A key that is moved about exists once. A database that one transaction empties
 //! and fills shows one filling. A scan misses no key, and no job of a queue is lost or taken twice. No lock and no outbox row stays.
 
+mod bulk;
 mod cut;
 pub(crate) mod groups;
 
@@ -20,6 +21,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+const LARGE: &str = "large commits";
 const LIVES: usize = 5;
 const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::After];
 /// The lists: the last ones are in database 1, and the others in database 0.
@@ -50,6 +52,9 @@ struct Shared {
     last_trouble: RefCell<String>,
     /// A filling may still be under way whose client has gone, and replace a later one.
     is_filling_in_doubt: Cell<bool>,
+    /// Some clients make large commits, and these are the last that were answered: see `bulk`.
+    has_bulk: bool,
+    bulk_writes: [Cell<u64>; 2],
 }
 
 struct Client {
@@ -190,12 +195,18 @@ impl Client {
             self.ask(&lines(&[&format!("select {}", key / LISTS_AT_0), &format!("rpush l{key} first")])).await?;
         }
         let (steady, members) = (words(&|at| format!(" s{at} x"), STEADY), words(&|at| format!(" {at:040}"), STEADY));
+        if self.shared.has_bulk {
+            self.ask(&lines(&["database spread 4"])).await?;
+        }
         self.ask(&lines(&[&format!("mset{steady}"), &format!("sadd a{members}"), "rpush q0 one two", "database spread 0"])).await.map(drop)
     }
 
     /// Checks the history, when nothing else runs.
     async fn look_at_rest(&mut self) -> Option<()> {
         self.audit().await?;
+        if self.shared.has_bulk {
+            self.look_at_bulk().await?;
+        }
         let mut lists = Vec::new();
         for key in 0..LISTS {
             let list = self.ask(&lines(&[&format!("select {}", key / LISTS_AT_0), &format!("lrange l{key} 1 -1")])).await?;
@@ -228,12 +239,18 @@ impl Client {
             4 => self.shuffle().await,
             5 if self.prng.one_in(3) => self.audit_cut().await,
             5 => self.audit().await,
+            8.. if self.shared.has_bulk => self.play_bulk().await,
             _ => self.append().await,
         }
     }
 }
 
 const ROLES: usize = 8 + JOBS;
+
+/// Large commits take much time, so only some seeds have them.
+fn has_bulk(seed: u64) -> bool {
+    seed % 7 == 3
+}
 
 async fn play(io: Io, address: SocketAddr, shared: Rc<Shared>, prng: Prng, role: usize) {
     let Some(talk) = Talk::open(&io, address).await else { return };
@@ -256,15 +273,15 @@ fn alone(run: &mut Run, shared: &Rc<Shared>, talk: impl AsyncFnOnce(&mut Client)
 pub(crate) fn run(setup: &Setup) -> Outcome {
     let mut run = Run::with_databases(setup);
     let cuts: Vec<_> = (0..LIVES).map(|_| (run.prng.between(5, 600), SITES[run.prng.below(3) as usize])).collect();
-    if let Err(why) = live(&mut run, &cuts, Duration::from_millis(50)) {
+    if let Err(why) = live(&mut run, &cuts, Duration::from_millis(50), has_bulk(setup.seed)) {
         run.fail(format!("spread databases: {why}"));
     }
     run.finish()
 }
 
 /// Each life ends with a power cut, after so many operations of the disk. The last one runs for a while, and then comes to rest.
-fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration) -> Result<(), String> {
-    let (shared, address) = (Rc::new(Shared::default()), SocketAddr::new(World::ip(run.node), REDIS_PORT));
+fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration, has_bulk: bool) -> Result<(), String> {
+    let (shared, address) = (Rc::new(Shared { has_bulk, ..Shared::default() }), SocketAddr::new(World::ip(run.node), REDIS_PORT));
     let (world, node) = (run.world.clone(), run.node);
     for life in 0..=cuts.len() {
         run.draw_cores();
@@ -299,6 +316,7 @@ fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration) -> Result<(), 
         }
         world.run_until(Duration::from_secs(120), || shared.running.get() == 0);
     }
+    *run.outcome.counts.entry(LARGE).or_default() += shared.bulk_writes.iter().map(Cell::get).sum::<u64>();
     *run.outcome.counts.entry(ANSWERED).or_default() += shared.history.borrow().answered() as u64;
     Ok(())
 }
@@ -313,7 +331,7 @@ mod tests {
         for operation in 1..=60 {
             let mut run = Run::with_databases(&Setup { cores: Some(3), ..Setup::of(1, None) });
             let site = SITES[operation as usize % SITES.len()];
-            assert_eq!(live(&mut run, &[(operation, site)], Duration::ZERO), Ok(()), "operation {operation}");
+            assert_eq!(live(&mut run, &[(operation, site)], Duration::ZERO, false), Ok(()), "operation {operation}");
             assert_eq!(run.finish().failures, Vec::<String>::new(), "operation {operation}");
         }
     }

@@ -125,7 +125,7 @@ fn watchers_blocked_clients_and_caching_clients_hear_of_keys_on_every_core() {
 }
 
 #[test]
-fn transactions_reach_all_databases_and_too_large_ones_are_refused_whole() {
+fn transactions_reach_all_databases_and_may_be_larger_than_a_log_record() {
     let folder = Folder::new();
     let (_node, mut client) = spread(&folder);
     client.dialogue(&format!("mset {} -> +OK; multi -> +OK", pairs("1")));
@@ -133,9 +133,10 @@ fn transactions_reach_all_databases_and_too_large_ones_are_refused_whole() {
         assert_eq!(client.ask(line), "+QUEUED");
     }
     client.dialogue("exec -> [:1 +OK :2 +OK +OK :1 [z]]; get z -> 9; select 0 -> +OK; keys * -> [y]; multi -> +OK");
-    client.dialogue("setrange a 10000000 x -> +QUEUED; select 1 -> +QUEUED; move z 0 -> +QUEUED; setrange b 10000000 x -> +QUEUED");
-    client
-        .dialogue("exec -> writes at most 16 MiB; keys * -> [y]; database spread 16 -> out of range; database together 0 -> try DATABASE");
+    let fill = |key: &str| format!("eval \"for i = 1, 20 do redis.call('set', '{key}' .. i, string.rep('x', 500000)) end\" 0 -> +QUEUED");
+    client.dialogue(&format!("{}; select 1 -> +QUEUED; move z 0 -> +QUEUED; {}", fill("a"), fill("b")));
+    client.dialogue("exec -> [$-1 +OK :1 $-1]; dbsize -> :20; strlen b20 -> :500000; select 0 -> +OK; dbsize -> :22; strlen a1 -> :500000");
+    client.dialogue("database spread 16 -> out of range; database together 0 -> try DATABASE");
 }
 
 #[test]

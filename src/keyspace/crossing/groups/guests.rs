@@ -60,6 +60,8 @@ impl Crossing {
         if self.is_recovering() && self.common.io.planted() != Some(Planted::ServesUnsettled) {
             groups.is_gated.set(true);
             parts.extend(self.databases.all().map(|database| database.part()));
+        }
+        if self.is_recovering() || self.outbox_rows() > 0 {
             self.wake_lines();
         }
         for part in &parts {

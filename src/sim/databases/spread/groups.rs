@@ -4,7 +4,7 @@
 //! come to rest, and no lock and no outbox row may stay.
 
 use super::super::{ANSWERED, REDIS_PORT, Talk, lines};
-use super::{Client, ROLES, Shared};
+use super::{Client, LARGE, ROLES, Shared, has_bulk};
 use crate::cluster::{self, FaultSet, Run};
 use crate::cluster_run::few_switches;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
@@ -40,7 +40,7 @@ impl Kind for Groups {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 2_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(ANSWERED, 0), (CUTS, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(ANSWERED, 0), (CUTS, 0), (LARGE, 0)];
     const PLANTED: &'static [Planted] = &[Planted::ServesUnsettled, Planted::KeepsLostLocks, Planted::CutsWithoutHold];
     const FAULTS: Groups = Groups(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Groups>] = &few_switches();
@@ -58,7 +58,7 @@ impl Kind for Groups {
         let mut run = Run::new(&cluster::Setup { seed, cores, planted: None, commands, faults: faults.0 });
         run.world.plant(planted);
         run.add_groups(seed);
-        let shared = Rc::new(Shared { is_in_cluster: true, ..Shared::default() });
+        let shared = Rc::new(Shared { is_in_cluster: true, has_bulk: has_bulk(seed), ..Shared::default() });
         run.go(|run| begin(run, &shared), |run| judge(run, &shared));
         if let Some(what) = shared.wrong.take() {
             run.fail(what);
@@ -67,6 +67,7 @@ impl Kind for Groups {
         run.outcome.acknowledged += answered;
         run.outcome.counts.insert(ANSWERED, answered);
         run.outcome.counts.insert(CUTS, shared.cuts.get());
+        run.outcome.counts.insert(LARGE, shared.bulk_writes.iter().map(|last| last.get()).sum());
         run.finish()
     }
 

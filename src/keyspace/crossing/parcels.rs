@@ -1,0 +1,137 @@
+//! Commits that are too large for one log record. They go through the outbox, also to the coordinator's own partitions.
+//!
+//! 1. The coordinator cuts each share into *parcels*, which fit a record. The parcels for one host make one outbox row.
+//! 2. It logs the row's bytes ahead, a piece in each record. These pieces mean nothing yet, and a start deletes them.
+//! 3. The commit is one record, as always (X4). In the place of each row's bytes it has the list of their pieces.
+//! 4. The host stores one parcel after the other, and the row's number last. It keeps the locks until then, and after a crash it begins
+//!    again (X5). A follower declines reads while a row is partly stored.
+//!
+//! So the rules stay as they are, and no record is larger than a few MiB.
+
+use super::Crossing;
+use super::delivery::Slot;
+use super::host::empty;
+use super::messages::{Delivery, Pair};
+use super::share::Share;
+use super::transaction::Stop;
+use crate::places::Part;
+use ringkv_base::codec::Reader;
+use ringkv_base::record::Version;
+use ringkv_command::db::Writes;
+use ringkv_engine::{Batch, EngineError};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_spread::locks::Owner;
+use ringkv_wire::command::Durability;
+use std::rc::Rc;
+
+/// The pieces that were logged ahead, for each row of a commit. Dropping it deletes those that no commit has taken.
+pub(super) struct Ahead {
+    crossing: Rc<Crossing>,
+    pub slots: Vec<Vec<Slot>>,
+}
+
+impl Drop for Ahead {
+    fn drop(&mut self) {
+        let slots = self.slots.concat();
+        if !slots.is_empty() {
+            self.crossing.lines.discard(self.crossing.databases.here(), slots);
+            self.crossing.wake_lines();
+        }
+    }
+}
+
+impl Crossing {
+    /// Commits the writes of a long command in one partition, and returns when they are stored. The caller keeps other writers out.
+    pub(super) async fn commit_in_parcels(self: &Rc<Crossing>, part: Part, writes: &mut Writes) -> Result<Receipt, Stop> {
+        let share = Share::of_writes(part, writes);
+        let flags = (share.adds_data(), Durability::Sync);
+        self.allow_partitions().await?;
+        let line = Pair { coordinator: self.databases.here(), host: part.partition };
+        let rows = [self.row_in_parcels(line, (None, 0), vec![share]).await];
+        let mut ahead = self.log_ahead(&rows, flags.0).await?;
+        let (seq, _) = self.log_when_possible(&[], (&rows, &mut ahead.slots), flags, &|| Ok(())).await?;
+        drop(rows);
+        // No reader may see the old values from here on, or a part of the new ones.
+        let _alone = self.databases.part(part).turns.interrupt();
+        self.lines.wait_for_outbox(line).await;
+        Ok(Receipt::of(seq))
+    }
+
+    /// The outbox row for shares of one partition.
+    pub(super) async fn row_in_parcels(&self, line: Pair, (owner, by): (Option<Owner>, u64), shares: Vec<Share>) -> Delivery {
+        let mut bytes = Vec::with_capacity(shares.iter().map(Share::record_bytes).sum());
+        for parcel in shares.into_iter().flat_map(|share| share.into_parcels(self.databases.shared.parcel_bytes())) {
+            parcel.encode(&mut bytes);
+            self.common.io.yield_now().await;
+        }
+        Delivery { line, number: 0, owner, by, bytes: bytes.into() }
+    }
+
+    pub(super) async fn log_ahead(self: &Rc<Crossing>, rows: &[Delivery], adds_data: bool) -> Result<Ahead, EngineError> {
+        let (shared, mut ahead) = (&self.databases.shared, Ahead { crossing: self.clone(), slots: vec![Vec::new(); rows.len()] });
+        for (row, slots) in rows.iter().zip(&mut ahead.slots) {
+            for piece in row.bytes.chunks(shared.parcel_bytes()) {
+                let slot = self.lines.take_slot();
+                slots.push(slot);
+                let put = |batch: &mut Batch, version| {
+                    self.put_piece_ahead(batch, (row.line, slot), piece, version);
+                    if !adds_data {
+                        batch.admit_like_deletes();
+                    }
+                };
+                shared.write_paced(|| self.write(&[], true, put)).await?;
+            }
+        }
+        Ok(ahead)
+    }
+
+    /// Like `apply`, for a row in parcels.
+    pub(super) async fn apply_parcels(&self, delivery: &Delivery) -> Result<(), EngineError> {
+        let (shared, line) = (&self.databases.shared, delivery.line);
+        // A delivery cannot be refused.
+        let admit = |batch: &mut Batch| {
+            if self.common.engine.is_disk_full() {
+                batch.admit_like_deletes();
+            }
+        };
+        let note = |batch: &mut Batch, version: Version, is_partial: bool| {
+            self.put_partial(batch, line, is_partial, version);
+            admit(batch);
+        };
+        self.lines.partial.borrow_mut().insert(line);
+        shared.write_paced(|| self.write(&[], true, |batch, version| note(batch, version, true))).await?;
+        let (mut reader, mut stored) = (Reader::new(&delivery.bytes), Vec::new());
+        while !reader.is_empty() {
+            let mut parcel = Share::decode(line.host, &mut reader).map_err(|what| EngineError::corrupt("an outbox row", 0, what))?;
+            let database = self.databases.part(parcel.part);
+            if parcel.is_emptied {
+                Box::pin(empty(database)).await?;
+            }
+            if let Some((id, node)) = parcel.take_node_above(shared.parcel_bytes()) {
+                database.store_long_node(id, &node, &admit).await?;
+            }
+            let mut prepared = self.prepare(vec![parcel]);
+            if !prepared[0].1.is_empty() {
+                let store = || {
+                    let (seq, version) = self.write(&prepared, true, |batch, _| admit(batch))?;
+                    database.stored_share(&prepared[0].1, version, seq);
+                    Ok(())
+                };
+                shared.write_paced(store).await?;
+            }
+            prepared[0].1.drop_values();
+            stored.append(&mut prepared);
+        }
+        let finish = || {
+            let (seq, _) = self.write(&[], true, |batch, version| {
+                self.put_mark(batch, delivery, version);
+                note(batch, version, false);
+            })?;
+            self.lines.partial.borrow_mut().remove(&line);
+            self.end_delivery(delivery, &stored, seq);
+            self.tell_delivered(&stored, delivery.by, Receipt::FULFILLED);
+            Ok(())
+        };
+        shared.write_when_possible(finish).await
+    }
+}

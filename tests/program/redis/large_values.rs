@@ -1,0 +1,45 @@
+//! Long strings and long values of collections on a single node.
+
+use crate::common::typed::Typed;
+use crate::common::{Folder, Node};
+use ringkv::limits::ELEMENT_VALUE_BYTES_MAX;
+use std::io::Write;
+
+/// Sends a command whose last word is long.
+fn ask_with(client: &mut Typed, line: &str, value: &str) -> String {
+    let words: Vec<&str> = line.split(' ').chain([value]).collect();
+    let stream = client.reader.get_mut();
+    write!(stream, "*{}\r\n", words.len()).expect("the node takes it");
+    words.iter().for_each(|word| write!(stream, "${}\r\n{word}\r\n", word.len()).expect("the node takes it"));
+    client.answer()
+}
+
+#[test]
+fn the_longest_values_survive_a_kill() {
+    let (folder, flags) = (Folder::new(), ["--memory", "1GiB"]);
+    let (node, value) = (Node::start(&folder.data(), &flags), "0123456789abcdef".repeat(ELEMENT_VALUE_BYTES_MAX / 16));
+    let mut client = Typed::connect(node.redis);
+    assert_eq!(ask_with(&mut client, "rpush queue before", &value), ":2");
+    assert_eq!(ask_with(&mut client, "set text", &value), "+OK");
+    let too_long = ask_with(&mut client, "hset hash field", &format!("{value}x"));
+    assert_eq!(too_long, "-ERR a value in a list or a hash has at most 67108864 bytes");
+    client.dialogue("append text end -> :67108867; setrange text 5 new -> :67108867; rename text moved -> +OK");
+    client.dialogue("setbit bits 4294967295 1 -> :0; setbit bits 9 1 -> :0");
+    node.kill();
+    let node = Node::start(&folder.data(), &flags);
+    let mut client = Typed::connect(node.redis);
+    assert!(client.ask("rpop queue") == value && client.ask("get moved") == format!("01234new{}end", &value[8..]));
+    client.dialogue("lrange queue 0 -1 -> [before]; bitcount bits -> :2; strlen bits -> :536870912; type bits -> +string");
+    client.dialogue("get bits -> --memory");
+}
+
+#[test]
+fn a_small_node_refuses_a_long_request_at_its_first_bytes() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &["--memory", "64MiB"]);
+    let mut client = Typed::connect(node.redis);
+    client.dialogue("config get proto-max-bulk-len -> [proto-max-bulk-len 16777216]");
+    client.send("*3\r\n$3\r\nset\r\n$1\r\nk\r\n$20000000");
+    let refusal = client.answer();
+    assert!(refusal.contains("at most 17825792 bytes") && refusal.contains("--memory"), "{refusal}");
+}
