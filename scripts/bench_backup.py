@@ -45,19 +45,20 @@ def cost(nodes: list[Node], *words: str) -> float:
 
 
 def pauses(nodes: list[Node], keys: list[str]) -> None:
-    """Each partition has a writer."""
-    client = Client(nodes[0])
+    """Each partition has a writer. A window of the same length without a cut follows each cut, and shows the machine's share."""
+    client, seconds = Client(nodes[0]), list[float]()
 
     def cut() -> None:
-        words = ["redis-cli", "-p", str(nodes[0].redis_port), "cut", "begin"]
+        words, began = ["redis-cli", "-p", str(nodes[0].redis_port), "cut", "begin"], time.monotonic()
         client.seconds("cut end " + subprocess.run(words, capture_output=True, text=True, check=True).stdout.split()[0])
+        seconds.append(time.monotonic() - began)
 
     def rest() -> None:
-        time.sleep(0.02)
+        time.sleep(seconds[-1])
 
-    for what, event, goal in [("a cut", cut, 50), ("no cut", rest, None)]:
-        waits = [max(longest_waits(nodes[1], keys, event)) for _ in range(CUTS)]
-        figure = f"{what}: a writer's longest wait, worst of {CUTS} (median {statistics.median(waits):.0f} ms)"
+    rounds = [[max(longest_waits(nodes[1], keys, event)) for event in (cut, rest)] for _ in range(CUTS)]
+    for what, goal, waits in zip(("a cut", "no cut"), (50, None), zip(*rounds, strict=True), strict=True):
+        figure = f"{what}: a writer's longest wait, worst of {CUTS} (first {waits[0]:.0f}, median {statistics.median(waits):.0f} ms)"
         bounded("groups", figure, max(waits), high=goal, unit=" ms", digits=0)
 
 

@@ -15,7 +15,7 @@ use super::cache::CacheStats;
 use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token};
 use ringkv_base::prefetch::prefetch;
 use ringkv_base::record::{Kind, NamespaceId, Record, Token, vnode_of};
-use ringkv_io::pages::Pages;
+use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
@@ -35,6 +35,8 @@ const SPILLED: usize = 15;
 const LINE_BYTES: usize = 64;
 /// The index is made for entries of this size: with larger ones it has room to spare, with smaller ones it is what bounds their number.
 const ENTRY_BYTES_USUAL: usize = 144;
+/// With so many entries for each huge page of the index, all of its pages are likely to be in use.
+const WARM_ENTRIES: usize = 8;
 
 /// hash u32 | tail length u16, its two top bits the uses | cell length u16 | tail | cell. The tail is the place of a head without what all
 /// heads have at their end and what follows from the rest: namespace (a byte; `NAMESPACE_LONG` and four where it is not so small) | key.
@@ -231,6 +233,12 @@ impl CellCache {
     pub(crate) fn has_room(&self) -> bool {
         let state = self.state.borrow();
         !state.is_full() || state.is_sparse()
+    }
+
+    /// Whether an insertion is likely to touch a new huge page of the index. The kernel takes up to milliseconds to zero one.
+    pub(crate) fn is_cold(&self) -> bool {
+        let state = self.state.borrow();
+        state.entries < state.lines.len() / HUGE_PAGE_BYTES * WARM_ENTRIES
     }
 
     /// Takes one entry out.

@@ -78,9 +78,11 @@ impl Core {
     pub(super) fn flush_duty(&self) -> f64 {
         let sealed = &self.mems.borrow().sealed;
         let usual = || self.duty(|| self.rate_by_flushes());
+        // A step that fills a cold cache takes a page fault of milliseconds.
+        let gentle = || if self.cells.is_cold() { GENTLE_DUTY } else { usual().clamp(GENTLE_DUTY, 2.0 * GENTLE_DUTY) };
         match sealed.front() {
             _ if sealed.len() > 1 => 1.0,
-            Some(only) if only.void.is_none() && Some(only.last) <= self.gentle_upto.get() => usual().clamp(GENTLE_DUTY, 2.0 * GENTLE_DUTY),
+            Some(only) if only.void.is_none() && Some(only.last) <= self.gentle_upto.get() => gentle(),
             _ if self.is_flush_awaited.get() => 1.0,
             _ => usual(),
         }

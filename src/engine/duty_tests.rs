@@ -78,3 +78,28 @@ fn a_flush_pauses_only_under_traffic_and_while_nobody_waits_for_it() {
         assert_eq!(pauses > 0, has_pauses, "a request every {between_requests:?}, awaited: {is_awaited}");
     }
 }
+
+#[test]
+fn a_gentle_flush_pauses_after_each_step_unless_another_memtable_waits() {
+    const VALUES: u64 = 100;
+    let pauses = |is_gentle: bool, is_followed: bool| {
+        with_engine(super::duty::DUTY_MIN, async move |engine| {
+            (0..VALUES).for_each(|number| put(&engine, number));
+            if is_followed {
+                assert!(engine.core.seal());
+                put(&engine, VALUES);
+            }
+            if is_gentle { engine.flush_gently().await } else { engine.flush().await }.unwrap();
+            assert_eq!(engine.unflushed_bytes(), 0);
+            let pauses = engine.stats().pauses;
+            (0..VALUES).for_each(|number| put(&engine, number));
+            engine.flush().await.unwrap();
+            assert_eq!(engine.stats().pauses, pauses, "the next flush is not gentle");
+            pauses
+        })
+    };
+    let steps = VALUES * VALUE_BYTES as u64 / (super::duty::STEP_BYTES + VALUE_BYTES) as u64;
+    assert!(pauses(true, false) >= steps);
+    assert!(pauses(true, true) <= 1, "only the flush of the last value may pause");
+    assert_eq!(pauses(false, false), 0);
+}

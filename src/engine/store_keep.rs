@@ -6,7 +6,7 @@ use super::Seq;
 use super::format::{parse_cell, place_namespace_token};
 use super::levels::is_settled;
 use super::store::{Core, Engine};
-use super::tables::{Entry, FLUSHED_TOGETHER, Tables};
+use super::tables::{Entry, Kept, Tables};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{NamespaceId, vnode_of};
 use std::ops::Range;
@@ -22,9 +22,9 @@ impl Engine {
 }
 
 impl Core {
-    /// Offers entries of the oldest memtable to the cache of cells, while it is flushed. Its log records begin with `first`. Tells for
-    /// each entry whether readers can do without its block.
-    pub(super) fn keep_flushed(&self, entries: &[Entry<'_>], first: Seq) -> [bool; FLUSHED_TOGETHER] {
+    /// Offers entries of the oldest memtable to the cache of cells, while it is flushed. Its log records begin with `first`. See `Keeper`.
+    /// A cold cache takes one entry at a time, so that the flush can pause between its page faults.
+    pub(super) fn keep_flushed(&self, entries: &[Entry<'_>], first: Seq) -> Kept {
         let (mems, unread) = (self.mems.borrow(), self.unread.borrow());
         let newer = || mems.sealed.iter().skip(1).map(|sealed| &*sealed.table).chain([&mems.active]);
         let (has_room, is_read) = (self.cells.has_room(), self.counters.peeks.get() >= PEEKS_MIN);
@@ -51,16 +51,25 @@ impl Core {
             let is_whole = parse_cell(bytes).is_ok_and(|cell| is_settled(&cell, in_tables) && !cell.is_expired(now_ms));
             is_whole && first >= drop_seq && (newer().any(|memtable| memtable.get(place).is_some()) || self.cells.insert(place, bytes))
         };
-        std::array::from_fn(|at| entries.get(at).is_some_and(|(place, bytes)| take(place, bytes)))
+        let (mut kept, is_cold) = (Kept::new(), self.cells.is_cold());
+        for (place, bytes) in entries {
+            kept.push(take(place, bytes));
+            if is_cold && kept.ends_with(&[true]) {
+                break;
+            }
+        }
+        kept
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::batch::{Batch, KeyRef};
+    use super::super::format::put_cell;
     use super::super::store::EngineConfig;
     use super::super::test_core::{on, open_alone};
     use super::*;
+    use ringkv_base::record::{Kind, Record};
     use ringkv_io::sim::{Faults, World};
 
     #[test]
@@ -80,6 +89,31 @@ mod tests {
             });
             checked.expect("no crash");
         }
+    }
+
+    #[test]
+    fn a_cold_cache_takes_one_entry_in_a_step_of_a_flush() {
+        let world = World::new(1);
+        let checked = on(&world, world.add_machine(Faults::default()), |io| async move {
+            let engine = open_alone(&io, EngineConfig { cache_bytes: 256 << 20, ..EngineConfig::new(0, 8 << 20, 7) }).await;
+            let (core, mut batch, mut steps) = (&engine.core, Batch::new(true), Vec::new());
+            let keys = (0..100).map(|token| KeyRef { namespace: DATABASE_NAMESPACE_FIRST, token, key: b"key" });
+            keys.for_each(|key| batch.put_value(key, b"value", engine.next_version(), 0));
+            engine.write(&batch).unwrap();
+            engine.flush().await.unwrap();
+            assert_eq!(engine.stats().cells.entries, 100, "no entry is left out");
+            core.cells.clear();
+            let mut cell = Vec::new();
+            put_cell(&mut cell, &Record::value(engine.next_version(), b"value"));
+            let place = |token| KeyRef { namespace: DATABASE_NAMESPACE_FIRST, token, key: b"key" }.place(Kind::Head, b"");
+            for first in 0..18 {
+                let places = [place(2 * first), place(2 * first + 1)];
+                steps.push(core.keep_flushed(&[(&places[0], &cell), (&places[1], &cell)], Seq::MAX).len());
+            }
+            // The index has two huge pages.
+            assert_eq!(steps, [&[1; 16][..], &[2; 2]].concat());
+        });
+        checked.expect("no crash");
     }
 
     #[test]

@@ -15,6 +15,7 @@ use super::pick::{Major, Policy, TreeShape};
 use super::table::{Table, TableStats};
 use super::table_writer::{TableOptions, TableWriter};
 use super::{EngineError, Planted, Seq, is_disk_full};
+use arrayvec::ArrayVec;
 use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::WallMs;
@@ -36,9 +37,11 @@ pub(super) const FLUSHED_TOGETHER: usize = 16;
 
 /// A place and its cell, both encoded.
 pub(super) type Entry<'a> = (&'a [u8], &'a [u8]);
-/// Is shown the entries of a flush, and tells for each whether readers can do without its block.
-pub(super) type Keeper<'a> = &'a dyn Fn(&[Entry<'_>]) -> [bool; FLUSHED_TOGETHER];
-pub(super) const KEEPS_NONE: Keeper<'static> = &|_| [false; FLUSHED_TOGETHER];
+/// Is shown the entries of a flush. It tells for the first ones, at least one, whether readers can do without their blocks. The others are
+/// shown again.
+pub(super) type Keeper<'a> = &'a dyn Fn(&[Entry<'_>]) -> Kept;
+pub(super) type Kept = ArrayVec<bool, FLUSHED_TOGETHER>;
+pub(super) const KEEPS_NONE: Keeper<'static> = &|entries| entries.iter().map(|_| false).collect();
 
 /// Gives the duty cycle of a flush or a merge.
 pub(super) type Duty<'a> = &'a dyn Fn() -> f64;
@@ -620,12 +623,12 @@ impl<'a> Output<'a> {
         let table_bytes = (self.shop.config.table_bytes / FLUSH_TABLE_SHARE).max(FLUSH_TABLE_BYTES_MIN);
         let (mut bytes, mut some) = (0, Vec::with_capacity(FLUSHED_TOGETHER));
         loop {
-            some.extend(entries.by_ref().take(FLUSHED_TOGETHER));
+            some.extend(entries.by_ref().take(FLUSHED_TOGETHER - some.len()));
             if some.is_empty() {
                 return self.finish().await;
             }
             let are_kept = keeper(&some);
-            for ((place, cell), is_kept) in some.drain(..).zip(are_kept) {
+            for ((place, cell), is_kept) in some.drain(..are_kept.len()).zip(are_kept) {
                 if self.is_above(table_bytes) {
                     self.cut().await?;
                 }
