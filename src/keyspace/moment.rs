@@ -40,7 +40,7 @@ pub(crate) const NOT_HELD: &str = "BUSY a long command or script keeps running, 
 /// What a host is asked to do. A step may come twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Flush the memtables, so that the cut holds little memory.
+    /// Flush the memtables, so that the cut holds little memory. Answer with the oldest holder of a lock, or with nothing.
     Begin,
     /// Wait for all crossing locks, and keep writers out. Whatever happens, they go on so many milliseconds from now.
     Hold(u64),
@@ -139,8 +139,12 @@ impl Moments {
         let moment = || kept.moment.borrow().clone().ok_or(LOST);
         kept.used_at.set(common.io.now());
         match step {
-            // A full disk must not prevent a backup.
-            Step::Begin => drop(common.engine.flush_gently().await),
+            Step::Begin => {
+                // A full disk must not prevent a backup.
+                drop(common.engine.flush_gently().await);
+                let oldest = databases.all().filter_map(|database| database.turns.oldest_holder()).min();
+                return Ok(oldest.map_or(Vec::new(), |owner| vec![owner.age, owner.coordinator.into(), owner.number].encoded()));
+            }
             Step::Hold(ms) => kept.hold(databases, Duration::from_millis(ms).min(LOOK_EVERY)).await?,
             Step::Freeze => kept.freeze(databases)?,
             Step::Confirm => {

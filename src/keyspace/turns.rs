@@ -70,6 +70,11 @@ impl Turns {
         self.locks.borrow().blocks(place, writes)
     }
 
+    /// The oldest command that holds a lock.
+    pub(crate) fn oldest_holder(&self) -> Option<Owner> {
+        self.locks.borrow().oldest_holder()
+    }
+
     /// How many keys and ranges are locked.
     pub fn locked(&self) -> usize {
         self.locks.borrow().len()

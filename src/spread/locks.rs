@@ -175,6 +175,11 @@ impl Locks {
             || self.ranges.iter().any(|lock| lock.stops_local && stops(lock.mode) && lock.range.contains(&place))
     }
 
+    /// The oldest owner that holds a lock.
+    pub fn oldest_holder(&self) -> Option<Owner> {
+        self.holders.keys().min().copied()
+    }
+
     /// Whether nothing is held or queued.
     #[inline]
     pub fn is_empty(&self) -> bool {

@@ -22,9 +22,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Writers wait at most this long in the first tries. Later tries allow more, for clusters whose commits are slow.
+/// Writers wait at most this long, unless `HoldLimit` finds that too short.
 const HOLD_MS: u64 = 40;
-const TRIES_OF_LIMIT: u64 = 2;
+const HOLD_DOUBLINGS_MAX: u32 = 4;
+const TRIES_OF_LIMIT: u32 = 2;
 const CONFIRM_MAX: Duration = Duration::from_secs(5);
 const KEEP_EVERY: Duration = Duration::from_secs(10);
 pub const NOT_UPGRADED: &str = "ERR one moment of a cluster needs release 0.1.5 or later on all its nodes";
@@ -37,6 +38,35 @@ pub struct CutPart {
     /// A core, or a group.
     pub host: u16,
     pub index: u16,
+}
+
+/// How long the tries of one cut may hold writers.
+///
+/// A hold must outlast the locks that it waits for, and the messages of the steps. If those take long, only a longer hold succeeds. It does
+/// not help against a lost host, or against one command that keeps its locks. So only the other failed tries raise the limit.
+#[derive(Debug, Default)]
+struct HoldLimit {
+    /// Tries whose hold was too short.
+    too_short: u32,
+    /// What the hosts have answered to `Step::Begin`, if the last try has got so far.
+    holders: Option<Vec<Vec<u8>>>,
+}
+
+impl HoldLimit {
+    fn ms(&self) -> u64 {
+        HOLD_MS << (self.too_short / TRIES_OF_LIMIT).min(HOLD_DOUBLINGS_MAX)
+    }
+
+    /// Takes the answers to the `Step::Begin` of a try, or `None` if that has failed. Returns the limit for the try.
+    fn begin(&mut self, holders: Option<Vec<Vec<u8>>>) -> u64 {
+        let mut is_blocked = false;
+        if let (Some(before), Some(now)) = (&self.holders, &holders) {
+            is_blocked = before.iter().zip(now).any(|(before, now)| before == now && !now.is_empty());
+            self.too_short += u32::from(!is_blocked);
+        }
+        self.holders = holders;
+        if is_blocked { HOLD_MS } else { self.ms() }
+    }
 }
 
 /// Dropping it ends the cut at all hosts.
@@ -64,7 +94,7 @@ impl Crossing {
         meanwhile: Option<&'a dyn Fn() -> Boxed<'a, Done>>,
     ) -> Boxed<'a, Result<Cut, CommandError>> {
         Box::pin(async move {
-            let (io, mut tries) = (&self.common.io, 0);
+            let (io, mut limit) = (&self.common.io, HoldLimit::default());
             let until = io.now().plus(patience);
             loop {
                 let mut cut = Cut { crossing: self.clone(), id: io.random_u64() >> 1, hosts: self.hosts_of_cut(), parts: Vec::new() };
@@ -72,14 +102,18 @@ impl Crossing {
                     cut.leave_open();
                     return Err(NOT_UPGRADED.into());
                 }
-                let hold_ms = HOLD_MS << (tries / TRIES_OF_LIMIT).min(4);
-                match cut.take(hold_ms, meanwhile).await {
+                let begun = cut.ask_all(Step::Begin).await;
+                let hold_ms = limit.begin(begun.clone().ok());
+                let taken = match begun {
+                    Ok(_) => cut.take(hold_ms, meanwhile).await,
+                    Err(error) => Err(error),
+                };
+                match taken {
                     Ok(()) => return Ok(cut),
                     Err(error) if io.now() >= until || self.common.is_ending() => return Err(error),
                     Err(_) => drop(cut),
                 }
                 io.sleep(Duration::from_millis(2 * hold_ms + io.random_u64() % (2 * hold_ms))).await;
-                tries += 1;
             }
         })
     }
@@ -122,7 +156,6 @@ impl Crossing {
 impl Cut {
     async fn take<'a>(&mut self, hold_ms: u64, meanwhile: Option<&dyn Fn() -> Boxed<'a, Done>>) -> Done {
         let io = &self.crossing.common.io;
-        self.ask_all(Step::Begin).await?;
         let freeze = async {
             self.ask_all(Step::Hold(hold_ms)).await?;
             if self.hosts != self.crossing.hosts_of_cut() {
@@ -170,5 +203,26 @@ impl Drop for Cut {
         if !self.hosts.is_empty() && !self.crossing.common.is_ending() {
             self.crossing.tell_cut(self.id, &Step::End);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The limits of twelve tries. `holder` gives the second host's answer to each.
+    fn limits(holder: impl Fn(u8) -> Option<Vec<u8>>) -> Vec<u64> {
+        let mut limit = HoldLimit::default();
+        (0..12).map(|at| limit.begin(holder(at).map(|holder| vec![Vec::new(), holder]))).collect()
+    }
+
+    #[test]
+    fn a_hold_grows_only_if_a_longer_one_can_help() {
+        let growing = [40, 40, 80, 80, 160, 160, 320, 320, 640, 640, 640, 640];
+        assert_eq!(limits(|_| Some(Vec::new())), growing, "slow messages");
+        assert_eq!(limits(|at| Some(vec![at])), growing, "slow commits");
+        assert_eq!(limits(|_| Some(vec![7])), [40; 12], "one long script");
+        assert_eq!(limits(|_| None), [40; 12], "a lost host");
+        assert_eq!(limits(|at| Some(vec![at.min(4)]))[4..], [160, 40, 40, 40, 40, 40, 40, 40], "a long script after slow commits");
     }
 }
