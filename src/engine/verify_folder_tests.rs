@@ -271,7 +271,7 @@ fn a_read_error_is_no_damage_and_a_later_format_neither() {
     on(&world, machine, |io| async move {
         let file = io.open(Path::new("/data/LAYOUT"), OpenHow::ReadWrite).await?;
         let mut buf = io.read(&file, 0, BLOCK_BYTES).await?;
-        buf[8] = 2;
+        buf[8] = ringkv_base::limits::CLUSTER_VERSION as u8 + 1;
         let sum = checksum(&buf[..64]).to_le_bytes();
         buf[64..72].copy_from_slice(&sum);
         io.write(&file, 0, buf, true).await
