@@ -406,7 +406,7 @@ impl Engine {
 
     /// Some bytes of a long string with this version, if memory has their chunks.
     pub fn peek_chunks(&self, key: KeyRef<'_>, version: Version, bytes: std::ops::Range<usize>) -> Option<Vec<u8>> {
-        let mut found = Vec::new();
+        let mut found = Vec::with_capacity(bytes.len());
         while found.len() < bytes.len() {
             let (at, left) = (bytes.start + found.len(), bytes.len() - found.len());
             let add = |cell: Option<&Record<'_>>, _| {

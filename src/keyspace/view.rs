@@ -22,6 +22,9 @@ use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Range;
 
+/// A string in chunks is joined at once up to this size. A longer one is loaded, with a reservation of memory.
+const JOINED_BYTES_MAX: usize = 1 << 20;
+
 /// Which value a command reads when a key has writes that are not durable yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
@@ -121,10 +124,13 @@ impl View<'_> {
         }
     }
 
-    /// The window's bytes of a long string, if there is a window and memory has them.
+    /// The bytes of a string in chunks, if memory has them: those of the window, or all of a string that is short enough.
     #[cold]
     fn window_of(&mut self, (space, key): (Space, &[u8]), version: Version, len: usize) -> Option<Vec<u8>> {
-        let window = self.window.as_mut()?;
+        let Some(window) = &mut self.window else {
+            let is_wanted = len <= JOINED_BYTES_MAX && self.pins.borrow().find(space, key).is_none();
+            return is_wanted.then(|| self.engine.peek_chunks(self.database.key(space, key), version, 0..len))?;
+        };
         let part = self.engine.peek_chunks(self.database.key(space, key), version, window.within(len))?;
         window.whole_len = Some(len);
         Some(part)
