@@ -130,6 +130,13 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
         Some(node.value.clone())
     }
 
+    /// Like `get`, for a scan: the value does not count as used.
+    pub(crate) fn peek(&self, key: &K) -> Option<V> {
+        let state = self.state.borrow();
+        let slot = state.find(self.hasher.hash_one(key), |other| other == key)?;
+        state.slots[slot as usize].node.as_ref().map(|node| node.value.clone())
+    }
+
     /// Puts a value in, in place of an older one. What is larger than the small queue's share is not taken.
     pub fn insert(&self, key: K, value: V) {
         let hash = self.hasher.hash_one(&key);

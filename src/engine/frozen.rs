@@ -9,7 +9,7 @@ use super::memtable::Memtable;
 use super::snapshot::Image;
 use super::store::Engine;
 use super::store_read::{Lookup, ReadCell, Whole, join_memtables, read_chunks};
-use super::store_scan::{Head, HeadScan};
+use super::store_scan::{Head, HeadScan, Need};
 use ringkv_base::codec::Malformed;
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token};
 use ringkv_base::time::WallMs;
@@ -89,7 +89,7 @@ impl Frozen {
         take: impl Fn(Head, &Record<'_>) -> T,
     ) -> Result<(Vec<T>, Option<Token>), EngineError> {
         let core = &self.engine.core;
-        let scan = HeadScan::begin(core, self.memtables(), (namespace, vnode), from, limit);
-        scan.finish(core, self.image.tree.clone(), self.image.state.vnodes.get(namespace, vnode).drop_seq, now_ms, take).await
+        let scan = HeadScan::begin(core, self.memtables(), (namespace, vnode), from, (limit, Need::Values), now_ms);
+        scan.finish(core, self.image.tree.clone(), self.image.state.vnodes.get(namespace, vnode).drop_seq, take).await
     }
 }

@@ -75,6 +75,8 @@ mod room;
 pub mod salvage;
 #[cfg(test)]
 mod salvage_tests;
+#[cfg(test)]
+mod scan_tests;
 mod size_sample;
 mod snapshot;
 mod store;

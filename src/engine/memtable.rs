@@ -6,8 +6,9 @@
 //! and still counts in `bytes`.
 //!
 //! There are three indexes. Lookups use a hash table that grows incrementally (`place_index`); its hash is seeded, because clients choose
-//! the keys. Scans and flushes use lists of addresses (`chains`), so they touch and sort only one vnode's entries at a time. The index of
-//! deadlines is ordered by time, so expiry takes time in proportion to the expired entries.
+//! the keys. Scans and flushes use lists of addresses (`chains`), so they touch and sort only one vnode's entries at a time. A scan keeps
+//! the order for the next one, which sorts only the new entries. The index of deadlines
+//! is ordered by time, so expiry takes time in proportion to the expired entries.
 
 use super::Seq;
 use super::chains::{ChainKey, Chains};
@@ -15,11 +16,14 @@ use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token, put_c
 use super::place_index::{Addr, PlaceIndex};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::map::{Map, Seeded};
 use ringkv_base::prefetch::{prefetch, prefetch_lines};
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, join, vnode_of};
 use ringkv_base::time::WallMs;
 use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 /// The settings of a memtable.
 #[derive(Clone, Copy, Debug)]
@@ -167,6 +171,12 @@ impl Arena {
         &self.at(addr)[start..start + self.cell_len(addr)]
     }
 
+    /// The place, the cell and the log record of an entry. `None` if it is dead.
+    #[inline]
+    fn entry(&self, addr: Addr) -> Option<(&[u8], &[u8], Seq)> {
+        (!self.is_dead(addr)).then(|| (self.place(addr), self.cell_bytes(addr), self.seq(addr)))
+    }
+
     #[inline]
     fn cell(&self, addr: Addr) -> Record<'_> {
         parse_cell(self.cell_bytes(addr)).expect("a cell that was encoded here")
@@ -222,6 +232,28 @@ pub(crate) struct Expired {
     pub freed_bytes: usize,
 }
 
+/// An entry in an `Order`. Its token decides nearly every comparison, which saves a read of the arena.
+#[derive(Clone, Copy, Debug)]
+#[repr(Rust, packed(4))]
+struct Ordered {
+    token: Token,
+    addr: Addr,
+}
+
+/// The entries of a chain in the order of their places. Some may have died since they were sorted.
+#[derive(Clone, Debug, Default)]
+struct Order {
+    entries: Vec<Ordered>,
+    /// How many addresses of the chain it covers.
+    covered: usize,
+}
+
+impl Order {
+    fn bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Ordered>() + if self.covered > 0 { 2 * size_of::<Order>() } else { 0 }
+    }
+}
+
 /// A place's hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag(u32);
@@ -236,6 +268,12 @@ pub struct Memtable {
     arena: Arena,
     index: PlaceIndex,
     chains: Chains,
+    /// Of the chains that were scanned.
+    orders: RefCell<Map<ChainKey, Rc<Order>>>,
+    orders_bytes: Cell<usize>,
+    /// How many entries were read in order to sort them.
+    #[cfg(test)]
+    pub(crate) sorted_entries: Cell<usize>,
     deadlines: BTreeSet<(WallMs, Addr)>,
     entries: usize,
     live_bytes: usize,
@@ -254,6 +292,10 @@ impl Memtable {
             arena: Arena::new(config.chunk_bytes),
             index: PlaceIndex::default(),
             chains: Chains::new(config.hash_seed),
+            orders: RefCell::new(Map::with_hasher(Seeded(config.hash_seed))),
+            orders_bytes: Cell::new(0),
+            #[cfg(test)]
+            sorted_entries: Cell::new(0),
             deadlines: BTreeSet::new(),
             entries: 0,
             live_bytes: 0,
@@ -387,11 +429,6 @@ impl Memtable {
         if namespace < DATABASE_NAMESPACE_FIRST { 0 } else { (below_vnode >> (Token::BITS - u8::BITS)) as u8 }
     }
 
-    /// The parts that a vnode of a namespace can have.
-    fn parts(namespace: NamespaceId) -> std::ops::RangeInclusive<u8> {
-        if namespace < DATABASE_NAMESPACE_FIRST { 0..=0 } else { 0..=u8::MAX }
-    }
-
     /// The cell at a place and the newest log record that touched it.
     #[inline]
     pub fn get(&self, place: &[u8]) -> Option<(Record<'_>, Seq)> {
@@ -401,7 +438,11 @@ impl Memtable {
 
     /// All memory it holds, garbage and indexes included.
     pub(crate) fn bytes(&self) -> usize {
-        self.arena.reserved_bytes + self.index.bytes() + self.deadlines.len() * DEADLINE_BYTES + self.chains.bytes()
+        self.arena.reserved_bytes
+            + self.index.bytes()
+            + self.deadlines.len() * DEADLINE_BYTES
+            + self.chains.bytes()
+            + self.orders_bytes.get()
     }
 
     /// Bytes of places and cells that a flush would write.
@@ -438,13 +479,8 @@ impl Memtable {
         self.chains.version_bounds(namespace, vnode)
     }
 
-    /// The entries of one vnode of a namespace from the encoded place `from` on, in order of places.
-    /// Touches that vnode's entries only.
-    pub(crate) fn vnode_entries(&self, namespace: NamespaceId, vnode: u32, from: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.entries_between(namespace, vnode, from, None).map(|(place, cell, _)| (place, cell))
-    }
-
-    /// Like `vnode_entries`, but ends before `to`, if given. Each entry comes with the newest log record that touched it.
+    /// The entries of one vnode of a namespace in order of places, from the encoded place `from` on. They end before `to`, if given. Each
+    /// comes with the newest log record that touched it.
     pub(crate) fn entries_between(
         &self,
         namespace: NamespaceId,
@@ -452,21 +488,60 @@ impl Memtable {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> impl Iterator<Item = (&[u8], &[u8], Seq)> {
-        // Skip the parts before the one that holds `from`.
-        let first = if from.len() >= PLACE_HEADER_BYTES && from >= &self.vnode_start(namespace, vnode)[..] {
-            self.part_of(namespace, place_namespace_token(from).1)
-        } else {
-            0
+        let start = (from.len() >= PLACE_HEADER_BYTES).then(|| place_namespace_token(from));
+        let first =
+            start.filter(|_| from >= &self.vnode_start(namespace, vnode)[..]).map_or(0, |(_, token)| self.part_of(namespace, token));
+        let is_before = move |entry: &Ordered| match start.filter(|start| *start != (namespace, entry.token)) {
+            Some(start) => (namespace, entry.token) < start,
+            None => self.arena.place(entry.addr) < from,
         };
-        let (from, to) = (from.to_vec(), to.map(<[u8]>::to_vec));
-        Memtable::parts(namespace).filter(move |part| *part >= first).flat_map(move |part| {
-            let is_in = |place: &[u8]| place >= &from[..] && to.as_ref().is_none_or(|to| place < &to[..]);
-            let addrs = self.living((namespace, vnode, part)).into_iter().filter(|&addr| is_in(self.arena.place(addr)));
-            // Tokens decide nearly every comparison, which saves a read of the arena.
-            let mut addrs: Vec<(Token, Addr)> = addrs.map(|addr| (place_namespace_token(self.arena.place(addr)).1, addr)).collect();
-            addrs.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| self.arena.place(a.1).cmp(self.arena.place(b.1))));
-            addrs.into_iter().map(|(_, addr)| (self.arena.place(addr), self.arena.cell_bytes(addr), self.arena.seq(addr)))
+        let entries = self.chains.parts(namespace, vnode).starting_at(first).flat_map(move |part| {
+            let order = self.kept_order((namespace, vnode, part));
+            self.entries_of(order.entries.partition_point(is_before), order)
+        });
+        entries.take_while(move |(place, ..)| to.is_none_or(|to| *place < to))
+    }
+
+    /// The living entries of an order, from an index on.
+    fn entries_of(&self, first: usize, order: Rc<Order>) -> impl Iterator<Item = (&[u8], &[u8], Seq)> {
+        let load = |entry: &Ordered| self.arena.at(entry.addr).chunks(LINE_BYTES).take(2).for_each(prefetch);
+        order.entries[first..].iter().take(AHEAD).for_each(load);
+        (first..order.entries.len()).filter_map(move |at| {
+            order.entries.get(at + AHEAD).map(load);
+            self.arena.entry(order.entries[at].addr)
         })
+    }
+
+    /// The order of a chain. It stays for the next scan.
+    fn kept_order(&self, key: ChainKey) -> Rc<Order> {
+        let (mut orders, len) = (self.orders.borrow_mut(), self.chains.len(key));
+        if len == 0 {
+            return Rc::default();
+        }
+        let order = orders.entry(key).or_default();
+        if order.covered < len {
+            let before = order.bytes();
+            self.complete(key, Rc::make_mut(order));
+            self.orders_bytes.update(|bytes| bytes + order.bytes() - before);
+        }
+        order.clone()
+    }
+
+    /// Sorts the new entries of a chain into its order.
+    fn complete(&self, key: ChainKey, order: &mut Order) {
+        let (old, new) = (order.entries.len(), self.living(key, order.covered));
+        #[cfg(test)]
+        self.sorted_entries.update(|sorted| sorted + new.len());
+        order.covered = self.chains.len(key);
+        order.entries.reserve_exact(new.len());
+        order.entries.extend(new.into_iter().map(|addr| Ordered { token: place_namespace_token(self.arena.place(addr)).1, addr }));
+        let by_place =
+            |a: &Ordered, b: &Ordered| { a.token }.cmp(&{ b.token }).then_with(|| self.arena.place(a.addr).cmp(self.arena.place(b.addr)));
+        order.entries[old..].sort_unstable_by(by_place);
+        if old > 0 {
+            // The stable sort finds both runs, and only merges them.
+            order.entries.sort_by(by_place);
+        }
     }
 
     fn vnode_start(&self, namespace: NamespaceId, vnode: u32) -> [u8; PLACE_HEADER_BYTES] {
@@ -491,23 +566,25 @@ impl Memtable {
 
     /// Like `sorted`, for the wanted vnodes only.
     pub(crate) fn sorted_of(&self, wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut keys: Vec<_> =
-            self.chains.keys().map(|(namespace, vnode, _)| (namespace, vnode)).filter(|&(_, vnode)| wanted(vnode)).collect();
+        let mut keys: Vec<_> = self.chains.keys().filter(|&(_, vnode, _)| wanted(vnode)).collect();
         keys.sort_unstable();
-        keys.dedup();
-        keys.into_iter().flat_map(|(namespace, vnode)| self.vnode_entries(namespace, vnode, &[]))
+        keys.into_iter().flat_map(|key| {
+            let mut order = Order::default();
+            self.complete(key, &mut order);
+            self.entries_of(0, Rc::new(order)).map(|(place, cell, _)| (place, cell))
+        })
     }
 
     /// Everything, in any order, with the newest log record that touched it.
     #[cfg(test)]
     fn entries(&self) -> impl Iterator<Item = (&[u8], &[u8], Seq)> {
-        let addrs = self.chains.keys().flat_map(|key| self.living(key));
+        let addrs = self.chains.keys().flat_map(|key| self.living(key, 0));
         addrs.map(|addr| (self.arena.place(addr), self.arena.cell_bytes(addr), self.arena.seq(addr)))
     }
 
-    /// Addresses of the entries of a vnode that were not replaced.
-    fn living(&self, key: ChainKey) -> Vec<Addr> {
-        let addrs = self.chains.addrs(key);
+    /// Addresses of the entries of a vnode that were not replaced, without the first `skipped` that came.
+    fn living(&self, key: ChainKey, skipped: usize) -> Vec<Addr> {
+        let addrs = self.chains.addrs(key, skipped);
         let lives = |at: &usize| {
             if let Some(ahead) = addrs.get(at + AHEAD) {
                 prefetch(self.arena.at(*ahead));
@@ -587,7 +664,7 @@ impl Memtable {
 
     /// Removes the entries of a vnode of a namespace that were last written before log record `seq`.
     pub(crate) fn void_below(&mut self, namespace: NamespaceId, vnode: u32, seq: Seq) {
-        let all = Memtable::parts(namespace).flat_map(|part| self.living((namespace, vnode, part)));
+        let all = self.chains.parts(namespace, vnode).flat_map(|part| self.living((namespace, vnode, part), 0));
         let void: Vec<Addr> = all.filter(|&addr| self.arena.seq(addr) < seq).collect();
         for addr in void {
             self.kill(addr, self.tag(self.arena.place(addr)));
@@ -597,7 +674,7 @@ impl Memtable {
     /// Bytes of the arena that no living entry uses.
     #[cfg(test)]
     fn garbage_bytes(&self) -> usize {
-        let used: usize = self.chains.keys().flat_map(|key| self.living(key)).map(|addr| self.arena.entry_bytes(addr)).sum();
+        let used: usize = self.chains.keys().flat_map(|key| self.living(key, 0)).map(|addr| self.arena.entry_bytes(addr)).sum();
         self.arena.chunks.iter().map(|chunk| chunk.used).sum::<usize>() - used
     }
 }
@@ -694,9 +771,9 @@ mod tests {
         places.sort();
         let of_vnode: Vec<_> = places.iter().filter(|place| vnode_of(place_namespace_token(place).1, 16) == 5).collect();
         assert!(of_vnode.len() > 10);
-        let found: Vec<_> = memtable.vnode_entries(1, 5, of_vnode[3]).map(|(place, _)| place).collect();
+        let found: Vec<_> = memtable.entries_between(1, 5, of_vnode[3], None).map(|(place, ..)| place).collect();
         assert_eq!(found, of_vnode[3..]);
-        assert_eq!(memtable.vnode_entries(2, 5, b"").count(), 0);
+        assert_eq!(memtable.entries_between(2, 5, b"", None).count(), 0);
     }
 
     #[test]

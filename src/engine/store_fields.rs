@@ -5,7 +5,7 @@ use super::filter::prefix_hash;
 use super::format::{behind_key, parse_cell, parse_place, put_key_prefix, unescape};
 use super::store::Core;
 use super::store_repair::{ListMax, TokenRange};
-use super::store_scan::{Source, Walk};
+use super::store_scan::{Copied, Source, Walk};
 use super::{Batch, Engine, EngineError, KeyRef, Seq};
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, vnode_of};
 
@@ -58,14 +58,18 @@ impl Engine {
             let mems = core.mems.borrow();
             for table in mems.sealed.iter().map(|sealed| &*sealed.table).chain([&mems.active]) {
                 let found = table.entries_between(key.namespace, vnode, &from, Some(&to)).filter(|(.., seq)| *seq >= drop_seq);
-                let found = found.inspect(|(.., seq)| settled = settled.max(*seq));
-                sources.push(Source::Memory { entries: found.map(|(place, cell, _)| (place.to_vec(), cell.to_vec())).collect(), at: 0 });
+                let mut entries = Copied::default();
+                for (place, cell, seq) in found {
+                    entries.push(place, cell);
+                    settled = settled.max(seq);
+                }
+                sources.push(Source::Memory { entries, at: 0 });
             }
         }
         core.scan_tables(key.namespace, vnode, (&from, &to), (Some(prefix_hash(&from)), |iter| iter), &mut sources).await?;
         let (mut walk, damaged) = (Walk::new(sources), |what| EngineError::corrupt("a table", 0, what));
         while walk.next().await? {
-            show(parse_place(&walk.place).map_err(damaged)?.element, &parse_cell(&walk.cell).map_err(damaged)?);
+            show(parse_place(walk.place()).map_err(damaged)?.element, &parse_cell(walk.cell()).map_err(damaged)?);
             if core.io.slice_is_over() {
                 core.io.yield_now().await;
             }

@@ -11,7 +11,7 @@ use super::memtable::expired_form;
 use super::merge::elements_dead_below;
 use super::store::{Core, Engine};
 use super::store_read::ReadCell;
-use super::store_scan::{Source, Walk};
+use super::store_scan::{Copied, Source, Walk};
 use super::{EngineError, Seq};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -167,27 +167,24 @@ impl Core {
         let mems = self.mems.borrow();
         let mut found = InMemory { sources: Vec::new(), bound: None, light_from: None, seq: 0 };
         for table in mems.sealed.iter().map(|sealed| &*sealed.table).chain([&mems.active]) {
-            let (mut entries, mut bytes, mut whole_bytes) = (Vec::<(Vec<u8>, Vec<u8>)>::new(), 0, 0);
+            let (mut entries, mut bytes, mut whole_bytes, mut last) = (Copied::default(), 0, 0, &[][..]);
             for (place, cell, seq) in table.entries_between(namespace, vnode, from, Some(to)).filter(|(.., seq)| *seq >= drop_seq) {
                 if bytes >= max.bytes {
-                    let last = entries.last().map(|(place, _)| place.clone()).unwrap_or_default();
-                    found.bound = Some(found.bound.map_or(last.clone(), |bound| bound.min(last)));
+                    found.bound = Some(found.bound.filter(|bound| bound[..] < *last).unwrap_or_else(|| last.to_vec()));
                     break;
                 }
-                bytes += place.len() + LISTED_BYTES;
+                (bytes, last) = (bytes + place.len() + LISTED_BYTES, place);
                 found.seq = found.seq.max(seq);
                 // The first one whatever its size, so that a list never ends before it.
                 if whole_bytes < max.found {
                     whole_bytes += place.len() + cell.len() + LISTED_BYTES;
-                    entries.push((place.to_vec(), cell.to_vec()));
+                    entries.push(place, cell);
                     continue;
                 }
                 if found.light_from.as_ref().is_none_or(|from| place < &from[..]) {
                     found.light_from = Some(place.to_vec());
                 }
-                let mut light = Vec::new();
-                put_cell(&mut light, &without_payload(&parse_cell(cell).expect("a cell that was encoded here")));
-                entries.push((place.to_vec(), light));
+                entries.push_with(place, |out| put_cell(out, &without_payload(&parse_cell(cell).expect("a cell that was encoded here"))));
             }
             found.sources.push(Source::Memory { entries, at: 0 });
         }
@@ -240,17 +237,17 @@ impl Engine {
                 core.io.yield_now().await;
             }
             let damaged = |what| EngineError::corrupt("a table", 0, what);
-            let (kind, cell) = (kind_of(&walk.place)?, without_payload(&parse_cell(&walk.cell).map_err(damaged)?));
-            let cost = walk.place.len() + LISTED_BYTES;
+            let (kind, cell) = (kind_of(walk.place())?, without_payload(&parse_cell(walk.cell()).map_err(damaged)?));
+            let cost = walk.place().len() + LISTED_BYTES;
             looked_at += cost;
-            seq = seq.max(self.enter(&mut key, &walk.place, kind, &cell, now_ms).await?);
+            seq = seq.max(self.enter(&mut key, walk.place(), kind, &cell, now_ms).await?);
             if kind == Kind::Head || !key.is_dead(&cell) {
                 let is_light =
-                    matches!(cell.body, Body::Chunked { .. }) || memory.light_from.as_ref().is_some_and(|from| *from <= walk.place);
-                found_bytes += walk.place.len() + walk.cell.len() + LISTED_BYTES;
+                    matches!(cell.body, Body::Chunked { .. }) || memory.light_from.as_ref().is_some_and(|from| from[..] <= *walk.place());
+                found_bytes += walk.place().len() + walk.cell().len() + LISTED_BYTES;
                 finds &= !is_light && (found_bytes <= max.found || list.found.is_empty());
                 if finds {
-                    list.found.push(FoundCell { place: walk.place.clone(), bytes: walk.cell.clone() });
+                    list.found.push(FoundCell { place: walk.place().to_vec(), bytes: walk.cell().to_vec() });
                 } else if max.ends_with_found
                     && let Some(last) = list.cells.last()
                 {
@@ -258,11 +255,11 @@ impl Engine {
                     break;
                 }
                 bytes += cost;
-                list.cells.push(ListedCell { place: walk.place.clone(), kind, cell });
+                list.cells.push(ListedCell { place: walk.place().to_vec(), kind, cell });
             }
-            let is_bound = bound.as_ref().is_some_and(|bound| *bound <= walk.place);
+            let is_bound = bound.as_ref().is_some_and(|bound| bound[..] <= *walk.place());
             if bytes >= max.bytes || looked_at >= max.bytes.saturating_mul(LOOKED_AT) || is_bound {
-                list.stopped_at = Some(walk.place);
+                list.stopped_at = Some(walk.place().to_vec());
                 break;
             }
         }

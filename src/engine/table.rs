@@ -221,7 +221,7 @@ impl Table {
         self.properties.counts.entries == 0 || *place < *self.properties.first || *place > *self.properties.last
     }
 
-    fn key_of(&self, block: &BlockRef) -> BlockKey {
+    pub(super) fn key_of(&self, block: &BlockRef) -> BlockKey {
         BlockKey { table: self.id, offset: block.offset }
     }
 

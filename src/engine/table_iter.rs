@@ -1,17 +1,17 @@
-//! Reading a table in order: entries by sequential reads that grow from small to large and pass the cache by, and the cells that will
-//! expire, page by page, forward as time passes.
+//! Reading a table in order: entries by sequential reads that grow from small to large, and the cells that will expire, page by page,
+//! forward as time passes. Only readers of keys use the cache of blocks.
 
 use super::EngineError;
+use super::block::{Block, BlockCache};
 use super::format::block::{BlockCursor, BlockView};
 use super::format::lz4;
 use super::format::table::{Stored, VolatileAt, VolatileEntry, next_volatile, unseal};
 use super::format::table_index::BlockRef;
-use super::format::{behind_key, parse_cell};
+use super::format::{behind_key, is_chunked, lead_of};
 use super::table::{Table, bump, read_range};
 use super::table_front::Hold;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
-use ringkv_base::record::Body;
 use ringkv_base::time::WallMs;
 use ringkv_io::buffer::Buf;
 use std::collections::VecDeque;
@@ -31,6 +31,10 @@ const READ_BYTES_MAX: u64 = 128 * 1024;
 const READS_AHEAD_MAX: usize = 6;
 /// Blocks that are known ahead for each read under way, at least.
 const BLOCKS_AHEAD: usize = 40;
+/// Blocks after the first that are known from the start. They are enough for most pages of keys.
+const FIRST_BLOCKS_AHEAD: u32 = 4;
+/// A larger block holds mostly one value, so a reader of keys does not cache it.
+const CACHED_BYTES_MAX: u32 = 16 * 1024;
 
 type Reading = Pin<Box<dyn Future<Output = std::io::Result<(Buf, usize)>>>>;
 
@@ -48,9 +52,12 @@ pub(crate) struct TableIter {
     hold: Hold,
     from: Option<Vec<u8>>,
     to: Option<Vec<u8>>,
+    to_lead: u128,
     /// The number of the first block that is not in `refs` yet, and of the last block that can matter.
     next_number: u32,
     last_number: u32,
+    /// Whether `to` has lowered `last_number`. Only reads of the disk need that.
+    has_last: bool,
     refs: VecDeque<BlockRef>,
     read_bytes: u64,
     chunk: Option<(u64, Buf)>,
@@ -69,6 +76,9 @@ pub(crate) struct TableIter {
     is_over: bool,
     /// It passes the chunks of large strings by.
     is_without_chunks: bool,
+    cache: Option<Rc<BlockCache>>,
+    /// The current block, if it is from the cache.
+    cached: Option<Rc<Block>>,
 }
 
 impl Table {
@@ -79,8 +89,10 @@ impl Table {
             hold: Hold::new(&self.front, 0),
             from: Some(from.to_vec()),
             to: to.map(<[u8]>::to_vec),
+            to_lead: to.map_or(0, lead_of),
             next_number: 0,
             last_number: 0,
+            has_last: false,
             refs: VecDeque::new(),
             read_bytes: READ_BYTES_MIN,
             chunk: None,
@@ -95,6 +107,8 @@ impl Table {
             cell: 0..0,
             is_over: false,
             is_without_chunks: false,
+            cache: None,
+            cached: None,
         }
     }
 
@@ -117,6 +131,11 @@ impl TableIter {
     /// For a reader of keys: of large strings it mostly reads the first chunk and the last one, and not those between.
     pub(crate) fn without_chunks(self) -> TableIter {
         TableIter { is_without_chunks: true, ..self }
+    }
+
+    /// For a reader of short pages. The blocks that one page has read beyond its end are in the cache for the next page.
+    pub(crate) fn through(self, cache: Rc<BlockCache>) -> TableIter {
+        TableIter { cache: Some(cache), ..self }
     }
 
     /// The next place and cell, both encoded; None at the end.
@@ -143,9 +162,31 @@ impl TableIter {
             Ok(()) => self.step().await,
             Err(error) => Err(error),
         };
+        self.end_unless(stepped)
+    }
+
+    /// Like `advance`, if the next entry is in the same block. Else it does nothing and returns `None`.
+    #[inline]
+    pub(crate) fn advance_in_block(&mut self) -> Option<Result<bool, EngineError>> {
+        if self.from.is_some() || self.is_without_chunks && is_chunked(self.cell()) {
+            return None;
+        }
+        match self.step_in_block() {
+            Ok(false) => None,
+            Ok(true) if self.is_before_end() => Some(Ok(true)),
+            stepped => Some(self.end_unless(stepped.map(|_| false))),
+        }
+    }
+
+    #[inline]
+    fn is_before_end(&self) -> bool {
+        self.to.as_ref().is_none_or(|to| lead_of(&self.cursor.place) < self.to_lead || self.cursor.place < *to)
+    }
+
+    fn end_unless(&mut self, stepped: Result<bool, EngineError>) -> Result<bool, EngineError> {
         self.is_over = !matches!(stepped, Ok(true));
         if self.is_over {
-            (self.chunk, self.block) = (None, None);
+            (self.chunk, self.block, self.cached) = (None, None, None);
             self.ahead.clear();
             self.hold.raise(u64::MAX);
         }
@@ -158,12 +199,17 @@ impl TableIter {
     }
 
     /// The encoded cell it stands on.
+    #[inline]
     pub(crate) fn cell(&self) -> &[u8] {
         self.content().map_or(&[], |content| &content[self.cell.clone()])
     }
 
     /// The block's content.
+    #[inline]
     fn content(&self) -> Option<&[u8]> {
+        if let Some(cached) = &self.cached {
+            return Some(cached.bytes());
+        }
         let (_, buf) = self.chunk.as_ref()?;
         Some(if self.is_packed { &self.unpacked } else { &buf[self.content.clone()] })
     }
@@ -185,11 +231,8 @@ impl TableIter {
 
     /// On the head of a large string, goes on behind its chunks. The block of the last one may hold other keys, too.
     fn skip_chunks(&mut self) -> Result<(), EngineError> {
-        let Some(block) = self.block.filter(|_| self.is_without_chunks) else { return Ok(()) };
+        let Some(block) = self.block.filter(|_| self.is_without_chunks && is_chunked(self.cell())) else { return Ok(()) };
         let corrupt = |what| self.table.corrupt(block.offset, what);
-        if !matches!(parse_cell(self.cell()).map_err(corrupt)?.body, Body::Chunked { .. }) {
-            return Ok(());
-        }
         let behind = behind_key(self.place()).map_err(corrupt)?;
         let Some(next) = self.table.locate(&behind)?.filter(|next| next.number > block.number) else { return Ok(()) };
         self.from = Some(behind);
@@ -213,7 +256,7 @@ impl TableIter {
                     continue;
                 }
                 self.from = None;
-                return Ok(self.to.as_ref().is_none_or(|to| self.cursor.place < *to));
+                return Ok(self.is_before_end());
             }
             if !self.next_block().await? {
                 return Ok(false);
@@ -221,35 +264,52 @@ impl TableIter {
         }
     }
 
+    #[inline]
     fn step_in_block(&mut self) -> Result<bool, EngineError> {
-        let (Some((_, buf)), Some(block)) = (&self.chunk, self.block) else { return Ok(false) };
-        let content = if self.is_packed { &self.unpacked[..] } else { &buf[self.content.clone()] };
-        let advanced = BlockView::new(content).and_then(|view| self.cursor.advance(&view));
+        let Some(block) = self.block else { return Ok(false) };
+        let content = match (&self.cached, &self.chunk) {
+            (Some(cached), _) => cached.bytes(),
+            (None, Some(_)) if self.is_packed => &self.unpacked[..],
+            (None, Some((_, buf))) => &buf[self.content.clone()],
+            (None, None) => return Ok(false),
+        };
+        let advanced = BlockView::new(content).and_then(|view| {
+            if let Some(from) = self.from.as_ref().filter(|from| self.cursor.is_at_start() && !from.is_empty()) {
+                self.cursor.seek(&view, from)?;
+            }
+            self.cursor.advance(&view)
+        });
         let Some(cell) = advanced.map_err(|what| self.table.corrupt(block.offset, what))? else { return Ok(false) };
         self.cell = cell;
         Ok(true)
     }
 
-    /// Finds the first block and the last one that can matter.
+    /// Finds the first block.
     async fn begin(&mut self) -> Result<bool, EngineError> {
-        let from = self.from.clone().unwrap_or_default();
-        let properties = &self.table.properties;
-        if properties.counts.entries == 0 || from > properties.last || self.to.as_ref().is_some_and(|to| *to <= properties.first) {
+        let (from, properties) = (self.from.as_deref().unwrap_or_default(), &self.table.properties);
+        if properties.counts.entries == 0 || *from > *properties.last || self.to.as_ref().is_some_and(|to| *to <= properties.first) {
             return Ok(false);
         }
-        let Some(first) = self.table.locate(&from)? else { return Ok(false) };
+        let found = self.table.index.find_from(from, FIRST_BLOCKS_AHEAD, &mut self.refs);
+        found.map_err(|what| self.table.corrupt(self.table.footer.index, what))?;
+        let (Some(first), Some(last)) = (self.refs.front(), self.refs.back()) else { return Ok(false) };
         self.hold.raise(first.offset);
-        self.next_number = first.number;
-        self.last_number = match &self.to {
-            Some(to) => self.table.locate(to)?.map_or(0, |block| block.number),
-            None => self.table.index.blocks().saturating_sub(1),
-        };
+        (self.next_number, self.last_number) = (last.number + 1, self.table.index.blocks().saturating_sub(1));
         self.next_block().await
     }
 
+    /// Finds enough blocks for whole reads, so that no short one follows each group of the index.
     fn fill_refs(&mut self) -> Result<(), EngineError> {
-        // Enough of them for whole reads, so that no short one follows each group of the index.
-        while self.refs.len() < BLOCKS_AHEAD * (self.depth + 1) && self.next_number <= self.last_number {
+        if let Some(to) = self.to.as_ref().filter(|to| !self.has_last && **to <= self.table.properties.last) {
+            let last = self.table.locate(to)?.map_or(0, |block| block.number);
+            self.refs.retain(|block| block.number <= last);
+            (self.last_number, self.has_last) = (last, true);
+        }
+        self.find_blocks(BLOCKS_AHEAD * (self.depth + 1))
+    }
+
+    fn find_blocks(&mut self, wanted: usize) -> Result<(), EngineError> {
+        while self.refs.len() < wanted && self.next_number <= self.last_number {
             let filled = self.table.index.blocks_from(self.next_number, &mut self.refs);
             filled.map_err(|what| self.table.corrupt(self.table.footer.index, what))?;
             let last = self.last_number;
@@ -260,11 +320,19 @@ impl TableIter {
     }
 
     async fn next_block(&mut self) -> Result<bool, EngineError> {
+        self.find_blocks(1)?;
+        let Some(&block) = self.refs.front() else { return Ok(false) };
+        self.cursor.reset();
+        self.cached = self.cache.as_ref().and_then(|cache| cache.peek(&self.table.key_of(&block)));
+        if self.cached.is_some() {
+            self.block = self.refs.pop_front();
+            return Ok(true);
+        }
         self.fill_refs()?;
         let Some(block) = self.refs.pop_front() else { return Ok(false) };
-        let has = |(start, buf): &(u64, Buf)| *start <= block.offset && block.end() <= start + buf.len() as u64;
-        if !self.chunk.as_ref().is_some_and(has) {
+        if !self.chunk.as_ref().is_some_and(|chunk| holds(chunk, &block)) {
             self.read_chunk(&block).await?;
+            self.cache_chunk(&block);
         }
         let Some((start, buf)) = &self.chunk else { return Ok(false) };
         let stored = self.table.unseal_in(buf, *start, &block)?;
@@ -276,9 +344,23 @@ impl TableIter {
             }
             Stored::Packed(packed) => lz4::unpack(packed, &mut self.unpacked).map_err(|what| self.table.corrupt(block.offset, what))?,
         }
-        self.cursor.reset();
         self.block = Some(block);
         Ok(true)
+    }
+
+    /// Caches the blocks that were just read. A damaged one is left to its reader.
+    fn cache_chunk(&self, first: &BlockRef) {
+        let (Some(cache), Some(chunk @ (start, buf))) = (&self.cache, &self.chunk) else { return };
+        let blocks = std::iter::once(first).chain(&self.refs).take_while(|block| holds(chunk, block));
+        for block in blocks.filter(|block| block.bytes <= CACHED_BYTES_MAX) {
+            let mut content = Vec::new();
+            match self.table.unseal_in(buf, *start, block) {
+                Ok(Stored::Raw(raw)) => content = raw.to_vec(),
+                Ok(Stored::Packed(packed)) if lz4::unpack(packed, &mut content).is_ok() => {}
+                _ => continue,
+            }
+            cache.insert(self.table.key_of(block), Block::of(content));
+        }
     }
 
     /// The bytes from a block on, as far as one read goes. Other reads begin behind it.
@@ -342,6 +424,10 @@ async fn begin(reading: &mut Reading) -> Option<std::io::Result<(Buf, usize)>> {
         })
     })
     .await
+}
+
+fn holds((start, buf): &(u64, Buf), block: &BlockRef) -> bool {
+    *start <= block.offset && block.end() <= start + buf.len() as u64
 }
 
 fn start_of(block: &BlockRef) -> u64 {

@@ -27,6 +27,10 @@ const EMPTIED_KEYS_MAX: usize = 4096;
 const EMPTIED_BYTES_MAX: usize = 16 << 20;
 /// About what RESP adds to a key.
 const KEY_FRAME_BYTES: usize = 8;
+/// RANDOMKEY draws one of so many neighbours. With one, a key would be as likely as the gap before it is wide.
+const DRAWN_KEYS: usize = 4;
+/// A filter reads the clock when it has gone through keys of so many bytes.
+const FILTERED_BYTES: usize = 256;
 
 impl DatabasePart {
     /// Keys from a token on, and where the next ones begin.
@@ -65,7 +69,9 @@ impl DatabasePart {
         } else {
             self.own_keys_from(from, limit).await?
         };
-        heads.retain(|head| end == PLACES || self.place(&head.key) < end);
+        if end < PLACES {
+            heads.retain(|head| self.place(&head.key) < end);
+        }
         Ok((heads, next.filter(|next| *next < end)))
     }
 
@@ -112,15 +118,23 @@ impl DatabasePart {
     }
 
     /// The keys that are wanted. To match a long one with a pattern takes a while, so others are served in between.
-    async fn filter(&self, heads: Vec<Head>, is_wanted: impl Fn(&Head) -> bool) -> Vec<Head> {
-        let mut wanted = Vec::new();
-        for head in heads {
-            wanted.extend(is_wanted(&head).then_some(head));
-            if self.io().slice_is_over() {
-                self.io().yield_now().await;
+    async fn filter(&self, mut heads: Vec<Head>, is_wanted: impl Fn(&Head) -> bool) -> Vec<Head> {
+        let (mut wanted, mut bytes) = (0, 0);
+        for at in 0..heads.len() {
+            bytes += heads[at].key.len() + KEY_FRAME_BYTES;
+            if is_wanted(&heads[at]) {
+                heads.swap(wanted, at);
+                wanted += 1;
+            }
+            if bytes >= FILTERED_BYTES {
+                bytes = 0;
+                if self.io().slice_is_over() {
+                    self.io().yield_now().await;
+                }
             }
         }
-        wanted
+        heads.truncate(wanted);
+        heads
     }
 
     /// SCAN.
@@ -138,18 +152,19 @@ impl DatabasePart {
             let is_stuck = grain > 1 && place / grain == resumed.place % PLACES / grain;
             let Some(limit) = pages.next().filter(|_| bytes < SCANNED_BYTES_MAX).or(is_stuck.then_some(1)) else { break };
             let (heads, next) = self.keys_from(place, limit).await?;
-            for head in self.filter(heads, is_wanted).await {
-                bytes += head.key.len() + KEY_FRAME_BYTES;
-                found.push(head.key);
-            }
+            let heads = self.filter(heads, is_wanted).await;
+            bytes += heads.iter().map(|head| head.key.len() + KEY_FRAME_BYTES).sum::<usize>();
+            found.push(heads);
             from = next;
         }
         let end = from.map(|place| place - place % grain);
-        found.retain(|key| grain == 1 || end.is_none_or(|end| self.place(key) < end));
-        let mut items = Vec::with_capacity(bytes);
-        found.iter().for_each(|key| Answer { out: &mut items, is_resp3: false }.bulk(key));
+        if let Some(end) = end.filter(|_| grain > 1) {
+            found.iter_mut().for_each(|heads| heads.retain(|head| self.place(&head.key) < end));
+        }
         let cursor = end.map_or(0, |place| share.map_or(place, |share| share.cursor(Resumed { place, ..resumed })));
-        put_scan(answer, cursor, found.len(), &items);
+        put_scan(answer, cursor, found.iter().map(Vec::len).sum(), b"");
+        answer.out.reserve(bytes);
+        found.iter().flatten().for_each(|head| answer.bulk(&head.key));
         Ok(())
     }
 
@@ -159,10 +174,13 @@ impl DatabasePart {
     /// Of the disk.
     pub async fn random_key(&self) -> Result<Option<Vec<u8>>, EngineError> {
         let drawn = place_of(&self.io().random_u64().to_le_bytes());
+        let mut limit = DRAWN_KEYS;
         for from in [drawn, 0] {
             let mut next = Some(from);
             while let Some(from) = next {
-                let (heads, behind) = self.keys_from(from, 16).await?;
+                // A page without a live key is followed by larger ones.
+                let (heads, behind) = self.keys_from(from, limit).await?;
+                limit = PAGE_KEYS.min(2 * limit);
                 if let Some(at) = (self.io().random_u64() as usize).checked_rem(heads.len()) {
                     return Ok(heads.into_iter().nth(at).map(|head| head.key));
                 }

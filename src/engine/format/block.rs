@@ -144,6 +144,7 @@ impl<'a> BlockView<'a> {
         Ok(BlockView { content, entries_end })
     }
 
+    #[inline]
     fn entry(&self, at: usize) -> Result<RawEntry, Malformed> {
         let mut reader = Reader::new(self.content.get(at..self.entries_end).ok_or(Malformed("entry beyond its block"))?);
         let (shared, unshared, cell) = (reader.varint()? as usize, reader.varint()? as usize, reader.varint()? as usize);
@@ -213,7 +214,19 @@ impl BlockCursor {
         self.place.clear();
     }
 
+    pub(crate) fn is_at_start(&self) -> bool {
+        self.at == 0
+    }
+
+    /// To the last restart at or below `place`.
+    pub(crate) fn seek(&mut self, view: &BlockView<'_>, place: &[u8]) -> Result<(), Malformed> {
+        self.reset();
+        self.at = view.seek(place)?;
+        Ok(())
+    }
+
     /// To the next entry: the range of the content that holds its cell, None at the end.
+    #[inline]
     pub fn advance(&mut self, view: &BlockView<'_>) -> Result<Option<Range<usize>>, Malformed> {
         if self.at >= view.entries_end {
             return Ok(None);

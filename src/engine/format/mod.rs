@@ -97,6 +97,7 @@ pub(crate) fn behind_key(place: &[u8]) -> Result<Vec<u8>, Malformed> {
 }
 
 /// Takes an encoded place apart.
+#[inline]
 pub(crate) fn parse_place(place: &[u8]) -> Result<Place<'_>, Malformed> {
     let prefix = key_prefix_len(place)?;
     let mut reader = Reader::new(place);
@@ -114,8 +115,18 @@ pub fn place_namespace_token(place: &[u8]) -> (NamespaceId, Token) {
     (namespace, token)
 }
 
+/// The first bytes of a place. Places whose leads differ compare as these do, and most places differ in their tokens.
+#[inline]
+pub(crate) fn lead_of(place: &[u8]) -> u128 {
+    u128::from_be_bytes(block::leading(place))
+}
+
 /// The key itself.
+#[inline]
 pub(crate) fn unescape(escaped: &[u8]) -> Vec<u8> {
+    if escaped.iter().all(|byte| *byte != 0) {
+        return escaped.to_vec();
+    }
     let mut key = Vec::with_capacity(escaped.len());
     let mut zero = false;
     for &byte in escaped {
@@ -177,6 +188,12 @@ pub fn put_cell(out: &mut Vec<u8>, cell: &Record<'_>) {
             out.extend_from_slice(context);
         }
     }
+}
+
+/// Whether an encoded cell is the head of a string in chunks.
+#[inline]
+pub(crate) fn is_chunked(cell: &[u8]) -> bool {
+    cell.first().is_some_and(|flags| flags & 7 == BODY_CHUNKED)
 }
 
 /// Takes an encoded cell apart, without a copy. Inlined: a caller that copies what it gave through memory stalls the processor.

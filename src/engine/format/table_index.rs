@@ -291,6 +291,26 @@ impl TableIndex {
 
     /// The block that holds `place` if any does: the last one whose separator is not above it, else the first. None without blocks.
     pub fn find(&self, place: &[u8]) -> Result<Option<BlockRef>, Malformed> {
+        Ok(self.search(place)?.map(|(found, _)| found))
+    }
+
+    /// Appends the block that `find` gives, and up to `more` that follow it in its group.
+    pub(crate) fn find_from(&self, place: &[u8], more: u32, out: &mut impl Extend<BlockRef>) -> Result<(), Malformed> {
+        let Some((found, mut group)) = self.search(place)? else { return Ok(()) };
+        out.extend([found]);
+        let end = self.blocks.min((found.number + 1).next_multiple_of(GROUP as u32)).min(found.number + 1 + more);
+        for number in found.number + 1..end {
+            if group.block.number < number {
+                group.next()?;
+            }
+            out.extend([group.block]);
+        }
+        Ok(())
+    }
+
+    /// The block of `find`, and its group. That stands on the block or on the next one.
+    #[inline(always)]
+    fn search(&self, place: &[u8]) -> Result<Option<(BlockRef, Group<'_>)>, Malformed> {
         if self.groups == 0 {
             return Ok(None);
         }
@@ -325,7 +345,7 @@ impl TableIndex {
             }
             found = group.block;
         }
-        Ok(Some(found))
+        Ok(Some((found, group)))
     }
 
     /// The block that has this byte of the file.
@@ -403,6 +423,9 @@ mod tests {
                 let place: Vec<u8> = (0..prng.below(12)).map(|_| prng.below(4) as u8).collect();
                 let expected = separators.partition_point(|separator| *separator <= place).saturating_sub(1);
                 assert_eq!(index.find(&place), Ok(Some(refs[expected])));
+                let mut found = Vec::new();
+                index.find_from(&place, 3, &mut found).unwrap();
+                assert_eq!(found, refs[expected..(expected + 4).min((expected + 1).next_multiple_of(GROUP)).min(refs.len())]);
             }
             let mut walked = Vec::new();
             while walked.len() < refs.len() {
