@@ -11,7 +11,7 @@
 //! | `01xxxxxx yyyyyyyy` | xy + 1 zeros |
 //! | `1vvvvvxx` | x + 1 times v + 1 |
 
-use super::db::CommandError;
+use super::db::{CommandError, Done};
 
 const REGISTERS: usize = 1 << INDEX_BITS;
 const INDEX_BITS: u32 = 14;
@@ -19,6 +19,9 @@ const INDEX_BITS: u32 = 14;
 const RUN_BITS: usize = 64 - INDEX_BITS as usize;
 const HEADER_BYTES: usize = 16;
 const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
+/// A word of the dense form has eight registers in six bytes.
+const WORD_BYTES: usize = 6;
+const WORD_REGISTERS: usize = 8;
 /// A sparse form that would be longer becomes a dense one (`hll-sparse-max-bytes` of Redis).
 const SPARSE_BYTES_MAX: usize = 3000;
 /// The highest number of a run, its longest, and the longest run of zeros that takes one byte.
@@ -57,6 +60,22 @@ fn place_of(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
     let run = (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros() + 1;
     (hash as usize % REGISTERS, run as u8)
+}
+
+fn word_of(bytes: &[u8; WORD_BYTES]) -> u64 {
+    let [a, b, c, d, e, f] = *bytes;
+    u64::from(u32::from_le_bytes([a, b, c, d])) | u64::from(u16::from_le_bytes([e, f])) << 32
+}
+
+/// The higher of each pair of registers in two words. It compares every other register at once, so that each has a spare bit above it.
+fn higher_registers(one: u64, other: u64) -> u64 {
+    const EVEN: u64 = 0x03F_03F_03F_03F;
+    const SPARE: u64 = 0x040_040_040_040;
+    let higher = |one: u64, other: u64| {
+        let is_at_least = ((one | SPARE) - other) & SPARE;
+        other ^ (one ^ other) & (is_at_least - (is_at_least >> 6))
+    };
+    higher(one & EVEN, other & EVEN) | higher(one >> 6 & EVEN, other >> 6 & EVEN) << 6
 }
 
 /// Equal registers, as they stand in the sparse form.
@@ -168,22 +187,50 @@ impl HyperLogLog {
         true
     }
 
+    /// An empty one in the dense form.
+    pub(crate) fn new_dense() -> HyperLogLog {
+        let mut bytes = b"HYLL".to_vec();
+        bytes.resize(DENSE_BYTES, 0);
+        HyperLogLog(bytes)
+    }
+
+    /// Calls `show` with the index and value of each register above 0, in their order.
+    ///
+    /// # Errors
+    /// The runs do not make up all registers. Those of `show`.
+    fn each_raised(&self, mut show: impl FnMut(usize, u8) -> Done) -> Done {
+        if self.is_dense() {
+            let words = self.0[HEADER_BYTES..].as_chunks().0.iter().map(word_of).enumerate();
+            for (at, word) in words.filter(|(_, word)| *word != 0) {
+                let registers = (0..WORD_REGISTERS).map(|index| (at * WORD_REGISTERS + index, (word >> (6 * index)) as u8 & 63));
+                registers.filter(|(_, value)| *value > 0).try_for_each(|(index, value)| show(index, value))?;
+            }
+            return Ok(());
+        }
+        let mut first = 0;
+        for Run { value, len, .. } in self.runs() {
+            if len > REGISTERS - first {
+                return Err(DAMAGED.into());
+            }
+            if value > 0 {
+                (first..first + len).try_for_each(|index| show(index, value))?;
+            }
+            first += len;
+        }
+        if first == REGISTERS { Ok(()) } else { Err(DAMAGED.into()) }
+    }
+
     /// All registers.
     ///
     /// # Errors
     /// The runs do not make up as many.
     pub(crate) fn registers(&self) -> Result<Vec<u8>, CommandError> {
-        if self.is_dense() {
-            return Ok((0..REGISTERS).map(|index| self.dense(index)).collect());
-        }
-        let mut registers = Vec::with_capacity(REGISTERS);
-        for run in self.runs() {
-            if run.len > REGISTERS - registers.len() {
-                return Err(DAMAGED.into());
-            }
-            registers.resize(registers.len() + run.len, run.value);
-        }
-        if registers.len() == REGISTERS { Ok(registers) } else { Err(DAMAGED.into()) }
+        let mut registers = vec![0; REGISTERS];
+        self.each_raised(|index, value| {
+            registers[index] = value;
+            Ok(())
+        })?;
+        Ok(registers)
     }
 
     /// Takes the dense form; false if it has it already.
@@ -194,12 +241,16 @@ impl HyperLogLog {
         if self.is_dense() {
             return Ok(false);
         }
-        let registers = self.registers()?;
-        self.0.truncate(HEADER_BYTES);
-        self.0.resize(DENSE_BYTES, 0);
-        self.0[4] = DENSE;
-        self.raise_all(&registers)?;
+        let mut dense = HyperLogLog::new_dense();
+        dense.merge(self)?;
+        self.replace_registers(dense);
         Ok(true)
+    }
+
+    /// Takes the form and the registers of another one. The rest of the header stays.
+    pub(crate) fn replace_registers(&mut self, mut other: HyperLogLog) {
+        other.0[5..HEADER_BYTES].copy_from_slice(&self.0[5..HEADER_BYTES]);
+        *self = other;
     }
 
     /// Raises a register; false if it is as high already.
@@ -211,16 +262,20 @@ impl HyperLogLog {
         self.raise_behind(&mut place, index, value)
     }
 
-    /// Raises all registers to these at least.
+    /// Raises all registers to those of another one.
     ///
     /// # Errors
-    /// As `raise`.
-    pub(crate) fn raise_all(&mut self, registers: &[u8]) -> Result<(), CommandError> {
-        let mut place = START;
-        for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-            self.raise_behind(&mut place, index, *value)?;
+    /// One of them is damaged.
+    pub(crate) fn merge(&mut self, other: &HyperLogLog) -> Done {
+        if self.is_dense() && other.is_dense() {
+            for (own, other) in self.0[HEADER_BYTES..].as_chunks_mut().0.iter_mut().zip(other.0[HEADER_BYTES..].as_chunks().0) {
+                let higher = higher_registers(word_of(own), word_of(other));
+                own.copy_from_slice(&higher.to_le_bytes()[..WORD_BYTES]);
+            }
+            return Ok(());
         }
-        Ok(())
+        let mut place = START;
+        other.each_raised(|index, value| self.raise_behind(&mut place, index, value).map(drop))
     }
 
     /// `place`: where a run begins that lies before the register, and its first register. It gets the run before the one that has changed.
@@ -382,11 +437,24 @@ mod tests {
         let (mut one_by_one, registers) = (HyperLogLog::default(), merged.registers().unwrap());
         let mut at_once = one_by_one.clone();
         registers.iter().enumerate().for_each(|(index, value)| drop(one_by_one.raise(index, *value)));
-        at_once.raise_all(&registers).unwrap();
+        at_once.merge(&merged).unwrap();
         assert_eq!(at_once, one_by_one);
         sparse.outdate();
         assert_eq!(sparse.count(), Ok((estimate(&dense.registers().unwrap()), true)));
         assert!(!sparse.count().unwrap().1);
+    }
+
+    #[test]
+    fn a_merge_by_words_gives_the_higher_of_each_register() {
+        let (mut one, mut other) = (HyperLogLog::new_dense(), HyperLogLog::new_dense());
+        // Every pair of values, at four places in a word.
+        let values = |index: usize| ((index / 4 % 64) as u8, (index / 256) as u8);
+        for index in 0..REGISTERS {
+            one.raise(index, values(index).0).unwrap();
+            other.raise(index, values(index).1).unwrap();
+        }
+        one.merge(&other).unwrap();
+        assert!(one.registers().unwrap().into_iter().eq((0..REGISTERS).map(|index| values(index).0.max(values(index).1))));
     }
 
     #[test]

@@ -42,25 +42,25 @@ pub(crate) fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     Ok(())
 }
 
-/// The highest registers of all these keys; the second: whether one of them is dense.
-fn highest(db: &mut Db<'_>, keys: Args<'_>) -> Result<(Vec<u8>, bool), CommandError> {
+/// The union of some keys, in the dense form, and whether one of them is dense.
+fn union(db: &mut Db<'_>, keys: Args<'_>) -> Result<(HyperLogLog, bool), CommandError> {
     db.want(keys.iter())?;
-    let (mut highest, mut is_dense) = (HyperLogLog::default().registers()?, false);
+    let (mut union, mut is_dense) = (None::<HyperLogLog>, false);
     for key in keys.iter() {
-        let Some((counter, _)) = open(db, key)? else { continue };
+        let Some((mut counter, _)) = open(db, key)? else { continue };
         db.work(REGISTERS_COST)?;
         is_dense |= counter.is_dense();
-        for (most, value) in highest.iter_mut().zip(counter.registers()?) {
-            *most = value.max(*most);
+        match &mut union {
+            Some(union) => union.merge(&counter)?,
+            None => union = Some(counter.make_dense().map(|_| counter)?),
         }
     }
-    Ok((highest, is_dense))
+    Ok((union.unwrap_or_else(HyperLogLog::new_dense), is_dense))
 }
 
 pub(crate) fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 2 {
-        let (registers, _) = highest(db, args.from(1))?;
-        out.int(estimate(&registers) as i64);
+        out.int(estimate(&union(db, args.from(1))?.0.registers()?) as i64);
         return Ok(());
     }
     let Some((mut counter, deadline_ms)) = open(db, &args[1])? else {
@@ -77,12 +77,13 @@ pub(crate) fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
 }
 
 pub(crate) fn pfmerge(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let (registers, is_dense) = highest(db, args.from(1))?;
+    let (union, is_dense) = union(db, args.from(1))?;
     let (mut counter, deadline_ms) = open(db, &args[1])?.unwrap_or_else(|| (HyperLogLog::default(), 0));
     if is_dense {
-        counter.make_dense()?;
+        counter.replace_registers(union);
+    } else {
+        counter.merge(&union)?;
     }
-    counter.raise_all(&registers)?;
     save(db, &args[1], counter, deadline_ms)?;
     out.ok();
     Ok(())
