@@ -147,7 +147,7 @@ fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, CommandE
             let consumer = consumers[whose].name.clone();
             builder.push(db, (id.bytes().to_vec(), Pending { consumer, given_ms, times }.encode()))?;
         }
-        stream.groups.push(Group { name, last, read, consumers, pending: builder.finish(db)? });
+        stream.groups.push(Group::of(name, (last, read), consumers, builder.finish(db)?));
     }
     Ok(stream)
 }

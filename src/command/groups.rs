@@ -84,9 +84,9 @@ pub(crate) fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
     } else if args.is(1, "createconsumer") {
         out.int(i64::from(join(db, &mut stream.groups[at], key, &args[4])?));
     } else {
-        let is_known = stream.groups[at].consumers.iter().any(|consumer| consumer.name == args[4]);
-        out.count(delete_consumer(db, &mut stream.groups[at], &args[4])?);
-        if is_known {
+        let removed = stream.groups[at].remove_consumer(db, &args[4])?;
+        out.count(removed.unwrap_or(0));
+        if removed.is_some() {
             db.event(Class::Stream, "xgroup-delconsumer", key);
         }
     }
@@ -104,23 +104,6 @@ fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> Result<b
         db.event(Class::Stream, "xgroup-createconsumer", key);
     }
     Ok(is_new)
-}
-
-/// Forgets a consumer with what it has not acknowledged; how many entries those were.
-fn delete_consumer(db: &mut Db<'_>, group: &mut Group, name: &[u8]) -> Result<usize, CommandError> {
-    let (mut theirs, mut quota) = (Vec::new(), db.quota());
-    group.each_pending(db, Id::default(), &mut |id, pending| {
-        if pending.consumer == name {
-            quota.hold(0)?;
-            theirs.push(id);
-        }
-        Ok(true)
-    })?;
-    for id in &theirs {
-        group.pending.remove(db, &id.bytes())?;
-    }
-    group.consumers.retain(|consumer| consumer.name != name);
-    Ok(theirs.len())
 }
 
 /// How many entries a group was given; none: nobody knows.
@@ -240,10 +223,7 @@ fn give_new(
     group.last = *last;
     group.read = read;
     if !reading.keeps_none {
-        let pending = Pending { consumer: consumer.to_vec(), given_ms: now_ms, times: 1 }.encode();
-        for id in &given {
-            group.pending.put(db, &id.bytes(), &pending)?;
-        }
+        group.put_pending(db, &given, &Pending { consumer: consumer.to_vec(), given_ms: now_ms, times: 1 })?;
     }
     Ok(Some(given.len()))
 }
@@ -263,17 +243,15 @@ fn give_again(
     join(db, group, key, consumer)?;
     let mut theirs = Vec::new();
     if let Some(from) = after.next() {
-        group.each_pending(db, from, &mut |id, pending| {
-            if pending.consumer == consumer {
-                quota.answer(size_of::<(Id, u64)>())?;
-                theirs.push((id, pending.times));
-            }
+        group.each_pending_of(db, Some(consumer), (from, Id::MAX), &mut |id, pending| {
+            quota.answer(size_of::<(Id, u64)>())?;
+            theirs.push((id, pending.times));
             Ok((theirs.len() as u64) < most)
         })?;
     }
     for (id, times) in &theirs {
         let again = Pending { consumer: consumer.to_vec(), given_ms: now_ms, times: times.saturating_add(1) };
-        group_of(stream, key, name)?.pending.put(db, &id.bytes(), &again.encode())?;
+        group_of(stream, key, name)?.put_pending(db, &[*id], &again)?;
         put_or_null(db, stream, *id, out, quota)?;
     }
     Ok(theirs.len())
@@ -299,7 +277,7 @@ pub(crate) fn xack(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     {
         let ids: Result<Vec<Id>, CommandError> = args.from(3).iter().map(|text| id(text, 0)).collect();
         for id in ids? {
-            done += i64::from(group.pending.remove(db, &id.bytes())?.is_some());
+            done += i64::from(group.remove_pending(db, id)?);
         }
         if done > 0 {
             stream.save(db, &args[1], deadline_ms)?;
@@ -314,15 +292,11 @@ pub(crate) fn xpending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) ->
         return list_pending(db, args, out);
     }
     let (mut stream, _) = open(db, &args[1], &args[2])?;
-    let group = group_of(&mut stream, &args[1], &args[2])?.clone();
-    let (mut ends, mut counts) = (None, BTreeMap::<Vec<u8>, usize>::new());
-    group.each_pending(db, Id::default(), &mut |id, pending| {
-        ends.get_or_insert((id, id)).1 = id;
-        *counts.entry(pending.consumer).or_default() += 1;
-        Ok(true)
-    })?;
+    let group = group_of(&mut stream, &args[1], &args[2])?;
+    let (ends, mut counts) = (group.pending_ends(db)?, counted_consumers(db, group)?);
+    counts.retain(|(_, count)| *count > 0);
     out.array(4);
-    out.count(counts.values().sum());
+    out.int(group.pending.len() as i64);
     let Some((first, last)) = ends else {
         out.null();
         out.null();
@@ -334,7 +308,7 @@ pub(crate) fn xpending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) ->
     out.array(counts.len());
     for (consumer, count) in counts {
         out.array(2);
-        out.bulk(&consumer);
+        out.bulk(&consumer.name);
         out.bulk(count.to_string().as_bytes());
     }
     Ok(())
@@ -349,15 +323,14 @@ fn list_pending(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (from, to, most) = (border(&args[at], true)?, border(&args[at + 1], false)?, most.max(0) as usize);
     let (consumer, now_ms) = (args.get(at + 3), db.now_ms);
     let (mut stream, _) = open(db, &args[1], &args[2])?;
-    let group = group_of(&mut stream, &args[1], &args[2])?.clone();
+    let group = group_of(&mut stream, &args[1], &args[2])?;
     let (mut all, mut quota) = (Vec::new(), db.quota());
-    group.each_pending(db, from, &mut |id, pending| {
-        let is_wanted = consumer.is_none_or(|name| name == pending.consumer) && now_ms.saturating_sub(pending.given_ms) >= idle_ms;
-        if id <= to && all.len() < most && is_wanted {
+    group.each_pending_of(db, consumer, (from, to), &mut |id, pending| {
+        if all.len() < most && now_ms.saturating_sub(pending.given_ms) >= idle_ms {
             quota.hold(pending.consumer.len())?;
             all.push((id, pending));
         }
-        Ok(id <= to && all.len() < most)
+        Ok(all.len() < most)
     })?;
     out.array(all.len());
     for (id, pending) in all {
@@ -390,7 +363,7 @@ fn claim(
     let group = group_of(stream, key, name)?;
     let had = group.pending.get(db, &id.bytes())?.map(|bytes| Pending::decode(&bytes)).transpose()?;
     if !exists {
-        group.pending.remove(db, &id.bytes())?;
+        group.remove_pending(db, id)?;
         return Ok(false);
     }
     let had = match had {
@@ -401,7 +374,7 @@ fn claim(
     };
     let times = how.times.unwrap_or(had.times.saturating_add(u64::from(!how.only_ids)));
     let new = Pending { consumer: consumer.to_vec(), given_ms: how.given_ms, times };
-    group.pending.put(db, &id.bytes(), &new.encode())?;
+    group.put_pending(db, &[id], &new)?;
     let (consumer, _) = group.consumer(consumer, now_ms);
     (consumer.seen_ms, consumer.active_ms) = (now_ms, now_ms);
     Ok(true)
@@ -499,11 +472,10 @@ pub(crate) fn xnack(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
             None => continue,
         };
         let times = times.unwrap_or(had.saturating_sub(u64::from(mode == "silent")));
-        group.pending.put(db, &id.bytes(), &Pending { consumer: Vec::new(), given_ms: 0, times }.encode())?;
+        group.put_pending(db, &[id], &Pending { consumer: Vec::new(), given_ms: 0, times })?;
         count += 1;
     }
     if count > 0 {
-        group_of(&mut stream, &args[1], &args[2])?.consumer(b"", 0);
         stream.save(db, &args[1], deadline_ms)?;
     }
     out.int(count);
@@ -612,6 +584,13 @@ fn consumers_by_name(group: &Group) -> Vec<&Consumer> {
     let mut consumers: Vec<&Consumer> = group.consumers.iter().collect();
     consumers.sort_by(|one, other| one.name.cmp(&other.name));
     consumers
+}
+
+/// The same, each with the number of its pending entries.
+fn counted_consumers<'g>(db: &mut Db<'_>, group: &'g Group) -> Result<Vec<(&'g Consumer, u64)>, CommandError> {
+    let mut consumers: Vec<_> = group.consumers.iter().zip(group.counts(db)?).collect();
+    consumers.sort_by(|one, other| one.0.name.cmp(&other.0.name));
+    Ok(consumers)
 }
 
 /// How far a group is.
@@ -748,17 +727,13 @@ pub(crate) fn xinfo(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
             let name = args.get(3).ok_or(SYNTAX)?;
             let missing = || format!("NOGROUP No such consumer group '{}' for key name '{}'", name.escape_ascii(), key.escape_ascii());
             let group = stream.groups.iter().find(|group| group.name == name).ok_or_else(missing)?;
-            let mut counts = BTreeMap::<Vec<u8>, u64>::new();
-            group.each_pending(db, Id::default(), &mut |_, pending| {
-                *counts.entry(pending.consumer).or_default() += 1;
-                Ok(true)
-            })?;
-            out.array(group.consumers.len());
-            for consumer in consumers_by_name(group) {
+            let consumers = counted_consumers(db, group)?;
+            out.array(consumers.len());
+            for (consumer, count) in consumers {
                 out.map(4);
                 out.bulk(b"name");
                 out.bulk(&consumer.name);
-                put(out, "pending", counts.get(&consumer.name).copied().unwrap_or(0));
+                put(out, "pending", count);
                 put(out, "idle", now_ms.saturating_sub(consumer.seen_ms));
                 out.bulk(b"inactive");
                 out.int(if consumer.active_ms == 0 { -1 } else { now_ms.saturating_sub(consumer.active_ms) as i64 });

@@ -1,15 +1,20 @@
 //! Streams as they are stored: entries by their ids in a sorted tree, and groups of readers with what each has read and not acknowledged.
+//!
+//! A group with many pending entries also stores how many each consumer has, so that no command must walk them all.
 
 use super::collection::{body, start_body};
-use super::db::{CommandError, Db, damaged};
-use super::tree::{Item, Order, Shape, Tree};
+use super::db::{CommandError, Db, Done, damaged};
+use super::tree::{Item, Order, Shape, Tree, is_same};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
 use ringkv_base::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::{parse_i64, put_i64};
+use std::collections::BTreeMap;
 
 pub(crate) const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
+/// The layout of a stream in which some group has `counts`.
+const COUNTS_LAYOUT: u8 = 5;
 /// What a stream without groups takes, about.
 const HEAD_BYTES: usize = 64;
 /// Bytes of an id, in the order of the ids.
@@ -118,37 +123,140 @@ pub(crate) struct Group {
     /// Entries that were given so far; none: nobody knows.
     pub read: Option<u64>,
     pub consumers: Vec<Consumer>,
-    /// `Pending` by id.
+    /// `Pending` by id. Only `put_pending` and `remove_pending` may change its items.
     pub pending: Tree,
+    /// The pending entries of each of `consumers`. `None` if they are not stored.
+    counts: Option<Vec<u64>>,
 }
 
 impl Group {
     pub(crate) fn new(name: &[u8], last: Id, read: Option<u64>) -> Group {
-        Group { name: name.to_vec(), last, read, consumers: Vec::new(), pending: Tree::new(ENTRIES) }
+        Group::of(name.to_vec(), (last, read), Vec::new(), Tree::new(ENTRIES))
+    }
+
+    pub(crate) fn of(name: Vec<u8>, (last, read): (Id, Option<u64>), consumers: Vec<Consumer>, pending: Tree) -> Group {
+        Group { name, last, read, consumers, pending, counts: None }
+    }
+
+    fn place_of(&self, consumer: &[u8]) -> Option<usize> {
+        self.consumers.iter().position(|known| is_same(&known.name, consumer))
     }
 
     /// The consumer of that name, who is made if need be; true if so.
     pub(crate) fn consumer(&mut self, name: &[u8], now_ms: WallMs) -> (&mut Consumer, bool) {
-        let known = self.consumers.iter().position(|consumer| consumer.name == name);
+        let known = self.place_of(name);
         let at = known.unwrap_or_else(|| {
             self.consumers.push(Consumer { name: name.to_vec(), seen_ms: now_ms, active_ms: 0 });
+            self.counts.iter_mut().for_each(|counts| counts.push(0));
             self.consumers.len() - 1
         });
         (&mut self.consumers[at], known.is_none())
     }
 
-    /// Shows what was not acknowledged, from an id on, until `show` says false.
-    pub(crate) fn each_pending(
+    /// Removes a consumer with its pending entries, and returns how many those were. `None` if there is no such consumer.
+    pub(crate) fn remove_consumer(&mut self, db: &mut Db<'_>, name: &[u8]) -> Result<Option<usize>, CommandError> {
+        let Some(at) = self.place_of(name) else { return Ok(None) };
+        let (mut theirs, mut quota) = (Vec::new(), db.quota());
+        self.each_pending_of(db, Some(name), (Id::default(), Id::MAX), &mut |id, _| {
+            theirs.push(id);
+            quota.hold(0).map(|()| true)
+        })?;
+        for id in &theirs {
+            self.pending.remove(db, &id.bytes())?;
+        }
+        self.consumers.remove(at);
+        self.counts.iter_mut().for_each(|counts| _ = counts.remove(at));
+        Ok(Some(theirs.len()))
+    }
+
+    /// Gives entries to a consumer, who is made if need be. Another one may have had them.
+    pub(crate) fn put_pending(&mut self, db: &mut Db<'_>, ids: &[Id], pending: &Pending) -> Done {
+        self.consumer(&pending.consumer, pending.given_ms);
+        let bytes = pending.encode();
+        self.count(&pending.consumer, ids.len() as i64);
+        for id in ids {
+            if let Some(had) = self.pending.put(db, &id.bytes(), &bytes)? {
+                self.count(&Pending::decode(&had)?.consumer, -1);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the entry was pending.
+    pub(crate) fn remove_pending(&mut self, db: &mut Db<'_>, id: Id) -> Result<bool, CommandError> {
+        let Some(had) = self.pending.remove(db, &id.bytes())? else { return Ok(false) };
+        if self.counts.is_some() {
+            self.count(&Pending::decode(&had)?.consumer, -1);
+        }
+        Ok(true)
+    }
+
+    fn count(&mut self, consumer: &[u8], more: i64) {
+        if let Some(at) = self.counts.as_ref().and_then(|_| self.place_of(consumer))
+            && let Some(counts) = &mut self.counts
+        {
+            counts[at] = counts[at].saturating_add_signed(more);
+        }
+    }
+
+    /// How many pending entries each of `consumers` has.
+    pub(crate) fn counts(&self, db: &mut Db<'_>) -> Result<Vec<u64>, CommandError> {
+        if let Some(counts) = &self.counts {
+            return Ok(counts.clone());
+        }
+        let mut counts: BTreeMap<&[u8], u64> = self.consumers.iter().map(|consumer| (&consumer.name[..], 0)).collect();
+        self.each_pending(db, Id::default(), &mut |_, pending| {
+            counts.get_mut(&pending.consumer[..]).into_iter().for_each(|count| *count += 1);
+            Ok(true)
+        })?;
+        Ok(self.consumers.iter().map(|consumer| counts[&consumer.name[..]]).collect())
+    }
+
+    /// The lowest and the highest pending id.
+    pub(crate) fn pending_ends(&self, db: &mut Db<'_>) -> Result<Option<(Id, Id)>, CommandError> {
+        Ok(id_at(db, &self.pending, 0)?.zip(id_at(db, &self.pending, self.pending.len().saturating_sub(1))?))
+    }
+
+    /// Like `each_pending`, up to an id and for one consumer if it is given. It ends when the consumer has no more.
+    pub(crate) fn each_pending_of(
         &self,
         db: &mut Db<'_>,
-        from: Id,
-        show: &mut dyn FnMut(Id, Pending) -> Result<bool, CommandError>,
-    ) -> Result<(), CommandError> {
+        consumer: Option<&[u8]>,
+        (from, to): (Id, Id),
+        show: &mut ShowPending<'_>,
+    ) -> Done {
+        let count = |at: usize| self.counts.as_ref().map_or(u64::MAX, |counts| counts[at]);
+        let mut left = consumer.map_or(u64::MAX, |name| self.place_of(name).map_or(0, count));
+        if left == 0 {
+            return Ok(());
+        }
+        self.each_pending(db, from, &mut |id, pending| {
+            if id > to || consumer.is_some_and(|name| name != pending.consumer) {
+                return Ok(id <= to);
+            }
+            left -= 1;
+            Ok(show(id, pending)? && left > 0)
+        })
+    }
+
+    /// Shows what was not acknowledged, from an id on, until `show` says false.
+    pub(crate) fn each_pending(&self, db: &mut Db<'_>, from: Id, show: &mut ShowPending<'_>) -> Done {
         let rank = self.pending.rank(db, &from.bytes())?;
         self.pending.walk(db, rank, false, &mut |item| show(Id::of(item.first)?, Pending::decode(item.second)?))
     }
 }
 
+/// The id of the item that has `rank` items before it.
+fn id_at(db: &mut Db<'_>, tree: &Tree, rank: u64) -> Result<Option<Id>, CommandError> {
+    let mut id = None;
+    tree.walk(db, rank, false, &mut |item| {
+        id = Some(Id::of(item.first)?);
+        Ok(false)
+    })?;
+    Ok(id)
+}
+
+type ShowPending<'a> = dyn FnMut(Id, Pending) -> Result<bool, CommandError> + 'a;
 /// Takes an entry; false: that was enough.
 type ShowEntry<'a> = dyn FnMut(Id, &[u8]) -> Result<bool, CommandError> + 'a;
 
@@ -175,7 +283,10 @@ impl Stream {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Stream, CommandError> {
-        let mut reader = body(bytes)?;
+        let (has_counts, mut reader) = match bytes {
+            [COUNTS_LAYOUT, rest @ ..] => (true, Reader::new(rest)),
+            _ => (false, body(bytes)?),
+        };
         let wrong = |_: Malformed| damaged();
         let last = Id::of(reader.take(ID_BYTES).map_err(wrong)?)?;
         let max_deleted = Id::of(reader.take(ID_BYTES).map_err(wrong)?)?;
@@ -192,7 +303,9 @@ impl Stream {
                 consumers.push(next().map_err(wrong)?);
             }
             let pending = Tree::decode(ENTRIES, reader.bytes().map_err(wrong)?)?;
-            groups.push(Group { name, last, read, consumers, pending });
+            let is_counted = has_counts && reader.u8().map_err(wrong)? != 0;
+            let counts = is_counted.then(|| consumers.iter().map(|_| reader.varint()).collect()).transpose().map_err(wrong)?;
+            groups.push(Group { name, last, read, consumers, pending, counts });
         }
         Ok(Stream { last, max_deleted, added, entries, groups })
     }
@@ -203,7 +316,8 @@ impl Stream {
             tree.encode(&mut bytes);
             put_bytes(out, &bytes);
         };
-        let mut out = start_body(self.trees());
+        let has_counts = self.groups.iter().any(|group| group.counts.is_some());
+        let mut out = if has_counts { vec![COUNTS_LAYOUT] } else { start_body(self.trees()) };
         out.reserve(HEAD_BYTES);
         out.extend_from_slice(&self.last.bytes());
         out.extend_from_slice(&self.max_deleted.bytes());
@@ -220,6 +334,8 @@ impl Stream {
                 put_varint(&mut out, consumer.active_ms);
             }
             put_tree(&mut out, &group.pending);
+            out.extend(has_counts.then_some(u8::from(group.counts.is_some())));
+            group.counts.iter().flatten().for_each(|count| put_varint(&mut out, *count));
         }
         out
     }
@@ -231,12 +347,27 @@ impl Stream {
 
     /// # Errors
     /// Its groups do not fit into the key's cell.
-    pub(crate) fn save(&self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<(), CommandError> {
-        let bytes = self.encode();
+    pub(crate) fn save(&mut self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<(), CommandError> {
+        let mut bytes = self.encode();
+        // The counts must not make the head too large.
+        if bytes.len() <= CHUNK_BYTES / 2 && self.begin_counts(db)? {
+            bytes = self.encode();
+        }
         if bytes.len() > CHUNK_BYTES {
             return Err(TOO_MANY_NAMES.into());
         }
         db.save(key, CollectionType::Stream, bytes, deadline_ms)
+    }
+
+    /// Counts the pending entries of each group that has many and no counts. Returns whether there was such a group.
+    fn begin_counts(&mut self, db: &mut Db<'_>) -> Result<bool, CommandError> {
+        let mut has_begun = false;
+        for group in self.groups.iter_mut().filter(|group| group.counts.is_none() && group.pending.root().is_some()) {
+            if db.has_new_types() {
+                (group.counts, has_begun) = (Some(group.counts(db)?), true);
+            }
+        }
+        Ok(has_begun)
     }
 
     pub(crate) fn group(&mut self, name: &[u8]) -> Option<&mut Group> {
@@ -249,12 +380,7 @@ impl Stream {
 
     /// The id of the entry that has `rank` entries before it.
     pub(crate) fn id_at(&self, db: &mut Db<'_>, rank: u64) -> Result<Option<Id>, CommandError> {
-        let mut id = None;
-        self.entries.walk(db, rank, false, &mut |item| {
-            id = Some(Id::of(item.first)?);
-            Ok(false)
-        })?;
-        Ok(id)
+        id_at(db, &self.entries, rank)
     }
 
     /// True if an entry at `id` or behind it was deleted: what lies there cannot be counted.

@@ -36,7 +36,7 @@ impl References {
         for group in &mut stream.groups {
             match self {
                 References::Keep => break,
-                References::Delete => has_changed |= group.pending.remove(db, &id.bytes())?.is_some(),
+                References::Delete => has_changed |= group.remove_pending(db, id)?,
                 References::Acked if group.last < id || group.pending.get(db, &id.bytes())?.is_some() => return Ok(None),
                 References::Acked => {}
             }
@@ -86,7 +86,7 @@ fn delete_all(db: &mut Db<'_>, args: Args<'_>, group: Option<&[u8]>, out: &mut A
         let (before, mut has_changed) = (stream.entries.len(), false);
         for (id, answer) in ids.into_iter().zip(&mut answers) {
             if let Some(group) = group.and_then(|name| stream.group(name))
-                && group.pending.remove(db, &id.bytes())?.is_none()
+                && !group.remove_pending(db, id)?
             {
                 continue;
             }

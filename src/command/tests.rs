@@ -21,6 +21,7 @@ mod fields;
 mod json;
 mod long_strings;
 mod newer;
+mod pending;
 mod queues;
 mod ranked;
 mod shapes;

@@ -230,8 +230,7 @@ fn add_to_group(db: &mut Db<'_>, group: &mut Group, item: Item<'_>) -> Done {
         }
         Item::Pending { id, consumer, given_ms, times, .. } => {
             // The consumer is new if it joined the group while the stream was read.
-            group.consumer(consumer, given_ms);
-            group.pending.put(db, &id.bytes(), &Pending { consumer: consumer.to_vec(), given_ms, times }.encode())?;
+            group.put_pending(db, &[id], &Pending { consumer: consumer.to_vec(), given_ms, times })?;
         }
         _ => {}
     }
