@@ -68,6 +68,7 @@ mod scored;
 pub mod server;
 mod set_algebra;
 mod sets;
+mod sieve;
 mod slices;
 pub mod small;
 mod sort;

@@ -16,8 +16,6 @@ type Show<'s> = dyn FnMut(&[u8], &[u8]) -> Result<bool, CommandError> + 's;
 
 /// After this many random draws of expired fields, `any` lists the live fields instead.
 const DRAWS_MAX: usize = 64;
-/// A walk passes so many members in the time that it takes to look one up.
-pub(crate) const WALKED_A_LOOKUP: u64 = 16;
 
 /// An open hash or set. A command opens it with `hash` or `set`, reads and changes elements, and calls `save`.
 ///
@@ -151,13 +149,10 @@ impl Members {
         if self.times.is_due(db, first)? { Ok(None) } else { self.tree.get(db, first) }
     }
 
-    /// Which of these members a set has. They are a page of a set with `of_len` members.
-    pub(crate) fn has_each(&self, db: &mut Db<'_>, page: &[&[u8]], of_len: u64) -> Result<Vec<bool>, CommandError> {
+    /// The tree of a set.
+    pub(super) fn tree(&self) -> &Tree {
         debug_assert!(self.times.is_empty(), "members of sets do not expire");
-        if self.len() <= WALKED_A_LOOKUP * of_len {
-            return self.tree.has_each(db, page);
-        }
-        page.iter().map(|member| self.tree.see(db, member, |found| found.is_some())).collect()
+        &self.tree
     }
 
     /// Adds an element, or sets a field's value and clears its deadline. Returns the previous value.
@@ -308,7 +303,7 @@ impl Members {
     }
 
     /// Calls `show` for a page of elements; a small collection is one page. Returns the next cursor, or 0 at the end.
-    pub(crate) fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], &[u8])) -> Result<u64, CommandError> {
+    pub(crate) fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut impl FnMut(&[u8], &[u8])) -> Result<u64, CommandError> {
         if self.is_small() {
             self.walk(db, &mut |first, second| {
                 show(first, second);

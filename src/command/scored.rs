@@ -79,6 +79,10 @@ impl SortedSet {
     }
 
     /// The tree from members to scores, where there is one.
+    pub(super) fn by_member(&self) -> Option<&Tree> {
+        self.by_member.as_ref()
+    }
+
     pub(super) fn into_members(self) -> Option<Tree> {
         self.by_member
     }
@@ -374,7 +378,7 @@ impl SortedSet {
     }
 
     /// As `Tree::scan`. A small one is shown whole, in its order.
-    pub(crate) fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut dyn FnMut(&[u8], f64)) -> Result<u64, CommandError> {
+    pub(crate) fn scan(&self, db: &mut Db<'_>, from: u64, count: u64, show: &mut impl FnMut(&[u8], f64)) -> Result<u64, CommandError> {
         if let Some(tree) = &self.by_member {
             if let Some(all) = self.few_and_short(db)? {
                 all.iter().for_each(|(member, score)| show(member, *score));

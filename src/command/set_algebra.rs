@@ -4,9 +4,9 @@ use super::collection::{Members, SortedSet};
 use super::db::{CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
 use super::gathered::Gathered;
 use super::lists::positive;
-use super::members::WALKED_A_LOOKUP;
-use super::scored::{Show, by_score};
-use super::slices::{each, mapped, sorted};
+use super::scored::by_score;
+use super::sieve::{Input, Sieve};
+use super::slices::{each, sorted};
 use super::sorted_sets::{Scored, begin_members, put_member, store};
 use super::strings::integer;
 use ringkv_base::record::CollectionType;
@@ -109,92 +109,68 @@ impl<'a> Question<'a> {
         if self.aggregate == Aggregate::Count { self.weights[at] } else { not_nan(score * self.weights[at]) }
     }
 
-    /// The members of the result, in no order.
-    fn answer(&self, db: &mut Db<'_>, how: How) -> Result<Vec<Scored>, CommandError> {
+    /// The length and the index of each set, in the order in which they are used.
+    fn inputs(&self, db: &mut Db<'_>, how: How) -> Result<Vec<(u64, usize)>, CommandError> {
         let mut inputs = Vec::with_capacity(self.keys.len());
         for (at, key) in self.keys.iter().enumerate() {
-            inputs.push((Input::open(db, key)?.len(), at));
+            inputs.push((open(db, key)?.len(), at));
         }
-        if how != How::Diff {
-            // The order in which Redis adds scores up: sums of decimals depend on it.
-            inputs = sorted(db, inputs, Ord::cmp)?;
+        // The order in which Redis adds scores up: sums of decimals depend on it.
+        if how == How::Diff { Ok(inputs) } else { sorted(db, inputs, Ord::cmp) }
+    }
+
+    /// Shows the members of an intersection or a difference, until `show` says false.
+    fn filter(&self, db: &mut Db<'_>, how: How, mut show: impl FnMut(&[u8], f64) -> Result<bool, CommandError>) -> Done {
+        let inputs = self.inputs(db, how)?;
+        let (first, mut sieve) = (open(db, &self.keys[inputs[0].1])?, Sieve::new());
+        while sieve.next_page(db, &first, |score| self.weighted(score, inputs[0].1))? {
+            for (_, at) in &inputs[1..] {
+                let other = open(db, &self.keys[*at])?;
+                sieve.sift(db, &other, |had, there| match how {
+                    How::Diff => there.is_none().then_some(had),
+                    _ => there.map(|there| self.aggregate.of(had, self.weighted(there, *at))),
+                })?;
+            }
+            for (member, score) in sieve.members() {
+                if !show(member, score)? {
+                    return Ok(());
+                }
+            }
         }
-        let (gathered, filters) = inputs.split_at(if how == How::Union { inputs.len() } else { 1 });
-        let mut found = Gathered::new(db);
-        for (_, at) in gathered {
-            Input::open(db, &self.keys[*at])?.walk(db, &mut |member, score| {
-                let score = self.weighted(score, *at);
+        Ok(())
+    }
+
+    /// The members of the result, in no order.
+    fn answer(&self, db: &mut Db<'_>, how: How) -> Result<Vec<Scored>, CommandError> {
+        if how != How::Union {
+            let (mut found, mut quota) = (Vec::new(), db.quota());
+            self.filter(db, how, |member, score| {
+                quota.hold(member.len())?;
+                found.push((member.to_vec(), score));
+                Ok(true)
+            })?;
+            return Ok(found);
+        }
+        let inputs = self.inputs(db, how)?;
+        let mut found = Gathered::new(db, inputs.last().map_or(0, |(len, _)| *len));
+        for (_, at) in inputs {
+            open(db, &self.keys[at])?.walk(db, &mut |member, score| {
+                let score = self.weighted(score, at);
                 if let Some(had) = found.add(member, score)? {
                     *had = self.aggregate.of(*had, score);
                 }
                 Ok(true)
             })?;
         }
-        // None: the member is not in the result.
-        let mut scores = mapped(db, found.members(), |(_, score)| Some(*score))?;
-        for (_, at) in filters {
-            let others = Input::open(db, &self.keys[*at])?.scores_of(db, &found)?;
-            each(db, scores.iter_mut().zip(others), |(had, other)| {
-                *had = match how {
-                    How::Diff => had.filter(|_| other.is_none()),
-                    _ => had.zip(other).map(|(had, other)| self.aggregate.of(had, self.weighted(other, *at))),
-                };
-            })?;
-        }
-        let mut result = Vec::new();
-        each(db, found.into_members().into_iter().zip(scores), |((member, _), score)| result.extend(score.map(|score| (member, score))))?;
-        Ok(result)
+        Ok(found.into_members())
     }
 }
 
-/// A set that a command names. Each member of a plain set has the score 1.
-enum Input {
-    Plain(Members),
-    Sorted(SortedSet),
-}
-
-impl Input {
-    fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Input, CommandError> {
-        if type_of(db, key)? == Some(CollectionType::Set) {
-            return Members::set(db, key).map(Input::Plain);
-        }
-        Ok(Input::Sorted(SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set)))
+fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Input, CommandError> {
+    if type_of(db, key)? == Some(CollectionType::Set) {
+        return Members::set(db, key).map(Input::Plain);
     }
-
-    fn len(&self) -> u64 {
-        match self {
-            Input::Plain(set) => set.len(),
-            Input::Sorted(set) => set.len(),
-        }
-    }
-
-    fn walk(&self, db: &mut Db<'_>, show: &mut Show<'_>) -> Done {
-        match self {
-            Input::Plain(set) => set.walk(db, &mut |member, _| show(member, 1.0)),
-            Input::Sorted(set) => set.walk(db, 0, false, show),
-        }
-    }
-
-    /// The score that each of these members has here.
-    fn scores_of(&self, db: &mut Db<'_>, wanted: &Gathered) -> Result<Vec<Option<f64>>, CommandError> {
-        let mut scores = vec![None; wanted.members().len()];
-        if self.len() <= WALKED_A_LOOKUP * scores.len() as u64 {
-            self.walk(db, &mut |member, score| {
-                if let Some(at) = wanted.place(member) {
-                    scores[at] = Some(score);
-                }
-                Ok(true)
-            })?;
-            return Ok(scores);
-        }
-        for ((member, _), score) in wanted.members().iter().zip(&mut scores) {
-            *score = match self {
-                Input::Plain(set) => set.get(db, member)?.map(|_| 1.0),
-                Input::Sorted(set) => set.score(db, member)?,
-            };
-        }
-        Ok(scores)
-    }
+    Ok(Input::Sorted(SortedSet::open(db, key)?.map_or_else(SortedSet::empty, |(set, _)| set)))
 }
 
 /// Whether a key has a set or a sorted set; none: it has nothing.
@@ -248,7 +224,11 @@ pub(crate) fn zdiffstore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) 
 
 pub(crate) fn zintercard(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let question = Question::parse(db, args, 1, (How::Inter, Form::Counted), "zintercard")?;
-    let found = question.answer(db, How::Inter)?.len();
-    out.count(if question.limit > 0 { found.min(question.limit) } else { found });
+    let mut found = 0;
+    question.filter(db, How::Inter, |_, _| {
+        found += 1;
+        Ok(found != question.limit)
+    })?;
+    out.count(found);
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! Sets, and what two or more of them have in common.
 
-use super::ahead::tree_of;
 use super::collection::Members;
 use super::db::{Class, CommandError, Db, Done, SYNTAX};
 use super::draw;
 use super::gathered::Gathered;
 use super::hashes::check_element;
 use super::lists::positive;
-use super::scan::{PAGE_ELEMENTS, cursor_of, scan_members};
+use super::scan::{cursor_of, scan_members};
+use super::sieve::{Input, Sieve};
 use super::slices::{each, mapped};
 use super::small;
 use super::strings::integer;
@@ -15,26 +15,23 @@ use ringkv_base::record::CollectionType;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::HashSet;
 
-/// Programs add the same members again and again, and a lookup costs less than a put. False: it is new, or the set is no large one in
-/// memory.
-fn is_in_kept_set(db: &mut Db<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
-    let tree = db.see_head(key, CollectionType::Set, |bytes| Ok(tree_of(CollectionType::Set, bytes)))?;
-    tree.map_or(Ok(false), |(tree, _)| tree.see(db, member, |found| found.is_some()))
-}
-
 pub(crate) fn sadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     args.from(2).iter().try_for_each(check_element)?;
-    if args.len() == 3 && is_in_kept_set(db, &args[1], &args[2])? {
-        out.int(0);
-        return Ok(());
-    }
-    let mut set = Members::set(db, &args[1])?;
-    let mut new = 0;
-    for member in args.from(2).iter() {
-        new += i64::from(set.put(db, member, b"")?.is_none());
-    }
+    let add_all = |db: &mut Db<'_>, mut set: Members| {
+        let mut new = 0;
+        for member in args.from(2).iter() {
+            new += i64::from(set.put(db, member, b"")?.is_none());
+        }
+        if new > 0 {
+            set.save(db, &args[1])?;
+        }
+        Ok(new)
+    };
+    let new = match args.len() {
+        3 => small::add(db, (&args[1], &args[2]), add_all)?,
+        _ => Members::set(db, &args[1]).and_then(|set| add_all(db, set))?,
+    };
     if new > 0 {
-        set.save(db, &args[1])?;
         db.event(Class::Set, "sadd", &args[1]);
     }
     out.int(new);
@@ -167,58 +164,49 @@ enum Algebra {
 }
 
 /// Opens the different sets of some keys. A key that is named again changes no result.
-fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Members>, CommandError> {
+fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Input>, CommandError> {
     let (mut sets, mut named, mut quota) = (Vec::new(), HashSet::new(), db.quota());
     for key in keys.iter() {
         db.work(1)?;
         if named.insert(key) {
             let set = Members::set(db, key)?;
             quota.hold(set.bytes())?;
-            sets.push(set);
+            sets.push(Input::Plain(set));
         }
     }
     Ok(sets)
 }
 
 /// Shows the members of an intersection or a difference, until `show` says false.
-fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut dyn FnMut(&[u8]) -> Result<bool, CommandError>) -> Done {
+fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut impl FnMut(&[u8]) -> Result<bool, CommandError>) -> Done {
     db.want(keys.iter())?;
-    let (mut first, mut others) = (Members::set(db, &keys[0])?, open_sets(db, keys.from(1))?);
+    let (mut first, mut others) = (Input::Plain(Members::set(db, &keys[0])?), open_sets(db, keys.from(1))?);
     if how == Algebra::Inter {
         others.insert(0, first);
-        others.sort_by_key(Members::len);
+        others.sort_by_key(Input::len);
         first = others.remove(0);
     }
-    let (mut from, mut bytes, mut ranges) = (0, Vec::new(), Vec::new());
-    loop {
-        bytes.clear();
-        from = first.scan(db, from, 4 * PAGE_ELEMENTS, &mut |member, _| {
-            ranges.push(bytes.len()..bytes.len() + member.len());
-            bytes.extend_from_slice(member);
-        })?;
-        let mut page: Vec<&[u8]> = ranges.drain(..).map(|range| &bytes[range]).collect();
+    let mut sieve = Sieve::new();
+    while sieve.next_page(db, &first, |score| score)? {
         for other in &others {
-            db.work(1)?;
-            let mut found = other.has_each(db, &page, first.len())?.into_iter();
-            page.retain(|_| found.next() == Some(how == Algebra::Inter));
+            sieve.sift(db, other, |score, there| (there.is_some() == (how == Algebra::Inter)).then_some(score))?;
         }
-        for member in page {
+        for (member, _) in sieve.members() {
             if !show(member)? {
                 return Ok(());
             }
         }
-        if from == 0 {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
 /// The members that several sets give.
 fn combine(db: &mut Db<'_>, keys: Args<'_>, how: Algebra) -> Result<Vec<Vec<u8>>, CommandError> {
     if how == Algebra::Union {
         db.want(keys.iter())?;
-        let mut all = Gathered::new(db);
-        for set in open_sets(db, keys)? {
+        let sets = open_sets(db, keys)?;
+        let mut all = Gathered::new(db, sets.iter().map(Input::len).max().unwrap_or(0));
+        for set in sets {
             set.walk(db, &mut |member, _| all.add(member, 0.0).map(|_| true))?;
         }
         return mapped(db, all.into_members(), |(member, _)| member);

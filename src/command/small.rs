@@ -9,6 +9,7 @@ use super::tree::{Item, Items, Shape, is_same, put_item, root_bytes_max};
 use ringkv_base::codec::{Reader, put_varint};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
+use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Answer;
 use std::ops::Range;
 
@@ -61,7 +62,7 @@ impl<'a> Small<'a> {
     }
 }
 
-/// A change of a small hash.
+/// A change of a small hash or set.
 enum Edit {
     /// The field has that value already.
     Nothing,
@@ -157,6 +158,33 @@ pub(crate) fn all(
         show(out, first, second);
         quota.answer(out.out.len() - before).map(|()| true)
     })
+}
+
+/// Adds a member to a set, and returns 1 if it is new. `otherwise` does that if the set is large or new, or may have to sort the member in.
+pub(crate) fn add(
+    db: &mut Db<'_>,
+    (key, member): (&[u8], &[u8]),
+    otherwise: impl FnOnce(&mut Db<'_>, Members) -> Result<i64, CommandError>,
+) -> Result<i64, CommandError> {
+    let of = CollectionType::Set;
+    let seen = db.see_collection(key, of, |bytes, deadline_ms| {
+        let edit = match Small::of(of, bytes) {
+            Some(small) if small.find(member)?.is_some() => Some(Edit::Nothing),
+            Some(small) if parse_i64(member).is_none() => small.edit(None, (member, b""), (false, false)),
+            _ => None,
+        };
+        Ok::<_, CommandError>((edit.ok_or_else(|| (tree_of(of, bytes), bytes.to_vec())), deadline_ms))
+    })?;
+    let stored = match seen.transpose()? {
+        Some((Ok(Edit::Whole(bytes)), deadline_ms)) => return db.save(key, of, bytes, deadline_ms).map(|()| 1),
+        Some((Ok(_), _)) => return Ok(0),
+        // Programs add the same members again and again, and a lookup costs less than a put.
+        Some((Err((Some(tree), _)), _)) if tree.see(db, member, |found| found.is_some())? => return Ok(0),
+        Some((Err((_, bytes)), deadline_ms)) => Some((bytes, deadline_ms)),
+        None => None,
+    };
+    let set = Members::of_stored(db, of, stored)?;
+    otherwise(db, set)
 }
 
 /// Gives a field the value that `value_of` makes of the one that it has. `otherwise` does the same to any other hash.

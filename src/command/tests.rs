@@ -13,6 +13,7 @@ use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Range;
 
+mod algebra;
 mod bloom;
 mod bounds;
 mod ends;

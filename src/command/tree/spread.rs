@@ -3,8 +3,6 @@
 use super::{AHEAD, Children, Item, Items, OwnedItem, PLACE_BITS, PLACES, Root, Seen, Tree, place_of};
 use crate::db::{CommandError, Db, damaged};
 
-use hashbrown::HashTable;
-
 /// Items that a scan expects in a leaf, to know how many it will need.
 const LEAF_LEN_USUAL: u64 = 4;
 /// How often an item is drawn anew where leaves are not equally full.
@@ -26,7 +24,7 @@ impl Tree {
         db: &mut Db<'_>,
         from: u64,
         count: u64,
-        show: &mut dyn FnMut(&Item<'_>) -> Result<(), CommandError>,
+        show: &mut impl FnMut(&Item<'_>) -> Result<(), CommandError>,
     ) -> Result<u64, CommandError> {
         self.scan_leaves(db, from, (count, usize::MAX), show)
     }
@@ -37,7 +35,7 @@ impl Tree {
         db: &mut Db<'_>,
         from: u64,
         (count, mut leaves): (u64, usize),
-        show: &mut dyn FnMut(&Item<'_>) -> Result<(), CommandError>,
+        show: &mut impl FnMut(&Item<'_>) -> Result<(), CommandError>,
     ) -> Result<u64, CommandError> {
         let mut show = |item: &Item<'_>| show(item).map(|()| true);
         let Root::Node(root) = self.root else {
@@ -96,32 +94,6 @@ impl Tree {
             }
         }
         Ok(Spread { id, start, end })
-    }
-
-    /// Which of these items a hashed tree has. It reads all leaves between them, so they should lie close together.
-    pub(crate) fn has_each(&self, db: &mut Db<'_>, wanted: &[&[u8]]) -> Result<Vec<bool>, CommandError> {
-        let (mut index, mut found) = (HashTable::with_capacity(wanted.len()), vec![false; wanted.len()]);
-        // Close places differ only in their low bits, and the table also uses the high ones.
-        let hash = |place: u64| place.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let (mut from, mut last) = (PLACES, 0);
-        for (at, place) in wanted.iter().map(|first| place_of(first)).enumerate() {
-            index.insert_unique(hash(place), (place, at), |(place, _)| hash(*place));
-            (from, last) = (from.min(place), last.max(place));
-        }
-        while from <= last {
-            let expected = (u128::from(last - from) * u128::from(self.len) / u128::from(PLACES)) as u64;
-            from = self.scan(db, from, expected, &mut |item| {
-                let place = place_of(item.first);
-                if let Some((_, at)) = index.find(hash(place), |(other, at)| *other == place && wanted[*at] == item.first) {
-                    found[*at] = true;
-                }
-                Ok(())
-            })?;
-            if from == 0 {
-                break;
-            }
-        }
-        Ok(found)
     }
 
     /// An item of a hashed tree, drawn at random, each as likely as any other.
