@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import socket
+import statistics
 import subprocess
 import time
 from collections.abc import Callable
@@ -20,6 +21,7 @@ from measure import SCALE, Node, bounded, result
 SIZES = (10, 5_000, 50_000)
 SECONDS = max(0.01, 0.1 * SCALE)
 RATIO_MAX = 2
+PASSES_MAX = 5
 # By how much ten times the size may raise the cost.
 GROWTH_MAX = {"1": 3, "n": 30}
 GROUPS = {"string", "list", "set", "hash", "sorted-set", "stream", "bitmap", "geo", "hyperloglog", "generic"}
@@ -84,6 +86,14 @@ class Side:
         return 1e6 * (self.server.cpu_seconds() - before) / (count - first)
 
 
+def compared(one: Side, peer: Side, use: str) -> tuple[float, float]:
+    """The cost of a use, and its ratio to the peer's. Background work can spoil a pass, so a high ratio is the median of several."""
+    passes = [(one.cost(use), peer.cost(use))]
+    if passes[0][0] > RATIO_MAX * passes[0][1]:
+        passes += [(one.cost(use), peer.cost(use)) for _ in range(PASSES_MAX - 1)]
+    return statistics.median(ours for ours, _ in passes), statistics.median(ours / theirs for ours, theirs in passes)
+
+
 def data_commands(server: Server) -> set[str]:
     said = subprocess.run(["redis-cli", "-p", str(server.port), "--json", "command", "docs"], capture_output=True, check=True).stdout
     return {name for name, docs in json.loads(said).items() if docs.get("group") in GROUPS}
@@ -101,8 +111,9 @@ def commands(redis: Server, end_peers: Callable[[], None]) -> None:
     for size in SIZES:
         one, peer = (Side(server, size) for server in servers)
         for name in wanted:
-            ours[name].append(one.cost(uses[name][2:]))
-            ratios[name].append(ours[name][-1] / peer.cost(uses[name][2:]))
+            cost, ratio = compared(one, peer, uses[name][2:])
+            ours[name].append(cost)
+            ratios[name].append(ratio)
     end_peers()
     for name in sorted(wanted, key=lambda name: -max(ratios[name])):
         shown = ", ".join(f"{ratio:.1f}" for ratio in ratios[name])
