@@ -372,7 +372,7 @@ mod tests {
         let row = |space, new, had_ms| Row { write: Write { space, key: b"k".to_vec(), new, deadline_ms: 9 }, had_ms, clock: 0 };
         let rows = vec![row(Space::Keys, New::String(b"v".to_vec()), 20_000), row(Space::Ends, New::Absent, 0)];
         let nodes = vec![NodeWrite { id: 7, bytes: Some(b"n".to_vec()), is_full: false }];
-        Share { part: Part { partition: 3, volume: 2 }, is_emptied: true, map: None, rows, nodes }
+        Share { part: Part { partition: 3, volume: 2 }, is_emptied: true, is_parcel: false, map: None, rows, nodes }
     }
 
     #[test]
