@@ -185,6 +185,7 @@ impl List {
     pub(crate) fn push(&mut self, db: &mut Db<'_>, is_front: bool, value: &[u8]) -> Result<(), CommandError> {
         let len_before = self.len();
         let bytes_max = self.end_bytes_max();
+        db.pause_beside(value.len())?;
         let end = if is_front { &mut self.front } else { &mut self.back };
         let mut item = Vec::with_capacity(value.len() + 4);
         put_item(&mut item, LIST, value, b"");
@@ -220,6 +221,7 @@ impl List {
         if end.len == 0 {
             return Ok(None);
         }
+        db.pause_beside(end.leaf.len())?;
         let mut items = Items::new(&end.leaf, LIST);
         let mut item = items.next_item()?.ok_or_else(damaged)?;
         while !is_front && let Some(next) = items.next_item()? {

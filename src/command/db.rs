@@ -26,6 +26,9 @@ use std::ops::Range;
 /// The work of a command's first slice, in lookups: a few milliseconds. A command that needs more starts again as a long command.
 pub const FIRST_SLICE: u32 = 4096;
 
+/// A few copies of this size fit into one slice.
+const COPIED_BYTES_MAX: usize = 16 << 20;
+
 /// Why a command did not finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandError {
@@ -563,6 +566,15 @@ impl<'a> Db<'a> {
             None => self.pause()?,
         }
         Ok(())
+    }
+
+    /// Call it between two copies of a value. If they are very long, other tasks run in between, so that a leader keeps its lease.
+    ///
+    /// # Errors
+    /// As `work`.
+    #[inline]
+    pub fn pause_beside(&mut self, bytes: usize) -> Done {
+        if bytes > COPIED_BYTES_MAX { self.pause() } else { Ok(()) }
     }
 
     /// Lets other tasks run.

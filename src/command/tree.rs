@@ -460,11 +460,11 @@ impl Tree {
 
     /// Splits a leaf into as many as needed. The first one keeps the id, unless a large item stays as it is stored.
     fn divide_leaf(&self, db: &mut Db<'_>, child: Child, leaf: Vec<u8>, is_last: bool) -> Result<Vec<Child>, CommandError> {
-        if leaf.len() <= self.leaf_bytes_max() {
+        let mut items = if leaf.len() <= self.leaf_bytes_max() { Vec::new() } else { Items::new(&leaf, self.shape).all()? };
+        if items.len() <= 1 {
             db.put_node(child.id, leaf);
             return Ok(vec![child]);
         }
-        let mut items = Items::new(&leaf, self.shape).all()?;
         if self.shape.order == Order::Hashed {
             items.sort_by_cached_key(|item| place_of(item.first));
         }
@@ -472,6 +472,7 @@ impl Tree {
         let together = |at: usize| self.are_together(items[at - 1].first, items[at].first, sizes[at - 1] + sizes[at]);
         let mut parts = Vec::new();
         for part in divide(&sizes, self.leaf_bytes_max(), is_last && self.shape.order != Order::Hashed, together) {
+            db.pause_beside(leaf.len())?;
             // Within a leaf, items stay in the order in which they were added.
             let mut ranges: Vec<Range<usize>> = items[part.clone()].iter().map(Item::range).collect();
             ranges.sort_unstable_by_key(|range| range.start);
@@ -654,6 +655,7 @@ impl Tree {
         let mut item = Vec::with_capacity(first.len() + second.len() + 4);
         put_item(&mut item, self.shape, first, second);
         let mut leaf = self.leaf_bytes().ok_or_else(damaged)?.to_vec();
+        db.pause_beside(item.len())?;
         replace(&mut leaf, at..at, &item);
         self.len += 1;
         self.store_root_leaf(db, leaf)
@@ -717,6 +719,7 @@ impl Tree {
             (Some(id), _) => db.node(id)?,
         };
         let way = self.with_steps(db, way)?;
+        db.pause_beside(len)?;
         replace(&mut leaf, place, new);
         self.store(db, way, leaf, more)
     }

@@ -5,32 +5,32 @@ use ringkv_io::signal::Signal;
 use ringkv_io::{Io, Socket};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::budget::Reservation;
-use ringkv_wire::relay::put_frame;
+use ringkv_wire::relay::{HEADER_BYTES, seal_frame};
 use std::cell::RefCell;
 
 /// A message is sent in pieces of this size. The first byte of each says whether more follow.
 const PIECE_BYTES: usize = 1 << 20;
+const HEAD_BYTES: usize = HEADER_BYTES + 1;
 /// No request of a client, and no answer to one, is longer.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
 /// Appends a message as frames of `wire::relay`.
 pub fn put_message(message: &impl Coded, out: &mut Vec<u8>) {
-    let mut rest = Vec::new();
-    put_frame(out, |out| {
-        let at = out.len();
-        out.push(0);
-        message.put(out);
-        if out.len() > at + 1 + PIECE_BYTES {
-            out[at] = 1;
-            rest = out.split_off(at + 1 + PIECE_BYTES);
+    let start = out.len() + HEAD_BYTES;
+    out.resize(start, 0);
+    message.put(out);
+    let len = out.len() - start;
+    let pieces = len.div_ceil(PIECE_BYTES).max(1);
+    out.resize(out.len() + (pieces - 1) * HEAD_BYTES, 0);
+    // The pieces move apart in place, the last first. A second buffer would cost more than the message itself.
+    for index in (0..pieces).rev() {
+        let (from, piece_len) = (start + index * PIECE_BYTES, PIECE_BYTES.min(len - index * PIECE_BYTES));
+        let to = from + index * HEAD_BYTES;
+        if index > 0 {
+            out.copy_within(from..from + piece_len, to);
         }
-    });
-    out.reserve(rest.len() + rest.len() / 1024);
-    for (index, piece) in rest.chunks(PIECE_BYTES).enumerate() {
-        put_frame(out, |out| {
-            out.push(u8::from((index + 1) * PIECE_BYTES < rest.len()));
-            out.extend_from_slice(piece);
-        });
+        out[to - 1] = u8::from(index + 1 < pieces);
+        seal_frame(&mut out[to - HEAD_BYTES..to + piece_len]);
     }
 }
 
@@ -96,6 +96,29 @@ impl Outgoing {
             if io.send(socket, bytes).await.is_err() {
                 return;
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkv_wire::relay::Frames;
+
+    #[test]
+    fn a_message_of_any_length_comes_in_whole_pieces() {
+        for len in [0, 5, PIECE_BYTES - 3, PIECE_BYTES - 2, 3 * PIECE_BYTES + 1] {
+            let (message, mut out) = ((0..len).map(|at| (at % 251) as u8).collect::<Vec<u8>>(), b"before".to_vec());
+            put_message(&message, &mut out);
+            let (mut frames, mut joined, mut has_more) = (Frames::default(), Vec::new(), true);
+            frames.feed(&out[b"before".len()..]);
+            while has_more {
+                let (flag, piece) = frames.take().unwrap().split_first().unwrap();
+                assert!(piece.len() <= PIECE_BYTES);
+                joined.extend_from_slice(piece);
+                has_more = *flag == 1;
+            }
+            assert!(joined == message.encoded() && !frames.is_ready(), "{len}");
         }
     }
 }

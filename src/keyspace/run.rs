@@ -487,6 +487,7 @@ impl Shared {
         answer: &mut Answer<'_>,
     ) -> Done {
         db.work(1)?;
+        db.pause_beside(args.span_bytes())?;
         match run {
             Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
             Work::Script(user) => {

@@ -12,7 +12,7 @@ use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::VOLUMES;
 use ringkv_base::time::WallMs;
 
-const HEADER_BYTES: usize = 12;
+pub const HEADER_BYTES: usize = 12;
 /// The largest entry of the log fits, and so does the largest call.
 const FRAME_BYTES_MAX: usize = 32 << 20;
 /// A buffer that grew for one large frame is not kept for small ones.
@@ -23,7 +23,13 @@ pub fn put_frame(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     let at = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
     fill(out);
-    let (header, body) = out[at..].split_at_mut(HEADER_BYTES);
+    seal_frame(&mut out[at..]);
+}
+
+/// Fills in the header of a frame. Its body is in place behind the first `HEADER_BYTES`.
+#[inline]
+pub fn seal_frame(frame: &mut [u8]) {
+    let (header, body) = frame.split_at_mut(HEADER_BYTES);
     header[..4].copy_from_slice(&(body.len() as u32).to_le_bytes());
     header[4..].copy_from_slice(&hash64(body).to_le_bytes());
 }

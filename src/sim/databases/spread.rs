@@ -55,6 +55,7 @@ struct Shared {
     /// Some clients make large commits, and these are the last that were answered: see `bulk`.
     has_bulk: bool,
     bulk_writes: [Cell<u64>; 2],
+    is_bulk_checked: Cell<bool>,
 }
 
 struct Client {
@@ -203,10 +204,13 @@ impl Client {
 
     /// Checks the history, when nothing else runs.
     async fn look_at_rest(&mut self) -> Option<()> {
-        self.audit().await?;
-        if self.shared.has_bulk {
+        if self.shared.has_bulk && !self.shared.is_bulk_checked.get() {
             self.look_at_bulk().await?;
+            self.shared.is_bulk_checked.set(true);
+            // Its outbox rows are deleted meanwhile.
+            self.talk.io.sleep(Duration::from_secs(1)).await;
         }
+        self.audit().await?;
         let mut lists = Vec::new();
         for key in 0..LISTS {
             let list = self.ask(&lines(&[&format!("select {}", key / LISTS_AT_0), &format!("lrange l{key} 1 -1")])).await?;

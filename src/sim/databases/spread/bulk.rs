@@ -33,7 +33,13 @@ impl Client {
 
     async fn run_script(&self, at: usize, script: &str) -> Option<Vec<String>> {
         let eval = vec![["eval", script, "0"].map(str::to_owned).into()];
-        let found = self.ask(&[lines(&[&format!("select {}", NUMBERS[at])]), eval].concat()).await?;
+        let found = self.ask_all(&[lines(&[&format!("select {}", NUMBERS[at])]), eval].concat()).await?.pop()?;
+        // A new cluster refuses large commits until its version has risen. `look_at_bulk` makes sure that this ends.
+        if self.shared.is_in_cluster && found[0].starts_with("-ERR") && found[0].ends_with("Nothing of it has happened") {
+            self.shared.last_trouble.replace(found[0].clone());
+            return None;
+        }
+        self.expect(!found[0].starts_with('-'), || format!("a script with a large commit got {found:?}"))?;
         self.ask(&lines(&["select 0"])).await.map(|_| found)
     }
 
@@ -62,7 +68,11 @@ impl Client {
     }
 
     pub(super) async fn look_at_bulk(&self) -> Option<()> {
-        self.read_bulk(0).await?;
-        self.read_bulk(1).await
+        for at in 0..NUMBERS.len() {
+            self.read_bulk(at).await?;
+            self.write_bulk(at).await?;
+            self.read_bulk(at).await?;
+        }
+        Some(())
     }
 }
