@@ -389,7 +389,7 @@ fn damaged_bytes_are_refused_and_never_panic() {
         fuzz::topology(&damaged);
     }
     let mut newer = bytes.clone();
-    newer[4] = 2;
+    newer[4] = CLUSTER_VERSION as u8 + 1;
     assert_eq!(decode(&newer), Err(DecodeError::Version(CLUSTER_VERSION + 1)));
 }
 

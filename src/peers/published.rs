@@ -77,7 +77,7 @@ impl Network for Published {
         self.directory().map_or(Oldest { known: None, has_unknown: true }, |directory| directory.releases.oldest)
     }
 
-    /// The cluster's version rises about a second after the last node has started. Clients need not wait for that.
+    /// The cluster's version rises up to a second after the last node has started. Clients need not wait for that.
     fn has_new_types(&self) -> bool {
         self.directory().is_some_and(|directory| directory.topology.version() >= NEW_TYPES_VERSION) || self.oldest().has_reached(NEW_TYPES)
     }

@@ -81,6 +81,7 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
             let listed = ours.topology();
             if !listed.is_founded() {
                 found(&ours).await;
+                raise_version(&ours).await;
                 seat_founders(&ours, &listed).await;
             }
         }));
@@ -432,25 +433,29 @@ async fn keep_completing(cluster: &Rc<Cluster>) {
     }
 }
 
-/// The steward's other work: what all nodes know, the dead among them by what was last known, is switched on.
 async fn keep_raising(cluster: &Rc<Cluster>) {
     while lives(cluster) {
         cluster.io.sleep(RAISE_EVERY).await;
-        let known = |ours: &Topology| cluster.version_of_all(ours.nodes().iter().map(|node| node.spec.id));
-        let version = known(&cluster.topology());
-        let raise = |ours: &Topology| Some(Change::Raise { version }).filter(|_| known(ours) >= version && version > ours.version());
-        let is_mine = || steward(&cluster.topology(), |node| cluster.is_alive(node)) == Some(cluster.me);
-        if raise(&cluster.topology()).is_none() || !is_mine() {
-            continue;
-        }
-        match cluster.propose(|ours| Ok(raise(ours)), cluster.io.now().plus(DECIDE_MAX)).await {
-            Ok(topology) => cluster.node.warn(&format!(
-                "the cluster is at version {} from epoch {} on: every node knows it, and older programs are refused",
-                topology.version(),
-                topology.epoch()
-            )),
-            Err(why) => cluster.notice(0, "version", || format!("the cluster does not rise to version {version} yet: {why}")),
-        }
+        raise_version(cluster).await;
+    }
+}
+
+/// The steward switches on what all nodes know. A dead node counts with what it knew last.
+async fn raise_version(cluster: &Rc<Cluster>) {
+    let known = |ours: &Topology| cluster.version_of_all(ours.nodes().iter().map(|node| node.spec.id));
+    let version = known(&cluster.topology());
+    let raise = |ours: &Topology| Some(Change::Raise { version }).filter(|_| known(ours) >= version && version > ours.version());
+    let is_mine = || steward(&cluster.topology(), |node| cluster.is_alive(node)) == Some(cluster.me);
+    if raise(&cluster.topology()).is_none() || !cluster.topology().is_founded() || !is_mine() {
+        return;
+    }
+    match cluster.propose(|ours| Ok(raise(ours)), cluster.io.now().plus(DECIDE_MAX)).await {
+        Ok(topology) => cluster.node.warn(&format!(
+            "the cluster is at version {} from epoch {} on: every node knows it, and older programs are refused",
+            topology.version(),
+            topology.epoch()
+        )),
+        Err(why) => cluster.notice(0, "version", || format!("the cluster does not rise to version {version} yet: {why}")),
     }
 }
 

@@ -22,7 +22,7 @@ use ringkv::base::record::{token_of, vnode_of};
 use ringkv::client::{Client, ClientConfig, ClientError, NamespaceChanges, NamespaceOptions, TimeToLive};
 use ringkv::config::exit;
 use ringkv::io::host::{self, Nudge, nudge};
-use ringkv::limits::VNODES_DEFAULT;
+use ringkv::limits::{CLUSTER_VERSION, VNODES_DEFAULT};
 use ringkv::wire::command::{Durability, Level, LevelsAsked, PutItem};
 use std::collections::BTreeSet;
 use std::fs;
@@ -904,10 +904,10 @@ fn nothing_is_lost_and_nothing_wrong_over_kills_and_restarts() {
 }
 
 /// The version of a node's folder, as `ringkv inspect` of the newer program tells.
-fn folder_version(cluster: &Cluster, at: usize) -> String {
+fn folder_version(cluster: &Cluster, at: usize) -> u64 {
     let told = run_program(NEXT_VERSION, &["inspect", cluster.data(at).join("LAYOUT").to_str().expect("plain names")]);
     let version = told.out.split_once("layout: version ").and_then(|(_, rest)| rest.split(',').next());
-    version.unwrap_or_else(|| panic!("{told:?}")).to_owned()
+    version.and_then(|version| version.parse().ok()).unwrap_or_else(|| panic!("{told:?}"))
 }
 
 /// One program plays both versions, so this tests only the rules of versions. `scripts/failover.sh --upgrade` runs two programs.
@@ -920,6 +920,8 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
     let judge = Judge::default();
     let (writer, readers) = (cluster.client_from(1), [cluster.client_from(0), cluster.client_from(2)]);
     let versions = |cluster: &Cluster| [0, 1, 2].map(|at| cluster.node(at).metric("ringkv_cluster_version") as u64);
+    let (old, new) = (u64::from(CLUSTER_VERSION), u64::from(CLUSTER_VERSION) + 1);
+    assert!(becomes(PATIENCE, || versions(&cluster) == [old; NODES]), "{:?}", versions(&cluster));
     thread::scope(|scope| {
         let _end = Ending(&judge.stop);
         scope.spawn(|| judge.write(writer));
@@ -934,13 +936,13 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
             if step + 1 < steps.len() {
                 // Longer than the nodes take to look.
                 thread::sleep(Duration::from_secs(3));
-                assert!(becomes(PATIENCE, || versions(&cluster) == [1, 1, 1]), "step {step}: {:?}", versions(&cluster));
-                assert_eq!([0, 1, 2].map(|at| folder_version(&cluster, at)), ["1", "1", "1"], "step {step}");
+                assert!(becomes(PATIENCE, || versions(&cluster) == [old; NODES]), "step {step}: {:?}", versions(&cluster));
+                assert_eq!([0, 1, 2].map(|at| folder_version(&cluster, at)), [old; NODES], "step {step}");
             }
         }
-        assert!(becomes(PATIENCE, || versions(&cluster) == [2, 2, 2]), "{:?}", versions(&cluster));
-        assert_eq!([0, 1, 2].map(|at| folder_version(&cluster, at)), ["2", "2", "2"]);
-        assert!(status(&mut cluster.client(1, Level::Quorum)).contains(", version 2\n"));
+        assert!(becomes(PATIENCE, || versions(&cluster) == [new; NODES]), "{:?}", versions(&cluster));
+        assert_eq!([0, 1, 2].map(|at| folder_version(&cluster, at)), [new; NODES]);
+        assert!(status(&mut cluster.client(1, Level::Quorum)).contains(&format!(", version {new}\n")));
         assert!(becomes(PATIENCE, || judge.acknowledged.load(Ordering::SeqCst) > 1_000), "writes do not go on");
     });
     // What the nodes say to each other from now on only the newer ones understand.
@@ -959,7 +961,7 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
     let ended = try_launch(BINARY, &cluster.data(2), 2, &cluster.ports).err().expect("it does not know this version");
     assert!(ended.code == 5 && ended.err.contains("a data folder of a later version"), "{ended:?}");
     let ended = try_launch_joining(&cluster, 4, &[]).err().expect("it does not know this version");
-    assert!(ended.err.contains("the cluster is at version 2, and this program knows version 1"), "{ended:?}");
+    assert!(ended.err.contains(&format!("the cluster is at version {new}, and this program knows version {old}")), "{ended:?}");
     cluster.start_as(2, NEXT_VERSION);
     cluster.is_whole_again();
 }
