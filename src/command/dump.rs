@@ -3,6 +3,7 @@
 use super::collection::{List, Members, SortedSet};
 use super::db::{Class, CommandError, Db, Done, NOT_INTEGER, SYNTAX};
 use super::hashes::{check_element, check_value};
+use super::migrate::restore_piece;
 use super::quota::{Quota, needs_too_much};
 use super::rdb::write::{Sink, payload};
 use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices};
@@ -10,7 +11,7 @@ use super::slices::{each, in_slices, mapped, sorted};
 use super::stream::{ENTRIES, Group, Pending, Stream, TOO_MANY_NAMES, entry_of};
 use super::strings::integer;
 use super::tree::Builder;
-use ringkv_base::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, REDIS_ANSWER_BYTES_MAX};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::parse_i64;
@@ -25,10 +26,11 @@ const ELEMENT_BYTES: usize = 2;
 /// The same of a group, a consumer or a pending entry, at most.
 const PENDING_BYTES: usize = 48;
 
-/// The payload of DUMP while it is written. Its limits ensure that RESTORE can take it again.
+/// The payload of DUMP while it is written. `memory` is what RESTORE needs for its elements.
 struct Dumped {
     bytes: Vec<u8>,
     payload: Quota,
+    payload_max: usize,
     memory: Quota,
 }
 
@@ -39,7 +41,7 @@ impl Sink for Dumped {
 
     fn count(&mut self, bytes: usize, strings: usize) -> Done {
         self.payload.take(bytes + ELEMENT_BYTES, || {
-            format!("ERR the value has more than {} MiB, which is the most that is given out at once", VALUE_BYTES_MAX >> 20).into()
+            format!("ERR the value has more than {} MiB, which is the most that is given out at once", self.payload_max >> 20).into()
         })?;
         (0..strings).try_for_each(|_| self.memory.hold(0))
     }
@@ -60,19 +62,14 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
         Plain::Set(members) => has_doubles(db, members.iter().map(|member| &member[..]))?,
         Plain::Hash(fields) => has_doubles(db, fields.iter().map(|(field, ..)| &field[..]))?,
         Plain::SortedSet(members) => has_doubles(db, members.iter().map(|(member, _)| &member[..]))?,
-        Plain::String(_) | Plain::List(_) | Plain::Stream(_) => false,
+        Plain::String(_) | Plain::List(_) | Plain::Stream(_) | Plain::Piece(_) => false,
     };
     if has_doubles {
         return Err(BAD_FORMAT.into());
     }
     match value {
-        Plain::String(text) => {
-            if text.len() > ringkv_base::limits::VALUE_BYTES_MAX {
-                Err(crate::long_strings::too_long())
-            } else {
-                Ok(())
-            }
-        }
+        Plain::String(text) => db.check_string_len(text.len()),
+        Plain::Piece(piece) => restore_piece::checked(piece).map(drop),
         Plain::List(texts) => texts.iter().try_for_each(|text| check_value(text)),
         Plain::Set(texts) => texts.iter().try_for_each(|text| check_element(text)),
         Plain::Hash(fields) => fields.iter().try_for_each(|(field, value, _)| check_element(field).and_then(|()| check_value(value))),
@@ -101,6 +98,7 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
 fn spread(db: &mut Db<'_>, key: &[u8], value: Plain, deadline_ms: WallMs) -> Done {
     match value {
         Plain::String(text) => return db.set_string(key, text, deadline_ms),
+        Plain::Piece(piece) => return restore_piece::put(db, key, &restore_piece::checked(&piece)?, deadline_ms, None),
         Plain::List(values) => {
             List::build(db, values)?.replace(db, key)?;
         }
@@ -154,7 +152,13 @@ fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, CommandE
 
 /// A key's value as DUMP has it, and when it expires.
 pub(crate) fn pack(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Vec<u8>, WallMs)>, CommandError> {
-    payload(db, key, &mut Dumped { bytes: Vec::new(), payload: Quota::new(VALUE_BYTES_MAX), memory: Quota::new(REDIS_ANSWER_BYTES_MAX) })
+    // The reply is a second copy.
+    let payload_max = db.writes.quota_bytes / 2;
+    payload(
+        db,
+        key,
+        &mut Dumped { bytes: Vec::new(), payload: Quota::new(payload_max), payload_max, memory: Quota::new(REDIS_ANSWER_BYTES_MAX) },
+    )
 }
 
 pub(crate) fn dump(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {

@@ -35,7 +35,6 @@ pub(crate) fn node_bytes(_db: &mut Db<'_>, head: &[u8]) -> Result<u64, CommandEr
 }
 
 /// Passes the document's canonical text to `show`, in parts.
-#[allow(dead_code)]
 pub(crate) fn text_of(db: &mut Db<'_>, head: &[u8], show: &mut dyn FnMut(&[u8]) -> Done) -> Done {
     Document::decode(db, head.to_vec(), 0)?.read(db, 0, |reader, root| reader.print(root, &mut |part| Ok(show(part)?)))
 }
@@ -44,7 +43,6 @@ pub(crate) fn text_of(db: &mut Db<'_>, head: &[u8], show: &mut dyn FnMut(&[u8]) 
 ///
 /// # Errors
 /// The text is not JSON, or is beyond the bounds of a document.
-#[allow(dead_code)]
 pub(crate) fn head_of(db: &mut Db<'_>, text: &[u8]) -> Result<Vec<u8>, CommandError> {
     let head = text_head(db, text)?;
     finished(db, head)

@@ -127,26 +127,38 @@ pub(crate) fn intset(bytes: &[u8]) -> Result<Words<'_>, Malformed> {
 
 /// A compressed string (LZF), which is `len` bytes long.
 pub(crate) fn expanded(bytes: &[u8], len: usize) -> Result<Vec<u8>, Malformed> {
-    let (mut reader, mut out) = (Reader::new(bytes), Vec::with_capacity(len));
-    while !reader.is_empty() {
-        let first = usize::from(reader.u8()?);
-        if first < 0x20 {
-            out.extend_from_slice(reader.take(first + 1)?);
-        } else {
-            let more = if first >> 5 == 7 { usize::from(reader.u8()?) } else { 0 };
-            let back = ((first & 0x1F) << 8 | usize::from(reader.u8()?)) + 1;
-            let from = out.len().checked_sub(back).ok_or(Malformed("a repetition of what was never there"))?;
-            // It may repeat what it writes itself. Then each step copies all that the steps before have written.
-            let end = out.len() + (first >> 5) + more + 2;
-            while out.len() < end {
-                out.extend_from_within(from..out.len().min(from + end - out.len()));
-            }
-        }
-        if out.len() > len {
-            break;
-        }
+    let (mut reader, mut out) = (Reader::new(bytes), Vec::with_capacity(len.min(88 * bytes.len())));
+    while !reader.is_empty() && out.len() <= len {
+        expand_step(&mut reader, &mut out)?;
     }
-    if out.len() == len { Ok(out) } else { Err(Malformed("a compressed string has another length than it says")) }
+    if out.len() == len { Ok(out) } else { Err(WRONG_LENGTH) }
+}
+
+pub(crate) const WRONG_LENGTH: Malformed = Malformed("a compressed string has another length than it says");
+/// The most that one step reads, and how far back it may reach in its output.
+pub(crate) const STEP_BYTES_MAX: usize = 33;
+pub(crate) const WINDOW_BYTES: usize = 8192;
+
+/// Expands one run of literal bytes, or one repetition.
+#[inline]
+pub(crate) fn expand_step(reader: &mut Reader<'_>, out: &mut Vec<u8>) -> Result<(), Malformed> {
+    let first = usize::from(reader.u8()?);
+    if first < 0x20 {
+        out.extend_from_slice(reader.take(first + 1)?);
+        return Ok(());
+    }
+    let more = if first >> 5 == 7 { usize::from(reader.u8()?) } else { 0 };
+    let back = ((first & 0x1F) << 8 | usize::from(reader.u8()?)) + 1;
+    let from = out.len().checked_sub(back).ok_or(Malformed("a repetition of what was never there"))?;
+    let end = out.len() + (first >> 5) + more + 2;
+    if back == 1 {
+        out.resize(end, out[from]);
+    }
+    // It may repeat what it writes itself. Then each step copies all that the steps before have written.
+    while out.len() < end {
+        out.extend_from_within(from..out.len().min(from + end - out.len()));
+    }
+    Ok(())
 }
 
 /// A listpack that is being written.

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 /// A piece takes one disk read.
 pub(crate) const PIECE_BYTES: usize = 4096;
-pub(crate) const ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
+pub(crate) static ZEROS: [u8; PIECE_BYTES] = [0; PIECE_BYTES];
 const SHAPE: Shape = Shape { order: Order::Sorted, has_second: true };
 /// A read of more pieces walks the tree, which loads missing nodes together. Fewer are looked up one by one.
 const LOOKED_UP_MAX: usize = 2;
@@ -31,7 +31,7 @@ fn place_in(leaf: &[u8], number: usize) -> Result<Option<usize>, CommandError> {
 }
 
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.chunks(64).all(|some| some.iter().fold(0, |all, byte| all | byte) == 0)
+    bytes.chunks(PIECE_BYTES).all(|some| *some == ZEROS[..some.len()])
 }
 
 /// The part of the pieces that lies in a key's head. After a change, the caller stores the result of `encode`.

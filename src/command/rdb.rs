@@ -4,7 +4,10 @@
 //! many forms, of which all from version 5 to 8.8 are read here, and those of Valkey up to 9. `write` writes values, and
 //! `snapshot` whole files.
 
+mod cbor;
 pub mod decoder;
+mod long_string;
+pub mod module;
 mod payload;
 pub mod snapshot;
 pub mod write;
@@ -19,6 +22,7 @@ const LIST: u8 = 1;
 const SET: u8 = 2;
 const HASH: u8 = 4;
 const SORTED_SET: u8 = 5;
+const MODULE_VALUE: u8 = 7;
 const STREAM: u8 = 19;
 const TIMED_HASH: u8 = 24;
 const LIBRARY: u8 = 245;
@@ -49,6 +53,8 @@ pub enum Plain {
     Hash(Vec<(Text, Text, WallMs)>),
     SortedSet(Vec<(Text, f64)>),
     Stream(PlainStream),
+    /// A long string, a JSON document or a Bloom filter, as the items of a piece (`migrate::piece`).
+    Piece(Vec<u8>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -5,7 +5,8 @@ mod facts;
 pub use facts::{Action, Flag};
 
 use super::db::{Db, Done};
-use super::migrate::{dump_piece::dump_piece, restore_piece::restore_keys, restore_piece::restore_piece};
+use super::migrate::dump_piece::dump_piece;
+use super::migrate::restore_piece::{restore_keys, restore_piece, restore_staged};
 use super::{bits, bloom, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
 use super::{json, memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
@@ -532,6 +533,8 @@ pub static TABLE: &[CommandSpec] = &[
         Run(dump::restore)),
     row("restore-keys", -4, "write denyoom", (1, -1, 3), "keyspace dangerous", "OW update 1 -1 3", ("generic", "7.4.0"), Run(restore_keys)),
     row("restore-piece", -4, "write denyoom", (1, 1, 1), "keyspace dangerous", "OW update 1 0 1", ("generic", "7.4.0"), Run(restore_piece)),
+    row("restore-staged", -4, "write denyoom", (1, 3, 2), "keyspace dangerous", "OW update 1 0 1;RO access 3 0 1", ("generic", "7.4.0"),
+        Run(restore_staged)),
     row("role", 1, "noscript loading stale fast", (0, 0, 0), "admin dangerous", "", ("server", "2.8.12"), Own(Server::Role)),
     row("rpop", -2, "write fast", (1, 1, 1), "list", "RW access delete 1 0 1", ("list", "1.0.0"), Run(lists::rpop)),
     row("rpoplpush", 3, "write denyoom", (1, 2, 1), "list",

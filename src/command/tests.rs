@@ -16,6 +16,7 @@ use std::ops::Range;
 mod algebra;
 mod bloom;
 mod bounds;
+mod carried;
 mod ends;
 mod extremes;
 mod fields;

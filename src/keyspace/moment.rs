@@ -48,7 +48,7 @@ pub enum Step {
     Freeze,
     /// Let the writers go on, and fail if they have already. Answer with the index and database of each part, once the data is decided.
     Confirm,
-    /// Answer with the `Contents` of a part.
+    /// Answer with the `Survey` of a part.
     Survey(u16),
     /// Answer with a piece of a part. Pieces count from 0, and an empty one is the end.
     Read {
@@ -158,8 +158,9 @@ impl Moments {
             Step::Survey(index) => {
                 let moment = moment()?;
                 let (part, database) = moment.of(index)?;
-                part.contents.set(database.read(|db, _| survey(db), async || !kept.is_ended.get()).await?);
-                return Ok(part.contents.get().encode());
+                let found = database.read(|db, _| survey(db), async || !kept.is_ended.get()).await?;
+                part.contents.set(found.contents);
+                return Ok(found.encode());
             }
             Step::Read { index, form, piece } => {
                 if piece == 0 {

@@ -3,7 +3,7 @@
 use crate::import::link::{Link, Server};
 use ringkv_base::checksum::crc64_after;
 use ringkv_client::secure::TlsFiles;
-use ringkv_command::rdb::snapshot::Contents;
+use ringkv_command::rdb::snapshot::{Contents, START_BYTES, Survey};
 use ringkv_command::rdb::write::FieldDeadlines;
 use ringkv_config::command::ExportRun;
 use ringkv_io::dial::IsOver;
@@ -20,8 +20,6 @@ const MARK_BYTES: usize = 40;
 const CHECKSUM_BYTES: usize = 8;
 const READ_BYTES: usize = 256 * 1024;
 const LINE_BYTES_MAX: u64 = 4096;
-/// The start of a file has its `Contents` within this many bytes.
-const START_BYTES: usize = 256;
 
 /// Writes the file, and returns a sentence about it. `password` is empty if there is none.
 ///
@@ -32,7 +30,7 @@ pub fn run(run: &ExportRun, password: Vec<u8>) -> Result<String, String> {
     if is_piped && io::stdout().is_terminal() {
         return Err("an RDB file is no text for a terminal; name a file, or redirect the output".to_owned());
     }
-    let (contents, bytes) = if is_piped {
+    let (Survey { contents, left_out }, bytes) = if is_piped {
         fetch(run, password, &mut io::stdout().lock())?
     } else {
         // The draft is removed after Ctrl-C, too.
@@ -44,14 +42,19 @@ pub fn run(run: &ExportRun, password: Vec<u8>) -> Result<String, String> {
         fetched
     };
     let said = summary(contents, bytes, FieldDeadlines::of(run.field_deadlines.as_bytes()).unwrap_or_default());
-    match contents.namespaces {
-        0 => Ok(said),
-        count => Err(format!("{said}; it lacks {count} databases that stand for namespaces, which `ringkv backup` saves")),
+    let mut lacking = Vec::new();
+    if contents.namespaces > 0 {
+        lacking.push(format!("; it lacks {} databases that stand for namespaces, which `ringkv backup` saves", contents.namespaces));
     }
+    if contents.filters > 0 {
+        let more = if contents.filters > left_out.len() as u64 { ", and more" } else { "" };
+        lacking.push(format!("; it lacks {} Bloom filters, which Redis cannot read: {}{more}", contents.filters, left_out.join(", ")));
+    }
+    if lacking.is_empty() { Ok(said) } else { Err(said + &lacking.concat()) }
 }
 
 fn summary(contents: Contents, bytes: u64, form: FieldDeadlines) -> String {
-    let Contents { keys, databases, libraries, timed_hashes, .. } = contents;
+    let Contents { keys, databases, libraries, timed_hashes, documents, .. } = contents;
     let libraries = if libraries > 0 { format!(" and {libraries} function libraries") } else { String::new() };
     let readers = match contents.version(form) {
         ..=9 => "Redis 5 and later and Valkey load it".to_owned(),
@@ -61,11 +64,12 @@ fn summary(contents: Contents, bytes: u64, form: FieldDeadlines) -> String {
     };
     let is_dropped = timed_hashes > 0 && form == FieldDeadlines::Drop;
     let dropped = if is_dropped { format!("; the field deadlines of {timed_hashes} hashes are dropped") } else { String::new() };
-    format!("exported {keys} keys of {databases} databases{libraries}, {bytes} bytes; {readers}{dropped}")
+    let module = if documents > 0 { format!("; its {documents} JSON documents need Redis 8 or a JSON module") } else { String::new() };
+    format!("exported {keys} keys of {databases} databases{libraries}, {bytes} bytes; {readers}{module}{dropped}")
 }
 
 /// Copies the file to `out`. Returns what it holds, and its size.
-fn fetch(run: &ExportRun, password: Vec<u8>, out: &mut dyn Write) -> Result<(Contents, u64), String> {
+fn fetch(run: &ExportRun, password: Vec<u8>, out: &mut dyn Write) -> Result<(Survey, u64), String> {
     let is_over: IsOver = Rc::new(|| host::wait_for_signal(Some(Duration::ZERO)).is_some());
     let target = &run.target;
     let server = Server {
@@ -80,7 +84,7 @@ fn fetch(run: &ExportRun, password: Vec<u8>, out: &mut dyn Write) -> Result<(Con
     }
     let advice = |why: String| format!("{why}; --host and --port name a node's Redis port, and --secret-file its password");
     let mut link = Link::connect(&server, is_over.clone()).map_err(advice)?;
-    let wish = [b"REPLCONF", &b"rdb-only"[..], b"1", b"field-deadlines", run.field_deadlines.as_bytes()];
+    let wish = [b"REPLCONF", &b"rdb-only"[..], b"1", b"capa", b"left-out", b"field-deadlines", run.field_deadlines.as_bytes()];
     if let Reply::Error(why) = link.one(&wish).map_err(advice)? {
         let hint = if why.starts_with(b"ERR") { "; it is no ringkv node, or one from before `export`" } else { "" };
         return Err(link.refused(&why) + hint);
@@ -104,10 +108,10 @@ fn fetch(run: &ExportRun, password: Vec<u8>, out: &mut dyn Write) -> Result<(Con
         }
     }
     let checksum = &copy.tail[..copy.tail.len() - MARK_BYTES];
-    let contents = Contents::of_file(&copy.start).filter(|_| checksum == copy.crc.to_le_bytes());
-    let contents = contents.ok_or("the export was damaged on its way: its checksum is wrong")?;
+    let survey = Survey::of_file(&copy.start).filter(|_| checksum == copy.crc.to_le_bytes());
+    let survey = survey.ok_or("the export was damaged on its way: its checksum is wrong")?;
     out.write_all(checksum).and_then(|()| out.flush()).map_err(cannot)?;
-    Ok((contents, copy.bytes + CHECKSUM_BYTES as u64))
+    Ok((survey, copy.bytes + CHECKSUM_BYTES as u64))
 }
 
 fn closed() -> io::Error {

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | files (`files`) | `input`, `snapshot` | `load`, and `replay` for an AOF |
 //! | a server that is followed (`follow`) | the same, from its replication stream | the same |
-//! | a server that is copied once (this file) | `plan`, `large`, `streams` | `group`, `temporary` |
+//! | a server that is copied once (this file) | `plan`, `large`, `long_value`, `streams` | `group`, `temporary` |
 //!
 //! A copy reads with ordinary commands. Keys up to about a megabyte are read whole, many in one transaction, so that value and deadline
 //! belong together, and each is written in one step (`plan`). Larger collections, and streams, are read page by page (`large`, `streams`)
@@ -28,6 +28,7 @@ mod input;
 mod large;
 pub(crate) mod link;
 mod load;
+mod long_value;
 mod masters;
 mod plan;
 mod replay;
@@ -76,6 +77,9 @@ const ELEMENT_BYTES_GUESSED: u64 = 4096;
 const ATTEMPTS: usize = 3;
 /// Why it was not copied then.
 const CHANGES: &str = "it changed each time it was read; import again when its writers rest";
+/// The type of Redis's Bloom filters, and why one is not copied.
+const FILTER_TYPE: &str = "MBbloom--";
+const NO_FILTER: &str = "it is a Bloom filter, whose bits lie differently on a node; add its items again";
 /// Bytes of a text of others that are shown.
 const SHOWN_BYTES: usize = 200;
 
@@ -465,10 +469,9 @@ impl Import<'_> {
         let items = self.look_at(keys)?;
         let (mut again, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
         for item in items {
-            let is_large = item.kind != Kind::String && (item.bytes > PIECE_BYTES as u64 || item.len > PIECE_ELEMENTS as u64);
-            if item.kind == Kind::String && item.len > VALUE_BYTES_MAX as u64 {
-                self.tally.skip(&item.key, &plan::too_long(Kind::String, item.len));
-            } else if is_large || item.kind == Kind::Stream {
+            let bytes_max = if item.kind == Kind::String { VALUE_BYTES_MAX } else { PIECE_BYTES };
+            let is_large = item.bytes > bytes_max as u64 || item.kind != Kind::String && item.len > PIECE_ELEMENTS as u64;
+            if is_large || item.kind == Kind::Stream {
                 let fate = self.copy_large(&item)?;
                 self.settle(item, fate, &mut again);
             } else {
@@ -524,6 +527,7 @@ impl Import<'_> {
                     items.push(Item { key, kind, is_there: of == had, bytes: 0, len: 0 });
                 }
                 None if name == b"none" => self.tally.gone += 1,
+                None if name == FILTER_TYPE.as_bytes() => self.tally.skip(&key, NO_FILTER),
                 None => self.tally.skip(&key, &format!("a node has no type {}", show(name))),
             }
         }

@@ -2,6 +2,7 @@
 
 mod everything;
 mod failures;
+mod large_values;
 mod pieces;
 mod selection;
 

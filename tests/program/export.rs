@@ -61,6 +61,7 @@ fn redis_loads_every_type_from_an_export() {
     let mut lines = vec![
         format!("mset {}", each(1_100, |at| format!("k{at} {at}"))),
         "setrange long 200000 end".to_owned(),
+        "setrange long 4090 across".to_owned(),
         "set soon 1 px 90000000".to_owned(),
         r##"function load "#!lua name=l\nredis.register_function('f', function() return 7 end)""##.to_owned(),
         "select 1".to_owned(),

@@ -6,6 +6,7 @@ mod evictions;
 mod files;
 mod follow;
 mod harm;
+mod large_values;
 mod trust;
 
 use crate::common::{BINARY, Ended, Folder, Node, becomes, free_ports, run};
@@ -295,15 +296,15 @@ fn what_a_node_cannot_hold_is_named_and_an_older_server_is_read_too() {
     let mut source = Client::connect(redis.address);
     source.type_in("auth p@ss");
     source.type_in("set good 1 px 5000000");
-    source.ask(&[b"set", b"too\x1blong", &vec![b'x'; (16 << 20) + 1]]);
-    source.ask(&[b"hset", b"element", b"f", &vec![b'x'; (15 << 20) + 1]]);
+    source.ask(&[b"sadd", b"too\x1blong", &vec![b'x'; (1 << 20) + 1]]);
+    source.ask(&[b"hset", b"element", &vec![b'f'; (1 << 20) + 1], b"x"]);
     source.ask(&[b"set", &[b'k'; 33_000], b"1"]);
     source.type_in("select 17");
     source.type_in("set far 1");
     let said = run(&["import", &format!("redis://:p%40ss@{}", redis.address), "--port", &node.redis.port().to_string()]);
     assert_eq!(said.code, 1, "{said:?}");
     for part in
-        ["too\\x1blong", "its value has 16777217 bytes", "skipped element", "33000 bytes", "database 17", "4 skipped", "copied 1 keys"]
+        ["too\\x1blong", "an element has 1048577 bytes", "skipped element", "33000 bytes", "database 17", "4 skipped", "copied 1 keys"]
     {
         assert!(said.out.contains(part), "{part}: {said:?}");
     }

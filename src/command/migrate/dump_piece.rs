@@ -4,11 +4,16 @@
 //! and the piece in chunks. With `WHOLE` there are no chunks unless the whole value fits.
 //!
 //! Others may write between two pieces. The pieces have every element that is there all the time: hashes and sets are read in the order of
-//! their hashes, streams by id, and lists by an index that follows its values when they shift (`Anchor`).
+//! their hashes, streams by id, and lists by an index that follows its values when they shift (`Anchor`). Long strings and Bloom
+//! filters are read by offset, without their holes. A JSON document is one item.
 
 use super::piece::{GroupHash, Item, read_id};
+use crate::bloom::Filter;
 use crate::collection::{List, Members, SortedSet};
 use crate::db::{CommandError, Content, Db, Done, SYNTAX, Stored};
+use crate::json;
+use crate::long_strings::pieces_of;
+use crate::pieces::Pieces;
 use crate::stream::{Id, Pending, Stream, number};
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
@@ -16,11 +21,12 @@ use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::record::CollectionType;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// The cursor before the first piece and behind the last one.
 pub const NO_CURSOR: &[u8] = b"0";
 pub const CHANGED: &str = "ERR the key has changed too much since this cursor was given; start again at 0";
-/// One string of an answer. A native call takes none above 16 MiB, and the piece of the longest string is a little longer.
+/// One string of an answer. A native call takes none above 16 MiB, and a piece may be longer.
 const CHUNK_BYTES: usize = 1024 * 1024;
 /// Elements that one step of a scan asks for.
 const SCANNED_MAX: usize = 256;
@@ -52,6 +58,12 @@ pub(super) enum Cursor {
         from: Id,
         to: Id,
     },
+    /// `root` is the id of the value's highest node, which shows whether the value was replaced.
+    Slices {
+        root: u64,
+        from: u64,
+        end: u64,
+    },
 }
 
 impl Cursor {
@@ -64,6 +76,7 @@ impl Cursor {
             Cursor::SortedSet(place) => (b'z', &[place], &[]),
             Cursor::Pending { group, from } => (b'p', &[group.0], &[from]),
             Cursor::Entries { from, to } => (b'e', &[], &[from, to]),
+            Cursor::Slices { root, from, end } => (b'b', &[root, from, end], &[]),
         };
         [kind]
             .into_iter()
@@ -82,6 +95,7 @@ impl Cursor {
             b'z' => Cursor::SortedSet(reader.u64()?),
             b'p' => Cursor::Pending { group: GroupHash(reader.u64()?), from: read_id(reader)? },
             b'e' => Cursor::Entries { from: read_id(reader)?, to: read_id(reader)? },
+            b'b' => Cursor::Slices { root: reader.u64()?, from: reader.u64()?, end: reader.u64()? },
             _ => return Err(Malformed("an unknown cursor")),
         };
         reader.end()?;
@@ -158,7 +172,8 @@ pub(super) fn read_piece(
     (cursor, is_whole): (Cursor, bool),
     piece: &mut Piece,
 ) -> Result<Option<(Option<Cursor>, u64)>, CommandError> {
-    let found = db.look_joined(key, |stored| {
+    let mut head = Vec::new();
+    let found = db.look(key, |stored| {
         stored.map(|Stored { content, deadline_ms }| match content {
             Content::String(text) => {
                 if !is_whole || text.len() <= piece.bytes_max {
@@ -166,12 +181,20 @@ pub(super) fn read_piece(
                 }
                 (None, deadline_ms)
             }
-            Content::Collection { of, .. } => (Some(of), deadline_ms),
+            Content::Collection { of, bytes } => {
+                if matches!(of, CollectionType::String | CollectionType::Json) {
+                    head = bytes.to_vec();
+                }
+                (Some(of), deadline_ms)
+            }
         })
     })?;
     let Some((collection, deadline_ms)) = found else { return Ok(None) };
     let next = match (collection, cursor) {
         (None, Cursor::Start) => None,
+        (Some(CollectionType::String), _) => long_string(db, &pieces_of(&head)?, (cursor, is_whole), piece)?,
+        (Some(CollectionType::Bloom), _) => filter(db, key, cursor, piece)?,
+        (Some(CollectionType::Json), Cursor::Start) => document(db, &head, is_whole, piece).map(|()| None)?,
         (Some(CollectionType::List), Cursor::Start | Cursor::List { .. }) => list(db, key, cursor, piece)?,
         (Some(CollectionType::Set), Cursor::Start) => set(db, key, 0, piece)?,
         (Some(CollectionType::Set), Cursor::Set(place)) => set(db, key, place, piece)?,
@@ -183,6 +206,72 @@ pub(super) fn read_piece(
         _ => return Err(CHANGED.into()),
     };
     Ok(Some((next, deadline_ms)))
+}
+
+/// The root of a value in pieces, and the range of its bytes that is left to read.
+fn unread(pieces: Option<&Pieces>, len: usize, cursor: Cursor) -> Result<(u64, Range<usize>), CommandError> {
+    let id = pieces.and_then(Pieces::root).map_or(0, |(id, _)| id);
+    match cursor {
+        Cursor::Start => Ok((id, 0..len)),
+        Cursor::Slices { root, from, end } if root == id => Ok((root, from as usize..end as usize)),
+        _ => Err(CHANGED.into()),
+    }
+}
+
+fn long_string(
+    db: &mut Db<'_>,
+    pieces: &Pieces,
+    (cursor, is_whole): (Cursor, bool),
+    piece: &mut Piece,
+) -> Result<Option<Cursor>, CommandError> {
+    let len = pieces.len() as u64;
+    // Earlier programs know only whole strings. One that they could have stored stays whole, unless most of it is holes.
+    if cursor == Cursor::Start && pieces.len() <= VALUE_BYTES_MAX && len <= 2 * pieces.stored_bytes() {
+        if !is_whole || pieces.len() <= piece.bytes_max {
+            let mut text = Vec::new();
+            pieces.read(db, 0..pieces.len(), &mut text)?;
+            Item::String(&text).put(&mut piece.bytes);
+        }
+        return Ok(None);
+    }
+    let ((root, range), mut next) = (unread(Some(pieces), pieces.len(), cursor)?, None);
+    pieces.each(db, range.clone(), &mut |offset, bytes| {
+        if !piece.offer(Item::Slice { len, offset: offset as u64, bytes }) {
+            next = Some(Cursor::Slices { root, from: offset as u64, end: range.end as u64 });
+        }
+        Ok(next.is_none())
+    })?;
+    if piece.bytes.is_empty() {
+        Item::Slice { len, offset: 0, bytes: &[] }.put(&mut piece.bytes);
+    }
+    Ok(next)
+}
+
+/// Sub-filters that are added meanwhile are left out, since the description lacks them.
+fn filter(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
+    let filter = Filter::open(db, key)?.ok_or(CHANGED)?;
+    let ((root, range), mut next) = (unread(filter.pieces(), filter.len(), cursor)?, None);
+    if cursor == Cursor::Start {
+        Item::Filter(&filter.description()).put(&mut piece.bytes);
+    }
+    filter.each(db, range.clone(), &mut |offset, bytes| {
+        if !piece.offer(Item::FilterSlice { offset: offset as u64, bytes }) {
+            next = Some(Cursor::Slices { root, from: offset as u64, end: range.end as u64 });
+        }
+        Ok(next.is_none())
+    })?;
+    Ok(next)
+}
+
+/// With `is_whole` it stops reading a document that is too large for the piece, and adds nothing.
+fn document(db: &mut Db<'_>, head: &[u8], is_whole: bool, piece: &mut Piece) -> Done {
+    let (mut text, mut fits) = (Vec::new(), true);
+    let read = json::text_of(db, head, &mut |part| {
+        text.extend_from_slice(part);
+        fits = !is_whole || text.len() <= piece.bytes_max;
+        if fits { Ok(()) } else { Err("ERR the document does not fit".into()) }
+    });
+    if fits { read.map(|()| Item::Json(&text).put(&mut piece.bytes)) } else { Ok(()) }
 }
 
 fn set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {

@@ -3,10 +3,12 @@
 //! A piece is a sequence of items. Each item stands for itself, so a piece can be cut between any two of them, and an item that is stored
 //! twice does no harm. Only the values of a list need their position: see `Progress`. docs/format.md, "Pieces", describes the bytes.
 
+use crate::pieces::{PIECE_BYTES, is_zero};
 use crate::rdb::{Plain, PlainStream};
 use crate::stream::Id;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
+use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 
@@ -14,6 +16,10 @@ use ringkv_base::time::WallMs;
 pub const ITEMS_MAX: usize = 1024;
 /// Bytes of one `RESTORE-PIECE`, unless it has a single item.
 const BYTES_MAX: usize = 256 * 1024;
+/// The longest item: a value with its name, an entry of a stream, or a JSON document.
+pub const ITEM_BYTES_MAX: usize = ELEMENT_VALUE_BYTES_MAX + 2 * ELEMENT_BYTES_MAX;
+/// An item that is too long for one word is staged in slices of this size.
+const STAGED_BYTES: usize = 1024 * 1024;
 
 /// Names a consumer group by a hash, since its name may be long and every pending entry refers to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +31,7 @@ impl GroupHash {
     }
 }
 
-/// A string, or one part of a collection. Times count from 1970, and a time of 0 means never.
+/// A string, a JSON document, or one part of a larger value. Times count from 1970, and a time of 0 means never.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Item<'a> {
     String(&'a [u8]),
@@ -39,6 +45,13 @@ pub enum Item<'a> {
     Group { name: &'a [u8], last: Id, read: Option<u64> },
     Consumer { group: GroupHash, name: &'a [u8], seen_ms: WallMs, active_ms: WallMs },
     Pending { group: GroupHash, id: Id, consumer: &'a [u8], given_ms: WallMs, times: u64 },
+    // Some bytes of a string of `len` bytes. Bytes that no slice has are zero.
+    Slice { len: u64, offset: u64, bytes: &'a [u8] },
+    // The description of a Bloom filter. Its slices follow.
+    Filter(&'a [u8]),
+    FilterSlice { offset: u64, bytes: &'a [u8] },
+    // The text of a document.
+    Json(&'a [u8]),
 }
 
 const STRING: u8 = 1;
@@ -51,6 +64,10 @@ const ENTRY: u8 = 7;
 const GROUP: u8 = 8;
 const CONSUMER: u8 = 9;
 const PENDING: u8 = 10;
+const SLICE: u8 = 11;
+const FILTER: u8 = 12;
+const FILTER_SLICE: u8 = 13;
+const JSON: u8 = 14;
 
 pub(super) fn read_id(reader: &mut Reader<'_>) -> Result<Id, Malformed> {
     let both = u128::from_be_bytes(reader.array()?);
@@ -58,7 +75,7 @@ pub(super) fn read_id(reader: &mut Reader<'_>) -> Result<Id, Malformed> {
 }
 
 impl<'a> Item<'a> {
-    /// The type of key that it belongs to. None: a string.
+    /// The type of key that it belongs to. None: a whole string.
     pub(crate) fn collection(&self) -> Option<CollectionType> {
         match self {
             Item::String(_) => None,
@@ -66,6 +83,9 @@ impl<'a> Item<'a> {
             Item::SetMember(_) => Some(CollectionType::Set),
             Item::Field { .. } => Some(CollectionType::Hash),
             Item::Scored { .. } => Some(CollectionType::SortedSet),
+            Item::Slice { .. } => Some(CollectionType::String),
+            Item::Filter(_) | Item::FilterSlice { .. } => Some(CollectionType::Bloom),
+            Item::Json(_) => Some(CollectionType::Json),
             _ => Some(CollectionType::Stream),
         }
     }
@@ -91,6 +111,10 @@ impl<'a> Item<'a> {
             Item::Pending { group, id, consumer, given_ms, times } => {
                 put(PENDING, &[&group.0.to_le_bytes(), &id.bytes()], &[consumer], &[given_ms, times]);
             }
+            Item::Slice { len, offset, bytes } => put(SLICE, &[], &[bytes], &[offset, len]),
+            Item::Filter(description) => put(FILTER, &[], &[description], &[]),
+            Item::FilterSlice { offset, bytes } => put(FILTER_SLICE, &[], &[bytes], &[offset]),
+            Item::Json(text) => put(JSON, &[], &[text], &[]),
         }
     }
 
@@ -119,9 +143,18 @@ impl<'a> Item<'a> {
                 given_ms: reader.varint()?,
                 times: reader.varint()?,
             },
+            SLICE => Item::Slice { bytes: reader.bytes()?, offset: reader.varint()?, len: reader.varint()? },
+            FILTER => Item::Filter(reader.bytes()?),
+            FILTER_SLICE => Item::FilterSlice { bytes: reader.bytes()?, offset: reader.varint()? },
+            JSON => Item::Json(reader.bytes()?),
             _ => return Err(Malformed("an unknown kind of item")),
         })
     }
+}
+
+/// Cuts the bytes of a string from an offset on into slices, each with its offset. Those that are all zero are left out.
+pub fn slices(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    (offset..).step_by(PIECE_BYTES).zip(bytes.chunks(PIECE_BYTES)).filter(|(_, slice)| !is_zero(slice))
 }
 
 /// Encodes the fields and values of a stream's entry, for `Item::Entry`.
@@ -143,6 +176,7 @@ pub fn of_plain(value: &Plain) -> Vec<u8> {
         }
         Plain::SortedSet(members) => members.iter().for_each(|(member, score)| Item::Scored { member, score: *score }.put(&mut piece)),
         Plain::Stream(stream) => put_stream(stream, &mut piece),
+        Plain::Piece(bytes) => piece.clone_from(bytes),
     }
     piece
 }
@@ -174,6 +208,11 @@ pub struct Cut<'a> {
 }
 
 impl<'a> Cut<'a> {
+    /// Whether every node takes it as one word of a command.
+    pub fn fits_word(&self) -> bool {
+        self.bytes.len() <= VALUE_BYTES_MAX
+    }
+
     /// Takes between one and `items_max` items.
     ///
     /// # Errors
@@ -203,9 +242,26 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The command that sends the next cut. The key expires `ttl_ms` after it.
-    pub fn command(&self, key: &[u8], ttl_ms: u64, cut: &Cut<'_>) -> Vec<Vec<u8>> {
-        let mut words = vec![b"restore-piece".to_vec(), key.to_vec(), ttl_ms.to_string().into_bytes(), cut.bytes.to_vec()];
+    /// The commands that send the next cut, in their order. The key expires `ttl_ms` after them.
+    ///
+    /// A cut that fits no word is first staged in a string, whose name begins with the key. So the key needs a hash tag where slots
+    /// matter. The last command deletes that string; send it even if another one fails.
+    pub fn commands(&self, key: &[u8], ttl_ms: u64, cut: &Cut<'_>) -> Vec<Vec<Vec<u8>>> {
+        if cut.fits_word() {
+            return vec![self.command(b"restore-piece", key, ttl_ms, cut.bytes.to_vec())];
+        }
+        let (staged, len, mut commands) = ([key, b":staged"].concat(), cut.bytes.len() as u64, Vec::new());
+        for (bytes, count) in cut.bytes.chunks(STAGED_BYTES).zip(0..) {
+            let mut piece = Vec::new();
+            Item::Slice { len, offset: count * STAGED_BYTES as u64, bytes }.put(&mut piece);
+            commands.push(Progress { lasting: (count > 0).then_some(count) }.command(b"restore-piece", &staged, ttl_ms, piece));
+        }
+        commands.extend([self.command(b"restore-staged", key, ttl_ms, staged.clone()), vec![b"unlink".to_vec(), staged]]);
+        commands
+    }
+
+    fn command(&self, name: &[u8], key: &[u8], ttl_ms: u64, piece: Vec<u8>) -> Vec<Vec<u8>> {
+        let mut words = vec![name.to_vec(), key.to_vec(), ttl_ms.to_string().into_bytes(), piece];
         if let Some(lasting) = self.lasting {
             words.extend([b"after".to_vec(), lasting.to_string().into_bytes()]);
         }

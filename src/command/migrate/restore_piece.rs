@@ -2,14 +2,19 @@
 //!
 //! Without `AFTER` the piece replaces the key. With it the piece is added, and `count` is the number of items that were sent before,
 //! without hash fields that have a deadline. Sending a piece twice changes nothing. `ttl` is as in `RESTORE`.
+//!
+//! `RESTORE-STAGED key ttl string [ABSTTL] [AFTER count]` does the same with a piece that is too long for a request. It lies in a string.
 
-use super::piece::{GroupHash, Item};
+use super::piece::{GroupHash, ITEM_BYTES_MAX, Item};
+use crate::bloom::Filter;
 use crate::collection::{List, Members, SortedSet};
 use crate::db::{Class, CommandError, Db, Done, SYNTAX};
 use crate::hashes::{check_element, check_value};
+use crate::json;
+use crate::long_strings::{Text, too_long};
 use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
 use ringkv_base::codec::Reader;
-use ringkv_base::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX, STRING_BYTES_MAX};
 use ringkv_base::record::CollectionType;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -22,6 +27,19 @@ const BYTES_OF_LOOKUP: usize = 256;
 const NAMES_OF_LOOKUP: usize = 64;
 
 pub(crate) fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    restore(db, args, &args[3], out)
+}
+
+pub(crate) fn restore_staged(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let (staged, mut piece) = (Text::open(db, &args[3])?.ok_or(LOST)?, Vec::new());
+    if staged.len > ITEM_BYTES_MAX {
+        return Err(format!("ERR a staged piece has at most {ITEM_BYTES_MAX} bytes").into());
+    }
+    staged.read(db, &args[3], 0..staged.len, &mut piece)?;
+    restore(db, args, &piece, out)
+}
+
+fn restore(db: &mut Db<'_>, args: Args<'_>, piece: &[u8], out: &mut Answer<'_>) -> Done {
     let (key, is_absolute) = (&args[1], args.is(4, "absttl"));
     let options = args.from(4 + usize::from(is_absolute));
     let after = match options.len() {
@@ -31,8 +49,8 @@ pub(crate) fn restore_piece(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_
     };
     let ttl = number(&args[2]).ok_or("ERR Invalid TTL value, must be >= 0")?;
     let deadline_ms = if is_absolute || ttl == 0 { ttl } else { db.now_ms.saturating_add(ttl).min(i64::MAX as u64) };
-    db.work((args[3].len() / BYTES_OF_LOOKUP) as u32)?;
-    store(db, key, &checked(&args[3])?, deadline_ms, after)?;
+    db.work((piece.len() / BYTES_OF_LOOKUP) as u32)?;
+    store(db, key, &checked(piece)?, deadline_ms, after)?;
     out.ok();
     Ok(())
 }
@@ -63,14 +81,30 @@ fn store(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, afte
         }
         return Ok(());
     }
+    db.building(key, |db| put(db, key, items, deadline_ms, after))?;
+    db.event(Class::Generic, "restore", key);
+    Ok(())
+}
+
+/// Stores items that `checked` gave. What can fail is found out before the key is removed.
+pub(crate) fn put(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, after: Option<u64>) -> Done {
     match (after, items[0]) {
+        (None, Item::FilterSlice { .. }) | (Some(_), Item::String(_) | Item::Json(_) | Item::Filter(_)) => return Err(DAMAGED.into()),
+        (None, Item::String(text)) => db.check_string_len(text.len())?,
+        // A crossing command takes its lock with this look. It should not build twice.
+        (None, Item::Json(_) | Item::Filter(_)) => db.need_new_types().and_then(|()| db.exists(key).map(drop))?,
+        (None, Item::Slice { len, .. }) => db.check_string_len(len as usize).and_then(|()| db.remove(key).map(drop))?,
         (None, _) => _ = db.remove(key)?,
-        (Some(_), Item::String(_)) => return Err(DAMAGED.into()),
         (Some(1..), _) if !db.exists(key)? => return Err(LOST.into()),
         (Some(_), _) => {}
     }
     match (items[0], items[0].collection()) {
-        (Item::String(text), _) => db.set_string(key, text.to_vec(), deadline_ms)?,
+        (Item::String(text), _) => db.put_string(key, text, deadline_ms)?,
+        (Item::Json(text), _) => {
+            json::head_of(db, text).and_then(|head| db.set_collection(key, CollectionType::Json, head, deadline_ms))?
+        }
+        (Item::Slice { len, .. }, _) => add_to_string(db, key, len as usize, items)?,
+        (_, Some(CollectionType::Bloom)) => add_to_filter(db, key, items)?,
         (_, Some(CollectionType::List)) => add_to_list(db, key, items, after.unwrap_or(0))?,
         (_, Some(CollectionType::SortedSet)) => add_to_sorted_set(db, key, items)?,
         (_, Some(CollectionType::Stream)) => add_to_stream(db, key, items)?,
@@ -79,16 +113,24 @@ fn store(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, afte
     if db.deadline(key)?.is_some_and(|had_ms| had_ms != deadline_ms) {
         db.set_deadline(key, deadline_ms)?;
     }
-    db.event(Class::Generic, "restore", key);
     Ok(())
 }
 
+/// Whether an item may stand in a piece that begins with `first`.
+fn may_follow(first: Item<'_>, item: Item<'_>) -> bool {
+    match (first, item) {
+        (_, Item::String(_) | Item::Json(_) | Item::Filter(_)) => false,
+        (Item::Slice { len, .. }, Item::Slice { len: other, .. }) => len == other,
+        _ => first.collection() == item.collection(),
+    }
+}
+
 /// The items of a piece: at least one, all of one type, and all within a node's bounds.
-fn checked(piece: &[u8]) -> Result<Vec<Item<'_>>, CommandError> {
+pub(crate) fn checked(piece: &[u8]) -> Result<Vec<Item<'_>>, CommandError> {
     let (mut reader, mut items) = (Reader::new(piece), Vec::<Item<'_>>::new());
     while items.is_empty() || !reader.is_empty() {
         let item = Item::read(&mut reader).map_err(|_| DAMAGED)?;
-        if items.first().is_some_and(|first| first.collection().is_none() || first.collection() != item.collection()) {
+        if items.first().is_some_and(|first| !may_follow(*first, item)) {
             return Err(DAMAGED.into());
         }
         if items.len() == ITEMS_MAX {
@@ -102,13 +144,10 @@ fn checked(piece: &[u8]) -> Result<Vec<Item<'_>>, CommandError> {
 
 fn check(item: Item<'_>) -> Done {
     match item {
-        Item::String(text) => {
-            if text.len() > ringkv_base::limits::VALUE_BYTES_MAX {
-                Err(crate::long_strings::too_long())
-            } else {
-                Ok(())
-            }
-        }
+        Item::Slice { len, .. } if len > STRING_BYTES_MAX as u64 => Err(too_long()),
+        Item::Slice { len, offset, bytes } if offset.saturating_add(bytes.len() as u64) > len => Err(DAMAGED.into()),
+        Item::Filter(description) => Filter::described(description).map(drop),
+        Item::String(_) | Item::Slice { .. } | Item::FilterSlice { .. } | Item::Json(_) => Ok(()),
         Item::Scored { score, .. } if score.is_nan() => Err(DAMAGED.into()),
         Item::Field { deadline_ms, .. } if deadline_ms > FIELD_DEADLINE_MS_MAX => Err(DAMAGED.into()),
         Item::ListValue(text) => check_value(text),
@@ -132,6 +171,25 @@ fn check(item: Item<'_>) -> Done {
         }
         Item::Counters { .. } | Item::Group { .. } | Item::Consumer { .. } | Item::Pending { .. } => Ok(()),
     }
+}
+
+fn add_to_string(db: &mut Db<'_>, key: &[u8], len: usize, items: &[Item<'_>]) -> Done {
+    let slices =
+        items.iter().filter_map(|item| if let Item::Slice { offset, bytes, .. } = *item { Some((offset as usize, bytes)) } else { None });
+    Text::or_empty(db, key)?.write(db, key, len, slices)
+}
+
+fn add_to_filter(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>]) -> Done {
+    let mut filter =
+        if let Item::Filter(description) = items[0] { Filter::described(description)? } else { Filter::open(db, key)?.ok_or(LOST)? };
+    let slices = || {
+        items.iter().filter_map(|item| if let Item::FilterSlice { offset, bytes } = *item { Some((offset as usize, bytes)) } else { None })
+    };
+    if slices().any(|(offset, bytes)| offset.saturating_add(bytes.len()) > filter.len()) {
+        return Err(DAMAGED.into());
+    }
+    slices().try_for_each(|(offset, bytes)| filter.write(db, offset, bytes))?;
+    filter.save(db, key)
 }
 
 fn add_to_list(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], before: u64) -> Done {

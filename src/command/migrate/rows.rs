@@ -23,9 +23,15 @@ impl<'a> Row<'a> {
     }
 
     pub fn put(&self, out: &mut Vec<u8>) {
+        self.put_head(out);
+        out.extend_from_slice(self.value);
+    }
+
+    /// Writes all that stands before the bytes of its value.
+    fn put_head(&self, out: &mut Vec<u8>) {
         put_varint(out, self.deadline_ms);
         put_bytes(out, self.key);
-        put_bytes(out, self.value);
+        put_varint(out, self.value.len() as u64);
     }
 
     pub fn read(reader: &mut Reader<'a>) -> Result<Row<'a>, Malformed> {
@@ -67,9 +73,10 @@ pub fn put_rows(db: &mut Db<'_>, sink: &mut dyn Sink) -> Done {
                 (false, true) => Part::Last,
             };
             sink.bytes().push(part as u8);
-            Row { key: &listed.key, value: &piece.bytes, deadline_ms }.put(sink.bytes());
-            sink.drain()?;
+            Row { key: &listed.key, value: &piece.bytes, deadline_ms }.put_head(sink.bytes());
+            sink.put(&piece.bytes)?;
             piece.bytes.clear();
+            piece.bytes.shrink_to(2 * PIECE_BYTES);
             from = next;
         }
         Ok(())

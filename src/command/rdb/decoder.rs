@@ -1,22 +1,23 @@
 //! Reads a value in any of Redis's forms, element by element. RESTORE reads from its payload, and `ringkv import` from a file or a socket.
 //!
-//! The decoder holds one string or one packed row at a time, and the pending entries of one consumer group. So a value of any size takes
+//! The decoder holds one element or one packed row at a time, and the pending entries of one consumer group. So a value of any size takes
 //! bounded memory.
 
-use super::{HAS_SAME_FIELDS, HASH, IS_DELETED, LIST, SET, SORTED_SET, STREAM, STRING, TIMED_HASH, UNKNOWN, VALKEY_VERSION};
-use crate::migrate::piece::{GroupHash, Item};
+use super::module::ModuleType;
+use super::{HAS_SAME_FIELDS, HASH, IS_DELETED, LIST, MODULE_VALUE, SET, SORTED_SET, STREAM, STRING, TIMED_HASH, UNKNOWN, VALKEY_VERSION};
+use crate::migrate::piece::{GroupHash, ITEM_BYTES_MAX, Item};
 use crate::packed::{Words, expanded, intset, listpack, number, signed, ziplist};
 use crate::stream::Id;
 use ringkv_base::codec::{Malformed, put_bytes};
-use ringkv_base::limits::{FIELD_DEADLINE_MS_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::limits::{FIELD_DEADLINE_MS_MAX, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::{parse_f64, parse_i64};
 use std::borrow::Cow;
 
 /// The form of streams in Redis 5 and 6.
 pub(super) const OLD_STREAM: u8 = 15;
-/// A longer string or packed row is passed over. No node would take it.
-pub const TEXT_BYTES_MAX: usize = REDIS_REQUEST_BYTES_MAX;
+/// A longer element or packed row is passed over. No node would take it.
+pub const TEXT_BYTES_MAX: usize = ITEM_BYTES_MAX;
 /// Pending entries of one group. They take 40 bytes each until their consumers are known.
 pub const PENDING_MAX: usize = 1 << 21;
 /// The first byte of a value names no form that is known here.
@@ -43,19 +44,31 @@ pub trait Input<'a> {
     }
 }
 
-/// A part of a value that was passed over because of its size.
+/// A part of a value that was passed over, because no node would take it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Excess {
     /// A string or packed row of so many bytes.
     Text(u64),
     /// A group with so many pending entries.
     Pending(u64),
+    /// A value of another module.
+    Module(ModuleType),
+    /// A JSON document in a binary form that cannot be read.
+    Json(Malformed),
+}
+
+/// What stands before the bytes of a string.
+#[derive(Clone, Copy)]
+pub(super) struct TextHead {
+    pub len: u64,
+    /// `None`: it is not compressed.
+    pub packed_len: Option<u64>,
 }
 
 /// Call `value` for each value, and then look at `excess`. The other public methods read what a file has between its values.
 pub struct Decoder<I> {
     pub input: I,
-    /// Set if something was too large. The items of that value are incomplete then, but the input stands at its end.
+    /// Set if something was passed over. The items of that value are incomplete then, but the input stands at its end.
     pub excess: Option<Excess>,
     /// Bytes that compressed strings may still expand to.
     pub(super) room: u64,
@@ -127,18 +140,24 @@ impl<'a, I: Input<'a>> Decoder<I> {
 
     /// Reads a value whose first byte was `form`. An empty collection has no items.
     ///
+    /// A string above `VALUE_BYTES_MAX` gives slices.
+    ///
     /// A stream gives its entries, its counters, and then its groups. Each consumer comes after its group and before its pending entries.
     ///
     /// # Errors
     /// The value is damaged or of an `UNKNOWN_TYPE`; those of the input and of the sink.
     pub fn value(&mut self, form: u8, sink: &mut Sink<'_>) -> Decoded {
         match form {
-            STRING => sink(Item::String(&self.text()?)),
+            STRING => match self.text_head()? {
+                Ok(head) if head.len > VALUE_BYTES_MAX as u64 && head.len <= STRING_BYTES_MAX as u64 => self.long_string(head, sink),
+                head => sink(Item::String(&self.text_behind(head)?)),
+            },
             LIST => self.many(|this| sink(Item::ListValue(&this.text()?))),
             SET => self.many(|this| sink(Item::SetMember(&this.text()?))),
             3 => self.many(|this| sink(Item::Scored { member: &this.text()?, score: this.old_score()? })),
             HASH => self.many(|this| sink(Item::Field { name: &this.text()?, value: &this.text()?, deadline_ms: 0 })),
             SORTED_SET => self.many(|this| sink(Item::Scored { member: &this.text()?, score: this.score()? })),
+            MODULE_VALUE => self.module_value(sink),
             10 => self.row(ziplist, Row::List, sink),
             11 => self.row(intset, Row::Set, sink),
             12 => self.row(ziplist, Row::SortedSet, sink),
@@ -201,19 +220,32 @@ impl<'a, I: Input<'a>> Decoder<I> {
 
     /// A string in any form. One above `TEXT_BYTES_MAX` sets `excess` and is given as empty.
     pub fn text(&mut self) -> Result<Cow<'a, [u8]>, Malformed> {
+        let head = self.text_head()?;
+        self.text_behind(head)
+    }
+
+    /// The inner error is the size of a number that stands for the string.
+    fn text_head(&mut self) -> Result<Result<TextHead, usize>, Malformed> {
         match self.head()? {
-            Ok(len) if len > TEXT_BYTES_MAX as u64 => self.pass_over(len, len),
-            Ok(len) => self.input.take(len as usize),
-            Err(form @ 0..=2) => Ok(number(signed(&self.input.take(1 << form)?))),
-            Err(3) => {
-                let (packed, len) = (self.number()?, self.number()?);
+            Ok(len) => Ok(Ok(TextHead { len, packed_len: None })),
+            Err(form @ 0..=2) => Ok(Err(1 << form)),
+            Err(3) => Ok(Ok(TextHead { packed_len: Some(self.number()?), len: self.number()? })),
+            Err(_) => Err(Malformed("an unknown form of a string")),
+        }
+    }
+
+    fn text_behind(&mut self, head: Result<TextHead, usize>) -> Result<Cow<'a, [u8]>, Malformed> {
+        match head {
+            Ok(TextHead { len, packed_len: None }) if len > TEXT_BYTES_MAX as u64 => self.pass_over(len, len),
+            Ok(TextHead { len, packed_len: None }) => self.input.take(len as usize),
+            Ok(TextHead { len, packed_len: Some(packed) }) => {
                 self.room = self.room.checked_sub(len).ok_or(Malformed("too long"))?;
                 if packed.max(len) > TEXT_BYTES_MAX as u64 {
                     return self.pass_over(packed, len);
                 }
                 Ok(expanded(&self.input.take(packed as usize)?, len as usize)?.into())
             }
-            Err(_) => Err(Malformed("an unknown form of a string")),
+            Err(size) => Ok(number(signed(&self.input.take(size)?))),
         }
     }
 

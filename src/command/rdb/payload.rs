@@ -1,12 +1,12 @@
 //! The payload of RESTORE as an input of the decoder, and the whole value that is gathered from its items.
 
-use super::decoder::{Decoder, Input, OLD_STREAM};
+use super::decoder::{Decoder, Excess, Input, OLD_STREAM, TEXT_BYTES_MAX, UNKNOWN_TYPE};
 use super::{Plain, PlainGroup, PlainStream, TOO_LARGE};
 use crate::migrate::piece::Item;
 use crate::quota::Quota;
 use crate::stream::{Consumer, fields_of};
 use ringkv_base::codec::{Malformed, Reader};
-use ringkv_base::limits::{REDIS_ANSWER_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
 use std::borrow::Cow;
 
 pub(super) struct Payload<'a, 'p> {
@@ -36,7 +36,7 @@ impl<'a> Input<'a> for Payload<'a, '_> {
 /// A decoder for a payload without its foot.
 pub(super) fn decoder<'a, 'p>(body: &'a [u8], version: u16, pause: &'p mut dyn FnMut() -> bool) -> Decoder<Payload<'a, 'p>> {
     let mut decoder = Decoder::new(Payload { reader: Reader::new(body), pause }, version);
-    decoder.room = VALUE_BYTES_MAX as u64;
+    decoder.room = TEXT_BYTES_MAX as u64;
     decoder
 }
 
@@ -46,10 +46,12 @@ pub(super) fn decoder<'a, 'p>(body: &'a [u8], version: u16, pause: &'p mut dyn F
 /// `TOO_LARGE` if its elements would take more memory than a command may; it is damaged or empty.
 pub(super) fn value(mut decoder: Decoder<Payload<'_, '_>>) -> Result<Plain, Malformed> {
     let form = decoder.u8()?;
-    let mut gathered = Gathered { value: None, quota: Quota::new(REDIS_ANSWER_BYTES_MAX), free_bytes: VALUE_BYTES_MAX, nameless: None };
+    let mut gathered = Gathered { value: None, quota: Quota::new(REDIS_ANSWER_BYTES_MAX), free_bytes: TEXT_BYTES_MAX, nameless: None };
     decoder.value(form, &mut |item| gathered.add(item))?;
-    if decoder.excess.is_some() {
-        return Err(TOO_LARGE);
+    match decoder.excess {
+        Some(Excess::Text(_) | Excess::Pending(_)) => return Err(TOO_LARGE),
+        Some(Excess::Module(_) | Excess::Json(_)) => return Err(UNKNOWN_TYPE),
+        None => {}
     }
     let mut value = gathered.value.ok_or(Malformed("an empty collection"))?;
     if let Plain::Stream(PlainStream { entries, groups, .. }) = &mut value {
@@ -87,6 +89,7 @@ impl Gathered {
             Item::SetMember(_) => Plain::Set(Vec::new()),
             Item::Field { .. } => Plain::Hash(Vec::new()),
             Item::Scored { .. } => Plain::SortedSet(Vec::new()),
+            Item::Slice { .. } | Item::Filter(_) | Item::FilterSlice { .. } | Item::Json(_) => Plain::Piece(Vec::new()),
             _ => Plain::Stream(PlainStream::default()),
         });
         match (value, item) {
@@ -117,6 +120,11 @@ impl Gathered {
                 let group = stream.groups.last_mut().expect("a pending entry comes after its group and its consumer");
                 let whose = self.nameless.filter(|_| consumer.is_empty()).unwrap_or(group.consumers.len() - 1);
                 group.pending.push((id, whose, given_ms, times));
+            }
+            (Plain::Piece(piece), item) => {
+                let had = piece.len();
+                item.put(piece);
+                return self.quota.hold(piece.len() - had).map_err(|_| TOO_LARGE);
             }
             _ => unreachable!("the items of a value are of one type"),
         }

@@ -4,11 +4,14 @@
 //! that all servers read: see `FieldDeadlines`.
 
 use super::{
-    HASH, LIST, SET, SORTED_SET, STREAM, STREAM_VERSION, STRING, TIMED_HASH, TIMED_HASH_VERSION, UNKNOWN, VALKEY_VERSION, VERSION,
+    HASH, LIST, MODULE_VALUE, SET, SORTED_SET, STREAM, STREAM_VERSION, STRING, TIMED_HASH, TIMED_HASH_VERSION, UNKNOWN, VALKEY_VERSION,
+    VERSION,
 };
-use super::{put_id, put_len, put_text, with_foot};
+use super::{long_string, module, put_id, put_len, put_text, with_foot};
+use crate::bloom::Filter;
 use crate::collection::{List, Members, SCORE_BYTES, SortedSet};
 use crate::db::{CommandError, Content, Db, Done, Stored, damaged};
+use crate::long_strings::pieces_of;
 use crate::packed::Listpack;
 use crate::stream::{Consumer, Group, Id, Stream, fields_of};
 use ringkv_base::record::CollectionType;
@@ -21,6 +24,8 @@ const DEADLINE_MS: u8 = 252;
 /// The entries of a stream are written in rows of about this size, as in Redis.
 const ROW_ENTRIES_MAX: u64 = 100;
 const ROW_BYTES_MAX: usize = 4096;
+/// A long value is passed to a sink in parts of this size.
+const DRAINED_BYTES: usize = 32 * 1024;
 /// Fields that are read together from a hash with deadlines.
 const FIELDS_AT_ONCE: u64 = 16;
 /// One pass through a group's pending entries collects at most this many ids for their consumers: 16 MiB.
@@ -77,6 +82,27 @@ pub trait Sink {
     fn drain(&mut self) -> Done {
         Ok(())
     }
+
+    /// Adds any number of bytes, and drains them on the way.
+    ///
+    /// # Errors
+    /// As `drain`.
+    fn put(&mut self, bytes: &[u8]) -> Done {
+        for some in bytes.chunks(DRAINED_BYTES) {
+            self.bytes().extend_from_slice(some);
+            self.drain()?;
+        }
+        Ok(())
+    }
+
+    /// The same for a string of the RDB format.
+    ///
+    /// # Errors
+    /// As `drain`.
+    fn put_text(&mut self, text: &[u8]) -> Done {
+        put_len(self.bytes(), text.len() as u64);
+        if text.is_empty() { self.drain() } else { self.put(text) }
+    }
 }
 
 /// Writes one key.
@@ -105,14 +131,19 @@ pub(crate) fn payload(db: &mut Db<'_>, key: &[u8], sink: &mut dyn Sink) -> Resul
 impl Writer<'_> {
     /// Writes the key's value, and returns its deadline. `None`: there is no such key.
     pub(super) fn put(&mut self, db: &mut Db<'_>) -> Result<Option<WallMs>, CommandError> {
-        let key = self.key;
-        let found = db.look_joined(key, |stored| {
+        let (key, mut head) = (self.key, Vec::new());
+        let found = db.look(key, |stored| {
             stored.map(|Stored { content, deadline_ms }| match content {
                 Content::String(text) => {
                     put_text(self.begin(STRING, deadline_ms), text);
                     (None, deadline_ms)
                 }
-                Content::Collection { of, .. } => (Some(of), deadline_ms),
+                Content::Collection { of, bytes } => {
+                    if matches!(of, CollectionType::String | CollectionType::Json) {
+                        head = bytes.to_vec();
+                    }
+                    (Some(of), deadline_ms)
+                }
             })
         })?;
         let Some((collection, deadline_ms)) = found else { return Ok(None) };
@@ -121,7 +152,10 @@ impl Writer<'_> {
             Some(CollectionType::List) => {
                 let (list, _) = List::open(db, key)?.ok_or_else(damaged)?;
                 put_len(self.begin(LIST, deadline_ms), list.len());
-                list.walk(db, 0, false, &mut |value| self.element(value.len(), |out| put_text(out, value)))?;
+                list.walk(db, 0, false, &mut |value| {
+                    self.sink.count(value.len(), 1)?;
+                    self.sink.put_text(value).map(|()| true)
+                })?;
             }
             Some(CollectionType::Set) => {
                 let set = Members::set(db, key)?;
@@ -140,7 +174,12 @@ impl Writer<'_> {
             }
             Some(CollectionType::Hash) => self.hash(db, deadline_ms)?,
             Some(CollectionType::Stream) => self.stream(db, deadline_ms)?,
-            Some(CollectionType::String | CollectionType::Json | CollectionType::Bloom) => return Err(damaged()),
+            Some(CollectionType::String) => long_string::put(db, &pieces_of(&head)?, self.begun(STRING, deadline_ms))?,
+            Some(CollectionType::Json) => module::put_json(db, &head, self.begun(MODULE_VALUE, deadline_ms))?,
+            Some(CollectionType::Bloom) => {
+                let filter = Filter::open(db, key)?.ok_or_else(damaged)?;
+                module::put_filter(db, &filter, self.begun(MODULE_VALUE, deadline_ms))?;
+            }
         }
         self.sink.drain()?;
         Ok(Some(deadline_ms))
@@ -158,6 +197,12 @@ impl Writer<'_> {
             put_text(out, self.key);
         }
         out
+    }
+
+    /// Like `begin`, but returns the sink.
+    fn begun(&mut self, kind: u8, deadline_ms: WallMs) -> &mut dyn Sink {
+        self.begin(kind, deadline_ms);
+        self.sink
     }
 
     /// Writes one element. Returns true, so that a walk goes on.
@@ -179,17 +224,17 @@ impl Writer<'_> {
         }
         put_len(self.sink.bytes(), hash.len());
         let mut put = |field: &[u8], value: &[u8], at_ms: WallMs| {
-            self.element(field.len() + value.len(), |out| {
-                if form == FieldDeadlines::Redis {
-                    // Deadlines count from the first one, and 0 is none.
-                    put_len(out, if at_ms == 0 { 0 } else { at_ms.saturating_sub(first_ms) + 1 });
-                }
-                put_text(out, field);
-                put_text(out, value);
-                if form == FieldDeadlines::Valkey {
-                    out.extend_from_slice(&if at_ms == 0 { UNKNOWN } else { at_ms }.to_le_bytes());
-                }
-            })
+            self.sink.count(field.len() + value.len(), 1)?;
+            if form == FieldDeadlines::Redis {
+                // Deadlines count from the first one, and 0 is none.
+                put_len(self.sink.bytes(), if at_ms == 0 { 0 } else { at_ms.saturating_sub(first_ms) + 1 });
+            }
+            put_text(self.sink.bytes(), field);
+            self.sink.put_text(value)?;
+            if form == FieldDeadlines::Valkey {
+                self.sink.put(&if at_ms == 0 { UNKNOWN } else { at_ms }.to_le_bytes())?;
+            }
+            Ok::<_, CommandError>(true)
         };
         if !hash.has_times() {
             return hash.walk(db, &mut |field, value| put(field, value, 0));

@@ -2,6 +2,8 @@
 //!
 //! No stream of changes follows the file, so a replica would go stale without notice. Therefore SYNC is refused unless the client has said
 //! `REPLCONF rdb-only 1`. The file is sent as a diskless Redis master sends it: `$EOF:`, a random mark, the file, and the mark again.
+//!
+//! The file lacks Bloom filters. If there are any, only a client that reports them gets it: one that has said `REPLCONF capa left-out`.
 
 use super::executor::CommandRunner;
 use super::output::End;
@@ -11,7 +13,7 @@ use crate::words::Question;
 use ringkv_base::checksum::crc64_after;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
-use ringkv_command::rdb::snapshot::{Contents, footer, header, put_library};
+use ringkv_command::rdb::snapshot::{LEFT_OUT_MAX, Survey, footer, header, put_library};
 use ringkv_command::rdb::write::FieldDeadlines;
 use ringkv_io::Boxed;
 use ringkv_io::signal::all;
@@ -38,6 +40,7 @@ const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
 pub(super) struct Wish {
     is_file_only: bool,
     is_functions_only: bool,
+    reports_left_out: bool,
     field_deadlines: FieldDeadlines,
 }
 
@@ -49,6 +52,7 @@ impl Wish {
         words
             .into_iter()
             .chain(["rdb-filter-only", "functions"].into_iter().filter(|_| self.is_functions_only))
+            .chain(["capa", "left-out"].into_iter().filter(|_| self.reports_left_out))
             .map(str::as_bytes)
             .collect()
     }
@@ -75,7 +79,7 @@ fn configure(wish: &mut Wish, args: Args<'_>) -> Done {
     for at in (1..args.len()).step_by(2) {
         let value = &args[at + 1];
         match &args[at].to_ascii_lowercase()[..] {
-            b"capa" => {}
+            b"capa" => wish.reports_left_out |= value == b"left-out",
             b"rdb-only" => wish.is_file_only = value == b"1",
             b"rdb-filter-only" if args.is(at + 1, "functions") => wish.is_functions_only = true,
             b"field-deadlines" => wish.field_deadlines = FieldDeadlines::of(value).ok_or("ERR field-deadlines is redis, valkey or drop")?,
@@ -112,7 +116,7 @@ async fn export(executor: &mut CommandRunner, wish: Wish) -> Done {
 struct Export {
     /// With the parts that have keys of numbered databases.
     cut: Option<Cut>,
-    contents: Contents,
+    survey: Survey,
     libraries: Vec<Arc<[u8]>>,
 }
 
@@ -127,21 +131,27 @@ async fn prepare(redis: &Rc<Redis>, wish: Wish) -> Result<Export, CommandError> 
     };
     // This reads them from disk, so that no writer waits for that later.
     read_libraries().await?;
-    let (mut cut, mut contents) = (None, Contents::default());
+    let (mut cut, Survey { mut contents, mut left_out }) = (None, Survey::default());
     if !wish.is_functions_only {
         let cut = cut.insert(redis.crossing.cut(PATIENCE, Some(&read_libraries)).await?);
         cut.parts.retain(|part| part.number < DATABASES);
         let surveys = keeping(cut, all(cut.parts.iter().map(|part| cut.ask(part.host, Step::Survey(part.index))).collect())).await?;
         for (part, survey) in std::mem::take(&mut cut.parts).into_iter().zip(surveys) {
-            let found = Contents::decode(&survey?).ok_or(LOST)?;
+            let Survey { contents: found, left_out: names } = Survey::decode(&survey?).ok_or(LOST)?;
+            left_out.extend(names.iter().take(LEFT_OUT_MAX - left_out.len()).map(|name| format!("{name} of database {}", part.number)));
             contents.add(found);
             cut.parts.extend((found.keys > 0).then_some(part));
         }
         contents.databases = cut.parts.chunk_by(|one, next| one.number == next.number).count() as u64;
         contents.namespaces = (0..DATABASES).filter(|number| redis.common.node.redis().is_merging(*number)).count() as u64;
     }
+    if let Some(first) = left_out.first().filter(|_| !wish.reports_left_out) {
+        let advice = "`ringkv export` writes the other keys, and `ringkv backup` saves all";
+        return Err(format!("ERR an RDB file cannot hold {} Bloom filters, such as {first}; {advice}", contents.filters).into());
+    }
     let libraries: Vec<_> = libraries.take();
-    Ok(Export { cut, contents: Contents { libraries: libraries.len() as u64, ..contents }, libraries })
+    contents.libraries = libraries.len() as u64;
+    Ok(Export { cut, survey: Survey { contents, left_out }, libraries })
 }
 
 async fn keeping<T>(cut: &Cut, work: impl Future<Output = T>) -> Result<T, CommandError> {
@@ -151,11 +161,11 @@ async fn keeping<T>(cut: &Cut, work: impl Future<Output = T>) -> Result<T, Comma
     }
 }
 
-async fn send_file(executor: &mut CommandRunner, wish: Wish, Export { cut, contents, libraries }: Export) -> Done {
+async fn send_file(executor: &mut CommandRunner, wish: Wish, Export { cut, survey, libraries }: Export) -> Done {
     let io = executor.redis.common.io.clone();
     let mark = format!("{:016x}{:016x}{:08x}", io.random_u64(), io.random_u64(), io.random_u64() as u32);
     send(executor, format!("$EOF:{mark}\r\n").into_bytes()).await?;
-    let mut start = header(contents, wish.field_deadlines, io.wall_ms());
+    let mut start = header(&survey, wish.field_deadlines, io.wall_ms());
     libraries.iter().for_each(|code| put_library(&mut start, code));
     let mut crc = crc64_after(0, &start);
     send(executor, start).await?;

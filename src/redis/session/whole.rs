@@ -3,6 +3,7 @@
 use super::executor::{Carried, CommandRunner, SessionError};
 use crate::server::info::{ask_info, in_cluster_mode};
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
+use ringkv_base::record::CollectionType;
 use ringkv_command::db::{CommandError, NOT_INTEGER};
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::Server;
@@ -61,7 +62,8 @@ async fn native_scan(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
     for head in heads {
         answer.bulk(&head.key);
         let left_ms = remaining(head.deadline_ms, now_ms).unwrap_or(0);
-        [head.version.first_hlc(), left_ms, head.collection.is_none().into()].into_iter().for_each(|number| answer.int(number as i64));
+        let is_string = matches!(head.collection, None | Some(CollectionType::String));
+        [head.version.first_hlc(), left_ms, is_string.into()].into_iter().for_each(|number| answer.int(number as i64));
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_client::{Field, NamespaceInfo, NamespaceOptions, PolicyInfo};
+use ringkv_command::migrate::piece::ITEM_BYTES_MAX;
 use ringkv_command::migrate::rows::read_row;
 use ringkv_spread::map::{Kind, Rule};
 use ringkv_wire::command::{Compression, Durability, LevelsAsked};
@@ -16,13 +17,13 @@ use std::time::Duration;
 pub(crate) use ringkv_command::migrate::rows::{Part, Row};
 
 const MAGIC: [u8; 8] = *b"RINGKVBU";
-/// Earlier programs wrote 1, 2, 4 and 7. One changed bit must not turn a version into another.
-const VERSION: u32 = 8;
-const VERSIONS_READ: [u32; 5] = [1, 2, 4, 7, VERSION];
+/// Earlier programs wrote 1, 2, 4, 7 and 8. One changed bit must not turn a version into another.
+const VERSION: u32 = 11;
+const VERSIONS_READ: [u32; 6] = [1, 2, 4, 7, 8, VERSION];
 /// A record of keys is written once it holds so much.
 const RECORD_BYTES: usize = 4 * 1024 * 1024;
-/// The longest value of a row. A piece may be longer than the longest string.
-pub(crate) const ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX - 64;
+/// The longest value of a row. A piece may have other items before its longest one.
+pub(crate) const ROW_BYTES_MAX: usize = VALUE_BYTES_MAX + ITEM_BYTES_MAX;
 /// The longest record: what one held before its last row, and that row with its lengths and deadline.
 const RECORD_BYTES_MAX: usize = RECORD_BYTES + KEY_BYTES_MAX + ROW_BYTES_MAX + 64;
 
@@ -399,7 +400,7 @@ mod tests {
             ("06000000", "0a02687a0139"),
             ("02000000", "0303"),
         ];
-        assert!(hex.starts_with("52494e474b5642550800000000000000"), "{hex}");
+        assert!(hex.starts_with("52494e474b5642550b00000000000000"), "{hex}");
         let mut rest = &hex[32..];
         for (len, body) in records {
             // A checksum of 16 digits lies between.

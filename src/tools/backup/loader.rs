@@ -1,6 +1,6 @@
 //! Puts keys back into a database or a strict namespace.
 //!
-//! Strings and small collections are written in one step, many at a time. A larger collection grows under a temporary name, in writes that
+//! Small values are written in one step, many at a time. A larger value grows under a temporary name, in writes that
 //! are small enough for any cluster, and takes its own name when it is complete. So clients never see a part of it, and a failure leaves
 //! the old value in place.
 
@@ -73,7 +73,7 @@ impl Loader {
             }
             match part {
                 Part::Whole if row.has_expired((job.now_ms)()) => job.tally.expired += 1,
-                Part::Whole if Cut::of(row.value, ITEMS_MAX).is_ok_and(|cut| cut.bytes.len() == row.value.len()) => small.push(row),
+                Part::Whole if Cut::of(row.value, ITEMS_MAX).is_ok_and(|cut| is_small(&cut, row.value)) => small.push(row),
                 Part::Dropped => self.abandon(),
                 _ => {
                     let mut growing = self.growing.take().unwrap_or_else(|| self.begin(row.key, (job.now_ms)()));
@@ -179,6 +179,7 @@ impl Loader {
             // A new entry of a stream is written together with the entry before it, and two large ones exceed a cluster's bound. So an
             // empty entry takes the place first, and the real one replaces it.
             if outcome.is_err()
+                && cut.fits_word()
                 && let (1, Ok(Item::Entry { id, .. })) = (cut.items, Item::read(&mut Reader::new(cut.bytes)))
             {
                 let mut empty = Vec::new();
@@ -202,8 +203,15 @@ impl Loader {
     }
 
     fn send(&mut self, growing: &Growing, cut: &Cut<'_>) -> Result<Outcome, String> {
-        let words = growing.progress.command(&growing.temporary, TEMPORARY_MS, cut);
-        ask(&mut self.client, &self.home, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())
+        let mut commands = growing.progress.commands(&growing.temporary, TEMPORARY_MS, cut).into_iter();
+        let mut send = |words: Vec<Vec<u8>>| ask(&mut self.client, &self.home, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+        while let Some(words) = commands.next() {
+            if let Err(error) = send(words)? {
+                commands.last().map(send).transpose()?;
+                return Ok(Err(error));
+            }
+        }
+        Ok(Ok(Data::Null))
     }
 
     /// Gives the growing key its deadline and its name. `row` has its last piece.
@@ -256,6 +264,15 @@ impl Loader {
     }
 }
 
+/// Whether one command writes a whole value, whose first cut this is.
+fn is_small(cut: &Cut<'_>, value: &[u8]) -> bool {
+    cut.bytes.len() == value.len() && (cut.fits_word() || matches!(Item::read(&mut Reader::new(value)), Ok(Item::String(_))))
+}
+
 fn explain(error: ringkv_client::ClientError) -> String {
-    if says(&error, "ERR unknown command") { "the node runs an earlier program; upgrade it".to_owned() } else { say(error) }
+    match () {
+        () if says(&error, "ERR unknown command") => "the node runs an earlier program; upgrade it".to_owned(),
+        () if says(&error, "no piece that DUMP-PIECE gave") => format!("{}; the node may run an earlier program", say(error)),
+        () => say(error),
+    }
 }

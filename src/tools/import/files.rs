@@ -124,7 +124,7 @@ fn commands(input: &mut Input<Feed>, replay: &mut Replay, target: &mut Target<'_
     let (mut words, mut looked_at) = (OwnedArgs::default(), 0);
     while input.fill().map_err(Fault::Read)? {
         let offset = input.offset();
-        let fits = input.command(&mut words).map_err(|error| input.fault(error, offset))?;
+        let fits = input.command(&mut words, target.request_bytes_max).map_err(|error| input.fault(error, offset))?;
         replay.take(target, words.args(), fits, offset)?;
         if offset - looked_at > BUFFER_BYTES as u64 / 4 {
             looked_at = offset;

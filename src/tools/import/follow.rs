@@ -413,7 +413,7 @@ impl<'t, 'a> Follower<'t, 'a> {
         let end = input.offset() + input.buffered().len() as u64;
         while input.offset() < end {
             let began = input.offset();
-            let fits = input.command(&mut words).map_err(|error| self.broken(input.fault(error, began)))?;
+            let fits = input.command(&mut words, self.target.request_bytes_max).map_err(|error| self.broken(input.fault(error, began)))?;
             self.replay.take(self.target, words.args(), fits, position.offset)?;
             position.offset += input.offset() - began;
             if let Some(taken) = &mut self.position {

@@ -4,6 +4,7 @@ use super::deadlines::Deadlines;
 use super::input::{Fault, Input};
 use super::rewrite::Rewriter;
 use super::snapshot::{Record, Snapshot, is_snapshot};
+use ringkv_base::limits::REDIS_REQUEST_BYTES_MAX;
 use ringkv_command::table;
 use ringkv_wire::resp::OwnedArgs;
 
@@ -31,7 +32,7 @@ fn read(input: &mut Input<&[u8]>, has_snapshot: bool) -> Result<u64, Fault> {
     let (mut words, mut deadlines) = (OwnedArgs::default(), Deadlines::new());
     while input.fill().map_err(Fault::Read)? {
         let offset = input.offset();
-        let fits = input.command(&mut words).map_err(|error| input.fault(error, offset))?;
+        let fits = input.command(&mut words, REDIS_REQUEST_BYTES_MAX).map_err(|error| input.fault(error, offset))?;
         if let Some(row) = words.args().get(0).and_then(table::find).filter(|row| fits && row.takes(words.len())) {
             Rewriter { deadlines: &mut deadlines, database: 0, now_ms: 1 << 40 }.rewrite(row.name, words.args());
             count += 1;

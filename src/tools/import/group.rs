@@ -4,6 +4,7 @@ use super::plan::{self, Kind};
 use super::rights::{FORBIDDEN, forbids};
 use super::{Fate, Import, Item};
 use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_command::migrate::piece::ITEM_BYTES_MAX;
 use ringkv_command::rdb::{Plain, decode};
 use ringkv_wire::reply::{Batch, Reply};
 use std::collections::HashMap;
@@ -90,7 +91,7 @@ impl Import<'_> {
     /// Reads value and deadline of each key in one transaction, so that they belong together.
     fn read_group(&mut self, items: Vec<Item>, again: &mut Vec<Vec<u8>>) -> Result<Vec<Found>, String> {
         let batch = self.questions(&items);
-        self.source.bytes_max = VALUE_BYTES_MAX;
+        self.source.bytes_max = ITEM_BYTES_MAX;
         let (replies, mut values) = (self.source.ask(&batch)?, Vec::new());
         if replies.iter().any(forbids) {
             return self.read_alone(items, again);
@@ -133,9 +134,10 @@ impl Import<'_> {
             };
             let fate = match (deadline_ms, value) {
                 (None, _) | (_, Reply::Null) => Fate::Gone,
-                // It has another type now.
-                (_, Reply::Error(_)) => Fate::Changed,
+                // It has another type now, or has grown.
+                (_, Reply::Error(_) | Reply::Long { .. }) => Fate::Changed,
                 (Some(deadline_ms), value) => match plan::elements(item.kind, value) {
+                    Ok(words) if words.iter().map(Vec::len).sum::<usize>() > VALUE_BYTES_MAX => self.copy_large(&item)?,
                     Ok(words) if item.kind == Kind::String || plan::cut(item.kind, &words).len() == 1 => {
                         found.push(Found { item, words, times, deadline_ms });
                         continue;

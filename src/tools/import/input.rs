@@ -16,7 +16,7 @@ const LINE_BYTES_MAX: usize = 4096;
 /// The most words of a request that a node reads.
 const WORDS_MAX: u64 = 1024 * 1024;
 /// Room for the words that an import adds to a command.
-const COMMAND_BYTES_MAX: u64 = REDIS_REQUEST_BYTES_MAX as u64 - 1024;
+const ADDED_BYTES: usize = 1024;
 
 const ENDED: Malformed = Malformed("the input has ended");
 const NO_COMMAND: Malformed = Malformed("there is no command");
@@ -179,8 +179,8 @@ impl<R: Read> Input<R> {
 
     /// Reads a command into `words`. An empty line and an annotation of an AOF give no words.
     ///
-    /// Returns false if the command is too large for a node. Only its first words are kept then.
-    pub(super) fn command(&mut self, words: &mut OwnedArgs) -> Result<bool, Malformed> {
+    /// Returns false if the command is too large for a node that takes `request_bytes_max`. Only its first words are kept then.
+    pub(super) fn command(&mut self, words: &mut OwnedArgs, request_bytes_max: usize) -> Result<bool, Malformed> {
         let number = |line: &[u8], sign: &[u8]| u64::try_from(parse_i64(line.strip_prefix(sign)?)?).ok();
         let (began, line) = (self.offset(), self.line()?);
         words.clear();
@@ -191,7 +191,7 @@ impl<R: Read> Input<R> {
         let mut fits = true;
         for at in 0..count {
             let len = number(&self.line()?, b"$").ok_or(NO_COMMAND)?;
-            fits &= at < WORDS_MAX - 2 && (self.offset() - began).saturating_add(len) <= COMMAND_BYTES_MAX;
+            fits &= at < WORDS_MAX - 2 && (self.offset() - began).saturating_add(len) <= (request_bytes_max - ADDED_BYTES) as u64;
             if !fits {
                 self.each_part(len, |_| {})?;
             } else if (1..=self.buffered().len()).contains(&(len as usize)) {
@@ -222,7 +222,8 @@ impl<R: Read> decoder::Input<'static> for &mut Input<R> {
     }
 
     fn take(&mut self, len: usize) -> Result<Cow<'static, [u8]>, Malformed> {
-        let mut bytes = Vec::with_capacity(len);
+        // A damaged length must not take much memory.
+        let mut bytes = Vec::with_capacity(len.min(REDIS_REQUEST_BYTES_MAX));
         self.each_part(len as u64, |part| bytes.extend_from_slice(part))?;
         Ok(bytes.into())
     }

@@ -1,4 +1,4 @@
-//! Large collections: read page by page, written under a temporary name, renamed when they are complete. The source tells by WATCH whether
+//! Large values: read page by page, written under a temporary name, renamed when they are complete. The source tells by WATCH whether
 //! a key changed meanwhile; then it is read again.
 
 use super::group::wall_ms;
@@ -48,7 +48,7 @@ enum Watched {
 }
 
 impl<'a> Import<'a> {
-    /// Copies a key of any size that is no string.
+    /// Copies a key of any size.
     pub(super) fn copy_large(&mut self, item: &Item) -> Result<Fate, String> {
         for _ in 0..ATTEMPTS {
             match self.source.one(&[b"WATCH", &item.key])? {
@@ -93,8 +93,10 @@ impl<'a> Import<'a> {
         if item.is_there && self.is_same(item)? {
             return Ok(Fate::Same);
         }
-        if item.kind == Kind::Stream {
-            return self.copy_stream(item);
+        match item.kind {
+            Kind::Stream => return self.copy_stream(item),
+            Kind::String | Kind::Json => return self.copy_long_value(item),
+            _ => {}
         }
         let mut is_empty = true;
         let whole = self.each_page(item, &mut |import, Page { words, times, .. }| {
@@ -191,8 +193,10 @@ impl<'a> Import<'a> {
         if here[1] != there[2] || !deadline_ms.is_some_and(|deadline_ms| self.is_same_deadline(&here[0], deadline_ms)) {
             return Ok(false);
         }
-        if item.kind == Kind::Stream {
-            return self.is_same_stream(item);
+        match item.kind {
+            Kind::Stream => return self.is_same_stream(item),
+            Kind::String | Kind::Json => return self.is_same_long_value(item),
+            _ => {}
         }
         self.node.bytes_max = item.kind.bytes_max();
         let other = self.each_page(item, &mut |import, Page { words, before, times }| {

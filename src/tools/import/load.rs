@@ -1,16 +1,16 @@
 //! Writes the keys of an RDB file into the node.
 //!
-//! Strings go as SET and small collections as RESTORE, in a pipeline: the node stores one batch while the next is read. A large collection
+//! Strings go as SET and small collections as RESTORE, in a pipeline: the node stores one batch while the next is read. A large value
 //! goes in pieces, through the temporary key.
 
 use super::deadlines::Deadlines;
 use super::input::Fault;
 use super::plan::{self, Kind, PIECE_BYTES};
-use super::show;
-use super::snapshot::{Key, Record, Snapshot};
+use super::snapshot::{Key, Record, Snapshot, no_module};
 use super::target::{Change, Stop, Target};
+use super::{FILTER_TYPE, show};
 use ringkv_base::codec::Malformed;
-use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX};
 use ringkv_command::migrate::piece::Item;
 use ringkv_command::rdb::decoder::{Excess, PENDING_MAX, TEXT_BYTES_MAX};
 use ringkv_io::host;
@@ -61,6 +61,8 @@ struct Sent {
 #[derive(Default)]
 struct Value {
     kind: Option<Kind>,
+    /// The piece is a whole string as it is.
+    is_text: bool,
     /// It has gone into the temporary key, or differs from what the file has.
     needs_pieces: bool,
     refusal: Option<String>,
@@ -91,7 +93,8 @@ pub(super) fn load<R: Read>(snapshot: &mut Snapshot<'_, R>, target: &mut Target<
 
 fn kind_of(item: &Item<'_>) -> Kind {
     match item {
-        Item::String(_) => Kind::String,
+        Item::String(_) | Item::Slice { .. } => Kind::String,
+        Item::Json(_) => Kind::Json,
         Item::ListValue(_) => Kind::List,
         Item::SetMember(_) => Kind::Set,
         Item::Field { .. } => Kind::Hash,
@@ -177,8 +180,10 @@ impl Loader<'_, '_> {
             Some(Excess::Text(len)) if sent.kind == Kind::String && value.kind.is_some() => Some(plan::too_long(Kind::String, len)),
             Some(Excess::Text(len)) => Some(format!("a part of it has {len} bytes, and an import reads {TEXT_BYTES_MAX}")),
             Some(Excess::Pending(count)) => Some(format!("a group has {count} pending entries, and an import reads {PENDING_MAX}")),
-            None if sent.kind == Kind::String && self.piece.len() > VALUE_BYTES_MAX => {
-                Some(plan::too_long(Kind::String, self.piece.len() as u64))
+            Some(Excess::Json(why)) => Some(format!("its JSON document cannot be read: {why}")),
+            Some(Excess::Module(of)) => {
+                self.target.lacks_filter |= of.name() == FILTER_TYPE;
+                Some(no_module(of))
             }
             None => value.refusal,
         };
@@ -186,8 +191,8 @@ impl Loader<'_, '_> {
             return Ok(self.drop_value(&sent, refusal)?);
         }
         let deadline_ms = self.target.stored_deadline(database, &sent.key, None, key.deadline_ms);
-        let payload = if sent.kind == Kind::String || value.needs_pieces { None } else { snapshot.payload() };
-        if sent.kind != Kind::String && payload.is_none() {
+        let payload = if value.is_text || value.needs_pieces { None } else { snapshot.payload() };
+        if !value.is_text && payload.is_none() {
             return Ok(self.publish(&sent, deadline_ms)?);
         }
         if self.target.switches_to(database) {
@@ -216,8 +221,14 @@ impl Loader<'_, '_> {
         if value.refusal.is_some() {
             return Ok(());
         }
+        // Only DUMP gives a filter in ringkv's form, so no file has one.
+        if let Item::Filter(_) = item {
+            value.refusal = Some("it is a Bloom filter; `ringkv restore` loads those".to_owned());
+            return Ok(());
+        }
         if let Item::String(text) = item {
             self.piece.extend_from_slice(text);
+            value.is_text = true;
             return Ok(());
         }
         if let Item::Field { name, deadline_ms, .. } = &mut item {

@@ -3,8 +3,8 @@
 //! The elements of a collection are a flat list of words in the order in which the command that adds them takes them: members, values,
 //! field and value, score and member. Entries of a stream are `Reply::Array`s of an id and its fields and have functions of their own.
 
-use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
-use ringkv_command::migrate::piece::Item;
+use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX, STRING_BYTES_MAX};
+use ringkv_command::migrate::piece::{ITEM_BYTES_MAX, Item};
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::reply::{Batch, Reply};
 
@@ -24,10 +24,11 @@ pub(crate) enum Kind {
     Hash,
     SortedSet,
     Stream,
+    Json,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 6] = [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream];
+    pub(crate) const ALL: [Kind; 7] = [Kind::String, Kind::List, Kind::Set, Kind::Hash, Kind::SortedSet, Kind::Stream, Kind::Json];
 
     /// From the answer to TYPE.
     pub(crate) fn of(name: &[u8]) -> Option<Kind> {
@@ -35,28 +36,29 @@ impl Kind {
     }
 
     fn name(self) -> &'static str {
-        ["string", "list", "set", "hash", "zset", "stream"][self as usize]
+        ["string", "list", "set", "hash", "zset", "stream", "ReJSON-RL"][self as usize]
     }
 
     /// For people, in the plural.
     pub(crate) fn plural(self) -> &'static str {
-        ["strings", "lists", "sets", "hashes", "sorted sets", "streams"][self as usize]
+        ["strings", "lists", "sets", "hashes", "sorted sets", "streams", "JSON documents"][self as usize]
     }
 
-    /// The command that gives its length.
+    /// The command that gives its length. A document counts as one element.
     pub(crate) fn length(self) -> &'static [u8] {
-        [&b"STRLEN"[..], b"LLEN", b"SCARD", b"HLEN", b"ZCARD", b"XLEN"][self as usize]
+        [&b"STRLEN"[..], b"LLEN", b"SCARD", b"HLEN", b"ZCARD", b"XLEN", b"EXISTS"][self as usize]
     }
 
     /// The command that adds elements.
     fn adds(self) -> &'static [u8] {
-        [&b"SET"[..], b"RPUSH", b"SADD", b"HSET", b"ZADD", b"XADD"][self as usize]
+        [&b"SET"[..], b"RPUSH", b"SADD", b"HSET", b"ZADD", b"XADD", b"JSON.SET"][self as usize]
     }
 
     /// The longest word that a node takes.
     pub(crate) fn bytes_max(self) -> usize {
         match self {
-            Kind::String | Kind::Stream => VALUE_BYTES_MAX,
+            Kind::String => STRING_BYTES_MAX,
+            Kind::Stream | Kind::Json => ITEM_BYTES_MAX,
             Kind::List | Kind::Hash => ELEMENT_VALUE_BYTES_MAX,
             Kind::Set | Kind::SortedSet => ELEMENT_BYTES_MAX,
         }
@@ -103,7 +105,8 @@ pub(crate) fn elements(kind: Kind, reply: Reply) -> Result<Words, String> {
 /// Why a node would not take a value or an element of so many bytes.
 pub(crate) fn too_long(kind: Kind, len: u64) -> String {
     match kind {
-        Kind::String => format!("its value has {len} bytes, and a node takes {VALUE_BYTES_MAX}"),
+        Kind::String => format!("its value has {len} bytes, and a node takes {STRING_BYTES_MAX}"),
+        Kind::Json => format!("its text has {len} bytes, which is more than a node takes"),
         _ => format!("an element has {len} bytes, and a node takes {}", kind.bytes_max()),
     }
 }
@@ -117,6 +120,7 @@ pub(crate) fn read_whole(batch: &mut Batch, kind: Kind, key: &[u8]) {
         Kind::Hash => batch.add(&[b"HGETALL", key]),
         Kind::SortedSet => batch.add(&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
         Kind::Stream => batch.add(&[b"XRANGE", key, b"-", b"+"]),
+        Kind::Json => batch.add(&[b"JSON.GET", key]),
     }
 }
 
@@ -188,9 +192,11 @@ pub(crate) fn piece(kind: Kind, words: &[Vec<u8>], times: &[u64]) -> Result<Vec<
 
 /// Adds elements to a collection.
 fn add(batch: &mut Batch, kind: Kind, key: &[u8], words: &[Vec<u8>]) {
-    batch.begin(2 + words.len());
+    let path = (kind == Kind::Json).then_some(b"$");
+    batch.begin(2 + path.iter().len() + words.len());
     batch.word(kind.adds());
     batch.word(key);
+    path.iter().for_each(|path| batch.word(*path));
     words.iter().for_each(|word| batch.word(word));
 }
 
@@ -276,7 +282,7 @@ pub(crate) fn replies_of_write(kind: Kind, times: &Times, deadline_ms: u64) -> u
 /// Asks a node for the same elements, the first of which is number `start` of its list. `is_same` looks at the answer.
 pub(crate) fn compare(batch: &mut Batch, kind: Kind, key: &[u8], start: usize, words: &[Vec<u8>]) {
     let name = match kind {
-        Kind::String | Kind::Stream => return read_whole(batch, kind, key),
+        Kind::String | Kind::Stream | Kind::Json => return read_whole(batch, kind, key),
         Kind::List => {
             let last = start + words.len().max(1) - 1;
             return batch.add(&[b"LRANGE", key, start.to_string().as_bytes(), last.to_string().as_bytes()]);
@@ -296,7 +302,7 @@ pub(crate) fn is_same(kind: Kind, words: &[Vec<u8>], reply: &Reply) -> bool {
     let is = |reply: &Reply, word: &[u8]| matches!(reply, Reply::Bulk(found) if found == word);
     let score = |text: &[u8]| parse_f64(text).map(f64::to_bits);
     match (kind, reply) {
-        (Kind::String, reply) => words.first().is_some_and(|value| is(reply, value)),
+        (Kind::String | Kind::Json, reply) => words.first().is_some_and(|value| is(reply, value)),
         (_, Reply::Array(found)) if found.len() == words.len() / kind.step() => {
             let mut pairs = words.chunks_exact(kind.step()).zip(found);
             match kind {

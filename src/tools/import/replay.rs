@@ -3,11 +3,12 @@
 //! Commands are gathered by database, and keep their order within it. A transaction of the source is gathered only when it is complete, so
 //! it goes into one batch. A command that involves several databases, or none, runs alone after all that came before it.
 
+use super::NO_FILTER;
 use super::deadlines::{Deadlines, Place};
 use super::masters::{MOVED, Slots};
 use super::rewrite::{Rewriter, unchanged};
 use super::target::{Change, Stop, Target, describe};
-use ringkv_base::limits::{DATABASES, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::limits::DATABASES;
 use ringkv_command::stream::number;
 use ringkv_command::table::{self, How, Server};
 use ringkv_io::host;
@@ -49,7 +50,8 @@ impl Replay {
     pub(super) fn take(&mut self, target: &mut Target<'_>, args: Args<'_>, fits: bool, offset: u64) -> Result<(), Stop> {
         if !fits {
             if target.takes_all() || target.database(self.database).is_some() {
-                target.tally.leave_out(&describe(args, Some(offset)), &format!("a node takes commands of {REDIS_REQUEST_BYTES_MAX} bytes"));
+                let why = format!("the node takes commands of {} bytes; more --memory raises that", target.request_bytes_max);
+                target.tally.leave_out(&describe(args, Some(offset)), &why);
             }
         } else if args.is(0, "multi") {
             self.open_at = Some(offset);
@@ -124,6 +126,13 @@ impl Replay {
             (_, None) if !target.takes_all() => return Ok(()),
             (_, None) => format!("a node has databases 0 to {}", DATABASES - 1),
             (None | Some((_, How::Own(_))), _) => "a node cannot replay this command".to_owned(),
+            (Some(("bf.loadchunk", _)), _) => {
+                target.lacks_filter = true;
+                NO_FILTER.to_owned()
+            }
+            (Some(("bf.add" | "bf.madd" | "bf.insert", _)), _) if target.lacks_filter => {
+                "a Bloom filter was skipped before, so this command could create one that lacks items".to_owned()
+            }
             (Some((name, _)), Some(database)) => {
                 let deadlines = target.deadlines.get_or_insert_with(Deadlines::new);
                 for mut change in (Rewriter { deadlines, database, now_ms: host::wall_ms() }).rewrite(name, args) {

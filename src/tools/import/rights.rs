@@ -19,6 +19,7 @@ fn commands(kind: Kind) -> &'static [&'static str] {
         Kind::Hash => &["HGETALL KEY", "HSCAN KEY 0", "HLEN KEY"],
         Kind::SortedSet => &["ZRANGE KEY 0 0", "ZSCAN KEY 0", "ZCARD KEY"],
         Kind::Stream => &["XRANGE KEY - +", "XLEN KEY", "XINFO STREAM KEY", "XPENDING KEY KEY"],
+        Kind::Json => &["JSON.GET KEY"],
     }
 }
 

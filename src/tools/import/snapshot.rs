@@ -3,14 +3,14 @@
 //! A file is a header with its version, records that each begin with a byte for their kind, an end mark, and a CRC64 of all that.
 
 use super::input::{Fault, Input};
-use super::show;
+use super::{FILTER_TYPE, NO_FILTER, show};
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::WallMs;
 use ringkv_command::rdb::decoder::{Decoder, Excess, Input as _, Sink, UNKNOWN_TYPE};
+use ringkv_command::rdb::module::ModuleType;
 use ringkv_command::rdb::with_foot;
 use std::io::Read;
 
-const MODULE_VALUE: u8 = 7;
 const ARRAY: u8 = 28;
 /// In a file of Valkey this number stands for the slots of a running migration.
 const KEY_METADATA: u8 = 243;
@@ -69,23 +69,11 @@ pub(super) fn is_snapshot(head: &[u8]) -> bool {
     matches!(head.first(), Some(b'R' | b'V')) && !head.starts_with(b"RINGKV")
 }
 
-/// The nine characters that a module's id begins with.
-fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize & 63])).collect()
-}
-
-/// Each value of a module follows a number for its type, and 0 ends them.
-fn pass_module_values<R: Read>(decoder: &mut Decoder<&mut Input<R>>) -> Result<(), Malformed> {
-    loop {
-        match decoder.number()? {
-            0 => return Ok(()),
-            1 | 2 => _ = decoder.number()?,
-            3 => decoder.input.skip(4)?,
-            4 => decoder.input.skip(8)?,
-            5 => _ = decoder.text()?,
-            _ => return Err(Malformed("an unknown part of a module's data")),
-        }
+/// Why data of a module is not copied.
+pub(super) fn no_module(of: ModuleType) -> String {
+    match of.name() {
+        name if name == FILTER_TYPE => NO_FILTER.to_owned(),
+        name => format!("it has the module type {name}, version {}, which a node cannot read", of.version()),
     }
 }
 
@@ -153,10 +141,10 @@ impl<'i, R: Read> Snapshot<'i, R> {
                 _ => {}
             },
             LIBRARY => return Ok(Some(Record::Library(decoder.text()?.into_owned()))),
-            MODULE_DATA => return self.foreign(None).map(Some),
-            MODULE_VALUE => {
-                let key = decoder.text()?.into_owned();
-                return self.foreign(Some(key)).map(Some);
+            MODULE_DATA => {
+                let why = no_module(ModuleType(decoder.number()?));
+                decoder.pass_module_parts()?;
+                return Ok(Some(Record::Foreign { key: None, why }));
             }
             KEY_METADATA if self.is_of_valkey => {
                 decoder.text()?;
@@ -164,7 +152,7 @@ impl<'i, R: Read> Snapshot<'i, R> {
             }
             KEY_METADATA => {
                 // Each class of data has four bytes for its name.
-                decoder.many(|decoder| decoder.input.skip(4).and_then(|()| pass_module_values(decoder)))?;
+                decoder.many(|decoder| decoder.input.skip(4).and_then(|()| decoder.pass_module_parts()))?;
                 self.deadline_ms = *deadline_ms;
                 let why = "a module has attached it to the next key, and a node has no modules".to_owned();
                 return Ok(Some(Record::Foreign { key: None, why }));
@@ -179,13 +167,6 @@ impl<'i, R: Read> Snapshot<'i, R> {
         Ok(None)
     }
 
-    /// Passes over what a module has written: its id and its values.
-    fn foreign(&mut self, key: Option<Vec<u8>>) -> Result<Record, Malformed> {
-        let module = module_name(self.decoder.number()?);
-        pass_module_values(&mut self.decoder)?;
-        Ok(Record::Foreign { key, why: format!("it has the module type {module}, and a node has no modules") })
-    }
-
     fn check_sum(&mut self) -> Result<(), Fault> {
         let (found, offset) = (self.decoder.input.end_sum(), self.decoder.input.offset());
         if self.version < SUMMED_VERSION {
@@ -198,7 +179,7 @@ impl<'i, R: Read> Snapshot<'i, R> {
         }
     }
 
-    /// Reads the value of the key that `next` gave. Returns the part of it that was too large, if there is one.
+    /// Reads the value of the key that `next` gave. Returns the part of it that was passed over, if there is one.
     pub(super) fn value(&mut self, key: &Key, sink: &mut Sink<'_>) -> Result<Option<Excess>, Fault> {
         self.decoder.input.begin_keeping(key.form);
         match self.decoder.value(key.form, sink) {

@@ -4,8 +4,7 @@
 
 use super::large::Pace;
 use super::{Fate, Import, Item, plan};
-use ringkv_base::limits::VALUE_BYTES_MAX;
-use ringkv_command::migrate::piece::{self, GroupHash, entry_fields};
+use ringkv_command::migrate::piece::{self, GroupHash, ITEM_BYTES_MAX, entry_fields};
 use ringkv_command::stream::Id;
 use ringkv_io::host;
 use ringkv_wire::reply::Reply;
@@ -71,7 +70,7 @@ fn entry_words(entry: &Reply) -> Result<Vec<&[u8]>, String> {
         }
     }
     match words.iter().map(|word| word.len()).sum::<usize>() {
-        bytes if bytes > VALUE_BYTES_MAX => Err(format!("an entry has {bytes} bytes, and a node takes {VALUE_BYTES_MAX}")),
+        bytes if bytes > ITEM_BYTES_MAX => Err(format!("an entry has {bytes} bytes, which is more than a node takes")),
         _ => Ok(words),
     }
 }
@@ -214,7 +213,7 @@ impl Import<'_> {
 
     fn ask_end(&mut self, end: End, words: &[&[u8]]) -> Result<Reply, String> {
         let link = if end == End::Source { &mut self.source } else { &mut self.node };
-        link.bytes_max = VALUE_BYTES_MAX;
+        link.bytes_max = ITEM_BYTES_MAX;
         let reply = link.one(words)?;
         link.check(std::slice::from_ref(&reply))?;
         Ok(reply)

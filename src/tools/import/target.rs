@@ -9,9 +9,9 @@ use super::link::{Link, Server};
 use super::masters::Slots;
 use super::tally::Tally;
 use super::temporary::{PREFIX, Temporary};
-use super::{SCAN_KEYS, Signals, check_node, facts, show};
+use super::{SCAN_KEYS, Signals, check_node, facts, show, streams};
 use marks::Marks;
-use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, REDIS_REQUEST_BYTES_MAX};
+use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, REDIS_REQUEST_BYTES_MAX, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_io::host;
 use ringkv_wire::reply::{Batch, Reply};
@@ -89,6 +89,10 @@ pub(super) struct Target<'a> {
     pub growing_in: u8,
     /// None: no commands follow the snapshot, so no deadline is held.
     pub deadlines: Option<Deadlines>,
+    /// The largest request that the node takes.
+    pub request_bytes_max: usize,
+    /// A Bloom filter of the source was not copied. An add to its key would create one that lacks items.
+    pub lacks_filter: bool,
     tended: Mono,
     marks: Marks,
 }
@@ -100,6 +104,8 @@ impl<'a> Target<'a> {
         check_node(&mut link, &temporary.name)?;
         link.bytes_max = KEY_BYTES_MAX;
         Ok(Target {
+            request_bytes_max: request_bytes_max(&mut link)?,
+            lacks_filter: false,
             link,
             server,
             tally,
@@ -191,6 +197,7 @@ impl<'a> Target<'a> {
 
     fn forget(&mut self) {
         self.marks.clear();
+        self.lacks_filter = false;
         self.deadlines.iter_mut().for_each(Deadlines::clear);
         self.temporary = Temporary::new();
     }
@@ -251,12 +258,14 @@ impl<'a> Target<'a> {
     fn name_refused(&mut self, database: u8, changes: &[Change], replies: &[Reply]) -> Result<(), Stop> {
         self.link.check(replies).map_err(Stop::node)?;
         for (change, reply) in changes.iter().zip(replies) {
-            let Reply::Error(why) = reply else { continue };
+            // BF.MADD ends its reply with the error.
+            let last = if let Reply::Array(inner) = reply { inner.last() } else { Some(reply) };
+            let Some(Reply::Error(why)) = last else { continue };
             // Each master of a cluster deletes the same library.
             if self.slots.is_some() && why == b"ERR Library not found" {
                 continue;
             }
-            let mut reader = RequestReader::new(2 * REDIS_REQUEST_BYTES_MAX);
+            let mut reader = RequestReader::new(2 * self.request_bytes_max);
             reader.feed(&change.request.bytes);
             let what = reader.next_request().ok().flatten().map_or("a command".to_owned(), |words| describe(words, change.offset));
             self.tally.leave_out(&format!("{what} of database {database}"), &format!("the node refuses it: {}", show(why)));
@@ -391,6 +400,13 @@ impl<'a> Target<'a> {
             }
         }
     }
+}
+
+/// Asks the node for its bound. If it does not tell, the result is what every node takes.
+fn request_bytes_max(node: &mut Link) -> Result<usize, String> {
+    let told = streams::text(&node.one(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?, "proto-max-bulk-len");
+    let value_bytes = told.and_then(|text| ringkv_command::stream::number(&text)).unwrap_or(0) as usize;
+    Ok(value_bytes.clamp(VALUE_BYTES_MAX, STRING_BYTES_MAX) + REDIS_REQUEST_BYTES_MAX - VALUE_BYTES_MAX)
 }
 
 fn add_all(batch: &mut Batch, changes: &[Change]) {

@@ -21,14 +21,16 @@ pub(super) struct Temporary {
 
 impl Temporary {
     pub(super) fn new() -> Temporary {
-        Temporary { name: format!("{PREFIX}{:016x}", host::random_u64()).into_bytes(), is_there: false, progress: Progress::default() }
+        Temporary { name: format!("{PREFIX}{{{:016x}}}", host::random_u64()).into_bytes(), is_there: false, progress: Progress::default() }
     }
 
     pub(super) fn grow(&mut self, node: &mut Link, mut piece: &[u8]) -> Result<Option<String>, String> {
         let mut batch = Batch::default();
         while !piece.is_empty() {
             let cut = Cut::of(piece, PIECE_ELEMENTS).expect("the piece was encoded here");
-            batch.add(&self.progress.command(&self.name, TTL_MS, &cut).iter().map(Vec::as_slice).collect::<Vec<_>>());
+            for words in self.progress.commands(&self.name, TTL_MS, &cut) {
+                batch.add(&words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            }
             self.progress.add(&cut);
             self.is_there = true;
             piece = &piece[cut.bytes.len()..];

@@ -1,6 +1,7 @@
 //! The shell client's words on a database of Redis clients: `--database N`, and `call`, which takes any command.
 
 use super::{Failure, Listing, Screen, absent, duration, say, write};
+use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_client::{Client, ClientError, Data, Database, TimeToLive};
 use ringkv_config::Word;
 use ringkv_wire::command::Condition;
@@ -8,12 +9,18 @@ use std::time::Duration;
 
 /// Keys that one page of a scan looks at.
 const PAGE_KEYS: &str = "512";
+const RANGE_BYTES: i64 = 4 << 20;
 
 /// Carries out a word on a database. `input`: the value to put.
 pub(super) fn run(client: &mut Client, number: u8, word: &Word, input: &[u8], out: &mut Screen<'_>) -> Result<(), Failure> {
     let mut database = client.database(number);
     let text = match word {
         Word::Get { key } => {
+            if let Ok(Data::Number(len)) = database.call("strlen", &[key])
+                && len > VALUE_BYTES_MAX as i64
+            {
+                return get_in_ranges(&mut database, key, len, out);
+            }
             let found = database.get(key).map_err(|error| typed(error, key))?;
             let Some(mut value) = found else { return Err(absent_here(client, number, key)) };
             if out.is_terminal {
@@ -54,6 +61,18 @@ pub(super) fn run(client: &mut Client, number: u8, word: &Word, input: &[u8], ou
         _ => return Err("this command is about namespaces; leave out --database".to_owned()),
     };
     write(out.out, format!("{text}\n").as_bytes())
+}
+
+/// Prints a string that is too long for one answer. Others may write to it between two ranges.
+fn get_in_ranges(database: &mut Database<'_>, key: &[u8], len: i64, out: &mut Screen<'_>) -> Result<(), Failure> {
+    for start in (0..len).step_by(RANGE_BYTES as usize) {
+        let end = len.min(start + RANGE_BYTES);
+        match database.call("getrange", &[&key, &start.to_string(), &(end - 1).to_string()]).map_err(say)? {
+            Data::Bytes(range) if range.len() as i64 == end - start => write(out.out, &range)?,
+            _ => return Err("the value has changed while it was read".to_owned()),
+        }
+    }
+    write(out.out, if out.is_terminal { b"\n" } else { b"" })
 }
 
 fn put(database: &mut Database<'_>, key: &[u8], value: &[u8], ttl: Option<Duration>, condition: Condition) -> Result<String, Failure> {

@@ -15,7 +15,7 @@ fn copy(keys: &mut Keys, key: &str, between: &mut dyn FnMut(&mut Keys)) -> Vec<V
         let [Data::Bytes(next), Data::Number(0), chunks @ ..] = &answer[..] else { panic!("{answer:?}") };
         if let [Data::Bytes(piece)] = chunks {
             let cut = Cut::of(piece, usize::MAX).expect("a piece");
-            let words = progress.command(b"copy", 0, &cut);
+            let words = progress.commands(b"copy", 0, &cut).remove(0);
             (0..2).for_each(|_| _ = keys.call("restore-piece", &words[1..].iter().map(Vec::as_slice).collect::<Vec<_>>()));
             progress.add(&cut);
             pieces.push(piece.clone());
@@ -144,11 +144,15 @@ fn the_bytes_of_pieces_are_frozen() {
         Item::Group { name: b"g", last: id, read: Some(4) },
         Item::Consumer { group, name: b"h", seen_ms: 5, active_ms: 6 },
         Item::Pending { group, id, consumer: b"h", given_ms: 7, times: 8 },
+        Item::Slice { len: 9, offset: 1, bytes: b"i" },
+        Item::Filter(b"j"),
+        Item::FilterSlice { offset: 2, bytes: b"k" },
+        Item::Json(b"1"),
     ];
     items.iter().for_each(|item| item.put(&mut piece));
     let hex: String = piece.iter().map(|byte| format!("{byte:02x}")).collect();
-    let wanted =
-        "010161 020162 030163 0401640165ac02 05000000000000f03f0166 06IDID04 07ID020000 08ID016705 09GROUP01680506 0aGROUPID01680708";
+    let wanted = "010161 020162 030163 0401640165ac02 05000000000000f03f0166 06IDID04 07ID020000 08ID016705 09GROUP01680506 \
+                  0aGROUPID01680708 0b01690109 0c016a 0d016b02 0e0131";
     assert_eq!(hex, wanted.replace(' ', "").replace("ID", "00000000000000010000000000000002").replace("GROUP", "0300000000000000"));
     assert_eq!(GroupHash::of(b""), GroupHash(0x2D06_8005_38D3_94C2));
 }

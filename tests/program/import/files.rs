@@ -16,18 +16,18 @@ fn vector(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors/rdb").join(name)
 }
 
-fn import(path: &Path, node: &Node, flags: &[&str]) -> Ended {
+pub(super) fn import(path: &Path, node: &Node, flags: &[&str]) -> Ended {
     run(&[&["import", path.to_str().expect("plain names"), "--port", &node.redis.port().to_string()], flags].concat())
 }
 
-fn import_bytes(folder: &Folder, bytes: &[u8], node: &Node, flags: &[&str]) -> Ended {
+pub(super) fn import_bytes(folder: &Folder, bytes: &[u8], node: &Node, flags: &[&str]) -> Ended {
     let path = folder.path().join("file");
     std::fs::write(&path, bytes).expect("the folder takes a file");
     import(&path, node, flags)
 }
 
 /// Lines of words as an AOF.
-fn log(lines: &[&str]) -> Vec<u8> {
+pub(super) fn log(lines: &[&str]) -> Vec<u8> {
     let mut batch = Batch::default();
     lines.iter().for_each(|line| batch.add(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
     batch.bytes
@@ -135,12 +135,13 @@ fn what_a_node_cannot_hold_is_named_with_its_offset_and_the_rest_is_copied() {
     let long = |len: u32| [&[0x80][..], &len.to_be_bytes(), &vec![b'x'; len as usize]].concat();
     let records: [&[u8]; 10] = [
         b"REDIS0009",
-        // A key of RedisJSON: the id of its type, a number, a string and the end.
-        b"\x07\x04json\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x02\x05\x05\x02{}\x00",
+        // A key of RedisBloom: the id of its type, a number, a string and the end.
+        b"\x07\x04seen\x81\x30\x16\xe5\xa2\x89\xbe\xf8\x04\x02\x05\x05\x02{}\x00",
+        // A compressed string that says it has 1 GiB.
         b"\x00\x04huge",
-        &long(18 << 20),
-        b"\x01\x04list\x02\x01a",
-        &long((15 << 20) + 1),
+        b"\xc3\x02\x80\x40\0\0\0\0x",
+        b"\x02\x03set\x02\x01a",
+        &long((1 << 20) + 1),
         b"\xfc\x01\0\0\0\0\0\0\0\x00\x03old\x01v",
         b"\x00\x04good\x01v",
         b"\xfe\x11\x00\x03far\x01v",
@@ -148,8 +149,8 @@ fn what_a_node_cannot_hold_is_named_with_its_offset_and_the_rest_is_copied() {
     ];
     let said = import_bytes(&folder, &records.concat(), &node, &[]);
     assert_eq!(said.code, 1, "{said:?}");
-    let module = "json of database 0 at offset 9: it has the module type ReJSON-RL";
-    for part in [module, "18874368 bytes", "skipped list", "far of database 17", "copied 1 keys", "1 had expired; 4 skipped"] {
+    let module = "seen of database 0 at offset 9: it is a Bloom filter";
+    for part in [module, "1073741824 bytes", "skipped set", "far of database 17", "copied 1 keys", "1 had expired; 4 skipped"] {
         assert!(said.out.contains(part), "{part}: {said:?}");
     }
     assert_eq!(Client::connect(node.redis).type_in("keys *"), Reply::Array(vec![Reply::Bulk(b"good".into())]));
@@ -212,13 +213,13 @@ fn keys_of_an_old_log_expire_only_when_it_is_through() {
         "hpexpireat fields 1000 fields 2 a b",
         "hpexpireat fields 4102444800000 gt fields 2 a c",
         "xadd stream maxlen = 1 limit 100 1-1 a b",
-        "json.set document $ 1",
+        "cf.add cuckoo 1",
         "multi",
         "set unfinished 1",
     ];
     let bytes = [&b"#TS:1\r\n"[..], &log(&lines)].concat();
     let said = import_bytes(&folder, &bytes, &node, &[]);
-    assert!(said.code == 1 && said.out.contains("skipped json.set document at offset "), "{said:?}");
+    assert!(said.code == 1 && said.out.contains("skipped cf.add cuckoo at offset "), "{said:?}");
     assert!(said.err.contains(&format!("it ends at offset {}", bytes.len())), "{said:?}");
     let mut target = Client::connect(node.redis);
     assert_eq!([target.type_in("dbsize"), target.type_in("hlen session")], [Reply::Int(3), Reply::Int(2)]);

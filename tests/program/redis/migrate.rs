@@ -152,3 +152,15 @@ fn who_writes_to_a_key_that_goes_loses_nothing_and_readers_go_on() {
     assert_eq!((client.answer(), writer.answer(), reader.ask("get a")), ("+OK".into(), "+OK".into(), "new".into()));
     target.join().expect("it got what it expects");
 }
+
+#[test]
+fn bitmaps_documents_and_filters_go_to_another_node() {
+    let (folder, other) = (Folder::new(), Folder::new());
+    let (from, to) = (Node::start(&folder.data(), &[]), Node::start(&other.data(), &[]));
+    Typed::connect(from.redis).dialogue(&format!(
+        "setbit bits 200000000 1 -> :0; json.set doc $ [1] -> +OK; bf.insert seen capacity 1000000 items a -> [:1]; \
+         migrate 127.0.0.1 {} \"\" 0 60000 keys bits doc seen -> +OK; dbsize -> :0",
+        to.redis.port()
+    ));
+    Typed::connect(to.redis).dialogue("bitpos bits 1 -> :200000000; json.get doc -> [1]; bf.mexists seen a b -> [:1 :0]");
+}
