@@ -70,7 +70,7 @@ pub struct Writes {
     pub(super) nodes: NodeWrites,
     /// The number of edits in place, of nodes and heads.
     pub(super) edits: usize,
-    /// Whether an existing hash was saved with a changed head.
+    /// Whether an existing hash or JSON document was saved with a changed head.
     pub has_changed_hash: bool,
     /// Maps the hash of a key to its position in `rows`.
     index: HashTable<u32>,

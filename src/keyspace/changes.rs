@@ -136,9 +136,10 @@ impl DatabasePart {
                 _ => kept.remove(name),
             }
         }
-        // Keep the heads of long hashes and of collections with nodes. Smaller collections are written whole each time.
+        // Keep the heads of long hashes and documents, and of collections with nodes. Others are written whole each time.
         let keeps_hashes = writes.has_changed_hash && self.has_wide_hashes();
-        let is_long_hash = |of, bytes: &[u8]| of == CollectionType::Hash && bytes.len() >= KEPT_HASH_BYTES_MIN;
+        let is_long_hash =
+            |of, bytes: &[u8]| matches!(of, CollectionType::Hash | CollectionType::Json) && bytes.len() >= KEPT_HASH_BYTES_MIN;
         for Write { key, new, deadline_ms, .. } in writes.rows().iter().filter(|write| write.space == Space::Keys) {
             match new {
                 New::Parts => {}

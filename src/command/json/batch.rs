@@ -96,6 +96,8 @@ impl<'a> Batch<'a> {
             head.push(TEXT_LAYOUT);
             rewrite(&self.0, &mut head, &mut popped);
             db.work((head.len() / BYTES_OF_LOOKUP) as u32)?;
+            // Memory keeps the head from now on, so that later changes are logged by themselves.
+            db.writes.has_changed_hash = true;
             return store(db, key, Some(document.old()), head).map(|()| popped);
         }
         for changes in self.0.chunk_by(|one, next| piece_of(&one.node) == piece_of(&next.node)) {
