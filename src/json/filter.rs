@@ -67,9 +67,9 @@ impl Selection<'_, '_> {
             Test::Compare(left, comparison, right) => {
                 self.any_pair(current, (left, right), &|selection, one, other| selection.compare(one, *comparison, other))
             }
-            Test::Matches { string, pattern, is_whole } => self.any_pair(current, (string, pattern), &|selection, string, pattern| {
+            Test::Matches { string, pattern, search } => self.any_pair(current, (string, pattern), &|selection, string, pattern| {
                 let are_strings = string.kind() == Kind::String && pattern.kind() == Kind::String;
-                Ok(are_strings && selection.patterns.matches(selection.reader, (pattern.text(), *is_whole), string.text())?)
+                Ok(are_strings && selection.patterns.matches(selection.reader, (pattern.text(), *search), string.text())?)
             }),
         }
     }

@@ -16,6 +16,7 @@ use std::borrow::Cow;
 
 pub mod edit;
 mod filter;
+pub mod fuzz;
 pub mod layout;
 pub mod node;
 pub mod number;

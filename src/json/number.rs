@@ -58,16 +58,22 @@ impl Number {
         text
     }
 
+    /// As in Redis, only the element of an array (`is_element`) is calculated as an integer above `i64::MAX`.
+    ///
     /// # Errors
-    /// The result of two signed integers is not one, or that of other numbers is not finite.
-    pub fn apply(self, operation: Operation, other: Number) -> Result<Number> {
-        if let (Some(one), Some(other)) = (self.as_i64(), other.as_i64()) {
+    /// The result of two integers is out of range, or that of other numbers is not finite.
+    pub fn apply(self, operation: Operation, other: Number, is_element: bool) -> Result<Number> {
+        let range = i128::from(i64::MIN)..=if is_element { u64::MAX.into() } else { i64::MAX.into() };
+        if let (Number::Integer(one), Number::Integer(other)) = (self, other)
+            && range.contains(&one)
+            && range.contains(&other)
+        {
             let result = match operation {
                 Operation::Add => one.checked_add(other),
                 Operation::Multiply => one.checked_mul(other),
                 Operation::Power => u32::try_from(other).ok().and_then(|exponent| one.checked_pow(exponent)),
             };
-            return Ok(Number::Integer(result.ok_or(OVERFLOW)?.into()));
+            return Ok(Number::Integer(result.filter(|result| range.contains(result)).ok_or(OVERFLOW)?));
         }
         let result = match operation {
             Operation::Add => self.as_f64() + other.as_f64(),

@@ -52,12 +52,21 @@ pub(crate) enum Test {
     Not(Box<Test>),
     Exists(Term),
     Compare(Term, Comparison, Term),
-    /// A string and a regular expression. It must match all of the string if `is_whole`.
+    /// A string and a regular expression.
     Matches {
         string: Term,
         pattern: Term,
-        is_whole: bool,
+        search: Search,
     },
+}
+
+/// How a regular expression is used. In the two functions of the RFC, a dot does not match a carriage return.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Search {
+    /// `=~`, which looks for a part of the string.
+    Operator,
+    Part,
+    Whole,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -295,15 +304,15 @@ impl<'a> Parser<'a> {
             let test = self.nested(Self::any)?;
             return self.need(")").map(|()| test);
         }
-        if let Some((_, is_whole)) = [("match(", true), ("search(", false)].into_iter().find(|(name, _)| self.take(name)) {
+        if let Some((_, search)) = [("match(", Search::Whole), ("search(", Search::Part)].into_iter().find(|(name, _)| self.take(name)) {
             let string = self.nested(Self::term)?;
             self.need(",")?;
             let pattern = self.nested(Self::term)?;
-            return self.need(")").map(|()| Test::Matches { string, pattern, is_whole });
+            return self.need(")").map(|()| Test::Matches { string, pattern, search });
         }
         let left = self.term()?;
         if self.take("=~") {
-            return Ok(Test::Matches { string: left, pattern: self.term()?, is_whole: false });
+            return Ok(Test::Matches { string: left, pattern: self.term()?, search: Search::Operator });
         }
         if self.take("!=") {
             return Ok(Test::Not(Box::new(Test::Compare(left, Comparison::Equal, self.term()?))));

@@ -3,6 +3,7 @@
 
 use super::Result;
 use super::node::{Reader, TOO_MUCH_WORK};
+use super::path::Search;
 use super::text::unquoted;
 use regex_lite::{Regex, RegexBuilder};
 
@@ -22,7 +23,7 @@ const TOO_LARGE: &str = "ERR the regular expression is too large";
 
 struct Compiled {
     pattern: Vec<u8>,
-    is_whole: bool,
+    search: Search,
     /// `None` if the expression is invalid. It matches nothing then, as in Redis.
     regex: Option<Regex>,
     states: usize,
@@ -33,13 +34,13 @@ struct Compiled {
 pub(crate) struct Patterns(Vec<Compiled>);
 
 impl Patterns {
-    /// Whether an expression matches a part of a string, or all of it if `is_whole`. Both are canonical strings.
-    pub(crate) fn matches(&mut self, reader: &mut Reader<'_>, (pattern, is_whole): (&[u8], bool), string: &[u8]) -> Result<bool> {
-        let at = match self.0.iter().position(|known| known.pattern == pattern && known.is_whole == is_whole) {
+    /// Whether an expression matches a string. Both are canonical strings.
+    pub(crate) fn matches(&mut self, reader: &mut Reader<'_>, (pattern, search): (&[u8], Search), string: &[u8]) -> Result<bool> {
+        let at = match self.0.iter().position(|known| known.pattern == pattern && known.search == search) {
             Some(at) => at,
             None => {
                 self.0.truncate(KEPT_MAX - 1);
-                self.0.push(compile(reader, pattern, is_whole)?);
+                self.0.push(compile(reader, pattern, search)?);
                 self.0.len() - 1
             }
         };
@@ -52,19 +53,19 @@ impl Patterns {
     }
 }
 
-fn compile(reader: &mut Reader<'_>, pattern: &[u8], is_whole: bool) -> Result<Compiled> {
+fn compile(reader: &mut Reader<'_>, pattern: &[u8], search: Search) -> Result<Compiled> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(TOO_LARGE.into());
     }
     let source = String::from_utf8_lossy(&unquoted(pattern)).into_owned();
-    let source = if is_whole { format!(r"\A(?:{source})\z") } else { source };
+    let source = if search == Search::Whole { format!(r"\A(?:{source})\z") } else { source };
     for limit in SIZE_LIMITS {
         reader.pay(4 * limit + 64 * source.len())?;
-        let built = RegexBuilder::new(&source).size_limit(limit).nest_limit(NESTING_MAX).build();
+        let built = RegexBuilder::new(&source).size_limit(limit).crlf(search != Search::Operator).nest_limit(NESTING_MAX).build();
         match built.as_ref().map_err(ToString::to_string) {
             Err(error) if error.contains("size limit") => {}
             Err(error) if error.contains("not supported") => return Err(format!("ERR in a regular expression, {error}").into()),
-            _ => return Ok(Compiled { pattern: pattern.to_vec(), is_whole, regex: built.ok(), states: limit / STATE_BYTES }),
+            _ => return Ok(Compiled { pattern: pattern.to_vec(), search, regex: built.ok(), states: limit / STATE_BYTES }),
         }
     }
     Err(TOO_LARGE.into())

@@ -100,7 +100,7 @@ impl Selection<'_, '_> {
             }
             Selector::Slice { start, end, step } => {
                 let indexes = slice(*start, *end, *step, self.reader.count(node)? as i64);
-                return self.elements(node, indexes, found);
+                return if *step == 1 { self.run(node, indexes, found) } else { self.elements(node, indexes, found) };
             }
             Selector::All | Selector::Filter(_) => return self.children(node, selector, found),
             Selector::Union(selectors) => return selectors.iter().try_for_each(|selector| self.apply(node, selector, found)),
@@ -119,6 +119,13 @@ impl Selection<'_, '_> {
             self.reader.keep(found, child)?;
         }
         Ok(())
+    }
+
+    /// Like `elements`, for indexes that follow each other.
+    fn run(&mut self, array: &Node, indexes: impl Iterator<Item = u64>, found: &mut Vec<Node>) -> Result<()> {
+        let mut indexes = indexes.peekable();
+        let mut children = Children::skipping(self.reader, array, indexes.peek().copied().unwrap_or(0))?;
+        indexes.try_for_each(|_| children.read(self.reader)?.map_or(Ok(()), |element| self.reader.keep(found, element)))
     }
 
     fn elements(&mut self, array: &Node, indexes: impl Iterator<Item = u64>, found: &mut Vec<Node>) -> Result<()> {

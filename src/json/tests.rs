@@ -2,8 +2,9 @@
 //! compare large documents with those.
 
 use super::edit::{Change, Edit, merge, rewrite};
+use super::fuzz::{Inline, canonical};
 use super::layout::Layout;
-use super::node::{Node, Reader, Store};
+use super::node::{Node, Reader};
 use super::number::{Number, Operation};
 use super::parse::parse;
 use super::path::{Ending, Path};
@@ -12,44 +13,12 @@ use super::{Error, LEVELS_MAX, Result};
 use ringkv_base::prng::Prng;
 use serde_json::Value;
 
-/// The store of a document without stubs. It adds up the work.
-#[derive(Default)]
-struct Inline(u64);
-
-impl Store for Inline {
-    fn work(&mut self, lookups: u32) -> Result<()> {
-        self.0 += u64::from(lookups);
-        Ok(())
-    }
-
-    fn count(&mut self, _: u64) -> Result<u64> {
-        unreachable!("no stubs")
-    }
-
-    fn member(&mut self, _: u64, _: &[u8]) -> Result<Option<(u64, Vec<u8>)>> {
-        unreachable!("no stubs")
-    }
-
-    fn element(&mut self, _: u64, _: u64) -> Result<Option<Vec<u8>>> {
-        unreachable!("no stubs")
-    }
-
-    fn walk(&mut self, _: u64, _: u64, _: &mut dyn FnMut(u64, &[u8]) -> bool) -> Result<()> {
-        unreachable!("no stubs")
-    }
-}
-
 fn said(result: Result<Vec<u8>>) -> String {
     match result {
         Ok(text) => String::from_utf8(text).unwrap(),
         Err(Error::Reply(text)) => text.into_owned(),
         Err(Error::Retry) => unreachable!(),
     }
-}
-
-fn canonical(input: impl AsRef<[u8]>) -> Result<Vec<u8>> {
-    let mut out = Vec::new();
-    parse(input.as_ref(), &mut out, &mut |_| Ok(())).map(|_| out)
 }
 
 fn root(document: &str) -> Node {
@@ -180,11 +149,12 @@ fn the_quick_way_keeps_only_numbers_that_the_slow_way_spells_the_same() {
 #[test]
 fn integers_stay_integers_until_they_meet_a_double() {
     let number = |text: &str| Number::of(text.as_bytes()).unwrap();
-    let result = |one, operation, other| said(number(one).apply(operation, number(other)).map(Number::text));
+    let result = |one, operation, other| said(number(one).apply(operation, number(other), false).map(Number::text));
     assert_eq!(result("9007199254740993", Operation::Add, "2"), "9007199254740995");
     assert_eq!(result("2", Operation::Multiply, "2.0"), "4.0");
     assert_eq!(result("2", Operation::Power, "62"), "4611686018427387904");
     assert_eq!(result("9223372036854775807", Operation::Add, "1"), "ERR numeric overflow");
+    assert_eq!(number("9223372036854775807").apply(Operation::Add, number("2"), true), Ok(number("9223372036854775809")));
     assert_eq!(result("1e308", Operation::Multiply, "10"), "ERR result is not a number");
 }
 

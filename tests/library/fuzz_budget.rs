@@ -302,6 +302,15 @@ fn requests_of_memcached_clients() {
 }
 
 #[test]
+fn json_texts_and_paths() {
+    let document = r#"{"a": [1, -2.50e3, "\u00e9\ud83d\ude00\n", {"a": null, "a": []}], "b": {"c": true, "d": 0.000012}}"#;
+    run("json_text", ringkv::json::fuzz::text, &[document.into()]);
+    let paths =
+        ["$..a[-1:0:-2]", ".b['c',\"\\u0064\"]", "$..[?(@.a != null && !(@[0] < $.b.d) || @ =~ '^é+')]", "$[?length(@) == count(@.*)].*"];
+    run("json_path", ringkv::json::fuzz::path, &paths.map(|path| format!("{path}\n{document}").into_bytes()));
+}
+
+#[test]
 fn every_target_is_wrapped_for_cargo_fuzz() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/fuzz_targets");
     let mut names: Vec<String> =
@@ -312,6 +321,8 @@ fn every_target_is_wrapped_for_cargo_fuzz() {
         "frame.rs",
         "gossip.rs",
         "hints.rs",
+        "json_path.rs",
+        "json_text.rs",
         "lua_codecs.rs",
         "lua_patterns.rs",
         "lua_tables.rs",

@@ -147,7 +147,8 @@ impl Document {
         argument_bytes: usize,
         read: impl FnOnce(&mut Reader<'_>, &Node) -> ringkv_json::Result<R>,
     ) -> Result<R, CommandError> {
-        let (bytes, memory_max) = (self.bytes() + argument_bytes, db.writes.quota_bytes);
+        let stored_bytes = self.trees.as_ref().map_or(self.bytes(), |(trees, _)| trees.stored_bytes() as usize);
+        let (bytes, memory_max) = (stored_bytes + argument_bytes, db.writes.quota_bytes);
         let mut store = Stored { db, trees: self.trees.as_mut().map(|(trees, _)| trees) };
         Ok(read(&mut Reader::new(&mut store, bytes, memory_max), &self.root)?)
     }

@@ -1,29 +1,33 @@
 //! The JSON commands that change numbers, booleans and strings.
 
-use super::super::db::{Db, Done, damaged};
+use super::super::db::{CommandError, Db, Done, damaged};
 use super::super::slices::each;
-use super::document::parse;
 use super::replies::{put_number, wrong_kind};
 use super::update::Update;
 use ringkv_json::edit::Edit;
 use ringkv_json::number::{Number, Operation};
+use ringkv_json::parse::parse;
 use ringkv_json::path::is_legacy;
 use ringkv_json::text::{Kind, inside, unquoted};
 use ringkv_json::{STRING_BYTES_MAX, STRING_TOO_LONG};
 use ringkv_wire::resp::{Answer, Args};
 
 /// The canonical text of an operand, or why it is not JSON. Redis reports that only if the path matches a value of the right kind.
-fn operand(db: &mut Db<'_>, json: &[u8]) -> ringkv_json::Result<Vec<u8>> {
-    let mut text = Vec::new();
-    parse(db, json, &mut text)?;
-    Ok(text)
+fn operand(db: &mut Db<'_>, json: &[u8]) -> Result<ringkv_json::Result<Vec<u8>>, CommandError> {
+    let (mut text, mut stopped) = (Vec::new(), Ok(()));
+    let parsed = parse(json, &mut text, &mut |lookups| {
+        stopped = db.work(lookups);
+        Ok(stopped.clone()?)
+    });
+    stopped.map(|()| parsed.map(|_| text))
 }
 
 fn calculate(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, operation: Operation, event: &'static str) -> Done {
-    let other = operand(db, &args[3]).and_then(|text| Ok(Number::of(&text).ok_or("ERR bad input number")?));
+    let other = operand(db, &args[3])?.and_then(|text| Ok(Number::of(&text).ok_or("ERR bad input number")?));
     let update = Update { key: &args[1], path: &args[2], kind: Kind::Number, event };
     let (results, _) = update.run(db, |_, node| {
-        let result = node.number().ok_or_else(damaged)?.apply(operation, other.clone()?)?;
+        let is_element = node.depth > 0 && node.name().is_empty();
+        let result = node.number().ok_or_else(damaged)?.apply(operation, other.clone()?, is_element)?;
         Ok((Some(Edit::Replace(result.text().into())), result))
     })?;
     if out.is_resp3 {
@@ -75,7 +79,8 @@ pub(crate) fn toggle(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 
 pub(crate) fn strappend(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (path, json) = args.get(3).map_or((&b"."[..], &args[2]), |json| (&args[2], json));
-    let more = operand(db, json).and_then(|text| if Kind::of(&text) == Kind::String { Ok(text) } else { Err(wrong_kind("string").into()) });
+    let more =
+        operand(db, json)?.and_then(|text| if Kind::of(&text) == Kind::String { Ok(text) } else { Err(wrong_kind("string").into()) });
     let update = Update { key: &args[1], path, kind: Kind::String, event: "json.strappend" };
     let (results, _) = update.run(db, |reader, node| {
         let (old, more) = (inside(node.text()), inside(more.as_ref().map_err(Clone::clone)?));

@@ -95,7 +95,7 @@ fn numbers_strings_and_arrays_are_changed_in_every_match() {
 fn a_command_that_fails_at_its_last_match_changes_nothing() {
     for filler in [String::new(), "[0],".repeat(2_000)] {
         let (mut memory, deep) = (warm(), "[".repeat(125) + &"]".repeat(125));
-        let document = format!(r#"{{"n":[1,9223372036854775807],"a":[{filler}[[]],[]]}}"#);
+        let document = format!(r#"{{"n":[1,18446744073709551615],"a":[{filler}[[]],[]]}}"#);
         memory.ask(&format!("json.set d $ {document}"));
         let lines = format!(
             "json.numincrby d $.n[*] 1 => ERR numeric overflow
