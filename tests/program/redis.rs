@@ -9,6 +9,7 @@ mod earlier;
 mod facts;
 mod fields;
 mod growing;
+mod json;
 mod large_values;
 mod long;
 mod long_strings;

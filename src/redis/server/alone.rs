@@ -10,9 +10,9 @@ pub(crate) const NO_REPLICAS: &str =
     "ERR ringkv cannot be the master of a Redis replica. `ringkv export` or `redis-cli --rdb` (6.2 or later) writes an RDB file";
 const NO_MODULES: &str = "ERR MODULE command not allowed. Modules of Redis cannot run here";
 /// Clients look for these names before they use JSON documents and Bloom filters, which are built in here.
-const MODULES: [&str; 2] = ["ReJSON", "bf"];
+pub(super) const MODULES: [&str; 2] = ["ReJSON", "bf"];
 /// The release of Redis whose commands of those modules are there: 8.8.0.
-const MODULE_VERSION: i64 = 80_800;
+pub(super) const MODULE_VERSION: i64 = 80_800;
 
 const BAD_TIMEOUT: &str = "ERR timeout is not an integer or out of range";
 

@@ -3,6 +3,7 @@
 //!
 //! In a cluster, figures about clients and commands are those of the node that was asked.
 
+use super::alone::{MODULE_VERSION, MODULES};
 use super::memory::MemoryUse;
 use crate::Redis;
 use crate::client::Topic;
@@ -31,7 +32,11 @@ const SECTIONS: [(&str, Section); 15] = [
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
-    ("Modules", |_, _, _| ()),
+    ("Modules", |_, _, text| {
+        for name in MODULES {
+            _ = write!(text, "module:name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]\r\n");
+        }
+    }),
     ("Commandstats", command_stats),
     ("Errorstats", |_, facts, text| {
         facts.counted.errors.iter().for_each(|(code, count)| _ = write!(text, "errorstat_{code}:count={count}\r\n"));
