@@ -24,6 +24,7 @@ import bench_groups
 import bench_growing
 import bench_import
 import bench_instructions
+import bench_json
 import bench_larger
 import bench_overview
 import bench_overwrite
@@ -988,7 +989,8 @@ ROWS["import"] = import_row
 ROWS.update({name: partial(groups, [name]) for name in GROUP_PARTS}, groups=partial(groups, list(GROUP_PARTS)), tail=tail)
 ROWS["overview"] = lambda: bench_overview.overview(makers(), redis_with_log("always"))
 ROWS["commands"] = lambda: bench_commands.commands(redis_with_log("everysec"), end_peers)
-BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview", "commands")
+ROWS["json"] = bench_json.row
+BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview", "commands", "json")
 FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 FOLDERS += tuple(f"bench-cluster-{node}" for node in range(4, 13))

@@ -12,6 +12,7 @@
 #                                  -masters, -unpipelined, -readonly, -queues, -joins, -backup and -bulk),
 #                                  overview (the first table of docs/performance.md; writes target/figures/overview.md),
 #                                  commands (every data command at three sizes; RINGKV_COMMANDS may name some),
+#                                  json (JSON documents and Bloom filters, over strings and sets),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #
