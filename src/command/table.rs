@@ -433,7 +433,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("json.debug", -2, "", (0, 0, 0), "", "", ("json", "1.0.0"), Run(json::reads::memory)).with_words(),
     row("json.del", -2, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::writes::del)),
     row("json.forget", -2, "write", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "1.0.0"), Run(json::writes::del)),
-    row("json.get", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::get)),
+    row("json.get", -2, "readonly", (1, 1, 1), "json", "RO access 1 0 1", ("json", "1.0.0"), Run(json::reads::get))
+        .does(Action::JsonGet),
     row("json.merge", -4, "write denyoom", (1, 1, 1), "json", "RW access update 1 0 1", ("json", "2.6.0"), Run(json::writes::merge)),
     row("json.mget", -3, "readonly", (1, -2, 1), "json", "RO access 1 -2 1", ("json", "1.0.0"), Run(json::reads::mget)),
     row("json.mset", -4, "write denyoom", (1, -1, 3), "json", "RW access update 1 -1 3", ("json", "2.6.0"), Run(json::writes::mset)),

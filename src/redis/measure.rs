@@ -9,7 +9,7 @@ use crate::latency::{Latency, Span};
 use crate::slowlog::{Entry, SlowLog};
 use crate::times::{Meter, Times};
 use crate::words::{OperatorWord, Word};
-use ringkv_command::table::{CommandSpec, Flag, How};
+use ringkv_command::table::{Action, CommandSpec, Flag, How};
 use ringkv_keyspace::shared::Shared;
 use ringkv_keyspace::values::SettingValues;
 use ringkv_runtime::Common;
@@ -37,6 +37,11 @@ fn is_short_range(row: &CommandSpec, args: Args<'_>) -> bool {
     row.has_flag(Flag::IndexRange)
         && args.len() == 4 + usize::from(args.is(4, "withscores"))
         && position(2).zip(position(3)).is_some_and(|(first, last)| last < first + QUICK_ELEMENTS_MAX)
+}
+
+/// Whether the request reads all of a JSON document, which costs what GET of its text does.
+fn is_whole_document(row: &CommandSpec, args: Args<'_>) -> bool {
+    row.action == Action::JsonGet && args.len() <= 3 && args.get(2).is_none_or(|path| matches!(path, b"$" | b"."))
 }
 
 /// The timings of one core's commands.
@@ -119,7 +124,7 @@ impl Profiler {
 
     /// Whether a command may share a reading of the clock with others.
     fn is_quick(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        (row.is_quick || is_short_range(row, args)) && self.is_small(args)
+        (row.is_quick || is_short_range(row, args) || is_whole_document(row, args)) && self.is_small(args)
     }
 
     /// Whether a command may run in a bundle. A script that turns out to be slow there is run again by itself.

@@ -130,6 +130,7 @@ pub enum Action {
     Failover,
     /// FCALL and FCALL_RO.
     Fcall,
+    JsonGet,
     LatencyHistogram,
     Move,
     Readonly,
