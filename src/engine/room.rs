@@ -5,15 +5,16 @@
 //! gives back what was deleted, replaced or has expired. Once the reserve fits on the disk again, with some room beyond it, writes are
 //! taken again.
 
+use super::manifest::CURRENT;
 use super::pick::Major;
-use super::store::{Core, SEALED_MAX};
+use super::store::{Core, Engine, SEALED_MAX};
 use super::tables::Memory;
 use super::{EngineError, is_disk_full};
 use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST};
 use ringkv_base::time::Mono;
 use ringkv_io::op::OpenHow;
 use ringkv_io::signal::{Signal, race};
-use ringkv_io::{File, Io};
+use ringkv_io::{Boxed, File, Io};
 use std::cell::{Cell, RefCell};
 use std::io::ErrorKind;
 use std::path::Path;
@@ -221,6 +222,19 @@ pub(super) async fn room_loop(core: Rc<Core>) {
             }
         }
         beyond_bytes = reserve_for(room.covered.get()) + core.wal.wanted_bytes();
+    }
+}
+
+impl Engine {
+    /// Fails unless the disk has this many bytes free. Nothing is reserved.
+    ///
+    /// # Errors
+    /// `DiskFull`; of the disk.
+    pub fn check_room_for(&self, bytes: u64) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move {
+            let (io, path) = (&self.core.io, self.core.store.shard_dir(self.core.config.core).join(CURRENT));
+            if io.free_bytes(&io.open(&path, OpenHow::Read).await?).await? < bytes { Err(EngineError::DiskFull) } else { Ok(()) }
+        })
     }
 }
 

@@ -24,6 +24,9 @@ use ringkv_spread::locks::Owner;
 use ringkv_wire::command::Durability;
 use std::rc::Rc;
 
+/// A host has a row's bytes in its log and in its tables for a while.
+const STORED_TIMES: u64 = 2;
+
 /// The pieces that were logged ahead, for each row of a commit. Dropping it deletes those that no commit has taken.
 pub(super) struct Ahead {
     crossing: Rc<Crossing>,
@@ -82,6 +85,10 @@ impl Crossing {
                 shared.write_paced(|| self.write(&[], true, put)).await?;
             }
         }
+        // Behind the commit nothing can be refused, and the keys stay locked until the rows are stored.
+        if adds_data {
+            self.common.engine.check_room_for(STORED_TIMES * rows.iter().map(|row| row.bytes.len() as u64).sum::<u64>()).await?;
+        }
         Ok(ahead)
     }
 
@@ -90,7 +97,7 @@ impl Crossing {
         let (shared, line) = (&self.databases.shared, delivery.line);
         // A delivery cannot be refused.
         let admit = |batch: &mut Batch| {
-            if self.common.engine.is_disk_full() {
+            if matches!(self.common.engine.may_grow(), Err(EngineError::DiskFull)) {
                 batch.admit_like_deletes();
             }
         };
