@@ -10,6 +10,7 @@ use super::pins::Pins;
 use super::program::{Portion, Work};
 use super::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
 use super::scripting::Ended;
+use super::shared::BEHIND_PAUSE;
 use super::view::Guard;
 use super::yielder::{Want, Yielder};
 use corosensei::stack::DefaultStack;
@@ -28,8 +29,6 @@ use std::time::Duration;
 
 /// The stack of a coroutine. The library functions of scripts can nest deeply.
 const STACK_BYTES: usize = 2 * 1024 * 1024;
-/// The pause before a retry while flushes and compactions are behind.
-pub(super) const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 /// A long command commits as one log record up to this many bytes and writes. Larger commits are written directly as tables.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECORD_ROWS_MAX: usize = 8192;

@@ -4,11 +4,10 @@
 use super::computed::{Computed, Edits};
 use super::database::DatabasePart;
 use super::figures::{Looks, RunCounts};
-use super::long::BEHIND_PAUSE;
 use super::pins::Pins;
 use super::program::{Step, Work};
 use super::scripting::gate_of;
-use super::shared::Shared;
+use super::shared::{BEHIND_PAUSE, Shared};
 use super::view::{Guard, View, Visibility};
 use super::yielder::Yielder;
 use crate::scripting::Scripting;
@@ -256,6 +255,15 @@ fn retry_of(view: View<'_>) -> Retry {
     }
 }
 
+/// Adds the values of keys to writes that lack them, for a commit in parcels or else for a strict namespace. Returns true if the commands
+/// must run again.
+fn add_values(mut db: Db<'_>, has_parcels: bool) -> Result<bool, EngineError> {
+    match if has_parcels { db.write_expiring_whole() } else { db.write_whole() } {
+        Err(CommandError::Reply(_)) if has_parcels => Err(EngineError::TooLarge),
+        done => Ok(done.is_err()),
+    }
+}
+
 /// The last checks before a commit: the written keys pass the guard, and no older value was read together with a newer one or a write.
 #[inline]
 fn check_outcome(view: &mut View<'_>, writes: &Writes) -> Result<(), Retry> {
@@ -321,12 +329,11 @@ impl DatabasePart {
         yielder: Option<&Yielder<'_>>,
         answer: &mut Answer<'_>,
     ) -> Result<Computed, RunError> {
-        let is_only = steps.len() == 1;
         let (mut writes, wants_misses) = self.shared.empty_writes(steps.len(), attempt.random);
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         let edits = self.begin_edits();
         let mut view = attempt.view(self, yielder);
-        let (mut scripts_began, begun) = (None, answer.out.len());
+        let (mut scripts_began, begun, is_only) = (None, answer.out.len(), steps.len() == 1);
         self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
             let at = answer.out.len();
@@ -378,15 +385,9 @@ impl DatabasePart {
                 attempt.pins.borrow_mut().clear();
             }
         }
-        if self.is_strict() && Db::new(&mut view, &mut writes, &mut random, attempt.now_ms).write_whole().is_err() {
+        let has_parcels = yielder.is_some() && self.engine().has_journal() && self.needs_several_records(&writes);
+        if (has_parcels || self.is_strict()) && add_values(Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), has_parcels)? {
             return Err(RunError::Retry(retry_of(view)));
-        }
-        if yielder.is_some() && self.engine().has_journal() && self.needs_several_records(&writes) {
-            match Db::new(&mut view, &mut writes, &mut random, attempt.now_ms).write_expiring_whole() {
-                Ok(()) => {}
-                Err(CommandError::Retry) => return Err(RunError::Retry(retry_of(view))),
-                Err(CommandError::Reply(_)) => return Err(RunError::Failed(EngineError::TooLarge)),
-            }
         }
         check_outcome(&mut view, &writes).map_err(RunError::Retry)?;
         Ok(Computed { writes, seen: view.seen, ran, edits })

@@ -3,7 +3,6 @@
 use super::counts::Counts;
 use super::figures::Figures;
 use super::kept::CollectionCache;
-use super::long::BEHIND_PAUSE;
 use super::observer::Observer;
 use super::parts::Parts;
 use super::places::{ALL_CHANGES, is_strict};
@@ -20,7 +19,10 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::{Rc, Weak};
+use std::time::Duration;
 
+/// The pause before a retry while flushes and compactions are behind.
+pub(super) const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 /// What parts of collections and orders of sorted sets may take together, in percent of a core's memory. The engine's cache of blocks has
 /// so much to lend.
 const LENT_PERCENT: usize = 28;

@@ -2,15 +2,15 @@
 
 use super::Crossing;
 use super::delivery::Slot;
+use super::draft::CROSSING_BYTES_MAX;
 use super::messages::{Delivery, Pair, Request};
-use super::share::Share;
+use super::share::{Prepared, Share};
 use super::transaction::{Outcome, Stop, Transaction};
 use crate::figures::Count;
-use crate::long::BEHIND_PAUSE;
 use crate::places::PLACES;
 use crate::places::Part;
+use crate::shared::BEHIND_PAUSE;
 use ringkv_base::record::Version;
-use ringkv_command::db::Writes;
 use ringkv_engine::{Batch, EngineError, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Mode, Owner};
@@ -18,12 +18,6 @@ use ringkv_spread::map::{KeyMap, Order};
 use ringkv_wire::command::Durability;
 use std::ops::Range;
 use std::rc::Rc;
-
-/// The most that a crossing command writes. An outbox row is one message to its host.
-pub(super) const CROSSING_BYTES_MAX: usize = 768 << 20;
-
-/// A share for a part of this core, with its rows and nodes taken out.
-pub(super) type Prepared = (Share, Writes);
 
 impl Transaction {
     /// Stores the writes of a job. `by` is the id of its client. The reply may be sent once the receipt is fulfilled.

@@ -1,11 +1,10 @@
 //! Rule X5: durable outbox rows go to their hosts in order. A host stores each once, and acknowledges it when that is durable.
 
 use super::Crossing;
-use super::commit::Prepared;
 use super::host::empty;
 use super::messages::{Delivery, Message, Pair};
-use super::share::{Share, has_parcels};
-use crate::long::BEHIND_PAUSE;
+use super::share::{Prepared, Share, has_parcels};
+use crate::shared::BEHIND_PAUSE;
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_engine::{EngineError, Planted, Seq};

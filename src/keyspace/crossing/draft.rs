@@ -1,6 +1,5 @@
 //! One run of a crossing command at its coordinator. It reads fetched values, and buffers its writes for each database.
 
-use super::commit::CROSSING_BYTES_MAX;
 use super::fetched::{Fetched, Need};
 use crate::databases::Databases;
 use crate::figures::{Looks, RunCounts};
@@ -17,6 +16,9 @@ use ringkv_spread::map::Layout;
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::RefCell;
 use std::rc::Rc;
+
+/// The most that a crossing command writes. An outbox row is one message to its host.
+pub(super) const CROSSING_BYTES_MAX: usize = 768 << 20;
 
 /// The writes to one volume.
 pub(super) struct Section {

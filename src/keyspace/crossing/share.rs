@@ -44,6 +44,9 @@ pub(super) struct Share {
     nodes: Vec<NodeWrite>,
 }
 
+/// A share for a part of this core, with its rows and nodes taken out.
+pub(super) type Prepared = (Share, Writes);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Row {
     write: Write,

@@ -3,8 +3,7 @@
 //! A try that meets the lock of an older command frees everything. The next try keeps the age, and first waits for that lock. So every
 //! command becomes the oldest in the end, and then none makes it give way.
 
-use super::commit::CROSSING_BYTES_MAX;
-use super::draft::{Draft, Section, Whole};
+use super::draft::{CROSSING_BYTES_MAX, Draft, Section, Whole};
 use super::fetched::{Fetched, Need, Wanted};
 use super::groups::Tenure;
 use super::messages::{Message, Read, Reply, Request, Wishes};

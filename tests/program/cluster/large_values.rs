@@ -44,7 +44,8 @@ fn the_largest_values_pass_a_move_a_backup_an_export_and_a_failover() {
 fn a_cluster_takes_scripts_that_write_more_than_a_log_record() {
     let mut cluster = Cluster::start();
     let push = "eval \"redis.call('del', KEYS[1]) local t = {} for i = 1, 4000 do t[i] = ARGV[1] end \
-                for _ = 1, 250 do redis.call('lpush', KEYS[1], unpack(t)) end return redis.call('llen', KEYS[1])\" 1 window 1798566152.6681234";
+                for _ = 1, 250 do redis.call('lpush', KEYS[1], unpack(t)) end \
+                return redis.call('llen', KEYS[1])\" 1 window 1798566152.6681234";
     answers(cluster.node(0), &[(push, ":1000000")]);
     tool(cluster.node(0), "database spread 0");
     let each = |code: &str| format!("eval \"local n = 0 for i = 1, 40 do local v = string.rep('x', 500000) .. i {code} end return n\" 0");
