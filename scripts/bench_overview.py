@@ -40,8 +40,8 @@ EVERYWHERE = [
 ]
 ALONE = [
     *(Use(name, WRITES[name]) for name in ("INCR", "LPUSH", "HSET", "SADD", "ZADD")),
-    Use("SCAN of 100", "scan 0 count 100", 50),
-    Use("SETBIT in 1 MB", "eval \"return redis.call('setbit', KEYS[1], 7e6 + ARGV[1], 1)\" 1 bits __rand_int__", 400),
+    Use("SCAN of 100", "scan 0 count 100", 20),
+    Use("SETBIT in 1 MB", "eval \"return redis.call('setbit', KEYS[1], 7e6 + ARGV[1], 1)\" 1 bits __rand_int__", 20),
 ]
 
 
