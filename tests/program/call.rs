@@ -42,6 +42,7 @@ impl Redis {
         match sign {
             "_" => Data::Null,
             ":" => Data::Number(text.parse().expect("a number")),
+            "#" => Data::Number(i64::from(text == "t")),
             "+" | "," => Data::Bytes(text.into()),
             "-" => Data::Error(text.into()),
             "*" | "~" => Data::Array(many(1)),

@@ -1,6 +1,6 @@
 //! `ringkv export` and SYNC: the file has one moment, Redis loads it, and a replica is refused.
 
-use crate::common::typed::Typed;
+use crate::common::typed::{Typed, set_long};
 use crate::common::{Ended, Folder, Node, PATIENCE, becomes, free_ports, one_core, run, run_program, two_cores};
 use ringkv::config::exit;
 use std::io::{BufRead, Read};
@@ -126,7 +126,7 @@ fn an_export_has_one_moment_of_all_databases_while_a_client_writes() {
 /// Starts an export through `reader` and does not read it, while `writer` replaces all data. The file must be as the data was before.
 pub fn read_slowly(writer: &Node, reader: &Node, folder: &Path) {
     let mut client = Typed::connect(writer.redis);
-    let fill = |value: &str| (0..6).map(|at| format!("setrange long{at} 3000000 {value}")).collect::<Vec<_>>();
+    let fill = |value: &str| (0..6).map(|at| set_long(&format!("long{at}"), value, 1_000_000)).collect::<Vec<_>>();
     type_in(&mut client, &[fill("old"), vec![format!("select 1\r\nrpush list {}", each(2_000, |at| at.to_string()))]].concat());
     assert_eq!(client.answer(), ":2000");
     let file = folder.join("before.rdb");

@@ -3,7 +3,7 @@
 
 use super::dialogue::{answer, answers, elections, elections_of, is_refusal, without_election};
 use super::{Cluster, NODES, PATIENCE, start_with};
-use crate::common::typed::Typed;
+use crate::common::typed::{Typed, set_long};
 use crate::common::{Node, becomes, run};
 use ringkv::client::Data;
 use ringkv::config::exit;
@@ -203,7 +203,7 @@ fn bytes_of_tables(path: &Path) -> u64 {
 fn deleted_and_expired_keys_leave_the_disks_of_all_replicas_without_further_writes() {
     let mut cluster = Cluster::start();
     for key in ["deleted", "expired", "expired-too"] {
-        answers(cluster.node(0), &[(&format!("setrange {key} 2999999 v"), ":3000000")]);
+        answers(cluster.node(0), &[(&set_long(key, "v", 3_000_000), ":1")]);
     }
     let folders = [0, 1, 2].map(|at| cluster.data(at));
     let table_bytes = || folders.iter().map(|folder| bytes_of_tables(folder));

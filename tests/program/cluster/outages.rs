@@ -2,7 +2,7 @@
 
 use super::dialogue::answers;
 use super::{Cluster, PATIENCE, TURN, free_ports, start_with};
-use crate::common::typed::Typed;
+use crate::common::typed::{Typed, set_long};
 use crate::common::{Folder, becomes, run};
 use ringkv::config::exit;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +74,7 @@ fn nodes_stay_healthy_and_name_the_partitions_that_are_down() {
         // Each of these writes has the size measured again, and that must not need the partitions that are down.
         let node = cluster.nodes.iter().flatten().next().expect("three nodes run");
         let key = (0..100).find(|key| Typed::connect(node.redis).try_ask(&format!("exists {key}")) == ":0").expect("a served key");
-        answers(node, &[(format!("setrange {key} 399999 v").as_str(), ":400000"); 3]);
+        answers(node, &[(set_long(&key.to_string(), "v", 400_000).as_str(), ":1"); 3]);
         if !is_first_down {
             pair.iter().for_each(|at| start(&mut cluster, *at));
         }

@@ -4,6 +4,11 @@ use super::PATIENCE;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+/// A short command that stores a long string, and answers 1. SETRANGE would leave a hole, which takes no room.
+pub fn set_long(key: &str, text: &str, times: usize) -> String {
+    format!("eval \"redis.call('set', KEYS[1], string.rep('{text}', {times})) return 1\" 1 {key}")
+}
+
 /// A client that types its requests, and shows answers in one line.
 pub struct Typed {
     pub reader: BufReader<TcpStream>,
@@ -27,6 +32,12 @@ impl Typed {
 
     pub fn send(&mut self, line: &str) {
         self.reader.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("the node takes it");
+    }
+
+    /// Sends words of any length and content.
+    pub fn send_words(&mut self, words: &[&str]) {
+        let request: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+        self.reader.get_mut().write_all(format!("*{}\r\n{request}", words.len()).as_bytes()).expect("the node takes it");
     }
 
     pub fn answer(&mut self) -> String {

@@ -23,8 +23,8 @@ fn evicted(client: &mut Typed) -> usize {
 
 /// Stores values of these sizes in one pipeline. Returns what they count.
 fn set(client: &mut Typed, values: &[(String, usize)]) -> usize {
-    let lines: Vec<String> = values.iter().map(|(key, bytes)| format!("setrange {key} {} v -> :{bytes}", bytes - 1)).collect();
-    client.dialogue(&lines.join("; "));
+    values.iter().for_each(|(key, bytes)| client.send_words(&["set", key, &"v".repeat(*bytes)]));
+    values.iter().for_each(|(key, _)| assert_eq!(client.answer(), "+OK", "{key}"));
     values.iter().map(|(key, bytes)| KEY_BYTES + key.len() + bytes).sum()
 }
 

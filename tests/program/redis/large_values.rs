@@ -3,14 +3,10 @@
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 use ringkv::limits::ELEMENT_VALUE_BYTES_MAX;
-use std::io::Write;
 
 /// Sends a command whose last word is long.
 fn ask_with(client: &mut Typed, line: &str, value: &str) -> String {
-    let words: Vec<&str> = line.split(' ').chain([value]).collect();
-    let stream = client.reader.get_mut();
-    write!(stream, "*{}\r\n", words.len()).expect("the node takes it");
-    words.iter().for_each(|word| write!(stream, "${}\r\n{word}\r\n", word.len()).expect("the node takes it"));
+    client.send_words(&Vec::from_iter(line.split(' ').chain([value])));
     client.answer()
 }
 

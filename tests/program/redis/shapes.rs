@@ -2,12 +2,10 @@
 
 use super::Typed;
 use crate::common::{Folder, Node};
-use std::io::Write;
 
 /// Asks with words of any length.
 fn ask(client: &mut Typed, words: &[&str]) -> String {
-    let request: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-    client.reader.get_mut().write_all(format!("*{}\r\n{request}", words.len()).as_bytes()).expect("the node reads");
+    client.send_words(words);
     client.answer()
 }
 
@@ -62,7 +60,7 @@ fn a_large_result_is_stored_ahead_and_removed_if_its_command_fails() {
 }
 
 #[test]
-fn the_longest_keys_and_elements_expire_and_larger_entries_are_refused() {
+fn the_longest_keys_and_elements_expire_and_an_entry_may_have_many_of_them() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &[]);
     let (mut client, key, long) = (Typed::connect(node.redis), "k".repeat(32 * 1024), "e".repeat((1 << 20) - 1));
@@ -72,11 +70,12 @@ fn the_longest_keys_and_elements_expire_and_larger_entries_are_refused() {
         assert_eq!(ask(&mut client, &["hpexpireat", &key, "4102444800000", "fields", "1", &field]), "[:1]");
     }
     assert_eq!(ask(&mut client, &["pexpireat", &key, "4102444800000"]), ":1");
-    let entry: Vec<&str> = ["xadd", "stream", "*"].into_iter().chain([&long[..]; 16]).collect();
-    assert!(ask(&mut client, &entry).starts_with("-ERR an entry of a stream has at most"));
+    let entry: Vec<&str> = ["xadd", "stream", "1-1"].into_iter().chain([&long[..]; 16]).collect();
+    assert_eq!(ask(&mut client, &entry), "1-1");
     node.kill();
     let node = Node::start(&folder.data(), &[]);
     assert_eq!(ask(&mut Typed::connect(node.redis), &["hlen", &key]), ":3");
+    assert!(ask(&mut Typed::connect(node.redis), &["xrange", "stream", "-", "+"]) == format!("[[1-1 [{}]]]", entry[3..].join(" ")));
 }
 
 #[test]
