@@ -56,8 +56,11 @@ impl Run {
         }
     }
 
-    /// After the faults, with everybody up: what all know is switched on.
+    /// After the faults, with everybody up: what all know is switched on. Only gossip tells the nodes what the others know.
     pub(super) fn await_version(&mut self) -> Result<(), String> {
+        if self.air.is_none() {
+            return Ok(());
+        }
         let until = self.world.now().plus(STUCK);
         loop {
             self.look_at_operator();
