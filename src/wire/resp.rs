@@ -20,6 +20,8 @@ const STRANGER_ARGUMENTS_MAX: i64 = 10;
 const STRANGER_BYTES_MAX: i64 = 16 * 1024;
 /// A buffer that grew for one large request is not kept for small ones.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
+/// A larger one is given up even if the next request has begun in it.
+const BEGUN_BYTES_MAX: usize = 1 << 20;
 /// How many bytes `dismantle` frees at a time. That takes a fraction of a millisecond.
 const DROPPED_BYTES: usize = 1024 * 1024;
 
@@ -325,6 +327,10 @@ impl RequestReader {
                         self.bytes.drain(..self.start);
                         self.at -= self.start;
                         self.start = 0;
+                        // The client may be silent for hours now.
+                        if self.bytes.is_empty() || self.bytes.capacity() > BEGUN_BYTES_MAX.max(4 * self.unfinished()) {
+                            self.bytes.shrink_to_fit();
+                        }
                     }
                     return Ok(None);
                 }
@@ -729,6 +735,18 @@ mod tests {
             all.push(args.iter().map(<[u8]>::to_vec).collect());
         }
         Ok(all)
+    }
+
+    #[test]
+    fn a_silent_client_holds_no_buffer_of_its_last_large_request() {
+        for behind in ["", "*1\r\n$4\r\npi"] {
+            let (mut reader, value) = (RequestReader::new(16 << 20), "v".repeat(2 << 20));
+            reader.feed(format!("*2\r\n$4\r\necho\r\n${}\r\n{value}\r\n{behind}", value.len()).as_bytes());
+            assert_eq!(words(&mut reader).unwrap().len(), 1);
+            assert!(reader.bytes.capacity() <= SPARE_BYTES_MAX);
+            reader.feed(&b"*1\r\n$4\r\nping\r\n"[behind.len()..]);
+            assert_eq!(words(&mut reader).unwrap(), [[b"ping"]]);
+        }
     }
 
     fn read(text: &[u8]) -> Result<Vec<Vec<Vec<u8>>>, ProtocolError> {
