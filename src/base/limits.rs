@@ -69,7 +69,7 @@ pub const REQUEST_PART: usize = 16;
 pub const REDIS_ANSWER_BYTES_MAX: usize = 16 * VALUE_BYTES_MAX;
 /// The bytes of requests in a usual job. A larger one takes a lane of its own.
 pub const ROUND_BYTES_MAX: usize = 256 * 1024;
-/// Answers of such a round that are logged with its writes. With more, the connection does not outlive the leader.
+/// Answers of such a round that are logged with its writes. Longer ones are kept by the client's node.
 pub const ROUND_ANSWER_BYTES_MAX: usize = 64 * 1024;
 /// How long these answers are kept.
 pub const ROUND_NOTE_MS: u64 = 300_000;

@@ -6,11 +6,13 @@
 use super::commit::CELL_BYTES;
 use super::computed::Computed;
 use super::database::DatabasePart;
+use super::parts::Committed;
 use super::pins::Pins;
 use super::program::{Portion, Work};
 use super::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
 use super::scripting::Ended;
 use super::shared::BEHIND_PAUSE;
+use super::turns::Held;
 use super::view::Guard;
 use super::yielder::{Want, Yielder};
 use corosensei::stack::DefaultStack;
@@ -21,6 +23,7 @@ use ringkv_command::db::{Done, Space, Writes};
 use ringkv_command::nodes::Subtrees;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::race;
+use ringkv_io::{Boxed, Class};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::RefCell;
@@ -68,16 +71,26 @@ impl<T> Drop for CommandCoroutine<T> {
 }
 
 /// While this guard lives, the sweep skips the database's new nodes.
-struct Unfinished<'a>(&'a DatabasePart);
+struct Unfinished(Rc<DatabasePart>);
 
-impl<'a> Unfinished<'a> {
-    fn begin(database: &'a DatabasePart) -> Unfinished<'a> {
+impl Unfinished {
+    fn begin(database: &Rc<DatabasePart>) -> Unfinished {
         database.unfinished_from.set(database.engine().next_version().hlc());
-        Unfinished(database)
+        Unfinished(database.clone())
+    }
+
+    /// Waits until a commit is stored, and frees its memory in slices. Other writers stay out until then.
+    async fn end(self, storing: Option<Boxed<'static, ()>>, mut writes: Writes, _quiet: Option<Held>) {
+        if let Some(storing) = storing {
+            storing.await;
+        }
+        while writes.dismantle() {
+            self.0.io().yield_now().await;
+        }
     }
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for Unfinished {
     fn drop(&mut self) {
         self.0.unfinished_from.set(u64::MAX);
     }
@@ -86,6 +99,9 @@ impl Drop for Unfinished<'_> {
 impl DatabasePart {
     /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` without running them if `is_lost` is true once
     /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
+    ///
+    /// In a cluster, a client's command returns in the turn of its commit, so that its note has its reply. The database may admit nobody
+    /// for a while after that.
     ///
     /// # Errors
     /// Nothing was committed. The only `Retry` is `Barred::Foreign`.
@@ -96,11 +112,11 @@ impl DatabasePart {
         guard: Guard,
         is_lost: &dyn Fn() -> bool,
     ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
-        let _quiet = if is_alone { None } else { Some(self.turns.take_writes(self.io().wall_ms()).await.map_err(RunError::Failed)?) };
+        let quiet = if is_alone { None } else { Some(self.turns.take_writes(self.io().wall_ms()).await.map_err(RunError::Failed)?) };
         if is_lost() {
             return Ok(None);
         }
-        let done = self.run_in_slices(program, is_resp3, guard).await.map_err(RunError::Failed)?;
+        let done = self.run_in_slices(program, is_resp3, guard, quiet).await.map_err(RunError::Failed)?;
         done.map(Some).ok_or(RunError::Retry(Retry::Barred(Barred::Foreign)))
     }
 
@@ -110,13 +126,14 @@ impl DatabasePart {
         program: Portion,
         is_resp3: bool,
         guard: Guard,
+        quiet: Option<Held>,
     ) -> Result<Option<(Receipt, Vec<u8>)>, EngineError> {
         let io = self.io();
         let mut attempt = Attempt::new(self);
         attempt.guard = guard;
         let attempt = Rc::new(attempt);
         let now_ms = attempt.now_ms;
-        let _unfinished = Unfinished::begin(self);
+        let unfinished = Unfinished::begin(self);
         let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
         let is_only = program.range.len() == 1;
         let words = script.map(|step| step.args.to_owned());
@@ -149,13 +166,16 @@ impl DatabasePart {
             Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(None),
             Err(_) => return Err(EngineError::Overloaded),
         };
-        let committed = self.commit_when_possible(&mut computed, now_ms).await;
+        let mut committed = self.commit_when_possible(&mut computed, now_ms).await;
         // A measurement before the commit has left these nodes out.
         self.room.add_written(built_bytes);
-        while computed.writes.dismantle() {
-            io.yield_now().await;
+        let storing = committed.as_mut().ok().and_then(|committed| committed.storing.take());
+        if storing.is_some() || computed.writes.dismantle() {
+            let is_noted = quiet.is_some() && guard == Guard::Owner && self.engine().has_journal();
+            let ending = unfinished.end(storing, computed.writes, quiet);
+            if is_noted { drop(io.spawn(Class::Foreground, ending)) } else { ending.await }
         }
-        Ok(Some((committed?, answers)))
+        Ok(Some((committed?.receipt, answers)))
     }
 
     /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released
@@ -195,22 +215,22 @@ impl DatabasePart {
         bytes > CHUNK_BYTES && bytes > self.shared.commit_bytes_max() && self.shared.has_large_values(self.volume)
     }
 
-    async fn commit_when_possible(self: &Rc<DatabasePart>, computed: &mut Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    async fn commit_when_possible(self: &Rc<DatabasePart>, computed: &mut Computed, now_ms: WallMs) -> Result<Committed, EngineError> {
         let writes = &computed.writes;
         // In a cluster, every write must go through the replicated log.
         let (is_replicated, needs_several) = (self.engine().has_journal(), self.needs_several_records(writes));
         if is_replicated && needs_several {
-            let receipt = self.shared.parts()?.commit_in_parcels(self.part(), &mut computed.writes).await?;
+            let committed = self.shared.parts()?.commit_in_parcels(self.part(), &mut computed.writes).await?;
             self.shared.figures.ran(&computed.ran, &computed.writes);
-            self.shared.observer().inspect(|observer| observer.announced(self.volume, &computed.writes, receipt));
-            return Ok(receipt);
+            self.shared.observer().inspect(|observer| observer.announced(self.volume, &computed.writes, committed.receipt));
+            return Ok(committed);
         }
         let is_large = !is_replicated && (needs_several || writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
         loop {
             let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
             match committed {
                 Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
-                other => return other,
+                other => return other.map(|receipt| Committed { receipt, storing: None }),
             }
         }
     }

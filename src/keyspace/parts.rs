@@ -21,12 +21,19 @@ pub struct Evicted {
     pub has_nodes: bool,
 }
 
+pub struct Committed {
+    pub receipt: Receipt,
+    /// Set for a commit in parcels. It ends when they are stored, and keeps readers out until then.
+    pub storing: Option<Boxed<'static, ()>>,
+}
+
 pub trait Parts {
     /// About `limit` keys from the first of these places on, and the place where the next ones begin. Keys of later places may be missing.
     fn page(self: Rc<Self>, volume: u8, places: Range<u64>, limit: usize) -> Asked<(Vec<Head>, Option<u64>)>;
 
-    /// Commits writes of one part that a log record cannot hold, and takes their rows and nodes. The caller keeps other writers out.
-    fn commit_in_parcels<'a>(self: Rc<Self>, part: Part, writes: &'a mut Writes) -> Boxed<'a, Result<Receipt, EngineError>>;
+    /// Commits writes of one part that a log record cannot hold, and takes their rows and nodes. The caller keeps other writers out
+    /// until they are stored.
+    fn commit_in_parcels<'a>(self: Rc<Self>, part: Part, writes: &'a mut Writes) -> Boxed<'a, Result<Committed, EngineError>>;
 
     /// See `DatabasePart::size`.
     fn size(self: Rc<Self>, volume: u8, only: Option<Vec<GroupId>>) -> Asked<Option<Size>>;

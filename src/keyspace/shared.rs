@@ -71,6 +71,8 @@ pub struct Shared {
     /// Covers the writes here that crossing commands have made or read. Clients of other partitions may depend on them before they are
     /// durable here, so no read may skip them.
     pub(super) exposed: Cell<Receipt>,
+    /// How many records `write_paced` has logged.
+    paced_records: Cell<u64>,
     /// Set in the shard of a group's leader.
     pub nodes: OnceCell<Nodes>,
     pub(super) parts: OnceCell<Weak<dyn Parts>>,
@@ -94,6 +96,7 @@ impl Shared {
             core_bytes,
             seed,
             exposed: Cell::default(),
+            paced_records: Cell::new(0),
             nodes: OnceCell::new(),
             parts: OnceCell::new(),
             rank_indexes: Rc::new(RefCell::new(RankIndexes::new(core_bytes / EACH_PART, seed))),
@@ -153,12 +156,22 @@ impl Shared {
         }
     }
 
-    /// The same, and then it waits for the disk. Otherwise a series of large records would pile up in the log's buffer.
+    /// The same, and then it waits for the disk. Otherwise a series of large records would pile up in the log's buffer. Such a record
+    /// is no commit: it prepares one, or stores a part of an earlier one.
     pub(crate) async fn write_paced<T>(&self, write: impl Fn() -> Result<T, EngineError>) -> Result<(), EngineError> {
         let engine = &self.common.engine;
-        self.write_when_possible(write).await?;
+        let counted = || {
+            let last = engine.last();
+            write().inspect(|_| self.paced_records.update(|records| records + (engine.last() - last)))
+        };
+        self.write_when_possible(counted).await?;
         engine.hurry();
         Receipt::of_all(engine).fulfilled(engine).await
+    }
+
+    /// Rises with each commit. A command that has not raised it may run again.
+    pub fn commits(&self) -> u64 {
+        self.common.engine.last() - self.paced_records.get()
     }
 
     /// Said once, before anything runs.

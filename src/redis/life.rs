@@ -3,7 +3,7 @@
 //! 1. `attach` follows `Redis::new`. One that has databases then calls `load` and `begin_expiring`.
 //! 2. `listen` takes clients.
 //! 3. The core calls `open_letter` for mail, `on_durable` when its log has grown, and `tick` a hundred times a second.
-//! 4. A leader also calls `store_notes` at the end of each turn, and `stop_leading` at last.
+//! 4. A leader also calls `store_notes` and `may_commit` at the end of each turn, and `stop_leading` at last.
 //! 5. A node that stops calls `say_bye`, and then `await_visitors`.
 
 use crate::client::Port;
@@ -130,6 +130,11 @@ impl Redis {
     pub fn store_notes(&self, room_bytes: &dyn Fn() -> usize) {
         store_scripts(self);
         self.guests.store_notes(&self.common, room_bytes());
+    }
+
+    /// Whether the writes so far may be committed now.
+    pub fn may_commit(&self) -> bool {
+        self.guests.may_commit(self.common.io.now())
     }
 
     /// Ends all lanes that lead here.

@@ -167,7 +167,6 @@ fn serve(
 async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter) -> Result<bool, EngineError> {
     let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
     let is_resp3 = waiter.client.about.borrow().is_resp3;
-    waiter.client.note_doubt();
     let (lines, changes) = (redis.waiters.of(database.index), Cell::new(None));
     // Called when it has its turn.
     let is_needless = || {
@@ -187,12 +186,6 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
         Some((_, answer)) => put_back(redis, database, waiter, &answer).await?,
         None => {
             waiter.empty_at.set(changes.get());
-            if waiter.is_in_line.get() {
-                // Nothing was taken, so the next leader may run the command again.
-                if let Some(job) = &waiter.client.job {
-                    job.note_replies();
-                }
-            }
             return Ok(false);
         }
     }

@@ -774,7 +774,9 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
     }
     if let Some(journal) = shard.common.engine.journal() {
         shard.redis.store_notes(&|| journal.room_bytes());
-        journal.end_turn();
+        if shard.redis.may_commit() {
+            journal.end_turn();
+        }
     }
     let any_left = shard.common.answers.flush(shard.common.io.now(), has_worked);
     if let Some(peers) = shard.peers() {

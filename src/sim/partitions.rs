@@ -10,6 +10,8 @@ mod directed;
 #[cfg(test)]
 mod down_tests;
 #[cfg(test)]
+mod large_tests;
+#[cfg(test)]
 mod lock_tests;
 #[cfg(test)]
 mod move_tests;

@@ -14,6 +14,7 @@ use super::host::empty;
 use super::messages::{Delivery, Pair};
 use super::share::Share;
 use super::transaction::Stop;
+use crate::parts::Committed;
 use crate::places::Part;
 use ringkv_base::codec::Reader;
 use ringkv_base::record::Version;
@@ -44,8 +45,8 @@ impl Drop for Ahead {
 }
 
 impl Crossing {
-    /// Commits the writes of a long command in one partition, and returns when they are stored. The caller keeps other writers out.
-    pub(super) async fn commit_in_parcels(self: &Rc<Crossing>, part: Part, writes: &mut Writes) -> Result<Receipt, Stop> {
+    /// See `Parts::commit_in_parcels`.
+    pub(super) async fn commit_in_parcels(self: &Rc<Crossing>, part: Part, writes: &mut Writes) -> Result<Committed, Stop> {
         let share = Share::of_writes(part, writes);
         let flags = (share.adds_data(), Durability::Sync);
         self.allow_partitions().await?;
@@ -55,9 +56,12 @@ impl Crossing {
         let (seq, _) = self.log_when_possible(&[], (&rows, &mut ahead.slots), flags, &|| Ok(())).await?;
         drop(rows);
         // No reader may see the old values from here on, or a part of the new ones.
-        let _alone = self.databases.part(part).turns.interrupt();
-        self.lines.wait_for_outbox(line).await;
-        Ok(Receipt::of(seq))
+        let (alone, crossing) = (self.databases.part(part).turns.interrupt(), self.clone());
+        let storing = Box::pin(async move {
+            crossing.lines.wait_for_outbox(line).await;
+            drop(alone);
+        });
+        Ok(Committed { receipt: Receipt::of(seq), storing: Some(storing) })
     }
 
     /// The outbox row for shares of one partition.

@@ -4,7 +4,7 @@ use super::Crossing;
 use super::messages::{Reply, Request, Wishes};
 use super::transaction::{Stop, Transaction};
 use crate::counts::Size;
-use crate::parts::{Asked, Evicted, Parts};
+use crate::parts::{Asked, Committed, Evicted, Parts};
 use crate::places::{PLACES, Part, order_of};
 use ringkv_base::eviction::Policy;
 use ringkv_cluster::groups::{GroupId, group_of};
@@ -12,7 +12,6 @@ use ringkv_command::db::Writes;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Boxed;
-use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Claim, Mode};
 use std::ops::Range;
 use std::rc::Rc;
@@ -77,7 +76,7 @@ impl Crossing {
 }
 
 impl Parts for Crossing {
-    fn commit_in_parcels<'a>(self: Rc<Self>, part: Part, writes: &'a mut Writes) -> Boxed<'a, Result<Receipt, EngineError>> {
+    fn commit_in_parcels<'a>(self: Rc<Self>, part: Part, writes: &'a mut Writes) -> Boxed<'a, Result<Committed, EngineError>> {
         Box::pin(async move { Crossing::commit_in_parcels(&self, part, writes).await.map_err(error_of) })
     }
 

@@ -4,7 +4,7 @@ use super::{Answered, Caller, Cancel, Job};
 use ringkv_base::codec::Reader;
 use ringkv_base::time::WallMs;
 use ringkv_keyspace::coded::{Coded, Decoded, coded_enum, coded_struct};
-use ringkv_keyspace::unattended::Forwarded;
+use ringkv_keyspace::unattended::{Forwarded, Replies};
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 
@@ -40,7 +40,12 @@ pub(crate) enum ToLeader {
     Unwatch {
         name: u64,
     },
+    /// The answer to `Keep`.
+    Kept,
 }
+
+/// A sender that knows `Keep` first sends `More` with this number. No job has it, so leaders before release 0.1.7 ignore it.
+pub(crate) const KEEPS_REPLIES: u64 = 0;
 
 pub(crate) enum FromLeader {
     Done {
@@ -63,6 +68,11 @@ pub(crate) enum FromLeader {
         number: u64,
         bytes: Vec<u8>,
     },
+    /// The replies so far, which are not committed: see `kept`.
+    Keep {
+        number: u64,
+        replies: Replies,
+    },
 }
 
 coded_struct!(Hello { id, earlier, slots });
@@ -71,12 +81,14 @@ coded_enum!(ToLeader {
     1 => Cancel { number, why },
     2 => More { number },
     3 => Unwatch { name },
+    4 => Kept,
 });
 coded_enum!(FromLeader {
     0 => Done { number, answered },
     1 => InDoubt { number },
     2 => Waits { number, at_ms, left_ms, words },
     3 => Piece { number, bytes },
+    4 => Keep { number, replies },
 });
 coded_enum!(Cancel { 0 => Gone, 1 => Timeout, 2 => Error });
 coded_struct!(Caller { id, user, tracking, watch, slots_node, left_ms, patience_ms });
@@ -99,7 +111,6 @@ mod tests {
     use super::*;
     use ringkv_command::words::row_of;
     use ringkv_keyspace::coded::try_damaged;
-    use ringkv_keyspace::unattended::Replies;
 
     fn job_of(lines: &[&str]) -> Job {
         let mut job = Job { caller: Caller { id: 7, watch: Some((9, 2)), ..Caller::default() }, ..Job::default() };

@@ -3,8 +3,8 @@
 //! A *lane* leads to one group. It calls a leader on this core, and has a stream to any other. The leader answers jobs in any order, so one
 //! that waits holds up no other. A new leader gets the open jobs again, and `notes` makes each run once.
 
-use super::frames::{FromLeader, Hello, LaneId, ToLeader};
-use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
+use super::frames::{FromLeader, Hello, KEEPS_REPLIES, LaneId, ToLeader};
+use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
 use ringkv_base::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::GroupId;
@@ -68,7 +68,7 @@ struct State {
     tries: usize,
     cancel: Option<Cancel>,
     piece: Option<Vec<u8>>,
-    /// See `Lane::keep_replies`.
+    /// See `kept`.
     kept: Option<Box<Replies>>,
     outcome: Option<Outcome>,
 }
@@ -77,6 +77,11 @@ impl Sent {
     pub async fn outcome(&self) -> Outcome {
         self.changed.until(|| self.is_over()).await;
         self.state.borrow_mut().outcome.take().expect("it is over")
+    }
+
+    fn end(&self, outcome: Outcome) {
+        self.state.borrow_mut().outcome = Some(outcome);
+        self.changed.raise();
     }
 
     pub fn is_over(&self) -> bool {
@@ -271,16 +276,8 @@ impl Lane {
 
     fn end(&self, number: u64, outcome: Outcome) -> Option<()> {
         let sent = self.open.borrow_mut().remove(&number)?;
-        sent.state.borrow_mut().outcome = Some(outcome);
-        sent.changed.raise();
+        sent.end(outcome);
         Some(())
-    }
-
-    /// Takes the replies of a leader on this core before they are committed. Its note has empty ones, which say how many of them count.
-    pub(super) fn keep_replies(&self, number: u64, ends: &[usize], bytes: &[u8]) {
-        if let Some(sent) = self.open.borrow().get(&number) {
-            sent.state.borrow_mut().kept = Some(Box::new(Replies { ends: ends.into(), bytes: bytes.into(), ..Replies::default() }));
-        }
     }
 
     /// None: the message is about no open job.
@@ -289,15 +286,13 @@ impl Lane {
         match message {
             FromLeader::Done { number, mut answered } => {
                 self.acknowledged.update(|count| count + 1);
-                if answered.replies.ends.last() == Some(&0)
-                    && !answered.closes
-                    && let Some(mut kept) = sent(number)?.state.borrow_mut().kept.take()
-                {
-                    kept.ends.truncate(answered.replies.ends.len());
-                    kept.bytes.truncate(kept.ends.last().copied().unwrap_or(0));
-                    answered.replies = *kept;
-                }
-                self.end(number, Ok(answered))?;
+                let sent = self.open.borrow_mut().remove(&number)?;
+                let restored = kept::restore(&mut answered.replies, sent.state.borrow_mut().kept.take());
+                sent.end(restored.map(|()| answered).ok_or(Unanswered::Unknown));
+            }
+            FromLeader::Keep { number, replies } => {
+                self.open.borrow().get(&number)?.state.borrow_mut().kept = Some(Box::new(replies));
+                self.tell(ToLeader::Kept);
             }
             FromLeader::InDoubt { number } => self.end(number, Err(Unanswered::Unknown))?,
             FromLeader::Waits { number, at_ms, left_ms, words } => {
@@ -407,6 +402,7 @@ impl Lane {
     async fn keep_transmitting(&self, connection: Connection) {
         let io = &self.watcher.io;
         self.connection.replace(Some(connection.clone()));
+        self.tell(ToLeader::More { number: KEEPS_REPLIES });
         self.acknowledged.set(0);
         self.has_unsent.set(true);
         loop {

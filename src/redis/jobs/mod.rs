@@ -7,8 +7,10 @@
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
 //! | `notes` | what the log keeps, so that each job runs once |
+//! | `kept` | long replies, which the sender keeps in the place of the log |
 
 mod frames;
+mod kept;
 pub mod lanes;
 mod notes;
 pub(crate) mod running;

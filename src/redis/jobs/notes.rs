@@ -2,7 +2,7 @@
 //!
 //! When jobs write, a *note* goes into the same entry of the log. It has their replies so far. A later leader has both the writes and the
 //! note, or neither. It answers a repeated job from its newest note, and runs it only if there is none. A note can also say that a job is
-//! *in doubt*: a command has written and is not through, or its reply is too long to keep.
+//! *in doubt*: a command has written and is not through. Of long replies it has only a digest (`kept`).
 //!
 //! All jobs of a lane that write in one turn share a note. Its key has a *slot*, which is used again when the sender has all their replies.
 //! So most notes are overwritten before they reach a table.

@@ -140,15 +140,15 @@ impl JobOutput for Running {
     fn note_replies(&self) {
         let progress = &mut *self.progress.borrow_mut();
         let replies = &progress.answered.replies;
-        progress.slot = Some(self.guest.note(&self.redis, self.number, Some((&replies.ends, &replies.bytes))));
+        self.guest.note(&self.redis, self.number, Some((&replies.ends, &replies.bytes)), &mut progress.note);
     }
 
     fn note_served(&self, reply: &[u8]) {
-        self.progress.borrow_mut().slot = Some(self.guest.note(&self.redis, self.number, Some((&[reply.len()], reply))));
+        self.guest.note(&self.redis, self.number, Some((&[reply.len()], reply)), &mut self.progress.borrow_mut().note);
     }
 
     fn note_doubt(&self) {
-        self.progress.borrow_mut().slot = Some(self.guest.note(&self.redis, self.number, None));
+        self.guest.note(&self.redis, self.number, None, &mut self.progress.borrow_mut().note);
     }
 
     fn apply_cancel(&self) {

@@ -1,7 +1,8 @@
 //! The leader's end of a lane. A job runs at once if memory can answer it. Any other gets a task (`running`). Replies wait for their
 //! receipts, and so for the leader's lease.
 
-use super::frames::{FromLeader, Hello, ToLeader};
+use super::frames::{FromLeader, Hello, KEEPS_REPLIES, ToLeader};
+use super::kept::{CONFIRMED_WITHIN, Digest, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
 use super::notes::{self, Noted, Notes, Slot};
 use super::running::Running;
@@ -10,20 +11,20 @@ use super::{Answered, Cancel, Job};
 use crate::Redis;
 use crate::session::transaction::Watched;
 use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
+use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_engine::Engine;
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Boxed, Class};
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::outgoing::{Outgoing, receive_message};
-use ringkv_keyspace::unattended::Halt;
+use ringkv_keyspace::unattended::{Halt, Replies};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::receipt::Receipt;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -31,18 +32,25 @@ use std::time::Duration;
 const UNSENT_BYTES_MAX: usize = 4 << 20;
 /// A job ends early once its replies have so many bytes. Its session sends the rest again.
 const REPLIES_BYTES_MAX: usize = 256 * 1024;
-/// Replies of this size stay out of the log if their sender is on this core.
-const KEPT_BYTES: Range<usize> = 512..2 * REPLIES_BYTES_MAX;
+/// Longer replies stay out of the log if their sender is on this core.
+const NEAR_NOTE_BYTES_MAX: usize = 512;
 const AT_WORK_PAUSE: Duration = Duration::from_millis(5);
 
 /// How far a job has got.
 #[derive(Default)]
 pub(crate) struct Progress {
     pub answered: Answered,
-    /// It has the job's newest note.
-    pub(super) slot: Option<Rc<Slot>>,
+    pub(super) note: LastNote,
     /// For large replies.
     pub reservations: Vec<Reservation>,
+}
+
+/// The newest note of a job.
+#[derive(Default)]
+pub(super) struct LastNote {
+    slot: Option<Rc<Slot>>,
+    /// Of the replies that the sender keeps.
+    digest: Option<Digest>,
 }
 
 impl Progress {
@@ -62,6 +70,9 @@ pub(crate) struct Guests {
     /// Those with a note in this turn, and those with replies that wait for the log.
     noting: RefCell<Vec<Rc<Guest>>>,
     holding: RefCell<Vec<Rc<Guest>>>,
+    /// Those for whose `Kept` the next commit waits, and for how long.
+    awaited: RefCell<Vec<Rc<Guest>>>,
+    awaited_until: Cell<Mono>,
     is_closed: Cell<bool>,
     pub(super) together: Together,
     /// How many have come from other cores and nodes.
@@ -82,6 +93,13 @@ impl Guests {
         }
         engine.write_beside(&batch);
         engine.give_back(batch);
+    }
+
+    /// False while a sender lacks replies that it is to keep.
+    pub(crate) fn may_commit(&self, now: Mono) -> bool {
+        let awaited = &mut *self.awaited.borrow_mut();
+        awaited.retain(|guest| guest.unconfirmed.get() > 0 && !guest.is_closed() && now < self.awaited_until.get());
+        awaited.is_empty()
     }
 
     /// Called when more receipts are fulfilled.
@@ -105,6 +123,7 @@ impl Guests {
 }
 
 /// One connection of a lane.
+#[derive(Default)]
 pub(crate) struct Guest {
     redis: Weak<Redis>,
     /// Set if the sender is on this core.
@@ -118,6 +137,9 @@ pub(crate) struct Guest {
     /// How many jobs are done, and the notes of those whose replies the sender may not have.
     done: Cell<u64>,
     unacknowledged: RefCell<VecDeque<(u64, Rc<Slot>)>>,
+    /// The sender knows `Keep`, and has not answered so many.
+    keeps_replies: Cell<bool>,
+    unconfirmed: Cell<usize>,
     pub(super) watches: RefCell<BTreeMap<u64, Vec<Watched>>>,
     is_closed: Cell<bool>,
     pub(super) changed: Signal,
@@ -169,6 +191,8 @@ impl LocalGuest for Guest {
                 self.begin(redis, number, job, is_repeated);
             }
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),
+            ToLeader::More { number: KEEPS_REPLIES } => self.keeps_replies.set(true),
+            ToLeader::Kept => self.unconfirmed.update(|count| count.saturating_sub(1)),
             ToLeader::More { number } => running(number)?.allow_piece(),
             ToLeader::Unwatch { name } => drop(self.watches.borrow_mut().remove(&name)),
         }
@@ -195,10 +219,7 @@ impl LocalGuest for Guest {
 impl Guest {
     fn open(redis: &Rc<Redis>, hello: Hello, lane: Option<Weak<Lane>>) -> Option<Rc<Guest>> {
         (!redis.guests.is_closed.get()).then_some(())?;
-        let (out, noted, running, held, done, unacknowledged, watches, is_closed, changed) = Default::default();
-        let (notes, weak) = (RefCell::new(Notes::new(hello.id)), Rc::downgrade(redis));
-        let guest =
-            Rc::new(Guest { redis: weak, lane, out, notes, noted, running, held, done, unacknowledged, watches, is_closed, changed });
+        let guest = Rc::new(Guest { redis: Rc::downgrade(redis), lane, notes: RefCell::new(Notes::new(hello.id)), ..Guest::default() });
         let earlier: Vec<_> =
             redis.guests.all.borrow().iter().filter(|guest| hello.earlier.contains(&guest.notes.borrow().id)).cloned().collect();
         earlier.iter().for_each(|guest| guest.close());
@@ -262,24 +283,48 @@ impl Guest {
         answered.shared_ns += (io.read_clock().since(began).as_nanos() as u64).saturating_sub(timed_ns);
         add_looks(redis, looks, answered);
         if let Some(count) = written {
-            progress.slot = Some(self.note(redis, number, Some((&answered.replies.ends[..count], &answered.replies.bytes))));
+            self.note(redis, number, Some((&answered.replies.ends[..count], &answered.replies.bytes)), &mut progress.note);
         }
         halt
     }
 
     /// See `Notes::add`. It must be called in the turn of the write.
-    pub(super) fn note(self: &Rc<Guest>, redis: &Redis, number: u64, replies: Option<(&[usize], &[u8])>) -> Rc<Slot> {
+    pub(super) fn note<'a>(
+        self: &Rc<Guest>,
+        redis: &Redis,
+        number: u64,
+        mut replies: Option<(&'a [usize], &'a [u8])>,
+        last: &'a mut LastNote,
+    ) {
         if !self.notes.borrow().is_due() {
             redis.guests.noting.borrow_mut().push(self.clone());
         }
+        let logged_bytes_max = if self.lane.is_some() { NEAR_NOTE_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX };
         if let Some((ends, bytes)) = replies
-            && let Some(end) = ends.last().filter(|end| KEPT_BYTES.contains(end) && !self.is_closed())
-            && let Some(lane) = self.lane.as_ref().and_then(Weak::upgrade)
+            && let Some(end) = ends.last().filter(|end| **end > logged_bytes_max && self.keeps_replies.get() && !self.is_closed())
         {
-            lane.keep_replies(number, ends, &bytes[..*end]);
-            return self.notes.borrow_mut().add(number, Some((&vec![0; ends.len()], b"")));
+            let digest = Digest::of(ends.len(), &bytes[..*end]);
+            if last.digest.as_ref() != Some(&digest) {
+                self.ask_to_keep(redis, number, Replies { ends: ends.into(), bytes: bytes[..*end].into(), ..Replies::default() });
+            }
+            let digest = last.digest.insert(digest);
+            replies = Some((&digest.ends, &digest.bytes));
         }
-        self.notes.borrow_mut().add(number, replies)
+        last.slot = Some(self.notes.borrow_mut().add(number, replies));
+    }
+
+    /// Holds the next commit back until the sender has these replies, unless it is late with earlier ones.
+    fn ask_to_keep(self: &Rc<Guest>, redis: &Redis, number: u64, replies: Replies) {
+        let (time, owed) = (time_to_send(replies.bytes.len()), self.unconfirmed.replace(self.unconfirmed.get() + 1));
+        self.send(FromLeader::Keep { number, replies });
+        let (awaited, until) = (&mut *redis.guests.awaited.borrow_mut(), &redis.guests.awaited_until);
+        if awaited.is_empty() {
+            until.set(redis.common.io.now().plus(CONFIRMED_WITHIN));
+        }
+        until.update(|until| until.plus(time));
+        if owed == 0 && self.unconfirmed.get() > 0 {
+            awaited.push(self.clone());
+        }
     }
 
     /// Sends the replies of a job once their receipt is fulfilled.
@@ -293,12 +338,15 @@ impl Guest {
         self.held.borrow_mut().push((number, progress));
     }
 
-    fn send_done(&self, number: u64, Progress { mut answered, slot, reservations }: Progress) {
+    fn send_done(&self, number: u64, Progress { mut answered, note, reservations }: Progress) {
         self.done.update(|done| done + 1);
-        self.unacknowledged.borrow_mut().extend(slot.map(|slot| (self.done.get(), slot)));
+        self.unacknowledged.borrow_mut().extend(note.slot.map(|slot| (self.done.get(), slot)));
         answered.replies.receipt = Receipt::FULFILLED;
         if self.lane.is_none() && !self.is_closed() {
             self.out.keep_until_sent(reservations);
+            if let Some(digest) = note.digest {
+                digest.shorten(&mut answered.replies);
+            }
         }
         self.send(FromLeader::Done { number, answered });
     }

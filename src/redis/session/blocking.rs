@@ -364,7 +364,7 @@ async fn end_wait(executor: &mut CommandRunner, waiter: &Waiter, end: WaitEnd) -
     match end {
         WaitEnd::Given(receipt, bytes) => {
             executor.output.depend_on(receipt);
-            executor.output.bytes.extend_from_slice(&bytes);
+            executor.take_replies(bytes);
         }
         WaitEnd::Over => executor.output.answer().null_array(),
         WaitEnd::Unblocked => executor.output.answer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),

@@ -55,18 +55,18 @@ impl Running {
             None => session.insert(open(self).await),
         };
         let (redis, client, unit) = (session.redis.clone(), session.client.clone(), self.next_unit());
-        let (io, engine) = (&redis.common.io, &redis.common.engine);
+        let (io, shared) = (&redis.common.io, &redis.shared);
         let (mut has_written, mut ns) = (false, 0);
         {
             let mut run = pin!(session.run_unit(self, &unit));
             // A write must be noted in its turn: with its reply, or as in doubt.
             poll_fn(|context| {
-                let (last, began, looks) = (engine.last(), io.read_clock(), looks_of(&redis));
+                let (commits, began, looks) = (shared.commits(), io.read_clock(), looks_of(&redis));
                 let polled = run.as_mut().poll(context);
                 ns += io.read_clock().since(began).as_nanos() as u64;
                 add_looks(&redis, looks, &mut self.progress.borrow_mut().answered);
                 // A blocked command notes its own reply when it is served.
-                if engine.last() != last && !(polled.is_pending() && client.is_served.get()) {
+                if shared.commits() != commits && !(polled.is_pending() && client.is_served.get()) {
                     has_written = true;
                     self.note_doubt();
                 }
@@ -85,6 +85,10 @@ impl Running {
         self.progress.borrow_mut().answered.replies.end_unit(&unit, ns);
         if has_written && output.end.is_none() {
             self.note_replies();
+        }
+        if has_written || client.is_served.get() {
+            // A commit in parcels is still being stored, and commands about all keys would miss it.
+            session.executor.database.turns.admitted(false).await;
         }
     }
 }

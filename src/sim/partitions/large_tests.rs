@@ -1,0 +1,100 @@
+//! Large jobs of a queue through failovers. Their replies are too long for a note, and some commits are too large for a log record.
+
+use super::directed::Directed;
+use crate::databases::{REDIS_PORT, Talk, lines};
+use ringkv_base::limits::ROUND_ANSWER_BYTES_MAX;
+use ringkv_io::sim::World;
+use ringkv_io::{Io, SocketAddr, Task};
+use std::time::Duration;
+
+const LONG_BYTES: usize = ROUND_ANSWER_BYTES_MAX + 1;
+/// The logs of simulated nodes take such a commit only in parcels.
+const PARCELS_BYTES: usize = 400_000;
+
+/// Commands with their last reply. `@` is the client's key, and `#` its job. Celery sends the first four.
+const CYCLE: [(&str, &str); 8] = [
+    ("lpush @ #", "1"),
+    ("brpop @3 @6 @ 0", "#"),
+    ("multi; zadd @index 1 job; hset @unacked job #; exec", "1"),
+    ("multi; zrem @index job; hget @unacked job; exec", "#"),
+    ("eval return(redis.call('rpush','@',redis.call('hget','@unacked','job'))) 0", "1"),
+    ("blpop @ 0", "#"),
+    ("hgetdel @unacked fields 1 job", "#"),
+    ("exists @ @unacked @index", "0"),
+];
+
+fn port_of(cluster: &Directed, node: usize) -> SocketAddr {
+    SocketAddr::new(World::ip(cluster.machine(node)), REDIS_PORT)
+}
+
+async fn work(io: Io, node: SocketAddr, key: String, job_bytes: usize) -> Result<(), String> {
+    let (talk, job) = (Talk::open(&io, node).await.ok_or("no connection")?, "j".repeat(job_bytes) + &key);
+    for (commands, wanted) in CYCLE {
+        let requests = commands.replace('@', &key).replace('#', &job);
+        let replies = talk.ask(&lines(&Vec::from_iter(requests.split("; ")))).await.ok_or(format!("`{commands}` got no reply"))?.concat();
+        if replies.last() != Some(&wanted.replace('#', &job)) {
+            return Err(format!("`{commands}` got {:.200}", replies.join(" ")));
+        }
+    }
+    Ok(())
+}
+
+fn finish(cluster: &Directed, workers: &[Task<Result<(), String>>]) {
+    cluster.run.world.run_until(Duration::from_secs(60), || workers.iter().all(Task::is_done));
+    for worker in workers {
+        assert_eq!(worker.take_result(), Some(Ok(())));
+    }
+}
+
+#[test]
+fn each_command_of_a_large_job_runs_once_and_is_answered_when_another_node_is_killed() {
+    const MOMENTS: u32 = 8;
+    let mut cluster = Directed::new(3, 1);
+    let node = port_of(&cluster, 0);
+    drop(cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
+    cluster.pass(5);
+    for (job_bytes, count) in [(LONG_BYTES, 8), (PARCELS_BYTES, 4)] {
+        let start = |cluster: &Directed| -> Vec<_> {
+            let key = |at: usize| if at.is_multiple_of(2) { format!("q{at}") } else { format!("{{q{at}}}") };
+            (0..count).map(key).map(|key| cluster.spawn(async move |io| work(io, node, key, job_bytes).await)).collect()
+        };
+        let began = cluster.run.world.now();
+        finish(&cluster, &start(&cluster));
+        let took = cluster.run.world.now().since(began);
+        for moment in 1..MOMENTS {
+            let (workers, victim) = (start(&cluster), 1 + moment as usize % 2);
+            cluster.run.world.run_for(took * moment / MOMENTS);
+            cluster.kill(victim);
+            finish(&cluster, &workers);
+            cluster.run.start(victim);
+            cluster.pass(6);
+            cluster.await_that("the node leads again", |it| it.leading(victim) > 0);
+        }
+    }
+    assert!(cluster.run.figure(0, "redis_jobs_repeated_total") >= u64::from(MOMENTS));
+}
+
+#[test]
+fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
+    let cluster = Directed::new(3, 1);
+    let leader = (0..3).find(|node| cluster.run.figure(*node, "databases_leading") > 0).expect("the first group has a leader");
+    let (near, far) = (port_of(&cluster, leader), port_of(&cluster, (leader + 1) % 3));
+    let worker = |_| cluster.spawn(async move |io| Talk::open(&io, far).await?.ask(&lines(&["brpop q 0"])).await);
+    let workers: Vec<_> = (0..4).map(worker).collect();
+    cluster.pass(1);
+    cluster.run.world.cut(cluster.machine(leader), cluster.machine((leader + 1) % 3));
+    let producer = cluster.spawn(async move |io| {
+        let (talk, mut waits) = (Talk::open(&io, near).await?, Vec::new());
+        for _ in 0..4 {
+            let began = io.now();
+            talk.ask(&lines(&[&format!("lpush q {}", "j".repeat(LONG_BYTES))])).await?;
+            waits.push(io.now().since(began) > Duration::from_millis(200));
+        }
+        Some(waits)
+    });
+    cluster.run.world.run_until(Duration::from_secs(1), || producer.is_done());
+    assert_eq!(producer.take_result().flatten().unwrap(), [true, false, false, false]);
+    cluster.run.world.heal(cluster.machine(leader), cluster.machine((leader + 1) % 3));
+    cluster.pass(2);
+    assert!(workers.iter().all(|worker| worker.take_result().flatten().is_some_and(|replies| replies[0][1].len() == LONG_BYTES)));
+}
