@@ -129,9 +129,7 @@ async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
     noting.await;
     replica.close_log().await?;
     // Freeing large caches at once would hold up the core.
-    while !replica.engine().step_cache_bytes(0) {
-        io.yield_now().await;
-    }
+    replica.engine().resize_caches(0).await;
     let unmarked = replica.remove_mark().await;
     match replica.take_reason() {
         Over::Resigned => Ok(unmarked.map(|()| if replica.has_given_up() { Ended::Sick } else { Ended::Again })?),

@@ -9,9 +9,8 @@ use std::ops::RangeInclusive;
 const MEMTABLE_FIFTEENTHS: usize = 2;
 /// Of the caches, 1 / this is divided evenly, so a quiet leader keeps some.
 const EVEN_PART: f64 = 4.0;
-/// Entries up to this size fit into the node's buffers. Of a larger one, memory has about so many copies on its way through a node.
-pub(crate) const USUAL_ENTRY_BYTES: usize = 3 << 20;
-const ENTRY_COPIES: usize = 10;
+/// Memory has about so many copies of a large value on its way through a node.
+const VALUE_COPIES: usize = 10;
 /// Engines keep at least 1 / this of the budget.
 const LEAST_PART: usize = 8;
 
@@ -24,9 +23,9 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// What is left beside the copies of such an entry.
-    pub(crate) fn beside(self, entry_bytes: usize) -> Budget {
-        let left = self.all_bytes.saturating_sub(ENTRY_COPIES * entry_bytes.saturating_sub(USUAL_ENTRY_BYTES));
+    /// What is left beside the copies of large values: see `Io::large_excess_bytes`.
+    pub(crate) fn beside(self, excess_bytes: usize) -> Budget {
+        let left = self.all_bytes.saturating_sub(VALUE_COPIES * excess_bytes);
         Budget { all_bytes: left.max(self.all_bytes / LEAST_PART), ..self }
     }
 }

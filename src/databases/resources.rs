@@ -1,9 +1,9 @@
 //! What the engines of a node share: its memory, the room on its disk, and the turns for copies.
 
-use super::memory::{Budget, Demand, Share, USUAL_ENTRY_BYTES, divide};
-use ringkv_base::time::Mono;
+use super::memory::{Budget, Demand, Share, divide};
 use ringkv_engine::Engine;
 use ringkv_io::Io;
+use ringkv_io::signal::race;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,8 +16,6 @@ const WRITTEN_BYTES_MIN: f64 = 512.0 * 1024.0;
 const READS_MIN: f64 = 1.0;
 /// A node sends at most so many copies at a time, and receives as many.
 const COPIES_MAX: usize = 2;
-/// Memory is set aside for this long after a large entry.
-const LARGE_HOLDS: Duration = Duration::from_secs(3600);
 
 /// All cores of a node have the same one.
 pub struct Resources {
@@ -34,14 +32,8 @@ struct Ledger {
     full: BTreeSet<u16>,
     /// The copies under way, with their sizes.
     copies: Vec<(Direction, u64)>,
-    /// The size of the largest recent entry, and until when it counts.
-    largest: (usize, Mono),
-}
-
-impl Ledger {
-    fn largest_bytes(&self, now: Mono) -> usize {
-        if now < self.largest.1 { self.largest.0 } else { 0 }
-    }
+    /// `Io::large_excess_bytes` of each core.
+    excess: BTreeMap<usize, usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -94,25 +86,15 @@ impl Resources {
         self.ledger().copies.iter().filter(|(direction, _)| *direction == Direction::Receiving).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Engines make room if entries are large.
-    pub(crate) fn note_entry(&self, now: Mono, bytes: usize) {
-        if bytes > USUAL_ENTRY_BYTES {
-            let mut ledger = self.ledger();
-            if bytes >= ledger.largest_bytes(now) {
-                ledger.largest = (bytes, now.plus(LARGE_HOLDS));
-            }
-        }
-    }
-
-    fn share_of(&self, now: Mono, id: u16, demand: Demand, is_disk_full: bool) -> Share {
+    fn share_of(&self, (core, excess): (usize, usize), id: u16, demand: Demand, is_disk_full: bool) -> Share {
         let ledger = &mut *self.ledger();
         _ = if is_disk_full { ledger.full.insert(id) } else { ledger.full.remove(&id) };
         let kind = |demand: &Demand| (demand.is_written, demand.cache_bytes_max > 0);
-        let has_changed = ledger.demands.get(&id).map(kind) != Some(kind(&demand));
+        let has_changed = ledger.excess.insert(core, excess) != Some(excess) || ledger.demands.get(&id).map(kind) != Some(kind(&demand));
         ledger.demands.insert(id, demand);
         // One engine follows the gradual changes for all.
         if has_changed || ledger.demands.keys().next() == Some(&id) {
-            let budget = self.budget.beside(ledger.largest_bytes(now));
+            let budget = self.budget.beside(ledger.excess.values().sum());
             ledger.shares = ledger.demands.keys().copied().zip(divide(budget, &Vec::from_iter(ledger.demands.values()))).collect();
         }
         ledger.shares[&id]
@@ -137,15 +119,14 @@ impl Resources {
                 memtable_bytes: load.memtable_bytes,
                 cache_bytes_max: if has_clients || reads >= READS_MIN { load.cache_bytes_max } else { 0 },
             };
-            let share = self.share_of(io.now(), id, demand, is_disk_full);
+            let excess = io.large_excess_bytes();
+            let share = self.share_of((io.core(), excess), id, demand, is_disk_full);
             engine.set_memtable_bytes(share.memtable_bytes);
             if !is_replica {
                 engine.set_replicas_full(self.is_disk_full() && !is_disk_full);
             }
-            while !engine.step_cache_bytes(share.cache_bytes) {
-                io.yield_now().await;
-            }
-            io.tick(LOOK_EVERY).await;
+            engine.resize_caches(share.cache_bytes).await;
+            race(io.tick(LOOK_EVERY), io.large_excess_above(excess)).await;
         }
     }
 }
@@ -155,15 +136,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn caches_make_room_for_a_while_after_a_large_entry() {
+    fn caches_make_room_for_the_large_values_of_all_cores() {
         let resources = Resources::new(Budget { all_bytes: 200 << 20, replicas_bytes: 200 << 20 });
         let demand = Demand { is_replica: true, is_written: false, reads: 1.0, memtable_bytes: 0..=0, cache_bytes_max: usize::MAX };
-        let cache_mib = |now| resources.share_of(now, 0, demand.clone(), false).cache_bytes.div_ceil(1 << 20);
-        for (entry_mib, left_mib) in [(2, 200), (16, 70), (8, 70)] {
-            resources.note_entry(Mono(0), entry_mib << 20);
-            assert_eq!(cache_mib(Mono(0)), left_mib);
+        for (core, excess_mib, left_mib) in [(0, 0, 200), (0, 5, 150), (1, 8, 70), (0, 0, 120)] {
+            assert_eq!(resources.share_of((core, excess_mib << 20), 0, demand.clone(), false).cache_bytes.div_ceil(1 << 20), left_mib);
         }
-        assert_eq!(cache_mib(Mono(0).plus(LARGE_HOLDS)), 200);
     }
 
     #[test]

@@ -1,17 +1,26 @@
 //! The memory of an engine that shares a node's budget with others (`EngineConfig::shared`). The node asks each engine for its `Load`, and
-//! then sets the size of its memtables and caches.
+//! then sets the size of its memtables and caches. An engine with a fixed budget only makes room for large values.
 
 use super::{Engine, EngineConfig};
+use ringkv_io::host;
+use ringkv_io::signal::race;
 use std::cell::Cell;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// The smallest memtable is 1 / this of the largest, and no smaller than `MEMTABLE_BYTES_MIN`.
 const MEMTABLE_PART: usize = 16;
 const MEMTABLE_BYTES_MIN: usize = 1 << 20;
 /// A cache shrinks by this much before other tasks run.
 pub(super) const SHRINK_BYTES: usize = 256 * 1024;
+/// The allocator keeps at most so much of the blocks that a shrinking cache frees. Large values cannot use that memory.
+const FREED_BYTES_MAX: usize = 16 << 20;
 /// The caches hold all data if they are this many times as large: each has half, and small cells have overhead.
 const CACHE_FACTOR: usize = 4;
+/// A node by itself holds so many copies of a large value. Its caches keep 1 / `LEAST_PART` of their size.
+const VALUE_COPIES: usize = 7;
+const LEAST_PART: usize = 8;
+const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// What an engine does, and what it could use.
 #[derive(Clone, Debug)]
@@ -90,13 +99,42 @@ impl Engine {
     }
 
     /// Moves both caches a step towards this size in all. Returns whether they have reached it.
-    pub fn step_cache_bytes(&self, bytes: usize) -> bool {
+    fn step_cache_bytes(&self, bytes: usize) -> bool {
         let core = &self.core;
         let (used, lent) = (core.tables.cache.stats().bytes, core.budget.lent_bytes.get());
         let least = used.checked_sub(SHRINK_BYTES).map_or(0, |left| 2 * (left + lent));
         core.budget.cache_bytes.set(bytes.max(least));
         self.lend(lent);
         core.cells.step_budget(bytes / 2) && bytes >= least
+    }
+
+    /// For an engine with a fixed budget: shrinks its caches while large values pass its core. It never returns.
+    pub async fn keep_room_for_values(self) {
+        let (io, all) = (&self.core.io, self.core.config.cache_bytes);
+        let mut excess = 0;
+        loop {
+            let grown = io.large_excess_above(excess);
+            if excess == 0 {
+                grown.await
+            } else {
+                race(grown, io.tick(LOOK_EVERY)).await
+            }
+            excess = io.large_excess_bytes();
+            self.resize_caches(all.saturating_sub(VALUE_COPIES * excess).max(all / LEAST_PART)).await;
+        }
+    }
+
+    /// Gives both caches this size in all. Other tasks run while they shrink.
+    pub async fn resize_caches(&self, bytes: usize) {
+        let blocks_bytes = || self.core.tables.cache.stats().bytes;
+        let mut held = blocks_bytes();
+        while !self.step_cache_bytes(bytes) {
+            if held > blocks_bytes() + FREED_BYTES_MAX {
+                held = blocks_bytes();
+                host::give_memory_back();
+            }
+            self.core.io.yield_now().await;
+        }
     }
 
     /// Shrinks the block cache by `bytes`, which the caller uses instead.
@@ -109,5 +147,49 @@ impl Engine {
     #[inline]
     pub fn lendable_bytes(&self) -> Option<usize> {
         self.core.config.is_shared.then(|| self.core.budget.cache_bytes.get() / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_core::open_alone;
+    use crate::{Batch, KeyRef};
+    use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+    use ringkv_io::Class;
+    use ringkv_io::large::LARGE_HOLDS;
+    use ringkv_io::sim::{Faults, World};
+
+    #[test]
+    fn caches_make_room_for_a_large_value_and_grow_again_later() {
+        const CACHE_BYTES: usize = 4 << 20;
+        let world = World::new(1);
+        world.run_task(world.add_machine(Faults::default()), 2 * LARGE_HOLDS, |io| async move {
+            let engine = open_alone(&io, EngineConfig { cache_bytes: CACHE_BYTES, ..EngineConfig::new(0, 16 << 20, 7) }).await;
+            drop(io.spawn(Class::Control, engine.clone().keep_room_for_values()));
+            let cached = || engine.stats().cells.bytes + engine.stats().cache.bytes;
+            let fill = async || {
+                let mut batch = Batch::new(true);
+                for token in 0..3_000 {
+                    batch.put_value(
+                        KeyRef { namespace: DATABASE_NAMESPACE_FIRST, token, key: b"key" },
+                        &[7; 300],
+                        engine.next_version(),
+                        0,
+                    );
+                }
+                engine.write(&batch).unwrap();
+                engine.flush().await.unwrap();
+            };
+            fill().await;
+            for (value_bytes, has_shrunk) in [(1 << 20, false), (4 << 20, true)] {
+                io.expect_value(value_bytes);
+                io.sleep(Duration::from_millis(10)).await;
+                assert_eq!(cached() <= CACHE_BYTES / LEAST_PART, has_shrunk, "{}", cached());
+            }
+            io.sleep(LARGE_HOLDS + LOOK_EVERY).await;
+            fill().await;
+            assert_eq!(engine.stats().cells.entries, 3_000);
+        });
     }
 }

@@ -71,7 +71,7 @@ impl Frozen {
         if let Some(Record { version, body: Body::Chunked { len }, .. }) = whole.head.cell() {
             let missing = || EngineError::corrupt("a table", 0, Malformed("a chunk of a string is missing"));
             let read = async |place: Vec<u8>| self.read_place(&place).await;
-            whole.chunks = Some(read_chunks(key, version, len as usize, read).await?.ok_or_else(missing)?);
+            whole.chunks = Some(read_chunks(&self.engine.core.io, key, version, len as usize, read).await?.ok_or_else(missing)?);
         }
         Ok(whole)
     }

@@ -17,6 +17,7 @@ use ringkv_base::codec::Malformed;
 use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Version, join, vnode_of};
 use ringkv_base::time::WallMs;
+use ringkv_io::Io;
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -126,11 +127,13 @@ pub(super) fn join_memtables<'m>(memtables: impl Iterator<Item = &'m Memtable>, 
 
 /// The chunks of one write; `None` if another one has come over them. `read` gives the cell of a place.
 pub(super) async fn read_chunks(
+    io: &Io,
     key: KeyRef<'_>,
     version: Version,
     len: usize,
     read: impl AsyncFn(Vec<u8>) -> Result<ReadCell, EngineError>,
 ) -> Result<Option<Vec<u8>>, EngineError> {
+    io.expect_value(len);
     let mut bytes = Vec::with_capacity(len.min(ringkv_base::limits::NODE_BYTES_MAX));
     for number in 0..len.div_ceil(CHUNK_BYTES) as u32 {
         match read(key.place(Kind::Chunk, &number.to_be_bytes())).await?.cell() {
@@ -529,6 +532,6 @@ impl Engine {
     }
 
     async fn read_chunks(&self, key: KeyRef<'_>, version: Version, len: usize) -> Result<Option<Vec<u8>>, EngineError> {
-        read_chunks(key, version, len, async |place| self.core.read_place(&place).await).await
+        read_chunks(&self.core.io, key, version, len, async |place| self.core.read_place(&place).await).await
     }
 }

@@ -8,6 +8,7 @@
 //! There are no thread-locals and no globals: a simulated world turns many executors in one thread.
 
 use super::driver::Driver;
+use super::large::Large;
 use super::op::{Completion, Done, Fd, Op, OpId};
 use super::pool::Pool;
 use super::rest::Rest;
@@ -143,6 +144,7 @@ pub(super) struct Inner {
     /// Whether the last round has run a task or taken a completion.
     has_worked: Cell<bool>,
     pub(super) rest: Rest,
+    pub(super) large: Large,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,
     completions: RefCell<Vec<Completion>>,
@@ -471,6 +473,7 @@ impl Executor {
             asleep: Cell::new(false),
             has_worked: Cell::new(false),
             rest: Rest::default(),
+            large: Large::default(),
             syncing: Cell::new(0),
             completions: RefCell::default(),
             pool,

@@ -29,6 +29,7 @@ mod file_pool;
 mod files;
 pub mod folder;
 pub mod host;
+pub mod large;
 pub mod names;
 pub mod notify;
 pub mod op;

@@ -46,6 +46,7 @@ pub async fn receive_message<T: Coded>(stream: &mut Stream) -> Option<T> {
         if *has_more == 0 {
             return T::decode(&pieces).ok();
         }
+        stream.io.expect_value(pieces.len());
     }
     None
 }

@@ -6,7 +6,7 @@ use ringkv_wire::relay::{Frames, put_frame};
 
 /// Dropping it ends the stream.
 pub struct Stream {
-    io: Io,
+    pub io: Io,
     pub socket: Socket,
     frames: Frames,
 }

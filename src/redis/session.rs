@@ -227,6 +227,7 @@ impl Session {
         self.deliver_published().await;
         self.redis.profiler.settle(&self.client.meter);
         self.executor.output.give();
+        self.redis.common.io.expect_value(reader.unfinished());
         // A large request that is still arriving counts against the core's budget for unfinished requests.
         if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
             *reservation = self.redis.common.admit.unfinished.take(reader.unfinished()).await;

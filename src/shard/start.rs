@@ -504,6 +504,9 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     if !shard.common.engine.has_journal() {
         drop(io.spawn(Class::Foreground, keep_resting(shard.clone(), plan.registry.clone())));
     }
+    if shard.common.engine.lendable_bytes().is_none() {
+        drop(io.spawn(Class::Control, shard.common.engine.clone().keep_room_for_values()));
+    }
     drop(io.spawn(Class::Background, cut_connections(shard.clone())));
     let (published, registry, every) = (shard.clone(), plan.registry.clone(), plan.publish_every);
     drop(io.spawn(Class::Background, async move {

@@ -144,7 +144,7 @@ impl Replica {
     pub(super) fn keep(&self, prev: EntryId, entry: Entry<Payload>) -> usize {
         let recent = Recent { prev, entry };
         let bytes = recent.bytes();
-        self.setup.resources.note_entry(self.io.now(), bytes);
+        self.io.expect_value(bytes);
         self.backlog.recent_bytes.update(|all| all + bytes);
         self.backlog.recent.borrow_mut().push_back(recent);
         bytes
