@@ -13,7 +13,9 @@ use super::turns::Turns;
 use super::watchers::Watchers;
 use ringkv_base::limits::VOLUMES;
 use ringkv_base::record::{NamespaceId, SLOT_BITS, Token};
+use ringkv_base::time::Mono;
 use ringkv_command::db::Space;
+use ringkv_engine::store_scan::Head;
 use ringkv_engine::{Engine, KeyRef, Wanted};
 use ringkv_io::Io;
 use ringkv_spread::PartitionId;
@@ -21,6 +23,13 @@ use ringkv_spread::map::KeyMap;
 use ringkv_wire::command::Durability;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+
+/// The keys that RANDOMKEY has found and not drawn yet: see `random`.
+#[derive(Default)]
+pub(super) struct Undrawn {
+    pub heads: Vec<Head>,
+    pub until: Mono,
+}
 
 /// One Redis database, on the core that owns its volume. A spread database has one of these in each of its partitions.
 ///
@@ -56,6 +65,7 @@ pub struct DatabasePart {
     /// The slots of its change rows.
     pub(super) ring: RefCell<Ring>,
     pub(super) ahead: RefCell<ReadAhead>,
+    pub(super) undrawn: RefCell<Undrawn>,
     /// Nodes with this id or a higher one belong to the running long command: see `sweep`. It is `u64::MAX` if none runs.
     pub(super) unfinished_from: Cell<u64>,
 }
@@ -92,6 +102,7 @@ impl DatabasePart {
             ends: Due::default(),
             ring: RefCell::default(),
             ahead: RefCell::default(),
+            undrawn: RefCell::default(),
             unfinished_from: Cell::new(u64::MAX),
         }
     }

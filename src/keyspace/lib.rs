@@ -16,7 +16,7 @@
 //! | `kept`, `edit`, `changes`, `ring`, `replay` | the cache of collection parts, and the rows that store their edits |
 //! | `ranking`, `read_ahead`, `ids` | rank indexes of sorted sets; the next leaves of long queues; the ids of nodes |
 //! | `turns`, `watchers` | the locks of a database; watched keys |
-//! | `whole`, `counts` | operations on all keys; key counts |
+//! | `whole`, `random`, `counts` | operations on all keys; a random key; key counts |
 //! | `reading`, `follower` | reading a strict namespace from an engine alone; a replica's answers to reads at `one` |
 //! | `frozen`, `moment` | reading the data of one moment; a host's steps in a cut |
 //! | `room`, `size`, `gauge`, `uses`, `evict` | the size of a database and its limit; eviction |
@@ -56,6 +56,7 @@ pub mod parts;
 pub(crate) mod pins;
 pub mod places;
 pub mod program;
+mod random;
 pub mod ranking;
 mod read_ahead;
 pub mod reading;

@@ -1,9 +1,9 @@
-//! What concerns all keys of a database: KEYS, SCAN, DBSIZE, RANDOMKEY, FLUSHDB. They go through the keys a page at a time, and others are
+//! What concerns all keys of a database: KEYS, SCAN, DBSIZE, FLUSHDB. They go through the keys a page at a time, and others are
 //! served meanwhile.
 
 use super::counts::Size;
 use super::database::DatabasePart;
-use super::places::{PLACES, place_of};
+use super::places::PLACES;
 use ringkv_base::record::{Kind, Record, Token};
 use ringkv_command::db::{CommandError, Listed, Page, Space};
 use ringkv_command::glob::{self, fits};
@@ -27,8 +27,6 @@ const EMPTIED_KEYS_MAX: usize = 4096;
 const EMPTIED_BYTES_MAX: usize = 16 << 20;
 /// About what RESP adds to a key.
 const KEY_FRAME_BYTES: usize = 8;
-/// RANDOMKEY draws one of so many neighbours. With one, a key would be as likely as the gap before it is wide.
-const DRAWN_KEYS: usize = 4;
 /// A filter reads the clock when it has gone through keys of so many bytes.
 const FILTERED_BYTES: usize = 256;
 
@@ -46,7 +44,7 @@ impl DatabasePart {
 
     /// Whether a look at all keys needs locks: other partitions have some, or writes that were acknowledged may be on their way here.
     /// Nothing is on its way while somebody keeps writers out.
-    fn needs_locks(&self) -> bool {
+    pub(super) fn needs_locks(&self) -> bool {
         self.is_spread() || self.visits.get() > 0 && self.turns.admits(true)
     }
 
@@ -166,28 +164,6 @@ impl DatabasePart {
         answer.out.reserve(bytes);
         found.iter().flatten().for_each(|head| answer.bulk(&head.key));
         Ok(())
-    }
-
-    /// A key near a place that is drawn at random.
-    ///
-    /// # Errors
-    /// Of the disk.
-    pub async fn random_key(&self) -> Result<Option<Vec<u8>>, EngineError> {
-        let drawn = place_of(&self.io().random_u64().to_le_bytes());
-        let mut limit = DRAWN_KEYS;
-        for from in [drawn, 0] {
-            let mut next = Some(from);
-            while let Some(from) = next {
-                // A page without a live key is followed by larger ones.
-                let (heads, behind) = self.keys_from(from, limit).await?;
-                limit = PAGE_KEYS.min(2 * limit);
-                if let Some(at) = (self.io().random_u64() as usize).checked_rem(heads.len()) {
-                    return Ok(heads.into_iter().nth(at).map(|head| head.key));
-                }
-                next = behind;
-            }
-        }
-        Ok(None)
     }
 
     /// How many keys it has, or the groups of a share have. None: the disk has not given any of them to count.

@@ -107,3 +107,23 @@ fn patterns_and_prefixes_are_bounded() {
     let prefixes: String = (0..2_000).map(|at| format!(" prefix {at}:")).collect();
     assert!(client.ask(&format!("client tracking on bcast{prefixes}")).starts_with("-ERR a client may have 1024 prefixes"));
 }
+
+/// One seek serves several calls, and the keys change between them.
+#[test]
+fn randomkey_gives_only_keys_that_exist_until_none_is_left() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &["--redis-durability", "interval"]);
+    let mut client = Typed::connect(node.redis);
+    let each = |code: &str| format!("eval \"for i = 1, 100 do redis.call({code}) end return 1\" 0");
+    for removal in [each("'del', i"), each("'pexpireat', i, 1"), each("'rename', i, 'one'"), "flushdb".to_owned()] {
+        assert_eq!(client.ask(&each("'set', i, i")), ":1");
+        client.send(&format!("randomkey\r\n{removal}\r\nset one 1\r\nrandomkey"));
+        assert_eq!([(); 4].map(|()| client.answer())[3], "one", "{removal}");
+    }
+    assert_eq!(client.ask(&each("'set', i, i")), ":1");
+    for _ in 0..=100 {
+        let key = client.ask("randomkey");
+        assert_eq!(client.ask(&format!("del {key}")), ":1");
+    }
+    assert_eq!(client.ask("randomkey"), client.ask("get one"));
+}
