@@ -62,6 +62,18 @@ fn place_of(element: &[u8]) -> (usize, u8) {
     (hash as usize % REGISTERS, run as u8)
 }
 
+fn dense_register(bytes: &[u8], index: usize) -> u8 {
+    let (at, shift) = (HEADER_BYTES + index * 6 / 8, index * 6 % 8);
+    let both = u16::from(bytes[at]) | u16::from(bytes.get(at + 1).copied().unwrap_or(0)) << 8;
+    (both >> shift) as u8 & 63
+}
+
+/// Whether these bytes are a dense HyperLogLog that the element would not change.
+pub(crate) fn has_counted(bytes: &[u8], element: &[u8]) -> bool {
+    let (index, value) = place_of(element);
+    bytes.len() == DENSE_BYTES && bytes.starts_with(b"HYLL") && bytes[4] == DENSE && dense_register(bytes, index) >= value
+}
+
 fn word_of(bytes: &[u8; WORD_BYTES]) -> u64 {
     let [a, b, c, d, e, f] = *bytes;
     u64::from(u32::from_le_bytes([a, b, c, d])) | u64::from(u16::from_le_bytes([e, f])) << 32
@@ -168,14 +180,8 @@ impl HyperLogLog {
         self.runs().map(text).collect::<Vec<_>>().join(" ")
     }
 
-    fn dense(&self, index: usize) -> u8 {
-        let (at, shift) = (HEADER_BYTES + index * 6 / 8, index * 6 % 8);
-        let both = u16::from(self.0[at]) | u16::from(self.0.get(at + 1).copied().unwrap_or(0)) << 8;
-        (both >> shift) as u8 & 63
-    }
-
     fn set_dense(&mut self, index: usize, value: u8) -> bool {
-        if self.dense(index) >= value {
+        if dense_register(&self.0, index) >= value {
             return false;
         }
         let (at, shift) = (HEADER_BYTES + index * 6 / 8, index * 6 % 8);
@@ -479,5 +485,15 @@ mod tests {
             (0..20_u32).for_each(|element| drop(damaged.add(&element.to_be_bytes())));
         }
         assert_eq!(HyperLogLog::of(b"HYLL".to_vec()), Err(NOT_ONE.into()));
+    }
+
+    #[test]
+    fn a_look_at_the_dense_form_foretells_whether_an_element_changes_it() {
+        let mut counter = HyperLogLog::default();
+        for element in (0..50_000_u32).map(|number| (number / 2).to_le_bytes()) {
+            let (was_dense, is_known) = (counter.is_dense(), has_counted(&counter.0, &element));
+            assert_eq!(is_known, !counter.add(&element).unwrap() && was_dense);
+        }
+        assert!(counter.is_dense() && !has_counted(&[0xFF; DENSE_BYTES], b"other") && !has_counted(b"HYLL", b"short"));
     }
 }

@@ -1,7 +1,7 @@
 //! Counting different elements: PFADD and its kin. See `hyperloglog` for what is counted with.
 
-use super::db::{Class, CommandError, Db, Done};
-use super::hyperloglog::{HyperLogLog, estimate};
+use super::db::{Class, CommandError, Content, Db, Done, Stored};
+use super::hyperloglog::{HyperLogLog, estimate, has_counted};
 use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -10,6 +10,8 @@ const REGISTERS_COST: u32 = 128;
 const ELEMENT_COST: u32 = 4;
 /// To go through so many bytes costs as much as a lookup.
 const BYTES_OF_LOOKUP: usize = 512;
+/// PFADD with so few bytes first looks whether it changes anything. Mostly it does not, and then it copies no registers.
+const LOOKED_BYTES_MAX: usize = 256;
 /// Rounds and elements of PFSELFTEST: a millisecond or two.
 const TEST_ROUNDS: u8 = 4;
 const TEST_ELEMENTS: u64 = 2_000;
@@ -28,6 +30,14 @@ fn save(db: &mut Db<'_>, key: &[u8], mut counter: HyperLogLog, deadline_ms: Wall
 }
 
 pub(crate) fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let has_all = |stored: Option<Stored<'_>>| match stored {
+        Some(Stored { content: Content::String(bytes), .. }) => args.from(2).iter().all(|element| has_counted(bytes, element)),
+        _ => false,
+    };
+    if args.len() > 2 && args.len() + args.span_bytes() <= LOOKED_BYTES_MAX && db.look(&args[1], has_all)? {
+        out.int(0);
+        return Ok(());
+    }
     let found = open(db, &args[1])?;
     let mut is_changed = found.is_none();
     let (mut counter, deadline_ms) = found.unwrap_or_else(|| (HyperLogLog::default(), 0));
