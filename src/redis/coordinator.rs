@@ -70,17 +70,22 @@ impl Redis {
         for (row, args) in commands.take(LOOKED_AT_MAX) {
             blocks |= matches!(row.how, How::Wait(..) | How::WaitIf(_));
             writes |= !row.has_flag(Flag::ReadOnly);
-            row.for_each_key(args, |key| keys.extend((!keys.is_full()).then(|| (key, group_of(map.owner(key))))));
+            row.for_each_key(args, |key| _ = keys.try_push(key));
         }
-        let is_crossing = keys.iter().any(|(_, group)| *group != keys[0].1);
-        let group = if keys.is_empty() {
-            RoutingTable::groups_of(map).into_iter().find(|group| lanes.watcher.of(*group).leader().is_some())
-        } else if blocks || !is_crossing {
+        // Mostly the first few keys decide, and the others are not hashed.
+        let group_of_key = |key: &&[u8]| group_of(map.owner(key));
+        let mut groups = keys.iter().map(group_of_key);
+        let first = groups.next();
+        let second = groups.find(|group| Some(*group) != first);
+        let is_crossing = second.is_some();
+        let group = if !is_crossing {
+            first.or_else(|| RoutingTable::groups_of(map).into_iter().find(|group| lanes.watcher.of(*group).leader().is_some()))
+        } else if blocks {
             // Workers that wait for the same keys meet at one leader, in whichever order they name them.
-            keys.iter().min().map(|(_, group)| *group)
+            keys.iter().min().map(group_of_key)
         } else {
-            let contended = keys.iter().filter(|(key, _)| writes && self.contended.note(key)).min();
-            contended.or_else(|| keys.iter().find(|(_, group)| lanes.leads(*group))).or(keys.first()).map(|(_, group)| *group)
+            let contended = keys.iter().filter(|key| writes && self.contended.note(key)).min().map(group_of_key);
+            contended.or_else(|| first.into_iter().chain(second).chain(groups).find(|group| lanes.leads(*group))).or(first)
         };
         Choice { group: group.unwrap_or(FIRST), is_crossing }
     }

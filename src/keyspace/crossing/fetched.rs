@@ -72,6 +72,8 @@ pub(super) struct Fetched {
     names: OwnedArgs,
     keys: Vec<Key>,
     index: HashTable<u32>,
+    /// The key behind the last one that was looked up. Commands mostly use their keys in the order in which they name them.
+    next: u32,
     nodes: Map<u64, Node>,
     /// The keys of sorted sets, by the id of their rank index.
     indexed: Vec<(u64, u32)>,
@@ -104,6 +106,7 @@ impl Fetched {
             names: OwnedArgs::with_capacity(USUAL_KEYS, 32 * USUAL_KEYS),
             keys: Vec::with_capacity(USUAL_KEYS),
             index: HashTable::with_capacity(USUAL_KEYS),
+            next: 0,
             nodes: Map::with_hasher(Seeded(databases.shared.seed)),
             indexed: Vec::new(),
             wanted_keys: VecDeque::with_capacity(USUAL_KEYS),
@@ -136,9 +139,14 @@ impl Fetched {
 
     /// The index of a key, which is added if it is new.
     fn find(&mut self, volume: u8, name: &[u8]) -> usize {
-        let hash = hash64_seeded(name, self.databases.shared.seed);
         let is_it = |at: &u32| self.keys[*at as usize].part.volume == volume && self.names.args()[*at as usize] == *name;
+        if (self.next as usize) < self.keys.len() && is_it(&self.next) {
+            self.next += 1;
+            return self.next as usize - 1;
+        }
+        let hash = hash64_seeded(name, self.databases.shared.seed);
         if let Some(at) = self.index.find(hash, is_it) {
+            self.next = at + 1;
             return *at as usize;
         }
         let (at, part) = (self.keys.len(), Part { partition: self.map(volume).owner(name), volume });
@@ -160,7 +168,7 @@ impl Fetched {
     pub(super) fn key(&mut self, volume: u8, name: &[u8]) -> Option<(&Value, Option<Stored<'_>>)> {
         let at = self.find(volume, name);
         if matches!(self.keys[at].state, State::Unknown) {
-            let behind = self.keys.iter_mut().zip(0..).skip(at).take(READ_AHEAD);
+            let behind = self.keys[at..].iter_mut().zip(at as u32..).take(READ_AHEAD);
             for (key, at) in behind.take_while(|(key, _)| matches!(key.state, State::Unknown)) {
                 key.state = State::Wanted;
                 self.wanted_keys.push_back(at);
