@@ -2,10 +2,11 @@
 //!
 //! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
 //! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, `disk` judges the disks, and `early` has
-//! `interval` durability. `backlog` keeps the entries that other replicas lack.
+//! `interval` durability. `backlog` keeps the entries that other replicas lack, and `deferral` saves one follower most of its flushes.
 
 mod apply;
 pub(crate) mod backlog;
+mod deferral;
 mod disk;
 mod early;
 mod journal;
@@ -15,6 +16,7 @@ use super::folder::{self, LAYOUT, LOG, Recovered, Start};
 use super::lines::Lines;
 use super::{Ended, Planted, Setup};
 use apply::Applied;
+use deferral::{Deferral, Deferred};
 use disk::DiskWatch;
 use early::Early;
 use ringkv_base::time::Mono;
@@ -65,6 +67,9 @@ struct State {
     pending: Vec<u8>,
     /// When the last message from each node arrived.
     heard: BTreeMap<NodeId, Mono>,
+    deferral: Deferral,
+    /// Set while a batch is proposed that one follower gets later.
+    deferred: Option<Deferred>,
 }
 
 /// See the module.
@@ -129,7 +134,7 @@ impl Replica {
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
         let leases = Leases::new(io.read_clock(), begun.lives, setup.last_life != Ended::Founded && begun.lives > 1);
         let interval = Interval::new(&group, begun.lives, begun.is_marked);
-        let (out, lease_acks, promises, pending, heard) = Default::default();
+        let (out, lease_acks, promises, pending, heard, deferral, deferred) = Default::default();
         let replica = Rc::new(Replica {
             io: io.clone(),
             me,
@@ -139,7 +144,7 @@ impl Replica {
             log,
             lines: Lines::new(io, setup.nodes.clone()),
             engine: OnceCell::new(),
-            state: RefCell::new(State { group, out, interval, leases, lease_acks, promises, places, pending, heard }),
+            state: RefCell::new(State { group, out, interval, leases, lease_acks, promises, places, pending, heard, deferral, deferred }),
             applied: Applied::new(&begun),
             backlog: backlog::Backlog::default(),
             timers: Timers::default(),
@@ -323,6 +328,7 @@ impl Replica {
             for (to, message) in std::mem::take(&mut state.out.messages) {
                 self.send(state, to, message);
             }
+            state.deferred = None;
             let durable = Durable::up_to(if is_early { self.log.last() } else { self.log.durable() });
             match state.promises.pop_front().map(|sealed| sealed.open(durable)) {
                 None => return Ok(()),
@@ -339,7 +345,8 @@ impl Replica {
     fn send(&self, state: &State, to: NodeId, message: Message<Payload>) {
         let follows = state.group.follows() == Some(to) && message.term == state.group.term();
         let generation = if follows { state.leases.granted_to(self.io.read_clock(), to) } else { None };
-        self.lines.send(to, &Envelope::Raft { generation, message });
+        let due = state.deferred.filter(|deferred| deferred.node == to).map_or(Mono(0), |deferred| deferred.until);
+        self.lines.send_at(to, &Envelope::Raft { generation, message }, due);
     }
 
     /// Handles a message from another replica.

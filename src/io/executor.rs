@@ -522,11 +522,13 @@ impl Executor {
     pub fn run<T: 'static>(&mut self, main: impl Future<Output = T> + 'static) -> T {
         let inner = self.inner.clone();
         let main: Task<T> = inner.tasks.spawn_main(main);
-        let mut idle_since = None;
+        let (mut idle_since, mut woke_at) = (None, None);
         loop {
             let turn = inner.round();
-            // A yield costs the thread the rest of its slice, so a core that is about to sleep does without.
-            let is_to_sleep = turn != Turn::Busy && self.spin.is_zero();
+            // A yield costs the thread the rest of its slice, so a core that is about to sleep does without. One that has just woken
+            // mostly needs one more round to log and send, and then sleeps again.
+            let has_just_woken = inner.now.get().since(*woke_at.get_or_insert(inner.now.get())) < Duration::from_micros(SLICE_US);
+            let is_to_sleep = if turn == Turn::Busy { has_just_woken } else { self.spin.is_zero() };
             if !is_to_sleep && (inner.syncing.get() > 0 || inner.driver.borrow().lends_cpu()) {
                 // The kernel finishes a durable write in a worker of this CPU, and file threads live here. A core that never sleeps
                 // would keep them waiting for a whole scheduler slice (measured: 4 ms instead of 0.1). This round's answers and writes
@@ -564,7 +566,7 @@ impl Executor {
             if inner.lie_down() {
                 inner.driver.borrow_mut().park(until);
             }
-            idle_since = None;
+            (idle_since, woke_at) = (None, None);
         }
         main.take_result().expect("main has ended")
     }

@@ -1,11 +1,13 @@
 //! The leader's side of the log. Its engine applies writes at once, and the writes of one or more turns become one entry.
 
-use super::{Over, Replica};
+use super::{Over, Replica, State};
 use crate::Planted;
 use ringkv_cluster::raft::codec::{begin_batch, put_batch};
+use ringkv_cluster::raft::message::NodeId;
 use ringkv_engine::format::wal::RECORD_BYTES_MAX;
 use ringkv_engine::log::Journal;
 use ringkv_engine::{EngineError, Seq};
+use ringkv_wire::relay::Disk;
 
 /// Writers wait while this many bytes have not been proposed yet.
 const PENDING_BYTES_MAX: usize = 2 << 20;
@@ -32,6 +34,15 @@ impl Replica {
     pub(super) fn is_log_blocked(&self) -> bool {
         let pending = self.state.borrow().pending.len();
         pending > 0 && self.log.may_append(pending + ENTRY_BYTES).is_err()
+    }
+
+    /// The two followers and their match indexes, if this leader's disk keeps up and either of them is enough for a commit.
+    fn equal_followers(&self, state: &State) -> Option<[(NodeId, u64); 2]> {
+        let (group, mut all) = (&state.group, state.group.followers());
+        let followers = [all.next()?, all.next()?];
+        let keeps_up = self.log.last() - self.log.durable() <= group.last().index - group.commit();
+        let is_plain = all.next().is_none() && group.is_settled() && !self.is_early(state) && !self.is_resigning();
+        (keeps_up && is_plain && followers.iter().all(|(node, _)| self.disk_of(*node) == Disk::Well)).then_some(followers)
     }
 
     pub(super) fn entry_bytes_max(&self) -> usize {
@@ -78,7 +89,10 @@ impl Journal for Replica {
     }
 
     fn copies(&self, seq: Seq) -> (usize, usize) {
-        let (state, index) = (self.state.borrow(), self.applied.index_of(seq));
+        let (mut state, index) = (self.state.borrow_mut(), self.applied.index_of(seq));
+        if seq > 0 {
+            state.deferral.pause(self.io.now());
+        }
         let has_it = |(_, durable): &(u64, u64)| index.is_some_and(|index| *durable >= index);
         (state.group.followers().filter(has_it).count(), state.group.followers().count())
     }
@@ -94,11 +108,13 @@ impl Journal for Replica {
         let answered = group.commit().max(self.early.answered.get());
         let unanswered_max = if is_early || state.pending.len() >= SECOND_ENTRY_BYTES_MIN { UNCOMMITTED_MAX } else { 1 };
         if last - answered >= unanswered_max || !if is_early { group.has_room_ahead() } else { group.has_room() } {
-            return;
+            return state.deferral.on_queued();
         }
         match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
             Ok(()) => {
                 let payload = state.pending[..].into();
+                let (bytes, followers) = (state.pending.len(), self.equal_followers(&state));
+                state.deferred = state.deferral.on_proposal(self.io.now(), bytes, followers);
                 state.pending.clear();
                 state.pending.shrink_to(PENDING_BYTES_MAX);
                 drop(state);

@@ -62,3 +62,29 @@ fn writes_that_arrive_one_by_one_share_their_commits() {
     let entries = cluster.run.figure(0, "databases_log_index") - before;
     assert!((1..30).contains(&entries), "{entries}");
 }
+
+#[test]
+fn one_follower_of_a_busy_leader_flushes_seldom_and_steps_in_for_any_slow_disk() {
+    let cluster = Directed::new(3, 1);
+    let (world, machines) = (&cluster.run.world, [0, 1, 2].map(|node| cluster.machine(node)));
+    for machine in machines {
+        world.faults(machine, |faults| (faults.sync_us, faults.slow_one_in, faults.pause_one_in) = (1_000, 0, 0));
+    }
+    // One tag, so one partition.
+    let counters: Vec<_> = (0..6).map(|at| cluster.count(0, format!("{{tag}}{at}"), Duration::from_micros(100 * at))).collect();
+    let written = || counters.iter().map(|counter| counter.acknowledged.get()).sum::<i64>();
+    world.run_for(Duration::from_millis(100));
+    let before = machines.map(|machine| world.disk_ops(machine));
+    world.run_for(Duration::from_millis(300));
+    let ops = [0, 1, 2].map(|node| world.disk_ops(machines[node]) - before[node]);
+    assert!(2 * ops.iter().sum::<u64>() < 5 * ops.iter().max().unwrap(), "{ops:?}");
+    for machine in machines {
+        let before = written();
+        world.faults(machine, |faults| faults.disk_hangs = true);
+        world.run_for(Duration::from_millis(40));
+        assert!(written() > before + 3 * counters.len() as i64, "{before}, then {}", written());
+        world.faults(machine, |faults| faults.disk_hangs = false);
+        world.run_for(Duration::from_millis(100));
+    }
+    assert!(counters.iter().all(|counter| counter.errors.borrow().is_empty()));
+}
