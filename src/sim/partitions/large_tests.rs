@@ -9,18 +9,18 @@ use std::time::Duration;
 
 const LONG_BYTES: usize = ROUND_ANSWER_BYTES_MAX + 1;
 /// The logs of simulated nodes take such a commit only in parcels.
-const PARCELS_BYTES: usize = 400_000;
+const PARCELS_BYTES: usize = 500_000;
 
 /// Commands with their last reply. `@` is the client's key, and `#` its job. Celery sends the first four.
 const CYCLE: [(&str, &str); 8] = [
-    ("lpush @ #", "1"),
+    ("lpush @ #", ":1"),
     ("brpop @3 @6 @ 0", "#"),
-    ("multi; zadd @index 1 job; hset @unacked job #; exec", "1"),
+    ("multi; zadd @index 1 job; hset @unacked job #; exec", ":1"),
     ("multi; zrem @index job; hget @unacked job; exec", "#"),
-    ("eval return(redis.call('rpush','@',redis.call('hget','@unacked','job'))) 0", "1"),
+    ("eval return(redis.call('rpush','@',redis.call('hget','@unacked','job'))) 0", ":1"),
     ("blpop @ 0", "#"),
     ("hgetdel @unacked fields 1 job", "#"),
-    ("exists @ @unacked @index", "0"),
+    ("exists @ @unacked @index", ":0"),
 ];
 
 fn port_of(cluster: &Directed, node: usize) -> SocketAddr {
@@ -30,8 +30,9 @@ fn port_of(cluster: &Directed, node: usize) -> SocketAddr {
 async fn work(io: Io, node: SocketAddr, key: String, job_bytes: usize) -> Result<(), String> {
     let (talk, job) = (Talk::open(&io, node).await.ok_or("no connection")?, "j".repeat(job_bytes) + &key);
     for (commands, wanted) in CYCLE {
-        let requests = commands.replace('@', &key).replace('#', &job);
-        let replies = talk.ask(&lines(&Vec::from_iter(requests.split("; ")))).await.ok_or(format!("`{commands}` got no reply"))?.concat();
+        let mut requests = lines(&Vec::from_iter(commands.replace('@', &key).split("; ")));
+        requests.iter_mut().flatten().filter(|word| *word == "#").for_each(|word| word.clone_from(&job));
+        let replies = talk.ask(&requests).await.ok_or(format!("`{commands}` got no reply"))?.concat();
         if replies.last() != Some(&wanted.replace('#', &job)) {
             return Err(format!("`{commands}` got {:.200}", replies.join(" ")));
         }
@@ -77,7 +78,8 @@ fn each_command_of_a_large_job_runs_once_and_is_answered_when_another_node_is_ki
 #[test]
 fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
     let cluster = Directed::new(3, 1);
-    let leader = (0..3).find(|node| cluster.run.figure(*node, "databases_leading") > 0).expect("the first group has a leader");
+    let said = cluster.order(0, "databases");
+    let leader = (0..3).find(|node| said.lines().any(|line| line.starts_with(&format!("node {} leads", node + 1)))).expect(&said);
     let (near, far) = (port_of(&cluster, leader), port_of(&cluster, (leader + 1) % 3));
     let worker = |_| cluster.spawn(async move |io| Talk::open(&io, far).await?.ask(&lines(&["brpop q 0"])).await);
     let workers: Vec<_> = (0..4).map(worker).collect();
