@@ -76,6 +76,16 @@ impl Lines {
         self.free.borrow_mut().extend(slots);
     }
 
+    /// Forgets a row that was deleted. New rows lie in the partition `here`, so only its slots are used again. After a start with fewer
+    /// cores, rows of other partitions may have the same slots, and a slot that is free twice would let one row overwrite another.
+    fn forget(&self, Posted { delivery, slots }: Posted, here: PartitionId) {
+        self.rows.update(|rows| rows - 1);
+        self.bytes.update(|bytes| bytes - delivery.bytes.len());
+        if delivery.line.coordinator == here {
+            self.free_slots(slots);
+        }
+    }
+
     /// Adds a row that the log has at `seq` to an outbox.
     pub(super) fn add_to(&self, outbox: &mut Outbox<Posted>, delivery: Delivery, slots: Vec<Slot>, seq: Seq) {
         self.rows.update(|rows| rows + 1);
@@ -221,10 +231,8 @@ impl Crossing {
             if deleted.is_err() {
                 return;
             }
-            for Posted { delivery, slots } in rows.drain(first..) {
-                self.lines.rows.update(|rows| rows - 1);
-                self.lines.bytes.update(|bytes| bytes - delivery.bytes.len());
-                self.lines.free_slots(slots);
+            for row in rows.drain(first..) {
+                self.lines.forget(row, self.databases.here());
             }
             self.lines.emptier.raise();
         }
@@ -319,5 +327,23 @@ impl Crossing {
         let delivered = self.lines.emptier.until(|| self.outbox_rows() == 0);
         let why = || EngineError::Stopped("a core does not store the writes of other partitions; its disk may be full".to_owned());
         self.common.io.within(PATIENCE, delivered).await.ok_or_else(why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_slot_is_given_out_twice_after_a_start_with_fewer_cores() {
+        let lines = Lines::default();
+        lines.set_taken(&BTreeSet::from([0, 2]));
+        for coordinator in 0..3 {
+            lines.discard(coordinator, vec![0, 2]);
+        }
+        for row in lines.acknowledged.take() {
+            lines.forget(row, 0);
+        }
+        assert_eq!((0..8).map(|_| lines.take_slot()).collect::<BTreeSet<_>>(), (0..8).collect());
     }
 }
