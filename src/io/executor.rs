@@ -5,7 +5,7 @@
 //! the lowest pass goes next; within a class tasks are FIFO. What foreground tasks submitted reaches the kernel before a background slice
 //! begins.
 //!
-//! There are no thread-locals and no globals: a simulated world turns many executors in one thread.
+//! It keeps no state in thread-locals or globals: a simulated world turns many executors in one thread.
 
 use super::driver::Driver;
 use super::large::Large;
@@ -358,7 +358,6 @@ impl Inner {
                 // `shutdown` was called in this round: the next one begins with it.
                 return true;
             }
-            self.tasks.take_ready();
             let Some(class) = self.tasks.next_class(self.rest.background_waits(self.now.get())) else { return polls > 0 };
             if class == Class::Background && polls > 0 {
                 return true;

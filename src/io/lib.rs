@@ -37,6 +37,7 @@ pub mod pages;
 pub mod paired;
 mod pool;
 pub mod probe;
+mod ready;
 pub mod recording;
 mod rest;
 mod scope;
@@ -201,6 +202,7 @@ impl Drop for Listener {
 
 impl Io {
     /// Monotonic time, read once a turn and after each slice.
+    #[inline]
     pub fn now(&self) -> Mono {
         self.inner.now.get()
     }

@@ -1,22 +1,16 @@
 //! The tasks of one executor: where they live, which are ready, and whose turn it is.
-//!
-//! Wakers are plain `Arc`s with a mutex behind them, so they are safe wherever they go; but a wake from another thread does not end
-//! a park (`Io::wake` does).
 
 use super::Class;
+use super::ready::{CLASSES, Ready, waker_of};
 use super::scope::{ROOT, ScopeId};
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-const ALL: [Class; 5] = [Class::Control, Class::Read, Class::Foreground, Class::Replication, Class::Background];
-const CLASSES: usize = ALL.len();
+const ALL: [Class; CLASSES] = [Class::Control, Class::Read, Class::Foreground, Class::Replication, Class::Background];
 /// What a microsecond of each class costs it: shares are 16 : 16 : 16 : 4 : 1 while all are ready.
 const STRIDES: [u64; CLASSES] = [1, 1, 1, 4, 16];
 /// A poll is charged at least this, so that shares hold for the shortest ones too.
@@ -26,36 +20,6 @@ const CHARGE_NS_MIN: u64 = 1000;
 const CHARGE_NS_MAX: u64 = 1_000_000;
 /// Tasks of one core. The other crates have much lower bounds.
 const TASKS_MAX: usize = 1 << 22;
-
-type Queues = [VecDeque<Arc<Header>>; CLASSES];
-
-#[derive(Default)]
-struct Ready {
-    queues: Mutex<Queues>,
-    any: AtomicBool,
-}
-
-struct Header {
-    index: usize,
-    generation: u64,
-    /// An index of `ALL`.
-    class: AtomicUsize,
-    queued: AtomicBool,
-    ready: Arc<Ready>,
-}
-
-impl Wake for Header {
-    fn wake(self: Arc<Header>) {
-        Header::wake_by_ref(&self);
-    }
-    fn wake_by_ref(self: &Arc<Header>) {
-        if !self.queued.swap(true, Ordering::SeqCst) {
-            let mut queues = self.ready.queues.lock().unwrap_or_else(PoisonError::into_inner);
-            queues[self.class.load(Ordering::Relaxed)].push_back(self.clone());
-            self.ready.any.store(true, Ordering::SeqCst);
-        }
-    }
-}
 
 /// A task outside its poll.
 pub(super) struct Body {
@@ -82,8 +46,7 @@ struct Table {
 #[derive(Default)]
 pub(super) struct Tasks {
     table: RefCell<Table>,
-    ready: Arc<Ready>,
-    local: RefCell<Queues>,
+    ready: Rc<Ready>,
     passes: Cell<[u64; CLASSES]>,
     /// The pass of the class that went last: who wakes up later starts from here, without credit for its sleep.
     floor: Cell<u64>,
@@ -123,9 +86,7 @@ impl Tasks {
             table.slots.push(None);
             table.slots.len() - 1
         });
-        let class = AtomicUsize::new(class as usize);
-        let header = Arc::new(Header { index, generation, class, queued: AtomicBool::new(false), ready: self.ready.clone() });
-        let waker = Waker::from(header);
+        let waker = waker_of(&self.ready, index, generation, class as u8);
         waker.wake_by_ref();
         table.slots[index] = Some(Slot { generation, is_main, scope, body: Some(Body { future, waker }) });
     }
@@ -157,34 +118,19 @@ impl Tasks {
         bodies
     }
 
-    /// Moves what was woken to this core's own queues.
-    pub(super) fn take_ready(&self) {
-        if self.ready.any.load(Ordering::Acquire) {
-            let mut queues = self.ready.queues.lock().unwrap_or_else(PoisonError::into_inner);
-            self.ready.any.store(false, Ordering::SeqCst);
-            for (mine, theirs) in self.local.borrow_mut().iter_mut().zip(queues.iter_mut()) {
-                if mine.is_empty() {
-                    std::mem::swap(mine, theirs);
-                } else if !theirs.is_empty() {
-                    mine.append(theirs);
-                }
-            }
-        }
-    }
-
     pub(super) fn any_ready(&self, without_background: bool) -> bool {
         let classes = CLASSES - usize::from(without_background);
-        self.ready.any.load(Ordering::SeqCst) || self.local.borrow()[..classes].iter().any(|queue| !queue.is_empty())
+        self.ready.borrow()[..classes].iter().any(|queue| !queue.is_empty())
     }
 
     /// The ready class with the lowest pass.
     pub(super) fn next_class(&self, without_background: bool) -> Option<Class> {
-        let local = self.local.borrow();
+        let queues = self.ready.borrow();
         let (mut passes, mut awake) = (self.passes.get(), self.awake.get());
         let mut best = None;
         for class in ALL {
             let index = class as usize;
-            let ready = !(local[index].is_empty() || without_background && class == Class::Background);
+            let ready = !(queues[index].is_empty() || without_background && class == Class::Background);
             if ready && !awake[index] {
                 passes[index] = passes[index].max(self.floor.get());
             }
@@ -210,8 +156,8 @@ impl Tasks {
 
     /// Polls the first ready task of a class.
     pub(super) fn poll_one(&self, class: Class) {
-        let Some(header) = self.local.borrow_mut()[class as usize].pop_front() else { return };
-        header.queued.store(false, Ordering::SeqCst);
+        let Some(header) = self.ready.borrow_mut()[class as usize].pop_front() else { return };
+        header.is_queued.set(false);
         let (index, generation) = (header.index, header.generation);
         let mut table = self.table.borrow_mut();
         let slot = table.slots[index].as_mut().filter(|slot| slot.generation == generation);
@@ -219,7 +165,7 @@ impl Tasks {
         drop(table);
         let polled = body.future.as_mut().poll(&mut Context::from_waker(&body.waker));
         if let Some(class) = self.new_class.take() {
-            header.class.store(class as usize, Ordering::Relaxed);
+            header.class.set(class as u8);
         }
         let mut table = self.table.borrow_mut();
         match polled {
@@ -315,7 +261,6 @@ mod tests {
         for class in ALL {
             drop(tasks.spawn(ROOT, class, std::future::pending::<()>()));
         }
-        tasks.take_ready();
         tasks
     }
 
@@ -336,7 +281,6 @@ mod tests {
         let tasks = Tasks::default();
         let burst: Vec<_> = (0..50).map(|_| tasks.spawn(ROOT, Class::Foreground, async {})).collect();
         let poll = || {
-            tasks.take_ready();
             let class = tasks.next_class(false).expect("some are ready");
             tasks.poll_one(class);
             tasks.charge(class, Duration::from_micros(10));
@@ -358,7 +302,6 @@ mod tests {
             }
         });
         for class in [Class::Foreground, Class::Read, Class::Read, Class::Foreground] {
-            tasks.take_ready();
             assert_eq!(tasks.next_class(false), Some(class));
             tasks.poll_one(class);
             signal.raise();
