@@ -5,6 +5,7 @@
 //!
 //! A driver without io_uring takes the buffers from the ring itself (`fill`), in the kernel's place.
 
+use super::pages::Pages;
 use super::sys::page_bytes;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::cell::Cell;
@@ -16,7 +17,7 @@ use io_uring::types::BufRingEntry;
 #[derive(Debug)]
 pub(super) struct BufferRing {
     descriptors: *mut BufRingEntry,
-    memory: *mut u8,
+    memory: Pages,
     count: u16,
     buffer_bytes: u32,
     tail: Cell<u16>,
@@ -31,7 +32,7 @@ impl BufferRing {
     pub(super) fn new(count: u16, buffer_bytes: u32) -> BufferRing {
         assert!(count.is_power_of_two() && count <= 1 << 15 && buffer_bytes > 0);
         let descriptors: *mut BufRingEntry = allocate(Self::descriptors_layout(count)).cast();
-        let memory = allocate(Self::memory_layout(count, buffer_bytes));
+        let memory = Pages::new(usize::from(count) * buffer_bytes as usize);
         let ring = BufferRing { descriptors, memory, count, buffer_bytes, tail: Cell::new(0), head: Cell::new(0), free: Cell::new(0) };
         (0..count).for_each(|buffer| ring.give_back(buffer));
         ring
@@ -41,8 +42,8 @@ impl BufferRing {
         Layout::from_size_align(usize::from(count) * size_of::<BufRingEntry>(), page_bytes()).expect("bounded by 2^15 entries")
     }
 
-    fn memory_layout(count: u16, buffer_bytes: u32) -> Layout {
-        Layout::from_size_align(usize::from(count) * buffer_bytes as usize, page_bytes()).expect("bounded by 2^47 bytes")
+    fn start_of(&self, buffer: u16) -> *mut u8 {
+        self.memory.start().as_ptr().wrapping_add(usize::from(buffer) * self.buffer_bytes as usize)
     }
 
     pub(super) fn address(&self) -> u64 {
@@ -66,10 +67,7 @@ impl BufferRing {
         // SAFETY: entries from head to tail were written by `give_back`, and the index is masked into the allocation.
         let buffer = unsafe { (*self.descriptors.add(usize::from(self.head.get() & (self.count - 1)))).bid() };
         // SAFETY: the buffer lies within the allocation, and a free one has no chunk, so this borrow is the only one.
-        let room = unsafe {
-            let start = self.memory.add(usize::from(buffer) * self.buffer_bytes as usize);
-            std::slice::from_raw_parts_mut(start, self.buffer_bytes as usize)
-        };
+        let room = unsafe { std::slice::from_raw_parts_mut(self.start_of(buffer), self.buffer_bytes as usize) };
         let filled = receive(room);
         if filled.as_ref().is_ok_and(|bytes| *bytes > 0) {
             self.head.set(self.head.get().wrapping_add(1));
@@ -92,7 +90,7 @@ impl BufferRing {
         assert!(buffer < self.count && len <= self.buffer_bytes);
         // SAFETY: within the allocation by the assertion; the kernel has handed the buffer over (`taken`) and gets it back only by
         // `give_back`, which the one owner of the chunk calls when it is dropped.
-        unsafe { std::slice::from_raw_parts(self.memory.add(usize::from(buffer) * self.buffer_bytes as usize), len as usize) }
+        unsafe { std::slice::from_raw_parts(self.start_of(buffer), len as usize) }
     }
 
     /// The kernel may fill this buffer again.
@@ -103,7 +101,7 @@ impl BufferRing {
         // and only this thread writes them. The tail lies in the reserved field of the first entry, which no setter touches.
         unsafe {
             let entry = &mut *self.descriptors.add(usize::from(tail & (self.count - 1)));
-            entry.set_addr(self.memory.add(usize::from(buffer) * self.buffer_bytes as usize) as u64);
+            entry.set_addr(self.start_of(buffer) as u64);
             entry.set_len(self.buffer_bytes);
             entry.set_bid(buffer);
             let shared = BufRingEntry::tail(self.descriptors).cast_mut();
@@ -116,16 +114,13 @@ impl BufferRing {
 
 impl Drop for BufferRing {
     fn drop(&mut self) {
-        // SAFETY: allocated in `new` with these layouts; the driver unregisters the ring before it lets go of it, and chunks hold it.
-        unsafe {
-            dealloc(self.descriptors.cast(), Self::descriptors_layout(self.count));
-            dealloc(self.memory, Self::memory_layout(self.count, self.buffer_bytes));
-        }
+        // SAFETY: allocated in `new` with this layout; the driver unregisters the ring before it lets go of it, and chunks hold it.
+        unsafe { dealloc(self.descriptors.cast(), Self::descriptors_layout(self.count)) };
     }
 }
 
 fn allocate(layout: Layout) -> *mut u8 {
-    // SAFETY: the layout's size is not zero (`new` asserts both factors).
+    // SAFETY: the layout's size is not zero (`new` asserts the count).
     let memory = unsafe { alloc_zeroed(layout) };
     if memory.is_null() {
         handle_alloc_error(layout);

@@ -72,7 +72,8 @@ impl Default for UringConfig {
             completions: 16 * 1024,
             descriptors: 32 * 1024,
             receive_buffers: 256,
-            receive_buffer_bytes: 16 * 1024,
+            // With a power of two, the first bytes of all buffers would compete for a few lines of the CPU's caches.
+            receive_buffer_bytes: 16 * 1024 - 192,
             send_buffer_bytes: None,
             deferred: true,
             direct: true,
