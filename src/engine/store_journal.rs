@@ -7,7 +7,8 @@ use super::manifest::{self, Manifest, State};
 use super::recover::NodeStore;
 use super::store::{Engine, EngineConfig};
 use super::store_open::{Replayed, assemble, ceiling, open_tables};
-use super::{EngineError, Seq, room};
+use super::{EngineError, PREFETCH_MAX, Seq, room};
+use arrayvec::ArrayVec;
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::hlc_ms;
 use ringkv_io::{Boxed, Io};
@@ -54,7 +55,24 @@ impl Engine {
             return Err(EngineError::corrupt("a record of the journal", seq, Malformed("records before it are missing")));
         }
         self.core.wal.kept().expect("an engine with a journal").took(seq, record.len());
+        self.prefetch_record(record);
         self.join_record(seq, record)
+    }
+
+    /// Begins to load what the first cells of a record replace, so that their cache misses overlap.
+    fn prefetch_record(&self, record: &[u8]) {
+        let Ok(LogRecord::Batch(mut cells)) = parse_record(record) else { return };
+        let (active, mut tags) = (&self.core.mems.borrow().active, ArrayVec::<_, PREFETCH_MAX>::new());
+        while !tags.is_full()
+            && let Ok(Some((place, _))) = cells.next_unchecked()
+        {
+            let tag = active.tag(place);
+            active.prefetch_index(tag);
+            tags.push(tag);
+        }
+        for tag in tags.into_iter().skip(1) {
+            active.prefetch_entry(tag);
+        }
     }
 
     /// Stores a batch that must be committed together with the records of this turn, however full memory and disk are. It has to fit into

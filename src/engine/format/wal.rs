@@ -388,9 +388,19 @@ pub struct BatchCell<'a> {
     pub cell: Record<'a>,
 }
 
+/// The bytes of a place and of its cell.
+type RawCell<'a> = (&'a [u8], &'a [u8]);
+
 impl BatchReader<'_> {
     /// The next cell, if there is one. What it borrows lives until the next call.
     pub fn next_cell(&mut self) -> Result<Option<BatchCell<'_>>, Malformed> {
+        let Some((place, bytes)) = self.next_unchecked()? else { return Ok(None) };
+        let prefix_len = place.len() - parse_place(place)?.element.len() - 1;
+        Ok(Some(BatchCell { place, prefix_len, cell: parse_cell(bytes)? }))
+    }
+
+    #[inline(always)]
+    pub(crate) fn next_unchecked(&mut self) -> Result<Option<RawCell<'_>>, Malformed> {
         if self.reader.is_empty() {
             return Ok(None);
         }
@@ -407,10 +417,7 @@ impl BatchReader<'_> {
             place.truncate(shared);
             place.extend_from_slice(rest);
         }
-        let place = &*self.place;
-        let parsed = parse_place(place)?;
-        let prefix_len = place.len() - parsed.element.len() - 1;
-        Ok(Some(BatchCell { place, prefix_len, cell: parse_cell(bytes)? }))
+        Ok(Some((&self.place, bytes)))
     }
 }
 
