@@ -425,7 +425,7 @@ fn watch(
         if std::mem::replace(&mut is_full, plan.registry.is_full()) != is_full {
             warn(&about_room(&node.config.data, is_full));
         }
-        match news.recv_timeout(Duration::from_millis(20)) {
+        match news.recv_timeout(Duration::from_millis(50)) {
             Ok(News::Degraded(line)) if said.insert(line.clone()) => warn(&line),
             Ok(News::Degraded(_)) => {}
             Ok(News::Said(line)) => warn(&line),

@@ -13,7 +13,7 @@ use ringkv_cluster::repair;
 use ringkv_cluster::repair::{CellCopy, Entry, Listing, Scope, Span};
 use ringkv_engine::store_repair::{CellList, FoundCell, ListMax, TokenRange, check_copy};
 use ringkv_engine::{Engine, EngineError};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
@@ -21,6 +21,8 @@ use std::ops::Bound;
 const LEAF_BYTES: usize = 17;
 /// Leaves that one page of a scan may cover: about what a page holds of them.
 const LEAVES_A_PAGE: usize = 16;
+/// A step of the scan passes so many pages without cells. Each costs less than waking up for it.
+const EMPTY_PAGES_MAX: usize = 16;
 
 /// A vnode of a namespace.
 pub(super) type Pair = (NamespaceId, u32);
@@ -67,17 +69,24 @@ pub struct Trees {
     vnodes: u32,
     bytes_max: usize,
     state: RefCell<TreeState>,
+    /// The last search found no dirty leaf, and no tree has changed since.
+    is_clean: Cell<bool>,
 }
 
 impl Trees {
     /// `seed` is the cluster's, the same on every node; `vnodes`: how many the ring has; `bytes_max`: of all trees.
     pub fn new(seed: u64, vnodes: u32, bytes_max: usize) -> Trees {
-        Trees { seed, vnodes, bytes_max, state: RefCell::default() }
+        Trees { seed, vnodes, bytes_max, state: RefCell::default(), is_clean: Cell::new(false) }
+    }
+
+    fn change(&self) -> RefMut<'_, TreeState> {
+        self.is_clean.set(false);
+        self.state.borrow_mut()
     }
 
     /// Which trees there are from now on: those that stay keep what they know, of new ones nothing is known.
     pub(crate) fn set_pairs(&self, pairs: impl IntoIterator<Item = Pair>) {
-        let mut state = self.state.borrow_mut();
+        let mut state = self.change();
         let mut before = std::mem::take(&mut state.trees);
         let fresh = |vnode| KeptTree { tree: Tree::new(vnode, self.vnodes, 0), leaves: 0, cells: 0 };
         state.trees = pairs.into_iter().map(|pair| (pair, before.remove(&pair).unwrap_or_else(|| fresh(pair.1)))).collect();
@@ -86,7 +95,7 @@ impl Trees {
 
     /// A cell with this token was written, or dropped for good.
     pub fn mark_dirty(&self, namespace: NamespaceId, token: Token) {
-        if let Some(held) = self.state.borrow_mut().trees.get_mut(&(namespace, vnode_of(token, self.vnodes))) {
+        if let Some(held) = self.change().trees.get_mut(&(namespace, vnode_of(token, self.vnodes))) {
             held.tree.mark(token);
         }
     }
@@ -94,7 +103,7 @@ impl Trees {
     /// A part of a vnode is listed for a comparison, though hashes here are known: either the other replica's are not, or cells have died
     /// since a scan and lie below the floor, or have been forgotten, which no write tells. Another scan finds hashes that agree again.
     pub(crate) fn mark_listed(&self, namespace: NamespaceId, vnode: u32, span: &Span) {
-        if let Some(held) = self.state.borrow_mut().trees.get_mut(&(namespace, vnode)) {
+        if let Some(held) = self.change().trees.get_mut(&(namespace, vnode)) {
             held.tree.mark_range(span.first, span.last);
         }
     }
@@ -115,7 +124,7 @@ impl Trees {
 
     /// A vnode's data was replaced.
     pub(crate) fn mark_all(&self, namespace: NamespaceId, vnode: u32) {
-        if let Some(held) = self.state.borrow_mut().trees.get_mut(&(namespace, vnode)) {
+        if let Some(held) = self.change().trees.get_mut(&(namespace, vnode)) {
             held.tree.mark_all();
         }
     }
@@ -123,7 +132,7 @@ impl Trees {
     /// A vnode of which nothing was known has just got about so many cells, and is compared with other replicas next: its tree gets the
     /// depth that suits them, and its turn. Where it is known by then, only hashes are compared.
     pub(crate) fn note_filled(&self, namespace: NamespaceId, vnode: u32, cells: u64) {
-        let (mut state, pair) = (self.state.borrow_mut(), (namespace, vnode));
+        let (mut state, pair) = (self.change(), (namespace, vnode));
         let Some((now_log2, dirty)) = state.trees.get(&pair).map(|held| (held.tree.leaves_log2(), held.tree.dirty())) else { return };
         let is_known = dirty < 1 << now_log2 || leaves_log2_for(cells, now_log2) < now_log2;
         if cells > 0 && !is_known && state.first.iter().all(|(one, _)| *one != pair) {
@@ -157,7 +166,7 @@ impl Trees {
 
     /// Leaves that wait for a scan.
     pub(crate) fn dirty(&self) -> usize {
-        self.state.borrow().trees.values().map(|held| held.tree.dirty()).sum()
+        if self.is_clean.get() { 0 } else { self.state.borrow().trees.values().map(|held| held.tree.dirty()).sum() }
     }
 
     /// Looks at one page of dirty leaves; false where no leaf is dirty. One at a time.
@@ -165,25 +174,43 @@ impl Trees {
     /// # Errors
     /// As `Engine::list_cells`; the leaves stay dirty.
     pub(crate) async fn scan_step(&self, engine: &Engine, now_ms: WallMs) -> Result<bool, EngineError> {
-        let begun = self.state.borrow_mut().scan.take();
-        let Some(mut scan) = begun.or_else(|| self.begin()) else { return Ok(false) };
-        let [Scanned { tokens: (first, _), .. }, ..] = scan.leaves[..] else { return Ok(false) };
-        let last = scan.leaves.last().map_or(first, |scanned| scanned.tokens.1);
-        let (floor, range) = (engine.marks(scan.pair.0, scan.pair.1).floor, TokenRange { namespace: scan.pair.0, first, last });
-        let list = engine.list_cells(range, scan.after.as_deref(), ListMax::of(REPAIR_PAGE_BYTES), now_ms).await?;
-        match self.take_in(&mut scan.leaves, &list, floor, now_ms) {
-            // A leaf of more than a page is gone on with. What was begun of others is done again with the next list.
-            0 => {
-                scan.leaves.truncate(1);
-                self.state.borrow_mut().scan = Some(Scan { after: list.stopped_at, ..scan });
+        for step in 0..EMPTY_PAGES_MAX {
+            if self.is_clean.get() {
+                return Ok(step > 1);
             }
-            whole => self.finish(scan.pair, scan.leaves.drain(..whole)),
+            let begun = self.change().scan.take();
+            match begun.or_else(|| self.begin()) {
+                None => self.is_clean.set(true),
+                Some(scan) => {
+                    if self.scan_page(scan, engine, now_ms).await? {
+                        break;
+                    }
+                }
+            }
         }
         Ok(true)
     }
 
+    /// Returns whether the page had any cell.
+    async fn scan_page(&self, mut scan: Scan, engine: &Engine, now_ms: WallMs) -> Result<bool, EngineError> {
+        let [Scanned { tokens: (first, _), .. }, ..] = scan.leaves[..] else { return Ok(false) };
+        let last = scan.leaves.last().map_or(first, |scanned| scanned.tokens.1);
+        let (floor, range) = (engine.marks(scan.pair.0, scan.pair.1).floor, TokenRange { namespace: scan.pair.0, first, last });
+        let list = engine.list_cells(range, scan.after.as_deref(), ListMax::of(REPAIR_PAGE_BYTES), now_ms).await?;
+        let has_cells = !list.cells.is_empty() || list.stopped_at.is_some();
+        match self.take_in(&mut scan.leaves, &list, floor, now_ms) {
+            // A leaf of more than a page is gone on with. What was begun of others is done again with the next list.
+            0 => {
+                scan.leaves.truncate(1);
+                self.change().scan = Some(Scan { after: list.stopped_at, ..scan });
+            }
+            whole => self.finish(scan.pair, scan.leaves.drain(..whole)),
+        }
+        Ok(has_cells)
+    }
+
     fn begin(&self) -> Option<Scan> {
-        let mut state = self.state.borrow_mut();
+        let mut state = self.change();
         let TreeState { trees, last, first, .. } = &mut *state;
         let is_dirty = |(_, held): &(&Pair, &KeptTree)| held.tree.dirty() > 0;
         let is_over = |(pair, pages): &(Pair, u32)| *pages == 0 || trees.get_key_value(pair).is_none_or(|tree| !is_dirty(&tree));
@@ -209,7 +236,7 @@ impl Trees {
     }
 
     fn finish(&self, pair: Pair, scanned: impl Iterator<Item = Scanned>) {
-        let mut state = self.state.borrow_mut();
+        let mut state = self.change();
         let Some(held) = state.trees.get_mut(&pair) else { return };
         for scanned in scanned {
             held.tree.finish(scanned.leaf);

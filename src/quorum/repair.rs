@@ -97,14 +97,15 @@ async fn keep_trees(cluster: &Rc<Cluster>) {
 
 async fn compare_all(cluster: &Rc<Cluster>) {
     loop {
-        cluster.io.sleep(Duration::from_millis(REPAIR_PAUSE_MS)).await;
+        cluster.io.tick(Duration::from_millis(REPAIR_PAUSE_MS)).await;
         if cluster.io.is_shutting_down() || cluster.is_closing() {
             return;
         }
         let next = cluster.repair.plan.borrow_mut().next(cluster.io.now());
         let Some((pair, resume)) = next else { continue };
         let ended = match Comparison::new(cluster, pair) {
-            Some(comparison) => comparison.run(resume).await,
+            // The pause has paid for its first question.
+            Some(comparison) => Comparison { free_bytes: credit(CREDIT_EVERY, REPAIR_BYTES_A_SECOND), ..comparison }.run(resume).await,
             None => Err(resume),
         };
         let mut plan = cluster.repair.plan.borrow_mut();

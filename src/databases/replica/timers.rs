@@ -90,11 +90,13 @@ impl Replica {
                 self.io.yield_now().await;
             } else if self.is_resigning() || !self.state.borrow().group.has_applied_all() {
                 self.io.sleep(QUICK_TICK).await;
-            } else if has_logged || !self.is_calm() {
+            } else if !self.is_calm() {
+                // Candidates on a common tick would split the vote.
                 race(self.io.sleep(TICK), self.changed.until(|| self.is_resigning())).await;
             } else {
                 let has_changed = || self.is_resigning() || !self.is_calm();
-                race(self.io.tick(Duration::from_millis(IDLE_TICK_MS)), self.changed.until(has_changed)).await;
+                race(self.io.tick(if has_logged { TICK } else { Duration::from_millis(IDLE_TICK_MS) }), self.changed.until(has_changed))
+                    .await;
             }
         }
     }
