@@ -121,6 +121,11 @@ pub struct Stored<'a> {
 
 /// The storage of one database, as commands see it. Only `look`, `new_id`, `has_nodes` and `has_times` are required.
 pub trait Keyspace {
+    /// Whether the keys that the command names were loaded before it began.
+    fn has_named_keys(&self) -> bool {
+        false
+    }
+
     /// Calls `show` with the value of a key, even if it has expired.
     ///
     /// # Errors
@@ -549,6 +554,11 @@ impl<'a> Db<'a> {
             }
         }
         if is_missing { self.load() } else { Ok(()) }
+    }
+
+    /// The same for the keys that the command names.
+    pub(crate) fn want_named<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> Done {
+        if self.keys.has_named_keys() { Ok(()) } else { self.want(keys) }
     }
 
     /// Charges `cost` lookups to the slice, and pauses if it is used up. Loops that read no keys call this, so that other clients are

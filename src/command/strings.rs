@@ -196,7 +196,7 @@ pub(crate) fn getex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 }
 
 pub(crate) fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    db.want(args.from(1).iter())?;
+    db.want_named(args.from(1).iter())?;
     let mut quota = db.quota();
     out.array(args.len() - 1);
     for key in args.from(1).iter() {

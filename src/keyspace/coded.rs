@@ -9,6 +9,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+/// A list gets room for at most so many items before they are read.
+const RESERVED_MAX: usize = 1024;
+
 pub type Decoded<T> = Result<T, Malformed>;
 
 /// A value that can be sent. `coded_struct!` and `coded_enum!` implement it field by field.
@@ -24,7 +27,11 @@ pub trait Coded: Sized {
 
     fn read_list(reader: &mut Reader<'_>) -> Decoded<Vec<Self>> {
         let count = Some(usize::read(reader)?).filter(|count| *count <= reader.rest().len()).ok_or(Malformed("a list that is cut off"))?;
-        (0..count).map(|_| Self::read(reader)).collect()
+        let mut list = Vec::with_capacity(count.min(RESERVED_MAX));
+        for _ in 0..count {
+            list.push(Self::read(reader)?);
+        }
+        Ok(list)
     }
 
     fn encoded(&self) -> Vec<u8> {
@@ -252,8 +259,9 @@ impl Coded for OwnedArgs {
     }
 
     fn read(reader: &mut Reader<'_>) -> Decoded<OwnedArgs> {
-        let mut words = OwnedArgs::default();
-        for _ in 0..reader.varint()? {
+        let count = usize::read(reader)?;
+        let mut words = OwnedArgs::with_capacity(count.min(RESERVED_MAX), reader.rest().len().min(32 * count.min(RESERVED_MAX)));
+        for _ in 0..count {
             words.push(reader.bytes()?);
         }
         Ok(words)

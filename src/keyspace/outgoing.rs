@@ -11,6 +11,8 @@ use std::cell::RefCell;
 /// A message is sent in pieces of this size. The first byte of each says whether more follow.
 const PIECE_BYTES: usize = 1 << 20;
 const HEAD_BYTES: usize = HEADER_BYTES + 1;
+/// The next buffer has room for as much as the last one held, up to this.
+const READY_BYTES_MAX: usize = 16 << 10;
 /// No request of a client, and no answer to one, is longer.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 
@@ -91,7 +93,7 @@ impl Outgoing {
     pub async fn keep_sending(&self, io: &Io, socket: &Socket) {
         loop {
             self.filled.until(|| self.waiting_bytes() > 0).await;
-            let next = Vec::with_capacity(self.waiting_bytes().min(4096));
+            let next = Vec::with_capacity(self.waiting_bytes().min(READY_BYTES_MAX));
             let (bytes, _reservations) = (self.bytes.replace(next), self.reservations.take());
             self.emptied.raise();
             if io.send(socket, bytes).await.is_err() {

@@ -4,13 +4,12 @@
 //!
 //! - A unit that lacks a value does not stop the others.
 //! - A key that is not here yet is *guessed* not to exist, so a script goes on to its other keys. Such a run is thrown away.
-//! - The nodes that the last scripts have used, such as the ends of a queue, are fetched before the first run.
+//! - The nodes that the last commands have used come with their keys (`hot_nodes`).
 //!
 //! A batch ends before a unit that fails or does not fit. If that is its first one, it is refused.
 
 use super::commands::{Commands, Ran};
 use super::draft::Draft;
-use super::fetched::HOT_NODES_MAX;
 use super::transaction::{Outcome, Stop, Transaction};
 use crate::program::{Program, Work};
 use ringkv_command::db::{Class, CommandError, FIRST_SLICE};
@@ -41,23 +40,10 @@ impl Transaction {
     /// The keys that the commands name are locked already.
     pub(super) async fn run_batch(&mut self, commands: &Commands<'_>, volume: u8) -> Result<(Ran, Outcome), Stop> {
         let &Commands { ref portion, units, number, is_resp3, .. } = commands;
-        let has_scripts = portion.steps().any(|step| matches!(step.run, Work::Script(_)));
-        let hot = if has_scripts { self.crossing.hot_nodes.borrow().clone() } else { Vec::new() };
-        // A node can be asked for once its parent is here. Each is tried once.
-        let mut left = hot.clone();
-        while left.extract_if(.., |id| self.fetched.borrow_mut().node(*id).is_none()).count() > 0 {
-            self.fetch().await?;
-        }
-        self.fetched.borrow_mut().guesses = has_scripts;
+        self.fetched.borrow_mut().guesses = portion.steps().any(|step| matches!(step.run, Work::Script(_)));
         let batch =
             Batch { program: portion.program.clone(), units: units.to_vec(), count: Cell::new(units.len()), number, volume, is_resp3 };
-        let done = self.compute(move |draft| batch.run(draft)).await?;
-        if has_scripts {
-            let used = std::mem::take(&mut self.fetched.borrow_mut().used_nodes);
-            let others = hot.into_iter().filter(|id| !used.contains(id));
-            self.crossing.hot_nodes.replace(used.iter().copied().chain(others).take(HOT_NODES_MAX).collect());
-        }
-        Ok(done)
+        self.compute(move |draft| batch.run(draft)).await
     }
 }
 

@@ -23,6 +23,8 @@ use std::rc::Rc;
 
 /// The keys of so many commands are collected without a pause.
 const STEPS_AT_ONCE: usize = 1024;
+/// A batch gets room for a key in each argument, up to so many.
+const KEYS_EXPECTED_MAX: usize = 1024;
 /// Replies get room for the fetched values from the start, up to this size.
 const REPLIES_BYTES_USUAL: usize = 32 * 1024;
 
@@ -100,6 +102,11 @@ impl Transaction {
     /// Locks the keys of commands and runs them, but does not commit.
     pub async fn run(&mut self, commands: &Commands<'_>) -> Result<Option<(Ran, Outcome)>, Stop> {
         let volumes = self.crossing.databases.volumes();
+        if !commands.units.is_empty() {
+            let fetched = &mut *self.fetched.borrow_mut();
+            fetched.expect(commands.portion.steps().map(|step| step.args.len() - 1).sum::<usize>().min(KEYS_EXPECTED_MAX));
+            fetched.has_named_keys = commands.portion.steps().all(|step| matches!(step.run, Work::Pure(_)));
+        }
         commands.watched.iter().for_each(|(volume, key)| self.want(*volume, key));
         let mut number = commands.number;
         for (step, count) in commands.portion.steps().zip(1_usize..) {
@@ -126,6 +133,7 @@ impl Transaction {
         } else {
             Box::pin(self.run_batch(commands, volume_of(&volumes, number))).await?
         };
+        self.fetched.borrow().note_used(&mut self.crossing.hot_nodes.borrow_mut());
         // SWAPDB cannot begin while the locks are held, and it has told every core before it frees its own.
         if self.crossing.databases.volumes() == volumes { Ok(Some(done)) } else { Err(Stop::Again) }
     }

@@ -172,6 +172,10 @@ impl View<'_> {
 }
 
 impl Keyspace for View<'_> {
+    fn has_named_keys(&self) -> bool {
+        self.fetched.borrow().has_named_keys
+    }
+
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
         debug_assert_eq!(space, Space::Keys, "only upkeep reads other rows");
         let mut fetched = self.fetched.borrow_mut();

@@ -2,6 +2,7 @@
 //!
 //! A node does not name its key. So each fetched head and branch tells in which part its children lie. Ids are unique: see `ids`.
 
+use super::hot_nodes::{HOT_BYTES_MAX, HotNodes, USED_MAX};
 use super::messages::{Value, Values};
 use crate::databases::Databases;
 use crate::places::{Part, VolumeSet};
@@ -15,7 +16,7 @@ use ringkv_command::roots_of;
 use ringkv_command::tree::child_ids;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::OwnedArgs;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// Keys and nodes that are asked for in one round.
@@ -24,8 +25,6 @@ const WANTED_AT_ONCE: usize = 1024;
 const READ_AHEAD: usize = 256;
 /// There is room for so many keys from the start.
 const USUAL_KEYS: usize = 14;
-/// So many nodes are remembered for the next batch of scripts.
-pub(super) const HOT_NODES_MAX: usize = 16;
 
 #[derive(Default)]
 enum State {
@@ -45,6 +44,8 @@ struct Key {
 struct Node {
     part: Part,
     height: u8,
+    /// The index of the key that it was found under.
+    key: Option<u32>,
     state: State,
 }
 
@@ -86,8 +87,11 @@ pub(super) struct Fetched {
     pub wants_functions: bool,
     /// A key that is wanted counts as missing meanwhile: see `batch`.
     pub guesses: bool,
-    /// With `guesses`: the first nodes that commands have looked at.
-    pub used_nodes: Vec<u64>,
+    /// See `Keyspace::has_named_keys`. The commands of a script may name any.
+    pub has_named_keys: bool,
+    /// The first nodes that commands have looked at, and the keys for which some were guessed.
+    used_nodes: Vec<u64>,
+    guessed_keys: Vec<u32>,
     pub need: Option<Need>,
     /// The command needs more than one slice.
     pub is_long: bool,
@@ -116,7 +120,9 @@ impl Fetched {
             with_versions,
             wants_functions: false,
             guesses: false,
+            has_named_keys: false,
             used_nodes: Vec::new(),
+            guessed_keys: Vec::new(),
             need: None,
             is_long: false,
             wanted_page: None,
@@ -131,6 +137,13 @@ impl Fetched {
             self.maps.len() - 1
         });
         &self.maps[at].1
+    }
+
+    /// Makes room for so many keys.
+    pub(super) fn expect(&mut self, count: usize) {
+        self.keys.reserve(count);
+        self.wanted_keys.reserve(count);
+        self.index.reserve(count, |at| self.keys[*at as usize].hash);
     }
 
     pub(super) fn names(&self) -> &OwnedArgs {
@@ -185,7 +198,7 @@ impl Fetched {
     /// The same for a node. One that no fetched parent names does not exist.
     pub(super) fn node(&mut self, id: u64) -> Option<Option<&[u8]>> {
         let Some(node) = self.nodes.get_mut(&id) else { return Some(None) };
-        if self.guesses && self.used_nodes.len() < HOT_NODES_MAX && !self.used_nodes.contains(&id) {
+        if self.used_nodes.len() < USED_MAX && !self.used_nodes.contains(&id) {
             self.used_nodes.push(id);
         }
         if matches!(node.state, State::Unknown) {
@@ -201,9 +214,9 @@ impl Fetched {
         self.nodes.get(&id).map(|node| (node.part, node.height))
     }
 
-    pub(super) fn add_nodes(&mut self, part: Part, nodes: impl IntoIterator<Item = (u64, u8)>) {
+    pub(super) fn add_nodes(&mut self, part: Part, key: Option<u32>, nodes: impl IntoIterator<Item = (u64, u8)>) {
         for (id, height) in nodes {
-            let node = self.nodes.entry(id).or_insert(Node { part, height, state: State::Unknown });
+            let node = self.nodes.entry(id).or_insert(Node { part, height, key, state: State::Unknown });
             debug_assert_eq!(node.part.partition, part.partition, "no two partitions give the same id");
         }
     }
@@ -224,22 +237,41 @@ impl Fetched {
     }
 
     /// Takes what the next round asks for.
-    pub(super) fn next_round(&mut self) -> Vec<Wanted> {
-        fn of(round: &mut Vec<Wanted>, part: Part) -> &mut Wanted {
+    pub(super) fn next_round(&mut self, hot: &HotNodes) -> Vec<Wanted> {
+        fn of(round: &mut Vec<Wanted>, part: Part, keys: usize) -> &mut Wanted {
             let at = round.iter().position(|wanted| wanted.part == part).unwrap_or_else(|| {
-                round.push(Wanted { part, keys: Vec::with_capacity(USUAL_KEYS), nodes: Vec::new() });
+                round.push(Wanted { part, keys: Vec::with_capacity(keys), nodes: Vec::new() });
                 round.len() - 1
             });
             &mut round[at]
         }
-        let mut round = Vec::new();
-        for at in self.wanted_keys.drain(..self.wanted_keys.len().min(WANTED_AT_ONCE)) {
-            of(&mut round, self.keys[at as usize].part).keys.push(at);
-        }
+        let (mut round, count) = (Vec::new(), self.wanted_keys.len().min(WANTED_AT_ONCE));
         for id in self.wanted_nodes.drain(..self.wanted_nodes.len().min(WANTED_AT_ONCE)) {
-            of(&mut round, self.nodes[&id].part).nodes.push(id);
+            of(&mut round, self.nodes[&id].part, 0).nodes.push(id);
+        }
+        // Guesses come last, because a reply may end early.
+        for at in self.wanted_keys.drain(..count) {
+            let key = &self.keys[at as usize];
+            let wanted = of(&mut round, key.part, count / 2);
+            wanted.keys.push(at);
+            if !hot.of(key.hash).is_empty() && self.guessed_keys.len() < USED_MAX {
+                wanted.nodes.extend(hot.of(key.hash).iter().filter(|id| !self.nodes.contains_key(*id)));
+                self.guessed_keys.push(at);
+            }
         }
         round
+    }
+
+    /// Remembers the nodes that the commands have used.
+    pub(super) fn note_used(&self, hot: &mut HotNodes) {
+        let key_of = |id: &u64| match &self.nodes[id] {
+            Node { key, state: State::Here(_, Value { bytes: Some(bytes), .. }), .. } if bytes.len() <= HOT_BYTES_MAX => *key,
+            _ => None,
+        };
+        let keys: BTreeSet<u32> = self.used_nodes.iter().filter_map(key_of).chain(self.guessed_keys.iter().copied()).collect();
+        for at in keys {
+            hot.set(self.keys[at as usize].hash, self.used_nodes.iter().copied().filter(|id| key_of(id) == Some(at)));
+        }
     }
 
     /// Takes a reply. What it lacks is wanted again when a command looks at it.
@@ -247,9 +279,10 @@ impl Fetched {
         let (reply, mut rows) = (self.replies.len() as u32, rows.into_iter());
         for at in &wanted.keys {
             let value = rows.next();
+            self.has_named_keys &= value.is_some();
             // A damaged head or branch gets its error from the command that decodes it.
             if let Some((of, head)) = value.as_ref().and_then(|value| value.collection.zip(bytes_of(&bytes, value))) {
-                self.add_nodes(wanted.part, roots_of(of, head).unwrap_or_default());
+                self.add_nodes(wanted.part, Some(*at), roots_of(of, head).unwrap_or_default());
                 if of == CollectionType::SortedSet {
                     self.indexed.extend(index_of(head).map(|index_id| (index_id, *at)));
                 }
@@ -257,9 +290,11 @@ impl Fetched {
             self.keys[*at as usize].state = value.map_or(State::Unknown, |value| State::Here(reply, value));
         }
         for id in &wanted.nodes {
-            let (value, height) = (rows.next(), self.nodes[id].height);
+            let value = rows.next();
+            // A guessed node that no locked key has may have changed since.
+            let Some(&Node { height, key, .. }) = self.nodes.get(id).filter(|node| node.part == wanted.part) else { continue };
             if let Some(branch) = value.as_ref().filter(|_| height > 1).and_then(|value| bytes_of(&bytes, value)) {
-                self.add_nodes(wanted.part, child_ids(branch).unwrap_or_default().into_iter().map(|child| (child, height - 1)));
+                self.add_nodes(wanted.part, key, child_ids(branch).unwrap_or_default().into_iter().map(|child| (child, height - 1)));
             }
             self.nodes.get_mut(id).expect("it was wanted").state = value.map_or(State::Unknown, |value| State::Here(reply, value));
         }
@@ -271,6 +306,7 @@ impl Fetched {
     pub(super) fn drop_values(&mut self) {
         let states = self.keys.iter_mut().map(|key| &mut key.state).chain(self.nodes.values_mut().map(|node| &mut node.state));
         states.filter(|state| matches!(state, State::Here(..))).for_each(|state| *state = State::Unknown);
+        self.has_named_keys = false;
         self.replies.clear();
         self.bytes = 0;
     }

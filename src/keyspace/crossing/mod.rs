@@ -13,6 +13,7 @@
 //! | --- | --- |
 //! | `messages`, `host` | what cores send each other; how a host answers |
 //! | `transaction`, `fetched`, `draft` | the coordinator's locks; the values that it has; the keyspace that its commands see |
+//! | `hot_nodes` | the nodes that come with a key, because the last command has used them |
 //! | `commands`, `batch`, `whole`, `flags` | the commands of one client, and of several; looks at all keys; watched keys |
 //! | `share`, `commit`, `delivery` | the writes for each host; logging them; outboxes and inboxes |
 //! | `parcels` | commits that are too large for one log record |
@@ -30,6 +31,7 @@ mod fetched;
 pub mod flags;
 mod groups;
 mod host;
+mod hot_nodes;
 pub mod messages;
 pub(crate) mod mover;
 mod parcels;
@@ -74,8 +76,7 @@ pub struct Crossing {
     lines: delivery::Lines,
     moves: mover::Moves,
     moments: Rc<Moments>,
-    /// See `batch`. The newest come first.
-    hot_nodes: RefCell<Vec<u64>>,
+    hot_nodes: RefCell<hot_nodes::HotNodes>,
     pub tally: RefCell<tally::Tally>,
     /// The folder had partitions at the start, so background work waits for their recovery.
     pub needs_recovery: bool,

@@ -282,7 +282,7 @@ impl Transaction {
     pub(super) async fn fetch(&mut self) -> Result<(), Stop> {
         let crossing = self.crossing.clone();
         while self.fetched.borrow().wants_more() {
-            let round = self.fetched.borrow_mut().next_round();
+            let round = self.fetched.borrow_mut().next_round(&crossing.hot_nodes.borrow());
             let is_patient = self.visited.is_empty() && round.len() == 1;
             round.iter().for_each(|wanted| _ = self.visit(wanted.part));
             let answers = crossing.ask_all(round.iter().map(|wanted| (wanted.part, self.read_of(wanted, is_patient)))).await;
@@ -444,7 +444,7 @@ impl Transaction {
                 }
                 CoroutineResult::Yield(Want::Store(subtrees)) => {
                     let part = self.fetched.borrow().builds_in.expect("see `can_store_ahead`");
-                    self.fetched.borrow_mut().add_nodes(part, subtrees.listed.iter().copied());
+                    self.fetched.borrow_mut().add_nodes(part, None, subtrees.listed.iter().copied());
                     self.visit(part);
                     crossing.ask(part, Request::Build { owner, subtrees }).await?;
                 }

@@ -174,7 +174,9 @@ impl Together {
 }
 
 async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, members: &Members) -> Ended {
-    let (io, mut program, mut units) = (&redis.common.io, Program::default(), Vec::new());
+    let steps = members.iter().flat_map(|(running, rows)| running.job.commands.program.steps(rows.clone()));
+    let (count, words, bytes) = steps.fold((0, 0, 0), |sum, step| (sum.0 + 1, sum.1 + step.args.len(), sum.2 + step.args.span_bytes()));
+    let (io, mut program, mut units) = (&redis.common.io, Program::with_capacity(count, words, bytes), Vec::with_capacity(count));
     for (running, rows) in members {
         for unit in running.job.commands.units(rows.clone()) {
             let start = program.len();
@@ -209,6 +211,7 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
         if units_left.len() == 0 {
             break;
         }
+        running.progress.borrow_mut().answered.replies.bytes.reserve((ran.replies.len() / count.max(1) * rows.len()).min(BYTES_MAX));
         for (unit, steps) in running.job.commands.units(rows.clone()).zip(&mut units_left) {
             let replies = &mut running.progress.borrow_mut().answered.replies;
             done += unit.len();

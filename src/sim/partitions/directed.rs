@@ -2,15 +2,16 @@
 
 use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, VNODES, address};
 use crate::conflicts::{make, until_true};
+use crate::databases::{REDIS_PORT, Talk, lines};
 use crate::final_look::Quiet;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_client::{Answer, ClientError, Data};
 use ringkv_cluster::topology::Topology;
-use ringkv_io::sim::{Faults, MachineId};
+use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, Io, Task};
+use ringkv_io::{Class, Io, SocketAddr, Task};
 use ringkv_wire::command::{Command, Level, LevelsAsked};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -87,6 +88,28 @@ impl Directed {
         cluster.await_that("each core leads a partition", |it| (0..founders).all(|node| it.leading(node) == u64::from(cores)));
         cluster.pass(2);
         cluster
+    }
+
+    /// Three nodes of one core, with database 0 spread.
+    pub(super) fn spread() -> Directed {
+        let cluster = Directed::new(3, 1);
+        let node = cluster.redis_port(0);
+        drop(cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
+        cluster.pass(5);
+        cluster
+    }
+
+    /// The same without jitter. Requests that are sent together arrive together.
+    pub(super) fn steady() -> Directed {
+        let cluster = Directed::spread();
+        for machine in [cluster.clients, cluster.machine(0), cluster.machine(1), cluster.machine(2)] {
+            cluster.run.world.faults(machine, |it| (it.sync_us, it.net_jitter_us, it.slow_one_in, it.pause_one_in) = (1_000, 0, 0, 0));
+        }
+        cluster
+    }
+
+    pub(super) fn redis_port(&self, node: usize) -> SocketAddr {
+        SocketAddr::new(World::ip(self.machine(node)), REDIS_PORT)
     }
 
     pub(super) fn leading(&self, node: usize) -> u64 {

@@ -1,9 +1,8 @@
 //! Large jobs of a queue through failovers. Their replies are too long for a note, and some commits are too large for a log record.
 
 use super::directed::Directed;
-use crate::databases::{REDIS_PORT, Talk, lines};
+use crate::databases::{Talk, lines};
 use ringkv_base::limits::ROUND_ANSWER_BYTES_MAX;
-use ringkv_io::sim::World;
 use ringkv_io::{Io, SocketAddr, Task};
 use std::time::Duration;
 
@@ -22,10 +21,6 @@ const CYCLE: [(&str, &str); 8] = [
     ("hgetdel @unacked fields 1 job", "#"),
     ("exists @ @unacked @index", ":0"),
 ];
-
-fn port_of(cluster: &Directed, node: usize) -> SocketAddr {
-    SocketAddr::new(World::ip(cluster.machine(node)), REDIS_PORT)
-}
 
 async fn work(io: Io, node: SocketAddr, key: String, job_bytes: usize) -> Result<(), String> {
     let (talk, job) = (Talk::open(&io, node).await.ok_or("no connection")?, "j".repeat(job_bytes) + &key);
@@ -50,10 +45,8 @@ fn finish(cluster: &Directed, workers: &[Task<Result<(), String>>]) {
 #[test]
 fn each_command_of_a_large_job_runs_once_and_is_answered_when_another_node_is_killed() {
     const MOMENTS: u32 = 8;
-    let mut cluster = Directed::new(3, 1);
-    let node = port_of(&cluster, 0);
-    drop(cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
-    cluster.pass(5);
+    let mut cluster = Directed::spread();
+    let node = cluster.redis_port(0);
     for (job_bytes, count) in [(LONG_BYTES, 8), (PARCELS_BYTES, 4)] {
         let start = |cluster: &Directed| -> Vec<_> {
             let key = |at: usize| if at.is_multiple_of(2) { format!("q{at}") } else { format!("{{q{at}}}") };
@@ -80,7 +73,7 @@ fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
     let cluster = Directed::new(3, 1);
     let said = cluster.order(0, "databases");
     let leader = (0..3).find(|node| said.lines().any(|line| line.starts_with(&format!("node {} leads", node + 1)))).expect(&said);
-    let (near, far) = (port_of(&cluster, leader), port_of(&cluster, (leader + 1) % 3));
+    let (near, far) = (cluster.redis_port(leader), cluster.redis_port((leader + 1) % 3));
     let worker = |_| cluster.spawn(async move |io| Talk::open(&io, far).await?.ask(&lines(&["brpop q 0"])).await);
     let workers: Vec<_> = (0..4).map(worker).collect();
     cluster.pass(1);

@@ -1,18 +1,14 @@
 //! What the pipelines of Redis clients put into the log.
 
 use super::directed::{Directed, keys};
-use crate::databases::{REDIS_PORT, Talk, encoded, lines};
-use ringkv_io::SocketAddr;
-use ringkv_io::sim::World;
+use crate::databases::{Talk, encoded, lines};
 use std::time::Duration;
 
 #[test]
 fn a_deposed_leaders_own_clients_get_the_replies_that_its_notes_lack() {
-    let cluster = Directed::new(3, 1);
+    let cluster = Directed::spread();
     let (world, own, others) = (&cluster.run.world, cluster.machine(0), [1, 2].map(|node| cluster.machine(node)));
-    let node = SocketAddr::new(World::ip(own), REDIS_PORT);
-    drop(cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
-    cluster.pass(5);
+    let node = cluster.redis_port(0);
     let start = |key: String| {
         cluster.spawn(async move |io| {
             let (talk, value) = (Talk::open(&io, node).await?, |round: u32| format!("{round:0600}"));
@@ -47,7 +43,7 @@ fn a_deposed_leaders_own_clients_get_the_replies_that_its_notes_lack() {
 fn writes_that_arrive_one_by_one_share_their_commits() {
     let cluster = Directed::new(3, 1);
     (1..3).for_each(|node| cluster.run.world.faults(cluster.machine(node), |faults| faults.net_us = 5_000));
-    let (node, before) = (SocketAddr::new(World::ip(cluster.machine(0)), REDIS_PORT), cluster.run.figure(0, "databases_log_index"));
+    let (node, before) = (cluster.redis_port(0), cluster.run.figure(0, "databases_log_index"));
     let client = cluster.spawn(async move |io| {
         let socket = io.connect(node).await.ok()?;
         for _ in 0..200 {

@@ -8,21 +8,22 @@ use super::super::{Answered, Crossing};
 use super::cluster_down;
 use super::frames::Frame;
 use crate::leading::Planted;
+use crate::outgoing::Outgoing;
 use crate::places::Part;
 use crate::turns::{OLDEST, claim_of_all};
 use crate::upkeep;
 use ringkv_base::limits::VOLUMES;
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_engine::EngineError;
+use ringkv_io::Class;
 use ringkv_io::signal::{Signal, race};
-use ringkv_io::{Class, Socket};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
 use ringkv_spread::line::Progress;
 use ringkv_spread::locks::Owner;
 use ringkv_spread::map::KeyMap;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,18 +33,17 @@ const CALL_EVERY: Duration = Duration::from_millis(500);
 /// The connection from one coordinator.
 pub(super) struct Visitor {
     term: u64,
-    out: RefCell<Vec<u8>>,
+    out: Outgoing,
     /// The line over it has settled, so it may ask for locks.
     has_settled: Cell<bool>,
     is_over: Cell<bool>,
-    work: Signal,
+    ended: Signal,
 }
 
 impl Visitor {
     fn send(&self, frame: &Frame) {
         if !self.is_over.get() {
-            frame.send(&mut self.out.borrow_mut());
-            self.work.raise();
+            self.out.send(frame);
         }
     }
 }
@@ -126,8 +126,8 @@ impl Crossing {
             return;
         }
         last.inspect(|last| self.end_link(from, last));
-        let (out, has_settled, is_over, work) = Default::default();
-        let visitor = Rc::new(Visitor { term, out, has_settled, is_over, work });
+        let (out, has_settled, is_over, ended) = Default::default();
+        let visitor = Rc::new(Visitor { term, out, has_settled, is_over, ended });
         groups.visitors.borrow_mut().insert(from, visitor.clone());
         visitor.send(&Frame::Hello(groups.leading.term));
         let socket = connection.socket.clone();
@@ -137,16 +137,9 @@ impl Crossing {
                 && self.hear_guest(from, &visitor, frame).await.is_some()
             {}
         };
-        race(self.keep_answering(&visitor, &socket), receiving).await;
+        let answering = race(visitor.ended.until(|| visitor.is_over.get()), visitor.out.keep_sending(&self.common.io, &socket));
+        race(answering, receiving).await;
         self.end_link(from, &visitor);
-    }
-
-    async fn keep_answering(&self, visitor: &Visitor, socket: &Socket) {
-        let io = &self.common.io;
-        visitor.work.until(|| visitor.is_over.get() || !visitor.out.borrow().is_empty()).await;
-        while !visitor.is_over.get() && io.send(socket, visitor.out.take()).await.is_ok() {
-            visitor.work.until(|| visitor.is_over.get() || !visitor.out.borrow().is_empty()).await;
-        }
     }
 
     /// The coordinator's locks stay until its next line settles.
@@ -154,7 +147,7 @@ impl Crossing {
         if visitor.is_over.replace(true) {
             return;
         }
-        visitor.work.raise();
+        visitor.ended.raise();
         let groups = self.groups();
         let line = groups.guests.borrow().current(from);
         line.inspect(|line| groups.guests.borrow_mut().broke(from, *line));

@@ -57,6 +57,8 @@ pub(in crate::crossing) struct Link {
     is_up: Cell<bool>,
     /// What is sent next. Without a connection it has only words for the first group.
     out: RefCell<Vec<u8>>,
+    /// `send` has put only releases into it.
+    may_linger: Cell<bool>,
     /// Words have been dropped.
     has_missed: Cell<bool>,
     /// Requests that wait until a line is open, and what follows them.
@@ -93,7 +95,9 @@ impl Link {
     /// It is lost if there is no connection.
     pub(super) fn send(&self, frame: &Frame) {
         if self.is_up() {
-            frame.send(&mut self.out.borrow_mut());
+            let out = &mut *self.out.borrow_mut();
+            self.may_linger.update(|may| matches!(frame, Frame::Release { .. }) && (may || out.is_empty()));
+            frame.send(out);
             self.work.raise();
         }
     }
@@ -171,9 +175,9 @@ impl Crossing {
     pub(in crate::crossing) fn open_link(self: &Rc<Crossing>, group: GroupId, fence: Option<Fence>, outbox: Outbox<Posted>) -> Rc<Link> {
         let groups = self.groups();
         debug_assert_ne!(group, groups.me);
-        let (tenure, is_up, out, has_missed, held, asked, maps, idle_looks, work) = Default::default();
+        let (tenure, is_up, out, may_linger, has_missed, held, asked, maps, idle_looks, work) = Default::default();
         let (watcher, line) = (groups.watcher.of(group), RefCell::new(LockEpochs::new(groups.leading.term, fence, outbox)));
-        let link = Rc::new(Link { group, watcher, line, tenure, is_up, out, has_missed, held, asked, maps, idle_looks, work });
+        let link = Rc::new(Link { group, watcher, line, tenure, is_up, out, may_linger, has_missed, held, asked, maps, idle_looks, work });
         groups.links.borrow_mut().insert(group, link.clone());
         drop(self.common.io.spawn(Class::Foreground, self.clone().keep_linked(link.clone())));
         link
@@ -248,6 +252,11 @@ impl Crossing {
 
     async fn keep_sending(&self, link: &Link, socket: &Socket, host_term: u64, fence: &Cell<Option<Fence>>) {
         while !link.has_missed.get() {
+            // The end of one batch starts the next, two tasks later. Its requests then leave in one send with the releases.
+            if link.may_linger.take() {
+                self.common.io.yield_now().await;
+                self.common.io.yield_now().await;
+            }
             let woken = link.work.wait();
             if link.line.borrow().wants(host_term) {
                 fence.set(Some(self.open_line(link, host_term)));
