@@ -122,6 +122,18 @@ pub struct Replies {
 
 impl Replies {
     #[inline]
+    pub fn with_room_for(job: &Forwarded) -> Replies {
+        let bytes = Vec::with_capacity(if job.writes { 8 } else { 128 } * job.rows.len());
+        Replies { bytes, ends: Vec::with_capacity(job.rows.len()), ..Replies::default() }
+    }
+
+    /// How long a command took, if it ran by itself.
+    #[inline]
+    pub fn time_of(&self, at: usize) -> Option<u64> {
+        self.times.binary_search_by_key(&at, |(position, _)| *position).ok().map(|found| self.times[found].1)
+    }
+
+    #[inline]
     pub fn get(&self, at: usize) -> Option<&[u8]> {
         let end = *self.ends.get(at)?;
         Some(&self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..end])

@@ -64,11 +64,7 @@ impl DatabasePart {
         if job.writes && !common.may_write(cost) {
             common.pace.join(cost, common.io.now(), &common.engine).come().await;
         }
-        let mut replies = Replies {
-            bytes: Vec::with_capacity(if job.writes { 8 } else { 128 } * job.rows.len()),
-            ends: Vec::with_capacity(job.rows.len()),
-            ..Replies::default()
-        };
+        let mut replies = Replies::with_room_for(job);
         if job.rows.is_empty() {
             if job.is_limited && !self.room.is_enough(self.shared.limit.get()) && !Box::pin(self.has_room_for(&job.program)).await? {
                 return Ok(Replies { refusal: Some(self.shared.refuse_write()), ..replies });

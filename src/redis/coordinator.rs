@@ -1,7 +1,8 @@
 //! Chooses the group that runs a job. Any group can run any command, so a wrong choice only costs time.
 //!
 //! A crossing command goes to the partition of a key that other commands have just used, because a coordinator frees its own locks at once
-//! (X4), and commands at one coordinator share a commit. Otherwise a leader on this core saves a hop.
+//! (X4), and commands at one coordinator share a commit. Otherwise a leader on this core saves a hop. Reads go to that leader even
+//! if it has none of their keys, so that they all share their messages.
 
 use crate::Redis;
 use arrayvec::ArrayVec;
@@ -83,6 +84,8 @@ impl Redis {
         } else if blocks {
             // Workers that wait for the same keys meet at one leader, in whichever order they name them.
             keys.iter().min().map(group_of_key)
+        } else if let Some(own) = (!writes).then(|| lanes.led_group_of(map)).flatten() {
+            Some(own)
         } else {
             let contended = keys.iter().filter(|key| writes && self.contended.note(key)).min().map(group_of_key);
             contended.or_else(|| first.into_iter().chain(second).chain(groups).find(|group| lanes.leads(*group))).or(first)

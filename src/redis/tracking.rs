@@ -209,7 +209,7 @@ impl Tracking {
     /// Tells who keeps copies of what the client `by` has written.
     #[inline]
     pub(crate) fn wrote_as(&self, by: u64, writes: &Writes, receipt: Receipt) {
-        if !self.is_on() {
+        if writes.rows().is_empty() || !self.is_on() {
             return;
         }
         let keys = writes.rows().iter().filter(|write| write.space == Space::Keys).map(|write| write.key.clone()).collect();

@@ -778,7 +778,7 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
     if let Some(journal) = shard.common.engine.journal() {
         shard.redis.store_notes(&|| journal.room_bytes());
         if shard.redis.may_commit() {
-            journal.end_turn();
+            journal.end_turn(shard.redis.take_has_shared());
         }
     }
     let any_left = shard.common.answers.flush(shard.common.io.now(), has_worked);

@@ -24,7 +24,7 @@ pub(super) struct Deferred {
     pub until: Mono,
 }
 
-/// The leader calls `on_queued` while writes wait for a commit, and `on_proposal` for each entry.
+/// The leader calls `on_queued` while writes wait for a commit or have come together, and `on_proposal` for each entry.
 #[derive(Default)]
 pub(super) struct Deferral {
     has_queued: bool,

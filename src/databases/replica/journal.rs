@@ -97,10 +97,13 @@ impl Journal for Replica {
         (state.group.followers().filter(has_it).count(), state.group.followers().count())
     }
 
-    fn end_turn(&self) {
+    fn end_turn(&self, is_busy: bool) {
         let mut state = self.state.borrow_mut();
         if state.pending.is_empty() {
             return;
+        }
+        if is_busy {
+            state.deferral.on_queued();
         }
         let group = &state.group;
         let is_early = self.is_early(&state);

@@ -4,10 +4,11 @@
 //! that waits holds up no other. A new leader gets the open jobs again, and `notes` makes each run once.
 
 use super::frames::{FromLeader, Hello, KEEPS_REPLIES, LaneId, ToLeader};
+use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
 use ringkv_base::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_cluster::groups::GroupId;
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Io};
@@ -16,7 +17,8 @@ use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::outgoing::{Outgoing, put_message, receive_message};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
-use std::cell::{Cell, RefCell};
+use ringkv_spread::map::KeyMap;
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -74,6 +76,34 @@ struct State {
 }
 
 impl Sent {
+    pub(super) fn edit<T>(&self, edit: impl FnOnce(&mut Job) -> T) -> T {
+        edit(Rc::get_mut(&mut self.state.borrow_mut().job).expect("it has not left"))
+    }
+
+    pub(super) fn launch(self: &Rc<Sent>) {
+        let lane = self.lane.upgrade().expect("a core keeps its lanes");
+        self.state.borrow_mut().since = lane.watcher.io.now();
+        lane.open.borrow_mut().insert(self.number, self.clone());
+        lane.open_max.update(|max| max.max(lane.open.borrow().len()));
+        match lane.current() {
+            Some(connection) => lane.transmit(self, &connection),
+            None => {
+                lane.has_unsent.set(true);
+                lane.work.raise();
+            }
+        }
+    }
+
+    /// When it was launched.
+    pub(super) fn since(&self) -> Mono {
+        self.state.borrow().since
+    }
+
+    /// The outcome of a job that is over. It stays for the other clients.
+    pub(crate) fn shared_outcome(&self) -> Ref<'_, Outcome> {
+        Ref::map(self.state.borrow(), |state| state.outcome.as_ref().expect("it is over"))
+    }
+
     pub async fn outcome(&self) -> Outcome {
         self.changed.until(|| self.is_over()).await;
         self.state.borrow_mut().outcome.take().expect("it is over")
@@ -180,11 +210,13 @@ pub struct Lanes {
     lanes: RefCell<BTreeMap<(GroupId, bool), Rc<Lane>>>,
     pub(crate) leaders: RefCell<BTreeMap<GroupId, Weak<dyn LocalLeader>>>,
     pub(crate) followers: RefCell<BTreeMap<GroupId, Weak<Follower>>>,
+    pub(super) sharing: Sharing,
 }
 
 impl Lanes {
     pub fn new(watcher: &Rc<LeaderWatcher>) -> Rc<Lanes> {
-        Rc::new(Lanes { watcher: watcher.clone(), lanes: RefCell::default(), leaders: RefCell::default(), followers: RefCell::default() })
+        let (lanes, leaders, followers, sharing) = Default::default();
+        Rc::new(Lanes { watcher: watcher.clone(), lanes, leaders, followers, sharing })
     }
 
     fn leader_of(&self, group: GroupId) -> Option<Rc<dyn LocalLeader>> {
@@ -194,6 +226,12 @@ impl Lanes {
     /// Whether this core leads a group.
     pub(crate) fn leads(&self, group: GroupId) -> bool {
         self.leader_of(group).is_some()
+    }
+
+    /// A group that this core leads, and that has keys of a database.
+    pub(crate) fn led_group_of(&self, map: &KeyMap) -> Option<GroupId> {
+        let is_fit = |group: &GroupId| *group != FIRST && self.leads(*group) && map.target().partitions().contains(group);
+        self.leaders.borrow().keys().copied().find(is_fit)
     }
 
     fn lane(self: &Rc<Lanes>, group: GroupId, is_large: bool) -> Rc<Lane> {
@@ -210,21 +248,18 @@ impl Lanes {
 
     /// A leader on this core may answer at once.
     pub fn send(self: &Rc<Lanes>, group: GroupId, job: Rc<Job>) -> Rc<Sent> {
+        let sent = self.prepare(group, job);
+        sent.launch();
+        sent
+    }
+
+    /// The job waits for `Sent::launch`.
+    pub(super) fn prepare(self: &Rc<Lanes>, group: GroupId, job: Rc<Job>) -> Rc<Sent> {
         let lane = self.lane(group, job.caller.watch.is_none() && job.commands.program.word_bytes() > ROUND_BYTES_MAX);
         lane.last_number.update(|last| last + 1);
         let (last, earlier, wait, tries, cancel, piece, kept, outcome) = Default::default();
         let state = RefCell::new(State { job, since: self.watcher.io.now(), last, earlier, wait, tries, cancel, piece, kept, outcome });
-        let sent = Rc::new(Sent { lane: Rc::downgrade(&lane), number: lane.last_number.get(), state, changed: Signal::new() });
-        lane.open.borrow_mut().insert(sent.number, sent.clone());
-        lane.open_max.update(|max| max.max(lane.open.borrow().len()));
-        match lane.current() {
-            Some(connection) => lane.transmit(&sent, &connection),
-            None => {
-                lane.has_unsent.set(true);
-                lane.work.raise();
-            }
-        }
-        sent
+        Rc::new(Sent { lane: Rc::downgrade(&lane), number: lane.last_number.get(), state, changed: Signal::new() })
     }
 
     /// How many jobs were sent again.

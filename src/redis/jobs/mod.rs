@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `frames` | what goes over a lane, and its bytes |
 //! | `lanes` | the sender: it finds the leader, and sends open jobs again after a failover |
+//! | `sharing`, `waves` | single commands of several clients go in one job |
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
 //! | `notes` | what the log keeps, so that each job runs once |
@@ -15,7 +16,9 @@ pub mod lanes;
 mod notes;
 pub(crate) mod running;
 pub mod serve;
+pub(crate) mod sharing;
 mod together;
+mod waves;
 
 use ringkv_acl::UserId;
 use ringkv_base::time::Mono;
@@ -26,7 +29,7 @@ use ringkv_keyspace::unattended::Forwarded;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Args;
 
-/// Commands of one client, which run in their order. A blocking command has a job of its own.
+/// Commands that run in their order. A blocking command has a job of its own.
 #[derive(Default)]
 pub struct Job {
     pub commands: Forwarded,
@@ -48,6 +51,13 @@ pub struct Caller {
     pub left_ms: Option<u64>,
     /// A native call blocks no longer than this.
     pub patience_ms: Option<u64>,
+}
+
+impl Caller {
+    /// The id in a shared job. Leaders before release 0.1.8 run that like any other.
+    const SEVERAL: u64 = u64::MAX;
+    /// The same if each command names keys of several partitions. Those would share a batch anyway (`together`).
+    const SEVERAL_CROSSING: u64 = u64::MAX - 1;
 }
 
 /// The replies to the first commands of a job. The others have not run.
@@ -85,6 +95,11 @@ pub enum Cancel {
 }
 
 impl Job {
+    /// See `sharing`.
+    fn is_shared(&self) -> bool {
+        matches!(self.caller.id, Caller::SEVERAL | Caller::SEVERAL_CROSSING)
+    }
+
     /// Whether it may run twice.
     pub(crate) fn only_reads(&self) -> bool {
         self.commands.rows.iter().all(|row| row.has_flag(Flag::ReadOnly) || matches!(row.how, How::Own(Server::Info)))

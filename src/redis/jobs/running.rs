@@ -5,7 +5,7 @@
 use super::frames::FromLeader;
 use super::lanes::LocalGuest;
 use super::serve::{Guest, Progress};
-use super::{Cancel, Job, JobOutput, together};
+use super::{Caller, Cancel, Job, JobOutput, together};
 use crate::Redis;
 use crate::client::Client;
 use crate::session::transaction::Watched;
@@ -86,7 +86,8 @@ impl Running {
         {
             match why {
                 Halt::Yields => self.redis.common.io.yield_now().await,
-                Halt::Crosses if together::run(self).await => {}
+                Halt::Crosses if self.job.caller.id != Caller::SEVERAL && together::run(self).await => {}
+                Halt::Crosses | Halt::Waits if self.job.is_shared() => return,
                 Halt::Crosses | Halt::Waits => Box::pin(self.run_in_session(&mut session)).await,
             }
             halt = self.guest.run_from_memory(&self.redis, self.number, &self.job, &mut self.progress.borrow_mut());

@@ -77,6 +77,8 @@ pub(crate) struct Guests {
     pub(super) together: Together,
     /// How many have come from other cores and nodes.
     pub commands: Cell<u64>,
+    /// See `Redis::take_has_shared`.
+    pub has_shared: Cell<bool>,
 }
 
 impl Guests {
@@ -188,6 +190,7 @@ impl LocalGuest for Guest {
                 }
                 drop(slots);
                 redis.guests.commands.update(|all| all + if self.lane.is_none() { job.commands.rows.len() as u64 } else { 0 });
+                redis.guests.has_shared.update(|has| has || job.is_shared() && job.commands.writes);
                 self.begin(redis, number, job, is_repeated);
             }
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),
@@ -246,7 +249,12 @@ impl Guest {
 
     fn begin(self: &Rc<Guest>, redis: Rc<Redis>, number: u64, job: Rc<Job>, is_repeated: bool) {
         let (mut progress, told) = (Progress::default(), redis.told());
+        progress.answered.replies = Replies::with_room_for(&job.commands);
         let halt = (!is_repeated).then(|| self.run_from_memory(&redis, number, &job, &mut progress));
+        // A read that has seen an uncommitted write must not hold up the reads of others.
+        if job.is_shared() && job.only_reads() && !progress.answered.replies.receipt.is_fulfilled(&redis.common.engine) {
+            return self.send_done(number, Progress::default());
+        }
         if halt == Some(Ok(())) && told == redis.told() {
             return self.finish(&redis, number, progress);
         }

@@ -90,6 +90,11 @@ impl CommandRunner {
 
     /// Takes what a leader has sent beside its replies.
     pub(super) fn take_answered(&mut self, answered: Answered) -> Replies {
+        self.note_answered(&answered);
+        answered.replies
+    }
+
+    pub(super) fn note_answered(&mut self, answered: &Answered) {
         self.redis.figures.add(Count::Hits, answered.hits);
         self.redis.figures.add(Count::Misses, answered.misses);
         if answered.voids_cache {
@@ -98,7 +103,6 @@ impl CommandRunner {
         if answered.closes {
             self.output.end = Some(End::Done);
         }
-        answered.replies
     }
 
     /// Answers a command that no leader has answered.

@@ -8,6 +8,7 @@ use super::access::Access;
 use super::bundle::may_bundle;
 use crate::client::Wants;
 use crate::coordinator::{Choice, only_key};
+use crate::jobs::sharing::Sharer;
 use ringkv_base::limits::VNODES_MAX;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_cluster::groups::{FIRST, group_of};
@@ -51,6 +52,9 @@ pub(super) struct Round {
     pub is_crossing: bool,
     /// The errors of the requests that are redirected, in their order.
     pub redirections: Vec<String>,
+    /// In a cluster: the first request names keys of several groups.
+    pub begins_crossing: bool,
+    pub sharer: Sharer,
 }
 
 impl Round {
@@ -101,8 +105,12 @@ impl Session {
         let own = (!is_far).then(|| self.redis.databases.map(self.executor.database.volume));
         let map = own.as_deref().or_else(|| routing.as_ref()?.map(number));
         let round = &mut self.round;
-        round.ahead.clear();
+        // In a cluster, `group_of_read` has just begun to look ahead.
+        if !is_far {
+            round.ahead.clear();
+        }
         round.planned.clear();
+        round.begins_crossing = false;
         while let Some((row, args)) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)
             && let Some(key) = only_key(row, args)
         {
@@ -163,10 +171,11 @@ impl Session {
             let first = before.first().map_or(group, |(_, first)| *first);
             let suits =
                 (group == first || is_crossing || goes_along(round.planned[start].0)) && before.iter().all(|(_, other)| *other == first);
-            (suits && unit().all(|(row, args)| self.redirection(row, args).is_none())).then_some(first)
+            (suits && unit().all(|(row, args)| self.redirection(row, args).is_none())).then_some((first, is_crossing))
         });
+        self.round.begins_crossing |= start == 0 && matches!(group, Some((_, true)));
         match group {
-            Some(group) => self.round.planned[start..].iter_mut().for_each(|(_, planned)| *planned = group),
+            Some((group, _)) => self.round.planned[start..].iter_mut().for_each(|(_, planned)| *planned = group),
             None => self.round.planned.truncate(start),
         }
         group.is_some()

@@ -8,11 +8,12 @@ use super::output::End;
 use super::plan::{APART, BYTES_MAX, REDIRECTED, Round};
 use super::routing::Route;
 use crate::client::Wants;
-use crate::jobs::{Job, Unanswered};
+use crate::coordinator::Choice;
+use crate::jobs::{Answered, Job, Unanswered};
 use crate::monitor::Giver;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::time::Mono;
-use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::signal::either;
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::forwarded::Replies;
@@ -53,8 +54,8 @@ impl Session {
         self.client.begin_answer();
         if round.is_crossing {
             Box::pin(self.read_together(&round, reader)).await
-        } else {
-            self.run_in_parts(&round, reader).await
+        } else if self.run_shared(&mut round, reader).await.is_none() {
+            Box::pin(self.run_in_parts(&round, reader)).await
         }
         self.executor.output.end_answer(false);
         self.client.conn.end_request();
@@ -94,6 +95,35 @@ impl Session {
         }
     }
 
+    /// Runs a round of one command in a job with those of other clients. None: it has had no effect, and needs a job of its own.
+    async fn run_shared(&mut self, round: &mut Round, reader: &RequestReader) -> Option<()> {
+        let [(row, group @ ..APART)] = round.planned[..] else { return None };
+        let (lanes, args) = (self.redis.lanes.clone()?, reader.args_ahead(&round.ahead, 0));
+        let choice = Choice { group, is_crossing: round.begins_crossing };
+        let seat = lanes.share(&mut round.sharer, choice, self.executor.job_of(&[]), (row, args))?;
+        self.redis.profiler.settle(&self.client.meter);
+        seat.sent.changed.until(|| seat.sent.is_over()).await;
+        self.client.meter.begin(lanes.watcher.io.now());
+        let (outcome, begun) = (seat.sent.shared_outcome(), self.executor.output.bytes.len());
+        lanes.leave(&mut round.sharer, &seat, outcome.as_ref().is_ok_and(|answered| answered.replies.ends.len() <= seat.position));
+        let ns = match &*outcome {
+            Ok(answered @ Answered { replies, shared_ns, .. }) => {
+                if seat.position == 0 {
+                    self.executor.note_answered(answered);
+                }
+                let reply = replies.get(seat.position).filter(|reply| !row.has_flag(Flag::ReadOnly) || self.lacking_bytes(reply) == 0)?;
+                self.executor.add_replies(reply);
+                replies.time_of(seat.position).unwrap_or(shared_ns / replies.ends.len() as u64)
+            }
+            Err(why) => {
+                self.executor.say_unanswered(why);
+                0
+            }
+        };
+        self.count_reply(row, args, begun, Some(ns));
+        Some(())
+    }
+
     async fn run_in_parts(&mut self, round: &Round, reader: &RequestReader) {
         let jobs = self.jobs_of(round, reader, 0..round.planned.len());
         let behind = reader.rest().len() - round.ahead.range(round.planned.len() - 1).end;
@@ -122,7 +152,7 @@ impl Session {
                 Some(Share { replies: Ok(replies), next, .. }) => {
                     self.executor.add_replies(replies.get(*next).expect("the rest was sent again"));
                     self.executor.output.depend_on(replies.receipt);
-                    ns = replies.times.binary_search_by_key(next, |(position, _)| *position).ok().map(|found| replies.times[found].1);
+                    ns = replies.time_of(*next);
                     *next += 1;
                 }
                 Some(Share { replies: Err(Unanswered::Unknown), .. }) => return self.executor.output.end = Some(End::Done),
@@ -200,10 +230,15 @@ impl Session {
         shares
     }
 
+    /// The memory that replies need of the core's budget, if that does not have it.
+    fn lacking_bytes(&self, replies: &[u8]) -> usize {
+        let beyond = replies.len().saturating_sub(CONNECTION_OUT_BYTES_FREE);
+        if beyond > 0 && self.redis.common.admit.answers.try_take(beyond).is_none() { beyond } else { 0 }
+    }
+
     /// Reads for whose replies there is no memory run again later.
     fn new_share(&self, partition: PartitionId, replies: Result<Replies, Unanswered>, may_repeat: bool) -> Share {
-        let beyond = replies.as_ref().map_or(0, |replies| replies.bytes.len().saturating_sub(CONNECTION_OUT_BYTES_FREE));
-        let dropped = if may_repeat && beyond > 0 && self.redis.common.admit.answers.try_take(beyond).is_none() { beyond } else { 0 };
+        let dropped = replies.as_ref().ok().filter(|_| may_repeat).map_or(0, |replies| self.lacking_bytes(&replies.bytes));
         Share { partition, replies: if dropped > 0 { Ok(Replies::default()) } else { replies }, next: 0, dropped }
     }
 

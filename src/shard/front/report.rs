@@ -22,6 +22,8 @@ static REDIS_EVICTED: Meaning = counter("redis_evicted_total", "Keys of Redis cl
 static REDIS_REFUSED: Meaning =
     counter("redis_writes_refused_total", "Writes of Redis clients refused because their database has reached its maxmemory.");
 static REPEATED: Meaning = counter("redis_jobs_repeated_total", "Commands or pipelines that were sent again, as after a failover.");
+static SHARED: Meaning = counter("redis_commands_shared_total", "Commands that went to their leader in the job of another client.");
+static WAVES: Meaning = counter("redis_waves_total", "Times that the writes of busy clients were held back, to share one flush.");
 static PARTITIONS: Meaning = gauge("database_partitions", "Partitions of a spread database.");
 static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a database have moved, from 0 to 1, while they do.");
 static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions, by the common prefix of their keys.");
@@ -98,7 +100,11 @@ fn report_clients(shard: &Shard, report: &mut Report) {
     report.count(&REDIS_COMMANDS, &[], figures.total(Count::Commands));
     report.count(&REDIS_ERRORS, &[], figures.total(Count::Errors));
     report.count(&REDIS_EVICTED, &[], figures.total(Count::Evicted));
-    shard.redis.lanes.iter().for_each(|lanes| report.count(&REPEATED, &[], lanes.repeated()));
+    if let Some(lanes) = &shard.redis.lanes {
+        report.count(&REPEATED, &[], lanes.repeated());
+        report.count(&SHARED, &[], lanes.shared_commands());
+        report.count(&WAVES, &[], lanes.waves());
+    }
     report.count(&REDIS_REFUSED, &[], figures.total(Count::Refused));
     let served = shard.common.connections.all().iter().filter(|(conn, _)| conn.is_client.get() && !conn.closed.get()).count();
     report.count(&CLIENTS, &[], served as u64);
