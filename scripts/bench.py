@@ -692,7 +692,8 @@ def three_nodes(*more: str):
     return founded(3, "--memory", "1GiB", *more)
 
 
-def founded(count: int, *more: str, cores: "str | None" = None) -> "Several":
+def founded(count: int, *more: str, cores: "str | None" = None, beside: int = 0) -> "Several":
+    """`beside` is the number of nodes that run already, and keep their folders."""
     ports = [free_port() for _ in range(count)]
     founders = ",".join("%d=127.0.0.1:%d" % (node, port) for node, port in enumerate(ports, 1))
     # Gossip is as far from the native port at every node.
@@ -701,7 +702,7 @@ def founded(count: int, *more: str, cores: "str | None" = None) -> "Several":
     for node, port in enumerate(ports, 1):
         gossip[1] = str(port + 1)
         flags = ["--node-id", str(node), "--founders", founders, *gossip, "--spin-us", "0", *more]
-        nodes.append(Node("bench-cluster-%d" % node, *flags, cores=cores, fresh=True, port=port))
+        nodes.append(Node(f"bench-cluster-{beside + node}", *flags, cores=cores, fresh=True, port=port))
     return Several(nodes)
 
 
@@ -808,8 +809,8 @@ GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + 
 
 
 def makers() -> bench_groups.Makers:
-    def found(count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None) -> list[Node]:
-        return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores).servers
+    def found(count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None, beside: int = 0) -> list[Node]:
+        return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores, beside=beside).servers
 
     def join(number: int, known: Node, memory: str) -> Node:
         port = free_port()

@@ -40,7 +40,7 @@ class Peers(Protocol):
 class Makers:
     """What bench.py does for this row."""
 
-    # Starts so many nodes. Their memory and their cores may follow.
+    # Starts so many nodes. Their memory, their cores and `beside` may follow.
     found: Callable[..., list[Node]]
     # Starts the node with this id, which joins the cluster of that node, with so much memory.
     join: Callable[[int, Node, str], Node]
@@ -195,29 +195,31 @@ def failures(nodes: list[Node], keys: list[str]) -> None:
         time.sleep(10 * (how == signal.SIGSTOP))
 
 
-def set_costs(nodes: list[Node], masters: list[Node]) -> tuple[float, float]:
-    """µs of CPU for a SET of cluster clients at these masters: of the busiest node, and of all nodes. Each master gets the same load."""
-    passes = [as_cluster_clients(nodes, WRITES["SET"], REQUESTS // 2 * len(masters), masters) for _ in range(PASSES)]
-    return statistics.median(map(max, passes)), statistics.median(map(sum, passes))
+def set_costs(nodes: list[Node], masters: list[Node]) -> list[float]:
+    """µs of each node's CPU for a SET of cluster clients at these masters. Each master gets the same load."""
+    return as_cluster_clients(nodes, WRITES["SET"], REQUESTS // 2 * len(masters), masters)
 
 
 def scaling(makers: Makers) -> None:
-    got = dict[int, tuple[float, float]]()
-    for count in (3, 6, 8):
-        nodes = makers.found(count)
-        spread(nodes)
+    """A larger cluster takes turns with one of three nodes."""
+    small = makers.found(3)
+    spread(small)
+    rows: list[tuple[str, int, list[Node], Callable[[list[float]], float], float]] = [
+        ("the busiest of 6 nodes over that of 3", 6, small, max, 0.6),
+        ("eight busy groups over one", 8, small[:1], sum, 1.5),
+    ]
+    for what, count, busy, cost, goal in rows:
+        large = makers.found(count, beside=len(small))
+        spread(large)
         # Leaders go to their places, and the new nodes hash their data.
-        time.sleep(1.5 * IDLE_SECONDS)
-        got[count] = set_costs(nodes, nodes)
-        if count == 3:
-            got[1] = set_costs(nodes, nodes[:1])
-        for node in nodes:
+        time.sleep(IDLE_SECONDS)
+        rounds = [(cost(set_costs(large, large)), cost(set_costs(small, busy))) for _ in range(PASSES + 2)]
+        ratio, one, two = statistics.median_low((one / two, one, two) for one, two in rounds)
+        bounded("groups", f"SET, P=16, CPU: {what} ({one:.1f} and {two:.1f} µs)", ratio, high=goal, unit=" ×")
+        for node in large:
             node.kill()
-    rows = [("the busiest of 6 nodes over that of 3", got[6][0], got[3][0], 0.6), ("eight busy groups over one", got[8][1], got[1][1], 1.5)]
-    for what, one, two, goal in rows:
-        bounded("groups", f"SET, P=16, CPU: {what} ({one:.1f} and {two:.1f} µs)", one / two, high=goal, unit=" ×")
-    for count in (3, 6):
-        bounded("groups", f"the busiest of {count} nodes: its share of all CPU", 100 * got[count][0] / got[count][1], unit=" %", digits=0)
+    for node in small:
+        node.kill()
 
 
 def masters(makers: Makers) -> None:
