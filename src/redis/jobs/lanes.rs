@@ -8,7 +8,7 @@ use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
 use ringkv_base::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_cluster::groups::{GroupId, group_of};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Io};
@@ -228,10 +228,10 @@ impl Lanes {
         self.leader_of(group).is_some()
     }
 
-    /// A group that this core leads, and that has keys of a database.
+    /// A group that this core leads, and that has keys of a database. The first group has other work, so it is the last choice.
     pub(crate) fn led_group_of(&self, map: &KeyMap) -> Option<GroupId> {
-        let is_fit = |group: &GroupId| *group != FIRST && self.leads(*group) && map.target().partitions().contains(group);
-        self.leaders.borrow().keys().copied().find(is_fit)
+        let is_fit = |group: &GroupId| self.leads(*group) && map.target().partitions().iter().any(|one| group_of(*one) == *group);
+        self.leaders.borrow().keys().copied().rfind(is_fit)
     }
 
     fn lane(self: &Rc<Lanes>, group: GroupId, is_large: bool) -> Rc<Lane> {
