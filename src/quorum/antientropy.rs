@@ -71,12 +71,13 @@ pub struct Trees {
     state: RefCell<TreeState>,
     /// The last search found no dirty leaf, and no tree has changed since.
     is_clean: Cell<bool>,
+    has_seen_cells: Cell<bool>,
 }
 
 impl Trees {
     /// `seed` is the cluster's, the same on every node; `vnodes`: how many the ring has; `bytes_max`: of all trees.
     pub fn new(seed: u64, vnodes: u32, bytes_max: usize) -> Trees {
-        Trees { seed, vnodes, bytes_max, state: RefCell::default(), is_clean: Cell::new(false) }
+        Trees { seed, vnodes, bytes_max, state: RefCell::default(), is_clean: Cell::new(false), has_seen_cells: Cell::new(false) }
     }
 
     fn change(&self) -> RefMut<'_, TreeState> {
@@ -164,6 +165,11 @@ impl Trees {
         self.state.borrow().trees.get(&(namespace, vnode)).map(|held| look(&held.tree))
     }
 
+    /// Whether all trees are scanned, and none has had a cell since the start.
+    pub(crate) fn are_unused(&self) -> bool {
+        self.is_clean.get() && !self.has_seen_cells.get()
+    }
+
     /// Leaves that wait for a scan.
     pub(crate) fn dirty(&self) -> usize {
         if self.is_clean.get() { 0 } else { self.state.borrow().trees.values().map(|held| held.tree.dirty()).sum() }
@@ -183,6 +189,7 @@ impl Trees {
                 None => self.is_clean.set(true),
                 Some(scan) => {
                     if self.scan_page(scan, engine, now_ms).await? {
+                        self.has_seen_cells.set(true);
                         break;
                     }
                 }

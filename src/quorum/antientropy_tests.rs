@@ -221,10 +221,15 @@ fn what_a_new_replica_was_given_is_known_before_anything_else_and_needs_no_secon
     world.run_task(machine, Duration::from_secs(600), |io| async move {
         let (ours, theirs) = (Side::open(&io, "/ours").await, Side::open(&io, "/theirs").await);
         let keys = keys();
+        assert!(!theirs.trees.are_unused(), "nothing is known before a scan");
+        theirs.scan(&io).await;
+        assert!(theirs.trees.are_unused());
         for key in &keys {
             theirs.write(&io, key, &Record::value(theirs.engine.stamp(io.wall_ms()), b"v")).await;
+            assert!(!theirs.trees.are_unused());
         }
         theirs.scan(&io).await;
+        assert!(!theirs.trees.are_unused());
         let Outcome::Compared { differing, refused: 0 } = compare(&io, &ours, &theirs).await else { panic!("it was cut off") };
         assert_eq!(differing, keys.len() as u64);
         ours.trees.note_filled(1, VNODE, differing);

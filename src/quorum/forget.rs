@@ -65,7 +65,7 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
 async fn lead(cluster: &Rc<Cluster>) {
     let forget = &cluster.forget;
     loop {
-        cluster.io.sleep(forget.times.pause).await;
+        cluster.pause_repair(forget.times.pause, cluster.io.sleep(forget.times.pause)).await;
         if cluster.io.is_shutting_down() || cluster.is_closing() {
             return;
         }

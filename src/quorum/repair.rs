@@ -38,6 +38,9 @@ use std::time::Duration;
 
 /// How often a comparison that has used up its bytes looks whether there are more.
 pub(crate) const CREDIT_EVERY: Duration = Duration::from_millis(10);
+/// See `Cluster::pause_repair`: how many pauses it adds, and from which share of its time a core counts as busy.
+const UNUSED_PAUSES: u32 = 15;
+const BUSY_SHARE: f64 = 0.05;
 
 /// Bytes that a comparison may send more after so long.
 pub(crate) fn credit(since: Duration, bytes_a_second: usize) -> usize {
@@ -45,6 +48,15 @@ pub(crate) fn credit(since: Duration, bytes_a_second: usize) -> usize {
 }
 
 impl Cluster {
+    /// Waits for `pause`. A busy core without any native keys then waits longer: it serves Redis clients, and has nothing to compare.
+    pub(crate) async fn pause_repair(&self, usual: Duration, pause: impl Future<Output = ()>) {
+        let before = self.io.turn_times().sum;
+        pause.await;
+        if self.repair.trees.are_unused() && self.io.turn_times().sum - before > BUSY_SHARE * usual.as_secs_f64() {
+            self.io.sleep(UNUSED_PAUSES * usual).await;
+        }
+    }
+
     /// The vnodes of this core, and who is compared with whom: whenever the topology or the namespaces change.
     pub(crate) fn set_repair_pairs(&self) {
         let (core, cores, namespaces) = (self.core(), self.node.cores, self.namespaces());
@@ -96,8 +108,9 @@ async fn keep_trees(cluster: &Rc<Cluster>) {
 }
 
 async fn compare_all(cluster: &Rc<Cluster>) {
+    let pause = Duration::from_millis(REPAIR_PAUSE_MS);
     loop {
-        cluster.io.tick(Duration::from_millis(REPAIR_PAUSE_MS)).await;
+        cluster.pause_repair(pause, cluster.io.tick(pause)).await;
         if cluster.io.is_shutting_down() || cluster.is_closing() {
             return;
         }
