@@ -20,7 +20,7 @@ const SAMPLE: u64 = 32;
 /// `Retry`.
 pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let key = &args[1];
-    let found = SortedSet::open(db, key)?.filter(|(set, _)| set.len() >= MEMBERS_MIN);
+    let found = SortedSet::open(db, key)?.filter(|(set, _)| set.len() >= MEMBERS_MIN && set.is_large());
     let Some((mut set, deadline_ms)) = found else {
         out.int(0);
         return Ok(());

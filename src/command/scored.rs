@@ -169,9 +169,15 @@ impl SortedSet {
         self.index_id.is_none() || !self.by_score.is_empty()
     }
 
+    /// Whether it has a tree by member. A set that fits into its head has none, however many members it has.
+    pub(crate) fn is_large(&self) -> bool {
+        self.by_member.is_some()
+    }
+
     /// Gives a large set a number for its order in memory.
     pub(crate) fn set_rank_index(&mut self, index_id: u64) {
-        self.index_id = self.by_member.is_some().then_some(index_id);
+        assert!(self.is_large(), "only a large set has a rank index");
+        self.index_id = Some(index_id);
     }
 
     /// The order is whole in memory, and need not be stored any more.

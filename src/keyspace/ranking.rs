@@ -52,6 +52,9 @@ impl DatabasePart {
     async fn lift(self: &Rc<DatabasePart>, key: &[u8]) -> Result<(), EngineError> {
         while self.run_for_node(lift, &words_of(key)).await? == MORE {
             self.fill_ranks(key).await?;
+            if self.io().slice_is_over() {
+                self.io().yield_now().await;
+            }
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use super::Memory;
 use crate::db::{Db, Done};
 use crate::lift::{fill, has_rank_index, lift, settle};
-use crate::rank_indexes::{RankIndexes, Work};
+use crate::rank_indexes::{MEMBERS_MIN, RankIndexes, Work};
 use crate::scored::SortedSet;
 use ringkv_base::prng::Prng;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -196,5 +196,19 @@ fn an_order_that_its_set_has_left_goes_and_spares_the_next_one() {
     }
     assert!(!step_with(&mut memory, has_rank_index, "a", first));
     step_with(&mut memory, settle, "a", first);
+    assert!(is_ranked(&mut memory, "a"));
+}
+
+#[test]
+fn lifting_ends_for_a_set_of_any_size() {
+    let mut memory = with_rank_indexes(1 << 24);
+    for count in 1..300 {
+        memory.ask("del a");
+        memory.ask(&format!("zadd a {}", Vec::from_iter((0..count).map(|at| format!("{at} {at}"))).join(" ")));
+        step(&mut memory, lift, "a");
+        load(&mut memory, b"a");
+        assert!(!step(&mut memory, lift, "a"), "{count} members");
+        assert!(count > MEMBERS_MIN || rank_index_of(&mut memory, "a").is_none(), "so many short members fit into the head");
+    }
     assert!(is_ranked(&mut memory, "a"));
 }
