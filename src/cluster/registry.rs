@@ -5,7 +5,7 @@
 //! fetches it; and what the clocks of other nodes show. From the shards to the control core goes the name of the topology that they have.
 //! Nobody waits: each lock is held for the copy of a pointer or of a few words.
 
-use super::gossip::clocks::{Bounds, PeerClocks, Reading};
+use super::gossip::clocks::{Bounds, PeerClocks, Reading, majority};
 use super::gossip::member::{Profile, Record, State};
 use super::gossip::wire::Newest;
 use super::words;
@@ -98,6 +98,21 @@ struct Homes {
     is_new: bool,
 }
 
+/// The clocks of other nodes.
+#[derive(Default)]
+struct Readings {
+    all: Vec<Reading>,
+    /// The nodes of the topology, once there is one.
+    nodes: Option<Vec<u64>>,
+}
+
+impl Readings {
+    /// The last readings of removed nodes must not outvote the nodes that are left.
+    fn counted(&self) -> impl Iterator<Item = Reading> {
+        self.all.iter().copied().filter(|reading| self.nodes.as_ref().is_none_or(|nodes| nodes.contains(&reading.node)))
+    }
+}
+
 /// Where the two meet.
 pub struct MemberRegistry {
     generation: AtomicU64,
@@ -115,10 +130,10 @@ pub struct MemberRegistry {
     /// How far the others had got when this node ended, until gossip takes it; and how far they are now.
     remembered: Mutex<Option<Marks>>,
     marks: Mutex<Marks>,
-    /// Where most other clocks stand (`PeerClocks::majority`), for every write to look at; `least` above `most`: not known yet.
+    /// Where most other clocks stand (`majority`), for every write to look at; `least` above `most`: not known yet.
     clock_least: AtomicI64,
     clock_most: AtomicI64,
-    readings: Mutex<Vec<Reading>>,
+    readings: Mutex<Readings>,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -255,8 +270,18 @@ impl MemberRegistry {
 
     /// The clocks of other nodes as they are known now.
     pub fn set_clocks(&self, clocks: &PeerClocks) {
-        let Some(bounds) = clocks.majority() else { return };
-        *lock(&self.readings) = clocks.readings().collect();
+        self.change_readings(|readings| readings.all = clocks.readings().collect());
+    }
+
+    /// Only the clocks of these nodes count from now on.
+    pub fn set_nodes(&self, nodes: Vec<u64>) {
+        self.change_readings(|readings| readings.nodes = Some(nodes));
+    }
+
+    fn change_readings(&self, change: impl FnOnce(&mut Readings)) {
+        let readings = &mut *lock(&self.readings);
+        change(readings);
+        let bounds = majority(readings.counted()).unwrap_or(Bounds { least: i64::MAX, most: i64::MIN });
         // Who reads one of the two anew and the other not judges by bounds that both were true a moment ago.
         self.clock_least.store(bounds.least, Ordering::Relaxed);
         self.clock_most.store(bounds.most, Ordering::Relaxed);
@@ -280,7 +305,7 @@ impl MemberRegistry {
             return vec![trouble];
         }
         let readings = lock(&self.readings);
-        let leads = readings.iter().map(|reading| (reading.node, -reading.bounds.lead_ms(now, wall_ms)));
+        let leads = readings.counted().map(|reading| (reading.node, -reading.bounds.lead_ms(now, wall_ms)));
         leads.filter(|(_, lead_ms)| is_off(*lead_ms)).map(|(node, lead_ms)| words::clock_of(node, lead_ms)).collect()
     }
 
@@ -413,6 +438,19 @@ mod tests {
         assert_eq!(said(17_000, &[(1, 9000), (2, 9000)]), [ahead]);
         let behind = "this node's clock is 8.0 s behind those of most other nodes: set it, as with chrony";
         assert_eq!(said(1000, &[(1, 9000), (2, 9000)]), [behind]);
+    }
+
+    #[test]
+    fn the_clocks_of_removed_nodes_do_not_count() {
+        let (registry, mut clocks) = (registry().0, PeerClocks::default());
+        for (node, wall_ms) in [(2, 9000), (3, 9000), (4, 60_000)] {
+            clocks.told(Now { mono: Mono(0), wall_ms }, node, wall_ms);
+        }
+        for (nodes, troubles) in [(vec![1, 2, 3, 4], 1), (vec![1], 0), (vec![1, 4], 0), (vec![1, 2], 1)] {
+            registry.set_clocks(&clocks);
+            registry.set_nodes(nodes);
+            assert_eq!(registry.clock_troubles(Mono(0), 60_000).len(), troubles);
+        }
     }
 
     #[test]

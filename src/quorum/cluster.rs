@@ -198,6 +198,7 @@ impl Cluster {
             let (topology, mut bytes) = (self.topology(), Vec::new());
             topology_codec::encode(&topology, &mut bytes);
             registry.set_topology(topology.epoch(), checksum(&bytes));
+            registry.set_nodes(topology.nodes().iter().map(|node| node.spec.id).collect());
             let others = topology.nodes().iter().filter(|node| node.spec.id != self.me && !self.is_restored());
             registry.set_homes(others.map(|node| node.spec.gossip.clone()).collect());
         }

@@ -95,16 +95,15 @@ impl PeerClocks {
     pub(crate) fn readings(&self) -> impl Iterator<Item = Reading> + '_ {
         self.readings.iter().copied()
     }
+}
 
-    /// A clock beyond `most` is ahead of more than half of the others, one below `least` behind more than half. None: no clock is known.
-    pub(crate) fn majority(&self) -> Option<Bounds> {
-        let mut least: Vec<i64> = self.readings.iter().map(|reading| reading.bounds.least).collect();
-        let mut most: Vec<i64> = self.readings.iter().map(|reading| reading.bounds.most).collect();
-        least.sort_unstable_by(|one, other| other.cmp(one));
-        most.sort_unstable();
-        let half = self.readings.len() / 2;
-        Some(Bounds { least: *least.get(half)?, most: *most.get(half)? })
-    }
+/// A clock beyond `most` is ahead of more than half of these, one below `least` behind more than half. None: no clock is known.
+pub(crate) fn majority(readings: impl Iterator<Item = Reading>) -> Option<Bounds> {
+    let (mut least, mut most): (Vec<i64>, Vec<i64>) = readings.map(|reading| (reading.bounds.least, reading.bounds.most)).unzip();
+    least.sort_unstable_by(|one, other| other.cmp(one));
+    most.sort_unstable();
+    let half = most.len() / 2;
+    Some(Bounds { least: *least.get(half)?, most: *most.get(half)? })
 }
 
 #[cfg(test)]
@@ -126,13 +125,13 @@ mod tests {
     }
 
     fn lead_ms(clocks: &PeerClocks, now_ms: u64, off_ms: i64) -> i64 {
-        clocks.majority().expect("a clock is known").lead_ms(at(now_ms), (START_MS + now_ms).saturating_add_signed(off_ms))
+        majority(clocks.readings()).expect("a clock is known").lead_ms(at(now_ms), (START_MS + now_ms).saturating_add_signed(off_ms))
     }
 
     #[test]
     fn a_clock_is_off_when_most_others_say_so() {
         let mut clocks = PeerClocks::default();
-        assert_eq!(clocks.majority(), None);
+        assert_eq!(majority(clocks.readings()), None);
         ask(&mut clocks, 0, (2, 0), 0);
         assert_eq!([0, 5, -5].map(|off| lead_ms(&clocks, 100, off)), [0; 3]);
         let found = [8000, -8000].map(|off| lead_ms(&clocks, 100, off));

@@ -326,7 +326,8 @@ mod tests {
             talk(&mut nodes, 5001);
             assert_eq!((nodes[0].state_of(2), nodes[1].state_of(1)), (Some(State::Alive), Some(State::Alive)), "left: {leaves}");
             assert_eq!(nodes[0].counters().replayed, replayed, "nothing is taken for a repetition any more");
-            assert_eq!(nodes[0].clocks().majority().map(|clocks| clocks.lead_ms(now(6000).mono, now(6000).wall_ms)), Some(0));
+            let clocks = crate::gossip::clocks::majority(nodes[0].clocks().readings());
+            assert_eq!(clocks.map(|clocks| clocks.lead_ms(now(6000).mono, now(6000).wall_ms)), Some(0));
         }
     }
 
