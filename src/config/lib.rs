@@ -212,7 +212,7 @@ struct Settings {
     /// Microseconds that an idle data core looks for work before it sleeps
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub spin_us: Option<u64>,
-    /// Microseconds that a busy data core lets requests gather while the host throttles its CPU; 0 never does
+    /// Microseconds that a busy data core lets requests gather while it is short of CPU; 0 never does
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub rest_us: Option<u64>,
     /// What carries the I/O: uring, epoll, or auto, which is uring where the host has it

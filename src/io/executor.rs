@@ -550,14 +550,15 @@ impl Executor {
             if main.is_done() && !inner.stopped.get() {
                 continue;
             }
-            if inner.rest.is_on() {
+            let now = inner.now.get();
+            let rest_end = until.filter(|until| *until <= inner.rest.until.get());
+            if inner.rest.is_on() || rest_end.is_some() {
                 // Only the next round hands the operations of this one to the kernel.
                 if !inner.has_worked.get() {
-                    std::thread::sleep(inner.rest.begin());
+                    std::thread::sleep(rest_end.map_or_else(|| inner.rest.begin(), |end| end.since(now)));
                 }
                 continue;
             }
-            let now = inner.now.get();
             if now.since(*idle_since.get_or_insert(now)) < self.spin {
                 std::hint::spin_loop();
                 continue;

@@ -415,7 +415,7 @@ fn watch(
     let (mut is_full, mut resident, mut health_log) = (false, Resident::new(node.config.memory_bytes), HealthLog::default());
     let mut throttle = throttle::Throttle::default();
     while ended < cores {
-        plan.registry.set_rest(if throttle.is_on(host::mono(), host::throttled_time) { node.config.rest } else { Duration::ZERO });
+        plan.registry.set_rest(node.config.rest, throttle.is_on(host::mono(), host::throttled_time));
         guard.turn(host::mono(), warn);
         plan.registry.take_warnings().iter().for_each(|line| warn(line));
         resident.turn(host::mono());

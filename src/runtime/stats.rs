@@ -8,7 +8,7 @@ use ringkv_engine::live_files::LiveFiles;
 use ringkv_peers::bridge::{group_at, name_of};
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -229,6 +229,7 @@ const _: () = {
 pub struct StatsRegistry {
     rows: Mutex<Rows>,
     rest_us: AtomicU64,
+    is_throttled: AtomicBool,
     pub health: super::health::Health,
 }
 
@@ -290,13 +291,14 @@ impl StatsRegistry {
         std::mem::take(&mut self.rows().longest)
     }
 
-    /// How long busy cores may rest (`flow::rests`). It is zero unless the host throttles the node.
-    pub fn set_rest(&self, rest: Duration) {
+    /// How long busy cores may let requests gather, and whether the host throttles the node (`flow::rests`).
+    pub fn set_rest(&self, rest: Duration, is_throttled: bool) {
+        self.is_throttled.store(is_throttled, Ordering::Relaxed);
         self.rest_us.store(rest.as_micros() as u64, Ordering::Relaxed);
     }
 
-    pub fn rest(&self) -> Duration {
-        Duration::from_micros(self.rest_us.load(Ordering::Relaxed))
+    pub fn rest(&self) -> (Duration, bool) {
+        (Duration::from_micros(self.rest_us.load(Ordering::Relaxed)), self.is_throttled.load(Ordering::Relaxed))
     }
 
     /// What the data folder takes on its disk.

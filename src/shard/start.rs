@@ -545,15 +545,16 @@ async fn tick(shard: Rc<Shard>) {
     }
 }
 
-/// Lets the core rest while its host throttles it. The requests of the groups that it leads count too.
+/// Lets the core rest while its host throttles it. The requests of the groups that it leads count too. Held reads wait as long.
 async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
     let (mut rests, mut counted) = (Rests::default(), 0);
     while !shard.common.is_closing() {
         shard.common.io.tick(rests::WINDOW).await;
         let ports = [vec![shard.redis.clone()], shard.redis.leaders()].concat();
         let all: u64 = ports.iter().map(|it| it.common.stats.requests() + it.commands()).sum();
-        let rest = registry.rest();
-        let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), !rest.is_zero());
+        let (rest, is_throttled) = registry.rest();
+        shard.redis.lanes.iter().for_each(|lanes| lanes.set_read_hold(rest));
+        let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), is_throttled);
         // Rests slow flushes and merges down.
         let has_headroom = ports.iter().fold(true, |all, it| all & it.common.pace.has_headroom(rests::WINDOW, &it.common.engine));
         shard.common.io.set_rest(if is_resting && has_headroom { rest } else { Duration::ZERO });

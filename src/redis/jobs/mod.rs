@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `frames` | what goes over a lane, and its bytes |
 //! | `lanes` | the sender: it finds the leader, and sends open jobs again after a failover |
-//! | `sharing`, `waves` | single commands of several clients go in one job |
+//! | `sharing` | single commands of several clients go in one job |
+//! | `waves`, `backlog`, `trial` | how long such a job waits for more writes, or reads |
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
 //! | `notes` | what the log keeps, so that each job runs once |
 //! | `kept` | long replies, which the sender keeps in the place of the log |
 
+mod backlog;
 mod frames;
 mod kept;
 pub mod lanes;
@@ -18,6 +20,7 @@ pub(crate) mod running;
 pub mod serve;
 pub(crate) mod sharing;
 mod together;
+mod trial;
 mod waves;
 
 use ringkv_acl::UserId;

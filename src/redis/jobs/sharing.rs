@@ -1,15 +1,17 @@
 //! Single commands of several clients share a job. The leader runs it as it runs a pipeline: with one message, one note and one record.
 //!
-//! The commands were concurrent, so any order of them is right. A job takes those that come within a turn, or within a wave (`waves`).
+//! The commands were concurrent, so any order of them is right. A job takes those of a turn, or waits for more (`waves`, `backlog`).
 //!
 //! No client waits for the disk or for a lock because of another. The leader ends a shared job at the first command that would wait, and
 //! the clients without a reply send jobs of their own. That costs them a round trip, so the core then shares nothing for a while.
 
+use super::backlog::Backlog;
 use super::lanes::{Lanes, Sent};
 use super::waves::{Trip, Waves};
 use super::{Caller, Job};
 use crate::coordinator::Choice;
 use ringkv_acl::UserId;
+use ringkv_base::time::Mono;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_io::signal::Signal;
@@ -20,6 +22,7 @@ use ringkv_keyspace::program::Program;
 use ringkv_wire::resp::Args;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The limits of a shared job: its commands, and the bytes of each.
 const COMMANDS_MAX: usize = 64;
@@ -55,6 +58,7 @@ struct Gathered {
 #[derive(Default)]
 pub(super) struct Sharing {
     waves: RefCell<Waves>,
+    backlog: RefCell<Backlog>,
     of_turn: Gathered,
     of_wave: Gathered,
     /// So many more reads, and writes, get jobs of their own.
@@ -62,9 +66,12 @@ pub(super) struct Sharing {
     joined: Cell<u64>,
 }
 
-/// What a session keeps after a write.
+/// What a session keeps of its last write and its last read.
 #[derive(Default)]
-pub(crate) struct Sharer(Option<Trip>);
+pub(crate) struct Sharer {
+    trip: Option<Trip>,
+    read_at: Mono,
+}
 
 /// A command in a shared job.
 pub(crate) struct Seat {
@@ -72,6 +79,14 @@ pub(crate) struct Seat {
     pub position: usize,
     /// Set if it writes.
     trip: Option<Trip>,
+}
+
+impl Gathered {
+    /// How many commands there are, if each only reads one partition. Crossing reads gather at their leader.
+    fn reads(&self) -> Option<usize> {
+        let reads = |(sort, sent): &(Sort, Rc<Sent>)| (!sort.writes && !sort.is_crossing).then(|| sent.edit(|job| job.commands.rows.len()));
+        self.jobs.borrow().iter().map(reads).sum()
+    }
 }
 
 impl Sharing {
@@ -97,6 +112,16 @@ impl Lanes {
         self.sharing.waves.borrow().number
     }
 
+    /// How often reads have waited for more.
+    pub fn read_holds(&self) -> u64 {
+        self.sharing.backlog.borrow().holds
+    }
+
+    /// Sets how long they wait then.
+    pub fn set_read_hold(&self, hold: Duration) {
+        self.sharing.backlog.borrow_mut().hold = hold;
+    }
+
     /// Adds a command to a shared job. `empty` is a job of its client without commands. None: it needs a job of its own.
     pub(crate) fn share(
         self: &Rc<Lanes>,
@@ -105,7 +130,7 @@ impl Lanes {
         empty: Job,
         (row, args): (&'static CommandSpec, Args<'_>),
     ) -> Option<Seat> {
-        let (sharing, last, writes) = (&self.sharing, sharer.0.take(), !row.has_flag(Flag::ReadOnly));
+        let (sharing, last, writes) = (&self.sharing, sharer.trip.take(), !row.has_flag(Flag::ReadOnly));
         if let Some(trip) = last {
             sharing.waves.borrow_mut().on_back(trip);
             sharing.wake_whole_wave();
@@ -118,7 +143,11 @@ impl Lanes {
         if !is_plain || is_paused || args.span_bytes() > COMMAND_BYTES_MAX || !matches!(row.how, How::Run(_) | How::Eval) {
             return None;
         }
-        let trip = writes.then(|| sharing.waves.borrow_mut().on_write(self.watcher.io.now(), last));
+        let now = self.watcher.io.now();
+        if !writes {
+            sharing.backlog.borrow_mut().on_read(now, std::mem::replace(&mut sharer.read_at, now));
+        }
+        let trip = writes.then(|| sharing.waves.borrow_mut().on_write(now, last));
         let sort = Sort { group, number, user, slots_node, is_resp3, writes, is_crossing, is_script: matches!(row.how, How::Eval) };
         let sent = self.job_with_room(sort, trip.is_some_and(|trip| trip.wave.is_some()), empty.caller, args);
         let position = sent.edit(|job| {
@@ -156,13 +185,15 @@ impl Lanes {
 
     /// Tasks run in the order of their wakes, so this one comes after the sessions that have input.
     async fn keep_launching(self: Rc<Lanes>, is_wave: bool) {
-        let (waves, gathered, mut jobs) = (&self.sharing.waves, self.sharing.gathered(is_wave), Vec::new());
+        let (io, waves, gathered, mut jobs) = (&self.watcher.io, &self.sharing.waves, self.sharing.gathered(is_wave), Vec::new());
         loop {
             gathered.changed.until(|| !gathered.jobs.borrow().is_empty()).await;
             if is_wave {
                 let until = waves.borrow().held_until();
-                within(&self.watcher.io, until, gathered.changed.until(|| waves.borrow().is_whole())).await;
+                within(io, until, gathered.changed.until(|| waves.borrow().is_whole())).await;
                 waves.borrow_mut().on_launch();
+            } else if let Some(until) = gathered.reads().and_then(|reads| self.sharing.backlog.borrow_mut().on_turn(io.now(), reads)) {
+                io.rest_until(until).await;
             }
             std::mem::swap(&mut jobs, &mut gathered.jobs.borrow_mut());
             for (_, sent) in jobs.drain(..) {
@@ -173,7 +204,7 @@ impl Lanes {
 
     /// The job of a command is over. `is_left`: it has no reply to that command.
     pub(crate) fn leave(&self, sharer: &mut Sharer, seat: &Seat, is_left: bool) {
-        sharer.0 = seat.trip.map(|trip| self.sharing.waves.borrow_mut().on_reply(self.watcher.io.now(), seat.sent.since(), trip));
+        sharer.trip = seat.trip.map(|trip| self.sharing.waves.borrow_mut().on_reply(self.watcher.io.now(), seat.sent.since(), trip));
         if is_left {
             self.sharing.pauses[usize::from(seat.trip.is_some())].update(|pause| PAUSE_MAX.min(pause + PAUSE_COMMANDS));
         }

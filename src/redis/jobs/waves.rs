@@ -3,9 +3,9 @@
 //! An *eager* client writes again as soon as it has a reply. Many such clients drift into small groups, and each group costs
 //! messages and flushes. In a *wave* their writes leave together, once the clients of the last wave are back.
 //!
-//! That pays if flushes or CPUs are scarce, and otherwise it only delays. So the core compares the time from one write of a client to its
-//! next, with waves and without. It keeps the quicker way, and tries the other ever less often. No other client waits for a wave.
+//! That pays if flushes or CPUs are scarce, and otherwise it only delays. So a `Trial` decides. No other client waits for a wave.
 
+use super::trial::{Terms, Trial};
 use ringkv_base::time::Mono;
 use std::time::Duration;
 
@@ -16,14 +16,8 @@ const PATIENCE_MAX: Duration = Duration::from_millis(10);
 const LATE_PART: usize = 16;
 /// It leaves once it has so many commands.
 const COMMANDS_MAX: usize = 256;
-/// Fewer eager clients get no waves.
-const CLIENTS_MIN: u32 = 8;
-/// The commands of one measurement.
-const WINDOW: u32 = 512;
-/// Waves must save 1 / this of the time.
-const GAIN_PART: u32 = 32;
-/// The slower way gets at least one of 2 ^ this windows.
-const LEAD_MAX: i32 = 8;
+/// Waves need eight eager clients, and must save 3 % of the time.
+const TERMS: Terms = Terms { clients_min: 8, percent_max: 97 };
 
 /// A write of a client.
 #[derive(Clone, Copy, Debug)]
@@ -49,21 +43,6 @@ pub(super) struct Waves {
     trial: Trial,
 }
 
-#[derive(Default)]
-struct Trial {
-    has_waves: bool,
-    /// The current window: its start, its commands, and the sum of the times between them and those before them.
-    since: Mono,
-    commands: u32,
-    sum: Duration,
-    /// The sum of the last window, if that went the other way.
-    other: Option<Duration>,
-    /// By how many comparisons waves are ahead.
-    lead: i32,
-    /// The windows since the last change of the way.
-    windows: u32,
-}
-
 impl Waves {
     fn patience(&self) -> Duration {
         PATIENCE_MAX.min(PATIENCE_TRIPS * self.usual)
@@ -77,10 +56,10 @@ impl Waves {
 
     pub(super) fn on_write(&mut self, now: Mono, last: Option<Trip>) -> Trip {
         let eager = last.filter(|last| now.since(last.answered_at) <= self.patience());
-        if let Some(last) = eager.filter(|last| last.wave.is_some() == self.trial.has_waves) {
-            self.trial.add(now, now.since(last.came_at));
+        if let Some(last) = eager.filter(|last| last.wave.is_some() == self.trial.holds) {
+            self.trial.add(now, now.since(last.came_at), TERMS);
         }
-        let wave = (eager.is_some() && self.trial.has_waves).then_some(self.number);
+        let wave = (eager.is_some() && self.trial.holds).then_some(self.number);
         if self.commands == 0 {
             self.since = now;
         }
@@ -109,65 +88,16 @@ impl Waves {
     }
 }
 
-impl Trial {
-    fn add(&mut self, now: Mono, took: Duration) {
-        (self.commands, self.sum) = (self.commands + 1, self.sum + took);
-        if self.commands == WINDOW {
-            self.end_window(now);
-        }
-    }
-
-    fn end_window(&mut self, now: Mono) {
-        let (sum, length) = (std::mem::take(&mut self.sum), now.since(std::mem::replace(&mut self.since, now)));
-        (self.commands, self.windows) = (0, self.windows.saturating_add(1));
-        // By Little's law, the sum over the length is the number of clients.
-        if sum < CLIENTS_MIN * length {
-            return (self.has_waves, self.other, self.windows) = (false, None, 0);
-        }
-        if let Some(other) = self.other.take() {
-            let (with, without) = if self.has_waves { (sum, other) } else { (other, sum) };
-            let step = if with < without - without / GAIN_PART { 1 } else { -1 };
-            self.lead = (self.lead + step).clamp(-LEAD_MAX, LEAD_MAX);
-        }
-        if self.has_waves != (self.lead > 0) || self.windows >= 1 << self.lead.abs() {
-            (self.has_waves, self.other, self.windows) = (!self.has_waves, Some(sum), 0);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// In how many of 1,000 windows there are waves. A client writes every so many µs with waves, and without them.
-    fn windows_with_waves(trial: &mut Trial, clients: u32, (with, without): (u64, u64)) -> usize {
-        let mut window = || {
-            let (has_waves, took) = (trial.has_waves, Duration::from_micros(if trial.has_waves { with } else { without }));
-            let end = trial.since.plus(WINDOW * took / clients);
-            (0..WINDOW).for_each(|_| trial.add(end, took));
-            has_waves
-        };
-        (0..1_000).filter(|_| window()).count()
-    }
-
-    #[test]
-    fn waves_stay_only_while_they_are_quicker() {
-        let mut trial = Trial::default();
-        assert!(windows_with_waves(&mut trial, 50, (900, 1_000)) > 980);
-        assert!(windows_with_waves(&mut trial, 50, (1_100, 1_000)) < 400);
-        assert!(windows_with_waves(&mut trial, 50, (1_000, 1_000)) < 10);
-        assert!(windows_with_waves(&mut trial, 50, (900, 1_000)) > 600);
-    }
-
-    #[test]
-    fn few_clients_get_no_waves() {
-        assert_eq!(windows_with_waves(&mut Trial::default(), CLIENTS_MIN - 1, (500, 1_000)), 0);
-    }
-
     fn with_waves() -> Waves {
-        Waves { usual: MS, trial: Trial { has_waves: true, ..Trial::default() }, ..Waves::default() }
+        let mut waves = Waves { usual: MS, ..Waves::default() };
+        waves.trial.holds = true;
+        waves
     }
 
     #[test]

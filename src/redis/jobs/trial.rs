@@ -1,0 +1,93 @@
+//! Finds out whether it pays to hold commands back. Pure.
+//!
+//! It compares the time from one command of a client to its next, with holds and without. It keeps the better way, and tries the other ever
+//! less often.
+
+use ringkv_base::time::Mono;
+use std::time::Duration;
+
+/// The commands of one measurement.
+const WINDOW: u32 = 512;
+/// The worse way gets at least one of 2 ^ this windows.
+const LEAD_MAX: i32 = 8;
+
+/// When holds count as better.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    pub clients_min: u32,
+    /// The time with holds, in percent of the time without them.
+    pub percent_max: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Trial {
+    pub holds: bool,
+    /// The current window: its start, its commands, and the sum of the times between them and those before them.
+    since: Mono,
+    commands: u32,
+    sum: Duration,
+    /// The sum of the last window, if that went the other way.
+    other: Option<Duration>,
+    /// By how many comparisons holds are ahead.
+    lead: i32,
+    /// The windows since the last change of the way.
+    windows: u32,
+}
+
+impl Trial {
+    pub(super) fn add(&mut self, now: Mono, took: Duration, terms: Terms) {
+        (self.commands, self.sum) = (self.commands + 1, self.sum + took);
+        if self.commands == WINDOW {
+            self.end_window(now, terms);
+        }
+    }
+
+    fn end_window(&mut self, now: Mono, terms: Terms) {
+        let (sum, length) = (std::mem::take(&mut self.sum), now.since(std::mem::replace(&mut self.since, now)));
+        (self.commands, self.windows) = (0, self.windows.saturating_add(1));
+        // By Little's law, the sum over the length is the number of clients.
+        if sum < terms.clients_min * length {
+            return (self.holds, self.other, self.windows) = (false, None, 0);
+        }
+        if let Some(other) = self.other.take() {
+            let (with, without) = if self.holds { (sum, other) } else { (other, sum) };
+            let step = if 100 * with < terms.percent_max * without { 1 } else { -1 };
+            self.lead = (self.lead + step).clamp(-LEAD_MAX, LEAD_MAX);
+        }
+        if self.holds != (self.lead > 0) || self.windows >= 1 << self.lead.abs() {
+            (self.holds, self.other, self.windows) = (!self.holds, Some(sum), 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TERMS: Terms = Terms { clients_min: 8, percent_max: 97 };
+
+    /// In how many of 1,000 windows there are holds. A client sends every so many µs with holds, and without them.
+    fn windows_with_holds(trial: &mut Trial, clients: u32, (with, without): (u64, u64)) -> usize {
+        let mut window = || {
+            let (holds, took) = (trial.holds, Duration::from_micros(if trial.holds { with } else { without }));
+            let end = trial.since.plus(WINDOW * took / clients);
+            (0..WINDOW).for_each(|_| trial.add(end, took, TERMS));
+            holds
+        };
+        (0..1_000).filter(|_| window()).count()
+    }
+
+    #[test]
+    fn holds_stay_only_while_they_are_quicker() {
+        let mut trial = Trial::default();
+        assert!(windows_with_holds(&mut trial, 50, (900, 1_000)) > 980);
+        assert!(windows_with_holds(&mut trial, 50, (1_100, 1_000)) < 400);
+        assert!(windows_with_holds(&mut trial, 50, (1_000, 1_000)) < 10);
+        assert!(windows_with_holds(&mut trial, 50, (900, 1_000)) > 600);
+    }
+
+    #[test]
+    fn few_clients_get_no_holds() {
+        assert_eq!(windows_with_holds(&mut Trial::default(), TERMS.clients_min - 1, (500, 1_000)), 0);
+    }
+}
