@@ -24,6 +24,8 @@ const END: GroupId = VNODES_DEFAULT as GroupId;
 
 /// In the choice of followers, the load of a core counts 1 / this of the load of its node.
 const CORE_WEIGHT_PART: usize = 4;
+/// The last node may find only busy followers. So each node chooses its new groups again, once it knows those of all others.
+const ROUNDS: usize = 3;
 
 /// The group that has a partition.
 #[inline]
@@ -114,9 +116,9 @@ impl PlacementPlan {
         self.owners[vnode_of(group) as usize].iter().map(|at| usize::from(*at))
     }
 
-    /// Counts a node as a follower of a group. `followed` has a count for each core of each node.
-    fn follow(&self, at: usize, group: GroupId, followed: &mut [Vec<usize>]) {
-        followed[at][usize::from(core_of_group(group, self.seats[at].cores))] += 1;
+    /// The count of the core that runs a group on a node. `followed` has a count for each core of each node.
+    fn followed_by<'a>(&self, at: usize, group: GroupId, followed: &'a mut [Vec<usize>]) -> &'a mut usize {
+        &mut followed[at][usize::from(core_of_group(group, self.seats[at].cores))]
     }
 
     /// How busy the followers of a group would be: their nodes and their cores.
@@ -148,21 +150,25 @@ impl PlacementPlan {
         let mut room = GROUPS_MAX.saturating_sub(founded.len());
         let mut followed: Vec<_> = self.seats.iter().map(|seat| vec![0; seat.cores.into()]).collect();
         for at in self.owners_of(FIRST).filter(|at| with_first != Some(self.seats[*at].node)) {
-            self.follow(at, FIRST, &mut followed);
+            *self.followed_by(at, FIRST, &mut followed) += 1;
         }
         for group in led.iter().flatten() {
-            self.owners_of(*group).skip(1).for_each(|at| self.follow(at, *group, &mut followed));
+            self.owners_of(*group).skip(1).for_each(|at| *self.followed_by(at, *group, &mut followed) += 1);
         }
-        for (seat, led) in self.seats.iter().zip(&mut led) {
-            let leads_first = with_first == Some(seat.node);
+        for (index, seat) in self.seats.iter().enumerate().cycle().take(ROUNDS * self.seats.len()) {
+            let (led, leads_first) = (&mut led[index], with_first == Some(seat.node));
             let quota = seat.quota - usize::from(leads_first);
             led.truncate(quota);
+            for group in led.extract_if(.., |group| !current.contains(group)) {
+                room += usize::from(!founded.contains(&group));
+                self.owners_of(group).skip(1).for_each(|at| *self.followed_by(at, group, &mut followed) -= 1);
+            }
             while led.len() < quota
                 && let Some(group) = seat.next(led, founded, leads_first, |group| self.follower_load(group, &followed))
                 && (room > 0 || founded.contains(&group))
             {
                 room -= usize::from(!founded.contains(&group));
-                self.owners_of(group).skip(1).for_each(|at| self.follow(at, group, &mut followed));
+                self.owners_of(group).skip(1).for_each(|at| *self.followed_by(at, group, &mut followed) += 1);
                 led.push(group);
             }
         }
@@ -245,12 +251,25 @@ mod tests {
     }
 
     #[test]
+    fn the_nodes_of_a_small_cluster_get_the_same_number_of_replicas() {
+        for (nodes, cores) in (4..=7).flat_map(|nodes| [(nodes, 1), (nodes, 2)]) {
+            let seats = seats(nodes, cores);
+            for leader in seats.owners_of(FIRST) {
+                let mut replicas = vec![0; nodes as usize];
+                let groups = seats.choose(&[], &[], seats.seats[leader].node).into_iter().chain([FIRST]);
+                groups.flat_map(|group| seats.owners_of(group)).for_each(|at| replicas[at] += 1);
+                assert_eq!(replicas, vec![RF_DEFAULT * usize::from(cores); nodes as usize]);
+            }
+        }
+    }
+
+    #[test]
     fn no_node_has_many_more_replicas_than_its_share() {
         for (nodes, cores) in [(6, 1), (8, 4), (20, 16)] {
             let seats = seats(nodes, cores);
             let mut replicas = vec![vec![0; cores.into()]; nodes as usize];
             for group in seats.choose(&[], &[], 1).into_iter().chain([FIRST]) {
-                seats.owners_of(group).for_each(|at| seats.follow(at, group, &mut replicas));
+                seats.owners_of(group).for_each(|at| *seats.followed_by(at, group, &mut replicas) += 1);
             }
             assert!(replicas.iter().flatten().all(|count| *count <= RF_DEFAULT + 2), "a core has too many: {replicas:?}");
             let replicas: Vec<usize> = replicas.iter().map(|cores| cores.iter().sum()).collect();
