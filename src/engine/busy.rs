@@ -49,6 +49,7 @@ impl Busy {
         Busy { places: RefCell::new(Map::with_hasher(Seeded(seed))), len: Cell::new(0), refused: Cell::new(0), waited: RefCell::default() }
     }
 
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.len.get() == 0
     }
@@ -109,6 +110,12 @@ impl Busy {
             versions.cells.iter().rev().find(|(seq, _)| *seq <= durable).map(|(_, cell)| &cell[..])
         })
         .ok()
+    }
+
+    pub(crate) fn forget(&self, place: &[u8]) {
+        let mut places = self.places.borrow_mut();
+        places.remove(place);
+        self.len.set(places.len());
     }
 
     /// Another memtable is written to from now on.

@@ -445,6 +445,17 @@ impl Engine {
         given
     }
 
+    /// Whether `peek_as` may have an older cell of any key.
+    #[inline]
+    pub fn has_older_cells(&self) -> bool {
+        !self.core.busy.is_empty()
+    }
+
+    /// `peek_as` will not show what the key has held so far in the place of its next write.
+    pub fn forget_older_cells(&self, key: KeyRef<'_>) {
+        self.core.busy.forget(&key.place(Kind::Head, b""));
+    }
+
     /// Looks at a cell and the log record that put it there, as far as memory knows. What is only on disk is not looked for.
     pub fn held<R>(&self, key: KeyRef<'_>, kind: Kind, element: &[u8], look: impl Fn(&Record<'_>, Seq) -> R) -> Option<R> {
         let core = &self.core;

@@ -96,7 +96,17 @@ impl DatabasePart {
         }
     }
 
+    /// Call this before a key's cell is written. Readers may get the cell before it until that write is durable (`Visibility`). They must
+    /// not if that cell lacks edits in place, which may have been acknowledged.
+    #[inline]
+    pub(super) fn hide_outdated_head(&self, key: &[u8]) {
+        if self.engine().has_older_cells() && self.shared.kept.borrow().open_head(self.index, key).is_some() {
+            self.engine().forget_older_cells(self.key(Space::Keys, key));
+        }
+    }
+
     pub(super) fn put_head(&self, batch: &mut Batch, head: &Head<'_>, version: Version) {
+        self.hide_outdated_head(head.key);
         let body = Body::Collection { of: head.of, floor: Version::ZERO, context: head.bytes };
         let expiry = Expiry { version, deadline_ms: head.deadline_ms };
         batch.push(self.key(Space::Keys, head.key), Kind::Head, b"", &Record { version, body, expiry });

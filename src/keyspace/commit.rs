@@ -274,6 +274,9 @@ impl DatabasePart {
     fn put(&self, batch: &mut Batch, write: &Write, version: Version) {
         let key = self.key(write.space, &write.key);
         let deadline_ms = write.deadline_ms;
+        if write.space == Space::Keys && !matches!(write.new, New::Parts) {
+            self.hide_outdated_head(&write.key);
+        }
         match &write.new {
             New::Absent => batch.push(key, Kind::Head, b"", &Record::tombstone(version)),
             New::String(value) => batch.put_value(key, value, version, deadline_ms),

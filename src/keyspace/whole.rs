@@ -252,6 +252,7 @@ impl DatabasePart {
         }
         self.commit_rows(true, |batch, version| {
             for head in &heads {
+                self.hide_outdated_head(&head.key);
                 batch.push(self.key(Space::Keys, &head.key), Kind::Head, b"", &Record::tombstone(version));
             }
         })

@@ -76,6 +76,31 @@ fn an_uncommitted_write_holds_up_only_its_own_readers() {
 }
 
 #[test]
+fn a_read_beside_an_uncommitted_write_misses_no_acknowledged_edit() {
+    let cluster = Directed::steady();
+    let ask = |command: &str| replies(&send_together(&cluster, &[command.to_owned()])).remove(0);
+    let hang = |hangs| (0..3).for_each(|node| cluster.run.world.faults(cluster.machine(node), |faults| faults.disk_hangs = hangs));
+    let elements = vec!["x".repeat(100); 100].join(" ");
+    // The first large collection turns edits in place on.
+    ask(&format!("rpush {{l}} {elements}"));
+    for (at, last) in ["del @", "set @ text", "pexpire @ 900000", "rename @ {l}other"].into_iter().enumerate() {
+        let ask = |command: &str| ask(&command.replace('@', &format!("{{l}}{at}")));
+        cluster.pass(3);
+        // After two waits, the engine keeps the last durable cell of the key.
+        hang(true);
+        assert_eq!(["rpush @ a", "llen @", "llen @"].map(ask), [""; 3]);
+        hang(false);
+        cluster.pass(3);
+        assert_eq!([&format!("rpush @ {elements}"), "rpush @ b", "rpush @ c"].map(ask), [":101", ":102", ":103"]);
+        hang(true);
+        ask(last);
+        let length = ask("llen @");
+        assert!(["", ":103"].contains(&length.as_str()), "{last}: {length}");
+        hang(false);
+    }
+}
+
+#[test]
 fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
     let mut cluster = Directed::steady();
     let node = cluster.redis_port(0);
