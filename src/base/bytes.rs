@@ -29,6 +29,26 @@ pub fn position(bytes: &[u8], wanted: u8) -> Option<usize> {
     bytes.as_chunks::<8>().0.iter().enumerate().find_map(|(at, eight)| find(8 * at, eight)).or_else(|| find(bytes.len() - 8, last))
 }
 
+/// Compares two strings for equality. Names often have equal lengths and differ at their ends. Short strings skip `memcmp`: the call costs
+/// more than the comparison, and glibc takes 100 ns for the dangling pointer of an empty one.
+#[inline(always)]
+pub fn is_same(one: &[u8], other: &[u8]) -> bool {
+    #[inline(always)]
+    fn have_same_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
+        one.last_chunk::<N>() == other.last_chunk::<N>() && one.first_chunk::<N>() == other.first_chunk::<N>()
+    }
+    let len = one.len();
+    len == other.len()
+        && one.last_chunk::<8>() == other.last_chunk::<8>()
+        && if len >= 8 {
+            have_same_ends::<8>(one, other) && (len <= 16 || if len <= 32 { have_same_ends::<16>(one, other) } else { one == other })
+        } else if len >= 4 {
+            have_same_ends::<4>(one, other)
+        } else {
+            have_same_ends::<1>(one, other) && one.get(1) == other.get(1)
+        }
+}
+
 /// Whether a word in any case is `lower`, which has no capital letter. Each request of a pipeline asks this of its command's name.
 #[inline]
 pub fn is_word(word: &[u8], lower: &[u8]) -> bool {
@@ -102,6 +122,19 @@ mod tests {
             let taken = other[place.start..other.len() - (one.len() - place.end)].to_vec();
             replace(&mut one, place, &taken);
             assert_eq!(one, other);
+        }
+    }
+
+    #[test]
+    fn strings_that_differ_in_any_one_byte_are_not_the_same() {
+        for len in 0..70 {
+            let one = vec![7; len];
+            assert!(is_same(&one, &one.clone()) && !is_same(&one, &vec![7; len + 1]));
+            for at in 0..len {
+                let mut other = one.clone();
+                other[at] = 8;
+                assert!(!is_same(&one, &other), "{at} of {len}");
+            }
         }
     }
 

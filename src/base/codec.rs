@@ -84,7 +84,12 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// A number whose first byte is not its last.
     fn long_varint(&mut self) -> Result<u64, Malformed> {
+        if let [low, high @ ..0x80, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Ok(u64::from(low & 0x7F) | u64::from(*high) << 7);
+        }
         let mut value = 0u64;
         for shift in (0..70).step_by(7) {
             let byte = self.u8()?;

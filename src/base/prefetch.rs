@@ -15,5 +15,8 @@ pub fn prefetch<T>(slice: &[T]) {
 /// The same for the first KiB, which is about to be searched. Its lines then arrive together, and not one after the other.
 #[inline]
 pub fn prefetch_lines<T>(slice: &[T]) {
-    slice.chunks((64 / size_of::<T>()).max(1)).take(16).for_each(prefetch);
+    let line = (64 / size_of::<T>()).max(1);
+    for at in (0..16).map(|number| number * line).take_while(|at| *at < slice.len()) {
+        prefetch(&slice[at..]);
+    }
 }

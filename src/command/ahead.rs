@@ -5,7 +5,7 @@
 
 use super::collection::{HASH, LAYOUT, SET, SortedSet};
 use super::db::Db;
-use super::tree::{Descent, Tree};
+use super::tree::{Descent, Tree, is_same};
 use ringkv_base::record::CollectionType;
 
 /// The tree in which a collection has its elements by name, if it has nodes.
@@ -22,7 +22,7 @@ pub(super) fn tree_of(of: CollectionType, bytes: &[u8]) -> Option<Tree> {
 pub fn find_leaves<'a>(db: &mut Db<'_>, wanted: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
     let (mut descents, mut last, mut tree) = (Vec::with_capacity(wanted.size_hint().1.unwrap_or(0)), None, None);
     for (key, element) in wanted {
-        if last.replace(key) != Some(key) {
+        if !last.replace(key).is_some_and(|last| is_same(last, key)) {
             tree = None;
             db.keys.peek_head(key, &mut |of, bytes| tree = tree_of(of, bytes));
         }
@@ -34,6 +34,6 @@ pub fn find_leaves<'a>(db: &mut Db<'_>, wanted: impl Iterator<Item = (&'a [u8], 
         ids.extend(descents.iter().map(Descent::node));
         ids.dedup();
         db.keys.prefetch_nodes(&ids);
-        descents.retain_mut(|descent| descent.step(db));
+        Descent::step_all(&mut descents, db);
     }
 }

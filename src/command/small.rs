@@ -166,22 +166,38 @@ pub(crate) fn add(
     (key, member): (&[u8], &[u8]),
     otherwise: impl FnOnce(&mut Db<'_>, Members) -> Result<i64, CommandError>,
 ) -> Result<i64, CommandError> {
-    let of = CollectionType::Set;
+    /// What the key's own cell tells.
+    enum Head {
+        HasMember,
+        WithMember(Vec<u8>),
+        Large,
+        Other(Vec<u8>),
+    }
+    let (of, mut tree) = (CollectionType::Set, None);
     let seen = db.see_collection(key, of, |bytes, deadline_ms| {
         let edit = match Small::of(of, bytes) {
-            Some(small) if small.find(member)?.is_some() => Some(Edit::Nothing),
-            Some(small) if parse_i64(member).is_none() => small.edit(None, (member, b""), (false, false)),
-            _ => None,
+            Some(small) if small.find(member)?.is_some() => return Ok((Head::HasMember, deadline_ms)),
+            Some(small) => parse_i64(member).is_none().then(|| small.edit(None, (member, b""), (false, false))).flatten(),
+            None => {
+                tree = tree_of(of, bytes);
+                None
+            }
         };
-        Ok::<_, CommandError>((edit.ok_or_else(|| (tree_of(of, bytes), bytes.to_vec())), deadline_ms))
+        let head = match edit {
+            Some(Edit::Whole(bytes)) => Head::WithMember(bytes),
+            _ if tree.is_some() => Head::Large,
+            _ => Head::Other(bytes.to_vec()),
+        };
+        Ok::<_, CommandError>((head, deadline_ms))
     })?;
-    let stored = match seen.transpose()? {
-        Some((Ok(Edit::Whole(bytes)), deadline_ms)) => return db.save(key, of, bytes, deadline_ms).map(|()| 1),
-        Some((Ok(_), _)) => return Ok(0),
+    let stored = match (seen.transpose()?, &tree) {
+        (Some((Head::HasMember, _)), _) => return Ok(0),
+        (Some((Head::WithMember(bytes), deadline_ms)), _) => return db.save(key, of, bytes, deadline_ms).map(|()| 1),
         // Programs add the same members again and again, and a lookup costs less than a put.
-        Some((Err((Some(tree), _)), _)) if tree.see(db, member, |found| found.is_some())? => return Ok(0),
-        Some((Err((_, bytes)), deadline_ms)) => Some((bytes, deadline_ms)),
-        None => None,
+        (Some((Head::Large, _)), Some(tree)) if tree.see(db, member, |found| found.is_some())? => return Ok(0),
+        (Some((Head::Large, _)), _) => db.collection(key, of)?,
+        (Some((Head::Other(bytes), deadline_ms)), _) => Some((bytes, deadline_ms)),
+        (None, _) => None,
     };
     let set = Members::of_stored(db, of, stored)?;
     otherwise(db, set)

@@ -17,6 +17,7 @@ use super::db::{CommandError, Db, damaged};
 use super::nodes::EDITED_BYTES_MAX;
 use super::order::ORDERED_LEN_MAX;
 pub(super) use build::Builder;
+pub use ringkv_base::bytes::is_same;
 use ringkv_base::bytes::replace;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
@@ -151,16 +152,6 @@ impl<'a> Items<'a> {
         }
         Ok(None)
     }
-}
-
-/// Compares two strings for equality. Names in one collection often have equal lengths and differ at their ends. Empty strings skip
-/// `memcmp`, because glibc takes 100 ns for their dangling pointers.
-#[inline]
-pub fn is_same(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len()
-        && one.last() == other.last()
-        && one.last_chunk::<8>() == other.last_chunk::<8>()
-        && (one.is_empty() || one == other)
 }
 
 pub(crate) fn put_item(out: &mut Vec<u8>, shape: Shape, first: &[u8], second: &[u8]) {

@@ -7,6 +7,7 @@
 
 use super::edit::{CHANGE_BYTES_MAX, HEAD, NODE, ROW_BYTES_MAX, ROW_CHANGES_MAX, put_change};
 use hashbrown::HashTable;
+use ringkv_base::bytes::is_same;
 use ringkv_base::bytes::{differ, replace};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::put_bytes;
@@ -302,7 +303,7 @@ impl CollectionCache {
         }
         let part = self.find(self.name_of_head(database, key))?;
         part.is_used.set(true);
-        Some((part.head().filter(|head| head.key == key)?, &part.seq))
+        Some((part.head().filter(|head| is_same(head.key, key))?, &part.seq))
     }
 
     /// Prefetches the heads of these keys, and returns which of them are kept.

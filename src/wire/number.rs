@@ -51,6 +51,16 @@ fn parse_hex(text: &str) -> Option<f64> {
     u64::from_str_radix(digits, 16).ok().filter(|_| is_plain).map(|value| sign * value as f64)
 }
 
+/// The two digits of each number below 100.
+static DIGIT_PAIRS: [[u8; 2]; 100] = {
+    let (mut pairs, mut number) = ([[0; 2]; 100], 0);
+    while number < 100 {
+        pairs[number as usize] = [b'0' + number / 10, b'0' + number % 10];
+        number += 1;
+    }
+    pairs
+};
+
 pub fn put_i64(out: &mut Vec<u8>, value: i64) {
     let mut rest = value.unsigned_abs();
     if value < 0 {
@@ -60,9 +70,13 @@ pub fn put_i64(out: &mut Vec<u8>, value: i64) {
     let (start, digits) = (out.len(), rest.checked_ilog10().unwrap_or(0) as usize + 1);
     out.extend_from_slice(&[0; 19]);
     out.truncate(start + digits);
-    for digit in out[start..].iter_mut().rev() {
-        *digit = b'0' + (rest % 10) as u8;
-        rest /= 10;
+    let (odd, pairs) = out[start..].as_rchunks_mut();
+    for pair in pairs.iter_mut().rev() {
+        *pair = DIGIT_PAIRS[(rest % 100) as usize];
+        rest /= 100;
+    }
+    if let [first] = odd {
+        *first = b'0' + rest as u8;
     }
 }
 
@@ -165,6 +179,16 @@ fn decimal(text: &[u8]) -> Option<i128> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn whole_numbers_of_every_length_are_written_in_decimal() {
+        for value in (-1100..1100).chain((0..19).flat_map(|power| [10_i64.pow(power) - 1, 10_i64.pow(power), i64::MAX / 10_i64.pow(power)]))
+        {
+            let mut out = b":".to_vec();
+            put_i64(&mut out, value);
+            assert_eq!(out, format!(":{value}").as_bytes());
+        }
+    }
 
     #[test]
     fn whole_numbers_are_read_strictly() {

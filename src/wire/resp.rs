@@ -59,11 +59,13 @@ impl<'a> Args<'a> {
     }
 
     /// The arguments from `at` on.
+    #[inline]
     pub fn from(&self, at: usize) -> Args<'a> {
         Args { bytes: self.bytes, spans: self.spans.get(at..).unwrap_or_default() }
     }
 
     /// The first `count` arguments.
+    #[inline]
     pub fn first(&self, count: usize) -> Args<'a> {
         Args { bytes: self.bytes, spans: &self.spans[..count.min(self.spans.len())] }
     }
@@ -92,7 +94,7 @@ impl<'a> Args<'a> {
     }
 
     /// The word that is most likely a key: the second, or a script's first key.
-    #[inline]
+    #[inline(always)]
     pub fn likely_key(&self) -> &'a [u8] {
         let is_script = matches!(self.get(0).and_then(<[u8]>::first_chunk), Some(b"eval" | b"EVAL" | b"fcal" | b"FCAL"));
         self.get(if is_script { 3 } else { 1 }).unwrap_or_default()
@@ -150,6 +152,7 @@ impl OwnedArgs {
         self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
     }
 
+    #[inline]
     pub fn args(&self) -> Args<'_> {
         Args { bytes: &self.bytes, spans: &self.spans }
     }
@@ -447,6 +450,9 @@ fn number_after(sign: u8, rest: &mut &[u8]) -> Option<usize> {
     let (number, behind) = match rest.strip_prefix(&[sign])? {
         [one @ b'1'..=b'9', b'\r', b'\n', behind @ ..] => (usize::from(one - b'0'), behind),
         [ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', behind @ ..] => (usize::from(10 * (ten - b'0') + (one - b'0')), behind),
+        [hundred @ b'1'..=b'9', ten @ b'0'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', behind @ ..] => {
+            (100 * usize::from(hundred - b'0') + usize::from(10 * (ten - b'0') + (one - b'0')), behind)
+        }
         digits => plain_number(digits)?,
     };
     *rest = behind;

@@ -150,19 +150,29 @@ impl Descent {
         self.node
     }
 
-    /// False: it has ended. If it was at its leaf, that is remembered.
-    pub(crate) fn step(&mut self, db: &mut Db<'_>) -> bool {
-        if self.height <= 1 {
-            db.remember_leaf(self.spot, self.node);
-            return false;
+    /// Takes each one level down, and removes those that have ended. A leaf that was reached is remembered.
+    pub(crate) fn step_all(descents: &mut Vec<Descent>, db: &mut Db<'_>) {
+        // Neighbours at one node, such as the root, share its lookup.
+        for group in descents.chunk_by_mut(|one, other| (one.node, one.height) == (other.node, other.height)) {
+            let (node, height) = (group[0].node, group[0].height);
+            let mut has_moved = false;
+            if height <= 1 {
+                group.iter().for_each(|descent| db.remember_leaf(descent.spot, node));
+            } else {
+                let seen = db.keys.node(node, &mut |branch| {
+                    for descent in group.iter_mut() {
+                        let child = branch.and_then(|branch| head_of(&branch[hashed_child(branch, &descent.spot.1.to_be_bytes())?..]));
+                        (descent.node, descent.height) = child.map_or((node, 0), |child| (child, height - 1));
+                    }
+                    has_moved = true;
+                });
+                has_moved &= seen.is_ok();
+            }
+            if !has_moved {
+                group.iter_mut().for_each(|descent| descent.height = 0);
+            }
         }
-        let (mut child, place) = (None, self.spot.1.to_be_bytes());
-        let seen = db.keys.node(self.node, &mut |branch| {
-            child = branch.and_then(|branch| head_of(&branch[hashed_child(branch, &place)?..]));
-        });
-        let Some(child) = child.filter(|_| seen.is_ok()) else { return false };
-        (self.node, self.height) = (child, self.height - 1);
-        true
+        descents.retain(|descent| descent.height > 0);
     }
 }
 
