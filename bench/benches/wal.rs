@@ -14,22 +14,22 @@ use std::hint::black_box;
 /// Puts in a group.
 const PUTS: usize = 64;
 
-fn put_record(value: &[u8], record: &mut Vec<u8>, place: &mut Vec<u8>, scratch: &mut Vec<u8>) {
+fn put_record(value: &[u8], record: &mut Vec<u8>, place: &mut Vec<u8>) {
     let key = b"key:000000123456";
     record.clear();
     place.clear();
     start_batch(record);
     put_place(place, NAMESPACE_DEFAULT, token_of(key), key, Kind::Head, &[]);
-    put_batch_cell(record, 0, place, scratch, &Record::value(Version::put(7, 1), value));
+    put_batch_cell(record, 0, place, &Record::value(Version::put(7, 1), value));
 }
 
 fn main() {
     let suite = Suite::new("wal");
-    let (mut record, mut place, mut scratch) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut record, mut place) = (Vec::new(), Vec::new());
     for bytes in [100, 1024] {
         let value = vec![7u8; bytes];
-        suite.run(&format!("record of a put of {bytes} B"), 1, || put_record(black_box(&value), &mut record, &mut place, &mut scratch));
-        put_record(&value, &mut record, &mut place, &mut scratch);
+        suite.run(&format!("record of a put of {bytes} B"), 1, || put_record(black_box(&value), &mut record, &mut place));
+        put_record(&value, &mut record, &mut place);
         let mut payload = Vec::new();
         suite.run(&format!("group payload of puts of {bytes} B"), PUTS, || {
             payload.clear();

@@ -32,7 +32,6 @@ pub struct Batch {
     record: Vec<u8>,
     last: Vec<u8>,
     place: Vec<u8>,
-    scratch: Vec<u8>,
     cells: usize,
     urgent: bool,
     payload: bool,
@@ -44,10 +43,10 @@ pub struct Batch {
 impl Batch {
     /// An empty batch. An urgent one is durable as soon as the disk allows, another one within `INTERVAL_MS_MAX`.
     pub fn new(urgent: bool) -> Batch {
-        let (last, place, scratch) = (Vec::new(), Vec::new(), Vec::new());
+        let (last, place) = (Vec::new(), Vec::new());
         let mut record = Vec::new();
         start_batch(&mut record);
-        Batch { record, last, place, scratch, cells: 0, urgent, payload: false, has_fields: false, newest: Version::ZERO }
+        Batch { record, last, place, cells: 0, urgent, payload: false, has_fields: false, newest: Version::ZERO }
     }
 
     /// Adds a cell.
@@ -81,7 +80,7 @@ impl Batch {
 
     fn push_cell(&mut self, cell: &Record<'_>) {
         let shared = self.last.iter().zip(&self.place).take_while(|(a, b)| a == b).count();
-        put_batch_cell(&mut self.record, shared, &self.place[shared..], &mut self.scratch, cell);
+        put_batch_cell(&mut self.record, shared, &self.place[shared..], cell);
         std::mem::swap(&mut self.last, &mut self.place);
         self.cells += 1;
         self.payload |= !matches!(cell.body, Body::Tombstone | Body::Silent);

@@ -65,7 +65,7 @@ impl Bulk {
         Engine { core: self.core.clone() }.is_above_floors(batch)?;
         let mut cells = batch.cells();
         while let Some(cell) = cells.next_cell().expect("a batch that was encoded here") {
-            self.cells.insert(cell.place, &cell.cell, self.seq);
+            self.cells.insert_encoded(&cell, self.seq);
         }
         self.core.clock.borrow_mut().observe(batch.newest().hlc());
         self.core.wal.raise_clock(batch.newest().hlc());
@@ -97,10 +97,7 @@ impl Written {
             for (number, (place, cell)) in cells.sorted().enumerate() {
                 core.note_usage(place, &super::format::parse_cell(cell).expect("a cell that was encoded here"));
                 core.cells.remove(place);
-                let namespace = super::format::place_namespace_token(place).0;
-                if !core.namespaces.borrow().contains(&namespace) {
-                    core.namespaces.borrow_mut().insert(namespace);
-                }
+                core.note_namespace(place);
                 if number.is_multiple_of(FORGOTTEN_AT_ONCE) {
                     breathe(&core.io).await;
                 }

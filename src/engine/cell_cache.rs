@@ -178,10 +178,9 @@ impl CellCache {
     #[inline]
     pub fn with<R>(&self, place: &[u8], f: impl FnOnce(&Record<'_>) -> R) -> Option<R> {
         let tail = Tail::of(place)?;
-        let hash = self.hash_of(place);
         let mut state = self.state.borrow_mut();
         let state = &mut *state;
-        let Some((_, _, addr)) = state.find(hash, tail) else {
+        let Some((_, _, addr)) = (if state.entries == 0 { None } else { state.find(self.hash_of(place), tail) }) else {
             state.stats.misses += 1;
             return None;
         };

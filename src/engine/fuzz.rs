@@ -25,7 +25,7 @@ pub fn wal_block(bytes: &[u8]) {
 pub fn wal_record(bytes: &[u8]) {
     if let Ok(LogRecord::Batch(mut batch)) = parse_record(bytes) {
         while let Ok(Some(cell)) = batch.next_cell() {
-            assert!(cell.prefix_len <= cell.place.len());
+            assert!(cell.bytes.len() < bytes.len());
         }
     }
 }

@@ -10,15 +10,17 @@
 //! the order for the next one, which sorts only the new entries. The index of deadlines
 //! is ordered by time, so expiry takes time in proportion to the expired entries.
 
-use super::Seq;
 use super::chains::{ChainKey, Chains};
-use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token, put_cell};
+use super::format::wal::BatchCell;
+use super::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token, put_cell, put_place};
 use super::place_index::{Addr, PlaceIndex};
+use super::{KeyRef, Seq};
+use ringkv_base::bytes::{is_same, position};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::prefetch::{prefetch, prefetch_lines};
-use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, join, vnode_of};
+use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token, Version, join, vnode_of};
 use ringkv_base::time::WallMs;
 use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
 use std::cell::{Cell, RefCell};
@@ -136,7 +138,7 @@ impl Arena {
         self.at_mut(addr)[offset..offset + 4].copy_from_slice(&value.to_le_bytes());
     }
 
-    #[inline]
+    #[inline(always)]
     fn seq(&self, addr: Addr) -> Seq {
         u64::from_le_bytes(*self.at(addr).first_chunk().expect("8 bytes"))
     }
@@ -177,7 +179,7 @@ impl Arena {
         (!self.is_dead(addr)).then(|| (self.place(addr), self.cell_bytes(addr), self.seq(addr)))
     }
 
-    #[inline]
+    #[inline(always)]
     fn cell(&self, addr: Addr) -> Record<'_> {
         parse_cell(self.cell_bytes(addr)).expect("a cell that was encoded here")
     }
@@ -192,11 +194,12 @@ impl Arena {
     }
 
     /// Overwrites the cell; the caller knows that it fits.
+    #[inline(always)]
     fn set_cell(&mut self, addr: Addr, cell: &[u8], seq: Seq) {
         let start = HEADER_BYTES + self.place_len(addr);
-        self.set_seq(addr, seq);
-        self.set_u32(addr, CELL_LEN_AT, cell.len() as u32);
         let entry = self.at_mut(addr);
+        entry[..PLACE_LEN_AT].copy_from_slice(&seq.to_le_bytes());
+        entry[CELL_LEN_AT..CELL_ROOM_AT].copy_from_slice(&(cell.len() as u32).to_le_bytes());
         entry[start..start + cell.len()].copy_from_slice(cell);
     }
 
@@ -221,6 +224,16 @@ impl Arena {
 /// Whether the cell is a value without a deadline.
 fn is_lasting(cell: &Record<'_>) -> bool {
     !matches!(cell.body, Body::Silent | Body::Tombstone) && cell.expiry.deadline_ms == 0
+}
+
+/// An entry whose cell is about to be replaced.
+struct Outdated {
+    addr: Addr,
+    tag: Tag,
+    /// See `indexed_deadline`.
+    deadline_ms: WallMs,
+    /// Its version, if it `is_lasting`.
+    lasting: Option<Version>,
 }
 
 /// A cell that `pop_expired` turned into its remnant.
@@ -309,12 +322,39 @@ impl Memtable {
     /// The place's hash, for `prefetch_index` and `prefetch_entry`.
     #[inline]
     pub(crate) fn tag(&self, place: &[u8]) -> Tag {
-        Tag(hash64_seeded(place, self.config.hash_seed) as u32)
+        let (namespace, token) = place_namespace_token(place);
+        let (middle, end) = place[PLACE_HEADER_BYTES..].split_last_chunk().unwrap_or((&[], &[0; 3]));
+        self.tag_of_parts(namespace, token, middle, *end)
+    }
+
+    /// The same for a place that is not encoded. Most are heads whose keys need no escapes, and are hashed without a copy.
+    #[inline(always)]
+    pub(crate) fn tag_of(&self, key: KeyRef<'_>, kind: Kind, element: &[u8], scratch: &mut Vec<u8>) -> Tag {
+        if element.is_empty() && position(key.key, 0).is_none() {
+            return self.tag_of_parts(key.namespace, key.token, key.key, [0, 1, kind as u8]);
+        }
+        scratch.clear();
+        put_place(scratch, key.namespace, key.token, key.key, kind, element);
+        self.tag(scratch)
+    }
+
+    #[inline(always)]
+    fn tag_of_parts(&self, namespace: NamespaceId, token: Token, middle: &[u8], [a, b, c]: [u8; 3]) -> Tag {
+        let mix = |word: u64| {
+            let wide = u128::from(word) * 0x9E37_79B9_7F4A_7C15;
+            wide as u64 ^ (wide >> 64) as u64
+        };
+        let rest = u64::from(namespace) << 32 | u64::from(u32::from_be_bytes([0, a, b, c]));
+        Tag(mix(mix(hash64_seeded(middle, self.config.hash_seed) ^ rest) ^ token) as u32)
     }
 
     #[inline(always)]
     fn find(&self, tag: Tag, place: &[u8]) -> Option<Addr> {
-        self.index.find(tag.0, |addr| self.arena.place(addr) == place)
+        self.index.find(
+            tag.0,
+            #[inline(always)]
+            |addr| is_same(self.arena.place(addr), place),
+        )
     }
 
     /// Prefetches the index's cache line for a place.
@@ -324,10 +364,13 @@ impl Memtable {
     }
 
     /// Prefetches the start of the place's likely entry. Call it some time after `prefetch_index`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn prefetch_entry(&self, tag: Tag) -> Option<&[u8]> {
         let entry = self.arena.at(self.index.likely(tag.0)?);
-        prefetch_lines(&entry[..entry.len().min(FIRST_BYTES)]);
+        match entry.first_chunk::<FIRST_BYTES>() {
+            Some(first) => prefetch_lines(first),
+            None => prefetch(entry),
+        }
         Some(entry)
     }
 
@@ -346,53 +389,61 @@ impl Memtable {
     ///
     /// Panics when addresses run out, some 64 GiB after the owner should have rotated it.
     pub fn insert(&mut self, place: &[u8], cell: &Record<'_>, seq: Seq) -> bool {
-        let tag = self.tag(place);
-        self.cover(seq);
-        let mut scratch = std::mem::take(&mut self.scratch);
-        scratch.clear();
-        let changed = match self.find(tag, place) {
-            None => {
-                put_cell(&mut scratch, cell);
-                self.push(tag, seq, place, (&scratch, scratch.len()), cell);
-                true
-            }
-            Some(addr) => self.join_into(addr, tag, place, cell, seq, &mut scratch),
-        };
-        self.scratch = scratch;
-        changed
+        let mut bytes = std::mem::take(&mut self.scratch);
+        bytes.clear();
+        put_cell(&mut bytes, cell);
+        let has_changed = self.insert_encoded(&BatchCell { place, cell: *cell, bytes: &bytes }, seq);
+        self.scratch = bytes;
+        has_changed
     }
 
-    fn join_into(&mut self, addr: Addr, tag: Tag, place: &[u8], cell: &Record<'_>, seq: Seq, scratch: &mut Vec<u8>) -> bool {
-        let old = self.arena.cell(addr);
-        let joined = join(old, *cell);
-        let seq = seq.max(self.arena.seq(addr));
-        if joined == old {
-            self.arena.set_seq(addr, seq);
-            return false;
+    /// The same for a cell of a log record. Its bytes are stored as they are, unless a part of the old cell stays.
+    pub(crate) fn insert_encoded(&mut self, new: &BatchCell<'_>, seq: Seq) -> bool {
+        let (place, cell, tag) = (new.place, &new.cell, self.tag(new.place));
+        self.cover(seq);
+        let Some(addr) = self.find(tag, place) else {
+            self.push(tag, seq, place, (new.bytes, new.bytes.len()), cell);
+            return true;
+        };
+        let (old, seq) = (self.arena.cell(addr), seq.max(self.arena.seq(addr)));
+        let outdated = Outdated { addr, tag, deadline_ms: indexed_deadline(&old), lasting: is_lasting(&old).then_some(old.version) };
+        if cell.version > old.version && cell.expiry >= old.expiry {
+            self.replace(&outdated, new, seq);
+        } else {
+            let joined = join(old, *cell);
+            if joined == old {
+                self.arena.set_seq(addr, seq);
+                return false;
+            }
+            let mut bytes = std::mem::take(&mut self.scratch);
+            bytes.clear();
+            put_cell(&mut bytes, &joined);
+            let cell = parse_cell(&bytes).expect("a cell that was encoded here");
+            self.replace(&outdated, &BatchCell { place, cell, bytes: &bytes }, seq);
+            self.scratch = bytes;
         }
-        if is_lasting(&old) && is_lasting(&joined) {
-            self.replaced = (self.replaced.0 + 1, self.replaced.1.min(old.version));
-        }
-        put_cell(scratch, &joined);
-        let (old_deadline, deadline) = (indexed_deadline(&old), indexed_deadline(&joined));
         self.chains.touch(self.chain_key(place), versions(cell), None);
-        if scratch.len() <= self.arena.cell_room(addr) {
-            self.live_bytes = self.live_bytes + scratch.len() - self.arena.cell_len(addr);
-            self.arena.set_cell(addr, scratch, seq);
-            if deadline != old_deadline {
-                self.deadlines.remove(&(old_deadline, addr));
-                self.index_deadline(addr, deadline);
+        true
+    }
+
+    #[inline(always)]
+    fn replace(&mut self, old: &Outdated, BatchCell { place, cell, bytes }: &BatchCell<'_>, seq: Seq) {
+        if let Some(version) = old.lasting.filter(|_| is_lasting(cell)) {
+            self.replaced = (self.replaced.0 + 1, self.replaced.1.min(version));
+        }
+        if bytes.len() <= self.arena.cell_room(old.addr) {
+            self.live_bytes = self.live_bytes + bytes.len() - self.arena.cell_len(old.addr);
+            self.arena.set_cell(old.addr, bytes, seq);
+            if indexed_deadline(cell) != old.deadline_ms {
+                self.deadlines.remove(&(old.deadline_ms, old.addr));
+                self.index_deadline(old.addr, indexed_deadline(cell));
             }
         } else {
-            self.kill(addr, tag);
-            let owned = std::mem::take(scratch);
-            let joined = parse_cell(&owned).expect("a cell that was encoded here");
+            self.kill(old.addr, old.tag);
             // The collections of databases grow in many small steps.
-            let more = if self.chain_key(place).0 < DATABASE_NAMESPACE_FIRST { 0 } else { owned.len() / GROWTH_SHARE };
-            self.push(tag, seq, place, (&owned, owned.len() + more), &joined);
-            *scratch = owned;
+            let more = if self.chain_key(place).0 < DATABASE_NAMESPACE_FIRST { 0 } else { bytes.len() / GROWTH_SHARE };
+            self.push(old.tag, seq, place, (bytes, bytes.len() + more), cell);
         }
-        true
     }
 
     fn push(&mut self, tag: Tag, seq: Seq, place: &[u8], (bytes, room): (&[u8], usize), cell: &Record<'_>) {
@@ -430,10 +481,15 @@ impl Memtable {
     }
 
     /// The cell at a place and the newest log record that touched it.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, place: &[u8]) -> Option<(Record<'_>, Seq)> {
+        let (bytes, seq) = self.get_encoded(place)?;
+        Some((parse_cell(bytes).expect("a cell that was encoded here"), seq))
+    }
+
+    fn get_encoded(&self, place: &[u8]) -> Option<(&[u8], Seq)> {
         let addr = self.find(self.tag(place), place)?;
-        Some((self.arena.cell(addr), self.arena.seq(addr)))
+        Some((self.arena.cell_bytes(addr), self.arena.seq(addr)))
     }
 
     /// All memory it holds, garbage and indexes included.
@@ -704,10 +760,9 @@ pub(crate) fn oldest_part(cell: &Record<'_>) -> Version {
 
 #[cfg(test)]
 mod tests {
-    use super::super::format::put_place;
     use super::*;
     use ringkv_base::prng::Prng;
-    use ringkv_base::record::{Kind, token_of};
+    use ringkv_base::record::token_of;
     use std::collections::BTreeMap;
 
     fn small() -> Memtable {
@@ -759,6 +814,30 @@ mod tests {
         assert_eq!(memtable.deadlines.len(), deadlines.count());
         assert!(memtable.garbage_bytes() > 0 && memtable.bytes() > memtable.live_bytes());
         assert_eq!(memtable.seqs(), Some((1, 19_999)));
+    }
+
+    #[test]
+    fn each_place_has_its_own_tag_whether_it_is_encoded_or_not() {
+        let (memtable, mut tags) = (small(), BTreeSet::new());
+        for key in [&b""[..], b"a", b"a\0b", b"a key of more than sixteen bytes"] {
+            for (namespace, token) in [(1, 7), (2, 7), (1, 8)] {
+                for (kind, element) in [(Kind::Head, &b""[..]), (Kind::Field, b""), (Kind::Field, b"f"), (Kind::Field, b"field")] {
+                    let key = KeyRef { namespace, token, key };
+                    let tag = memtable.tag(&key.place(kind, element));
+                    assert_eq!(memtable.tag_of(key, kind, element, &mut Vec::new()), tag);
+                    assert!(tags.insert(tag.0));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_numbered_elements_of_one_key_spread_over_the_buckets() {
+        let (memtable, key, mut buckets) = (small(), KeyRef { namespace: 1, token: 7, key: b"k" }, [0; 1024]);
+        for number in 0..65_536_u32 {
+            buckets[memtable.tag(&key.place(Kind::Field, &number.to_be_bytes())).0 as usize % 1024] += 1;
+        }
+        assert!(buckets.iter().all(|count| (24..=104).contains(count)), "five standard deviations around 64");
     }
 
     #[test]

@@ -116,7 +116,7 @@ impl PlaceIndex {
     }
 
     /// The address under `tag` that `is_it`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find(&self, tag: u32, is_it: impl Fn(Addr) -> bool) -> Option<Addr> {
         let bucket = self.bucket(self.home(tag));
         let mut matching = matching(bucket, tag);
@@ -145,7 +145,7 @@ impl PlaceIndex {
     }
 
     /// The address that a lookup is likely to read, once the bucket is there.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn likely(&self, tag: u32) -> Option<Addr> {
         let bucket = self.bucket(self.home(tag));
         let matching = matching(bucket, tag);

@@ -10,6 +10,7 @@ use super::busy::Busy;
 use super::cell_cache::CellCache;
 use super::duty::{DUTY_MIN, Traffic};
 use super::expire::Lags;
+use super::format::wal::BatchCell;
 use super::format::wal::VoidRecord;
 use super::log::Log;
 use super::memtable::{self, Memtable, MemtableConfig, Tag, oldest_part};
@@ -23,12 +24,12 @@ use super::usage::Usage;
 use super::wal::{CEILING_AHEAD, DurableHook, WalStats};
 use super::{EngineError, Planted, Seq};
 use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
-use ringkv_base::record::{Body, NamespaceId, Record, Version, vnode_of};
+use ringkv_base::record::{Body, NamespaceId, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
 use ringkv_io::Io;
 use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -176,8 +177,8 @@ pub(super) struct Core {
     /// a hit is complete. Flushes and compactions do not invalidate entries.
     pub(super) cells: CellCache,
     pub(super) clock: RefCell<HybridClock>,
-    /// Namespaces that were ever written here.
-    pub(super) namespaces: RefCell<BTreeSet<NamespaceId>>,
+    /// Namespaces that were ever written here, sorted.
+    pub(super) namespaces: RefCell<Vec<NamespaceId>>,
     pub(super) has_floors: Cell<bool>,
     pub(super) remnant_floors: RemnantFloors,
     pub(super) room: Room,
@@ -276,11 +277,12 @@ impl Core {
     }
 
     /// Joins a cell into the memtable. `group` is `Log::last_group`, or 0 if no place is busy.
-    fn put_into(&self, mems: &mut Mems, place: &[u8], cell: &Record<'_>, (seq, group): (Seq, Seq)) {
+    fn put_into(&self, mems: &mut Mems, new: &BatchCell<'_>, (seq, group): (Seq, Seq)) {
+        let BatchCell { place, cell, .. } = new;
         let value_bytes = if let Body::Bytes(bytes) = cell.body { bytes.len() } else { 0 };
         add(&self.counters.written_bytes, (CELL_BYTES + place.len() + value_bytes) as u64);
         let entries = mems.active.len();
-        mems.active.insert(place, cell, seq);
+        mems.active.insert_encoded(new, seq);
         self.note_usage(place, cell);
         // A place that was already in the memtable cannot be in the cache.
         if mems.active.len() > entries {
@@ -291,15 +293,20 @@ impl Core {
         {
             self.busy.wrote(place, &joined, (seq, group), self.wal.durable());
         }
-        let namespace = super::format::place_namespace_token(place).0;
-        if !self.namespaces.borrow().contains(&namespace) {
-            self.namespaces.borrow_mut().insert(namespace);
+        self.note_namespace(place);
+    }
+
+    #[inline]
+    pub(super) fn note_namespace(&self, place: &[u8]) {
+        let (namespace, mut all) = (super::format::place_namespace_token(place).0, self.namespaces.borrow_mut());
+        if let Err(at) = all.binary_search(&namespace) {
+            all.insert(at, namespace);
         }
     }
 
     /// Joins a cell into the memtable, for a log record that `write` did not append.
-    pub(super) fn put_into_memory(&self, place: &[u8], cell: &Record<'_>, seq: Seq) {
-        self.put_into(&mut self.mems.borrow_mut(), place, cell, (seq, 0));
+    pub(super) fn put_into_memory(&self, cell: &BatchCell<'_>, seq: Seq) {
+        self.put_into(&mut self.mems.borrow_mut(), cell, (seq, 0));
     }
 
     /// Whether the memtable should be flushed, because it or the log is full.
@@ -479,7 +486,7 @@ impl Engine {
             let mut cells = batch.cells();
             mems.active.take_replaced();
             while let Some(cell) = cells.next_cell().expect("a batch that was encoded here") {
-                core.put_into(&mut mems, cell.place, &cell.cell, (seq, group));
+                core.put_into(&mut mems, &cell, (seq, group));
             }
             // A bulk write bypasses the memtables, so a table may have deleted a replaced value that is older than it.
             let (replaced, oldest) = mems.active.take_replaced();
@@ -608,12 +615,13 @@ impl Engine {
 
     /// All namespaces for which `has_namespace` holds.
     pub fn namespaces(&self) -> Vec<NamespaceId> {
-        self.core.namespaces.borrow().iter().copied().collect()
+        self.core.namespaces.borrow().clone()
     }
 
     /// Whether anything was ever written to a namespace here.
+    #[inline]
     pub fn has_namespace(&self, namespace: NamespaceId) -> bool {
-        self.core.namespaces.borrow().contains(&namespace)
+        self.core.namespaces.borrow().binary_search(&namespace).is_ok()
     }
 
     /// Sets the namespaces whose blocks are compressed. Existing tables follow when compactions rewrite them.

@@ -112,7 +112,7 @@ impl Engine {
         if let LogRecord::Batch(mut cells) = parse_record(record).map_err(damaged)? {
             while let Some(cell) = cells.next_cell().map_err(damaged)? {
                 core.clock.borrow_mut().observe(cell.cell.newest().hlc());
-                core.put_into_memory(cell.place, &cell.cell, seq);
+                core.put_into_memory(&cell, seq);
             }
         }
         if core.mems.borrow().active.bytes() >= core.budget.memtable_bytes.get() {

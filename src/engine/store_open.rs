@@ -63,7 +63,7 @@ impl Replayed {
             LogRecord::Batch(mut batch) => {
                 while let Some(cell) = batch.next_cell().map_err(damaged)? {
                     self.newest = self.newest.max(cell.cell.newest());
-                    self.active.insert(cell.place, &cell.cell, seq);
+                    self.active.insert_encoded(&cell, seq);
                     self.namespaces.insert(super::format::place_namespace_token(cell.place).0);
                 }
             }
@@ -277,7 +277,7 @@ pub(super) fn assemble(
         on_field: Default::default(),
         mems: RefCell::new(Mems { active: replayed.active, sealed: VecDeque::<Sealed>::new() }),
         cells: CellCache::new(config.cache_bytes / 2, config.hash_seed),
-        namespaces: RefCell::new(namespaces),
+        namespaces: RefCell::new(Vec::from_iter(namespaces)),
         has_floors: Cell::new(has_floors),
         remnant_floors: RemnantFloors::new(io.wall_ms().max(hlc_ms(above))),
         room: Room::new(config.memtable_bytes_min()),

@@ -198,6 +198,9 @@ impl Core {
             return Ok(given);
         }
         let (given, found) = self.in_memory(place, durable, |above, seq| {
+            if self.needs_no_table(above.as_ref()) {
+                return Ok((answer(above.as_ref(), self.settled(seq)), None));
+            }
             let below = self.peek_tables(place, above)?;
             let joined = join_some(above, below.as_ref().map(CellBuf::cell));
             Ok((answer(joined.as_ref(), self.settled(seq)), below.filter(|_| above.is_none())))
@@ -208,12 +211,16 @@ impl Core {
         Ok(given)
     }
 
+    /// Whether no table can add to what the memtables hold of a place.
+    #[inline]
+    fn needs_no_table(&self, above: Option<&Record<'_>>) -> bool {
+        let tree = self.tables.tree();
+        tree.runs.is_empty() || above.is_some_and(|cell| is_settled(cell, tree.newest_from(0, Tables::newest_of)))
+    }
+
     /// What tables say of a place, as far as memory knows, joined over `above`.
     fn peek_tables(&self, place: &[u8], above: Option<Record<'_>>) -> Result<Option<CellBuf>, NeedsDisk> {
         let tree = self.tables.tree();
-        if tree.runs.is_empty() || above.is_some_and(|cell| is_settled(&cell, tree.newest_from(0, Tables::newest_of))) {
-            return Ok(None);
-        }
         let lookup = Lookup::new(self, &tree, place);
         let mut below: Option<CellBuf> = None;
         let hash = prefix_hash(key_prefix(place));
@@ -352,9 +359,7 @@ impl Engine {
     /// Begins to load what the write after the next one looks at: its index line now, its entry when this is called again.
     pub fn prefetch_writes(&self, key: KeyRef<'_>) {
         let (mems, mut place) = (self.core.mems.borrow(), self.core.scratch.take());
-        place.clear();
-        super::format::put_place(&mut place, key.namespace, key.token, key.key, Kind::Head, b"");
-        let tag = mems.active.tag(&place);
+        let tag = mems.active.tag_of(key, Kind::Head, b"", &mut place);
         mems.active.prefetch_index(tag);
         // All memtables of a core have one seed.
         if let Some(next) = self.core.next_write.replace(Some(tag)) {
@@ -384,10 +389,8 @@ impl Engine {
         let mut place = core.scratch.take();
         for (hash, Wanted { key, kind, element, is_written }) in &hashes {
             if !core.cells.prefetch_entry(*hash) || *is_written {
-                place.clear();
-                super::format::put_place(&mut place, key.namespace, key.token, key.key, *kind, element);
                 // All memtables of a core have one seed.
-                let tag = mems.active.tag(&place);
+                let tag = mems.active.tag_of(*key, *kind, element, &mut place);
                 all().for_each(|memtable| memtable.prefetch_index(tag));
                 tags.push(tag);
             }

@@ -221,7 +221,7 @@ fn expire_in_memory(core: &Core) -> bool {
 
 /// Raises the floors of all vnodes.
 async fn raise_floors(core: &Core, floor: Version) -> Result<(), EngineError> {
-    let namespaces: Vec<NamespaceId> = core.namespaces.borrow().iter().copied().collect();
+    let namespaces = core.namespaces.borrow().clone();
     if namespaces.is_empty() {
         return Ok(());
     }

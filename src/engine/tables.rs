@@ -195,6 +195,7 @@ impl Tables {
     }
 
     /// The tree as it is now, for a read.
+    #[inline]
     pub(crate) fn tree(&self) -> Rc<Tree<Table>> {
         self.levels.current()
     }

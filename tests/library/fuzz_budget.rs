@@ -87,13 +87,13 @@ fn place(number: u32) -> Vec<u8> {
 }
 
 fn records() -> Vec<Vec<u8>> {
-    let (mut batch, mut scratch, mut vnodes, mut ceiling) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut batch, mut vnodes, mut ceiling) = (Vec::new(), Vec::new(), Vec::new());
     start_batch(&mut batch);
     for number in 0..5 {
         let version = Version::put(u64::from(number) + 5, 6);
         let cell = if number == 3 { Record::tombstone(version) } else { Record::value(version, b"value") };
-        put_batch_cell(&mut batch, 0, &place(number), &mut scratch, &cell);
-        put_batch_cell(&mut batch, place(number).len() - 1, b"\x02field", &mut scratch, &Record::expire(version, 77));
+        put_batch_cell(&mut batch, 0, &place(number), &cell);
+        put_batch_cell(&mut batch, place(number).len() - 1, b"\x02field", &Record::expire(version, 77));
     }
     put_vnodes(&mut vnodes, &VnodesRecord { namespace: 1, first: 2, last: 3, record: VnodeRecord { term: 4, ..VnodeRecord::default() } });
     put_ceiling(&mut ceiling, 99);

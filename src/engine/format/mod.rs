@@ -30,8 +30,6 @@ pub struct Identity {
 
 /// Bytes before the key in an encoded place.
 pub(crate) const PLACE_HEADER_BYTES: usize = 12;
-/// Before the body of a cell that has every field: flags, version, expiry (deadline and version), request id.
-const CELL_HEADER_BYTES_MAX: usize = 1 + 16 + 8 + 16 + 16;
 
 /// A place, taken apart. The key is still escaped where it holds zeros (`unescape`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +77,7 @@ pub fn put_place(out: &mut Vec<u8>, namespace: NamespaceId, token: Token, key: &
 pub(crate) fn key_prefix_len(place: &[u8]) -> Result<usize, Malformed> {
     let mut at = PLACE_HEADER_BYTES;
     loop {
-        let zero = place.get(at..).and_then(|rest| rest.iter().position(|&b| b == 0)).ok_or(Malformed("place without end of key"))?;
+        let zero = place.get(at..).and_then(|rest| position(rest, 0)).ok_or(Malformed("place without end of key"))?;
         at += zero + 2;
         match place.get(at - 1) {
             Some(1) => return Ok(at),
@@ -151,6 +149,30 @@ const BODY_CHUNKED: u8 = 2;
 const BODY_COLLECTION: u8 = 3;
 const BODY_TOMBSTONE: u8 = 6;
 
+#[inline]
+fn form_of_expiry(cell: &Record<'_>) -> u8 {
+    match cell.expiry {
+        Expiry { version: Version::ZERO, .. } => 0,
+        Expiry { version, deadline_ms: 0 } if version == cell.version => 1,
+        Expiry { version, .. } if version == cell.version => 2,
+        _ => 3,
+    }
+}
+
+/// How many bytes `put_cell` appends.
+#[inline(always)]
+fn cell_len(cell: &Record<'_>) -> usize {
+    const VERSION_BYTES: usize = size_of::<Version>();
+    let body = match cell.body {
+        Body::Silent => 0,
+        Body::Tombstone => VERSION_BYTES,
+        Body::Bytes(bytes) => VERSION_BYTES + bytes.len(),
+        Body::Chunked { .. } => VERSION_BYTES + 4,
+        Body::Collection { context, .. } => 2 * VERSION_BYTES + 1 + context.len(),
+    };
+    1 + body + [0, 0, 8, 8 + VERSION_BYTES][usize::from(form_of_expiry(cell))]
+}
+
 /// Appends an encoded cell.
 pub fn put_cell(out: &mut Vec<u8>, cell: &Record<'_>) {
     let body = match cell.body {
@@ -160,14 +182,8 @@ pub fn put_cell(out: &mut Vec<u8>, cell: &Record<'_>) {
         Body::Collection { .. } => BODY_COLLECTION,
         Body::Tombstone => BODY_TOMBSTONE,
     };
-    let expiry = match cell.expiry {
-        Expiry { version: Version::ZERO, .. } => 0,
-        Expiry { version, deadline_ms: 0 } if version == cell.version => 1,
-        Expiry { version, .. } if version == cell.version => 2,
-        _ => 3,
-    };
-    let content = if let Body::Bytes(bytes) = cell.body { bytes.len() } else { 0 };
-    out.reserve(CELL_HEADER_BYTES_MAX + content);
+    let expiry = form_of_expiry(cell);
+    out.reserve(cell_len(cell));
     out.push(body | expiry << 4);
     if body != BODY_SILENT {
         out.extend_from_slice(&cell.version.to_bytes());
@@ -293,6 +309,7 @@ mod tests {
         for (cell, expected) in frozen {
             let mut out = Vec::new();
             put_cell(&mut out, &cell);
+            assert_eq!(cell_len(&cell), out.len());
             let expected = expected.replace('V', "0102030405060708090abcdef1234567").replace('E', "00000000000000210022000000000000");
             assert_eq!(hex(&out), expected.replace(' ', ""), "{cell:?}");
         }
@@ -317,7 +334,7 @@ mod tests {
                 let cell = Record { version: v, body, expiry };
                 let mut out = Vec::new();
                 put_cell(&mut out, &cell);
-                assert_eq!(parse_cell(&out), Ok(cell));
+                assert_eq!((parse_cell(&out), cell_len(&cell)), (Ok(cell), out.len()));
             }
         }
         let mut out = Vec::new();

@@ -6,7 +6,7 @@
 //! be noticed. The group's payload runs through the blocks behind their headers: a clock ceiling, then records.
 
 use super::manifest::VnodeRecord;
-use super::{Identity, parse_cell, parse_place, put_cell};
+use super::{Identity, cell_len, parse_cell, parse_place, put_cell};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
 use ringkv_base::limits::{BLOCK_BYTES, VALUE_BYTES_MAX};
@@ -295,12 +295,14 @@ pub fn start_batch(out: &mut Vec<u8>) {
 }
 
 /// Appends a cell whose place shares its first `shared` bytes with the place before it.
-pub fn put_batch_cell(out: &mut Vec<u8>, shared: usize, rest: &[u8], scratch: &mut Vec<u8>, cell: &Record<'_>) {
+pub fn put_batch_cell(out: &mut Vec<u8>, shared: usize, rest: &[u8], cell: &Record<'_>) {
     put_varint(out, shared as u64);
     put_bytes(out, rest);
-    scratch.clear();
-    put_cell(scratch, cell);
-    put_bytes(out, scratch);
+    let len = cell_len(cell);
+    put_varint(out, len as u64);
+    let start = out.len();
+    put_cell(out, cell);
+    assert!(out.len() - start == len, "a cell has the length that stands before it");
 }
 
 /// Appends a vnodes record.
@@ -383,9 +385,9 @@ pub struct BatchReader<'a> {
 pub struct BatchCell<'a> {
     /// The encoded place.
     pub place: &'a [u8],
-    /// How much of it names the key.
-    pub(crate) prefix_len: usize,
     pub cell: Record<'a>,
+    /// The encoded cell.
+    pub(crate) bytes: &'a [u8],
 }
 
 /// The bytes of a place and of its cell.
@@ -395,8 +397,8 @@ impl BatchReader<'_> {
     /// The next cell, if there is one. What it borrows lives until the next call.
     pub fn next_cell(&mut self) -> Result<Option<BatchCell<'_>>, Malformed> {
         let Some((place, bytes)) = self.next_unchecked()? else { return Ok(None) };
-        let prefix_len = place.len() - parse_place(place)?.element.len() - 1;
-        Ok(Some(BatchCell { place, prefix_len, cell: parse_cell(bytes)? }))
+        parse_place(place)?;
+        Ok(Some(BatchCell { place, cell: parse_cell(bytes)?, bytes }))
     }
 
     #[inline(always)]
@@ -432,12 +434,12 @@ mod tests {
     }
 
     fn example_batch() -> Vec<u8> {
-        let (mut record, mut scratch, mut place) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut record, mut place) = (Vec::new(), Vec::new());
         start_batch(&mut record);
         put_place(&mut place, 1, 0x0102_0304_0506_0708, b"key", Kind::Head, b"");
-        put_batch_cell(&mut record, 0, &place, &mut scratch, &Record::value(Version::put(5, 6), b"value"));
+        put_batch_cell(&mut record, 0, &place, &Record::value(Version::put(5, 6), b"value"));
         let shared = key_prefix_len(&place).unwrap();
-        put_batch_cell(&mut record, shared, b"\x02f", &mut scratch, &Record::tombstone(Version::put(7, 6)));
+        put_batch_cell(&mut record, shared, b"\x02f", &Record::tombstone(Version::put(7, 6)));
         record
     }
 

@@ -169,7 +169,7 @@ fn take_group(
             LogRecord::Batch(mut batch) => {
                 while let Some(cell) = batch.next_cell()? {
                     newest = newest.max(cell.cell.newest().hlc());
-                    memtable.insert(cell.place, &cell.cell, seq);
+                    memtable.insert_encoded(&cell, seq);
                 }
             }
             LogRecord::Vnodes(record) => {
