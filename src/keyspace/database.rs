@@ -194,6 +194,7 @@ impl DatabasePart {
         (token << bits >> bits) >> (SLOT_BITS - bits)
     }
 
+    #[inline(always)]
     pub fn key<'k>(&self, space: Space, key: &'k [u8]) -> KeyRef<'k> {
         key_in(self.part(), self.vnodes, space, key)
     }

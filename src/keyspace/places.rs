@@ -108,7 +108,7 @@ pub fn token_at(vnode: u32, vnodes: u32, place: u64) -> Token {
 }
 
 /// Where a row of a part lies. Rows of deadlines are sorted by time.
-#[inline]
+#[inline(always)]
 pub(crate) fn key_in(Part { partition, volume }: Part, vnodes: u32, space: Space, key: &[u8]) -> KeyRef<'_> {
     let place = match space {
         Space::Keys => order_of(volume).place(key),

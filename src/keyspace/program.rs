@@ -62,8 +62,9 @@ impl<'a> Step<'a> {
 /// Commands that run as one, with their words in one piece of memory: a bulk job sends a million of them.
 #[derive(Clone, Default)]
 pub struct Program {
-    /// Each different one once.
-    works: Vec<Work>,
+    /// Each different one once. Most programs have only one, which needs no allocation.
+    first_work: Option<Work>,
+    other_works: Vec<Work>,
     /// The place of each step's first word, and which work it is.
     steps: Vec<(u32, u16)>,
     words: OwnedArgs,
@@ -71,7 +72,7 @@ pub struct Program {
 
 impl Program {
     pub fn with_capacity(steps: usize, words: usize, bytes: usize) -> Program {
-        Program { works: Vec::new(), steps: Vec::with_capacity(steps), words: OwnedArgs::with_capacity(words, bytes) }
+        Program { steps: Vec::with_capacity(steps), words: OwnedArgs::with_capacity(words, bytes), ..Program::default() }
     }
 
     /// The bytes of all its words.
@@ -79,6 +80,7 @@ impl Program {
         self.words.args().span_bytes()
     }
 
+    #[inline(always)]
     pub fn push<'a>(&mut self, work: Work, words: impl Iterator<Item = &'a [u8]>) {
         self.add_step(work, self.words.len());
         words.for_each(|word| self.words.push(word));
@@ -96,11 +98,21 @@ impl Program {
 
     #[inline]
     fn add_step(&mut self, work: Work, first: usize) {
-        let known = self.works.iter().position(|known| known.is(work)).unwrap_or_else(|| {
-            self.works.push(work);
-            self.works.len() - 1
-        });
+        let known = match self.first_work {
+            Some(known) if !known.is(work) => 1 + self.number_of_other(work),
+            _ => {
+                self.first_work = Some(work);
+                0
+            }
+        };
         self.steps.push((first as u32, known as u16));
+    }
+
+    fn number_of_other(&mut self, work: Work) -> usize {
+        self.other_works.iter().position(|known| known.is(work)).unwrap_or_else(|| {
+            self.other_works.push(work);
+            self.other_works.len() - 1
+        })
     }
 
     pub fn len(&self) -> usize {
@@ -121,10 +133,12 @@ impl Program {
         shorten(&mut self.steps, DROPPED_AT_ONCE) | self.words.dismantle()
     }
 
+    #[inline(always)]
     pub fn step(&self, at: usize) -> Step<'_> {
         let (first, work) = self.steps[at];
         let end = self.steps.get(at + 1).map_or(self.words.len(), |(next, _)| *next as usize);
-        Step { run: self.works[usize::from(work)], args: self.words.args().from(first as usize).first(end - first as usize) }
+        let run = self.first_work.filter(|_| work == 0).unwrap_or_else(|| self.other_works[usize::from(work) - 1]);
+        Step { run, args: self.words.args().from(first as usize).first(end - first as usize) }
     }
 
     pub fn steps(&self, range: Range<usize>) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {

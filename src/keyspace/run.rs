@@ -460,7 +460,7 @@ impl DatabasePart {
 
 impl Shared {
     /// An empty set of writes, and whether `keymiss` events are enabled.
-    #[inline]
+    #[inline(always)]
     pub(super) fn empty_writes(&self, commands: usize, seed: u64) -> (Writes, bool) {
         let events = self.events.borrow();
         let mut writes = Writes::new(!events.is_empty(), seed);
@@ -478,7 +478,7 @@ impl Shared {
         self.run_step_on(&self.scripting, db, volume, step, answer)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn run_step_on(
         &self,
         scripting: &Scripting,

@@ -116,6 +116,7 @@ impl View<'_> {
     }
 
     /// Counts a lookup of a client's key, and marks the key as used.
+    #[inline(always)]
     fn looked(&mut self, key: &[u8], is_there: bool) {
         self.looks.all += 1;
         self.looks.found += u64::from(is_there);

@@ -32,6 +32,7 @@ const QUICK_ELEMENTS_MAX: u64 = 32;
 const SHARED_LIMIT_US: i64 = 1000;
 
 /// Whether the request reads a short range of a list or sorted set, with indexes that count from the start.
+#[inline(never)]
 fn is_short_range(row: &CommandSpec, args: Args<'_>) -> bool {
     let position = |at| u64::try_from(parse_i64(args.get(at)?)?).ok();
     row.has_flag(Flag::IndexRange)
@@ -123,6 +124,7 @@ impl Profiler {
     }
 
     /// Whether a command may share a reading of the clock with others.
+    #[inline(always)]
     fn is_quick(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         (row.is_quick || is_short_range(row, args) || is_whole_document(row, args)) && self.is_small(args)
     }

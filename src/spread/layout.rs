@@ -133,7 +133,7 @@ impl Layout {
         self.rules.is_empty()
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn owner(&self, key: &[u8]) -> PartitionId {
         let hashed = match self.best_match(key) {
             (Kind::Home, _) => return self.home(),

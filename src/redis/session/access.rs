@@ -74,11 +74,14 @@ impl Access {
         look(AclRequest { row, args, namespace: namespace.as_deref() })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        let users = &self.redis.common.users;
-        let user = self.user();
-        users.is_unbounded(user) || self.with_acl_request(row, args, |acl_request| users.check(user, acl_request).is_ok())
+        self.redis.common.users.is_unbounded(self.user()) || self.passes_rules(row, args)
+    }
+
+    #[inline(never)]
+    fn passes_rules(&self, row: &CommandSpec, args: Args<'_>) -> bool {
+        self.with_acl_request(row, args, |acl_request| self.redis.common.users.check(self.user(), acl_request).is_ok())
     }
 
     /// Describes the client for ACL LOG. It also passes the current `acllog-max-len` to the log.

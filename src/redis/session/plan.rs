@@ -59,7 +59,7 @@ pub(super) struct Round {
 
 impl Round {
     /// The request at `at`, if it is whole and the client may run it.
-    #[inline]
+    #[inline(always)]
     fn request<'a>(
         &'a mut self,
         reader: &'a RequestReader,

@@ -184,6 +184,7 @@ impl CommandRunner {
     }
 
     /// Returns their offset in the output.
+    #[inline]
     pub(super) fn add_replies(&mut self, replies: &[u8]) -> usize {
         let at = self.output.bytes.len();
         self.output.bytes.extend_from_slice(replies);

@@ -120,7 +120,7 @@ impl Session {
                 0
             }
         };
-        self.count_reply(row, args, begun, Some(ns));
+        self.count_reply(row, begun, Some((ns, args)));
         Some(())
     }
 
@@ -131,12 +131,12 @@ impl Session {
         let mut shares = self.run_jobs(jobs, is_long).await;
         let (mut redirections, mut is_in_multi) = (round.redirections.iter(), false);
         for (at, (row, partition)) in round.planned.iter().enumerate() {
-            let args = reader.args_ahead(&round.ahead, at);
+            let args = || reader.args_ahead(&round.ahead, at);
             let mut share = shares.iter_mut().find(|share| share.partition == *partition);
             if let Some(share) = share.as_mut().filter(|share| share.replies.as_ref().is_ok_and(|replies| replies.ends.len() == share.next))
             {
                 if !self.access.has_databases_elsewhere {
-                    Box::pin(self.run_left_over(row, args)).await;
+                    Box::pin(self.run_left_over(row, args())).await;
                     continue;
                 }
                 **share = Box::pin(self.run_rest(round, reader, at, share.dropped)).await;
@@ -159,19 +159,20 @@ impl Session {
                 Some(_) if is_in_multi => {}
                 Some(Share { replies: Err(why), .. }) => self.executor.say_unanswered(why),
             }
-            self.count_reply(row, args, begun, ns);
+            self.count_reply(row, begun, ns.map(|ns| (ns, args())));
         }
     }
 
+    /// A command that ran by itself comes with its nanoseconds, and with its words for the slow log.
     #[inline]
-    fn count_reply(&mut self, row: &'static CommandSpec, args: Args<'_>, begun: usize, ns: Option<u64>) {
+    fn count_reply(&mut self, row: &'static CommandSpec, begun: usize, timed: Option<(u64, Args<'_>)>) {
         let (redis, bytes) = (&self.redis, &mut self.executor.output.bytes);
         if bytes.get(begun) == Some(&b'-') {
             redis.figures.answered(&bytes[begun..]);
             redis.profiler.times.failed(row);
         }
-        match ns {
-            Some(ns) => redis.profiler.took(&self.client, row, args, ns),
+        match timed {
+            Some((ns, args)) => redis.profiler.took(&self.client, row, args, ns),
             None => redis.profiler.measured_together(&self.client, &[row]),
         }
         if self.client.wants.get() != Wants::All {

@@ -38,6 +38,7 @@ impl Receipt {
 
     /// Of both.
     #[must_use]
+    #[inline]
     pub fn and(self, other: Receipt) -> Receipt {
         self.max(other)
     }
