@@ -20,6 +20,7 @@ from functools import partial
 import bench_backup
 import bench_commands
 import bench_cores
+import bench_earlier
 import bench_groups
 import bench_growing
 import bench_import
@@ -692,7 +693,7 @@ def three_nodes(*more: str):
     return founded(3, "--memory", "1GiB", *more)
 
 
-def founded(count: int, *more: str, cores: "str | None" = None, beside: int = 0) -> "Several":
+def founded(count: int, *more: str, cores: "str | None" = None, beside: int = 0, program: "list[str] | None" = None) -> "Several":
     """`beside` is the number of nodes that run already, and keep their folders."""
     ports = [free_port() for _ in range(count)]
     founders = ",".join("%d=127.0.0.1:%d" % (node, port) for node, port in enumerate(ports, 1))
@@ -702,7 +703,7 @@ def founded(count: int, *more: str, cores: "str | None" = None, beside: int = 0)
     for node, port in enumerate(ports, 1):
         gossip[1] = str(port + 1)
         flags = ["--node-id", str(node), "--founders", founders, *gossip, "--spin-us", "0", *more]
-        nodes.append(Node(f"bench-cluster-{beside + node}", *flags, cores=cores, fresh=True, port=port))
+        nodes.append(Node(f"bench-cluster-{beside + node}", *flags, cores=cores, fresh=True, port=port, program=program))
     return Several(nodes)
 
 
@@ -806,11 +807,14 @@ def spread_row() -> None:
 
 
 GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS}
+EARLIER_PARTS = {f"earlier-{part.__name__}": part for part in bench_earlier.PARTS}
 
 
 def makers() -> bench_groups.Makers:
-    def found(count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None, beside: int = 0) -> list[Node]:
-        return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores, beside=beside).servers
+    def found(
+        count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None, beside: int = 0, program: "list[str] | None" = None
+    ) -> list[Node]:
+        return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores, beside=beside, program=program).servers
 
     def join(number: int, known: Node, memory: str) -> Node:
         port = free_port()
@@ -828,10 +832,9 @@ def makers() -> bench_groups.Makers:
     return bench_groups.Makers(found, join, against_redis, three_redis, end_peers)
 
 
-def groups(names: list[str]) -> None:
-    """One database over the nodes of a cluster."""
+def run_parts(names: list[str]) -> None:
     for name in names:
-        GROUP_PARTS[name](makers())
+        (GROUP_PARTS | EARLIER_PARTS)[name](makers())
 
 
 def tail() -> None:
@@ -987,11 +990,12 @@ ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_po
 BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
 BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
 ROWS["import"] = import_row
-ROWS.update({name: partial(groups, [name]) for name in GROUP_PARTS}, groups=partial(groups, list(GROUP_PARTS)), tail=tail)
+ROWS.update({name: partial(run_parts, [name]) for name in GROUP_PARTS | EARLIER_PARTS}, tail=tail)
+ROWS.update(groups=partial(run_parts, list(GROUP_PARTS)), earlier=partial(run_parts, list(EARLIER_PARTS)))
 ROWS["overview"] = lambda: bench_overview.overview(makers(), redis_with_log("always"))
 ROWS["commands"] = lambda: bench_commands.commands(redis_with_log("everysec"), end_peers)
 ROWS["json"] = bench_json.row
-BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview", "commands", "json")
+BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview", "commands", "json", "earlier", *EARLIER_PARTS)
 FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
            "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
 FOLDERS += tuple(f"bench-cluster-{node}" for node in range(4, 13))

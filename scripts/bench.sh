@@ -12,6 +12,7 @@
 #                                  -masters, -unpipelined, -readonly, -queues, -joins, -backup and -bulk),
 #                                  overview (the first table of docs/performance.md; writes target/figures/overview.md),
 #                                  commands (every data command at three sizes; RINGKV_COMMANDS may name some),
+#                                  earlier (pipelines beside another build; its parts are earlier-lone, -cores and -nodes),
 #                                  json (JSON documents and Bloom filters, over strings and sets),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
@@ -22,7 +23,7 @@
 #
 #   RINGKV_SCALE     shrinks keys and times for a quick look: 0.02 is enough to see every row run (1)
 #   RINGKV_PEERS     no leaves the peers out
-#   RINGKV_EARLIER   another ringkv program, with which `instructions` compares
+#   RINGKV_EARLIER   another ringkv program, with which `earlier` and `instructions` compare
 #   RINGKV_FIGURES   folder for the data (target/figures); it must lie on the disk that is to be measured, with some 40 GiB free
 set -euo pipefail
 cd "$(dirname "$0")/.."

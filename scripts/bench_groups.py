@@ -40,7 +40,7 @@ class Peers(Protocol):
 class Makers:
     """What bench.py does for this row."""
 
-    # Starts so many nodes. Their memory, their cores and `beside` may follow.
+    # Starts so many nodes. Their memory, their cores, `beside` and their program may follow.
     found: Callable[..., list[Node]]
     # Starts the node with this id, which joins the cluster of that node, with so much memory.
     join: Callable[[int, Node, str], Node]

@@ -127,6 +127,7 @@ HASHES = [
     Row("HGETALL of small hashes", "hgetall user:__rand_int__", 0.5),
 ]
 SCRIPT = [Row("a rate limiter in Lua", 'eval "%s" 1 limit:__rand_int__' % LIMITER, 1.0)]
+COLLECTIONS = (QUEUE, BOARD, SET, STREAM, HASHES, SCRIPT)
 FIELDS, FIELDS_TOGETHER = 18, 6
 
 
@@ -374,7 +375,7 @@ def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]
 
     on_new_servers(costs, together, lambda servers: restored(servers[0]))
     # Parts and tables are written long after their changes. On servers that all share, a row would pay for those before it.
-    for rows in (QUEUE, BOARD, SET, STREAM, HASHES, SCRIPT):
+    for rows in COLLECTIONS:
         on_new_servers(partial(collections, rows))
     on_new_servers(growing)
     growing_board()

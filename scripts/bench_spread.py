@@ -32,9 +32,14 @@ COSTS = {
 }
 
 
+def two_cores() -> str:
+    if len(CPUS) < 2:
+        raise Missing("two CPUs")
+    return f"{CPUS[0]},{CPUS[1]}"
+
+
 def start(name: str, *flags: str) -> Node:
-    both = f"{CPUS[0]},{CPUS[1]}"
-    return Node(name, "--memory", "2GiB", "--redis-port", "0", "--redis-durability", "interval", *flags, cores=both, fresh=True)
+    return Node(name, "--memory", "2GiB", "--redis-port", "0", "--redis-durability", "interval", *flags, cores=two_cores(), fresh=True)
 
 
 def busy_seconds(node: Node) -> list[float]:
@@ -97,8 +102,6 @@ def move() -> None:
 
 
 def run(redis: Server) -> None:
-    if len(CPUS) < 2:
-        raise Missing("two CPUs")
     costs(redis)
     queues()
     move()

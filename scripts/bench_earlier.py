@@ -1,0 +1,125 @@
+"""The row `earlier` of scripts/bench.sh: the pipelined loads of `redis`, `spread` and `groups`, beside another build of ringkv.
+
+`RINGKV_EARLIER` names that program. The speed of a machine drifts by more than two builds differ. So both run at the same time and take
+many short turns, and each ratio has its standard error.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import statistics
+from collections.abc import Callable
+from itertools import count
+
+import bench_redis
+import bench_spread
+from bench_groups import GET, Makers, as_cluster_clients, cpu_of, first_leader, spread
+from bench_redis import KEYS, WRITES, Server, bench
+from measure import RELEASE, Missing, Node, bounded, scaled
+
+ROUNDS = scaled(24, 4)
+REQUESTS = scaled(48_000, 8_000)
+# A build is slower if its ratio is more than so many standard errors above 1.
+ERRORS_MAX = 2
+
+# Sends so many requests to the nodes of one build.
+Load = Callable[[list[Node], int], object]
+
+
+def programs() -> list[list[str]]:
+    earlier = os.environ.get("RINGKV_EARLIER")
+    if not earlier:
+        raise Missing("RINGKV_EARLIER names no program")
+    return [[os.path.join(RELEASE, "ringkv")], [earlier]]
+
+
+def plain(command: str, pipeline: int = 16) -> Load:
+    """Clients that know one node. Each round takes the next node."""
+    passes = count()
+
+    def load(nodes: list[Node], requests: int) -> None:
+        node = nodes[next(passes) // 2 % len(nodes)]
+        bench(Server("ringkv", node.redis_port, node.cpu_seconds), command, pipeline, requests)
+
+    return load
+
+
+def unspread(command: str) -> Load:
+    return lambda nodes, requests: bench(
+        Server("leader", first_leader(nodes).redis_port, cpu_of(nodes), ("--dbnum", "1")), command, 16, requests
+    )
+
+
+def at_masters(command: str) -> Load:
+    return lambda nodes, requests: as_cluster_clients(nodes, command, requests)
+
+
+def fill(builds: list[list[Node]], load: Load, times: int = 3) -> None:
+    for nodes in builds:
+        load(nodes, times * KEYS)
+
+
+def race(builds: list[list[Node]], what: str, load: Load, requests: int = REQUESTS) -> None:
+    """What one build flushes and merges during the other's turn counts, too."""
+    rounds = []
+    for at in range(ROUNDS):
+        before = [cpu_of(nodes)() for nodes in builds]
+        for nodes in builds[:: 1 if at % 2 else -1]:
+            load(nodes, requests)
+        rounds.append([1e6 * (cpu_of(nodes)() - had) / requests for nodes, had in zip(builds, before, strict=True)])
+    ours, theirs = (statistics.mean(column) for column in zip(*rounds, strict=True))
+    error = statistics.stdev(one - other * ours / theirs for one, other in rounds) / theirs / math.sqrt(ROUNDS)
+    figure = f"{what}: {ours:.2f} over {theirs:.2f} µs, ± {error:.2f}"
+    bounded("earlier", figure, ours / theirs, high=round(1 + ERRORS_MAX * error, 2), unit=" ×")
+
+
+def end(builds: list[list[Node]]) -> None:
+    for nodes in builds:
+        for node in nodes:
+            node.kill()
+
+
+def single_nodes(*flags: str, cores: str | None = None) -> list[list[Node]]:
+    flags += ("--memory", "2GiB", "--redis-port", "0", "--redis-durability", "interval")
+    return [[Node(f"bench-cluster-{at}", *flags, cores=cores, fresh=True, program=program)] for at, program in enumerate(programs())]
+
+
+def lone(_: Makers) -> None:
+    builds = single_nodes()
+    fill(builds, plain(WRITES["SET"]))
+    for pipeline in (16, 100):
+        race(builds, f"GET, P={pipeline}", plain(GET, pipeline))
+    for what, command in WRITES.items():
+        race(builds, what, plain(command))
+    end(builds)
+    for rows in bench_redis.COLLECTIONS:
+        builds = single_nodes()
+        for row in rows:
+            if row.fill[0]:
+                fill(builds, plain(row.fill[1]), row.fill[0])
+            race(builds, row.what, plain(row.command))
+        end(builds)
+
+
+def cores(_: Makers) -> None:
+    builds = single_nodes("--spread", "0", cores=bench_spread.two_cores())
+    fill(builds, plain(WRITES["SET"]))
+    for what, (command, _goal, weight) in bench_spread.COSTS.items():
+        race(builds, f"two cores, {what}", plain(command), REQUESTS // weight)
+    end(builds)
+
+
+def nodes(makers: Makers) -> None:
+    builds = [makers.found(3, beside=3 * at, program=program) for at, program in enumerate(programs())]
+    for three in builds:
+        spread(three)
+    clients: dict[str, Callable[[str], Load]] = {"plain clients": plain, "cluster clients": at_masters, "not spread": unspread}
+    for kind, load_of in clients.items():
+        fill(builds, load_of(WRITES["SET"]))
+        race(builds, f"three nodes, {kind}, SET", load_of(WRITES["SET"]))
+        race(builds, f"three nodes, {kind}, GET", load_of(GET), 2 * REQUESTS)
+    end(builds)
+
+
+PARTS = [lone, cores, nodes]
