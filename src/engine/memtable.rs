@@ -322,8 +322,9 @@ impl Memtable {
     /// The place's hash, for `prefetch_index` and `prefetch_entry`.
     #[inline]
     pub(crate) fn tag(&self, place: &[u8]) -> Tag {
+        // A follower prefetches the places of a record before it has checked them.
+        let Some((middle, end)) = place.get(PLACE_HEADER_BYTES..).and_then(<[u8]>::split_last_chunk) else { return Tag(0) };
         let (namespace, token) = place_namespace_token(place);
-        let (middle, end) = place[PLACE_HEADER_BYTES..].split_last_chunk().unwrap_or((&[], &[0; 3]));
         self.tag_of_parts(namespace, token, middle, *end)
     }
 
@@ -829,6 +830,13 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_place_that_is_cut_off_is_not_found() {
+        let (mut memtable, place) = (small(), place(1, b"key"));
+        memtable.insert(&place, &Record::value(Version::put(1, 0), b"v"), 1);
+        assert!((0..place.len()).all(|len| memtable.get(&place[..len]).is_none()));
     }
 
     #[test]
