@@ -184,6 +184,10 @@ impl View<'_> {
             }
             return Ok(());
         }
+        // A pin lacks the edits that this transaction has made in the kept head.
+        if may_be_kept && self.look_at_head(key, &mut |seen| show(Some(seen)))? {
+            return Ok(());
+        }
         let pins = self.pins;
         let pins = pins.borrow();
         let Some(Owned { new, deadline_ms, receipt, .. }) = pins.find(space, key) else {
