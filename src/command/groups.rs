@@ -250,22 +250,23 @@ fn give_again(
         })?;
     }
     for (id, times) in &theirs {
-        let again = Pending { consumer: consumer.to_vec(), given_ms: now_ms, times: times.saturating_add(1) };
-        group_of(stream, key, name)?.put_pending(db, &[*id], &again)?;
-        put_or_null(db, stream, *id, out, quota)?;
+        if put_or_null(db, stream, *id, out, quota)? {
+            let again = Pending { consumer: consumer.to_vec(), given_ms: now_ms, times: times.saturating_add(1) };
+            group_of(stream, key, name)?.put_pending(db, &[*id], &again)?;
+        }
     }
     Ok(theirs.len())
 }
 
-/// An entry, or its id alone where it was deleted meanwhile.
-fn put_or_null(db: &mut Db<'_>, stream: &Stream, id: Id, out: &mut Answer<'_>, quota: &mut Quota) -> Done {
+/// An entry, or its id alone where it was deleted meanwhile. Returns whether the entry exists.
+fn put_or_null(db: &mut Db<'_>, stream: &Stream, id: Id, out: &mut Answer<'_>, quota: &mut Quota) -> Result<bool, CommandError> {
     match stream.entries.get(db, &id.bytes())? {
-        Some(entry) => put_entry(out, quota, id, &entry),
+        Some(entry) => put_entry(out, quota, id, &entry).map(|()| true),
         None => {
             out.array(2);
             out.bulk(id.text().as_bytes());
             out.null_array();
-            Ok(())
+            Ok(false)
         }
     }
 }
@@ -430,7 +431,7 @@ pub(crate) fn xclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
             if how.only_ids {
                 out.bulk(id.text().as_bytes())
             } else {
-                put_or_null(db, &stream, id, out, &mut quota)?
+                put_or_null(db, &stream, id, out, &mut quota)?;
             }
             count += 1;
         }
@@ -504,30 +505,38 @@ pub(crate) fn xautoclaim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) 
     let group = group_of(&mut stream, &args[1], &args[2])?;
     join(db, group, &args[1], &args[3])?;
     let group = group.clone();
-    let (mut idle, mut next, mut looked, mut quota) = (Vec::new(), Id::default(), 0, db.quota());
+    let (mut seen, mut idle, mut next, mut quota) = (Vec::new(), 0, Id::default(), db.quota());
     group.each_pending(db, from, &mut |id, pending| {
         // It looks at ten times as many as it gives.
-        if idle.len() as u64 == most || looked == most.saturating_mul(10) {
+        if idle == most || seen.len() as u64 == most.saturating_mul(10) {
             next = id;
             return Ok(false);
         }
-        looked += 1;
-        if now_ms.saturating_sub(pending.given_ms) >= idle_ms {
-            quota.hold(0)?;
-            idle.push(id);
-        }
-        Ok(true)
+        let is_idle = now_ms.saturating_sub(pending.given_ms) >= idle_ms;
+        idle += u64::from(is_idle);
+        seen.push((id, is_idle));
+        quota.hold(0).map(|()| true)
     })?;
     let how = Claim { given_ms: now_ms, times: None, forces: false, only_ids };
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
-    for id in idle {
+    let first = stream.first(db)?.unwrap_or(Id::MAX);
+    for (id, is_idle) in seen {
+        if (claimed.len() + deleted.len()) as u64 == most {
+            next = id;
+            break;
+        }
+        // A deleted entry is reported even if it is not idle.
+        let may_be_deleted = id < first || id <= stream.max_deleted;
+        if !is_idle && (!may_be_deleted || stream.entries.see(db, &id.bytes(), |entry| entry.is_some())?) {
+            continue;
+        }
         if claim(db, &mut stream, (&args[1], &args[2], &args[3]), (id, idle_ms), &how)? { claimed.push(id) } else { deleted.push(id) }
     }
     out.array(3);
     out.bulk(next.text().as_bytes());
     out.array(claimed.len());
     for id in claimed {
-        if only_ids { out.bulk(id.text().as_bytes()) } else { put_or_null(db, &stream, id, out, &mut quota)? }
+        if only_ids { out.bulk(id.text().as_bytes()) } else { _ = put_or_null(db, &stream, id, out, &mut quota)? }
     }
     out.array(deleted.len());
     deleted.iter().for_each(|id| out.bulk(id.text().as_bytes()));

@@ -73,3 +73,16 @@ fn summaries_do_not_walk_the_pending_entries() {
     }
     check_summary(&mut memory);
 }
+
+#[test]
+fn a_deleted_entry_is_not_delivered_again() {
+    let mut memory = Memory::default();
+    read_stream(&mut memory, 3);
+    memory.ask("xtrim s maxlen 2");
+    memory.ask("xdel s 3-1");
+    memory.passed_ms = 50;
+    assert_eq!(memory.ask("xreadgroup group g ann streams s 0"), "*1 *2 $1 s *3 *2 $3 1-1 *-1 *2 $3 2-1 *2 $1 f $1 v *2 $3 3-1 *-1");
+    assert_eq!(memory.ask("xpending s g - + 9"), "*3 *4 $3 1-1 $3 ann :50 :1 *4 $3 2-1 $3 ann :0 :2 *4 $3 3-1 $3 ann :50 :1");
+    assert_eq!(memory.ask("xautoclaim s g ben 900 0 count 1"), "*3 $3 2-1 *0 *1 $3 1-1");
+    assert_eq!(memory.ask("xautoclaim s g ben 900 2-1"), "*3 $3 0-0 *0 *1 $3 3-1");
+}
