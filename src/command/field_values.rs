@@ -1,6 +1,6 @@
 //! Fields of a hash together with their deadlines, as Redis 8 has them: HGETEX, HSETEX and HGETDEL.
 
-use super::db::{Class, CommandError, Db, Done};
+use super::db::{Class, CommandError, Db, Done, SYNTAX};
 use super::expiry::Unit;
 use super::field_expiry::{TOO_FEW, deadline_of, fields};
 use super::hashes::check_pairs;
@@ -24,6 +24,8 @@ struct Asked<'a> {
     time: Time,
     /// FNX or FXX: whether the fields must be there.
     are_there: Option<bool>,
+    /// NX or XX: whether the key must exist.
+    has_key: Option<bool>,
     /// Each with its value, if the command has some.
     fields: Args<'a>,
 }
@@ -32,6 +34,7 @@ impl<'a> Asked<'a> {
     /// `step`: words of each field.
     fn parse(db: &Db<'_>, args: Args<'a>, (name, word, step): (&str, &str, usize)) -> Result<Asked<'a>, CommandError> {
         let (mut time, mut are_there, mut found, mut at) = (Time::Usual, None, None, 2);
+        let mut has_key = None;
         while at < args.len() {
             let unit = Unit::ALL.into_iter().find(|unit| args.is(at, unit.word()));
             if (unit.is_some() || args.is(at, word)) && time != Time::Usual {
@@ -47,6 +50,10 @@ impl<'a> Asked<'a> {
                 if are_there.replace(args.is(at, "fxx")).is_some() {
                     return Err("ERR Only one of FXX or FNX arguments can be specified".into());
                 }
+            } else if step == 2 && (args.is(at, "nx") || args.is(at, "xx")) {
+                if has_key.replace(args.is(at, "xx")) == Some(args.is(at, "nx")) {
+                    return Err(SYNTAX.into());
+                }
             } else if args.is(at, "fields") && found.is_none() {
                 let count = args.get(at + 1).and_then(parse_i64).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
                 let words = count.ok_or("ERR invalid number of fields")?.checked_mul(step);
@@ -58,7 +65,7 @@ impl<'a> Asked<'a> {
             }
             at += 1;
         }
-        Ok(Asked { time, are_there, fields: found.ok_or("ERR missing FIELDS argument")? })
+        Ok(Asked { time, are_there, has_key, fields: found.ok_or("ERR missing FIELDS argument")? })
     }
 }
 
@@ -105,6 +112,10 @@ pub(crate) fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
     let mut hash = Members::hash(db, &args[1])?;
     let asked = Asked::parse(db, args, ("hsetex", "keepttl", 2))?;
     check_pairs(asked.fields)?;
+    if asked.has_key == Some(hash.is_empty()) {
+        out.int(0);
+        return Ok(());
+    }
     let words: Vec<&[u8]> = asked.fields.iter().collect();
     for field in words.iter().step_by(2).filter(|_| asked.are_there.is_some()) {
         if Some(hash.get(db, field)?.is_some()) != asked.are_there {

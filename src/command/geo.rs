@@ -2,14 +2,18 @@
 
 use super::collection::SortedSet;
 use super::db::{CommandError, Db, Done, SYNTAX};
-use super::geohash::{Area, LATITUDE_MAX, LONGITUDE_MAX, Place, Shape, distance_m, place_of, score_of, text_of};
+use super::geohash::{Area, LATITUDE_MAX, LONGITUDE_MAX, Place, Shape, centroid, distance_m, place_of, score_of, text_of};
 use super::slices::{each, mapped, sorted};
 use super::sorted_sets::{Rules, add_scored, float, store};
 use super::strings::integer;
-use ringkv_wire::number::parse_f64;
+use ringkv_wire::number::{parse_f64, parse_i64};
 use ringkv_wire::resp::{Answer, Args};
 
 const NOT_DECODED: &str = "ERR could not decode requested zset member";
+/// One place is tested against all edges of a polygon without a pause.
+const VERTICES_MAX: usize = 65_536;
+/// Testing so many edges costs as much as a lookup.
+const EDGES_OF_LOOKUP: usize = 256;
 
 fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, CommandError> {
     let (longitude, latitude) = (float(longitude)?, float(latitude)?);
@@ -158,6 +162,19 @@ fn rectangle(args: Args<'_>, at: usize) -> Result<(Shape, f64), CommandError> {
     Ok((Shape::Box { width, height }, unit_m(&args[at + 2])?))
 }
 
+/// The vertices behind their count, which stands at `at`.
+fn vertices(db: &mut Db<'_>, args: Args<'_>, at: usize) -> Result<Vec<Place>, CommandError> {
+    let count = parse_i64(&args[at]).and_then(|count| i32::try_from(count).ok()).ok_or("ERR invalid number of vertices")?;
+    let (count, words) = (count.max(0) as usize, args.from(at + 1));
+    if !(3..=words.len() / 2).contains(&count) {
+        return Err("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices".into());
+    }
+    if count > VERTICES_MAX {
+        return Err(format!("ERR a polygon has at most {VERTICES_MAX} vertices").into());
+    }
+    mapped(db, 0..count, |vertex| place(&words[2 * vertex], &words[2 * vertex + 1]))?.into_iter().collect()
+}
+
 impl<'a> Question<'a> {
     fn parse(db: &mut Db<'_>, set: Option<&SortedSet>, args: Args<'a>, form: Form, only_reads: bool) -> Result<Question<'a>, CommandError> {
         let mut asked = Question::default();
@@ -219,11 +236,20 @@ impl<'a> Question<'a> {
     ) -> Result<usize, CommandError> {
         let has = |words: usize| at + words < args.len();
         let is_around = self.center.is_some() && !self.has_member;
+        let is_polygon = matches!(self.shape, Some((Shape::Polygon { .. }, _)));
+        let has_no_area = self.shape.is_none() && self.center.is_none() && !self.has_member;
         match () {
             () if args.is(at, "storedist") && form == Form::SearchStore => {
                 self.stores_distance = true;
                 Ok(at + 1)
             }
+            () if args.is(at, "bypolygon") && has(2) && (has_no_area || is_polygon) => {
+                let vertices = vertices(db, args, at + 1)?;
+                let next = at + 2 + 2 * vertices.len();
+                (self.center, self.shape) = (Some(centroid(&vertices)), Some((Shape::Polygon { vertices }, 1.0)));
+                Ok(next)
+            }
+            () if is_polygon => Err(SYNTAX.into()),
             () if args.is(at, "frommember") && has(1) && !is_around => {
                 (self.center, self.has_member) = (center(db, set, &args[at + 1])?, true);
                 Ok(at + 2)
@@ -285,22 +311,27 @@ struct Found {
 /// Members within an area, up to `most`.
 fn search(db: &mut Db<'_>, set: &SortedSet, area: &Area, most: u64) -> Result<Vec<Found>, CommandError> {
     let (mut found, mut quota) = (Vec::new(), db.quota());
+    let edges = if let Shape::Polygon { vertices } = &area.shape { vertices.len() } else { 0 };
     for (from, to) in area.scores() {
-        if found.len() as u64 >= most {
-            break;
+        let (mut rank, mut has_more) = (set.rank(db, from, b"")?, true);
+        while std::mem::take(&mut has_more) && (found.len() as u64) < most {
+            let mut tested = 0;
+            set.walk(db, rank, false, &mut |member, score| {
+                if score >= to {
+                    return Ok(false);
+                }
+                let place = place_of(score);
+                if let Some(distance_m) = area.distance_m(place) {
+                    quota.hold(member.len() + size_of::<Found>())?;
+                    found.push(Found { at: found.len(), member: member.to_vec(), score, place, distance_m });
+                }
+                (rank, tested) = (rank + 1, tested + edges);
+                // The walk stops now and then to pay for the edges, so that other clients are served.
+                has_more = tested >= VERTICES_MAX;
+                Ok(!has_more && (found.len() as u64) < most)
+            })?;
+            db.work((tested / EDGES_OF_LOOKUP) as u32)?;
         }
-        let rank = set.rank(db, from, b"")?;
-        set.walk(db, rank, false, &mut |member, score| {
-            if score >= to {
-                return Ok(false);
-            }
-            let place = place_of(score);
-            if let Some(distance_m) = area.distance_m(place) {
-                quota.hold(member.len() + size_of::<Found>())?;
-                found.push(Found { at: found.len(), member: member.to_vec(), score, place, distance_m });
-            }
-            Ok((found.len() as u64) < most)
-        })?;
     }
     Ok(found)
 }

@@ -135,13 +135,49 @@ pub(crate) fn distance_m(one: Place, other: Place) -> f64 {
 }
 
 /// What is searched, in a unit of so many metres.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Shape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
+    Polygon { vertices: Vec<Place> },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// The direction of the sum of the vertices, seen from the centre of the Earth. Valkey measures distances in a polygon from there.
+pub(crate) fn centroid(vertices: &[Place]) -> Place {
+    let sum =
+        |part: fn(f64, f64) -> f64| vertices.iter().map(|vertex| part(radians(vertex.longitude), radians(vertex.latitude))).sum::<f64>();
+    let (x, y, z) = (sum(|east, north| north.cos() * east.cos()), sum(|east, north| north.cos() * east.sin()), sum(|_, north| north.sin()));
+    Place { longitude: degrees(y.atan2(x)), latitude: degrees(z.atan2((x * x + y * y).sqrt())) }
+}
+
+/// The even-odd rule: a ray from the place to the east crosses an odd number of edges. Edges are straight in longitude and latitude.
+fn is_in_polygon(vertices: &[Place], place: Place) -> bool {
+    let edges = vertices.iter().zip(vertices.last().into_iter().chain(vertices));
+    let level = edges.filter(|(from, to)| (from.latitude > place.latitude) != (to.latitude > place.latitude));
+    let crossings = level.map(|(from, to)| {
+        from.longitude + (to.longitude - from.longitude) * (place.latitude - from.latitude) / (to.latitude - from.latitude)
+    });
+    crossings.filter(|longitude| *longitude > place.longitude).count() % 2 == 1
+}
+
+impl Borders {
+    fn around(places: &[Place]) -> Borders {
+        let none = Borders { west: LONGITUDE_MAX, east: -LONGITUDE_MAX, south: LATITUDE_MAX, north: -LATITUDE_MAX };
+        places.iter().fold(none, |all, place| Borders {
+            west: all.west.min(place.longitude),
+            east: all.east.max(place.longitude),
+            south: all.south.min(place.latitude),
+            north: all.north.max(place.latitude),
+        })
+    }
+
+    fn corners(self) -> [Place; 4] {
+        let Borders { west, east, south, north } = self;
+        [(west, south), (west, north), (east, south), (east, north)].map(|(longitude, latitude)| Place { longitude, latitude })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Area {
     pub center: Place,
     pub shape: Shape,
@@ -162,6 +198,7 @@ impl Area {
                     || distance_m(place, beside) > width * self.unit_m / 2.0;
                 (!is_out).then(|| distance_m(self.center, place))
             }
+            Shape::Polygon { ref vertices } => is_in_polygon(vertices, place).then(|| distance_m(self.center, place)),
         }
     }
 
@@ -170,6 +207,7 @@ impl Area {
         let (width, height) = match self.shape {
             Shape::Circle { radius } => (self.unit_m * radius, self.unit_m * radius),
             Shape::Box { width, height } => (self.unit_m * (width / 2.0), self.unit_m * (height / 2.0)),
+            Shape::Polygon { ref vertices } => return Borders::around(vertices),
         };
         let Place { longitude, latitude } = self.center;
         let up = degrees(height / EARTH_RADIUS_M);
@@ -184,6 +222,7 @@ impl Area {
         let mut radius_m = match self.shape {
             Shape::Circle { radius } => radius,
             Shape::Box { width, height } => ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt(),
+            Shape::Polygon { .. } => self.borders().corners().into_iter().map(|corner| distance_m(self.center, corner)).fold(0.0, f64::max),
         } * self.unit_m;
         if radius_m == 0.0 {
             return BITS;
@@ -222,6 +261,14 @@ impl Area {
         let mut cells: Vec<Cell> = places.into_iter().filter(|place| is_wanted(*place)).map(|(e, n)| middle.beside(e, n)).collect();
         // Of a large area, both neighbours are the same cell.
         cells.dedup();
+        if matches!(self.shape, Shape::Polygon { .. }) {
+            // The centroid of a very wide polygon may lie outside its borders, or outside the map.
+            let is_covered = around.corners().into_iter().all(|corner| cells.contains(&Cell::of(corner, step, LATITUDE_MAX)));
+            let has_doubles = (1..cells.len()).any(|at| cells[..at].contains(&cells[at]));
+            if !is_covered || has_doubles || step > 1 && around.east - around.west > LONGITUDE_MAX {
+                return vec![(0.0, f64::INFINITY)];
+            }
+        }
         cells.into_iter().map(Cell::scores).collect()
     }
 }
@@ -238,6 +285,23 @@ mod tests {
         let decoded = place_of(score_of(palermo));
         assert_eq!((decoded.longitude, decoded.latitude), (13.361_389_338_970_184, 38.115_556_395_496_3));
         assert_eq!(text_of(decoded), b"sqc8b49rny0");
+    }
+
+    #[test]
+    fn a_polygon_of_any_size_has_each_of_its_places_once() {
+        let mut prng = Prng::new(4);
+        let mut near = |center: Place, size: f64| Place {
+            longitude: (center.longitude + (prng.unit() - 0.5) * size).clamp(-LONGITUDE_MAX, LONGITUDE_MAX),
+            latitude: (center.latitude + (prng.unit() - 0.5) * size / 2.0).clamp(-LATITUDE_MAX, LATITUDE_MAX),
+        };
+        for round in 0..5_000 {
+            let (middle, size) = (near(Place { longitude: 0.0, latitude: 0.0 }, 360.0), 720.0 / f64::from(1 << (round % 10)));
+            let vertices: Vec<Place> = (0..5).map(|_| near(middle, size)).collect();
+            let area = Area { center: centroid(&vertices), shape: Shape::Polygon { vertices }, unit_m: 1.0 };
+            for score in (0..10).map(|_| score_of(near(middle, size))).filter(|score| area.distance_m(place_of(*score)).is_some()) {
+                assert_eq!(area.scores().iter().filter(|(from, to)| (*from..*to).contains(&score)).count(), 1, "{area:?} {score}");
+            }
+        }
     }
 
     #[test]

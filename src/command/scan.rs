@@ -28,7 +28,7 @@ pub struct ScanOptions {
     pub(crate) pattern: Option<Vec<u8>>,
     /// Only of keys: their type, in small letters.
     pub of_type: Option<Vec<u8>>,
-    /// Only of hashes: the fields alone.
+    /// Only of hashes and sorted sets: no values or scores.
     pub only_fields: bool,
 }
 
@@ -42,7 +42,7 @@ impl ScanOptions {
         let mut options = ScanOptions { cursor, count: COUNT_DEFAULT, pattern: None, of_type: None, only_fields: false };
         let mut at = cursor_at + 1;
         while at < args.len() {
-            if args.is(0, "hscan") && args.is(at, "novalues") {
+            if args.is(0, "hscan") && args.is(at, "novalues") || args.is(0, "zscan") && args.is(at, "noscores") {
                 options.only_fields = true;
                 at += 1;
                 continue;

@@ -437,7 +437,7 @@ pub(crate) fn zscan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     cursor_of(&args[2])?;
     let set = SortedSet::open(db, &args[1])?.map_or_else(SortedSet::empty, |(set, _)| set);
     let options = ScanOptions::of_collection(args, set.is_empty())?;
-    options.answer_pages(db, true, out, |db, from, count, page| {
+    options.answer_pages(db, !options.only_fields, out, |db, from, count, page| {
         set.scan(db, from, count, &mut |member, score| {
             let mut text = Vec::new();
             put_double(&mut text, score);

@@ -327,11 +327,16 @@ pub(crate) fn float_sum(had: &[u8], more: &[u8], why: &'static str) -> Result<Ve
     add_decimals(had, more).ok_or_else(|| "ERR increment would produce NaN or Infinity".into())
 }
 
-pub(crate) fn incrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    if Text::or_empty(db, &args[1])?.len > FLOAT_BYTES_MAX {
-        return Err(NOT_FLOAT.into());
+/// The text of a counter and its deadline. A missing key counts as 0. A string that is too long for a number gives the error `why`.
+pub(crate) fn stored_number(db: &mut Db<'_>, key: &[u8], why: &'static str) -> Result<(Vec<u8>, WallMs), CommandError> {
+    if Text::or_empty(db, key)?.len > FLOAT_BYTES_MAX {
+        return Err(why.into());
     }
-    let (value, deadline_ms) = db.string(&args[1])?.unwrap_or_else(|| (b"0".to_vec(), 0));
+    Ok(db.string(key)?.unwrap_or_else(|| (b"0".to_vec(), 0)))
+}
+
+pub(crate) fn incrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let (value, deadline_ms) = stored_number(db, &args[1], NOT_FLOAT)?;
     let sum = float_sum(&value, &args[2], NOT_FLOAT)?;
     out.bulk(&sum);
     db.set_string(&args[1], sum, deadline_ms)?;

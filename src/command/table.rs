@@ -7,7 +7,7 @@ pub use facts::{Action, Flag};
 use super::db::{Db, Done};
 use super::migrate::dump_piece::dump_piece;
 use super::migrate::restore_piece::{restore_keys, restore_piece, restore_staged};
-use super::{bits, bloom, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, keys, lists, pf, stream_deletes};
+use super::{bits, bloom, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, increx, keys, lists, pf, stream_deletes};
 use super::{json, memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
@@ -420,6 +420,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("incrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::incrby)),
     row("incrbyfloat", 3, "write denyoom fast", (1, 1, 1), "string",
         "RW access update 1 0 1", ("string", "2.6.0"), Run(strings::incrbyfloat)),
+    row("increx", -2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "8.8.0"), Run(increx::increx)),
     row("info", -1, "loading stale", (0, 0, 0), "dangerous", "", ("server", "1.0.0"), Own(Server::Info)).with(Flag::AboutNode),
     row("json.arrappend", -3, "write denyoom", (1, 1, 1), "json",
         "RW access update 1 0 1", ("json", "1.0.0"), Run(json::arrays::arrappend)),
