@@ -26,7 +26,7 @@ PASSES_MAX = 5
 GROWTH_MAX = {"1": 3, "n": 30}
 GROUPS = {"string", "list", "set", "hash", "sorted-set", "stream", "bitmap", "geo", "hyperloglog", "generic"}
 # These need another server, a payload or fresh state for each call, or they are for debugging.
-UNMEASURED = {"migrate", "restore", "wait", "waitaof", "pfdebug", "pfselftest", "xnack"}
+UNMEASURED = {"migrate", "restore", "wait", "waitaof", "pfdebug", "pfselftest", "xnack", "xidmprecord"}
 END = b"$7\r\nthe-end\r\n"
 
 

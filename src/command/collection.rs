@@ -80,9 +80,8 @@ pub(crate) fn copied(db: &mut Db<'_>, key: &[u8], of: CollectionType, bytes: &[u
         }
         CollectionType::Stream => {
             let mut stream = Stream::decode(bytes)?;
-            stream.entries = stream.entries.copied(db)?;
-            for group in &mut stream.groups {
-                group.pending = group.pending.copied(db)?;
+            for tree in stream.trees_mut() {
+                *tree = tree.copied(db)?;
             }
             stream.encode()
         }

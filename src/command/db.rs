@@ -14,7 +14,7 @@ use super::quota::Quota;
 use super::rank_indexes::RankIndexes;
 use super::table::{Command, Server};
 pub use super::writes::{New, Write, Writes};
-use ringkv_base::limits::KEY_BYTES_MAX;
+use ringkv_base::limits::{KEY_BYTES_MAX, NEW_TYPES_VERSION};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_base::time::WallMs;
@@ -191,14 +191,14 @@ pub trait Keyspace {
         false
     }
 
-    /// Whether every node can read what `NEW_TYPES_VERSION` has added.
-    fn has_new_types(&self) -> bool {
+    /// Whether every node can read what this cluster version has added.
+    fn has_version(&self, _version: u16) -> bool {
         true
     }
 
     /// Whether long strings are stored in pieces, and nodes and commits may be larger than a log record.
     fn has_large_values(&self) -> bool {
-        self.has_new_types()
+        self.has_version(NEW_TYPES_VERSION)
     }
 
     /// A node id that was never used.
@@ -448,9 +448,9 @@ impl<'a> Db<'a> {
         built
     }
 
-    /// See `Keyspace::has_new_types`.
+    /// Whether every node can read what `NEW_TYPES_VERSION` has added.
     pub fn has_new_types(&self) -> bool {
-        self.keys.has_new_types()
+        self.keys.has_version(NEW_TYPES_VERSION)
     }
 
     /// Call it before a JSON document or a Bloom filter is created.

@@ -57,6 +57,17 @@ fn names() -> impl Iterator<Item = &'static str> {
     entries().keys().copied()
 }
 
+/// The tokens of all options of a command.
+#[cfg(test)]
+pub(crate) fn tokens(row: &CommandSpec) -> Vec<&'static str> {
+    let (mut tokens, mut left) = (Vec::new(), parse(&mut { entry(row).arguments }));
+    while let Some(argument) = left.pop() {
+        tokens.extend(argument.token);
+        left.extend(argument.parts);
+    }
+    tokens
+}
+
 fn entry(row: &CommandSpec) -> Entry {
     entries().get(row.name).copied().unwrap_or_default()
 }

@@ -8,6 +8,7 @@ use super::quota::{Quota, needs_too_much};
 use super::rdb::write::{Sink, payload};
 use super::rdb::{Plain, PlainGroup, PlainStream, Refused, decode_in_slices};
 use super::slices::{each, in_slices, mapped, sorted};
+use super::stream::producers::{Message, Producers};
 use super::stream::{ENTRIES, Group, Pending, Stream, TOO_MANY_NAMES, entry_of};
 use super::strings::integer;
 use super::tree::Builder;
@@ -79,6 +80,10 @@ fn check(db: &mut Db<'_>, value: &Plain) -> Done {
                 db.work(1)?;
                 entry_of(|| words.iter().map(Vec::as_slice))?;
             }
+            if stream.idempotency.is_some() {
+                Producers::check_version(db)?;
+            }
+            stream.messages.iter().try_for_each(|(producer, name, _)| Message { producer, name }.check())?;
             // Groups lie in the key's own cell, with what is pending as long as that is little.
             let name = |group: &PlainGroup, at: usize| group.consumers[at].name.len() + PENDING_BYTES;
             let room = |group: &PlainGroup| {
@@ -132,7 +137,7 @@ fn spread(db: &mut Db<'_>, key: &[u8], value: Plain, deadline_ms: WallMs) -> Don
 }
 
 fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, CommandError> {
-    let PlainStream { last, max_deleted, added, entries, groups } = given;
+    let PlainStream { last, max_deleted, added, entries, groups, idempotency, messages } = given;
     let mut stream = Stream { last, max_deleted, added, ..Stream::empty() };
     let mut builder = Builder::new(ENTRIES, entries.len() as u64);
     for (id, words) in entries {
@@ -146,6 +151,11 @@ fn spread_stream(db: &mut Db<'_>, given: PlainStream) -> Result<Stream, CommandE
             builder.push(db, (id.bytes().to_vec(), Pending { consumer, given_ms, times }.encode()))?;
         }
         stream.groups.push(Group::of(name, (last, read), consumers, builder.finish(db)?));
+    }
+    if let Some(about) = idempotency {
+        let producers = stream.producers_mut(db)?;
+        producers.about = about;
+        messages.iter().try_for_each(|(producer, name, id)| producers.remember(db, Message { producer, name }, *id))?;
     }
     Ok(stream)
 }

@@ -1,10 +1,11 @@
 //! Groups of readers: each entry of a stream goes to one of them, who acknowledges it when it is done.
 
-use super::db::{Class, CommandError, Db, Done, SYNTAX};
+use super::db::{Class, CommandError, Db, Done, SYNTAX, damaged};
 use super::quota::Quota;
 use super::stream::{Consumer, Group, Id, Pending, Stream, TOO_MANY_NAMES, number};
-use super::streams::{Reading, border, finish, id, name_stream, put_entry};
+use super::streams::{Reading, border, finish, id, name_stream, put_entry, put_entry_with};
 use super::strings::integer;
+use super::tree::Tree;
 use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args};
@@ -64,7 +65,7 @@ pub(crate) fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
             return Ok(());
         };
         let group = stream.groups.remove(at);
-        group.pending.root().into_iter().for_each(|(id, height)| db.drop_tree(id, height));
+        group.trees().filter_map(Tree::root).for_each(|(id, height)| db.drop_tree(id, height));
         out.int(1);
         db.event(Class::Stream, "xgroup-destroy", key);
         return stream.save(db, key, deadline_ms);
@@ -190,7 +191,30 @@ pub(crate) fn xreadgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) 
     Ok(())
 }
 
-/// Entries that nobody of the group had; none: there are no such.
+/// With CLAIM, takes over the entries that have been idle longest. Returns how many.
+fn give_idle(
+    db: &mut Db<'_>,
+    stream: &mut Stream,
+    (key, name, consumer): (&[u8], &[u8], &[u8]),
+    reading: &Reading<'_>,
+    out: &mut Answer<'_>,
+    quota: &mut Quota,
+) -> Result<usize, CommandError> {
+    let Some(idle_ms) = reading.claim_ms else { return Ok(0) };
+    let Stream { entries, groups, .. } = stream;
+    let group = groups.iter_mut().find(|group| group.name == name).ok_or_else(|| no_group(key, name))?;
+    let (ids, now_ms) = (db.building(key, |db| group.idle(db, entries, idle_ms, reading.count))?, db.now_ms);
+    for id in &ids {
+        let had = Pending::decode(&group.pending.get(db, &id.bytes())?.ok_or_else(damaged)?)?;
+        let entry = entries.get(db, &id.bytes())?.ok_or_else(damaged)?;
+        put_entry_with(out, quota, *id, &entry, &[now_ms.saturating_sub(had.given_ms), had.times])?;
+        let times = had.times.saturating_add(1).min(i64::MAX as u64);
+        group.put_pending(db, &[*id], &Pending { consumer: consumer.to_vec(), given_ms: now_ms, times })?;
+    }
+    Ok(ids.len())
+}
+
+/// Idle entries that are claimed, and then entries that nobody of the group had; none: there are no such.
 fn give_new(
     db: &mut Db<'_>,
     stream: &mut Stream,
@@ -200,13 +224,17 @@ fn give_new(
     quota: &mut Quota,
 ) -> Result<Option<usize>, CommandError> {
     let now_ms = db.now_ms;
-    let last = group_of(stream, key, name)?.last;
+    join(db, group_of(stream, key, name)?, key, consumer)?;
+    let claimed = give_idle(db, stream, (key, name, consumer), reading, out, quota)?;
+    let (last, most) = (group_of(stream, key, name)?.last, reading.count - claimed as u64);
+    // With CLAIM, each entry has its idle time and its earlier deliveries.
+    let numbers: &[u64] = if reading.claim_ms.is_some() { &[0, 0] } else { &[] };
     let mut given = Vec::new();
-    if let Some(from) = last.next() {
+    if let Some(from) = last.next().filter(|_| most > 0) {
         stream.each(db, (from, Id::MAX), false, &mut |id, entry| {
-            put_entry(out, quota, id, entry)?;
+            put_entry_with(out, quota, id, entry, numbers)?;
             given.push(id);
-            Ok((given.len() as u64) < reading.count)
+            Ok((given.len() as u64) < most)
         })?;
     }
     let mut read = group_of(stream, key, name)?.read;
@@ -217,15 +245,16 @@ fn give_new(
         };
     }
     let group = group_of(stream, key, name)?;
-    join(db, group, key, consumer)?;
-    let Some(last) = given.last() else { return Ok(None) };
+    if claimed == 0 && given.is_empty() {
+        return Ok(None);
+    }
     group.consumer(consumer, now_ms).0.active_ms = now_ms;
-    group.last = *last;
+    group.last = given.last().copied().unwrap_or(last);
     group.read = read;
     if !reading.keeps_none {
         group.put_pending(db, &given, &Pending { consumer: consumer.to_vec(), given_ms: now_ms, times: 1 })?;
     }
-    Ok(Some(given.len()))
+    Ok(Some(claimed + given.len()))
 }
 
 /// What this consumer had already and has not acknowledged.
@@ -551,9 +580,9 @@ fn put(out: &mut Answer<'_>, name: &str, value: u64) {
 /// Entries that lie together in Redis, with its usual settings: for what XINFO says of its trees.
 const REDIS_NODE_ENTRIES: u64 = 100;
 
-/// `pairs`: how many follow in all.
+/// `pairs`: how many follow in all, without those of IDMP. Only a stream that uses IDMP shows them: a client for Redis 7 may refuse them.
 fn put_stream(db: &mut Db<'_>, stream: &Stream, pairs: usize, out: &mut Answer<'_>) -> Done {
-    out.map(pairs);
+    out.map(pairs + if stream.producers.is_some() { 6 } else { 0 });
     put(out, "length", stream.entries.len());
     let nodes = stream.entries.len().div_ceil(REDIS_NODE_ENTRIES);
     put(out, "radix-tree-keys", nodes);
@@ -565,6 +594,14 @@ fn put_stream(db: &mut Db<'_>, stream: &Stream, pairs: usize, out: &mut Answer<'
     put(out, "entries-added", stream.added);
     out.bulk(b"recorded-first-entry-id");
     out.bulk(stream.first(db)?.unwrap_or_default().text().as_bytes());
+    if let Some(producers) = &stream.producers {
+        put(out, "idmp-duration", producers.about.duration_s);
+        put(out, "idmp-maxsize", producers.about.messages_max);
+        put(out, "pids-tracked", producers.count(db)?);
+        put(out, "iids-tracked", producers.messages(db)?);
+        put(out, "iids-added", producers.about.added);
+        put(out, "iids-duplicates", producers.about.duplicates);
+    }
     Ok(())
 }
 

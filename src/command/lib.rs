@@ -42,6 +42,7 @@ pub mod glob;
 mod groups;
 mod hashes;
 mod hyperloglog;
+mod idempotent;
 mod increx;
 mod json;
 pub mod key_groups;

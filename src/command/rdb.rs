@@ -12,6 +12,7 @@ mod payload;
 pub mod snapshot;
 pub mod write;
 
+use super::stream::producers::Idempotency;
 use super::stream::{Consumer, Id};
 use ringkv_base::checksum::crc64;
 use ringkv_base::codec::Malformed;
@@ -25,12 +26,15 @@ const SORTED_SET: u8 = 5;
 const MODULE_VALUE: u8 = 7;
 const STREAM: u8 = 19;
 const TIMED_HASH: u8 = 24;
+/// A stream with the messages of its producers.
+const IDMP_STREAM: u8 = 26;
 const LIBRARY: u8 = 245;
 /// Versions of the format that have these.
 const VERSION: u16 = 9;
 const STREAM_VERSION: u16 = 10;
 const LIBRARY_VERSION: u16 = 10;
 const TIMED_HASH_VERSION: u16 = 12;
+const IDMP_STREAM_VERSION: u16 = 13;
 /// From here on the versions are Valkey's, and some types are others.
 const VALKEY_VERSION: u16 = 80;
 const FOOT_BYTES: usize = 10;
@@ -65,6 +69,9 @@ pub struct PlainStream {
     /// Each with its fields and values, one after the other.
     pub(crate) entries: Vec<(Id, Vec<Text>)>,
     pub(crate) groups: Vec<PlainGroup>,
+    pub(crate) idempotency: Option<Idempotency>,
+    /// Each with its producer, its name and its entry.
+    pub(crate) messages: Vec<(Text, Text, Id)>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -201,6 +208,8 @@ mod tests {
         let pending = vec![(first, 0, ann.seen_ms, 1)];
         PlainStream {
             last: third,
+            idempotency: None,
+            messages: Vec::new(),
             max_deleted: Id { ms: 5, seq: 2 },
             added: 3,
             entries: vec![(first, texts(&["a", "1"])), (third, texts(&["b", "3"]))],
@@ -221,6 +230,8 @@ mod tests {
         let group = |consumers, pending| PlainGroup { name: b"g".to_vec(), last: first, read: Some(1), consumers, pending };
         let stream = |groups| PlainStream {
             last: second,
+            idempotency: None,
+            messages: Vec::new(),
             max_deleted: Id::default(),
             added: 2,
             entries: vec![(first, texts(&["a", "1"])), (second, texts(&["a", "2"]))],
@@ -308,7 +319,14 @@ mod tests {
             put_id(&mut old, id(last));
             [0, 0].into_iter().for_each(|none| put_len(&mut old, none));
             let groups = vec![group(id(last), Some(read))];
-            let stream = PlainStream { last: id(9), max_deleted: Id::default(), added: 3, entries: entries.clone(), groups };
+            let stream = PlainStream {
+                last: id(9),
+                max_deleted: Id::default(),
+                added: 3,
+                entries: entries.clone(),
+                groups,
+                ..PlainStream::default()
+            };
             assert_eq!(decode(&with_foot(old, 9)), Ok(Plain::Stream(stream)));
         }
     }

@@ -2,9 +2,14 @@
 //!
 //! A group with many pending entries also stores how many each consumer has, so that no command must walk them all.
 
+mod idle;
+pub mod producers;
+
 use super::collection::{body, start_body};
 use super::db::{CommandError, Db, Done, damaged};
-use super::tree::{Item, Order, Shape, Tree, is_same};
+use super::tree::{Item, Order, OwnedItem, Shape, Tree, is_same};
+use idle::time_key;
+use producers::Producers;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
 use ringkv_base::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType;
@@ -15,6 +20,11 @@ use std::collections::BTreeMap;
 pub(crate) const ENTRIES: Shape = Shape { order: Order::Sorted, has_second: true };
 /// The layout of a stream in which some group has `counts`.
 const COUNTS_LAYOUT: u8 = 5;
+/// The layout of a stream that has `producers`, or in which some group has `by_time`.
+const INDEXES_LAYOUT: u8 = 6;
+/// The bits of the byte behind a group, in those two layouts.
+const HAS_COUNTS: u8 = 1;
+const HAS_INDEX: u8 = 2;
 /// What a stream without groups takes, about.
 const HEAD_BYTES: usize = 64;
 /// Bytes of an id, in the order of the ids.
@@ -23,6 +33,7 @@ const ID_BYTES: usize = 16;
 const BYTES_OF_LOOKUP: usize = 256;
 /// The largest entry as it is stored. It has room for the longest value and its field's name.
 pub const ENTRY_BYTES_MAX: usize = ELEMENT_VALUE_BYTES_MAX + ELEMENT_BYTES_MAX;
+pub(crate) const BAD_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 pub(crate) const TOO_MANY_NAMES: &str = "ERR the stream has too many groups and consumers";
 
 /// Milliseconds since 1970, and a number among those of the same millisecond.
@@ -127,6 +138,8 @@ pub(crate) struct Group {
     pub pending: Tree,
     /// The pending entries of each of `consumers`. `None` if they are not stored.
     counts: Option<Vec<u64>>,
+    /// The pending entries by the time of their delivery: see `idle`. It may lack those that were deleted from the stream.
+    by_time: Option<Tree>,
 }
 
 impl Group {
@@ -135,7 +148,11 @@ impl Group {
     }
 
     pub(crate) fn of(name: Vec<u8>, (last, read): (Id, Option<u64>), consumers: Vec<Consumer>, pending: Tree) -> Group {
-        Group { name, last, read, consumers, pending, counts: None }
+        Group { name, last, read, consumers, pending, counts: None, by_time: None }
+    }
+
+    pub(crate) fn trees(&self) -> impl Iterator<Item = &Tree> {
+        std::iter::once(&self.pending).chain(&self.by_time)
     }
 
     fn place_of(&self, consumer: &[u8]) -> Option<usize> {
@@ -162,7 +179,7 @@ impl Group {
             quota.hold(0).map(|()| true)
         })?;
         for id in &theirs {
-            self.pending.remove(db, &id.bytes())?;
+            self.remove_pending(db, *id)?;
         }
         self.consumers.remove(at);
         self.counts.iter_mut().for_each(|counts| _ = counts.remove(at));
@@ -176,7 +193,10 @@ impl Group {
         self.count(&pending.consumer, ids.len() as i64);
         for id in ids {
             if let Some(had) = self.pending.put(db, &id.bytes(), &bytes)? {
-                self.count(&Pending::decode(&had)?.consumer, -1);
+                self.unlist(db, *id, &had)?;
+            }
+            if let Some(index) = &mut self.by_time {
+                index.put(db, &time_key(pending.given_ms, *id), b"")?;
             }
         }
         Ok(())
@@ -185,10 +205,17 @@ impl Group {
     /// Returns whether the entry was pending.
     pub(crate) fn remove_pending(&mut self, db: &mut Db<'_>, id: Id) -> Result<bool, CommandError> {
         let Some(had) = self.pending.remove(db, &id.bytes())? else { return Ok(false) };
-        if self.counts.is_some() {
-            self.count(&Pending::decode(&had)?.consumer, -1);
+        if self.counts.is_some() || self.by_time.is_some() {
+            self.unlist(db, id, &had)?;
         }
         Ok(true)
+    }
+
+    /// Takes a former item of `pending` out of the counts and the index.
+    fn unlist(&mut self, db: &mut Db<'_>, id: Id, had: &[u8]) -> Done {
+        let had = Pending::decode(had)?;
+        self.count(&had.consumer, -1);
+        self.by_time.as_mut().map_or(Ok(()), |index| index.remove(db, &time_key(had.given_ms, id)).map(drop))
     }
 
     fn count(&mut self, consumer: &[u8], more: i64) {
@@ -256,6 +283,22 @@ fn id_at(db: &mut Db<'_>, tree: &Tree, rank: u64) -> Result<Option<Id>, CommandE
     Ok(id)
 }
 
+/// A copy of the item that has `rank` items before it.
+fn item_at(db: &mut Db<'_>, tree: &Tree, rank: u64) -> Result<Option<OwnedItem>, CommandError> {
+    let mut found = None;
+    tree.walk(db, rank, false, &mut |item| {
+        found = Some((item.first.to_vec(), item.second.to_vec()));
+        Ok(false)
+    })?;
+    Ok(found)
+}
+
+fn put_tree(out: &mut Vec<u8>, tree: &Tree) {
+    let mut bytes = Vec::with_capacity(HEAD_BYTES);
+    tree.encode(&mut bytes);
+    put_bytes(out, &bytes);
+}
+
 type ShowPending<'a> = dyn FnMut(Id, Pending) -> Result<bool, CommandError> + 'a;
 /// Takes an entry; false: that was enough.
 type ShowEntry<'a> = dyn FnMut(Id, &[u8]) -> Result<bool, CommandError> + 'a;
@@ -268,11 +311,20 @@ pub(crate) struct Stream {
     pub added: u64,
     pub entries: Tree,
     pub groups: Vec<Group>,
+    /// `None` until IDMP or XCFGSET is used.
+    pub producers: Option<Box<Producers>>,
 }
 
 impl Stream {
     pub(crate) fn empty() -> Stream {
-        Stream { last: Id::default(), max_deleted: Id::default(), added: 0, entries: Tree::new(ENTRIES), groups: Vec::new() }
+        Stream {
+            last: Id::default(),
+            max_deleted: Id::default(),
+            added: 0,
+            entries: Tree::new(ENTRIES),
+            groups: Vec::new(),
+            producers: None,
+        }
     }
 
     pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Stream, WallMs)>, CommandError> {
@@ -283,8 +335,8 @@ impl Stream {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Stream, CommandError> {
-        let (has_counts, mut reader) = match bytes {
-            [COUNTS_LAYOUT, rest @ ..] => (true, Reader::new(rest)),
+        let (has_flags, mut reader) = match bytes {
+            [COUNTS_LAYOUT | INDEXES_LAYOUT, rest @ ..] => (true, Reader::new(rest)),
             _ => (false, body(bytes)?),
         };
         let wrong = |_: Malformed| damaged();
@@ -292,6 +344,8 @@ impl Stream {
         let max_deleted = Id::of(reader.take(ID_BYTES).map_err(wrong)?)?;
         let added = reader.varint().map_err(wrong)?;
         let entries = Tree::decode(ENTRIES, reader.bytes().map_err(wrong)?)?;
+        let has_producers = bytes[0] == INDEXES_LAYOUT && reader.u8().map_err(wrong)? != 0;
+        let producers = has_producers.then(|| Producers::decode(&mut reader).map(Box::new)).transpose()?;
         let mut groups = Vec::new();
         while !reader.is_empty() {
             let name = reader.bytes().map_err(wrong)?.to_vec();
@@ -303,26 +357,28 @@ impl Stream {
                 consumers.push(next().map_err(wrong)?);
             }
             let pending = Tree::decode(ENTRIES, reader.bytes().map_err(wrong)?)?;
-            let is_counted = has_counts && reader.u8().map_err(wrong)? != 0;
+            let flags = if has_flags { reader.u8().map_err(wrong)? } else { 0 };
+            let (is_counted, is_indexed) = (flags & HAS_COUNTS != 0, flags & HAS_INDEX != 0);
             let counts = is_counted.then(|| consumers.iter().map(|_| reader.varint()).collect()).transpose().map_err(wrong)?;
-            groups.push(Group { name, last, read, consumers, pending, counts });
+            let by_time = is_indexed.then(|| Tree::decode(ENTRIES, reader.bytes().map_err(wrong)?)).transpose()?;
+            groups.push(Group { name, last, read, consumers, pending, counts, by_time });
         }
-        Ok(Stream { last, max_deleted, added, entries, groups })
+        Ok(Stream { last, max_deleted, added, entries, groups, producers })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let put_tree = |out: &mut Vec<u8>, tree: &Tree| {
-            let mut bytes = Vec::with_capacity(HEAD_BYTES);
-            tree.encode(&mut bytes);
-            put_bytes(out, &bytes);
-        };
-        let has_counts = self.groups.iter().any(|group| group.counts.is_some());
-        let mut out = if has_counts { vec![COUNTS_LAYOUT] } else { start_body(self.trees()) };
+        let has_indexes = self.producers.is_some() || self.groups.iter().any(|group| group.by_time.is_some());
+        let has_flags = has_indexes || self.groups.iter().any(|group| group.counts.is_some());
+        let mut out = if has_flags { vec![if has_indexes { INDEXES_LAYOUT } else { COUNTS_LAYOUT }] } else { start_body(self.trees()) };
         out.reserve(HEAD_BYTES);
         out.extend_from_slice(&self.last.bytes());
         out.extend_from_slice(&self.max_deleted.bytes());
         put_varint(&mut out, self.added);
         put_tree(&mut out, &self.entries);
+        out.extend(has_indexes.then_some(u8::from(self.producers.is_some())));
+        if let Some(producers) = &self.producers {
+            producers.encode(&mut out);
+        }
         for group in &self.groups {
             put_bytes(&mut out, &group.name);
             out.extend_from_slice(&group.last.bytes());
@@ -334,20 +390,43 @@ impl Stream {
                 put_varint(&mut out, consumer.active_ms);
             }
             put_tree(&mut out, &group.pending);
-            out.extend(has_counts.then_some(u8::from(group.counts.is_some())));
+            let flags = group.counts.as_ref().map_or(0, |_| HAS_COUNTS) | group.by_time.as_ref().map_or(0, |_| HAS_INDEX);
+            out.extend(has_flags.then_some(flags));
             group.counts.iter().flatten().for_each(|count| put_varint(&mut out, *count));
+            if let Some(index) = &group.by_time {
+                put_tree(&mut out, index);
+            }
         }
         out
     }
 
     /// All trees of it.
     pub(crate) fn trees(&self) -> impl Iterator<Item = &Tree> {
-        std::iter::once(&self.entries).chain(self.groups.iter().map(|group| &group.pending))
+        let of_producers = self.producers.iter().flat_map(|producers| producers.trees());
+        std::iter::once(&self.entries).chain(self.groups.iter().flat_map(Group::trees)).chain(of_producers)
+    }
+
+    pub(crate) fn trees_mut(&mut self) -> impl Iterator<Item = &mut Tree> {
+        let of_groups = self.groups.iter_mut().flat_map(|group| std::iter::once(&mut group.pending).chain(&mut group.by_time));
+        let of_producers = self.producers.iter_mut().flat_map(|producers| producers.trees_mut());
+        std::iter::once(&mut self.entries).chain(of_groups).chain(of_producers)
+    }
+
+    /// Its `producers`, which are made if need be.
+    ///
+    /// # Errors
+    /// Some node could not read them.
+    pub(crate) fn producers_mut(&mut self, db: &Db<'_>) -> Result<&mut Producers, CommandError> {
+        if self.producers.is_none() {
+            Producers::check_version(db)?;
+        }
+        Ok(self.producers.get_or_insert_with(|| Box::new(Producers::new())))
     }
 
     /// # Errors
     /// Its groups do not fit into the key's cell.
     pub(crate) fn save(&mut self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Result<(), CommandError> {
+        self.groups.iter_mut().for_each(|group| group.drop_needless_index(db));
         let mut bytes = self.encode();
         // The counts must not make the head too large.
         if bytes.len() <= CHUNK_BYTES / 2 && self.begin_counts(db)? {

@@ -1,13 +1,12 @@
 //! Streams: entries that many readers read at their own pace.
 
 use super::db::{Class, CommandError, Db, Done, SYNTAX};
+use super::idempotent::{Sender, record};
 use super::quota::Quota;
-use super::stream::{Id, Stream, entry_of, fields_of};
+use super::stream::{BAD_ID, Id, Stream, entry_of, fields_of};
 use super::stream_deletes::References;
 use super::strings::integer;
 use ringkv_wire::resp::{Answer, Args};
-
-const BAD_ID: &str = "ERR Invalid stream ID specified as stream command argument";
 
 pub(crate) fn id(text: &[u8], seq: u64) -> Result<Id, CommandError> {
     Id::parse(text, seq).ok_or_else(|| BAD_ID.into())
@@ -101,33 +100,58 @@ impl Trim {
 
 const ZERO_ID: &str = "ERR The ID specified in XADD must be greater than 0-0";
 
+/// The id that XADD asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    Any,
+    InMillisecond(u64),
+    Exactly(Id),
+}
+
+impl Wanted {
+    fn parse(text: &[u8]) -> Result<Wanted, CommandError> {
+        match text {
+            b"*" => Ok(Wanted::Any),
+            [ms @ .., b'-', b'*'] => Ok(Wanted::InMillisecond(Id::part(ms).ok_or(BAD_ID)?)),
+            _ => id(text, 0).map(Wanted::Exactly),
+        }
+    }
+
+    fn behind(self, last: Id, now_ms: u64) -> Result<Id, CommandError> {
+        let new = match self {
+            Wanted::InMillisecond(ms) if ms > last.ms => Id { ms, seq: 0 },
+            Wanted::InMillisecond(ms) => last.next().filter(|next| next.ms == ms).unwrap_or(last),
+            Wanted::Any if now_ms > last.ms => Id { ms: now_ms, seq: 0 },
+            Wanted::Any => last.next().ok_or("ERR The stream has exhausted the last possible ID, unable to add more items")?,
+            Wanted::Exactly(id) => id,
+        };
+        if new > last { Ok(new) } else { Err("ERR The ID specified in XADD is equal or smaller than the target stream top item".into()) }
+    }
+}
+
 pub(crate) fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let (mut trim, mut at, mut makes) = (Trim::default(), 2, true);
+    let (mut trim, mut sender, mut at, mut makes) = (Trim::default(), Sender::default(), 2, true);
     loop {
         if args.is(at, "nomkstream") {
             (makes, at) = (false, at + 1);
         } else if let Some(next) = trim.parse(args, at)? {
             at = next;
+        } else if let Some(next) = sender.parse(args, at)? {
+            at = next;
         } else {
             break;
         }
     }
-    trim.check()?;
-    let fields = args.from(at + 1);
-    let wanted = args.get(at).ok_or(SYNTAX)?;
-    let (ms, is_open) = match wanted.strip_suffix(b"-*") {
-        Some(ms) => (Id::part(ms), true),
-        None => (None, false),
-    };
-    if is_open && ms.is_none() || !is_open && wanted != b"*" {
-        id(wanted, 0).map(|_| ()).or_else(|why| if is_open && ms.is_some() { Ok(()) } else { Err(why) })?;
+    let (wanted, fields) = (args.get(at).map_or(Ok(Wanted::Any), Wanted::parse)?, args.from(at + 1));
+    if sender.message().is_some() && !sender.is_replayed && wanted != Wanted::Any {
+        return Err("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs".into());
     }
-    let is_zero = !is_open && wanted != b"*" && id(wanted, 0)? == Id::default();
+    trim.check()?;
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err("ERR wrong number of arguments for 'xadd' command".into());
     }
     let entry = entry_of(|| fields.iter())?;
-    if is_zero {
+    if wanted == Wanted::Exactly(Id::default()) {
         return Err(ZERO_ID.into());
     }
     let found = Stream::open(db, &args[1])?;
@@ -136,20 +160,22 @@ pub(crate) fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
         return Ok(());
     }
     let (mut stream, deadline_ms) = found.unwrap_or_else(|| (Stream::empty(), 0));
-    let last = stream.last;
-    let new = match ms {
-        Some(ms) if ms > last.ms => Id { ms, seq: u64::from(ms == 0) },
-        Some(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms).unwrap_or(last),
-        Some(_) => last,
-        None if wanted == b"*" && db.now_ms > last.ms => Id { ms: db.now_ms, seq: 0 },
-        None if wanted == b"*" => last.next().ok_or("ERR The stream has exhausted the last possible ID, unable to add more items")?,
-        None => id(wanted, 0)?,
-    };
-    if new == Id::default() {
-        return Err(ZERO_ID.into());
+    sender.name_by_content(db, fields)?;
+    if let Some(message) = sender.message() {
+        let producers = stream.producers_mut(db)?;
+        let known = producers.find(db, message)?;
+        if wanted == Wanted::Any && (known.is_some() || sender.is_replayed) {
+            producers.about.duplicates = producers.about.duplicates.saturating_add(1);
+            out.bulk_or_null(known.map(Id::text).as_ref().map(String::as_bytes));
+            return stream.save(db, &args[1], deadline_ms);
+        }
     }
-    if new <= last {
-        return Err("ERR The ID specified in XADD is equal or smaller than the target stream top item".into());
+    let new = wanted.behind(stream.last, db.now_ms)?;
+    if let Some(producers) = &mut stream.producers {
+        producers.remove_some_expired(db)?;
+    }
+    if let Some(message) = sender.message() {
+        record(db, &mut stream, message, new)?;
     }
     stream.entries.append(db, &new.bytes(), &entry)?;
     (stream.last, stream.added) = (new, stream.added.saturating_add(1));
@@ -169,11 +195,17 @@ pub(crate) fn xlen(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
 }
 
 pub(crate) fn put_entry(out: &mut Answer<'_>, quota: &mut Quota, id: Id, entry: &[u8]) -> Done {
+    put_entry_with(out, quota, id, entry, &[])
+}
+
+/// An entry with some numbers behind its fields.
+pub(crate) fn put_entry_with(out: &mut Answer<'_>, quota: &mut Quota, id: Id, entry: &[u8], numbers: &[u64]) -> Done {
     let (words, before) = (fields_of(entry)?, out.out.len());
-    out.array(2);
+    out.array(2 + numbers.len());
     out.bulk(id.text().as_bytes());
     out.array(words.len());
     words.into_iter().for_each(|word| out.bulk(word));
+    numbers.iter().for_each(|number| out.int(i64::try_from(*number).unwrap_or(i64::MAX)));
     quota.answer(out.out.len() - before)
 }
 
@@ -313,6 +345,8 @@ pub struct Reading<'a> {
     /// Group and consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub(crate) keeps_none: bool,
+    /// CLAIM: pending entries that are idle for so long come before new ones.
+    pub claim_ms: Option<u64>,
     pub keys: Args<'a>,
     pub ids: Args<'a>,
 }
@@ -320,7 +354,7 @@ pub struct Reading<'a> {
 impl<'a> Reading<'a> {
     pub fn parse(args: Args<'a>) -> Result<Reading<'a>, CommandError> {
         let none = args.first(0);
-        let mut reading = Reading { count: u64::MAX, group: None, keeps_none: false, keys: none, ids: none };
+        let mut reading = Reading { count: u64::MAX, group: None, keeps_none: false, claim_ms: None, keys: none, ids: none };
         let mut at = 1;
         while at < args.len() {
             let has_more = at + 1 < args.len();
@@ -334,6 +368,14 @@ impl<'a> Reading<'a> {
                 () if args.is(at, "group") && at + 2 < args.len() => {
                     reading.group = args.get(at + 1).zip(args.get(at + 2));
                     at += 2;
+                }
+                () if args.is(at, "claim") && has_more => {
+                    if !args.is(0, "xreadgroup") {
+                        return Err("ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.".into());
+                    }
+                    let idle_ms = integer(&args[at + 1]).map_err(|_| "ERR min-idle-time is not an integer or out of range")?;
+                    reading.claim_ms = Some(u64::try_from(idle_ms).map_err(|_| "ERR min-idle-time must be a positive integer")?);
+                    at += 1;
                 }
                 () if args.is(at, "noack") => reading.keeps_none = true,
                 () if args.is(at, "streams") && has_more => {

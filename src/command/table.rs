@@ -7,7 +7,10 @@ pub use facts::{Action, Flag};
 use super::db::{Db, Done};
 use super::migrate::dump_piece::dump_piece;
 use super::migrate::restore_piece::{restore_keys, restore_piece, restore_staged};
-use super::{bits, bloom, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, increx, keys, lists, pf, stream_deletes};
+use super::{
+    bits, bloom, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, idempotent, increx, keys, lists, pf,
+    stream_deletes,
+};
 use super::{json, memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
@@ -612,10 +615,12 @@ pub static TABLE: &[CommandSpec] = &[
     row("xackdel", -6, "write fast", (1, 1, 1), "stream", "RW update delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xackdel)),
     row("xadd", -5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(streams::xadd)),
     row("xautoclaim", -6, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "6.2.0"), Run(groups::xautoclaim)),
+    row("xcfgset", -2, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.0"), Run(idempotent::xcfgset)),
     row("xclaim", -6, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(groups::xclaim)),
     row("xdel", -3, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "5.0.0"), Run(streams::xdel)),
     row("xdelex", -5, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xdelex)),
     row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)).with_words(),
+    row("xidmprecord", 5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.2"), Run(idempotent::xidmprecord)),
     row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words(),
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),
     row("xnack", -7, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.8.0"), Run(groups::xnack)),

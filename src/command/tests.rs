@@ -17,6 +17,8 @@ mod algebra;
 mod bloom;
 mod bounds;
 mod carried;
+mod claims;
+mod coverage;
 mod ends;
 mod extremes;
 mod fields;
@@ -24,6 +26,7 @@ mod json;
 mod long_strings;
 mod newer;
 mod pending;
+mod producers;
 mod queues;
 mod ranked;
 mod shapes;
@@ -102,7 +105,7 @@ impl Keyspace for Memory {
         Ok(true)
     }
 
-    fn has_new_types(&self) -> bool {
+    fn has_version(&self, _version: u16) -> bool {
         !self.has_old_types
     }
 

@@ -125,14 +125,14 @@ impl Shared {
         (self.core_bytes / QUOTA_PART).max(REDIS_ANSWER_BYTES_MAX)
     }
 
-    /// See `Keyspace::has_new_types`.
-    pub(crate) fn has_new_types(&self) -> bool {
-        self.nodes.get().map_or_else(|| self.common.engine.format() >= NEW_TYPES_VERSION, Nodes::has_new_types)
+    /// See `Keyspace::has_version`.
+    pub(crate) fn has_version(&self, version: u16) -> bool {
+        self.nodes.get().map_or_else(|| self.common.engine.format() >= version, |nodes| nodes.has_version(version))
     }
 
     /// See `Keyspace::has_large_values`. A strict namespace serves native clients, which get and put whole values.
     pub(crate) fn has_large_values(&self, volume: u8) -> bool {
-        !is_strict(volume) && self.has_new_types()
+        !is_strict(volume) && self.has_version(NEW_TYPES_VERSION)
     }
 
     /// A commit with more bytes is stored as several log records, if `has_large_values`.

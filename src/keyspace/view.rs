@@ -296,8 +296,8 @@ impl Keyspace for View<'_> {
         self.database.has_wide_hashes()
     }
 
-    fn has_new_types(&self) -> bool {
-        self.database.shared.has_new_types()
+    fn has_version(&self, version: u16) -> bool {
+        self.database.shared.has_version(version)
     }
 
     fn has_large_values(&self) -> bool {

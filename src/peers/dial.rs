@@ -124,8 +124,8 @@ pub trait Network {
     fn oldest(&self) -> Oldest {
         Oldest::default()
     }
-    /// Whether every node knows `NEW_TYPES_VERSION`.
-    fn has_new_types(&self) -> bool {
+    /// Whether every node knows this cluster version.
+    fn has_version(&self, _version: u16) -> bool {
         true
     }
     /// Where clients of Redis Cluster reach the nodes. None until that is known.

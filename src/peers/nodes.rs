@@ -57,8 +57,8 @@ impl Nodes {
         self.switch.network.oldest()
     }
 
-    pub fn has_new_types(&self) -> bool {
-        self.switch.network.has_new_types()
+    pub fn has_version(&self, version: u16) -> bool {
+        self.switch.network.has_version(version)
     }
 
     pub fn is_alive(&self, node: u64) -> bool {

@@ -3,8 +3,7 @@
 use super::announce::Contacts;
 use super::bridge::{DatabasesBridge, Directory, endpoint_of};
 use super::dial::{Attempt, LinkWish, Network, call};
-use crate::release::{NEW_TYPES, Oldest};
-use ringkv_base::limits::NEW_TYPES_VERSION;
+use crate::release::Oldest;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId, PlacementPlan, vnode_of};
 use ringkv_io::{Boxed, Io, SocketAddr};
@@ -78,8 +77,8 @@ impl Network for Published {
     }
 
     /// The cluster's version rises up to a second after the last node has started. Clients need not wait for that.
-    fn has_new_types(&self) -> bool {
-        self.directory().is_some_and(|directory| directory.topology.version() >= NEW_TYPES_VERSION) || self.oldest().has_reached(NEW_TYPES)
+    fn has_version(&self, version: u16) -> bool {
+        self.directory().is_some_and(|directory| directory.topology.version() >= version) || self.oldest().knows(version)
     }
 
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {

@@ -1,5 +1,7 @@
 //! Which releases of other nodes this one works with.
 
+use ringkv_base::limits::{NEW_TYPES_VERSION, STREAM_INDEXES_VERSION};
+
 /// The oldest release that may run beside this one. It speaks the protocols of all earlier ones, too.
 pub const OLDEST: &str = "0.1.3";
 const OLDEST_COMMIT: &str = "02dbed85";
@@ -10,8 +12,8 @@ pub type Release = [u64; 3];
 pub const DIVIDED_MOVES: Release = [0, 1, 4];
 /// The first release that takes cuts and removes namespaces.
 pub const CUTS: Release = [0, 1, 5];
-/// The first release that knows `NEW_TYPES_VERSION`.
-pub const NEW_TYPES: Release = [0, 1, 6];
+/// Each cluster version with the first release that knows it.
+const VERSIONS: [(u16, Release); 2] = [(NEW_TYPES_VERSION, [0, 1, 6]), (STREAM_INDEXES_VERSION, [0, 1, 10])];
 
 /// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +31,11 @@ impl Oldest {
     /// Whether all nodes are known to run this release or a later one. Check this before writing a new format.
     pub fn has_reached(self, release: Release) -> bool {
         !self.has_unknown && !self.is_before(release)
+    }
+
+    /// Whether all nodes are known to run a release that has this cluster version.
+    pub(crate) fn knows(self, version: u16) -> bool {
+        VERSIONS.iter().any(|(known, release)| *known >= version && self.has_reached(*release))
     }
 }
 
@@ -73,6 +80,12 @@ impl Releases {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_version_is_known_from_its_first_release_on() {
+        let known = |release| [2, 3].map(|version| Releases::of([(1, release)].into_iter()).oldest.knows(version));
+        assert_eq!(["", "0.1.5", "0.1.9", "0.1.10"].map(known), [[false, false], [false, false], [true, false], [true, true]]);
+    }
 
     #[test]
     fn releases_compare_by_number_and_an_unknown_one_is_neither_old_nor_new() {

@@ -30,6 +30,7 @@ mod ask;
 mod calls;
 mod changes;
 mod channels;
+mod claims;
 mod client;
 mod coordinator;
 mod count;

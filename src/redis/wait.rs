@@ -22,7 +22,14 @@ pub(crate) enum Wish {
     /// Entries of a stream behind an id.
     After(Vec<u8>),
     /// Entries that a group has not been given.
-    Group(Rc<[u8]>),
+    Group(GroupWish),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct GroupWish {
+    name: Rc<[u8]>,
+    /// With CLAIM, pending entries that are idle for so long will do, too.
+    claim_ms: Option<u64>,
 }
 
 impl Wish {
@@ -106,7 +113,7 @@ pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> V
     let (mut wishes, mut known) = (Vec::new(), BTreeSet::new());
     if matches!(row.how, How::WaitIf(_)) {
         let Ok(reading) = Reading::parse(asked) else { return wishes };
-        let group = reading.group.map(|(group, _)| Wish::Group(group.into()));
+        let group = reading.group.map(|(group, _)| Wish::Group(GroupWish { name: group.into(), claim_ms: reading.claim_ms }));
         for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
             if known.insert((key, if group.is_some() { b"" } else { after })) {
                 wishes.push((key.to_vec(), group.clone().unwrap_or_else(|| Wish::After(after.to_vec()))));
@@ -356,6 +363,9 @@ mod tests {
         assert_eq!(wishes("bzmpop 0 2 a b min", 1), both(Wish::SortedSet));
         assert_eq!(wishes("blmove a b left left 0", 99), both(Wish::List)[..1]);
         assert_eq!(wishes("xread block 0 streams a b 5 5", 99), both(Wish::After(b"5".to_vec())));
-        assert_eq!(wishes("xreadgroup group g c block 0 streams a b > >", 99), both(Wish::Group(b"g"[..].into())));
+        assert_eq!(
+            wishes("xreadgroup group g c block 0 streams a b > >", 99),
+            both(Wish::Group(GroupWish { name: b"g"[..].into(), claim_ms: None }))
+        );
     }
 }

@@ -21,6 +21,8 @@ mod pipeline_tests;
 mod sharing_tests;
 #[cfg(test)]
 mod sick_tests;
+#[cfg(test)]
+mod stream_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::cluster_run::few_switches;

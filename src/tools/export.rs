@@ -54,16 +54,22 @@ pub fn run(run: &ExportRun, password: Vec<u8>) -> Result<String, String> {
 }
 
 fn summary(contents: Contents, bytes: u64, form: FieldDeadlines) -> String {
-    let Contents { keys, databases, libraries, timed_hashes, documents, .. } = contents;
+    let Contents { keys, databases, libraries, timed_hashes, documents, idempotent_streams, .. } = contents;
     let libraries = if libraries > 0 { format!(" and {libraries} function libraries") } else { String::new() };
     let readers = match contents.version(form) {
         ..=9 => "Redis 5 and later and Valkey load it".to_owned(),
         10 => "Redis 7 and later and Valkey load it".to_owned(),
         _ if form == FieldDeadlines::Valkey => "only Valkey 9 and later load it".to_owned(),
+        _ if idempotent_streams > 0 => {
+            format!("only Redis 8.6 and later load it, because {idempotent_streams} streams use IDMP (see --field-deadlines)")
+        }
         _ => format!("only Redis 7.4 and later load it, because {timed_hashes} hashes have field deadlines (see --field-deadlines)"),
     };
     let is_dropped = timed_hashes > 0 && form == FieldDeadlines::Drop;
-    let dropped = if is_dropped { format!("; the field deadlines of {timed_hashes} hashes are dropped") } else { String::new() };
+    let mut dropped = if is_dropped { format!("; the field deadlines of {timed_hashes} hashes are dropped") } else { String::new() };
+    if idempotent_streams > 0 && form != FieldDeadlines::Redis {
+        dropped += &format!("; the IDMP state of {idempotent_streams} streams is dropped");
+    }
     let module = if documents > 0 { format!("; its {documents} JSON documents need Redis 8 or a JSON module") } else { String::new() };
     format!("exported {keys} keys of {databases} databases{libraries}, {bytes} bytes; {readers}{module}{dropped}")
 }

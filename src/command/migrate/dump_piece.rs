@@ -54,6 +54,8 @@ pub(super) enum Cursor {
         group: GroupHash,
         from: Id,
     },
+    /// A place among the messages that a stream remembers of its producers.
+    Messages(Id),
     Entries {
         from: Id,
         to: Id,
@@ -75,6 +77,7 @@ impl Cursor {
             Cursor::Hash(place) => (b'h', &[place], &[]),
             Cursor::SortedSet(place) => (b'z', &[place], &[]),
             Cursor::Pending { group, from } => (b'p', &[group.0], &[from]),
+            Cursor::Messages(from) => (b'm', &[], &[from]),
             Cursor::Entries { from, to } => (b'e', &[], &[from, to]),
             Cursor::Slices { root, from, end } => (b'b', &[root, from, end], &[]),
         };
@@ -94,6 +97,7 @@ impl Cursor {
             b'h' => Cursor::Hash(reader.u64()?),
             b'z' => Cursor::SortedSet(reader.u64()?),
             b'p' => Cursor::Pending { group: GroupHash(reader.u64()?), from: read_id(reader)? },
+            b'm' => Cursor::Messages(read_id(reader)?),
             b'e' => Cursor::Entries { from: read_id(reader)?, to: read_id(reader)? },
             b'b' => Cursor::Slices { root: reader.u64()?, from: reader.u64()?, end: reader.u64()? },
             _ => return Err(Malformed("an unknown cursor")),
@@ -202,7 +206,9 @@ pub(super) fn read_piece(
         (Some(CollectionType::Hash), Cursor::Hash(place)) => hash(db, key, place, piece)?,
         (Some(CollectionType::SortedSet), Cursor::Start) => sorted_set(db, key, 0, piece)?,
         (Some(CollectionType::SortedSet), Cursor::SortedSet(place)) => sorted_set(db, key, place, piece)?,
-        (Some(CollectionType::Stream), Cursor::Start | Cursor::Pending { .. } | Cursor::Entries { .. }) => stream(db, key, cursor, piece)?,
+        (Some(CollectionType::Stream), Cursor::Start | Cursor::Pending { .. } | Cursor::Messages(_) | Cursor::Entries { .. }) => {
+            stream(db, key, cursor, piece)?
+        }
         _ => return Err(CHANGED.into()),
     };
     Ok(Some((next, deadline_ms)))
@@ -303,7 +309,7 @@ fn sorted_set(db: &mut Db<'_>, key: &[u8], place: u64, piece: &mut Piece) -> Res
     Ok(next?.map(Cursor::SortedSet))
 }
 
-/// The groups come first and the entries last. So a group never claims to have read an entry that the pieces lack.
+/// The groups come first and the entries last. So no group or producer refers to a new entry that the pieces lack.
 fn stream(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
     let (stream, _) = Stream::open(db, key)?.ok_or(CHANGED)?;
     let (from, to) = match cursor {
@@ -311,6 +317,9 @@ fn stream(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Res
         Cursor::Entries { from, to } => (from, to),
         _ => {
             if let Some(next) = groups(db, &stream, cursor, piece)? {
+                return Ok(Some(next));
+            }
+            if let Some(next) = messages(db, &stream, cursor, piece)? {
                 return Ok(Some(next));
             }
             Item::Counters { last: stream.last, max_deleted: stream.max_deleted, added: stream.added }.put(&mut piece.bytes);
@@ -332,6 +341,7 @@ fn groups(db: &mut Db<'_>, stream: &Stream, cursor: Cursor, piece: &mut Piece) -
         Cursor::Pending { group, from } => {
             (stream.groups.iter().position(|known| GroupHash::of(&known.name) == group).ok_or(CHANGED)?, Some(from))
         }
+        Cursor::Messages(_) => return Ok(None),
         _ => (0, None),
     };
     for stored in &stream.groups[first..] {
@@ -354,6 +364,17 @@ fn groups(db: &mut Db<'_>, stream: &Stream, cursor: Cursor, piece: &mut Piece) -
         }
     }
     Ok(None)
+}
+
+fn messages(db: &mut Db<'_>, stream: &Stream, cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {
+    let Some(producers) = &stream.producers else { return Ok(None) };
+    let from = if let Cursor::Messages(from) = cursor {
+        from
+    } else {
+        Item::Idempotency(producers.about).put(&mut piece.bytes);
+        Id::default()
+    };
+    Ok(producers.offer(db, from, |message, id| piece.offer(Item::Message { message, id }))?.map(Cursor::Messages))
 }
 
 fn list(db: &mut Db<'_>, key: &[u8], cursor: Cursor, piece: &mut Piece) -> Result<Option<Cursor>, CommandError> {

@@ -6,6 +6,7 @@
 use crate::pieces::{PIECE_BYTES, is_zero};
 use crate::rdb::{Plain, PlainStream};
 use crate::stream::Id;
+use crate::stream::producers::{Idempotency, Message};
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
@@ -52,6 +53,9 @@ pub enum Item<'a> {
     FilterSlice { offset: u64, bytes: &'a [u8] },
     // The text of a document.
     Json(&'a [u8]),
+    // The IDMP settings of a stream. They come before its messages, unless they are the defaults.
+    Idempotency(Idempotency),
+    Message { message: Message<'a>, id: Id },
 }
 
 const STRING: u8 = 1;
@@ -68,6 +72,8 @@ const SLICE: u8 = 11;
 const FILTER: u8 = 12;
 const FILTER_SLICE: u8 = 13;
 const JSON: u8 = 14;
+const IDEMPOTENCY: u8 = 15;
+const MESSAGE: u8 = 16;
 
 pub(super) fn read_id(reader: &mut Reader<'_>) -> Result<Id, Malformed> {
     let both = u128::from_be_bytes(reader.array()?);
@@ -115,6 +121,8 @@ impl<'a> Item<'a> {
             Item::Filter(description) => put(FILTER, &[], &[description], &[]),
             Item::FilterSlice { offset, bytes } => put(FILTER_SLICE, &[], &[bytes], &[offset]),
             Item::Json(text) => put(JSON, &[], &[text], &[]),
+            Item::Idempotency(about) => put(IDEMPOTENCY, &[], &[], &about.numbers()),
+            Item::Message { message, id } => put(MESSAGE, &[&id.bytes()], &[message.producer, message.name], &[]),
         }
     }
 
@@ -147,6 +155,8 @@ impl<'a> Item<'a> {
             FILTER => Item::Filter(reader.bytes()?),
             FILTER_SLICE => Item::FilterSlice { bytes: reader.bytes()?, offset: reader.varint()? },
             JSON => Item::Json(reader.bytes()?),
+            IDEMPOTENCY => Item::Idempotency(Idempotency::read(reader)?),
+            MESSAGE => Item::Message { id: read_id(reader)?, message: Message { producer: reader.bytes()?, name: reader.bytes()? } },
             _ => return Err(Malformed("an unknown kind of item")),
         })
     }
@@ -191,6 +201,12 @@ fn put_stream(stream: &PlainStream, piece: &mut Vec<u8>) {
         for &(id, whose, given_ms, times) in &given.pending {
             Item::Pending { group, id, consumer: &given.consumers[whose].name, given_ms, times }.put(piece);
         }
+    }
+    if let Some(about) = stream.idempotency {
+        Item::Idempotency(about).put(piece);
+    }
+    for (producer, name, id) in &stream.messages {
+        Item::Message { message: Message { producer, name }, id: *id }.put(piece);
     }
     Item::Counters { last: stream.last, max_deleted: stream.max_deleted, added: stream.added }.put(piece);
     for (id, words) in &stream.entries {

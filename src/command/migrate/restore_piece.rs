@@ -12,6 +12,7 @@ use crate::db::{Class, CommandError, Db, Done, SYNTAX};
 use crate::hashes::{check_element, check_value};
 use crate::json;
 use crate::long_strings::{Text, too_long};
+use crate::stream::producers::Producers;
 use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX, STRING_BYTES_MAX};
@@ -88,6 +89,9 @@ fn store(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, afte
 
 /// Stores items that `checked` gave. What can fail is found out before the key is removed.
 pub(crate) fn put(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>], deadline_ms: u64, after: Option<u64>) -> Done {
+    if items.iter().any(|item| matches!(item, Item::Idempotency(_) | Item::Message { .. })) {
+        Producers::check_version(db)?;
+    }
     match (after, items[0]) {
         (None, Item::FilterSlice { .. }) | (Some(_), Item::String(_) | Item::Json(_) | Item::Filter(_)) => return Err(DAMAGED.into()),
         (None, Item::String(text)) => db.check_string_len(text.len())?,
@@ -169,7 +173,8 @@ fn check(item: Item<'_>) -> Done {
         Item::Group { name, .. } | Item::Consumer { name, .. } | Item::Pending { consumer: name, .. } if name.len() > CHUNK_BYTES => {
             Err(DAMAGED.into())
         }
-        Item::Counters { .. } | Item::Group { .. } | Item::Consumer { .. } | Item::Pending { .. } => Ok(()),
+        Item::Message { message, .. } => message.check(),
+        Item::Idempotency(_) | Item::Counters { .. } | Item::Group { .. } | Item::Consumer { .. } | Item::Pending { .. } => Ok(()),
     }
 }
 
@@ -272,6 +277,8 @@ fn add_to_stream(db: &mut Db<'_>, key: &[u8], items: &[Item<'_>]) -> Done {
             Item::Consumer { group, .. } | Item::Pending { group, .. } => {
                 add_to_group(db, &mut stream.groups[place(group).ok_or(LOST)?], *item)?;
             }
+            Item::Idempotency(about) => stream.producers_mut(db)?.about = about,
+            Item::Message { message, id } => stream.producers_mut(db)?.remember(db, message, id)?,
             _ => {}
         }
     }

@@ -8,6 +8,7 @@ use super::{HAS_SAME_FIELDS, HASH, IS_DELETED, LIST, MODULE_VALUE, SET, SORTED_S
 use crate::migrate::piece::{GroupHash, ITEM_BYTES_MAX, Item};
 use crate::packed::{Words, expanded, intset, listpack, number, signed, ziplist};
 use crate::stream::Id;
+use crate::stream::producers::{Idempotency, Message};
 use ringkv_base::codec::{Malformed, put_bytes};
 use ringkv_base::limits::{FIELD_DEADLINE_MS_MAX, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::time::WallMs;
@@ -185,7 +186,7 @@ impl<'a, I: Input<'a>> Decoder<I> {
                 self.u64()?;
                 self.row(listpack, Row::TimedHash, sink)
             }
-            26 => self.stream(4, sink),
+            super::IDMP_STREAM => self.stream(4, sink),
             27 => self.stream(5, sink),
             _ => Err(UNKNOWN_TYPE),
         }
@@ -353,7 +354,7 @@ impl<'a, I: Input<'a>> Decoder<I> {
             sink(Item::Group { name: &name, last, read })?;
             this.consumers(form, GroupHash::of(&name), sink)
         })?;
-        if form >= 4 { self.producers() } else { Ok(()) }
+        if form >= 4 { self.producers(sink) } else { Ok(()) }
     }
 
     /// One row of entries. Their ids count from the row's own, and the row names the fields that most of them have.
@@ -443,15 +444,17 @@ impl<'a, I: Input<'a>> Decoder<I> {
         if is_whole { Ok(()) } else { Err(Malformed("an entry without its reader")) }
     }
 
-    /// Passes over what Redis 8.6 remembers so that nobody adds an entry twice. A node does not keep that.
-    fn producers(&mut self) -> Decoded {
-        self.number()?;
-        self.number()?;
+    /// What a stream remembers of its producers. One that has never used IDMP gives no items.
+    fn producers(&mut self, sink: &mut Sink<'_>) -> Decoded {
+        let settings = Idempotency { duration_s: self.number()?, messages_max: self.number()?, ..Idempotency::default() }.checked()?;
+        if settings != Idempotency::default() {
+            sink(Item::Idempotency(settings))?;
+        }
         self.many(|this| {
-            this.text()?;
-            this.many(|this| this.text().and_then(|_| this.id()).map(drop))
+            let producer = this.text()?;
+            this.many(|this| sink(Item::Message { message: Message { producer: &producer, name: &this.text()? }, id: this.id()? }))
         })?;
-        self.number()?;
-        self.number().map(drop)
+        let counted = Idempotency { added: self.number()?, duplicates: self.number()?, ..settings };
+        if counted == settings { Ok(()) } else { sink(Item::Idempotency(counted)) }
     }
 }

@@ -121,6 +121,12 @@ impl Gathered {
                 let whose = self.nameless.filter(|_| consumer.is_empty()).unwrap_or(group.consumers.len() - 1);
                 group.pending.push((id, whose, given_ms, times));
             }
+            (Plain::Stream(stream), Item::Idempotency(about)) => stream.idempotency = Some(about),
+            (Plain::Stream(stream), Item::Message { message, id }) => {
+                stream.idempotency.get_or_insert_default();
+                stream.messages.push((message.producer.to_vec(), message.name.to_vec(), id));
+                return self.hold(message.producer.len());
+            }
             (Plain::Piece(piece), item) => {
                 let had = piece.len();
                 item.put(piece);

@@ -6,10 +6,11 @@
 //! Redis cannot read our Bloom filters. The file lacks them, and its header names them.
 
 use super::write::{FieldDeadlines, Sink, Writer};
-use super::{LIBRARY, LIBRARY_VERSION, STREAM_VERSION, VALKEY_VERSION, VERSION, payload, put_len, put_text};
+use super::{IDMP_STREAM_VERSION, LIBRARY, LIBRARY_VERSION, STREAM_VERSION, VALKEY_VERSION, VERSION, payload, put_len, put_text};
 use crate::REDIS_VERSION;
 use crate::collection::Members;
 use crate::db::{CommandError, Db, Done, Listed};
+use crate::stream::Stream;
 use ringkv_base::checksum::crc64_after;
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
@@ -47,6 +48,8 @@ pub struct Contents {
     pub documents: u64,
     /// Bloom filters. The file lacks them, and `keys` does not count them.
     pub filters: u64,
+    /// Streams that use IDMP.
+    pub idempotent_streams: u64,
 }
 
 /// The contents of a file or a database, and the escaped names of the first keys that are left out.
@@ -79,9 +82,20 @@ impl Survey {
 }
 
 impl Contents {
-    fn numbers(&mut self) -> [&mut u64; 9] {
-        let Contents { databases, keys, expiring_keys, streams, timed_hashes, libraries, namespaces, documents, filters } = self;
-        [databases, keys, expiring_keys, streams, timed_hashes, libraries, namespaces, documents, filters]
+    fn numbers(&mut self) -> [&mut u64; 10] {
+        let Contents {
+            databases,
+            keys,
+            expiring_keys,
+            streams,
+            timed_hashes,
+            libraries,
+            namespaces,
+            documents,
+            filters,
+            idempotent_streams,
+        } = self;
+        [databases, keys, expiring_keys, streams, timed_hashes, libraries, namespaces, documents, filters, idempotent_streams]
     }
 
     pub fn add(&mut self, mut other: Contents) {
@@ -105,7 +119,8 @@ impl Contents {
     /// The lowest version of the format that can hold these.
     pub fn version(&self, field_deadlines: FieldDeadlines) -> u16 {
         let needs = [(self.streams, STREAM_VERSION), (self.libraries, LIBRARY_VERSION), (self.timed_hashes, field_deadlines.version())];
-        needs.into_iter().filter(|(count, _)| *count > 0).fold(VERSION, |version, (_, needed)| version.max(needed))
+        let of_redis = (field_deadlines == FieldDeadlines::Redis).then_some((self.idempotent_streams, IDMP_STREAM_VERSION));
+        needs.into_iter().chain(of_redis).filter(|(count, _)| *count > 0).fold(VERSION, |version, (_, needed)| version.max(needed))
     }
 }
 
@@ -164,6 +179,9 @@ pub fn survey(db: &mut Db<'_>) -> Result<Survey, CommandError> {
                 return Ok(());
             }
             contents.timed_hashes += u64::from(Members::hash(db, &key)?.first_time().is_some());
+        }
+        if collection == Some(CollectionType::Stream) {
+            contents.idempotent_streams += u64::from(Stream::open(db, &key)?.is_some_and(|(stream, _)| stream.producers.is_some()));
         }
         contents.keys += 1;
         contents.expiring_keys += u64::from(deadline_ms != 0);

@@ -1,11 +1,11 @@
 //! Writes a value in the RDB format, element by element, so that its size does not matter. DUMP and snapshot files (`snapshot`) use it.
 //!
 //! It writes the plain forms, which every version can read, and streams as Redis 7.0 has them. A hash whose fields expire has no form
-//! that all servers read: see `FieldDeadlines`.
+//! that all servers read: see `FieldDeadlines`. A stream that uses IDMP has the form of Redis 8.6.
 
 use super::{
-    HASH, LIST, MODULE_VALUE, SET, SORTED_SET, STREAM, STREAM_VERSION, STRING, TIMED_HASH, TIMED_HASH_VERSION, UNKNOWN, VALKEY_VERSION,
-    VERSION,
+    HASH, IDMP_STREAM, IDMP_STREAM_VERSION, LIST, MODULE_VALUE, SET, SORTED_SET, STREAM, STREAM_VERSION, STRING, TIMED_HASH,
+    TIMED_HASH_VERSION, UNKNOWN, VALKEY_VERSION, VERSION,
 };
 use super::{long_string, module, put_id, put_len, put_text, with_foot};
 use crate::bloom::Filter;
@@ -13,6 +13,7 @@ use crate::collection::{List, Members, SCORE_BYTES, SortedSet};
 use crate::db::{CommandError, Content, Db, Done, Stored, damaged};
 use crate::long_strings::pieces_of;
 use crate::packed::Listpack;
+use crate::stream::producers::Producers;
 use crate::stream::{Consumer, Group, Id, Stream, fields_of};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
@@ -121,6 +122,7 @@ pub(crate) fn payload(db: &mut Db<'_>, key: &[u8], sink: &mut dyn Sink) -> Resul
         let bytes = std::mem::take(sink.bytes());
         let version = match bytes.first() {
             Some(&STREAM) => STREAM_VERSION,
+            Some(&IDMP_STREAM) => IDMP_STREAM_VERSION,
             Some(&TIMED_HASH) => TIMED_HASH_VERSION,
             _ => VERSION,
         };
@@ -262,7 +264,10 @@ impl Writer<'_> {
             size.add(entry);
             Ok(true)
         })?;
-        put_len(self.begin(STREAM, deadline_ms), rows);
+        // The other forms are for servers that lack IDMP.
+        let producers = stream.producers.as_deref().filter(|_| self.field_deadlines == FieldDeadlines::Redis);
+        let form = if producers.is_some() { IDMP_STREAM } else { STREAM };
+        put_len(self.begin(form, deadline_ms), rows);
         let (mut row, mut size) = (None, RowSize::default());
         stream.each(db, all, false, &mut |id, entry| {
             row.get_or_insert_with(|| Row::new(id)).add(id, &fields_of(entry)?);
@@ -280,11 +285,34 @@ impl Writer<'_> {
         [stream.last, first, stream.max_deleted].into_iter().for_each(|id| put_id(out, id));
         put_len(out, stream.added);
         put_len(out, stream.groups.len() as u64);
-        stream.groups.iter().try_for_each(|group| self.group(db, group))
+        stream.groups.iter().try_for_each(|group| self.group(db, group, form))?;
+        producers.map_or(Ok(()), |producers| self.producers(db, producers))
+    }
+
+    fn producers(&mut self, db: &mut Db<'_>, producers: &Producers) -> Done {
+        let about = producers.about;
+        [about.duration_s, about.messages_max, producers.count(db)?].into_iter().for_each(|number| put_len(self.sink.bytes(), number));
+        producers.each_producer(db, |db, producer| {
+            let mut count = 0;
+            producers.each_of(db, producer, |_, _| {
+                count += 1;
+                Ok(true)
+            })?;
+            put_text(self.sink.bytes(), producer);
+            put_len(self.sink.bytes(), count);
+            producers.each_of(db, producer, |name, id| {
+                self.element(producer.len() + name.len(), |out| {
+                    put_text(out, name);
+                    put_id(out, id);
+                })
+            })
+        })?;
+        [about.added, about.duplicates].into_iter().for_each(|number| put_len(self.sink.bytes(), number));
+        Ok(())
     }
 
     /// Pending entries are written twice: all of them, and then the ids of each consumer.
-    fn group(&mut self, db: &mut Db<'_>, group: &Group) -> Done {
+    fn group(&mut self, db: &mut Db<'_>, group: &Group, form: u8) -> Done {
         let out = self.sink.bytes();
         put_text(out, &group.name);
         put_id(out, group.last);
@@ -311,7 +339,7 @@ impl Writer<'_> {
                 collected <= PENDING_AT_ONCE
             };
             let mut later = vec![Vec::new(); counts[first + 1..].iter().take_while(fits).count()];
-            self.consumer(&group.consumers[first], counts[first]);
+            self.consumer(&group.consumers[first], counts[first], form);
             group.each_pending(db, Id::default(), &mut |id, pending| {
                 match place_of(&pending.consumer)?.checked_sub(first) {
                     Some(0) => self.sink.bytes().extend_from_slice(&id.bytes()),
@@ -322,7 +350,7 @@ impl Writer<'_> {
             })?;
             first += 1;
             for ids in later {
-                self.consumer(&group.consumers[first], counts[first]);
+                self.consumer(&group.consumers[first], counts[first], form);
                 self.sink.bytes().extend(ids);
                 self.sink.drain()?;
                 first += 1;
@@ -331,10 +359,13 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn consumer(&mut self, consumer: &Consumer, pending: u64) {
+    fn consumer(&mut self, consumer: &Consumer, pending: u64, form: u8) {
         let out = self.sink.bytes();
         put_text(out, &consumer.name);
         out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
+        if form == IDMP_STREAM {
+            out.extend_from_slice(&if consumer.active_ms == 0 { UNKNOWN } else { consumer.active_ms }.to_le_bytes());
+        }
         put_len(out, pending);
     }
 }

@@ -38,7 +38,7 @@ impl Memory {
         reply::read(&mut &said[..], usize::MAX).unwrap_or_else(|_| panic!("{}", said.escape_ascii()))
     }
 
-    fn dumped(&mut self, key: &str) -> Vec<u8> {
+    pub(super) fn dumped(&mut self, key: &str) -> Vec<u8> {
         let Reply::Bulk(payload) = self.parsed(&[b"dump", key.as_bytes()]) else { panic!("{key} has no payload") };
         payload
     }
@@ -51,7 +51,7 @@ impl Memory {
     }
 
     /// Copies a key to `copy`, sending each command twice. Returns the pieces.
-    fn copy_in_pieces(&mut self, key: &str) -> Vec<Vec<u8>> {
+    pub(super) fn copy_in_pieces(&mut self, key: &str) -> Vec<Vec<u8>> {
         let (mut cursor, mut progress, mut pieces) = (b"0".to_vec(), Progress::default(), Vec::new());
         while pieces.is_empty() || cursor != b"0" {
             let (next, piece) = self.piece(key, &cursor);

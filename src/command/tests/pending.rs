@@ -6,13 +6,13 @@ use ringkv_base::prng::Prng;
 use std::collections::BTreeMap;
 
 /// A stream of which `ann` has read `len` entries.
-fn read_stream(memory: &mut Memory, len: u64) {
+pub(super) fn read_stream(memory: &mut Memory, len: u64) {
     memory.ask("xgroup create s g 0 mkstream");
     memory.ask_together(&(1..=len).map(|id| format!("xadd s {id}-1 f v")).collect::<Vec<_>>());
     memory.ask("xreadgroup group g ann streams s >");
 }
 
-fn layout(memory: &Memory) -> u8 {
+pub(super) fn layout(memory: &Memory) -> u8 {
     let (New::Collection(_, bytes), _) = &memory.rows[&(Space::Keys as u8, b"s".to_vec())] else { panic!("a stream") };
     bytes[0]
 }

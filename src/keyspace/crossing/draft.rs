@@ -203,8 +203,8 @@ impl Keyspace for View<'_> {
         !self.databases.shared.common.engine.has_journal() && !is_strict(self.volume)
     }
 
-    fn has_new_types(&self) -> bool {
-        self.databases.shared.has_new_types()
+    fn has_version(&self, version: u16) -> bool {
+        self.databases.shared.has_version(version)
     }
 
     fn has_large_values(&self) -> bool {

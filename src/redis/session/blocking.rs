@@ -4,6 +4,7 @@ use super::executor::{Carried, CommandRunner, SessionError, Steps};
 use super::output::End;
 use super::routing::Route;
 use super::transaction::Transaction;
+use crate::claims::keep_claiming;
 use crate::herds::Membership;
 use crate::put_back::put_back;
 use crate::serve::serve_ready;
@@ -156,7 +157,8 @@ impl Blocking {
             redis.waiters.of(database.index).these_changed(&waiter);
             serve_ready(&redis, &database);
         }
-        let end = self.wait(executor, &waiter, waiting).await;
+        let claiming = keep_claiming(&redis, &database, &waiter, is_watching);
+        let Either::One(end) = either(self.wait(executor, &waiter, waiting), claiming).await;
         redis.waiters.remove(database.index, &waiter);
         client.asked.set(redis.common.io.now());
         client.begin_answer();

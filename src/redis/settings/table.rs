@@ -161,6 +161,8 @@ pub(crate) static SETTINGS: &[Setting] = &[
     setting("slowlog-log-slower-than", Number(-1, MAX), "10000", Cell(|values| &values.slowlog_slower_us)),
     setting("slowlog-max-len", Number(0, MAX), "128", Cell(|values| &values.slowlog_len_max)),
     setting("stop-writes-on-bgsave-error", YesNo, "yes", Nowhere),
+    setting("stream-idmp-duration", Text, "100", Fixed),
+    setting("stream-idmp-maxsize", Text, "100", Fixed),
     setting("stream-node-max-bytes", Bytes(0, MAX), "4096", Nowhere),
     setting("stream-node-max-entries", Number(0, MAX), "100", Cell(|values| &values.stream_entries_max)),
     setting("supervised", Text, "no", Fixed),

@@ -319,6 +319,7 @@ fn timeouts_go_on_counting() {
         ("incr @n; bzmpop 12 1 @ min", "1; "),
         ("blpop @ 1; blpop @ 11", "; "),
         ("xread block 12000 streams @ $", ""),
+        ("xgroup create @ g $ mkstream; xreadgroup group g new block 12000 claim 50 streams @ >", "OK; "),
         ("xgroup create @ g $ mkstream; xreadgroup group g new block 12000 streams @ >", "OK; "),
     ];
     let timed = |requests: &'static str, answers: &'static str| {

@@ -21,8 +21,8 @@ const COMMANDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 1024 * 1024;
 /// A transaction of the source that takes more memory is applied in parts.
 const OPEN_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Commands that change no data. The last two keep what Redis 8.6 remembers of a stream's producers, which a node does not have.
-const IGNORED: [&str; 6] = ["ping", "replconf", "publish", "spublish", "xcfgset", "xidmprecord"];
+/// Commands that change no data.
+const IGNORED: [&str; 4] = ["ping", "replconf", "publish", "spublish"];
 
 /// Call `take` for each command, and `flush` when the node is to have all of them.
 #[derive(Default)]

@@ -43,7 +43,7 @@ impl Rewriter<'_> {
             "restore" | "restore-asking" => self.restore(args),
             "hpexpireat" => self.fields(args, Some(2), 1),
             "hsetex" => self.fields(args, None, 2),
-            "xadd" | "xtrim" => Some(without_replica_options(args).into_iter().collect()),
+            "xadd" | "xtrim" => Some(vec![without_replica_options(args)]),
             "del" | "unlink" => {
                 args.from(1).iter().for_each(|key| self.deadlines.delete(&Place::of_key(self.database, key)));
                 None
@@ -162,23 +162,24 @@ impl Rewriter<'_> {
 }
 
 /// XADD or XTRIM. The source has made its trimming exact, so LIMIT means nothing. KEEPREF is the default. The source has also decided
-/// whether an entry with IDMP is a duplicate. It logs a duplicate without filling in its id, and that gives `None`.
-fn without_replica_options(args: Args<'_>) -> Option<Change> {
-    let mut is_idempotent = false;
+/// whether an entry with IDMP is a duplicate, and REPLAYED tells the node so.
+fn without_replica_options(args: Args<'_>) -> Change {
     let (mut words, mut at): (Vec<&[u8]>, usize) = (args.first(2).iter().collect(), 2);
     while at < args.len() {
-        is_idempotent |= args.is(at, "idmp") || args.is(at, "idmpauto");
         let (len, is_kept) = match &args[at].to_ascii_lowercase()[..] {
             b"maxlen" | b"minid" => (2 + usize::from(args.is(at + 1, "=") || args.is(at + 1, "~")), true),
             b"nomkstream" | b"delref" | b"acked" => (1, true),
             b"keepref" => (1, false),
-            b"limit" | b"idmpauto" => (2, false),
-            b"idmp" => (3, false),
-            b"*" if is_idempotent => return None,
+            b"limit" => (2, false),
+            b"idmpauto" => (2, true),
+            b"idmp" => (3, true),
             _ => (args.len() - at, true),
         };
         words.extend(args.from(at).first(len).iter().filter(|_| is_kept));
+        if args.is(at, "idmp") || args.is(at, "idmpauto") {
+            words.push(b"REPLAYED");
+        }
         at += len;
     }
-    Some(Change::of(&words))
+    Change::of(&words)
 }

@@ -6,6 +6,7 @@ use super::large::Pace;
 use super::{Fate, Import, Item, plan};
 use ringkv_command::migrate::piece::{self, GroupHash, ITEM_BYTES_MAX, entry_fields};
 use ringkv_command::stream::Id;
+use ringkv_command::stream::producers::Idempotency;
 use ringkv_io::host;
 use ringkv_wire::reply::Reply;
 
@@ -20,6 +21,7 @@ struct About {
     added: Option<i64>,
     max_deleted: Option<Vec<u8>>,
     groups: Vec<Group>,
+    idempotency: Idempotency,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +50,13 @@ fn number(reply: &Reply, name: &str) -> Option<i64> {
         Some(Reply::Int(number)) => Some(*number),
         _ => None,
     }
+}
+
+/// The IDMP settings and counters in an answer of XINFO STREAM.
+fn idempotency_of(stream: &Reply) -> Option<Idempotency> {
+    let count = |name: &str| u64::try_from(number(stream, name)?).ok();
+    let (duration_s, messages_max) = (count("idmp-duration")?, count("idmp-maxsize")?);
+    Some(Idempotency { duration_s, messages_max, added: count("iids-added")?, duplicates: count("iids-duplicates")? })
 }
 
 fn rows(reply: Reply) -> Vec<Reply> {
@@ -97,6 +106,9 @@ fn head_piece(about: &About, now_ms: u64) -> Result<Vec<u8>, String> {
     let (mut piece, count) = (Vec::new(), |told: Option<i64>| told.and_then(|count| u64::try_from(count).ok()));
     let max_deleted = about.max_deleted.as_deref().map_or(Ok(Id::default()), id_of)?;
     piece::Item::Counters { last: id_of(&about.last)?, max_deleted, added: count(about.added).unwrap_or(0) }.put(&mut piece);
+    if about.idempotency != Idempotency::default() {
+        piece::Item::Idempotency(about.idempotency).put(&mut piece);
+    }
     for group in &about.groups {
         piece::Item::Group { name: &group.name, last: id_of(&group.last)?, read: count(group.read) }.put(&mut piece);
         for name in &group.consumers {
@@ -248,7 +260,14 @@ impl Import<'_> {
             groups.push(Group { name, last, read: number(&group, "entries-read"), consumers });
         }
         groups.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(Some(About { last, added: number(&stream, "entries-added"), max_deleted: text(&stream, "max-deleted-entry-id"), groups }))
+        let idempotency = idempotency_of(&stream).unwrap_or_default();
+        Ok(Some(About {
+            last,
+            added: number(&stream, "entries-added"),
+            max_deleted: text(&stream, "max-deleted-entry-id"),
+            groups,
+            idempotency,
+        }))
     }
 }
 
@@ -263,7 +282,8 @@ mod tests {
     #[test]
     fn counters_groups_and_what_is_pending_become_items() {
         let group = Group { name: b"g".into(), last: b"5-0".into(), read: Some(2), consumers: vec![b"ada".into()] };
-        let about = About { last: b"7-1".into(), added: Some(9), max_deleted: Some(b"3-0".into()), groups: vec![group] };
+        let about =
+            About { last: b"7-1".into(), added: Some(9), max_deleted: Some(b"3-0".into()), groups: vec![group], ..About::default() };
         let (group, id) = (GroupHash::of(b"g"), |ms, seq| Id { ms, seq });
         let row = Reply::Array(vec![bulk("5-0"), bulk("ada"), Reply::Int(80), Reply::Int(3)]);
         let mut wanted = Vec::new();

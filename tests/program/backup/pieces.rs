@@ -6,6 +6,7 @@ use ringkv::base::prng::Prng;
 use ringkv::client::Data;
 use ringkv::command::migrate::piece::{Cut, GroupHash, Item, Progress};
 use ringkv::command::stream::Id;
+use ringkv::command::stream::producers::{Idempotency, Message};
 
 /// Copies a key to `copy` in pieces of about 300 bytes. Each is sent twice, and `between` runs after each.
 fn copy(keys: &mut Keys, key: &str, between: &mut dyn FnMut(&mut Keys)) -> Vec<Vec<u8>> {
@@ -148,11 +149,13 @@ fn the_bytes_of_pieces_are_frozen() {
         Item::Filter(b"j"),
         Item::FilterSlice { offset: 2, bytes: b"k" },
         Item::Json(b"1"),
+        Item::Idempotency(Idempotency { duration_s: 1, messages_max: 2, added: 3, duplicates: 4 }),
+        Item::Message { message: Message { producer: b"l", name: b"m" }, id },
     ];
     items.iter().for_each(|item| item.put(&mut piece));
     let hex: String = piece.iter().map(|byte| format!("{byte:02x}")).collect();
     let wanted = "010161 020162 030163 0401640165ac02 05000000000000f03f0166 06IDID04 07ID020000 08ID016705 09GROUP01680506 \
-                  0aGROUPID01680708 0b01690109 0c016a 0d016b02 0e0131";
+                  0aGROUPID01680708 0b01690109 0c016a 0d016b02 0e0131 0f01020304 10ID016c016d";
     assert_eq!(hex, wanted.replace(' ', "").replace("ID", "00000000000000010000000000000002").replace("GROUP", "0300000000000000"));
     assert_eq!(GroupHash::of(b""), GroupHash(0x2D06_8005_38D3_94C2));
 }

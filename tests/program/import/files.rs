@@ -198,6 +198,27 @@ fn the_log_of_redis_8_is_replayed() {
 }
 
 #[test]
+fn a_log_brings_the_ids_of_idempotent_producers() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &[]);
+    let lines = [
+        "xadd s 9000000000000-1 f v",
+        "xcfgset s idmp-duration 100 idmp-maxsize 3",
+        "xidmprecord s q recorded 9000000000000-1",
+        "xadd s idmp p twice 9000000000000-2 f v",
+        "xadd s idmp p twice 9000000000000-3 f v",
+        "xadd s idmpauto p maxlen = 0 9000000000000-4 f v",
+        "xadd s idmp p forgotten * f v",
+    ];
+    let said = import_bytes(&folder, &log(&lines), &node, &[]);
+    assert_eq!(said.code, 0, "{said:?}");
+    let mut target = Client::connect(node.redis);
+    for (option, seq) in [("idmp q recorded", 1), ("idmp p twice", 3), ("idmpauto p", 4), ("idmp p new", 5)] {
+        assert_eq!(target.type_in(&format!("xadd s {option} * f v")), Reply::Bulk(format!("9000000000000-{seq}").into()));
+    }
+}
+
+#[test]
 fn keys_of_an_old_log_expire_only_when_it_is_through() {
     let folder = Folder::new();
     let node = Node::start(&folder.data(), &[]);
