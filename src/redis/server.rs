@@ -10,7 +10,7 @@ pub(crate) mod info;
 pub(crate) mod lolwut;
 pub(crate) mod memory;
 
-pub(crate) use clients::{KillWho, ListWho, in_order};
+pub(crate) use clients::{Who, in_order};
 pub(crate) use commands::command;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::table::{Action, Server};

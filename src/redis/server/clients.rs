@@ -2,10 +2,12 @@
 
 use crate::Redis;
 use crate::client::{About, Client, Mode, Wants};
+use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{Done, SYNTAX};
 use ringkv_command::stream::number;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 pub(crate) fn client_word(redis: &Redis, client: &Rc<Client>, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
@@ -54,17 +56,13 @@ pub(crate) fn client_word(redis: &Redis, client: &Rc<Client>, args: Args<'_>, an
 
 /// The clients of this core whom CLIENT LIST means.
 pub(crate) fn client_lines(redis: &Redis, args: Args<'_>) -> String {
-    let Ok(who) = ListWho::parse(args) else { return String::new() };
-    let is_meant = |client: &&Rc<Client>| {
-        who.ids.as_ref().is_none_or(|ids| ids.contains(&client.about.borrow().id))
-            && who.kind.is_none_or(|kind| kind == ClientType::of(client))
-    };
-    redis.clients.all().iter().filter(is_meant).map(|client| line_of(client, redis) + "\n").collect()
+    let Ok(who) = Who::parse(args, redis) else { return String::new() };
+    redis.clients.all().iter().filter(|client| who.means(client, redis)).map(|client| line_of(client, redis) + "\n").collect()
 }
 
 /// Ends those of this core whom CLIENT KILL means, but not `but`: how many.
 pub(crate) fn kill_clients(redis: &Redis, args: Args<'_>, but: u64) -> usize {
-    let Ok(who) = KillWho::parse(args, redis) else { return 0 };
+    let Ok(who) = Who::parse(args, redis) else { return 0 };
     let is_meant = |other: &Rc<Client>| other.about.borrow().id != but && who.means(other, redis);
     let meant: Vec<Rc<Client>> = redis.clients.all().into_iter().filter(is_meant).collect();
     meant.iter().for_each(|other| other.end());
@@ -86,10 +84,10 @@ fn is_on(args: Args<'_>) -> Result<bool, &'static str> {
     }
 }
 
-/// All clients in the order in which they came. Each core has told of its own.
-pub(crate) fn in_order(lines: &str) -> String {
+/// All clients in the order in which they came, without the one that is `spared`. Each core has told of its own.
+pub(crate) fn in_order(lines: &str, spared: Option<u64>) -> String {
     let id = |line: &&str| line.strip_prefix("id=").and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
-    let mut lines: Vec<&str> = lines.split_inclusive('\n').collect();
+    let mut lines: Vec<&str> = lines.split_inclusive('\n').filter(|line| spared.is_none() || id(line) != spared).collect();
     lines.sort_by_key(id);
     lines.concat()
 }
@@ -108,7 +106,7 @@ impl ClientType {
         match name.to_ascii_lowercase().as_slice() {
             b"normal" => Ok(ClientType::Normal),
             b"pubsub" => Ok(ClientType::Subscriber),
-            b"master" | b"replica" | b"slave" => Ok(ClientType::Replica),
+            b"master" | b"primary" | b"replica" | b"slave" => Ok(ClientType::Replica),
             _ => Err(format!("ERR Unknown client type '{}'", name.escape_ascii())),
         }
     }
@@ -118,81 +116,119 @@ impl ClientType {
     }
 }
 
-/// Whom CLIENT LIST means: all, unless something is said.
-#[derive(Debug, Default)]
-pub(crate) struct ListWho {
-    ids: Option<Vec<u64>>,
-    kind: Option<ClientType>,
+/// The letters that Valkey's filter FLAGS takes.
+const FLAGS: &[u8] = b"bcdeirtuxABEIMNOPRSTU";
+
+/// One condition of CLIENT LIST or CLIENT KILL.
+#[derive(Debug)]
+enum Filter {
+    Ids(BTreeSet<u64>),
+    Address(Vec<u8>),
+    OwnAddress(Vec<u8>),
+    Ip(Vec<u8>),
+    Name(Vec<u8>),
+    Library(Vec<u8>),
+    LibraryVersion(Vec<u8>),
+    /// The client has all of them.
+    Flags(BTreeSet<u8>),
+    User(ringkv_acl::UserId),
+    Type(ClientType),
+    Database(i64),
+    /// At least so many seconds.
+    Age(u64),
+    Idle(u64),
 }
 
-impl ListWho {
-    pub(crate) fn parse(args: Args<'_>) -> Result<ListWho, String> {
-        if args.len() == 2 {
-            return Ok(ListWho::default());
+impl Filter {
+    /// A filter with one value. `word` is in small letters, and may begin with `not-`.
+    fn parse(word: &str, value: &[u8], redis: &Redis) -> Result<Filter, String> {
+        let integer = |name: &str| parse_i64(value).ok_or_else(|| format!("ERR {name} is not an integer or out of range"));
+        let seconds = || u64::try_from(integer(word)?).ok().filter(|time| *time > 0).ok_or(format!("ERR {word} should be greater than 0"));
+        let (is_negated, shown) = (word.starts_with("not-"), value.escape_ascii());
+        Ok(match word.strip_prefix("not-").unwrap_or(word) {
+            "addr" => Filter::Address(value.to_vec()),
+            "laddr" => Filter::OwnAddress(value.to_vec()),
+            "ip" => Filter::Ip(value.to_vec()),
+            "name" => Filter::Name(value.to_vec()),
+            "lib-name" => Filter::Library(value.to_vec()),
+            "lib-ver" => Filter::LibraryVersion(value.to_vec()),
+            "flags" if value.iter().all(|flag| FLAGS.contains(flag)) => Filter::Flags(value.iter().copied().collect()),
+            "flags" => {
+                return Err(format!("ERR Unknown flags found in the {} filter: {shown}", if is_negated { "NOT-FLAGS" } else { "provided" }));
+            }
+            "user" => Filter::User(redis.common.users.table().named(value).ok_or_else(|| format!("ERR No such user '{shown}'"))?.0),
+            "type" => Filter::Type(ClientType::parse(value)?),
+            "db" => match integer(&word.to_ascii_uppercase())? {
+                number if (0..i64::from(DATABASES)).contains(&number) => Filter::Database(number),
+                _ => return Err(format!("ERR {} number should be between 0 and {}", word.to_ascii_uppercase(), DATABASES - 1)),
+            },
+            "maxage" if !is_negated => Filter::Age(seconds()?),
+            "idle" if !is_negated => Filter::Idle(seconds()?),
+            _ => return Err(SYNTAX.to_owned()),
+        })
+    }
+
+    fn holds(&self, client: &Rc<Client>, redis: &Redis) -> bool {
+        let (about, now) = (client.about.borrow(), redis.common.io.now());
+        match self {
+            Filter::Ids(ids) => ids.contains(&about.id),
+            Filter::Address(address) => about.address.to_string().as_bytes() == address,
+            Filter::OwnAddress(address) => own_address(redis).as_bytes() == address,
+            Filter::Ip(ip) => about.address.ip().to_string().as_bytes() == ip,
+            Filter::Name(name) => !name.is_empty() && about.name == *name,
+            Filter::Library(name) => !name.is_empty() && about.library == *name,
+            Filter::LibraryVersion(version) => !version.is_empty() && about.library_version == *version,
+            Filter::Flags(flags) => flags.is_subset(&flags_of(client, redis).bytes().collect()),
+            Filter::User(user) => about.user == *user,
+            Filter::Type(kind) => ClientType::of(client) == *kind,
+            Filter::Database(number) => i64::from(about.database) == *number,
+            Filter::Age(seconds) => now.since(about.since).as_secs() >= *seconds,
+            Filter::Idle(seconds) => now.since(client.last.get()).as_secs() >= *seconds,
         }
-        if args.is(2, "type") && args.len() == 4 {
-            return Ok(ListWho { kind: Some(ClientType::parse(&args[3])?), ids: None });
-        }
-        if !args.is(2, "id") || args.len() < 4 {
-            return Err(SYNTAX.to_owned());
-        }
-        let ids: Option<Vec<u64>> = args.from(3).iter().map(number).collect();
-        Ok(ListWho { ids: Some(ids.ok_or("ERR Invalid client ID")?), kind: None })
     }
 }
 
-/// Whom CLIENT KILL means.
-#[derive(Debug, Default)]
-pub(crate) struct KillWho {
-    address: Option<Vec<u8>>,
-    own_address: Option<Vec<u8>>,
-    user: Option<ringkv_acl::UserId>,
-    id: Option<u64>,
-    kind: Option<ClientType>,
-    /// Only those that have been there for so many seconds.
-    age_s: Option<u64>,
+/// Whom CLIENT LIST or CLIENT KILL means.
+#[derive(Debug)]
+pub(crate) struct Who {
+    /// By their words. Of a word that is said twice, the last counts.
+    filters: BTreeMap<String, Filter>,
     pub(crate) spares_me: bool,
 }
 
-impl KillWho {
-    pub(crate) fn parse(args: Args<'_>, redis: &Redis) -> Result<KillWho, String> {
-        let mut who = KillWho { spares_me: true, ..KillWho::default() };
-        if args.len() == 3 {
-            return Ok(KillWho { address: Some(args[2].to_vec()), spares_me: false, ..who });
+impl Who {
+    pub(crate) fn parse(args: Args<'_>, redis: &Redis) -> Result<Who, String> {
+        let kills = args.is(1, "kill");
+        if kills && args.len() == 3 {
+            return Ok(Who { filters: [("addr".to_owned(), Filter::Address(args[2].to_vec()))].into(), spares_me: false });
         }
-        for at in (2..args.len()).step_by(2) {
-            let Some(value) = args.get(at + 1) else { return Err(SYNTAX.to_owned()) };
-            if args.is(at, "addr") {
-                who.address = Some(value.to_vec());
-            } else if args.is(at, "laddr") {
-                who.own_address = Some(value.to_vec());
-            } else if args.is(at, "id") {
-                who.id = Some(number(value).filter(|id| *id > 0).ok_or("ERR client-id should be greater than 0")?);
-            } else if args.is(at, "maxage") {
-                let age_s = parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
-                who.age_s = Some(u64::try_from(age_s).ok().filter(|age_s| *age_s > 0).ok_or("ERR maxage should be greater than 0")?);
-            } else if args.is(at, "type") {
-                who.kind = Some(ClientType::parse(value)?);
-            } else if args.is(at, "skipme") && (args.is(at + 1, "yes") || args.is(at + 1, "no")) {
+        let (mut who, mut at) = (Who { filters: BTreeMap::new(), spares_me: kills }, 2);
+        while at < args.len() {
+            let (word, value) = (String::from_utf8_lossy(&args[at]).to_ascii_lowercase(), args.get(at + 1).ok_or(SYNTAX)?);
+            if word == "skipme" && (args.is(at + 1, "yes") || args.is(at + 1, "no")) {
                 who.spares_me = args.is(at + 1, "yes");
-            } else if args.is(at, "user") {
-                who.user =
-                    Some(redis.common.users.table().named(value).ok_or_else(|| format!("ERR No such user '{}'", value.escape_ascii()))?.0)
+            } else if word == "id" || word == "not-id" {
+                let ids: Vec<u64> = args.from(at + 1).iter().map_while(number).collect();
+                if ids.is_empty() || kills && ids.contains(&0) {
+                    return Err(if kills { "ERR client-id should be greater than 0" } else { "ERR Invalid client ID" }.to_owned());
+                }
+                at += ids.len() - 1;
+                match who.filters.get_mut(&word) {
+                    // No client that is named as an exception may be ended.
+                    Some(Filter::Ids(spared)) if word == "not-id" => spared.extend(ids),
+                    _ => _ = who.filters.insert(word, Filter::Ids(ids.into_iter().collect())),
+                }
             } else {
-                return Err(SYNTAX.to_owned());
+                let filter = Filter::parse(&word, value, redis)?;
+                who.filters.insert(word, filter);
             }
+            at += 2;
         }
         Ok(who)
     }
 
-    pub(crate) fn means(&self, client: &Client, redis: &Redis) -> bool {
-        let (about, now) = (client.about.borrow(), redis.common.io.now());
-        self.address.as_ref().is_none_or(|address| about.address.to_string().as_bytes() == &address[..])
-            && self.own_address.as_ref().is_none_or(|address| own_address(redis).as_bytes() == &address[..])
-            && self.id.is_none_or(|id| about.id == id)
-            && self.user.is_none_or(|user| about.user == user)
-            && self.kind.is_none_or(|kind| kind == ClientType::of(client))
-            && self.age_s.is_none_or(|age_s| now.since(about.since).as_secs() >= age_s)
+    pub(crate) fn means(&self, client: &Rc<Client>, redis: &Redis) -> bool {
+        self.filters.iter().all(|(word, filter)| filter.holds(client, redis) != word.starts_with("not-"))
     }
 }
 

@@ -3,7 +3,7 @@
 use super::executor::{Carried, CommandRunner, Steps};
 use super::output::End;
 use super::routing::Route;
-use crate::server::{KillWho, ListWho, in_order};
+use crate::server::{Who, in_order};
 use crate::words::Question;
 use ringkv_command::db::NOT_INTEGER;
 use ringkv_command::table::{Command, CommandSpec};
@@ -46,10 +46,11 @@ pub(super) async fn database(executor: &mut CommandRunner, args: Args<'_>) -> Ca
 pub(super) async fn clients(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
     let (redis, words) = (executor.redis.clone(), Arc::new(args.to_owned()));
     if args.is(1, "list") {
-        match ListWho::parse(args) {
-            Ok(_) => {
+        match Who::parse(args, &redis) {
+            Ok(who) => {
+                let spared = who.spares_me.then(|| executor.client.about.borrow().id);
                 let told = redis.ask_everybody(Question::Clients(words)).await?;
-                executor.output.answer().text(&in_order(&String::from_utf8_lossy(&told.text)));
+                executor.output.answer().text(&in_order(&String::from_utf8_lossy(&told.text), spared));
             }
             Err(text) => executor.output.answer().error(&text),
         }
@@ -69,7 +70,7 @@ pub(super) async fn clients(executor: &mut CommandRunner, args: Args<'_>) -> Car
         }
         return Ok(());
     }
-    let who = match KillWho::parse(args, &executor.redis) {
+    let who = match Who::parse(args, &executor.redis) {
         Ok(who) => who,
         Err(text) => {
             executor.output.answer().error(&text);

@@ -142,6 +142,14 @@ fn clients_are_listed_and_ended_on_all_cores() {
     assert!(lines.len() == 2 && lines[0].contains(" flags=T db=0 ") && lines[0].contains(" cmd=client|list "), "{list}");
     assert!(lines[1].contains(" flags=x db=1 sub=0 psub=0 ssub=0 multi=1 watch=1 "), "{list}");
     assert_eq!(here.ask("client list type replica"), "");
+    for filter in ["db 1", "not-db 0", "flags x", "not-flags T", "skipme yes", "ip 127.0.0.1 not-name other not-id 999998 999999 db 1"] {
+        let list = here.ask(&format!("client list {filter}"));
+        assert!(list.lines().count() == 1 && list.contains(" flags=x "), "{filter}: {list}");
+    }
+    for filter in ["name other", "idle 100000", "lib-name other", "not-user default", "not-type normal", "type primary", "flags xT"] {
+        assert_eq!(here.ask(&format!("client kill {filter}")), ":0", "{filter}");
+    }
+    assert_eq!(here.ask("client kill not-db 16"), "-ERR NOT-DB number should be between 0 and 15");
     assert_eq!(here.ask("client kill type pubsub"), ":0");
     assert_eq!(here.ask("client kill maxage 1000 user default"), ":0");
     assert_eq!(here.ask("client kill user nobody"), "-ERR No such user 'nobody'");
