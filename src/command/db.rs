@@ -60,6 +60,7 @@ pub const NOT_FOR_SCRIPTS: &str = "ERR This Redis command is not allowed from sc
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
 pub const TOO_MUCH: &str = "ERR the command or transaction writes more than this node can take at once";
 const OLDER_NODES: &str = "ERR this type needs release 0.1.6 or later on all nodes of the cluster";
+pub const TOO_NEW: &str = "ERR this command needs release 0.1.10 or later on all nodes of the cluster";
 const NO_VERSIONS: &str = "ERR this command needs a database, not a namespace";
 const SHOWN_ONCE: &str = "a value is shown once";
 const DAMAGED: &str = "ERR what is stored under that key cannot be read";

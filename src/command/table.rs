@@ -423,7 +423,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("incrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::incrby)),
     row("incrbyfloat", 3, "write denyoom fast", (1, 1, 1), "string",
         "RW access update 1 0 1", ("string", "2.6.0"), Run(strings::incrbyfloat)),
-    row("increx", -2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "8.8.0"), Run(increx::increx)),
+    row("increx", -2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "8.8.0"), Run(increx::increx))
+        .with(Flag::NeedsVersion3),
     row("info", -1, "loading stale", (0, 0, 0), "dangerous", "", ("server", "1.0.0"), Own(Server::Info)).with(Flag::AboutNode),
     row("json.arrappend", -3, "write denyoom", (1, 1, 1), "json",
         "RW access update 1 0 1", ("json", "1.0.0"), Run(json::arrays::arrappend)),
@@ -615,12 +616,14 @@ pub static TABLE: &[CommandSpec] = &[
     row("xackdel", -6, "write fast", (1, 1, 1), "stream", "RW update delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xackdel)),
     row("xadd", -5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(streams::xadd)),
     row("xautoclaim", -6, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "6.2.0"), Run(groups::xautoclaim)),
-    row("xcfgset", -2, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.0"), Run(idempotent::xcfgset)),
+    row("xcfgset", -2, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.0"), Run(idempotent::xcfgset))
+        .with(Flag::NeedsVersion3),
     row("xclaim", -6, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(groups::xclaim)),
     row("xdel", -3, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "5.0.0"), Run(streams::xdel)),
     row("xdelex", -5, "write fast", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "8.2.0"), Run(stream_deletes::xdelex)),
     row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)).with_words(),
-    row("xidmprecord", 5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.2"), Run(idempotent::xidmprecord)),
+    row("xidmprecord", 5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.2"), Run(idempotent::xidmprecord))
+        .with(Flag::NeedsVersion3),
     row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words(),
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),
     row("xnack", -7, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.8.0"), Run(groups::xnack)),

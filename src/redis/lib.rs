@@ -80,10 +80,12 @@ use jobs::lanes::Lanes;
 use jobs::lanes::LocalLeader;
 use jobs::serve::Guests;
 use post::{HOST, Post};
+use ringkv_base::limits::STREAM_INDEXES_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::WallMs;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::db::CommandError;
+use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_io::signal::Signal;
 use ringkv_io::usage::wall_us;
 use ringkv_keyspace::crossing::Crossing;
@@ -245,6 +247,13 @@ impl Redis {
     /// Whether the databases lie at the leaders of their groups.
     fn has_databases_elsewhere(&self) -> bool {
         self.lanes.is_some()
+    }
+
+    /// Whether a leader may not know this command. It is then refused with `TOO_NEW`, and goes into no job.
+    #[inline(always)]
+    pub fn is_too_new(&self, row: &CommandSpec) -> bool {
+        row.has_flag(Flag::NeedsVersion3)
+            && self.lanes.as_ref().is_some_and(|lanes| !lanes.watcher.nodes.has_version(STREAM_INDEXES_VERSION))
     }
 
     pub fn leaders(&self) -> Vec<Rc<Redis>> {

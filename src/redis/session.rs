@@ -464,6 +464,10 @@ impl Session {
             self.refuse_for_rights(row, args);
             return false;
         }
+        if self.access.is_too_new(row) {
+            self.refuse(ringkv_command::db::TOO_NEW);
+            return false;
+        }
         if is_strict(self.client.about.borrow().database) && leaves_namespace(row, args) {
             self.refuse(&format!("ERR {} is about the numbered databases, and not allowed in cluster mode", row.name.to_ascii_uppercase()));
             return false;

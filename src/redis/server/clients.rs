@@ -154,7 +154,10 @@ impl Filter {
             "lib-ver" => Filter::LibraryVersion(value.to_vec()),
             "flags" if value.iter().all(|flag| FLAGS.contains(flag)) => Filter::Flags(value.iter().copied().collect()),
             "flags" => {
-                return Err(format!("ERR Unknown flags found in the {} filter: {shown}", if is_negated { "NOT-FLAGS" } else { "provided" }));
+                return Err(format!(
+                    "ERR Unknown flags found in the {} filter: {shown}",
+                    if is_negated { "NOT-FLAGS" } else { "provided" }
+                ));
             }
             "user" => Filter::User(redis.common.users.table().named(value).ok_or_else(|| format!("ERR No such user '{shown}'"))?.0),
             "type" => Filter::Type(ClientType::parse(value)?),

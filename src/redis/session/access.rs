@@ -61,6 +61,12 @@ impl Access {
         self.client.about.borrow().is_known || self.is_sentinel && self.redis.common.node.redis().sentinel.is_open
     }
 
+    /// Whether a leader may not know this command.
+    #[inline(always)]
+    pub(super) fn is_too_new(&self, row: &CommandSpec) -> bool {
+        self.redis.is_too_new(row)
+    }
+
     pub(super) fn user(&self) -> UserId {
         self.client.about.borrow().user
     }

@@ -26,7 +26,8 @@ const NO_ANSWER: &str = "the leader of the databases did not answer";
 /// Whether a call needs no session.
 pub(super) fn is_plain(redis: &Redis, call: &Call) -> bool {
     let is_free = !redis.pause.is_on() && !redis.monitors.is_on() && !redis.common.node.redis().is_merging(call.database);
-    is_free && call.row().is_some_and(|row| matches!(row.how, How::Run(_) | How::Eval) && !row.has_words && row.takes(call.args.len()))
+    let row = call.row().filter(|row| is_free && !redis.is_too_new(row));
+    row.is_some_and(|row| matches!(row.how, How::Run(_) | How::Eval) && !row.has_words && row.takes(call.args.len()))
 }
 
 /// The reply of a replica to a read at level `one`. None: it is for the leader.

@@ -70,7 +70,7 @@ impl Round {
         (at < COMMANDS_MAX && (at < self.ahead.count() || reader.look_ahead(&mut self.ahead, BYTES_MAX))).then_some(())?;
         let args = reader.args_ahead(&self.ahead, at);
         let row = self.planned.last().map(|(row, _)| *row).or(last).filter(|row| row.is_named(args)).or_else(|| row_of(args))?;
-        (row.takes(args.len()) && !row.has_words && access.has_rights(row, args)).then_some((row, args))
+        (row.takes(args.len()) && !row.has_words && !access.is_too_new(row) && access.has_rights(row, args)).then_some((row, args))
     }
 
     /// A job's note has all replies up to its last write, so the values of reads would go into the log. But a pipeline keeps its order only

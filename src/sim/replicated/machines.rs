@@ -2,7 +2,7 @@
 
 use super::clients::History;
 use crate::scenario::small_engine;
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
 use ringkv_base::prng::Prng;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
@@ -31,6 +31,8 @@ pub(crate) struct Machine {
     pub me: u64,
     pub placement: RefCell<Option<Arc<Placement>>>,
     pub blocked_leader: Cell<Option<u64>>,
+    /// It takes some node for one of the cluster version before this one.
+    pub sees_older_node: Cell<bool>,
     clock_off_ms: Cell<i64>,
     history: Rc<History>,
 }
@@ -44,6 +46,7 @@ impl Machine {
             me,
             placement: RefCell::default(),
             blocked_leader: Cell::new(None),
+            sees_older_node: Cell::new(false),
             clock_off_ms: Cell::new(0),
             history: history.clone(),
         })
@@ -99,6 +102,10 @@ struct Dialler {
 }
 
 impl Network for Dialler {
+    fn has_version(&self, version: u16) -> bool {
+        version < CLUSTER_VERSION || !self.machine.sees_older_node.get()
+    }
+
     fn me(&self) -> u64 {
         self.machine.me
     }

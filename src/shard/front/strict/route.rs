@@ -8,6 +8,7 @@ use crate::front::several;
 use crate::front::shard::Shard;
 use ringkv_acl::{DEFAULT, NODE};
 use ringkv_base::record::slot_of;
+use ringkv_command::db::TOO_NEW;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_quorum::merging::failure::Failure;
@@ -62,6 +63,9 @@ fn offered(args: Args<'_>) -> Result<&'static CommandSpec, Failure> {
 fn begin(shard: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>, volume: u8, default_ttl_ms: u64) -> Result<(), Failure> {
     let (shape, words) = command_of(&request.command, default_ttl_ms);
     let (args, row) = (words.args(), offered(words.args())?);
+    if shard.redis.is_too_new(row) {
+        return Err(TOO_NEW.to_owned().into());
+    }
     let (connection, login) = match &ticket.origin {
         Origin::Connection(conn) => (shard.redis.number_of(conn), conn.login.get().map_or(DEFAULT, |(user, _)| user)),
         _ => (0, NODE),
