@@ -685,6 +685,27 @@ fn a_merge_that_finds_no_room_lets_writes_in_again_when_there_is_some() {
 }
 
 #[test]
+fn a_table_whose_end_finds_no_room_leaves_no_file() {
+    let world = World::new(5);
+    let machine = world.add_machine(Faults::default());
+    let inside = world.clone();
+    let result = on(&world, machine, move |io| async move {
+        let (node, _) = Node::open(&io, 1).await?;
+        let (engine, mut batch) = (&node.engines[0], Batch::new(true));
+        batch.put_value(key_ref(b"k"), b"v", engine.stamp(io.wall_ms()), 0);
+        engine.wait_durable(engine.write(&batch)?).await?;
+        inside.set_capacity(machine, 0);
+        assert!(matches!(engine.flush().await, Err(EngineError::DiskFull)));
+        inside.set_capacity(machine, u64::MAX / 2);
+        io.sleep(Duration::from_secs(2)).await;
+        engine.flush().await?;
+        engine.close().await
+    });
+    result.unwrap().unwrap();
+    assert_eq!(world.tree(machine).keys().filter(|path| path.ends_with(".table")).count(), 1);
+}
+
+#[test]
 fn what_is_not_durable_yet_says_so() {
     let world = World::new(4);
     let machine = world.add_machine(Faults::default());

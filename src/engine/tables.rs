@@ -671,9 +671,14 @@ impl<'a> Output<'a> {
     /// Ends the table under way. Its content is durable when this returns, its name is not yet.
     async fn cut(&mut self) -> Result<(), EngineError> {
         let Some((writer, mut record, file)) = self.writer.take() else { return Ok(()) };
-        let info = writer.finish().await?;
-        (record.bytes, record.entries, record.vnodes) = (info.bytes, info.counts.entries, info.vnodes);
         let Workshop { io, identity, stats, .. } = self.shop;
+        let finished = writer.finish().await;
+        if finished.is_err() {
+            // `abandon` does not know this file any more, and it may hold the last free room of the disk.
+            drop(io.remove(&file.path).await);
+        }
+        let info = finished?;
+        (record.bytes, record.entries, record.vnodes) = (info.bytes, info.counts.entries, info.vnodes);
         let table = open_table(io, identity, &file, stats).await?;
         self.done.push(NewTable { record, table, file });
         Ok(())
