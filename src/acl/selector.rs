@@ -2,6 +2,7 @@
 
 use super::commands::{self, CATEGORIES, FACTS, READ, WRITE, access_of, number_of};
 use super::patterns::Patterns;
+use ringkv_base::limits::DATABASES;
 use ringkv_command::glob::fits;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::named;
@@ -9,6 +10,12 @@ use ringkv_wire::resp::Args;
 
 pub(super) const SYNTAX: &str = "Syntax error";
 const UNKNOWN: &str = "Unknown command or category name in ACL";
+const SOME_DATABASES: &str = "ringkv cannot keep a user to some databases. Use key patterns or ns:PATTERN instead";
+
+/// Commands of Valkey 9.1 that its ACL files may name. Nobody can run one that a node lacks, so its rule has no effect.
+const OF_VALKEY: &str = "client|capa client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
+                         cluster|migrateslots cluster|slot-stats cluster|syncslots clusterscan commandlog commandlog|get commandlog|help \
+                         commandlog|len commandlog|reset script|show";
 
 /// What `role:NAME` stands for.
 const ROLES: [(&str, &str); 3] = [
@@ -76,6 +83,10 @@ impl Selector {
             b"resetchannels" => self.channels.clear(),
             b"allcommands" => return self.apply(b"+@all"),
             b"nocommands" => return self.apply(b"-@all"),
+            // Valkey's rules about database numbers. Only those that allow all of them are taken, and nothing is stored.
+            b"alldbs" => {}
+            [b'd', b'b', b'=', numbers @ ..] if names_all_databases(numbers)? => {}
+            b"resetdbs" | [b'd', b'b', b'=', ..] => return Err(SOME_DATABASES),
             b"everywhere" => self.places.clear(),
             b"databases" => add_once(&mut self.places, b"databases"),
             [b'n', b's', b':', _, ..] => add_once(&mut self.places, &[b"ns:", &rule[3..]].concat()),
@@ -125,6 +136,9 @@ impl Selector {
         meant.iter().for_each(|at| self.allowed[*at] = is_allowed);
         self.first_words.retain(|(at, _)| !meant.contains(at));
         if meant.is_empty() {
+            if OF_VALKEY.split(' ').any(|other| other.as_bytes() == name) {
+                return Ok(());
+            }
             let bar = name.iter().rposition(|byte| *byte == b'|').filter(|_| is_allowed).ok_or(UNKNOWN)?;
             match named(&name[..bar]).ok_or(UNKNOWN)? {
                 row if row.has_flag(Flag::Subcommand) => return Err("Allowing first-arg of a subcommand is not supported"),
@@ -215,6 +229,12 @@ impl Selector {
         key.map(|(at, _)| Denial::Key(at))
             .or_else(|| (2..args.len()).find(reads_any).filter(|_| !self.keys.allow_all(READ)).map(Denial::AnyKey))
     }
+}
+
+/// Reads a list such as `0,3`.
+fn names_all_databases(list: &[u8]) -> Result<bool, &'static str> {
+    let numbers = list.split(|byte| *byte == b',').map(ringkv_command::stream::number).collect::<Option<Vec<u64>>>().ok_or(SYNTAX)?;
+    Ok((0..DATABASES).all(|number| numbers.contains(&number.into())))
 }
 
 pub(super) fn add_once(list: &mut Vec<Vec<u8>>, more: &[u8]) {

@@ -118,3 +118,14 @@ fn the_bytes_of_users_are_frozen() {
     let rules = "on sanitize-payload #ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb resetchannels -@all";
     assert_eq!(table.encode(), [b"\x01\x07default\x05\0\0\0\0\0\0\0\0\x69", rules.as_bytes()].concat());
 }
+
+#[test]
+fn rules_of_valkey_are_taken_unless_they_would_restrict() {
+    let text = |rules| user(rules).map(|user| user.text());
+    assert_eq!(text("on ns:a ~* ALLDBS +@all -cluster|syncslots (alldbs +get)"), text("on ns:a ~* +@all (+get)"));
+    assert_eq!(text("db=0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,99"), text(""));
+    for rules in ["db=0", "alldbs DB=1,2", "resetdbs", "(db=3 +get)", "(resetdbs)"] {
+        assert!(text(rules).is_err_and(|why| why.contains("some databases")), "{rules}");
+    }
+    assert!(["db=", "db=1,", "db=-1", "-commandlogs"].map(text).iter().all(Result::is_err));
+}
