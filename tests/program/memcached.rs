@@ -3,7 +3,7 @@
 
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node, PATIENCE, one_core, two_cores};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 const PORT: [&str; 2] = ["--memcached-port", "0"];
@@ -112,6 +112,25 @@ fn a_client_logs_in_as_one_of_the_users_and_keeps_to_its_rules() {
     for line in ["get page:1 other", "mg b3RoZXI= b", "delete page:1", "mg page:2 N10", "flush_all"] {
         assert!(reader.ask(line).starts_with("CLIENT_ERROR NOPERM"), "{line}");
     }
+}
+
+#[test]
+fn a_node_without_a_password_takes_the_sasl_login_of_an_unknown_user() {
+    let folder = Folder::new();
+    let node = Node::start(&folder.data(), &PORT);
+    let status = |login: &str| {
+        let (mut cache, mut header) = (Cache::connect(node.memcached), [0; 24]);
+        header[..12].copy_from_slice(&[0x80, 0x21, 0, 5, 0, 0, 0, 0, 0, 0, 0, 5 + login.len() as u8]);
+        cache.0.get_mut().write_all(&[&header[..], b"PLAIN", login.as_bytes()].concat()).unwrap();
+        cache.0.read_exact(&mut header).unwrap();
+        header[7]
+    };
+    let (mut redis, logins) = (Typed::connect(node.redis), ["\0app\0any", "\0ada\0secret", "\0ada\0wrong"]);
+    assert_eq!(redis.ask("acl setuser ada on >secret"), "+OK");
+    assert_eq!(logins.map(status), [0, 0, 0x20]);
+    assert!(redis.ask("auth app any").starts_with("-WRONGPASS"));
+    assert_eq!(redis.ask("config set requirepass sesame"), "+OK");
+    assert_eq!(logins.map(status), [0x20, 0, 0x20]);
 }
 
 #[test]

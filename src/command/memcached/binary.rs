@@ -226,7 +226,8 @@ fn send(header: &Header, body: &[u8], mut asked: Asked, commands: &mut Commands<
         // RFC 4616: the identity to act as, the user and the password.
         Verb::Login => match (key, &login.splitn(3, |byte| *byte == 0).collect::<Vec<_>>()[..]) {
             (b"PLAIN", [_, user, password]) => commands.send(&[b"auth", user, password], Awaited::Binary(asked)),
-            _ => commands.send(&[b"ping"], asked.refusal(Status::NoLogin)),
+            _ if commands.replies.needs_login => commands.send(&[b"ping"], asked.refusal(Status::NoLogin)),
+            _ => commands.send(&[b"ping"], asked.refusal(Status::Unknown)),
         },
         Verb::Unknown => {
             commands.send(&[b"ping"], asked.refusal(Status::Unknown));

@@ -54,7 +54,7 @@ pub(super) struct Requests {
 /// Where commands go, and what their replies will mean.
 pub(super) struct Commands<'a> {
     pub(super) out: &'a mut Vec<u8>,
-    replies: &'a mut Replies,
+    pub(super) replies: &'a mut Replies,
     /// Of the next command.
     counted: Option<Counted>,
 }

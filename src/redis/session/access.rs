@@ -109,6 +109,11 @@ impl Access {
 
     /// Returns the user with this name and password. A failure is recorded in ACL LOG.
     pub(super) fn log_in(&self, name: &[u8], password: &[u8]) -> Result<UserId, &'static str> {
+        // A memcached client whose settings carry a login also works with a server that asks for none.
+        let is_memcached = matches!(self.client.about.borrow().port, Port::Memcached { .. });
+        if is_memcached && self.is_open() && self.redis.common.users.table().named(name).is_none() {
+            return Ok(ringkv_acl::DEFAULT);
+        }
         // Hashes are compared in constant time.
         let by_file = self.password().map(|wanted| blake3::hash(password) == wanted);
         self.redis.common.users.table().log_in(name, password, by_file).ok_or_else(|| {
