@@ -433,6 +433,9 @@ impl<'a> Db<'a> {
     /// The command's error.
     #[inline]
     pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+        if self.writes.only_removes {
+            self.writes.only_removes = !super::words::adds_data(args);
+        }
         let revision = self.writes.revision;
         let done = command(self, args, out);
         if matches!(done, Err(CommandError::Reply(_))) && self.writes.revision != revision {

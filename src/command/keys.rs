@@ -41,10 +41,19 @@ pub fn del(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 
 /// DEL, where keys have to make room for others.
 pub fn evict(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    evict_keys(db, args, false, out)
+}
+
+/// The same for the `volatile-*` policies. A key stays if it has lost its deadline since it was chosen.
+pub fn evict_expiring(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    evict_keys(db, args, true, out)
+}
+
+fn evict_keys(db: &mut Db<'_>, args: Args<'_>, needs_deadline: bool, out: &mut Answer<'_>) -> Done {
     db.want_heads(args.from(1).iter())?;
     let mut removed = 0;
     for key in args.from(1).iter() {
-        if db.remove(key)? {
+        if (!needs_deadline || db.deadline(key)? != Some(0)) && db.remove(key)? {
             db.event(Class::Evicted, "evicted", key);
             removed += 1;
         }

@@ -302,7 +302,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("bitop", -4, "write denyoom", (2, -1, 1), "bitmap", "OW update 2 0 1;RO access 3 -1 1", ("bitmap", "2.6.0"), Run(bits::bitop)),
     row("bitpos", -3, "readonly", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "2.8.7"), Run(bits::bitpos)),
     row("blmove", 6, "write denyoom blocking", (1, 2, 1), "list", "RW access delete 1 0 1;RW insert 2 0 1", ("list", "6.2.0"),
-        Wait(lists::lmove, 0)).does(Action::Blmove),
+        Wait(lists::lmove, 0)).does(Action::Blmove).with(Flag::MovesElement),
     row("blmpop", -5, "write blocking movablekeys", (0, 0, 0), "list", "RW access delete 2 n", ("list", "7.0.0"), Wait(lists::lmpop, 1))
         .does(Action::Blmpop),
     row("blpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::blpop, 0))
@@ -310,7 +310,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("brpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::brpop, 0))
         .does(Action::Brpop),
     row("brpoplpush", 4, "write denyoom blocking", (1, 2, 1), "list",
-        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "2.2.0"), Wait(lists::rpoplpush, 0)).does(Action::Blmove),
+        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "2.2.0"), Wait(lists::rpoplpush, 0)).does(Action::Blmove).with(Flag::MovesElement),
     row("bzmpop", -5, "write blocking movablekeys", (0, 0, 0), "sortedset",
         "RW access delete 2 n", ("sorted-set", "7.0.0"), Wait(sorted_sets::zmpop, 1)).does(Action::Bzpop),
     row("bzpopmax", -3, "write blocking fast", (1, -2, 1), "sortedset", "RW access delete 1 -2 1", ("sorted-set", "5.0.0"),
@@ -462,7 +462,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("lindex", 3, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "1.0.0"), Run(lists::lindex)).quick(),
     row("linsert", 5, "write denyoom", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "2.2.0"), Run(lists::linsert)),
     row("llen", 2, "readonly fast", (1, 1, 1), "list", "RO 1 0 1", ("list", "1.0.0"), Run(lists::llen)),
-    row("lmove", 5, "write denyoom", (1, 2, 1), "list", "RW access delete 1 0 1;RW insert 2 0 1", ("list", "6.2.0"), Run(lists::lmove)),
+    row("lmove", 5, "write denyoom", (1, 2, 1), "list", "RW access delete 1 0 1;RW insert 2 0 1", ("list", "6.2.0"), Run(lists::lmove))
+        .with(Flag::MovesElement),
     row("lmpop", -4, "write movablekeys", (0, 0, 0), "list", "RW access delete 1 n", ("list", "7.0.0"), Run(lists::lmpop)),
     row("lolwut", -1, "readonly fast", (0, 0, 0), "", "", ("server", "5.0.0"), Own(Server::Lolwut)).with(Flag::OnClusterPort),
     row("lpop", -2, "write fast", (1, 1, 1), "list", "RW access delete 1 0 1", ("list", "1.0.0"), Run(lists::lpop)),
@@ -544,7 +545,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("role", 1, "noscript loading stale fast", (0, 0, 0), "admin dangerous", "", ("server", "2.8.12"), Own(Server::Role)),
     row("rpop", -2, "write fast", (1, 1, 1), "list", "RW access delete 1 0 1", ("list", "1.0.0"), Run(lists::rpop)),
     row("rpoplpush", 3, "write denyoom", (1, 2, 1), "list",
-        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "1.2.0"), Run(lists::rpoplpush)),
+        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "1.2.0"), Run(lists::rpoplpush)).with(Flag::MovesElement),
     row("rpush", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "1.0.0"), Run(lists::rpush)),
     row("rpushx", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "2.2.0"), Run(lists::rpushx)),
     row("sadd", -3, "write denyoom fast", (1, 1, 1), "set", "RW insert 1 0 1", ("set", "1.0.0"), Run(sets::sadd)).element_at(2),

@@ -203,6 +203,11 @@ pub fn row_of(args: Args<'_>) -> Option<&'static CommandSpec> {
     Some(words_of(row).iter().find(is_asked).unwrap_or(row))
 }
 
+/// Whether a full disk refuses a command. The node's own commands have no row, and go on.
+pub(crate) fn adds_data(args: Args<'_>) -> bool {
+    row_of(args).is_some_and(|row| row.may_add && !row.has_flag(Flag::MovesElement) || row.has_flag(Flag::Admin))
+}
+
 /// The row with a name as lists have it, such as `client|kill`.
 pub fn named(name: &[u8]) -> Option<&'static CommandSpec> {
     let Some(at) = name.iter().position(|byte| *byte == b'|') else { return find(name) };

@@ -106,6 +106,8 @@ pub struct Writes {
     pub(super) wants_events: bool,
     /// Whether `new` events are enabled. Then a command checks whether its key existed.
     pub wants_new: bool,
+    /// No command has run that adds data. Whoever wants to know sets it before the first command, and `Db::run` clears it.
+    pub only_removes: bool,
     /// The commands that scripts ran, for MONITOR. It is `None` if no client monitors.
     pub shown: Option<Vec<OwnedArgs>>,
 }
@@ -145,6 +147,7 @@ impl Writes {
             messages: Vec::new(),
             wants_events,
             wants_new: false,
+            only_removes: false,
             shown: None,
         }
     }

@@ -26,6 +26,17 @@ impl KeyRef<'_> {
 /// Bytes of a record whose memory is kept for the next batch.
 const SPARE_BYTES_MAX: usize = 2 * CHUNK_BYTES;
 
+/// What a full disk does with a write. The order is from the most lenient on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Admission {
+    /// It is taken on a full disk, and while compactions are behind. Deletes are.
+    Always,
+    /// It stores what is left of a value after a removal. A full disk takes it as fast as merges give the old value's room back.
+    Removal,
+    /// It adds data. A full disk refuses it.
+    Data,
+}
+
 /// Cells to write at once.
 #[derive(Debug)]
 pub struct Batch {
@@ -34,7 +45,7 @@ pub struct Batch {
     place: Vec<u8>,
     cells: usize,
     urgent: bool,
-    payload: bool,
+    admission: Admission,
     /// Some cell is of `Kind::Field`.
     pub(super) has_fields: bool,
     newest: Version,
@@ -46,7 +57,7 @@ impl Batch {
         let (last, place) = (Vec::new(), Vec::new());
         let mut record = Vec::new();
         start_batch(&mut record);
-        Batch { record, last, place, cells: 0, urgent, payload: false, has_fields: false, newest: Version::ZERO }
+        Batch { record, last, place, cells: 0, urgent, admission: Admission::Always, has_fields: false, newest: Version::ZERO }
     }
 
     /// Adds a cell.
@@ -83,13 +94,20 @@ impl Batch {
         put_batch_cell(&mut self.record, shared, &self.place[shared..], cell);
         std::mem::swap(&mut self.last, &mut self.place);
         self.cells += 1;
-        self.payload |= !matches!(cell.body, Body::Tombstone | Body::Silent);
+        if !matches!(cell.body, Body::Tombstone | Body::Silent) {
+            self.admission = Admission::Data;
+        }
         self.newest = self.newest.max(cell.newest());
     }
 
     /// Lets the batch through like one that only deletes: on a full disk, and while compactions are behind. Call it after the last cell.
     pub fn admit_like_deletes(&mut self) {
-        self.payload = false;
+        self.admit_as(Admission::Always);
+    }
+
+    /// Treats the batch at least as leniently as this. Call it after the last cell.
+    pub fn admit_as(&mut self, admission: Admission) {
+        self.admission = self.admission.min(admission);
     }
 
     /// Adds a string: its head, and above `CHUNK_BYTES` its chunks, which have no deadline of their own: they die with their head.
@@ -159,7 +177,7 @@ impl Batch {
     pub fn clear(&mut self) {
         self.record.truncate(1);
         self.last.clear();
-        (self.cells, self.payload, self.has_fields, self.newest) = (0, false, false, Version::ZERO);
+        (self.cells, self.admission, self.has_fields, self.newest) = (0, Admission::Always, false, Version::ZERO);
     }
 
     pub(super) fn record(&self) -> &[u8] {
@@ -170,9 +188,8 @@ impl Batch {
         self.urgent
     }
 
-    /// It stores something, rather than only removing it.
-    pub(super) fn has_payload(&self) -> bool {
-        self.payload
+    pub(super) fn admission(&self) -> Admission {
+        self.admission
     }
 
     /// The highest version in it.

@@ -3,7 +3,7 @@
 //!
 //! What else is written to the same keys meanwhile may win or lose, as versions say; whoever needs an order keeps others out.
 
-use super::batch::Batch;
+use super::batch::{Admission, Batch};
 use super::format::manifest::Edit;
 use super::format::wal::put_ceiling;
 use super::memtable::Memtable;
@@ -23,6 +23,9 @@ pub struct Bulk {
     core: Rc<Core>,
     cells: Memtable,
     seq: Seq,
+    /// `Admission::Data`, unless the caller knows better.
+    pub admission: Admission,
+    bytes: usize,
 }
 
 /// A large write that is on the disk, and that nobody sees yet.
@@ -52,7 +55,7 @@ impl Engine {
         if core.is_due() {
             core.seal();
         }
-        Ok(Bulk { cells: Memtable::new(core.memtable_config()), seq, core })
+        Ok(Bulk { cells: Memtable::new(core.memtable_config()), seq, core, admission: Admission::Data, bytes: 0 })
     }
 }
 
@@ -63,6 +66,7 @@ impl Bulk {
     /// `Superseded`, as `Engine::write`.
     pub fn add(&mut self, batch: &Batch) -> Result<(), EngineError> {
         Engine { core: self.core.clone() }.is_above_floors(batch)?;
+        self.bytes += batch.bytes();
         let mut cells = batch.cells();
         while let Some(cell) = cells.next_cell().expect("a batch that was encoded here") {
             self.cells.insert_encoded(&cell, self.seq);
@@ -79,7 +83,7 @@ impl Bulk {
     pub fn write(self) -> Boxed<'static, Result<Written, EngineError>> {
         Box::pin(async move {
             let engine = Engine { core: self.core.clone() };
-            engine.may_grow()?;
+            engine.admit(self.admission, self.bytes)?;
             // After a crash, the log must not give out sequences that a table has.
             engine.wait_durable(self.seq).await?;
             let tables = self.core.noted(self.core.tables.write_out(&self.cells, KEEPS_NONE, None).await)?;

@@ -119,7 +119,7 @@ mod wal_spacing;
 #[cfg(test)]
 mod wal_tests;
 
-pub use batch::{Batch, KeyRef};
+pub use batch::{Admission, Batch, KeyRef};
 pub use frozen::Frozen;
 pub use store::{Engine, EngineConfig};
 pub use store_read::{PREFETCH_MAX, Value, Wanted, Whole};

@@ -4,6 +4,9 @@
 //! that store something, and the reserve is given up: deletes still reach the log, memtables are flushed and tables are merged, which
 //! gives back what was deleted, replaced or has expired. Once the reserve fits on the disk again, with some room beyond it, writes are
 //! taken again.
+//!
+//! A removal from a collection stores what is left, so it takes room until the next merge. Removals may write one memtable of the reserve.
+//! Then they wait for that merge.
 
 use super::manifest::CURRENT;
 use super::pick::Major;
@@ -38,6 +41,8 @@ const REST_MIN: Duration = Duration::from_secs(1);
 const WORTH_PART: u64 = 20;
 /// Expired bytes alone are worth a merge of everything from this part on.
 const EXPIRED_PART: u64 = 100;
+/// Removals wait this long for a merge. Then they are refused until it ends.
+const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Told when the disk is found full (true), and when writes are taken again (false).
 pub(crate) type RoomHook = Box<dyn Fn(bool)>;
@@ -58,6 +63,10 @@ pub(super) struct Room {
     hook: RefCell<Option<RoomHook>>,
     /// When the last merge of everything ended, and until when the next one rests.
     merged: Cell<(Mono, Mono)>,
+    /// What removals have written to the full disk that no merge of everything has seen.
+    pub removal_bytes: Cell<usize>,
+    /// Since when removals wait for such a merge.
+    removals_wait: Cell<Option<Mono>>,
 }
 
 fn reserve_for(memtable_bytes: usize) -> u64 {
@@ -75,6 +84,8 @@ impl Room {
             changed: Signal::new(),
             hook: RefCell::default(),
             merged: Cell::default(),
+            removal_bytes: Cell::default(),
+            removals_wait: Cell::default(),
         }
     }
 
@@ -88,6 +99,7 @@ impl Room {
     }
 
     /// Somebody found the disk full, and nobody has found room since.
+    #[inline]
     pub(crate) fn is_lacking(&self) -> bool {
         self.is_lacking.get()
     }
@@ -108,6 +120,27 @@ impl Room {
         self.set(true);
     }
 
+    /// Counts a write of `Admission::Removal`.
+    ///
+    /// # Errors
+    /// `Overloaded`, and later `DiskFull`: a merge must come first.
+    pub(crate) fn admit_removal(&self, bytes: usize, now: Mono) -> Result<(), EngineError> {
+        if self.removal_bytes.get() < self.covered.get() {
+            // An engine that still holds its reserve merges as usual.
+            self.removal_bytes.update(|sum| sum + if self.is_lacking() { bytes } else { 0 });
+            return Ok(());
+        }
+        let since = self.removals_wait.get().unwrap_or(now);
+        self.removals_wait.set(Some(since));
+        Err(if now.since(since) < REMOVAL_WAIT_MAX { EngineError::Overloaded } else { EngineError::DiskFull })
+    }
+
+    /// So many bytes of removals take no room of the reserve any more.
+    pub(crate) fn release_removals(&self, bytes: usize) {
+        self.removal_bytes.update(|sum| sum.saturating_sub(bytes));
+        self.removals_wait.set(None);
+    }
+
     /// How the last flush went.
     pub(crate) fn flushed(&self, found_room: bool) {
         self.is_stuck.set(!found_room);
@@ -118,6 +151,7 @@ impl Room {
 
     fn set(&self, is_lacking: bool) {
         if self.is_lacking.replace(is_lacking) != is_lacking {
+            self.release_removals(usize::MAX);
             self.changed.raise();
             self.hook.borrow().iter().for_each(|hook| hook(is_lacking));
         }
@@ -136,7 +170,7 @@ impl Room {
     /// Everything is to be merged now, for the room that this may give back.
     fn is_merge_due(&self, now: Mono, gain: Gain) -> bool {
         let (soon, rested) = self.merged.get();
-        now >= soon && gain.is_large() || now >= rested && gain.is_any()
+        now >= soon && gain.is_large() || now >= rested && gain.is_any() || 2 * self.removal_bytes.get() >= self.covered.get()
     }
 }
 
@@ -338,6 +372,18 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn removals_take_a_part_of_the_reserve_and_then_wait_for_a_merge() {
+        let (room, now) = (Room::new(1000), Mono(1));
+        room.lack();
+        assert!(room.admit_removal(400, now).is_ok() && !room.is_merge_due(now, Gain::default()));
+        assert!(room.admit_removal(700, now).is_ok() && room.is_merge_due(now, Gain::default()));
+        assert!(matches!(room.admit_removal(1, now), Err(EngineError::Overloaded)));
+        assert!(matches!(room.admit_removal(1, now.plus(REMOVAL_WAIT_MAX)), Err(EngineError::DiskFull)));
+        room.release_removals(400);
+        assert!(room.admit_removal(1, now.plus(REMOVAL_WAIT_MAX)).is_ok());
+    }
 
     #[test]
     fn everything_is_merged_at_once_for_much_and_after_a_rest_for_little() {

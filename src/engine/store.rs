@@ -5,7 +5,7 @@
 //! flushed to a table in the background; then the log's segments are released. A read joins the cells of a place from memtables and tables,
 //! and stops as soon as version bounds rule out older data.
 
-use super::batch::{Batch, KeyRef};
+use super::batch::{Admission, Batch, KeyRef};
 use super::busy::Busy;
 use super::cell_cache::CellCache;
 use super::duty::{DUTY_MIN, Traffic};
@@ -512,13 +512,26 @@ impl Engine {
 
     fn may_write(&self, batch: &Batch) -> Result<(), EngineError> {
         let core = &self.core;
-        if !batch.has_payload() {
-            self.is_running()?;
-        } else {
-            self.may_grow()?;
-        }
+        self.admit(batch.admission(), batch.bytes())?;
         let is_full = core.mems.borrow().is_full(core.budget.memtable_bytes.get(), 0);
         if is_full { Err(self.behind()) } else { Ok(()) }
+    }
+
+    #[inline]
+    pub(super) fn admit(&self, admission: Admission, bytes: usize) -> Result<(), EngineError> {
+        match admission {
+            Admission::Always => self.is_running(),
+            Admission::Removal if self.refuses_data() => {
+                self.is_running().and_then(|()| self.core.room.admit_removal(bytes, self.core.io.now()))
+            }
+            Admission::Removal | Admission::Data => self.may_grow(),
+        }
+    }
+
+    /// Whether new data is refused, because this disk is full or those of the replicas are.
+    #[inline]
+    pub fn refuses_data(&self) -> bool {
+        self.core.room.is_lacking() || self.core.room.are_replicas_full.get()
     }
 
     fn is_running(&self) -> Result<(), EngineError> {
@@ -528,7 +541,7 @@ impl Engine {
     /// Fails unless the engine can take more data: it runs, the disk has space, and compactions keep up.
     pub fn may_grow(&self) -> Result<(), EngineError> {
         self.is_running()?;
-        if self.core.room.is_lacking() || self.core.room.are_replicas_full.get() {
+        if self.refuses_data() {
             Err(EngineError::DiskFull)
         } else if self.core.tables.is_stalled() {
             Err(self.behind())

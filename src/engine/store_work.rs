@@ -148,18 +148,22 @@ pub(super) async fn merge_loop(core: Rc<Core>) {
             core.io.sleep(EXPIRY_PERIOD).await;
             continue;
         }
+        let removal_bytes = core.room.removal_bytes.get();
         let is_everything = is_merge_due(&core) && merge_everything(&core, Major::AtOnce).await;
         let began = core.io.now();
         match core.noted(core.tables.compact(&*core).await) {
             Ok(Some(merged)) => {
                 if is_everything && merged.is_done {
                     core.room.merged(began, core.io.now());
+                    core.room.release_removals(removal_bytes);
                 }
                 add(if merged.is_done { &core.counters.merges } else { &core.counters.merges_nested }, 1);
                 add(&core.counters.merged_bytes, merged.written_bytes);
                 add(&core.counters.forgotten, merged.tally.forgotten);
                 core.progress.raise();
             }
+            // There was nothing to merge.
+            Ok(None) if is_everything && removal_bytes > 0 => core.room.release_removals(removal_bytes),
             Ok(None) if surveyor.finds_garbage(&core).await => _ = merge_everything(&core, Major::InSteps).await,
             Ok(None) => race(wait, core.io.tick(MERGE_PERIOD)).await,
             Err(EngineError::DiskFull) => race(wait, core.io.sleep(DISK_FULL_RETRY)).await,

@@ -11,7 +11,7 @@ use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_command::db::{New, Space, Write, Writes};
 use ringkv_command::nodes::{Subtrees, remains_key};
 use ringkv_engine::bulk::Bulk;
-use ringkv_engine::{Batch, EngineError, Seq};
+use ringkv_engine::{Admission, Batch, EngineError, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
 use std::collections::HashSet;
@@ -23,6 +23,16 @@ pub(super) const CELL_BYTES: usize = 80;
 const ROWS_AT_ONCE: usize = 64;
 /// How many nodes are dropped from memory between two checks of the time slice.
 const NODES_AT_ONCE: usize = 4096;
+
+/// What a full disk does with the writes of commands.
+pub(super) fn admission_of(writes: &Writes) -> Admission {
+    let is_value = |write: &Write| write.space == Space::Keys && write.new != New::Absent;
+    match writes.only_removes {
+        true if writes.has_nodes() || writes.rows().iter().any(is_value) => Admission::Removal,
+        true => Admission::Always,
+        false => Admission::Data,
+    }
+}
 
 impl DatabasePart {
     /// Commits the writes of commands and notifies the observer. The replies may be sent once the receipt is fulfilled.
@@ -60,6 +70,9 @@ impl DatabasePart {
         if writes.has_changes() {
             self.put_parts(&mut batch, writes, version, now_ms);
         }
+        if writes.only_removes {
+            batch.admit_as(admission_of(writes));
+        }
         let stored = if batch.is_empty() { Ok(None) } else { engine.write_stamped(&batch).map(Some) };
         engine.give_back(batch);
         let stored = stored?;
@@ -87,6 +100,7 @@ impl DatabasePart {
         let version = writes.stamp.unwrap_or_else(|| self.engine().stamp(now_ms));
         writes.check_invariants();
         let mut bulk = self.engine().bulk()?;
+        bulk.admission = admission_of(writes).max(Admission::Removal);
         let mut batch = Batch::new(true);
         for rows in writes.rows().chunks(ROWS_AT_ONCE) {
             batch.clear();

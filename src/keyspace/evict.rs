@@ -8,11 +8,11 @@ use super::database::DatabasePart;
 use super::figures::Count;
 use super::parts::Evicted;
 use super::places::{PLACES, Part};
-use super::room::{LOOK_AGAIN, Measured};
+use super::room::{LOOK_AGAIN, Measured, is_volatile, may_evict};
 use super::shared::Shared;
 use ringkv_base::eviction::Policy;
 use ringkv_command::db::Space;
-use ringkv_command::keys::evict;
+use ringkv_command::keys::{evict, evict_expiring};
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::Class;
@@ -34,14 +34,37 @@ const EVICTED_PART: u64 = 8;
 const PAGES_MAX: usize = 8;
 /// Keys among which those are found that go: each look costs some reads from the disk.
 const COMPARED_KEYS: usize = 512;
-/// Keys that are looked at, one after the other, for one that may go.
-const VAIN_KEYS_MAX: usize = 32 * 1024;
+/// If only some keys may go, more are read until this many can be compared.
+const CANDIDATES: usize = 128;
+/// That ends after this many keys, if it has found `CANDIDATES_MIN` or no key is known to have a deadline.
+const READ_KEYS: usize = 32 * 1024;
+const CANDIDATES_MIN: usize = 16;
+const READ_KEYS_MAX: usize = 256 * 1024;
 /// Where no key could go, none is looked for during this time, unless somebody writes.
 const REFUSED: Duration = Duration::from_millis(200);
 /// A size for monitoring holds this long, unless the number of keys changes much. Nobody waits longer for a new one, either.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// A size that was costly to find holds this many times as long as that took.
 const MEASURE_PAUSE_FACTOR: u32 = 20;
+
+/// The keys that may go, from one stretch of places.
+#[derive(Default)]
+struct Candidates {
+    heads: Vec<Head>,
+    /// The length of the stretch, and the bytes of the heads of its other keys.
+    places: u64,
+    other_bytes: u64,
+}
+
+impl Candidates {
+    /// How many of them may go, in a part of `taken` bytes. Of the `wanted` bytes, `needed` are above the limit.
+    fn evicted_max(&self, (needed, wanted): (u64, u64), taken: u64) -> usize {
+        let bytes: u64 = self.heads.iter().map(|head| head.bytes as u64).sum();
+        let evictable = (u128::from(taken) * u128::from(bytes) / u128::from(bytes + self.other_bytes).max(1)) as u64;
+        let share = |part: u64, whole: u64| (self.heads.len() as u64 * part).div_ceil(whole.max(1)) as usize;
+        share(1, EVICTED_PART).max(share(wanted, taken)).max(share(needed, evictable))
+    }
+}
 
 impl DatabasePart {
     /// Lets a write go on when there is room in its database, which it makes if it may. False: there is none.
@@ -95,8 +118,13 @@ impl DatabasePart {
         Ok(fits)
     }
 
-    /// Has each part free its share of `wanted` bytes, until they have freed that much together.
-    async fn evict_everywhere(&self, policy: Policy, wanted: u64, mut sizes: Vec<(Part, u64)>) -> Result<Evicted, EngineError> {
+    /// Has each part free its share of `wanted` bytes, until they have freed that much together. `needed` bytes are above the limit.
+    async fn evict_everywhere(
+        &self,
+        policy: Policy,
+        (needed, wanted): (u64, u64),
+        mut sizes: Vec<(Part, u64)>,
+    ) -> Result<Evicted, EngineError> {
         let (mut all, total, mut passed) = (Evicted::default(), sum(&sizes), 0);
         // One large key may be enough. So the first part is drawn, by size.
         let drawn = self.io().random_u64() % total;
@@ -104,6 +132,9 @@ impl DatabasePart {
         sizes.rotate_left(first);
         // Some parts may have no key that can go. Then the others make up for them, in a second pass.
         for &(part, taken) in sizes.iter().chain(sizes.iter().filter(|_| sizes.len() > 1)) {
+            if passed == total && all.freed >= needed {
+                break;
+            }
             passed = total.min(passed + taken);
             let due = (u128::from(wanted) * u128::from(passed)).div_ceil(total.into()) as u64;
             if due > all.freed && taken > 0 && !all.has_nodes {
@@ -154,7 +185,7 @@ impl DatabasePart {
             if limit.policy != Policy::Noeviction {
                 let wanted = taken - limit.bytes_max + (limit.bytes_max / STEP_PART).min(STEP_BYTES_MAX * sizes.len() as u64);
                 let round = wanted.min(taken.div_ceil(ROUND_PART));
-                let Evicted { freed, has_nodes } = self.evict_everywhere(limit.policy, round, sizes).await?;
+                let Evicted { freed, has_nodes } = self.evict_everywhere(limit.policy, (taken - limit.bytes_max, round), sizes).await?;
                 room.taken.set(taken.saturating_sub(freed));
                 if room.taken.get() <= limit.bytes_max {
                     return Ok(true);
@@ -202,16 +233,19 @@ impl DatabasePart {
     }
 
     /// Removes keys until `wanted` bytes are free, or no more may go. The part has `taken` bytes.
+    ///
+    /// If few keys may go, a step can be more than all of them. So it ends once it has compared them all. The home asks again if it must.
     pub(super) async fn evict(self: &Rc<DatabasePart>, policy: Policy, wanted: u64, taken: u64) -> Result<Evicted, EngineError> {
         let (usage, limit) = (self.usage().await, self.shared.limit.get());
-        let (mut freed, mut vain) = (0, 0);
-        while freed < wanted && vain <= VAIN_KEYS_MAX && limit == self.shared.limit.get() {
-            let heads = self.next_heads().await?;
+        let (mut freed, mut passed) = (0, 0);
+        let needed = wanted.saturating_sub(limit.bytes_max / STEP_PART);
+        while freed < wanted && passed < PLACES && limit == self.shared.limit.get() {
+            let candidates = self.next_candidates(policy).await?;
+            passed += if candidates.other_bytes > 0 { candidates.places } else { 0 };
             let rank = |head: &Head| self.room.rank(head, policy, self.io().wall_ms(), self.io().random_u64());
-            let mut ranked: Vec<(u64, &Head)> = heads.iter().filter_map(|head| Some((rank(head)?, head))).collect();
+            let mut ranked: Vec<(u64, &Head)> = candidates.heads.iter().map(|head| (rank(head), head)).collect();
             ranked.sort_by_key(|(rank, _)| *rank);
-            // As large a part of these as of all.
-            ranked.truncate((heads.len() as u64 * wanted.max(taken / EVICTED_PART)).div_ceil(taken.max(1)) as usize);
+            ranked.truncate(candidates.evicted_max((needed, wanted), taken));
             let (mut words, mut bytes) = (OwnedArgs::default(), 0);
             words.push(b"evict");
             for (_, head) in ranked {
@@ -220,30 +254,39 @@ impl DatabasePart {
                     words.push(&head.key);
                 }
             }
-            let reply = if bytes > 0 { self.run_for_node(evict, &words).await? } else { Vec::new() };
-            match reply.strip_prefix(b":").and_then(|count| parse_i64(count.trim_ascii_end())) {
-                // A key that a client has deleted meanwhile has made room, too.
-                Some(count) => {
-                    self.shared.figures.add(Count::Evicted, count as u64);
-                    (freed, vain) = (freed + bytes, 0);
-                }
-                None => vain += COMPARED_KEYS,
-            }
+            let command = if is_volatile(policy) { evict_expiring } else { evict };
+            let reply = if bytes > 0 { self.run_for_node(command, &words).await? } else { Vec::new() };
+            let Some(count) = reply.strip_prefix(b":").and_then(|count| parse_i64(count.trim_ascii_end())) else { break };
+            self.shared.figures.add(Count::Evicted, count as u64);
+            // A key that a client has deleted meanwhile has made room, too.
+            freed += bytes;
         }
         Ok(Evicted { freed, has_nodes: false })
     }
 
-    /// The keys at the hand, which moves on. After the last ones come the first.
-    async fn next_heads(&self) -> Result<Vec<Head>, EngineError> {
-        let from = self.room.hand.get();
-        let (mut heads, mut end) = self.heads(from, COMPARED_KEYS).await?;
-        if end == PLACES {
-            let (first, up_to) = self.heads(0, COMPARED_KEYS.saturating_sub(heads.len())).await?;
-            heads.extend(first.into_iter().filter(|head| self.place_at(head.token) < from));
-            end = up_to % PLACES;
+    /// Reads the keys at the hand, which moves on, at most once around. After the last keys come the first.
+    async fn next_candidates(&self, policy: Policy) -> Result<Candidates, EngineError> {
+        let (mut found, mut keys, start) = (Candidates::default(), 0, self.room.hand.get());
+        let has_deadlines = || self.shared.counts.size(self.index, self.io().wall_ms()).expires > 0;
+        for read in (COMPARED_KEYS..=READ_KEYS_MAX).step_by(COMPARED_KEYS) {
+            let from = (start + found.places) % PLACES;
+            let (heads, end) = self.heads(from, COMPARED_KEYS).await?;
+            let end = if from < start { end.min(start) } else { end };
+            for head in heads.into_iter().filter(|head| self.place_at(head.token) < end) {
+                keys += 1;
+                if may_evict(&head, policy) { found.heads.push(head) } else { found.other_bytes += head.bytes as u64 }
+            }
+            found.places += end - from;
+            let has_enough = found.heads.len() >= CANDIDATES && (end < PLACES || keys >= COMPARED_KEYS);
+            if has_enough || found.places == PLACES || read >= READ_KEYS && (found.heads.len() >= CANDIDATES_MIN || !has_deadlines()) {
+                break;
+            }
+            if self.io().slice_is_over() {
+                self.io().yield_now().await;
+            }
         }
-        self.room.hand.set(end);
-        Ok(heads)
+        self.room.hand.set((start + found.places) % PLACES);
+        Ok(found)
     }
 }
 

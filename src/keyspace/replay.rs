@@ -79,7 +79,9 @@ impl DatabasePart {
             if !changed.is_empty() {
                 self.wait_for_room().await;
                 self.commit_rows(false, |batch, version| {
-                    changed.iter().for_each(|(key, part)| self.put_restored(batch, key, part, version))
+                    changed.iter().for_each(|(key, part)| self.put_restored(batch, key, part, version));
+                    // These changes were acknowledged. A full disk must not keep the database from opening.
+                    batch.admit_like_deletes();
                 })?;
             }
             self.io().yield_now().await;

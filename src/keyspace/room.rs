@@ -6,6 +6,7 @@ use super::uses::Uses;
 use ringkv_base::eviction::{Limit, Policy};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::db::{New, Write};
+use ringkv_command::migrate::piece::{IMPORT_PREFIX, RESTORE_PREFIX};
 use ringkv_engine::store_scan::Head;
 use ringkv_engine::usage::ROW_BYTES;
 use ringkv_io::signal::Signal;
@@ -142,17 +143,24 @@ impl Room {
         self.uses.count_uses(matches!(limit.policy, Policy::AllkeysLfu | Policy::VolatileLfu));
     }
 
-    /// Keys with smaller ranks go first; none: the key stays.
-    pub(crate) fn rank(&self, head: &Head, policy: Policy, now_ms: WallMs, random: u64) -> Option<u64> {
-        let last_use = || self.uses.rank(place_of(&head.key), now_ms);
-        let expires = head.deadline_ms != 0;
+    /// Of the keys that `may_evict` allows, those with smaller ranks go first.
+    pub(crate) fn rank(&self, head: &Head, policy: Policy, now_ms: WallMs, random: u64) -> u64 {
         match policy {
-            Policy::Noeviction => None,
-            Policy::AllkeysLru | Policy::AllkeysLfu => Some(last_use()),
-            Policy::AllkeysRandom => Some(random),
-            Policy::VolatileLru | Policy::VolatileLfu => expires.then(last_use),
-            Policy::VolatileRandom => expires.then_some(random),
-            Policy::VolatileTtl => expires.then_some(head.deadline_ms),
+            Policy::AllkeysLru | Policy::AllkeysLfu | Policy::VolatileLru | Policy::VolatileLfu => {
+                self.uses.rank(place_of(&head.key), now_ms)
+            }
+            Policy::AllkeysRandom | Policy::VolatileRandom | Policy::Noeviction => random,
+            Policy::VolatileTtl => head.deadline_ms,
         }
     }
+}
+
+/// Whether a policy evicts only keys with a deadline.
+pub(crate) fn is_volatile(policy: Policy) -> bool {
+    matches!(policy, Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileRandom | Policy::VolatileTtl)
+}
+
+pub(crate) fn may_evict(head: &Head, policy: Policy) -> bool {
+    let is_temporary = [RESTORE_PREFIX, IMPORT_PREFIX].iter().any(|prefix| head.key.starts_with(prefix.as_bytes()));
+    policy != Policy::Noeviction && (head.deadline_ms != 0 || !is_volatile(policy)) && !is_temporary
 }

@@ -330,6 +330,8 @@ impl DatabasePart {
         answer: &mut Answer<'_>,
     ) -> Result<Computed, RunError> {
         let (mut writes, wants_misses) = self.shared.empty_writes(steps.len(), attempt.random);
+        // The disk may become full while a long command runs.
+        writes.only_removes = yielder.is_some() || self.engine().refuses_data();
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         let edits = self.begin_edits();
         let mut view = attempt.view(self, yielder);

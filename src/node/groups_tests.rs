@@ -19,7 +19,7 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
 
 impl Cluster {
     /// Each core leads a partition of database 0.
-    fn spread(nodes: u64, cores: u16, vnodes: u32) -> Cluster {
+    pub(super) fn spread(nodes: u64, cores: u16, vnodes: u32) -> Cluster {
         let mut cluster = Cluster::of(founding(nodes, cores, vnodes));
         assert_eq!(cluster.say(1, "database spread 0"), OK);
         cluster.await_answer("database show 0", "state:spread");
@@ -28,17 +28,17 @@ impl Cluster {
         cluster
     }
 
-    fn pass(&self, seconds: u64) {
+    pub(super) fn pass(&self, seconds: u64) {
         self.world.run_for(Duration::from_secs(seconds));
     }
 
     #[track_caller]
-    fn say(&mut self, id: u64, line: &str) -> String {
+    pub(super) fn say(&mut self, id: u64, line: &str) -> String {
         self.talk(60, (id, REDIS), vec![request(&Vec::from_iter(line.split(' ').map(str::as_bytes)))])
     }
 
     #[track_caller]
-    fn await_answer(&mut self, line: &str, part: &str) {
+    pub(super) fn await_answer(&mut self, line: &str, part: &str) {
         let has_come = (0..20).any(|_| {
             self.pass(1);
             self.say(1, line).contains(part)

@@ -24,6 +24,8 @@ mod health_tests;
 #[cfg(test)]
 mod refusals_tests;
 mod resident;
+#[cfg(test)]
+mod room_tests;
 mod security;
 mod service;
 #[cfg(test)]

@@ -13,6 +13,9 @@ use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX, VALUE_BYTE
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 
+/// How the names begin under which `ringkv restore` and `ringkv import` put pieces together. Such keys are never evicted.
+pub const RESTORE_PREFIX: &str = "ringkv-restore:";
+pub const IMPORT_PREFIX: &str = "ringkv-import:";
 /// Items of one `RESTORE-PIECE`. Each may rewrite a few nodes of a tree, and together they must fit into one write of a cluster.
 pub const ITEMS_MAX: usize = 1024;
 /// Bytes of one `RESTORE-PIECE`, unless it has a single item.

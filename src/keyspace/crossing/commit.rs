@@ -11,7 +11,7 @@ use crate::places::PLACES;
 use crate::places::Part;
 use crate::shared::BEHIND_PAUSE;
 use ringkv_base::record::Version;
-use ringkv_engine::{Batch, EngineError, Seq};
+use ringkv_engine::{Admission, Batch, EngineError, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Mode, Owner};
 use ringkv_spread::map::{KeyMap, Order};
@@ -30,7 +30,8 @@ impl Transaction {
             self.mode == Mode::Exclusive && (share.is_emptied || share.has_writes())
         });
         let receipt = if !shares.is_empty() {
-            Box::pin(self.store(shares, by)).await?
+            let only_removes = sections.iter().all(|section| section.writes.only_removes);
+            Box::pin(self.store(shares, by, only_removes)).await?
         } else if self.durability() == Durability::Sync {
             self.seen
         } else {
@@ -45,7 +46,7 @@ impl Transaction {
         Ok(receipt)
     }
 
-    pub(super) async fn store(&mut self, mut shares: Vec<Share>, by: u64) -> Result<Receipt, Stop> {
+    pub(super) async fn store(&mut self, mut shares: Vec<Share>, by: u64, only_removes: bool) -> Result<Receipt, Stop> {
         let (crossing, durability) = (self.crossing.clone(), self.durability());
         let engine = &crossing.common.engine;
         let (shared, bytes) = (&crossing.databases.shared, shares.iter().map(Share::record_bytes).sum::<usize>());
@@ -56,7 +57,8 @@ impl Transaction {
         }
         // A delivery cannot be refused, so a full host refuses now.
         let is_disk_full = self.visited.iter().any(|visited| visited.is_disk_full);
-        if is_disk_full && shares.iter().any(Share::adds_data) {
+        let admission = Share::admission(&shares, only_removes);
+        if is_disk_full && admission == Admission::Data {
             return Err(Stop::Failed(EngineError::DiskFull));
         }
         // Emptying one part is atomic by itself. A full disk may have no room for outbox rows. A cluster has none until a database is
@@ -73,7 +75,6 @@ impl Transaction {
                 return Ok(Receipt::of_all(engine));
             }
         }
-        let adds_data = shares.iter().any(Share::adds_data);
         let (own, mut posted): (Vec<_>, Vec<_>) =
             shares.into_iter().partition(|share| crossing.databases.is_here(share.part.partition) && !share.is_emptied && !is_large);
         if !posted.is_empty() || own.iter().any(|share| share.map.is_some()) {
@@ -81,7 +82,7 @@ impl Transaction {
         }
         posted.sort_by_key(|share| share.part);
         let sizes: Vec<(Part, usize)> = posted.iter().map(|share| (share.part, share.record_bytes())).collect();
-        let (own, flags) = (crossing.prepare(own), (adds_data, durability));
+        let (own, flags) = (crossing.prepare(own), (admission, durability));
         let (seq, version) = if is_large {
             Box::pin(self.log_in_parcels(posted, by, flags)).await?
         } else {
@@ -103,7 +104,7 @@ impl Transaction {
     }
 
     /// Commits shares that one record cannot hold.
-    async fn log_in_parcels(&self, mut shares: Vec<Share>, by: u64, flags: (bool, Durability)) -> Result<(Seq, Version), Stop> {
+    async fn log_in_parcels(&self, mut shares: Vec<Share>, by: u64, flags: (Admission, Durability)) -> Result<(Seq, Version), Stop> {
         let (crossing, mut rows) = (&self.crossing, Vec::new());
         while let Some(host) = shares.first().map(|share| share.part.partition) {
             let (line, some) =
@@ -146,7 +147,7 @@ impl Crossing {
         self: &Rc<Crossing>,
         own: &[Prepared],
         (rows, ahead): (&[Delivery], &mut [Vec<Slot>]),
-        flags: (bool, Durability),
+        flags: (Admission, Durability),
         check: &dyn Fn() -> Result<(), Stop>,
     ) -> Result<(Seq, Version), Stop> {
         loop {
@@ -165,7 +166,7 @@ impl Crossing {
         self: &Rc<Crossing>,
         own: &[Prepared],
         (rows, ahead): (&[Delivery], &mut [Vec<Slot>]),
-        (adds_data, durability): (bool, Durability),
+        (admission, durability): (Admission, Durability),
     ) -> Result<(Seq, Version), EngineError> {
         let is_urgent = !rows.is_empty() || durability == Durability::Sync;
         // Rows for two partitions of one group share an outbox, so each has a number of its own.
@@ -176,9 +177,7 @@ impl Crossing {
                 Some(pieces) => self.put_list_of_pieces(batch, row, pieces, version),
                 None => self.put_row(batch, row, version),
             }));
-            if !adds_data {
-                batch.admit_like_deletes();
-            }
+            batch.admit_as(admission);
         });
         for (at, (row, mut slots)) in rows.into_iter().zip(slots).enumerate() {
             match logged {

@@ -297,7 +297,7 @@ impl Crossing {
         let shares = self.prepare(shares);
         let (seq, version) = self.write(&shares, true, |batch, version| {
             self.put_mark(batch, delivery, version);
-            if engine.is_disk_full() {
+            if engine.refuses_data() {
                 batch.admit_like_deletes();
             }
         })?;

@@ -83,7 +83,9 @@ impl Draft<'_> {
     fn section(&mut self, volume: u8, arrives_by: Option<&Rc<Layout>>) -> &mut Section {
         let is_it = |section: &Section| section.volume == volume && section.arrives_by.is_some() == arrives_by.is_some();
         let at = self.sections.iter().position(is_it).unwrap_or_else(|| {
-            let (writes, _) = self.databases.shared.empty_writes(0, self.databases.shared.seed);
+            let (mut writes, _) = self.databases.shared.empty_writes(0, self.databases.shared.seed);
+            // The disk of any host may be full.
+            writes.only_removes = true;
             self.sections.reserve_exact(1);
             self.sections.push(Section { volume, writes, is_emptied: false, arrives_by: arrives_by.cloned() });
             self.sections.len() - 1

@@ -223,7 +223,7 @@ impl Transaction {
     /// Commits shares together with a new map for these parts, and waits until that is durable.
     async fn store_map(&mut self, mut shares: Vec<Share>, parts: &[Part], map: &KeyMap) -> Result<(), Stop> {
         parts.iter().for_each(|part| share_of(&mut shares, *part).map = Some(map.clone()));
-        self.store(shares, 0).await?;
+        self.store(shares, 0, false).await?;
         self.crossing.databases.learn_map(parts[0].volume, map);
         let engine = &self.crossing.common.engine;
         engine.hurry();

@@ -19,7 +19,7 @@ use crate::places::Part;
 use ringkv_base::codec::Reader;
 use ringkv_base::record::Version;
 use ringkv_command::db::Writes;
-use ringkv_engine::{Batch, EngineError};
+use ringkv_engine::{Admission, Batch, EngineError};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::Owner;
 use ringkv_wire::command::Durability;
@@ -48,7 +48,7 @@ impl Crossing {
     /// See `Parts::commit_in_parcels`.
     pub(super) async fn commit_in_parcels(self: &Rc<Crossing>, part: Part, writes: &mut Writes) -> Result<Committed, Stop> {
         let share = Share::of_writes(part, writes);
-        let flags = (share.adds_data(), Durability::Sync);
+        let flags = (Share::admission(std::slice::from_ref(&share), writes.only_removes), Durability::Sync);
         self.allow_partitions().await?;
         let line = Pair { coordinator: self.databases.here(), host: part.partition };
         let rows = [self.row_in_parcels(line, (None, 0), vec![share]).await];
@@ -74,7 +74,7 @@ impl Crossing {
         Delivery { line, number: 0, owner, by, bytes: bytes.into() }
     }
 
-    pub(super) async fn log_ahead(self: &Rc<Crossing>, rows: &[Delivery], adds_data: bool) -> Result<Ahead, EngineError> {
+    pub(super) async fn log_ahead(self: &Rc<Crossing>, rows: &[Delivery], admission: Admission) -> Result<Ahead, EngineError> {
         let (shared, mut ahead) = (&self.databases.shared, Ahead { crossing: self.clone(), slots: vec![Vec::new(); rows.len()] });
         for (row, slots) in rows.iter().zip(&mut ahead.slots) {
             for piece in row.bytes.chunks(shared.parcel_bytes()) {
@@ -82,15 +82,13 @@ impl Crossing {
                 slots.push(slot);
                 let put = |batch: &mut Batch, version| {
                     self.put_piece_ahead(batch, (row.line, slot), piece, version);
-                    if !adds_data {
-                        batch.admit_like_deletes();
-                    }
+                    batch.admit_as(admission);
                 };
                 shared.write_paced(|| self.write(&[], true, put)).await?;
             }
         }
         // Behind the commit nothing can be refused, and the keys stay locked until the rows are stored.
-        if adds_data {
+        if admission != Admission::Always {
             self.common.engine.check_room_for(STORED_TIMES * rows.iter().map(|row| row.bytes.len() as u64).sum::<u64>()).await?;
         }
         Ok(ahead)

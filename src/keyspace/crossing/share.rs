@@ -14,6 +14,7 @@ use ringkv_command::db::{CommandError, Content, New, Space, Write, Writes};
 use ringkv_command::nodes::NodeWrite;
 use ringkv_command::roots_of;
 use ringkv_command::tree::child_ids;
+use ringkv_engine::Admission;
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::KeyMap;
 use std::collections::BTreeMap;
@@ -134,8 +135,16 @@ impl Share {
         !self.rows.is_empty() || !self.nodes.is_empty() || self.map.is_some()
     }
 
-    /// Whether it stores a value. Others go on when the disk is full.
-    pub(super) fn adds_data(&self) -> bool {
+    /// What a full disk does with the shares of a commit. See `Writes::only_removes`.
+    pub(super) fn admission(shares: &[Share], only_removes: bool) -> Admission {
+        match shares.iter().any(Share::stores_value) {
+            true if only_removes => Admission::Removal,
+            true => Admission::Data,
+            false => Admission::Always,
+        }
+    }
+
+    fn stores_value(&self) -> bool {
         let is_value = |Row { write, had_ms, .. }: &Row| {
             write.space == Space::Keys && *had_ms == 0 && matches!(write.new, New::String(_) | New::Collection(..))
         };
