@@ -18,6 +18,7 @@ mod catalog;
 mod check;
 mod cut;
 mod databases;
+mod evictions;
 pub(crate) mod file;
 mod loader;
 mod merging;
@@ -83,9 +84,16 @@ struct Job<'a> {
     /// Takes a sentence about one thing that is not copied.
     miss: &'a mut dyn FnMut(String),
     tally: Tally,
+    restored: evictions::Restored,
 }
 
 impl Job<'_> {
+    /// Counts a key of a database or a strict namespace.
+    fn count_restored(&mut self, home: &Home, row: &file::Row<'_>) {
+        self.tally.keys += 1;
+        self.restored.add(home, row);
+    }
+
     fn leave_out(&mut self, what: &str, why: impl std::fmt::Display) {
         (self.miss)(format!("{what} is left out: {why}"));
     }
@@ -116,7 +124,7 @@ pub fn save_with(
     out: &mut dyn Write,
     leave_out: &mut dyn FnMut(String),
 ) -> Result<Tally, String> {
-    let job = &mut Job { config, now_ms, miss: leave_out, tally: Tally::default() };
+    let job = &mut Job { config, now_ms, miss: leave_out, tally: Tally::default(), restored: Default::default() };
     let mut client = connect(config, "default")?;
     let (namespaces, policies) = (client.namespaces().map_err(say)?, client.policies().map_err(say)?);
     let mut writer = Writer::begin(out).map_err(cannot_write)?;

@@ -1,6 +1,7 @@
 //! `ringkv backup` and `ringkv restore` between real nodes.
 
 mod everything;
+mod evictions;
 mod failures;
 mod large_values;
 mod pieces;

@@ -6,6 +6,7 @@ mod evictions;
 mod files;
 mod follow;
 mod harm;
+mod json;
 mod large_values;
 mod trust;
 

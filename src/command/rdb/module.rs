@@ -98,7 +98,7 @@ impl<'a, I: Input<'a>> Decoder<I> {
             FILTER => return self.filter(sink),
             other => self.excess = Some(Excess::Module(other)),
         }
-        self.pass_module_parts()
+        self.pass_module_parts().map(drop)
     }
 
     fn text_part(&mut self) -> Result<Cow<'a, [u8]>, Malformed> {
@@ -119,18 +119,30 @@ impl<'a, I: Input<'a>> Decoder<I> {
         }
     }
 
-    /// Passes over the parts that a module has written, up to their end.
-    pub fn pass_module_parts(&mut self) -> Result<(), Malformed> {
+    /// Passes over a module's data that belongs to no key. Returns its type, unless it is empty.
+    pub fn pass_module_data(&mut self) -> Result<Option<ModuleType>, Malformed> {
+        let of = ModuleType(self.number()?);
+        // The first part says whether the data stands before the keys or behind them.
+        if self.number()? != UNSIGNED {
+            return Err(Malformed("a module's data lacks its position"));
+        }
+        self.number()?;
+        Ok(self.pass_module_parts()?.then_some(of))
+    }
+
+    /// Passes over the parts that a module has written, up to their end. Returns false if all are zeros or empty strings.
+    pub fn pass_module_parts(&mut self) -> Result<bool, Malformed> {
+        let mut has_data = false;
         loop {
             self.input.pause()?;
-            match self.number()? {
-                END => return Ok(()),
-                1 | UNSIGNED => _ = self.number()?,
-                3 => _ = self.input.array::<4>()?,
-                4 => _ = self.input.array::<8>()?,
-                TEXT => _ = self.text()?,
+            has_data |= match self.number()? {
+                END => return Ok(has_data),
+                1 | UNSIGNED => self.number()? != 0,
+                3 => self.input.array()? != [0; 4],
+                4 => self.input.array()? != [0; 8],
+                TEXT => !self.text()?.is_empty() || self.excess.is_some(),
                 _ => return Err(Malformed("an unknown part of a module's data")),
-            }
+            };
         }
     }
 }

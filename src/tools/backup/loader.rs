@@ -13,7 +13,7 @@ use ringkv_base::codec::Reader;
 use ringkv_base::limits::GOSSIP_CLOCK_MS_MAX;
 use ringkv_base::record::slot_of;
 use ringkv_client::{Client, Data};
-use ringkv_command::migrate::piece::{self, Cut, ITEMS_MAX, Item, Progress};
+use ringkv_command::migrate::piece::{self, Cut, ITEMS_MAX, Item, Progress, RESTORE_PREFIX};
 use ringkv_command::rdb::decode;
 use ringkv_spread::map::Rule;
 use ringkv_wire::command::Command;
@@ -130,7 +130,7 @@ impl Loader {
             }
             for (batch, outcome) in batches.iter().zip(run(&mut self.client, &calls, data)?) {
                 match outcome {
-                    Ok(_) => job.tally.keys += batch.len() as u64,
+                    Ok(_) => batch.iter().for_each(|(row, _)| job.count_restored(&self.home, row)),
                     Err(_) => left.extend(batch.iter().map(|(row, _)| *row)),
                 }
             }
@@ -143,7 +143,7 @@ impl Loader {
         let calls: Vec<_> = rows.iter().zip(&deadlines).map(|(row, deadline)| self.put(row, deadline.as_bytes())).collect();
         for (row, outcome) in rows.iter().zip(run(&mut self.client, &calls, data)?) {
             match outcome {
-                Ok(_) => job.tally.keys += 1,
+                Ok(_) => job.count_restored(&self.home, row),
                 Err(error) => job.fail(&self.home.name(row.key), explain(error)),
             }
         }
@@ -160,7 +160,7 @@ impl Loader {
     }
 
     fn begin(&self, key: &[u8], now_ms: u64) -> Growing {
-        let stem = format!("ringkv-restore:{:016x}", hash64_seeded(key, now_ms));
+        let stem = format!("{RESTORE_PREFIX}{:016x}", hash64_seeded(key, now_ms));
         // A strict namespace renames only within a slot. One tag in 16,384 has the key's slot.
         let slot = matches!(self.home, Home::Namespace(_)).then(|| slot_of(key));
         let fits = |tag: &u32| slot.is_none_or(|slot| slot_of(tag.to_string().as_bytes()) == slot);
@@ -223,7 +223,7 @@ impl Loader {
             None => self.publish(&temporary, row)?,
         };
         match published {
-            Ok(true) => job.tally.keys += 1,
+            Ok(true) => job.count_restored(&self.home, row),
             // The node's clock may be a little ahead.
             Ok(false) if may_have_expired || row.has_expired((job.now_ms)() + GOSSIP_CLOCK_MS_MAX) => job.tally.expired += 1,
             Ok(false) => job.fail(&self.home.name(row.key), "its temporary key was deleted or evicted"),

@@ -1,6 +1,7 @@
 //! Reads a backup record by record, and hands each to the part that puts it back.
 
 use super::calls::Home;
+use super::evictions::{self, Info};
 use super::file::{Opened, Record};
 use super::loader::Loader;
 use super::merging::Importer;
@@ -62,7 +63,9 @@ pub fn restore_some(
 ) -> Result<Tally, String> {
     selection.pattern.iter().try_for_each(|pattern| glob::check(pattern.as_encoded_bytes()))?;
     let mut file = Opened::new(from)?;
-    let (job, client) = (Job { config, now_ms, miss: fail, tally: Tally::default() }, connect(config, "default")?);
+    let job = Job { config, now_ms, miss: fail, tally: Tally::default(), restored: Default::default() };
+    let mut client = connect(config, "default")?;
+    let before = Info::ask(&mut client)?;
     let mut restore =
         Restore { job, extras, selection, has_selected: false, client, target: Target::None, policy: None, settings: None, users: None };
     let read = restore.read(&mut file);
@@ -70,7 +73,7 @@ pub fn restore_some(
         loader.abandon();
     }
     read?;
-    restore.finish()
+    restore.finish(&before)
 }
 
 pub(super) fn damaged(Malformed(what): Malformed) -> String {
@@ -168,7 +171,7 @@ impl Restore<'_> {
         })
     }
 
-    fn finish(mut self) -> Result<Tally, String> {
+    fn finish(mut self, before: &Info) -> Result<Tally, String> {
         if let Some(number) = self.selection.database.filter(|_| !self.has_selected) {
             return Err(format!("the backup has no database {number}; `ringkv verify` lists what it has"));
         }
@@ -177,6 +180,7 @@ impl Restore<'_> {
             (true, None) => (self.job.miss)("the backup has no settings".to_owned()),
             (false, _) => {}
         }
+        evictions::check(&mut self.job, &mut self.client, before)?;
         match (self.extras.users, &self.users) {
             (true, Some(lines)) => server::restore_users(&mut self.job, &mut self.client, lines)?,
             (true, None) => (self.job.miss)("the backup has no users".to_owned()),

@@ -2,6 +2,7 @@
 
 use super::deadlines::Deadlines;
 use super::input::{Fault, Input};
+use super::json::{self, Dialect};
 use super::rewrite::Rewriter;
 use super::snapshot::{Record, Snapshot, is_snapshot};
 use ringkv_base::limits::REDIS_REQUEST_BYTES_MAX;
@@ -35,6 +36,7 @@ fn read(input: &mut Input<&[u8]>, has_snapshot: bool) -> Result<u64, Fault> {
         let fits = input.command(&mut words, REDIS_REQUEST_BYTES_MAX).map_err(|error| input.fault(error, offset))?;
         if let Some(row) = words.args().get(0).and_then(table::find).filter(|row| fits && row.takes(words.len())) {
             Rewriter { deadlines: &mut deadlines, database: 0, now_ms: 1 << 40 }.rewrite(row.name, words.args());
+            json::replay(Dialect::Unknown, row.name, words.args());
             count += 1;
         }
     }

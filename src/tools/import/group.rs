@@ -1,5 +1,6 @@
 //! Small keys, many at a time: read in one transaction, compared with what the node has, and written in one step each.
 
+use super::json::{ROUNDED, has_long_number};
 use super::plan::{self, Kind};
 use super::rights::{FORBIDDEN, forbids};
 use super::{Fate, Import, Item};
@@ -117,6 +118,9 @@ impl Import<'_> {
         let mut found = Vec::new();
         for (item, (value, deadline_ms)) in items.into_iter().zip(values) {
             self.source.check(std::slice::from_ref(&value))?;
+            if matches!(&value, Reply::Bulk(text) if item.kind == Kind::Json && has_long_number(text)) {
+                self.tally.doubt(self.tally.database, &item.key, ROUNDED);
+            }
             let mut times = plan::Times::new();
             let value = match value {
                 Reply::Bulk(payload) if item.kind == Kind::Hash => match dumped(&payload) {

@@ -5,6 +5,7 @@
 
 use super::deadlines::Deadlines;
 use super::input::Fault;
+use super::json::{ROUNDED, has_long_number};
 use super::plan::{self, Kind, PIECE_BYTES};
 use super::snapshot::{Key, Record, Snapshot, no_module};
 use super::target::{Change, Stop, Target};
@@ -85,6 +86,7 @@ pub(super) fn load<R: Read>(snapshot: &mut Snapshot<'_, R>, target: &mut Target<
     let mut loader =
         Loader { target, batch: Batch::default(), sent: Vec::new(), flying: VecDeque::new(), piece: Vec::new(), now_ms: host::wall_ms() };
     let outcome = loader.records(snapshot, then);
+    loader.target.dialect = snapshot.dialect;
     if !matches!(outcome, Err(Failure::Node(_))) {
         loader.drain()?;
     }
@@ -225,6 +227,9 @@ impl Loader<'_, '_> {
         if let Item::Filter(_) = item {
             value.refusal = Some("it is a Bloom filter; `ringkv restore` loads those".to_owned());
             return Ok(());
+        }
+        if matches!(item, Item::Json(text) if has_long_number(text)) {
+            self.target.tally.doubt(database, key, ROUNDED);
         }
         if let Item::String(text) = item {
             self.piece.extend_from_slice(text);

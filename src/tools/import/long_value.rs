@@ -1,5 +1,6 @@
 //! Long strings and large JSON documents of a server that is copied once. A string is read range by range, and its zeros are not sent.
 
+use super::json::{ROUNDED, has_long_number};
 use super::plan::{self, Kind, PIECE_BYTES};
 use super::rights::{FORBIDDEN, forbids};
 use super::{Fate, Import, Item};
@@ -29,7 +30,12 @@ impl Import<'_> {
         let mut piece = Vec::new();
         for (offset, request) in requests(item, len) {
             match (self.part(&request)?, item.kind) {
-                (Reply::Bulk(text), Kind::Json) => piece::Item::Json(&text).put(&mut piece),
+                (Reply::Bulk(text), Kind::Json) => {
+                    if has_long_number(&text) {
+                        self.tally.doubt(self.tally.database, &item.key, ROUNDED);
+                    }
+                    piece::Item::Json(&text).put(&mut piece);
+                }
                 (Reply::Bulk(part), _) => {
                     let length = (offset == 0).then_some((0, &[][..]));
                     for (offset, bytes) in length.into_iter().chain(slices(offset, &part)) {

@@ -5,6 +5,7 @@
 
 use super::NO_FILTER;
 use super::deadlines::{Deadlines, Place};
+use super::json::{self, Replayed};
 use super::masters::{MOVED, Slots};
 use super::rewrite::{Rewriter, unchanged};
 use super::target::{Change, Stop, Target, describe};
@@ -134,8 +135,7 @@ impl Replay {
                 "a Bloom filter was skipped before, so this command could create one that lacks items".to_owned()
             }
             (Some((name, _)), Some(database)) => {
-                let deadlines = target.deadlines.get_or_insert_with(Deadlines::new);
-                for mut change in (Rewriter { deadlines, database, now_ms: host::wall_ms() }).rewrite(name, args) {
+                for mut change in changes_for(target, database, name, args) {
                     change.offset = Some(offset);
                     self.bytes += change.bytes();
                     self.gathered.entry(database).or_default().push(change);
@@ -198,6 +198,17 @@ impl Replay {
             }
         }
     }
+}
+
+/// What the node gets for a command on keys of one database.
+fn changes_for(target: &mut Target<'_>, database: u8, name: &str, args: Args<'_>) -> Vec<Change> {
+    if name.starts_with("json.") {
+        let Replayed { changes, doubts } = json::replay(target.dialect, name, args);
+        doubts.into_iter().for_each(|(key, why)| target.tally.doubt(database, key, why));
+        return changes;
+    }
+    let deadlines = target.deadlines.get_or_insert_with(Deadlines::new);
+    Rewriter { deadlines, database, now_ms: host::wall_ms() }.rewrite(name, args)
 }
 
 /// FUNCTION or SCRIPT. The node may have a library already, from an earlier import or from another master.

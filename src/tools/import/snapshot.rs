@@ -3,6 +3,7 @@
 //! A file is a header with its version, records that each begin with a byte for their kind, an end mark, and a CRC64 of all that.
 
 use super::input::{Fault, Input};
+use super::json::Dialect;
 use super::{FILTER_TYPE, NO_FILTER, show};
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::WallMs;
@@ -62,6 +63,7 @@ pub(super) struct Snapshot<'i, R> {
     pub offset: u64,
     /// The database in which the replication stream behind the snapshot begins.
     pub stream_database: u64,
+    pub dialect: Dialect,
 }
 
 /// Whether a file with these first bytes is meant to be an RDB file.
@@ -104,7 +106,9 @@ impl<'i, R: Read> Snapshot<'i, R> {
             return Err(Fault::Damaged(format!("it is no RDB file: it has `{}` at offset {offset}", show(&head))));
         };
         let decoder = Decoder::new(input, version);
-        Ok(Snapshot { decoder, version, is_of_valkey: head[0] == b'V', deadline_ms: 0, database: 0, offset, stream_database: 0 })
+        let is_of_valkey = head[0] == b'V';
+        let dialect = if is_of_valkey { Dialect::Valkey } else { Dialect::Unknown };
+        Ok(Snapshot { decoder, version, is_of_valkey, dialect, deadline_ms: 0, database: 0, offset, stream_database: 0 })
     }
 
     pub(super) fn next(&mut self) -> Result<Record, Fault> {
@@ -137,22 +141,20 @@ impl<'i, R: Read> Snapshot<'i, R> {
             PROPERTY => match (&decoder.text()?[..], decoder.text()?) {
                 (b"lua", code) => return Ok(Some(Record::Script(code.into_owned()))),
                 (b"aof-preamble" | b"aof-base", value) if *value == *b"1" => return Ok(Some(Record::BaseOfLog)),
+                (b"valkey-ver", _) => self.dialect = Dialect::Valkey,
+                (b"redis-ver", value) if self.dialect != Dialect::Valkey => self.dialect = Dialect::of_redis(&value),
                 (b"repl-stream-db", value) => self.stream_database = ringkv_command::stream::number(&value).unwrap_or(0),
                 _ => {}
             },
             LIBRARY => return Ok(Some(Record::Library(decoder.text()?.into_owned()))),
-            MODULE_DATA => {
-                let why = no_module(ModuleType(decoder.number()?));
-                decoder.pass_module_parts()?;
-                return Ok(Some(Record::Foreign { key: None, why }));
-            }
+            MODULE_DATA => return Ok(decoder.pass_module_data()?.map(|of| Record::Foreign { key: None, why: no_module(of) })),
             KEY_METADATA if self.is_of_valkey => {
                 decoder.text()?;
                 decoder.many(|decoder| decoder.number().and_then(|_| decoder.number()).map(drop))?;
             }
             KEY_METADATA => {
                 // Each class of data has four bytes for its name.
-                decoder.many(|decoder| decoder.input.skip(4).and_then(|()| decoder.pass_module_parts()))?;
+                decoder.many(|decoder| decoder.input.skip(4).and_then(|()| decoder.pass_module_parts()).map(drop))?;
                 self.deadline_ms = *deadline_ms;
                 let why = "a module has attached it to the next key, and a node has no modules".to_owned();
                 return Ok(Some(Record::Foreign { key: None, why }));

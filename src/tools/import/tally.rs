@@ -8,6 +8,7 @@ use ringkv_base::bar::bar;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_io::host;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub(crate) struct Tally {
     /// Before this pass, the node had a key that the source has too. Otherwise the pass adds a server to other data.
     pub is_second_pass: bool,
     pub skipped: u64,
+    /// The keys that `doubt` has named.
+    doubted: BTreeSet<(u8, Vec<u8>)>,
     /// Keys of a file whose deadline had passed.
     pub expired: u64,
     pub libraries: u64,
@@ -80,6 +83,7 @@ impl Tally {
             surplus: 0,
             is_second_pass: false,
             skipped: 0,
+            doubted: BTreeSet::new(),
             expired: 0,
             libraries: 0,
             commands: 0,
@@ -177,6 +181,13 @@ impl Tally {
             ..=NAMED_MAX => self.say(&format!("skipped {what}: {why}")),
             skipped if skipped == NAMED_MAX + 1 => self.say("more keys are skipped, which are only counted"),
             _ => {}
+        }
+    }
+
+    /// Names a key that was written, but may differ from the source's. A key is named once.
+    pub(crate) fn doubt(&mut self, database: u8, key: &[u8], why: &str) {
+        if self.skipped > NAMED_MAX || self.doubted.insert((database, key.to_vec())) {
+            self.leave_out(&format!("an exact copy of {} of database {database}", show(key)), why);
         }
     }
 

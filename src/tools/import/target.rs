@@ -5,6 +5,7 @@
 mod marks;
 
 use super::deadlines::{Deadlines, Place, retimed};
+use super::json::{Dialect, OTHER_MEANING};
 use super::link::{Link, Server};
 use super::masters::Slots;
 use super::tally::Tally;
@@ -53,13 +54,19 @@ pub(super) struct Change {
     request: Batch,
     /// Where it stands in the file or stream.
     pub offset: Option<u64>,
+    /// A JSON document that may differ from the source's if this command fails.
+    document: Option<Box<[u8]>>,
 }
 
 impl Change {
     pub(super) fn of(words: &[&[u8]]) -> Change {
         let mut request = Batch { bytes: Vec::with_capacity(words.iter().map(|word| word.len() + 12).sum::<usize>() + 8), count: 0 };
         request.add(words);
-        Change { request, offset: None }
+        Change { request, offset: None, document: None }
+    }
+
+    pub(super) fn vouching_for(self, document: &[u8]) -> Change {
+        Change { document: Some(document.into()), ..self }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -93,6 +100,8 @@ pub(super) struct Target<'a> {
     pub request_bytes_max: usize,
     /// A Bloom filter of the source was not copied. An add to its key would create one that lacks items.
     pub lacks_filter: bool,
+    /// Of the last snapshot.
+    pub dialect: Dialect,
     tended: Mono,
     marks: Marks,
 }
@@ -106,6 +115,7 @@ impl<'a> Target<'a> {
         Ok(Target {
             request_bytes_max: request_bytes_max(&mut link)?,
             lacks_filter: false,
+            dialect: Dialect::Unknown,
             link,
             server,
             tally,
@@ -263,6 +273,10 @@ impl<'a> Target<'a> {
             let Some(Reply::Error(why)) = last else { continue };
             // Each master of a cluster deletes the same library.
             if self.slots.is_some() && why == b"ERR Library not found" {
+                continue;
+            }
+            if let Some(key) = &change.document {
+                self.tally.doubt(database, key, OTHER_MEANING);
                 continue;
             }
             let mut reader = RequestReader::new(2 * self.request_bytes_max);

@@ -3,12 +3,12 @@
 
 use super::link::Link;
 use super::plan::PIECE_ELEMENTS;
-use ringkv_command::migrate::piece::{Cut, Progress};
+use ringkv_command::migrate::piece::{Cut, IMPORT_PREFIX, Progress};
 use ringkv_io::host;
 use ringkv_wire::reply::Batch;
 
 /// How the names of an import's own keys begin.
-pub(super) const PREFIX: &str = "ringkv-import:";
+pub(super) const PREFIX: &str = IMPORT_PREFIX;
 /// How long the key lives after it was last written to.
 const TTL_MS: u64 = 600_000;
 
