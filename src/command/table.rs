@@ -310,7 +310,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("brpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::brpop, 0))
         .does(Action::Brpop),
     row("brpoplpush", 4, "write denyoom blocking", (1, 2, 1), "list",
-        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "2.2.0"), Wait(lists::rpoplpush, 0)).does(Action::Blmove).with(Flag::MovesElement),
+        "RW access delete 1 0 1;RW insert 2 0 1", ("list", "2.2.0"), Wait(lists::rpoplpush, 0)).does(Action::Blmove)
+        .with(Flag::MovesElement),
     row("bzmpop", -5, "write blocking movablekeys", (0, 0, 0), "sortedset",
         "RW access delete 2 n", ("sorted-set", "7.0.0"), Wait(sorted_sets::zmpop, 1)).does(Action::Bzpop),
     row("bzpopmax", -3, "write blocking fast", (1, -2, 1), "sortedset", "RW access delete 1 -2 1", ("sorted-set", "5.0.0"),

@@ -330,8 +330,6 @@ impl DatabasePart {
         answer: &mut Answer<'_>,
     ) -> Result<Computed, RunError> {
         let (mut writes, wants_misses) = self.shared.empty_writes(steps.len(), attempt.random);
-        // The disk may become full while a long command runs.
-        writes.only_removes = yielder.is_some() || self.engine().refuses_data();
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         let edits = self.begin_edits();
         let mut view = attempt.view(self, yielder);
@@ -470,6 +468,7 @@ impl Shared {
         writes.memory_max = self.common.admit.written_max;
         writes.quota_bytes = self.quota_bytes();
         writes.expect(commands);
+        writes.only_removes = self.common.engine.refuses_data();
         writes.wants_new = wants(Class::New);
         writes.shown = self.are_scripts_shown.get().then(Vec::new);
         (writes, wants(Class::Miss))
