@@ -52,6 +52,7 @@ fn commands_of_valkey_keep_their_meaning() {
         "[1] arrappend $ 0.12345678901234567890123 named",
         r#"[18446744073709551615] arrappend $ "\"123456789012345678901" [18446744073709551615,"\"123456789012345678901"]"#,
         "[1,2] del $[::2] named",
+        "[[1,2]] del $.*[?(@>1)] named",
     ];
     check(b"\x0avalkey-ver\x058.1.0", &cases);
 }

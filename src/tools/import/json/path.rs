@@ -80,7 +80,8 @@ impl<'p> Rest<'p> {
             return self.name().filter(|name| self.0.is_empty() && !name.starts_with(char::is_numeric)).map(Step::Deep);
         }
         if self.take(".*") || self.take("[*]") {
-            return Some(Step::All);
+            // Valkey reads `*` and a filter behind it as one step.
+            return (!self.0.starts_with("[?")).then_some(Step::All);
         }
         if self.take(".") {
             return self.name().map(|_| Step::Name);
