@@ -252,6 +252,8 @@ impl Node {
                 "everysec" | "no" => self.take("redis-durability", in_quotes("interval")),
                 _ => Err("needs always, everysec or no"),
             },
+            "replica-priority" if number()? == 0 => no_equal(rules::ANY_MAY_LEAD),
+            "cluster-require-full-coverage" if !source.says("cluster-enabled", "yes") => not_needed("it is about Redis Cluster"),
             "replica-announce-ip" | "sentinel announce-ip" if !one()?.is_empty() => self.announce("", one()?),
             "replica-announce-port" if port()? != 0 => self.announce("redis=", one()?),
             "sentinel announce-port" if port()? != 0 => self.announce("sentinel=", one()?),

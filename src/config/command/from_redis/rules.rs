@@ -1,6 +1,9 @@
 //! The directives of Redis and Valkey that become no setting, each with the reason.
 //! A name that ends in `*` stands for all that begin so. The first match counts.
 
+pub(super) const ANY_MAY_LEAD: &str = "every replica may be elected as the leader";
+const FIXED_CIPHERS: &str = "the ciphers are fixed: ECDHE with AES-GCM or ChaCha20";
+
 /// Directives that ringkv has no equal for, with the values that make them harmless.
 pub(super) const NO_EQUAL: &[(&str, &[&str], &str)] = &[
     ("replicaof", &["no one"], "nodes form a cluster with `founders`; `ringkv import --follow` copies a Redis server"),
@@ -13,6 +16,17 @@ pub(super) const NO_EQUAL: &[(&str, &[&str], &str)] = &[
     ("tls-auth-clients-user", &["off"], "a certificate does not log a user in"),
     ("tls-key-file-pass", &[], "store the key without a passphrase"),
     ("tls-ca-cert-dir", &[], "put the certificates into one file, and name that with `tls-ca`"),
+    ("tls-protocols", &["", "tlsv1.2", "tlsv1.2 tlsv1.3", "tlsv1.3 tlsv1.2"], "a node always takes both TLS 1.2 and 1.3, and no other"),
+    ("tls-ciphers", &[""], FIXED_CIPHERS),
+    ("tls-ciphersuites", &[""], FIXED_CIPHERS),
+    (
+        "min-replicas-to-write",
+        &["0"],
+        "a single node has no replicas, and a cluster answers when two of three nodes have a write; `WAIT` asks for more",
+    ),
+    ("cluster-replica-no-failover", &["no"], ANY_MAY_LEAD),
+    ("cluster-require-full-coverage", &["no"], "partitions that have a leader keep answering while others are down"),
+    ("aof-load-truncated", &["yes"], "a node drops the unfinished end of its log and starts; it refuses other damage"),
     ("maxmemory-clients", &["0"], "clients share a fixed part of `memory`"),
     ("proto-max-bulk-len", &["512mb", "536870912"], "a value has at most 16 MiB"),
     ("sentinel notification-script", &[], "alert on the metrics, or subscribe to +switch-master"),
@@ -30,6 +44,7 @@ pub(super) const AT_RUN_TIME: &[(&str, &[&str])] = &[
     ("lfu-log-factor", &["10"]),
     ("lua-time-limit", &["5000"]),
     ("maxmemory-samples", &["5"]),
+    ("replica-serve-stale-data", &["yes"]),
     ("slowlog-log-slower-than", &["10000"]),
     ("slowlog-max-len", &["128"]),
     ("tracking-table-max-keys", &["1000000"]),

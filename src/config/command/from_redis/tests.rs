@@ -45,6 +45,24 @@ fn lines_become_settings_or_have_no_equal() {
 }
 
 #[test]
+fn a_promise_of_safety_is_never_dropped_in_silence() {
+    for (name, harmless, promise) in [
+        ("replica-serve-stale-data", "yes", "no"),
+        ("slave-serve-stale-data", "yes", "NO"),
+        ("min-replicas-to-write", "0", "1"),
+        ("min-slaves-to-write", "0", "2"),
+        ("replica-priority", "10", "0"),
+        ("cluster-slave-no-failover", "no", "yes"),
+        ("aof-load-truncated", "yes", "no"),
+        ("tls-protocols", "\"TLSv1.2 TLSv1.3\"", "TLSv1.3"),
+        ("tls-ciphersuites", "\"\"", "TLS_AES_256_GCM_SHA384"),
+    ] {
+        let no_equal = |value| converted(vec![("r", &format!("port 0\ntls-port 7\n{name} {value}"))], 1).unwrap().no_equal;
+        assert_eq!([harmless, promise].map(no_equal), [0, 1], "{name}");
+    }
+}
+
+#[test]
 fn a_sentinel_adds_its_port_and_its_name() {
     let sentinel = "dir /tmp\nSENTINEL monitor shop 10.0.0.1 6379 2\nsentinel auth-pass shop x\nsentinel monitor other 10.0.0.1 6380 2";
     let done = converted(vec![("s", sentinel), ("r", "requirepass x\ndir /var/lib/redis")], 2).unwrap();
