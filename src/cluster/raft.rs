@@ -16,6 +16,7 @@
 //! | then | `next_committed` until it returns `None`: apply the entry, answer its client |
 //! | the leader's node is silent, has restarted or says that it does not lead | `on_silent`, and soon `campaign` on one of the replicas |
 //! | periodically until it returns true, and when a link is new | `heartbeat`: also resends entries that may be lost |
+//! | soon after a commit that no new entry has followed | `announce_commit` |
 //! | the topology names other owners | `reconfigure`, repeatedly until it is done |
 //! | the node is about to stop | `hand_over` (leadership transfer) |
 //!
@@ -474,6 +475,11 @@ impl<P: Clone> Group<P> {
         }
         self.log.push(entry.clone());
         out.records.push(self.record(Change::Entry { index, entry }));
+    }
+
+    /// A record of the commit index. Raft does not need it, but a replica that has logged it recovers all that it had applied.
+    pub fn commit_record(&self) -> Record<P> {
+        self.record(Change::None)
     }
 
     fn record(&self, change: Change<P>) -> Record<P> {

@@ -6,6 +6,7 @@
 use super::figures::Summaries;
 use super::folder::Start;
 use super::lines::keep_pulsing;
+use super::replica::reads::ReadFloor;
 use super::replica::{Over, Replica};
 use super::resources::Role;
 use super::{Planted, Setup, copy, figures, folder, founding};
@@ -16,7 +17,6 @@ use ringkv_cluster::raft::interval::Note;
 use ringkv_engine::EngineError;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::{Boxed, Class, Io};
-use ringkv_keyspace::follower::Standing;
 use ringkv_keyspace::leading::Leading;
 use ringkv_peers::Order;
 use ringkv_peers::bridge::endpoint_of;
@@ -67,9 +67,10 @@ struct Life {
 /// Damage; of the disk, unless it is only full.
 pub fn live(io: Io, mut setup: Setup) -> Boxed<'static, Result<(), StartFailure>> {
     Box::pin(async move {
+        let floor = Rc::new(ReadFloor::default());
         while !setup.inbox.is_stopping() {
             let holders = std::sync::Arc::strong_count(&setup.plan);
-            let ended = io.scoped(async |io| run(&io, &setup).await).await;
+            let ended = io.scoped(async |io| run(&io, &setup, floor.clone()).await).await;
             debug_assert_eq!(std::sync::Arc::strong_count(&setup.plan), holders, "a life has ended, and is still in memory");
             setup.host.publish(Report::new());
             setup.last_life = match ended {
@@ -93,20 +94,19 @@ async fn keep_beating(io: Io, setup: Setup) {
     }
 }
 
-async fn run(io: &Io, setup: &Setup) -> Result<Ended, StartFailure> {
+async fn run(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Ended, StartFailure> {
     drop(io.spawn(Class::Foreground, keep_beating(io.clone(), setup.clone())));
     if folder::adopt(io, &setup.plan.data, setup.nodes.me(), &setup.plan.engine).await? {
         return Ok(Ended::Again);
     }
-    let replica = Replica::open(io, setup).await?;
-    let weak = Rc::downgrade(&replica);
-    let standing = Box::new(move || weak.upgrade().map_or(Standing::Empty, |replica| replica.standing()));
-    let follower =
-        Rc::new(Follower::new(io, replica.engine(), setup.nodes.group(), replica.store.vnodes(), replica.row_indexes(), standing));
+    let replica = Replica::open(io, setup, floor).await?;
+    let source = Rc::<Replica>::downgrade(&replica);
+    let follower = Rc::new(Follower::new(io, replica.engine(), setup.nodes.group(), replica.store.vnodes(), replica.row_indexes(), source));
     setup.host.set_follower(&follower);
     let life = Rc::new(Life { replica: replica.clone(), shard: OnceCell::new(), follower });
     let noting = io.spawn(Class::Replication, replica.clone().keep_noting_start());
     drop(io.spawn(Class::Control, replica.clone().keep_time()));
+    drop(io.spawn(Class::Control, replica.clone().keep_announcing_commits()));
     drop(io.spawn(Class::Foreground, life.clone().keep_sharing()));
     drop(io.spawn(Class::Foreground, replica.clone().keep_writing_backlog()));
     drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));
@@ -164,6 +164,7 @@ impl Life {
         let shard = start::serve_group(&replica.io, &setup.plan, replica.engine().clone(), &replica.store, leading).await?;
         let (values, has_strict) = (shard.redis.shared.values.clone(), shard.redis.shared.has_named.clone());
         replica.follow_setting(move || values.durability() == Durability::Interval && !has_strict.get());
+        replica.serve_probes(&shard.redis.crossing);
         self.shard.get_or_init(|| shard);
         setup.host.set_leader(self.serving());
         setup.host.warn(&format!("node {} leads {}, in term {term}", setup.nodes.me(), setup.name()));

@@ -3,13 +3,16 @@
 //! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
 //! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, `disk` judges the disks, and `early` has
 //! `interval` durability. `backlog` keeps the entries that other replicas lack, and `deferral` saves one follower most of its flushes.
+//! `commits` spreads the commit index of an idle group, and `reads` keeps reads at a replica from going back in time.
 
 mod apply;
 pub(crate) mod backlog;
+mod commits;
 mod deferral;
 mod disk;
 mod early;
 mod journal;
+pub(crate) mod reads;
 mod timers;
 
 use super::folder::{self, LAYOUT, LOG, Recovered, Start};
@@ -19,6 +22,7 @@ use apply::Applied;
 use deferral::{Deferral, Deferred};
 use disk::DiskWatch;
 use early::Early;
+use reads::{ReadFloor, Reads};
 use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::lease::{Generation, LeaseAcks, Leases};
@@ -92,6 +96,8 @@ pub(crate) struct Replica {
     timers: Timers,
     early: Early,
     watch: DiskWatch,
+    commits: commits::Commits,
+    reads: Reads,
     /// This node leads, and the engine takes its writes.
     is_serving: Cell<bool>,
     over: RefCell<Option<Over>>,
@@ -109,7 +115,7 @@ impl Replica {
     ///
     /// # Errors
     /// Damage, with file and offset; of the disk.
-    pub(crate) async fn open(io: &Io, setup: &Setup) -> Result<Rc<Replica>, EngineError> {
+    pub(crate) async fn open(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Rc<Replica>, EngineError> {
         let me = setup.nodes.me();
         let root = &setup.plan.data;
         let config = &setup.plan.engine;
@@ -150,6 +156,8 @@ impl Replica {
             timers: Timers::default(),
             early: Early::default(),
             watch: DiskWatch::new(io.now(), setup.last_life),
+            commits: commits::Commits::default(),
+            reads: Reads::new(floor, setup.watcher.bridge.exposures(setup.nodes.group()), begun.lives),
             is_serving: Cell::new(false),
             over: RefCell::default(),
             copy_from: Cell::new(None),
@@ -159,6 +167,7 @@ impl Replica {
             written: RefCell::new(begun.clone()),
             begun,
         });
+        replica.commits.logged.set(replica.commit());
         let weak = Rc::downgrade(&replica);
         let engine = Engine::open_with(io, &replica.store, config.clone(), weak.clone() as Weak<dyn Journal>).await?;
         // The last life may have ended after a flush, but before `START` recorded it.
@@ -246,6 +255,7 @@ impl Replica {
     /// Ends this life. From here on the replica logs and sends nothing. The first reason counts.
     pub(crate) fn end(&self, why: Over) {
         self.over.borrow_mut().get_or_insert(why);
+        self.raise_read_floor();
         self.setup.host.set_leader(None);
         self.changed.raise();
     }
@@ -261,6 +271,10 @@ impl Replica {
 
     /// Waits until all records are durable, and closes the log.
     pub(crate) async fn close_log(&self) -> Result<(), EngineError> {
+        // After a failure the group may be ahead of its log.
+        if matches!(*self.over.borrow(), Some(Over::Resigned)) {
+            self.log_commit();
+        }
         self.log.close().await
     }
 
@@ -303,6 +317,9 @@ impl Replica {
         }
         self.apply();
         self.advance_interval();
+        if leads && self.commit() > commit {
+            self.commits.changed.raise();
+        }
         if leader != before || leads && !self.is_serving.get() {
             self.changed.raise();
         }
@@ -320,6 +337,7 @@ impl Replica {
                 let mut bytes = Vec::new();
                 put_record(&mut bytes, &record);
                 let seq = state.interval.log(&record, |is_urgent| self.log.append(&bytes, is_urgent))?;
+                self.commits.logged.set(record.commit);
                 if let Change::Entry { index, .. } = record.change {
                     state.places.push_back((index, seq));
                 }

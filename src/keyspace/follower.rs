@@ -5,7 +5,7 @@
 //!
 //! | frame | body |
 //! | --- | --- |
-//! | question | database `u8`, is_resp3 `u8`, commands in RESP |
+//! | question | database `u8`, flags `u8` (`Freshness::flags`), commands in RESP |
 //! | answer | for each of the first commands its reply behind its length; an empty one declines |
 
 use super::crossing::stored::{PARTIAL_KEY, key_at, map_key};
@@ -24,13 +24,13 @@ use ringkv_command::db::Space;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_command::words::row_of;
 use ringkv_engine::{Engine, KeyRef, Seq};
-use ringkv_io::Io;
+use ringkv_io::{Boxed, Io};
 use ringkv_peers::stream::Stream;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::{Answer, Args, RequestReader};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 /// An answer takes no further reply from this size on.
 const ANSWER_BYTES: usize = 512 * 1024;
@@ -49,6 +49,39 @@ pub enum Standing {
     Leads,
 }
 
+/// How old a read may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// Level `one`. Other nodes ask only for this.
+    Any,
+    /// READONLY: not older than anything that this node has shown.
+    Monotonic,
+    /// The same, and the replica has been up to date lately: `replica-serve-stale-data no`.
+    Recent,
+}
+
+impl Freshness {
+    /// The second byte of a question.
+    pub fn flags(self, is_resp3: bool) -> u8 {
+        (self as u8) << 1 | u8::from(is_resp3)
+    }
+
+    fn of_flags(flags: u8) -> Option<Freshness> {
+        [Freshness::Any, Freshness::Monotonic, Freshness::Recent].get(usize::from(flags >> 1)).copied()
+    }
+}
+
+/// The replica whose engine a `Follower` reads.
+pub trait ReadSource {
+    fn standing(&self) -> Standing;
+
+    /// Whether the engine is new enough for a read that arrives now.
+    fn is_fresh(&self, freshness: Freshness) -> bool;
+
+    /// Waits briefly until the engine is new enough for the reads that have arrived. Returns whether it is.
+    fn catch_up(self: Rc<Self>, freshness: Freshness) -> Boxed<'static, bool>;
+}
+
 /// The volume of a database, and its map.
 type Placed = (u8, Rc<KeyMap>);
 
@@ -59,7 +92,7 @@ pub struct Follower {
     group: GroupId,
     vnodes: u32,
     scripting: Scripting,
-    standing: Box<dyn Fn() -> Standing>,
+    source: Weak<dyn ReadSource>,
     rows: Rc<RowIndexes>,
     /// The maps that were decoded last, by volume, each with the version of its row.
     maps: RefCell<BTreeMap<u8, (Version, Rc<KeyMap>)>>,
@@ -69,17 +102,10 @@ pub struct Follower {
 
 impl Follower {
     /// `vnodes` are those of the engine's folder.
-    pub fn new(
-        io: &Io,
-        engine: &Engine,
-        group: GroupId,
-        vnodes: u32,
-        rows: Rc<RowIndexes>,
-        standing: Box<dyn Fn() -> Standing>,
-    ) -> Follower {
+    pub fn new(io: &Io, engine: &Engine, group: GroupId, vnodes: u32, rows: Rc<RowIndexes>, source: Weak<dyn ReadSource>) -> Follower {
         Follower {
             rows,
-            standing,
+            source,
             last: RefCell::default(),
             io: io.clone(),
             engine: engine.clone(),
@@ -93,15 +119,18 @@ impl Follower {
     /// Answers questions until the stream ends.
     pub async fn serve(&self, mut stream: Stream) -> Option<()> {
         loop {
-            let (&[number, is_resp3], commands) = stream.receive().await?.split_first_chunk()?;
+            let (&[number, flags], commands) = stream.receive().await?.split_first_chunk()?;
             let (mut reader, mut replies) = (RequestReader::new(REDIS_REQUEST_BYTES_MAX), Vec::new());
             reader.feed(commands);
+            let is_fresh = self.source.upgrade()?.catch_up(Freshness::of_flags(flags)?).await;
             while replies.len() < ANSWER_BYTES
                 && let Some(args) = reader.next_request().ok()?
             {
                 let mut reply = Vec::new();
-                if let Some(row) = row_of(args).filter(|row| number < VOLUMES && row.has_flag(Flag::ReadOnly) && row.takes(args.len())) {
-                    self.read(number, (row, args), &mut Answer { out: &mut reply, is_resp3: is_resp3 != 0 }).await;
+                if is_fresh
+                    && let Some(row) = row_of(args).filter(|row| number < VOLUMES && row.has_flag(Flag::ReadOnly) && row.takes(args.len()))
+                {
+                    self.read(number, (row, args), &mut Answer { out: &mut reply, is_resp3: flags & 1 != 0 }).await;
                 }
                 put_bytes(&mut replies, &reply);
                 if self.io.slice_is_over() {
@@ -110,6 +139,10 @@ impl Follower {
             }
             stream.send(|out| out.extend_from_slice(&replies)).await?;
         }
+    }
+
+    fn standing(&self) -> Standing {
+        self.source.upgrade().map_or(Standing::Empty, |source| source.standing())
     }
 
     fn part_of(&self, volume: u8) -> Part {
@@ -155,7 +188,7 @@ impl Follower {
         seed: u64,
         answer: &mut Answer<'_>,
     ) -> Tried {
-        let standing = (self.standing)();
+        let standing = self.standing();
         if standing == Standing::Empty || self.engine.is_voiding() {
             return Tried::Declined;
         }
@@ -175,8 +208,9 @@ impl Follower {
     }
 
     /// Appends the reply to a read, if memory has all that it needs.
-    pub fn read_at_once(&self, number: u8, command: (&CommandSpec, Args<'_>), answer: &mut Answer<'_>) -> bool {
-        self.run(&mut Reading::new(&self.engine, false), number, command, self.io.random_u64(), answer) == Tried::Answered
+    pub fn read_at_once(&self, number: u8, freshness: Freshness, command: (&CommandSpec, Args<'_>), answer: &mut Answer<'_>) -> bool {
+        self.source.upgrade().is_some_and(|source| source.is_fresh(freshness))
+            && self.run(&mut Reading::new(&self.engine, false), number, command, self.io.random_u64(), answer) == Tried::Answered
     }
 
     /// Appends the reply, or nothing.
@@ -186,7 +220,7 @@ impl Follower {
             (loads <= reading.loaded_cells() + RELOADS_MAX).then_some(())?;
             match self.run(&mut reading, number, command, seed, answer) {
                 Tried::Missed => reading.load().await.ok()?,
-                Tried::Declined if matches!(reading.rows, Rows::Wanted) && (self.standing)() == Standing::Follows => {
+                Tried::Declined if matches!(reading.rows, Rows::Wanted) && self.standing() == Standing::Follows => {
                     let volume = self.last.borrow().as_ref().map(|(.., (volume, _))| *volume)?;
                     self.rows.load(&self.engine, self.part_of(volume), self.vnodes).await;
                 }

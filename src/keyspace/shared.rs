@@ -70,7 +70,7 @@ pub struct Shared {
     pub has_named: Rc<Cell<bool>>,
     /// Covers the writes here that crossing commands have made or read. Clients of other partitions may depend on them before they are
     /// durable here, so no read may skip them.
-    pub(super) exposed: Cell<Receipt>,
+    pub exposed: Cell<Receipt>,
     /// How many records `write_paced` has logged.
     paced_records: Cell<u64>,
     /// Set in the shard of a group's leader.

@@ -26,6 +26,8 @@ pub struct SettingValues {
     pub list_size_max: Cell<i64>,
     pub output_limits: Cell<OutputLimits>,
     pub query_bytes_max: Cell<i64>,
+    /// `replica-serve-stale-data`.
+    pub serves_stale: Cell<i64>,
     pub set_entries_max: Cell<i64>,
     pub set_value_max: Cell<i64>,
     pub slowlog_len_max: Cell<i64>,

@@ -95,6 +95,11 @@ impl DatabasesBridge {
         lock(&self.heard).entry(group).or_default().clone()
     }
 
+    /// Counts how often clients of this node were shown a state of the group that the node's replica may not have yet.
+    pub fn exposures(&self, group: GroupId) -> Arc<AtomicU64> {
+        self.heard(group).exposures.clone()
+    }
+
     pub(crate) fn set_replica(&self, group: GroupId, is_here: bool) {
         _ = if is_here { lock(&self.replicas).insert(group) } else { lock(&self.replicas).remove(&group) };
     }

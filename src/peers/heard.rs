@@ -6,6 +6,7 @@ use super::summary::Summary;
 use ringkv_base::time::Mono;
 use ringkv_wire::relay::Status;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A node that serves a group.
@@ -36,15 +37,19 @@ pub(crate) struct Heard {
 
 /// Readers take the whole state and hold no lock. Requests need it only while their group has no leader.
 #[derive(Default)]
-pub(crate) struct SharedHeard(Mutex<Arc<Heard>>);
+pub(crate) struct SharedHeard {
+    state: Mutex<Arc<Heard>>,
+    /// See `DatabasesBridge::exposures`. Any core raises it.
+    pub exposures: Arc<AtomicU64>,
+}
 
 impl SharedHeard {
     pub(crate) fn get(&self) -> Arc<Heard> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// `change` must not call `get`.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Heard) -> T) -> T {
-        change(Arc::make_mut(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner)))
+        change(Arc::make_mut(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 }

@@ -10,7 +10,7 @@ use ringkv_base::record::slot_of;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_spread::map::{KeyMap, Layout};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +35,11 @@ pub fn group_of_slot(layout: &Layout, slot: u16) -> GroupId {
 /// A group's leader, if it answers in time and clients can reach it.
 pub fn reachable_leader(watcher: &LeaderWatcher, contacts: &Contacts) -> Option<u64> {
     watcher.leader().map(|leader| leader.node).filter(|node| watcher.hears(*node) && contacts.nodes.contains_key(node))
+}
+
+/// Stands for a node's replica port where a node's id is expected. It is its own inverse.
+pub fn replica_id(node: u64) -> u64 {
+    !node
 }
 
 /// The masters of one database, as one thread knows them now.
@@ -74,8 +79,33 @@ impl Masters {
         self.owners.get(&group_of_slot(&self.layout, slot)).map_or(&[], |owners| owners)
     }
 
-    pub fn share_of(self, node: u64) -> SlotShare {
-        let groups = self.of_group.iter().filter(|(_, master)| **master == node).map(|(group, _)| *group).collect();
+    fn follows(&self, node: u64, group: GroupId) -> bool {
+        self.of_group[&group] != node && self.owners.get(&group).is_some_and(|owners| owners.contains(&node))
+    }
+
+    pub fn groups_of(&self, master: u64) -> Vec<GroupId> {
+        self.of_group.iter().filter(|(_, node)| **node == master).map(|(group, _)| *group).collect()
+    }
+
+    /// The part of a master's groups that a node follows, rounded down. None: that master has no slots.
+    pub fn followed_percent(&self, node: u64, master: u64) -> Option<usize> {
+        let groups = self.groups_of(master);
+        (100 * groups.iter().filter(|group| self.follows(node, **group)).count()).checked_div(groups.len())
+    }
+
+    /// A replica of Redis has one master. A node names the one that it follows most. Among equals it takes the next lower id, in a
+    /// circle, so that the masters get different replicas.
+    pub fn master_of_replica(&self, node: u64) -> u64 {
+        let rank = |master: &u64| (self.followed_percent(node, *master), master.wrapping_sub(node));
+        BTreeSet::from_iter(self.of_group.values().copied()).into_iter().max_by_key(rank).unwrap_or(node)
+    }
+
+    /// The slots of a master, or of a `replica_id`. A replica has those that it follows, and all of the master that it names.
+    pub fn share_of(self, id: u64) -> SlotShare {
+        let replica = Some(replica_id(id)).filter(|node| self.contacts.nodes.contains_key(node) && !self.contacts.nodes.contains_key(&id));
+        let master = replica.map_or(id, |node| self.master_of_replica(node));
+        let is_shown = |group: &GroupId| self.of_group[group] == master || replica.is_some_and(|node| self.follows(node, *group));
+        let groups = self.of_group.keys().copied().filter(is_shown).collect();
         let numbers = self.layout.partitions().iter().map(|partition| u64::from(*partition)).chain(self.of_group.values().copied());
         let masters = hash64(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>());
         SlotShare { layout: self.layout, groups, masters, is_unsettled: false }
@@ -173,6 +203,28 @@ mod tests {
     fn share(groups: &[GroupId]) -> SlotShare {
         let layout = Layout::plain(0).with_rule(Rule { kind: Kind::Spread, prefix: Vec::new() }, vec![300, 301]).expect("it is sound");
         SlotShare { layout, groups: groups.to_vec(), masters: 1, is_unsettled: false }
+    }
+
+    /// Nodes 1 to 5. The first owner of each group leads it.
+    fn masters(owners: &[(GroupId, [u64; 3])]) -> Masters {
+        let contact = crate::announce::Contact { host: String::new(), port: 1, replica_port: 2, is_alive: true };
+        Masters {
+            contacts: Arc::new(Contacts { nodes: (1..=5).map(|node| (node, contact.clone())).collect(), ..Contacts::default() }),
+            layout: share(&[]).layout,
+            of_group: owners.iter().map(|(group, nodes)| (*group, nodes[0])).collect(),
+            owners: owners.iter().map(|(group, nodes)| (*group, nodes.to_vec())).collect(),
+        }
+    }
+
+    #[test]
+    fn a_replica_names_one_master_and_scans_all_slots_that_it_is_listed_for() {
+        let even = [(0, [1, 2, 3]), (300, [2, 3, 1]), (301, [3, 1, 2])];
+        assert_eq!([1, 2, 3].map(|node| masters(&even).master_of_replica(node)), [3, 1, 2]);
+        assert_eq!(masters(&even).share_of(replica_id(1)).groups, [300, 301]);
+        assert_eq!(masters(&even).share_of(1).groups, [0]);
+        let sparse = [(0, [1, 2, 3]), (300, [1, 4, 5]), (301, [2, 3, 4])];
+        assert_eq!([4, 5].map(|node| masters(&sparse).master_of_replica(node)), [2, 1]);
+        assert_eq!([4, 5].map(|node| masters(&sparse).share_of(replica_id(node)).groups), [[300, 301], [0, 300]]);
     }
 
     #[test]

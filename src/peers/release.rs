@@ -14,6 +14,8 @@ pub const DIVIDED_MOVES: Release = [0, 1, 4];
 pub const CUTS: Release = [0, 1, 5];
 /// Each cluster version with the first release that knows it.
 const VERSIONS: [(u16, Release); 2] = [(NEW_TYPES_VERSION, [0, 1, 6]), (STREAM_INDEXES_VERSION, [0, 1, 10])];
+/// The first release that knows `masters::replica_id`.
+pub const REPLICA_SHARES: Release = [0, 1, 10];
 
 /// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

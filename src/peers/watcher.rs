@@ -27,6 +27,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub use super::heard::Leader;
@@ -125,6 +126,11 @@ impl LeaderWatcher {
     /// For the first group's watcher: those of all other groups that are known to exist.
     pub fn others(self: &Rc<LeaderWatcher>) -> Vec<Rc<LeaderWatcher>> {
         self.routing().iter().flat_map(|routing| &routing.groups).map(|group| self.of(*group)).collect()
+    }
+
+    /// For the first group's watcher: raises `DatabasesBridge::exposures`.
+    pub fn count_exposure(self: &Rc<LeaderWatcher>, group: GroupId) {
+        self.get(group).heard.exposures.fetch_add(1, Ordering::Release);
     }
 
     fn stage_of(&self, group: GroupId) -> Stage {

@@ -10,7 +10,7 @@ use crate::server::config::{change_settings, keep_settings};
 use crate::settings::Source;
 use crate::spread::database_command;
 use crate::swap::{adopt_volumes, answer_swap};
-use crate::words::{OperatorWord, Question, Told, Word};
+use crate::words::{News, OperatorWord, Question, Told, Word};
 use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_keyspace::run::storage_error;
@@ -46,7 +46,13 @@ impl Redis {
                 self.shared.scripting.started().inspect(|scripts| scripts.forget_libraries());
             }
             Word::Greeting(_) => {}
-            Word::Cached(news) => self.tracking.hear(news),
+            Word::Cached(news) => {
+                if matches!(news, News::AllVoid) && self.tracking.has_clients() || matches!(news, News::Void { keys: None, .. }) {
+                    self.channels.exposure.of_change(None);
+                }
+                self.tracking.hear(news);
+            }
+            Word::ReplicaListener { kind, name, listens } => self.channels.count_at_replica_port(kind, &name, listens),
             Word::Listeners { kind, name, count } => self.channels.hear_of_listeners(from, (kind, &name), count),
         }
     }

@@ -7,6 +7,7 @@
 //! disconnects its subscribers, who subscribe again. None stays connected and misses something.
 
 use crate::client::{Client, Port, Topic};
+use crate::exposure::Exposure;
 use crate::post::{HOST, Post};
 use crate::words::Word;
 use ringkv_command::glob::fits;
@@ -33,7 +34,10 @@ pub(crate) struct Channels {
     here: RefCell<Names<Vec<Rc<Client>>>>,
     /// How many each other core or visitor has.
     elsewhere: RefCell<Names<BTreeMap<usize, usize>>>,
+    /// How many of this node's listeners came through the replica port.
+    at_replica_port: RefCell<Names<usize>>,
     pub post: Rc<Post>,
+    pub exposure: Exposure,
     /// How many messages were meant for other cores, and how many of those are known to be there. Events of keys do not count.
     pub published: Cell<u64>,
     pub delivered: Cell<u64>,
@@ -43,9 +47,10 @@ pub(crate) struct Channels {
 }
 
 impl Channels {
-    pub(crate) fn new(common: &Rc<Common>, post: &Rc<Post>) -> Channels {
+    pub(crate) fn new(common: &Rc<Common>, post: &Rc<Post>, exposure: Exposure) -> Channels {
         Channels {
             post: post.clone(),
+            exposure,
             published: Cell::new(0),
             delivered: Cell::new(0),
             owed: RefCell::default(),
@@ -55,6 +60,7 @@ impl Channels {
             common: common.clone(),
             here: RefCell::default(),
             elsewhere: RefCell::default(),
+            at_replica_port: RefCell::default(),
         }
     }
 
@@ -102,6 +108,17 @@ impl Channels {
                 counts.iter().filter(|(at, _)| with_visitors || !Post::is_visitor(**at)).map(|(_, count)| count).sum::<usize>();
         }
         all.retain(|name, count| *count > 0 && pattern.is_none_or(|pattern| fits(pattern, name)));
+        all
+    }
+
+    /// The same for the listeners at this node's replica port, or for those at its other ports.
+    pub(crate) fn active_at_port(&self, kind: Topic, pattern: Option<&[u8]>, is_replica_port: bool) -> BTreeMap<Vec<u8>, usize> {
+        let mut all = self.active_as(kind, pattern);
+        all.retain(|name, count| {
+            let at_replica_port = self.at_replica_port.borrow()[kind as usize].get(name).copied().unwrap_or(0);
+            *count = if is_replica_port { at_replica_port } else { count.saturating_sub(at_replica_port) };
+            *count > 0
+        });
         all
     }
 
@@ -156,6 +173,22 @@ impl Channels {
         self.post.tell_interest(Word::Listeners { kind, name: name.into(), count });
     }
 
+    fn tell_port(&self, client: &Client, kind: Topic, name: &[u8], listens: bool) {
+        if client.about.borrow().is_at_replica_port {
+            self.count_at_replica_port(kind, name, listens);
+            Word::ReplicaListener { kind, name: name.into(), listens }.tell_others(&self.common);
+        }
+    }
+
+    /// See `Word::ReplicaListener`.
+    pub(crate) fn count_at_replica_port(&self, kind: Topic, name: &[u8], listens: bool) {
+        let names = &mut self.at_replica_port.borrow_mut()[kind as usize];
+        let count = names.remove(name).unwrap_or(0).saturating_add_signed(if listens { 1 } else { -1 });
+        if count > 0 {
+            names.insert(name.to_vec(), count);
+        }
+    }
+
     /// A client listens from now on.
     pub(crate) fn listen_to(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
         // The Sentinel port has channels of its own (`sentinel::events`).
@@ -167,6 +200,7 @@ impl Channels {
         if !clients.iter().any(|other| Rc::ptr_eq(other, client)) {
             clients.push(client.clone());
             client.conn.set_listening(true);
+            self.tell_port(client, kind, name, true);
             self.tell_listeners(kind, name, clients.len());
         }
     }
@@ -175,7 +209,10 @@ impl Channels {
         let mut here = self.here.borrow_mut();
         let names = &mut here[kind as usize];
         let Some(clients) = names.get_mut(name) else { return };
-        clients.retain(|other| !Rc::ptr_eq(other, client));
+        if let Some(at) = clients.iter().position(|other| Rc::ptr_eq(other, client)) {
+            clients.remove(at);
+            self.tell_port(client, kind, name, false);
+        }
         let count = clients.len();
         if count == 0 {
             names.remove(name);
@@ -236,11 +273,17 @@ impl Channels {
     pub(crate) fn deliver(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
         let here = self.here.borrow();
         let mut heard = 0;
+        let mut is_exposed = false;
         let mut say = |client: &Rc<Client>, words: &[&[u8]]| {
             let (mut out, is_resp3) = (Vec::new(), client.about.borrow().is_resp3);
             let mut answer = Answer { out: &mut out, is_resp3 };
             answer.push(words.len());
             words.iter().for_each(|word| answer.bulk(word));
+            let is_at_replica = client.about.borrow().reads_anywhere || client.about.borrow().is_at_replica_port;
+            if heard == 0 || is_at_replica && !is_exposed {
+                self.exposure.of_message(channel, text, is_at_replica);
+                is_exposed = is_at_replica;
+            }
             client.push(receipt, &mut out);
             heard += 1;
         };

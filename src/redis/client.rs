@@ -108,6 +108,8 @@ pub enum Port {
     Slots {
         node: u64,
     },
+    /// The port under which a node is listed as a replica. Its clients get `Cluster`, and `About::is_at_replica_port`.
+    Replica,
     Sentinel,
     Memcached {
         database: u8,
@@ -164,8 +166,9 @@ pub(crate) struct About {
     pub has_lost_watch: bool,
     /// The client has used a spread database, and was given a core for it.
     pub is_placed: bool,
-    /// A client of Redis Cluster has sent READONLY. Only its own node knows that.
+    /// A replica may answer its reads: see `set_readonly`. Only its own node knows that.
     pub reads_anywhere: bool,
+    pub is_at_replica_port: bool,
     pub port: Port,
     /// Set for a client of the memcached port while it is on its way. A `Client` takes it out.
     pub translator: Option<Box<Translator>>,
@@ -194,9 +197,15 @@ impl About {
             has_lost_watch: false,
             is_placed: false,
             reads_anywhere: false,
+            is_at_replica_port: false,
             port: Port::Redis,
             translator: None,
         }
+    }
+
+    /// READONLY or READWRITE. They change nothing at a master of Redis Cluster, and some clients send READONLY on every connection.
+    pub(crate) fn set_readonly(&mut self, is_on: bool) {
+        self.reads_anywhere = is_on && (self.is_at_replica_port || !self.port.is_for_cluster_clients());
     }
 
     /// The commands that bytes from the socket mean, for a client that is on its way.

@@ -17,7 +17,7 @@
 //! | `functions` | scripts and functions of a node |
 //! | `jobs`, `coordinator` | in a cluster: how commands reach the leader of a partition, and which one that is |
 //! | `post`, `groups`, `stored_scripts` | in a cluster: what nodes and groups tell each other; scripts for the next leader |
-//! | `nearest` | in a cluster: reads of a strict namespace that any replica may answer |
+//! | `nearest`, `exposure` | in a cluster: reads that a replica may answer; when it must catch up first |
 //! | `slot_map` | what clients of Redis Cluster are told about slots |
 //! | `sentinel` | what clients of Redis Sentinel are told |
 //! | `rights` | which rules hold for a command; who must go when users change |
@@ -34,6 +34,7 @@ mod claims;
 mod client;
 mod coordinator;
 mod count;
+mod exposure;
 mod facts;
 mod functions;
 mod groups;
@@ -162,7 +163,8 @@ impl Redis {
     pub fn new(databases: Rc<Databases>, leading: Option<Leading>, lanes: Option<Rc<Lanes>>, now_ms: WallMs, settings: &Pairs) -> Redis {
         let shared = databases.shared.clone();
         let (post, node) = (Rc::new(Post::new(&shared.common)), lanes.as_ref().map_or(0, |lanes| lanes.watcher.nodes.me()));
-        let (clients, channels) = (Rc::new(Clients::new(&shared, node)), Rc::new(Channels::new(&shared.common, &post)));
+        let exposure = exposure::Exposure(lanes.as_ref().map(|lanes| lanes.watcher.clone()));
+        let (clients, channels) = (Rc::new(Clients::new(&shared, node)), Rc::new(Channels::new(&shared.common, &post, exposure)));
         let redis = Redis {
             common: shared.common.clone(),
             crossing: Crossing::new(&databases, leading),

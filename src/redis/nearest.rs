@@ -1,10 +1,12 @@
-//! Reads at level `one`, or after READONLY, in a cluster. They go to the nearest replica that answers (`keyspace::follower`).
+//! Reads at level `one`, or after READONLY, in a cluster. The former go to the nearest replica that answers (`keyspace::follower`).
+//! The latter go only to this node's replica, because no other knows what the node has shown.
 
 use crate::Redis;
 use ringkv_base::codec::Reader;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_io::Boxed;
+use ringkv_keyspace::follower::Freshness;
 use ringkv_peers::stream::Stream;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::flow::budget::Budget;
@@ -37,8 +39,11 @@ pub fn may_read(row: &CommandSpec, args: Args<'_>, is_unbounded: bool) -> bool {
 }
 
 /// The replicas to ask, in turn. A node that has started without a majority has no map, and tries all of its own.
-fn replicas(redis: &Redis, first: &Rc<LeaderWatcher>, group: GroupId) -> Vec<(GroupId, u64)> {
+fn replicas(redis: &Redis, first: &Rc<LeaderWatcher>, group: GroupId, freshness: Freshness) -> Vec<(GroupId, u64)> {
     let (watcher, me) = (first.of(group), redis.me());
+    if freshness != Freshness::Any {
+        return Vec::from_iter(watcher.nodes.placement().filter(|it| it.holders().contains(&me)).map(|_| (group, me)));
+    }
     if first.routing().is_none() {
         return first.bridge.replicas().into_iter().map(|group| (group, me)).collect();
     }
@@ -54,17 +59,18 @@ pub fn read<'a>(
     redis: &'a Redis,
     first: &'a Rc<LeaderWatcher>,
     (group, volume): (GroupId, u8),
+    freshness: Freshness,
     is_resp3: bool,
     requests: &'a [Args<'a>],
 ) -> Boxed<'a, Vec<Option<Vec<u8>>>> {
     Box::pin(async move {
         let (mut replies, mut is_cut) = (vec![None; requests.len()], false);
-        for replica in replicas(redis, first, group) {
+        for replica in replicas(redis, first, group, freshness) {
             let open: Vec<usize> = (0..replies.len()).filter(|at| replies[*at].is_none()).collect();
             if open.is_empty() {
                 break;
             }
-            let mut question = vec![volume, is_resp3.into()];
+            let mut question = vec![volume, freshness.flags(is_resp3)];
             let mut request = Answer { out: &mut question, is_resp3: false };
             for args in open.iter().map(|at| requests[*at]) {
                 request.array(args.len());

@@ -55,10 +55,12 @@ pub(crate) async fn answer_operator(redis: &Rc<Redis>, question: OperatorQuestio
         OperatorQuestion::Save => Receipt::of_all(&redis.common.engine).synced(&redis.common.engine).await?,
         OperatorQuestion::Copies(wanted) => {
             let (engine, io) = (&redis.common.engine, &redis.common.io);
+            let has_all = wanted == 0 || io.within(COPIES_WAIT, redis.crossing.await_deliveries()).await.is_some();
             let receipt = Receipt::of_all(engine);
             receipt.synced(engine).await?;
             io.within(COPIES_WAIT, receipt.copied(engine, io, wanted)).await;
-            told.text = <[usize; 2]>::from(receipt.copies(engine)).map(|count| count as u8).into();
+            let (have, all) = receipt.copies(engine);
+            told.text = vec![if has_all { have as u8 } else { 0 }, all as u8];
         }
     }
     Ok(told)

@@ -28,6 +28,7 @@ mod near;
 mod operate;
 mod output;
 mod plan;
+mod replica_port;
 mod routing;
 mod scatter;
 mod scripting;

@@ -238,6 +238,11 @@ impl Settings {
         }
     }
 
+    /// Whether a replica may answer without a link to its leader. It may not until this node has got the cluster's settings.
+    pub(crate) fn serves_stale(&self) -> bool {
+        self.values.serves_stale.get() == 1 && self.adopted.get() != (0, 0)
+    }
+
     /// All that can be changed.
     pub(crate) fn all(&self) -> Pairs {
         let rows = self.rows.borrow();

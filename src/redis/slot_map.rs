@@ -1,13 +1,15 @@
 //! What CLUSTER tells the clients of Redis Cluster. `ringkv_peers::masters` says who the masters are.
 //!
 //! Every node is a replica for some slots and a master for others. Clients keep one role for each address, and would miss masters or read
-//! old data unasked. So CLUSTER SLOTS lists a node as a replica only under a second port.
+//! old data unasked. So a node is listed as a replica only under a second port. CLUSTER SLOTS lists it for all slots that it follows.
+//! CLUSTER NODES has room for one master, and CLUSTER SHARDS adds those whose slots it follows completely.
 //!
 //! Silent nodes stay in the map. As in Redis, they are flagged `fail` by a node that has a majority, and `fail?` by one that has none.
 //! CLUSTER SLOTS names such a node as a replica of the silent masters, so that clients still know it if those never come back.
 
 use crate::Redis;
 use crate::client::Client;
+use crate::server::cut;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{Action, CommandSpec};
@@ -30,6 +32,15 @@ struct Master {
     runs: Vec<(u32, u32)>,
 }
 
+/// A node under its second port.
+struct Replica {
+    node: Master,
+    /// The master that it names.
+    master: u64,
+    /// The masters in whose shards it stands.
+    shards: Vec<u64>,
+}
+
 /// The cluster as the client's node sees it.
 struct SlotMap {
     me: u64,
@@ -38,7 +49,7 @@ struct SlotMap {
     has_majority: bool,
     masters: BTreeMap<u64, Master>,
     /// The nodes under their second ports, and which of them have the slots from each one on.
-    replicas: BTreeMap<u64, Master>,
+    replicas: BTreeMap<u64, Replica>,
     replicas_from: BTreeMap<u32, Vec<u64>>,
 }
 
@@ -55,6 +66,10 @@ impl Master {
 /// A node's id as Redis has them: forty hexadecimal digits. Tools show only the first eight, so those differ between nodes.
 fn name_of(cluster: u64, node: u64) -> String {
     format!("{:08x}{cluster:016x}{node:016x}", ((node ^ node >> 32) as u32).wrapping_mul(0x9E37_79B1))
+}
+
+fn replica_name_of(cluster: u64, node: u64) -> String {
+    name_of(!cluster, node)
 }
 
 pub(crate) fn run_id(redis: &Redis, node: u64) -> String {
@@ -80,20 +95,25 @@ impl SlotMap {
     }
 
     /// A database of a cluster, for a client of the node `me`.
-    fn of_database(known: &Masters, me: u64) -> SlotMap {
+    fn of_database(known: &Masters, me: u64, is_at_replica_port: bool) -> SlotMap {
         let Contacts { cluster, epoch, has_majority, ref nodes } = *known.contacts;
         let master = |(node, Contact { host, port, is_alive, .. }): (&u64, &Contact)| {
             (*node, Master { name: name_of(cluster, *node), host: host.clone(), port: *port, is_silent: !is_alive, runs: vec![] })
         };
         let mut masters: BTreeMap<_, _> = nodes.iter().map(master).collect();
         let replica = |(node, it): (&u64, &Contact)| {
-            (*node, Master { name: name_of(!cluster, *node), port: it.replica_port, ..master((node, it)).1 })
+            let named = known.master_of_replica(*node);
+            let shards =
+                nodes.keys().copied().filter(|other| *other == named || known.followed_percent(*node, *other) == Some(100)).collect();
+            let shown = Master { name: replica_name_of(cluster, *node), port: it.replica_port, ..master((node, it)).1 };
+            (*node, Replica { node: shown, master: named, shards })
         };
-        let replicas: BTreeMap<_, _> = nodes.iter().filter(|(_, it)| it.is_alive && it.replica_port != 0).map(replica).collect();
+        let mut replicas: BTreeMap<_, _> = nodes.iter().filter(|(_, it)| it.replica_port != 0).map(replica).collect();
+        replicas.retain(|node, it| known.followed_percent(*node, it.master) > Some(0) || *node == me && is_at_replica_port);
+        let is_listed = |node: &u64| replicas.get(node).is_some_and(|it| !it.node.is_silent);
         let mut replicas_from = BTreeMap::<u32, Vec<u64>>::new();
         for slot in (0..SLOTS).filter(|_| !replicas.is_empty()) {
-            let owners =
-                known.owners_of_slot(slot as u16).iter().filter(|node| **node != known.of_slot(slot as u16) && replicas.contains_key(node));
+            let owners = known.owners_of_slot(slot as u16).iter().filter(|node| **node != known.of_slot(slot as u16) && is_listed(node));
             if replicas_from.last_key_value().is_none_or(|(_, last)| !last.iter().eq(owners.clone())) {
                 replicas_from.insert(slot, owners.copied().collect());
             }
@@ -102,22 +122,48 @@ impl SlotMap {
             let master = masters.get_mut(&known.of_slot(slot as u16)).expect("masters have contacts");
             master.add(slot, slot);
         }
-        SlotMap { me, my_name: name_of(cluster, me), epoch, has_majority, masters, replicas, replicas_from }
+        let my_name = if is_at_replica_port { replica_name_of(cluster, me) } else { name_of(cluster, me) };
+        SlotMap { me, my_name, epoch, has_majority, masters, replicas, replicas_from }
+    }
+
+    /// A line of CLUSTER NODES. `master` is the node itself, or the master of a replica.
+    fn line(&self, Master { name, host, port, is_silent, runs }: &Master, master: u64) -> String {
+        let master_name = &self.masters[&master].name;
+        let (role, follows) = if master_name == name { ("master", "-") } else { ("slave", &master_name[..]) };
+        let (flags, link) = match (is_silent, self.has_majority) {
+            (false, _) if *name == self.my_name => (format!("myself,{role}"), "connected"),
+            (false, _) => (role.to_owned(), "connected"),
+            (true, true) => (format!("{role},fail"), "disconnected"),
+            (true, false) => (format!("{role},fail?"), "disconnected"),
+        };
+        let run = |(first, last): &(u32, u32)| if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
+        format!("{name} {host}:{port}@{port} {flags} {follows} 0 0 {master} {link}{}", runs.iter().map(run).collect::<String>())
     }
 
     /// CLUSTER NODES.
     fn nodes(&self) -> String {
-        let line = |(node, Master { name, host, port, is_silent, runs }): (&u64, &Master)| {
-            let (flags, link) = match (is_silent, self.has_majority) {
-                (false, _) if *node == self.me => ("myself,master", "connected"),
-                (false, _) => ("master", "connected"),
-                (true, true) => ("master,fail", "disconnected"),
-                (true, false) => ("master,fail?", "disconnected"),
-            };
-            let run = |(first, last): &(u32, u32)| if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
-            format!("{name} {host}:{port}@{port} {flags} - 0 0 {node} {link}{}\n", runs.iter().map(run).collect::<String>())
-        };
-        self.masters.iter().map(line).collect()
+        let masters = self.masters.iter().map(|(id, master)| self.line(master, *id));
+        masters.chain(self.replicas.values().map(|it| self.line(&it.node, it.master))).map(|line| line + "\n").collect()
+    }
+
+    /// CLUSTER REPLICAS.
+    fn replicas_of(&self, name: &[u8], out: &mut Answer<'_>) -> Done {
+        if self.replicas.values().any(|it| it.node.name.as_bytes() == name) {
+            return Err("ERR The specified node is not a master".into());
+        }
+        let found = self.masters.iter().find(|(_, master)| master.name.as_bytes() == name);
+        let (master, _) = found.ok_or_else(|| format!("ERR Unknown node {}", cut(name)))?;
+        let replicas = self.replicas.values().filter(|it| it.master == *master);
+        out.array(replicas.clone().count());
+        for replica in replicas {
+            out.bulk(self.line(&replica.node, *master).as_bytes());
+        }
+        Ok(())
+    }
+
+    /// CLUSTER MYSHARDID. A shard has the name of its master.
+    fn shard_name(&self) -> &str {
+        self.replicas.get(&self.me).filter(|it| it.node.name == self.my_name).map_or(&self.my_name, |it| &self.masters[&it.master].name)
     }
 
     /// CLUSTER INFO.
@@ -130,7 +176,8 @@ impl SlotMap {
         let (served, unserved) = (count(false), count(true));
         let (assigned, state) = (served + unserved, if self.has_majority && served == SLOTS { "ok" } else { "fail" });
         let (suspected, failed) = if self.has_majority { (0, unserved) } else { (unserved, 0) };
-        let (me, nodes, size) = (self.me, self.masters.len(), self.masters.values().filter(|master| !master.runs.is_empty()).count());
+        let (me, nodes, size) =
+            (self.me, self.masters.len() + self.replicas.len(), self.masters.values().filter(|master| !master.runs.is_empty()).count());
         format!(
             "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{served}\r\ncluster_slots_pfail:{suspected}\r\n\
              cluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\ncluster_size:{size}\r\n\
@@ -152,7 +199,7 @@ impl SlotMap {
             out.array(3 + usize::from(replica.is_some()) + others.len());
             out.int(first.into());
             out.int(last.into());
-            for node in std::iter::once(master).chain(replica).chain(others.iter().map(|node| &self.replicas[node])) {
+            for node in std::iter::once(master).chain(replica).chain(others.iter().map(|node| &self.replicas[node].node)) {
                 out.array(4);
                 out.bulk(node.host.as_bytes());
                 out.int(node.port.into());
@@ -165,22 +212,30 @@ impl SlotMap {
     /// CLUSTER SHARDS. Redis says `fail` there only of a node that a majority misses.
     fn shards(&self, out: &mut Answer<'_>) {
         out.array(self.masters.len());
-        for Master { name, host, port, is_silent, runs } in self.masters.values() {
+        for (id, master @ Master { runs, .. }) in &self.masters {
             out.map(2);
             out.bulk(b"slots");
             out.array(2 * runs.len());
             runs.iter().flat_map(|(first, last)| [first, last]).for_each(|slot| out.int((*slot).into()));
             out.bulk(b"nodes");
-            out.array(1);
-            out.map(7);
-            for (word, number) in [("port", i64::from(*port)), ("replication-offset", 0)] {
-                out.bulk(word.as_bytes());
-                out.int(number);
+            let replicas = self.replicas.values().filter(|it| it.shards.contains(id));
+            out.array(1 + replicas.clone().count());
+            self.shard_node(master, "master", out);
+            for replica in replicas {
+                self.shard_node(&replica.node, "replica", out);
             }
-            let health = if *is_silent && self.has_majority { "fail" } else { "online" };
-            for text in ["id", name, "ip", host, "endpoint", host, "role", "master", "health", health] {
-                out.bulk(text.as_bytes());
-            }
+        }
+    }
+
+    fn shard_node(&self, Master { name, host, port, is_silent, .. }: &Master, role: &str, out: &mut Answer<'_>) {
+        out.map(7);
+        for (word, number) in [("port", i64::from(*port)), ("replication-offset", 0)] {
+            out.bulk(word.as_bytes());
+            out.int(number);
+        }
+        let health = if *is_silent && self.has_majority { "fail" } else { "online" };
+        for text in ["id", name, "ip", host, "endpoint", host, "role", role, "health", health] {
+            out.bulk(text.as_bytes());
         }
     }
 }
@@ -189,14 +244,16 @@ impl SlotMap {
 pub(crate) async fn answer_cluster(redis: &Redis, client: &Client, me: u64, (row, args): (&CommandSpec, Args<'_>), out: &mut Answer<'_>) {
     if matches!(row.action, Action::Readonly | Action::Readwrite | Action::Asking) {
         if row.action != Action::Asking {
-            client.about.borrow_mut().reads_anywhere = row.action == Action::Readonly;
+            client.about.borrow_mut().set_readonly(row.action == Action::Readonly);
         }
         return out.ok();
     }
     let (database, address) = (client.about.borrow().database, client.about.borrow().address.ip());
     let map = match redis.first_watcher() {
         _ if row.action == Action::ClusterKeyslot => None,
-        Some(watcher) => Masters::of(watcher, database).await.map(|masters| SlotMap::of_database(&masters, me)),
+        Some(watcher) => {
+            Masters::of(watcher, database).await.map(|masters| SlotMap::of_database(&masters, me, client.about.borrow().is_at_replica_port))
+        }
         None => Some(SlotMap::of_single_node(redis, address)),
     };
     if let Err(CommandError::Reply(text)) = answer_from(map.as_ref(), row, args, out) {
@@ -208,8 +265,10 @@ fn answer_from(map: Option<&SlotMap>, row: &CommandSpec, args: Args<'_>, out: &m
     let map = || map.ok_or(NO_MAP);
     match row.action {
         Action::ClusterKeyslot => out.int(slot_of(&args[2]).into()),
+        Action::ClusterMyid if args.is(1, "myshardid") => out.bulk(map()?.shard_name().as_bytes()),
         Action::ClusterMyid => out.bulk(map()?.my_name.as_bytes()),
-        Action::ClusterReplicas | Action::ClusterLinks => out.array(0),
+        Action::ClusterReplicas => map()?.replicas_of(&args[2], out)?,
+        Action::ClusterLinks => out.array(0),
         Action::ClusterSlots => map()?.slots(out),
         Action::ClusterShards => map()?.shards(out),
         Action::ClusterNodes => out.text(&map()?.nodes()),

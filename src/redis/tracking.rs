@@ -234,6 +234,8 @@ impl Tracking {
 
     fn tell_readers(&self, tracked: &Tracked, by: u64, receipt: Receipt) {
         if self.has_far_readers.get() && tracked.clients.iter().any(|id| self.clients.get(*id).is_none()) {
+            // The invalidation leaves before the commit, so no read may skip that write.
+            self.clients.shared.exposed.update(|exposed| exposed.and(receipt));
             let news = News::Read { key: tracked.key[..].into(), clients: tracked.clients[..].into(), by };
             self.tell_cores(&Word::Cached(news));
         }
@@ -324,7 +326,10 @@ impl Tracking {
         match keys {
             Some(keys) => {
                 answer.array(keys.len());
-                keys.iter().for_each(|key| answer.bulk(key));
+                for key in keys {
+                    self.channels.exposure.of_change(Some(key));
+                    answer.bulk(key);
+                }
             }
             None => answer.null(),
         }

@@ -28,6 +28,12 @@ pub(crate) enum Word {
         name: Arc<[u8]>,
         count: usize,
     },
+    /// A client at the replica port has begun or stopped to listen. It stays within the node.
+    ReplicaListener {
+        kind: Topic,
+        name: Arc<[u8]>,
+        listens: bool,
+    },
     Message {
         kind: Topic,
         channel: Arc<[u8]>,

@@ -645,7 +645,7 @@ async fn open_ports(shard: &Rc<Shard>, plan: &Plan) -> Result<SocketAddr, StartF
     for (port, address, bound) in [
         (Port::Redis, redis.listen, &plan.redis_port),
         (Port::Cluster, redis.slots.listen, &*redis.slots.bound),
-        (Port::Cluster, redis.slots.as_replica, &as_replica),
+        (Port::Replica, redis.slots.as_replica, &as_replica),
         (Port::Sentinel, redis.sentinel.listen, &*redis.sentinel.bound),
         (Port::Memcached { database: redis.memcached.database }, redis.memcached.listen, &*redis.memcached.bound),
     ] {

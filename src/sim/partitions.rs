@@ -18,6 +18,8 @@ mod move_tests;
 #[cfg(test)]
 mod pipeline_tests;
 #[cfg(test)]
+mod readonly_tests;
+#[cfg(test)]
 mod sharing_tests;
 #[cfg(test)]
 mod sick_tests;

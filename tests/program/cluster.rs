@@ -10,6 +10,7 @@ mod memcached;
 mod outages;
 mod partitions;
 mod pods;
+mod replica_port;
 mod restored;
 mod route;
 mod sentinel;

@@ -374,6 +374,7 @@ impl World {
     fn heartbeat(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if node.is_up {
+            node.group.announce_commit(u64::MAX, &mut node.out);
             node.group.heartbeat(&mut node.out);
             self.settle(at);
         }

@@ -68,6 +68,8 @@ struct Peer {
     received: u64,
     /// The commit index that the peer has reported.
     commit: u64,
+    /// The last commit index that the peer was sent.
+    sent_commit: u64,
     /// The last `min_match_index` that the peer was sent.
     sent_min_match: u64,
     round: u64,
@@ -90,6 +92,7 @@ impl Peer {
             counted_index: 0,
             received: 0,
             commit: 0,
+            sent_commit: 0,
             sent_min_match: 0,
             round: 0,
         }
@@ -180,6 +183,25 @@ impl<P: Clone> Group<P> {
             }
         }
         is_quiet
+    }
+
+    /// The first peer that was sent all entries, but not that `index` is committed. Any other peer learns it with its next entry.
+    fn uninformed_peer(&self, index: u64) -> Option<usize> {
+        let Role::Leader(lead) = &self.role else { return None };
+        let is_uninformed = |peer: &Peer| peer.sent_commit < index.min(self.commit) && peer.next_index > self.log.last_index();
+        lead.peers.iter().position(is_uninformed).filter(|_| self.leads())
+    }
+
+    /// Whether `announce_commit` would send anything.
+    pub fn has_unannounced_commit(&self, index: u64) -> bool {
+        self.uninformed_peer(index).is_some()
+    }
+
+    /// Sends a heartbeat to each peer that has yet to be told of the commits up to `index`. It resends no entry.
+    pub fn announce_commit(&mut self, index: u64, out: &mut Output<P>) {
+        while let Some(at) = self.uninformed_peer(index) {
+            self.send_heartbeat(at, out);
+        }
     }
 
     /// Transfers leadership to `to` once all batches are committed (thesis, section 3.10). A later call may name another successor, until
@@ -279,6 +301,12 @@ impl<P: Clone> Group<P> {
         peers.iter().filter(|peer| self.members.is_voter(peer.id)).map(|peer| (peer.id, peer.counted_index))
     }
 
+    /// At the leader: how many other voters have the entry at `index` on disk, and know that it is committed.
+    pub fn informed_followers(&self, index: u64) -> usize {
+        let peers = if let Role::Leader(lead) = &self.role { &lead.peers[..] } else { &[] };
+        peers.iter().filter(|peer| self.members.is_voter(peer.id) && peer.counted_index.min(peer.commit) >= index).count()
+    }
+
     /// Whether `propose` takes a batch now.
     pub fn has_room(&self) -> bool {
         self.leading().is_ok() && self.is_ready() && self.log.last_index() - self.commit < UNCOMMITTED_MAX
@@ -346,7 +374,7 @@ impl<P: Clone> Group<P> {
             let index = peer.next_index - 1;
             let body = if let Some(term) = self.log.term_at(index) {
                 let entry = self.log.get(peer.next_index).cloned();
-                peer.sent_min_match = self.min_match_index;
+                (peer.sent_commit, peer.sent_min_match) = (self.commit, self.min_match_index);
                 Body::Append { prev: EntryId { term, index }, entry, commit: self.commit, min_match_index: self.min_match_index }
             } else {
                 peer.next_index = base.index;
@@ -361,7 +389,7 @@ impl<P: Clone> Group<P> {
     fn send_heartbeat(&mut self, at: usize, out: &mut Output<P>) {
         let Role::Leader(lead) = &mut self.role else { return };
         let peer = &mut lead.peers[at];
-        peer.sent_min_match = self.min_match_index;
+        (peer.sent_commit, peer.sent_min_match) = (self.commit, self.min_match_index);
         let body = Body::Append { prev: self.log.last(), entry: None, commit: self.commit, min_match_index: self.min_match_index };
         out.messages.push((peer.id, Message { term: self.term, body }));
     }

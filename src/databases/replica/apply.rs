@@ -9,7 +9,6 @@ use ringkv_cluster::raft::message::{Data, Entry, EntryId};
 use ringkv_engine::Frozen;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::signal::race;
-use ringkv_keyspace::follower::Standing;
 use ringkv_keyspace::row_index::RowIndexes;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -43,6 +42,11 @@ impl Applied {
     pub(crate) fn new(start: &Start) -> Applied {
         let first = Covered { id: start.applied, last: 0, members: Rc::new(start.members.clone()) };
         Applied { covered: RefCell::new([first].into()), flushed: Cell::new(0), rows: Rc::default() }
+    }
+
+    /// The index of the last applied entry.
+    pub(super) fn index(&self) -> u64 {
+        self.covered.borrow().back().expect("never empty").id.index
     }
 
     fn newest(&self) -> Covered {
@@ -96,17 +100,9 @@ impl Replica {
         self.trim_backlog();
         if let Some(upto) = upto {
             engine.commit(upto);
+            self.advance_reads();
         }
         bytes >= SLICE_BYTES
-    }
-
-    /// Whether the engine has the data of some moment of the group.
-    pub(crate) fn standing(&self) -> Standing {
-        match self.applied.covered.borrow().back().is_some_and(|newest| newest.id.index > 0) && !self.is_over() {
-            false => Standing::Empty,
-            true if self.is_serving.get() => Standing::Leads,
-            true => Standing::Follows,
-        }
     }
 
     pub(crate) fn row_indexes(&self) -> Rc<RowIndexes> {

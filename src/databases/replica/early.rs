@@ -3,6 +3,7 @@
 //!
 //! The leader's `appendfsync` counts for the whole group. Followers send receipts for as long as the leader keeps asking for them.
 
+use super::reads::PROBE_ROUNDS;
 use super::{Replica, State};
 use crate::Planted;
 use crate::folder::Start;
@@ -15,6 +16,7 @@ use ringkv_cluster::raft::seal::Durable;
 use ringkv_engine::{EngineError, Seq};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Answers wait once the oldest uncommitted entry is this old. It is under `INTERVAL_MS_MAX`, since an answer takes a moment to arrive.
@@ -104,9 +106,14 @@ impl Replica {
     }
 
     /// Handles a note from another replica.
-    pub(crate) fn on_note(&self, from: NodeId, note: Note) {
+    pub(crate) fn on_note(self: &Rc<Replica>, from: NodeId, note: Note) {
         if self.is_over() {
             return;
+        }
+        match note {
+            Note::AskLast { round: round @ PROBE_ROUNDS.. } => return self.answer_probe(from, round),
+            Note::Last { round: round @ PROBE_ROUNDS.., last, leads: Some(_) } => return self.on_probe_answer(round, last),
+            _ => {}
         }
         if let Note::Mode { term, is_on } = note {
             if self.leader() == Some(from) && from != self.me && term == self.state.borrow().group.term() {

@@ -92,9 +92,10 @@ impl Journal for Replica {
         let (mut state, index) = (self.state.borrow_mut(), self.applied.index_of(seq));
         if seq > 0 {
             state.deferral.pause(self.io.now());
+            self.hurry_announcement(index.unwrap_or(state.group.last().index));
         }
-        let has_it = |(_, durable): &(u64, u64)| index.is_some_and(|index| *durable >= index);
-        (state.group.followers().filter(has_it).count(), state.group.followers().count())
+        // A follower shows an entry only if it knows of the commit.
+        (index.map_or(0, |index| state.group.informed_followers(index)), state.group.followers().count())
     }
 
     fn end_turn(&self, is_busy: bool) {
@@ -129,7 +130,10 @@ impl Journal for Replica {
             }
             Err(EngineError::Overloaded) => {}
             // The engine has writes that can never be committed.
-            Err(_) => self.end(Over::Resigned),
+            Err(_) => {
+                drop(state);
+                self.end(Over::Resigned);
+            }
         }
     }
 }

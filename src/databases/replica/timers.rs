@@ -86,6 +86,10 @@ impl Replica {
                 self.follow(now)
             }
             let has_logged = std::mem::replace(&mut last, self.state.borrow().group.last()) != last;
+            if !has_logged && !self.is_over() {
+                self.log_commit();
+            }
+            self.probe_if_due();
             if self.apply() {
                 self.io.yield_now().await;
             } else if self.is_resigning() || !self.state.borrow().group.has_applied_all() {

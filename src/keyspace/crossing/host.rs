@@ -29,6 +29,8 @@ const USUAL_BYTES: usize = 128;
 pub(super) struct Visit {
     database: Rc<DatabasePart>,
     held: Held,
+    /// It has got an exclusive lock.
+    is_writer: Cell<bool>,
     is_builder: Cell<bool>,
     script: Cell<Option<Rc<RunningScript>>>,
 }
@@ -37,7 +39,10 @@ impl Visit {
     /// Returns the reply if the claim is refused.
     async fn acquire(&self, claim: Claim, is_patient: bool) -> Result<Option<Reply>, EngineError> {
         Ok(match self.held.acquire(&claim, is_patient).await? {
-            Verdict::Granted => None,
+            Verdict::Granted => {
+                self.is_writer.update(|is_writer| is_writer || claim.mode == Mode::Exclusive);
+                None
+            }
             Verdict::Full => Some(Reply::TooManyLocks),
             Verdict::Die | Verdict::Wait => Some(Reply::GiveWay(claim)),
         })
@@ -58,18 +63,37 @@ impl Crossing {
         let begin = || {
             let database = self.databases.part(part).clone();
             database.visits.update(|visits| visits + 1);
-            Rc::new(Visit { held: database.turns.holder(owner), database, is_builder: Cell::new(false), script: Cell::new(None) })
+            Rc::new(Visit {
+                held: database.turns.holder(owner),
+                database,
+                is_writer: Cell::new(false),
+                is_builder: Cell::new(false),
+                script: Cell::new(None),
+            })
         };
         Some(self.visits.borrow_mut().entry((owner, part)).or_insert_with(begin).clone())
     }
 
     pub(super) fn end_visit(&self, owner: Owner, part: Part) {
         self.visits.borrow_mut().remove(&(owner, part));
+        self.visit_ended.raise();
     }
 
     pub(super) fn end_visits_of(&self, coordinator: PartitionId) {
         let ended: Vec<_> = self.visits.borrow_mut().extract_if(|(owner, _), _| owner.coordinator == coordinator).collect();
         drop(ended);
+        self.visit_ended.raise();
+    }
+
+    /// Waits until this log has the writes of all crossing commands that are committed by now. Such a command is answered before its
+    /// hosts have stored it. Locks hide that from a leader's readers, but followers have no locks.
+    pub async fn await_deliveries(&self) {
+        let Some(groups) = &self.groups else { return };
+        self.visit_ended.until(|| !groups.is_gated.get()).await;
+        let writers: Vec<_> = self.visits.borrow().iter().filter(|(_, visit)| visit.is_writer.get()).map(|(name, _)| *name).collect();
+        for name in writers {
+            self.visit_ended.until(|| !self.visits.borrow().contains_key(&name)).await;
+        }
     }
 
     /// Some owners keep their locks for long. See `Turns::stall`.

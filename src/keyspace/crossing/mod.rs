@@ -72,6 +72,7 @@ pub struct Crossing {
     /// The memory of fetched values.
     fetched: Rc<Budget>,
     visits: RefCell<Map<(Owner, Part), Rc<host::Visit>>>,
+    visit_ended: Signal,
     flags: flags::Tables,
     lines: delivery::Lines,
     moves: mover::Moves,
@@ -115,6 +116,7 @@ impl Crossing {
             open: RefCell::new(Map::with_hasher(Seeded(shared.seed))),
             fetched: Budget::new(shared.common.admit.loaded.max()),
             visits: RefCell::new(Map::with_hasher(Seeded(shared.seed))),
+            visit_ended: Signal::new(),
             flags: flags::Tables::default(),
             lines: delivery::Lines::default(),
             moves: mover::Moves::default(),

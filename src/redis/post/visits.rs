@@ -192,7 +192,12 @@ impl Redis {
                 self.end_visits(|node, visit| !nodes.contains(&node) && !visit.is_up.get());
                 io.tick(LOOK_EVERY).await;
                 // Only a leader knows who has read its keys.
-                if std::mem::replace(&mut leaders, leaders_now()) != leaders && self.tracking.has_clients() {
+                let before = std::mem::replace(&mut leaders, leaders_now());
+                if before != leaders && self.tracking.has_clients() {
+                    // A new leader may have committed writes whose invalidations were lost.
+                    if leaders.iter().zip(&before).any(|(now, before)| now.is_some() && now != before) {
+                        self.channels.exposure.of_change(None);
+                    }
                     self.tracking.hear(News::AllVoid);
                 }
                 if watcher.is_down() && !watcher.has_any_leader() {
@@ -258,7 +263,7 @@ impl Redis {
                 match frame {
                     Frame::Word(Word::Missed) | Frame::Told(AFTER_GAP, Told { count: 1.., .. }) => self.cut_listeners(),
                     Frame::Word(word) => self.hear(HOST, word),
-                    Frame::Told(AFTER_GAP, _) => self.tracking.hear(News::AllVoid),
+                    Frame::Told(AFTER_GAP, _) => self.hear(HOST, Word::Cached(News::AllVoid)),
                     Frame::Told(ticket, told) => {
                         visit.answers.borrow_mut().entry(ticket).and_modify(|answer| *answer = Some(told));
                         visit.changed.raise();

@@ -94,7 +94,9 @@ fn begin(redis: &Rc<Redis>, socket: Socket, (address, port): (SocketAddr, Port),
 fn about_new(redis: &Redis, address: SocketAddr, port: Port) -> About {
     let mut about = About {
         is_known: redis.common.node.redis().password.is_none() && redis.common.users.table().is_open(),
-        port,
+        port: if port == Port::Replica { Port::Cluster } else { port },
+        // A single node has no replicas.
+        is_at_replica_port: port == Port::Replica && redis.has_databases_elsewhere(),
         ..About::new(redis.clients.next_id(), address, redis.common.io.now())
     };
     if let Port::Memcached { database } = port {

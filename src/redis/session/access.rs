@@ -1,7 +1,7 @@
 //! Who a client is, where its keys are, and which commands it may run on them.
 
 use crate::Redis;
-use crate::client::{Client, Port};
+use crate::client::{About, Client, Port};
 use crate::server::clients::line_of;
 use ringkv_acl::UserId;
 use ringkv_acl::selector::{AclRequest, Denial};
@@ -19,6 +19,7 @@ pub(super) struct Access {
     pub shows_slots: bool,
     /// See `Port::Slots`.
     pub slots_node: Option<u64>,
+    pub is_at_replica_port: bool,
     /// The client came through the Sentinel port.
     pub is_sentinel: bool,
     /// See `Redis::has_databases_elsewhere`.
@@ -29,10 +30,19 @@ pub(super) struct Access {
 
 impl Access {
     pub(super) fn new(redis: &Rc<Redis>, client: Rc<Client>) -> Access {
-        let port = client.about.borrow().port;
+        let About { port, is_at_replica_port, .. } = *client.about.borrow();
         let (shows_slots, is_sentinel) = (port == Port::Cluster, port == Port::Sentinel);
         let (slots_node, has_databases_elsewhere) = (port.slots_node(), redis.has_databases_elsewhere());
-        Access { redis: redis.clone(), client, shows_slots, slots_node, is_sentinel, has_databases_elsewhere, is_admitted: false }
+        Access {
+            redis: redis.clone(),
+            client,
+            shows_slots,
+            slots_node,
+            is_at_replica_port,
+            is_sentinel,
+            has_databases_elsewhere,
+            is_admitted: false,
+        }
     }
 
     /// Whether a namespace with a conflict policy stands behind the client's database.

@@ -286,7 +286,7 @@ impl Blocking {
         };
         let redis = executor.redis.clone();
         let (engine, io, conn) = (&redis.common.engine, &redis.common.io, executor.client.conn.clone());
-        let receipt = Receipt::of_all(engine);
+        let (mut receipt, mut has_all) = (Receipt::of_all(engine), copies.replicas == 0);
         if copies.local.is_some() {
             executor.output.give();
         }
@@ -296,12 +296,14 @@ impl Blocking {
         // The fewest replicas that have the writes of another group, once all have synced them.
         let elsewhere = Cell::new((!redis.crossing.has_other_groups()).then_some(usize::MAX));
         let copied = async {
+            if !has_all {
+                redis.crossing.await_deliveries().await;
+                (receipt, has_all) = (Receipt::of_all(engine), true);
+            }
             if copies.local == Some(true) || redis.databases.spans_nodes() {
                 receipt.synced(engine).await?;
             }
-            while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
-                io.sleep(COPIES_EVERY).await;
-            }
+            // The other groups come first, so that a timeout finds their counts.
             while redis.crossing.has_other_groups() && !conn.has_ended() {
                 let told = redis.ask_groups(&Question::Operator(OperatorQuestion::Copies(copies.replicas))).await?.text;
                 let groups = told.as_chunks().0.iter().map(|[have, all]| (usize::from(*have), usize::from(*all)));
@@ -309,6 +311,9 @@ impl Blocking {
                 if groups.into_iter().all(|(have, all)| have >= copies.replicas.min(all)) {
                     break;
                 }
+            }
+            while matches!(receipt.copies(engine), (have, all) if have < copies.replicas.min(all)) && !conn.has_ended() {
+                io.sleep(COPIES_EVERY).await;
             }
             Ok::<(), SessionError>(())
         };
@@ -322,7 +327,7 @@ impl Blocking {
         if let Some(Either::One(copied)) = within(io, limit, either(copied, telling)).await {
             copied?;
         }
-        let replicas = receipt.copies(engine).0.min(elsewhere.get().unwrap_or(0));
+        let replicas = if has_all { receipt.copies(engine).0.min(elsewhere.get().unwrap_or(0)) } else { 0 };
         copies.put(receipt.is_synced(engine) && elsewhere.get().is_some(), replicas, &mut executor.output.answer());
         Ok(())
     }

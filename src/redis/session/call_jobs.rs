@@ -10,6 +10,7 @@ use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_command::table::How;
 use ringkv_io::within;
 use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::follower::Freshness;
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_peers::watcher::LeaderWatcher;
@@ -35,7 +36,7 @@ pub(super) async fn read_nearest(redis: &Redis, watcher: &Rc<LeaderWatcher>, cal
     let (args, is_unbounded) = (call.args.args(), redis.common.users.is_unbounded(call.user));
     let row = call.row().filter(|row| call.reads_anywhere && is_plain(redis, call) && nearest::may_read(row, args, is_unbounded))?;
     let group = redis.choose(watcher.routing().as_ref().and_then(|routing| routing.map(call.database)), [(row, args)].into_iter()).group;
-    nearest::read(redis, watcher, (group, call.database), true, &[args]).await.pop()?
+    nearest::read(redis, watcher, (group, call.database), Freshness::Any, true, &[args]).await.pop()?
 }
 
 pub(super) fn fail_call(redis: &Redis, call: &Call, why: &Unanswered) {

@@ -5,7 +5,7 @@ use super::Session;
 use super::blocking::FOREVER;
 use super::executor::CommandRunner;
 use super::output::End;
-use crate::client::About;
+use crate::client::{ALL_NODES, About};
 use crate::jobs::lanes::{Lanes, Sent, Watching};
 use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
 use crate::rights::as_it_came;
@@ -22,6 +22,8 @@ use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::program::{Program, Step};
 use ringkv_keyspace::run::{CLUSTER_DOWN, is_nothing};
 use ringkv_keyspace::watchers::Touched;
+use ringkv_peers::masters::replica_id;
+use ringkv_peers::release::REPLICA_SHARES;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::reply::reply_len;
@@ -69,13 +71,18 @@ impl CommandRunner {
         self.redis.lanes.clone().expect("the databases lie elsewhere")
     }
 
+    /// What a leader is told of a client at this node's replica port. An older leader knows no replicas, so it must show all keys.
+    fn replica_id(&self, node: u64) -> u64 {
+        if node == ALL_NODES || self.lanes().watcher.nodes.oldest().is_before(REPLICA_SHARES) { ALL_NODES } else { replica_id(node) }
+    }
+
     pub(super) fn caller(&self) -> Caller {
         let about = self.client.about.borrow();
         Caller {
             id: about.id,
             user: about.user,
             tracking: about.tracking.is_some().then(|| self.client.keeps_reads()),
-            slots_node: about.port.slots_node(),
+            slots_node: about.port.slots_node().map(|node| if about.is_at_replica_port { self.replica_id(node) } else { node }),
             patience_ms: self.deadline.map(|deadline| deadline.since(self.redis.common.io.now()).as_millis() as u64),
             ..Caller::default()
         }
@@ -237,6 +244,7 @@ impl Session {
         }
         let of_data = String::from_utf8_lossy(&of_data);
         let text = ask_info_of_node(&self.redis, sections, of_data.split_once('\n').unwrap_or_default().1).await;
+        let text = if self.access.is_at_replica_port { self.info_as_replica(&text).await } else { text };
         let is_cluster = self.client.about.borrow().port.is_for_cluster_clients();
         self.answer().text(&if is_cluster { in_cluster_mode(&text) } else { text });
     }
@@ -245,10 +253,11 @@ impl Session {
     pub(super) async fn forward_own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> bool {
         match what {
             Server::Cluster if matches!(row.action, Action::Readonly | Action::Readwrite) => {
-                self.client.about.borrow_mut().reads_anywhere = row.action == Action::Readonly;
+                self.client.about.borrow_mut().set_readonly(row.action == Action::Readonly);
                 self.answer().ok();
             }
             Server::Info => self.info_of_node(args.from(1)).await,
+            Server::Role if self.access.is_at_replica_port => self.role_as_replica().await,
             Server::Watch if self.transaction.is_open() => return false,
             Server::Replication if args.is(0, "sync") && self.executor.deadline.is_none() => {
                 if let Some(replies) = self.run_job(self.executor.job_of(&[&self.export.words(), &[b"sync"]]), Some(FIRST)).await {
@@ -264,8 +273,12 @@ impl Session {
     /// Runs a job at a group, or where its keys lie. None: the client has its error, or the session ends.
     pub(super) async fn run_job(&mut self, job: Job, group: Option<GroupId>) -> Option<Replies> {
         self.deliver_published().await;
-        let outcome = self.outcome_of(Rc::new(job), group).await;
+        let job = Rc::new(job);
+        let outcome = self.outcome_of(job.clone(), group).await;
         let answered = outcome.inspect_err(|why| self.executor.say_unanswered(why)).ok()?;
+        for (at, row) in job.commands.rows.iter().enumerate() {
+            self.note_leader_reply(row, || job.commands.program.step(at).args);
+        }
         self.client.meter.add(Duration::from_nanos(answered.shared_ns + answered.replies.times.iter().map(|(_, ns)| ns).sum::<u64>()));
         Some(self.executor.take_answered(answered))
     }

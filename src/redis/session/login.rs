@@ -81,7 +81,8 @@ pub(super) fn hello(access: &Access, client: &Client, output: &mut Output, args:
     let proto = if client.about.borrow().is_resp3 { 3 } else { 2 };
     let (mode, role) = match client.about.borrow().port {
         Port::Redis | Port::Memcached { .. } => ("standalone", "master"),
-        Port::Cluster | Port::Slots { .. } => ("cluster", "master"),
+        _ if access.is_at_replica_port => ("cluster", "replica"),
+        Port::Cluster | Port::Replica | Port::Slots { .. } => ("cluster", "master"),
         Port::Sentinel => ("sentinel", "sentinel"),
     };
     let mut answer = output.answer();

@@ -108,7 +108,8 @@ impl Session {
         if self.names_merging_database(row, args) {
             self.refuse(&needs_order(row.name.as_bytes()));
         } else if !self.access.is_merging() {
-            let is_about_slots = matches!(row.how, How::Own(Server::Cluster));
+            let is_about_slots = matches!(row.how, How::Own(Server::Cluster))
+                || self.access.is_at_replica_port && matches!(row.how, How::Own(Server::Role | Server::Info));
             if !is_away
                 || row.has_flag(Flag::Handshake) && !self.is_tested(row)
                 || is_about_slots
@@ -116,7 +117,11 @@ impl Session {
             {
                 return false;
             }
-            return !self.admit(row).await || self.redirection(row, args).map(|error| self.refuse(&error)).is_some();
+            if !self.admit(row).await {
+                return true;
+            }
+            let error = if self.access.is_at_replica_port { self.refusal_as_replica(row, args).await } else { self.redirection(row, args) };
+            return error.map(|error| self.refuse(&error)).is_some();
         } else if matches!(row.how, How::Own(Server::Multi)) {
             // Libraries send the whole transaction before they read this. None of it may run.
             self.transaction.queue.get_or_insert_default();

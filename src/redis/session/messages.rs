@@ -2,7 +2,7 @@
 
 use super::output::Output;
 use crate::Redis;
-use crate::client::{Client, Topic};
+use crate::client::{About, Client, Topic};
 use crate::words::Question;
 use ringkv_command::db::Done;
 use ringkv_command::glob;
@@ -81,9 +81,16 @@ pub(super) fn stop_listening(redis: &Rc<Redis>, client: &Rc<Client>) {
     names.iter().for_each(|(kind, name)| redis.channels.stop_listening(client, *kind, name));
 }
 
-/// A client of Redis Cluster asks every master and adds up the answers, so it gets only this node's counts.
+/// A client of Redis Cluster asks every master and replica and adds up the answers, so it gets only the counts of its address.
 pub(super) fn pubsub(redis: &Rc<Redis>, client: &Client, output: &mut Output, args: Args<'_>) -> Done {
-    let active = |kind, pattern| redis.channels.active_among(kind, pattern, !client.about.borrow().port.is_for_cluster_clients());
+    let About { port, is_at_replica_port, .. } = *client.about.borrow();
+    let active = |kind, pattern| {
+        if port.is_for_cluster_clients() {
+            redis.channels.active_at_port(kind, pattern, is_at_replica_port)
+        } else {
+            redis.channels.active_among(kind, pattern, true)
+        }
+    };
     let kind = if args.is(1, "shardchannels") || args.is(1, "shardnumsub") { Topic::Shard } else { Topic::Channel };
     let mut answer = output.answer();
     if (args.is(1, "channels") || args.is(1, "shardchannels")) && args.len() <= 3 {

@@ -13,12 +13,14 @@ use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_command::words::row_of;
 use ringkv_engine::PREFETCH_MAX;
 use ringkv_keyspace::figures::Count;
+use ringkv_keyspace::follower::Freshness;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::{Attempt, Bundle};
 use ringkv_wire::resp::{Args, RequestReader};
 
 /// The most bytes of requests that are looked at.
 const BYTES_MAX: usize = 16 * 1024;
+const MASTER_DOWN: &str = "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
 type Rows = ArrayVec<&'static CommandSpec, PREFETCH_MAX>;
 
@@ -107,6 +109,19 @@ impl Session {
         rows.len()
     }
 
+    fn freshness(&self) -> Freshness {
+        if self.redis.settings.serves_stale() { Freshness::Monotonic } else { Freshness::Recent }
+    }
+
+    /// Call it before the client gets a leader's reply. After READONLY, no later read may be older than that.
+    #[inline]
+    pub(super) fn note_leader_reply<'a>(&self, row: &CommandSpec, args: impl FnOnce() -> Args<'a>) {
+        let About { reads_anywhere, database, .. } = *self.client.about.borrow();
+        if reads_anywhere {
+            self.redis.channels.exposure.of_reply(database, row, args());
+        }
+    }
+
     /// After READONLY: answers the next read from the memory of a replica on this core.
     pub(super) fn read_own_replica(&mut self, reader: &mut RequestReader, group: GroupId) -> Option<usize> {
         let (follower, row) = (self.redis.lanes.as_ref()?.followers.borrow().get(&group)?.upgrade()?, self.pipeline.last_row?);
@@ -114,13 +129,13 @@ impl Session {
         let may_read =
             matches!(row.how, How::Run(_)) && !row.has_words && self.transaction.watching.is_none() && self.access.has_rights(row, args);
         let has_room = self.redis.common.admit.answers.held() < self.redis.common.admit.answers.max();
-        (may_read && has_room && follower.read_at_once(number, (row, args), &mut self.executor.output.answer()))
+        (may_read && has_room && follower.read_at_once(number, self.freshness(), (row, args), &mut self.executor.output.answer()))
             .then(|| self.take_reads(reader, &[row]))
     }
 
     /// After READONLY: lets a replica answer the next reads, and returns how many they were.
     pub(super) async fn read_nearest(&mut self, reader: &mut RequestReader, group: GroupId) -> Option<usize> {
-        let About { database, is_resp3, user, .. } = *self.client.about.borrow();
+        let About { database, is_resp3, .. } = *self.client.about.borrow();
         // EXEC promises that the reads since WATCH were current.
         self.transaction.watching.is_none().then_some(())?;
         let (redis, lanes) = (self.redis.clone(), self.executor.lanes());
@@ -129,12 +144,20 @@ impl Session {
             let choice = || {
                 redis.choose(routing.as_ref().and_then(|routing| routing.map(database)), row_of(args).map(|row| (row, args)).into_iter())
             };
-            nearest::may_read(row, args, redis.common.users.is_unbounded(user)) && choice().group == group
+            // Scripts run at the leader, which keeps them for EVALSHA_RO.
+            nearest::may_read(row, args, false) && choice().group == group
         });
         let requests = Vec::from_iter((0..rows.len()).map(|at| reader.args_ahead(&self.round.ahead, at)));
         redis.profiler.settle(&self.client.meter);
-        let replies = nearest::read(&self.redis, &lanes.watcher, (group, database), is_resp3, &requests).await;
+        let replies = nearest::read(&self.redis, &lanes.watcher, (group, database), self.freshness(), is_resp3, &requests).await;
+        let is_refused = matches!(replies.first(), Some(None))
+            && redis.settings.values.serves_stale.get() == 0
+            && lanes.watcher.of(group).find().await.is_none();
         self.client.meter.begin(redis.common.io.now());
+        if is_refused {
+            self.answer().error(MASTER_DOWN);
+            return Some(self.take_reads(reader, &rows[..1]));
+        }
         let count = replies.into_iter().map_while(|reply| Some(self.executor.add_replies(&reply?))).count();
         (count > 0).then(|| self.take_reads(reader, &rows[..count]))
     }

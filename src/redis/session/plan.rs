@@ -70,7 +70,8 @@ impl Round {
         (at < COMMANDS_MAX && (at < self.ahead.count() || reader.look_ahead(&mut self.ahead, BYTES_MAX))).then_some(())?;
         let args = reader.args_ahead(&self.ahead, at);
         let row = self.planned.last().map(|(row, _)| *row).or(last).filter(|row| row.is_named(args)).or_else(|| row_of(args))?;
-        (row.takes(args.len()) && !row.has_words && !access.is_too_new(row) && access.has_rights(row, args)).then_some((row, args))
+        let is_for_master = access.is_at_replica_port && !row.has_flag(Flag::ReadOnly);
+        (row.takes(args.len()) && !row.has_words && !is_for_master && !access.is_too_new(row) && access.has_rights(row, args)).then_some((row, args))
     }
 
     /// A job's note has all replies up to its last write, so the values of reads would go into the log. But a pipeline keeps its order only
@@ -144,7 +145,11 @@ impl Session {
         let is_plain = !self.transaction.is_open() && matches!(client.wants.get(), Wants::All | Wants::None) && !client.names_kept.get();
         let reads_anywhere = about.reads_anywhere;
         drop(about);
-        may_use_keys && is_plain && !self.redis.pause.is_on() && !self.access.is_merging() && (reads_anywhere || self.is_admitted())
+        may_use_keys
+            && is_plain
+            && !self.redis.pause.is_on()
+            && !self.access.is_merging()
+            && (reads_anywhere || !self.access.is_at_replica_port && self.is_admitted())
     }
 
     /// Consecutive quick reads of several keys, such as MGET, share their messages.

@@ -112,6 +112,7 @@ impl Session {
                     self.executor.note_answered(answered);
                 }
                 let reply = replies.get(seat.position).filter(|reply| !row.has_flag(Flag::ReadOnly) || self.lacking_bytes(reply) == 0)?;
+                self.note_leader_reply(row, || args);
                 self.executor.add_replies(reply);
                 replies.time_of(seat.position).unwrap_or(shared_ns / replies.ends.len() as u64)
             }
@@ -150,6 +151,7 @@ impl Session {
             match share {
                 None => self.answer().error(redirections.next().expect("a command without a job is redirected")),
                 Some(Share { replies: Ok(replies), next, .. }) => {
+                    self.note_leader_reply(row, args);
                     self.executor.add_replies(replies.get(*next).expect("the rest was sent again"));
                     self.executor.output.depend_on(replies.receipt);
                     ns = replies.time_of(*next);

@@ -42,7 +42,7 @@ pub(crate) static SETTINGS: &[Setting] = &[
     setting("active-defrag-threshold-upper", Number(0, 1000), "100", Nowhere),
     setting("active-expire-effort", Number(1, 10), "1", Nowhere),
     setting("activerehashing", YesNo, "yes", Nowhere),
-    setting("aof-load-truncated", YesNo, "yes", Nowhere),
+    setting("aof-load-truncated", YesNo, "yes", Fixed),
     setting("aof-rewrite-incremental-fsync", YesNo, "yes", Nowhere),
     setting("aof-timestamp-enabled", YesNo, "no", Nowhere),
     setting("aof-use-rdb-preamble", YesNo, "yes", Nowhere),
@@ -146,9 +146,9 @@ pub(crate) static SETTINGS: &[Setting] = &[
     setting("repl-diskless-sync-delay", Number(0, INT), "5", Nowhere),
     setting("repl-ping-replica-period", Number(1, INT), "10", Nowhere),
     setting("repl-timeout", Number(1, INT), "60", Nowhere),
-    setting("replica-priority", Number(0, INT), "100", Nowhere),
+    setting("replica-priority", Checked(replica_priority), "100", Nowhere),
     setting("replica-read-only", YesNo, "yes", Nowhere),
-    setting("replica-serve-stale-data", YesNo, "yes", Nowhere),
+    setting("replica-serve-stale-data", YesNo, "yes", Cell(|values| &values.serves_stale)),
     setting("replicaof", Text, "", Fixed),
     // Whoever may ask knows the password, and whoever looks over the shoulder need not.
     setting("requirepass", Text, "", Fact(shown_password)),
@@ -181,6 +181,15 @@ const OUTPUT_LIMITS: &str = "normal 0 0 0 slave 268435456 67108864 60 pubsub 335
 fn event_letters(_: &str, text: &str) -> Result<String, Refusal> {
     let letters = events::letters_of(text).ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
     Ok(events::shown(&letters))
+}
+
+/// In Redis, 0 promises that a replica never becomes the master.
+fn replica_priority(_: &str, text: &str) -> Result<String, Refusal> {
+    match text.parse::<i64>().or(Err("argument couldn't be parsed into an integer"))? {
+        0 => Err("every replica may be elected as the leader".into()),
+        number @ 1..=INT => Ok(number.to_string()),
+        _ => Err(format!("argument must be between 0 and {INT} inclusive").into()),
+    }
 }
 
 /// Pairs of seconds and changes. Every write is on disk anyway, so nobody reads them.

@@ -2,6 +2,7 @@
 //! `is_filled`, too.
 
 use super::dialogue::is_refusal;
+use super::replica_port::replica_port_of;
 use super::{Cluster, NODES, PATIENCE};
 use crate::common::typed::Typed;
 use crate::common::{Node, becomes};
@@ -88,6 +89,7 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     fill(cluster.node(0));
     let leader = master_of(&cluster, "count");
     let (second, third) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    let replica = replica_port_of(&cluster, second);
     let config =
         ClientConfig { namespace: "accounts".to_owned(), follow_ring: false, request_timeout: PATIENCE, ..cluster.node(second).config() };
     let mut client = Client::connect(config).expect("a client");
@@ -109,7 +111,7 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     assert_eq!(client.put_with(b"{count} lock", b"bob", if_absent), Err(ClientError::NotMet { present: Some(version) }));
     assert_eq!(read_at_master(&cluster, "count"), "200");
 
-    let mut watcher = Typed::connect(cluster.node(second).slots);
+    let mut watcher = Typed::connect(replica);
     let mut keys = 0..;
     assert!(becomes(PATIENCE, || watcher.try_ask(&format!("watch key{}", keys.next().unwrap())) == "+OK"));
     cluster.kill(third);
@@ -121,6 +123,8 @@ fn conditions_and_counters_outlive_their_leader_and_missing_nodes_are_named() {
     let missing = said.split_once("no answer from").map_or("", |(_, missing)| missing);
     assert!(is_down && [leader, third].iter().all(|at| missing.contains(&(at + 1).to_string())), "{said}");
     assert_eq!(client.types().incr(b"count", 1), Err(ClientError::Unavailable { need: 2, alive: 1 }));
+    alone.dialogue("readonly -> +OK; exists \"{count} lock\" -> CLUSTERDOWN");
+    let mut alone = Typed::connect(replica);
     alone.dialogue("readonly -> +OK; exists \"{count} lock\" -> :1; incr count -> CLUSTERDOWN");
     // READONLY does not hold in a transaction or after WATCH: those reads need a leader. The session's own group may still have one, so
     // the refusal can come with any of these commands.

@@ -129,7 +129,7 @@ fn after_readonly_a_node_answers_from_its_own_replicas_also_when_it_is_alone() {
         }
     }
     let wanted: Vec<_> = reads.iter().map(|line| answer(cluster.node(1), line)).collect();
-    // A replica that stops leading begins again at its last flush.
+    // The data is in tables from here on.
     cluster.snapshot(0, "flushed");
     answers(cluster.node(0), &[("ping", "+PONG")]);
     let slots = Typed::connect(cluster.node(0).slots).ask("cluster slots");

@@ -15,7 +15,7 @@ fn connect(cluster: &Cluster, at: usize) -> Typed {
 }
 
 /// Waits until each of these nodes says that they all have slots, and no others.
-fn wait_for_masters(cluster: &Cluster, nodes: &[usize]) {
+pub(super) fn wait_for_masters(cluster: &Cluster, nodes: &[usize]) {
     let size = format!("cluster_size:{}", nodes.len());
     let is_whole = |at: &usize| ["cluster_state:ok", &size].iter().all(|part| connect(cluster, *at).try_ask("cluster info").contains(part));
     assert!(becomes(PATIENCE, || nodes.iter().all(is_whole)), "{}", connect(cluster, nodes[0]).try_ask("cluster nodes"));

@@ -68,7 +68,7 @@ pub struct Groups {
     pub(super) guests: RefCell<Guests>,
     visitors: RefCell<BTreeMap<GroupId, Rc<Visitor>>>,
     /// This leader keeps everybody out until its guests have settled.
-    is_gated: Cell<bool>,
+    pub(super) is_gated: Cell<bool>,
     /// Raised when more of the log is decided, the lease returns, or a guest's line changes.
     pub(super) changed: Signal,
 }

@@ -9,6 +9,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::groups::group_of;
 use ringkv_cluster::quorum::majority;
 use ringkv_io::{Class, within};
+use ringkv_keyspace::follower::Freshness;
 use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::places::Part;
 use ringkv_keyspace::unattended::Forwarded;
@@ -221,7 +222,8 @@ impl Worker {
 
     async fn read_nearest(&self, watcher: &Rc<LeaderWatcher>, mut batch: Vec<Job>) {
         let (shard, requests) = (&self.shard, Vec::from_iter(batch.iter().map(|job| job.args.args())));
-        let reading = nearest::read(&shard.redis, watcher, (group_of(self.lane.partition), self.lane.volume), true, &requests);
+        let reading =
+            nearest::read(&shard.redis, watcher, (group_of(self.lane.partition), self.lane.volume), Freshness::Any, true, &requests);
         let answers = self.await_batch(&batch, reading, || false).await.unwrap_or_default();
         self.put_back(batch.split_off(answers.len()).into_iter());
         for (job, answer) in batch.into_iter().zip(answers) {

@@ -1,0 +1,71 @@
+//! A client at the replica port sees a replica of Redis Cluster: it has a master, and sends writes there.
+
+use super::Session;
+use crate::slot_map::NO_MAP;
+use ringkv_base::record::slot_of;
+use ringkv_command::table::{CommandSpec, Flag};
+use ringkv_peers::announce::Contact;
+use ringkv_peers::masters::Masters;
+use ringkv_wire::resp::Args;
+
+const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+
+/// The master that this port names. Its address is empty while the node knows no masters.
+#[derive(Default)]
+struct MasterLink {
+    host: String,
+    port: u16,
+    is_up: bool,
+}
+
+impl Session {
+    async fn masters(&self) -> Option<Masters> {
+        let database = self.client.about.borrow().database;
+        Masters::of(self.redis.first_watcher()?, database).await
+    }
+
+    async fn master_link(&self) -> MasterLink {
+        let Some((masters, first)) = self.masters().await.zip(self.redis.first_watcher()) else { return MasterLink::default() };
+        let master = masters.master_of_replica(self.redis.me());
+        let is_up = masters.groups_of(master).into_iter().all(|group| first.of(group).leader().is_some());
+        masters.contacts.nodes.get(&master).map(|it| MasterLink { host: it.host.clone(), port: it.port, is_up }).unwrap_or_default()
+    }
+
+    /// The error for a command that only a master runs: a write, or a read without READONLY.
+    pub(super) async fn refusal_as_replica(&self, row: &CommandSpec, args: Args<'_>) -> Option<String> {
+        if row.has_flag(Flag::ReadOnly) && self.client.about.borrow().reads_anywhere {
+            return None;
+        }
+        let mut first = None;
+        row.for_each_key(args, |key| _ = first.get_or_insert(key));
+        let Some(slot) = first.map(slot_of) else {
+            return (row.is_write && self.redis.settings.text_of("replica-read-only") == "yes").then(|| READ_ONLY.to_owned());
+        };
+        let Some(masters) = self.masters().await else { return Some(NO_MAP.to_owned()) };
+        let Contact { host, port, .. } = &masters.contacts.nodes[&masters.of_slot(slot)];
+        Some(format!("MOVED {slot} {host}:{port}"))
+    }
+
+    /// ROLE.
+    pub(super) async fn role_as_replica(&mut self) {
+        let MasterLink { host, port, is_up } = self.master_link().await;
+        let mut answer = self.answer();
+        answer.array(5);
+        answer.bulk(b"slave");
+        answer.bulk(host.as_bytes());
+        answer.int(port.into());
+        answer.bulk(if is_up { b"connected" } else { b"connect" });
+        answer.int(if is_up { 0 } else { -1 });
+    }
+
+    /// Turns a master's INFO into that of a replica.
+    pub(super) async fn info_as_replica(&self, text: &str) -> String {
+        let Some((before, rest)) = text.split_once("role:master\r\nconnected_slaves:") else { return text.to_owned() };
+        let MasterLink { host, port, is_up } = self.master_link().await;
+        let (status, after) = (if is_up { "up" } else { "down" }, rest.trim_start_matches(|sign: char| sign.is_ascii_digit()));
+        format!(
+            "{before}role:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\nmaster_link_status:{status}\r\nmaster_sync_in_progress:0\r\n\
+             slave_repl_offset:0\r\nslave_read_only:1\r\nconnected_slaves:0{after}"
+        )
+    }
+}
