@@ -250,8 +250,8 @@ impl Life {
         let io = &self.replica.io;
         let first = io.within(Duration::from_millis(HELLO_MS_MAX), line.receive()).await??;
         if first == LANE {
-            return serve_lane(self.serving()?.redis.clone(), line, replica.status().term, replica.planted == Some(Planted::NoteIgnored))
-                .await;
+            let ignores_notes = replica.planted == Some(Planted::NoteIgnored);
+            return serve_lane(self.serving()?.redis.clone(), line, from != replica.me, replica.status().term, ignores_notes).await;
         }
         match Purpose::read(first).ok()? {
             Purpose::Letters => {

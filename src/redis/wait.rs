@@ -3,6 +3,7 @@
 //! `serve` gives them what comes. A write finds those whom it serves by its keys, so it costs nothing however many others wait.
 
 use crate::client::Client;
+use crate::jobs::JobOutput;
 use ringkv_command::streams::Reading;
 use ringkv_command::table::{Action, Command, CommandSpec, How};
 use ringkv_io::signal::Signal;
@@ -47,6 +48,8 @@ impl Wish {
 pub(crate) struct Waiter {
     pub client: Rc<Client>,
     pub action: Action,
+    /// Its command takes what it finds, so that no other client gets it.
+    takes: bool,
     pub run: Command,
     /// The form of the command that does not wait.
     pub args: OwnedArgs,
@@ -76,11 +79,17 @@ impl Waiter {
         let (turn, is_in_line, is_sent_away) = (Cell::new(0), Cell::new(false), Cell::new(false));
         let (given, woken) = (RefCell::default(), Signal::default());
         let (empty_at, is_long) = (Cell::default(), Cell::default());
-        Rc::new(Waiter { client, action: row.action, run, args, wishes, turn, is_in_line, is_sent_away, given, woken, empty_at, is_long })
+        let (action, takes) = (row.action, row.is_write);
+        Rc::new(Waiter { client, action, takes, run, args, wishes, turn, is_in_line, is_sent_away, given, woken, empty_at, is_long })
     }
 
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.wishes.iter().map(|(key, _)| &key[..])
+    }
+
+    /// Its job, if that must accept an offer before the command runs again: see `jobs::offers`.
+    pub(crate) fn remote_taker(&self) -> Option<&dyn JobOutput> {
+        self.client.job.as_deref().filter(|job| self.takes && job.takes_offers())
     }
 
     /// Makes its command begin anew.
@@ -114,6 +123,10 @@ pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> V
     if matches!(row.how, How::WaitIf(_)) {
         let Ok(reading) = Reading::parse(asked) else { return wishes };
         let group = reading.group.map(|(group, _)| Wish::Group(GroupWish { name: group.into(), claim_ms: reading.claim_ms }));
+        // A consumer that reads its own history is answered at once, so it stands in no line.
+        if group.is_some() && reading.ids.iter().any(|id| id != b">") {
+            return wishes;
+        }
         for (key, after) in reading.keys.iter().zip(reading.ids.iter()) {
             if known.insert((key, if group.is_some() { b"" } else { after })) {
                 wishes.push((key.to_vec(), group.clone().unwrap_or_else(|| Wish::After(after.to_vec()))));
@@ -159,7 +172,7 @@ struct AtKey {
     lines: BTreeMap<Wish, BTreeMap<u64, Rc<Waiter>>>,
     /// It stands in `ready`, or will once nothing is loaded for it.
     is_ready: bool,
-    /// A task loads what they need from the disk. Until then, nobody overtakes them.
+    /// A task waits for the disk, or for the answer to an offer. Until then, nobody overtakes them.
     is_loading: bool,
 }
 
@@ -367,5 +380,6 @@ mod tests {
             wishes("xreadgroup group g c block 0 streams a b > >", 99),
             both(Wish::Group(GroupWish { name: b"g"[..].into(), claim_ms: None }))
         );
+        assert_eq!(wishes("xreadgroup group g c block 0 streams a b > 0", 99), []);
     }
 }

@@ -24,6 +24,8 @@ mod sharing_tests;
 #[cfg(test)]
 mod sick_tests;
 #[cfg(test)]
+mod silent_tests;
+#[cfg(test)]
 mod stream_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};

@@ -68,7 +68,7 @@ pub(crate) enum FromLeader {
         number: u64,
         bytes: Vec<u8>,
     },
-    /// The replies so far, which are not committed: see `kept`.
+    /// The replies so far, which are not committed: see `kept`. Without replies it is an offer: see `offers`.
     Keep {
         number: u64,
         replies: Replies,

@@ -10,12 +10,14 @@
 //! | `together` | crossing commands of several jobs share their locks and one commit |
 //! | `notes` | what the log keeps, so that each job runs once |
 //! | `kept` | long replies, which the sender keeps in the place of the log |
+//! | `offers` | nothing is popped for a blocked client before its node has answered |
 
 mod backlog;
 mod frames;
 mod kept;
 pub mod lanes;
 mod notes;
+pub(crate) mod offers;
 pub(crate) mod running;
 pub mod serve;
 pub(crate) mod sharing;
@@ -23,6 +25,7 @@ mod together;
 mod trial;
 mod waves;
 
+use offers::Offer;
 use ringkv_acl::UserId;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{Flag, How, Server};
@@ -31,6 +34,7 @@ use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Args;
+use std::rc::Rc;
 
 /// Commands that run in their order. A blocking command has a job of its own.
 #[derive(Default)]
@@ -125,6 +129,10 @@ pub(crate) trait JobOutput {
     fn void_cache(&self);
     /// Passes on a `Cancel` that came before the command blocked.
     fn apply_cancel(&self);
+    /// Whether the client is at another node, which answers offers.
+    fn takes_offers(&self) -> bool;
+    /// Asks that node for a sign of life. The job must still be blocked.
+    fn offer(&self) -> Rc<Offer>;
     /// Tells the sender again and again that the job blocks. The ids in `words` depend on `seen`. It returns when the job is served.
     fn keep_telling_wait<'a>(&'a self, seen: Receipt, until: Mono, words: Option<Args<'a>>) -> Boxed<'a, ()>;
     /// Sends bytes of an export, and waits until the sender has taken them. False: the client has gone.

@@ -4,6 +4,7 @@
 
 use super::frames::FromLeader;
 use super::lanes::LocalGuest;
+use super::offers::Offer;
 use super::serve::{Guest, Progress};
 use super::{Caller, Cancel, Job, JobOutput, together};
 use crate::Redis;
@@ -159,6 +160,14 @@ impl JobOutput for Running {
             Cancel::Timeout | Cancel::Error => client.unblocked.set(Some(why == Cancel::Error)),
         }
         client.woken.raise();
+    }
+
+    fn takes_offers(&self) -> bool {
+        self.guest.takes_offers()
+    }
+
+    fn offer(&self) -> Rc<Offer> {
+        self.guest.offer(self.number, self.redis.common.io.now())
     }
 
     fn keep_telling_wait<'a>(&'a self, seen: Receipt, until: Mono, words: Option<Args<'a>>) -> Boxed<'a, ()> {

@@ -5,6 +5,7 @@ use super::frames::{FromLeader, Hello, KEEPS_REPLIES, ToLeader};
 use super::kept::{CONFIRMED_WITHIN, Digest, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
 use super::notes::{self, Noted, Notes, Slot};
+use super::offers::{Offer, Unconfirmed};
 use super::running::Running;
 use super::together::Together;
 use super::{Answered, Cancel, Job};
@@ -100,7 +101,7 @@ impl Guests {
     /// False while a sender lacks replies that it is to keep.
     pub(crate) fn may_commit(&self, now: Mono) -> bool {
         let awaited = &mut *self.awaited.borrow_mut();
-        awaited.retain(|guest| guest.unconfirmed.get() > 0 && !guest.is_closed() && now < self.awaited_until.get());
+        awaited.retain(|guest| guest.unconfirmed.replies() > 0 && !guest.is_closed() && now < self.awaited_until.get());
         awaited.is_empty()
     }
 
@@ -139,21 +140,24 @@ pub(crate) struct Guest {
     /// How many jobs are done, and the notes of those whose replies the sender may not have.
     done: Cell<u64>,
     unacknowledged: RefCell<VecDeque<(u64, Rc<Slot>)>>,
-    /// The sender knows `Keep`, and has not answered so many.
+    /// The sender knows `Keep`.
     keeps_replies: Cell<bool>,
-    unconfirmed: Cell<usize>,
+    unconfirmed: Unconfirmed,
+    /// The sender is on another node.
+    is_remote: Cell<bool>,
     pub(super) watches: RefCell<BTreeMap<u64, Vec<Watched>>>,
     is_closed: Cell<bool>,
     pub(super) changed: Signal,
 }
 
 /// Serves a lane of another core or node, until it ends. A planted bug makes it ignore the notes.
-pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, term: u64, ignores_notes: bool) -> Boxed<'static, Option<()>> {
+pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u64, ignores_notes: bool) -> Boxed<'static, Option<()>> {
     Box::pin(async move {
         let (io, socket) = (&redis.common.io, stream.socket.clone());
         let mut hello: Hello = receive_message(&mut stream).await?;
         hello.earlier.retain(|_| !ignores_notes);
         let guest = Guest::open(&redis, hello, None)?;
+        guest.is_remote.set(is_remote);
         guest.out.send(&term);
         let receiving = async {
             while let Some(message) = receive_message(&mut stream).await {
@@ -195,7 +199,7 @@ impl LocalGuest for Guest {
             }
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),
             ToLeader::More { number: KEEPS_REPLIES } => self.keeps_replies.set(true),
-            ToLeader::Kept => self.unconfirmed.update(|count| count.saturating_sub(1)),
+            ToLeader::Kept => self.unconfirmed.confirm(),
             ToLeader::More { number } => running(number)?.allow_piece(),
             ToLeader::Unwatch { name } => drop(self.watches.borrow_mut().remove(&name)),
         }
@@ -323,16 +327,27 @@ impl Guest {
 
     /// Holds the next commit back until the sender has these replies, unless it is late with earlier ones.
     fn ask_to_keep(self: &Rc<Guest>, redis: &Redis, number: u64, replies: Replies) {
-        let (time, owed) = (time_to_send(replies.bytes.len()), self.unconfirmed.replace(self.unconfirmed.get() + 1));
+        let (time, owed) = (time_to_send(replies.bytes.len()), self.unconfirmed.replies());
+        self.unconfirmed.add_replies();
         self.send(FromLeader::Keep { number, replies });
         let (awaited, until) = (&mut *redis.guests.awaited.borrow_mut(), &redis.guests.awaited_until);
         if awaited.is_empty() {
             until.set(redis.common.io.now().plus(CONFIRMED_WITHIN));
         }
         until.update(|until| until.plus(time));
-        if owed == 0 && self.unconfirmed.get() > 0 {
+        if owed == 0 && self.unconfirmed.replies() > 0 {
             awaited.push(self.clone());
         }
+    }
+
+    pub(super) fn takes_offers(&self) -> bool {
+        self.is_remote.get() && self.keeps_replies.get()
+    }
+
+    pub(super) fn offer(&self, number: u64, now: Mono) -> Rc<Offer> {
+        let offer = self.unconfirmed.add_offer(now);
+        self.send(FromLeader::Keep { number, replies: Replies::default() });
+        offer
     }
 
     /// Sends the replies of a job once their receipt is fulfilled.

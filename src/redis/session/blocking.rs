@@ -86,6 +86,8 @@ pub(super) struct Blocking {
     pub resumed: Option<Mono>,
     /// A command that restarts keeps its place.
     pub membership: Option<Membership>,
+    /// The command restarts because its node has accepted an offer. It does not stand in line for another one.
+    has_accepted: bool,
 }
 
 impl Blocking {
@@ -137,7 +139,7 @@ impl Blocking {
         let until = self.end_of_wait(redis.common.io.now(), seconds).min(executor.deadline.unwrap_or(FOREVER));
         let waiting = Waiting { until, words: args.is(0, "xread").then(|| words.args()) };
         let (is_watching, joins) = (watch.is_some(), || redis.herds.join(database.volume, row, &waiter, had));
-        let membership = (is_watching && popped.is_none()).then(joins).flatten();
+        let mut membership = (is_watching && popped.is_none()).then(joins).flatten();
         watch.take_if(|_| membership.as_ref().is_some_and(|membership| !membership.is_first()));
         match popped {
             Some((receipt, answer)) => waiter.give(receipt, answer),
@@ -158,7 +160,7 @@ impl Blocking {
             serve_ready(&redis, &database);
         }
         let claiming = keep_claiming(&redis, &database, &waiter, is_watching);
-        let Either::One(end) = either(self.wait(executor, &waiter, waiting), claiming).await;
+        let Either::One(end) = either(self.wait(executor, &waiter, waiting, &mut membership), claiming).await;
         redis.waiters.remove(database.index, &waiter);
         client.asked.set(redis.common.io.now());
         client.begin_answer();
@@ -211,7 +213,7 @@ impl Blocking {
         let (redis, bytes) = (executor.redis.clone(), row.is_write.then_some(args.bytes()));
         let lines = redis.waiters.of(executor.database.index);
         // Clients that blocked earlier are served first.
-        let has_others_before = || lines.are_loading(wishes);
+        let has_others_before = || !self.has_accepted && lines.are_loading(wishes);
         match executor.run_unless(&has_others_before, false, Steps::Few(&[Step { run: Work::Pure(run), args }]), bytes).await? {
             Some(at) => Ok((at, true)),
             None => Ok((executor.run(&[Step { run: Work::Trial(run), args }], bytes).await?, false)),
@@ -225,11 +227,12 @@ impl Blocking {
     }
 
     /// Waits until the client is served and its answer is durable. It keeps reading the socket, to notice when the client leaves.
-    async fn wait(&mut self, executor: &CommandRunner, waiter: &Waiter, waiting: Waiting<'_>) -> WaitEnd {
+    async fn wait(&mut self, executor: &CommandRunner, waiter: &Waiter, waiting: Waiting<'_>, herd: &mut Option<Membership>) -> WaitEnd {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
         let until = (waiting.until < FOREVER).then_some(waiting.until);
         let mut telling = pin!(waiting.keep_telling(executor));
         let (is_gone, log_ended) = (Cell::new(false), RefCell::new(None));
+        let mut offer = None;
         loop {
             if is_gone.get() || client.conn.has_ended() {
                 return WaitEnd::Gone;
@@ -246,7 +249,11 @@ impl Blocking {
             if given.is_none() {
                 let is_over = until.is_some_and(|until| redis.common.io.now() >= until) || redis.common.is_closing();
                 if waiter.is_sent_away.get() && !is_over && client.unblocked.get().is_none() {
-                    return WaitEnd::SentAway;
+                    offer = offer.or_else(|| waiter.remote_taker().map(|job| job.offer()));
+                    if offer.as_ref().is_none_or(|offer| offer.is_accepted()) {
+                        self.has_accepted = offer.is_some();
+                        return WaitEnd::SentAway;
+                    }
                 }
                 match client.unblocked.take() {
                     Some(true) => return WaitEnd::Unblocked,
@@ -269,7 +276,15 @@ impl Blocking {
                     (None, None) => std::future::pending().await,
                 }
             };
-            race(race(telling.as_mut(), told), race(taking_in, time)).await;
+            let accepted = async {
+                let Some(offer) = offer.as_ref().filter(|_| given.is_none()) else { return std::future::pending().await };
+                if within(&redis.common.io, offer.lapses_at, offer.accepted()).await.is_none() {
+                    // The next member of the herd gets the offer.
+                    *herd = None;
+                    offer.accepted().await;
+                }
+            };
+            race(race(telling.as_mut(), told), race(taking_in, race(time, accepted))).await;
         }
     }
 
