@@ -4,6 +4,8 @@ use super::directed::Directed;
 use crate::databases::{Talk, lines};
 use ringkv_base::limits::ROUND_ANSWER_BYTES_MAX;
 use ringkv_io::{Io, SocketAddr, Task};
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 const LONG_BYTES: usize = ROUND_ANSWER_BYTES_MAX + 1;
@@ -74,15 +76,31 @@ fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
     let said = cluster.order(0, "databases");
     let leader = (0..3).find(|node| said.lines().any(|line| line.starts_with(&format!("node {} leads", node + 1)))).expect(&said);
     let (near, far) = (cluster.redis_port(leader), cluster.redis_port((leader + 1) % 3));
-    let worker = |_| cluster.spawn(async move |io| Talk::open(&io, far).await?.ask(&lines(&["brpop q 0"])).await);
-    let workers: Vec<_> = (0..4).map(worker).collect();
+    let push = lines(&[&format!("lpush q {}", "j".repeat(LONG_BYTES))]);
+    // Each worker asks for a job when the producer has begun its round.
+    let round = Rc::new(Cell::new(0));
+    let worker = |number| {
+        let (push, round) = (push.clone(), round.clone());
+        cluster.spawn(async move |io| {
+            let talk = Talk::open(&io, far).await?;
+            talk.ask(&push).await?;
+            while round.get() < number {
+                io.sleep(Duration::from_millis(1)).await;
+            }
+            talk.ask(&lines(&["brpop q 0"])).await
+        })
+    };
+    let workers: Vec<_> = (1..=4).map(worker).collect();
     cluster.pass(1);
     cluster.run.world.cut(cluster.machine(leader), cluster.machine((leader + 1) % 3));
     let producer = cluster.spawn(async move |io| {
         let (talk, mut waits) = (Talk::open(&io, near).await?, Vec::new());
-        for _ in 0..4 {
+        for number in 1..=4 {
+            round.set(number);
+            io.sleep(Duration::from_millis(10)).await;
             let began = io.now();
-            talk.ask(&lines(&[&format!("lpush q {}", "j".repeat(LONG_BYTES))])).await?;
+            let replies = talk.ask(&lines(&["incr other", "llen q"])).await?;
+            assert_eq!(replies[1], [format!(":{}", 4 - number)]);
             waits.push(io.now().since(began) > Duration::from_millis(200));
         }
         Some(waits)
