@@ -79,6 +79,7 @@ impl Requests {
     fn begin(&self, cluster: &Rc<Cluster>, running: Box<Running>, out: Vec<Effect>) {
         let id = self.take_slot();
         self.running.set(self.running.get() + 1);
+        assert!(self.running.get() + self.free.borrow().len() == self.slots.borrow().len(), "a slot is free or has a request");
         self.carry_out(cluster, id, running, out);
         self.began.raise();
         while self.lingering.borrow().len() > CORE_REQUESTS_MAX / 2 {
@@ -113,15 +114,18 @@ impl Requests {
         out.clear();
         self.spare.replace(out);
         if running.is_over() {
+            assert!(matches!(running.then, Then::Nothing), "a request is answered before it ends");
             self.running.set(self.running.get() - 1);
             let mut slots = self.slots.borrow_mut();
             let slot = &mut slots[id.slot as usize];
+            assert!(slot.generation == id.generation, "a slot is freed once");
             slot.generation = slot.generation.wrapping_add(1);
             self.wakes.borrow_mut()[id.slot as usize] = Mono(u64::MAX);
             self.free.borrow_mut().push(id.slot);
         } else {
             self.wakes.borrow_mut()[id.slot as usize] = running.next_wake();
-            self.slots.borrow_mut()[id.slot as usize].running = Some(running);
+            let other = self.slots.borrow_mut()[id.slot as usize].running.replace(running);
+            assert!(other.is_none(), "a slot has one request");
         }
     }
 
@@ -368,7 +372,8 @@ impl Requests {
             }
             asks.next += 1;
             let id = ASK_BIT | asks.next;
-            asks.waiting.insert(id, (link.index, asked.clone()));
+            let other = asks.waiting.insert(id, (link.index, asked.clone()));
+            assert!(other.is_none(), "each question has its own id");
             id
         };
         let _asking = Asking(&self.asks, id);

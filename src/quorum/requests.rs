@@ -154,7 +154,8 @@ impl Waiting {
     }
 
     pub(super) fn end(&self, outcome: Outcome) {
-        self.outcome.set(Some(outcome));
+        let earlier = self.outcome.replace(Some(outcome));
+        assert!(earlier.is_none(), "a request has one outcome");
         self.done.raise();
     }
 }
@@ -368,6 +369,7 @@ impl Requests {
             self.wakes.borrow_mut().push(Mono(u64::MAX));
             slots.len() as u32 - 1
         });
+        assert!(slot < 1 << SLOT_BITS, "the id of a frame has room for the slot");
         RequestId { slot, generation: slots[slot as usize].generation }
     }
 

@@ -36,7 +36,7 @@ pub(crate) struct OpenKey {
 impl OpenKey {
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.borrow_mut();
-        let others = self.bytes.get() - state.bytes();
+        let others = self.bytes.get().checked_sub(state.bytes()).expect("the bytes of all keys include those of each");
         change(&mut state);
         self.bytes.set(others + state.bytes());
     }
@@ -101,6 +101,7 @@ impl OpenKeys {
     /// No key has two turns at once, so a large key that is in use stays though it is over the budget.
     fn make_room(&self) {
         let (mut keys, mut turns) = (self.keys.borrow_mut(), self.turns.borrow_mut());
+        assert!(keys.len() == turns.len(), "each token in memory has one turn");
         for _ in 0..turns.len().min(TURNS_MAX) {
             let Some(slot) = (self.bytes.get() > self.bytes_max).then(|| turns.pop_front()).flatten() else { return };
             let alike = keys.entry(slot).or_default();
