@@ -75,6 +75,8 @@ pub enum Planted {
     OlderFolderServes,
     /// A change may take away a live majority.
     MajorityNotAsked,
+    /// A scan lists the keys of one replica, whatever its level.
+    ScanAsksOneReplica,
     /// These three apply to namespaces with a conflict policy; see `ringkv_conflict::edit::Planted`.
     PlainVersionVectors,
     DotUsedTwice,
@@ -103,6 +105,7 @@ impl Planted {
         Planted::SilentLinkKept,
         Planted::OlderFolderServes,
         Planted::MajorityNotAsked,
+        Planted::ScanAsksOneReplica,
     ];
 
     /// The bug's name in docs/replication.md.
@@ -128,6 +131,7 @@ impl Planted {
             Planted::SilentLinkKept => "silent_link_kept",
             Planted::OlderFolderServes => "older_folder_serves",
             Planted::MajorityNotAsked => "majority_not_asked",
+            Planted::ScanAsksOneReplica => "scan_asks_one_replica",
             Planted::PlainVersionVectors => "plain_version_vectors",
             Planted::DotUsedTwice => "dot_used_twice",
             Planted::RemoveTakesUnseen => "remove_takes_unseen",

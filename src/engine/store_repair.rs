@@ -6,7 +6,7 @@
 //! chunk of a newer string would come over one of the older string that is still held, and neither could be read.
 
 use super::batch::{Batch, KeyRef};
-use super::format::{PLACE_HEADER_BYTES, key_prefix_len, parse_cell, parse_place, put_cell, unescape};
+use super::format::{PLACE_HEADER_BYTES, behind_key, key_prefix_len, parse_cell, parse_place, put_cell, put_key_prefix, unescape};
 use super::memtable::expired_form;
 use super::merge::elements_dead_below;
 use super::store::{Core, Engine};
@@ -112,9 +112,24 @@ pub fn check_copy<'a>(place: &[u8], cell: &'a [u8]) -> Result<Record<'a>, Malfor
     }
 }
 
+/// The key of an encoded place.
+///
+/// # Errors
+/// It is no place.
+pub fn key_of_place(place: &[u8]) -> Result<Vec<u8>, Malformed> {
+    Ok(unescape(parse_place(place)?.escaped_key))
+}
+
+/// What sorts behind all places of a key, and before the next key.
+pub fn place_behind(namespace: NamespaceId, key: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    put_key_prefix(&mut prefix, namespace, token_of(key), key);
+    behind_key(&prefix).expect("a key's prefix is one")
+}
+
 impl TokenRange {
     /// All tokens of one of `vnodes` vnodes.
-    pub(super) fn of_vnode(namespace: NamespaceId, vnode: u32, vnodes: u32) -> TokenRange {
+    pub fn of_vnode(namespace: NamespaceId, vnode: u32, vnodes: u32) -> TokenRange {
         let first = Token::from(vnode) << (Token::BITS - vnodes.trailing_zeros());
         TokenRange { namespace, first, last: first | Token::MAX >> vnodes.trailing_zeros() }
     }

@@ -1,13 +1,16 @@
 //! What a network may do to messages beside losing them: some come late, some twice, the second time later still. A stream of bytes does
 //! neither, so the simulator has it done here, where a link's messages are taken in. A node never does.
+//!
+//! Some questions of scans are refused, as a node of an older release does.
 
 use super::cluster::Cluster;
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_io::Class;
+use ringkv_runtime::errand::Errand;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::frame::FrameReader;
-use ringkv_wire::peer::{AnyMessage, Head, Message, Road, decode_any, encode, encode_repair};
+use ringkv_wire::peer::{AnyMessage, Head, Message, Refusal, Road, decode_any, encode, encode_repair};
 use ringkv_wire::peer_repair::{Ask, Question, RepairMessage};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -30,6 +33,10 @@ pub(crate) fn is_held_up(cluster: &Rc<Cluster>, ticket: &Ticket, from: u64, head
         }
         AnyMessage::Repair(message @ RepairMessage::Ask(Ask { question: Question::Push(_), .. })) if one_in(late.pushes_one_in) => {
             encode_repair(&mut bytes, 0, head, message);
+        }
+        AnyMessage::Plain(Message::Errand { bytes }) if matches!(Errand::decode(bytes), Ok(Errand::List { .. })) && one_in(8) => {
+            cluster.refuse_peer(ticket, Refusal::NotReplica);
+            return true;
         }
         _ => return false,
     }

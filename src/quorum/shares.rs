@@ -16,6 +16,7 @@ use ringkv_wire::command::Level;
 use ringkv_wire::frame::FrameReader;
 use ringkv_wire::peer::{Message, Refusal, Road, decode};
 use std::rc::Rc;
+use std::task::Poll;
 
 /// Shares of one command that are under way at a time.
 const AT_ONCE: usize = 256;
@@ -84,4 +85,19 @@ impl Cluster {
     pub(crate) fn forget_lag_ms(&self) -> u64 {
         self.forget.times.lag_ms
     }
+}
+
+/// The results of the first `need` futures that succeed. The others are dropped.
+pub(crate) async fn first<T>(need: usize, futures: impl Iterator<Item = impl Future<Output = Option<T>>>) -> Option<Vec<T>> {
+    let (mut running, mut results): (Vec<_>, _) = (futures.map(Box::pin).collect(), Vec::new());
+    std::future::poll_fn(|context| {
+        running
+            .retain_mut(|future| results.len() < need && future.as_mut().poll(context).map(|result| results.extend(result)).is_pending());
+        match results.len() {
+            done if done >= need => Poll::Ready(Some(std::mem::take(&mut results))),
+            done if done + running.len() < need => Poll::Ready(None),
+            _ => Poll::Pending,
+        }
+    })
+    .await
 }

@@ -153,7 +153,7 @@ fn connect_with(target: &Target, credential: &[u8], defaults: ClientConfig) -> R
     })
 }
 
-/// The nodes that a scan asks, each over one connection: with more nodes than replicas none has all vnodes.
+/// The nodes that a scan asks, each over one connection. A node before release 0.1.10 scans only the vnodes that it has.
 struct Visits<'a> {
     target: &'a Target,
     credential: &'a [u8],

@@ -388,6 +388,8 @@ pub const FEATURE_NAMESPACE_REPLICAS: u64 = 16;
 pub const FEATURE_CALL: u64 = 64;
 /// A bit of `HelloOk::features`: the server knows `NamespaceCall` and `Catalog`.
 pub const FEATURE_POLICIES: u64 = 128;
+/// The server scans any vnode, and asks as many replicas as the read level says.
+pub const FEATURE_SCAN_LEVELS: u64 = 256;
 
 /// What is answered. `Announced` comes before another answer to the same request; `Values` may come in several parts.
 #[derive(Clone, Debug, PartialEq)]

@@ -13,6 +13,7 @@ mod pods;
 mod replica_port;
 mod restored;
 mod route;
+mod scans;
 mod sentinel;
 mod slots;
 mod spread;

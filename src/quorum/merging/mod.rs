@@ -7,6 +7,7 @@ pub mod failure;
 mod figures;
 mod open;
 mod run;
+mod scan;
 mod serve;
 mod sweep;
 mod sync;

@@ -4,10 +4,10 @@ use super::Merging;
 use super::failure::Failure;
 use super::run::Ran;
 use crate::cluster::Cluster;
-use ringkv_base::limits::{CHUNK_BYTES, FRAME_BYTES_MAX, SCAN_ENTRIES_MAX};
-use ringkv_base::record::{Token, Version, core_of, token_of, vnode_of};
+use ringkv_base::limits::{CHUNK_BYTES, FRAME_BYTES_MAX};
+use ringkv_base::record::{Version, core_of, token_of, vnode_of};
 use ringkv_base::time::Mono;
-use ringkv_cluster::coordinator::{BEHIND_RETRY, Levels};
+use ringkv_cluster::coordinator::BEHIND_RETRY;
 use ringkv_conflict::commands::needs_order;
 use ringkv_io::Class;
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
@@ -18,7 +18,7 @@ use ringkv_runtime::mailbox::Mail;
 use ringkv_runtime::replies::remaining;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::call::{Item, encode_called, items};
-use ringkv_wire::command::{Command, Condition, ErrorCode, Level, Page, Reply, Request, Scan, ScanEntry, TTL_NEVER, Value};
+use ringkv_wire::command::{Command, Condition, ErrorCode, Reply, Request, TTL_NEVER, Value};
 use ringkv_wire::native::{Form, decode_request, encode_reply};
 use ringkv_wire::peer::{Head, Message, Refusal};
 use ringkv_wire::resp::OwnedArgs;
@@ -68,10 +68,6 @@ impl Merging {
         let (deadline, vnode) = (self.deadline(request.deadline_ms), self.vnode_asked(&request));
         let mut forwarded = None;
         if let Some(cluster) = self.cluster.as_ref().filter(|cluster| !cluster.gives_dots(request.namespace, vnode)) {
-            // A backup counts the replicas that answer its scans.
-            if matches!(request.command, Command::Scan(Scan { cursor: [], .. })) {
-                return Err("this node holds no copy of that vnode: scan it at one that does".into());
-            }
             forwarded = Box::pin(self.forward(cluster, &request, Errand::Forward { form, id: ticket.id, body }, deadline)).await?;
         }
         let (frames, _reservation) = match forwarded {
@@ -171,7 +167,7 @@ impl Merging {
     /// As a replica.
     async fn carry_out(&self, request: &Request<'_>, id: u64, deadline: Mono) -> Result<Frames, Failure> {
         if let Command::Scan(scan) = &request.command {
-            return Ok((Box::pin(self.scan(request.namespace, scan, id, deadline)).await?, None));
+            return Ok((Box::pin(self.scan(request, scan, id, deadline)).await?, None));
         }
         let (words, key) = (words_of(&request.command)?, self.key(request.namespace, request.command.key().unwrap_or_default()));
         let Ran { answer, found, version, reservation, .. } = self.run(key, words.args(), self.levels(request), deadline).await?;
@@ -193,41 +189,5 @@ impl Merging {
         };
         encode_reply(&mut frames, id, &reply);
         Ok((frames, reservation))
-    }
-
-    /// A page of the keys that this replica has. The cursor is a token. Sets and hashes have no value here.
-    async fn scan(&self, namespace: u32, scan: &Scan<'_>, id: u64, deadline: Mono) -> Result<Vec<u8>, Failure> {
-        let from =
-            if scan.cursor.is_empty() { Some(self.first_token(scan.vnode)) } else { scan.cursor.try_into().ok().map(Token::from_be_bytes) };
-        let from = from.filter(|token| vnode_of(*token, self.node.vnodes) == scan.vnode);
-        let from = from.ok_or_else(|| Failure::new(ErrorCode::BadRequest, "that cursor is of another vnode"))?;
-        let (keys, mut next) = self.engine.keys_with_fields(namespace, from).await?;
-        let limit = if scan.limit == 0 { SCAN_ENTRIES_MAX } else { scan.limit as usize };
-        let (mut found, mut bytes, mut last) = (Vec::new(), 0, from);
-        for key in keys.iter().map(|key| self.key(namespace, key)) {
-            if std::mem::replace(&mut last, key.token) != key.token && (found.len() >= limit || bytes > 8 * CHUNK_BYTES) {
-                next = Some(key.token);
-                break;
-            }
-            let ask = async |name: &[u8]| {
-                let words: OwnedArgs = [name, key.key].into_iter().collect();
-                self.run(key, words.args(), Levels::both(Level::One), deadline).await
-            };
-            let Ok([Item::Number(ms @ -1..)]) = <[Item<'_>; 1]>::try_from(items(&ask(b"pttl").await?.answer).unwrap_or_default()) else {
-                continue;
-            };
-            let read = ask(b"get").await.map(|ran| (ran.found.dot, ran.answer)).unwrap_or_default();
-            let value = match items(&read.1).as_deref() {
-                Ok([Item::Bytes(value)]) if scan.with_values => Some(value.to_vec()),
-                _ => None,
-            };
-            bytes += value.as_ref().map_or(0, Vec::len);
-            found
-                .push((ScanEntry { key: key.key, version: Version::put(read.0, 0), remaining_ms: ms.try_into().ok(), value: None }, value));
-        }
-        let entries: Vec<_> = found.iter().map(|(entry, value)| ScanEntry { value: value.as_deref(), ..*entry }).collect();
-        let (cursor, mut frames) = (next.map(|token| token.to_be_bytes().to_vec()).unwrap_or_default(), Vec::new());
-        encode_reply(&mut frames, id, &Reply::Page(Page { cursor: &cursor, entries: entries.into() }));
-        Ok(frames)
     }
 }

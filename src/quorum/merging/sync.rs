@@ -5,6 +5,7 @@ use super::failure::Failure;
 use super::open::OpenKey;
 use crate::cluster::Cluster;
 use crate::replicate::refusal_of;
+use crate::shares::first;
 use ringkv_base::record::{Kind, Version};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::BEHIND_RETRY;
@@ -17,7 +18,6 @@ use ringkv_wire::command::{ErrorCode, Level};
 use ringkv_wire::peer::{Head, Refusal};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
-use std::task::Poll;
 
 /// A key that is being worked on, and for how long.
 #[derive(Clone, Copy)]
@@ -144,19 +144,4 @@ impl Merging {
         self.settle(Work { key, open: &open, deadline: self.deadline(head.deadline_ms) }).await.map_err(|_| Refusal::Stopped)?;
         Ok(answer)
     }
-}
-
-/// The results of the first `need` futures that succeed. The others are dropped.
-async fn first<T>(need: usize, futures: impl Iterator<Item = impl Future<Output = Option<T>>>) -> Option<Vec<T>> {
-    let (mut running, mut results): (Vec<_>, _) = (futures.map(Box::pin).collect(), Vec::new());
-    std::future::poll_fn(|context| {
-        running
-            .retain_mut(|future| results.len() < need && future.as_mut().poll(context).map(|result| results.extend(result)).is_pending());
-        match results.len() {
-            done if done >= need => Poll::Ready(Some(std::mem::take(&mut results))),
-            done if done + running.len() < need => Poll::Ready(None),
-            _ => Poll::Pending,
-        }
-    })
-    .await
 }

@@ -6,12 +6,12 @@ use super::execute;
 use super::execute::Write;
 use super::shard::Shard;
 use super::snapshots;
-use ringkv_base::limits::{CHUNK_BYTES, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{Body, Record, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Levels;
 use ringkv_cluster::words::{self, Words};
-use ringkv_engine::{KeyRef, Seq, Value as Found};
+use ringkv_engine::{KeyRef, Seq, Value as Found, store_scan};
 use ringkv_io::{Class, within};
 use ringkv_quorum::quorum::Trouble;
 use ringkv_quorum::requests::Detail;
@@ -40,6 +40,10 @@ const READS_AT_ONCE: usize = 32;
 const MULTI_VALUE_BYTES_GUESS: usize = 2048;
 /// How often a multi-get is tried anew because its values have grown meanwhile.
 pub(crate) const MULTI_GET_ROUNDS: usize = 4;
+
+/// The cursor of a scan is its last key, but an empty cursor ends it. This one stands for the empty key. It lies in the other half of the
+/// ring, so it is no key of that vnode.
+const AFTER_EMPTY_KEY: &[u8] = b"a";
 
 /// Why a multi-get has no answer.
 pub(crate) const MULTI_TOO_LARGE: &str = "the values do not fit into one answer: ask for fewer keys";
@@ -81,6 +85,20 @@ pub(crate) fn tell_trouble(shard: &Shard, ticket: &Ticket, trouble: Trouble) {
         Trouble::Engine(error) => shard.common.fail_by_engine(ticket, &error),
         Trouble::Outcome(outcome) => shard.cluster.iter().for_each(|cluster| cluster.answer_outcome(ticket, outcome)),
         Trouble::Clock(why) => shard.common.fail(ticket, ErrorCode::Failed, &why),
+    }
+}
+
+/// Ends a page before a value that would make it too large for a frame.
+fn fit_into_frame(page: &mut store_scan::Page) {
+    let mut bytes = 0;
+    let fitting = page.entries.iter().take_while(|entry| {
+        bytes += entry.key.len() + multi_value_bytes(entry.value.len());
+        bytes <= VALUE_BYTES_MAX
+    });
+    let count = fitting.count().max(1);
+    if count < page.entries.len() {
+        page.entries.truncate(count);
+        page.next = Some(page.entries[count - 1].key.clone());
     }
 }
 
@@ -494,32 +512,47 @@ impl Task<'_> {
     }
 
     async fn scan(&self, scan: &Scan<'_>) -> Result<(), Trouble> {
-        let shard = self.shard;
-        if shard.cluster.as_ref().is_some_and(|cluster| !cluster.is_owner(self.request.namespace, scan.vnode)) {
-            shard.common.fail(self.ticket, ErrorCode::Failed, "this node holds no copy of that vnode: scan it at one that does");
-            return Ok(());
-        }
+        let (shard, common) = (self.shard, &self.shard.common);
+        let is_of_vnode = |key: &[u8]| key.len() <= KEY_BYTES_MAX && vnode_of(token_of(key), common.node.vnodes) == scan.vnode;
+        let after = match scan.cursor {
+            [] => None,
+            key if is_of_vnode(key) => Some(key),
+            AFTER_EMPTY_KEY if is_of_vnode(b"") => Some(&b""[..]),
+            _ => {
+                common.fail(self.ticket, ErrorCode::BadRequest, "that cursor is of another vnode");
+                return Ok(());
+            }
+        };
         let limit = if scan.limit == 0 { SCAN_ENTRIES_MAX } else { (scan.limit as usize).min(SCAN_ENTRIES_MAX) };
         let Some(_room) = self.room(CHUNK_BYTES * 8).await else { return Ok(()) };
-        let _permit = shard.common.admit.read(CHUNK_BYTES * 16).await;
-        if self.too_late() {
-            return Ok(());
+        let coordinator = || shard.cluster.as_ref().filter(|cluster| !cluster.reads_here(self.request, common.first_token(scan.vnode)));
+        let (mut page, now_ms) = loop {
+            if let Some(cluster) = coordinator() {
+                let now_ms = shard.now_ms();
+                break (cluster.quorum_scan(self.request, &Scan { limit: limit as u32, ..*scan }, after, self.deadline).await?, now_ms);
+            }
+            let _permit = common.admit.read(CHUNK_BYTES * 16).await;
+            if self.too_late() {
+                return Ok(());
+            }
+            let now_ms = shard.now_ms();
+            let page = common.engine.scan(self.request.namespace, scan.vnode, after, limit, now_ms).await?;
+            // The vnode may have left this node meanwhile.
+            if coordinator().is_none() {
+                break (page, now_ms);
+            }
+        };
+        if scan.with_values {
+            fit_into_frame(&mut page);
         }
-        let now_ms = shard.now_ms();
-        let from = (!scan.cursor.is_empty()).then_some(scan.cursor);
-        if from.is_some_and(|key| vnode_of(token_of(key), shard.common.node.vnodes) != scan.vnode) {
-            shard.common.fail(self.ticket, ErrorCode::BadRequest, "that cursor is of another vnode");
-            return Ok(());
-        }
-        let page = shard.common.engine.scan(self.request.namespace, scan.vnode, from, limit, now_ms).await?;
         let entries = page.entries.iter().map(|entry| ScanEntry {
             key: &entry.key,
             version: entry.version,
             remaining_ms: remaining(entry.deadline_ms, now_ms),
             value: scan.with_values.then_some(&entry.value[..]),
         });
-        let entries: Vec<_> = entries.collect();
-        self.show(page.settled, &Reply::Page(Page { cursor: page.next.as_deref().unwrap_or(b""), entries: entries.into() }));
+        let cursor = page.next.as_deref().map(|key| if key.is_empty() { AFTER_EMPTY_KEY } else { key }).unwrap_or_default();
+        self.show(page.settled, &Reply::Page(Page { cursor, entries: entries.collect::<Vec<_>>().into() }));
         Ok(())
     }
 

@@ -125,7 +125,7 @@ impl Several<'_> {
         Ok(sum)
     }
 
-    /// Some keys from a token on, as one replica has them; and the token to go on at.
+    /// Some keys from a token on, at the read level; and the token to go on at.
     async fn page(&self, from: Token) -> Result<(Vec<Vec<u8>>, Option<Token>), Failure> {
         let (vnode, mut keys) = (vnode_of(from, self.shard.common.node.vnodes), Vec::new());
         let mut next = (vnode + 1 < self.shard.common.node.vnodes).then(|| self.shard.common.first_token(vnode + 1));

@@ -1,14 +1,14 @@
 //! Ordinary namespaces in a backup: each key with its value and deadline.
 //!
-//! Keys are found by scanning each vnode on all nodes, because a single replica may lack a key. Each value is read at a quorum, because a
-//! single replica may still hold a deleted one.
+//! Keys are found by a scan at a quorum, and each value is read at a quorum. A node before release 0.1.10 scans only its own replica, so
+//! in a cluster with such a node all nodes are asked.
 
 use super::calls::{Home, data, is_transient, run};
 use super::file::{Row, Writer};
 use super::{Job, Pace, TOGETHER_MAX, cannot_write, connect, nodes, say};
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_client::{Answer, Client, ClientConfig, ClientError, NamespaceInfo};
-use ringkv_wire::command::{Command, Condition, ErrorCode, Put, Scan, TTL_NEVER, WriteOptions};
+use ringkv_wire::command::{Command, Condition, ErrorCode, FEATURE_SCAN_LEVELS, Level, LevelsAsked, Put, Scan, TTL_NEVER, WriteOptions};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -89,33 +89,45 @@ impl Namespace {
     fn open(config: &ClientConfig, row: &NamespaceInfo) -> Result<Namespace, String> {
         let client = connect(config, &row.name)?;
         let all = client.server().nodes.len().max(1);
+        let level = if config.levels.read == Some(Level::All) { Level::All } else { Level::Quorum };
+        let config = &ClientConfig { levels: LevelsAsked::both(level), ..config.clone() };
         let nodes: Vec<Client> = nodes(config, &client, &row.name).collect();
         // A node that is alone may know itself by an address that does not lead to it from here.
         let nodes = if all == 1 { vec![connect(config, &row.name)?] } else { nodes };
         Ok(Namespace { name: row.name.clone(), majority: usize::from(row.replicas).min(all) / 2 + 1, client, nodes })
     }
 
-    /// The keys that any replica of these vnodes has, vnode by vnode. A node is asked for all of them at once: most vnodes of a small
+    /// The keys of these vnodes, vnode by vnode. A node is asked for all of them at once: most vnodes of a small
     /// cluster are empty, and waiting for each would take longer than all else.
     fn keys(&mut self, vnodes: Range<u32>) -> Result<Vec<Vec<u8>>, String> {
         let mut found: Vec<(BTreeSet<Vec<u8>>, usize)> = vnodes.clone().map(|_| Default::default()).collect();
         let mut last = String::new();
-        for node in &mut self.nodes {
+        let is_one_enough = self.nodes.iter().all(|node| node.server().features & FEATURE_SCAN_LEVELS != 0);
+        for _ in 0..self.nodes.len() {
+            let open: Vec<_> = vnodes.clone().zip(&mut found).filter(|(_, (_, answered))| !is_one_enough || *answered == 0).collect();
+            let node = &mut self.nodes[0];
             let mut pipeline = node.pipeline();
-            vnodes.clone().for_each(|vnode| _ = pipeline.add(scan_of(vnode, b"")));
+            open.iter().for_each(|(vnode, _)| _ = pipeline.add(scan_of(*vnode, b"")));
             let pages = pipeline.run();
-            for ((vnode, page), (keys, answered)) in vnodes.clone().zip(pages).zip(&mut found) {
+            for ((vnode, (keys, answered)), page) in open.into_iter().zip(pages) {
                 match scan(node, vnode, page, keys) {
-                    Ok(()) => *answered += 1,
+                    Ok(()) => *answered += if is_one_enough { self.majority } else { 1 },
+                    // The next node is asked for the rest, so that a silent one costs few timeouts.
+                    Err(error @ ClientError::TimedOut) => {
+                        last = error.to_string();
+                        break;
+                    }
                     Err(error) => last = error.to_string(),
                 }
             }
+            if is_one_enough && found.iter().all(|(_, answered)| *answered > 0) {
+                break;
+            }
+            self.nodes.rotate_left(1);
         }
-        if let Some((vnode, (_, answered))) = vnodes.zip(&found).find(|(_, (_, answered))| *answered < self.majority) {
+        if let Some((vnode, _)) = vnodes.zip(&found).find(|(_, (_, answered))| *answered < self.majority) {
             let (name, majority) = (&self.name, self.majority);
-            return Err(format!(
-                "vnode {vnode} of {name} needs {majority} replicas that answer, and has {answered}; the last error: {last}"
-            ));
+            return Err(format!("vnode {vnode} of {name} needs {majority} replicas that answer; the last error: {last}"));
         }
         Ok(found.into_iter().flat_map(|(keys, _)| keys).collect())
     }
@@ -125,7 +137,7 @@ fn scan_of(vnode: u32, cursor: &[u8]) -> Command<'_> {
     Command::Scan(Scan { vnode, cursor, limit: SCAN_ENTRIES_MAX as u32, with_values: false })
 }
 
-/// Adds the keys of a vnode that this node has, of which it was asked for the first page already.
+/// Adds the keys of a vnode that a node lists. `page` is its answer for the first page.
 fn scan(node: &mut Client, vnode: u32, mut page: Result<Answer, ClientError>, keys: &mut BTreeSet<Vec<u8>>) -> Result<(), ClientError> {
     let mut cursor = Vec::new();
     loop {
