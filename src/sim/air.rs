@@ -253,7 +253,7 @@ impl Run {
             gossip: at(spec, GOSSIP_PORT),
             cores: spec.cores,
             weight: spec.weight,
-            rack: Rack::new("").expect("it is short"),
+            rack: Rack::new(&spec.rack).expect("it is short"),
             protocol: versions,
             format: versions,
         };

@@ -14,7 +14,7 @@
 //! Cells come late at times, or once more, up to some seconds later. The dead are forgotten as in life (rules G1 to G6), but for a lag of
 //! about a second, or much less, in place of an hour, and memtables and merges that are as small as can be.
 //!
-//! Clients put, get, delete and expire at QUORUM, and retry what is unknown under its stamp. Checked: every rule of `checker` (nothing
+//! Clients put, get, scan, delete and expire at QUORUM, and retry what is unknown under its stamp. Checked: all of `checker` (nothing
 //! acknowledged is lost, nothing goes back, expiry is exact by the versions' clocks), that after the faults all is answered in time, and
 //! that the replicas of each key then become equal without anybody asking for it (`agree`), that what is deleted then is dropped from the
 //! disk (`buried`), that it does not come back where a vnode has moved since (`revenants`), and that nobody waits for a single fault
@@ -23,22 +23,24 @@
 use super::agree::{AGREE_MAX, all_agree};
 use super::air::Air;
 use super::buried::{all_absent, fill};
-use super::checker::{Checker, Span};
+use super::checker::Checker;
 use super::databases::REDIS_PORT;
-use super::estranged::{self, Estranged};
+use super::estranged::Estranged;
 use super::fates::{Fates, any_of, draw_latencies};
 use super::final_look::Quiet;
-use super::folders::{self, Asking, Folders};
-use super::off_clocks::{CLOCK_OFF, OffClock, Wrong};
+use super::folders::{Asking, Folders};
+use super::off_clocks::{OffClock, Wrong};
 use super::operator::{self, Operator};
-use super::revenants::{self, Dead, put_and_delete_all};
+use super::revenants::{Dead, put_and_delete_all};
+use super::scans::{keep_scanning, read_all, scan_all};
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
-use super::workload::{FIRST_NAMESPACE, Keyspace, REQUEST_PATIENCE, Shared, SimClient, key_name, reads_value};
+use super::shape::Shape;
+use super::workload::{FIRST_NAMESPACE, Keyspace, REQUEST_PATIENCE, Shared, SimClient, key_name};
 use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{token_of, vnode_of};
-use ringkv_base::time::{Mono, WallMs, hlc_ms};
+use ringkv_base::time::{Mono, hlc_ms};
 use ringkv_client::Answer;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::gossip::wire::Key;
@@ -79,75 +81,22 @@ pub(super) const STUCK: Duration = Duration::from_secs(60);
 /// Faults may come faster than groups elect leaders. So they pause when nothing was answered for this long, until something is.
 const RESPITE_AFTER: Duration = Duration::from_secs(2);
 
-/// Faults that every run of many seeds must have seen.
-pub(crate) const FAULTS_WANTED: &[&str] = &[
-    "crash",
-    "kill",
-    "crash before",
-    "crash during",
-    "crash after",
-    "link cut one way",
-    "link cut both ways",
-    "node cut off",
-    "all nodes down",
-    "reset",
-    "chunked delivery",
-    "slow io",
-    "core pause",
-    "torn write",
-    "ENOSPC",
-    "EIO durable write",
-    SHARD_STOPPED,
-    operator::JOIN,
-    operator::LEAVE,
-    operator::REPLACE,
-    operator::WEIGHT,
-    operator::CANCEL,
-    operator::FELL_MEANWHILE,
-    operator::CUT_MEANWHILE,
-    operator::MOVERS_CUT,
-    operator::DISK_LOST,
-    ONE_REPLICA,
-    FIVE_REPLICAS,
-    operator::ROT,
-    estranged::MET_EMPTIED,
-    REFUSED,
-    revenants::RETRIED,
-    LOST_DATAGRAM,
-    NO_GOSSIP,
-    CLOCK_OFF,
-];
-
-/// Those that one seed in ten to thirty has. Fewer seeds than these need not have them.
-pub(crate) const RARE_FAULTS_WANTED: &[&str] = &[
-    "EIO write",
-    "EIO durable write",
-    "EIO read",
-    operator::REJOIN,
-    operator::TAKER_EMPTIED,
-    operator::MISNAMED,
-    estranged::MET_NEWCOMER,
-    folders::SET_BACK,
-    folders::MOVED,
-];
-pub(crate) const RARE_FROM_SEEDS: u64 = 100;
-
 /// Gossip lost one.
-const LOST_DATAGRAM: &str = "datagram lost";
+pub(super) const LOST_DATAGRAM: &str = "datagram lost";
 /// In a seed none came through until the faults ended.
-const NO_GOSSIP: &str = "gossip blocked";
+pub(super) const NO_GOSSIP: &str = "gossip blocked";
 /// What runs count: datagrams of gossip that arrived.
 const DATAGRAMS: &str = "datagrams";
 
 /// A node whose disk was lost was started on an empty one, and ended by itself.
-const REFUSED: &str = "node without its data refused";
+pub(super) const REFUSED: &str = "node without its data refused";
 
 /// Clients use a namespace of another number of replicas.
-const ONE_REPLICA: &str = "namespace of one replica";
-const FIVE_REPLICAS: &str = "namespace of five replicas";
+pub(super) const ONE_REPLICA: &str = "namespace of one replica";
+pub(super) const FIVE_REPLICAS: &str = "namespace of five replicas";
 
 /// A shard whose disk failed stops, and its node with it.
-const SHARD_STOPPED: &str = "shard stopped by its disk";
+pub(super) const SHARD_STOPPED: &str = "shard stopped by its disk";
 
 /// What runs count while things fail: floors raised, and cells dropped below them.
 pub(crate) const FLOORS: &str = "floors raised";
@@ -319,7 +268,7 @@ pub(super) struct Run {
 
 /// Runs one seed to its end.
 pub fn run(setup: &Setup) -> Outcome {
-    let mut run = Run::new(setup);
+    let mut run = Run::of_any_shape(setup);
     run.go(Run::start_plain_clients, Run::judge_plain_values);
     run.finish()
 }
@@ -376,6 +325,18 @@ fn shared_of(setup: &Setup, world: &World, nodes: &[Node], pace: Pace, wrong: &W
 
 impl Run {
     pub(super) fn new(setup: &Setup) -> Run {
+        Run::of_shape(setup, Shape::default())
+    }
+
+    /// Planted bugs are looked for in the default shape, where faults meet the replicas of a key most often.
+    pub(super) fn of_any_shape(setup: &Setup) -> Run {
+        let shape = if setup.planted.is_none() { Shape::draw(setup.seed) } else { Shape::default() };
+        let mut run = Run::of_shape(setup, shape);
+        shape.traits().for_each(|name| run.happened(name));
+        run
+    }
+
+    pub(super) fn of_shape(setup: &Setup, shape: Shape) -> Run {
         let mut prng = Prng::new(setup.seed ^ 0x00C1_0573);
         // Where vnodes move much else happens more rarely.
         let mut setup = setup.clone();
@@ -383,7 +344,7 @@ impl Run {
         let world = World::new(prng.next_u64());
         world.plant(setup.planted);
         let pace = Pace::draw(&mut prng);
-        let count = prng.between(3, 5) as usize;
+        let count = shape.founders.unwrap_or(prng.between(3, 5) as usize);
         let strangers = if setup.faults.moves { prng.between(1, 3) as usize } else { 0 };
         let alike = setup.cores.or(prng.one_in(2).then(|| prng.between(1, 3) as u16));
         let mut nodes = Vec::new();
@@ -402,7 +363,7 @@ impl Run {
             gossip: gossip_address(node.machine).to_string(),
             cores: node.cores,
             weight: u32::from(node.cores),
-            rack: String::new(),
+            rack: shape.rack_of(index),
         };
         let specs: Vec<NodeSpec> = nodes.iter().enumerate().map(spec).collect();
         let founding = Topology::found(CLUSTER, VNODES, specs[..count].to_vec()).expect("a sound cluster");
@@ -753,7 +714,7 @@ impl Run {
     /// Without gossip no node hears that its clock is wrong. Where keys have one replica, the node would serve those that it has alone, by
     /// the time of others, which it knows but for some ms; the checker knows it exactly.
     fn draw_off_clock(&mut self) {
-        if self.setup.faults.clock && self.air.is_some() && self.replicas > 1 {
+        if self.setup.faults.clock && self.air.is_some() && self.replicas.min(self.founding.nodes().len()) >= RF_DEFAULT {
             self.off_clock = OffClock::draw(self.setup.seed, self.founding.nodes().len(), &self.wrong_clock);
         }
     }
@@ -778,7 +739,15 @@ impl Run {
             let client = SimClient::new(io.clone(), servers.clone(), self.shared.clone(), self.prng.fork(), pipeline);
             drop(io.spawn(Class::Foreground, client.run()));
         }
+        if self.has_scans() {
+            drop(io.spawn(Class::Foreground, keep_scanning(io.clone(), servers, self.shared.clone(), VNODES, Prng::new(self.setup.seed))));
+        }
         Ok(())
+    }
+
+    /// A scan repairs what it reads, and so hides other planted bugs.
+    fn has_scans(&self) -> bool {
+        self.setup.planted.is_none_or(|planted| planted == Planted::ScanAsksOneReplica)
     }
 
     /// Every key through every node that is up, once links that were broken are up again.
@@ -793,6 +762,10 @@ impl Run {
     /// Every key through one node.
     fn read_everything(&mut self, node: usize) -> Result<(), String> {
         let (address, shared) = (address(self.nodes[node].machine), self.shared.clone());
+        if self.has_scans() {
+            let shared = shared.clone();
+            self.converse("the last scan", move |io| async move { scan_all(io, address, &shared, VNODES).await })?;
+        }
         self.converse("the last look", move |io| async move { read_all(io, address, &shared).await })
     }
 
@@ -980,19 +953,3 @@ pub(super) const COMPARED: Duration = Duration::from_millis(2_200);
 
 /// Links that were broken are up again by now.
 const HEALED: Duration = Duration::from_secs(3);
-
-async fn read_all(io: Io, address: SocketAddr, shared: &Shared) -> Result<(), String> {
-    let mut quiet = Quiet::open(io.clone(), address).await?;
-    for key in 0..shared.keys {
-        let (asked, asked_ms): (Mono, WallMs) = (io.now(), (shared.wall_ms)());
-        let answer = quiet.ask(shared.namespaces[0].get(), Command::Get { key: &key_name(key) }).await?;
-        let value = match &answer {
-            Ok(Answer::Absent) => None,
-            Ok(Answer::Value(value)) => Some((value.version, &value.value[..])),
-            other => return Err(format!("key {key}: the last look is answered with {other:?}")),
-        };
-        let span = Span { asked, asked_ms, answered_ms: (shared.latest_ms)() };
-        reads_value(&mut shared.checkers[0].borrow_mut(), key, value, span, io.now());
-    }
-    Ok(())
-}

@@ -1,10 +1,69 @@
 //! Many seeds of `cluster`: what `ringkv sim --cluster` does, and what they have to show.
 
-use super::cluster::{FAULTS_WANTED, FLOORS, FORGOTTEN, FaultSet, RARE_FAULTS_WANTED, RARE_FROM_SEEDS, Setup, run};
-use super::programs;
+use super::cluster::{
+    FIVE_REPLICAS, FLOORS, FORGOTTEN, FaultSet, LOST_DATAGRAM, NO_GOSSIP, ONE_REPLICA, REFUSED, SHARD_STOPPED, Setup, run,
+};
+use super::off_clocks::CLOCK_OFF;
 use super::seeds::{Kind, Outcome, Summary, Switch};
+use super::{estranged, folders, operator, programs, revenants, shape};
 use ringkv_cluster::coordinator::Planted;
 use ringkv_config::SimRun;
+
+/// Faults that every run of many seeds must have seen.
+const FAULTS_WANTED: &[&str] = &[
+    "crash",
+    "kill",
+    "crash before",
+    "crash during",
+    "crash after",
+    "link cut one way",
+    "link cut both ways",
+    "node cut off",
+    "all nodes down",
+    "reset",
+    "chunked delivery",
+    "slow io",
+    "core pause",
+    "torn write",
+    "ENOSPC",
+    "EIO durable write",
+    SHARD_STOPPED,
+    operator::JOIN,
+    operator::LEAVE,
+    operator::REPLACE,
+    operator::WEIGHT,
+    operator::CANCEL,
+    operator::FELL_MEANWHILE,
+    operator::CUT_MEANWHILE,
+    operator::MOVERS_CUT,
+    operator::DISK_LOST,
+    ONE_REPLICA,
+    FIVE_REPLICAS,
+    operator::ROT,
+    estranged::MET_EMPTIED,
+    REFUSED,
+    revenants::RETRIED,
+    LOST_DATAGRAM,
+    NO_GOSSIP,
+    CLOCK_OFF,
+    shape::FEW_NODES,
+    shape::MANY_NODES,
+    shape::RACKS,
+];
+
+/// Those that one seed in ten to thirty has. Fewer seeds than these need not have them.
+const RARE_FAULTS_WANTED: &[&str] = &[
+    "EIO write",
+    "EIO durable write",
+    "EIO read",
+    operator::REJOIN,
+    operator::TAKER_EMPTIED,
+    operator::MISNAMED,
+    estranged::MET_NEWCOMER,
+    folders::SET_BACK,
+    folders::MOVED,
+];
+const RARE_FROM_SEEDS: u64 = 100;
 
 /// The switches of the kinds that run other clients on these clusters. One of them stands for all faults of disks.
 pub(super) const fn few_switches<K: AsMut<FaultSet>>() -> [Switch<K>; 6] {

@@ -52,7 +52,7 @@ impl Kind for Conflicts {
     }
 
     fn run(&Setup { seed, cores, planted, commands, faults }: &Setup<Conflicts>) -> Outcome {
-        let (mut run, ledger) = (Run::new(&cluster::Setup { seed, cores, planted, commands, faults: faults.0 }), Rc::default());
+        let (mut run, ledger) = (Run::of_any_shape(&cluster::Setup { seed, cores, planted, commands, faults: faults.0 }), Rc::default());
         run.go(|run| begin(run, &ledger), |run| judge(run, &ledger));
         let Ledger { acknowledged, failures, .. } = ledger.take();
         run.outcome.acknowledged += acknowledged;

@@ -150,8 +150,9 @@ impl Run {
         let count = self.nodes.len() as u64;
         let one = self.prng.below(count) as usize;
         // Any but that.
-        let other = (one + 1 + self.prng.below(count - 1) as usize) % self.nodes.len();
+        let other = (one + 1 + self.prng.below((count - 1).max(1)) as usize) % self.nodes.len();
         match fate {
+            Fate::CutOneWay | Fate::CutBothWays if one == other => {}
             Fate::PowerFails => self.fall(one, true),
             Fate::Killed => self.fall(one, false),
             Fate::PowerFailsAtAnOperation if self.nodes[one].life.is_some() => {

@@ -71,6 +71,8 @@ impl Run {
             self.operator.mistake.set(Mistake::Wanted);
         }
         let node = prng.below(self.founding.nodes().len() as u64) as usize;
+        // Clients know only the first addresses, so one founder must keep its own.
+        let moves = moves && self.founding.nodes().len() > 1;
         self.folders.moves = (moves && is_open && faults.crash && !is_planted).then_some((node, MOVES_MAX));
     }
 

@@ -16,7 +16,7 @@
 //! | `databases::spread::groups` | a cluster with spread databases | `replicas` (their threads) |
 //! | `gossip` | membership alone, for clusters of any size | |
 //!
-//! `agree`, `buried` and `revenants` check the replicas of a cluster at the end of a run.
+//! `agree`, `buried` and `revenants` check the replicas of a cluster at the end of a run. `shape` draws its nodes; `scans` scans it.
 //!
 //! This crate is internal to ringkv and has no stable API.
 
@@ -49,9 +49,13 @@ mod programs;
 pub mod replicated;
 mod revenants;
 mod rot;
+#[cfg(test)]
+mod scan_tests;
+mod scans;
 pub mod scenario;
 mod scenario_run;
 pub mod seeds;
+mod shape;
 mod tellers;
 mod workload;
 mod writers;

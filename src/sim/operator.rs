@@ -285,7 +285,10 @@ impl Run {
         let one = *self.prng.pick(&members).expect("a cluster has members");
         let stranger = self.prng.pick(&strangers).copied();
         let may_lose = self.may_lose(&known);
+        // Small shapes may lose no node, and large ones have few tables each. So these runs try more often.
+        let wants_rot = self.setup.planted.is_none() && self.databases.is_none() && !self.outcome.faults.contains_key(ROT);
         match (self.prng.below(10), stranger) {
+            (9, _) if may_lose && wants_rot => self.rot_tables(one),
             (0..3, Some(node)) => self.order_join(node),
             (3, _) if may_lose => self.lose_disk(one),
             (4, _) if may_lose => self.rot_tables(one),

@@ -56,7 +56,7 @@ fn databases_of_a_cluster_repeat_their_runs_and_planted_bugs_are_found() {
     let short = Setup { commands: 1_000, ..Setup::of(1, None) };
     assert_eq!(FaultSet::run(&short).fingerprint, FaultSet::run(&short).fingerprint);
     // The seeds that show them are tried first. What a seed does changes with the code: then the test prints what to write here.
-    for (planted, first) in FaultSet::PLANTED.iter().zip([1, 48, 2, 4, 9, 2]) {
+    for (planted, first) in FaultSet::PLANTED.iter().zip([1, 51, 2, 4, 12, 2]) {
         let found = (first..first + 200).find(|seed| !FaultSet::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
         println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
     }
@@ -105,20 +105,21 @@ mod of_a_cluster {
 
     /// The first seed that shows each; it is tried first. What a seed does changes with the code: then the next ones are searched, and the
     /// test prints what to write here, so that it stays quick. The bug without repair has a test of its own.
-    const COMMON: [(Planted, u64); 13] = [
+    const COMMON: [(Planted, u64); 14] = [
         (Planted::RetryNewStamp, 1),
         (Planted::PutRestamps, 1),
         (Planted::DupIsSuperseded, 4),
         (Planted::ClocksNotAsked, 1),
         (Planted::FloorLocalOnly, 1),
         (Planted::AbsentIsVersionZero, 3),
-        (Planted::RepairCopyBelowFloor, 6),
+        (Planted::RepairCopyBelowFloor, 10),
         (Planted::HintCountedToW, 10),
         (Planted::ReadNoWriteback, 10),
         (Planted::RestoredReplicaVotes, 26),
         (Planted::AckBeforeSync, 30),
         (Planted::SilentLinkKept, 5),
         (Planted::MajorityNotAsked, 9),
+        (Planted::ScanAsksOneReplica, 2),
     ];
     /// One seed in fifty to a hundred shows one of these, and one in a thousand `DropWithoutFence`. All but the last have quick tests, too,
     /// of what decides and nothing else (`coordinator_sim`, `repair_tests`, `past`).
