@@ -313,7 +313,15 @@ fn move_one(db: &mut Db<'_>, from: (&[u8], bool), to: (&[u8], bool), out: &mut A
         out.null();
         return Ok(());
     }
-    List::open(db, to.0)?;
+    let target = List::open(db, to.0)?;
+    // A list of one value that rotates must not become empty in between: it would lose its deadline.
+    if let Some((list, deadline_ms)) = target.filter(|(list, _)| list.len() == 1 && from.0 == to.0) {
+        out.bulk(&list.range(db, 0, 1)?.pop().ok_or_else(super::db::damaged)?);
+        list.save(db, to.0, deadline_ms)?;
+        db.event(Class::List, if to.1 { "lpush" } else { "rpush" }, to.0);
+        db.event(Class::List, if from.1 { "lpop" } else { "rpop" }, from.0);
+        return Ok(());
+    }
     let value = take(db, from.0, from.1, 1)?.and_then(|mut taken| taken.pop()).ok_or_else(super::db::damaged)?;
     let (mut list, deadline_ms) = List::open(db, to.0)?.unwrap_or_else(|| (List::empty(), 0));
     list.push(db, to.1, &value)?;

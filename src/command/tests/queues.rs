@@ -80,3 +80,12 @@ fn a_pop_names_the_leaves_that_are_taken_next() {
         assert!(named.iter().enumerate().all(|(at, next)| taken[at + 1..].starts_with(next)), "{taken:?}, {named:?}");
     }
 }
+
+#[test]
+fn a_list_of_one_value_keeps_its_deadline_when_it_rotates() {
+    let mut memory = Memory::default();
+    assert_eq!([memory.ask("rpush ring a"), memory.ask("expire ring 90")], [":1", ":1"]);
+    for rotate in ["rpoplpush ring ring", "lmove ring ring left right"] {
+        assert_eq!([memory.ask(rotate), memory.ask("ttl ring"), memory.ask("llen ring")], ["$1 a", ":90", ":1"]);
+    }
+}
