@@ -66,11 +66,10 @@ fn databases_of_a_cluster_repeat_their_runs_and_planted_bugs_are_found() {
 fn planted_bugs_of_spread_databases_are_found() {
     use ringkv::sim::Groups;
     use ringkv::sim::seeds::{Kind, Setup};
-    // Few seeds show the other one, so `partitions/lock_tests.rs` leads the simulator to it.
-    for (planted, first) in Groups::PLANTED.iter().zip([15]) {
-        let found = (first..first + 200).find(|seed| !Groups::run(&Setup::of(*seed, Some(*planted))).failures.is_empty());
-        println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
-    }
+    // `partitions/lock_tests.rs` and `partitions/cut_tests.rs` lead the simulator to the other two.
+    let &[planted, _, _] = Groups::PLANTED else { panic!("a new planted bug needs a test") };
+    let found = (17..217).find(|seed| !Groups::run(&Setup::of(*seed, Some(planted))).failures.is_empty());
+    println!("{planted:?} is found by seed {}", found.unwrap_or_else(|| panic!("{planted:?} was not found")));
 }
 
 #[test]
