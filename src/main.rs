@@ -13,6 +13,7 @@ use ringkv::io::draft::{Draft, read_through};
 use ringkv::io::host;
 use ringkv::io::trouble::explain_at;
 use ringkv::local::Screen;
+use ringkv_command::stress::{self, Stress};
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 use std::time::Duration;
@@ -109,6 +110,14 @@ fn serve(config: &config::Config) -> i32 {
     host::tune_allocator();
     if std::env::var_os(drill::VARIABLE).is_some() {
         drill::allow();
+    }
+    if let Some(seed) = std::env::var_os(stress::VARIABLE).filter(|seed| !seed.is_empty()) {
+        let Some(seed) = seed.to_str().and_then(|seed| seed.trim().parse().ok()) else {
+            complain(&format!("{} must be a whole number", stress::VARIABLE));
+            return exit::CONFIG;
+        };
+        complain(&format!("stress mode with seed {seed}: this node is slow on purpose, and only for tests"));
+        Stress::new(seed).begin_for_process();
     }
     ringkv::node::serve(config, &say, &|line| _ = writeln!(std::io::stderr(), "{line}"))
 }

@@ -16,8 +16,10 @@ use super::long_strings::{head_of, pieces_of};
 pub(crate) use super::members::Members;
 pub(crate) use super::scored::SortedSet;
 use super::stream::Stream;
-use super::tree::{Builder, Items, Order, Shape, Tree, put_item, show_leaf};
+use super::tree::{Builder, Items, Order, Shape, Tree, count_leaf, put_item, show_leaf};
 use super::{bloom, json};
+use crate::audit::Audit;
+use crate::stress::{self, Size};
 use ringkv_base::bytes::replace;
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_base::record::CollectionType;
@@ -139,7 +141,7 @@ impl List {
         Ok(List { middle: builder.finish(db)?, ..List::empty() })
     }
 
-    fn decode(bytes: &[u8]) -> Result<List, CommandError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<List, CommandError> {
         let mut reader = body(bytes)?;
         let mut end = || Ok(End { len: reader.varint()?, leaf: reader.bytes()?.to_vec() });
         let (front, back) = (end(), end());
@@ -178,7 +180,7 @@ impl List {
 
     /// The size at which an end becomes a node. It is larger if the end is edited in place rather than written whole.
     fn end_bytes_max(&self) -> usize {
-        if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { END_BYTES_MAX }
+        stress::size(Size::Leaf, if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { END_BYTES_MAX })
     }
 
     pub(crate) fn push(&mut self, db: &mut Db<'_>, is_front: bool, value: &[u8]) -> Result<(), CommandError> {
@@ -215,7 +217,7 @@ impl List {
         if near.len == 0 && !self.middle.is_empty() {
             (near.leaf, near.len) = self.middle.pop_leaf(db, is_front)?;
         }
-        let bytes_max = if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { 2 * END_BYTES_MAX };
+        let bytes_max = stress::size(Size::Leaf, if self.middle.root().is_some() { LONG_END_BYTES_MAX } else { 2 * END_BYTES_MAX });
         let end = if near.len == 0 { far } else { near };
         if end.len == 0 {
             return Ok(None);
@@ -347,6 +349,15 @@ impl List {
             })?;
         }
         Ok(found)
+    }
+
+    /// See `Audit`. Returns the corrected head, unless the list is empty.
+    pub(crate) fn audit(mut self, db: &mut Db<'_>, audit: &mut Audit) -> Result<Option<Vec<u8>>, CommandError> {
+        for end in [&mut self.front, &mut self.back] {
+            audit.recount("values at an end", &mut end.len, count_leaf(&end.leaf, LIST, &mut |_| Ok(()))?);
+        }
+        self.middle.audit(db, audit, "values between its ends", &mut |_| Ok(()))?;
+        Ok((!self.is_empty()).then(|| self.encode()))
     }
 
     /// Saves a changed list. An empty list deletes the key; then the result is true.

@@ -8,6 +8,8 @@
 //! stored (`Db::run`).
 
 use super::collection::roots_of;
+use super::current::Search;
+use super::framing::is_one_reply;
 use super::members::due_of;
 use super::nodes::{Subtrees, remains_key};
 use super::quota::Quota;
@@ -63,7 +65,7 @@ const OLDER_NODES: &str = "ERR this type needs release 0.1.6 or later on all nod
 pub const TOO_NEW: &str = "ERR this command needs release 0.1.10 or later on all nodes of the cluster";
 const NO_VERSIONS: &str = "ERR this command needs a database, not a namespace";
 const SHOWN_ONCE: &str = "a value is shown once";
-const DAMAGED: &str = "ERR what is stored under that key cannot be read";
+const DAMAGED: &str = "ERR what is stored under that key cannot be read; see `ringkv database mend`";
 
 /// The kinds of rows in a database. Each kind has its own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -127,7 +129,7 @@ pub trait Keyspace {
         false
     }
 
-    /// Calls `show` with the value of a key, even if it has expired.
+    /// Calls `show` with the stored cell of a key, even if it has expired. A kept head may be newer, so readers go through `current`.
     ///
     /// # Errors
     /// `Retry`.
@@ -167,14 +169,6 @@ pub trait Keyspace {
     /// `Retry`.
     fn look_at_head(&mut self, _key: &[u8], _show: &mut dyn FnMut(Stored<'_>)) -> Result<bool, CommandError> {
         Ok(false)
-    }
-
-    /// Like `look`, but faster for a key that holds a collection.
-    ///
-    /// # Errors
-    /// `Retry`.
-    fn look_at_collection(&mut self, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
-        if self.look_at_head(key, &mut |stored| show(Some(stored)))? { Ok(()) } else { self.look(Space::Keys, key, show) }
     }
 
     /// Replaces a cached head in place, like `edit_node`.
@@ -430,14 +424,18 @@ impl<'a> Db<'a> {
     /// transaction or script is stored.
     ///
     /// # Errors
-    /// The command's error.
+    /// The command's error, or its reply has another length than its header says.
     #[inline]
     pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         if self.writes.only_removes {
             self.writes.only_removes = !super::words::adds_data(args);
         }
-        let revision = self.writes.revision;
-        let done = command(self, args, out);
+        let (revision, at) = (self.writes.revision, out.out.len());
+        let mut done = command(self, args, out);
+        if done.is_ok() && !is_one_reply(&out.out[at..]) {
+            out.out.truncate(at);
+            done = Err(damaged());
+        }
         if matches!(done, Err(CommandError::Reply(_))) && self.writes.revision != revision {
             self.writes.abort();
         }
@@ -503,26 +501,10 @@ impl<'a> Db<'a> {
         key: &[u8],
         show: &mut Option<impl FnOnce(Option<Stored<'_>>) -> R>,
     ) -> Result<R, CommandError> {
-        let now_ms = self.now_ms;
-        let mut deadline_ms = None;
-        match self.writes.find(space, key) {
-            Some(Write { new: New::Deadline, deadline_ms: later, .. }) => deadline_ms = Some(*later),
-            Some(Write { new: New::Parts, .. }) => {}
-            Some(write) => {
-                let show = show.take().expect(SHOWN_ONCE);
-                let bytes = bytes_of(write.stored());
-                let given = show(live(write.stored(), now_ms));
-                self.writes.pay_for(key.len() + bytes);
-                return Ok(given);
-            }
-            None => {}
-        }
-        let mut given = None;
-        let mut bytes = 0;
-        self.keys.look(space, key, &mut |stored| {
+        let (mut given, mut bytes) = (None, 0);
+        self.current((space, key), Search::Everywhere, |stored| {
             bytes = bytes_of(stored);
-            let stored = stored.map(|stored| Stored { deadline_ms: deadline_ms.unwrap_or(stored.deadline_ms), ..stored });
-            given = show.take().map(|show| show(live(stored, now_ms)));
+            given = show.take().map(|show| show(stored));
         })?;
         self.writes.pay_for(key.len() + bytes);
         Ok(given.expect(SHOWN_ONCE))
@@ -650,27 +632,12 @@ impl<'a> Db<'a> {
         mut see: impl FnMut(&[u8], WallMs) -> R,
     ) -> Result<Option<R>, CommandError> {
         let now_ms = self.now_ms;
-        let mut show = |stored: Option<Stored<'_>>| match stored {
+        let show = |stored: Option<Stored<'_>>| match stored {
             None => Ok(None),
             Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) if of == wanted => Ok(Some(see(bytes, deadline_ms))),
             Some(stored) => Err(has_gone(&stored, now_ms)),
         };
-        let mut found = None;
-        if self.writes.leaves_value(key) {
-            check_key(key)?;
-            self.work(1)?;
-            while let Err(stop) = self.keys.look_at_collection(key, &mut |stored| found = Some(show(live(stored, now_ms)))) {
-                if stop != CommandError::Retry || found.is_some() {
-                    return Err(stop);
-                }
-                self.load()?;
-            }
-        }
-        let found = match found {
-            Some(found) => found,
-            None => self.look_at_all(key, show)?,
-        };
-        match found {
+        match self.look_at_all(key, show)? {
             Ok(found) => Ok(found),
             Err(false) => Err(WRONG_TYPE.into()),
             Err(true) => {
@@ -690,22 +657,13 @@ impl<'a> Db<'a> {
     ) -> Result<Option<(R, WallMs)>, CommandError> {
         self.work(1)?;
         let mut found = Ok(None);
-        let now_ms = self.now_ms;
-        let mut see = |stored: Stored<'_>| {
-            if let Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) = live(Some(stored), now_ms)
+        self.current((Space::Keys, key), Search::Editable, |stored| {
+            if let Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) = stored
                 && of == wanted
             {
                 found = show(bytes).map(|shown| Some((shown?, deadline_ms)));
             }
-        };
-        match self.writes.find(Space::Keys, key).filter(|write| write.new != New::Parts) {
-            Some(write) => {
-                if let Some(stored) = write.stored() {
-                    see(stored);
-                }
-            }
-            None => _ = self.keys.look_at_head(key, &mut see)?,
-        }
+        })?;
         found
     }
 
@@ -841,11 +799,12 @@ impl<'a> Db<'a> {
         let (roots, due_ms, deadline_ms) = self.without_bytes(|db| {
             db.look_at_all(key, |stored| match stored {
                 Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => {
-                    Ok::<_, CommandError>((roots_of(of, bytes)?, due_of(of, bytes).1, deadline_ms))
+                    // A damaged value can be deleted, too.
+                    (roots_of(of, bytes).unwrap_or_default(), due_of(of, bytes).1, deadline_ms)
                 }
-                _ => Ok((Vec::new(), 0, 0)),
+                _ => (Vec::new(), 0, 0),
             })
-        })??;
+        })?;
         self.unlist_end(key, deadline_ms, &roots);
         for (id, height) in roots {
             self.drop_tree(id, height);
@@ -904,7 +863,7 @@ impl<'a> Db<'a> {
     ///
     /// # Errors
     /// `Retry`.
-    pub(crate) fn page(&mut self, from: u64, limit: usize) -> Result<Page, CommandError> {
+    pub fn page(&mut self, from: u64, limit: usize) -> Result<Page, CommandError> {
         let mut page = self.keys.page(from, limit)?;
         let now_ms = self.now_ms;
         page.keys.retain_mut(|listed| {

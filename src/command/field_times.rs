@@ -6,8 +6,13 @@
 
 use super::collection::SortedSet;
 use super::db::{CommandError, Db, damaged};
+use super::tree::Tree;
+use crate::audit::Audit;
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_base::time::WallMs;
+
+/// An audit looks up so many fields at a time.
+const AUDITED_AT_ONCE: u64 = 32;
 
 /// See the head of this file.
 #[derive(Debug)]
@@ -99,6 +104,29 @@ impl FieldTimes {
     pub(crate) fn expired(&self, db: &mut Db<'_>, count: u64) -> Result<Vec<Vec<u8>>, CommandError> {
         let Some(by_time) = &self.by_time else { return Ok(Vec::new()) };
         Ok(by_time.range(db, 0, count.min(self.due), false)?.into_iter().map(|(field, _)| field).collect())
+    }
+
+    /// See `Audit`. A deadline without its field would make the hash count too few once it has passed.
+    pub(crate) fn audit(&mut self, db: &mut Db<'_>, audit: &mut Audit, fields: &Tree) -> Result<(), CommandError> {
+        let Some(by_time) = &mut self.by_time else { return Ok(()) };
+        by_time.audit(db, audit)?;
+        self.has_changed = true;
+        let mut from = 0;
+        // Only sound trees can be searched.
+        while from < by_time.len() && (audit.mends || audit.fault.is_none()) {
+            for (field, at_ms) in by_time.range(db, from, AUDITED_AT_ONCE, false)? {
+                from += 1;
+                if fields.see(db, &field, |value| value.is_none())? {
+                    audit.found("a missing field has a deadline");
+                    let had = by_time.len();
+                    if audit.mends {
+                        by_time.remove(db, &field, at_ms)?;
+                    }
+                    from -= had - by_time.len();
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Made of all at once.

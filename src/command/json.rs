@@ -7,6 +7,7 @@
 
 use super::db::{CommandError, Db, Done};
 use super::ends::Roots;
+use crate::audit::Audit;
 use document::{Document, finished, text_head, trees_head, trees_of};
 
 pub(crate) mod arrays;
@@ -46,4 +47,11 @@ pub(crate) fn text_of(db: &mut Db<'_>, head: &[u8], show: &mut dyn FnMut(&[u8]) 
 pub(crate) fn head_of(db: &mut Db<'_>, text: &[u8]) -> Result<Vec<u8>, CommandError> {
     let head = text_head(db, text)?;
     finished(db, head)
+}
+
+/// See `Audit`. Returns the corrected head.
+pub(crate) fn audit(db: &mut Db<'_>, head: Vec<u8>, audit: &mut Audit) -> Result<Vec<u8>, CommandError> {
+    let Some(mut trees) = trees_of(&head)? else { return Ok(head) };
+    trees.audit(db, audit)?;
+    Ok(trees_head(&trees))
 }

@@ -21,10 +21,12 @@
 //! This crate is internal to ringkv and has no stable API.
 
 pub mod ahead;
+pub mod audit;
 mod bits;
 mod bloom;
 mod collection;
 mod compare;
+pub mod current;
 pub mod db;
 pub mod describe;
 pub mod docs;
@@ -35,6 +37,7 @@ pub mod expiry;
 pub mod field_expiry;
 mod field_times;
 mod field_values;
+mod framing;
 mod gathered;
 mod geo;
 mod geohash;
@@ -78,6 +81,7 @@ pub mod sorted_sets;
 pub mod stream;
 mod stream_deletes;
 pub mod streams;
+pub mod stress;
 pub mod strings;
 pub mod table;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What the background does for large sorted sets: their order goes into memory, and back. See `rank_indexes`.
 
 use super::db::{CommandError, Db, Done};
-use super::rank_indexes::MEMBERS_MIN;
+use super::rank_indexes::{MEMBERS_MIN, drawn};
 use super::ranks::Name;
 use super::scored::SortedSet;
 use super::tree::PLACES;
@@ -20,7 +20,7 @@ const SAMPLE: u64 = 32;
 /// `Retry`.
 pub fn lift(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let key = &args[1];
-    let found = SortedSet::open(db, key)?.filter(|(set, _)| set.len() >= MEMBERS_MIN && set.is_large());
+    let found = SortedSet::open(db, key)?.filter(|(set, _)| set.len() >= drawn(MEMBERS_MIN) && set.is_large());
     let Some((mut set, deadline_ms)) = found else {
         out.int(0);
         return Ok(());
@@ -65,7 +65,7 @@ pub fn fill(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         return Ok(());
     }
     let mut page = Vec::with_capacity(2 * PAGE as usize);
-    let next = set.members_from(db, covered, PAGE, &mut page)?;
+    let next = set.members_from(db, covered, drawn(PAGE), &mut page)?;
     let now_ms = db.now_ms;
     if let Some((mut rank_indexes, database)) = db.keys.rank_indexes() {
         rank_indexes.begin(index_id, (database, key), now_ms);

@@ -7,6 +7,7 @@
 use super::collection::{COUNTED_LAYOUT, body};
 use super::db::{CommandError, Content, Db, Done, New, Space, Stored, WRONG_TYPE};
 use super::pieces::{PIECE_BYTES, Pieces, PiecesBuilder, Show};
+use crate::stress::{self, Path, Size};
 use ringkv_base::limits::{STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
@@ -22,6 +23,7 @@ pub(crate) fn pieces_of(head: &[u8]) -> Result<Pieces, CommandError> {
 }
 
 pub(crate) fn head_of(pieces: &Pieces) -> Vec<u8> {
+    stress::took(Path::StringInPieces);
     let mut head = Vec::with_capacity(24);
     head.push(COUNTED_LAYOUT);
     pieces.encode(&mut head);
@@ -157,7 +159,7 @@ impl<'k> StringBuilder<'k> {
     pub(crate) fn push(&mut self, db: &mut Db<'_>, bytes: &[u8]) -> Done {
         self.len += bytes.len();
         db.check_string_len(self.len)?;
-        if self.pieces.is_none() && (self.len <= WHOLE_BYTES_MAX || !db.keys.has_large_values()) {
+        if self.pieces.is_none() && (self.len <= stress::size(Size::String, WHOLE_BYTES_MAX) || !db.keys.has_large_values()) {
             self.whole.extend_from_slice(bytes);
             return Ok(());
         }
@@ -204,7 +206,7 @@ impl Db<'_> {
 
     #[inline]
     pub(super) fn is_long_string(&self, value: &[u8]) -> bool {
-        value.len() > WHOLE_BYTES_MAX && self.keys.has_large_values()
+        value.len() > stress::size(Size::String, WHOLE_BYTES_MAX) && self.keys.has_large_values()
     }
 
     #[cold]

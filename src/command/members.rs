@@ -5,6 +5,7 @@ use super::db::{CommandError, Db, Done, damaged};
 use super::field_times::{FieldTimes, ends_of};
 use super::order::{NUMBERS_LEN_MAX, ORDERED_LEN_MAX, Row, is_short, place_of_number};
 use super::tree::{Items, OwnedItem, Shape, Tree, mark_of, put_item};
+use crate::audit::Audit;
 use ringkv_base::codec::Reader;
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
@@ -390,6 +391,20 @@ impl Members {
             self.take(db, field)?;
         }
         Ok(expired.len())
+    }
+
+    /// See `Audit`.
+    pub(crate) fn audit(&mut self, db: &mut Db<'_>, audit: &mut Audit) -> Done {
+        self.tree.audit(db, audit, "elements", &mut |_| Ok(()))?;
+        if audit.fault.is_some() {
+            self.row = Row::Free;
+        }
+        self.times.audit(db, audit, &self.tree)
+    }
+
+    /// Saves what `decode` has opened and `audit` has corrected.
+    pub(crate) fn save_mended(self, db: &mut Db<'_>, key: &[u8], deadline_ms: WallMs) -> Done {
+        Members { deadline_ms, is_there: true, ..self }.save(db, key).map(drop)
     }
 
     // Storing.

@@ -5,6 +5,7 @@
 
 use super::db::{CommandError, Db, Done, damaged};
 use super::tree::{Builder, Items, Order, Shape, Tree};
+use crate::audit::Audit;
 use ringkv_base::codec::{Reader, put_varint};
 use std::ops::Range;
 
@@ -61,6 +62,11 @@ impl Pieces {
 
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// See `Audit`.
+    pub(crate) fn audit(&mut self, db: &mut Db<'_>, audit: &mut Audit) -> Done {
+        self.tree.audit(db, audit, "pieces", &mut |_| Ok(()))
     }
 
     /// The bytes of all pieces, without the holes.

@@ -4,6 +4,7 @@
 use super::collection::{LIST, LONG_END_BYTES_MAX, body};
 use super::db::{CommandError, Db, New, Space, damaged};
 use super::tree::{Items, put_item};
+use crate::stress::{self, Size};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::record::CollectionType;
 use std::ops::Range;
@@ -65,7 +66,7 @@ pub(crate) fn push(db: &mut Db<'_>, key: &[u8], is_front: bool, value: &[u8]) ->
     let mut item = Vec::with_capacity(value.len() + 4);
     put_item(&mut item, LIST, value, b"");
     let bytes = end.values.len() + item.len();
-    if bytes > LONG_END_BYTES_MAX {
+    if bytes > stress::size(Size::Leaf, LONG_END_BYTES_MAX) {
         return Ok(None);
     }
     let mut head = End::head_of(end.len + 1, bytes);

@@ -9,6 +9,7 @@ use super::collection::{score_bytes, score_of};
 use super::db::{Db, Done, Space, damaged};
 use super::ranks::{Name, Ranks, Score};
 use super::tree::{PLACES, place_of};
+use crate::stress::{self, Size};
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::time::WallMs;
 use std::cell::Cell;
@@ -197,7 +198,7 @@ impl RankIndexes {
         if self.stays_stored.len() >= COUNTED_MAX {
             self.stays_stored.clear();
         }
-        self.stays_stored.insert(name_of(database, key), now_ms + IDLE_MS);
+        self.stays_stored.insert(name_of(database, key), now_ms + drawn(IDLE_MS));
     }
 
     /// Counts a use of a set's stored order, and asks for an index once there were enough.
@@ -211,7 +212,7 @@ impl RankIndexes {
         }
         let uses = self.uses.entry(place).or_default();
         *uses += 1;
-        if *uses > USES_MIN.max(members / USED_PART) {
+        if *uses > drawn(USES_MIN).max(members / USED_PART) {
             self.uses.remove(&place);
             self.ask(Work::Lift { database, key: key.to_vec() });
         }
@@ -366,6 +367,11 @@ impl Db<'_> {
             rank_indexes.used(database, key, members, self.now_ms);
         }
     }
+}
+
+/// A threshold of rank indexes. It is smaller in stress mode.
+pub(crate) fn drawn(usual: u64) -> u64 {
+    stress::size(Size::Ranked, usual as usize) as u64
 }
 
 #[cfg(test)]

@@ -7,13 +7,17 @@
 use super::collection::{HASH, RANKED_LAYOUT, SCORE_BYTES, SCORES, body, score_bytes, score_of, scored, start_body};
 use super::db::{CommandError, Db, Done, damaged};
 use super::order::{ORDERED_LEN_MAX, is_short};
-use super::rank_indexes::{MEMBERS_LEAST, score_at};
+use super::rank_indexes::{MEMBERS_LEAST, drawn, score_at};
 use super::slices::{mapped, sorted};
 use super::sorted_sets::Scored;
 use super::tree::{Builder, PLACES, Tree, is_same, place_of};
+use crate::audit::Audit;
+use crate::stress::{self, Path};
+use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Reader, put_bytes};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
+use std::collections::BTreeMap;
 
 /// Members of an order in memory that are shown without a pause, and what they cost in lookups.
 const SHOWN_AT_ONCE: usize = 64;
@@ -90,7 +94,7 @@ impl SortedSet {
     /// The same with nodes of its own.
     pub(crate) fn copied(mut self, db: &mut Db<'_>) -> Result<SortedSet, CommandError> {
         let by_score = if self.stores_order() { self.by_score.copied(db)? } else { self.ordered(db)? };
-        let by_member = self.by_member.take().map(|tree| tree.copied(db)).transpose()?;
+        let by_member = self.by_member.take().filter(|_| by_score.root().is_some()).map(|tree| tree.copied(db)).transpose()?;
         Ok(SortedSet { by_score, by_member, ..SortedSet::empty() })
     }
 
@@ -154,7 +158,8 @@ impl SortedSet {
     /// Only nodes have changed.
     fn is_as_stored(&self) -> bool {
         let outline = self.outline();
-        outline.2[1].is_some() && outline == self.was
+        // An order without nodes lies in the head, where the outline does not show its changes.
+        outline.2[1].is_some() && outline == self.was && (outline.2[0].is_some() || self.by_score.is_empty())
     }
 
     // Its order in memory.
@@ -185,6 +190,7 @@ impl SortedSet {
         if let Some((id, height)) = self.by_score.root().filter(|_| self.index_id.is_some()) {
             db.drop_tree(id, height);
             self.by_score = Tree::new(SCORES);
+            stress::took(Path::RankIndexed);
         }
     }
 
@@ -285,7 +291,7 @@ impl SortedSet {
         }
         if let Some(index_id) = self.index_id {
             db.change_rank_index((index_id, &self.key), member, Some(score), None);
-            if self.len() < MEMBERS_LEAST {
+            if self.len() < drawn(MEMBERS_LEAST) {
                 return self.settle(db);
             }
         }
@@ -409,6 +415,46 @@ impl SortedSet {
             })?;
         }
         Ok((all.len() as u64 == self.len()).then_some(all))
+    }
+
+    /// See `Audit`. Both trees must have the same members and scores, so the sums of their hashes must be equal.
+    pub(crate) fn audit(&mut self, db: &mut Db<'_>, audit: &mut Audit) -> Done {
+        let (stores_order, mut sum) = (self.stores_order(), 0_u64);
+        self.by_score.audit(db, audit, "members", &mut |item| {
+            sum = sum.wrapping_add(hash64(item.first));
+            Ok(())
+        })?;
+        let Some(by_member) = &mut self.by_member else { return Ok(()) };
+        by_member.audit(db, audit, "members", &mut |item| {
+            sum = sum.wrapping_sub(hash64(&[item.second, item.first].concat()));
+            Ok(())
+        })?;
+        if !stores_order || sum == 0 {
+            return Ok(());
+        }
+        audit.found("its order and its members differ");
+        if audit.mends { self.rebuild(db) } else { Ok(()) }
+    }
+
+    /// Builds the set from the members of both trees. If they disagree on a score, the one that ZSCORE shows stays.
+    fn rebuild(&mut self, db: &mut Db<'_>) -> Done {
+        let (mut members, mut quota) = (BTreeMap::new(), db.quota());
+        for tree in std::iter::once(&self.by_score).chain(&self.by_member) {
+            tree.walk(db, 0, false, &mut |item| {
+                let parts = if tree.shape() == SCORES { item.first.split_at_checked(SCORE_BYTES) } else { Some((item.second, item.first)) };
+                let (score, member) = parts.ok_or_else(damaged)?;
+                if members.insert(member.to_vec(), score_of(score)).is_none() {
+                    quota.hold(member.len())?;
+                }
+                Ok(true)
+            })?;
+        }
+        self.roots().into_iter().for_each(|(id, height)| db.drop_tree(id, height));
+        if let Some(index_id) = self.index_id {
+            db.leave_rank_index(index_id, &self.key);
+        }
+        *self = SortedSet::build(db, members.into_iter().collect())?;
+        Ok(())
     }
 
     // Storing.

@@ -6,6 +6,7 @@ use super::collection::{HASH, LAYOUT, SET};
 use super::db::{CommandError, Db, Done, damaged};
 use super::members::Members;
 use super::tree::{Item, Items, Shape, is_same, put_item, root_bytes_max};
+use crate::stress::{self, Size};
 use ringkv_base::codec::{Reader, put_varint};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
@@ -46,7 +47,7 @@ impl<'a> Small<'a> {
             return None;
         }
         let start = self.bytes.len() - self.leaf.len();
-        let is_in_place = may_edit && self.bytes.len() >= KEPT_HASH_BYTES_MIN;
+        let is_in_place = may_edit && self.bytes.len() >= stress::size(Size::Leaf, KEPT_HASH_BYTES_MIN);
         let mut new = Vec::with_capacity(item_bytes + if is_in_place { 0 } else { self.leaf.len() });
         new.extend([LAYOUT, 0]);
         put_varint(&mut new, len);

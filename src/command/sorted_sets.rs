@@ -196,7 +196,7 @@ fn rank(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) ->
         if with_score {
             out.array(2);
         }
-        out.int(if is_back { set.len() - 1 - rank } else { rank } as i64);
+        out.int(if is_back { set.len().checked_sub(rank + 1).ok_or_else(super::db::damaged)? } else { rank } as i64);
         if with_score {
             out.double(score);
         }

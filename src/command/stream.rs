@@ -8,6 +8,7 @@ pub mod producers;
 use super::collection::{body, start_body};
 use super::db::{CommandError, Db, Done, damaged};
 use super::tree::{Item, Order, OwnedItem, Shape, Tree, is_same};
+use crate::audit::Audit;
 use idle::time_key;
 use producers::Producers;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint, varint_len};
@@ -436,6 +437,36 @@ impl Stream {
             return Err(TOO_MANY_NAMES.into());
         }
         db.save(key, CollectionType::Stream, bytes, deadline_ms)
+    }
+
+    /// See `Audit`. Returns the corrected head.
+    pub(crate) fn audit(mut self, db: &mut Db<'_>, audit: &mut Audit) -> Result<Vec<u8>, CommandError> {
+        let (counted, mut highest) = (self.entries.len(), self.last);
+        self.entries.audit(db, audit, "entries", &mut |item| Id::of(item.first).map(|id| highest = highest.max(id)))?;
+        if std::mem::replace(&mut self.last, highest) < highest {
+            audit.found("an entry lies behind its last id");
+        }
+        self.added = self.added.saturating_add(self.entries.len().saturating_sub(counted));
+        for group in &mut self.groups {
+            let mut found: BTreeMap<Vec<u8>, u64> = BTreeMap::new();
+            group.pending.audit(db, audit, "pending entries", &mut |item| {
+                *found.entry(Pending::decode(item.second)?.consumer).or_default() += 1;
+                Ok(())
+            })?;
+            for name in found.keys() {
+                if group.consumer(name, db.now_ms).1 {
+                    audit.found("a pending entry has an unknown consumer");
+                }
+            }
+            for (count, consumer) in group.counts.iter_mut().flatten().zip(&group.consumers) {
+                audit.recount("pending entries of a consumer", count, found.get(&consumer.name).copied().unwrap_or(0));
+            }
+        }
+        let of_producers = self.producers.iter_mut().flat_map(|producers| producers.trees_mut());
+        for index in self.groups.iter_mut().flat_map(|group| &mut group.by_time).chain(of_producers) {
+            index.audit(db, audit, "items of an index", &mut |_| Ok(()))?;
+        }
+        Ok(self.encode())
     }
 
     /// Counts the pending entries of each group that has many and no counts. Returns whether there was such a group.

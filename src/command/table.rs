@@ -4,6 +4,7 @@ mod facts;
 
 pub use facts::{Action, Flag};
 
+use super::audit::{mend_key, verify_key};
 use super::db::{Db, Done};
 use super::migrate::dump_piece::dump_piece;
 use super::migrate::restore_piece::{restore_keys, restore_piece, restore_staged};
@@ -481,6 +482,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("memcached-update", -3, "write noscript fast", (1, -2, 1), "string",
         "RW access update 1 -2 1", ("string", "7.4.0"), Run(memcached::update)),
     row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),
+    row("mend-key", 2, "write", (1, 1, 1), "keyspace dangerous", "RW update 1 0 1", ("generic", "7.4.0"), Run(mend_key))
+        .with(Flag::NeedsVersion3),
     row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)),
     row("migrate", -6, "write movablekeys", (3, 3, 1), "keyspace dangerous",
         "RW access delete 3 0 1;RW access delete incomplete KEYS@-2 -1 1", ("generic", "2.6.0"), Own(Server::Migrate)),
@@ -610,6 +613,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("unsubscribe", -1, "pubsub noscript loading stale", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Unsubscribe)),
     row("unwatch", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction",
         "", ("transactions", "2.2.0"), Own(Server::Unwatch)),
+    row("verify-key", 2, "readonly", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.4.0"), Run(verify_key))
+        .with(Flag::NeedsVersion3),
     row("wait", 3, "blocking", (0, 0, 0), "connection", "", ("generic", "3.0.0"), Own(Server::Wait)),
     row("waitaof", 4, "blocking", (0, 0, 0), "connection", "", ("generic", "7.2.0"), Own(Server::Waitaof)),
     row("watch", -2, "noscript loading stale fast allow_busy", (1, -1, 1), "transaction",

@@ -16,6 +16,8 @@
 use super::db::{CommandError, Db, damaged};
 use super::nodes::EDITED_BYTES_MAX;
 use super::order::ORDERED_LEN_MAX;
+use crate::stress::{self, Path, Size};
+pub(super) use audit::count_leaf;
 pub(super) use build::Builder;
 pub use ringkv_base::bytes::is_same;
 use ringkv_base::bytes::replace;
@@ -27,6 +29,7 @@ pub(super) use twins::Address;
 pub(super) use way::Descent;
 use way::{Change, Way, head_of, is_above};
 
+mod audit;
 mod branch;
 mod build;
 mod numbered;
@@ -91,7 +94,11 @@ pub(crate) struct Tree {
 
 /// The largest inline leaf for `len` items.
 pub(crate) fn root_bytes_max(len: u64, is_wide: bool) -> usize {
-    if is_wide && len <= WIDE_LEN_MAX { WIDE_BYTES_MAX } else { ROOT_BYTES_MAX }
+    if is_wide && len <= WIDE_LEN_MAX { stress::size(Size::Leaf, WIDE_BYTES_MAX) } else { inline_bytes_max() }
+}
+
+fn inline_bytes_max() -> usize {
+    stress::size(Size::Leaf, ROOT_BYTES_MAX)
 }
 
 /// Both strings of an item.
@@ -354,7 +361,7 @@ impl Tree {
 
     /// A tree with this inline leaf, or `None` if the leaf is too large.
     pub(crate) fn of_leaf(shape: Shape, leaf: Vec<u8>, len: u64) -> Option<Tree> {
-        (leaf.len() <= ROOT_BYTES_MAX).then_some(Tree { len, root: Root::Leaf(leaf), ..Tree::new(shape) })
+        (leaf.len() <= inline_bytes_max()).then_some(Tree { len, root: Root::Leaf(leaf), ..Tree::new(shape) })
     }
 
     /// The id and height of the root, if the tree has nodes.
@@ -365,9 +372,12 @@ impl Tree {
         }
     }
 
+    fn is_row(&self) -> bool {
+        self.shape.order == Order::Listed || self.shape == (Shape { order: Order::Sorted, has_second: true })
+    }
+
     fn leaf_bytes_max(&self) -> usize {
-        let is_row = self.shape.order == Order::Listed || self.shape == (Shape { order: Order::Sorted, has_second: true });
-        if is_row { ROW_LEAF_BYTES_MAX } else { LEAF_BYTES_MAX }
+        stress::size(Size::Leaf, if self.is_row() { ROW_LEAF_BYTES_MAX } else { LEAF_BYTES_MAX })
     }
 
     /// The count that a branch stores for `len` items. It is 0 in a hashed tree.
@@ -375,10 +385,15 @@ impl Tree {
         if self.shape.order == Order::Hashed { 0 } else { len }
     }
 
+    /// Like `counted`, after a change by `more`. A count that would fall below zero was wrong.
+    fn recounted(&self, len: u64, more: i64) -> Result<u64, CommandError> {
+        if self.shape.order == Order::Hashed { Ok(0) } else { len.checked_add_signed(more).ok_or_else(damaged) }
+    }
+
     /// Stores a changed leaf whose item count differs by `more`. It is split, merged with its neighbour or dropped as needed, and so are
     /// the branches above it.
     fn store(&mut self, db: &mut Db<'_>, mut way: Way, leaf: Vec<u8>, more: i64) -> Result<(), CommandError> {
-        self.len = self.len.wrapping_add_signed(more);
+        self.len = self.len.checked_add_signed(more).ok_or_else(damaged)?;
         let Some(id) = way.id else {
             // A removal never splits an inline leaf, even a wide one in a tree that is no longer wide.
             if more < 0 {
@@ -387,14 +402,13 @@ impl Tree {
             }
             return self.store_root_leaf(db, leaf);
         };
-        if way.steps.is_empty() && leaf.len() <= ROOT_BYTES_MAX / 2 {
+        if way.steps.is_empty() && leaf.len() <= inline_bytes_max() / 2 {
             db.drop_node(id);
             (self.height, self.root) = (0, Root::Leaf(leaf));
             return Ok(());
         }
         let is_last = way.is_last();
-        let had = way.steps.last().map_or(0, |step| step.len);
-        let len = self.counted(way.steps.last().map_or(self.len, |_| had.wrapping_add_signed(more)));
+        let len = way.steps.last().map_or(Ok(self.counted(self.len)), |step| self.recounted(step.len, more))?;
         let change = if leaf.is_empty() {
             db.drop_node(id);
             Change::Children(Vec::new())
@@ -527,6 +541,9 @@ impl Tree {
             top = self.divide_branch(db, id, Vec::new(), top, true);
             assert!(top.len() < below, "each level of a tree is shorter than the one below");
             self.height += 1;
+            if self.height > 2 {
+                stress::took(Path::TreeRaised);
+            }
         }
         match top.pop() {
             Some(child) => self.root = Root::Node(child.id),
@@ -633,7 +650,7 @@ impl Tree {
         let here =
             Child { id, len, from: way.steps.last_mut().map_or(Ok(Vec::new()), |step| Ok::<_, CommandError>(step.taken(db)?.from))? };
         // A longer leaf is already stored whole. Closing it would only make this write larger.
-        if self.leaf_bytes_max() == ROW_LEAF_BYTES_MAX && bytes <= EDITED_BYTES_MAX {
+        if self.is_row() && bytes <= EDITED_BYTES_MAX {
             db.close_leaf(id)?;
         }
         self.len += 1;
@@ -694,14 +711,14 @@ impl Tree {
         debug_assert!(place.start <= place.end && place.end <= len, "a change lies within its leaf");
         let len = len - place.len() + new.len();
         let least =
-            if way.steps.is_empty() && way.skipped.is_none() { ROOT_BYTES_MAX / 2 + 1 } else { self.leaf_bytes_max() / SPARSE_PART };
+            if way.steps.is_empty() && way.skipped.is_none() { inline_bytes_max() / 2 + 1 } else { self.leaf_bytes_max() / SPARSE_PART };
         if let Some(id) = way.id
             && (least..=self.leaf_bytes_max()).contains(&len)
         {
             db.edit_node(id, place, new)?;
-            self.len = self.len.wrapping_add_signed(more);
+            self.len = self.len.checked_add_signed(more).ok_or_else(damaged)?;
             let Some(above) = way.steps.last() else { return Ok(()) };
-            let below = self.counted(above.len.wrapping_add_signed(more));
+            let below = self.recounted(above.len, more)?;
             return self.replace(db, way.steps, Change::Count(below));
         }
         let mut leaf = match (way.id, &mut self.root) {
@@ -800,7 +817,7 @@ impl Tree {
                 leaf
             }
         };
-        self.len -= len;
+        self.len = self.len.checked_sub(len).ok_or_else(damaged)?;
         Ok((leaf, len))
     }
 

@@ -1,5 +1,6 @@
 //! The versions of keys, for commands that show them to clients. A version's hybrid clock is enough to tell two writes apart.
 
+use super::current::committed;
 use super::db::{CommandError, Content, Db, Done, New, Space, Stored, Write};
 
 impl Db<'_> {
@@ -58,7 +59,7 @@ impl Db<'_> {
             let Write { space: Space::Keys, key, new: new @ (New::Deadline | New::Parts), .. } = &self.writes.rows[at] else { continue };
             let (key, mut needs_value) = (key.clone(), *new == New::Parts);
             self.work(1)?;
-            while let Err(stop) = self.keys.look(Space::Keys, &key, &mut |had| needs_value |= had.is_some_and(|had| had.deadline_ms != 0)) {
+            while let Err(stop) = committed(self.keys, &key, &mut |had| needs_value |= had.is_some_and(|had| had.deadline_ms != 0)) {
                 if stop != CommandError::Retry {
                     return Err(stop);
                 }

@@ -3,6 +3,7 @@
 use super::db::{Content, Event, FIRST_SLICE, Space, Stored};
 use super::nodes::{NodeWrite, NodeWrites};
 use super::tree::is_same;
+use crate::stress::{self, Path};
 use hashbrown::HashTable;
 use ringkv_base::bytes::replace;
 use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
@@ -281,6 +282,14 @@ impl Writes {
     /// Gives the next command a first slice of its own. Returns how much of the last one was used.
     pub fn renew_slice(&mut self) -> u32 {
         FIRST_SLICE.saturating_sub(std::mem::replace(&mut self.left, FIRST_SLICE))
+    }
+
+    /// In stress mode, the first slice sometimes ends after a few lookups. Upkeep relies on a whole one, and passes `None`.
+    #[inline]
+    pub fn perhaps_cut_slice(&mut self, random: Option<u64>) {
+        if let Some(random) = random.filter(|_| stress::happens(Path::SliceEnded)) {
+            self.left = (random % 64) as u32;
+        }
     }
 
     /// Prevents the commit. Every further command fails, as if too much had been written.

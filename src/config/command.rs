@@ -163,6 +163,10 @@ pub enum Word {
         /// Until the keys have moved.
         waits: bool,
     },
+    /// Corrects the counts of collections, in one database or in all.
+    Mend {
+        number: Option<u8>,
+    },
     /// What is said to the cluster.
     Cluster {
         words: String,
@@ -282,6 +286,9 @@ pub struct SimRun {
     /// A cluster whose databases are spread over its nodes
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict"])]
     pub spread: bool,
+    /// All Redis commands on nodes and clusters that are short of memory, compared with a plain map
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread"])]
+    pub stress: bool,
     /// Programs of two versions in the cluster, upgraded under way
     #[arg(long, requires = "cluster")]
     pub upgrades: bool,
@@ -472,7 +479,7 @@ enum Verb {
     Export(ExportFlags),
     /// Check a node's configuration file, or make one of a redis.conf
     Config(ConfigRun),
-    /// Spread a Redis database over all cores, or gather it again
+    /// Spread a Redis database over all cores, gather it again, or mend its collections
     Database {
         #[command(subcommand)]
         verb: database::DatabaseVerb,

@@ -6,11 +6,12 @@ use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST, VNODES_DEFAULT};
 use ringkv_base::record::core_of;
-use ringkv_cluster::raft::codec::{Payload, put_id, put_members, put_some, read_id, read_members, read_record, read_some};
+use ringkv_cluster::raft::codec::{Payload, put_id, put_members, put_some, read_batch, read_id, read_members, read_record, read_some};
 use ringkv_cluster::raft::members::Members;
-use ringkv_cluster::raft::message::{Change, EntryId, NodeId};
+use ringkv_cluster::raft::message::{Change, Data, EntryId, NodeId};
 use ringkv_cluster::raft::{Group, recover};
 use ringkv_engine::Frozen;
+use ringkv_engine::at_rest::AtRest;
 use ringkv_engine::format::Identity;
 use ringkv_engine::recover::{NodeConfig, NodeStore, exists, remove_all};
 use ringkv_engine::verify_folder::{Damage, FolderReport, verify_folder};
@@ -21,6 +22,7 @@ use ringkv_io::Boxed;
 use ringkv_io::Io;
 use ringkv_io::op::OpenHow;
 use ringkv_keyspace::leading::Snapshots;
+use ringkv_keyspace::verify::verify_collections;
 use ringkv_peers::bridge::{ADOPTED_FOLDER, ENDED_SUFFIX, folder_of, group_in};
 use ringkv_runtime::node::SNAPSHOTS_FOLDER;
 use std::collections::VecDeque;
@@ -253,6 +255,9 @@ pub async fn verify(io: &Io, data: &Path, report: &mut FolderReport) -> Result<(
     for entry in io.list(data).await?.iter().filter(|entry| group_in(&entry.name).is_some()) {
         verify_replica(io, data, &entry.name, report).await?;
     }
+    if report.has_sound_files() {
+        verify_collections(io, data, &|_| Ok(()), report).await?;
+    }
     Ok(())
 }
 
@@ -262,14 +267,18 @@ async fn verify_replica(io: &Io, data: &Path, folder: &str, report: &mut FolderR
         let Some(start) = Start::read(io, &root).await? else { return Ok(()) };
         let name = format!("{folder}/{}", start.data_name());
         if exists(io, &data.join(&name)).await? {
-            let FolderReport { lines, damage, unread } = verify_folder(io, &data.join(&name)).await?;
+            let FolderReport { lines, damage, unread, .. } = verify_folder(io, &data.join(&name)).await?;
             report.lines.extend(lines.iter().map(|line| format!("{name}: {line}")));
             report.unread.extend(unread.iter().map(|line| format!("{name}/{line}")));
             report.damage.extend(damage.into_iter().map(|damage| Damage { file: format!("{name}/{}", damage.file), ..damage }));
         }
-        if exists(io, &root.join(LOG)).await? {
-            let last = read_log(io, &root, &start).await?.group.last();
+        let group = if exists(io, &root.join(LOG)).await? { Some(read_log(io, &root, &start).await?.group) } else { None };
+        if let Some(last) = group.as_ref().map(Group::last) {
             report.lines.push(format!("{folder}/{LOG}: up to entry {} of term {}", last.index, last.term));
+        }
+        if report.has_sound_files() {
+            let journal = |shard: &mut AtRest| group.iter().flat_map(Group::unapplied).try_for_each(|entry| take_entry(shard, entry));
+            verify_collections(io, &data.join(&name), &journal, report).await?;
         }
         Ok(())
     };
@@ -278,6 +287,17 @@ async fn verify_replica(io: &Io, data: &Path, folder: &str, report: &mut FolderR
         other => other?,
     }
     Ok(())
+}
+
+fn take_entry(shard: &mut AtRest, entry: &Data<Payload>) -> Result<(), EngineError> {
+    let Data::Batch(payload) = entry else { return Ok(()) };
+    let mut taken = Ok(());
+    let read = read_batch(payload, |seq, record| {
+        if taken.is_ok() {
+            taken = shard.take(seq, record);
+        }
+    });
+    read.map_err(|what| EngineError::corrupt("an entry of the databases' log", 0, what)).and(taken)
 }
 
 #[cfg(test)]

@@ -137,6 +137,13 @@ impl Engine {
         }
     }
 
+    /// Empties both caches, for stress mode.
+    pub fn drop_caches(&self) {
+        self.core.cells.clear();
+        self.core.tables.cache.set_budget(0);
+        self.lend(self.core.budget.lent_bytes.get());
+    }
+
     /// Shrinks the block cache by `bytes`, which the caller uses instead.
     pub fn lend(&self, bytes: usize) {
         self.core.budget.lent_bytes.set(bytes);

@@ -18,8 +18,8 @@ use std::path::Path;
 
 /// See the module.
 pub struct Frozen {
-    engine: Engine,
-    image: Image,
+    pub(super) engine: Engine,
+    pub(super) image: Image,
 }
 
 impl Engine {
@@ -36,6 +36,10 @@ impl Engine {
 }
 
 impl Frozen {
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
     fn memtables(&self) -> impl Iterator<Item = &Memtable> {
         self.image.memtables.iter().map(|(table, _)| &**table)
     }

@@ -20,6 +20,7 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
+pub mod at_rest;
 mod batch;
 pub mod block;
 pub mod budget;

@@ -53,20 +53,21 @@ struct KeptState {
 
 /// The engine's side of a journal.
 pub(super) struct ReplicatedLog {
-    journal: Weak<dyn Journal>,
+    /// `None` for a folder that is only read.
+    journal: Option<Weak<dyn Journal>>,
     state: RefCell<KeptState>,
     progress: Signal,
 }
 
 impl ReplicatedLog {
     /// Tables hold everything up to `released`.
-    pub(crate) fn new(journal: Weak<dyn Journal>, released: Seq) -> ReplicatedLog {
+    pub(crate) fn new(journal: Option<Weak<dyn Journal>>, released: Seq) -> ReplicatedLog {
         let state = KeptState { last: released, committed: released, answered: released, ..KeptState::default() };
         ReplicatedLog { journal, state: RefCell::new(state), progress: Signal::new() }
     }
 
     fn append(&self, record: &[u8]) -> Result<Seq, EngineError> {
-        let journal = self.journal.upgrade().ok_or_else(|| EngineError::Stopped("closed".into()))?;
+        let journal = self.journal.as_ref().and_then(Weak::upgrade).ok_or_else(|| EngineError::Stopped("closed".into()))?;
         journal.admits(record.len())?;
         Ok(self.append_admitted(&*journal, record))
     }
@@ -217,7 +218,7 @@ impl Log {
     pub(crate) fn release(&self, upto: Seq) {
         match self {
             Log::Own(wal) => wal.release(upto),
-            Log::Replicated(kept) => kept.journal.upgrade().iter().for_each(|journal| journal.release(upto)),
+            Log::Replicated(kept) => kept.journal.as_ref().and_then(Weak::upgrade).iter().for_each(|journal| journal.release(upto)),
         }
     }
 
@@ -258,7 +259,7 @@ impl Log {
     pub(crate) fn fullness(&self) -> f64 {
         match self {
             Log::Own(wal) => wal.fullness(),
-            Log::Replicated(kept) => kept.journal.upgrade().map_or(0.0, |journal| journal.fullness()),
+            Log::Replicated(kept) => kept.journal.as_ref().and_then(Weak::upgrade).map_or(0.0, |journal| journal.fullness()),
         }
     }
 
@@ -296,12 +297,12 @@ impl Log {
     pub(crate) fn has_lease(&self) -> bool {
         match self {
             Log::Own(_) => true,
-            Log::Replicated(kept) => kept.journal.upgrade().is_some_and(|journal| journal.has_lease()),
+            Log::Replicated(kept) => kept.journal.as_ref().and_then(Weak::upgrade).is_some_and(|journal| journal.has_lease()),
         }
     }
 
     #[inline]
     pub(crate) fn journal(&self) -> Option<Rc<dyn Journal>> {
-        self.kept()?.journal.upgrade()
+        self.kept()?.journal.as_ref().and_then(Weak::upgrade)
     }
 }

@@ -441,9 +441,20 @@ impl Manifest {
     /// # Errors
     /// As `open`.
     pub(crate) async fn open_settled(io: &Io, dir: &Path, identity: Identity) -> Result<Manifest, EngineError> {
+        Manifest::open_as(io, dir, identity, true).await
+    }
+
+    /// Opens a manifest without changing anything. It takes no edits.
+    pub(crate) async fn open_to_read(io: &Io, dir: &Path, identity: Identity) -> Result<Manifest, EngineError> {
+        Manifest::open_as(io, dir, identity, false).await
+    }
+
+    async fn open_as(io: &Io, dir: &Path, identity: Identity, may_write: bool) -> Result<Manifest, EngineError> {
         let (state, number, found) = load(io, dir, identity).await?;
-        sweep(io, dir, Some(number)).await?;
-        let file = io.open(&dir.join(file_name(number)), OpenHow::ReadWrite).await?;
+        if may_write {
+            sweep(io, dir, Some(number)).await?;
+        }
+        let file = io.open(&dir.join(file_name(number)), if may_write { OpenHow::ReadWrite } else { OpenHow::Read }).await?;
         let file_bytes = io.size(&file).await?;
         let log = Log { file, number, next_group: found.next_group, end_bytes: found.end_bytes, file_bytes };
         let manifest = Manifest {
@@ -455,7 +466,7 @@ impl Manifest {
             turns: Turns::default(),
             stopped: RefCell::default(),
         };
-        if found.torn {
+        if found.torn && may_write {
             manifest.rewrite().await?;
         }
         Ok(manifest)

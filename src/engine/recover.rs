@@ -204,23 +204,38 @@ impl NodeStore {
             }
             let (files, states) = collect_files(io, data, found.as_ref()).await?;
             let moving = previous.map(|_| Arc::new(Moving::new(states)));
-            let committed = AtomicBool::new(previous.is_none());
-            let data = data.to_owned();
-            Ok(Arc::new(NodeStore {
-                data,
-                format: AtomicU16::new(layout.format),
-                required: AtomicU64::new(layout.required()),
-                is_marking: AtomicBool::default(),
-                layout,
-                previous,
-                core_of: config.core_of,
-                moving: Mutex::new(moving),
-                files: Mutex::new(files),
-                committed,
-                complete: AtomicBool::new(false),
-                is_folder_lost: Arc::default(),
-            }))
+            let (committed, plain) = (AtomicBool::new(previous.is_none()), NodeStore::of(data, layout, config.core_of));
+            Ok(Arc::new(NodeStore { previous, moving: Mutex::new(moving), files: Mutex::new(files), committed, ..plain }))
         })
+    }
+
+    /// Opens the folder for `AtRest`, and changes nothing. Returns `None` if nothing was ever written there.
+    ///
+    /// # Errors
+    /// Damage; a later format; of the disk.
+    pub async fn open_to_read(io: &Io, data: &Path) -> Result<Option<Arc<NodeStore>>, EngineError> {
+        if !exists(io, &data.join(LAYOUT)).await? {
+            return Ok(None);
+        }
+        Ok(Some(Arc::new(NodeStore::of(data, read_layout(io, data).await?, ringkv_base::record::core_of))))
+    }
+
+    /// A store that takes no writes yet.
+    fn of(data: &Path, layout: Layout, core_of: CoreOf) -> NodeStore {
+        NodeStore {
+            data: data.to_owned(),
+            format: AtomicU16::new(layout.format),
+            required: AtomicU64::new(layout.required()),
+            is_marking: AtomicBool::default(),
+            layout,
+            previous: None,
+            core_of,
+            moving: Mutex::default(),
+            files: Mutex::default(),
+            committed: AtomicBool::new(false),
+            complete: AtomicBool::new(false),
+            is_folder_lost: Arc::default(),
+        }
     }
 
     /// To be called once, when every shard's engine is open: from here on the new order of cores is in force and writes are taken.

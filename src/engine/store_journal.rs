@@ -39,7 +39,7 @@ impl Engine {
             let above = ceiling(&tables, &replayed, 0);
             // Records that are still to come may give keys other deadlines, so only time up to the newest stamp has surely passed.
             tables.expiry().opened_ms.set(hlc_ms(above).min(io.host_wall_ms()).saturating_sub(config.reclaim_after_ms));
-            let log = Log::Replicated(Box::new(ReplicatedLog::new(journal, released)));
+            let log = Log::Replicated(Box::new(ReplicatedLog::new(Some(journal), released)));
             let engine = Engine { core: Rc::new(assemble(io, store, config, log, tables, replayed, above)) };
             engine.start();
             Ok(engine)

@@ -47,6 +47,14 @@ pub struct FolderReport {
     pub lines: Vec<String>,
     pub damage: Vec<Damage>,
     pub unread: Vec<String>,
+    /// Keys whose values contradict themselves, although their files are sound.
+    pub keys: Vec<String>,
+}
+
+impl FolderReport {
+    pub fn has_sound_files(&self) -> bool {
+        self.damage.is_empty() && self.unread.is_empty()
+    }
 }
 
 /// Reads everything in a node's data folder; changes no byte.

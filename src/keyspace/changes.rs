@@ -14,6 +14,7 @@ use ringkv_base::record::{Body, CollectionType, Expiry, Kind, Record, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{New, Space, Write, Writes};
 use ringkv_command::small::KEPT_HASH_BYTES_MIN;
+use ringkv_command::stress::{self, Size};
 use ringkv_engine::{Batch, EngineError, Seq};
 use std::ops::Range;
 
@@ -148,8 +149,9 @@ impl DatabasePart {
         }
         // Keep the heads of long hashes and documents, and of collections with nodes. Others are written whole each time.
         let keeps_hashes = writes.has_changed_hash && self.has_wide_hashes();
-        let is_long_hash =
-            |of, bytes: &[u8]| matches!(of, CollectionType::Hash | CollectionType::Json) && bytes.len() >= KEPT_HASH_BYTES_MIN;
+        let is_long_hash = |of, bytes: &[u8]| {
+            matches!(of, CollectionType::Hash | CollectionType::Json) && bytes.len() >= stress::size(Size::Leaf, KEPT_HASH_BYTES_MIN)
+        };
         for Write { key, new, deadline_ms, .. } in writes.rows().iter().filter(|write| write.space == Space::Keys) {
             match new {
                 New::Parts => {}
@@ -215,7 +217,7 @@ impl DatabasePart {
 
 /// The key of the row in a slot. It has no zero byte, because the engine would escape that.
 fn key_of(slot: Slot) -> [u8; ROW_KEY_BYTES] {
-    debug_assert!(slot < 1 << (7 * ROW_KEY_BYTES), "each slot has a key of its own");
+    assert!(slot < 1 << (7 * ROW_KEY_BYTES), "each slot has a key of its own");
     std::array::from_fn(|at| 0x80 | (slot >> (7 * (ROW_KEY_BYTES - 1 - at))) as u8)
 }
 

@@ -10,6 +10,7 @@ use ringkv_base::record::{Body, Expiry, Kind, Record, Version};
 use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_command::db::{New, Space, Write, Writes};
 use ringkv_command::nodes::{Subtrees, remains_key};
+use ringkv_command::stress::{self, Path};
 use ringkv_engine::bulk::Bulk;
 use ringkv_engine::{Admission, Batch, EngineError, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
@@ -41,7 +42,7 @@ impl DatabasePart {
     /// Nothing was stored.
     pub(super) fn commit(self: &Rc<DatabasePart>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {
         computed.writes.check_invariants();
-        debug_assert!(computed.writes.has_changes() || !self.has_pending_edits(), "the writes count every edit in place");
+        assert!(computed.writes.has_changes() || !self.has_pending_edits(), "the writes count every edit in place");
         let durability = self.durability();
         let stored = if computed.writes.is_empty() { None } else { self.store(&computed.writes, now_ms, durability)? };
         let receipt = if let Some(seq) = stored {
@@ -51,7 +52,7 @@ impl DatabasePart {
         } else {
             Receipt::FULFILLED
         };
-        debug_assert!(!self.has_pending_edits(), "a commit stores every edit in place");
+        assert!(!self.has_pending_edits(), "a commit stores every edit in place");
         self.read_ahead(computed.writes.next_leaves());
         self.tell(computed, receipt);
         Ok(receipt)
@@ -59,6 +60,9 @@ impl DatabasePart {
 
     /// Stores the writes as one log record and returns its sequence. Returns `None` if there was nothing to store.
     fn store(&self, writes: &Writes, now_ms: WallMs, durability: Durability) -> Result<Option<Seq>, EngineError> {
+        if stress::happens(Path::CommitRefused) {
+            return Err(EngineError::Overloaded);
+        }
         let engine = self.engine();
         let mut batch = engine.batch(durability == Durability::Sync);
         if writes.has_changes() {
@@ -149,6 +153,7 @@ impl DatabasePart {
         self.note_due(writes);
         self.room.gauge.bulk_writes.update(|count| count + 1);
         drop(alone);
+        stress::took(Path::BulkCommit);
         self.tell(computed, Receipt::FULFILLED);
         Ok(computed.seen)
     }

@@ -4,7 +4,7 @@
 //! says when that record is durable. SWAPDB changes which number a database has: see `volumes`.
 
 use super::due::Due;
-use super::places::{Part, is_strict, key_in, namespace_of, order_of, plain_map, token_at, vnode_of_volume};
+use super::places::{Part, is_strict, key_in, namespace_of, order_of, place_at, plain_map, token_at, vnode_of_volume};
 use super::read_ahead::ReadAhead;
 use super::ring::Ring;
 use super::room::Room;
@@ -12,7 +12,7 @@ use super::shared::Shared;
 use super::turns::Turns;
 use super::watchers::Watchers;
 use ringkv_base::limits::VOLUMES;
-use ringkv_base::record::{NamespaceId, SLOT_BITS, Token};
+use ringkv_base::record::{NamespaceId, Token};
 use ringkv_base::time::Mono;
 use ringkv_command::db::Space;
 use ringkv_engine::store_scan::Head;
@@ -51,7 +51,7 @@ pub struct DatabasePart {
     pub(super) builders_ended: Cell<u64>,
     /// The number by which clients select it. SWAPDB changes it.
     pub number: Cell<u8>,
-    vnodes: u32,
+    pub(super) vnodes: u32,
     pub vnode: u32,
     pub watchers: Watchers,
     pub turns: Rc<Turns>,
@@ -190,8 +190,7 @@ impl DatabasePart {
 
     /// The place of a token.
     pub(crate) fn place_at(&self, token: Token) -> u64 {
-        let bits = self.vnodes.trailing_zeros();
-        (token << bits >> bits) >> (SLOT_BITS - bits)
+        place_at(token, self.vnodes)
     }
 
     #[inline(always)]

@@ -3,9 +3,9 @@
 //! The reader runs as a coroutine, like a long command, but keeps nobody out. The engine's copy of a busy collection may lack edits that
 //! only the change rows have. They are applied to each part that is read, as `replay` does after a restart.
 
-use super::database::DatabasePart;
 use super::long::CommandCoroutine;
-use super::replay::{Dated, changes_of};
+use super::places::place_at;
+use super::replay::{Dated, StoredPart, changes_of};
 use super::run::storage_error;
 use super::yielder::{Want, Yielder};
 use corosensei::CoroutineResult;
@@ -117,7 +117,7 @@ impl Keyspace for FrozenView<'_> {
 
 /// One database at one moment.
 pub(super) struct FrozenDatabase<'a> {
-    pub database: &'a DatabasePart,
+    pub database: StoredPart<'a>,
     pub frozen: &'a Frozen,
     pub now_ms: WallMs,
 }
@@ -135,7 +135,7 @@ impl FrozenDatabase<'_> {
         let failed = |error: EngineError| CommandError::from(storage_error(&error));
         let (rows, _) = self.database.rows_of_changes(Some(self.frozen)).await.map_err(failed)?;
         let changes = self.database.by_part(&rows).await.map_err(failed)?;
-        let (loaded, now_ms, io) = (Rc::<RefCell<Loaded>>::default(), self.now_ms, self.database.io());
+        let (loaded, now_ms, io) = (Rc::<RefCell<Loaded>>::default(), self.now_ms, self.database.io);
         let shown = loaded.clone();
         let running = CommandCoroutine::begin(move |yielder| {
             let mut view = FrozenView { loaded: &shown, yielder, missing: Vec::new() };
@@ -176,7 +176,7 @@ impl FrozenDatabase<'_> {
                     }
                     cell => cell.as_ref().and_then(Value::of),
                 };
-                let value = value.map(|value| self.changed((*space, key), value, changes)).transpose()?;
+                let value = value.map(|value| self.changed((*space, key), value, changes));
                 let mut loaded = loaded.borrow_mut();
                 loaded.others_bytes += VALUE_BYTES + value.as_ref().map_or(0, |value| value.bytes.len());
                 loaded.others.insert((*space, key.clone()), value);
@@ -197,24 +197,23 @@ impl FrozenDatabase<'_> {
         };
         loaded.borrow_mut().listed.clear();
         let (from, limit) = database.page_named(name);
-        let (found, next) =
-            self.frozen.scan_cells((database.namespace(Space::Keys), database.vnode), from, limit, self.now_ms, take).await?;
+        let (found, next) = self.frozen.scan_cells(database.range(Space::Keys), from, limit, self.now_ms, take).await?;
         let (mut loaded, mut keys) = (loaded.borrow_mut(), Vec::with_capacity(found.len()));
         for (Head { key, collection, deadline_ms, .. }, value) in found {
             if let Some(value) = value {
-                loaded.listed.insert(key.clone(), self.changed((Space::Keys, &key), value, changes)?);
+                loaded.listed.insert(key.clone(), self.changed((Space::Keys, &key), value, changes));
             }
             keys.push(Listed { key, collection, deadline_ms });
         }
-        loaded.page = Some(Page { keys, next: next.map(|token| database.place_at(token)) });
+        loaded.page = Some(Page { keys, next: next.map(|token| place_at(token, database.vnodes)) });
         Ok(())
     }
 
     /// A part with the edits that only change rows have.
-    fn changed(&self, part: (Space, &[u8]), mut value: Value, changes: &[Dated<'_>]) -> Result<Value, EngineError> {
+    fn changed(&self, part: (Space, &[u8]), mut value: Value, changes: &[Dated<'_>]) -> Value {
         if part.0 == Space::Nodes || value.of.is_some() {
-            self.database.apply_changes(changes_of(changes, part), value.version, &mut value.bytes)?;
+            self.database.apply_changes(changes_of(changes, part), value.version, &mut value.bytes);
         }
-        Ok(value)
+        value
     }
 }

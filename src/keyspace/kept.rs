@@ -15,6 +15,7 @@ use ringkv_base::prefetch::prefetch_lines;
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_command::nodes::EDITED_BYTES_MAX;
+use ringkv_command::stress::{self, Path};
 use ringkv_engine::{PREFETCH_MAX, Seq};
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -362,6 +363,13 @@ impl CollectionCache {
         self.bytes + bytes <= self.bytes_max
     }
 
+    /// Evicts all that may be evicted.
+    pub(crate) fn drop_closed(&mut self) {
+        for table in 0..self.tables.len() {
+            self.remove_where(table, |part| part.open_since == CLOSED);
+        }
+    }
+
     fn remove_where(&mut self, table: usize, is_gone: impl Fn(&Part) -> bool) {
         let (bytes, opened, heads) = (&mut self.bytes, &mut self.opened, &mut self.heads);
         self.tables[table].retain(|part| {
@@ -415,6 +423,7 @@ impl CollectionCache {
     /// Replaces a byte range of a node in place. Returns false if the node is not kept or should be written whole.
     pub(crate) fn edit_node(&mut self, name: Name, place: Range<usize>, new: &[u8], turn: Turn) -> bool {
         self.edit(name, place, new, turn, |row, part| {
+            stress::took(Path::NodeEdited);
             row.push(NODE);
             row.extend_from_slice(&part.name.id.to_be_bytes());
         })
@@ -471,7 +480,7 @@ impl CollectionCache {
             PENDING => true,
             since => !turn.is_leaving(since),
         };
-        has_room && may_be_open && end <= part.bytes.len() && part.bytes.len() + bytes <= LONG_BYTES
+        has_room && may_be_open && end <= part.bytes.len() && part.bytes.len() + bytes <= LONG_BYTES && !stress::happens(Path::EditRefused)
     }
 
     fn change(&mut self, name: Name, place: Range<usize>, new: &[u8], put_name: impl Fn(&mut Vec<u8>, &Part)) {
@@ -538,8 +547,9 @@ impl CollectionCache {
                 }
             }
             self.had.truncate(had);
+            stress::took(Path::EditsUndone);
         }
-        debug_assert!(self.had.is_empty(), "an undo restores all saved bytes");
+        assert!(self.had.is_empty(), "an undo restores all saved bytes");
         self.row.clear();
         self.begins.clear();
     }
@@ -551,8 +561,8 @@ impl CollectionCache {
             part.seq.set(seq);
             part.changed = turn.next;
             if was_closed {
-                debug_assert_eq!(part.open_since, PENDING, "a part is opened once by a commit");
-                debug_assert!(open.back().is_none_or(|(since, _)| *since <= turn.next), "open parts are listed in the order of their rows");
+                assert_eq!(part.open_since, PENDING, "a part is opened once by a commit");
+                assert!(open.back().is_none_or(|(since, _)| *since <= turn.next), "open parts are listed in the order of their rows");
                 part.open_since = turn.next;
                 open.push_back((turn.next, name));
             }
@@ -593,7 +603,7 @@ impl CollectionCache {
     /// Closes the parts of `leaving`, after they were stored whole.
     pub fn left(&mut self, open: &mut Open, turn: Turn) {
         for (since, name) in open.drain(..turn.leaving) {
-            debug_assert!(turn.is_leaving(since), "a part leaves only with a row before the horizon");
+            assert!(turn.is_leaving(since), "a part leaves only with a row before the horizon");
             match self.open_part((since, name)) {
                 Some(part) if !name.is_head && part.bytes.len() > FULL_LEAF_BYTES && turn.is_seldom(part.changed) => self.remove(name),
                 Some(_) => self.close(name),
@@ -643,8 +653,12 @@ impl CollectionCache {
 }
 
 fn put_head_name(row: &mut Vec<u8>, part: &Part) {
+    let key = &part.bytes[HEAD_BYTES..usize::from(part.skip)];
+    if stress::is_uncached(key) {
+        stress::took(Path::ColdHeadEdited);
+    }
     row.push(HEAD);
-    put_bytes(row, &part.bytes[HEAD_BYTES..usize::from(part.skip)]);
+    put_bytes(row, key);
 }
 
 /// This is a free function, so that it borrows only the tables of `CollectionCache`.

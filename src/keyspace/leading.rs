@@ -31,4 +31,6 @@ pub enum Planted {
     KeepsLostLocks,
     /// A cut keeps no writer out.
     CutsWithoutHold,
+    /// A command reads a head from its pin, although it has edited the kept one. A lone node has this bug, too.
+    PinHidesHead,
 }

@@ -21,6 +21,8 @@
 //! | `frozen`, `moment` | reading the data of one moment; a host's steps in a cut |
 //! | `room`, `size`, `gauge`, `uses`, `evict` | the size of a database and its limit; eviction |
 //! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
+//! | `verify` | checking the collections of a folder at rest |
+//! | `stress` | dropping caches between commands, for tests |
 //! | `figures`, `values` | statistics; settings |
 //! | `leading`, `coded` | what a group's leader is given; the bytes of messages between the leaders of groups |
 //!
@@ -68,12 +70,14 @@ pub mod run;
 pub(crate) mod scripting;
 pub mod shared;
 mod size;
+mod stress;
 pub(crate) mod sweep;
 pub mod turns;
 pub mod unattended;
 pub mod upkeep;
 pub(crate) mod uses;
 pub mod values;
+pub mod verify;
 pub mod view;
 pub mod volumes;
 pub mod watchers;

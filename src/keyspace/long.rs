@@ -21,6 +21,7 @@ use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{Done, Space, Writes};
 use ringkv_command::nodes::Subtrees;
+use ringkv_command::stress::{self, Path, Size};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::race;
 use ringkv_io::{Boxed, Class};
@@ -220,12 +221,14 @@ impl DatabasePart {
         // In a cluster, every write must go through the replicated log.
         let (is_replicated, needs_several) = (self.engine().has_journal(), self.needs_several_records(writes));
         if is_replicated && needs_several {
+            stress::took(Path::Parcels);
             let committed = self.shared.parts()?.commit_in_parcels(self.part(), &mut computed.writes).await?;
             self.shared.figures.ran(&computed.ran, &computed.writes);
             self.shared.observer().inspect(|observer| observer.announced(self.volume, &computed.writes, committed.receipt));
             return Ok(committed);
         }
-        let is_large = !is_replicated && (needs_several || writes.len() > RECORD_ROWS_MAX || writes.bytes() > RECORD_BYTES_MAX);
+        let is_large = !is_replicated
+            && (needs_several || writes.len() > stress::size(Size::Commit, RECORD_ROWS_MAX) || writes.bytes() > RECORD_BYTES_MAX);
         loop {
             let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
             match committed {

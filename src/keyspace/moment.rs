@@ -103,7 +103,7 @@ struct FrozenPart {
 impl Moment {
     fn of(&self, index: u16) -> Result<(&FrozenPart, FrozenDatabase<'_>), CommandError> {
         let part = self.parts.get(&index).ok_or("ERR the cut has no such part")?;
-        Ok((part, FrozenDatabase { database: &part.database, frozen: &self.frozen, now_ms: self.now_ms }))
+        Ok((part, FrozenDatabase { database: part.database.stored(), frozen: &self.frozen, now_ms: self.now_ms }))
     }
 }
 

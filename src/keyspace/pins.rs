@@ -19,7 +19,7 @@ const PIN_BYTES: usize = 256;
 pub struct Owned {
     pub new: New,
     pub deadline_ms: WallMs,
-    /// Of its record. It is zero for a part that is kept in memory.
+    /// Of its record. It is zero for a node that is kept in memory.
     pub version: Version,
     pub receipt: Receipt,
 }
@@ -118,7 +118,12 @@ impl DatabasePart {
         let read = |(space, key): (Space, Vec<u8>)| {
             let touched = self.watchers.watch(space, &key);
             async move {
-                if let Some(value) = self.kept_part(space, &key) {
+                if let Some(mut value) = self.kept_part(space, &key) {
+                    if space == Space::Keys {
+                        // Only the cell has the version that clients see.
+                        let stored = self.engine().read(self.key(space, &key)).await?;
+                        value.version = stored.cell().map_or(Version::ZERO, |cell| cell.version);
+                    }
                     return Ok(Ok(Pin { space, value, key, touched }));
                 }
                 let head = self.engine().read(self.key(space, &key)).await?;

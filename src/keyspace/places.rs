@@ -107,6 +107,12 @@ pub fn token_at(vnode: u32, vnodes: u32, place: u64) -> Token {
     (u64::from(vnode) << (64 - bits)) | ((place & (PLACES - 1)) << (SLOT_BITS - bits))
 }
 
+/// The inverse of `token_at`.
+pub(crate) fn place_at(token: Token, vnodes: u32) -> u64 {
+    let bits = vnodes.trailing_zeros();
+    (token << bits >> bits) >> (SLOT_BITS - bits)
+}
+
 /// Where a row of a part lies. Rows of deadlines are sorted by time.
 #[inline(always)]
 pub(crate) fn key_in(Part { partition, volume }: Part, vnodes: u32, space: Space, key: &[u8]) -> KeyRef<'_> {

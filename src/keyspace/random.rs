@@ -4,7 +4,8 @@ use super::database::{DatabasePart, Undrawn};
 use super::places::{PLACES, place_of};
 use super::run::Attempt;
 use ringkv_base::time::Mono;
-use ringkv_command::db::{Keyspace, Space};
+use ringkv_command::current::committed;
+use ringkv_command::db::Keyspace;
 use ringkv_command::scan::PAGE_KEYS;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
@@ -42,7 +43,7 @@ impl DatabasePart {
         let (key, attempt, mut exists) = (self.draw(&mut self.undrawn.borrow_mut().heads)?, Attempt::new(self), false);
         let mut view = attempt.view(self, None);
         view.set_silent(true);
-        view.look(Space::Keys, &key, &mut |seen| exists = seen.is_some_and(|it| it.deadline_ms == 0 || it.deadline_ms > attempt.now_ms))
+        committed(&mut view, &key, &mut |seen| exists = seen.is_some_and(|it| it.deadline_ms == 0 || it.deadline_ms > attempt.now_ms))
             .ok()?;
         exists.then_some(key)
     }

@@ -5,15 +5,17 @@ use super::changes::slot_of;
 use super::database::DatabasePart;
 use super::edit::Change;
 use super::kept::Head;
-use super::places::{PLACES, place_of};
+use super::places::{PLACES, Part, key_in, namespace_of, place_of, token_at};
 use super::ring::Ring;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::CORE_READS_MAX;
-use ringkv_base::record::{Body, CollectionType, Kind, Record, Version};
+use ringkv_base::record::{Body, CollectionType, Kind, NamespaceId, Record, Token, Version};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
+use ringkv_command::stress::{self, Path};
 use ringkv_engine::store_scan::Head as Listed;
-use ringkv_engine::{Batch, EngineError, Frozen};
+use ringkv_engine::{Batch, Engine, EngineError, Frozen, KeyRef};
+use ringkv_io::Io;
 use ringkv_io::signal::all;
 use std::time::Duration;
 
@@ -26,6 +28,8 @@ const LISTED_AT_ONCE: usize = 1024;
 const READS_AT_ONCE: usize = CORE_READS_MAX / 2;
 /// Changes are sorted in so many ranges of places, one at a time.
 const SHELVES: usize = 256;
+/// No head, leaf or branch can begin with these bytes.
+const UNREADABLE: [u8; 20] = [0xFF; 20];
 
 /// Rows with their versions.
 type Rows = Vec<(Version, Vec<u8>)>;
@@ -50,73 +54,51 @@ fn damaged(what: Malformed) -> EngineError {
     EngineError::corrupt("a row of changes", 0, what)
 }
 
-/// The changes of one part, out of all that `DatabasePart::by_part` has sorted.
+/// The changes of one part, out of all that `StoredPart::by_part` has sorted.
 pub(super) fn changes_of<'a, 'r>(sorted: &'a [Dated<'r>], part: (Space, &[u8])) -> &'a [Dated<'r>] {
     let wanted = (place_of(part.1), part);
     let rest = &sorted[sorted.partition_point(|dated| (dated.place, dated.change.of) < wanted)..];
     &rest[..rest.iter().take_while(|dated| dated.change.of == part).count()]
 }
 
-impl DatabasePart {
-    /// Makes the changes that only rows have. Before anybody sees the database.
-    ///
-    /// # Errors
-    /// Of the disk; a row that makes no sense.
-    pub async fn replay_changes(&self) -> Result<(), EngineError> {
-        if !self.has(Space::Changes) {
-            return Ok(());
-        }
-        let (rows, mut keys) = self.rows_of_changes(None).await?;
-        let changes = self.by_part(&rows).await?;
-        let parts: Vec<&[Dated<'_>]> = changes.chunk_by(|one, next| one.change.of == next.change.of).collect();
-        for some in parts.chunks(AT_ONCE) {
-            let mut changed = Vec::new();
-            for few in some.chunks(READS_AT_ONCE) {
-                for part in all(few.iter().map(|changes| self.changed_part(changes)).collect()).await {
-                    changed.extend(part?);
-                }
-            }
-            if !changed.is_empty() {
-                self.wait_for_room().await;
-                self.commit_rows(false, |batch, version| {
-                    changed.iter().for_each(|(key, part)| self.put_restored(batch, key, part, version));
-                    // These changes were acknowledged. A full disk must not keep the database from opening.
-                    batch.admit_like_deletes();
-                })?;
-            }
-            self.io().yield_now().await;
-        }
-        // Other rows were written with more memory, or by an earlier program. The next start is not to read them again.
-        let rows_max = self.bounds().rows;
-        let spare_slot = |key: &Vec<u8>| slot_of(key).filter(|slot| u64::from(*slot) < rows_max);
-        self.ring.replace(Ring::of_spare(keys.iter().filter_map(spare_slot).max().map_or(0, |last| last + 1)));
-        keys.retain(|key| spare_slot(key).is_none());
-        for some in keys.chunks(AT_ONCE) {
-            self.wait_for_room().await;
-            self.commit_rows(false, |batch, version| {
-                let gone = Record::tombstone(version);
-                some.iter().for_each(|key| batch.push(self.key(Space::Changes, key), Kind::Head, b"", &gone));
-            })?;
-            self.io().yield_now().await;
-        }
-        Ok(())
+/// Where an engine has one part of a database. That is enough to read the part, also in a folder that no node serves.
+#[derive(Clone, Copy)]
+pub(super) struct StoredPart<'a> {
+    pub io: &'a Io,
+    pub engine: &'a Engine,
+    pub part: Part,
+    pub vnodes: u32,
+}
+
+impl StoredPart<'_> {
+    /// The namespace and the vnode of a space.
+    pub(super) fn range(&self, space: Space) -> (NamespaceId, u32) {
+        (namespace_of(self.part.volume, space), self.part.partition.into())
     }
 
-    async fn wait_for_room(&self) {
-        while self.engine().is_behind() {
-            self.io().sleep(PAUSE).await;
-        }
+    pub(super) fn token_at(&self, place: u64) -> Token {
+        token_at(self.part.partition.into(), self.vnodes, place)
+    }
+
+    pub(super) fn key<'k>(&self, space: Space, key: &'k [u8]) -> KeyRef<'k> {
+        key_in(self.part, self.vnodes, space, key)
+    }
+
+    /// The first token and the length of a page: see `Space::Pages`.
+    pub(super) fn page_named(&self, name: &[u8]) -> (Token, usize) {
+        let number = |at: usize| name.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        (self.token_at(number(0)), number(8) as usize)
     }
 
     /// All rows, the oldest first, and their keys. They are those of `frozen`, if it is given.
     pub(super) async fn rows_of_changes(&self, frozen: Option<&Frozen>) -> Result<(Rows, Vec<Vec<u8>>), EngineError> {
         let (mut rows, mut keys, mut from) = (Vec::new(), Vec::new(), Some(self.token_at(0)));
-        let (here, now_ms) = ((self.namespace(Space::Changes), self.vnode), self.io().wall_ms());
+        let (here, now_ms) = (self.range(Space::Changes), self.io.wall_ms());
         let take = |head: Listed, cell: &Record<'_>| (head, if let Body::Bytes(row) = cell.body { Some(row.to_vec()) } else { None });
         while let Some(token) = from {
             let (found, next) = match frozen {
                 Some(frozen) => frozen.scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?,
-                None => self.engine().scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?,
+                None => self.engine.scan_cells(here, token, LISTED_AT_ONCE, now_ms, take).await?,
             };
             for (head, row) in found {
                 rows.push((head.version, row.ok_or_else(|| damaged(Malformed("a row that is no string")))?));
@@ -153,8 +135,83 @@ impl DatabasePart {
 
     /// A new leader of a cluster must go on talking to its followers meanwhile.
     async fn breathe(&self) {
-        if self.io().slice_is_over() {
+        if self.io.slice_is_over() {
+            self.io.yield_now().await;
+        }
+    }
+
+    /// Makes those changes of a part that are newer than its `stored` version. Returns whether there were any. If one does not fit,
+    /// the part becomes unreadable. So its key gives errors, and the node goes on.
+    pub(super) fn apply_changes(&self, changes: &[Dated<'_>], stored: Version, bytes: &mut Vec<u8>) -> bool {
+        let mut has_changed = false;
+        for Dated { change, .. } in changes.iter().filter(|dated| dated.version > stored) {
+            match change.make(bytes) {
+                Ok(()) => has_changed = true,
+                // Of what was salvaged, changes between may be missing. Later ones do not fit then.
+                Err(_) if self.engine.is_copy() => break,
+                Err(_) => {
+                    bytes.splice(..0, UNREADABLE);
+                    return true;
+                }
+            }
+        }
+        has_changed
+    }
+}
+
+impl DatabasePart {
+    pub(super) fn stored(&self) -> StoredPart<'_> {
+        StoredPart { io: self.io(), engine: self.engine(), part: self.part(), vnodes: self.vnodes }
+    }
+
+    /// Makes the changes that only rows have. Before anybody sees the database.
+    ///
+    /// # Errors
+    /// Of the disk; a row that makes no sense.
+    pub async fn replay_changes(&self) -> Result<(), EngineError> {
+        if !self.has(Space::Changes) {
+            return Ok(());
+        }
+        let (rows, mut keys) = self.stored().rows_of_changes(None).await?;
+        let changes = self.stored().by_part(&rows).await?;
+        let parts: Vec<&[Dated<'_>]> = changes.chunk_by(|one, next| one.change.of == next.change.of).collect();
+        for some in parts.chunks(AT_ONCE) {
+            let mut changed = Vec::new();
+            for few in some.chunks(READS_AT_ONCE) {
+                for part in all(few.iter().map(|changes| self.changed_part(changes)).collect()).await {
+                    changed.extend(part?);
+                }
+            }
+            if !changed.is_empty() {
+                stress::took(Path::ChangesReplayed);
+                self.wait_for_room().await;
+                self.commit_rows(false, |batch, version| {
+                    changed.iter().for_each(|(key, part)| self.put_restored(batch, key, part, version));
+                    // These changes were acknowledged. A full disk must not keep the database from opening.
+                    batch.admit_like_deletes();
+                })?;
+            }
             self.io().yield_now().await;
+        }
+        // Other rows were written with more memory, or by an earlier program. The next start is not to read them again.
+        let rows_max = self.bounds().rows;
+        let spare_slot = |key: &Vec<u8>| slot_of(key).filter(|slot| u64::from(*slot) < rows_max);
+        self.ring.replace(Ring::of_spare(keys.iter().filter_map(spare_slot).max().map_or(0, |last| last + 1)));
+        keys.retain(|key| spare_slot(key).is_none());
+        for some in keys.chunks(AT_ONCE) {
+            self.wait_for_room().await;
+            self.commit_rows(false, |batch, version| {
+                let gone = Record::tombstone(version);
+                some.iter().for_each(|key| batch.push(self.key(Space::Changes, key), Kind::Head, b"", &gone));
+            })?;
+            self.io().yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_room(&self) {
+        while self.engine().is_behind() {
+            self.io().sleep(PAUSE).await;
         }
     }
 
@@ -162,21 +219,7 @@ impl DatabasePart {
     async fn changed_part<'r>(&self, changes: &[Dated<'r>]) -> Result<Option<(&'r [u8], Restored)>, EngineError> {
         let (space, key) = changes[0].change.of;
         let Some(mut part) = self.stored_part(space, key).await? else { return Ok(None) };
-        Ok(self.apply_changes(changes, part.version, &mut part.bytes)?.then_some((key, part)))
-    }
-
-    /// Makes those changes of a part that are newer than its `stored` version. Returns whether there were any.
-    pub(super) fn apply_changes(&self, changes: &[Dated<'_>], stored: Version, bytes: &mut Vec<u8>) -> Result<bool, EngineError> {
-        let mut has_changed = false;
-        for Dated { change, .. } in changes.iter().filter(|dated| dated.version > stored) {
-            match change.make(bytes) {
-                Ok(()) => has_changed = true,
-                // Of what was salvaged, changes between may be missing. Later ones do not fit then.
-                Err(_) if self.engine().is_copy() => break,
-                Err(what) => return Err(damaged(what)),
-            }
-        }
-        Ok(has_changed)
+        Ok(self.stored().apply_changes(changes, part.version, &mut part.bytes).then_some((key, part)))
     }
 
     /// None: it has gone, or nobody can read it, and whoever asks for it is told.

@@ -5,6 +5,7 @@
 //! part is stored whole once for many changes. A start reads all rows and the parts that they name, so both have a bound.
 
 use super::kept::{CollectionCache, Open, Turn};
+use ringkv_command::stress::{self, Size};
 use ringkv_engine::Seq;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -96,11 +97,12 @@ impl Ring {
         // Parts that nobody changes any more must not keep others out.
         let is_crowded = self.open.len() >= bounds.parts || kept.is_crowded();
         let wanted = if is_crowded { 0 } else { (ROWS_OF_PART * kept.open_len() as u64).max(ROWS_MIN).min(bounds.rows) };
+        let wanted = wanted.min(stress::size(Size::Rows, wanted as usize) as u64);
         // Rows go faster than they come, but not all at once.
         self.horizon = self.next.saturating_sub(wanted).min(oldest + 2 * rows + 1);
         self.leaving = kept.count_leaving(&self.open, self.horizon);
-        debug_assert_eq!(self.needed.len() as u64, self.next - oldest, "each row that an open part needs has a slot");
-        debug_assert_eq!(self.needed.len() + self.spare.len(), self.end as usize, "each slot is either needed or spare");
+        assert_eq!(self.needed.len() as u64, self.next - oldest, "each row that an open part needs has a slot");
+        assert_eq!(self.needed.len() + self.spare.len(), self.end as usize, "each slot is either needed or spare");
         if cfg!(debug_assertions) {
             let every = kept.check_cost().max(CHECK_ROWS_MIN).next_power_of_two();
             if turn.next / every != self.next / every {

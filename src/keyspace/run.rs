@@ -16,6 +16,7 @@ use ringkv_base::prng::Prng;
 use ringkv_base::time::WallMs;
 use ringkv_command::ahead::find_leaves;
 use ringkv_command::db::{Class, CommandError, Db, Done, FIRST_SLICE, Space, TOO_MUCH, Writes};
+use ringkv_command::stress::{self, Path, Size};
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
@@ -73,6 +74,9 @@ pub struct Attempt {
 
 impl Attempt {
     pub fn new(database: &DatabasePart) -> Attempt {
+        if stress::is_on() {
+            database.shake();
+        }
         let io = database.io();
         let now_ms = io.wall_ms();
         let random = io.random_u64();
@@ -170,14 +174,15 @@ impl Attempt {
             if held > self.bytes_max {
                 return Ok(());
             }
-            let reserved = self.reservation.as_ref().map_or(LOADED_BYTES_FREE, |(bytes, _)| *bytes);
+            let reserved = self.reservation.as_ref().map_or(stress::size(Size::Loaded, LOADED_BYTES_FREE), |(bytes, _)| *bytes);
             if held <= reserved {
                 continue;
             }
             // Reserve twice as much, so that a command that needs more does not restart for each key.
             let bytes = 2 * held;
             self.reservation = None;
-            self.reservation = admit.loaded.try_take(bytes).map(|reservation| (bytes, reservation));
+            self.reservation =
+                admit.loaded.try_take(bytes).filter(|_| !stress::happens(Path::ReservationRefused)).map(|reservation| (bytes, reservation));
             if self.reservation.is_none() {
                 self.pins.borrow_mut().clear();
                 let reservation = admit.loaded.take(bytes).await.map(|reservation| (bytes, reservation));
@@ -331,8 +336,8 @@ impl DatabasePart {
     ) -> Result<Computed, RunError> {
         let (mut writes, wants_misses) = self.shared.empty_writes(steps.len(), attempt.random);
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
-        let edits = self.begin_edits();
-        let mut view = attempt.view(self, yielder);
+        writes.perhaps_cut_slice((attempt.guard == Guard::Owner).then_some(attempt.random));
+        let (edits, mut view) = (self.begin_edits(), attempt.view(self, yielder));
         let (mut scripts_began, begun, is_only) = (None, answer.out.len(), steps.len() == 1);
         self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
@@ -396,7 +401,7 @@ impl DatabasePart {
     /// The guard that undoes edits in place unless they are committed. No other command runs within this turn, so none sees them.
     #[inline]
     fn begin_edits(&self) -> Edits {
-        debug_assert!(!self.has_pending_edits(), "the edits of the previous command were stored or undone");
+        assert!(!self.has_pending_edits(), "the edits of the previous command were stored or undone");
         Edits(self.shared.clone())
     }
 

@@ -11,6 +11,7 @@ use super::values::SettingValues;
 use ringkv_base::eviction::Limit;
 use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION, REDIS_ANSWER_BYTES_MAX};
 use ringkv_command::rank_indexes::RankIndexes;
+use ringkv_command::stress::{self, Size};
 use ringkv_engine::EngineError;
 use ringkv_io::signal::Signal;
 use ringkv_peers::nodes::Nodes;
@@ -117,7 +118,7 @@ impl Shared {
 
     /// What a command holds of values that it has loaded, before it lets go of them.
     pub(super) fn pinned_bytes_max(&self) -> usize {
-        (self.core_bytes / PINNED_PART).max(PINNED_BYTES_MIN)
+        stress::size(Size::Loaded, (self.core_bytes / PINNED_PART).max(PINNED_BYTES_MIN))
     }
 
     /// The size of a command's `Quota`, and the bound on all answers of a transaction.
@@ -138,7 +139,9 @@ impl Shared {
     /// A commit with more bytes is stored as several log records, if `has_large_values`.
     #[inline]
     pub(crate) fn commit_bytes_max(&self) -> usize {
-        self.common.engine.record_bytes_max() / 4 * 3
+        let usual = self.common.engine.record_bytes_max() / 4 * 3;
+        // A node above this size is stored in chunks.
+        stress::size(Size::Commit, usual).max(usual.min(CHUNK_BYTES))
     }
 
     /// The size of each of those records.

@@ -192,7 +192,7 @@ impl Held {
 
     /// For an owner with `claim_of_all`: commands without locks do not write either.
     pub(super) fn keep_writers_out(&self) {
-        debug_assert_eq!(self.turns.is_quiet.get(), self.is_quiet.get(), "only one command at a time keeps writers out");
+        assert_eq!(self.turns.is_quiet.get(), self.is_quiet.get(), "only one command at a time keeps writers out");
         self.is_quiet.set(true);
         self.turns.is_quiet.set(true);
     }

@@ -4,16 +4,18 @@ use super::database::DatabasePart;
 use super::figures::Looks;
 use super::ids::new_id;
 use super::kept::{Head, Name};
+use super::leading::Planted;
 use super::pins::{Owned, Pins};
 use super::places::place_of;
 use super::run::Barred;
 use super::yielder::Yielder;
-use ringkv_base::record::{Body, CollectionType, Version};
+use ringkv_base::record::{Body, CollectionType, Record, Version};
 use ringkv_base::time::WallMs;
 use ringkv_cluster::groups::group_of;
 use ringkv_command::db::{CommandError, Compact, Content, Done, Keyspace, NOT_FOR_SCRIPTS, New, Page, Space, Stored as Seen, Use};
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::rank_indexes::RankIndexes;
+use ringkv_command::stress::{self, Path};
 use ringkv_command::table::Server;
 use ringkv_command::window::Window;
 use ringkv_engine::{Engine, Seq};
@@ -137,8 +139,41 @@ impl View<'_> {
         Some(part)
     }
 
-    /// Like `Keyspace::look`. `may_be_kept` is true if the kept heads were not yet searched for this key.
-    fn look_in_engine(&mut self, (space, key): (Space, &[u8]), may_be_kept: bool, show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
+    /// See `Keyspace::look_at_head`. It is apart, so that a core without collections pays little for the question.
+    #[inline(never)]
+    fn show_head(&mut self, key: &[u8], show: &mut dyn FnMut(Seen<'_>)) -> Result<bool, CommandError> {
+        let kept = self.database.shared.kept.borrow();
+        let Some((head, seq)) = kept.head(self.database.index, key) else { return Ok(false) };
+        if stress::is_uncached(key) && self.database.io().planted() == Some(Planted::PinHidesHead) {
+            return Ok(false);
+        }
+        self.may_read(key)?;
+        show(Seen { content: Content::Collection { of: head.of, bytes: head.bytes }, deadline_ms: head.deadline_ms });
+        let is_there = head.deadline_ms == 0 || head.deadline_ms > self.now_ms;
+        let receipt = self.receipt_of(seq);
+        drop(kept);
+        self.saw(receipt, false)?;
+        self.looked(key, is_there);
+        Ok(true)
+    }
+
+    /// Calls `see` with a cell, if the engine's memory has it. For `durable` see `Engine::peek_as`.
+    #[inline(always)]
+    fn peek<R>(
+        &self,
+        (space, key): (Space, &[u8]),
+        durable: Option<&Cell<bool>>,
+        see: impl FnOnce(Option<&Record<'_>>, Seq) -> R,
+    ) -> Option<R> {
+        if stress::is_uncached(key) { None } else { self.engine.peek_as(self.database.key(space, key), durable, see).ok() }
+    }
+}
+
+impl Keyspace for View<'_> {
+    fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
+        if space == Space::Keys {
+            self.may_read(key)?;
+        }
         let now_ms = self.now_ms;
         let mut chunked = None;
         let is_there = Cell::new(false);
@@ -148,17 +183,7 @@ impl View<'_> {
         };
         let is_older = Cell::new(false);
         let durable = (self.visibility != Visibility::Newest).then_some(&is_older);
-        let kept = self.database.shared.kept.borrow();
-        let peeked = self.engine.peek_as(self.database.key(space, key), durable, |cell, settled| {
-            // A kept head may be newer than the engine's copy.
-            if may_be_kept
-                && let Some(Body::Collection { .. }) = cell.map(|cell| cell.body)
-                && let Some((Head { of, bytes, deadline_ms, .. }, seq)) = kept.head(self.database.index, key)
-            {
-                is_older.set(false);
-                show(Some(Seen { content: Content::Collection { of, bytes }, deadline_ms }));
-                return self.receipt_of(seq);
-            }
+        let peeked = self.peek((space, key), durable, |cell, settled| {
             let seen = |content| Some(Seen { content, deadline_ms: cell.map_or(0, |cell| cell.expiry.deadline_ms) });
             match cell.map(|cell| cell.body) {
                 Some(Body::Bytes(bytes)) => show(seen(Content::String(bytes))),
@@ -176,16 +201,12 @@ impl View<'_> {
             chunked = None;
         }
         if chunked.is_none()
-            && let Ok(receipt) = peeked
+            && let Some(receipt) = peeked
         {
             self.saw(receipt, is_older.get())?;
             if space == Space::Keys {
                 self.looked(key, is_there.get());
             }
-            return Ok(());
-        }
-        // A pin lacks the edits that this transaction has made in the kept head.
-        if may_be_kept && self.look_at_head(key, &mut |seen| show(Some(seen)))? {
             return Ok(());
         }
         let pins = self.pins;
@@ -194,6 +215,7 @@ impl View<'_> {
             self.missing.push((space, key.to_vec()));
             return Err(CommandError::Retry);
         };
+        stress::took(Path::PinRead);
         self.saw(*receipt, false)?;
         let seen = |content| Some(Seen { content, deadline_ms: *deadline_ms });
         show(match new {
@@ -206,19 +228,6 @@ impl View<'_> {
         }
         Ok(())
     }
-}
-
-impl Keyspace for View<'_> {
-    fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
-        if space == Space::Keys {
-            self.may_read(key)?;
-        }
-        self.look_in_engine((space, key), space == Space::Keys, show)
-    }
-
-    fn look_at_collection(&mut self, key: &[u8], show: &mut dyn FnMut(Option<Seen<'_>>)) -> Done {
-        if self.look_at_head(key, &mut |seen| show(Some(seen)))? { Ok(()) } else { self.look_in_engine((Space::Keys, key), false, show) }
-    }
 
     fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
         let database = self.database;
@@ -229,7 +238,7 @@ impl Keyspace for View<'_> {
         let key = id.to_be_bytes();
         let mut found = None;
         let mut is_long = false;
-        let peeked = self.engine.peek(database.key(Space::Nodes, &key), |cell, settled| {
+        let peeked = self.peek((Space::Nodes, &key), None, |cell, settled| {
             match cell.map(|cell| cell.body) {
                 Some(Body::Bytes(bytes)) => found = Some(bytes.to_vec()),
                 // The node is stored in chunks, which must be loaded.
@@ -238,7 +247,7 @@ impl Keyspace for View<'_> {
             }
             settled
         });
-        if !is_long && let Ok(settled) = peeked {
+        if !is_long && let Some(settled) = peeked {
             show(found.as_deref());
             if let Some(bytes) = found {
                 database.keep_node(id, bytes, settled);
@@ -270,16 +279,7 @@ impl Keyspace for View<'_> {
     }
 
     fn look_at_head(&mut self, key: &[u8], show: &mut dyn FnMut(Seen<'_>)) -> Result<bool, CommandError> {
-        self.may_read(key)?;
-        let kept = self.database.shared.kept.borrow();
-        let Some((head, seq)) = kept.head(self.database.index, key) else { return Ok(false) };
-        show(Seen { content: Content::Collection { of: head.of, bytes: head.bytes }, deadline_ms: head.deadline_ms });
-        let is_there = head.deadline_ms == 0 || head.deadline_ms > self.now_ms;
-        let receipt = self.receipt_of(seq);
-        drop(kept);
-        self.saw(receipt, false)?;
-        self.looked(key, is_there);
-        Ok(true)
+        if self.database.shared.kept.borrow().has_heads() { self.show_head(key, show) } else { Ok(false) }
     }
 
     fn edit_head(&mut self, key: &[u8], new: &Seen<'_>) -> bool {
@@ -361,11 +361,10 @@ impl Keyspace for View<'_> {
         self.may_read(key)?;
         let is_older = Cell::new(false);
         let durable = (self.visibility != Visibility::Newest).then_some(&is_older);
-        let peeked = self.engine.peek_as(self.database.key(Space::Keys, key), durable, |cell, settled| {
-            (cell.map_or(Version::ZERO, |cell| cell.version), Receipt::of(settled))
-        });
+        let peeked =
+            self.peek((Space::Keys, key), durable, |cell, settled| (cell.map_or(Version::ZERO, |cell| cell.version), Receipt::of(settled)));
         let pinned = || self.pins.borrow().find(Space::Keys, key).map(|owned| (owned.version, owned.receipt));
-        let Some((version, receipt)) = peeked.ok().or_else(pinned) else {
+        let Some((version, receipt)) = peeked.or_else(pinned) else {
             self.missing.push((Space::Keys, key.to_vec()));
             return Err(CommandError::Retry);
         };

@@ -73,15 +73,9 @@ impl DatabasePart {
         Ok((heads, next.filter(|next| *next < end)))
     }
 
-    /// Where a page begins and how many keys it has, from its name: see `Space::Pages`.
-    pub(super) fn page_named(&self, name: &[u8]) -> (Token, usize) {
-        let number = |at: usize| name.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
-        (self.token_at(number(0)), number(8) as usize)
-    }
-
     /// The page of that name.
     pub(super) async fn page_of(&self, name: &[u8]) -> Result<Page, EngineError> {
-        let (from, limit) = self.page_named(name);
+        let (from, limit) = self.stored().page_named(name);
         let (heads, next) = self.page(Space::Keys, from, limit).await?;
         let listed = |head: Head| Listed { key: head.key, collection: head.collection, deadline_ms: head.deadline_ms };
         Ok(Page { keys: heads.into_iter().map(listed).collect(), next: next.map(|token| self.place_at(token)) })

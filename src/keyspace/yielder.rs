@@ -3,6 +3,7 @@
 use super::scripting::Ended;
 use ringkv_command::db::{CommandError, Done, Space};
 use ringkv_command::nodes::Subtrees;
+use ringkv_command::stress::{self, Path, Size};
 
 /// The work of one slice, in lookups. It takes a few milliseconds.
 const SLICE: u32 = 1024;
@@ -26,7 +27,7 @@ impl Yielder<'_> {
     /// # Errors
     /// The command was killed or abandoned.
     pub(crate) fn pause(&self) -> Result<u32, CommandError> {
-        self.stop(Want::Turn).map(|()| SLICE)
+        self.stop(Want::Turn).map(|()| stress::size(Size::Slice, SLICE as usize) as u32)
     }
 
     /// Waits until these keys are loaded.
@@ -42,6 +43,7 @@ impl Yielder<'_> {
     /// # Errors
     /// As `pause`.
     pub(crate) fn store(&self, subtrees: Subtrees) -> Done {
+        stress::took(Path::StoredAhead);
         self.stop(Want::Store(subtrees))
     }
 

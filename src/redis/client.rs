@@ -450,6 +450,7 @@ impl Client {
             self.conn.set_listening(false);
         }
         let pushed = self.pushed.take();
+        assert!(self.conn.held_bytes.get() >= pushed.len(), "held messages are counted");
         self.conn.held_bytes.set(self.conn.held_bytes.get() - pushed.len());
         (self.pushed_after.take(), pushed)
     }

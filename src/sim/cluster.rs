@@ -674,7 +674,7 @@ impl Run {
     }
 
     /// From here on nothing fails, and everybody is up.
-    fn calm(&mut self) {
+    pub(super) fn calm(&mut self) {
         self.air.iter().for_each(Air::clear);
         self.estranged = None;
         self.set_clock_right();

@@ -10,6 +10,7 @@ use ringkv_base::prng::Prng;
 use ringkv_io::sim::{CrashSite, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Socket, SocketAddr, within};
+use ringkv_wire::call::AnswerEnds;
 use ringkv_wire::resp::Answer;
 use shapes::Shape;
 use std::cell::{Cell, RefCell};
@@ -191,12 +192,12 @@ pub(super) fn strings(bytes: &[u8], at: &mut usize, found: &mut Vec<String>) -> 
 }
 
 /// Commands as a client sends them.
-pub(super) fn encoded(commands: &[Vec<String>]) -> Vec<u8> {
+pub(super) fn encoded(commands: &[Vec<impl AsRef<[u8]>>]) -> Vec<u8> {
     let mut out = Vec::new();
     for words in commands {
         let mut answer = Answer { out: &mut out, is_resp3: false };
         answer.array(words.len());
-        words.iter().for_each(|word| answer.bulk(word.as_bytes()));
+        words.iter().for_each(|word| answer.bulk(word.as_ref()));
     }
     out
 }
@@ -215,13 +216,26 @@ impl Talk {
 
     /// Sends commands at once: the strings of each answer, or none if the connection ended before all had come.
     pub(super) async fn ask(&self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
-        self.io.send(&self.socket, encoded(commands)).await.ok()?;
-        let (mut bytes, mut answers, mut at) = (self.unread.take(), Vec::new(), 0);
-        while answers.len() < commands.len() {
-            let (mut found, mut next) = (Vec::new(), at);
-            if strings(&bytes, &mut next, &mut found).is_some() {
-                answers.push(found);
-                at = next;
+        self.send(commands).await.then_some(())?;
+        let strings_of = |reply: &Vec<u8>| {
+            let mut found = Vec::new();
+            strings(reply, &mut 0, &mut found).map(|()| found)
+        };
+        self.receive(commands.len()).await?.iter().map(strings_of).collect()
+    }
+
+    /// Returns false if the connection has ended.
+    pub(super) async fn send(&self, commands: &[Vec<impl AsRef<[u8]>>]) -> bool {
+        self.io.send(&self.socket, encoded(commands)).await.is_ok()
+    }
+
+    /// The bytes of so many replies, or none if the connection ended before all had come.
+    pub(super) async fn receive(&self, count: usize) -> Option<Vec<Vec<u8>>> {
+        let (mut bytes, mut answers, mut at, mut ends) = (self.unread.take(), Vec::new(), 0, AnswerEnds::default());
+        while answers.len() < count {
+            if let Some(len) = ends.next(&bytes[at..]) {
+                answers.push(bytes[at..at + len].to_vec());
+                at += len;
                 continue;
             }
             let chunk = within(&self.io, self.io.now().plus(PATIENCE), self.io.receive_chunk(&self.socket)).await?.ok()??;

@@ -14,6 +14,7 @@
 //! | `partitions` | a cluster with strict namespaces | `tellers` (clients) |
 //! | `replicated` | the replicated databases of a cluster | |
 //! | `databases::spread::groups` | a cluster with spread databases | `replicas` (their threads) |
+//! | `stress` | the nodes and clusters above in stress mode, with all Redis commands | |
 //! | `gossip` | membership alone, for clusters of any size | |
 //!
 //! `agree`, `buried` and `revenants` check the replicas of a cluster at the end of a run. `shape` draws its nodes; `scans` scans it.
@@ -56,6 +57,7 @@ pub mod scenario;
 mod scenario_run;
 pub mod seeds;
 mod shape;
+pub mod stress;
 mod tellers;
 mod workload;
 mod writers;
@@ -68,6 +70,9 @@ use ringkv_config::SimRun;
 pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     if asked.upgrades {
         know_next_version();
+    }
+    if asked.stress {
+        return seeds::run::<stress::Stressed>(asked, say);
     }
     if asked.spread {
         return seeds::run::<Groups>(asked, say);

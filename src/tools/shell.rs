@@ -6,6 +6,7 @@
 mod certs;
 mod conflicts;
 mod database;
+mod mend;
 mod snapshot;
 mod spread;
 
@@ -79,6 +80,7 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
         Word::Info => client.info().map_err(say)?,
         Word::Namespaces(word) => namespaces(&mut client, word)?,
         Word::Database { change, number, waits } => spread::run(&mut client, change, *number, *waits, out)?,
+        Word::Mend { number } => mend::run(&mut client, *number, out)?,
         Word::Snapshot { name, flags } => snapshot::run(&request.target, &credential, name, *flags, out.warn)?,
         Word::Cluster { words } => client.cluster(words).map_err(say)?,
     };

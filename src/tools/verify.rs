@@ -79,7 +79,11 @@ fn tell(dir: &Path, report: &FolderReport, say: Say<'_>, warn: Say<'_>) -> i32 {
     report.lines.iter().for_each(|line| say(line));
     report.damage.iter().for_each(|line| say(&format!("damaged: {line}")));
     report.unread.iter().for_each(|line| say(&format!("not read: {line}")));
-    let (damaged, unread) = (report.damage.len(), report.unread.len());
+    report.keys.iter().for_each(|line| say(&format!("damaged: {line}")));
+    if !report.keys.is_empty() {
+        warn("some collections contradict their counts. Start the node, and run `ringkv database mend`");
+    }
+    let (damaged, unread) = (report.damage.len() + report.keys.len(), report.unread.len());
     if damaged + unread > 0 {
         warn(&format!("{} is not sound: {damaged} damaged places, {unread} not read; standard output names them", dir.display()));
     }

@@ -4,6 +4,7 @@
 //! items, and all others are full. docs/format.md describes the bytes.
 
 use super::layer::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, Hashed, Layer};
+use crate::audit::Audit;
 use crate::collection::{COUNTED_LAYOUT, body};
 use crate::db::{CommandError, Db, Done, damaged};
 use crate::pieces::{Pieces, Show};
@@ -101,7 +102,15 @@ impl Filter {
         }
     }
 
-    pub(super) fn decode(head: &[u8]) -> Result<Filter, CommandError> {
+    /// See `Audit`. Returns the corrected head.
+    pub(crate) fn audit(mut self, db: &mut Db<'_>, audit: &mut Audit) -> Result<Vec<u8>, CommandError> {
+        if let Bytes::Pieces(pieces) = &mut self.bytes {
+            pieces.audit(db, audit)?;
+        }
+        Ok(self.encode())
+    }
+
+    pub(crate) fn decode(head: &[u8]) -> Result<Filter, CommandError> {
         let mut reader = body(head)?;
         let mut filter = Filter::read_description(&mut reader).map_err(|_| damaged())?;
         let len = filter.len();

@@ -3,6 +3,7 @@
 
 use super::super::db::{Class, CommandError, Db, Done, WRONG_TYPE, damaged};
 use super::trees::Trees;
+use crate::stress::{self, Size};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_json::node::{Node, Reader, Store};
@@ -50,7 +51,7 @@ pub(super) fn text_head(db: &mut Db<'_>, json: &[u8]) -> Result<Vec<u8>, Command
 /// The head that is stored for one of `TEXT_LAYOUT`. A long text moves into trees.
 pub(super) fn finished(db: &mut Db<'_>, head: Vec<u8>) -> Result<Vec<u8>, CommandError> {
     match head.len() - 1 {
-        ..=TEXT_BYTES_MAX => Ok(head),
+        len if len <= stress::size(Size::Document, TEXT_BYTES_MAX) => Ok(head),
         len if len > DOCUMENT_BYTES_MAX => Err(DOCUMENT_TOO_LARGE.into()),
         _ => Ok(trees_head(&Trees::build(db, &head[1..])?)),
     }

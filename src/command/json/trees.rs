@@ -15,6 +15,8 @@ use super::super::collection::HASH;
 use super::super::db::{CommandError, Db, Done, damaged};
 use super::super::ends::Roots;
 use super::super::tree::{Address, Builder, Items, Order, Shape, Tree};
+use crate::audit::Audit;
+use crate::stress::{self, Path, Size};
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_json::BYTES_OF_LOOKUP;
 use ringkv_json::node::{Node, id_of, stub};
@@ -92,7 +94,7 @@ impl Row<'_> {
 }
 
 fn is_large(value: &[u8]) -> bool {
-    value.len() > PIECE_BYTES_MAX && Kind::of(value).is_container()
+    value.len() > stress::size(Size::Document, PIECE_BYTES_MAX) && Kind::of(value).is_container()
 }
 
 /// Passes the rows of a value with this id to `add`, in the order of their keys. The large values inside it get the following ids. A
@@ -144,6 +146,7 @@ pub(super) struct Trees {
 impl Trees {
     /// Stores a canonical text.
     pub(super) fn build(db: &mut Db<'_>, text: &[u8]) -> Result<Trees, CommandError> {
+        stress::took(Path::DocumentInTrees);
         let (mut count, mut bytes, mut names, mut quota) = (0, 0, Vec::new(), db.quota());
         let next = split(db, text, ROOT_ID, &mut |_, row| {
             (count, bytes) = (count + 1, bytes + row.text.len() + 1);
@@ -155,6 +158,23 @@ impl Trees {
         split(db, text, ROOT_ID, &mut |db, row| builder.push(db, (row.key().to_vec(), row.text.into_owned())))?;
         let entries = builder.finish(db)?;
         Ok(Trees { kind: Kind::of(text), next, bytes, entries, names: Tree::build(db, HASH, names)?, known: None })
+    }
+
+    /// See `Audit`.
+    pub(super) fn audit(&mut self, db: &mut Db<'_>, audit: &mut Audit) -> Done {
+        let (mut bytes, mut highest) = (0, 0);
+        self.entries.audit(db, audit, "entries", &mut |item| {
+            let (id, slot) = item.first.first().and_then(|len| item.first.split_at_checked(1 + usize::from(*len))).ok_or_else(damaged)?;
+            highest = highest.max(slot_of(id).max(slot_of(slot)).unwrap_or(0));
+            bytes += item.second.len() + 1;
+            Ok(())
+        })?;
+        if highest >= self.next {
+            audit.found("it would use an id twice");
+        }
+        audit.recount("bytes", &mut (self.bytes as u64), bytes as u64);
+        (self.bytes, self.next) = (bytes, self.next.max(highest.saturating_add(1)));
+        self.names.audit(db, audit, "names", &mut |_| Ok(()))
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Trees, CommandError> {

@@ -212,3 +212,17 @@ fn lifting_ends_for_a_set_of_any_size() {
     }
     assert!(is_ranked(&mut memory, "a"));
 }
+
+/// Its order fits into the head, while its tree by member still has nodes.
+#[test]
+fn the_copy_of_a_set_that_has_shrunk_takes_new_scores() {
+    let mut memory = with_rank_indexes(1 << 24);
+    memory.ask(&format!("zadd a {}", Vec::from_iter((0..200).map(|at| format!("{at} {at}"))).join(" ")));
+    while step(&mut memory, lift, "a") {
+        load(&mut memory, b"a");
+    }
+    memory.ask("zremrangebyrank a 60 -1");
+    assert!(is_ranked(&mut memory, "a"));
+    assert_eq!([memory.ask("copy a b"), memory.ask("zadd b 999 7")], [":1", ":0"]);
+    assert_eq!([memory.ask("zrange b -1 -1"), memory.ask("verify-key b")], ["*1 $1 7", "$-1"]);
+}

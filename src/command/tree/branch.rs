@@ -7,6 +7,7 @@
 use super::super::db::Db;
 use super::super::nodes::EDITED_BYTES_MAX;
 use super::{Child, Order, Tree, count_of, put_child};
+use crate::stress::{self, Size};
 use ringkv_base::codec::varint_len;
 use std::ops::Range;
 
@@ -30,12 +31,14 @@ impl Child {
 
 impl Tree {
     pub(super) fn branch_bytes_max(&self) -> usize {
-        if self.shape.order == Order::Hashed { BRANCH_BYTES_MAX } else { COUNTING_BRANCH_BYTES_MAX }
+        stress::size(Size::Branch, if self.shape.order == Order::Hashed { BRANCH_BYTES_MAX } else { COUNTING_BRANCH_BYTES_MAX })
     }
 
     /// Whether children with so many bytes in all stay in one branch.
     pub(super) fn is_one_branch(&self, children: usize, bytes: usize) -> bool {
-        bytes <= self.branch_bytes_max() || children <= ANY_CHILDREN || children <= LONG_CHILDREN && bytes <= EDITED_BYTES_MAX
+        bytes <= self.branch_bytes_max()
+            || children <= ANY_CHILDREN
+            || children <= stress::size(Size::Branch, LONG_CHILDREN) && bytes <= EDITED_BYTES_MAX
     }
 
     /// Encodes a branch, and gives the child that stands for it one level up.

@@ -8,7 +8,8 @@
 use super::super::db::{CommandError, Db, Done};
 use super::super::nodes::Subtrees;
 use super::super::slices::{mapped, sorted};
-use super::{AHEAD, Child, Order, OwnedItem, ROOT_BYTES_MAX, Root, Shape, Tree, count_of, place_of, put_item};
+use super::{AHEAD, Child, Order, OwnedItem, Root, Shape, Tree, count_of, inline_bytes_max, place_of, put_item};
+use crate::stress::{self, Size};
 use ringkv_base::codec::varint_len;
 
 /// Finished nodes are stored ahead when they have so many bytes.
@@ -102,7 +103,7 @@ impl Builder {
 
     /// All items so far fit into the key's own cell.
     fn is_small(&self) -> bool {
-        self.levels.is_empty() && self.rows_bytes <= ROOT_BYTES_MAX
+        self.levels.is_empty() && self.rows_bytes <= inline_bytes_max()
     }
 
     /// The first row that does not fit into the next leaf.
@@ -138,7 +139,7 @@ impl Builder {
         db.work(NODE_COST)?;
         let child = Child { id: db.keys.new_id(), len: self.tree.counted(len), from };
         self.add_node(db, 0, leaf, child);
-        if self.finished_bytes > FINISHED_BYTES_MAX { self.store_finished(db) } else { Ok(()) }
+        if self.finished_bytes > stress::size(Size::Built, FINISHED_BYTES_MAX) { self.store_finished(db) } else { Ok(()) }
     }
 
     /// A finished node becomes a child of a level. If that is full, it becomes a branch first.

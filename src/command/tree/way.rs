@@ -319,10 +319,11 @@ impl Tree {
     /// What the way took last has changed, and so do the branches above it.
     pub(super) fn replace(&mut self, db: &mut Db<'_>, mut steps: Vec<Step>, mut change: Change) -> Result<(), CommandError> {
         while let Some(mut step) = steps.pop() {
+            let others = step.total.checked_sub(step.len).ok_or_else(damaged)?;
             let (place, row) = match &change {
                 Change::Count(len) if *len == step.len => return Ok(()),
                 Change::Count(len) if step.is_last => {
-                    change = Change::Count(step.total - step.len + len);
+                    change = Change::Count(others + len);
                     continue;
                 }
                 Change::Count(len) => {
@@ -341,7 +342,7 @@ impl Tree {
                 // Whether its sisters are there is seen below.
                 Change::Children(new) => (new.iter().map(|child| child.len).sum::<u64>(), new.len() < 2),
             };
-            let total = step.total - step.len + new;
+            let total = others + new;
             // A count grows by a byte at most, which is no reason for a split.
             let stays = matches!(change, Change::Count(_)) || step.len_bytes - place.len() + row.len() <= self.branch_bytes_max();
             if stays && !is_alone && step.copy.is_none() {

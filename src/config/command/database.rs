@@ -30,6 +30,13 @@ pub(super) enum DatabaseVerb {
         change: Change,
         prefix: Option<OsString>,
     },
+    /// Correct each collection whose count and elements disagree, in one database or in all
+    Mend {
+        #[arg(value_name = "N", value_parser = number())]
+        number: Option<u8>,
+        #[command(flatten)]
+        target: TargetFlags,
+    },
     /// Print the rules, the keys on each core, and the commands that cross cores
     Show {
         #[arg(value_name = "N", value_parser = number())]
@@ -61,6 +68,7 @@ impl DatabaseVerb {
             DatabaseVerb::Spread { change, prefix, queues_too } => ("spread", change, prefix, queues_too),
             DatabaseVerb::Together { change, prefix } => ("together", change, Some(prefix), false),
             DatabaseVerb::Gather { change, prefix } => ("gather", change, prefix, false),
+            DatabaseVerb::Mend { number, target } => return (target, Word::Mend { number }),
             DatabaseVerb::Show { number, target } => return (target, Word::Database { change: Vec::new(), number, waits: false }),
         };
         let mut change = vec![action.into(), number.to_string().into(), prefix.unwrap_or_default().into_vec()];

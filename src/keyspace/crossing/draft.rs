@@ -86,6 +86,7 @@ impl Draft<'_> {
             let (mut writes, _) = self.databases.shared.empty_writes(0, self.databases.shared.seed);
             // The disk of any host may be full.
             writes.only_removes = true;
+            writes.perhaps_cut_slice(Some(self.now_ms));
             self.sections.reserve_exact(1);
             self.sections.push(Section { volume, writes, is_emptied: false, arrives_by: arrives_by.cloned() });
             self.sections.len() - 1
@@ -103,7 +104,7 @@ impl Draft<'_> {
 
     /// Removes all keys of a volume that is locked for that.
     pub(super) fn empty(&mut self, volume: u8) {
-        debug_assert!(self.whole.empties && self.whole.volumes.has_all(VolumeSet::of(volume)));
+        assert!(self.whole.empties && self.whole.volumes.has_all(VolumeSet::of(volume)));
         let section = self.section(volume, None);
         section.writes.take_rows();
         section.is_emptied = true;

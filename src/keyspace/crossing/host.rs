@@ -11,6 +11,7 @@ use crate::turns::Held;
 use crate::upkeep;
 use crate::view::{Guard, View};
 use ringkv_base::record::{CollectionType, Version};
+use ringkv_command::current::committed;
 use ringkv_command::db::{CommandError, Content, Done, Keyspace, Space};
 use ringkv_engine::{EngineError, PREFETCH_MAX};
 use ringkv_io::Boxed;
@@ -314,7 +315,7 @@ fn read_key(
         value.version = view.version_of(key)?;
     }
     let (database, now_ms) = (view.database, view.now_ms);
-    view.look(Space::Keys, key, &mut |stored| {
+    committed(view, key, &mut |stored| {
         let Some(stored) = stored else { return };
         let (bytes, collection) = match stored.content {
             Content::String(bytes) => (bytes, None),

@@ -22,6 +22,7 @@ use ringkv_base::prng::Prng;
 use ringkv_base::record::Version;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Listed, Page};
+use ringkv_command::stress::{self, Size};
 use ringkv_engine::EngineError;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -327,7 +328,7 @@ impl Transaction {
             is_patient,
             keys,
             nodes: wanted.nodes.clone(),
-            bytes_max: if self.is_full() { 0 } else { REPLY_BYTES },
+            bytes_max: if self.is_full() { 0 } else { stress::size(Size::Reply, REPLY_BYTES) },
             wishes: Wishes { with_versions: fetched.with_versions, ..self.wishes },
         })
     }

@@ -7,6 +7,7 @@
 //! A sender that does not confirm in time holds up one commit. If it then lacks the replies after a failover, its job is in doubt.
 
 use ringkv_base::checksum::hash64;
+use ringkv_command::stress::{self, Path};
 use ringkv_keyspace::forwarded::Replies;
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ pub(super) struct Digest {
 impl Digest {
     /// `bytes` are `count` replies, and at least one.
     pub(super) fn of(count: usize, bytes: &[u8]) -> Digest {
+        stress::took(Path::LongReply);
         let mut digest = Digest { ends: vec![0; count], bytes: [MARK; DIGEST_BYTES] };
         digest.ends[count - 1] = DIGEST_BYTES;
         digest.bytes[1..].copy_from_slice(&hash64(bytes).to_le_bytes());

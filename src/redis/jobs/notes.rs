@@ -72,6 +72,7 @@ impl Notes {
     /// Notes the replies of a job as their ends and bytes, or without any that it is in doubt.
     pub(super) fn add(&mut self, job: u64, replies: Option<(&[usize], &[u8])>) -> Rc<Slot> {
         if self.slot.is_none() {
+            assert!(self.jobs.is_empty() && self.bytes.is_empty(), "the last deduplication record was stored");
             self.stored += 1;
             self.stored.put(&mut self.bytes);
         }
@@ -82,6 +83,7 @@ impl Notes {
         let replies = replies.filter(|(ends, _)| ends.last().is_none_or(|end| *end <= ROUND_ANSWER_BYTES_MAX));
         (job, replies.is_some()).put(&mut self.bytes);
         if let Some((ends, bytes)) = replies {
+            assert!(ends.last().is_none_or(|end| *end <= bytes.len()), "a deduplication record has whole replies");
             Replies::put_first(ends, bytes, &mut self.bytes);
         }
         let new = || {
@@ -95,6 +97,7 @@ impl Notes {
     /// Gives the note of this turn to `put`. If it is longer than `room_bytes`, all its jobs are in doubt.
     pub(super) fn store(&mut self, room_bytes: usize, put: impl FnOnce(KeyRef<'_>, &[u8])) {
         let Some(slot) = self.slot.take() else { return };
+        assert!(self.free.borrow().len() < self.slots as usize, "the slot of a new deduplication record is not free");
         if self.bytes.len() > room_bytes {
             self.bytes.truncate(self.jobs[0].1);
             for (job, _) in &self.jobs {

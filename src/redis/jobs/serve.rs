@@ -13,6 +13,7 @@ use crate::Redis;
 use crate::session::transaction::Watched;
 use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::Mono;
+use ringkv_command::stress::{self, Size};
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_engine::Engine;
 use ringkv_io::signal::{Signal, race};
@@ -311,7 +312,7 @@ impl Guest {
         if !self.notes.borrow().is_due() {
             redis.guests.noting.borrow_mut().push(self.clone());
         }
-        let logged_bytes_max = if self.lane.is_some() { NEAR_NOTE_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX };
+        let logged_bytes_max = stress::size(Size::Reply, if self.lane.is_some() { NEAR_NOTE_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX });
         if let Some((ends, bytes)) = replies
             && let Some(end) = ends.last().filter(|end| **end > logged_bytes_max && self.keeps_replies.get() && !self.is_closed())
         {

@@ -2,10 +2,11 @@
 
 use ringkv_command::db::Done;
 use ringkv_command::glob::{self, fits};
+use ringkv_command::stress;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
-const HELP: [&str; 17] = [
+const HELP: [&str; 19] = [
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "ERROR <text>",
     "    Answers with this error.",
@@ -19,6 +20,8 @@ const HELP: [&str; 17] = [
     "    Changes nothing: no expired key is ever seen.",
     "SLEEP <seconds>",
     "    Answers after this time. Other clients are served meanwhile.",
+    "STRESS",
+    "    Counts the rare paths that a node in stress mode has taken.",
     "STRINGMATCH-LEN <length> <pattern>",
     "    Tells whether a text of so many letters fits a pattern.",
     "HELP",
@@ -32,6 +35,14 @@ pub(crate) fn at_once(args: Args<'_>, answer: &mut Answer<'_>) -> Done {
         2 if args.is(1, "help") => {
             answer.array(HELP.len());
             HELP.iter().for_each(|line| answer.status(line));
+        }
+        2 if args.is(1, "stress") => {
+            let counts = stress::counts().ok_or("ERR this node does not run in stress mode")?;
+            answer.map(counts.len());
+            for (path, count) in counts {
+                answer.bulk(path.as_bytes());
+                answer.count(count as usize);
+            }
         }
         3 if args.is(1, "error") => {
             return Err(String::from_utf8_lossy(&args[2]).replace(['\r', '\n'], " ").into());

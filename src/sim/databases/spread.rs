@@ -32,7 +32,7 @@ const STEADY: usize = 150;
 const FILLING: usize = 5;
 const JOBS: usize = 3;
 /// How the errors begin that faults of a cluster explain.
-const TROUBLES: [&str; 5] = ["-CLUSTERDOWN", "-TRYAGAIN", "-OOM", "-MISCONF", "-EXECABORT"];
+pub(crate) const TROUBLES: [&str; 5] = ["-CLUSTERDOWN", "-TRYAGAIN", "-OOM", "-MISCONF", "-EXECABORT"];
 /// Its keys are arguments, so they are not declared.
 const SCRIPT: &str = "local r={} for i=1,#ARGV,3 do r[#r+1]=redis.call(ARGV[i],ARGV[i+1],ARGV[i+2]) or '' end return r";
 

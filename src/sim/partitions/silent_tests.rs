@@ -96,7 +96,7 @@ impl Queues {
 
     fn expect_each_job_done_once(&self, what: &str) {
         let done: BTreeSet<String> = self.done.borrow().iter().map(|(_, job)| job.clone()).collect();
-        assert_eq!(self.pushed.difference(&done).collect::<Vec<_>>(), [&String::new(); 0], "{what}: these jobs have reached no worker");
+        assert_eq!(self.pushed.difference(&done).collect::<Vec<_>>(), Vec::<&String>::new(), "{what}: these jobs have reached no worker");
         assert_eq!(self.done.borrow().len(), self.pushed.len(), "{what}: a job was done twice");
     }
 }

@@ -105,20 +105,29 @@ fn pattern(prefix: &[u8]) -> Vec<u8> {
     pattern
 }
 
+/// The next keys that pass a filter of SCAN. It advances the cursor.
+pub(super) fn scan_page(
+    database: &mut Database<'_>,
+    cursor: &mut Vec<u8>,
+    (filter, wanted): (&str, &[u8]),
+) -> Result<Vec<Vec<u8>>, Failure> {
+    let page = database.call("scan", &[&*cursor, &filter, &wanted, &"count", &PAGE_KEYS]).map_err(say)?;
+    let parts = if let Data::Array(parts) = page { <[Data; 2]>::try_from(parts).ok() } else { None };
+    let Some([Data::Bytes(next), Data::Array(keys)]) = parts else { return Err("the node's answer to SCAN makes no sense".to_owned()) };
+    *cursor = next;
+    Ok(keys.into_iter().filter_map(|key| if let Data::Bytes(key) = key { Some(key) } else { None }).collect())
+}
+
 fn scan(database: &mut Database<'_>, listing: &mut Listing<'_>, out: &mut Screen<'_>) -> Result<(), Failure> {
     let (wanted, mut cursor) = (pattern(listing.prefix), b"0".to_vec());
     while listing.left > 0 {
-        let page = database.call("scan", &[&cursor, &"match", &wanted, &"count", &PAGE_KEYS]).map_err(say)?;
-        let Data::Array(parts) = page else { return Err("the node's answer to SCAN makes no sense".to_owned()) };
-        let [Data::Bytes(next), Data::Array(keys)] = &parts[..] else { return Err("the node's answer to SCAN makes no sense".to_owned()) };
         let mut lines = Vec::new();
-        for key in keys {
-            if let (Data::Bytes(key), true) = (key, listing.left > 0) {
-                listing.put(key, &mut lines);
+        for key in scan_page(database, &mut cursor, ("match", &wanted))? {
+            if listing.left > 0 {
+                listing.put(&key, &mut lines);
             }
         }
         write(out.out, &lines)?;
-        cursor.clone_from(next);
         if cursor == b"0" {
             break;
         }

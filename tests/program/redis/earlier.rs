@@ -1,7 +1,7 @@
 //! Data folders that earlier releases wrote.
 
 use super::Typed;
-use crate::common::{Folder, Node, one_core};
+use crate::common::{Folder, Node, one_core, run, run_program};
 use std::fs::{File, create_dir_all};
 use std::os::unix::fs::FileExt;
 
@@ -48,4 +48,33 @@ fn changes_that_an_earlier_release_stored_as_rows_are_still_there_and_stay() {
         assert_eq!(client.ask("hget hash field:9"), "newer");
         node.kill();
     }
+}
+
+/// A node that read heads from outdated pins wrote this folder, and was killed. Four of its five collections count one too few.
+const WRONG_COUNTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/wrong_counts.tar.gz");
+
+#[test]
+fn verify_names_each_wrong_count_and_one_command_mends_all() {
+    let folder = Folder::new();
+    let data = folder.data().display().to_string();
+    create_dir_all(&data).unwrap();
+    assert_eq!(run_program("tar", &["-xzf", WRONG_COUNTS, "-C", &data]).code, 0);
+    let wrong = [("set", "scard", 123), ("hash", "hlen", 171), ("board", "zcard", 123), ("stream", "xlen", 135)];
+    let verified = run(&["verify", &data]);
+    assert_eq!((verified.code, verified.out.matches("damaged: ").count()), (5, wrong.len()), "{verified:?}");
+    for (key, _, len) in wrong {
+        assert!(verified.out.contains(&format!("damaged: database 0, key \"{key}\": it counts {} ", len - 1)), "{verified:?}");
+    }
+    let node = Node::start(&folder.data(), &["--cores", &one_core()]);
+    let mut client = Typed::connect(node.redis);
+    assert!(client.ask("smembers set").contains("cannot be read"));
+    assert_eq!(client.ask("scard sound"), ":300", "the next reply is not shifted");
+    let mended = run(&["database", "mend", "--port", &node.native.port().to_string()]);
+    assert_eq!((mended.code, mended.out.lines().last()), (0, Some("5 collections checked, 4 mended")), "{mended:?}");
+    for (key, count, len) in wrong {
+        assert_eq!(client.ask(&format!("{count} {key}")), format!(":{len}"));
+        assert!(client.ask(&format!("expiretime {key}")).starts_with(":41024"), "{key} keeps its deadline");
+    }
+    node.kill();
+    assert_eq!(run(&["verify", &data]).code, 0);
 }

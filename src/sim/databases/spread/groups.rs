@@ -50,6 +50,7 @@ impl Kind for Groups {
             Planted::ServesUnsettled => "serves_unsettled",
             Planted::KeepsLostLocks => "keeps_lost_locks",
             Planted::CutsWithoutHold => "cuts_without_hold",
+            Planted::PinHidesHead => "pin_hides_head",
         }
     }
 
