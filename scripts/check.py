@@ -47,7 +47,7 @@ NOT_ON_EPOLL += ["a_backup_has_the_databases", "a_restored_cluster", "deleted_an
 # What is locked counts for the user, so two runs of this at a time take it from each other.
 NOT_ON_EPOLL.append("where_little_memory_may_be_locked")
 # Nodes elect another leader when a disk hangs for a second. So clusters keep their data in memory, if that has room.
-CLUSTERS = ["cluster", "cluster-epoll", "groups-answers", "names", "secured", "backup"]
+CLUSTERS = ["cluster", "cluster-epoll", "groups-answers", "names", "secured", "backup", "stress-answers", "stress-spread-answers"]
 MEMORY_FOLDER, MEMORY_BYTES_MIN = "/dev/shm", 6 << 30
 # What takes longest starts first.
 LONGEST_FIRST = ["cluster", "cluster-epoll", "node-epoll", "redis", "node", "session", "session-epoll", "redis-answers", "backup"]
@@ -267,11 +267,13 @@ def tests() -> list[Step]:
 def on_a_node() -> list[Step]:
     """What runs the program itself: another client, the service, simulated nodes and clusters."""
     usual = {"": "50", "CLUSTER_": "40", "NEXT_": "20", "DATABASE_": "20", "CONFLICT_": "10", "STRICT_": "15", "SPREAD_": "10"}
+    usual["STRESS_"] = "40"
     seeds = {name: os.environ.get(f"RINGKV_{name}SEEDS", count) for name, count in usual.items()}
     cluster = [NODE, "sim", "--cluster", "--seeds"]
     client = ["python3", "-B", "tests/ringkv_client.py", "HOST", "PORT"]
     lua = ["python3", "-B", "scripts/lua_diff.py", "REDIS", "--seeds", "4"]
     few_answers = ["scripts/redis_answers.sh", NODE, "--seeds", "1-10", "--commands", "300"]
+    stressed = ["scripts/redis_answers.sh", NODE, "--seeds", "1-11", "--commands", "1500"]
     steps = [
         Step("history-check", 60, ["python3", "-B", "-m", "doctest", "scripts/history_check.py"]),
         Step("python", 300, ["scripts/with_node.sh", NODE, *client]),
@@ -280,6 +282,8 @@ def on_a_node() -> list[Step]:
         Step("redis-answers", 300, ["scripts/redis_answers.sh", NODE], "redis", needs=("redis-server",)),
         Step("spread-answers", 600, ["scripts/redis_answers.sh", NODE], "redis", {"RINGKV_SPREAD": "1"}, needs=("redis-server",)),
         Step("groups-answers", 900, [*few_answers, "--resp", "both"], "redis", {"RINGKV_SPREAD": "nodes"}, needs=("redis-server",)),
+        Step("stress-answers", 900, stressed, "redis", {"RINGKV_STRESS": "1"}, needs=("redis-server",)),
+        Step("stress-spread-answers", 900, stressed, "redis", {"RINGKV_STRESS": "2", "RINGKV_SPREAD": "1"}, needs=("redis-server",)),
         Step("redis-lua", 300, ["scripts/with_node.sh", NODE, *lua], "redis", needs=("redis-server",)),
         Step("memcached-clients", 300, ["scripts/memcached.sh", NODE], "redis", needs=("memcached", "memccapable")),
         Step("units", 120, ["scripts/check_units.sh", NODE], needs=("systemd-analyze",)),
@@ -289,6 +293,7 @@ def on_a_node() -> list[Step]:
         Step("clusters", 1500, [*cluster, seeds["CLUSTER_"]], "simulator"),
         Step("databases", 1500, [NODE, "sim", "--databases", "--seeds", seeds["DATABASE_"]], "simulator"),
         Step("spread", 1500, [NODE, "sim", "--spread", "--seeds", seeds["SPREAD_"]], "simulator"),
+        Step("stress", 1500, [NODE, "sim", "--stress", "--seeds", seeds["STRESS_"]], "simulator"),
         Step("conflicts", 1500, [NODE, "sim", "--conflicts", "--seeds", seeds["CONFLICT_"]], "simulator"),
         Step("strict", 1500, [NODE, "sim", "--strict", "--seeds", seeds["STRICT_"]], "simulator"),
         # Programs of two versions in one cluster, upgraded under way.

@@ -15,6 +15,7 @@
 #   RINGKV_SPREAD_SEEDS    seeds of databases that are spread over a cluster (10)
 #   RINGKV_CONFLICT_SEEDS  seeds of namespaces with conflict policies (10)
 #   RINGKV_STRICT_SEEDS    seeds of strict namespaces (15)
+#   RINGKV_STRESS_SEEDS    seeds in stress mode (40)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "scripts/check.sh needs python3" >&2; exit 1; }

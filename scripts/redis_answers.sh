@@ -4,6 +4,7 @@
 #   scripts/redis_answers.sh NODE [FLAGS...]     flags of scripts/redis_diff.py; without, the seeds of the check
 #
 # With RINGKV_REDIS=HOST:PORT a node that runs there is asked instead, and emptied.
+# With RINGKV_STRESS=SEED the node runs in stress mode. All keys are compared again after a restart.
 set -euo pipefail
 node=$(realpath "$1")
 shift
@@ -14,6 +15,10 @@ redis-server --port "$port" --bind 127.0.0.1 --save "" --dir "$folder" >"$folder
 redis=$!
 trap 'kill $redis 2>/dev/null || true; rm -rf "$folder"' EXIT
 [ $# -gt 0 ] || set -- --seeds 1-35 --commands 300 --resp both
+if [ -n "${RINGKV_STRESS:-}" ]; then
+    set -- "$@" --stress
+    export RINGKV_AGAIN=--restarted
+fi
 if [ -n "${RINGKV_REDIS:-}" ]; then
     python3 -B scripts/redis_diff.py --redis "127.0.0.1:$port" --ringkv "$RINGKV_REDIS" "$@"
     exit

@@ -24,7 +24,7 @@ from itertools import islice
 from os.path import commonprefix
 from typing import BinaryIO, NamedTuple
 
-from redis_programs import ALL_KEYS, COMMANDS, Command, Step, program
+from redis_programs import ALL_KEYS, COMMANDS, Command, Step, meeting_program, program, scripted
 
 TIMEOUT_S = 5
 # Runs of a sequence while it is made shorter, and seconds after which no further one begins.
@@ -37,6 +37,8 @@ LAST_COMMANDS = 10
 SHOWN = 400
 # A walk that takes more pages than this has no end.
 PAGES = 10_000
+# A node in stress mode takes these paths whatever its seed and shape. `ringkv sim --stress` demands the others, too.
+WANTED_PATHS = ["cache missed", "caches dropped", "kept parts dropped", "flush forced", "slice ended early", "pin read"]
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -151,7 +153,10 @@ def scores_by_value(one: Answer, other: Answer, _: Command) -> bool:
 
 def drawn(one: Answer, other: Answer, command: Command) -> bool:
     """As many elements of the same kinds; the same ones if all were asked for. `Pair` looks whether they are there at all."""
-    return one.shape() == other.shape() and (b"1000" not in command[2:3] or Counter(one.leaves()) == Counter(other.leaves()))
+    here, there = one.leaves(), other.leaves()
+    if command[-1].upper() == b"WITHSCORES":
+        here[1::2], there[1::2] = ([b"%r" % float(score) for score in side[1::2]] for side in (here, there))
+    return one.shape() == other.shape() and (b"1000" not in command[2:3] or Counter(here) == Counter(there))
 
 
 # No value, in both versions of the protocol.
@@ -345,14 +350,19 @@ class Difference:
         """The key holds two values now, so nobody goes on with it. Redis rounds sums to 64 bits, for one, and ringkv adds exactly."""
         if self.redis.raw == self.ringkv.raw and leaves_other_data(self.command, self.redis):
             return True
+        if self.redis.raw == b"+OK\r\n" and b"smaller than current max_deleted_entry_id" in self.ringkv.raw:
+            # Redis 7.0 takes such an XSETID, and later versions refuse it.
+            return True
         return name_of(self.command) in (b"INCRBYFLOAT", b"HINCRBYFLOAT") and same_number(self.redis, self.ringkv)
 
 
 class Pair:
     """Both servers, which get the same commands."""
 
-    def __init__(self, redis: Server, ringkv: Server) -> None:
+    def __init__(self, redis: Server, ringkv: Server, keeps_keys: bool = False) -> None:
         self.redis, self.ringkv = redis, ringkv
+        # The keys stay as the commands have left them, for a comparison after a restart.
+        self.keeps_keys = keeps_keys
         # The commands that wait for EXEC, while there is a transaction.
         self.waiting: list[Command] | None = None
 
@@ -397,8 +407,9 @@ class Pair:
             self.waiting = []
         elif name == b"EXEC" or (name == b"DISCARD" and redis.raw == b"+OK\r\n"):
             self.waiting = None
-        if name == b"EXEC" and waiting and redis.header == ringkv.header and len(redis.parts) == len(waiting):
-            for inner, one, other in zip(waiting, redis.parts, ringkv.parts):
+        together = waiting if name == b"EXEC" else scripted(command)
+        if together and redis.header == ringkv.header and len(redis.parts) == len(together):
+            for inner, one, other in zip(together, redis.parts, ringkv.parts):
                 if not alike(inner, one, other) or leaves_other_data(inner, one):
                     return Difference(number, inner, one, other)
             return None
@@ -439,7 +450,16 @@ class Pair:
             commands = [about(key, READ.get(one.text or b"", [b"EXISTS"])), (b"PTTL", key)]
             rows = [((b"TYPE", key), one, other), *zip(commands, *self.ask(commands))]
             different = next((Difference(0, *row) for row in rows if not alike(*row)), None)
-            yield from [different] if different else self.compare_moved(key, one.text or b"")
+            if different := different or self.verify(key):
+                yield different
+            elif not self.keeps_keys:
+                yield from self.compare_moved(key, one.text or b"")
+
+    def verify(self, key: bytes) -> Difference | None:
+        """The count of a collection must equal its elements."""
+        command = (b"VERIFY-KEY", key)
+        fault = self.ringkv.ask([command])[0]
+        return None if fault.raw in NOTHING else Difference(0, command, Answer(NOTHING[0]), fault)
 
     def compare_moved(self, key: bytes, of_type: bytes) -> Iterator[Difference]:
         """Gives each server the value as the other one dumps it, and reads it again."""
@@ -611,7 +631,8 @@ class Run:
     def steps(self, difference: Difference | None = None) -> list[Step]:
         """The commands, up to the difference if there is one."""
         last = difference.number if difference else 0
-        return list(islice(program(self.seed, self.options.groups), last or self.options.commands))
+        write = meeting_program if self.options.stress else program
+        return list(islice(write(self.seed, self.options.groups), last or self.options.commands))
 
     def place(self, difference: Difference) -> str:
         where = f"command {difference.number}" if difference.number else f"keys after command {self.options.commands}"
@@ -621,6 +642,7 @@ class Run:
         """The command line that repeats this up to the difference."""
         servers = f"--redis {self.options.redis} --ringkv {self.options.ringkv}"
         what = f"--seeds {self.seed} --commands {difference.number or self.options.commands} --resp {self.pair.redis.resp}"
+        what += " --stress" * self.options.stress
         groups = "" if self.options.groups == [*COMMANDS] else f" --groups {','.join(self.options.groups)}"
         return f"python3 scripts/redis_diff.py {servers} {what}{groups}{' --go-on' if self.options.go_on else ''}"
 
@@ -669,6 +691,28 @@ def go_on(runs: list[Run]) -> int:
     return 2 if unusable else 1 if counts else 0
 
 
+def compare_restarted(pair: Pair) -> int:
+    differences = list(pair.compare_keys())
+    for difference in differences:
+        show([], difference)
+    print(f"after a restart, {len(differences)} keys differ")
+    return 1 if differences else 0
+
+
+def check_paths(ringkv: Server) -> int:
+    """Prints how often the node took each rare path. A test that never took one has not tested it."""
+    answer = ringkv.ask([(b"DEBUG", b"STRESS")])[0]
+    if answer.is_error:
+        raise UnusableError(shown(answer))
+    words = answer.leaves()
+    counts = {path.decode(): int(count) for path, count in zip(words[::2], words[1::2])}
+    print(", ".join(f"{path} {count}" for path, count in counts.items()))
+    missed = [path for path in WANTED_PATHS if counts[path] == 0]
+    for path in missed:
+        print(f"never happened: {path}")
+    return 1 if missed else 0
+
+
 def show_example(run: Run, difference: Difference, shortening_runs: int) -> None:
     shortener = Shortener(run.pair, run.steps(difference), difference, shortening_runs)
     show(shortener.run(), shortener.difference)
@@ -713,6 +757,8 @@ def read_options() -> argparse.Namespace:
     parser.add_argument("--commands", type=int, default=300, metavar="N", help="of each seed (%(default)s)")
     parser.add_argument("--groups", type=groups_of, default=",".join(COMMANDS), metavar="A,B", help="of commands (%(default)s)")
     parser.add_argument("--resp", choices=["2", "3", "both"], default="2", help="version of the protocol (%(default)s)")
+    parser.add_argument("--stress", action="store_true", help="commands meet on few keys, at a node in stress mode")
+    parser.add_argument("--restarted", action="store_true", help="only compare the keys that the last run has left")
     parser.add_argument("--go-on", action="store_true", help="count all differences by command")
     return parser.parse_args()
 
@@ -720,10 +766,14 @@ def read_options() -> argparse.Namespace:
 def main() -> int:
     options = read_options()
     versions = [2, 3] if options.resp == "both" else [int(options.resp)]
-    pairs = [Pair(Server("redis", options.redis, resp), Server("ringkv", options.ringkv, resp)) for resp in versions]
+    keeps_keys = options.stress and not options.restarted
+    pairs = [Pair(Server("redis", options.redis, resp), Server("ringkv", options.ringkv, resp), keeps_keys) for resp in versions]
     runs = [Run(options, seed, pair) for seed in options.seeds for pair in pairs]
     try:
-        return go_on(runs) if options.go_on else stop_at_first(runs)
+        if options.restarted:
+            return compare_restarted(pairs[0])
+        code = go_on(runs) if options.go_on else stop_at_first(runs)
+        return code or (check_paths(pairs[0].ringkv) if options.stress else 0)
     except UnusableError as why:
         print(why)
         return 2

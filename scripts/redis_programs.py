@@ -301,6 +301,10 @@ NOT_IN_TRANSACTIONS = {b"SCAN", b"HSCAN", b"SSCAN", b"ZSCAN", b"DBSIZE", b"MOVE"
 KEEP_WORDS = {b"SPOP"}
 # With a word more, Redis 7.0 does not queue them, and 7.2 does.
 NEWER_ARITY = {b"ZRANK", b"ZREVRANK"}
+MAKE_KEYS = {b"SET", b"RPUSH", b"SADD", b"HSET", b"ZADD", b"RESTORE", b"SORT"}
+# Runs the commands in its arguments, each behind its number of words.
+SCRIPT = b"""local all, at = {}, 1
+while ARGV[at] do local last = at + ARGV[at] all[#all + 1] = redis.pcall(unpack(ARGV, at + 1, last)) at = last + 1 end return all"""
 
 PREFIXES = dict(zip(COMMANDS, ["string", "bit", "key", "hash", "set", "zset", "list", "stream", "geo", "pf", "tx"]))
 KEYS = {group: [f"{prefix}{number}".encode() for number in range(1, 8)] for group, prefix in PREFIXES.items()}
@@ -551,3 +555,40 @@ def program(seed: int, groups: list[str]) -> Iterator[Step]:
             left -= 1
         elif writer.chance(0.04):
             left = writer.random.randint(1, 9)
+
+
+def meeting_program(seed: int, groups: list[str]) -> Iterator[Step]:
+    """Like `program`, but transactions and scripts of several commands meet on three keys, which hold many members."""
+    typed = [group for group in groups if group not in ("keys", "transactions")] or ["keys"]
+    group = typed[seed % len(typed)]
+    writer, shape = Writer(seed, [group]), Shape(seed)
+    shape.bounds, shape.members, shape.has_long_keys = [22, 22], 60, False
+    writer.keys, writer.shape = 3, shape
+
+    def command() -> Command:
+        lines = GROUPS["keys" if writer.chance(0.25) else group]
+        words = writer.written(writer.random.choices(lines.parts, lines.weights)[0])
+        name = words[0].upper()
+        # A key that has another type than its commands need shows little.
+        changes_type = lines is not GROUPS[group] and name in MAKE_KEYS
+        is_refused = name in NOT_IN_TRANSACTIONS or (name == b"COPY" and len(words) > 4)
+        return command() if changes_type or is_refused else tuple(words)
+
+    while True:
+        commands = [command() for _ in range(writer.random.randint(2, 12))]
+        if writer.chance(0.6):
+            commands = [(b"MULTI",), *commands, (b"EXEC",)]
+        elif writer.chance(0.7):
+            commands = [(b"EVAL", SCRIPT, b"0", *(word for words in commands for word in (b"%d" % len(words), *words)))]
+        yield from (Step(words, joined=at > 0) for at, words in enumerate(commands))
+
+
+def scripted(command: Command) -> list[Command]:
+    """The commands that this one runs with SCRIPT."""
+    inner: list[Command] = []
+    rest = command[3:] if command[:2] == (b"EVAL", SCRIPT) else ()
+    while rest:
+        end = 1 + int(rest[0])
+        inner.append(rest[1:end])
+        rest = rest[end:]
+    return inner

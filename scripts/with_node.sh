@@ -5,23 +5,46 @@
 #
 # In the command, HOST, PORT, ADMIN and REDIS (host:port) stand for the node's addresses: as variables, and as words of their own.
 # With RINGKV_SPREAD=1 all its databases are spread over two cores, and no keys are kept together. With RINGKV_SPREAD=nodes it is the
-# first of three nodes, over which they are spread.
+# first of three nodes, over which they are spread. With RINGKV_AGAIN=WORD the node is killed and started again after the command,
+# which then runs once more with that word behind it.
 set -euo pipefail
 # shellcheck source=scripts/node.sh
 . "$(dirname "$0")/node.sh"
 binary=$1
 shift
 folder=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-node.XXXXXX")
-trap 'if [ "${RINGKV_SPREAD:-}" = nodes ]; then stop_node || true; else kill_node; fi; rm -rf "$folder"' EXIT
+end() { if [ "${RINGKV_SPREAD:-}" = nodes ]; then stop_node || true; else kill_node; fi; }
+trap 'end; rm -rf "$folder"' EXIT
 
-case ${RINGKV_SPREAD:-} in
-    "") start_node "$binary" "$folder/data" --memory 64MiB ;;
-    nodes) start_cluster "$binary" "$folder/data" ;;
-    *)
-        cores=$(python3 -c 'import os; print(*sorted(os.sched_getaffinity(0))[:2], sep=",")')
-        start_node "$binary" "$folder/data" --memory 128MiB --cores "$cores"
-        ;;
-esac
+start() {
+    case ${RINGKV_SPREAD:-} in
+        "") start_node "$binary" "$folder/data" --memory 64MiB ;;
+        nodes) start_cluster "$binary" "$folder/data" ;;
+        *)
+            cores=$(python3 -c 'import os; print(*sorted(os.sched_getaffinity(0))[:2], sep=",")')
+            start_node "$binary" "$folder/data" --memory 128MiB --cores "$cores"
+            ;;
+    esac
+}
+
+run() {
+    export HOST=$node_host PORT=$node_port ADMIN=$node_admin REDIS=$node_redis
+    words=()
+    for word in "$@"; do
+        case $word in
+            HOST | PORT | ADMIN | REDIS) words+=("${!word}") ;;
+            *) words+=("$word") ;;
+        esac
+    done
+    code=0
+    "${words[@]}" || code=$?
+    if [ "$code" -ne 0 ]; then
+        tail -n 20 "$folder/data.log/err" >&2
+        exit "$code"
+    fi
+}
+
+start
 if [ -n "${RINGKV_SPREAD:-}" ]; then
     for database in {0..15}; do
         # A new cluster may have no leader yet, or change it.
@@ -32,18 +55,10 @@ if [ -n "${RINGKV_SPREAD:-}" ]; then
         done
     done
 fi
-export HOST=$node_host PORT=$node_port ADMIN=$node_admin REDIS=$node_redis
-words=()
-for word in "$@"; do
-    case $word in
-        HOST | PORT | ADMIN | REDIS) words+=("${!word}") ;;
-        *) words+=("$word") ;;
-    esac
-done
-code=0
-"${words[@]}" || code=$?
-if [ "$code" -ne 0 ]; then
-    tail -n 20 "$folder/data.log/err" >&2
-    exit "$code"
+run "$@"
+if [ -n "${RINGKV_AGAIN:-}" ]; then
+    end
+    start
+    run "$@" "$RINGKV_AGAIN"
 fi
 stop_node || { echo "the node ended with code $?" >&2; tail -n 20 "$folder/data.log/err" >&2; exit 1; }
