@@ -240,6 +240,8 @@ pub(super) struct Run {
     pub seen_version: u16,
     /// The operator is never at rest for long.
     pub is_eager: bool,
+    /// No node loses its data for good.
+    pub keeps_disks: bool,
     /// Of the namespace that clients use.
     pub replicas: usize,
     /// If it is set, nodes have the Redis port and replicas of the databases, with such engines.
@@ -387,6 +389,7 @@ impl Run {
             seen_epoch: 1,
             seen_version: CLUSTER_VERSION_MIN,
             is_eager,
+            keeps_disks: false,
             replicas,
             databases: None,
             founding,

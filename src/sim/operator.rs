@@ -92,7 +92,7 @@ pub(super) struct Operator {
     /// Founders that have not shown yet that they know of the founding.
     unaware: RefCell<BTreeSet<SocketAddr>>,
     /// Who can be asked: nodes that were started.
-    servers: RefCell<Vec<SocketAddr>>,
+    pub(super) servers: RefCell<Vec<SocketAddr>>,
     stop: Cell<bool>,
 }
 
@@ -312,7 +312,7 @@ impl Run {
         // In a Raft group a node may have a vote before it owns anything, and after its join was cancelled.
         let may_lack_voter = self.databases.is_some() && self.outcome.faults.contains_key(TAKER_EMPTIED);
         let are_whole = self.dead_member().is_none() && !self.has_one_lost_something() && !may_lack_voter;
-        known.nodes().len() >= MEMBERS_MIN && self.setup.faults.crash && self.replicas > 1 && are_whole
+        known.nodes().len() >= MEMBERS_MIN && self.setup.faults.crash && self.replicas > 1 && are_whole && !self.keeps_disks
     }
 
     /// A member has lost something, and is not gone yet.

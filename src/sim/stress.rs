@@ -19,7 +19,8 @@ use crate::cluster_run::few_switches;
 use crate::databases::{REDIS_PORT, Talk, lines};
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use crate::{scenario, workload};
-use client::Client;
+use client::{Client, Nodes};
+use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::prng::Prng;
 use ringkv_command::stress::{self, PATHS, Stress};
 use ringkv_config::SimRun;
@@ -102,18 +103,19 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Starts the clients. They count their commands in `shared`, and work until it says stop.
-    fn begin(self: &Rc<Crowd>, world: &World, machines: &[MachineId], shared: &Rc<workload::Shared>, prng: &mut Prng) {
-        let nodes: Vec<_> = machines.iter().map(|machine| SocketAddr::new(World::ip(*machine), REDIS_PORT)).collect();
+    /// Starts the clients. They count their commands in `shared`, and work until it says stop. Returns whether keys will move.
+    fn begin(self: &Rc<Crowd>, world: &World, nodes: Nodes, shared: &Rc<workload::Shared>, prng: &mut Prng) -> bool {
         let io = world.spawn_core(world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() }), 0, &Wakers::new(1));
         self.clients.set(prng.between(2, 7));
         for number in 0..self.clients.get() {
             let client = Client::new(number, &io, &nodes, shared.in_cluster, prng.fork());
             drop(io.spawn(Class::Foreground, self.clone().run(io.clone(), client, shared.clone())));
         }
-        if prng.one_in(2) {
+        let is_spread = prng.one_in(2);
+        if is_spread {
             drop(io.spawn(Class::Foreground, keep_moving_keys(io.clone(), nodes, shared.clone(), prng.fork())));
         }
+        is_spread
     }
 
     async fn run(self: Rc<Crowd>, io: Io, mut client: Client, shared: Rc<workload::Shared>) {
@@ -154,10 +156,10 @@ impl Crowd {
 }
 
 /// Spreads the database, and gathers it now and then.
-async fn keep_moving_keys(io: Io, nodes: Vec<SocketAddr>, shared: Rc<workload::Shared>, mut prng: Prng) {
+async fn keep_moving_keys(io: Io, nodes: Nodes, shared: Rc<workload::Shared>, mut prng: Prng) {
     while !shared.stop.get() {
         let line = if prng.one_in(4) { "database gather 0" } else { "database spread 0" };
-        if let Some(talk) = Talk::open(&io, *prng.pick(&nodes).expect("there is a node")).await {
+        if let Some(talk) = Talk::open(&io, *prng.pick(&nodes()).expect("there is a node")).await {
             talk.ask(&lines(&[line])).await;
         }
         io.sleep(Duration::from_millis(prng.below(if shared.in_cluster { 2_000 } else { 400 }))).await;
@@ -181,7 +183,8 @@ fn verify_folder(world: &World, machine: MachineId, data: PathBuf) -> Result<(),
 fn on_one_node(setup: &Setup<Stressed>, crowd: &Rc<Crowd>) -> Outcome {
     let mut run = scenario::Run::with_databases(&scenario::Setup { cores: setup.cores, ..scenario::Setup::of(setup.seed, None) });
     run.world.plant(setup.planted);
-    crowd.begin(&run.world, &[run.node], &run.shared, &mut run.prng);
+    let port = SocketAddr::new(World::ip(run.node), REDIS_PORT);
+    crowd.begin(&run.world, Rc::new(move || vec![port]), &run.shared, &mut run.prng);
     if let Err(why) = live(&mut run, setup, crowd) {
         run.fail(why);
     }
@@ -234,7 +237,11 @@ fn on_a_cluster(&Setup { seed, cores, planted, commands, faults }: &Setup<Stress
     let begin = |run: &mut cluster::Run| {
         run.await_version()?;
         run.world.run_for(COMPARED);
-        crowd.begin(&run.world, &Vec::from_iter(run.nodes.iter().map(|node| node.machine)), &run.shared, &mut run.prng);
+        let operator = run.operator.clone();
+        let nodes = Rc::new(move || operator.servers.borrow().iter().map(|native| SocketAddr::new(native.ip(), REDIS_PORT)).collect());
+        let is_spread = crowd.begin(&run.world, nodes, &run.shared, &mut run.prng);
+        // A group that is new or still growing may have only two voters. It waits for `cluster lost` if one of them never returns.
+        run.keeps_disks = is_spread || run.founding.nodes().len() < RF_DEFAULT;
         Ok(())
     };
     run.go(begin, |run| {
@@ -244,6 +251,7 @@ fn on_a_cluster(&Setup { seed, cores, planted, commands, faults }: &Setup<Stress
         (0..run.nodes.len()).for_each(|node| run.fall(node, true));
         folders.into_iter().try_for_each(|(machine, data)| verify_folder(&run.world, machine, data.into()))?;
         run.calm();
+        run.look_at_operator();
         crowd.compare_all(&run.world)
     });
     run.finish()

@@ -13,6 +13,7 @@ use ringkv_command::db::TOO_NEW;
 use ringkv_command::table::Flag;
 use ringkv_io::{Io, SocketAddr};
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// Runs the commands in its arguments, each behind its number of words. It declares no keys.
@@ -27,6 +28,9 @@ const READ_MAX: Duration = Duration::from_secs(300);
 const CLOCKS_AGREE: Duration = Duration::from_millis(700);
 /// A report shows so many steps.
 const RECENT_MAX: usize = 12;
+
+/// The Redis ports of the nodes. A node may come back at another address.
+pub(super) type Nodes = Rc<dyn Fn() -> Vec<SocketAddr>>;
 
 /// How the commands of a step are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +62,7 @@ struct Connection {
 
 pub(super) struct Client {
     io: Io,
-    nodes: Vec<SocketAddr>,
+    nodes: Nodes,
     is_in_cluster: bool,
     prng: Prng,
     writer: Writer,
@@ -87,10 +91,10 @@ fn compare(commands: &[Command], got: &[Reply], right: &[Reply]) -> Result<(), S
 }
 
 impl Client {
-    pub(super) fn new(number: u64, io: &Io, nodes: &[SocketAddr], is_in_cluster: bool, mut prng: Prng) -> Client {
+    pub(super) fn new(number: u64, io: &Io, nodes: &Nodes, is_in_cluster: bool, mut prng: Prng) -> Client {
         Client {
             io: io.clone(),
-            nodes: nodes.to_vec(),
+            nodes: nodes.clone(),
             is_in_cluster,
             writer: Writer::new(number, prng.fork()),
             prng,
@@ -113,7 +117,7 @@ impl Client {
     async fn send(&mut self, connection: usize, form: Form, commands: &[Command]) -> bool {
         let Connection { talk, sent } = &mut self.connections[connection];
         if talk.is_none() {
-            let node = *self.prng.pick(&self.nodes).expect("there is a node");
+            let node = *self.prng.pick(&(self.nodes)()).expect("there is a node");
             *talk = self.io.within(Duration::from_secs(1), Talk::open(&self.io, node)).await.flatten();
         }
         let Some(talk) = talk else { return false };
