@@ -115,13 +115,13 @@ fn put(db: &mut Db<'_>, key: &[u8], (value, deadline_ms): (Taken, WallMs)) -> Do
     }
 }
 
-/// Stores a copy of the value that `from` has, with nodes of its own.
+/// Stores a copy of the value that `from` has. It shares neither nodes nor a rank index with it.
 ///
 /// # Errors
 /// `Retry`.
 pub fn put_copy(db: &mut Db<'_>, from: &[u8], to: &[u8], (mut value, deadline_ms): (Taken, WallMs)) -> Done {
     if let Taken::Collection(of, bytes) = &mut value
-        && !roots_of(*of, bytes)?.is_empty()
+        && (!roots_of(*of, bytes)?.is_empty() || *of == CollectionType::SortedSet && super::lift::index_of(bytes).is_some())
     {
         *bytes = db.building(to, |db| copied(db, from, *of, bytes))?;
     }

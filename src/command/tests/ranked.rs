@@ -226,3 +226,22 @@ fn the_copy_of_a_set_that_has_shrunk_takes_new_scores() {
     assert_eq!([memory.ask("copy a b"), memory.ask("zadd b 999 7")], [":1", ":0"]);
     assert_eq!([memory.ask("zrange b -1 -1"), memory.ask("verify-key b")], ["*1 $1 7", "$-1"]);
 }
+
+#[test]
+fn a_copy_never_shares_the_rank_index_of_its_source() {
+    let mut memory = with_rank_indexes(1 << 24);
+    memory.ask(&format!("zadd a {}", Vec::from_iter((0..100).map(|at| format!("{at} {at}"))).join(" ")));
+    // This fills its leaves.
+    memory.ask("zunionstore a 1 a");
+    while step(&mut memory, lift, "a") {
+        load(&mut memory, b"a");
+    }
+    // Only a part of the first leaf stays, which fits into the head.
+    let mut members = Vec::from_iter((0..100).map(|at| at.to_string()));
+    members.sort_by_key(|member| std::cmp::Reverse(crate::tree::place_of(member.as_bytes())));
+    memory.ask(&format!("zrem a {}", members[..67].join(" ")));
+    let roots = memory.run(1, |db| Ok(SortedSet::open(db, b"a")?.unwrap().0.roots())).unwrap();
+    assert!(roots.is_empty() && is_ranked(&mut memory, "a"), "{roots:?}");
+    assert_eq!([memory.ask("copy a b"), memory.ask("zadd b -1 new")], [":1", ":1"]);
+    assert_eq!(memory.ask("zcount a -inf inf"), ":33");
+}
