@@ -55,6 +55,8 @@ impl Running {
             None => session.insert(open(self).await),
         };
         let (redis, client, unit) = (session.redis.clone(), session.client.clone(), self.next_unit());
+        // Units may have run from memory since this session had its last one. A read must not skip their writes.
+        session.executor.output.depend_on(self.progress.borrow().answered.replies.receipt);
         let (io, shared) = (&redis.common.io, &redis.shared);
         let (mut has_written, mut ns) = (false, 0);
         {

@@ -2,6 +2,7 @@
 
 use super::directed::{Directed, keys};
 use crate::databases::{Talk, encoded, lines};
+use ringkv_command::stress::Stress;
 use std::time::Duration;
 
 #[test]
@@ -83,4 +84,32 @@ fn one_follower_of_a_busy_leader_flushes_seldom_and_steps_in_for_any_slow_disk()
         world.run_for(Duration::from_millis(100));
     }
     assert!(counters.iter().all(|counter| counter.errors.borrow().is_empty()));
+}
+
+/// Cache misses make a job change between its session and the path from memory.
+#[test]
+fn a_read_shows_the_writes_of_its_own_pipeline_on_any_path() {
+    let cluster = Directed::steady();
+    let (node, mut count) = (cluster.redis_port(0), 0);
+    for seed in 1..=8 {
+        let reader = cluster.spawn(async move |io| {
+            let talk = Talk::open(&io, node).await?;
+            for _ in 0..300 {
+                talk.ask(&lines(&["get busy"])).await?;
+            }
+            Some(())
+        });
+        let writer = cluster.spawn(async move |io| {
+            let (talk, mut replies) = (Talk::open(&io, node).await?, Vec::new());
+            for _ in 0..100 {
+                replies.extend(talk.ask(&lines(&["get busy", "incr busy", "get busy"])).await?.pop()?);
+            }
+            Some(replies)
+        });
+        Stress::during(Some(Stress::new(seed)), || cluster.await_that("both are done", |_| reader.is_done() && writer.is_done()));
+        for reply in writer.take_result().flatten().unwrap() {
+            count += 1;
+            assert_eq!(reply, count.to_string(), "seed {seed}");
+        }
+    }
 }
