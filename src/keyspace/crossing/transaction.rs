@@ -371,7 +371,11 @@ impl Transaction {
         job: impl Fn(&mut Draft<'_>) -> Result<T, CommandError> + 'static,
     ) -> Result<(T, Outcome), Stop> {
         let now_ms = self.crossing.common.io.wall_ms().max(self.agreed_ms.start);
-        let done = self.compute_at(now_ms, job).await?;
+        // Without its locks, a job may have read parts of different states. Its error means nothing then.
+        let done = self.compute_at(now_ms, job).await.map_err(|stop| match stop {
+            Stop::TooLarge | Stop::Refused(_) => self.check_locks().err().unwrap_or(stop),
+            other => other,
+        })?;
         self.waits_for_clock = !self.agreed_ms.contains(&now_ms);
         if self.waits_for_clock { Err(Stop::Again) } else { Ok(done) }
     }

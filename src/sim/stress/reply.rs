@@ -77,6 +77,10 @@ impl Reply {
         if self == right {
             return true;
         }
+        // A script passes numbers on as doubles.
+        if matches!((self, right), (Reply::Number(ours), Reply::Number(theirs)) if *ours == *theirs as f64 as i64) {
+            return true;
+        }
         let (ours, theirs) = (self.items(), right.items());
         if std::mem::discriminant(self) != std::mem::discriminant(right) || ours.len() != theirs.len() || matches!(self, Reply::Error(_)) {
             return false;
