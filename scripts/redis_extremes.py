@@ -28,7 +28,7 @@ WORDS += [b"", b"\x00\xff", b" 1", b"1 ", b"x" * 600]
 # They answer with what differs from one server to the other, or take random elements.
 SKIPPED = "dump memory object pfselftest pfdebug spop srandmember hrandfield zrandmember move restore".split()
 SKIPPED += ["cut", "dump-piece", "restore-keys", "restore-piece", "memcached-get", "memcached-set", "memcached-update"]
-SKIPPED += ["restore-staged", "native-adopt", "native-get", "native-put", "native-scan", "native-update"]
+SKIPPED += ["restore-staged", "native-adopt", "native-get", "native-put", "native-scan", "native-update", "mend-key", "verify-key"]
 EXAMPLES = 4
 
 
