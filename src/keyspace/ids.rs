@@ -36,8 +36,9 @@ pub(super) fn is_given_since(id: u64, group: GroupId, hlc: u64) -> bool {
         return id >= hlc;
     }
     let first = group_id(group, hlc);
-    // The clock's bits wrap after 69 years.
-    id >> CLOCK_BITS == first >> CLOCK_BITS && id.wrapping_sub(first) & CLOCK_MASK <= CLOCK_MASK / 2
+    // The clock's bits wrap after 69 years. Until then a higher id is always later: a new group's clock jumps from 0 to today.
+    let is_later = hlc / (GAP + 1) <= CLOCK_MASK && id >= first;
+    id >> CLOCK_BITS == first >> CLOCK_BITS && (is_later || id.wrapping_sub(first) & CLOCK_MASK <= CLOCK_MASK / 2)
 }
 
 #[cfg(test)]
@@ -52,6 +53,15 @@ mod tests {
             assert!(is_given_since(group_id(300, hlc), 300, hlc) && is_given_since(group_id(300, hlc + 1_000), 300, hlc));
             assert!(!is_given_since(group_id(300, hlc - 1_000), 300, hlc));
             assert!(!is_given_since(group_id(301, hlc + 1_000), 300, hlc));
+        }
+    }
+
+    #[test]
+    fn ids_of_any_year_count_as_given_since_the_clock_of_a_new_group() {
+        let wraps_at = (GAP + 1) << CLOCK_BITS;
+        for hlc in (1..32).map(|step| wraps_at / 16 * step) {
+            assert!(is_given_since(group_id(300, hlc), 300, 3), "{hlc}");
+            assert!(!is_given_since(group_id(301, hlc), 300, 3), "{hlc}");
         }
     }
 }
