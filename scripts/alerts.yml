@@ -164,7 +164,7 @@ groups:
         for: 10m
         annotations:
           summary: "{{ $labels.instance }} answers {{ $value | humanize }} requests a second with {{ $labels.code }}"
-          remedy: "docs/clients.md says what each code means."
+          remedy: "docs/reference/clients.md says what each code means."
       - alert: RingkvHintsStay
         expr: min_over_time(ringkv_hints[1h]) > 0
         for: 1h

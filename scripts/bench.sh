@@ -10,7 +10,7 @@
 #                                  spread (one database on two cores), groups (one database on several nodes, some 40 minutes; its
 #                                  parts are groups-three, -growth, -scaling, -size, -simulated, -tail, -resident, -away,
 #                                  -masters, -unpipelined, -readonly, -queues, -joins, -backup and -bulk),
-#                                  overview (the first table of docs/performance.md; writes target/figures/overview.md),
+#                                  overview (the first table of docs/reference/performance.md; writes target/figures/overview.md),
 #                                  commands (every data command at three sizes; RINGKV_COMMANDS may name some),
 #                                  earlier (pipelines beside another build; its parts are earlier-lone, -cores and -nodes),
 #                                  json (JSON documents and Bloom filters, over strings and sets),

@@ -100,11 +100,11 @@ def size(makers: Makers) -> None:
 
 
 def simulated(_: Makers) -> None:
-    """The test compares its counts with the goal, and with docs/sizing.md."""
+    """The test compares its counts with the goal, and with docs/operations/sizing.md."""
     words = ["cargo", "test", "--locked", "--workspace", "--features", "ringkv/tokio", "--lib", "--", "--ignored", "twenty_nodes"]
     ran = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     has_passed = ran.returncode == 0 and "ok. 1 passed" in ran.stdout
-    got = "as in docs/sizing.md" if has_passed else (ran.stdout or ran.stderr)[-600:]
+    got = "as in docs/operations/sizing.md" if has_passed else (ran.stdout or ran.stderr)[-600:]
     result("groups", "20 × 16, simulated: sockets of a node", "≤ 2000", got, has_passed)
 
 

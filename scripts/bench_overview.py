@@ -1,4 +1,4 @@
-"""The row `overview` of scripts/bench.sh: the first table of docs/performance.md. It is written to target/figures/overview.md.
+"""The row `overview` of scripts/bench.sh: the first table of docs/reference/performance.md. It is written to target/figures/overview.md.
 
 Both servers have each write on disk before they answer. They take turns, and each figure is the median of its server's passes.
 """

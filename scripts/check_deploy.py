@@ -106,7 +106,7 @@ class Pods:
 
 
 def check_pods(pods: Pods) -> None:
-    """The steps of docs/deploy.md."""
+    """The steps of docs/operations/deploy.md."""
     for pod in IDS:
         pods.start(pod)
     wait_for("the pods found a cluster", lambda: answer(f"ringkv-1.{DOMAIN}", 7379, "set", "key", "kept") == "OK")

@@ -1,4 +1,4 @@
-"""Measures the figures of docs/performance.md, section "Storage". The page says what a figure means and why it is measured like this.
+"""Measures the figures of docs/reference/performance.md, section "Storage". The page says what a figure means and why it is measured like this.
 scripts/figures.sh builds the binaries and calls this.
 """
 import json

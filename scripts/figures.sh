@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the figures of docs/performance.md, section "Storage", on this machine and holds them against their goals.
+# Measures the figures of docs/reference/performance.md, section "Storage", on this machine and holds them against their goals.
 #
 #   scripts/figures.sh [ROW...]      rows: dsync fill reads restart expiry slow_reader sim (all of them unless some are named)
 #

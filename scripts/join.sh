@@ -6,8 +6,8 @@
 #
 # Prints the share of the replicas that moved against the fair share, by `cluster status` before and after, and the cells that nodes were
 # given by comparing (others came with writes and reads meanwhile); how long it took; and the errors and the p99 of gets and puts before, in
-# the worst five seconds meanwhile, and after it, when all keys are read back. Exit code 0 only if at most 1.1 times the fair share moved, no
-# request failed, nothing was lost or wrong, and p99 meanwhile is at most twice that before (or under 5 ms).
+# the worst five seconds meanwhile, and after it, when all keys are read back. Exit code 0 only if at most 1.1 times the fair share moved,
+# no request failed, nothing was lost or wrong, and p99 meanwhile is at most twice that before (or under 5 ms).
 #
 # The line `machine` shows what the machine allows: the three nodes beside one busy process, without a join. Each line also has the p99 of
 # the load generator's own lateness, and the time that the host has stolen from this machine.

@@ -2,7 +2,7 @@
 
     python3 scripts/record_commands.py REDIS_HOST:PORT VALKEY_HOST:PORT > tests/vectors/commands.txt
 
-A test compares them with the command table and with docs/redis.md, so it needs no server.
+A test compares them with the command table and with docs/reference/redis.md, so it needs no server.
 """
 
 from __future__ import annotations

@@ -508,7 +508,7 @@ EXEMPTIONS = [
 
 
 def leaves_other_data(command: Command, answer: Answer) -> bool:
-    """Both servers give this answer, and their keys differ afterwards: see "What differs" in docs/redis.md."""
+    """Both servers give this answer, and their keys differ afterwards: see "What differs" in docs/reference/redis.md."""
     name = name_of(command)
     if name == b"RESTORE":
         # In Redis, the deadline overflows into the past.

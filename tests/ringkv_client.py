@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A client of ringkv written from docs/protocol.md alone. What it checks is in ringkv_client_check.py.
+"""A client of ringkv written from docs/reference/protocol.md alone. What it checks is in ringkv_client_check.py.
 
 ringkv_client.py HOST PORT [CREDENTIAL]   checks itself against a live server
 ringkv_client.py --vectors FILE           checks the test vectors, without a server

@@ -1,4 +1,4 @@
-# Three nodes and HAProxy on one machine, to try a cluster. docs/deploy.md has the steps.
+# Three nodes and HAProxy on one machine, to try a cluster. docs/operations/deploy.md has the steps.
 #
 # Containers of this project reach Redis at node1:7379, node2:7379 and node3:7379, and Sentinel at port 26379 of each. Programs on the
 # machine itself reach Redis at 127.0.0.1:6379, through HAProxy. The password is RINGKV_SECRET.

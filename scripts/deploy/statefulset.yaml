@@ -1,4 +1,4 @@
-# Three nodes in Kubernetes 1.31 or later. docs/deploy.md has the steps. Set the image, the resources and the size of the volumes.
+# Three nodes in Kubernetes 1.31 or later. docs/operations/deploy.md has the steps. Set the image, the resources and the size of the volumes.
 #
 # Redis clients connect to ringkv-redis:6379. Sentinel clients name ringkv-1.ringkv, ringkv-2.ringkv and ringkv-3.ringkv, port 26379.
 apiVersion: v1

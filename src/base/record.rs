@@ -52,7 +52,7 @@ pub fn core_of(vnode: u32, cores: u16) -> u16 {
     (vnode % u32::from(cores)) as u16
 }
 
-/// A version: hybrid clock (64 bits), writer (16), term (20), seq (28), compared in this order. docs/replication.md "Versions".
+/// A version: hybrid clock (64 bits), writer (16), term (20), seq (28), compared in this order. docs/internals/replication.md "Versions".
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u128);
 

@@ -1,5 +1,5 @@
 //! The coordinator: one request against the replicas of its vnode, as a state machine. `put` and `get` hold the rules P1 to P6 of
-//! docs/replication.md, `clocks` gathers the first rounds of many puts.
+//! docs/internals/replication.md, `clocks` gathers the first rounds of many puts.
 //!
 //! This module does no I/O. Events go in: an answer, a refusal, a broken link, a tick or a newer topology. Effects come out, and the
 //! *driver* (the shard) carries them out. The driver keeps a put's bytes, and an effect only names their receiver. A get keeps the only
@@ -108,7 +108,7 @@ impl Planted {
         Planted::ScanAsksOneReplica,
     ];
 
-    /// The bug's name in docs/replication.md.
+    /// The bug's name in docs/internals/replication.md.
     pub fn name(self) -> &'static str {
         match self {
             Planted::PutRestamps => "put_restamps",

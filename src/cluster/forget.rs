@@ -1,6 +1,6 @@
-//! Forgetting the dead: rules G1 to G6 of docs/replication.md. A tombstone may be dropped only where nothing older can still arrive; so the
-//! replicas of a vnode first refuse what is old (fence), then make sure that each holds all of it or newer (compare), and only then
-//! drop (floor).
+//! Forgetting the dead: rules G1 to G6 of docs/internals/replication.md. A tombstone may be dropped only where nothing older can still
+//! arrive; so the replicas of a vnode first refuse what is old (fence), then make sure that each holds all of it or newer (compare), and
+//! only then drop (floor).
 //!
 //! A **session** does this up to a version f, some time behind every clock. One replica leads it, the same for all (`leads`): since all
 //! have to take part, nothing is gained by having another lead when it is down. It sends `Fence` to every replica, pending owners and

@@ -1,4 +1,4 @@
-//! How many answers a request needs, and from whom: the levels, and rule M1 of docs/replication.md while a vnode moves.
+//! How many answers a request needs, and from whom: the levels, and rule M1 of docs/internals/replication.md while a vnode moves.
 //!
 //! While a move is pending a vnode has two groups of replicas: its owners, and those that will own it. A write needs its level in both. A
 //! read learns the newest from the owners alone, since a pending owner may lack anything (M2), and then has to hold to rule P5 for both

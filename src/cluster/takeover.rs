@@ -1,5 +1,5 @@
-//! Taking over a vnode (rule M2 of docs/replication.md): what a pending owner without the vnode's data does before it may own it. For
-//! the namespaces of each replication factor apart, since it may own it already for some (`Part`); the vnode flips when all are over.
+//! Taking over a vnode (rule M2 of docs/internals/replication.md): what a pending owner without the vnode's data does before it may own it.
+//! For the namespaces of each replication factor apart, since it may own it already for some (`Part`); the vnode flips when all are over.
 //!
 //! | stage | what it means |
 //! | --- | --- |

@@ -7,7 +7,7 @@
 //!
 //! Each replica keeps its *share* of an item in a separate cell. A share holds the writes that the replica accepted, and records which
 //! writes of other replicas it has replaced. A share has one writer, so its newest version supersedes all others. Hinted handoff, repair,
-//! moves and tombstone removal treat it like any other cell. `docs/replication.md` has the rules C1 to C5.
+//! moves and tombstone removal treat it like any other cell. `docs/internals/replication.md` has the rules C1 to C5.
 //!
 //! The main types are:
 //!

@@ -1,4 +1,4 @@
-//! One replica's share of an item, and its bytes. docs/format.md, "Shares", describes them.
+//! One replica's share of an item, and its bytes. docs/internals/format.md, "Shares", describes them.
 
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::time::WallMs;

@@ -16,7 +16,7 @@
 //! 3. A reader tries `Engine::peek`, which uses only memory, and calls `Engine::read` if that needs the disk.
 //! 4. Flushes, compactions and expiry run in the background until `Engine::close`.
 //!
-//! The module `format` defines every byte on disk; `docs/format.md` is its reference.
+//! The module `format` defines every byte on disk; `docs/internals/format.md` is its reference.
 //!
 //! This crate is internal to ringkv and has no stable API.
 

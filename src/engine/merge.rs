@@ -8,8 +8,8 @@
 //! - an element that its key's head makes dead (below the floor of a collection, below the version of a string, at or below a
 //!   tombstone): gone, since the head that says so passes by in the same merge and stays where it must;
 //! - a tombstone, or a cell that only tells a deadline: it may be forgotten only when its vnode's floor has passed it
-//!   (docs/replication.md G3: nothing older can arrive any more) **and** nothing older of its key can lie anywhere outside this merge.
-//!   Never for its age. For what an expired value left that is not enough (`may_forget`). A database has one writer, so there the
+//!   (docs/internals/replication.md G3: nothing older can arrive any more) **and** nothing older of its key can lie anywhere outside this
+//!   merge. Never for its age. For what an expired value left that is not enough (`may_forget`). A database has one writer, so there the
 //!   clock's durable ceiling serves as the floor.
 //!
 //! Everything else is kept.

@@ -1,7 +1,7 @@
-//! What a replica keeps, durable, of the forgetting in a vnode: its fence and its floor (docs/replication.md, G1 and G3). They stand in
-//! the manifest, so they are there again before a shard that was started anew takes its first write. The engine holds the floor: merges
-//! drop what is dead at or below it, and writes at or below it are refused. The fence is only kept here: which road may pass it decides
-//! who asks (`cluster::forget`).
+//! What a replica keeps, durable, of the forgetting in a vnode: its fence and its floor (docs/internals/replication.md, G1 and G3). They
+//! stand in the manifest, so they are there again before a shard that was started anew takes its first write. The engine holds the floor:
+//! merges drop what is dead at or below it, and writes at or below it are refused. The fence is only kept here: which road may pass it
+//! decides who asks (`cluster::forget`).
 //!
 //! **What expired values left** goes by a floor of its own (`merge`): an earlier floor of the vnode, which it had so long ago that
 //! everything begun before lies below today's. So it takes more than one session to forget it. That floor is in memory only: after a

@@ -1,6 +1,6 @@
 //! What repair needs of the engine: every cell of a range of tokens in order, with its versions; the cells at given places; and storing
 //! those of another replica. What is given here is durable: whoever is told that a cell is held may forget, on the strength of it, what is
-//! older (docs/replication.md G2).
+//! older (docs/internals/replication.md G2).
 //!
 //! A large string is one cell here, as it is between nodes: it is read with its chunks, and stored with them in one batch. Copied apart, a
 //! chunk of a newer string would come over one of the older string that is still held, and neither could be read.

@@ -1,6 +1,6 @@
 //! Making vnodes void: what this shard holds of a vnode from before counts for nothing any more (a vnode that left the node, or comes to it
-//! anew; docs/replication.md M2). Nothing is written over: memory is flushed, and a drop sequence above all tables that there are then says
-//! that what they hold of the vnode is void; merges leave it out, and tables of which nothing else counts go.
+//! anew; docs/internals/replication.md M2). Nothing is written over: memory is flushed, and a drop sequence above all tables that there are
+//! then says that what they hold of the vnode is void; merges leave it out, and tables of which nothing else counts go.
 
 use super::format::manifest::{Edit, VnodeRecord};
 use super::levels::TableRef;

@@ -87,7 +87,10 @@ fn an_idle_node_costs_little_more_in_a_larger_cluster() {
 fn twenty_nodes_of_sixteen_cores_need_few_sockets() {
     let (sockets, messages) = Cluster::spread(20, 16, VNODES_DEFAULT).idle_cost();
     let counted = format!("{sockets} sockets, and sends about {} messages", messages.next_multiple_of(100));
-    assert!(sockets <= 2_000 && include_str!("../../docs/sizing.md").replace(',', "").contains(&counted.replace(',', "")), "{counted}");
+    assert!(
+        sockets <= 2_000 && include_str!("../../docs/operations/sizing.md").replace(',', "").contains(&counted.replace(',', "")),
+        "{counted}"
+    );
 }
 
 /// Runs a command for longer than an election takes. Returns its answer.

@@ -4,7 +4,7 @@
 //! that is only on disk, it runs again from the start. A slow script runs in slices and can be killed; then none of its writes is stored.
 //!
 //! Scripts have no access to files or the network. Their memory is bounded, and all their work is counted, even inside library functions.
-//! `docs/scripts.md` is the manual.
+//! `docs/reference/lua.md` is the manual.
 //!
 //! The main types are:
 //!

@@ -308,7 +308,7 @@ fn recursion_ends_with_an_error() {
     assert!(host.eval("local t = {} t[1] = t return t").ends_with("*1 -ERR reached lua stack limit"));
 }
 
-/// The table in `docs/scripts.md` names these cases.
+/// The table in `docs/reference/lua.md` names these cases.
 #[test]
 fn advisories_of_redis_do_not_apply() {
     let mut host = Host::new();

@@ -206,7 +206,7 @@ pub enum Command<'a> {
     NamespaceCall {
         words: List<'a, &'a [u8]>,
     },
-    /// Conflict policies and merge functions, in words; docs/protocol.md lists them.
+    /// Conflict policies and merge functions, in words; docs/reference/protocol.md lists them.
     Catalog {
         words: List<'a, &'a [u8]>,
     },
@@ -272,7 +272,7 @@ pub struct HelloWants {
 /// What every write may carry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// The version that an earlier try was announced under: the same write again (docs/replication.md, P4).
+    /// The version that an earlier try was announced under: the same write again (docs/internals/replication.md, P4).
     pub version: Option<Version>,
     /// Answer with `Announced` before anything is stored.
     pub announce: bool,

@@ -64,7 +64,7 @@ pub enum Greeting {
     Foreign(Foreign),
 }
 
-const SENTENCE: &str = "This port speaks the native protocol of ringkv (docs/protocol.md), not";
+const SENTENCE: &str = "This port speaks the native protocol of ringkv (docs/reference/protocol.md), not";
 
 impl Foreign {
     /// The human sentence, in the clothes of the stranger's protocol. Empty for TLS, where nobody could read it.

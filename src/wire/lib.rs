@@ -1,7 +1,7 @@
 //! The protocols of ringkv: bytes to requests and replies, and back. The crate does no I/O. Programs reach it as `ringkv::wire`, and its
 //! public items keep working in every later release.
 //!
-//! A native request passes these in order; `docs/protocol.md` spells out every byte:
+//! A native request passes these in order; `docs/reference/protocol.md` spells out every byte:
 //!
 //! 1. [`frame::FrameReader`] cuts a stream into frames.
 //! 2. [`native::decode_request`] reads a frame as a [`command::Request`], which holds a [`command::Command`].

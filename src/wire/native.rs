@@ -1,4 +1,4 @@
-//! The native encoding: each kind of frame has one frozen rkyv struct as its body (docs/protocol.md spells the bytes out).
+//! The native encoding: each kind of frame has one frozen rkyv struct as its body (docs/reference/protocol.md spells the bytes out).
 //!
 //! Little endian, unaligned, 32-bit relative pointers. Decoding validates the body with bytecheck where it lies and borrows from it.
 //! Encoding writes what rkyv's serializer would write (tests hold them equal), straight behind the header: out-of-line bytes in the order

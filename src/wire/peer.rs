@@ -1,8 +1,8 @@
 //! What the cores of different nodes say to each other: native frames whose bodies are rkyv, as clients' are, with a checksum behind.
 //!
-//! Many frames go in one write. Every message has the epoch of its sender's topology (rule M1 of docs/replication.md) and, where somebody
-//! waits for the answer, the milliseconds that are left of it. The request id is the asker's; an answer repeats it. What the messages mean
-//! is written in `cluster::replica` and `cluster::coordinator`. The messages of repair (`wire::peer_repair`) and of moves
+//! Many frames go in one write. Every message has the epoch of its sender's topology (rule M1 of docs/internals/replication.md) and, where
+//! somebody waits for the answer, the milliseconds that are left of it. The request id is the asker's; an answer repeats it. What the
+//! messages mean is written in `cluster::replica` and `cluster::coordinator`. The messages of repair (`wire::peer_repair`) and of moves
 //! (`wire::peer_moves`) travel in the same frames.
 //!
 //! ```text

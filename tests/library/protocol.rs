@@ -1,4 +1,5 @@
-//! The test vectors of docs/protocol.md: this build writes exactly these bytes and reads them back, and so does the Python client.
+//! The test vectors of docs/reference/protocol.md: this build writes exactly these bytes and reads them back, and so does the Python
+//! client.
 //!
 //! A line of tests/vectors/native.txt is `name | frame in hex | meaning`; Python checks the meaning. A vector never changes: a new one is
 //! appended. A missing or different line is printed by the failing test as it should be.
@@ -226,7 +227,7 @@ fn every_command_and_answer_has_a_vector() {
 
 #[test]
 fn the_example_of_the_page_is_the_vector() {
-    let page = include_str!("../../docs/protocol.md");
+    let page = include_str!("../../docs/reference/protocol.md");
     let example = page.split("```").nth(1).expect("the first block is the example");
     let bytes: String = example.lines().flat_map(|line| line.split("   ").next()).collect::<String>().split_whitespace().collect();
     assert_eq!(Some(&bytes), vectors().get("get"));

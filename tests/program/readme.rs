@@ -247,14 +247,14 @@ fn redis_is_replaced_and_comes_back_as_the_page_says() {
         return crate::skip::skip("redis-server is not installed");
     }
     // Its reader has tried the README in the same folder.
-    let pages = [README, include_str!("../../docs/replacing-redis.md")];
+    let pages = [README, include_str!("../../docs/operations/replacing-redis.md")];
     let reader = Reader::attempt(|reader| pages.into_iter().try_for_each(|page| reader.follow_page(page)));
     assert!(reader.background.len() == 2 && reader.folder.path().join("back.rdb").exists());
 }
 
 #[test]
 fn the_examples_of_conflicts_run_as_typed() {
-    let reader = Reader::of_page(include_str!("../../docs/conflicts.md"));
+    let reader = Reader::of_page(include_str!("../../docs/reference/conflicts.md"));
     // A connection goes to the leader of the other databases and comes back, within one pipeline.
     for node in 0..3 {
         let mut answers = Vec::new();
@@ -270,21 +270,21 @@ fn the_examples_of_conflicts_run_as_typed() {
 
 #[test]
 fn the_runbooks_run_as_typed() {
-    let reader = Reader::of_page(include_str!("../../docs/runbooks.md"));
+    let reader = Reader::of_page(include_str!("../../docs/operations/runbooks.md"));
     assert!(reader.background.is_empty() && !reader.folder.path().join("ringkv-practice/node2/snapshots/monday").exists());
 }
 
 #[test]
 fn the_examples_of_strict_namespaces_run_as_typed() {
-    Reader::of_page(include_str!("../../docs/strict.md"));
+    Reader::of_page(include_str!("../../docs/reference/strict.md"));
 }
 
 #[test]
 fn the_figures_of_the_readme_are_those_of_the_performance_page() {
-    let page = std::fs::read_to_string(Path::new(ROOT).join("docs/performance.md")).expect("the page is there");
+    let page = std::fs::read_to_string(Path::new(ROOT).join("docs/reference/performance.md")).expect("the page is there");
     let rows: Vec<&str> = README.lines().skip_while(|line| !line.starts_with("| use |")).take_while(|line| line.starts_with('|')).collect();
     assert!(rows.len() > 4, "the README has figures");
-    rows.iter().for_each(|row| assert!(page.lines().any(|line| line == *row), "docs/performance.md has no row {row}"));
+    rows.iter().for_each(|row| assert!(page.lines().any(|line| line == *row), "docs/reference/performance.md has no row {row}"));
 }
 
 /// The pages for people: all of `docs`, and those at the root.

@@ -1,4 +1,4 @@
-//! The state machine of a put: rules P1 to P4 and P6 of docs/replication.md. Deletes and changes of expiry are puts too.
+//! The state machine of a put: rules P1 to P4 and P6 of docs/internals/replication.md. Deletes and changes of expiry are puts too.
 //!
 //! The phases are `Asking` (first round: collect clocks), `Storing` (second round: collect acknowledgements) and `Over`. A retry that
 //! carries its version, and a put that needs no clocks, begin with the second round. The client is answered once. After that the put waits

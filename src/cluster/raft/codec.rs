@@ -1,4 +1,5 @@
-//! The encoding of Raft's records and messages. Numbers are varints (`ringkv_base::codec`). `docs/format.md` describes the records.
+//! The encoding of Raft's records and messages. Numbers are varints (`ringkv_base::codec`). `docs/internals/format.md` describes the
+//! records.
 
 use crate::lease::{Ask, Generation, Grant};
 use crate::raft::members::Members;

@@ -1,7 +1,7 @@
 //! A Bloom filter as it is stored. It scales by adding sub-filters (Almeida and others, "Scalable Bloom filters", 2007).
 //!
 //! The head has the filter's description, and then its bytes: inline if they are few, else as `Pieces`. Only the last sub-filter takes
-//! items, and all others are full. docs/format.md describes the bytes.
+//! items, and all others are full. docs/internals/format.md describes the bytes.
 
 use super::layer::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, Hashed, Layer};
 use crate::audit::Audit;

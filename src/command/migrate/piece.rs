@@ -1,7 +1,8 @@
 //! Pieces: the form in which values of any size leave a node (`DUMP-PIECE`) and enter one (`RESTORE-PIECE`). Backups and imports use them.
 //!
 //! A piece is a sequence of items. Each item stands for itself, so a piece can be cut between any two of them, and an item that is stored
-//! twice does no harm. Only the values of a list need their position: see `Progress`. docs/format.md, "Pieces", describes the bytes.
+//! twice does no harm. Only the values of a list need their position: see `Progress`. docs/internals/format.md, "Pieces", describes the
+//! bytes.
 
 use crate::pieces::{PIECE_BYTES, is_zero};
 use crate::rdb::{Plain, PlainStream};

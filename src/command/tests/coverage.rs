@@ -5,7 +5,7 @@ use crate::words::named;
 use std::collections::BTreeSet;
 
 const RECORDED: &str = include_str!("../../../tests/vectors/commands.txt");
-const MANUAL: &str = include_str!("../../../docs/redis.md");
+const MANUAL: &str = include_str!("../../../docs/reference/redis.md");
 
 /// What the servers have and the table lacks, such as `VADD`, `CLUSTER FLUSHSLOT` or `BGSAVE CANCEL`.
 fn missing() -> BTreeSet<String> {
@@ -38,5 +38,5 @@ fn listed() -> BTreeSet<String> {
 fn the_manual_lists_exactly_what_is_missing() {
     let (missing, listed) = (missing(), listed());
     let (unlisted, wrong) = (&missing - &listed, &listed - &missing);
-    assert!(unlisted.is_empty() && wrong.is_empty(), "docs/redis.md must list {unlisted:?}, and must not list {wrong:?}");
+    assert!(unlisted.is_empty() && wrong.is_empty(), "docs/reference/redis.md must list {unlisted:?}, and must not list {wrong:?}");
 }

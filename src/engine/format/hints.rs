@@ -1,5 +1,5 @@
-//! The bytes of a log of hints: small records under numbers of their own, which the engine does not look into. `docs/format.md`, section
-//! Hints, is this file in prose.
+//! The bytes of a log of hints: small records under numbers of their own, which the engine does not look into. `docs/internals/format.md`,
+//! section Hints, is this file in prose.
 //!
 //! `hints-<n>.log` is one segment: block 0 is its header, then groups of frames, each group from a fresh block on. Nothing is written over,
 //! so a frame whose checksum fits is one that was written here; what does not fit is skipped up to the next block.

@@ -1,5 +1,5 @@
 //! The bytes of a manifest: which tables a shard's tree is made of, and the few numbers that must outlive the process.
-//! `docs/format.md`, section Manifest, is this file in prose.
+//! `docs/internals/format.md`, section Manifest, is this file in prose.
 //!
 //! `MANIFEST-<n>` is a log: block 0 is its header, then groups of edits, each in whole blocks and durable before the next is written.
 //! `CURRENT` names the manifest in force. A group that is cut short at the end was never acknowledged: a torn tail. A bad group with
@@ -100,7 +100,7 @@ impl TableRecord {
     }
 }
 
-/// What a shard must remember about a vnode of a namespace (docs/replication.md G1, G3, M2).
+/// What a shard must remember about a vnode of a namespace (docs/internals/replication.md G1, G3, M2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct VnodeRecord {
     /// In the system's namespace: the topology's epoch at which this node began to hold the vnode, or ceased to.

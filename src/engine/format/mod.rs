@@ -1,5 +1,5 @@
 //! Every byte on disk. Nothing else in the engine builds or takes apart a structure that outlives the process.
-//! `docs/format.md` is this folder in prose.
+//! `docs/internals/format.md` is this folder in prose.
 
 pub mod block;
 pub(crate) mod hints;

@@ -1,4 +1,4 @@
-//! The bytes of the write-ahead log: segments, blocks, groups and records. `docs/format.md`,
+//! The bytes of the write-ahead log: segments, blocks, groups and records. `docs/internals/format.md`,
 //! section Write-ahead log, is this file in prose.
 //!
 //! A segment file is a ring's place: block 0 is its header, the rest is written front to back, once a **lap**. A **group** is what one

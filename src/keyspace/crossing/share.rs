@@ -1,4 +1,4 @@
-//! The writes of a crossing command for one part, and their bytes in an outbox row. `docs/format.md` has the format.
+//! The writes of a crossing command for one part, and their bytes in an outbox row. `docs/internals/format.md` has the format.
 //!
 //! A row may be delivered long after its commit. So it has whole values, and does not depend on one that may expire meanwhile.
 

@@ -1,4 +1,5 @@
-//! What clients of other nodes notice when the leader is lost: each row of the table in `docs/redis.md`, under each kind of failure.
+//! What clients of other nodes notice when the leader is lost: each row of the table in `docs/reference/redis.md`, under each kind of
+//! failure.
 //!
 //! A dialogue is written as two lines. `;` separates requests and answers, and `@` is the client's own key. An answer is given by its
 //! strings; `?` stands for any answer, and an empty one is nil.

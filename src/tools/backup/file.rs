@@ -1,5 +1,5 @@
 //! The bytes of a backup file: a header, then records, each with its length and a checksum, the last of them an end. A file without an end
-//! was cut off. Integers are little-endian; docs/format.md, "Backup files", describes every byte.
+//! was cut off. Integers are little-endian; docs/internals/format.md, "Backup files", describes every byte.
 //!
 //! Nothing in it depends on the cluster that wrote it: no vnodes, no versions, no node ids.
 

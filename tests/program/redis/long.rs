@@ -42,7 +42,7 @@ fn a_large_transaction_is_one_step_that_holds_up_nobody_and_survives_kill_9() {
     assert_eq!(client.ask("dbsize"), format!(":{}", KEYS + 1));
 }
 
-/// Has a large hash, and stores only what changes in it: see `docs/format.md`.
+/// Has a large hash, and stores only what changes in it: see `docs/internals/format.md`.
 fn node_that_writes_changes(folder: &Folder) -> Node {
     let node = Node::start(&folder.data(), &[]);
     let layout = || std::fs::read(folder.data().join("LAYOUT")).expect("the node has made it");

@@ -1,5 +1,5 @@
 //! Reads the strict namespaces of an earlier release. There each vnode was a Raft group, whose log and data lay in the engine of the
-//! vnode's core. `docs/format.md` has the bytes.
+//! vnode's core. `docs/internals/format.md` has the bytes.
 
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
