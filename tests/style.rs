@@ -468,7 +468,7 @@ fn planted_violations_are_found_where_they_are() {
         ("loadgen/src/main.rs", "fn f() { todo!() }", "2: todo! has no place here"),
         ("tests/cli.rs", mark, concat!("2: TO", "DO: finish it or leave it out")),
         ("src/wire/frame.rs", "fn f() { unsafe { x() } }", "2: unsafe outside src/io"),
-        ("src/io/uring.rs", "fn f() {\n\n    unsafe { x() }\n}", "4: unsafe without a SAFETY comment above"),
+        ("src/io/driver/uring.rs", "fn f() {\n\n    unsafe { x() }\n}", "4: unsafe without a SAFETY comment above"),
     ];
     for (path, body, expected) in planted {
         assert_eq!(said(path, body), [expected], "{path}: {body}");
@@ -498,10 +498,10 @@ fn what_only_looks_like_a_violation_is_let_be() {
         ("client/src/blocking.rs", "use std::{net::TcpStream, thread};\nuse std::time::Instant;"),
         ("src/shard/lib.rs", "use std::time::Duration;\n#![deny(unsafe_op_in_unsafe_fn)]\npub(crate) fn sim() {}"),
         (
-            "src/io/uring.rs",
+            "src/io/driver/uring.rs",
             "fn f() {\n    // SAFETY: the ring outlives it,\n    // as the type says.\n    let a =\n        unsafe { x() };\n}",
         ),
-        ("src/io/sys.rs", "type Call = unsafe extern \"C\" fn(i32) -> i32;"),
+        ("src/io/driver/sys.rs", "type Call = unsafe extern \"C\" fn(i32) -> i32;"),
         ("src/main.rs", "fn main() { println!(\"x\") }"),
     ];
     for (path, body) in fine {

@@ -18,6 +18,10 @@
 pub mod clocks;
 pub mod get;
 pub mod put;
+#[cfg(test)]
+pub(crate) mod sim;
+#[cfg(test)]
+mod tests;
 
 use super::quorum::{Access, Level, Need, Replicas, majority};
 use super::topology::{Standing, Topology};

@@ -4,9 +4,15 @@
 //! single node had before it became a cluster. Every other group has one partition, and lives on the owners of one vnode. The first of
 //! these owners leads it.
 
-use super::databases::Placement;
+pub mod databases;
+pub mod lease;
+#[cfg(test)]
+pub(crate) mod lease_sim;
+pub mod stopping;
+
 use super::raft::message::NodeId;
 use super::topology::{NodeState, Topology};
+use crate::groups::databases::Placement;
 use ringkv_base::limits::{CORES_MAX, RF_DEFAULT, VNODES_DEFAULT};
 use ringkv_base::record::core_of;
 

@@ -14,65 +14,29 @@
 //! | modules | background work |
 //! | --- | --- |
 //! | `hints` | hinted handoff |
-//! | `merkle`, `repair`, `repair_plan`, `catch_up` | anti-entropy repair |
+//! | `merkle`, `repair`, `repair::plan`, `catch_up` | anti-entropy repair |
 //! | `forget` | dropping tombstones |
 //! | `founding`, `plan`, `takeover` | founding a cluster, and moving vnodes when nodes join or leave |
 //! | `detector`, `pulse` | detecting slow nodes and silent links |
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-mod balance;
-pub mod catch_up;
+mod checks;
 pub mod coordinator;
-#[cfg(test)]
-mod coordinator_sim;
-#[cfg(test)]
-mod coordinator_tests;
-pub mod databases;
-pub mod decide;
-#[cfg(test)]
-mod decide_tests;
-pub mod detector;
-#[cfg(test)]
-mod dialogue_tests;
-pub mod forget;
-#[cfg(test)]
-mod forget_tests;
-pub mod founding;
-pub mod fuzz;
 pub mod gossip;
 pub mod groups;
-pub mod hints;
-pub mod lease;
-#[cfg(test)]
-mod lease_sim;
-pub mod linearize;
-mod lost;
-pub mod majorities;
-pub mod merkle;
+mod liveness;
 mod placement;
-#[cfg(test)]
-mod placement_tests;
-pub mod plan;
-mod plant;
-pub mod pulse;
 pub mod quorum;
 pub mod raft;
-pub mod registry;
 pub mod repair;
-pub mod repair_plan;
-#[cfg(test)]
-mod repair_tests;
-#[cfg(test)]
-mod repair_world;
 pub mod replica;
-mod ring;
-pub mod ring_table;
-pub mod stopping;
-pub mod takeover;
-mod targets;
 pub mod topology;
-pub mod topology_codec;
-#[cfg(test)]
-mod topology_tests;
-pub mod words;
+
+// Other crates name these modules without their folder.
+pub use checks::{fuzz, linearize};
+pub use groups::{databases, lease, stopping};
+pub use liveness::{detector, pulse, registry};
+pub use placement::ring_table;
+pub use repair::{catch_up, forget, hints, merkle, plan as repair_plan};
+pub use topology::{codec as topology_codec, decide, founding, majorities, plan, takeover, words};

@@ -12,9 +12,16 @@
 //! The previous placement is an argument because a topology is a decision, persisted whole: nobody has to find it again from the list of
 //! nodes. Integers only, and no map whose order is chance.
 
-use super::balance::Balance;
-use super::ring::Ring;
-use super::targets::Targets;
+pub(crate) mod balance;
+pub(crate) mod ring;
+pub mod ring_table;
+pub(crate) mod targets;
+#[cfg(test)]
+mod tests;
+
+use crate::placement::balance::Balance;
+use crate::placement::ring::Ring;
+use crate::placement::targets::Targets;
 use ringkv_base::limits::RF_MAX;
 
 /// What placement has to know of a node.

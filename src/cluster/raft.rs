@@ -48,7 +48,7 @@ pub mod seal;
 #[cfg(test)]
 mod tests;
 
-use super::plant::Plant;
+use crate::checks::plant::Plant;
 use election::Candidacy;
 use leader::Leadership;
 use log::Log;
@@ -147,7 +147,7 @@ impl<P: Clone> Group<P> {
     }
 
     /// The last leader that this replica accepted, even if it is silent or its term is over. `None` if that leader has stepped down. A
-    /// lease keeps this replica from voting against it (`crate::lease`).
+    /// lease keeps this replica from voting against it (`crate::groups::lease`).
     pub fn follows(&self) -> Option<NodeId> {
         self.follows
     }

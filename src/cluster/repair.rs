@@ -16,8 +16,20 @@
 //!
 //! Within a session of forgetting (`forget`) only what is at or below its f is compared, and each side holds it or newer in the end.
 
-use super::forget::{Session, is_rmw_on};
-use super::merkle::{Digest, STEP_LOG2, Tree};
+pub mod catch_up;
+pub mod forget;
+#[cfg(test)]
+mod forget_tests;
+pub mod hints;
+pub mod merkle;
+pub mod plan;
+#[cfg(test)]
+pub(crate) mod tests;
+#[cfg(test)]
+pub(crate) mod world;
+
+use crate::repair::forget::{Session, is_rmw_on};
+use crate::repair::merkle::{Digest, STEP_LOG2, Tree};
 use ringkv_base::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX};
 use ringkv_base::record::{Token, Version};
 use ringkv_base::time::Mono;

@@ -15,9 +15,22 @@
 //! **Founding.** At epoch 1 nobody votes yet. Epoch 2 is the same topology, and it takes the yes of every founder, durable (`decide`). So
 //! from epoch 2 on a founder that knows nothing of its yes has lost its disk, whoever it can ask, and may not vote (M3).
 
-use super::lost::era;
+pub mod codec;
+pub mod decide;
+#[cfg(test)]
+mod decide_tests;
+pub mod founding;
+pub(crate) mod lost;
+pub mod majorities;
+pub mod plan;
+pub mod takeover;
+#[cfg(test)]
+mod tests;
+pub mod words;
+
 use super::placement::{NOBODY, Owners, Seat, UNOWNED, place};
 use super::quorum::Replicas;
+use crate::topology::lost::era;
 use ringkv_base::limits::{
     ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, CORES_MAX, NODES_MAX, RACK_BYTES_MAX, RF_DEFAULT, RF_MAX, RFS, VNODES_MAX, WEIGHT_MAX,
     cluster_version,

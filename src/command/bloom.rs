@@ -4,8 +4,8 @@ mod filter;
 mod layer;
 
 use super::db::{Class, CommandError, Db, Done, WRONG_TYPE};
-use super::ends::Roots;
-use super::pieces::Pieces;
+use crate::storage::ends::Roots;
+use crate::storage::pieces::Pieces;
 pub(crate) use filter::{BAD_DATA, Filter};
 use filter::{CAPACITY_MAX, EXPANSION_MAX, Options, RATE_MAX};
 use layer::Hashed;

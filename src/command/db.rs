@@ -7,15 +7,23 @@
 //! A command checks the client's input before its first write. If it hits a limit after that, nothing of its transaction or script is
 //! stored (`Db::run`).
 
-use super::collection::roots_of;
-use super::current::Search;
-use super::framing::is_one_reply;
-use super::members::due_of;
-use super::nodes::{Subtrees, remains_key};
-use super::quota::Quota;
-use super::rank_indexes::RankIndexes;
+pub mod current;
+pub(crate) mod framing;
+pub mod quota;
+pub(crate) mod slices;
+pub mod stress;
+pub(crate) mod versions;
+pub(crate) mod writes;
+
 use super::table::{Command, Server};
-pub use super::writes::{New, Write, Writes};
+use crate::db::current::Search;
+use crate::db::framing::is_one_reply;
+use crate::db::quota::Quota;
+pub use crate::db::writes::{New, Write, Writes};
+use crate::sorted_sets::rank_indexes::RankIndexes;
+use crate::storage::collection::roots_of;
+use crate::storage::members::due_of;
+use crate::storage::nodes::{Subtrees, remains_key};
 use ringkv_base::limits::{KEY_BYTES_MAX, NEW_TYPES_VERSION};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{CollectionType, Version};
@@ -428,7 +436,7 @@ impl<'a> Db<'a> {
     #[inline]
     pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         if self.writes.only_removes {
-            self.writes.only_removes = !super::words::adds_data(args);
+            self.writes.only_removes = !crate::table::words::adds_data(args);
         }
         let (revision, at) = (self.writes.revision, out.out.len());
         let mut done = command(self, args, out);

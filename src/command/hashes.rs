@@ -1,10 +1,14 @@
 //! Hashes: fields with values under one key.
 
-use super::collection::Members;
+pub mod field_expiry;
+pub(crate) mod field_times;
+pub(crate) mod field_values;
+
 use super::db::{Class, CommandError, Db, Done, NOT_FLOAT};
-use super::scan::{cursor_of, scan_members};
-use super::small;
 use super::strings::{float_sum, integer};
+use crate::keys::scan::{cursor_of, scan_members};
+use crate::storage::collection::Members;
+use crate::storage::small;
 use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX};
 use ringkv_base::record::CollectionType::Hash;
 use ringkv_wire::number::{parse_f64, parse_i64, put_i64};
@@ -187,14 +191,14 @@ pub(crate) fn hincrbyfloat(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>
 }
 
 pub(crate) fn hrandfield(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let (count, with_values) = super::draw::wanted(args, "withvalues")?;
+    let (count, with_values) = crate::storage::draw::wanted(args, "withvalues")?;
     let hash = Members::hash(db, &args[1])?;
     let Some(count) = count else {
         let one = if hash.is_empty() { None } else { Some(hash.any(db)?.0) };
         out.bulk_or_null(one.as_deref());
         return Ok(());
     };
-    let drawn = super::draw::members(db, &hash, count)?;
+    let drawn = crate::storage::draw::members(db, &hash, count)?;
     let is_nested = with_values && out.is_resp3;
     out.array(if with_values && !is_nested { 2 * drawn.len() } else { drawn.len() });
     for (field, value) in drawn {

@@ -6,8 +6,8 @@
 //! (`batch`). So an error leaves the document as it was.
 
 use super::db::{CommandError, Db, Done};
-use super::ends::Roots;
-use crate::audit::Audit;
+use crate::keys::audit::Audit;
+use crate::storage::ends::Roots;
 use document::{Document, finished, text_head, trees_head, trees_of};
 
 pub(crate) mod arrays;

@@ -1,12 +1,21 @@
 //! Commands for keys of any type.
 
-use super::collection::{List, Members, SCORE_BYTES, SortedSet, copied, roots_of};
+pub mod audit;
+pub mod describe;
+pub mod dump;
+pub mod expiry;
+pub mod glob;
+pub mod scan;
+pub(crate) mod sort;
+pub(crate) mod whole;
+
 use super::db::{Class, CommandError, Content, Db, Done, NO_SUCH_KEY, SYNTAX, Stored, Use};
-use super::long_strings::pieces_of;
-use super::members::due_of;
-use super::stream::{Id, Stream, number};
-use super::whole::type_word;
 use super::{bloom, json};
+use crate::keys::whole::type_word;
+use crate::storage::collection::{List, Members, SCORE_BYTES, SortedSet, copied, roots_of};
+use crate::storage::members::due_of;
+use crate::streams::stream::{Id, Stream, number};
+use crate::strings::long_strings::pieces_of;
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::parse_i64;
@@ -121,7 +130,7 @@ fn put(db: &mut Db<'_>, key: &[u8], (value, deadline_ms): (Taken, WallMs)) -> Do
 /// `Retry`.
 pub fn put_copy(db: &mut Db<'_>, from: &[u8], to: &[u8], (mut value, deadline_ms): (Taken, WallMs)) -> Done {
     if let Taken::Collection(of, bytes) = &mut value
-        && (!roots_of(*of, bytes)?.is_empty() || *of == CollectionType::SortedSet && super::lift::index_of(bytes).is_some())
+        && (!roots_of(*of, bytes)?.is_empty() || *of == CollectionType::SortedSet && crate::sorted_sets::lift::index_of(bytes).is_some())
     {
         *bytes = db.building(to, |db| copied(db, from, *of, bytes))?;
     }

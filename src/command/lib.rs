@@ -20,80 +20,37 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-pub mod ahead;
-pub mod audit;
-mod bits;
 mod bloom;
-mod collection;
-mod compare;
-pub mod current;
 pub mod db;
-pub mod describe;
-pub mod docs;
-mod draw;
-pub mod dump;
-pub mod ends;
-pub mod expiry;
-pub mod field_expiry;
-mod field_times;
-mod field_values;
-mod framing;
-mod gathered;
-mod geo;
-mod geohash;
-pub mod glob;
-mod groups;
 mod hashes;
-mod hyperloglog;
-mod idempotent;
-mod increx;
 mod json;
-pub mod key_groups;
 pub mod keys;
-pub mod lift;
 pub mod lists;
-mod long_strings;
-pub mod members;
 pub mod memcached;
 pub mod migrate;
 pub mod native;
-pub mod nodes;
-mod order;
-mod packed;
-mod pf;
-mod pieces;
-mod queue;
-pub mod quota;
-pub mod rank_indexes;
-mod ranks;
 pub mod rdb;
-pub mod scan;
-mod score_range;
-mod scored;
 pub mod server;
-mod set_algebra;
 mod sets;
-mod sieve;
-mod slices;
-pub mod small;
-mod sort;
 pub mod sorted_sets;
-pub mod stream;
-mod stream_deletes;
+mod storage;
 pub mod streams;
-pub mod stress;
 pub mod strings;
 pub mod table;
 #[cfg(test)]
 mod tests;
-pub mod tree;
-mod versions;
-mod whole;
-pub mod window;
-pub mod words;
-mod writes;
 
-pub use collection::roots_of;
+// Other crates name these modules without their folder.
+pub use db::{current, quota, stress};
+pub use hashes::field_expiry;
+pub use keys::{audit, describe, dump, expiry, glob, scan};
+pub use sorted_sets::{lift, rank_indexes};
+pub use storage::{ahead, ends, members, nodes, small, tree};
+pub use streams::stream;
+pub use strings::window;
+pub use table::{docs, key_groups, words};
+
+pub use storage::collection::roots_of;
 
 /// The version of Redis whose commands and replies this crate implements. Client libraries refuse versions that are too old.
 pub const REDIS_VERSION: &str = "7.4.0";

@@ -1,12 +1,13 @@
 //! Lists: values in the order in which they were pushed, taken from either end.
 
-use super::collection::List;
+pub(crate) mod queue;
+
 use super::db::{Class, CommandError, Db, Done, NO_SUCH_KEY, SYNTAX};
 use super::hashes::check_value;
-use super::queue;
 use super::sets::numkeys;
 use super::strings::{integer, part};
-use super::tree::is_same;
+use crate::storage::collection::List;
+use crate::storage::tree::is_same;
 use ringkv_wire::resp::{Answer, Args};
 
 fn push(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_front: bool, must_exist: bool) -> Done {

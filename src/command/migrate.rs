@@ -6,7 +6,7 @@ pub(crate) mod restore_piece;
 pub mod rows;
 
 use super::db::{CommandError, Db, Done, NOT_INTEGER, SYNTAX};
-use super::dump::pack;
+use crate::keys::dump::pack;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 use std::time::Duration;

@@ -8,12 +8,13 @@ mod cbor;
 pub mod decoder;
 mod long_string;
 pub mod module;
+pub(crate) mod packed;
 mod payload;
 pub mod snapshot;
 pub mod write;
 
-use super::stream::producers::Idempotency;
-use super::stream::{Consumer, Id};
+use crate::streams::stream::producers::Idempotency;
+use crate::streams::stream::{Consumer, Id};
 use ringkv_base::checksum::crc64;
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::WallMs;
@@ -190,8 +191,8 @@ pub(crate) fn decode_in_slices(bytes: &[u8], pause: &mut dyn FnMut() -> bool) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dump::tests::encode;
-    use crate::packed::Listpack;
+    use crate::keys::dump::tests::encode;
+    use crate::rdb::packed::Listpack;
     use ringkv_base::prng::Prng;
 
     fn unhex(text: &str) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 use super::db::{Db, Done};
 use super::table::Server;
-use super::whole;
+use crate::keys::whole;
 use ringkv_wire::resp::{Answer, Args};
 
 /// PUBLISH as a part of a commit.

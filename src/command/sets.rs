@@ -1,16 +1,20 @@
 //! Sets, and what two or more of them have in common.
 
-use super::collection::Members;
+pub(crate) mod gathered;
+pub(crate) mod set_algebra;
+pub(crate) mod sieve;
+
 use super::db::{Class, CommandError, Db, Done, SYNTAX};
-use super::draw;
-use super::gathered::Gathered;
 use super::hashes::check_element;
 use super::lists::positive;
-use super::scan::{cursor_of, scan_members};
-use super::sieve::{Input, Sieve};
-use super::slices::{each, mapped};
-use super::small;
 use super::strings::integer;
+use crate::db::slices::{each, mapped};
+use crate::keys::scan::{cursor_of, scan_members};
+use crate::sets::gathered::Gathered;
+use crate::sets::sieve::{Input, Sieve};
+use crate::storage::collection::Members;
+use crate::storage::draw;
+use crate::storage::small;
 use ringkv_base::record::CollectionType;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::HashSet;

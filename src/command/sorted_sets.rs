@@ -1,14 +1,22 @@
 //! Sorted sets: members by score.
 
-use super::collection::SortedSet;
+pub(crate) mod geo;
+pub(crate) mod geohash;
+pub mod lift;
+pub mod rank_indexes;
+pub(crate) mod ranks;
+pub(crate) mod score_range;
+pub(crate) mod scored;
+
 use super::db::{Class, CommandError, Db, Done, NOT_FLOAT, SYNTAX};
-use super::draw;
 use super::hashes::check_element;
 use super::lists::count_option;
-use super::scan::{ScanOptions, cursor_of};
-use super::score_range::{Asked, Order, Ranks};
 use super::sets::numkeys;
 use super::strings::integer;
+use crate::keys::scan::{ScanOptions, cursor_of};
+use crate::sorted_sets::score_range::{Asked, Order, Ranks};
+use crate::storage::collection::SortedSet;
+use crate::storage::draw;
 use ringkv_wire::number::{parse_f64, put_double};
 use ringkv_wire::resp::{Answer, Args};
 

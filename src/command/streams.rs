@@ -1,11 +1,16 @@
 //! Streams: entries that many readers read at their own pace.
 
+pub(crate) mod deletes;
+pub(crate) mod groups;
+pub(crate) mod idempotent;
+pub mod stream;
+
 use super::db::{Class, CommandError, Db, Done, SYNTAX};
-use super::idempotent::{Sender, record};
-use super::quota::Quota;
-use super::stream::{BAD_ID, Id, Stream, entry_of, fields_of};
-use super::stream_deletes::References;
 use super::strings::integer;
+use crate::db::quota::Quota;
+use crate::streams::deletes::References;
+use crate::streams::idempotent::{Sender, record};
+use crate::streams::stream::{BAD_ID, Id, Stream, entry_of, fields_of};
 use ringkv_wire::resp::{Answer, Args};
 
 pub(crate) fn id(text: &[u8], seq: u64) -> Result<Id, CommandError> {

@@ -1,9 +1,17 @@
 //! Strings and counters.
 
-use super::compare::Comparison;
+pub(crate) mod bits;
+pub(crate) mod compare;
+pub(crate) mod hyperloglog;
+pub(crate) mod increx;
+pub(crate) mod long_strings;
+pub(crate) mod pf;
+pub mod window;
+
 use super::db::{Class, CommandError, Content, Db, Done, NOT_FLOAT, NOT_INTEGER, SYNTAX, Stored};
-use super::expiry::{Unit, deadline_of};
-use super::long_strings::{Text, too_long};
+use crate::keys::expiry::{Unit, deadline_of};
+use crate::strings::compare::Comparison;
+use crate::strings::long_strings::{Text, too_long};
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::{add_decimals, parse_f64, parse_i64, put_i64};
 use ringkv_wire::resp::{Answer, Args};

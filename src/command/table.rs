@@ -1,18 +1,25 @@
 //! Every command that a node knows: what clients may ask about it (COMMAND), and what carries it out. The facts are those of Redis 7.4.
 
+pub mod docs;
 mod facts;
+pub mod key_groups;
+pub mod words;
 
 pub use facts::{Action, Flag};
 
-use super::audit::{mend_key, verify_key};
 use super::db::{Db, Done};
 use super::migrate::dump_piece::dump_piece;
 use super::migrate::restore_piece::{restore_keys, restore_piece, restore_staged};
-use super::{
-    bits, bloom, compare, dump, expiry, field_expiry, field_values, geo, groups, hashes, idempotent, increx, keys, lists, pf,
-    stream_deletes,
-};
-use super::{json, memcached, native, set_algebra, sets, sort, sorted_sets, streams, strings};
+use crate::hashes::{field_expiry, field_values};
+use crate::keys::audit::{mend_key, verify_key};
+use crate::keys::sort;
+use crate::keys::{dump, expiry};
+use crate::sets::set_algebra;
+use crate::sorted_sets::geo;
+use crate::streams::{deletes as stream_deletes, groups, idempotent};
+use crate::strings::{bits, compare, increx, pf};
+use crate::{bloom, hashes, keys, lists};
+use crate::{json, memcached, native, sets, sorted_sets, streams, strings};
 use How::{Between, Eval, Own, Run, Wait, WaitIf};
 use facts::Flags;
 use ringkv_base::bytes::is_word;
@@ -111,7 +118,7 @@ pub struct CommandSpec {
     pub keys: (i8, i8, i8),
     /// Beside those that follow from the flags.
     categories: &'static str,
-    /// Groups of keys, see `super::key_groups`.
+    /// Groups of keys, see `crate::table::key_groups`.
     pub key_groups: &'static str,
     pub(crate) group: &'static str,
     pub(crate) since: &'static str,
@@ -124,7 +131,7 @@ pub struct CommandSpec {
     pub is_open: bool,
     /// It takes a few microseconds at most, unless its arguments are large.
     pub is_quick: bool,
-    /// It has several words, each with a row of its own (`super::words`).
+    /// It has several words, each with a row of its own (`crate::table::words`).
     pub has_words: bool,
     /// Scripts may not call it.
     pub is_noscript: bool,
@@ -761,7 +768,7 @@ mod tests {
     }
 
     fn all() -> impl Iterator<Item = &'static CommandSpec> {
-        TABLE.iter().chain(crate::words::WORDS)
+        TABLE.iter().chain(crate::table::words::WORDS)
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Commands on a keyspace in memory, of which a part is "on disk" at first: so every command is begun anew again and again.
 
-use super::collection::{List, Members, SortedSet, roots_of};
 use super::db::{CommandError, Content, Db, Done, Keyspace, New, Space, Stored, Writes};
-use super::nodes::{Subtrees, remains_key};
-use super::rank_indexes::RankIndexes;
 use super::table::{How, find};
-use super::tree::child_ids;
+use crate::sorted_sets::rank_indexes::RankIndexes;
+use crate::storage::collection::{List, Members, SortedSet, roots_of};
+use crate::storage::nodes::{Subtrees, remains_key};
+use crate::storage::tree::child_ids;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::CollectionType;
 use ringkv_wire::resp::{Answer, OwnedArgs};

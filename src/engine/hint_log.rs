@@ -10,10 +10,13 @@
 //! hints that nobody takes keep old segments alive, they are written anew at the log's end as soon as the files are more than twice what is
 //! kept. Hints of a folder that moves to another list of cores are lost with it.
 
+#[cfg(test)]
+mod tests;
+
 use super::format::Identity;
 use super::format::hints::{FRAME_BYTES, file_name, header_block, parse_frame, put_frame, read_segment, segment_of};
-use super::manifest::{Turns, read_file};
 use super::{EngineError, is_disk_full};
+use crate::lsm::manifest::{Turns, read_file};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_io::op::OpenHow;
 use ringkv_io::{File, Io};

@@ -20,110 +20,36 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-pub mod at_rest;
-mod batch;
-pub mod block;
-pub mod budget;
-pub mod bulk;
-#[cfg(test)]
-mod bulk_tests;
-mod busy;
-#[cfg(test)]
-mod busy_tests;
-pub mod cache;
-pub mod cell_cache;
-mod chains;
-#[cfg(test)]
-mod churn_tests;
-mod compact;
-mod duty;
-#[cfg(test)]
-mod duty_tests;
-mod expire;
+mod compaction;
 mod figures;
-pub mod filter;
+mod folder;
 pub mod format;
-mod frozen;
 pub mod fuzz;
-mod garbage;
-#[cfg(test)]
-mod garbage_tests;
 pub mod hint_log;
-#[cfg(test)]
-mod hint_log_tests;
-pub mod inspect;
-#[cfg(test)]
-mod inspect_tests;
-mod levels;
-pub mod live_files;
-pub mod log;
-mod manifest;
-#[cfg(test)]
-mod manifest_tests;
-pub mod memtable;
-mod merge;
-mod moving;
-#[cfg(test)]
-mod moving_tests;
-mod pace;
-#[cfg(test)]
-mod pace_tests;
-pub mod pick;
-mod pieces;
-mod place_index;
-pub mod recover;
-mod room;
-pub mod salvage;
-#[cfg(test)]
-mod salvage_tests;
-#[cfg(test)]
-mod scan_tests;
-mod size_sample;
-mod snapshot;
+mod lsm;
+mod memory;
+mod offline;
+mod space;
 mod store;
-pub mod store_fields;
-mod store_journal;
-mod store_keep;
-pub mod store_marks;
-mod store_open;
-mod store_read;
-pub mod store_repair;
-#[cfg(test)]
-mod store_repair_tests;
-pub mod store_scan;
-#[cfg(test)]
-mod store_tests;
-mod store_void;
-mod store_work;
 mod table;
-mod table_front;
-mod table_iter;
-#[cfg(test)]
-mod table_tests;
-mod table_writer;
-mod tables;
-#[cfg(test)]
-mod tables_tests;
 #[cfg(test)]
 mod test_core;
-pub mod usage;
-mod verify;
-pub mod verify_folder;
-#[cfg(test)]
-mod verify_folder_tests;
-mod vnode_set;
 pub mod wal;
-mod wal_plan;
-pub mod wal_replay;
-pub mod wal_segments;
-mod wal_spacing;
-#[cfg(test)]
-mod wal_tests;
 
-pub use batch::{Admission, Batch, KeyRef};
-pub use frozen::Frozen;
+// Other crates name these modules without their folder.
+pub use compaction::pick;
+pub use folder::{live_files, recover};
+pub use memory::{budget, cache, cell_cache, memtable};
+pub use offline::{at_rest, inspect, salvage, verify_folder};
+pub use space::usage;
+pub use store::{bulk, fields as store_fields, marks as store_marks, repair as store_repair, scan as store_scan};
+pub use table::{block, filter};
+pub use wal::{log, replay as wal_replay, segments as wal_segments};
+
+pub use store::batch::{Admission, Batch, KeyRef};
+pub use store::frozen::Frozen;
+pub use store::read::{PREFETCH_MAX, Value, Wanted, Whole};
 pub use store::{Engine, EngineConfig};
-pub use store_read::{PREFETCH_MAX, Value, Wanted, Whole};
 
 use ringkv_base::codec::Malformed;
 use ringkv_io::trouble::explain;

@@ -5,24 +5,49 @@
 //! flushed to a table in the background; then the log's segments are released. A read joins the cells of a place from memtables and tables,
 //! and stops as soon as version bounds rule out older data.
 
-use super::batch::{Admission, Batch, KeyRef};
-use super::busy::Busy;
-use super::cell_cache::CellCache;
-use super::duty::{DUTY_MIN, Traffic};
-use super::expire::Lags;
+pub(crate) mod batch;
+pub mod bulk;
+#[cfg(test)]
+mod bulk_tests;
+pub(crate) mod busy;
+#[cfg(test)]
+mod busy_tests;
+pub mod fields;
+pub(crate) mod frozen;
+pub(crate) mod journal;
+pub(crate) mod keep;
+pub mod marks;
+pub(crate) mod open;
+pub(crate) mod read;
+pub mod repair;
+#[cfg(test)]
+mod repair_tests;
+pub mod scan;
+#[cfg(test)]
+mod scan_tests;
+#[cfg(test)]
+mod tests;
+pub(crate) mod void;
+pub(crate) mod work;
+
 use super::format::wal::BatchCell;
 use super::format::wal::VoidRecord;
-use super::log::Log;
-use super::memtable::{self, Memtable, MemtableConfig, Tag, oldest_part};
-use super::pace::rate;
-use super::pick::Policy;
-use super::recover::NodeStore;
-use super::room::{Room, RoomHook};
-use super::store_marks::RemnantFloors;
-use super::tables::Tables;
-use super::usage::Usage;
 use super::wal::{CEILING_AHEAD, DurableHook, WalStats};
 use super::{EngineError, Planted, Seq};
+use crate::compaction::duty::{DUTY_MIN, Traffic};
+use crate::compaction::expire::Lags;
+use crate::compaction::pace::rate;
+use crate::compaction::pick::Policy;
+use crate::folder::recover::NodeStore;
+use crate::lsm::tables::Tables;
+use crate::memory::cell_cache::CellCache;
+use crate::memory::memtable::{self, Memtable, MemtableConfig, Tag, oldest_part};
+use crate::space::room::{Room, RoomHook};
+use crate::space::usage::Usage;
+use crate::store::batch::{Admission, Batch, KeyRef};
+use crate::store::busy::Busy;
+use crate::store::marks::RemnantFloors;
+use crate::wal::log::Log;
 use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
 use ringkv_base::record::{Body, NamespaceId, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
@@ -96,7 +121,7 @@ impl EngineConfig {
             wal_segment_bytes: WAL_SEGMENT_BYTES,
             wal_segments_max: WAL_SEGMENTS,
             wal_pending_bytes_max: WAL_SEGMENT_BYTES,
-            wal_gap_max: super::wal_spacing::GAP_MAX,
+            wal_gap_max: crate::wal::spacing::GAP_MAX,
             duty_min: DUTY_MIN,
             table_bytes_max: (memory_bytes as u64 / 4).clamp(4 << 20, TABLE_BYTES_MAX / 4),
             block_bytes: BLOCK_BYTES,
@@ -163,11 +188,11 @@ impl Mems {
 }
 
 pub(super) struct Core {
-    pub(super) on_field: std::cell::OnceCell<super::store_fields::FieldHook>,
+    pub(super) on_field: std::cell::OnceCell<crate::store::fields::FieldHook>,
     pub(super) io: Io,
     pub(super) store: Arc<NodeStore>,
     pub(super) config: EngineConfig,
-    pub(super) budget: super::budget::Budget,
+    pub(super) budget: crate::memory::budget::Budget,
     pub(super) planted: Option<Planted>,
     pub(super) wal: Log,
     pub(super) tables: Tables,

@@ -3,16 +3,25 @@
 //! The order of a lookup: `may_hold` (no I/O), `peek` (no I/O: the block may be in the cache), `get` (reads at most one block). Several
 //! lookups of one block that is not in the cache share one read.
 
+pub mod block;
+pub mod filter;
+pub(crate) mod front;
+pub(crate) mod iter;
+#[cfg(test)]
+mod tests;
+pub(crate) mod verify;
+pub(crate) mod writer;
+
 use super::EngineError;
-use super::block::{Block, BlockCache, BlockKey, CellBuf};
-use super::filter::Filter;
 use super::format::Identity;
 use super::format::block::{BlockCursor, BlockView};
 use super::format::lz4;
 use super::format::table::{Bad, FOOTER_BYTES, Footer, HEADER_BYTES, Header, Properties, Stored, unseal, unseal_block};
 use super::format::table_index::{BlockRef, TableIndex};
-use super::table_front::{Front, Hold};
-use super::table_writer::TableInfo;
+use crate::table::block::{Block, BlockCache, BlockKey, CellBuf};
+use crate::table::filter::Filter;
+use crate::table::front::{Front, Hold};
+use crate::table::writer::TableInfo;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::record::{Body, NamespaceId, Version};

@@ -1,8 +1,8 @@
 //! A core of a simulated machine, for the engine's tests.
 
 use super::EngineError;
-use super::recover::{NodeConfig, NodeStore};
 use super::store::{Engine, EngineConfig};
+use crate::folder::recover::{NodeConfig, NodeStore};
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io};

@@ -2,22 +2,30 @@
 //!
 //! Group commit: all records that arrive during one durable write go out together with the next. Only one group is in flight, so only the
 //! last one can be torn. A group starts at a fresh block, so an acknowledged block is never rewritten. Records of `interval` durability
-//! wait at most 50 ms for the next group. A disk that stalls gets fewer and larger groups (`wal_spacing`). A failed write stops the log for
-//! good and is not retried, because the state of the disk is then unknown (Rebello et al., "Can Applications Recover from fsync
+//! wait at most 50 ms for the next group. A disk that stalls gets fewer and larger groups (`wal::spacing`). A failed write stops the log
+//! for good and is not retried, because the state of the disk is then unknown (Rebello et al., "Can Applications Recover from fsync
 //! Failures?", 2020).
 //!
 //! One failure is different: a copy-on-write file system can run out of space even in a preallocated segment. The whole group is then
 //! rewritten at the same offset until that succeeds. No later group is written before, so a failed write leaves at most a torn tail.
+
+pub mod log;
+pub(crate) mod plan;
+pub mod replay;
+pub mod segments;
+pub(crate) mod spacing;
+#[cfg(test)]
+mod tests;
 
 use super::format::Identity;
 use super::format::wal::{
     GROUP_HEADER_BYTES, GroupHead, RECORD_BYTES_MAX, WAL_BLOCK_PAYLOAD_BYTES, blocks_of, fill_blocks, put_framed, set_ceiling,
     start_payload,
 };
-use super::wal_replay::WalReader;
-use super::wal_segments::{Ring, Segment, prepare};
-use super::wal_spacing::Spacing;
 use super::{EngineError, Planted, Seq, is_disk_full};
+use crate::wal::replay::WalReader;
+use crate::wal::segments::{Ring, Segment, prepare};
+use crate::wal::spacing::Spacing;
 use ringkv_base::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_io::signal::{Signal, race};
@@ -186,7 +194,7 @@ impl Wal {
         io: &Io,
         dir: &Path,
         config: WalConfig,
-        replay: &mut super::wal_replay::Replay<'_>,
+        replay: &mut crate::wal::replay::Replay<'_>,
     ) -> Result<(Wal, WalReport), EngineError> {
         let mut reader = WalReader::open(io, dir, config.identity, config.released).await?;
         while reader.next_group(replay).await? {}

@@ -4,13 +4,28 @@
 //! every operation but `Wake` gives exactly one completion with `more == false`, also after `cancel` (with an error or with what it
 //! did all the same); completions of one operation come in order. Sends of one socket go out in the order of submission.
 
-use super::epoll::{EpollConfig, EpollDriver};
-use super::op::{Completion, Op, OpId};
-use super::pool::Pool;
+pub(crate) mod buffer_ring;
+#[cfg(test)]
+pub(crate) mod contract;
+pub mod epoll;
+pub(crate) mod epoll_ops;
+pub(crate) mod file_pool;
+pub(crate) mod files;
+pub mod op;
+pub(crate) mod stream;
+pub(crate) mod sys;
+#[cfg(test)]
+mod tests;
+pub(crate) mod uring;
+pub(crate) mod uring_ops;
+
 use super::sim::SimDriver;
-use super::uring::{UringConfig, UringDriver, UringError};
-use super::wakers::Wakers;
-use super::{host, sys};
+use crate::driver::epoll::{EpollConfig, EpollDriver};
+use crate::driver::op::{Completion, Op, OpId};
+use crate::driver::uring::{UringConfig, UringDriver, UringError};
+use crate::executor::wakers::Wakers;
+use crate::host;
+use crate::memory::pool::Pool;
 use ringkv_base::time::{Mono, WallMs};
 use std::rc::Rc;
 use std::time::Duration;
@@ -123,7 +138,7 @@ impl Driver {
     /// A driver for core `core`, on the thread that will use it. Also what this host takes away, a line each with what it costs and what
     /// mends it.
     pub fn open(backend: Backend, core: usize, wakers: &Wakers) -> Result<(Driver, Vec<String>), DriverError> {
-        ringkv_base::stopwatch::install(super::sys::mono);
+        ringkv_base::stopwatch::install(crate::driver::sys::mono);
         match backend {
             Backend::Uring => match open_ring(&UringConfig::default(), core, wakers) {
                 Ok(driver) => Ok(Driver::of_ring(driver)),
@@ -149,7 +164,7 @@ impl Driver {
     }
 
     /// From now on, what is written, flushed and named goes into `recording` too. Of a real driver.
-    pub fn record(&mut self, recording: super::recording::Recording) {
+    pub fn record(&mut self, recording: crate::disk::recording::Recording) {
         match self {
             Driver::Uring(driver) => driver.record(recording),
             Driver::Epoll(driver) => driver.record(recording),

@@ -7,17 +7,27 @@
 //!
 //! It keeps no state in thread-locals or globals: a simulated world turns many executors in one thread.
 
+pub(crate) mod ready;
+pub(crate) mod rest;
+pub(crate) mod scope;
+pub mod signal;
+pub mod spsc;
+pub(crate) mod tasks;
+pub(crate) mod turn_times;
+pub mod wakers;
+pub(crate) mod within;
+
 use super::driver::Driver;
-use super::large::Large;
-use super::op::{Completion, Done, Fd, Op, OpId};
-use super::pool::Pool;
-use super::rest::Rest;
-use super::scope::{ROOT, Scope, ScopeId};
-use super::stream::{Arrival, Arrivals, Next};
-use super::tasks::{Task, Tasks};
-use super::turn_times::TurnTimes;
-use super::wakers::Wakers;
 use super::{Class, FileHandle, Io, OnSent};
+use crate::driver::op::{Completion, Done, Fd, Op, OpId};
+use crate::driver::stream::{Arrival, Arrivals, Next};
+use crate::executor::rest::Rest;
+use crate::executor::scope::{ROOT, Scope, ScopeId};
+use crate::executor::tasks::{Task, Tasks};
+use crate::executor::turn_times::TurnTimes;
+use crate::executor::wakers::Wakers;
+use crate::memory::large::Large;
+use crate::memory::pool::Pool;
 use ringkv_base::limits::SLICE_US;
 use ringkv_base::time::{Mono, WallMs};
 use std::cell::{Cell, RefCell};
@@ -60,7 +70,7 @@ enum Waiting {
     Forgotten(#[expect(dead_code, reason = "held until the operation ends")] Option<Rc<FileHandle>>),
     /// A send whose end is told, without a task.
     Sent(Rc<dyn OnSent>),
-    Receive(Rc<Arrivals<super::buffer::Chunk>>),
+    Receive(Rc<Arrivals<crate::memory::buffer::Chunk>>),
     Accept(Rc<Arrivals<(Fd, SocketAddr)>>),
 }
 
@@ -193,7 +203,7 @@ impl Inner {
         }
     }
 
-    pub(super) fn arm_receive(&self, arrivals: &Rc<Arrivals<super::buffer::Chunk>>) {
+    pub(super) fn arm_receive(&self, arrivals: &Rc<Arrivals<crate::memory::buffer::Chunk>>) {
         if arrivals.is_idle() && !self.dead.get() && !self.stopping.get() {
             let id = self.start(Op::Receive { socket: arrivals.fd }, Waiting::Receive(arrivals.clone()));
             arrivals.armed(id);
@@ -428,7 +438,7 @@ trait Orphan {
     fn fd(self) -> Option<Fd>;
 }
 
-impl Orphan for super::buffer::Chunk {
+impl Orphan for crate::memory::buffer::Chunk {
     fn fd(self) -> Option<Fd> {
         None
     }
@@ -448,7 +458,7 @@ impl Executor {
     /// An executor for core `core` of those that `wakers` knows.
     pub fn new(driver: Driver, core: usize, wakers: Wakers) -> Executor {
         assert!(core < wakers.cores(), "core {core} of {}", wakers.cores());
-        super::allocator::keep_spare_pieces();
+        crate::memory::allocator::keep_spare_pieces();
         let (now, pool) = (driver.now(), driver.pool());
         let inner = Inner {
             driver: RefCell::new(driver),

@@ -1,8 +1,13 @@
 //! The host outside the shards: threads and their cores, limits, signals, small files at startup.
 //! These calls may block; a shard makes none of them while it serves.
 
-use super::cgroup::GroupLimits;
-use super::sys::{checked, random_seed};
+pub(crate) mod cgroup;
+pub mod notify;
+pub mod probe;
+pub mod usage;
+
+use crate::driver::sys::{checked, random_seed};
+use crate::host::cgroup::GroupLimits;
 use ringkv_tls::pem::PemFile;
 use std::collections::BTreeSet;
 use std::io;
@@ -108,7 +113,7 @@ pub fn cpu_quota_millis() -> Option<u64> {
 }
 
 fn group_limits() -> GroupLimits {
-    super::cgroup::limits(&|path| std::fs::read_to_string(path).ok())
+    crate::host::cgroup::limits(&|path| std::fs::read_to_string(path).ok())
 }
 
 /// How long the hypervisor and control groups have kept a CPU from running so far. It is the mean over all CPUs that the process may use.
@@ -122,7 +127,7 @@ pub fn throttled_time() -> Duration {
         words.nth(7)?.parse::<u64>().ok().map(|ticks| Duration::from_millis(10 * ticks))
     };
     let stolen: Duration = read(Path::new("/proc/stat")).unwrap_or_default().lines().filter_map(stolen).sum();
-    (stolen + super::cgroup::throttled(&read)) / cpus.len().max(1) as u32
+    (stolen + crate::host::cgroup::throttled(&read)) / cpus.len().max(1) as u32
 }
 
 /// How many descriptors this process may open now.
@@ -286,12 +291,12 @@ pub fn give_memory_back() {
 
 /// Wall time in ms since 1970, for threads without an `Io`.
 pub fn wall_ms() -> ringkv_base::time::WallMs {
-    super::sys::wall_ms()
+    crate::driver::sys::wall_ms()
 }
 
 /// Monotonic time on the clock of every core, for threads without an `Io`.
 pub fn mono() -> ringkv_base::time::Mono {
-    super::sys::mono()
+    crate::driver::sys::mono()
 }
 
 /// Bits from the kernel's generator.
@@ -320,12 +325,12 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Makes a folder and those above it. An error names the folder.
 pub fn create_dirs(path: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(path).map_err(|error| super::trouble::at(path, error))
+    std::fs::create_dir_all(path).map_err(|error| crate::disk::trouble::at(path, error))
 }
 
 /// The names of what is in a folder, in order.
 pub fn names(folder: &Path) -> io::Result<Vec<String>> {
-    Ok(super::files::list(folder)?.into_iter().map(|entry| entry.name).collect())
+    Ok(crate::driver::files::list(folder)?.into_iter().map(|entry| entry.name).collect())
 }
 
 /// The number of a file or folder in its file system.
@@ -345,7 +350,7 @@ pub(crate) fn disk_free_bytes(path: &Path) -> io::Result<u64> {
 
 /// The same, and how many bytes it has in all.
 pub fn disk_room(path: &Path) -> io::Result<(u64, u64)> {
-    let path = super::sys::c_path(path)?;
+    let path = crate::driver::sys::c_path(path)?;
     // SAFETY: a terminated path and a writable statvfs, which all zeros are.
     unsafe {
         let mut stat: libc::statvfs = std::mem::zeroed();
@@ -392,7 +397,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, String> {
     use std::io::Read;
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(2 * bytes_max as u64 + 4).read_to_end(&mut bytes));
-    read.map_err(|error| super::trouble::explain_at(path, error))?;
+    read.map_err(|error| crate::disk::trouble::explain_at(path, error))?;
     let wide = |unit: fn([u8; 2]) -> u16| String::from_utf16_lossy(&bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect::<Vec<_>>());
     let text = match bytes[..] {
         [0xFF, 0xFE, ..] => wide(u16::from_le_bytes),
@@ -412,7 +417,7 @@ pub fn read_text(path: &Path, bytes_max: usize) -> Result<String, String> {
 /// A sentence that names the file and the cause.
 pub fn read_pem(setting: &str, path: &Path) -> Result<PemFile, String> {
     let read = std::fs::File::open(path).and_then(|file| PemFile::read(format!("{setting} {}", path.display()), file));
-    read.map_err(|error| format!("{setting} cannot be read: {}", super::trouble::explain_at(path, error)))
+    read.map_err(|error| format!("{setting} cannot be read: {}", crate::disk::trouble::explain_at(path, error)))
 }
 
 /// Replaces a file durably, whole or not at all. Only its owner can read a secret one.
@@ -430,7 +435,7 @@ pub fn replace_file(path: &Path, text: &str, is_secret: bool) -> Result<(), Stri
         std::fs::rename(&draft, path)?;
         std::fs::File::open(whole.parent().unwrap_or(&whole))?.sync_all()
     };
-    write().inspect_err(|_| drop(std::fs::remove_file(&draft))).map_err(|error| super::trouble::explain_at(path, error))
+    write().inspect_err(|_| drop(std::fs::remove_file(&draft))).map_err(|error| crate::disk::trouble::explain_at(path, error))
 }
 
 #[cfg(test)]

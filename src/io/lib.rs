@@ -9,55 +9,24 @@
 //!
 //! [`host`] has blocking calls for code that runs outside an executor.
 
-pub mod admin;
-pub mod allocator;
-pub mod buffer;
-mod buffer_ring;
-pub mod carried;
-mod cgroup;
-#[cfg(test)]
-mod contract;
-pub mod dial;
-pub mod draft;
+mod disk;
 pub mod driver;
-#[cfg(test)]
-mod driver_tests;
-pub mod epoll;
-mod epoll_ops;
 pub mod executor;
-mod file_pool;
-mod files;
-pub mod folder;
 pub mod host;
-pub mod large;
-pub mod names;
-pub mod notify;
-pub mod op;
-pub mod pages;
-pub mod paired;
-mod pool;
-pub mod probe;
-mod ready;
-pub mod recording;
-mod rest;
-mod scope;
-pub mod signal;
+mod memory;
+mod net;
 pub mod sim;
-pub mod spsc;
-mod stream;
-mod sys;
-mod tasks;
-pub mod tls;
-pub mod trouble;
-mod turn_times;
-pub mod unix;
-mod uring;
-mod uring_ops;
-pub mod usage;
-pub mod wakers;
-mod within;
+
+// Other crates name these modules without their folder.
+pub use disk::{draft, folder, recording, trouble};
+pub use driver::{epoll, op};
+pub use executor::{signal, spsc, wakers};
+pub use host::{notify, probe, usage};
+pub use memory::{allocator, buffer, large, pages};
+pub use net::{admin, carried, dial, names, paired, tls, unix};
 
 use buffer::Buf;
+use driver::stream::{Arrivals, Found};
 use executor::{Inbox, Inner, OpFuture, Sleep, Syncing};
 use op::{Done, Entry, Fd, Op, OpenHow};
 use ringkv_base::time::{Mono, WallMs};
@@ -70,12 +39,11 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
-use stream::{Arrivals, Found};
 
 pub use buffer::Chunk;
+pub use executor::tasks::Task;
+pub use executor::within::within;
 pub use std::net::{IpAddr, SocketAddr};
-pub use tasks::Task;
-pub use within::within;
 
 /// A future behind a pointer. An `async fn` is compiled again in each crate that awaits it, with all that it awaits. So a large one that
 /// other crates call returns this instead, unless it runs for each request.
@@ -100,7 +68,7 @@ pub enum Class {
 #[derive(Clone)]
 pub struct Io {
     inner: Rc<Inner>,
-    scope: Rc<scope::Scope>,
+    scope: Rc<executor::scope::Scope>,
 }
 
 /// An open file. Cheap to clone; closed when the last clone is dropped and its operations have ended.
@@ -290,7 +258,7 @@ impl Io {
     }
     /// Lets the others of its class run first, and the other classes have their shares.
     pub async fn yield_now(&self) {
-        tasks::YieldNow::default().await;
+        executor::tasks::YieldNow::default().await;
     }
     /// The lengths of this core's turns that did some work, in seconds.
     pub fn turn_times(&self) -> ringkv_base::metrics::Buckets {
@@ -447,7 +415,7 @@ impl Io {
     /// Removes a file without blocking the core: a large one is truncated in steps first, if no other name holds it. Who still has it
     /// open may find it empty.
     pub async fn remove(&self, path: &Path) -> io::Result<()> {
-        self.remove_in_steps(path, files::TRUNCATE_STEP_BYTES).await
+        self.remove_in_steps(path, driver::files::TRUNCATE_STEP_BYTES).await
     }
     /// The same with steps of this size. A crash may leave a shortened file.
     pub async fn remove_in_steps(&self, path: &Path, step_bytes: u64) -> io::Result<()> {

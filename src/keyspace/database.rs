@@ -3,14 +3,14 @@
 //! Nothing else writes its data. Commands run (`run`, `long`), their writes are committed as one log record (`commit`), and the receipt
 //! says when that record is durable. SWAPDB changes which number a database has: see `volumes`.
 
-use super::due::Due;
 use super::places::{Part, is_strict, key_in, namespace_of, order_of, place_at, plain_map, token_at, vnode_of_volume};
-use super::read_ahead::ReadAhead;
-use super::ring::Ring;
-use super::room::Room;
 use super::shared::Shared;
-use super::turns::Turns;
-use super::watchers::Watchers;
+use crate::capacity::room::Room;
+use crate::collections::read_ahead::ReadAhead;
+use crate::collections::ring::Ring;
+use crate::execution::turns::Turns;
+use crate::execution::watchers::Watchers;
+use crate::upkeep::due::Due;
 use ringkv_base::limits::VOLUMES;
 use ringkv_base::record::{NamespaceId, Token};
 use ringkv_base::time::Mono;

@@ -101,7 +101,7 @@ impl Databases {
                 }
             }
             if shared.counts.is_kept.get() {
-                super::expiry::begin(&database);
+                crate::upkeep::expiry::begin(&database);
             }
             database
         })

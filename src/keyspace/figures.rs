@@ -1,6 +1,6 @@
 //! What a core counts of its databases and their clients. Counting is one addition to a plain cell.
 
-use crate::coded::coded_as;
+use crate::messages::coded::coded_as;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::db::Writes;
 use ringkv_command::memcached::COUNTERS;

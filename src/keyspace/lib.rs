@@ -28,58 +28,27 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-pub(crate) mod changes;
-pub mod coded;
-pub(crate) mod commit;
-pub(crate) mod computed;
-pub mod counts;
+mod capacity;
+mod collections;
 pub mod crossing;
 pub mod database;
 pub mod databases;
-pub(crate) mod due;
-pub(crate) mod edit;
-pub(crate) mod evict;
-pub(crate) mod expiry;
+mod execution;
 pub mod figures;
-pub mod follower;
-pub mod forwarded;
-mod frozen;
-mod gauge;
-mod ids;
-pub(crate) mod kept;
-#[cfg(test)]
-mod kept_tests;
 pub mod leading;
-pub(crate) mod long;
-pub mod moment;
+mod messages;
 pub mod observer;
-pub mod outgoing;
 pub mod parts;
-pub(crate) mod pins;
 pub mod places;
-pub mod program;
-mod random;
-pub mod ranking;
-mod read_ahead;
-pub mod reading;
-mod replay;
-mod ring;
-pub mod room;
-pub mod row_index;
-pub mod run;
-pub(crate) mod scripting;
+mod readers;
 pub mod shared;
-mod size;
-mod stress;
-pub(crate) mod sweep;
-pub mod turns;
-pub mod unattended;
 pub mod upkeep;
-pub(crate) mod uses;
 pub mod values;
-pub mod verify;
-pub mod view;
 pub mod volumes;
-pub mod watchers;
-pub(crate) mod whole;
-pub(crate) mod yielder;
+
+// Other crates name these modules without their folder.
+pub use capacity::{counts, room};
+pub use collections::ranking;
+pub use execution::{program, run, turns, unattended, view, watchers};
+pub use messages::{coded, forwarded, outgoing};
+pub use readers::{follower, moment, reading, row_index, verify};

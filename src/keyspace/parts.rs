@@ -1,7 +1,7 @@
 //! The interface from one part of a database to all its parts. `crossing` implements it.
 
-use super::counts::Size;
 use super::places::Part;
+use crate::capacity::counts::Size;
 use ringkv_base::eviction::Policy;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::db::Writes;

@@ -1,13 +1,13 @@
 //! What the databases of a core share.
 
-use super::counts::Counts;
 use super::figures::Figures;
-use super::kept::CollectionCache;
 use super::observer::Observer;
 use super::parts::Parts;
 use super::places::{ALL_CHANGES, is_strict};
-use super::scripting::Scripting;
 use super::values::SettingValues;
+use crate::capacity::counts::Counts;
+use crate::collections::kept::CollectionCache;
+use crate::execution::scripting::Scripting;
 use ringkv_base::eviction::Limit;
 use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION, REDIS_ANSWER_BYTES_MAX};
 use ringkv_command::rank_indexes::RankIndexes;

@@ -1,11 +1,13 @@
 //! What goes on in the background in the databases of a core, as long as it lives.
 
+pub(crate) mod due;
+pub(crate) mod expiry;
+
 use super::database::DatabasePart;
 use super::databases::Databases;
-use super::expiry;
 use super::places::{NOTES, PLACES, order_of};
-use super::ranking::keep_ranking;
-use super::sweep::sweep;
+use crate::collections::ranking::keep_ranking;
+use crate::collections::sweep::sweep;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::Space;

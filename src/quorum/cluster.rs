@@ -3,12 +3,12 @@
 //! A node that is alone has none of this: its requests take the short road (`execute`). The topology is a value that is replaced whole
 //! (`Cluster::learn`); core 0 makes each one durable before any core uses it.
 
-use super::forgetting::Forgetting;
-use super::hints::Handoff;
-use super::reach::Reach;
-use super::requests::Requests;
-use super::takeovers::Moves;
-use super::trees::Repair;
+use crate::metadata::reach::Reach;
+use crate::moves::takeovers::Moves;
+use crate::repair::forgetting::Forgetting;
+use crate::repair::hints::Handoff;
+use crate::repair::trees::Repair;
+use crate::serving::requests::Requests;
 use ringkv_base::checksum::checksum;
 use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, GATHERED_SHARE, REPAIR_SHARE, RF_DEFAULT, cluster_version};
 use ringkv_base::record::{NamespaceId, Token, vnode_of};

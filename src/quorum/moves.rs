@@ -4,13 +4,16 @@
 //! have any more is made void when nothing moves. Core 0 answers for the node when a topology is to be decided, durable before it answers,
 //! and proposes changes: an operator's (`admin`), and where it is the steward the flips of what has been taken over.
 
+pub(crate) mod progress;
+pub(crate) mod stalls;
+pub(crate) mod takeovers;
+
 use super::cluster::Cluster;
-use super::decisions::{DECISION_KEY, store_register};
-use super::proposer::{ANSWER_MAX, Subject, TICK};
 use super::repair::Comparison;
-use super::replicate::refusal_of;
-use super::stalls;
-use super::takeovers::{CHASES_MAX, OwnedVnode, place_of};
+use crate::metadata::decisions::{DECISION_KEY, store_register};
+use crate::metadata::proposer::{ANSWER_MAX, Subject, TICK};
+use crate::moves::takeovers::{CHASES_MAX, OwnedVnode, place_of};
+use crate::serving::replicate::refusal_of;
 use ringkv_base::limits::{DEADLINE_MS_MAX, MOVE_BYTES_A_SECOND, PARTITION_NAMESPACES};
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version, core_of};
 use ringkv_base::time::Mono;

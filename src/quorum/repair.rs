@@ -8,10 +8,20 @@
 //!
 //! A session of forgetting (`forget`) makes its comparisons with what is here, and is answered like others once its fence is durable.
 
-use super::antientropy::{list, read, store};
+pub(crate) mod antientropy;
+#[cfg(test)]
+mod antientropy_tests;
+pub(crate) mod catch_up;
+pub(crate) mod forget;
+pub(crate) mod forgetting;
+pub(crate) mod handoff;
+pub mod hints;
+pub(crate) mod trees;
+
 use super::cluster::Cluster;
-use super::replicate::{PACE_MAX, refusal_of};
-use super::trees::add;
+use crate::repair::antientropy::{list, read, store};
+use crate::repair::trees::add;
+use crate::serving::replicate::{PACE_MAX, refusal_of};
 use ringkv_base::limits::{
     REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES, REPAIR_PAUSE_MS, REPAIR_SCAN_IDLE_MS, REPAIR_SCAN_MS, REPAIR_SCAN_REST,
 };

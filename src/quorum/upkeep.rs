@@ -1,9 +1,12 @@
 //! What a core of a cluster does beside answering, for as long as it lives.
 
 use super::cluster::Cluster;
-use super::replicate::serve_proven;
-use super::{announce, bridge, catch_up, forget, health, moves, past, peers, repair};
-use crate::stored_routing;
+use crate::metadata::stored_routing;
+use crate::metadata::{announce, bridge, past};
+use crate::repair::{catch_up, forget};
+use crate::serving::peers;
+use crate::serving::replicate::serve_proven;
+use crate::{health, moves, repair};
 use ringkv_io::Class;
 use std::rc::Rc;
 

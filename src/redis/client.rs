@@ -3,9 +3,12 @@
 //! Answers leave in the order of the requests. None leaves before the commits that it depends on are durable. So a read never shows what a
 //! crash could lose, and a worker never sees a job before the job's data.
 
+pub(crate) mod pause;
+pub mod rights;
+pub(crate) mod unread;
+
 use crate::jobs::JobOutput;
-use crate::times::Meter;
-use crate::unread;
+use crate::stats::times::Meter;
 use ringkv_acl::{DEFAULT, UserId};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CONNECTION_REQUESTS_MAX};
 use ringkv_base::time::Mono;

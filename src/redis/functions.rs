@@ -3,12 +3,14 @@
 //! Each core knows all scripts. Functions are data: core 0 has them on disk, each library under its name. It alone changes
 //! them, and a change counts once every core has it.
 
+pub(crate) mod stored_scripts;
+
 use crate::Redis;
+use crate::cores::words::{Question, Told, Word};
 use crate::server;
 use crate::server::alone::Copies;
 use crate::server::info::info_text;
 use crate::server::unknown_word;
-use crate::words::{Question, Told, Word};
 use ringkv_base::record::{Kind, Record};
 use ringkv_command::db::{CommandError, Done, NOT_FOR_SCRIPTS, Space};
 use ringkv_command::glob::{self, fits};

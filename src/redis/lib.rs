@@ -26,61 +26,39 @@
 //! | `operate` | what operators ask of all cores: `pause` and `monitor` |
 //! | `measure`, `sampler` | how long commands take: `times`, `slowlog` and `latency`; which keys are hot |
 
-mod ask;
+mod blocking;
 mod calls;
-mod changes;
-mod channels;
-mod claims;
 mod client;
-mod coordinator;
-mod count;
-mod exposure;
-mod facts;
+mod cores;
 mod functions;
-mod groups;
-mod herds;
 pub mod jobs;
-mod latency;
 mod life;
-mod measure;
-mod monitor;
-pub mod nearest;
 pub mod node;
-mod operate;
-mod pause;
-mod post;
-mod put_back;
-pub mod rights;
-mod sampler;
-mod secrets;
+mod pubsub;
+mod routing;
 mod sentinel;
-mod serve;
 mod server;
 pub mod session;
 mod settings;
-mod slot_map;
-mod slowlog;
 pub mod spread;
-mod stored_scripts;
+mod stats;
 mod swap;
 mod target;
-mod tell;
-mod times;
-mod tracking;
-mod unread;
-mod wait;
-mod words;
+
+// Other crates name these modules without their folder.
+pub use client::rights;
+pub use routing::nearest;
 
 pub use client::Port;
 
-use channels::Channels;
+use blocking::herds::Herds;
 use client::Clients;
-use coordinator::Contended;
-use herds::Herds;
+use cores::words::Pairs;
 use jobs::lanes::Lanes;
 use jobs::lanes::LocalLeader;
 use jobs::serve::Guests;
-use post::{HOST, Post};
+use pubsub::channels::Channels;
+use pubsub::post::{HOST, Post};
 use ringkv_base::limits::STREAM_INDEXES_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::WallMs;
@@ -101,11 +79,11 @@ use ringkv_peers::masters::RecentScans;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::Common;
 use ringkv_script::Scripts;
+use routing::coordinator::Contended;
 use settings::Source;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
-use words::Pairs;
 
 /// One core's part of the Redis port: its databases, its clients, and what they wait for or subscribe to.
 pub struct Redis {
@@ -113,12 +91,12 @@ pub struct Redis {
     pub databases: Rc<Databases>,
     pub shared: Rc<Shared>,
     pub crossing: Rc<Crossing>,
-    pub(crate) swaps: changes::Swaps,
+    pub(crate) swaps: cores::changes::Swaps,
     pub(crate) clients: Rc<Clients>,
     pub(crate) channels: Rc<Channels>,
     /// Which clients cache which keys.
-    pub(crate) tracking: tracking::Tracking,
-    pub(crate) waiters: wait::Waiters,
+    pub(crate) tracking: pubsub::tracking::Tracking,
+    pub(crate) waiters: blocking::wait::Waiters,
     /// Calls of native clients.
     pub(crate) calls: calls::Calls,
     pub(crate) settings: settings::Settings,
@@ -128,15 +106,15 @@ pub struct Redis {
     /// The Sentinel port has named this node for want of a leader, and subscribers have not heard of one since.
     is_stand_in: Cell<bool>,
     pub(crate) started_ms: WallMs,
-    function_changes: changes::Changes,
+    function_changes: cores::changes::Changes,
     /// Expired keys, with the indexes of their databases, of which clients have not been notified yet.
     expired: RefCell<Vec<(u16, Vec<u8>)>>,
     has_expired: Signal,
-    pub(crate) pause: pause::Pause,
-    pub(crate) monitors: monitor::Monitors,
-    pub(crate) profiler: measure::Profiler,
+    pub(crate) pause: client::pause::Pause,
+    pub(crate) monitors: stats::monitor::Monitors,
+    pub(crate) profiler: stats::measure::Profiler,
     /// Open questions to other cores.
-    pub(crate) asked: words::Questions,
+    pub(crate) asked: cores::words::Questions,
     /// At a node of a cluster: its streams for reads at level `one`.
     pools: nearest::Pools,
     /// How often the first group has said that the functions have changed.
@@ -153,7 +131,7 @@ pub struct Redis {
     node: OnceCell<Weak<dyn node::Node>>,
     host: OnceCell<Weak<Redis>>,
     contended: Contended,
-    sampler: sampler::Sampler,
+    sampler: stats::sampler::Sampler,
     herds: Rc<Herds>,
     scans: RefCell<RecentScans>,
 }
@@ -163,16 +141,16 @@ impl Redis {
     pub fn new(databases: Rc<Databases>, leading: Option<Leading>, lanes: Option<Rc<Lanes>>, now_ms: WallMs, settings: &Pairs) -> Redis {
         let shared = databases.shared.clone();
         let (post, node) = (Rc::new(Post::new(&shared.common)), lanes.as_ref().map_or(0, |lanes| lanes.watcher.nodes.me()));
-        let exposure = exposure::Exposure(lanes.as_ref().map(|lanes| lanes.watcher.clone()));
+        let exposure = routing::exposure::Exposure(lanes.as_ref().map(|lanes| lanes.watcher.clone()));
         let (clients, channels) = (Rc::new(Clients::new(&shared, node)), Rc::new(Channels::new(&shared.common, &post, exposure)));
         let redis = Redis {
             common: shared.common.clone(),
             crossing: Crossing::new(&databases, leading),
             swaps: Default::default(),
-            tracking: tracking::Tracking::new(&clients, &channels),
+            tracking: pubsub::tracking::Tracking::new(&clients, &channels),
             clients,
             channels,
-            waiters: wait::Waiters::new(),
+            waiters: blocking::wait::Waiters::new(),
             calls: Default::default(),
             settings: settings::Settings::new(&databases),
             figures: shared.figures.clone(),
@@ -183,9 +161,9 @@ impl Redis {
             expired: RefCell::default(),
             has_expired: Signal::default(),
             pause: Default::default(),
-            monitors: monitor::Monitors::new(&shared, &post),
-            profiler: measure::Profiler::new(&shared),
-            asked: words::Questions::default(),
+            monitors: stats::monitor::Monitors::new(&shared, &post),
+            profiler: stats::measure::Profiler::new(&shared),
+            asked: cores::words::Questions::default(),
             pools: nearest::Pools::default(),
             functions_forgotten: Cell::new(0),
             learned: Cell::new(0),
@@ -196,7 +174,7 @@ impl Redis {
             guests: Guests::default(),
             node: OnceCell::new(),
             contended: Contended::default(),
-            sampler: sampler::Sampler::default(),
+            sampler: stats::sampler::Sampler::default(),
             herds: Rc::default(),
             scans: RefCell::default(),
             databases,

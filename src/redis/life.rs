@@ -7,15 +7,15 @@
 //! 5. A node that stops calls `say_bye`, and then `await_visitors`.
 
 use crate::client::Port;
-use crate::count::core_memory;
+use crate::cores::words::Word;
+use crate::functions::stored_scripts::{load_scripts, store_scripts};
 use crate::node::Node;
-use crate::post::HOST;
+use crate::pubsub::post::HOST;
+use crate::pubsub::tell::keep_telling_expired;
 use crate::server::config::{follow_settings, load_settings};
 use crate::session::accept::{self, Moved};
-use crate::stored_scripts::{load_scripts, store_scripts};
+use crate::stats::count::core_memory;
 use crate::swap::load_volumes;
-use crate::tell::keep_telling_expired;
-use crate::words::Word;
 use crate::{Redis, sentinel};
 use ringkv_engine::EngineError;
 use ringkv_io::{Boxed, Class, Listener};

@@ -8,7 +8,7 @@
 
 mod table;
 
-use crate::words::Pairs;
+use crate::cores::words::Pairs;
 use ringkv_keyspace::coded::Coded;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::values::{OutputLimit, OutputLimits, SettingValues};

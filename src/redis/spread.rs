@@ -2,8 +2,8 @@
 //! group of a cluster.
 
 use crate::Redis;
-use crate::facts::Facts;
-use crate::words::Question;
+use crate::cores::words::Question;
+use crate::stats::facts::Facts;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_engine::EngineError;

@@ -11,7 +11,7 @@
 //! now (`Session::find_database`), and a command that has waited for the volume begins anew with the other one.
 
 use crate::Redis;
-use crate::words::{Question, SwapQuestion, Told, Word};
+use crate::cores::words::{Question, SwapQuestion, Told, Word};
 use ringkv_engine::EngineError;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::volumes::{VOLUMES_KEY, Volumes};

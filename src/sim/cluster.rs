@@ -20,23 +20,35 @@
 //! disk (`buried`), that it does not come back where a vnode has moved since (`revenants`), and that nobody waits for a single fault
 //! (`one_fault`).
 
-use super::agree::{AGREE_MAX, all_agree};
-use super::air::Air;
-use super::buried::{all_absent, fill};
-use super::checker::Checker;
+pub(crate) mod air;
+#[cfg(test)]
+pub(crate) mod catch_up_tests;
+#[cfg(test)]
+mod namespace_tests;
+pub(crate) mod operator;
+pub(crate) mod programs;
+pub(crate) mod run;
+#[cfg(test)]
+mod scan_tests;
+pub(crate) mod shape;
+
 use super::databases::REDIS_PORT;
-use super::estranged::Estranged;
-use super::fates::{Fates, any_of, draw_latencies};
-use super::final_look::Quiet;
-use super::folders::{Asking, Folders};
-use super::off_clocks::{OffClock, Wrong};
-use super::operator::{self, Operator};
-use super::revenants::{Dead, put_and_delete_all};
-use super::scans::{keep_scanning, read_all, scan_all};
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
-use super::shape::Shape;
-use super::workload::{FIRST_NAMESPACE, Keyspace, REQUEST_PATIENCE, Shared, SimClient, key_name};
+use crate::checks::agree::{AGREE_MAX, all_agree};
+use crate::checks::buried::{all_absent, fill};
+use crate::checks::checker::Checker;
+use crate::checks::final_look::Quiet;
+use crate::clients::scans::{keep_scanning, read_all, scan_all};
+use crate::clients::workload::{FIRST_NAMESPACE, Keyspace, REQUEST_PATIENCE, Shared, SimClient, key_name};
+use crate::cluster::air::Air;
+use crate::cluster::operator::Operator;
+use crate::cluster::shape::Shape;
+use crate::faults::estranged::Estranged;
+use crate::faults::fates::{Fates, any_of, draw_latencies};
+use crate::faults::folders::{Asking, Folders};
+use crate::faults::off_clocks::{OffClock, Wrong};
+use crate::faults::revenants::{Dead, put_and_delete_all};
 use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{token_of, vnode_of};

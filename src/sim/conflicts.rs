@@ -4,10 +4,10 @@
 //! replicas must come to the same bytes, and show what the ledger says. Then all keys are deleted, and nothing of them may be left.
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
-use super::cluster_run::few_switches;
-use super::final_look::Quiet;
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use super::writers::{Key, Ledger, POLICIES, Writer, call, read};
+use crate::checks::final_look::Quiet;
+use crate::clients::writers::{Key, Ledger, POLICIES, Writer, call, read};
+use crate::cluster::run::few_switches;
 use ringkv_client::{ClientError, Data};
 use ringkv_cluster::coordinator::Planted;
 use ringkv_config::SimRun;

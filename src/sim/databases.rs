@@ -3,9 +3,9 @@
 //!
 //! What single commands mean is compared with Redis elsewhere (`scripts/redis_answers.sh`); here a few plain ones are enough.
 
-use super::final_look::converse;
 use super::scenario::{Run, Setup};
 use super::seeds::Outcome;
+use crate::checks::final_look::converse;
 use ringkv_base::prng::Prng;
 use ringkv_io::sim::{CrashSite, World};
 use ringkv_io::wakers::Wakers;

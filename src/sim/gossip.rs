@@ -6,6 +6,9 @@
 //! socket's buffer); when it goes on, it reads that first. A node that falls loses everything. Wall clocks differ by what a node is started
 //! with. The same seed gives the same run.
 
+#[cfg(test)]
+mod tests;
+
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;

@@ -21,46 +21,18 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
-mod agree;
-mod air;
-mod buried;
-#[cfg(test)]
-mod busy_key_tests;
-#[cfg(test)]
-mod catch_up_tests;
-mod checker;
+mod checks;
+mod clients;
 pub mod cluster;
-mod cluster_run;
 pub mod conflicts;
 mod databases;
-mod estranged;
-mod fates;
-mod final_look;
-mod folders;
+mod faults;
 pub mod gossip;
-#[cfg(test)]
-mod gossip_tests;
-#[cfg(test)]
-mod namespace_tests;
-mod off_clocks;
-mod one_fault;
-mod operator;
 pub mod partitions;
-mod programs;
 pub mod replicated;
-mod revenants;
-mod rot;
-#[cfg(test)]
-mod scan_tests;
-mod scans;
 pub mod scenario;
-mod scenario_run;
 pub mod seeds;
-mod shape;
 pub mod stress;
-mod tellers;
-mod workload;
-mod writers;
 
 pub use databases::spread::groups::Groups;
 use ringkv_base::limits::know_next_version;

@@ -31,11 +31,11 @@ mod silent_tests;
 mod stream_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
-use super::cluster_run::few_switches;
 use super::conflicts::{make, until_true};
-use super::final_look::Quiet;
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use super::tellers::{Books, Teller, judge_all, same_everywhere};
+use crate::checks::final_look::Quiet;
+use crate::clients::tellers::{Books, Teller, judge_all, same_everywhere};
+use crate::cluster::run::few_switches;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_config::SimRun;
 use ringkv_databases::Planted;

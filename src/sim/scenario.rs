@@ -1,11 +1,16 @@
 //! One run from a seed: a node with a faulty disk, clients that never stop asking, power failures, restarts with other core counts, and
 //! at the end a quiet look at everything.
 
-use super::checker::Checker;
+#[cfg(test)]
+mod busy_key_tests;
+pub(crate) mod rot;
+pub(crate) mod run;
+
 use super::databases;
 use super::seeds::{self, Outcome};
-use super::workload::{FIRST_NAMESPACE, INTERVAL_NAMESPACE, REQUEST_PATIENCE, Shared, SimClient, key_name};
-use super::{final_look, rot};
+use crate::checks::checker::Checker;
+use crate::checks::final_look;
+use crate::clients::workload::{FIRST_NAMESPACE, INTERVAL_NAMESPACE, REQUEST_PATIENCE, Shared, SimClient, key_name};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{core_of, token_of, vnode_of};
 use ringkv_engine::pick::Policy;

@@ -13,12 +13,13 @@ mod reply;
 mod tests;
 mod writer;
 
-use crate::air::Air;
+use crate::clients::workload;
+use crate::cluster::air::Air;
+use crate::cluster::run::few_switches;
 use crate::cluster::{self, COMPARED, FaultSet, STUCK};
-use crate::cluster_run::few_switches;
 use crate::databases::{REDIS_PORT, Talk, lines};
+use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use crate::{scenario, workload};
 use client::{Client, Nodes};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::prng::Prng;

@@ -22,7 +22,7 @@ use super::message::{Body, Change, Data, EntryId, Ignored, Message, NodeId, Reco
 use super::recover::Start;
 use super::seal::{Durable, Output, Promise, Sealed, Seq};
 use super::{Group, Planted};
-use crate::plant::Plant;
+use crate::checks::plant::Plant;
 use early::Early;
 use ringkv_base::prng::Prng;
 use std::collections::{BTreeMap, BTreeSet};

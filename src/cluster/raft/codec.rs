@@ -1,7 +1,7 @@
 //! The encoding of Raft's records and messages. Numbers are varints (`ringkv_base::codec`). `docs/internals/format.md` describes the
 //! records.
 
-use crate::lease::{Ask, Generation, Grant};
+use crate::groups::lease::{Ask, Generation, Grant};
 use crate::raft::members::Members;
 use crate::raft::message::{Body, Change, Data, Entry, EntryId, Message, NodeId, Record};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};

@@ -149,5 +149,5 @@ fn a_dialogue_of_a_group() {
     nodes.at(2, "2 looks again", |group, out| assert_eq!(change(group, out), Progress::UnderWay));
     nodes.at(2, "2 looks again", |group, out| assert_eq!(change(group, out), Progress::Done));
     nodes.at(2, "2 is to stop and hands over to 4", |group, out| group.hand_over(4, out).expect("it leads"));
-    assert_eq!(nodes.text, include_str!("../raft_dialogue.txt"), "\n{}", nodes.text);
+    assert_eq!(nodes.text, include_str!("raft_dialogue.txt"), "\n{}", nodes.text);
 }

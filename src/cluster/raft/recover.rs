@@ -7,7 +7,7 @@ use super::message::{Change, Corrupt, Data, Entry, EntryId, NodeId, Record};
 use super::seal::Durable;
 use super::seal::Output;
 use super::{Group, Role};
-use crate::plant::Plant;
+use crate::checks::plant::Plant;
 use std::collections::VecDeque;
 use std::rc::Rc;
 

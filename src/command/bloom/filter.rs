@@ -4,10 +4,10 @@
 //! items, and all others are full. docs/internals/format.md describes the bytes.
 
 use super::layer::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, Hashed, Layer};
-use crate::audit::Audit;
-use crate::collection::{COUNTED_LAYOUT, body};
 use crate::db::{CommandError, Db, Done, damaged};
-use crate::pieces::{Pieces, Show};
+use crate::keys::audit::Audit;
+use crate::storage::collection::{COUNTED_LAYOUT, body};
+use crate::storage::pieces::{Pieces, Show};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;

@@ -3,7 +3,7 @@
 //! It is a blocked Bloom filter (Putze, Sanders and Singler, "Cache-, hash- and space-efficient Bloom filters", 2007). An item chooses one
 //! block and sets all its bits there. Blocks fill unevenly, so the filter needs a few more bits than a classic one.
 
-use crate::pieces::PIECE_BYTES;
+use crate::storage::pieces::PIECE_BYTES;
 use std::f64::consts::LN_2;
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -1,10 +1,10 @@
 //! The JSON commands that change arrays.
 
 use super::super::db::{CommandError, Db, Done};
-use super::super::slices::each;
 use super::document::{Document, parse};
 use super::replies::{Expander, FORMAT_IN_RESP2, Format, WRONG_FORMAT, wrong_arity};
 use super::update::Update;
+use crate::db::slices::each;
 use ringkv_json::edit::{Edit, check_depth};
 use ringkv_json::layout::Layout;
 use ringkv_json::node::Node;

@@ -4,8 +4,8 @@
 //! last entries of an array first. So no change moves a value that is still to be changed, and no path is followed twice.
 
 use super::super::db::{CommandError, Db, Done, damaged};
-use super::super::slices::{each, sorted};
 use super::document::{Document, TEXT_LAYOUT, parse, store, trees_head};
+use crate::db::slices::{each, sorted};
 use ringkv_base::record::CollectionType;
 use ringkv_json::edit::{Change, Edit, Popped, rewrite};
 use ringkv_json::node::Node;

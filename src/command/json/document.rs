@@ -3,7 +3,7 @@
 
 use super::super::db::{Class, CommandError, Db, Done, WRONG_TYPE, damaged};
 use super::trees::Trees;
-use crate::stress::{self, Size};
+use crate::db::stress::{self, Size};
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_json::node::{Node, Reader, Store};

@@ -2,10 +2,10 @@
 //! the first match, and each command has its own answer if there is none.
 
 use super::super::db::{CommandError, Db, Done};
-use super::super::slices::each;
 use super::arrays::{NO_ARRAY, index_of, nearest};
 use super::document::{Document, NO_KEY, OTHER_TYPE, TEXT_LAYOUT, parse, see};
 use super::replies::{Expander, FORMAT_IN_RESP2, Format, NO_PATH, Text, WRONG_FORMAT, answer_text, wrong_arity, wrong_kind};
+use crate::db::slices::each;
 use ringkv_json::layout::Layout;
 use ringkv_json::node::{Children, Node, Reader};
 use ringkv_json::path::{Path, is_legacy};

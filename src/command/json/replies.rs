@@ -1,7 +1,7 @@
 //! JSON values as replies: as text, and as RESP arrays and maps.
 
 use super::super::db::{CommandError, Db, Done};
-use super::super::quota::Quota;
+use crate::db::quota::Quota;
 use ringkv_json::Result;
 use ringkv_json::layout::Layout;
 use ringkv_json::node::{Children, Node, Reader};

@@ -1,9 +1,9 @@
 //! The JSON commands that change numbers, booleans and strings.
 
 use super::super::db::{CommandError, Db, Done, damaged};
-use super::super::slices::each;
 use super::replies::{put_number, wrong_kind};
 use super::update::Update;
+use crate::db::slices::each;
 use ringkv_json::edit::Edit;
 use ringkv_json::number::{Number, Operation};
 use ringkv_json::parse::parse;

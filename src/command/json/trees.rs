@@ -11,12 +11,12 @@
 //!
 //! An id or slot is a byte with its length, and then its bytes, the highest first. So numbers sort as their bytes do.
 
-use super::super::collection::HASH;
 use super::super::db::{CommandError, Db, Done, damaged};
-use super::super::ends::Roots;
-use super::super::tree::{Address, Builder, Items, Order, Shape, Tree};
-use crate::audit::Audit;
-use crate::stress::{self, Path, Size};
+use crate::db::stress::{self, Path, Size};
+use crate::keys::audit::Audit;
+use crate::storage::collection::HASH;
+use crate::storage::ends::Roots;
+use crate::storage::tree::{Address, Builder, Items, Order, Shape, Tree};
 use ringkv_base::codec::{Reader, put_bytes, put_varint};
 use ringkv_json::BYTES_OF_LOOKUP;
 use ringkv_json::node::{Node, id_of, stub};

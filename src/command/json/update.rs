@@ -1,9 +1,9 @@
 //! The common course of the commands that change each match of one kind, such as each number.
 
 use super::super::db::{CommandError, Db, Done};
-use super::super::slices::each;
 use super::batch::Batch;
 use super::document::{Document, NO_KEY, notify};
+use crate::db::slices::each;
 use ringkv_json::edit::{Change, Edit, Popped};
 use ringkv_json::node::{Node, Reader};
 use ringkv_json::path::is_legacy;

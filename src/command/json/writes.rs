@@ -1,11 +1,11 @@
 //! The JSON commands that set, merge and delete values.
 
 use super::super::db::{CommandError, Db, Done, SYNTAX};
-use super::super::slices::each;
 use super::batch::Batch;
 use super::document::{Document, NO_KEY, Old, TEXT_LAYOUT, notify, parse, store, text_head};
 use super::reads::path_at;
 use super::replies::wrong_arity;
+use crate::db::slices::each;
 use ringkv_json::edit::{Change, Edit, check_depth, merge as plan_merge, plan};
 use ringkv_json::node::{Node, Reader};
 use ringkv_json::number::Number;

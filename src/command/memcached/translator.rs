@@ -54,7 +54,7 @@ pub fn fuzz_translator(bytes: &[u8]) {
     reader.feed(&commands);
     let mut count = 0;
     while let Some(args) = reader.next_request().expect("the translator writes valid RESP") {
-        assert!(crate::words::row_of(args).is_some_and(|row| row.takes(args.len())), "the command exists");
+        assert!(crate::table::words::row_of(args).is_some_and(|row| row.takes(args.len())), "the command exists");
         count += 1;
     }
     assert_eq!(count + usize::from(!reader.rest().is_empty()), translator.replies.awaited(), "each command has one reply");

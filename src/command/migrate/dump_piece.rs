@@ -9,12 +9,12 @@
 
 use super::piece::{GroupHash, Item, read_id};
 use crate::bloom::Filter;
-use crate::collection::{List, Members, SortedSet};
 use crate::db::{CommandError, Content, Db, Done, SYNTAX, Stored};
 use crate::json;
-use crate::long_strings::pieces_of;
-use crate::pieces::Pieces;
-use crate::stream::{Id, Pending, Stream, number};
+use crate::storage::collection::{List, Members, SortedSet};
+use crate::storage::pieces::Pieces;
+use crate::streams::stream::{Id, Pending, Stream, number};
+use crate::strings::long_strings::pieces_of;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::VALUE_BYTES_MAX;

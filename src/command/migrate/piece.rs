@@ -4,10 +4,10 @@
 //! twice does no harm. Only the values of a list need their position: see `Progress`. docs/internals/format.md, "Pieces", describes the
 //! bytes.
 
-use crate::pieces::{PIECE_BYTES, is_zero};
 use crate::rdb::{Plain, PlainStream};
-use crate::stream::Id;
-use crate::stream::producers::{Idempotency, Message};
+use crate::storage::pieces::{PIECE_BYTES, is_zero};
+use crate::streams::stream::Id;
+use crate::streams::stream::producers::{Idempotency, Message};
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{ELEMENT_BYTES_MAX, ELEMENT_VALUE_BYTES_MAX, VALUE_BYTES_MAX};

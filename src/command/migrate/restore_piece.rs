@@ -7,13 +7,13 @@
 
 use super::piece::{GroupHash, ITEM_BYTES_MAX, Item};
 use crate::bloom::Filter;
-use crate::collection::{List, Members, SortedSet};
 use crate::db::{Class, CommandError, Db, Done, SYNTAX};
 use crate::hashes::{check_element, check_value};
 use crate::json;
-use crate::long_strings::{Text, too_long};
-use crate::stream::producers::Producers;
-use crate::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
+use crate::storage::collection::{List, Members, SortedSet};
+use crate::streams::stream::producers::Producers;
+use crate::streams::stream::{ENTRY_BYTES_MAX, Group, Id, Pending, Stream, number};
+use crate::strings::long_strings::{Text, too_long};
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::{CHUNK_BYTES, FIELD_DEADLINE_MS_MAX, STRING_BYTES_MAX};
 use ringkv_base::record::CollectionType;

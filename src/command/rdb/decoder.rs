@@ -6,9 +6,9 @@
 use super::module::ModuleType;
 use super::{HAS_SAME_FIELDS, HASH, IS_DELETED, LIST, MODULE_VALUE, SET, SORTED_SET, STREAM, STRING, TIMED_HASH, UNKNOWN, VALKEY_VERSION};
 use crate::migrate::piece::{GroupHash, ITEM_BYTES_MAX, Item};
-use crate::packed::{Words, expanded, intset, listpack, number, signed, ziplist};
-use crate::stream::Id;
-use crate::stream::producers::{Idempotency, Message};
+use crate::rdb::packed::{Words, expanded, intset, listpack, number, signed, ziplist};
+use crate::streams::stream::Id;
+use crate::streams::stream::producers::{Idempotency, Message};
 use ringkv_base::codec::{Malformed, put_bytes};
 use ringkv_base::limits::{FIELD_DEADLINE_MS_MAX, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::time::WallMs;

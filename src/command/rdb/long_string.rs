@@ -7,8 +7,8 @@ use super::put_len;
 use super::write::Sink;
 use crate::db::{Db, Done};
 use crate::migrate::piece::{Item, slices};
-use crate::packed::{STEP_BYTES_MAX, WINDOW_BYTES, WRONG_LENGTH, expand_step};
-use crate::pieces::{PIECE_BYTES, Pieces, ZEROS};
+use crate::rdb::packed::{STEP_BYTES_MAX, WINDOW_BYTES, WRONG_LENGTH, expand_step};
+use crate::storage::pieces::{PIECE_BYTES, Pieces, ZEROS};
 use ringkv_base::codec::{Malformed, Reader};
 
 /// The first byte of a compressed string.

@@ -2,9 +2,9 @@
 
 use super::decoder::{Decoder, Excess, Input, OLD_STREAM, TEXT_BYTES_MAX, UNKNOWN_TYPE};
 use super::{Plain, PlainGroup, PlainStream, TOO_LARGE};
+use crate::db::quota::Quota;
 use crate::migrate::piece::Item;
-use crate::quota::Quota;
-use crate::stream::{Consumer, fields_of};
+use crate::streams::stream::{Consumer, fields_of};
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::REDIS_ANSWER_BYTES_MAX;
 use std::borrow::Cow;

@@ -8,9 +8,9 @@
 use super::write::{FieldDeadlines, Sink, Writer};
 use super::{IDMP_STREAM_VERSION, LIBRARY, LIBRARY_VERSION, STREAM_VERSION, VALKEY_VERSION, VERSION, payload, put_len, put_text};
 use crate::REDIS_VERSION;
-use crate::collection::Members;
 use crate::db::{CommandError, Db, Done, Listed};
-use crate::stream::Stream;
+use crate::storage::collection::Members;
+use crate::streams::stream::Stream;
 use ringkv_base::checksum::crc64_after;
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;

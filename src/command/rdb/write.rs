@@ -9,12 +9,12 @@ use super::{
 };
 use super::{long_string, module, put_id, put_len, put_text, with_foot};
 use crate::bloom::Filter;
-use crate::collection::{List, Members, SCORE_BYTES, SortedSet};
 use crate::db::{CommandError, Content, Db, Done, Stored, damaged};
-use crate::long_strings::pieces_of;
-use crate::packed::Listpack;
-use crate::stream::producers::Producers;
-use crate::stream::{Consumer, Group, Id, Stream, fields_of};
+use crate::rdb::packed::Listpack;
+use crate::storage::collection::{List, Members, SCORE_BYTES, SortedSet};
+use crate::streams::stream::producers::Producers;
+use crate::streams::stream::{Consumer, Group, Id, Stream, fields_of};
+use crate::strings::long_strings::pieces_of;
 use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use std::collections::HashMap;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::bloom::Filter;
-use crate::pieces::PIECE_BYTES;
+use crate::storage::pieces::PIECE_BYTES;
 use ringkv_wire::reply::{self, Reply};
 
 /// Each command is followed by its reply. They are taken from the source of RedisBloom; sizes are our own.

@@ -2,9 +2,9 @@
 
 use super::ranked::{is_ranked, lifted};
 use super::{Memory, New};
-use crate::collection::SortedSet;
 use crate::db::{CommandError, Db, Space, Writes};
-use crate::rank_indexes::RankIndexes;
+use crate::sorted_sets::rank_indexes::RankIndexes;
+use crate::storage::collection::SortedSet;
 use crate::table::{How, find};
 use ringkv_wire::resp::{Answer, OwnedArgs};
 
@@ -158,7 +158,8 @@ fn the_order_of_a_set_is_found_after_a_restart_by_a_copy_and_behind_a_rename() {
 #[test]
 fn a_large_value_is_not_written_again_for_its_neighbour() {
     let (mut memory, large) = (Memory { is_warm: true, ..Memory::default() }, "v".repeat(100_000));
-    let twin = (0..).map(|at| format!("f{at}")).find(|name| crate::tree::mark_of(name.as_bytes()) == crate::tree::mark_of(b"a"));
+    let twin =
+        (0..).map(|at| format!("f{at}")).find(|name| crate::storage::tree::mark_of(name.as_bytes()) == crate::storage::tree::mark_of(b"a"));
     let fields = ["a", &twin.expect("marks are short"), "b", "c", "d"].map(|field| format!("hset h {field} {large}"));
     let inserts = ["rpush l 1V", "linsert l before 1V 2V", "linsert l after 1V 3V"].map(|line| line.replace('V', &large));
     for line in fields.iter().chain(&inserts) {

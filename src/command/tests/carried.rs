@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::migrate::piece::{Cut, ITEMS_MAX, Item, Progress};
-use crate::pieces::PIECE_BYTES;
 use crate::rdb::with_foot;
+use crate::storage::pieces::PIECE_BYTES;
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_wire::reply::{self, Reply};
 

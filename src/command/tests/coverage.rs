@@ -1,7 +1,7 @@
 //! The command table against `COMMAND DOCS` of Redis and Valkey, as `scripts/record_commands.py` has recorded it.
 
-use crate::docs::tokens;
-use crate::words::named;
+use crate::table::docs::tokens;
+use crate::table::words::named;
 use std::collections::BTreeSet;
 
 const RECORDED: &str = include_str!("../../../tests/vectors/commands.txt");

@@ -1,7 +1,7 @@
 //! Large collections that expire: whatever happens to them before, the background finds what they leave.
 
 use super::*;
-use crate::ends::{Roots, list_ended, remove_ended};
+use crate::storage::ends::{Roots, list_ended, remove_ended};
 use crate::table::Command;
 
 /// Deadline, key and highest nodes.

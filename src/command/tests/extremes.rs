@@ -3,8 +3,8 @@
 
 use super::{Memory, New};
 use crate::db::{CommandError, Db, Writes};
+use crate::table::words::row_of;
 use crate::table::{CommandSpec, How, TABLE, find};
-use crate::words::row_of;
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::prng::Prng;
 use ringkv_wire::resp::{Answer, OwnedArgs};

@@ -1,8 +1,8 @@
 //! The order of small hashes and sets, fields that expire, and collections that are built at once.
 
 use super::*;
-use crate::members::due_of;
-use crate::tree::OwnedItem;
+use crate::storage::members::due_of;
+use crate::storage::tree::OwnedItem;
 
 /// The hashes that the background would find, with their deadlines.
 fn listed(memory: &Memory) -> Vec<(u64, Vec<u8>)> {
@@ -148,7 +148,7 @@ fn a_hash_is_gone_with_its_last_field() {
             let mut words = OwnedArgs::default();
             [&b"x"[..], &key, at_ms.to_string().as_bytes()].into_iter().for_each(|word| words.push(word));
             let run = |db: &mut Db<'_>| {
-                crate::field_expiry::remove_expired(db, words.args(), &mut Answer { out: &mut Vec::new(), is_resp3: false })
+                crate::hashes::field_expiry::remove_expired(db, words.args(), &mut Answer { out: &mut Vec::new(), is_resp3: false })
             };
             memory.run(1, run).unwrap();
             check_list(&memory);

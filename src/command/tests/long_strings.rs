@@ -1,8 +1,8 @@
 //! Strings in pieces, against the same commands on strings that are stored whole.
 
 use super::*;
-use crate::long_strings::WHOLE_BYTES_MAX;
-use crate::pieces::PIECE_BYTES;
+use crate::storage::pieces::PIECE_BYTES;
+use crate::strings::long_strings::WHOLE_BYTES_MAX;
 
 impl Memory {
     /// The reply to a command, or its error.

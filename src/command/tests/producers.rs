@@ -2,7 +2,7 @@
 
 use super::Memory;
 use crate::db::{New, Space};
-use crate::stream::Stream;
+use crate::streams::stream::Stream;
 use ringkv_base::prng::Prng;
 use std::collections::VecDeque;
 

@@ -2,9 +2,9 @@
 
 use super::Memory;
 use crate::db::{Db, Done};
-use crate::lift::{fill, has_rank_index, lift, settle};
-use crate::rank_indexes::{MEMBERS_MIN, RankIndexes, Work};
-use crate::scored::SortedSet;
+use crate::sorted_sets::lift::{fill, has_rank_index, lift, settle};
+use crate::sorted_sets::rank_indexes::{MEMBERS_MIN, RankIndexes, Work};
+use crate::sorted_sets::scored::SortedSet;
 use ringkv_base::prng::Prng;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::RefCell;
@@ -238,7 +238,7 @@ fn a_copy_never_shares_the_rank_index_of_its_source() {
     }
     // Only a part of the first leaf stays, which fits into the head.
     let mut members = Vec::from_iter((0..100).map(|at| at.to_string()));
-    members.sort_by_key(|member| std::cmp::Reverse(crate::tree::place_of(member.as_bytes())));
+    members.sort_by_key(|member| std::cmp::Reverse(crate::storage::tree::place_of(member.as_bytes())));
     memory.ask(&format!("zrem a {}", members[..67].join(" ")));
     let roots = memory.run(1, |db| Ok(SortedSet::open(db, b"a")?.unwrap().0.roots())).unwrap();
     assert!(roots.is_empty() && is_ranked(&mut memory, "a"), "{roots:?}");

@@ -1,10 +1,10 @@
 //! Trees hold what a `BTreeMap` holds, with items of any shape: long equal prefixes, lengths around each bound, empty and binary ones.
 
 use super::Memory;
-use crate::collection::{HASH, LIST, SCORES, SET};
 use crate::db::{CommandError, Db};
-use crate::stream::ENTRIES;
-use crate::tree::{Order, OwnedItem, Shape, Tree};
+use crate::storage::collection::{HASH, LIST, SCORES, SET};
+use crate::storage::tree::{Order, OwnedItem, Shape, Tree};
+use crate::streams::stream::ENTRIES;
 use ringkv_base::prng::Prng;
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@
 //! a good, later one behind it is rot.
 
 use super::Identity;
-use crate::vnode_set::VnodeSet;
+use crate::lsm::vnode_set::VnodeSet;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
 use ringkv_base::limits::BLOCK_BYTES;
@@ -107,7 +107,7 @@ pub struct VnodeRecord {
     pub incarnation: u64,
     /// Cells of log records below are void.
     pub drop_seq: u64,
-    /// In the system's namespace: made of the epoch since when the vnode had moved that this node has taken over (`store_void`).
+    /// In the system's namespace: made of the epoch since when the vnode had moved that this node has taken over (`store::void`).
     pub fence: Version,
     pub floor: Version,
     /// The highest term promised.

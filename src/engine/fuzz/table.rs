@@ -1,11 +1,11 @@
 //! Whatever bytes a disk gives for a part of a table: an error or a value, never a panic, never a loop. Plain functions, for any fuzzer.
 
-use crate::filter::Filter;
 use crate::format::block::{BlockCursor, BlockView};
 use crate::format::lz4;
 use crate::format::table::{Footer, Header, Properties, VolatileAt, next_volatile, unseal, unseal_block};
 use crate::format::table_index::TableIndex;
 use crate::format::{parse_cell, parse_place};
+use crate::table::filter::Filter;
 
 /// A block's content: walks it, and looks for every place it finds and for some that are not there.
 pub fn block(content: &[u8]) {

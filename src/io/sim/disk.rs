@@ -11,7 +11,7 @@
 //! Blocks are shared between the two views (copy on write), so that a synced write costs one copy of its bytes.
 
 use super::faults::Stats;
-use crate::op::{Entry, OpenHow};
+use crate::driver::op::{Entry, OpenHow};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::prng::Prng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

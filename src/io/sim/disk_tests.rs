@@ -2,7 +2,7 @@
 
 use super::disk::{Disk, Ino, SECTOR_BYTES};
 use super::faults::Stats;
-use crate::op::OpenHow;
+use crate::driver::op::OpenHow;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::prng::Prng;
 use std::collections::BTreeSet;

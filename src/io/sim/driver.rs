@@ -4,8 +4,8 @@
 use super::disk::{Ino, os_error};
 use super::faults::Faults;
 use super::world::{CrashSite, Doom, Event, State};
-use crate::op::{Completion, Done, Fd, Op, OpId, OpenHow, cancelled};
-use crate::pool::Pool;
+use crate::driver::op::{Completion, Done, Fd, Op, OpId, OpenHow, cancelled};
+use crate::memory::pool::Pool;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::{Mono, WallMs};

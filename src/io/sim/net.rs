@@ -8,8 +8,8 @@
 use super::disk::os_error;
 use super::driver::{Handle, InFlight};
 use super::world::{Doom, Event, MachineId, State, World};
-use crate::buffer::Chunk;
-use crate::op::{Done, Fd, OpId, Parcel, Parcelled, cancelled};
+use crate::driver::op::{Done, Fd, OpId, Parcel, Parcelled, cancelled};
+use crate::memory::buffer::Chunk;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};

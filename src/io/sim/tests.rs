@@ -1,9 +1,9 @@
 //! Every fault of the model happens, and leaves what the model says; and the same seed gives the same world.
 
 use super::*;
-use crate::contract::SCENARIOS;
-use crate::op::OpenHow;
-use crate::wakers::Wakers;
+use crate::driver::contract::SCENARIOS;
+use crate::driver::op::OpenHow;
+use crate::executor::wakers::Wakers;
 use crate::{Class, File, Io, SocketAddr};
 use ringkv_base::limits::BLOCK_BYTES;
 use std::cell::{Cell, RefCell};

@@ -9,10 +9,10 @@ use super::driver::{Handle, InFlight, SimDriver};
 use super::faults::{Faults, Stats};
 use super::net::Net;
 use crate::driver::Driver;
+use crate::driver::op::{Completion, Done, OpId};
+use crate::executor::wakers::Wakers;
 use crate::executor::{Executor, Turn};
-use crate::op::{Completion, Done, OpId};
-use crate::pool::Pool;
-use crate::wakers::Wakers;
+use crate::memory::pool::Pool;
 use crate::{Io, Task};
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::prng::Prng;
@@ -657,7 +657,7 @@ impl World {
     pub fn file_bytes(&self, machine: MachineId, path: &Path) -> io::Result<Vec<u8>> {
         self.with(|state| {
             let disk = &mut state.machines[machine.0].disk;
-            let ino = disk.open(path, crate::op::OpenHow::Read)?;
+            let ino = disk.open(path, crate::driver::op::OpenHow::Read)?;
             let mut bytes = vec![0; disk.size(ino) as usize];
             disk.read(ino, 0, &mut bytes);
             disk.close(ino);

@@ -11,7 +11,7 @@
 use super::commands::{Commands, Ran};
 use super::draft::Draft;
 use super::transaction::{Outcome, Stop, Transaction};
-use crate::program::{Program, Work};
+use crate::execution::program::{Program, Work};
 use ringkv_command::db::{Class, CommandError, FIRST_SLICE};
 use ringkv_wire::resp::Answer;
 use std::cell::Cell;

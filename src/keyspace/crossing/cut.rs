@@ -9,10 +9,10 @@
 
 use super::Crossing;
 use super::messages::{Reply, Request};
-use crate::coded::Coded;
-use crate::moment::{LOST, NOT_HELD, Step};
+use crate::execution::run::storage_error;
+use crate::messages::coded::Coded;
 use crate::places::Part;
-use crate::run::storage_error;
+use crate::readers::moment::{LOST, NOT_HELD, Step};
 use ringkv_cluster::groups::{FIRST, group_of};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_io::Boxed;

@@ -1,11 +1,11 @@
 //! One run of a crossing command at its coordinator. It reads fetched values, and buffers its writes for each database.
 
 use super::fetched::{Fetched, Need};
+use crate::collections::ids::new_id;
 use crate::databases::Databases;
+use crate::execution::yielder::Yielder;
 use crate::figures::{Looks, RunCounts};
-use crate::ids::new_id;
 use crate::places::{Part, VolumeSet, is_strict};
-use crate::yielder::Yielder;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::Version;
 use ringkv_base::time::WallMs;

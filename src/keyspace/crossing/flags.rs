@@ -6,7 +6,7 @@
 use super::Crossing;
 use super::messages::Message;
 use crate::database::DatabasePart;
-use crate::watchers::Touched;
+use crate::execution::watchers::Touched;
 use ringkv_command::db::Space;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,14 +2,14 @@
 
 use super::messages::{Read, Reply, Request, Value, Values};
 use super::{Answered, Crossing};
+use crate::collections::ids::GROUP_IDS_FROM;
 use crate::database::DatabasePart;
-use crate::ids::GROUP_IDS_FROM;
+use crate::execution::run::Attempt;
+use crate::execution::scripting::{Ended, RunningScript};
+use crate::execution::turns::Held;
+use crate::execution::view::{Guard, View};
 use crate::places::Part;
-use crate::run::Attempt;
-use crate::scripting::{Ended, RunningScript};
-use crate::turns::Held;
 use crate::upkeep;
-use crate::view::{Guard, View};
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_command::current::committed;
 use ringkv_command::db::{CommandError, Content, Done, Keyspace, Space};

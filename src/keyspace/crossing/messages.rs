@@ -1,10 +1,10 @@
 //! What coordinators and hosts send each other.
 
-use crate::counts::Size;
-use crate::moment::Step;
+use crate::capacity::counts::Size;
+use crate::execution::unattended::{Forwarded, Replies};
 use crate::parts::Evicted;
 use crate::places::Part;
-use crate::unattended::{Forwarded, Replies};
+use crate::readers::moment::Step;
 use ringkv_base::eviction::Policy;
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_base::time::WallMs;

@@ -43,9 +43,9 @@ mod whole;
 
 use super::databases::Databases;
 use super::places::{PARTITIONS, Part};
-use super::unattended::{Forwarded, Replies};
+use crate::execution::unattended::{Forwarded, Replies};
 use crate::leading::Leading;
-use crate::moment::Moments;
+use crate::readers::moment::Moments;
 use messages::{Message, Reply, Request};
 use ringkv_base::map::{Map, Seeded};
 use ringkv_engine::EngineError;

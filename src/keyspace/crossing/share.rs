@@ -4,7 +4,7 @@
 
 use super::draft::Draft;
 use super::fetched::Fetched;
-use crate::commit::CELL_BYTES;
+use crate::execution::commit::CELL_BYTES;
 use crate::places::Part;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{NODE_BYTES_MAX, VOLUMES};

@@ -22,7 +22,7 @@ use super::Crossing;
 use super::delivery::Slot;
 use super::groups::Roster;
 use super::messages::{Delivery, Pair, Reply, Request};
-use crate::coded::Coded;
+use crate::messages::coded::Coded;
 use crate::places::{PARTITIONS, Part, place_of, token_at};
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::{CORES_MAX, VALUE_BYTES_MAX, VOLUMES};

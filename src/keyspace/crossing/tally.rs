@@ -1,6 +1,6 @@
 //! Counts crossing commands by the prefix of their keys, so that an operator sees which keys to keep together.
 
-use crate::program::{Portion, Work};
+use crate::execution::program::{Portion, Work};
 use ringkv_spread::locks::Mode;
 use ringkv_spread::map::{KeyMap, Kind};
 use ringkv_wire::resp::Args;

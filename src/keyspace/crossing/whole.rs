@@ -3,7 +3,7 @@
 use super::Crossing;
 use super::messages::{Reply, Request, Wishes};
 use super::transaction::{Stop, Transaction};
-use crate::counts::Size;
+use crate::capacity::counts::Size;
 use crate::parts::{Asked, Committed, Evicted, Parts};
 use crate::places::{PLACES, Part, order_of};
 use ringkv_base::eviction::Policy;

@@ -4,8 +4,8 @@
 use super::Merging;
 use super::failure::Failure;
 use super::run::Ran;
-use crate::listing::PageWanted;
-use crate::scan::READS_AT_ONCE;
+use crate::serving::listing::PageWanted;
+use crate::serving::scan::READS_AT_ONCE;
 use ringkv_base::limits::{CHUNK_BYTES, SCAN_ENTRIES_MAX};
 use ringkv_base::record::{NamespaceId, Token, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;

@@ -9,7 +9,7 @@ use super::backlog::Backlog;
 use super::lanes::{Lanes, Sent};
 use super::waves::{Trip, Waves};
 use super::{Caller, Job};
-use crate::coordinator::Choice;
+use crate::routing::coordinator::Choice;
 use ringkv_acl::UserId;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::GroupId;

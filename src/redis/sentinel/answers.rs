@@ -3,8 +3,8 @@
 use super::{Instance, View};
 use crate::Redis;
 use crate::client::Client;
+use crate::routing::slot_map::run_id;
 use crate::server::{cut, unknown_word};
-use crate::slot_map::run_id;
 use ringkv_cluster::lease::GRANTED;
 use ringkv_command::REDIS_VERSION;
 use ringkv_command::db::Done;

@@ -3,9 +3,9 @@
 
 use crate::Redis;
 use crate::client::Client;
-use crate::post::HOST;
+use crate::cores::words::{Pairs, Question, Word};
+use crate::pubsub::post::HOST;
 use crate::settings::Source;
-use crate::words::{Pairs, Question, Word};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_command::db::SYNTAX;

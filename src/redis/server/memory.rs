@@ -7,7 +7,7 @@
 //! only what it holds beyond that counts as fragmentation.
 
 use crate::Redis;
-use crate::facts::Facts;
+use crate::stats::facts::Facts;
 use ringkv_base::metrics::Report;
 use ringkv_command::db::{Done, SYNTAX};
 use ringkv_io::host;

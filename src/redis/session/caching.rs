@@ -5,7 +5,7 @@ use super::messages::be_known;
 use super::output::Output;
 use crate::Redis;
 use crate::client::{Client, Keeps, Mode, Topic};
-use crate::words::Question;
+use crate::cores::words::Question;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::strings::integer;
 use ringkv_wire::resp::Args;

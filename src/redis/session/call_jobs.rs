@@ -5,7 +5,7 @@ use super::forward::RETURN_PAUSE;
 use crate::Redis;
 use crate::calls::{Job as Call, Lane};
 use crate::jobs::{Caller, Job, Unanswered};
-use crate::nearest;
+use crate::routing::nearest;
 use ringkv_base::limits::ROUND_BYTES_MAX;
 use ringkv_command::table::How;
 use ringkv_io::within;

@@ -8,8 +8,8 @@
 use super::executor::CommandRunner;
 use super::output::End;
 use crate::Redis;
+use crate::cores::words::Question;
 use crate::server::alone::NO_REPLICAS;
-use crate::words::Question;
 use ringkv_base::checksum::crc64_after;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{CommandError, Done, SYNTAX};

@@ -3,8 +3,8 @@
 use super::executor::{Carried, CommandRunner, Steps};
 use super::output::End;
 use super::routing::Route;
+use crate::cores::words::Question;
 use crate::server::{Who, in_order};
-use crate::words::Question;
 use ringkv_command::db::NOT_INTEGER;
 use ringkv_command::table::{Command, CommandSpec};
 use ringkv_keyspace::crossing::commands::target_of;

@@ -5,8 +5,8 @@
 use super::Session;
 use super::output::End;
 use crate::client::Wants;
+use crate::client::rights::row_for_rules;
 use crate::node::NamespaceCall;
-use crate::rights::row_for_rules;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_conflict::commands::{self, needs_order};

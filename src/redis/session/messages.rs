@@ -3,7 +3,7 @@
 use super::output::Output;
 use crate::Redis;
 use crate::client::{About, Client, Topic};
-use crate::words::Question;
+use crate::cores::words::Question;
 use ringkv_command::db::Done;
 use ringkv_command::glob;
 use ringkv_wire::resp::Args;

@@ -3,9 +3,9 @@
 use super::Session;
 use super::output::GATHERED_BYTES_MAX;
 use crate::client::{About, Wants};
-use crate::coordinator::only_key;
 use crate::jobs::serve::looks_of;
-use crate::nearest;
+use crate::routing::coordinator::only_key;
+use crate::routing::nearest;
 use arrayvec::ArrayVec;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};

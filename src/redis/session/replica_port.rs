@@ -1,7 +1,7 @@
 //! A client at the replica port sees a replica of Redis Cluster: it has a master, and sends writes there.
 
 use super::Session;
-use crate::slot_map::NO_MAP;
+use crate::routing::slot_map::NO_MAP;
 use ringkv_base::record::slot_of;
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_peers::announce::Contact;

@@ -4,7 +4,7 @@ use super::access::Access;
 use super::executor::CommandRunner;
 use super::output::End;
 use crate::Redis;
-use crate::rights::{end_forbidden, may_stay};
+use crate::client::rights::{end_forbidden, may_stay};
 use crate::server::cut;
 use ring::rand::SecureRandom;
 use ringkv_acl::commands::{self, CATEGORIES};

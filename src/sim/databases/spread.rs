@@ -9,7 +9,7 @@ pub(crate) mod groups;
 
 use super::appends::{History, Seen};
 use super::{ANSWERED, REDIS_PORT, Talk, lines};
-use crate::final_look::converse;
+use crate::checks::final_look::converse;
 use crate::scenario::{Run, Setup};
 use crate::seeds::Outcome;
 use ringkv_base::prng::Prng;

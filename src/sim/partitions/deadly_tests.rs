@@ -4,8 +4,8 @@
 //! code for it.
 
 use super::directed::Directed;
+use crate::checks::final_look::Quiet;
 use crate::cluster::{Run, address};
-use crate::final_look::Quiet;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::stopwatch;
 use ringkv_base::time::Mono;

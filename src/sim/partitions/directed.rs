@@ -1,9 +1,9 @@
 //! A cluster for directed tests of strict namespaces: no fault happens unless the test causes it.
 
+use crate::checks::final_look::Quiet;
 use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, VNODES, address};
 use crate::conflicts::{make, until_true};
 use crate::databases::{REDIS_PORT, Talk, lines};
-use crate::final_look::Quiet;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;

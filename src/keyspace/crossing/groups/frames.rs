@@ -1,10 +1,10 @@
 //! What the leaders of two groups send each other, and its bytes. A connection leads from a coordinator to a host.
 
 use super::super::messages::{Read, Reply, Request, Value, Values, Wishes};
-use crate::coded::{coded_as, coded_enum, coded_struct};
-use crate::counts::Size;
+use crate::capacity::counts::Size;
 use crate::crossing::tally::{Counted, Tally};
-use crate::outgoing::{put_message, receive_message};
+use crate::messages::coded::{coded_as, coded_enum, coded_struct};
+use crate::messages::outgoing::{put_message, receive_message};
 use crate::parts::Evicted;
 use crate::places::Part;
 use crate::volumes::Volumes;
@@ -189,7 +189,7 @@ impl Frame {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::coded::{Coded, try_damaged};
+    use crate::messages::coded::{Coded, try_damaged};
 
     const PART: Part = Part { partition: 300, volume: 2 };
     const OWNER: Owner = Owner { age: 5, coordinator: 0, number: 9 };

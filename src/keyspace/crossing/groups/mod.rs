@@ -17,9 +17,9 @@ mod placing;
 
 use super::messages::{Message, Reply, Request};
 use super::{Crossing, Slot};
+use crate::execution::program::Step;
 use crate::leading::Leading;
 use crate::places::Part;
-use crate::program::Step;
 use frames::Frame;
 use guests::Visitor;
 pub(super) use link::{Link, Tenure};
@@ -118,7 +118,7 @@ impl Groups {
 
 /// The error of a command that needs a group without a leader. Clients get the text as it is.
 fn cluster_down(watcher: &LeaderWatcher) -> String {
-    format!("{}{}", crate::run::CLUSTER_DOWN, watcher.trouble())
+    format!("{}{}", crate::execution::run::CLUSTER_DOWN, watcher.trouble())
 }
 
 impl Crossing {

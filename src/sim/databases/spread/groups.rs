@@ -5,8 +5,8 @@
 
 use super::super::{ANSWERED, REDIS_PORT, Talk, lines};
 use super::{Client, LARGE, ROLES, Shared, has_bulk};
+use crate::cluster::run::few_switches;
 use crate::cluster::{self, FaultSet, Run};
-use crate::cluster_run::few_switches;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use ringkv_base::prng::Prng;
 use ringkv_config::SimRun;

@@ -1,0 +1,8 @@
+//! A node's data folder: recovery, snapshots, and moves to another list of cores.
+
+pub mod live_files;
+pub(crate) mod moving;
+#[cfg(test)]
+mod moving_tests;
+pub mod recover;
+pub(crate) mod snapshot;

@@ -1,0 +1,263 @@
+//! Commands that take long: a script that runs for seconds, a range of a million elements, the transaction of a bulk job.
+//!
+//! Such a command runs as a coroutine and yields after each slice of work, so the core serves other clients meanwhile. It waits for disk
+//! reads instead of starting again. Other writes to its database wait until it ends. Reads go on, and see the state before the command.
+
+use crate::database::DatabasePart;
+use crate::execution::commit::CELL_BYTES;
+use crate::execution::computed::Computed;
+use crate::execution::pins::Pins;
+use crate::execution::program::{Portion, Work};
+use crate::execution::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
+use crate::execution::scripting::Ended;
+use crate::execution::turns::Held;
+use crate::execution::view::Guard;
+use crate::execution::yielder::{Want, Yielder};
+use crate::parts::Committed;
+use crate::shared::BEHIND_PAUSE;
+use corosensei::stack::DefaultStack;
+use corosensei::{Coroutine, CoroutineResult};
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::{Done, Space, Writes};
+use ringkv_command::nodes::Subtrees;
+use ringkv_command::stress::{self, Path, Size};
+use ringkv_engine::EngineError;
+use ringkv_io::signal::race;
+use ringkv_io::{Boxed, Class};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::Answer;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The stack of a coroutine. The library functions of scripts can nest deeply.
+const STACK_BYTES: usize = 2 * 1024 * 1024;
+/// A long command commits as one log record up to this many bytes and writes. Larger commits are written directly as tables.
+const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
+const RECORD_ROWS_MAX: usize = 8192;
+/// How often a blocked writer checks whether the lock's holder has become a busy script.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// A running long command, which ends with a `T`.
+pub(crate) struct CommandCoroutine<T: 'static> {
+    coroutine: Coroutine<(), Want, T, DefaultStack>,
+    /// Set to an error reply to make the command stop.
+    pub ended: Ended,
+}
+
+impl<T> CommandCoroutine<T> {
+    pub(crate) fn begin(run: impl FnOnce(&Yielder<'_>) -> T + 'static) -> std::io::Result<CommandCoroutine<T>> {
+        let ended = Ended::default();
+        let to_end = ended.clone();
+        let coroutine = Coroutine::with_stack(DefaultStack::new(STACK_BYTES)?, move |inner: &corosensei::Yielder<(), Want>, ()| {
+            run(&Yielder { inner, ended: &to_end })
+        });
+        Ok(CommandCoroutine { coroutine, ended })
+    }
+
+    pub(crate) fn resume(&mut self) -> CoroutineResult<Want, T> {
+        self.coroutine.resume(())
+    }
+}
+
+impl<T> Drop for CommandCoroutine<T> {
+    /// Runs the coroutine to its end, so that it drops the values on its stack. Every further step of the command fails.
+    fn drop(&mut self) {
+        self.ended.set(Some("ERR the command was given up"));
+        while !self.coroutine.done() {
+            let _ = self.coroutine.resume(());
+        }
+    }
+}
+
+/// While this guard lives, the sweep skips the database's new nodes.
+struct Unfinished(Rc<DatabasePart>);
+
+impl Unfinished {
+    fn begin(database: &Rc<DatabasePart>) -> Unfinished {
+        database.unfinished_from.set(database.engine().next_version().hlc());
+        Unfinished(database.clone())
+    }
+
+    /// Waits until a commit is stored, and frees its memory in slices. Other writers stay out until then.
+    async fn end(self, storing: Option<Boxed<'static, ()>>, mut writes: Writes, _quiet: Option<Held>) {
+        if let Some(storing) = storing {
+            storing.await;
+        }
+        while writes.dismantle() {
+            self.0.io().yield_now().await;
+        }
+    }
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        self.0.unfinished_from.set(u64::MAX);
+    }
+}
+
+impl DatabasePart {
+    /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` without running them if `is_lost` is true once
+    /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
+    ///
+    /// In a cluster, a client's command returns in the turn of its commit, so that its note has its reply. The database may admit nobody
+    /// for a while after that.
+    ///
+    /// # Errors
+    /// Nothing was committed. The only `Retry` is `Barred::Foreign`.
+    pub async fn run_long(
+        self: &Rc<DatabasePart>,
+        program: Portion,
+        (is_alone, is_resp3): (bool, bool),
+        guard: Guard,
+        is_lost: &dyn Fn() -> bool,
+    ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
+        let quiet = if is_alone { None } else { Some(self.turns.take_writes(self.io().wall_ms()).await.map_err(RunError::Failed)?) };
+        if is_lost() {
+            return Ok(None);
+        }
+        let done = self.run_in_slices(program, is_resp3, guard, quiet).await.map_err(RunError::Failed)?;
+        done.map(Some).ok_or(RunError::Retry(Retry::Barred(Barred::Foreign)))
+    }
+
+    /// Returns `None` if the commands have met a key of another partition.
+    async fn run_in_slices(
+        self: &Rc<DatabasePart>,
+        program: Portion,
+        is_resp3: bool,
+        guard: Guard,
+        quiet: Option<Held>,
+    ) -> Result<Option<(Receipt, Vec<u8>)>, EngineError> {
+        let io = self.io();
+        let mut attempt = Attempt::new(self);
+        attempt.guard = guard;
+        let attempt = Rc::new(attempt);
+        let now_ms = attempt.now_ms;
+        let unfinished = Unfinished::begin(self);
+        let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
+        let is_only = program.range.len() == 1;
+        let words = script.map(|step| step.args.to_owned());
+        let (database, its_attempt) = (self.clone(), attempt.clone());
+        let mut running = CommandCoroutine::begin(move |yielder| {
+            let mut out = Vec::new();
+            let computed = database.compute(program.steps(), &its_attempt, Some(yielder), &mut Answer { out: &mut out, is_resp3 });
+            (computed, out)
+        })?;
+        let noted = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
+        let mut built_bytes = 0;
+        let (computed, answers) = loop {
+            match running.resume() {
+                CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
+                    return Err(EngineError::Stopped(TOO_SLOW.to_owned()));
+                }
+                CoroutineResult::Yield(Want::Turn) => io.yield_now().await,
+                CoroutineResult::Yield(Want::Load(missing)) => self.fetch_some(missing, &attempt.pins).await?,
+                CoroutineResult::Yield(Want::Store(subtrees)) => {
+                    built_bytes += subtrees.nodes.iter().map(|(_, node)| node.len() as u64).sum::<u64>();
+                    self.store_ahead(subtrees).await?;
+                }
+                CoroutineResult::Return(finished) => break finished,
+            }
+        };
+        drop(running);
+        let mut computed = match computed {
+            Ok(computed) => computed,
+            Err(RunError::Failed(error)) => return Err(error),
+            Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(None),
+            Err(_) => return Err(EngineError::Overloaded),
+        };
+        let mut committed = self.commit_when_possible(&mut computed, now_ms).await;
+        // A measurement before the commit has left these nodes out.
+        self.room.add_written(built_bytes);
+        let storing = committed.as_mut().ok().and_then(|committed| committed.storing.take());
+        if storing.is_some() || computed.writes.dismantle() {
+            let is_noted = quiet.is_some() && guard == Guard::Owner && self.engine().has_journal();
+            let ending = unfinished.end(storing, computed.writes, quiet);
+            if is_noted { drop(io.spawn(Class::Foreground, ending)) } else { ending.await }
+        }
+        Ok(Some((committed?.receipt, answers)))
+    }
+
+    /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released
+    /// value can be read again.
+    pub(crate) async fn fetch_some(
+        self: &Rc<DatabasePart>,
+        missing: Vec<(Space, Vec<u8>)>,
+        pins: &RefCell<Pins>,
+    ) -> Result<(), EngineError> {
+        let bytes_max = self.shared.pinned_bytes_max();
+        if pins.borrow().bytes() > bytes_max {
+            pins.borrow_mut().clear();
+            self.watchers.tidy();
+        }
+        let full_at = pins.borrow().bytes() + bytes_max;
+        self.fetch(missing, pins, full_at).await
+    }
+
+    pub(crate) async fn store_ahead(&self, mut subtrees: Subtrees) -> Result<(), EngineError> {
+        let shared = &self.shared;
+        let long: Vec<_> = subtrees.nodes.extract_if(.., |(_, node)| node.len() > shared.commit_bytes_max()).collect();
+        // Only a leaf can be that long. It is listed until its parent is stored, so that the sweep finds its chunks.
+        for (id, leaf) in long {
+            shared.write_paced(|| self.commit_subtrees(&Subtrees { listed: vec![(id, 1)], ..Subtrees::default() })).await?;
+            self.store_long_node(id, &leaf, &|_| ()).await?;
+            if !subtrees.listed.contains(&(id, 1)) {
+                subtrees.unlisted.push((id, 1));
+            }
+        }
+        shared.write_paced(|| self.commit_subtrees(&subtrees)).await
+    }
+
+    /// Whether one log record cannot hold these writes, and they may take several.
+    #[inline]
+    pub(crate) fn needs_several_records(&self, writes: &Writes) -> bool {
+        let bytes = writes.bytes() + CELL_BYTES * writes.len();
+        bytes > CHUNK_BYTES && bytes > self.shared.commit_bytes_max() && self.shared.has_large_values(self.volume)
+    }
+
+    async fn commit_when_possible(self: &Rc<DatabasePart>, computed: &mut Computed, now_ms: WallMs) -> Result<Committed, EngineError> {
+        let writes = &computed.writes;
+        // In a cluster, every write must go through the replicated log.
+        let (is_replicated, needs_several) = (self.engine().has_journal(), self.needs_several_records(writes));
+        if is_replicated && needs_several {
+            stress::took(Path::Parcels);
+            let committed = self.shared.parts()?.commit_in_parcels(self.part(), &mut computed.writes).await?;
+            self.shared.figures.ran(&computed.ran, &computed.writes);
+            self.shared.observer().inspect(|observer| observer.announced(self.volume, &computed.writes, committed.receipt));
+            return Ok(committed);
+        }
+        let is_large = !is_replicated
+            && (needs_several || writes.len() > stress::size(Size::Commit, RECORD_ROWS_MAX) || writes.bytes() > RECORD_BYTES_MAX);
+        loop {
+            let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
+            match committed {
+                Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
+                other => return other.map(|receipt| Committed { receipt, storing: None }),
+            }
+        }
+    }
+
+    /// Waits until the database admits writes.
+    ///
+    /// # Errors
+    /// A script has blocked the database for `busy-reply-threshold`.
+    pub async fn wait_for_script(&self) -> Done {
+        let io = self.io();
+        let threshold_ms = &self.shared.values.busy_reply_ms;
+        while !self.turns.admits(true) {
+            let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0 && !self.is_strict()) {
+                Some(running) => {
+                    let until = running.since.plus(Duration::from_millis(threshold_ms.get() as u64));
+                    if io.now() >= until {
+                        return Err(running.busy().into());
+                    }
+                    until
+                }
+                None => io.now().plus(LOOK_AGAIN),
+            };
+            race(self.turns.changed(), io.sleep_until(until)).await;
+        }
+        Ok(())
+    }
+}

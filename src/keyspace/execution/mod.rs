@@ -1,0 +1,17 @@
+//! Running a command: its locks, its reads and its commit.
+
+pub(crate) mod commit;
+pub(crate) mod computed;
+pub(crate) mod long;
+pub(crate) mod pins;
+pub mod program;
+pub(crate) mod random;
+pub mod run;
+pub(crate) mod scripting;
+pub(crate) mod stress;
+pub mod turns;
+pub mod unattended;
+pub mod view;
+pub mod watchers;
+pub(crate) mod whole;
+pub(crate) mod yielder;

@@ -1,0 +1,249 @@
+//! Runs commands that have no session on this core: internal ones, and those that another core or node sends to their partition.
+
+use crate::database::DatabasePart;
+use crate::execution::program::{Portion, Program, Step, Work};
+use crate::execution::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
+use crate::execution::view::Guard;
+pub use crate::messages::forwarded::{Forwarded, Replies};
+use crate::messages::forwarded::{may_write, steps_of};
+use ringkv_command::db::FIRST_SLICE;
+use ringkv_command::table::{Command, CommandSpec, How};
+use ringkv_command::words::row_of;
+use ringkv_engine::{EngineError, PREFETCH_MAX};
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::command::Durability;
+use ringkv_wire::resp::{Answer, OwnedArgs};
+use std::cell::RefCell;
+use std::ops::Range;
+use std::rc::Rc;
+
+/// After this many loads and waits for locks, a command runs as a long command. That loads in place and blocks other writers meanwhile.
+/// For scale: a new score in a large sorted set that is only on disk takes a dozen loads.
+pub const LOADS_MAX: usize = 24;
+/// Forwarded commands stop once their replies have this many bytes. The session sends the rest again.
+const REPLIES_BYTES_MAX: usize = 256 * 1024;
+
+/// Why the next unit of a job has not run from memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Halt {
+    /// Others have a turn first.
+    Yields,
+    /// It needs a key of another partition, or one that a crossing command has locked.
+    Crosses,
+    Waits,
+}
+
+/// Where the quick commands and scripts end that may run together from `at` on.
+fn end_of_bundle(job: &Forwarded, at: usize) -> usize {
+    let is_short = |row: &CommandSpec| row.is_quick && matches!(row.how, How::Run(_)) || matches!(row.how, How::Eval) && may_write(row);
+    let is_alike = |row: &&&CommandSpec| is_short(row) && may_write(row) == may_write(job.rows[at]);
+    at + job.rows[at..].iter().take(PREFETCH_MAX).take_while(is_alike).count()
+}
+
+impl DatabasePart {
+    /// Runs an internal command on what this part stores, however long it takes, and returns its reply.
+    ///
+    /// # Errors
+    /// Nothing was committed.
+    pub(crate) async fn run_for_node(self: &Rc<DatabasePart>, run: Command, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
+        let mut job = Forwarded { writes: true, ..Forwarded::default() };
+        job.program.push(Work::Pure(run), words.args().iter());
+        let mut replies = Replies::default();
+        self.run_range(&job, 0..1, true, Guard::Locks, &mut replies).await?;
+        Ok(replies.bytes)
+    }
+
+    /// Runs commands in their order, up to the first that needs a key of another partition.
+    ///
+    /// # Errors
+    /// A transaction could not be stored. Independent commands get error replies instead.
+    pub async fn run_forwarded(self: &Rc<DatabasePart>, job: &Forwarded) -> Result<Replies, EngineError> {
+        let (common, count) = (&self.shared.common, job.program.len());
+        let cost = pace::cost(job.program.word_bytes(), count);
+        if job.writes && !common.may_write(cost) {
+            common.pace.join(cost, common.io.now(), &common.engine).come().await;
+        }
+        let mut replies = Replies::with_room_for(job);
+        if job.rows.is_empty() {
+            if job.is_limited && !self.room.is_enough(self.shared.limit.get()) && !Box::pin(self.has_room_for(&job.program)).await? {
+                return Ok(Replies { refusal: Some(self.shared.refuse_write()), ..replies });
+            }
+            Box::pin(self.run_range(job, 0..count, job.writes, Guard::Owner, &mut replies)).await?;
+            self.keep_room();
+        }
+        let mut single_until = 0;
+        while replies.ends.len() < job.rows.len() && replies.bytes.len() < REPLIES_BYTES_MAX {
+            let at = replies.ends.len();
+            if at >= single_until {
+                let end = end_of_bundle(job, at);
+                if end > at && self.run_bundle(job, at..end, &mut replies) {
+                    continue;
+                }
+                single_until = end;
+            }
+            Box::pin(self.run_single(job, at, &mut replies)).await;
+            if replies.ends.len() == at {
+                break;
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Runs the next unit of a job within this turn, or with `may_bundle` several quick commands.
+    pub fn run_next(self: &Rc<DatabasePart>, job: &Forwarded, replies: &mut Replies, may_bundle: bool) -> Result<(), Halt> {
+        let unit = job.unit_at(replies.ends.len());
+        let (steps, bundle) = (job.program.steps(steps_of(&unit)), unit.start..end_of_bundle(job, unit.start));
+        let writes = job.rows[unit.clone()].iter().any(|row| may_write(row));
+        let has_room = || {
+            let all = job.program.steps(unit.start..unit.end.max(bundle.end));
+            self.room.is_enough(self.shared.limit.get())
+                && self.shared.common.may_write(pace::cost(all.clone().map(|step| step.args.span_bytes()).sum(), all.len()))
+        };
+        let is_pure = steps.len() <= FIRST_SLICE as usize && !steps.clone().any(|step| matches!(step.run, Work::Own(_)));
+        if !is_pure || !self.turns.admits(writes) || writes && !has_room() {
+            return Err(Halt::Waits);
+        }
+        let is_simple = unit.len() == 1 && matches!(job.rows[unit.start].keys, (1, 1, _));
+        let mut is_own = true;
+        for step in steps.filter(|_| !is_simple && self.is_spread()) {
+            step.for_each_key(|key| is_own = is_own && self.owns(key));
+        }
+        if !is_own {
+            return Err(Halt::Crosses);
+        }
+        if may_bundle && bundle.len() > 1 && self.run_bundle(job, bundle.clone(), replies) {
+            return Ok(());
+        }
+        let is_quick = !bundle.is_empty() && matches!(job.rows[unit.start].how, How::Run(_));
+        let is_timed = !may_bundle || !is_quick || job.program.step(unit.start).args.len() > PREFETCH_MAX;
+        let (attempt, at, began) = (Attempt::new(self), replies.bytes.len(), is_timed.then(|| self.io().read_clock()));
+        attempt.may_be_older.set(!job.writes && !job.sees_newest && unit.end == 1 && self.may_show_older());
+        replies.begin_unit(&unit);
+        if let Err(error) = self.try_range(job, steps_of(&unit), &attempt, replies) {
+            replies.bytes.truncate(at);
+            let crosses = matches!(error, RunError::Retry(Retry::Barred(barred)) if barred == Barred::Foreign || !is_simple);
+            return Err(if crosses && self.is_spread() { Halt::Crosses } else { Halt::Waits });
+        }
+        match began {
+            Some(began) => replies.end_unit(&unit, self.io().read_clock().since(began).as_nanos() as u64),
+            None => replies.ends.push(replies.bytes.len()),
+        }
+        Ok(())
+    }
+
+    /// Makes room for a transaction that may add data. A script may start in a full database, because its commands are checked one by one.
+    async fn has_room_for(self: &Rc<DatabasePart>, program: &Program) -> Result<bool, EngineError> {
+        let is_script = |step: Step<'_>| matches!(step.run, Work::Script(_));
+        let steps = || program.steps(0..program.len());
+        let adds = steps().any(|step| !is_script(step) && row_of(step.args).is_some_and(|row| row.may_add));
+        Ok(if adds || steps().any(is_script) { self.make_room().await? || !adds } else { true })
+    }
+
+    async fn run_single(self: &Rc<DatabasePart>, job: &Forwarded, at: usize, replies: &mut Replies) {
+        let row = job.rows[at];
+        let refusal = match if row.may_add { self.make_room().await } else { Ok(true) } {
+            Ok(true) => {
+                self.run_range(job, at..at + 1, may_write(row), Guard::Owner, replies).await.err().map(|error| storage_error(&error))
+            }
+            Ok(false) => Some(self.shared.refuse_write()),
+            Err(error) => Some(storage_error(&error)),
+        };
+        if let Some(text) = refusal {
+            Answer { out: &mut replies.bytes, is_resp3: job.is_resp3 }.error(&text);
+            replies.ends.push(replies.bytes.len());
+        }
+        if self.io().slice_is_over() {
+            self.io().yield_now().await;
+        }
+    }
+
+    /// Returns false if none of the commands has run.
+    fn run_bundle(self: &Rc<DatabasePart>, job: &Forwarded, range: Range<usize>, replies: &mut Replies) -> bool {
+        let writes = may_write(job.rows[range.start]);
+        if self.number.get() != job.number || !self.turns.admits(writes) || writes && !self.room.is_enough(self.shared.limit.get()) {
+            return false;
+        }
+        self.prefetch(job.program.steps(range.clone()).map(|step| step.args.likely_key()), writes);
+        let mut attempt = Attempt::of_bundle(self, if writes { Bundle::Writes } else { Bundle::Reads }, &job.rows[range.clone()]);
+        attempt.ends = Some(RefCell::new(std::mem::take(&mut replies.ends)));
+        // The session has waited until all that its client saw before was durable.
+        attempt.may_be_older.set(!job.sees_newest && !writes && replies.receipt == Receipt::FULFILLED && self.may_show_older());
+        let has_run = self.try_range(job, range.clone(), &attempt, replies).is_ok();
+        replies.ends = attempt.ends.take().unwrap_or_default().into_inner();
+        if !has_run {
+            replies.ends.truncate(range.start);
+        }
+        has_run
+    }
+
+    /// Whether every write that a client knows of is durable here. Then a read may skip newer writes.
+    #[inline]
+    pub fn may_show_older(&self) -> bool {
+        let exposed = self.shared.exposed.get();
+        self.shared.durability() == Durability::Sync && (exposed == Receipt::FULFILLED || exposed.is_fulfilled(self.engine()))
+    }
+
+    fn try_range(
+        self: &Rc<DatabasePart>,
+        job: &Forwarded,
+        range: Range<usize>,
+        attempt: &Attempt,
+        replies: &mut Replies,
+    ) -> Result<(), RunError> {
+        self.room.is_untouched.set(job.is_untouched);
+        let ran = self.run(job.program.steps(range), attempt, &mut Answer { out: &mut replies.bytes, is_resp3: job.is_resp3 });
+        self.room.is_untouched.set(false);
+        ran.map(|receipt| replies.receipt = replies.receipt.and(receipt))
+    }
+
+    /// Runs commands atomically, and waits for what they need. It adds no reply if they belong to another partition or database.
+    async fn run_range(
+        self: &Rc<DatabasePart>,
+        job: &Forwarded,
+        range: Range<usize>,
+        writes: bool,
+        guard: Guard,
+        replies: &mut Replies,
+    ) -> Result<(), EngineError> {
+        let is_swapped = || guard == Guard::Owner && self.number.get() != job.number;
+        let (mut attempt, mut loads) = (None, 0);
+        let began = loop {
+            if !self.turns.admits(writes) {
+                attempt = None;
+                self.turns.admitted(writes).await;
+            }
+            if is_swapped() {
+                return Ok(());
+            }
+            let began = self.io().read_clock();
+            let running = attempt.get_or_insert_with(|| Attempt::new(self));
+            running.guard = guard;
+            let tried =
+                if loads > LOADS_MAX { Err(RunError::Retry(Retry::Yield)) } else { self.try_range(job, range.clone(), running, replies) };
+            match tried {
+                Ok(()) => break began,
+                Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(()),
+                Err(RunError::Failed(error)) => return Err(error),
+                Err(RunError::Retry(Retry::Yield)) => {
+                    drop(attempt);
+                    let steps: Vec<Step<'_>> = job.program.steps(range.clone()).collect();
+                    match self.run_long(Portion::of(&steps), (false, job.is_resp3), guard, &is_swapped).await {
+                        Ok(Some((receipt, mut bytes))) => {
+                            replies.bytes.append(&mut bytes);
+                            replies.receipt = replies.receipt.and(receipt);
+                            break began;
+                        }
+                        Ok(None) | Err(RunError::Retry(_)) => return Ok(()),
+                        Err(RunError::Failed(error)) => return Err(error),
+                    }
+                }
+                // Upkeep must not hold up the writers of a database only because it reads much.
+                Err(RunError::Retry(retry)) => loads += running.prepare(self, retry).await? * usize::from(guard == Guard::Owner),
+            }
+        };
+        replies.ends.push(replies.bytes.len());
+        replies.times.push((range.start, self.io().read_clock().since(began).as_nanos() as u64));
+        Ok(())
+    }
+}

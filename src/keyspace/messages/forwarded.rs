@@ -1,0 +1,182 @@
+//! Commands that go to the partition of their keys, their replies, and the bytes of both.
+
+use crate::execution::program::{Program, Step, Work};
+use crate::messages::coded::{Coded, Decoded};
+use ringkv_acl::UserId;
+use ringkv_base::codec::{Malformed, Reader, put_bytes};
+use ringkv_base::limits::VOLUMES;
+use ringkv_command::server::publish;
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::{Answer, Args};
+use std::ops::Range;
+
+/// Commands of a client whose keys seem to lie in one partition.
+#[derive(Clone, Default)]
+pub struct Forwarded {
+    /// The database as the client knows it.
+    pub number: u8,
+    pub program: Program,
+    /// The row of each command. A *unit* runs atomically: one command, or all from MULTI to EXEC. Without rows, all are one transaction.
+    pub rows: Vec<&'static CommandSpec>,
+    pub writes: bool,
+    pub is_resp3: bool,
+    /// The commands do not count as a use of their keys.
+    pub is_untouched: bool,
+    /// The client watches keys, so a read must not skip a write that waits for the log.
+    pub sees_newest: bool,
+    /// The transaction is a client's, so `maxmemory` may refuse it. The session's own part may not know that the database is full.
+    pub is_limited: bool,
+}
+
+pub(crate) fn may_write(row: &CommandSpec) -> bool {
+    row.is_write || matches!(row.how, How::Eval)
+}
+
+/// The commands of a unit, without MULTI and EXEC.
+pub fn steps_of(unit: &Range<usize>) -> Range<usize> {
+    if unit.len() > 1 { unit.start + 1..unit.end - 1 } else { unit.clone() }
+}
+
+fn work_of(row: &'static CommandSpec, user: UserId) -> Work {
+    match row.how {
+        How::Run(run) => Work::Pure(run),
+        How::Eval => Work::Script(user),
+        How::Own(Server::Publish) => Work::Pure(publish),
+        _ => Work::Own(row),
+    }
+}
+
+impl Forwarded {
+    pub fn push(&mut self, row: &'static CommandSpec, args: Args<'_>, user: UserId) {
+        self.program.push(work_of(row, user), args.iter());
+        self.rows.push(row);
+        self.writes |= may_write(row);
+    }
+
+    /// The same without commands.
+    pub fn emptied(&self) -> Forwarded {
+        Forwarded { program: Program::default(), rows: Vec::new(), writes: false, ..*self }
+    }
+
+    /// The rows of the unit that begins at `at`.
+    pub fn unit_at(&self, at: usize) -> Range<usize> {
+        let exec = || self.rows[at..].iter().position(|row| matches!(row.how, How::Own(Server::Exec))).expect("a transaction is whole");
+        at..at + 1 + if matches!(self.rows[at].how, How::Own(Server::Multi)) { exec() } else { 0 }
+    }
+
+    pub fn units(&self, rows: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+        let from = move |at| (at < rows.end).then(|| self.unit_at(at));
+        std::iter::successors(from(rows.start), move |unit| from(unit.end))
+    }
+
+    pub fn put(&self, out: &mut Vec<u8>) {
+        out.extend([self.number, self.is_resp3.into(), self.is_untouched.into(), self.sees_newest.into()]);
+        self.rows.len().put(out);
+        for Step { args, .. } in self.program.steps(0..self.rows.len()) {
+            args.len().put(out);
+            args.iter().for_each(|word| put_bytes(out, word));
+        }
+    }
+
+    /// Takes only known commands with a right number of words, and whole transactions.
+    pub fn read(reader: &mut Reader<'_>, user: UserId) -> Decoded<Forwarded> {
+        let ((number, is_resp3), (is_untouched, sees_newest)) = Coded::read(reader)?;
+        let (count, bytes) = (usize::read(reader)?, reader.rest().len());
+        if !(0..VOLUMES).contains(&number) || !(1..=bytes).contains(&count) {
+            return Err(Malformed("an impossible job"));
+        }
+        let (program, rows) = (Program::with_capacity(count, 4 * count, bytes), Vec::with_capacity(count));
+        let mut all = Forwarded { number, is_resp3, is_untouched, sees_newest, program, rows, ..Forwarded::default() };
+        let mut is_in_multi = false;
+        for _ in 0..count {
+            let last = all.rows.last().copied();
+            all.program.push_read(reader, |args| {
+                let row = args.get(0).and_then(|_| last.filter(|row| row.is_named(args)).or_else(|| row_of(args)))?;
+                if let How::Own(what @ (Server::Multi | Server::Exec)) = row.how {
+                    is_in_multi = Some(what == Server::Multi).filter(|begins| *begins != is_in_multi)?;
+                }
+                all.rows.push(row);
+                all.writes |= may_write(row);
+                row.takes(args.len()).then(|| work_of(row, user))
+            })?;
+        }
+        if is_in_multi { Err(Malformed("a transaction without EXEC")) } else { Ok(all) }
+    }
+}
+
+/// The replies to the first of those commands. The others have not run.
+#[derive(Default)]
+pub struct Replies {
+    pub bytes: Vec<u8>,
+    /// Where the reply to each row ends. In a unit, all but the last are empty. A transaction without rows has one end.
+    pub ends: Vec<usize>,
+    /// How many nanoseconds each command took that ran by itself, by its position.
+    pub times: Vec<(usize, u64)>,
+    /// The replies wait for it.
+    pub receipt: Receipt,
+    /// The error reply to a transaction that has not run, because the database is full.
+    pub refusal: Option<String>,
+}
+
+impl Replies {
+    #[inline]
+    pub fn with_room_for(job: &Forwarded) -> Replies {
+        let bytes = Vec::with_capacity(if job.writes { 8 } else { 128 } * job.rows.len());
+        Replies { bytes, ends: Vec::with_capacity(job.rows.len()), ..Replies::default() }
+    }
+
+    /// How long a command took, if it ran by itself.
+    #[inline]
+    pub fn time_of(&self, at: usize) -> Option<u64> {
+        self.times.binary_search_by_key(&at, |(position, _)| *position).ok().map(|found| self.times[found].1)
+    }
+
+    #[inline]
+    pub fn get(&self, at: usize) -> Option<&[u8]> {
+        let end = *self.ends.get(at)?;
+        Some(&self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..end])
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..).map_while(|at| self.get(at))
+    }
+
+    /// Appends what stands before the replies to the commands of a unit.
+    pub fn begin_unit(&mut self, unit: &Range<usize>) {
+        if unit.len() > 1 {
+            Answer { out: &mut self.bytes, is_resp3: false }.array(unit.len() - 2);
+        }
+    }
+
+    /// The bytes behind the last end are the reply to this unit.
+    pub fn end_unit(&mut self, unit: &Range<usize>, ns: u64) {
+        self.ends.resize(unit.end - 1, self.ends.last().copied().unwrap_or(0));
+        self.ends.push(self.bytes.len());
+        self.times.push((unit.end - 1, ns));
+    }
+
+    /// Appends the replies with these ends.
+    pub fn put_first(ends: &[usize], bytes: &[u8], out: &mut Vec<u8>) {
+        usize::put_list(ends, out);
+        out.extend_from_slice(&bytes[..ends.last().copied().unwrap_or(0)]);
+    }
+
+    pub fn read_first(reader: &mut Reader<'_>) -> Decoded<Replies> {
+        let ends = Some(usize::read_list(reader)?).filter(|ends| ends.is_sorted()).ok_or(Malformed("replies that overlap"))?;
+        Ok(Replies { bytes: reader.take(ends.last().copied().unwrap_or(0))?.to_vec(), ends, ..Replies::default() })
+    }
+}
+
+impl Coded for Replies {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.times.put(out);
+        Replies::put_first(&self.ends, &self.bytes, out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Replies> {
+        let times = Coded::read(reader)?;
+        Ok(Replies { times, ..Replies::read_first(reader)? })
+    }
+}

@@ -1,0 +1,5 @@
+//! The messages between partitions, and their bytes.
+
+pub mod coded;
+pub mod forwarded;
+pub mod outgoing;

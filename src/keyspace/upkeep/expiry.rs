@@ -1,0 +1,136 @@
+//! Removes what is due in a database: fields of hashes that have expired, and the nodes of large collections that have. Nobody sees them
+//! any more; here they give their room back, and clients hear of the fields.
+//!
+//! Both are listed under their deadlines (`Space::Times`, `Space::Ends`), in the order of time. So the first row tells whether anything is
+//! due, however many there are. A few hundred fields go at once, between the commands of clients.
+
+use crate::database::DatabasePart;
+use crate::places::time_of;
+use ringkv_base::time::WallMs;
+use ringkv_command::db::Space;
+use ringkv_command::ends::{list_ended, remove_ended};
+use ringkv_command::field_expiry::remove_expired;
+use ringkv_command::table::Command;
+use ringkv_engine::EngineError;
+use ringkv_io::Class;
+use ringkv_io::signal::race;
+use ringkv_wire::resp::OwnedArgs;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Clocks may be set.
+const LOOK_EVERY: Duration = Duration::from_secs(60);
+const AGAIN: Duration = Duration::from_secs(1);
+/// After each key, so that others get on.
+const PAUSE: Duration = Duration::from_millis(1);
+/// Keys that are looked up together.
+const PAGE: usize = 64;
+/// Nodes stay so long after their deadline: whoever began to read them goes on, and a clock may be set back a little.
+const NODES_STAY_MS: u64 = 5_000;
+/// The row behind all others: every collection that expires is listed. Databases of earlier releases do not have it.
+const ALL_LISTED: [u8; 8] = [0xff; 8];
+
+/// A list of what is due.
+struct List {
+    space: Space,
+    stay_ms: u64,
+    /// Is given the key and its deadline.
+    remove: Command,
+}
+
+const LISTS: [List; 2] = [
+    List { space: Space::Times, stay_ms: 0, remove: remove_expired },
+    List { space: Space::Ends, stay_ms: NODES_STAY_MS, remove: remove_ended },
+];
+
+impl List {
+    /// Removes what is due in a database.
+    async fn go_through(&self, database: &Rc<DatabasePart>) -> Result<(), EngineError> {
+        let due = database.due(self.space);
+        loop {
+            let (from_ms, now_ms) = (due.from_ms.get(), database.io().wall_ms().saturating_sub(self.stay_ms));
+            if from_ms > now_ms {
+                return Ok(());
+            }
+            // What is written from here on says anew from where to look.
+            due.from_ms.set(WallMs::MAX);
+            let looked = self.look(database, from_ms, now_ms).await;
+            if looked.is_err() {
+                due.at(from_ms);
+                return looked;
+            }
+        }
+    }
+
+    /// Goes through a page of it.
+    async fn look(&self, database: &Rc<DatabasePart>, from_ms: WallMs, now_ms: WallMs) -> Result<(), EngineError> {
+        let due = database.due(self.space);
+        let (rows, next) = database.page(self.space, database.token_at(from_ms), PAGE).await?;
+        for row in rows {
+            let at_ms = time_of(&row.key);
+            if at_ms > now_ms {
+                due.at(at_ms);
+                return Ok(());
+            }
+            let key = row.key.get(8..).unwrap_or_default();
+            run(database, self.remove, &[b"expired", key, at_ms.to_string().as_bytes()]).await?;
+            database.io().sleep(PAUSE).await;
+        }
+        next.inspect(|token| due.at(database.place_at(*token)));
+        Ok(())
+    }
+
+    /// Keeps removing what is due, as long as the core lives.
+    async fn keep_going(self, database: Rc<DatabasePart>) {
+        let (due, io) = (database.due(self.space), database.io());
+        while !database.shared.common.is_ending() {
+            let outcome = self.go_through(&database).await;
+            // A disk that fails is told by those who ask for data.
+            let least = if outcome.is_err() { AGAIN } else { Duration::ZERO };
+            let left_ms = due.from_ms.get().saturating_add(self.stay_ms).saturating_sub(io.wall_ms());
+            let left = Duration::from_millis(left_ms).clamp(least, LOOK_EVERY);
+            race(io.sleep(left), due.sooner.wait()).await;
+        }
+    }
+}
+
+async fn run(database: &Rc<DatabasePart>, command: Command, words: &[&[u8]]) -> Result<(), EngineError> {
+    let mut args = OwnedArgs::default();
+    words.iter().for_each(|word| args.push(word));
+    database.run_for_node(command, &args).await.map(drop)
+}
+
+/// Lists the large collections that expire, in a database that an earlier release wrote.
+async fn list_all(database: &Rc<DatabasePart>) -> Result<(), EngineError> {
+    let mark = database.key(Space::Ends, &ALL_LISTED);
+    if !database.has(Space::Nodes) || database.engine().read_value(mark, 0).await?.is_some() {
+        return Ok(());
+    }
+    let mut from = Some(database.token_at(0));
+    while let Some(token) = from {
+        let (heads, next) = database.page(Space::Keys, token, PAGE).await?;
+        for head in heads.iter().filter(|head| head.collection.is_some() && head.deadline_ms != 0) {
+            run(database, list_ended, &[b"list", &head.key]).await?;
+        }
+        database.io().sleep(PAUSE).await;
+        from = next;
+    }
+    database.commit_rows(false, |batch, version| batch.put_value(mark, b"", version, 0)).map(drop)
+}
+
+/// The same until it is done.
+async fn keep_listing(database: Rc<DatabasePart>) {
+    while !database.shared.common.is_ending() && list_all(&database).await.is_err() {
+        database.io().sleep(AGAIN).await;
+    }
+}
+
+/// Keeps removing what expires in a database, as long as its core lives.
+pub(crate) fn begin(database: &Rc<DatabasePart>) {
+    for list in LISTS {
+        drop(database.io().spawn(Class::Background, list.keep_going(database.clone())));
+    }
+    if database.is_home() && !database.is_strict() {
+        drop(database.io().spawn(Class::Background, keep_listing(database.clone())));
+    }
+}

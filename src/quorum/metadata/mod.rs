@@ -1,0 +1,13 @@
+//! What the nodes know of each other and agree on: topology, namespaces, users and addresses.
+
+pub(crate) mod admin;
+pub mod announce;
+pub mod bridge;
+pub mod decisions;
+pub mod namespace_changes;
+pub mod past;
+pub(crate) mod proposer;
+pub(crate) mod reach;
+pub(crate) mod stored_routing;
+pub mod users;
+pub mod visit;

@@ -1,0 +1,152 @@
+//! Changes of a cluster's table of namespaces, on core 0 of any node.
+//!
+//! Two changes must not miss each other: both could give the same id to a new namespace. So a majority of the members decides which table
+//! follows the present one (`ringkv_cluster::decide`). The decided table then spreads by its version (`decisions`).
+//!
+//! An older program knows no such decisions, and changes the table only if it is the first member. That rule holds for as long as the
+//! first member runs such a program, or too few members know decisions.
+
+use crate::cluster::Cluster;
+use crate::metadata::decisions::{NAMESPACES_DECISION_KEY, read_namespaces, store_register};
+use crate::metadata::proposer::{ANSWER_MAX, Subject, TICK};
+use crate::serving::replicate::refusal_of;
+use ringkv_base::time::Mono;
+use ringkv_cluster::decide::{self, Outcome, Step};
+use ringkv_cluster::quorum::majority;
+use ringkv_io::signal::all;
+use ringkv_runtime::errand::{DECIDES_NAMESPACES, Errand};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable};
+use ringkv_runtime::ticket::Ticket;
+use ringkv_wire::peer::{Head, Message, Refusal};
+use ringkv_wire::peer_moves::{MoveMessage, decode_body, encode_body};
+use std::rc::Rc;
+
+/// Makes the next table from the present one.
+pub type TableChange<'a> = &'a dyn Fn(&NamespaceTable) -> Result<NamespaceTable, NamespaceError>;
+
+/// Who decides a change.
+pub enum Deciders {
+    /// These members, which are a majority.
+    Members(Vec<u64>),
+    /// This node alone: it is in no cluster, or it is the first member among older programs.
+    ThisNode,
+}
+
+/// A question or an answer of a decision as the bytes of an errand: its kind, then its body.
+fn encode(message: &MoveMessage) -> Vec<u8> {
+    let mut body = Vec::new();
+    let kind = encode_body(&mut body, Head { epoch: 0, deadline_ms: 0 }, message);
+    [&kind.to_le_bytes()[..], &body].concat()
+}
+
+fn decode(bytes: &[u8]) -> Option<MoveMessage> {
+    let (kind, body) = bytes.split_first_chunk()?;
+    decode_body(u16::from_le_bytes(*kind), body).ok().map(|(_, message)| message)
+}
+
+impl Cluster {
+    /// The epoch of the present table in decisions. It rises with each change.
+    pub(crate) fn namespaces_epoch(&self) -> u64 {
+        self.namespaces_version.get().hlc()
+    }
+
+    /// Whether a node knows decisions about namespaces. `None` if it does not answer.
+    async fn decides_namespaces(self: &Rc<Cluster>, node: u64, until: Mono) -> Option<bool> {
+        while self.is_alive(node) && self.io.now() < until {
+            match self.errand(node, 0, Errand::Probe, until).await {
+                Ok(answer) => return Some(answer.first().is_some_and(|level| *level >= DECIDES_NAMESPACES)),
+                Err(_) => self.io.sleep(TICK).await,
+            }
+        }
+        None
+    }
+
+    /// Finds out who can decide a change now, and fetches the newest table that they have.
+    ///
+    /// # Errors
+    /// A sentence for the operator.
+    pub async fn namespace_deciders(self: &Rc<Cluster>, deadline: Mono) -> Result<Deciders, String> {
+        let topology = self.topology();
+        let (members, until) = (decide::acceptors(&topology), deadline.min(self.io.now().plus(ANSWER_MAX)));
+        let answers = all(members.iter().map(|node| self.decides_namespaces(*node, until)).collect()).await;
+        let said = |answer| members.iter().zip(&answers).filter(move |(_, said)| **said == answer).map(|(node, _)| *node);
+        let (able, older): (Vec<u64>, Vec<u64>) = (said(Some(true)).collect(), said(Some(false)).collect());
+        let first = &topology.members().min_by_key(|node| node.spec.id).ok_or("the cluster has no members yet")?.spec;
+        if able.len() >= majority(members.len()) && !older.contains(&first.id) {
+            all(able.iter().filter(|node| **node != self.me).map(|node| self.begin_comparing_namespaces(*node)).collect()).await;
+            Ok(Deciders::Members(able))
+        } else if older.is_empty() {
+            let silent: Vec<String> = said(None).map(|node| node.to_string()).collect();
+            Err(format!("a change of namespaces needs a majority of the {} members; no answer from {}", members.len(), silent.join(", ")))
+        } else if first.id == self.me {
+            Ok(Deciders::ThisNode)
+        } else {
+            Err(format!("namespaces of a cluster with older programs are changed at its first node, {} at {}", first.id, first.native))
+        }
+    }
+
+    /// Has `deciders` decide a change, and stores the new table. If another change comes first, this one is made on top of it.
+    ///
+    /// # Errors
+    /// A sentence for the operator.
+    pub async fn decide_namespaces(self: &Rc<Cluster>, deciders: &[u64], change: TableChange<'_>, deadline: Mono) -> Result<(), String> {
+        while self.io.now() < deadline && !self.is_closing() {
+            let table = change(&self.namespaces()).map_err(NamespaceError::sentence)?;
+            self.engine.observe(self.namespaces_version.get());
+            let version = self.engine.stamp(self.io.wall_ms());
+            let among = (self.namespaces_epoch(), decide::acceptors(&self.topology()));
+            let value = [&version.to_bytes()[..], &table.encode()].concat();
+            match self.decide(Subject::Namespaces(deciders), among, value, deadline).await {
+                Outcome::Chosen(chosen) => {
+                    if !self.take_newer_namespaces(&chosen, deadline).await {
+                        return Err("the change was decided, but this node cannot store it; it may still happen".to_owned());
+                    }
+                    if read_namespaces(&chosen).is_some_and(|(chosen, _)| chosen == version) {
+                        return Ok(());
+                    }
+                }
+                Outcome::Newer { node } => {
+                    if node != self.me {
+                        self.begin_comparing_namespaces(node).await;
+                    }
+                    // Another proposer may have found this change accepted, and completed it.
+                    if self.namespaces_version.get() == version {
+                        return Ok(());
+                    }
+                    self.io.sleep(TICK).await;
+                }
+                Outcome::Silent { answered, need } => {
+                    return Err(format!(
+                        "{answered} of the nodes that decide answered in time, and {need} are needed; it may still happen"
+                    ));
+                }
+            }
+        }
+        Err("other changes of the namespaces kept coming first; try again".to_owned())
+    }
+
+    /// Puts a proposer's question to an acceptor.
+    pub(crate) async fn ask_about_namespaces(self: &Rc<Cluster>, node: u64, question: &MoveMessage, deadline: Mono) -> Option<MoveMessage> {
+        decode(&self.errand(node, 0, Errand::DecideNamespaces { bytes: &encode(question) }, deadline).await.ok()?)
+    }
+
+    /// Answers a proposer. A promise or an acceptance is durable before the answer leaves.
+    pub fn answer_about_namespaces(&self, ticket: &Ticket, head: Head, bytes: &[u8]) {
+        let (0, Some(MoveMessage::Decide(ask))) = (self.core(), decode(bytes)) else {
+            return self.refuse_peer(ticket, Refusal::NotReplica);
+        };
+        let epoch = self.namespaces_epoch();
+        let follows = |next: &[u8]| read_namespaces(next).is_some_and(|(version, _)| version.hlc() > epoch);
+        let step = self.namespaces_acceptor.borrow_mut().on_ask(epoch, ask, follows);
+        let (receipt, answer) = match step {
+            Step::Answer(answer) => (Receipt::FULFILLED, answer),
+            Step::Persist { register, then } => match store_register(&self.engine, NAMESPACES_DECISION_KEY, &register) {
+                Ok(seq) => (Receipt::of(seq), then),
+                Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
+            },
+        };
+        let bytes = encode(&MoveMessage::Decided(answer));
+        self.answer_peer(ticket, receipt, self.deadline(head.deadline_ms), &Message::Errand { bytes: &bytes });
+    }
+}

@@ -1,0 +1,575 @@
+//! Runs the requests that this shard coordinates. `ringkv_cluster::coordinator` has their state machines; this module does their I/O.
+//!
+//! Each request in flight has a slot. Events go to its state machine: an answer, a broken link, a tick or a new topology. The resulting
+//! effects are carried out at once. A message for another node is written to a link and leaves at the end of the turn. An effect for this
+//! node's own replica goes to `replicate`, and its result comes back as an event. An answered put keeps its slot until every replica has
+//! answered or its deadline has passed, unless slots are short.
+//!
+//! A frame's id holds slot, generation and attempt, so a late answer is recognized and dropped. All requests for clocks (P1, first round)
+//! of one turn share one frame per link.
+
+use crate::cluster::Cluster;
+use crate::serving::replicate::{AsAsked, Incoming, key_at};
+use crate::serving::requests::{
+    ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, Gathered, HINT_BIT, Machine, NOBODY,
+    RUNNING_MAX, Requests, Running, Stored, Then, What, frame_id, request_of_frame,
+};
+use ringkv_base::limits::{CHUNK_BYTES, CORE_REQUESTS_MAX};
+use ringkv_base::record::{Body, Kind, Record};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::get::{Get, GetStart};
+use ringkv_cluster::coordinator::put::{Put, PutStart};
+use ringkv_cluster::coordinator::{Effect, From, Outcome, Turn};
+use ringkv_cluster::topology::Topology;
+use ringkv_io::within;
+use ringkv_peers::links::{At, Link};
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
+use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode};
+use ringkv_wire::peer_moves::MoveMessage;
+use ringkv_wire::peer_repair::RepairMessage;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the requests in flight are checked for retries and deadlines.
+const TICK: Duration = Duration::from_millis(1);
+/// How many tasks of one core may wait in `ask_by`.
+const ASKS_MAX: usize = RUNNING_MAX;
+
+impl Requests {
+    pub(crate) fn begin_get(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, then: Then) {
+        if self.running.get() >= RUNNING_MAX {
+            return refuse(cluster, then);
+        }
+        let roster = cluster.roster(what.namespace, what.token);
+        let start = GetStart { roster, levels: what.levels, deadline: what.deadline, planted: cluster.planted };
+        let mut out = self.spare.take();
+        let bytes = what.key.to_vec();
+        let running = cluster.turn(&mut out, |turn| what.running(Machine::Get(Get::start(turn, start)), What::Tombstone, bytes, then));
+        self.begin(cluster, running, out);
+    }
+
+    pub(crate) fn begin_put(&self, cluster: &Rc<Cluster>, what: &Begin<'_>, put: &BeginPut<'_>, then: Then) {
+        if self.running.get() >= RUNNING_MAX {
+            return refuse(cluster, then);
+        }
+        let start = PutStart {
+            roster: cluster.roster(what.namespace, what.token),
+            levels: what.levels,
+            version: put.version,
+            writer: cluster.me as u16,
+            deadline: what.deadline,
+            stamp_only: put.stamp_only,
+            planted: cluster.planted,
+        };
+        let (value, stored): (&[u8], _) = match put.stored {
+            Stored::Value { bytes, ttl_ms } => (bytes, What::Value { ttl_ms }),
+            Stored::Tombstone => (b"", What::Tombstone),
+            Stored::Share { element, bytes } => (bytes, What::Share { element_len: element.len() }),
+            Stored::Deadline { ttl_ms, of, bytes } => (bytes, What::Deadline { ttl_ms, of }),
+        };
+        let element = if let Stored::Share { element, .. } = put.stored { element } else { b"" };
+        let bytes = [what.key, element, value].concat();
+        let mut out = self.spare.take();
+        let running = cluster.turn(&mut out, |turn| what.running(Machine::Put(Put::start(turn, start)), stored, bytes, then));
+        self.begin(cluster, running, out);
+    }
+
+    fn begin(&self, cluster: &Rc<Cluster>, running: Box<Running>, out: Vec<Effect>) {
+        let id = self.take_slot();
+        self.running.set(self.running.get() + 1);
+        assert!(self.running.get() + self.free.borrow().len() == self.slots.borrow().len(), "a slot is free or has a request");
+        self.carry_out(cluster, id, running, out);
+        self.began.raise();
+        while self.lingering.borrow().len() > CORE_REQUESTS_MAX / 2 {
+            let Some(oldest) = self.lingering.borrow_mut().pop_front() else { break };
+            self.with_put(cluster, oldest, |put, turn| put.let_go(turn));
+        }
+    }
+
+    /// Passes an event to a request, if it is still in flight, and carries out the effects.
+    fn drive(&self, cluster: &Rc<Cluster>, id: RequestId, event: impl FnOnce(&mut Machine, &mut Turn<'_>)) {
+        let Some(mut running) = self.take(id) else { return };
+        let mut out = self.spare.take();
+        cluster.turn(&mut out, |turn| event(&mut running.machine, turn));
+        self.carry_out(cluster, id, running, out);
+    }
+
+    pub(crate) fn with_put(&self, cluster: &Rc<Cluster>, id: RequestId, event: impl FnOnce(&mut Put, &mut Turn<'_>)) {
+        self.drive(cluster, id, |machine, turn| {
+            if let Machine::Put(put) = machine {
+                event(put, turn);
+            }
+        });
+    }
+
+    /// Carries out the effects, and those that they cause. Then puts the request back into its slot, or frees the slot if it is over.
+    fn carry_out(&self, cluster: &Rc<Cluster>, id: RequestId, mut running: Box<Running>, mut out: Vec<Effect>) {
+        let mut at = 0;
+        while let Some(&effect) = out.get(at) {
+            at += 1;
+            self.perform(cluster, id, &mut running, effect, &mut out);
+        }
+        out.clear();
+        self.spare.replace(out);
+        if running.is_over() {
+            assert!(matches!(running.then, Then::Nothing), "a request is answered before it ends");
+            self.running.set(self.running.get() - 1);
+            let mut slots = self.slots.borrow_mut();
+            let slot = &mut slots[id.slot as usize];
+            assert!(slot.generation == id.generation, "a slot is freed once");
+            slot.generation = slot.generation.wrapping_add(1);
+            self.wakes.borrow_mut()[id.slot as usize] = Mono(u64::MAX);
+            self.free.borrow_mut().push(id.slot);
+        } else {
+            self.wakes.borrow_mut()[id.slot as usize] = running.next_wake();
+            let other = self.slots.borrow_mut()[id.slot as usize].running.replace(running);
+            assert!(other.is_none(), "a slot has one request");
+        }
+    }
+
+    #[inline(always)]
+    fn perform(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, effect: Effect, out: &mut Vec<Effect>) {
+        match effect {
+            Effect::AskClock { to } if is_here(cluster, running, to) => {
+                let hlc = cluster.engine.with_clock(|clock| {
+                    clock.look(cluster.now_ms());
+                    clock.last()
+                });
+                self.put_event(cluster, running, out, |put, turn, from| put.on_clock(turn, from, hlc));
+            }
+            Effect::AskClock { to } => self.ask_clock(cluster, id, running, to, out),
+            Effect::Store { to, road } if is_here(cluster, running, to) => self.store_here(cluster, id, running, road, out),
+            Effect::Store { to, road } => {
+                let Some(cell) = running.cell() else { return };
+                let message = Message::Store { place: running.place(), road, cell };
+                if !self.tell(cluster, running, to, frame_id(id, running.attempt()), &message) {
+                    self.gone(cluster, running, to, out);
+                }
+            }
+            Effect::Read { to, full } if is_here(cluster, running, to) => self.read_here(cluster, id, running, full, out),
+            Effect::Read { to, full } => {
+                let message = Message::Read { place: running.place(), full, now_ms: cluster.now_ms() };
+                cluster.detector.borrow_mut().asked(cluster.io.now(), to);
+                if !self.tell(cluster, running, to, frame_id(id, running.attempt()), &message) {
+                    self.gone(cluster, running, to, out);
+                }
+            }
+            Effect::Stamped { version } => {
+                if let Then::Reply { ticket, told: Detail::Written { announce: true }, .. } = &running.then {
+                    cluster.announce(ticket, version);
+                }
+            }
+            Effect::Answer(outcome) => self.answer(cluster, id, running, outcome),
+            Effect::Hint { to } => {
+                if let Some(cell) = running.cell().filter(|_| to != cluster.me) {
+                    cluster.handoff.keep(cluster, to, &running.place(), &cell);
+                }
+            }
+            Effect::Repair { to } if is_here(cluster, running, to) => {
+                if let Some(cell) = running.cell() {
+                    let head = cluster.head(cluster.io.now(), Some(running.deadline));
+                    let incoming = Incoming { head, place: &running.place(), token: running.token, road: Road::Copy, cell: &cell };
+                    let _ = cluster.replicate_store(&incoming, || (Ticket { origin: Origin::Nobody, id: 0 }, running.deadline));
+                }
+            }
+            Effect::Repair { to } => {
+                if let Some(cell) = running.cell() {
+                    let message = Message::Store { place: running.place(), road: Road::Copy, cell };
+                    self.tell(cluster, running, to, NOBODY, &message);
+                }
+            }
+            Effect::Answered { node, took } => cluster.detector.borrow_mut().answered(cluster.io.now(), node, took),
+            Effect::GaveUp { node, waited } => cluster.detector.borrow_mut().gave_up(cluster.io.now(), node, waited),
+            Effect::Skewed { node, ahead_ms } => {
+                cluster.notice(node, "clock", || {
+                    format!("versions of this node and of node {node} are {ahead_ms} ms apart: the clock of one of them is wrong, or was")
+                });
+            }
+            Effect::RaiseCeiling => cluster.raise_ceiling_for(id),
+            Effect::Correct { node } => {
+                self.tell(cluster, running, node, NOBODY, &Message::Correct);
+            }
+            Effect::FetchTopology { node, .. } => cluster.fetch_topology(node),
+        }
+    }
+
+    /// Sends a message of a request. Returns false if the node is unreachable.
+    fn tell(&self, cluster: &Rc<Cluster>, running: &Running, to: u64, frame: u64, message: &Message<'_>) -> bool {
+        let Some(core) = cluster.core_at(to, running.token) else { return false };
+        let Ok(link) = cluster.link(At { node: to, core }) else { return false };
+        let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
+        cluster.say(&link, frame, head, message);
+        cluster.links.mark_used(&link);
+        true
+    }
+
+    fn ask_clock(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, to: u64, out: &mut Vec<Effect>) {
+        let asker = Asker { id, attempt: running.attempt() };
+        let link = cluster.core_at(to, running.token).and_then(|core| cluster.link(At { node: to, core }).ok());
+        match link.map(|link| self.clocks.borrow_mut().ask(u64::from(link.index), asker)) {
+            Some(Ok(())) => self.asked.set(true),
+            _ => self.gone(cluster, running, to, out),
+        }
+    }
+
+    fn gone(&self, cluster: &Rc<Cluster>, running: &mut Running, node: u64, out: &mut Vec<Effect>) {
+        cluster.turn(out, |turn| match &mut running.machine {
+            Machine::Put(put) => put.on_gone(turn, node),
+            Machine::Get(get) => get.on_gone(turn, node),
+        });
+    }
+
+    fn put_event(
+        &self,
+        cluster: &Rc<Cluster>,
+        running: &mut Running,
+        out: &mut Vec<Effect>,
+        event: impl FnOnce(&mut Put, &mut Turn<'_>, From),
+    ) {
+        let from = From { node: cluster.me, epoch: cluster.epoch(), attempt: running.attempt() };
+        if let Machine::Put(put) = &mut running.machine {
+            cluster.turn(out, |turn| event(put, turn, from));
+        }
+    }
+
+    /// Stores the record in this core's own replica.
+    fn store_here(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, road: Road, out: &mut Vec<Effect>) {
+        let Some(cell) = running.cell() else { return };
+        let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
+        let attempt = running.attempt();
+        let deadline = running.deadline;
+        let incoming = Incoming { head, place: &running.place(), token: running.token, road, cell: &cell };
+        let later = || (Ticket { origin: Origin::Local(id), id: u64::from(attempt) }, deadline);
+        let Some((message, receipt)) = cluster.replicate_store(&incoming, later) else { return };
+        if !receipt.is_fulfilled(&cluster.engine) {
+            return cluster.hold_local(id, attempt, running.deadline, receipt, &message);
+        }
+        let from = From { node: cluster.me, epoch: cluster.epoch(), attempt };
+        cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &message));
+    }
+
+    fn read_here(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, full: bool, out: &mut Vec<Effect>) {
+        let head = Head { epoch: running.epoch(), ..cluster.head(cluster.io.now(), Some(running.deadline)) };
+        let attempt = running.attempt();
+        let from = From { node: cluster.me, epoch: cluster.epoch(), attempt };
+        let place = Place { namespace: running.namespace, key: &running.bytes[..running.key_len], kind: Kind::Head, element: b"" };
+        let key = key_at(&place, running.token);
+        if let Err(why) = cluster.may_read(head, key) {
+            return cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &Message::Refused { why }));
+        }
+        let deadline = running.deadline;
+        let durability = cluster.namespace_durability(running.namespace).unwrap_or_default();
+        let now_ms = cluster.now_ms();
+        let machine = &mut running.machine;
+        let peeked = cluster.engine.peek(key, |cell, settled| {
+            if full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
+                return false;
+            }
+            let cell = ringkv_cluster::replica::Replica::shown(cell.copied(), now_ms, || cluster.absent(&place));
+            let receipt = ringkv_runtime::answers::shown_after(durability, settled);
+            let mut scratch = Vec::new();
+            let message = ringkv_cluster::replica::Replica::read_answer(full, cell, now_ms, &mut scratch);
+            if !receipt.is_fulfilled(&cluster.engine) {
+                cluster.hold_local(id, attempt, deadline, receipt, &message);
+            } else {
+                cluster.turn(out, |turn| on_message(machine, turn, from, &message));
+            }
+            true
+        });
+        if peeked != Ok(true) {
+            let key = running.bytes[..running.key_len].to_vec();
+            cluster.read_later(id, attempt, running.namespace, key, AsAsked::new(full, now_ms), deadline);
+        }
+    }
+
+    /// Gives the outcome to the client or to the waiting task.
+    fn answer(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, outcome: Outcome) {
+        match (std::mem::replace(&mut running.then, Then::Nothing), &running.machine) {
+            (Then::Nothing, _) => {}
+            (Then::Wake(waiting), machine) => {
+                if let (Outcome::Read, Machine::Get(get)) = (outcome, machine) {
+                    *waiting.cell.borrow_mut() = get.cell().map(|cell| OwnedCell::new(&cell));
+                    waiting.gathered.set(running.gathered.take());
+                }
+                waiting.end(outcome);
+            }
+            (Then::Reply { ticket, told, held }, Machine::Get(get)) if outcome == Outcome::Read => {
+                let asked = AsRead { told, levels: running.levels, namespace: running.namespace, deadline: running.deadline };
+                let key = &running.bytes[..running.key_len];
+                let gathered = running.gathered.take();
+                cluster.show_gathered(Gathered { ticket, held, gathered }, asked, key, get.cell());
+            }
+            (Then::Reply { ticket, held, .. }, machine) => {
+                if let Machine::Put(_) = machine {
+                    ticket.note_write(running.token, Receipt::of_all(&cluster.engine));
+                }
+                drop(held);
+                cluster.admit.end();
+                cluster.answer_outcome(&ticket, outcome);
+            }
+        }
+        if matches!(running.machine, Machine::Put(_)) && !running.is_over() {
+            self.lingering.borrow_mut().push_back(id);
+        }
+    }
+
+    /// At the end of the turn, sends the collected requests for clocks.
+    pub fn flush(&self, cluster: &Cluster) {
+        if !self.asked.replace(false) {
+            return;
+        }
+        let head = cluster.head(cluster.io.now(), None);
+        self.clocks.borrow_mut().flush(|index, turn| {
+            if let Some(link) = cluster.links.by_index(index as u32) {
+                // A deadline of zero would mean that no answer is wanted.
+                cluster.say(&link, CLOCK_BIT | turn, Head { deadline_ms: 1, ..head }, &Message::AskClock);
+            }
+        });
+    }
+
+    /// Sends a request to a core of another node, and waits for the answer's frame. Returns `None` if none arrives in time.
+    pub async fn ask(&self, cluster: &Rc<Cluster>, at: At, message: &Message<'_>, deadline: Mono) -> Option<Vec<u8>> {
+        let say = |link: &Rc<Link>, id, head| cluster.say(link, id, head, message);
+        match self.ask_by(cluster, at, deadline, say).await? {
+            Answered::Frame(bytes) => Some(bytes),
+            Answered::Repair(..) | Answered::Move(_) => None,
+        }
+    }
+
+    /// The same for a repair message. A refusal also gives `None`.
+    pub(crate) async fn ask_repair(
+        &self,
+        cluster: &Rc<Cluster>,
+        at: At,
+        message: &RepairMessage,
+        deadline: Mono,
+    ) -> Option<(Head, RepairMessage)> {
+        let say = |link: &Rc<Link>, id, head| cluster.say_repair(link, id, head, message);
+        match self.ask_by(cluster, at, deadline, say).await? {
+            Answered::Repair(head, message) => Some((head, message)),
+            Answered::Frame(_) | Answered::Move(_) => None,
+        }
+    }
+
+    /// The same for a message about moving vnodes.
+    pub(crate) async fn ask_move(&self, cluster: &Rc<Cluster>, at: At, message: &MoveMessage, deadline: Mono) -> Option<MoveMessage> {
+        let say = |link: &Rc<Link>, id, head| cluster.say_move(link, id, head, message);
+        match self.ask_by(cluster, at, deadline, say).await? {
+            Answered::Move(message) => Some(message),
+            Answered::Frame(_) | Answered::Repair(..) => None,
+        }
+    }
+
+    async fn ask_by(&self, cluster: &Rc<Cluster>, at: At, deadline: Mono, say: impl FnOnce(&Rc<Link>, u64, Head)) -> Option<Answered> {
+        let link = cluster.link(at).ok()?;
+        let asked = Rc::new(Asked::default());
+        let id = {
+            let mut asks = self.asks.borrow_mut();
+            if asks.waiting.len() >= ASKS_MAX {
+                return None;
+            }
+            asks.next += 1;
+            let id = ASK_BIT | asks.next;
+            let other = asks.waiting.insert(id, (link.index, asked.clone()));
+            assert!(other.is_none(), "each question has its own id");
+            id
+        };
+        let _asking = Asking(&self.asks, id);
+        say(&link, id, cluster.head(cluster.io.now(), Some(deadline)));
+        let answer = within(
+            &cluster.io,
+            deadline,
+            asked.done.until(|| {
+                let answer = asked.answer.take();
+                let is_there = answer.is_some();
+                asked.answer.set(answer);
+                is_there
+            }),
+        );
+        answer.await.and_then(|()| asked.answer.take().flatten())
+    }
+
+    /// Handles an answer that arrived over a link.
+    pub(crate) fn on_answer(&self, cluster: &Rc<Cluster>, link: &Rc<Link>, frame: u64, head: Head, message: &Message<'_>) {
+        let node = link.at.node;
+        if let Message::Topology { bytes } = message {
+            return cluster.on_topology_bytes(bytes);
+        }
+        if *message == Message::FetchTopology {
+            return cluster.give_topology(node);
+        }
+        if frame & CLOCK_BIT != 0 {
+            let mut askers = Vec::new();
+            self.clocks.borrow_mut().answered(u64::from(link.index), frame & !CLOCK_BIT, |asker| askers.push(asker));
+            for Asker { id, attempt } in askers {
+                let from = From { node, epoch: head.epoch, attempt };
+                self.drive(cluster, id, |machine, turn| on_message(machine, turn, from, message));
+            }
+            return;
+        }
+        if frame & ASK_BIT != 0 {
+            let mut bytes = Vec::new();
+            encode(&mut bytes, 0, head, message);
+            return self.on_asked(frame, Answered::Frame(bytes));
+        }
+        if frame & HINT_BIT != 0 {
+            return cluster.handoff.on_answer(cluster.io.now(), link, frame & !HINT_BIT, message);
+        }
+        let (id, attempt) = request_of_frame(frame);
+        self.on_own(cluster, id, From { node, epoch: head.epoch, attempt }, message);
+    }
+
+    /// Handles the answer to a repair message.
+    pub(crate) fn on_repair_answer(&self, frame: u64, head: Head, message: RepairMessage) {
+        self.on_asked(frame, Answered::Repair(head, message));
+    }
+
+    /// Handles the answer to a message about moving vnodes.
+    pub(crate) fn on_move_answer(&self, cluster: &Rc<Cluster>, link: &Link, frame: u64, head: Head, message: MoveMessage) {
+        if head.epoch > cluster.epoch() {
+            cluster.fetch_topology(link.at.node);
+        }
+        self.on_asked(frame, Answered::Move(message));
+    }
+
+    /// Gives an answer to the task that asked, if it still waits.
+    fn on_asked(&self, frame: u64, answer: Answered) {
+        let mut asks = self.asks.borrow_mut();
+        if let Some((_, asked)) = asks.waiting.remove(&frame) {
+            asked.answer.set(Some(Some(answer)));
+            asked.done.raise();
+        }
+    }
+
+    fn on_own(&self, cluster: &Rc<Cluster>, id: RequestId, from: From, message: &Message<'_>) {
+        // A large value needs a memory reservation before it is kept. Without one, the answer counts as a refusal for overload.
+        if let Message::ReadFull { cell: Ok(cell) } = message
+            && let Body::Bytes(bytes) = cell.body
+            && bytes.len() > CHUNK_BYTES
+            && !self.has_room_for(id, bytes.len())
+        {
+            let message = Message::Refused { why: Refusal::Overloaded };
+            return self.drive(cluster, id, |machine, turn| on_message(machine, turn, from, &message));
+        }
+        self.drive(cluster, id, |machine, turn| on_message(machine, turn, from, message));
+    }
+
+    fn has_room_for(&self, id: RequestId, bytes: usize) -> bool {
+        let mut slots = self.slots.borrow_mut();
+        let Some(slot) = slots.get_mut(id.slot as usize).filter(|slot| slot.generation == id.generation) else { return true };
+        let Some(running) = &mut slot.running else { return true };
+        running.gathered = self.gathered.try_take(bytes);
+        running.gathered.is_some()
+    }
+
+    /// Handles a delayed answer of this core's own replica, which waited for the log or for a disk read.
+    pub(crate) fn on_local(&self, cluster: &Rc<Cluster>, id: RequestId, attempt: u32, message: &Message<'_>) {
+        let from = From { node: cluster.me, epoch: cluster.epoch(), attempt };
+        self.on_own(cluster, id, from, message);
+    }
+
+    /// Tells all that wait for an answer over a broken link that none will come.
+    pub(crate) fn on_broken_link(&self, cluster: &Rc<Cluster>, link: &Link) {
+        cluster.handoff.lost(cluster.io.now(), link.at.node);
+        self.clocks.borrow_mut().gone(u64::from(link.index));
+        for (_, (_, asked)) in self.asks.borrow_mut().waiting.extract_if(.., |_, (index, _)| *index == link.index) {
+            asked.answer.set(Some(None));
+            asked.done.raise();
+        }
+        let At { node, core } = link.at;
+        self.tell_gone(cluster, node, |running| running.concerns(node) && cluster.core_at(node, running.token) == Some(core));
+    }
+
+    /// Tells all requests that wait for a node that it will not answer.
+    pub(crate) fn on_gone(&self, cluster: &Rc<Cluster>, node: u64) {
+        self.tell_gone(cluster, node, |running| running.concerns(node));
+    }
+
+    fn tell_gone(&self, cluster: &Rc<Cluster>, node: u64, is_it: impl Fn(&Running) -> bool) {
+        for id in self.ids(is_it) {
+            self.drive(cluster, id, |machine, turn| match machine {
+                Machine::Put(put) => put.on_gone(turn, node),
+                Machine::Get(get) => get.on_gone(turn, node),
+            });
+        }
+    }
+
+    /// Passes a newer topology to all requests in flight.
+    pub(crate) fn on_topology(&self, cluster: &Rc<Cluster>, topology: &Arc<Topology>) {
+        for id in self.ids(|_| true) {
+            self.drive(cluster, id, |machine, turn| match machine {
+                Machine::Put(put) => put.on_topology(turn, topology),
+                Machine::Get(get) => get.on_topology(turn, topology),
+            });
+        }
+    }
+
+    fn ids(&self, is_it: impl Fn(&Running) -> bool) -> Vec<RequestId> {
+        let slots = self.slots.borrow();
+        let running = (0u32..).zip(slots.iter()).filter(|(_, slot)| slot.running.as_deref().is_some_and(&is_it));
+        running.map(|(number, slot)| RequestId { slot: number, generation: slot.generation }).collect()
+    }
+
+    /// Calls `on_tick` of each request whose wake time has come. Runs until the shard stops.
+    pub(crate) async fn keep_time(&self, cluster: &Rc<Cluster>) {
+        while !cluster.io.is_shutting_down() {
+            self.began.until(|| self.running.get() > 0 || cluster.io.is_shutting_down()).await;
+            cluster.io.sleep(TICK).await;
+            let now = cluster.io.now();
+            let due: Vec<usize> = self.wakes.borrow().iter().enumerate().filter(|(_, wake)| **wake <= now).map(|(slot, _)| slot).collect();
+            for slot in due {
+                let id = RequestId { slot: slot as u32, generation: self.slots.borrow()[slot].generation };
+                self.drive(cluster, id, |machine, turn| match machine {
+                    Machine::Put(put) => put.on_tick(turn),
+                    Machine::Get(get) => get.on_tick(turn),
+                });
+            }
+            let mut lingering = self.lingering.borrow_mut();
+            let slots = self.slots.borrow();
+            while lingering.front().is_some_and(|id| slots[id.slot as usize].generation != id.generation) {
+                lingering.pop_front();
+            }
+            drop((lingering, slots));
+        }
+    }
+}
+
+/// Whether this core is itself the replica. Another core of this node is reached over a link, like any remote core.
+fn is_here(cluster: &Cluster, running: &Running, to: u64) -> bool {
+    to == cluster.me && cluster.owner(running.token) == cluster.core()
+}
+
+/// Refuses a request because too many are in flight.
+fn refuse(cluster: &Cluster, then: Then) {
+    match then {
+        Then::Nothing => {}
+        Then::Wake(waiting) => waiting.end(Outcome::Overloaded),
+        Then::Reply { ticket, .. } => {
+            cluster.admit.end();
+            cluster.answer_outcome(&ticket, Outcome::Overloaded);
+        }
+    }
+}
+
+/// Passes a replica's answer, local or remote, to the state machine.
+fn on_message(machine: &mut Machine, turn: &mut Turn<'_>, from: From, message: &Message<'_>) {
+    // A frame's id has the low bits of the attempt.
+    let attempt = match machine {
+        Machine::Put(put) => put.attempt(),
+        Machine::Get(get) => get.attempt(),
+    };
+    let from = if from.attempt == attempt & ATTEMPT_MASK { From { attempt, ..from } } else { from };
+    match (machine, message) {
+        (Machine::Put(put), Message::Clock { hlc }) => put.on_clock(turn, from, *hlc),
+        (Machine::Put(put), Message::Stored { holds }) => put.on_stored(turn, from, *holds),
+        (Machine::Put(put), Message::Refused { why }) => put.on_refused(turn, from, *why),
+        (Machine::Get(get), Message::ReadFull { cell }) => get.on_full(turn, from, *cell),
+        (Machine::Get(get), Message::ReadDigest { digest }) => get.on_digest(turn, from, *digest),
+        (Machine::Get(get), Message::Stored { .. }) => get.on_stored(turn, from),
+        (Machine::Get(get), Message::Refused { why }) => get.on_refused(turn, from, *why),
+        // This kind of answer does not fit the request, so it is ignored.
+        _ => {}
+    }
+}

@@ -1,0 +1,144 @@
+//! Outgoing links to the cores of other nodes. A link is opened on first use, and sends all messages of a turn at once.
+//!
+//! A link carries this core's requests and their answers. The other core's requests come over a link of its own (`replicate`). In the first
+//! three frames both sides prove that they have the cluster key (`ringkv_wire::peer_hello`). A link within a node goes by mail.
+//!
+//! When a link breaks or cannot be opened, every request that waits on it is told. The link is retried after a pause, and no request waits
+//! for it meanwhile. A link that stays silent is checked, and replaced if it is stuck (`ringkv_peers::dialler`). The send buffer is
+//! bounded: while it is full, the node counts as unreachable.
+
+use crate::cluster::Cluster;
+use crate::serving::requests::NOBODY;
+use ringkv_base::limits::LINK_BYTES_MAX;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::pulse::{Beat, LOOK_EVERY, QUORUM, stretch};
+use ringkv_io::{Class, Io, SocketAddr};
+use ringkv_peers::dial::{Attempt, Called, Caller, call};
+use ringkv_peers::dialler::{self, Dialler};
+use ringkv_peers::links::{At, Link, LinkState, Links, Unreachable};
+use ringkv_wire::frame::Frame;
+use ringkv_wire::peer::{AnyMessage, Head, Message, decode_any, encode, encode_move, encode_repair};
+use ringkv_wire::peer_moves::MoveMessage;
+use ringkv_wire::peer_repair::RepairMessage;
+use std::rc::Rc;
+
+impl Cluster {
+    /// The link to a core. An idle link begins to connect.
+    pub(crate) fn link(self: &Rc<Cluster>, at: At) -> Result<Rc<Link>, Unreachable> {
+        let link = self.links.get(at).ok_or(Unreachable)?;
+        match link.state.get() {
+            LinkState::Down => return Err(Unreachable),
+            LinkState::Idle => dialler::connect(self, &link, Class::Replication),
+            LinkState::Connecting | LinkState::Up => {}
+        }
+        if link.bytes() > LINK_BYTES_MAX { Err(Unreachable) } else { Ok(link) }
+    }
+
+    /// Writes a message to a link; it leaves at the end of the turn.
+    pub fn say(&self, link: &Rc<Link>, id: u64, head: Head, message: &Message<'_>) {
+        encode(&mut link.out.borrow_mut(), id, head, message);
+        self.links.mark_dirty(link);
+    }
+
+    /// The same for a repair message.
+    pub(crate) fn say_repair(&self, link: &Rc<Link>, id: u64, head: Head, message: &RepairMessage) {
+        encode_repair(&mut link.out.borrow_mut(), id, head, message);
+        self.links.mark_dirty(link);
+    }
+
+    /// The same for a message about moving vnodes.
+    pub(crate) fn say_move(&self, link: &Rc<Link>, id: u64, head: Head, message: &MoveMessage) {
+        encode_move(&mut link.out.borrow_mut(), id, head, message);
+        self.links.mark_dirty(link);
+    }
+
+    /// Logs a warning about a peer, unless it was logged recently.
+    pub(crate) fn notice(&self, about: u64, what: &'static str, sentence: impl FnOnce() -> String) {
+        if self.notices.is_due(self.io.now(), about, what) {
+            self.node.warn(&sentence());
+        }
+    }
+}
+
+/// Pings quiet links, and checks those that stay silent. Runs until the shard stops.
+pub(crate) async fn watch(cluster: Rc<Cluster>) {
+    while !cluster.is_closing() && !cluster.io.is_shutting_down() {
+        cluster.io.tick(LOOK_EVERY).await;
+        for (link, beat) in cluster.links.look(QUORUM, stretch(cluster.topology().nodes().len())) {
+            match beat {
+                // Every version of ringkv answers this at once, from memory. A deadline above zero says that an answer is wanted.
+                Beat::Ask => {
+                    let head = Head { deadline_ms: 1, ..cluster.head(cluster.io.now(), None) };
+                    encode(&mut link.out.borrow_mut(), NOBODY, head, &Message::AskClock);
+                    cluster.links.mark_dirty(&link);
+                }
+                Beat::Silent if link.at.node == cluster.me && cluster.peers.is_some() => {}
+                Beat::Silent if cluster.planted != Some(Planted::SilentLinkKept) => dialler::check(&cluster, link),
+                Beat::Silent | Beat::Well => {}
+            }
+        }
+    }
+}
+
+impl Cluster {
+    pub(crate) fn caller(&self) -> Caller {
+        let topology = self.topology();
+        let cluster = topology.cluster();
+        let vnodes = topology.vnodes();
+        let epoch = topology.epoch();
+        Caller { me: self.me, boot: self.boot, key: self.key.clone(), cluster, vnodes, epoch }
+    }
+}
+
+impl Dialler for Cluster {
+    fn io(&self) -> &Io {
+        &self.io
+    }
+
+    fn links(&self) -> &Links {
+        &self.links
+    }
+
+    fn address(&self, node: u64) -> Option<SocketAddr> {
+        self.address_of(node)
+    }
+
+    fn wants(&self, at: At) -> bool {
+        !self.is_closing() && self.has_place(at)
+    }
+
+    async fn greet(&self, at: At) -> Attempt {
+        if let Some(peers) = self.peers.as_ref().filter(|_| at.node == self.me) {
+            return (at.core < self.node.cores).then(|| Called { socket: peers.own_link(at.core), rest: Vec::new() }).ok_or(None);
+        }
+        let address = self.address_of(at.node).ok_or_else(|| Some("its address is no IP address and port".to_owned()))?;
+        call(&self.io, &self.caller(), address, (at.node, at.core), None).await
+    }
+
+    fn on_up(self: &Rc<Cluster>, link: &Rc<Link>) {
+        self.repair.is_back(link.at.node);
+        self.catch_up_around(link.at.node);
+    }
+
+    fn on_frame(self: &Rc<Cluster>, link: &Rc<Link>, frame: &Frame<'_>) -> Option<()> {
+        match decode_any(frame).ok()? {
+            (head, AnyMessage::Plain(message)) => self.requests.on_answer(self, link, frame.id, head, &message),
+            (head, AnyMessage::Move(message)) => self.requests.on_move_answer(self, link, frame.id, head, message),
+            (head, AnyMessage::Repair(message)) => self.requests.on_repair_answer(frame.id, head, message),
+        }
+        Some(())
+    }
+
+    fn on_malformed(&self, node: u64) {
+        self.stats.malformed();
+        self.notice(node, "malformed", || format!("the link to node {node} is closed: what came over it is no message"));
+    }
+
+    fn on_down(self: &Rc<Cluster>, link: &Rc<Link>, refusal: Option<String>) {
+        if let Some(why) = refusal {
+            self.notice(link.at.node, "refused", || format!("no link to node {}: {why}", link.at.node));
+        }
+        self.detector.borrow_mut().reset(link.at.node);
+        self.requests.on_broken_link(self, link);
+    }
+}

@@ -1,0 +1,300 @@
+//! Client commands that go to a quorum of their key's replicas.
+//!
+//! A get, a put or a delete starts at once, in the connection's turn (`coordinate`). A command with several steps runs as a task of
+//! `perform`, which calls this module for each step. A get at ONE of a key that this node owns is answered locally.
+
+use crate::cluster::Cluster;
+use crate::serving::requests::{AsRead, Begin, BeginPut, Detail, Gathered, OnBehalf, Stored, Then, Waiting};
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{Levels, Outcome};
+use ringkv_cluster::quorum::Level;
+use ringkv_engine::EngineError;
+use ringkv_io::{Class, within};
+use ringkv_runtime::answers::{TOO_LATE, TOO_MANY_WAIT};
+use ringkv_runtime::conn::Promise;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::mailbox::Mail;
+use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply};
+use ringkv_runtime::ticket::{Origin, Ticket};
+use ringkv_wire::command::{Command, ErrorCode, LevelsAsked, PutItem, Reply, Request, TTL_NEVER};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, decode_request, encode_request};
+use ringkv_wire::peer::OwnedCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Why a command of several steps failed.
+pub enum Trouble {
+    Engine(EngineError),
+    /// The request to a key's replicas failed.
+    Outcome(Outcome),
+    /// This node's clock is wrong. The text says how.
+    Clock(String),
+}
+
+impl From<EngineError> for Trouble {
+    fn from(error: EngineError) -> Trouble {
+        Trouble::Engine(error)
+    }
+}
+
+impl From<Outcome> for Trouble {
+    fn from(outcome: Outcome) -> Trouble {
+        Trouble::Outcome(outcome)
+    }
+}
+
+/// The result of reading one key.
+type OneKey = Result<Option<OwnedCell>, Outcome>;
+/// How many keys of one request are in flight at a time.
+const AT_ONCE: usize = 32;
+
+impl Cluster {
+    /// Whether this is a get at ONE of a key that this node owns, which needs no other node.
+    pub fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
+        let level = self.levels(request).read;
+        level == Level::One && self.is_owner(request.namespace, vnode_of(token, self.node.vnodes))
+    }
+
+    /// Begins a get. `room` is the space reserved for its answer on the client's connection.
+    pub fn quorum_get(
+        self: &Rc<Cluster>,
+        ticket: Ticket,
+        request: &Request<'_>,
+        (key, token, told): (&[u8], Token, Detail),
+        room: Option<Promise>,
+        deadline: Mono,
+    ) {
+        let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
+        if let Some(then) = self.reply_then(ticket, told, OnBehalf { _room: room, ..OnBehalf::default() }) {
+            self.requests.begin_get(self, &what, then);
+        }
+    }
+
+    /// Answers a get with the result from its replicas. A large value first waits for space on the connection. If the client is on another
+    /// core, that core is told to reserve the space and repeat the get.
+    pub(crate) fn show_gathered(self: &Rc<Cluster>, gathered: Gathered, asked: AsRead, key: &[u8], cell: Option<Record<'_>>) {
+        let Gathered { ticket, held, gathered } = gathered;
+        let now_ms = self.now_ms();
+        let reply = match asked.told {
+            Detail::Ttl => Some(ttl_reply(cell.as_ref(), now_ms)),
+            _ => value_reply(cell.as_ref(), now_ms),
+        };
+        let bytes = reply.as_ref().map_or(0, value_bytes);
+        match (&ticket.origin, reply, cell) {
+            (Origin::Connection(_), Some(_), Some(cell)) if bytes > CHUNK_BYTES => {
+                drop(held);
+                let cluster = self.clone();
+                let cell = OwnedCell::new(&cell);
+                drop(self.io.spawn(Class::Foreground, async move {
+                    let _gathered = gathered;
+                    match cluster.room_for(&ticket, bytes, asked.deadline).await {
+                        Err((code, why)) => cluster.fail(&ticket, code, why),
+                        Ok(_room) => {
+                            let reply = value_reply(Some(&cell.as_cell()), cluster.now_ms()).unwrap_or(Reply::Absent);
+                            cluster.answer(&ticket, &reply);
+                        }
+                    }
+                    cluster.admit.end();
+                }));
+                return;
+            }
+            (&Origin::Core { core, ticket: number, room }, Some(_), _) if bytes > room => {
+                let levels = LevelsAsked { read: Some(asked.levels.read), write: Some(asked.levels.write) };
+                let left_ms = asked.deadline.since(self.io.now()).as_millis().max(1);
+                let deadline_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
+                let request = Request { deadline_ms, namespace: asked.namespace, levels, command: Command::Get { key } };
+                let mut frame = Vec::new();
+                encode_request(&mut frame, 0, &request);
+                let form = Form::from(&request);
+                let body = frame.split_off(HEADER_BYTES);
+                self.mailbox.send(usize::from(core), Mail::NeedsRoom { ticket: number, bytes, form, body });
+            }
+            (_, Some(reply), _) => self.answer(&ticket, &reply),
+            (_, None, _) => self.fail(&ticket, ErrorCode::BadRequest, "that key holds no string"),
+        }
+        self.admit.end();
+    }
+
+    pub fn coordinate_write(self: &Rc<Cluster>, ticket: Ticket, request: &Request<'_>, token: Token, deadline: Mono) {
+        let (key, write, stored) = match &request.command {
+            Command::Put(put) => {
+                let ttl_ms = self.ttl_of(request.namespace, put.ttl_ms);
+                (put.key, put.write, Stored::Value { bytes: put.value, ttl_ms })
+            }
+            Command::Delete(delete) => (delete.key, delete.write, Stored::Tombstone),
+            _ => unreachable!("only these are coordinated in one step"),
+        };
+        if let (None, Some(why)) = (write.version, self.why_not_stamp()) {
+            return self.fail(&ticket, ErrorCode::Failed, &why);
+        }
+        let bytes = key.len() + if let Stored::Value { bytes, .. } = stored { bytes.len() } else { 0 };
+        let held = OnBehalf { _request: self.keep(&ticket, bytes), ..OnBehalf::default() };
+        let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
+        let put = BeginPut { stored, version: write.version, stamp_only: false };
+        if let Some(then) = self.reply_then(ticket, Detail::Written { announce: write.announce }, held) {
+            self.requests.begin_put(self, &what, &put, then);
+        }
+    }
+
+    /// The time to live of a put in ms, with the namespace's default filled in. 0 means that it never expires.
+    fn ttl_of(&self, namespace: NamespaceId, ttl_ms: u64) -> u64 {
+        match ttl_ms {
+            0 => self.namespace(namespace).map_or(0, |row| row.default_ttl_ms),
+            TTL_NEVER => 0,
+            ttl_ms => ttl_ms,
+        }
+    }
+
+    /// Admits a client's request. If the core is overloaded, fails the request and returns `None`.
+    fn reply_then(&self, ticket: Ticket, told: Detail, held: OnBehalf) -> Option<Then> {
+        if !self.admit.begin() {
+            self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+            return None;
+        }
+        Some(Then::Reply { ticket, told, held })
+    }
+
+    /// Delays a write until compaction has caught up and it is safe to issue a version.
+    pub fn write_later(self: &Rc<Cluster>, ticket: Ticket, form: Form, body: Vec<u8>, deadline: Mono) {
+        if !self.admit.begin() {
+            return self.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+        }
+        let cluster = self.clone();
+        let kept = self.keep(&ticket, body.len());
+        let turn = self.pace.join(pace::cost(body.len(), 1), self.io.now(), &self.engine);
+        drop(self.io.spawn(Class::Foreground, async move {
+            let _kept = kept;
+            let _ = within(&cluster.io, deadline, turn.come()).await;
+            let safe = cluster.stamps_are_safe().await;
+            cluster.admit.end();
+            match safe {
+                _ if cluster.io.now() >= deadline => cluster.fail(&ticket, ErrorCode::DeadlinePassed, TOO_LATE),
+                Err(error) => cluster.fail_by_engine(&ticket, &error),
+                Ok(()) => {
+                    let request = decode_request(form, &body).expect("decoded once before");
+                    let token = request.command.key().map_or(0, token_of);
+                    cluster.coordinate_write(ticket, &request, token, deadline);
+                }
+            }
+        }));
+    }
+
+    /// Reads each key from its own replicas. The results are in the order of the keys.
+    pub async fn quorum_cells(self: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
+        let waiting: Vec<Rc<Waiting>> = keys.iter().map(|_| Rc::default()).collect();
+        for (key, waiting) in keys.iter().zip(&waiting) {
+            let what = Begin { namespace, token: token_of(key), key, levels, deadline };
+            self.requests.begin_get(self, &what, Then::Wake(waiting.clone()));
+        }
+        let mut cells = Vec::with_capacity(keys.len());
+        for waiting in waiting {
+            cells.push(match waiting.outcome().await {
+                Outcome::Read => Ok(waiting.take_cell()),
+                other => Err(other),
+            });
+        }
+        cells
+    }
+
+    /// Begins a request for each item, and waits for all. The outcomes are in the order of the items.
+    async fn all_of<T>(&self, all: &[T], begin: impl Fn(&T, Rc<Waiting>)) -> Vec<Outcome> {
+        let waiting: Vec<Rc<Waiting>> = all.iter().map(|_| Rc::default()).collect();
+        all.iter().zip(&waiting).for_each(|(one, waiting)| begin(one, waiting.clone()));
+        let mut outcomes = Vec::with_capacity(all.len());
+        for waiting in waiting {
+            outcomes.push(waiting.outcome().await);
+        }
+        outcomes
+    }
+
+    /// Finds one version above the clocks of these keys' replicas, for puts that share a version (P1, first round).
+    pub async fn quorum_stamp(
+        self: &Rc<Cluster>,
+        request: &Request<'_>,
+        items: &[PutItem<'_>],
+        deadline: Mono,
+    ) -> Result<Version, Trouble> {
+        self.stamps_are_safe().await?;
+        if let Some(why) = self.why_not_stamp() {
+            return Err(Trouble::Clock(why));
+        }
+        let levels = self.levels(request);
+        let vnodes: BTreeMap<u32, &[u8]> = items.iter().map(|item| (vnode_of(token_of(item.key), self.node.vnodes), item.key)).collect();
+        let keys: Vec<&[u8]> = vnodes.into_values().collect();
+        let mut highest = Version::ZERO;
+        for some in keys.chunks(AT_ONCE) {
+            let begin = |key: &&[u8], waiting| {
+                let what = Begin { namespace: request.namespace, token: token_of(key), key, levels, deadline };
+                let put = BeginPut { stored: Stored::Tombstone, version: None, stamp_only: true };
+                self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
+            };
+            for outcome in self.all_of(some, begin).await {
+                match outcome {
+                    Outcome::Stamped { version } => highest = highest.max(version),
+                    other => return Err(other.into()),
+                }
+            }
+        }
+        Ok(highest)
+    }
+
+    /// Puts each item to its own replicas, all with one version. Returns `Done` if all succeeded, and the first failure if certainly none
+    /// was stored. Otherwise the outcome is `Unknown`.
+    pub async fn quorum_puts(
+        self: &Rc<Cluster>,
+        request: &Request<'_>,
+        items: &[PutItem<'_>],
+        version: Version,
+        deadline: Mono,
+    ) -> Outcome {
+        let levels = self.levels(request);
+        let (mut failed, mut certain) = (None, true);
+        for some in items.chunks(AT_ONCE) {
+            let begin = |item: &PutItem<'_>, waiting| {
+                let what = Begin { namespace: request.namespace, token: token_of(item.key), key: item.key, levels, deadline };
+                let stored = Stored::Value { bytes: item.value, ttl_ms: self.ttl_of(request.namespace, item.ttl_ms) };
+                let put = BeginPut { stored, version: Some(version), stamp_only: false };
+                self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
+            };
+            for outcome in self.all_of(some, begin).await {
+                match outcome {
+                    Outcome::Done { .. } => certain = false,
+                    other @ Outcome::Unknown { .. } => (failed, certain) = (Some(other), false),
+                    other => failed = failed.or(Some(other)),
+                }
+            }
+        }
+        match failed {
+            None => Outcome::Done { version },
+            Some(outcome) if certain => outcome,
+            Some(_) => Outcome::Unknown { version, why: None },
+        }
+    }
+
+    /// Changes only a key's expiry, and answers the client.
+    pub fn quorum_expire(
+        self: &Rc<Cluster>,
+        ticket: &Ticket,
+        request: &Request<'_>,
+        (key, ttl_ms): (&[u8], u64),
+        cell: &Record<'_>,
+        deadline: Mono,
+    ) {
+        let Body::Bytes(bytes) = cell.body else { return self.fail(ticket, ErrorCode::BadRequest, "that key holds no string") };
+        let (Command::Expire { write, .. } | Command::Persist { write, .. }) = &request.command else {
+            unreachable!("only these change a deadline")
+        };
+        if let (None, Some(why)) = (write.version, self.why_not_stamp()) {
+            return self.fail(ticket, ErrorCode::Failed, &why);
+        }
+        let levels = self.levels(request);
+        let what = Begin { namespace: request.namespace, token: token_of(key), key, levels, deadline };
+        let put = BeginPut { stored: Stored::Deadline { ttl_ms, of: cell.version, bytes }, version: write.version, stamp_only: false };
+        if let Some(then) = self.reply_then(ticket.clone(), Detail::Written { announce: write.announce }, OnBehalf::default()) {
+            self.requests.begin_put(self, &what, &put, then);
+        }
+    }
+}

@@ -1,0 +1,744 @@
+//! The replica's side of a request: stores and reads for coordinators on other cores and on this one.
+//!
+//! `ringkv_cluster::replica` holds the rules; this module gives them storage. An answer is encoded at once, and waits in `commits` until
+//! the data that it reports is durable. A read that memory cannot answer runs as a task.
+
+use crate::cluster::Cluster;
+use crate::metadata::visit::ANY_NODE;
+use crate::repair::forgetting::Verdict;
+use crate::serving::late;
+use arrayvec::ArrayVec;
+use ringkv_base::drill;
+use ringkv_base::limits::{
+    CHUNK_BYTES, CORE_CONNECTIONS_MAX, DEADLINE_MS_MAX, GOSSIP_CLOCK_MS_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, KEY_BYTES_MAX,
+    PEER_FRAME_BYTES_MAX,
+};
+use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version, token_of};
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_cluster::coordinator::Outcome;
+use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
+use ringkv_cluster::replica::{Act, Fence, Held, Replica, Side};
+use ringkv_cluster::topology_codec;
+use ringkv_engine::{EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
+use ringkv_io::{Class, Socket, within};
+use ringkv_peers::bridge::group_at;
+use ringkv_peers::dial::LinkWish;
+use ringkv_peers::release;
+use ringkv_runtime::conn::Conn;
+use ringkv_runtime::connections::Counted;
+use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::pace;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::mailbox::PeerConnection;
+use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
+use ringkv_wire::command::{Durability, ErrorCode, ErrorReply, Reply};
+use ringkv_wire::frame::{Frame, FrameReader, HEADER_BYTES};
+use ringkv_wire::peer::{AnyMessage, Head, Holds, Message, OwnedCell, Place, Refusal, Road, decode, decode_any, encode};
+use ringkv_wire::peer_hello;
+use ringkv_wire::peer_hello::{PeerHello, PeerWelcome, negotiate, transcript};
+use ringkv_wire::peer_repair::{ForgetBody, RepairMessage};
+use ringkv_wire::peer_stream::set_frame_id;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How a record is read: in full or as a digest, and at which wall time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AsAsked {
+    pub full: bool,
+    pub now_ms: WallMs,
+    /// The version to report for an absent key, taken before the lookup (G4).
+    pub absent: Version,
+}
+
+impl AsAsked {
+    pub(crate) fn new(full: bool, now_ms: WallMs) -> AsAsked {
+        AsAsked { full, now_ms, absent: Version::ZERO }
+    }
+}
+
+/// A record that a replica is asked to store.
+#[derive(Clone, Copy)]
+pub(crate) struct Incoming<'a> {
+    pub head: Head,
+    pub place: &'a Place<'a>,
+    /// The token of the place's key.
+    pub token: Token,
+    pub road: Road,
+    pub cell: &'a Record<'a>,
+}
+
+/// Why a version from a client is refused.
+pub const BAD_VERSION: &str = "this version was not issued by this cluster";
+
+/// The size of a record's value.
+fn cell_bytes(cell: &Record<'_>) -> usize {
+    if let Body::Bytes(value) = cell.body { value.len() } else { 0 }
+}
+
+fn held_of(cell: &Record<'_>, seq: Seq) -> Held {
+    Held { version: cell.version, expiry: cell.expiry.version, is_gone: cell.body == Body::Tombstone, seq }
+}
+
+/// Reading from a link pauses at most this long when compaction is behind. Writes that cannot be stored then are refused.
+pub(crate) const PACE_MAX: Duration = Duration::from_millis(50);
+
+/// The response to the hello, which is a link's first frame.
+pub enum FirstFrame {
+    /// Send this error and close the link.
+    Refuse(Vec<u8>),
+    Welcome {
+        hello: PeerHello,
+        nonce: [u8; 16],
+        welcome: Vec<u8>,
+        wish: Option<LinkWish>,
+    },
+}
+
+impl Cluster {
+    /// Checks the hello of an incoming link.
+    pub fn greet_peer(&self, frame: &Frame<'_>) -> FirstFrame {
+        let refuse = |message: &str| {
+            let mut bytes = Vec::new();
+            ringkv_wire::native::encode_reply(&mut bytes, frame.id, &Reply::Error(ErrorReply::new(ErrorCode::Unauthorized, message)));
+            FirstFrame::Refuse(bytes)
+        };
+        let hello = match peer_hello::decode_hello(frame) {
+            Ok(hello) => hello,
+            Err(error) => return refuse(error.what),
+        };
+        let wish = LinkWish::of_id(frame.id);
+        if let Err(why) = self.judge_peer(&hello, wish) {
+            self.notice(hello.from, "turned away", || format!("a link of node {} is refused: {why}", hello.from));
+            return refuse(&why);
+        }
+        let mut nonce = [0; 16];
+        nonce[..8].copy_from_slice(&self.io.random_u64().to_le_bytes());
+        nonce[8..].copy_from_slice(&self.io.random_u64().to_le_bytes());
+        let proof = self.key.prove(&transcript(false, &hello, &nonce));
+        let version = negotiate(hello.version_min, hello.version_max).expect("just judged");
+        let epoch = self.epoch();
+        let wall_ms = self.io.wall_ms();
+        let mut welcome = Vec::new();
+        peer_hello::encode_welcome(&mut welcome, &PeerWelcome { version, from: self.me, boot: self.boot, epoch, wall_ms, nonce, proof });
+        set_frame_id(&mut welcome, wish.map_or(0, LinkWish::id));
+        FirstFrame::Welcome { hello, nonce, welcome, wish }
+    }
+
+    /// Checks whether a link is acceptable. The error is shown on both nodes.
+    fn judge_peer(&self, hello: &PeerHello, wish: Option<LinkWish>) -> Result<(), String> {
+        let topology = self.topology();
+        let me = self.me;
+        let off_ms = hello.wall_ms.abs_diff(self.io.wall_ms());
+        if drill::is_cut_off() {
+            return Err("`ringkv local --cut` has cut it off".into());
+        }
+        if negotiate(hello.version_min, hello.version_max).is_none() {
+            return Err("no version of the messages between nodes in common".into());
+        }
+        if off_ms > GOSSIP_CLOCK_MS_MAX {
+            return Err(format!("the clocks differ by {off_ms} ms: set them (at most {GOSSIP_CLOCK_MS_MAX} ms)"));
+        }
+        // A node without a cluster may connect to ask for the topology. Its cluster key is checked afterwards.
+        if (hello.cluster, hello.from, hello.to, hello.core) == (CLUSTER_UNKNOWN, ANY_NODE, ANY_NODE, 0) {
+            return Ok(());
+        }
+        if hello.cluster != topology.cluster() {
+            return Err(format!(
+                "this is a node of cluster {:016x}, not of {:016x}; were both founded with the same list?",
+                topology.cluster(),
+                hello.cluster
+            ));
+        }
+        if hello.vnodes != topology.vnodes() {
+            return Err(format!("this cluster has {} vnodes, not {}, and keeps them for its life", topology.vnodes(), hello.vnodes));
+        }
+        if hello.to != me {
+            return Err(format!("this is node {me}, not {}: the address in the topology is another node's", hello.to));
+        }
+        if hello.from == me && hello.boot != self.boot {
+            return Err(format!("node id {me} is taken: this node has it"));
+        }
+        let is_for_databases = group_at(hello.core).is_some() && self.peers.is_some();
+        let is_outdated = || self.node.announcements().others().get(&hello.from).is_some_and(|it| release::is_outdated(&it.release));
+        if is_for_databases && (wish.is_none() || is_outdated()) {
+            return Err(release::too_old());
+        }
+        if !is_for_databases && hello.core >= self.node.cores {
+            return Err(format!("this node has {} cores, and core {} is wanted", self.node.cores, hello.core));
+        }
+        Ok(())
+    }
+
+    /// Stores a record in this core's replica. Returns the answer, and the receipt that it must wait for.
+    ///
+    /// Returns `None` if the record is so old that only a disk read can tell whether it may be stored. A task then answers the ticket that
+    /// `later` gives.
+    pub(crate) fn replicate_store(
+        self: &Rc<Cluster>,
+        incoming: &Incoming<'_>,
+        later: impl FnOnce() -> (Ticket, Mono),
+    ) -> Option<(Message<'static>, Receipt)> {
+        let place = incoming.place;
+        let held = self.known_of(key_at(place, incoming.token), place.kind, place.element);
+        match self.store_judged(incoming, held, false) {
+            Some(answer) => Some(answer),
+            None => {
+                let Some(reservation) = self.repair.room_for(place.key.len() + cell_bytes(incoming.cell)).filter(|_| self.admit.begin())
+                else {
+                    return Some((Message::Refused { why: Refusal::Overloaded }, Receipt::FULFILLED));
+                };
+                let (ticket, deadline) = later();
+                self.store_when_read(incoming, ticket, deadline, reservation);
+                None
+            }
+        }
+    }
+
+    /// The versions that memory holds for a place, unless they are of a tombstone or expired value that may be dropped at any moment.
+    fn known_of(&self, key: KeyRef<'_>, kind: Kind, element: &[u8]) -> Option<Held> {
+        let vnode = self.engine.vnode_of(key);
+        let kept = |cell: &Record<'_>, seq| (!self.engine.may_forget(key.namespace, vnode, cell)).then(|| held_of(cell, seq));
+        self.engine.held(key, kind, element, kept).flatten()
+    }
+
+    /// Checks and stores a record. `held` is what is known of its place, and `is_all` says whether that includes the disk. Returns `None`
+    /// if the disk must be read first.
+    fn store_judged(&self, incoming: &Incoming<'_>, held: Option<Held>, is_all: bool) -> Option<(Message<'static>, Receipt)> {
+        let &Incoming { head, place, token, road, cell } = incoming;
+        let refused = |why| Some((Message::Refused { why }, Receipt::FULFILLED));
+        let Some(durability) = self.namespace_durability(place.namespace).filter(|_| place.namespace != NAMESPACE_SYSTEM) else {
+            // This node has not received the namespace's definition yet.
+            return refused(Refusal::Behind { epoch: self.epoch() });
+        };
+        let key = key_at(place, token);
+        let pair = (place.namespace, self.engine.vnode_of(key));
+        let told = match self.moves.told(self.epoch(), pair.1, pair.0, self.rf(pair.0)) {
+            Ok(told) => told,
+            Err(why) => return refused(why),
+        };
+        let verdict = self.forget.verdict(&self.engine, pair, told, (road, cell), held, is_all);
+        let (fence, kept, held) = match verdict {
+            Verdict::Take(kept) => (Fence::Open, kept, held),
+            // This replica has already dropped the tombstone, which counts as holding it.
+            Verdict::IsHere => {
+                (Fence::UnlessHeld, *cell, held.map(|held| if held.version < cell.version { held_of(cell, held.seq) } else { held }))
+            }
+            Verdict::UnlessHeld => (Fence::UnlessHeld, *cell, held),
+            Verdict::Look => return None,
+        };
+        let (act, side) = self.as_replica(place.namespace, |replica| replica.on_store(head, token, road, cell, held, fence));
+        self.on_side(side);
+        match act {
+            Act::Refuse { why } => refused(why),
+            Act::AnswerWhenDurable { seq, holds } => {
+                Some((Message::Stored { holds }, ringkv_runtime::answers::shown_after(durability, seq)))
+            }
+            Act::Append => {
+                let mut batch = self.engine.batch(durability == Durability::Sync);
+                batch.put_copy(key, place.kind, place.element, &kept);
+                let written = self.engine.write_admitted(&batch);
+                self.engine.give_back(batch);
+                match written {
+                    Ok(seq) => {
+                        self.repair.trees.mark_dirty(place.namespace, key.token);
+                        let early = self.planted == Some(ringkv_cluster::coordinator::Planted::AckBeforeSync);
+                        let is_early = early && durability == Durability::Sync;
+                        let receipt = if is_early { Receipt::FULFILLED } else { self.receipt(seq, durability) };
+                        Some((Message::Stored { holds: Holds::Stored }, receipt))
+                    }
+                    Err(error) => refused(refusal_of(&error)),
+                }
+            }
+        }
+    }
+
+    /// In a task, reads the record's place from disk, then checks and stores the record, and answers.
+    fn store_when_read(self: &Rc<Cluster>, incoming: &Incoming<'_>, ticket: Ticket, deadline: Mono, reservation: Reservation) {
+        let cluster = self.clone();
+        let &Incoming { head, place, token, road, cell } = incoming;
+        let namespace = place.namespace;
+        let kind = place.kind;
+        let cell = OwnedCell::new(cell);
+        let key = place.key.to_vec();
+        let element = place.element.to_vec();
+        drop(self.io.spawn(Class::Replication, async move {
+            let _reservation = reservation;
+            let place = Place { namespace, key: &key, kind, element: &element };
+            let permit = cluster.admit.read(CHUNK_BYTES).await;
+            let found = cluster.engine.read_element(cluster.key(namespace, &key), kind, &element).await;
+            drop(permit);
+            let (answer, receipt) = match found {
+                Ok(found) => {
+                    let of = cluster.key(namespace, &key);
+                    let is_kept = |cell: &Record<'_>| !cluster.engine.may_forget(namespace, cluster.engine.vnode_of(of), cell);
+                    let on_disk = found.cell().filter(is_kept).map(|cell| held_of(&cell, found.settled));
+                    // What was stored meanwhile is in memory.
+                    let held = on_disk.into_iter().chain(cluster.known_of(of, kind, &element)).reduce(Held::join);
+                    let incoming = Incoming { head, place: &place, token, road, cell: &cell.as_cell() };
+                    let answer = cluster.store_judged(&incoming, held, true);
+                    answer.unwrap_or((Message::Refused { why: Refusal::Fenced }, Receipt::FULFILLED))
+                }
+                Err(error) => (Message::Refused { why: refusal_of(&error) }, Receipt::FULFILLED),
+            };
+            cluster.answer_peer(&ticket, receipt, deadline, &answer);
+            cluster.admit.end();
+        }));
+    }
+
+    /// Checks whether this core may serve a read of the place.
+    pub fn may_read(&self, head: Head, key: KeyRef<'_>) -> Result<(), Refusal> {
+        if self.namespace_durability(key.namespace).is_none() || key.namespace == NAMESPACE_SYSTEM {
+            return Err(Refusal::Behind { epoch: self.epoch() });
+        }
+        if !self.moves.is_open(self.engine.vnode_of(key), self.rf(key.namespace)) {
+            return Err(Refusal::Behind { epoch: self.epoch() });
+        }
+        let (verdict, side) = self.as_replica(key.namespace, |replica| replica.on_read(head, key.token));
+        self.on_side(side);
+        verdict
+    }
+
+    /// Applies one of the replica's rules.
+    fn as_replica<R>(&self, namespace: NamespaceId, rule: impl FnOnce(&mut Replica<'_>) -> R) -> R {
+        let (topology, rf, now_ms) = (&*self.borrow_topology(), self.rf(namespace), self.now_ms());
+        let (me, votes, planted) = (self.me, topology.is_founded(), self.planted);
+        self.engine.with_clock(|clock| rule(&mut Replica { me, topology, rf, votes, clock, now_ms, planted }))
+    }
+
+    fn on_side(&self, side: Option<Side>) {
+        match side {
+            None => {}
+            Some(Side::FetchTopology { epoch }) => self.wants_topology.set(self.wants_topology.get().max(epoch)),
+            Some(Side::Skewed { ahead_ms }) => self.notice(0, "a stamp", || {
+                format!("a write is refused: its version lies {ahead_ms} ms ahead of this node's clock, so some node's clock is wrong")
+            }),
+        }
+    }
+
+    /// Holds an answer to this core's own coordinator until its receipt is fulfilled.
+    pub(crate) fn hold_local(&self, id: RequestId, attempt: u32, deadline: Mono, receipt: Receipt, message: &Message<'_>) {
+        let mut frame = Vec::new();
+        encode(&mut frame, 0, Head { epoch: 0, deadline_ms: 0 }, message);
+        self.answer_frames_when(&Ticket { origin: Origin::Local(id), id: u64::from(attempt) }, receipt, deadline, &frame);
+    }
+
+    /// Passes a held answer to this core's own coordinator.
+    pub(crate) fn on_local_frame(self: &Rc<Cluster>, id: RequestId, attempt: u32, frame: &[u8]) {
+        let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
+        for frame in reader.feed(frame) {
+            let frame = frame.expect("our own frame");
+            let (_, message) = decode(&frame).expect("our own message");
+            self.requests.on_local(self, id, attempt, &message);
+        }
+    }
+
+    /// Reads from disk in a task, for a request that this core coordinates.
+    pub(crate) fn read_later(
+        self: &Rc<Cluster>,
+        id: RequestId,
+        attempt: u32,
+        namespace: NamespaceId,
+        key: Vec<u8>,
+        asked: AsAsked,
+        deadline: Mono,
+    ) {
+        let cluster = self.clone();
+        drop(self.io.spawn(Class::Read, async move {
+            let place = Place { namespace, key: &key, kind: Kind::Head, element: b"" };
+            let ticket = Ticket { origin: Origin::Local(id), id: u64::from(attempt) };
+            cluster.read_for(&ticket, &place, asked, deadline).await;
+        }));
+    }
+
+    /// Reads a record, and answers once it is durable.
+    async fn read_for(&self, ticket: &Ticket, place: &Place<'_>, asked: AsAsked, deadline: Mono) {
+        let permit = self.admit.read(CHUNK_BYTES).await;
+        if self.io.now() >= deadline {
+            return self.refuse_peer(ticket, Refusal::DeadlinePassed);
+        }
+        let key = self.key(place.namespace, place.key);
+        let asked = AsAsked { absent: self.absent(place), ..asked };
+        let durability = self.namespace_durability(place.namespace).unwrap_or_default();
+        let found = match place.kind {
+            Kind::Head => self.engine.read(key).await,
+            kind => self.engine.read_element(key, kind, place.element).await,
+        };
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
+        };
+        match found.cell() {
+            Some(cell @ Record { body: Body::Chunked { len }, .. }) if asked.full && !cell.is_expired(asked.now_ms) => {
+                drop(permit);
+                self.read_large(ticket, place, (len as usize, asked), deadline).await;
+            }
+            cell => self.show_peer(ticket, asked, cell, ringkv_runtime::answers::shown_after(durability, found.settled), deadline),
+        }
+    }
+
+    /// Reads a large string that is stored in chunks, once the connection has room for it.
+    async fn read_large(&self, ticket: &Ticket, place: &Place<'_>, (len, asked): (usize, AsAsked), deadline: Mono) {
+        let room = match &ticket.origin {
+            Origin::Peer(conn) => match within(&self.io, deadline, conn.promise(len)).await {
+                Some(Some(promise)) => Some(promise),
+                _ => return self.refuse_peer(ticket, Refusal::Overloaded),
+            },
+            _ => None,
+        };
+        let _permit = self.admit.read(len).await;
+        match self.engine.read_whole(self.key(place.namespace, place.key)).await {
+            Ok(whole) => {
+                let durability = self.namespace_durability(place.namespace).unwrap_or_default();
+                let receipt = ringkv_runtime::answers::shown_after(durability, whole.settled());
+                self.show_peer(ticket, asked, whole.cell(), receipt, deadline);
+            }
+            Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
+        }
+        drop(room);
+    }
+
+    fn show_peer(&self, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
+        let mut scratch = Vec::new();
+        let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
+        let message = Replica::read_answer(asked.full, shown, asked.now_ms, &mut scratch);
+        self.answer_peer(ticket, receipt, deadline, &message);
+    }
+
+    /// The version that an absent key has now.
+    pub(crate) fn absent(&self, place: &Place<'_>) -> Version {
+        self.forget.absent(&self.engine, place.namespace, self.engine.vnode_of(self.key(place.namespace, place.key)))
+    }
+
+    /// Refuses a client's version that no clock of the cluster can have issued. A node that has not verified its own clock cannot tell
+    /// that, and answers `Unavailable`.
+    pub fn refuse_version(&self, ticket: &Ticket) {
+        if self.knows_clocks() {
+            self.fail(ticket, ErrorCode::BadRequest, BAD_VERSION);
+        } else {
+            self.fail(ticket, ErrorCode::Unavailable, "this node is still comparing its clock with the other nodes'");
+        }
+    }
+
+    /// Answers a client of the native protocol with the outcome of its request.
+    pub fn answer_outcome(&self, ticket: &Ticket, outcome: Outcome) {
+        match outcome {
+            Outcome::Done { version } | Outcome::Stamped { version } => self.answer(ticket, &Reply::Done { version }),
+            Outcome::Unknown { version, why } => self.unknown(ticket, version, unknown_because(why)),
+            Outcome::Unavailable { need, alive, version } => {
+                self.stats.error(ErrorCode::Unavailable);
+                let message = format!("{need} replicas are needed, and {alive} can be reached");
+                self.answer(
+                    ticket,
+                    &Reply::Error(ErrorReply { need, alive, version, ..ErrorReply::new(ErrorCode::Unavailable, &message) }),
+                );
+            }
+            Outcome::DeadlinePassed => {
+                self.fail(ticket, ErrorCode::DeadlinePassed, "the deadline passed before enough replicas had answered")
+            }
+            Outcome::BadVersion { .. } => self.refuse_version(ticket),
+            Outcome::Overloaded => self.fail(ticket, ErrorCode::Overloaded, "too many requests are in flight"),
+            Outcome::Read => unreachable!("a get's answer has its cell"),
+        }
+    }
+}
+
+fn unknown_because(why: Option<Refusal>) -> &'static str {
+    match why {
+        None => "too few replicas confirmed the write in time; it may still happen",
+        Some(Refusal::DiskFull) => "a replica's disk is full; the write may still happen",
+        Some(Refusal::Fenced) => "the write is so old that replicas may have forgotten what came after it",
+        Some(Refusal::ClockAhead { .. }) => "a replica's clock is behind the write's version; the write may still happen",
+        Some(Refusal::Stopped) => "a replica has stopped acknowledging; the write may still happen",
+        Some(_) => "replicas refused the write; it may still happen",
+    }
+}
+
+pub(crate) fn refusal_of(error: &EngineError) -> Refusal {
+    match error {
+        EngineError::DiskFull => Refusal::DiskFull,
+        EngineError::Superseded => Refusal::Fenced,
+        EngineError::Overloaded | EngineError::TooLarge => Refusal::Overloaded,
+        EngineError::Stopped(_) | EngineError::Io(_) | EngineError::Corrupt { .. } | EngineError::Unsupported { .. } => Refusal::Stopped,
+    }
+}
+
+/// Takes over an incoming link that core 0 has accepted.
+pub async fn adopt(cluster: Rc<Cluster>, peer: PeerConnection) {
+    let PeerConnection { parcel, hello, nonce, rest } = peer;
+    let _counted = Counted::new(cluster.common());
+    match cluster.io.attach(parcel).await {
+        Ok(socket) if cluster.connections.count() <= CORE_CONNECTIONS_MAX => serve(&cluster, socket, &hello, &nonce, rest).await,
+        Ok(socket) => cluster.io.close(&socket),
+        Err(_) => {}
+    }
+}
+
+/// Serves a link after its hello: checks the proof of the cluster key, then handles messages until the link ends.
+pub async fn serve(cluster: &Rc<Cluster>, socket: Socket, hello: &PeerHello, nonce: &[u8; 16], rest: Vec<u8>) {
+    let until = cluster.io.now().plus(Duration::from_millis(HELLO_MS_MAX));
+    let proven = within(&cluster.io, until, prove(cluster, &socket, hello, nonce, rest)).await;
+    let Some(Proven::Yes(rest)) = proven else {
+        if matches!(proven, Some(Proven::No)) {
+            cluster.notice(hello.from, "unproven", || format!("a link of node {} is refused: it has another cluster key", hello.from));
+        }
+        return cluster.io.close(&socket);
+    };
+    serve_proven(cluster, socket, hello.from, rest).await;
+}
+
+/// Serves a link of the node `from` until it ends.
+pub(crate) async fn serve_proven(cluster: &Rc<Cluster>, socket: Socket, from: u64, rest: Vec<u8>) {
+    let conn = Rc::new(Conn::new(&cluster.admit, Some((cluster.io.clone(), socket.clone()))));
+    cluster.connections.add(&conn, &socket);
+    read(cluster, &socket, &conn, from, rest).await;
+    cluster.catch_up_around(from);
+    conn.close();
+    let until = cluster.io.now().plus(Duration::from_secs(1));
+    let _ = within(&cluster.io, until, conn.drained.until(|| !conn.is_sending())).await;
+    cluster.io.close(&socket);
+}
+
+/// Whether the connecting node has proven that it has the cluster key.
+pub(crate) enum Proven {
+    /// It has. These are the bytes that followed the proof.
+    Yes(Vec<u8>),
+    No,
+    /// The connection ended before the proof.
+    Gone,
+}
+
+pub(crate) async fn prove(cluster: &Cluster, socket: &Socket, hello: &PeerHello, nonce: &[u8; 16], mut said: Vec<u8>) -> Proven {
+    const FRAME_BYTES: usize = HEADER_BYTES + peer_hello::PROOF_BYTES;
+    while said.len() < FRAME_BYTES {
+        match cluster.io.receive_chunk(socket).await {
+            Ok(Some(chunk)) => said.extend_from_slice(&chunk),
+            _ => return Proven::Gone,
+        }
+    }
+    let mut reader = FrameReader::new(HELLO_BYTES_MAX);
+    let proof = match reader.feed(&said[..FRAME_BYTES]).next() {
+        Some(Ok(frame)) => peer_hello::decode_proof(&frame),
+        _ => return Proven::No,
+    };
+    match proof {
+        Ok(proof) if cluster.key.is_proven(&transcript(true, hello, nonce), &proof) => Proven::Yes(said.split_off(FRAME_BYTES)),
+        _ => Proven::No,
+    }
+}
+
+async fn read(cluster: &Rc<Cluster>, socket: &Socket, conn: &Rc<Conn>, from: u64, rest: Vec<u8>) {
+    let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
+    if take_in(cluster, conn, &mut reader, from, &rest).is_none() {
+        return;
+    }
+    drop(rest);
+    loop {
+        conn.room().await;
+        if conn.closed.get() || cluster.is_closing() {
+            return;
+        }
+        let Ok(Some(chunk)) = cluster.io.receive_chunk(socket).await else { return };
+        let Some(written_bytes) = take_in(cluster, conn, &mut reader, from, &chunk) else { return };
+        reader.release();
+        drop(chunk);
+        if written_bytes > 0 {
+            // These writes are stored already, so the next read from the link pays for them. Their coordinators pace them too.
+            let turn = cluster.pace.join(written_bytes, cluster.io.now(), &cluster.engine);
+            let _ = within(&cluster.io, cluster.io.now().plus(PACE_MAX), turn.come()).await;
+        }
+    }
+}
+
+/// What a request counts for in the pace of writes. Reads are free, and repair pays when it stores.
+fn write_cost(message: &AnyMessage<'_>) -> usize {
+    match message {
+        AnyMessage::Plain(Message::Store { place, cell, .. }) => pace::cost(place.key.len() + place.element.len() + cell_bytes(cell), 1),
+        AnyMessage::Plain(Message::Errand { bytes }) => pace::cost(bytes.len(), 1),
+        _ => 0,
+    }
+}
+
+/// Handles the requests in a chunk, and returns their `write_cost`. `None` if it has a malformed frame or one that is not a request.
+fn take_in(cluster: &Rc<Cluster>, conn: &Rc<Conn>, reader: &mut FrameReader, from: u64, chunk: &[u8]) -> Option<usize> {
+    if drill::is_cut_off() {
+        return None;
+    }
+    let (mut frames, mut written_bytes) = (reader.feed(chunk), 0);
+    loop {
+        // As for clients, the lookups of several requests are prefetched together.
+        let mut ahead = ArrayVec::<_, PREFETCH_MAX>::new();
+        let mut is_sound = true;
+        while is_sound && !ahead.is_full() {
+            let Some(frame) = frames.next() else { break };
+            match frame.map(|frame| (frame.id, decode_any(&frame))) {
+                Ok((id, Ok((head, message)))) if is_question(&message) => ahead.push((id, head, token_in(&message), message)),
+                _ => is_sound = false,
+            }
+        }
+        cluster.engine.prefetch_cells(ahead.iter().filter_map(|(_, _, token, message)| lookup_of(message, *token)));
+        let is_last = !ahead.is_full();
+        for (id, head, token, message) in ahead.drain(..) {
+            written_bytes += write_cost(&message);
+            conn.begin_request();
+            let ticket = Ticket { origin: Origin::Peer(conn.clone()), id };
+            if !late::is_held_up(cluster, &ticket, from, head, &message) {
+                cluster.handle_question(ticket, from, head, token, message);
+            }
+        }
+        if !is_sound {
+            cluster.stats.malformed();
+            cluster.notice(from, "malformed", || format!("a link of node {from} is closed: what came over it is no question"));
+            return None;
+        }
+        if is_last {
+            return Some(written_bytes);
+        }
+    }
+}
+
+/// The token of a request's key, or 0 if it has none.
+pub(crate) fn token_in(message: &AnyMessage<'_>) -> Token {
+    match message {
+        AnyMessage::Plain(Message::Store { place, .. } | Message::Read { place, .. }) => token_of(place.key),
+        _ => 0,
+    }
+}
+
+pub(crate) fn key_at<'a>(place: &Place<'a>, token: Token) -> KeyRef<'a> {
+    KeyRef { namespace: place.namespace, token, key: place.key }
+}
+
+/// The record that a request looks up in memory.
+fn lookup_of<'a>(message: &AnyMessage<'a>, token: Token) -> Option<Wanted<'a>> {
+    match message {
+        AnyMessage::Plain(asked @ (Message::Store { place, .. } | Message::Read { place, .. })) => {
+            let key = key_at(place, token);
+            Some(Wanted { key, kind: place.kind, element: place.element, is_written: matches!(asked, Message::Store { .. }) })
+        }
+        _ => None,
+    }
+}
+
+/// Whether a message is a valid request. A large string must come whole: never as a head that refers to chunks, or as a single chunk.
+fn is_question(message: &AnyMessage<'_>) -> bool {
+    let message = match message {
+        AnyMessage::Plain(message) => message,
+        AnyMessage::Repair(RepairMessage::Ask(_)) => return true,
+        AnyMessage::Repair(RepairMessage::Forget(forget)) => return matches!(forget.body, ForgetBody::Fence | ForgetBody::Floor),
+        AnyMessage::Repair(RepairMessage::Answer(_)) => return false,
+        AnyMessage::Move(message) => return message.is_question(),
+    };
+    match message {
+        Message::Store { place, cell, .. } => {
+            place.kind != Kind::Chunk && !matches!(cell.body, Body::Chunked { .. }) && place.key.len() <= KEY_BYTES_MAX
+        }
+        Message::Read { place, .. } => place.kind != Kind::Chunk,
+        Message::AskClock | Message::Correct | Message::FetchTopology | Message::Topology { .. } | Message::Namespaces { .. } => true,
+        Message::NamespacesNext { .. } | Message::Errand { .. } => true,
+        _ => false,
+    }
+}
+
+impl Cluster {
+    pub(crate) fn handle_question(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: AnyMessage<'_>) {
+        match message {
+            AnyMessage::Plain(message) => self.handle_peer(ticket, from, head, token, &message),
+            AnyMessage::Repair(RepairMessage::Ask(ask)) => self.handle_repair(ticket, from, head, ask),
+            AnyMessage::Repair(RepairMessage::Forget(forget)) => self.handle_forget(ticket, from, head, forget),
+            AnyMessage::Move(message) => self.handle_move(ticket, from, head, message),
+            AnyMessage::Repair(RepairMessage::Answer(_)) => unreachable!("only questions come this far"),
+        }
+    }
+
+    fn handle_peer(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, token: Token, message: &Message<'_>) {
+        let deadline = self.io.now().plus(Duration::from_millis(u64::from(head.deadline_ms.min(DEADLINE_MS_MAX))));
+        match message {
+            Message::AskClock => {
+                let (answer, side) = self.as_replica(NAMESPACE_SYSTEM, |replica| replica.on_ask_clock(head));
+                self.on_side(side);
+                self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &answer);
+            }
+            Message::Store { .. } | Message::Read { .. } if self.owner(token) != self.core() => {
+                return self.refuse_peer(&ticket, Refusal::NotReplica);
+            }
+            Message::Store { place, road, cell } => {
+                let incoming = Incoming { head, place, token, road: *road, cell };
+                if let Some((answer, receipt)) = self.replicate_store(&incoming, || (ticket.clone(), deadline)) {
+                    self.answer_peer(&ticket, receipt, deadline, &answer);
+                }
+            }
+            Message::Read { place, full, now_ms } => match self.may_read(head, key_at(place, token)) {
+                Err(why) => self.refuse_peer(&ticket, why),
+                Ok(()) => self.read_for_peer(ticket, place, token, AsAsked::new(*full, *now_ms), deadline),
+            },
+            Message::FetchTopology => {
+                let mut bytes = Vec::new();
+                topology_codec::encode(&self.topology(), &mut bytes);
+                self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Topology { bytes: &bytes });
+            }
+            Message::Correct if self.address_of(from).is_some() => {
+                self.fetch_topology(from);
+                self.end_question(&ticket);
+            }
+            // The sender is not in this node's topology, so it can be asked only over the link that it opened.
+            Message::Correct => {
+                if self.may_ask_topology() {
+                    self.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::FetchTopology);
+                } else {
+                    self.end_question(&ticket);
+                }
+            }
+            Message::Topology { bytes } => {
+                self.on_topology_bytes(bytes);
+                self.end_question(&ticket);
+            }
+            Message::Namespaces { bytes } | Message::NamespacesNext { bytes } => self.take_namespaces(ticket, bytes, deadline),
+            Message::Errand { bytes } => match self.on_errand.get() {
+                Some(hook) => hook(ticket, head, bytes),
+                None => self.refuse_peer(&ticket, Refusal::NotVoting),
+            },
+            _ => unreachable!("only questions come this far"),
+        }
+        if self.wants_topology.take().max(head.epoch) > self.epoch() {
+            self.fetch_topology(from);
+        }
+    }
+
+    fn read_for_peer(self: &Rc<Cluster>, ticket: Ticket, place: &Place<'_>, token: Token, asked: AsAsked, deadline: Mono) {
+        if place.kind == Kind::Head {
+            let durability = self.namespace_durability(place.namespace).unwrap_or_default();
+            let peeked = self.engine.peek(key_at(place, token), |cell, settled| {
+                if asked.full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
+                    return false;
+                }
+                let receipt = ringkv_runtime::answers::shown_after(durability, settled);
+                let is_live = cell.is_some_and(|cell| cell.is_live(asked.now_ms));
+                let asked = if is_live { asked } else { AsAsked { absent: self.absent(place), ..asked } };
+                self.show_peer(&ticket, asked, cell.copied(), receipt, deadline);
+                true
+            });
+            self.stats.peeked(peeked.is_ok());
+            if peeked == Ok(true) {
+                return;
+            }
+        }
+        if !self.admit.begin() {
+            return self.refuse_peer(&ticket, Refusal::Overloaded);
+        }
+        let cluster = self.clone();
+        let namespace = place.namespace;
+        let kind = place.kind;
+        let key = place.key.to_vec();
+        let element = place.element.to_vec();
+        drop(self.io.spawn(Class::Read, async move {
+            let place = Place { namespace, key: &key, kind, element: &element };
+            cluster.read_for(&ticket, &place, asked, deadline).await;
+            cluster.admit.end();
+        }));
+    }
+
+    /// Ends a request that gets no answer.
+    fn end_question(&self, ticket: &Ticket) {
+        self.answer_frame(ticket, Vec::new(), true);
+    }
+}

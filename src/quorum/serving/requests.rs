@@ -1,0 +1,382 @@
+//! The requests that a core coordinates, as it keeps them. `coordinate` drives them.
+
+use ringkv_base::limits::CORE_REQUESTS_MAX;
+use ringkv_base::record::{Expiry, Kind, NamespaceId, Record, Token, Version};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::clocks::Clocks;
+use ringkv_cluster::coordinator::get::Get;
+use ringkv_cluster::coordinator::put::Put;
+use ringkv_cluster::coordinator::{Effect, Levels, Outcome};
+use ringkv_io::signal::Signal;
+use ringkv_runtime::conn::{Kept, Promise};
+use ringkv_runtime::flow::budget::{Budget, Reservation};
+use ringkv_runtime::ticket::{RequestId, Ticket};
+use ringkv_wire::peer::{Head, OwnedCell, Place};
+use ringkv_wire::peer_moves::MoveMessage;
+use ringkv_wire::peer_repair::RepairMessage;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+/// The frame asks for a clock; below, the question's number.
+pub(crate) const CLOCK_BIT: u64 = 1 << 63;
+const SLOT_BITS: u32 = 24;
+const GENERATION_BITS: u32 = 32;
+pub(crate) const ATTEMPT_MASK: u32 = 0x1F;
+/// A hint; below, its number.
+pub(crate) const HINT_BIT: u64 = 1 << 61;
+/// A task asked; below, its number.
+pub(crate) const ASK_BIT: u64 = 1 << 62;
+/// Nobody waits for the answer.
+pub(crate) const NOBODY: u64 = HINT_BIT - 1;
+/// Requests in flight, answered puts that linger among them: what clients may have waiting, and as many that a request of many keys is
+/// taken apart into.
+pub(crate) const RUNNING_MAX: usize = 4 * CORE_REQUESTS_MAX;
+const _: () = assert!(RUNNING_MAX < 1 << SLOT_BITS);
+
+/// The id of a frame with a hint.
+pub(crate) fn hint_frame(number: u64) -> u64 {
+    HINT_BIT | number & (HINT_BIT - 1)
+}
+
+/// The frame id of a question that one attempt of a request asks.
+pub(crate) fn frame_id(request: RequestId, attempt: u32) -> u64 {
+    let attempt = u64::from(attempt & ATTEMPT_MASK) << (SLOT_BITS + GENERATION_BITS);
+    u64::from(request.slot) | u64::from(request.generation) << SLOT_BITS | attempt
+}
+
+pub(crate) fn request_of_frame(id: u64) -> (RequestId, u32) {
+    let slot = id as u32 & ((1 << SLOT_BITS) - 1);
+    (RequestId { slot, generation: (id >> SLOT_BITS) as u32 }, (id >> (SLOT_BITS + GENERATION_BITS)) as u32 & ATTEMPT_MASK)
+}
+
+/// What a write stores.
+pub(crate) enum Stored<'a> {
+    Value {
+        bytes: &'a [u8],
+        ttl_ms: u64,
+    },
+    Tombstone,
+    /// A replica's share of an item; without bytes a tombstone.
+    Share {
+        element: &'a [u8],
+        bytes: &'a [u8],
+    },
+    /// Another deadline for the value of this version, so long from when the new version was given; 0 takes it away. The value goes along:
+    /// a replica that missed it, or has reclaimed it since, would else have a deadline and no value.
+    Deadline {
+        ttl_ms: u64,
+        of: Version,
+        bytes: &'a [u8],
+    },
+}
+
+/// The same without the bytes, which lie behind the key.
+#[derive(Clone, Copy)]
+pub(crate) enum What {
+    Value {
+        ttl_ms: u64,
+    },
+    Tombstone,
+    Deadline {
+        ttl_ms: u64,
+        of: Version,
+    },
+    /// Its element lies between the key and its bytes.
+    Share {
+        element_len: usize,
+    },
+}
+
+/// What the client asked to be told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    Value,
+    Ttl,
+    Written { announce: bool },
+}
+
+/// Who hears of a request's end.
+pub(crate) enum Then {
+    Reply {
+        ticket: Ticket,
+        told: Detail,
+        held: OnBehalf,
+    },
+    /// A task of this core.
+    Wake(Rc<Waiting>),
+    /// It was told.
+    Nothing,
+}
+
+/// What a get was asked for, for who answers it.
+#[derive(Clone, Copy)]
+pub(crate) struct AsRead {
+    pub told: Detail,
+    pub levels: Levels,
+    pub namespace: NamespaceId,
+    pub deadline: Mono,
+}
+
+/// Whom the answer to a get is for, and what is held until it is given.
+pub(crate) struct Gathered {
+    pub ticket: Ticket,
+    pub held: OnBehalf,
+    pub gathered: Option<Reservation>,
+}
+
+/// What is held on behalf of a client until its answer is made; given back when dropped.
+#[derive(Default)]
+pub(crate) struct OnBehalf {
+    pub _request: Option<Kept>,
+    pub _room: Option<Promise>,
+}
+
+/// A task that waits for a request.
+#[derive(Default)]
+pub struct Waiting {
+    outcome: Cell<Option<Outcome>>,
+    pub(crate) cell: RefCell<Option<OwnedCell>>,
+    /// Of a large one, for as long as this lives.
+    pub(crate) gathered: Cell<Option<Reservation>>,
+    done: Signal,
+}
+
+impl Waiting {
+    pub async fn outcome(&self) -> Outcome {
+        self.done.until(|| self.outcome.get().is_some()).await;
+        self.outcome.get().expect("just seen")
+    }
+
+    /// After `Outcome::Read`; `None` is absent.
+    pub(crate) fn take_cell(&self) -> Option<OwnedCell> {
+        self.cell.take()
+    }
+
+    pub(crate) fn end(&self, outcome: Outcome) {
+        let earlier = self.outcome.replace(Some(outcome));
+        assert!(earlier.is_none(), "a request has one outcome");
+        self.done.raise();
+    }
+}
+
+pub(crate) enum Machine {
+    Put(Put),
+    Get(Get),
+}
+
+pub(crate) struct Running {
+    pub(crate) machine: Machine,
+    pub(crate) namespace: NamespaceId,
+    pub(crate) token: Token,
+    /// The key, and behind it a put's value.
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) key_len: usize,
+    pub(crate) stored: What,
+    pub(crate) levels: Levels,
+    pub(crate) deadline: Mono,
+    pub(crate) then: Then,
+    /// For a large value that was gathered.
+    pub(crate) gathered: Option<Reservation>,
+}
+
+impl Running {
+    pub(crate) fn attempt(&self) -> u32 {
+        match &self.machine {
+            Machine::Put(put) => put.attempt(),
+            Machine::Get(get) => get.attempt(),
+        }
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        match &self.machine {
+            Machine::Put(put) => put.is_over(),
+            Machine::Get(get) => get.is_over(),
+        }
+    }
+
+    pub(crate) fn next_wake(&self) -> Mono {
+        let wake = match &self.machine {
+            Machine::Put(put) => put.next_wake(),
+            Machine::Get(get) => get.next_wake(),
+        };
+        wake.unwrap_or(Mono(u64::MAX))
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        match &self.machine {
+            Machine::Put(put) => put.roster().epoch(),
+            Machine::Get(get) => get.roster().epoch(),
+        }
+    }
+
+    pub(crate) fn concerns(&self, node: u64) -> bool {
+        match &self.machine {
+            Machine::Put(put) => put.roster().nodes().contains(&node),
+            Machine::Get(get) => get.roster().nodes().contains(&node),
+        }
+    }
+
+    pub(crate) fn place(&self) -> Place<'_> {
+        let (key, rest) = self.bytes.split_at(self.key_len);
+        match self.stored {
+            What::Share { element_len } => Place { namespace: self.namespace, key, kind: Kind::Field, element: &rest[..element_len] },
+            _ => Place { namespace: self.namespace, key, kind: Kind::Head, element: b"" },
+        }
+    }
+
+    /// What `Store` and `Repair` send.
+    pub(crate) fn cell(&self) -> Option<Record<'_>> {
+        match &self.machine {
+            Machine::Get(get) => get.cell(),
+            Machine::Put(put) => {
+                let version = put.version()?;
+                let deadline = |ttl_ms: u64| if ttl_ms == 0 { 0 } else { version.begun_ms().saturating_add(ttl_ms) };
+                Some(match self.stored {
+                    What::Value { ttl_ms } => Record::value(version, &self.bytes[self.key_len..]).with_deadline(deadline(ttl_ms)),
+                    What::Tombstone => Record::tombstone(version),
+                    What::Share { element_len } => match &self.bytes[self.key_len + element_len..] {
+                        [] => Record::tombstone(version),
+                        bytes => Record::value(version, bytes),
+                    },
+                    What::Deadline { ttl_ms, of } => {
+                        let expiry = Expiry { version, deadline_ms: deadline(ttl_ms) };
+                        Record { expiry, ..Record::value(of, &self.bytes[self.key_len..]) }
+                    }
+                })
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Slot {
+    pub(crate) generation: u32,
+    pub(crate) running: Option<Box<Running>>,
+}
+
+/// Who waits for a clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Asker {
+    pub(crate) id: RequestId,
+    pub(crate) attempt: u32,
+}
+
+/// Questions of tasks that wait for their answers.
+#[derive(Default)]
+pub(crate) struct Asks {
+    pub(crate) next: u64,
+    /// By the id of the frame, each with the index of its link.
+    pub(crate) waiting: BTreeMap<u64, (u32, Rc<Asked>)>,
+}
+
+/// Takes a question off the list when its task waits no more.
+pub(crate) struct Asking<'a>(pub &'a RefCell<Asks>, pub u64);
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        self.0.borrow_mut().waiting.remove(&self.1);
+    }
+}
+
+/// An answer to a task.
+pub(crate) enum Answered {
+    /// Its frame.
+    Frame(Vec<u8>),
+    Repair(Head, RepairMessage),
+    Move(MoveMessage),
+}
+
+/// One of them.
+#[derive(Default)]
+pub(crate) struct Asked {
+    /// `None` inside: there will be none.
+    pub(crate) answer: Cell<Option<Option<Answered>>>,
+    pub(crate) done: Signal,
+}
+
+/// All requests in flight of one core.
+pub struct Requests {
+    pub(crate) slots: RefCell<Vec<Slot>>,
+    pub(crate) free: RefCell<Vec<u32>>,
+    /// When each slot's machine wants to be woken.
+    pub(crate) wakes: RefCell<Vec<Mono>>,
+    pub(crate) running: Cell<usize>,
+    /// Puts that were answered and wait for the last replicas, the oldest first.
+    pub(crate) lingering: RefCell<VecDeque<RequestId>>,
+    pub(crate) clocks: RefCell<Clocks<Asker>>,
+    pub(crate) asked: Cell<bool>,
+    /// Values of gets that are being gathered.
+    pub(crate) gathered: Rc<Budget>,
+    pub(crate) asks: RefCell<Asks>,
+    pub(crate) began: Signal,
+    pub(crate) spare: RefCell<Vec<Effect>>,
+}
+
+/// A request to begin.
+pub struct Begin<'a> {
+    pub namespace: NamespaceId,
+    pub token: Token,
+    pub key: &'a [u8],
+    pub levels: Levels,
+    pub deadline: Mono,
+}
+
+impl Begin<'_> {
+    /// Inlined, so that the large state is not copied from call to call.
+    #[inline(always)]
+    pub(crate) fn running(&self, machine: Machine, stored: What, bytes: Vec<u8>, then: Then) -> Box<Running> {
+        let &Begin { namespace, token, key, deadline, levels } = self;
+        Box::new(Running { machine, namespace, token, bytes, key_len: key.len(), stored, levels, deadline, then, gathered: None })
+    }
+}
+
+/// What a put has beside.
+pub(crate) struct BeginPut<'a> {
+    pub stored: Stored<'a>,
+    /// A retry's.
+    pub version: Option<Version>,
+    pub stamp_only: bool,
+}
+
+impl Requests {
+    /// `seed` of the tables, see `base::map`; values that are being gathered have so many bytes at most.
+    pub fn new(seed: u64, gathered_bytes_max: usize) -> Requests {
+        Requests {
+            slots: RefCell::default(),
+            free: RefCell::default(),
+            wakes: RefCell::default(),
+            running: Cell::new(0),
+            lingering: RefCell::default(),
+            clocks: RefCell::new(Clocks::new(seed)),
+            asked: Cell::new(false),
+            gathered: Budget::new(gathered_bytes_max),
+            asks: RefCell::default(),
+            began: Signal::default(),
+            spare: RefCell::default(),
+        }
+    }
+
+    /// Requests in flight, answered puts that linger among them.
+    pub fn running(&self) -> usize {
+        self.running.get()
+    }
+
+    pub(crate) fn take_slot(&self) -> RequestId {
+        let mut slots = self.slots.borrow_mut();
+        let slot = self.free.borrow_mut().pop().unwrap_or_else(|| {
+            slots.push(Slot::default());
+            self.wakes.borrow_mut().push(Mono(u64::MAX));
+            slots.len() as u32 - 1
+        });
+        assert!(slot < 1 << SLOT_BITS, "the id of a frame has room for the slot");
+        RequestId { slot, generation: slots[slot as usize].generation }
+    }
+
+    /// Out of its slot for the while that it is dealt with.
+    pub(crate) fn take(&self, id: RequestId) -> Option<Box<Running>> {
+        let mut slots = self.slots.borrow_mut();
+        let slot = slots.get_mut(id.slot as usize)?;
+        if slot.generation == id.generation { slot.running.take() } else { None }
+    }
+}

@@ -1,0 +1,229 @@
+//! A page of a scan at a consistency level (rule P7). Any node coordinates it.
+//!
+//! R owners list their live keys. An acknowledged key is in one of those lists. A key on which the lists differ is read as by a get, which
+//! also repairs it. So replicas that agree need one round for a page.
+
+use crate::cluster::Cluster;
+use crate::serving::listing::{Held, Listing, PageWanted};
+use crate::serving::replicate::refusal_of;
+use crate::serving::shares::first;
+use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::record::{Body, Version, token_of, vnode_of};
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{BEHIND_RETRY, Levels, Outcome, Planted};
+use ringkv_engine::store_repair::{TokenRange, key_of_place, place_behind};
+use ringkv_engine::store_scan::{Page, ScanEntry};
+use ringkv_engine::{EngineError, KeyRef};
+use ringkv_io::{Boxed, Class, within};
+use ringkv_peers::links::At;
+use ringkv_runtime::answers::shown_after;
+use ringkv_runtime::errand::Errand;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::ticket::Ticket;
+use ringkv_wire::command::{Level, Request, Scan};
+use ringkv_wire::peer::{Head, Message, Refusal};
+use ringkv_wire::peer_repair::{self, Answer, Ask, Question, RepairMessage, Reply, Scope, Span};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The other owners are asked too if the fastest have not answered by then.
+const HEDGE_AFTER: Duration = Duration::from_millis(20);
+/// Keys of one page that are read at a time.
+pub(crate) const READS_AT_ONCE: usize = 64;
+/// About what a replica holds in memory while it lists a page.
+const PAGE_BYTES: usize = 16 * CHUNK_BYTES;
+
+impl Cluster {
+    /// At most `scan.limit` plain values behind the key `after`.
+    pub fn quorum_scan<'a>(
+        self: &'a Rc<Cluster>,
+        request: &'a Request<'_>,
+        scan: &'a Scan<'_>,
+        after: Option<&'a [u8]>,
+        deadline: Mono,
+    ) -> Boxed<'a, Result<Page, Outcome>> {
+        Box::pin(async move {
+            let (namespace, levels, &Scan { limit, with_values, .. }) = (request.namespace, self.levels(request), scan);
+            let (first, after) = (self.first_token(scan.vnode), after.map(<[u8]>::to_vec));
+            let wanted = PageWanted { namespace, first, after, limit, with_values, now_ms: self.now_ms() };
+            let half_time = self.half_way_to(deadline);
+            let Listing { mut keys, mut last } = self.list_at(levels.read, &wanted, deadline).await?;
+            let (mut done, count) = (0, keys.len().min(limit as usize));
+            // If many keys need repair, the page ends early and in time.
+            while done < count && (done == 0 || self.io.now() < half_time) {
+                let some = &mut keys[done..count.min(done + READS_AT_ONCE)];
+                self.read_doubtful(&wanted, some, levels, deadline).await?;
+                done += some.len();
+            }
+            if done < keys.len() {
+                keys.truncate(done);
+                last = keys.last().map(|(key, _)| key.clone());
+            }
+            let entry = |(key, held): (Vec<u8>, Option<Held>)| {
+                held.map(|Held { version, deadline_ms, value }| ScanEntry { key, version, deadline_ms, value })
+            };
+            Ok(Page { entries: keys.into_iter().filter_map(entry).collect(), next: last, settled: 0 })
+        })
+    }
+
+    pub(crate) fn half_way_to(&self, deadline: Mono) -> Mono {
+        self.io.now().plus(deadline.since(self.io.now()) / 2)
+    }
+
+    /// Reads the keys that have no `Held`. Those that have none afterwards are absent.
+    async fn read_doubtful(
+        self: &Rc<Cluster>,
+        wanted: &PageWanted,
+        keys: &mut [(Vec<u8>, Option<Held>)],
+        levels: Levels,
+        deadline: Mono,
+    ) -> Result<(), Outcome> {
+        let (names, results): (Vec<_>, Vec<_>) =
+            keys.iter_mut().filter(|(_, held)| held.is_none()).map(|(key, held)| (&key[..], held)).unzip();
+        let cells = self.quorum_cells(wanted.namespace, &names, levels, deadline).await;
+        for ((key, held), mut cell) in names.into_iter().zip(results).zip(cells) {
+            if cell.is_err() {
+                // The other reads may have taken the memory for large values.
+                cell = self.quorum_cells(wanted.namespace, &[key], levels, deadline).await.remove(0);
+            }
+            if let Some(cell) = cell?.as_ref().map(|cell| cell.as_cell()).filter(|cell| cell.is_live(self.now_ms()))
+                && let Body::Bytes(value) = cell.body
+            {
+                let value = if wanted.with_values { value.to_vec() } else { Vec::new() };
+                *held = Some(Held { version: cell.version, deadline_ms: cell.expiry.deadline_ms, value });
+            }
+        }
+        Ok(())
+    }
+
+    /// The joined pages of as many owners as the level needs.
+    pub(crate) async fn list_at(self: &Rc<Cluster>, level: Level, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Outcome> {
+        let vnode = vnode_of(wanted.first, self.node.vnodes);
+        let broken = RefCell::new(Vec::new());
+        while self.io.now() < deadline {
+            let (topology, roster) = (self.topology(), self.roster(wanted.namespace, wanted.first));
+            let need = if self.planted == Some(Planted::ScanAsksOneReplica) { 1 } else { roster.readers(level) };
+            let mut owners = roster.owners().to_vec();
+            owners.retain(|node| self.is_alive(*node) && !broken.borrow().contains(node));
+            if owners.len() < need {
+                return Err(Outcome::Unavailable { need: need as u16, alive: owners.len() as u16, version: None });
+            }
+            self.detector.borrow().order(self.io.now(), &mut owners);
+            owners.sort_by_key(|node| *node != self.me);
+            let ask = async |rank: usize, node: u64| {
+                if rank >= need {
+                    self.io.sleep(HEDGE_AFTER).await;
+                }
+                // An owner that is behind is asked again, because the next one may be silent.
+                while self.io.now() < deadline && self.is_alive(node) && self.topology().epoch_of(vnode) == topology.epoch_of(vnode) {
+                    match self.list_of(node, wanted, deadline).await {
+                        Ok(page) => return Some(page),
+                        Err(Some(Refusal::Stopped | Refusal::DiskFull)) => {
+                            broken.borrow_mut().push(node);
+                            break;
+                        }
+                        Err(_) => self.io.sleep(BEHIND_RETRY).await,
+                    }
+                }
+                None
+            };
+            let pages = first(need, owners.iter().enumerate().map(|(rank, node)| ask(rank, *node))).await;
+            if let Some(pages) = pages.filter(|_| self.topology().epoch_of(vnode) == topology.epoch_of(vnode)) {
+                assert!(pages.len() >= need, "a page is made of as many replicas as its level says");
+                let mut listing = Listing::join(pages, self.is_merging(wanted.namespace));
+                // What a read shows must be at the pending owners too (M1). A get sees to that.
+                if level != Level::One && topology.replicas(vnode, self.rf(wanted.namespace)).pending.is_some() {
+                    listing.keys.iter_mut().for_each(|(_, held)| *held = None);
+                }
+                return Ok(listing);
+            }
+            self.io.sleep(BEHIND_RETRY).await;
+        }
+        Err(Outcome::DeadlinePassed)
+    }
+
+    /// The page of one owner. The errors are those of `errand`.
+    async fn list_of(self: &Rc<Cluster>, node: u64, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Option<Refusal>> {
+        if node == self.me {
+            // A task finishes its disk reads even if other owners are faster.
+            let (cluster, wanted, head) = (self.clone(), wanted.clone(), self.head(self.io.now(), Some(deadline)));
+            let task = self.io.spawn(Class::Read, async move { cluster.list_here(head, &wanted, deadline).await });
+            return Ok(within(&self.io, deadline, task).await.ok_or(None)??);
+        }
+        let vnode = vnode_of(wanted.first, self.node.vnodes);
+        match self.errand(node, vnode, Errand::List { question: &wanted.encode() }, deadline).await {
+            Ok(bytes) => Listing::decode(&bytes).map_err(|_| Some(Refusal::Stopped)),
+            Err(Some(Refusal::NotReplica)) => self.list_of_older(node, wanted, deadline).await.ok_or(None),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Releases before 0.1.10 refuse `Errand::List`. They tell their keys when repair shows them an empty page.
+    async fn list_of_older(self: &Rc<Cluster>, node: u64, wanted: &PageWanted, deadline: Mono) -> Option<Listing> {
+        let (namespace, vnode) = (wanted.namespace, vnode_of(wanted.first, self.node.vnodes));
+        let after = wanted.after.as_ref().map(|key| place_behind(namespace, key));
+        let span = Span { first: wanted.first, last: TokenRange::of_vnode(namespace, vnode, self.node.vnodes).last, after, until: None };
+        let question = Question::Page(peer_repair::Page { span, absent: Version::ZERO, entries: Vec::new() });
+        let scope = Scope { namespace, vnode, epoch: self.topology().epoch_of(vnode) };
+        let ask = RepairMessage::Ask(Ask { scope, session: None, exchange: 0, turn: 0, question });
+        let (head, answer) = self.requests.ask_repair(self, At { node, core: self.core_of_vnode(node, vnode)? }, &ask, deadline).await?;
+        let RepairMessage::Answer(Answer { reply: Reply::Diff(diff), .. }) = answer else { return None };
+        // With a newer topology, the node may have dropped the vnode while it listed.
+        if head.epoch > self.epoch() {
+            return None;
+        }
+        let places = diff.cells.iter().map(|cell| &cell.place).chain(&diff.until);
+        Some(Listing::of_names(places.map(|place| key_of_place(place).ok()).collect::<Option<_>>()?, diff.until.is_some()))
+    }
+
+    /// Answers `Errand::List`.
+    pub fn give_listing(self: &Rc<Cluster>, ticket: &Ticket, head: Head, question: &[u8]) {
+        let vnode = |token| vnode_of(token, self.node.vnodes);
+        let is_sound = |it: &PageWanted| it.after.as_ref().is_none_or(|key| vnode(token_of(key)) == vnode(it.first));
+        let Some(wanted) = PageWanted::decode(question).ok().filter(|it| is_sound(it) && self.owner(it.first) == self.core()) else {
+            return self.refuse_peer(ticket, Refusal::NotReplica);
+        };
+        if !self.admit.begin() {
+            return self.refuse_peer(ticket, Refusal::Overloaded);
+        }
+        let (cluster, ticket, deadline) = (self.clone(), ticket.clone(), self.deadline(head.deadline_ms));
+        drop(self.io.spawn(Class::Read, async move {
+            // The coordinator has reserved room for the page. If replicas did too, the scans of two nodes could wait for each other.
+            match cluster.list_here(head, &wanted, deadline).await {
+                Ok(page) => cluster.answer_peer(&ticket, Receipt::FULFILLED, deadline, &Message::Errand { bytes: &page.encode() }),
+                Err(why) => cluster.refuse_peer(&ticket, why),
+            }
+            cluster.admit.end();
+        }));
+    }
+
+    /// This replica's page.
+    async fn list_here(&self, head: Head, wanted: &PageWanted, deadline: Mono) -> Result<Listing, Refusal> {
+        let key = KeyRef { namespace: wanted.namespace, token: wanted.first, key: b"" };
+        let permit = within(&self.io, deadline, self.admit.read(PAGE_BYTES)).await.ok_or(Refusal::DeadlinePassed)?;
+        self.may_read(head, key)?;
+        let (listing, receipt) = self.read_listing(wanted).await.map_err(|error| refusal_of(&error))?;
+        drop(permit);
+        let durable = within(&self.io, deadline, receipt.fulfilled(&self.engine)).await.ok_or(Refusal::DeadlinePassed)?;
+        durable.map_err(|error| refusal_of(&error))?;
+        // The vnode may have left meanwhile, and its keys with it.
+        self.may_read(head, key).map(|()| listing)
+    }
+
+    async fn read_listing(&self, wanted: &PageWanted) -> Result<(Listing, Receipt), EngineError> {
+        let &PageWanted { namespace, first, ref after, limit, with_values, now_ms } = wanted;
+        if self.is_merging(namespace) {
+            let (keys, next) = self.engine.keys_with_fields(namespace, first).await?;
+            return Ok((Listing::of_names(keys, next.is_some()), Receipt::FULFILLED));
+        }
+        let page = self.engine.scan(namespace, vnode_of(first, self.node.vnodes), after.as_deref(), limit as usize, now_ms).await?;
+        let listed = |ScanEntry { key, version, deadline_ms, value }| {
+            let value = if with_values { value } else { Vec::new() };
+            // A get fetches a large value from one replica only.
+            (key, (value.len() <= CHUNK_BYTES).then_some(Held { version, deadline_ms, value }))
+        };
+        let receipt = shown_after(self.namespace_durability(namespace).unwrap_or_default(), page.settled);
+        Ok((Listing { keys: page.entries.into_iter().map(listed).collect(), last: page.next }, receipt))
+    }
+}

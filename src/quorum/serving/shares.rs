@@ -1,0 +1,103 @@
+//! What keys with a conflict policy need of the cluster: sending shares to their replicas, and errands to other nodes.
+
+use crate::cluster::Cluster;
+use crate::repair::forgetting::Verdict;
+use crate::serving::requests::{Begin, BeginPut, Stored, Then, Waiting};
+use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
+use ringkv_base::record::Version;
+use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::{Levels, Outcome};
+use ringkv_cluster::forget::Marks;
+use ringkv_conflict::state::ShareCell;
+use ringkv_engine::KeyRef;
+use ringkv_peers::links::At;
+use ringkv_runtime::errand::Errand;
+use ringkv_wire::command::Level;
+use ringkv_wire::frame::FrameReader;
+use ringkv_wire::peer::{Message, Refusal, Road, decode};
+use std::rc::Rc;
+use std::task::Poll;
+
+/// Shares of one command that are under way at a time.
+const AT_ONCE: usize = 256;
+
+impl Cluster {
+    /// Whether this node may give dots for a key: it owns the key's vnode, and has its data.
+    pub(crate) fn gives_dots(&self, namespace: u32, vnode: u32) -> bool {
+        self.is_owner(namespace, vnode) && self.moves.is_open(vnode, self.rf(namespace)) && self.topology().is_founded()
+    }
+
+    /// Whether a new cell of this version passes the fence (G1).
+    pub(crate) fn passes_fence(&self, key: KeyRef<'_>, version: Version) -> bool {
+        let (pair, cell) = ((key.namespace, self.engine.vnode_of(key)), ringkv_base::record::Record::value(version, b""));
+        matches!(self.forget.verdict(&self.engine, pair, Marks::default(), (Road::Put, &cell), None, true), Verdict::Take(_))
+    }
+
+    /// Sends shares that are durable here to all replicas, each as a put under its own version (C1). False: fewer than `level` of them
+    /// have confirmed one.
+    pub async fn spread(self: &Rc<Cluster>, key: KeyRef<'_>, cells: &[ShareCell], level: Level, deadline: Mono) -> bool {
+        let what = Begin { namespace: key.namespace, token: key.token, key: key.key, levels: Levels::both(level), deadline };
+        for some in cells.chunks(AT_ONCE) {
+            let begin = |ShareCell { element, version, bytes }: &ShareCell| {
+                let put = BeginPut { stored: Stored::Share { element, bytes }, version: Some(*version), stamp_only: false };
+                let waiting = Rc::<Waiting>::default();
+                self.requests.begin_put(self, &what, &put, Then::Wake(waiting.clone()));
+                waiting
+            };
+            for waiting in some.iter().map(begin).collect::<Vec<_>>() {
+                if !matches!(waiting.outcome().await, Outcome::Done { .. }) {
+                    return false;
+                }
+            }
+            if cells.len() > AT_ONCE {
+                self.io.yield_now().await;
+            }
+        }
+        true
+    }
+
+    /// Asks the core of another node that has a vnode.
+    ///
+    /// # Errors
+    /// Why it did nothing. None: it has not answered, and may have done it.
+    pub async fn errand(self: &Rc<Cluster>, node: u64, vnode: u32, errand: Errand<'_>, deadline: Mono) -> Result<Vec<u8>, Option<Refusal>> {
+        let at = self.core_of_vnode(node, vnode).map(|core| At { node, core }).filter(|at| self.link(*at).is_ok());
+        let (at, bytes) = (at.ok_or(Refusal::Stopped)?, errand.encode());
+        let answer = self.requests.ask(self, at, &Message::Errand { bytes: &bytes }, deadline).await.ok_or(None)?;
+        let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
+        let (head, message) = reader.feed(&answer).next().and_then(|frame| decode(&frame.ok()?).ok()).ok_or(None)?;
+        if head.epoch > self.epoch() {
+            self.fetch_topology(node);
+        }
+        match message {
+            Message::Errand { bytes } => Ok(bytes.to_vec()),
+            Message::Refused { why } => {
+                if head.epoch < self.epoch() {
+                    self.correct(node);
+                }
+                Err(Some(why))
+            }
+            _ => Err(None),
+        }
+    }
+
+    /// How far behind the clocks deleted keys are forgotten.
+    pub(crate) fn forget_lag_ms(&self) -> u64 {
+        self.forget.times.lag_ms
+    }
+}
+
+/// The results of the first `need` futures that succeed. The others are dropped.
+pub(crate) async fn first<T>(need: usize, futures: impl Iterator<Item = impl Future<Output = Option<T>>>) -> Option<Vec<T>> {
+    let (mut running, mut results): (Vec<_>, _) = (futures.map(Box::pin).collect(), Vec::new());
+    std::future::poll_fn(|context| {
+        running
+            .retain_mut(|future| results.len() < need && future.as_mut().poll(context).map(|result| results.extend(result)).is_pending());
+        match results.len() {
+            done if done >= need => Poll::Ready(Some(std::mem::take(&mut results))),
+            done if done + running.len() < need => Poll::Ready(None),
+            _ => Poll::Pending,
+        }
+    })
+    .await
+}

@@ -1,0 +1,315 @@
+//! Serving clients that wait (`wait`): a write hands what it brings to those who came first, in the turn in which it comes.
+//!
+//! A waiting client's command runs again, in its place. Where that needs something from the disk, a task loads it and goes on from there;
+//! those who come meanwhile stand behind. A client whose stream has ended is passed over.
+//!
+//! A client of another node first gets an offer (`jobs::offers`), and the same task waits for the answer. If the offer lapses, the client
+//! leaves the line. Its session tries again when its node answers.
+
+use crate::Redis;
+use crate::blocking::put_back::put_back;
+use crate::blocking::wait::{Lines, Waiter, Wish};
+use crate::jobs::offers::Offer;
+use ringkv_base::time::Mono;
+use ringkv_command::db::{New, Space, Writes};
+use ringkv_command::keys::type_of;
+use ringkv_engine::EngineError;
+use ringkv_io::{Class, Io, within};
+use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::program::{Portion, Step, Work};
+use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, is_nothing, storage_error};
+use ringkv_keyspace::view::Guard;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::{Answer, OwnedArgs};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// The most clients of a line that get an offer together.
+const OFFERS_AT_ONCE_MAX: usize = 256;
+
+/// Why somebody cannot be served yet.
+enum Obstacle {
+    /// Somebody has the database alone.
+    Held,
+    NotRun(Rc<Waiter>, RunError),
+    /// The next client's node has not answered this yet.
+    Offered(Rc<Offer>),
+}
+
+/// What is known while the clients at one key are served.
+#[derive(Default)]
+struct Round {
+    /// There was nothing for these, which took long to find out. Should the key change meanwhile, it is looked at again.
+    passed: Vec<Rc<Waiter>>,
+    /// By the lines and turns of their clients.
+    offers: BTreeMap<(Wish, u64), Rc<Offer>>,
+    /// How many further clients get an offer along with the next one. It grows, so that a burst takes few round trips.
+    ahead: usize,
+}
+
+impl Round {
+    /// The offer to the remote client that has this turn. It is made now if there is none.
+    fn offer(&mut self, lines: &Lines, (key, wish): (&[u8], &Wish), turn: u64, now: Mono) -> Rc<Offer> {
+        if !self.offers.contains_key(&(wish.clone(), turn)) {
+            self.offers.retain(|_, offer| now < offer.lapses_at);
+            let mut last = turn - 1;
+            for _ in 0..=self.ahead {
+                let Some(waiter) = lines.next(key, wish, &mut last) else { break };
+                if let Some(job) = waiter.remote_taker() {
+                    self.offers.entry((wish.clone(), last)).or_insert_with(|| job.offer());
+                }
+            }
+            self.ahead = (4 * self.ahead + 3).min(OFFERS_AT_ONCE_MAX - 1);
+        }
+        self.offers[&(wish.clone(), turn)].clone()
+    }
+
+    fn has_accepted(&self, wish: &Wish, turn: u64, now: Mono) -> bool {
+        self.offers.get(&(wish.clone(), turn)).is_some_and(|offer| offer.is_accepted() && now < offer.lapses_at)
+    }
+
+    /// The key has nothing more for a line. A later push needs new offers.
+    fn withdraw(&mut self, wish: &Wish) {
+        self.offers.retain(|(line, _), _| line != wish);
+        self.ahead = 0;
+    }
+
+    async fn await_answer(&mut self, io: &Io, offer: &Offer) {
+        if within(io, offer.lapses_at, offer.accepted()).await.is_none() {
+            // The other answers are old by now. Their clients keep their places, and get new offers.
+            self.offers.retain(|_, offer| !offer.is_accepted());
+        }
+    }
+}
+
+/// Something was written: whoever waits for it takes it now.
+pub(crate) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes) {
+    let lines = redis.waiters.of(database.index);
+    if lines.is_empty() {
+        return;
+    }
+    for write in writes.rows().iter().filter(|write| write.space == Space::Keys) {
+        lines.changed(&write.key, matches!(write.new, New::Collection(..) | New::Parts));
+    }
+    serve_ready(redis, database);
+}
+
+/// The same after a change to a whole database.
+pub(crate) fn serve_all_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>) {
+    redis.waiters.of(database.index).all_changed();
+    serve_ready(redis, database);
+}
+
+pub(crate) fn serve_ready(redis: &Rc<Redis>, database: &Rc<DatabasePart>) {
+    let lines = redis.waiters.of(database.index);
+    if lines.is_serving.replace(true) {
+        return;
+    }
+    // What one takes may be pushed to where another waits (BLMOVE).
+    while let Some(key) = lines.next_ready() {
+        let (attempt, mut round) = (Attempt::new(database), Round::default());
+        let served =
+            if !database.turns.admits(true) { Err(Obstacle::Held) } else { serve_key(redis, database, &key, &attempt, &mut round) };
+        if let Err(obstacle) = served {
+            lines.begin_loading(&key);
+            drop(redis.common.io.spawn(Class::Foreground, serve_later(redis.clone(), database.clone(), key, attempt, round, obstacle)));
+        }
+    }
+    lines.is_serving.set(false);
+}
+
+/// Serves those who wait at a key once what is in the way is gone.
+async fn serve_later(
+    redis: Rc<Redis>,
+    database: Rc<DatabasePart>,
+    key: Vec<u8>,
+    mut attempt: Attempt,
+    mut round: Round,
+    mut obstacle: Obstacle,
+) {
+    let waiters = &redis.waiters;
+    let lines = waiters.of(database.index);
+    loop {
+        match obstacle {
+            Obstacle::Held => {}
+            Obstacle::Offered(offer) => {
+                drop(attempt);
+                round.await_answer(&redis.common.io, &offer).await;
+                attempt = Attempt::new(&database);
+            }
+            Obstacle::NotRun(waiter, RunError::Retry(Retry::Yield)) => match serve_long(&redis, &database, &waiter).await {
+                Ok(true) => {}
+                Ok(false) => round.passed.push(waiter),
+                Err(error) => give_error(&redis, &database, &waiter, &error),
+            },
+            Obstacle::NotRun(waiter, RunError::Retry(Retry::Barred(Barred::Foreign))) => send_away(&redis, &database, &waiter),
+            Obstacle::NotRun(waiter, RunError::Retry(retry)) => {
+                if let Err(error) = attempt.prepare(&database, retry).await {
+                    give_error(&redis, &database, &waiter, &error);
+                }
+            }
+            Obstacle::NotRun(waiter, RunError::Failed(error)) => give_error(&redis, &database, &waiter, &error),
+        }
+        database.turns.admitted(true).await;
+        lines.is_serving.set(true);
+        let served = serve_key(&redis, &database, &key, &attempt, &mut round);
+        lines.is_serving.set(false);
+        match served {
+            Ok(()) => break,
+            Err(next) => obstacle = next,
+        }
+        serve_ready(&redis, &database);
+    }
+    lines.end_loading(&key);
+    serve_ready(&redis, &database);
+}
+
+/// Serves those who wait at a key, as long as there is something for them.
+fn serve_key(redis: &Rc<Redis>, database: &Rc<DatabasePart>, key: &[u8], attempt: &Attempt, round: &mut Round) -> Result<(), Obstacle> {
+    let lines = redis.waiters.of(database.index);
+    // Several groups may wait at a stream. Their offers are under way together.
+    let mut awaited = None;
+    for wish in lines.wishes(key) {
+        let mut turn = 0;
+        while let Some(waiter) = lines.next(key, &wish, &mut turn) {
+            if waiter.client.conn.has_ended() || waiter.client.unblocked.get().is_some() {
+                continue;
+            }
+            if round.passed.iter().any(|passed| Rc::ptr_eq(passed, &waiter)) {
+                break;
+            }
+            let now = redis.common.io.now();
+            if waiter.remote_taker().is_some() && !round.has_accepted(&wish, turn, now) {
+                if !may_find(lines, database, (key, &wish), &waiter, attempt).map_err(|why| Obstacle::NotRun(waiter.clone(), why))? {
+                    round.withdraw(&wish);
+                    break;
+                }
+                let offer = round.offer(lines, (key, &wish), turn, now);
+                if now < offer.lapses_at {
+                    awaited.get_or_insert(offer);
+                    break;
+                }
+                send_away(redis, database, &waiter);
+                continue;
+            }
+            match serve(redis, database, (key, &wish), &waiter, attempt) {
+                Ok(true) => {}
+                Ok(false) => {
+                    round.withdraw(&wish);
+                    break;
+                }
+                Err(hindrance) => return Err(Obstacle::NotRun(waiter, hindrance)),
+            }
+        }
+    }
+    awaited.map_or(Ok(()), |offer| Err(Obstacle::Offered(offer)))
+}
+
+/// Whether a key may have something for a client, so that an offer is worth its round trip.
+fn may_find(
+    lines: &Lines,
+    database: &Rc<DatabasePart>,
+    (key, wish): (&[u8], &Wish),
+    waiter: &Waiter,
+    attempt: &Attempt,
+) -> Result<bool, RunError> {
+    if waiter.empty_at.get() == Some(lines.changes.get()) {
+        return Ok(false);
+    }
+    let found = if matches!(wish, Wish::Group(_)) {
+        let (mut out, steps) = (Vec::new(), [Step { run: Work::Trial(waiter.run), args: waiter.args.args() }]);
+        database.run(steps.into_iter(), attempt, &mut Answer { out: &mut out, is_resp3: false }).map(|_| !is_nothing(&out))
+    } else {
+        has_wanted_type(database, (key, wish), attempt)
+    };
+    if matches!(found, Err(RunError::Retry(Retry::Yield))) { Ok(true) } else { found }
+}
+
+fn has_wanted_type(database: &Rc<DatabasePart>, (key, wish): (&[u8], &Wish), attempt: &Attempt) -> Result<bool, RunError> {
+    let (mut answer, words): (_, OwnedArgs) = (Vec::new(), [&b"type"[..], key].into_iter().collect());
+    let steps = [Step { run: Work::Trial(type_of), args: words.args() }];
+    database.run(steps.into_iter(), attempt, &mut Answer { out: &mut answer, is_resp3: false })?;
+    Ok(answer == wish.type_answer())
+}
+
+/// Runs a waiting client's command. False: there is nothing for those who want the same.
+fn serve(
+    redis: &Rc<Redis>,
+    database: &Rc<DatabasePart>,
+    (key, wish): (&[u8], &Wish),
+    waiter: &Waiter,
+    attempt: &Attempt,
+) -> Result<bool, RunError> {
+    let changes = redis.waiters.of(database.index).changes.get();
+    if waiter.empty_at.get() == Some(changes) {
+        return Ok(false);
+    }
+    if waiter.is_long.get() {
+        return Err(RunError::Retry(Retry::Yield));
+    }
+    let (mut out, is_resp3) = (Vec::new(), waiter.client.about.borrow().is_resp3);
+    let steps = [Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }];
+    // It is this client that reads and writes, not the one whose write brought something. What it is told of follows its answer.
+    waiter.client.begin_answer();
+    redis.tracking.begin(&waiter.client, database, steps.iter().copied());
+    let ran = database.run(steps.into_iter(), attempt, &mut Answer { out: &mut out, is_resp3 });
+    redis.tracking.end(database);
+    if ran.is_err() || is_nothing(&out) || out.starts_with(b"-") {
+        let (receipt, mut pushed) = waiter.client.end_answer();
+        waiter.client.give(receipt, &mut pushed);
+    }
+    waiter.is_long.set(matches!(ran, Err(RunError::Retry(Retry::Yield))));
+    let receipt = ran?;
+    waiter.empty_at.set(is_nothing(&out).then_some(changes));
+    // Another type at this key is no reason to stop waiting, unless a group was there; at another of its keys, it is.
+    let is_other_type =
+        out.starts_with(b"-WRONGTYPE") && !matches!(wish, Wish::Group(_)) && !has_wanted_type(database, (key, wish), attempt)?;
+    if is_other_type || is_nothing(&out) {
+        return Ok(false);
+    }
+    redis.waiters.give(database.index, waiter, receipt, out);
+    Ok(true)
+}
+
+/// The same for a command that takes long. Its client may go meanwhile.
+async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter) -> Result<bool, EngineError> {
+    let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
+    let is_resp3 = waiter.client.about.borrow().is_resp3;
+    let (lines, changes) = (redis.waiters.of(database.index), Cell::new(None));
+    // Called when it has its turn.
+    let is_needless = || {
+        changes.set(Some(lines.changes.get()));
+        !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
+    };
+    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, &is_needless).await {
+        Ok(done) => done,
+        Err(RunError::Failed(error)) => return Err(error),
+        Err(RunError::Retry(_)) => {
+            send_away(redis, database, waiter);
+            return Ok(true);
+        }
+    };
+    match done.filter(|(_, answer)| !is_nothing(answer)) {
+        Some((receipt, answer)) if waiter.is_in_line.get() => redis.waiters.give(database.index, waiter, receipt, answer),
+        Some((_, answer)) => put_back(redis, database, waiter, &answer).await?,
+        None => {
+            waiter.empty_at.set(changes.get());
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The command needs a key of another partition, or its offer has lapsed. Its session runs it again.
+fn send_away(redis: &Redis, database: &DatabasePart, waiter: &Waiter) {
+    redis.waiters.remove(database.index, waiter);
+    waiter.send_away();
+}
+
+fn give_error(redis: &Redis, database: &DatabasePart, waiter: &Waiter, error: &EngineError) {
+    // It may have given up meanwhile.
+    if waiter.is_in_line.get() {
+        redis.waiters.give(database.index, waiter, Receipt::FULFILLED, format!("-{}\r\n", storage_error(error)).into_bytes());
+    }
+}

@@ -1,0 +1,54 @@
+//! Which rules hold for a command, and which clients must go when users change.
+
+use crate::Redis;
+use crate::blocking::wait::Waiter;
+use crate::client::{Client, Port, Topic};
+use ringkv_acl::selector::AclRequest;
+use ringkv_command::table::{CommandSpec, How, find};
+use ringkv_command::words::row_of;
+use ringkv_wire::resp::{Args, OwnedArgs};
+
+/// Commands of namespaces with a conflict policy, and what they count as.
+const ALIKE: [(&str, &str); 5] = [("siblings", "get"), ("resolve", "set"), ("clock", "type"), ("export", "dump"), ("import", "restore")];
+
+/// The command whose rules hold for these words. None: there is no such command, and it is refused for that.
+pub fn row_for_rules(args: Args<'_>) -> Option<&'static CommandSpec> {
+    row_of(args).or_else(|| find(ALIKE.iter().find(|(own, _)| args.is(0, own))?.1.as_bytes()))
+}
+
+/// A command that is queued or waits. BLMPOP and BZMPOP are kept without their time limit, which moves their keys.
+pub(crate) fn as_it_came(args: Args<'_>) -> Option<(&'static CommandSpec, OwnedArgs)> {
+    let row = row_of(args)?;
+    let limit = matches!(row.how, How::Wait(_, 1..)).then_some(&b"0"[..]);
+    Some((row, args.iter().take(1).chain(limit).chain(args.iter().skip(1)).collect()))
+}
+
+/// The users have changed. Ends the connections of deleted ones, and of subscribers who have lost a channel, and forbidden waits.
+pub fn end_forbidden(redis: &Redis) {
+    let table = redis.common.users.table();
+    for (conn, socket) in redis.common.connections.all() {
+        if conn.login.get().is_some_and(|(user, _)| table.get(user).is_none()) {
+            conn.close();
+            redis.common.io.close(&socket);
+        }
+    }
+    for client in redis.clients.all().iter().filter(|client| !may_stay(redis, client) && !client.tally.changes_users.get()) {
+        client.end();
+    }
+    let is_forbidden = |waiter: &Waiter| {
+        let Some((row, words)) = as_it_came(waiter.args.args()) else { return false };
+        let about = waiter.client.about.borrow();
+        let namespace = redis.common.node.redis().strict.name_of(about.database);
+        redis.common.users.check(about.user, AclRequest { row, args: words.args(), namespace: namespace.as_deref() }).is_err()
+    };
+    redis.databases.all().for_each(|database| redis.waiters.send_away_if(database.index, is_forbidden));
+}
+
+/// The client's user exists, and may have all that the client has subscribed to.
+pub(crate) fn may_stay(redis: &Redis, client: &Client) -> bool {
+    let about = client.about.borrow();
+    redis.common.users.table().get(about.user).is_some_and(|user| {
+        let allows = |kind, name: &[u8]| user.selectors.iter().any(|rules| rules.allows_channel(name, kind == Topic::Pattern));
+        about.port == Port::Sentinel || about.all_names().iter().all(|(kind, name)| *kind == Topic::Prefix || allows(*kind, name))
+    })
+}

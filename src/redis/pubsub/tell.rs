@@ -1,0 +1,159 @@
+//! Notifies clients of commits: Pub/Sub messages of scripts, keyspace notifications, invalidations for client-side caching, and the
+//! commands of scripts for MONITOR. It also serves blocked clients. Messages and answers wait for the commit's receipt.
+
+use crate::Redis;
+use crate::blocking::serve::{serve_all_waiters, serve_ready, serve_waiters};
+use crate::client::Topic;
+use crate::cores::words::Word;
+use crate::functions::{answer_script, know_functions};
+use crate::stats::monitor::Giver;
+use ringkv_base::codec::Malformed;
+use ringkv_base::time::Mono;
+use ringkv_command::db::{Class, Done, Event, Space, Writes};
+use ringkv_command::table::Server;
+use ringkv_command::words::row_of;
+use ringkv_engine::EngineError;
+use ringkv_io::Boxed;
+use ringkv_io::signal::race;
+use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::observer::Observer;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::{Answer, Args};
+use std::ops::Range;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// During CLIENT PAUSE, notifications are held back for at most this many expired keys.
+const EXPIRED_MAX: usize = 100_000;
+
+impl Observer for Redis {
+    fn committed(self: Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes, receipt: Receipt) {
+        announce(&self, database.number.get(), writes, receipt);
+        self.tracking.wrote(database, writes, receipt);
+        serve_waiters(&self, database, writes);
+    }
+
+    fn announced(&self, volume: u8, writes: &Writes, receipt: Receipt) {
+        announce(self, self.databases.volumes().number_of(volume), writes, receipt);
+    }
+
+    fn delivered(self: Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes, by: u64, receipt: Receipt) {
+        self.tracking.wrote_as(by, writes, receipt);
+        serve_waiters(&self, database, writes);
+    }
+
+    fn emptied(self: Rc<Redis>, database: &Rc<DatabasePart>) {
+        serve_all_waiters(&self, database);
+    }
+
+    fn moved(&self, database: &DatabasePart, places: &Range<u64>) {
+        self.tracking.moved(places, |key| !database.owns(key));
+        self.waiters.send_away_if(database.index, |waiter| !waiter.keys().all(|key| database.owns(key)));
+    }
+
+    fn has_read(&self, client: u64, key: &[u8]) {
+        self.tracking.has_read(client, key);
+    }
+
+    fn is_awaited(&self, index: u16, writes: &Writes) -> bool {
+        let lines = self.waiters.of(index);
+        !lines.is_empty() && writes.rows().iter().any(|write| write.space == Space::Keys && lines.has_line_at(&write.key))
+    }
+
+    fn deliver_messages(self: Rc<Redis>) -> Option<Boxed<'static, ()>> {
+        self.channels.is_owing().then(|| Box::pin(async move { self.deliver_published().await }) as Boxed<'static, ()>)
+    }
+
+    fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize {
+        self.channels.listeners(if is_sharded { Topic::Shard } else { Topic::Channel }, channel)
+    }
+
+    fn ask(&self, volume: u8, what: Server, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+        answer_script(self, self.databases.volumes().number_of(volume), what, args, answer)
+    }
+
+    fn log(&self, line: &str) {
+        self.common.node.warn(&format!("a script says: {line}"));
+    }
+
+    fn learned(&self, script: Arc<[u8]>) {
+        self.learned.update(|count| count + 1);
+        // Clients on other cores may call the script by its hash, too.
+        Word::Script { text: script, is_loaded: false }.tell_others(&self.common);
+    }
+
+    fn fetch_functions(self: Rc<Redis>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>> {
+        Box::pin(async move { know_functions(&self).await })
+    }
+
+    fn greeting(&self) -> Vec<Vec<u8>> {
+        self.greet()
+    }
+
+    fn hear_group(self: Rc<Redis>, word: &[u8]) -> Result<(), Malformed> {
+        self.hear_other_group(word)
+    }
+
+    fn answer_group(self: Rc<Redis>, question: Vec<u8>) -> Boxed<'static, Result<Vec<u8>, EngineError>> {
+        Box::pin(self.answer_other_group(question))
+    }
+}
+
+/// Publishes the messages and events of a commit in the database `number`, and shows the commands of its scripts.
+#[inline]
+fn announce(redis: &Redis, number: u8, writes: &Writes, receipt: Receipt) {
+    for shown in writes.shown.iter().flatten() {
+        if let Some(row) = row_of(shown.args()) {
+            redis.monitors.show(Giver::Script, number, row, shown.args());
+        }
+    }
+    for (channel, text, is_sharded) in &writes.messages {
+        redis.channels.publish_as(if *is_sharded { Topic::Shard } else { Topic::Channel }, channel, text, receipt);
+    }
+    tell_events(redis, number, &writes.events, receipt);
+}
+
+/// Notifies clients of expired keys, until the core ends.
+pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
+    while !redis.common.is_ending() {
+        redis.has_expired.until(|| !redis.expired.borrow().is_empty()).await;
+        // CLIENT PAUSE also holds these notifications back, unless there are too many.
+        let are_few = |_: &Mono| redis.expired.borrow().len() < EXPIRED_MAX;
+        let paused = redis.host().unwrap_or_else(|| redis.clone());
+        while let Some(until) = paused.pause.until(redis.common.io.now()).filter(are_few) {
+            let changed = race(paused.pause.changed.wait(), redis.has_expired.wait());
+            race(changed, redis.common.io.sleep_until(until)).await;
+        }
+        for (index, key) in redis.expired.take() {
+            redis.tracking.changed(vec![key.clone()], 0, Receipt::FULFILLED);
+            if let Some(database) = redis.databases.at(index) {
+                redis.waiters.of(index).changed(&key, false);
+                serve_ready(redis, database);
+                tell_events(redis, database.number.get(), &[Event { class: Class::Expired, name: "expired", key }], Receipt::FULFILLED);
+            }
+            // A million keys may expire at once.
+            if redis.common.io.slice_is_over() {
+                redis.common.io.yield_now().await;
+            }
+        }
+    }
+}
+
+fn tell_events(redis: &Redis, number: u8, events: &[Event], receipt: Receipt) {
+    if events.is_empty() {
+        return;
+    }
+    let wanted = redis.shared.events.borrow().clone();
+    let has = |letter: char| wanted.contains(letter);
+    let number = redis.common.node.redis().strict.name_of(number).unwrap_or_else(|| number.to_string());
+    for event in events.iter().filter(|event| has(event.class as u8 as char)) {
+        if has('K') {
+            let channel = [format!("__keyspace@{number}__:").as_bytes(), &event.key].concat();
+            redis.channels.notify(&channel, event.name.as_bytes(), receipt);
+        }
+        if has('E') {
+            redis.channels.notify(format!("__keyevent@{number}__:{}", event.name).as_bytes(), &event.key, receipt);
+        }
+    }
+}

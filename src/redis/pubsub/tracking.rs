@@ -1,0 +1,441 @@
+//! Clients that keep copies of keys (CLIENT TRACKING), and how they are told of changes.
+//!
+//! Each core remembers who has read which of its keys, and tells them once, at the next change. Clients in BCAST mode are told of all keys
+//! that begin with their prefixes, in whatever database; who they are stands with the channels (`Kind::Prefix`).
+//!
+//! What a client has read stays with the core where it did. When its connection moves to another core, all of its copies are declared void.
+//! So are those of everybody when a database is emptied.
+
+use crate::client::{Client, Clients};
+use crate::cores::words::{News, Word};
+use crate::pubsub::channels::Channels;
+use crate::pubsub::post::HOST;
+use ringkv_base::checksum::hash64;
+use ringkv_base::record::SLOT_BITS;
+use ringkv_command::db::{Space, Writes};
+use ringkv_command::table::{Flag, find};
+use ringkv_io::Class;
+use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::program::Step;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::Answer;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// What a remembered key takes beside its name.
+const KEY_BYTES: usize = 128;
+/// Keys that are forgotten at a time when there are too many.
+const FORGOTTEN_AT_ONCE: usize = 100;
+/// The same twice a second, for when the limit was made lower.
+const FORGOTTEN_LATER: usize = 10_000;
+
+/// The channel on which clients of RESP2 hear of changed keys.
+const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// A key and who has read it, by their numbers in order.
+struct Tracked {
+    key: Box<[u8]>,
+    clients: Vec<u64>,
+}
+
+/// What a core remembers.
+pub(crate) struct Tracking {
+    clients: Rc<Clients>,
+    channels: Rc<Channels>,
+    readers: Readers,
+    /// Whose command runs now.
+    acting: Cell<u64>,
+    /// It keeps copies of what the command reads.
+    is_reading: Cell<bool>,
+    /// Some readers may be clients of other cores.
+    has_far_readers: Cell<bool>,
+    /// The clients of this core that have sent CLIENT TRACKING ON.
+    caching: RefCell<BTreeSet<u64>>,
+}
+
+/// Who has read which keys.
+#[derive(Default)]
+struct Readers {
+    /// By the keys' hashes, so that one is easily drawn.
+    keys: RefCell<BTreeMap<u64, Tracked>>,
+    bytes: Cell<usize>,
+}
+
+impl Readers {
+    fn has_keys(&self) -> bool {
+        !self.keys.borrow().is_empty()
+    }
+
+    /// Keys that are remembered, and for how many clients in all.
+    fn sizes(&self) -> (usize, usize) {
+        let keys = self.keys.borrow();
+        (keys.len(), keys.values().map(|tracked| tracked.clients.len()).sum())
+    }
+
+    /// Remembers a reader. Gives who is to be told early because two keys have the same hash.
+    fn add(&self, key: &[u8], client: u64) -> Option<Tracked> {
+        let mut keys = self.keys.borrow_mut();
+        let place = hash64(key);
+        let other = keys.get(&place).is_some_and(|tracked| *tracked.key != *key).then(|| keys.remove(&place)).flatten();
+        let tracked = keys.entry(place).or_insert_with(|| {
+            self.bytes.set(self.bytes.get() + KEY_BYTES + key.len());
+            Tracked { key: key.into(), clients: Vec::new() }
+        });
+        if let Err(at) = tracked.clients.binary_search(&client) {
+            tracked.clients.insert(at, client);
+            self.bytes.set(self.bytes.get() + size_of::<u64>());
+        }
+        other.inspect(|other| self.let_go(other))
+    }
+
+    fn let_go(&self, tracked: &Tracked) {
+        self.bytes.set(self.bytes.get() - KEY_BYTES - tracked.key.len() - tracked.clients.len() * size_of::<u64>());
+    }
+
+    /// Forgets a key: who has read it.
+    fn take(&self, key: &[u8]) -> Option<Tracked> {
+        let mut keys = self.keys.borrow_mut();
+        let place = hash64(key);
+        keys.get(&place).filter(|tracked| *tracked.key == *key)?;
+        keys.remove(&place).inspect(|tracked| self.let_go(tracked))
+    }
+
+    /// Forgets a key that is drawn at random, if there are too many. `keys_max` may be 0: as many as there is memory for.
+    fn take_surplus(&self, keys_max: usize, bytes_max: usize, random: u64) -> Option<Tracked> {
+        let mut keys = self.keys.borrow_mut();
+        let has_surplus = keys_max > 0 && keys.len() > keys_max || self.bytes.get() > bytes_max;
+        let place = keys.range(random..).next().or_else(|| keys.iter().next()).map(|(place, _)| *place).filter(|_| has_surplus)?;
+        keys.remove(&place).inspect(|tracked| self.let_go(tracked))
+    }
+
+    /// Forgets all keys, and hands them to who gives their memory back.
+    fn take_all(&self) -> BTreeMap<u64, Tracked> {
+        self.bytes.set(0);
+        self.keys.take()
+    }
+}
+
+impl Tracking {
+    pub(crate) fn new(clients: &Rc<Clients>, channels: &Rc<Channels>) -> Tracking {
+        let (clients, channels, readers) = (clients.clone(), channels.clone(), Readers::default());
+        Tracking {
+            clients,
+            channels,
+            readers,
+            acting: Cell::new(0),
+            is_reading: Cell::new(false),
+            has_far_readers: Cell::new(false),
+            caching: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn set_caching(&self, id: u64, caches: bool) {
+        _ = if caches { self.caching.borrow_mut().insert(id) } else { self.caching.borrow_mut().remove(&id) };
+    }
+
+    pub(crate) fn has_clients(&self) -> bool {
+        !self.caching.borrow().is_empty()
+    }
+
+    /// Somebody may want to hear of changed keys.
+    pub(crate) fn is_on(&self) -> bool {
+        self.readers.has_keys() || self.channels.has_prefixes()
+    }
+
+    /// Keys that are remembered, and for how many clients in all.
+    pub(crate) fn sizes(&self) -> (usize, usize) {
+        self.readers.sizes()
+    }
+
+    /// A client's commands are about to run. Where it keeps copies of what they read, that is noted at the database.
+    pub(crate) fn begin<'a>(&self, client: &Client, database: &DatabasePart, steps: impl Iterator<Item = Step<'a>>) {
+        self.acting.set(client.about.borrow().id);
+        if !client.keeps_reads() {
+            return;
+        }
+        self.is_reading.set(true);
+        self.has_far_readers.update(|has| has || client.job.is_some());
+        let mut reads = Vec::new();
+        for Step { args, .. } in steps {
+            // What a script reads is noted when it does.
+            if let Some(row) = find(&args[0]).filter(|row| row.has_flag(Flag::ReadOnly) && !row.has_flag(Flag::InScriptingGroup)) {
+                reads.extend(row.key_places(args).into_iter().map(|at| args[at].to_vec()));
+            }
+        }
+        database.reads.replace(Some(reads));
+    }
+
+    /// They have run.
+    pub(crate) fn end(&self, database: &DatabasePart) {
+        self.acting.set(0);
+        if self.is_reading.take() {
+            database.reads.take();
+        }
+    }
+
+    /// Commands have run: remembers what they read, and tells who keeps copies of what they wrote.
+    pub(crate) fn wrote(&self, database: &DatabasePart, writes: &Writes, receipt: Receipt) {
+        let by = self.acting.get();
+        if self.is_reading.get()
+            && let Some(reads) = database.reads.borrow_mut().as_mut()
+        {
+            for key in reads.drain(..) {
+                self.readers.add(&key, by).iter().for_each(|early| self.tell_readers(early, 0, receipt));
+            }
+            self.forget_surplus(FORGOTTEN_AT_ONCE);
+        }
+        self.wrote_as(by, writes, receipt);
+    }
+
+    /// Remembers a read of a crossing command. Its client may be on another core.
+    pub(crate) fn has_read(&self, client: u64, key: &[u8]) {
+        self.has_far_readers.set(true);
+        self.readers.add(key, client).iter().for_each(|early| self.tell_readers(early, 0, Receipt::FULFILLED));
+        self.forget_surplus(FORGOTTEN_AT_ONCE);
+    }
+
+    /// Some keys at these places have left for another core, which does not know their readers.
+    pub(crate) fn moved(&self, places: &Range<u64>, has_left: impl Fn(&[u8]) -> bool) {
+        let keys = self.readers.keys.borrow();
+        let within = keys.range(places.start << SLOT_BITS..).take_while(|(hash, _)| **hash >> SLOT_BITS < places.end);
+        let left: Vec<_> = within.map(|(_, tracked)| &tracked.key).filter(|key| has_left(key)).cloned().collect();
+        drop(keys);
+        left.iter().filter_map(|key| self.readers.take(key)).for_each(|tracked| self.tell_readers(&tracked, 0, Receipt::FULFILLED));
+    }
+
+    /// Tells who keeps copies of what the client `by` has written.
+    #[inline]
+    pub(crate) fn wrote_as(&self, by: u64, writes: &Writes, receipt: Receipt) {
+        if writes.rows().is_empty() || !self.is_on() {
+            return;
+        }
+        let keys = writes.rows().iter().filter(|write| write.space == Space::Keys).map(|write| write.key.clone()).collect();
+        self.changed(keys, by, receipt);
+    }
+
+    /// These keys have changed, or expired.
+    pub(crate) fn changed(&self, keys: Vec<Vec<u8>>, by: u64, receipt: Receipt) {
+        for key in &keys {
+            self.readers.take(key).iter().for_each(|tracked| self.tell_readers(tracked, by, receipt));
+        }
+        if keys.is_empty() || !self.channels.has_prefixes() {
+            return;
+        }
+        self.tell_by_prefix(&keys, by, receipt);
+        let cores = self.channels.cores_with_prefix(|prefix| keys.iter().any(|key| key.starts_with(prefix)));
+        let keys: Arc<[Vec<u8>]> = keys.into();
+        for core in cores {
+            self.channels.send_after(receipt, core, Word::Cached(News::Changed { keys: keys.clone(), by }));
+        }
+    }
+
+    fn tell_readers(&self, tracked: &Tracked, by: u64, receipt: Receipt) {
+        if self.has_far_readers.get() && tracked.clients.iter().any(|id| self.clients.get(*id).is_none()) {
+            // The invalidation leaves before the commit, so no read may skip that write.
+            self.clients.shared.exposed.update(|exposed| exposed.and(receipt));
+            let news = News::Read { key: tracked.key[..].into(), clients: tracked.clients[..].into(), by };
+            self.tell_cores(&Word::Cached(news));
+        }
+        self.tell_readers_here(&tracked.key, &tracked.clients, by, receipt);
+    }
+
+    fn tell_readers_here(&self, key: &[u8], clients: &[u64], by: u64, receipt: Receipt) {
+        let key = [key.to_vec()];
+        for client in clients.iter().filter_map(|id| self.clients.get(*id)) {
+            let wants =
+                client.about.borrow().tracking.as_ref().is_some_and(|mode| !(mode.is_broadcast || mode.skips_own && is(&client, by)));
+            if wants {
+                self.void(&client, Some(&key), receipt);
+            }
+        }
+    }
+
+    fn tell_by_prefix(&self, keys: &[Vec<u8>], by: u64, receipt: Receipt) {
+        for (prefix, clients) in self.channels.by_prefix() {
+            let meant: Vec<Vec<u8>> = keys.iter().filter(|key| key.starts_with(&prefix)).cloned().collect();
+            let skips = |client: &Client| is(client, by) && client.about.borrow().tracking.as_ref().is_none_or(|mode| mode.skips_own);
+            for client in clients.iter().filter(|client| !meant.is_empty() && !skips(client)) {
+                self.void(client, Some(&meant), receipt);
+            }
+        }
+    }
+
+    /// Tells a client, or who is told in its place, that its copies of these keys are void, or all.
+    pub(crate) fn void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
+        if let Some(job) = &client.job {
+            if client.keeps_reads() {
+                job.void_cache();
+            }
+            return;
+        }
+        let (redirect, is_gone) = match &client.about.borrow().tracking {
+            Some(mode) => (mode.redirect, mode.is_target_gone),
+            None => return,
+        };
+        let is_resp3 = client.about.borrow().is_resp3;
+        if redirect == 0 {
+            if is_resp3 {
+                self.push_void(client, keys, receipt);
+            }
+        } else if is_gone {
+            client.about.borrow_mut().tracking.iter_mut().for_each(|mode| mode.is_broken = true);
+            if is_resp3 {
+                let mut out = Vec::new();
+                let mut answer = Answer { out: &mut out, is_resp3 };
+                answer.push(2);
+                answer.bulk(b"tracking-redir-broken");
+                answer.int(redirect as i64);
+                client.push(receipt, &mut out);
+            }
+        } else if let Some(target) = self.clients.get(redirect) {
+            self.push_void(&target, keys, receipt);
+        } else {
+            let news = News::Void { to: redirect, keys: keys.map(Into::into) };
+            self.tell_cores(&Word::Cached(news.clone()));
+        }
+    }
+
+    /// A client comes from another core, where its keys were remembered: its copies are void, and those of others whom it stands for.
+    pub(crate) fn void_after_move(&self, client: &Rc<Client>) {
+        let (tracks, is_target) = (client.about.borrow().tracking.is_some(), client.about.borrow().is_target);
+        if tracks || is_target {
+            client.conn.set_listening(true);
+        }
+        self.void(client, None, Receipt::FULFILLED);
+        if is_target {
+            self.push_void(client, None, Receipt::FULFILLED);
+        }
+    }
+
+    fn push_void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
+        let (mut out, is_resp3) = (Vec::new(), client.about.borrow().is_resp3);
+        let mut answer = Answer { out: &mut out, is_resp3 };
+        if is_resp3 {
+            answer.push(2);
+            answer.bulk(b"invalidate");
+        } else if client.is_subscribed() {
+            answer.push(3);
+            answer.bulk(b"message");
+            answer.bulk(CHANNEL);
+        } else {
+            return;
+        }
+        match keys {
+            Some(keys) => {
+                answer.array(keys.len());
+                for key in keys {
+                    self.channels.exposure.of_change(Some(key));
+                    answer.bulk(key);
+                }
+            }
+            None => answer.null(),
+        }
+        client.push(receipt, &mut out);
+    }
+
+    /// A database was emptied: nobody knows which keys had copies.
+    pub(crate) fn void_all(&self) {
+        self.void_here();
+        self.tell_cores(&Word::Cached(News::AllVoid));
+    }
+
+    fn void_here(&self) {
+        let (mut old, io) = (self.readers.take_all(), self.clients.common.io.clone());
+        if !old.is_empty() {
+            // There may be a million, which would keep others waiting.
+            drop(self.clients.common.io.spawn(Class::Background, async move {
+                while old.pop_first().is_some() {
+                    if io.slice_is_over() {
+                        io.yield_now().await;
+                    }
+                }
+            }));
+        }
+        self.clients.all().iter().for_each(|client| self.void(client, None, Receipt::FULFILLED));
+    }
+
+    /// Forgets keys until there are few enough, and tells who has read them.
+    fn forget_surplus(&self, at_once: usize) {
+        let (common, values) = (&self.clients.common, &self.clients.shared.values);
+        let keys_max = usize::try_from(values.tracking_keys_max.get()).unwrap_or(0);
+        for _ in 0..at_once {
+            let Some(tracked) = self.readers.take_surplus(keys_max, common.admit.messages.max(), common.io.random_u64()) else { return };
+            self.tell_readers(&tracked, 0, Receipt::FULFILLED);
+        }
+    }
+
+    /// `tracking-table-max-keys` may be lower than it was.
+    pub(crate) fn keep_table_small(&self) {
+        self.forget_surplus(FORGOTTEN_LATER);
+    }
+
+    /// Somebody asks to be told in the place of others. False: there is no such client on this core.
+    pub(crate) fn make_target(&self, id: u64) -> bool {
+        let target = self.clients.get(id);
+        if let Some(target) = &target {
+            target.about.borrow_mut().is_target = true;
+            target.conn.set_listening(true);
+        }
+        target.is_some()
+    }
+
+    /// A client of this core has gone that was told in the place of others.
+    pub(crate) fn target_gone(&self, id: u64) {
+        self.hear(News::Gone(id));
+        self.channels.post.tell_interest(Word::Cached(News::Gone(id)));
+    }
+
+    fn tell_cores(&self, word: &Word) {
+        let common = &self.clients.common;
+        common.other_cores().for_each(|core| _ = word.clone().send_message(common, core));
+        self.channels.post.visits.tell(word.clone());
+        self.channels.post.send_message(HOST, word.clone());
+    }
+
+    /// What another core says of changed keys.
+    pub(crate) fn hear(&self, news: News) {
+        match news {
+            News::Changed { keys, by } => self.tell_by_prefix(&keys, by, Receipt::FULFILLED),
+            News::Read { key, clients, by } => self.tell_readers_here(&key, &clients, by, Receipt::FULFILLED),
+            News::Void { to, keys } => {
+                self.clients.get(to).iter().for_each(|client| self.push_void(client, keys.as_deref(), Receipt::FULFILLED))
+            }
+            News::AllVoid => self.void_here(),
+            News::Gone(id) => {
+                for client in self.clients.all() {
+                    let mut about = client.about.borrow_mut();
+                    about.tracking.iter_mut().filter(|mode| mode.redirect == id).for_each(|mode| mode.is_target_gone = true);
+                }
+            }
+        }
+    }
+}
+
+fn is(client: &Client, id: u64) -> bool {
+    client.about.borrow().id == id
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_are_remembered_once_and_surplus_keys_are_given_back() {
+        let tracking = Readers::default();
+        for (key, client) in [("a", 7), ("a", 3), ("a", 7), ("b", 3)] {
+            assert!(tracking.add(key.as_bytes(), client).is_none());
+        }
+        assert_eq!(tracking.sizes(), (2, 3));
+        assert_eq!(tracking.take(b"a").map(|tracked| tracked.clients), Some(vec![3, 7]));
+        assert!(tracking.take(b"a").is_none());
+        (0..100u8).for_each(|at| _ = tracking.add(&[at], 1));
+        assert!(tracking.take_surplus(0, usize::MAX, 5).is_none());
+        let surplus = (0..200).filter(|at| tracking.take_surplus(10, usize::MAX, hash64(&[*at])).is_some()).count();
+        assert_eq!((surplus, tracking.sizes().0), (90, 10));
+        while tracking.take_surplus(0, 0, 0).is_some() {}
+        assert_eq!((tracking.sizes(), tracking.bytes.get()), ((0, 0), 0));
+    }
+}

@@ -1,0 +1,6 @@
+//! What judges a run: the checker of replies, and the checks at its end.
+
+pub(crate) mod agree;
+pub(crate) mod buried;
+pub(crate) mod checker;
+pub(crate) mod final_look;

@@ -1,0 +1,6 @@
+//! Simulated clients of the native protocol.
+
+pub(crate) mod scans;
+pub(crate) mod tellers;
+pub(crate) mod workload;
+pub(crate) mod writers;

@@ -1,0 +1,38 @@
+//! The shape of a simulated cluster. With three nodes and three copies every node has every key, which hides all faults of routing.
+
+use crate::faults::fates::any_of;
+use ringkv_base::prng::Prng;
+
+/// What a run counts, so that many seeds are known to have had each.
+pub(crate) const FEW_NODES: &str = "one or two founders";
+pub(crate) const MANY_NODES: &str = "six or seven founders";
+pub(crate) const RACKS: &str = "nodes in racks";
+
+/// The default has three to five founders and no racks. `Run::new` draws cores and copies for every shape.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Shape {
+    pub founders: Option<usize>,
+    racks: Option<usize>,
+}
+
+impl Shape {
+    /// It has random numbers of its own, so the seed's other choices do not depend on it.
+    pub(crate) fn draw(seed: u64) -> Shape {
+        let mut prng = Prng::new(seed ^ 0x5A_A9E5);
+        let founders = prng.one_in(2).then(|| any_of(&mut prng, &[1, 2, 6, 6, 7, 7]));
+        Shape { founders, racks: prng.one_in(2).then(|| prng.between(2, 4) as usize) }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of(founders: usize) -> Shape {
+        Shape { founders: Some(founders), racks: None }
+    }
+
+    pub(crate) fn rack_of(self, node: usize) -> String {
+        self.racks.map(|racks| format!("rack{}", node % racks)).unwrap_or_default()
+    }
+
+    pub(crate) fn traits(self) -> impl Iterator<Item = &'static str> {
+        self.founders.map(|founders| if founders < 3 { FEW_NODES } else { MANY_NODES }).into_iter().chain(self.racks.map(|_| RACKS))
+    }
+}

@@ -1,0 +1,8 @@
+//! The faults of a simulated cluster.
+
+pub(crate) mod estranged;
+pub(crate) mod fates;
+pub(crate) mod folders;
+pub(crate) mod off_clocks;
+pub(crate) mod one_fault;
+pub(crate) mod revenants;

@@ -1,0 +1,83 @@
+//! A node whose wall clock is hours off when it starts, and is set right while it runs.
+//!
+//! It is the same node all through a seed: what its clock lets expire too early, the others still have. Until its clock is right the others
+//! take no link of it, so clients that ask it get no answer from a majority. After that it must be as useful as any other at once, although
+//! its hybrid clock may be ahead, and the others have known a later life of it.
+
+use crate::cluster::Run;
+use ringkv_base::prng::Prng;
+use ringkv_base::time::Mono;
+use ringkv_io::sim::MachineId;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// It happened.
+pub(crate) const CLOCK_OFF: &str = "clock hours off at a start";
+
+/// How far a clock is off: always too far for links.
+const OFF_MS_MIN: u64 = 60_000;
+const OFF_MS_MAX: u64 = 4 * 3_600_000;
+
+/// Whose clock is wrong now: what it shows is no time of the cluster.
+pub(crate) type Wrong = Rc<Cell<Option<MachineId>>>;
+
+/// See the head of this file.
+pub(crate) struct OffClock {
+    node: usize,
+    /// Its own: seeds are otherwise as they were.
+    prng: Prng,
+    until: Option<Mono>,
+    wrong: Wrong,
+}
+
+impl OffClock {
+    /// For one of the first `nodes`; in some seeds none.
+    pub(crate) fn draw(seed: u64, nodes: usize, wrong: &Wrong) -> Option<OffClock> {
+        let mut prng = Prng::new(seed ^ 0x0FF_C10C);
+        let node = prng.below(nodes as u64) as usize;
+        (!prng.one_in(3)).then(|| OffClock { node, prng, until: None, wrong: wrong.clone() })
+    }
+}
+
+impl Run {
+    /// The node starts again, perhaps with a wrong clock.
+    pub(crate) fn perhaps_set_clock_off(&mut self, node: usize) {
+        let machine = self.nodes[node].machine;
+        // A node that hears only one other cannot tell whose clock is wrong.
+        let others = self.nodes.iter().enumerate().filter(|(other, one)| *other != node && self.world.is_up(one.machine)).count();
+        let Some(off) = self.off_clock.as_mut().filter(|off| off.node == node && off.until.is_none() && others > 1) else { return };
+        if off.prng.one_in(4) {
+            return;
+        }
+        let far_ms = off.prng.between(OFF_MS_MIN, OFF_MS_MAX) as i64;
+        let by_ms = if off.prng.one_in(2) { far_ms } else { -far_ms };
+        off.until = Some(self.world.now().plus(Duration::from_millis(off.prng.between(50, 3_000))));
+        off.wrong.set(Some(machine));
+        self.world.set_wall_offset_ms(machine, by_ms);
+        self.note(format!("node {} starts with a clock that is {by_ms} ms off", node + 1));
+        self.happened(CLOCK_OFF);
+    }
+
+    /// No other node starts while a clock is wrong: it might hear that clock alone, and nobody can tell then which of the two is right.
+    pub(crate) fn may_trust_clocks(&self, node: usize) -> bool {
+        self.off_clock.as_ref().is_none_or(|off| off.until.is_none() || off.node == node)
+    }
+
+    /// Sets the clock right when it is time.
+    pub(crate) fn look_at_clock(&mut self) {
+        let now = self.world.now();
+        if self.off_clock.as_ref().is_some_and(|off| off.until.is_some_and(|until| until <= now)) {
+            self.set_clock_right();
+        }
+    }
+
+    pub(crate) fn set_clock_right(&mut self) {
+        let Some(off) = self.off_clock.as_mut().filter(|off| off.until.is_some()) else { return };
+        off.until = None;
+        let node = off.node;
+        off.wrong.set(None);
+        self.world.set_wall_offset_ms(self.nodes[node].machine, 0);
+        self.note(format!("the clock of node {} is set right", node + 1));
+    }
+}
