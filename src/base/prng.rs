@@ -87,12 +87,12 @@ impl Prng {
     }
 }
 
-/// The seeds of a test: `0..usual`. `RINGKV_SEEDS=1000..2000 cargo test -p ringkv-engine NAME` runs others.
+/// The seeds of a random test. The full tier sets `RINGKV_SEEDS=all` and gets `0..all`. The quick tier gets a twentieth of them.
+/// `RINGKV_SEEDS=1000..2000 cargo test NAME` runs others.
 #[doc(hidden)]
-pub fn seeds(usual: u64) -> std::ops::Range<u64> {
-    let asked = std::env::var("RINGKV_SEEDS").ok();
-    let parsed = asked.as_deref().and_then(|text| text.split_once("..")).and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
-    parsed.unwrap_or(0..usual)
+pub fn seeds(all: u64) -> std::ops::Range<u64> {
+    let Ok(asked) = std::env::var("RINGKV_SEEDS") else { return 0..all.div_ceil(20) };
+    asked.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?)).unwrap_or(0..all)
 }
 
 #[cfg(test)]

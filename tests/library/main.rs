@@ -9,5 +9,4 @@ mod protocol;
 mod simulator;
 #[path = "../program/skip.rs"]
 mod skip;
-#[cfg(feature = "tokio")]
 mod tokio_client;

@@ -19,5 +19,4 @@ mod service;
 mod session;
 mod skip;
 mod tls;
-#[cfg(feature = "tokio")]
 mod tokio_node;
