@@ -5,6 +5,7 @@ mod control;
 mod fake_server;
 mod fuzz_budget;
 mod gossip_shell;
+mod manual;
 mod protocol;
 mod simulator;
 #[path = "../program/skip.rs"]

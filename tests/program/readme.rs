@@ -1,23 +1,18 @@
-//! The README as its reader meets it: its commands run in order in an empty folder, and what they print is compared with what it says.
+//! Runs the commands of the README and of other pages in an empty folder, and compares their output with what the page says.
 //!
-//! The test reads the README itself and relies on these habits of it:
-//!
-//! - A block `sh` holds commands. The comment behind a command is what it prints. After `like` stands an example, whose numbers may differ.
+//! - A block `sh` holds commands. The comment behind a command is its output. After `like` stands an example, whose numbers may differ.
 //!   `…` is any output of a command that succeeds.
 //! - A command that ends with `&` runs in the background, `kill $!` ends the last of those, and `kill -9 4713` kills node 3.
-//! - `cargo run --release` starts a program that keeps running, in place of the one before it.
-//! - The next block `text` is what that program prints. Process ids may differ.
+//! - `cargo run --release` starts a program in place of the one before it. A block `text` is what it prints; process ids may differ.
 //!
-//! The built program stands in for `cargo run`, under the name that the README's PATH line expects, and free ports stand in for the
-//! default ones. Commands that install packages or run all tests are only compared with what the repository has.
+//! The built programs stand in for `cargo`, and free ports for those of the pages. `free_ports` claims them against other processes, too.
 
-use crate::common::{BINARY, Folder, PATIENCE, free_ports};
+use crate::common::{BINARY, Folder, PATIENCE, becomes, free_ports};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
-use std::time::Instant;
 
 const README: &str = include_str!("../../README.md");
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -46,7 +41,7 @@ fn is_as_said(said: &str, printed: &str) -> bool {
     said.len() == printed.len() && said.iter().zip(&printed).all(|(a, b)| a == b || (varies(a) && varies(b)))
 }
 
-/// The program that `cargo run` started, which is told to end when the next one begins, or the test is over.
+/// A program that keeps running. It ends when this is dropped.
 struct Running {
     child: Child,
     lines: mpsc::Receiver<String>,
@@ -63,26 +58,28 @@ impl Running {
 }
 
 impl Drop for Running {
-    /// As Ctrl-C does.
     fn drop(&mut self) {
-        let _ = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
+        let _ = Command::new("kill").arg(self.child.id().to_string()).status();
         let _ = self.child.wait();
     }
 }
 
-/// A command failed, and its repetition printed something unexpected. A command that times out may still take effect.
-struct RanTwice(String);
-
+/// Errors that promise that nothing has happened. The command is repeated, since a server may be starting or electing a leader.
+const REFUSALS: [&str; 5] = ["CLUSTERDOWN ", "TRYAGAIN ", "LOADING ", "replicas needed", "Connection refused"];
+/// Errors that leave open whether the command ran. The page starts again in an empty folder. Any other wrong output fails the test.
+const DOUBTS: [&str; 5] = ["UNKNOWN ", "unknown whether", "no answer in time", "DeadlinePassed", "Server closed the connection"];
 const ATTEMPTS_MAX: usize = 3;
 
-/// Who follows the README.
+struct InDoubt(String);
+
+/// Follows pages as their reader does.
 struct Reader {
     running: Option<Running>,
     background: Vec<Running>,
-    /// Of node 3, once it was printed.
-    pid: Option<String>,
+    /// What the last `ringkv` that was started printed, up to its ready line.
+    greeting: Vec<String>,
     folder: Folder,
-    /// Where the running program has the README's first port.
+    /// Stands for `PORT`.
     port: u16,
     /// Each command has a shell of its own, which these lines begin.
     exports: String,
@@ -91,127 +88,113 @@ struct Reader {
 impl Reader {
     fn new() -> Reader {
         let folder = Folder::new();
-        let built = folder.path().join("target/release");
-        std::fs::create_dir_all(&built).expect("a folder can be made");
-        std::os::unix::fs::symlink(BINARY, built.join("ringkv")).expect("a link can be made");
-        Reader { running: None, background: Vec::new(), pid: None, folder, port: PORT, exports: String::new() }
+        std::fs::create_dir(folder.path().join("target")).expect("a folder can be made");
+        std::os::unix::fs::symlink(Path::new(BINARY).with_file_name(""), folder.path().join("target/release")).expect("a link can be made");
+        let port = free_ports(1, &ports().map(|(_, above)| above).collect::<Vec<_>>())[0];
+        let exports = format!("export RINGKV_ADDRESS=127.0.0.1:{PORT}\n");
+        Reader { running: None, background: Vec::new(), greeting: Vec::new(), folder, port, exports }
     }
 
-    /// Follows a page, and starts again in an empty folder if a command may have run twice.
-    fn attempt(follow: impl Fn(&mut Reader) -> Result<(), RanTwice>) -> Reader {
-        let mut failures = Vec::new();
+    fn of_pages(pages: &[&'static str]) -> Reader {
+        let mut doubts = Vec::new();
         for _ in 0..ATTEMPTS_MAX {
             let mut reader = Reader::new();
-            match follow(&mut reader) {
+            match pages.iter().try_for_each(|page| reader.follow_page(page)) {
                 Ok(()) => return reader,
-                Err(RanTwice(failure)) => failures.push(failure),
+                Err(InDoubt(doubt)) => doubts.push(doubt),
             }
         }
-        panic!("{}", failures.join("\n"));
+        panic!("{}", doubts.join("\n"));
     }
 
-    /// Follows a page that begins with `ringkv local`.
-    fn of_page(page: &'static str) -> Reader {
-        Reader::attempt(|reader| reader.follow_page(page))
-    }
-
-    fn follow_page(&mut self, page: &'static str) -> Result<(), RanTwice> {
-        for line in blocks(page).filter(|(language, _)| *language == "sh").flat_map(|(_, text)| text.lines()) {
-            self.follow(line)?;
-            while line.starts_with("cargo") && !self.next_line().expect("they get ready").starts_with("ready") {}
+    fn follow_page(&mut self, page: &'static str) -> Result<(), InDoubt> {
+        for (language, text) in blocks(page) {
+            if language == "sh" {
+                text.lines().try_for_each(|line| self.follow(line))?;
+            } else if language == "text" {
+                let printed = self.greeting.join("\n");
+                assert!(is_as_said(&self.with_ports(text), &printed), "the page says:\n{text}\nthe program prints:\n{printed}");
+            }
         }
         Ok(())
     }
 
-    /// The text with this test's ports in place of the README's.
+    /// The text with this test's ports in place of the page's.
     fn with_ports(&self, text: &str) -> String {
         // By way of a mark, for a new port may contain an old one.
         let marked = ports().fold(text.to_owned(), |text, (port, above)| text.replace(&port.to_string(), &format!("<{above}>")));
         ports().fold(marked, |text, (_, above)| text.replace(&format!("<{above}>"), &(self.port + above).to_string()))
     }
 
-    /// `cargo run --release -- WORDS`.
-    fn start(&mut self, words: &str) {
-        self.running = None;
-        // Drawn right before they are used, since other tests draw, too.
-        self.port = free_ports(1, &ports().map(|(_, above)| above).collect::<Vec<_>>())[0];
-        let mut command = Command::new(BINARY);
-        command.current_dir(self.folder.path()).args(words.split_whitespace()).args(["--port", &self.port.to_string()]);
-        if words.is_empty() {
-            command.args(["--admin-port", &(self.port + 80).to_string(), "--redis-port", &(self.port + REDIS_ABOVE).to_string()]);
-        }
-        self.running = Some(Running::start(command));
+    fn shell(&self, script: &str) -> Command {
+        let mut command = Command::new("bash");
+        command.current_dir(self.folder.path()).args(["-c", &self.with_ports(&format!("{}{script}", self.exports))]);
+        command
     }
 
-    /// The next line that the running program prints.
-    fn next_line(&mut self) -> Option<String> {
-        let line = self.running.as_ref().expect("a program runs").lines.recv_timeout(PATIENCE).ok()?;
-        if let Some(rest) = line.strip_prefix("node 3 pid=") {
-            self.pid = rest.split(' ').next().map(str::to_owned);
+    /// Starts a server. One that the page runs on the default ports gets them as flags, and is awaited.
+    fn start(&mut self, line: &str) -> Running {
+        let line = line.replace("--cores 0", &format!("--cores {}", crate::common::one_core()));
+        if line.contains("--port") {
+            return Running::start(self.shell(&format!("exec {line}")));
         }
-        Some(line)
+        let others = if line.contains(" local ") { "" } else { "--admin-port 7480 --redis-port 7379" };
+        let running = Running::start(self.shell(&format!("exec {line} --port {PORT} {others}")));
+        self.greeting.clear();
+        while !self.greeting.last().is_some_and(|line| line.starts_with("ready")) {
+            self.greeting.push(running.lines.recv_timeout(PATIENCE).expect("the program gets ready"));
+        }
+        running
     }
 
-    /// A block `text`.
-    fn expect_lines(&mut self, text: &str) {
-        for said in self.with_ports(text).lines() {
-            let printed = self.next_line().unwrap_or_else(|| panic!("the program never says: {said}"));
-            assert!(is_as_said(said, &printed), "the README says: {said}\nthe program:    {printed}");
+    /// Runs a client's command. The condition of an `until` loop may fail for any reason, but not for ever.
+    fn run(&self, line: &str) -> Result<(), InDoubt> {
+        let (command, said) = line.split_once('#').map_or((line, ""), |(command, said)| (command, said.trim()));
+        let script = match command.strip_prefix("until ") {
+            Some(condition) => condition.replace("; do sleep 1; done", ""),
+            None if line.starts_with("ringkv local") => format!("{command} --port {PORT}"),
+            None if line.starts_with("loadgen") => format!("{command} --target ringkv://127.0.0.1:{PORT}"),
+            None => command.to_owned(),
+        };
+        let (mut printed, mut is_success) = (String::new(), false);
+        let is_answered = becomes(PATIENCE, || {
+            let output = self.shell(&script).output().expect("there is a shell");
+            (printed, is_success) = (String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(), output.status.success());
+            // redis-cli ends with code 0 after an error reply, and so does a pipe.
+            let may_be_error = !is_success || line.starts_with("redis-cli") || line.contains('|');
+            let is_refused = may_be_error && REFUSALS.iter().any(|refusal| printed.contains(refusal));
+            if line.starts_with("until ") { is_success } else { !is_refused }
+        });
+        if is_answered && is_success && (is_as_said(said, printed.trim()) || said == "…" && !printed.starts_with("ERR ")) {
+            return Ok(());
         }
+        let failure = format!("the page says: {line}\nthe command prints: {printed}");
+        assert!(DOUBTS.iter().any(|doubt| printed.contains(doubt)), "{failure}");
+        Err(InDoubt(failure))
     }
 
-    /// A command of the client.
-    fn run(&self, line: &str) -> Result<(), RanTwice> {
-        let (command, said) = line.split_once('#').unwrap_or((line, ""));
-        let mut script = format!("{}{}", self.exports, self.with_ports(command.trim()));
-        if command.starts_with("ringkv") && !command.contains("--port") && !command.contains("merge test") && !command.contains(" verify ")
-        {
-            // All words behind the command of `call` belong to that.
-            let port = format!(" --port {}", self.port);
-            script = if script.contains("call --") { script.replacen("call", &format!("call{port}"), 1) } else { script + &port };
-        }
-        // On a busy machine nodes may lose sight of each other for a moment, and refuse; a reader would try again, too.
-        let by = Instant::now() + PATIENCE;
-        let mut refusal = None;
-        loop {
-            let output = Command::new("sh").current_dir(self.folder.path()).args(["-c", &script]).output().expect("there is a shell");
-            let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            if is_as_said(said.trim(), printed.trim()) || said.trim() == "…" && output.status.success() {
-                return Ok(());
+    fn follow(&mut self, line: &str) -> Result<(), InDoubt> {
+        match line.trim_end_matches("; wait $!").split(' ').collect::<Vec<_>>()[..] {
+            ["cargo", "run", "--release", ref words @ ..] => {
+                self.running = None;
+                self.running = Some(self.start(&format!("target/release/ringkv {}", words.join(" ").trim_start_matches("-- "))));
             }
-            let is_refused = !output.status.success() || printed.starts_with("CLUSTERDOWN") || printed.starts_with("LOADING");
-            let failure = format!("the README says: {line}\nthe command prints: {printed}");
-            if let Some(refusal) = refusal.filter(|_| !is_refused || printed.contains("exists")) {
-                return Err(RanTwice(format!("{failure}the try before it: {refusal}")));
+            ["cargo", "build" | "test", ..] => {}
+            ["apt-get", ..] => are_known_packages(line),
+            ["export", ..] => self.exports += &format!("{line}\n"),
+            [.., "&"] => {
+                let started = self.start(line.trim_end_matches('&'));
+                self.background.push(started);
             }
-            assert!(is_refused && Instant::now() < by, "{failure}");
-            refusal = Some(printed);
-        }
-    }
-
-    fn follow(&mut self, line: &str) -> Result<(), RanTwice> {
-        let first = line.split(' ').next().unwrap_or("");
-        match line.strip_prefix("cargo run --release") {
-            Some(words) => self.start(words.trim_start_matches(" --").trim()),
-            None if first == "export" => self.exports += &self.with_ports(&format!("{line}\n")),
-            None if line == "kill -9 4713" => {
-                let killed = Command::new("kill").args(["-9", self.pid.as_ref().expect("the nodes were started")]).status();
-                assert!(killed.is_ok_and(|status| status.success()));
+            ["kill", "$!"] => drop(self.background.pop().expect("a command runs in the background")),
+            ["kill", "-9", "$!"] => self.background.pop().expect("a command runs in the background").child.kill().expect("it is ours"),
+            ["kill", "-9", "4713"] => {
+                let pid = self.greeting.iter().find_map(|line| line.strip_prefix("node 3 pid=")?.split(' ').next());
+                assert!(Command::new("kill").args(["-9", pid.expect("node 3 runs")]).status().is_ok_and(|status| status.success()));
             }
-            None if line.ends_with(" &") => {
-                let line = line.replace("--cores 0", &format!("--cores {}", crate::common::one_core()));
-                let mut command = Command::new("sh");
-                command
-                    .current_dir(self.folder.path())
-                    .args(["-c", &format!("{}exec {}", self.exports, self.with_ports(line.trim_end_matches('&')))]);
-                self.background.push(Running::start(command));
-            }
-            None if line == "kill $!" => drop(self.background.pop().expect("a command runs in the background")),
-            None if ["ringkv", "redis-cli", "du"].contains(&first) => self.run(line)?,
-            // `run` repeats a command that fails, and has a bound.
-            None if first == "until" => self.run(&line["until ".len()..].replace("; do sleep 1; done", ""))?,
-            None if first == "apt-get" => are_known_packages(line),
-            None => assert!(Path::new(ROOT).join(line).is_file(), "no test knows what this does: {line}"),
+            ["loadgen", ..] if !Path::new(BINARY).with_file_name("loadgen").exists() => crate::skip::skip("loadgen is not built"),
+            ["ringkv" | "redis-cli" | "loadgen" | "du" | "until", ..] => self.run(line)?,
+            _ => panic!("no test knows what this does: {line}"),
         }
         Ok(())
     }
@@ -227,18 +210,14 @@ fn are_known_packages(line: &str) {
 
 #[test]
 fn every_command_of_the_readme_prints_what_it_says() {
-    let reader = Reader::attempt(|reader| {
-        for (language, text) in blocks(README) {
-            match language {
-                "sh" => text.lines().try_for_each(|line| reader.follow(line))?,
-                "text" => reader.expect_lines(text),
-                _ => {}
-            }
-        }
-        Ok(())
-    });
-    assert!(reader.running.is_some() && !reader.exports.is_empty(), "the README starts nodes and asks them");
-    assert!(README.split_whitespace().filter(|word| word.contains(char::is_alphanumeric)).count() < 800, "the README is short");
+    let reader = Reader::of_pages(&[README]);
+    assert!(reader.running.is_some() && reader.greeting.len() == 4, "the README starts three nodes");
+}
+
+#[test]
+fn the_guide_runs_as_typed() {
+    let reader = Reader::of_pages(&[include_str!("../../docs/guide.md")]);
+    assert!(reader.background.is_empty() && reader.folder.path().join("guide.backup").exists());
 }
 
 #[test]
@@ -247,22 +226,24 @@ fn redis_is_replaced_and_comes_back_as_the_page_says() {
         return crate::skip::skip("redis-server is not installed");
     }
     // Its reader has tried the README in the same folder.
-    let pages = [README, include_str!("../../docs/operations/replacing-redis.md")];
-    let reader = Reader::attempt(|reader| pages.into_iter().try_for_each(|page| reader.follow_page(page)));
+    let reader = Reader::of_pages(&[README, include_str!("../../docs/operations/replacing-redis.md")]);
     assert!(reader.background.len() == 2 && reader.folder.path().join("back.rdb").exists());
 }
 
 #[test]
 fn the_examples_of_conflicts_run_as_typed() {
-    let reader = Reader::of_page(include_str!("../../docs/reference/conflicts.md"));
+    let reader = Reader::of_pages(&[include_str!("../../docs/reference/conflicts.md")]);
     // A connection goes to the leader of the other databases and comes back, within one pipeline.
     for node in 0..3 {
         let mut answers = Vec::new();
-        let is_answered = crate::common::becomes(PATIENCE, || {
+        let is_answered = becomes(PATIENCE, || {
             let mut client = crate::common::typed::Typed::connect(([127, 0, 0, 1], reader.port + 100 * node + 79).into());
             let lines = "client setname me\r\nset k v\r\nselect 9\r\nscard ada\r\nselect 0\r\nget k\r\nselect 9\r\nclient getname";
             answers = [lines, "", "", "", "", "", "", ""].map(|line| client.try_ask(line)).to_vec();
-            answers == ["+OK", "+OK", "+OK", ":3", "+OK", "v", "+OK", "me"]
+            let mut pairs = answers.iter().zip(["+OK", "+OK", "+OK", ":3", "+OK", "v", "+OK", "me"]);
+            let wrong = pairs.find(|(answer, expected)| answer != expected);
+            assert!(wrong.is_none_or(|(answer, _)| answer.is_empty() || answer.starts_with("-CLUSTERDOWN ")), "{answers:?}");
+            wrong.is_none()
         });
         assert!(is_answered, "{answers:?}");
     }
@@ -270,48 +251,11 @@ fn the_examples_of_conflicts_run_as_typed() {
 
 #[test]
 fn the_runbooks_run_as_typed() {
-    let reader = Reader::of_page(include_str!("../../docs/operations/runbooks.md"));
+    let reader = Reader::of_pages(&[include_str!("../../docs/operations/runbooks.md")]);
     assert!(reader.background.is_empty() && !reader.folder.path().join("ringkv-practice/node2/snapshots/monday").exists());
 }
 
 #[test]
 fn the_examples_of_strict_namespaces_run_as_typed() {
-    Reader::of_page(include_str!("../../docs/reference/strict.md"));
-}
-
-#[test]
-fn the_figures_of_the_readme_are_those_of_the_performance_page() {
-    let page = std::fs::read_to_string(Path::new(ROOT).join("docs/reference/performance.md")).expect("the page is there");
-    let rows: Vec<&str> = README.lines().skip_while(|line| !line.starts_with("| use |")).take_while(|line| line.starts_with('|')).collect();
-    assert!(rows.len() > 4, "the README has figures");
-    rows.iter().for_each(|row| assert!(page.lines().any(|line| line == *row), "docs/reference/performance.md has no row {row}"));
-}
-
-/// The pages for people: all of `docs`, and those at the root.
-fn pages() -> Vec<String> {
-    let docs = std::fs::read_dir(Path::new(ROOT).join("docs")).expect("there are pages");
-    let docs = docs.map(|entry| format!("docs/{}", entry.expect("a page").file_name().to_string_lossy()));
-    docs.filter(|page| page.ends_with(".md")).chain(["README.md".to_owned(), "tuning.md".to_owned()]).collect()
-}
-
-/// The names by which links find a page's headings.
-fn anchors(text: &str) -> BTreeSet<String> {
-    let headings = text.lines().filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim().to_lowercase());
-    headings.map(|heading| heading.replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")).collect()
-}
-
-#[test]
-fn every_link_between_pages_leads_somewhere() {
-    for page in pages() {
-        let path = Path::new(ROOT).join(&page);
-        let text = std::fs::read_to_string(&path).expect("a page is text");
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(link, _)| link);
-        for link in links.filter(|link| !link.contains("://")) {
-            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() { path.clone() } else { path.parent().expect("in a folder").join(file) };
-            assert!(target.exists(), "{page}: there is no {link}");
-            let has_anchor = || anchors(&std::fs::read_to_string(&target).expect("a page is text")).contains(anchor);
-            assert!(anchor.is_empty() || has_anchor(), "{page}: {file} has no heading for {link}");
-        }
-    }
+    Reader::of_pages(&[include_str!("../../docs/reference/strict.md")]);
 }
