@@ -41,7 +41,7 @@ const PATIENCE_MS: u64 = 500;
 /// Exit codes: 0 all well; 1 wrong or lost answers; 2 bad command line; 3 the run ended early, because the server went away or a signal
 /// came; 4 the server could not be reached.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "loadgen", version, about, verbatim_doc_comment)]
+#[command(name = "loadgen", version, about, long_about, max_term_width = 100)]
 pub struct Options {
     /// Where the server listens, and what it speaks
     #[arg(long, value_name = "SCHEME://HOST:PORT,…", default_value = "native://127.0.0.1:7400", value_parser = parse_target)]

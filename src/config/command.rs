@@ -6,7 +6,7 @@ use super::target::{NodeFlags, TargetFlags, behind_word};
 use super::{Durability, PORT_DEFAULT, Refusal, Settings, guess, parse};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, FromArgMatches, Parser, Subcommand};
 use export::ExportFlags;
 use ringkv_base::limits::{CORES_MAX, DATABASES, NODES_MAX, RF_MAX, VNODES_DEFAULT};
 use ringkv_base::record::Version;
@@ -21,6 +21,7 @@ mod check;
 mod database;
 mod export;
 mod from_redis;
+pub(crate) mod help;
 
 /// What the process is to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -71,12 +72,13 @@ pub enum Command {
 /// A cluster on loopback.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
 pub struct LocalRun {
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=16))]
     pub nodes: u16,
     /// Folder of the nodes' data folders
     #[arg(long, value_name = "D", default_value = "./ringkv-local", value_parser = path())]
     pub dir: PathBuf,
-    /// Native port of the first node; the others follow a hundred apart, admin ports 80 and gossip ports 90 above
+    /// Native port of the first node; the others are 100 apart. Add 77 for Sentinel, 78 Redis Cluster, 79 Redis, 80 admin, 90 gossip
     #[arg(long, value_name = "P", default_value_t = PORT_DEFAULT)]
     pub port: u16,
     /// Load the nodes, kill, stop and restart them, and say how it goes; exit code 1 if anything was lost or wrong
@@ -233,6 +235,7 @@ pub struct Inspect {
 /// A cluster to place.
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
 pub struct RingRun {
+    /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..NODES_MAX as i64))]
     pub nodes: u16,
     /// Cores of each node
@@ -292,13 +295,13 @@ pub struct SimRun {
     /// Programs of two versions in the cluster, upgraded under way
     #[arg(long, requires = "cluster")]
     pub upgrades: bool,
-    /// The first of the seeds (1), so that another part of them can be run
+    /// Begin with this seed instead of 1
     #[arg(long, value_name = "N", conflicts_with = "seed")]
     pub first: Option<u64>,
-    /// Seeds that run at once, a thread each; as many as there are cores if not said
+    /// Seeds that run at once, a thread each [default: one for each CPU]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub jobs: Option<u16>,
-    /// Shards of each simulated node; drawn by the seed if not said
+    /// Shards of each simulated node [default: the seed decides]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub cores: Option<u16>,
     /// Client commands of each seed
@@ -344,11 +347,13 @@ enum Verb {
         /// Store the value as it stands here, also `-` and what begins with `@`
         #[arg(long)]
         literal: bool,
-        /// Forget the key after this long, as in 10s, 5m, 2h, or 60 for seconds; or `never`, whatever the namespace's default is
+        /// Expire the key after this long, as in 10s, 5m, 2h, or 60 for seconds; or `never`, whatever the namespace's default is
         #[arg(long, value_parser = ttl_or_never)]
         ttl: Option<Duration>,
+        /// Only if the key does not exist
         #[arg(long, conflicts_with_all = ["if_present", "if_version"])]
         if_absent: bool,
+        /// Only if the key exists
         #[arg(long, conflicts_with = "if_version")]
         if_present: bool,
         /// Only over this version
@@ -362,7 +367,7 @@ enum Verb {
         #[command(flatten)]
         target: TargetFlags,
     },
-    /// Carry out a command of Redis, as in `call hset user:1 name Ada`; flags stand before its name
+    /// Run a Redis command, as in `call hset user:1 name Ada`; flags come first
     Call {
         #[command(flatten)]
         database: DatabaseFlag,
@@ -395,7 +400,7 @@ enum Verb {
     },
     /// Print how long a key has to live
     Ttl(OneKey),
-    /// Forget a key after a while
+    /// Set a key's time to live
     Expire {
         #[command(flatten)]
         key: Key,
@@ -406,7 +411,7 @@ enum Verb {
         #[command(flatten)]
         target: TargetFlags,
     },
-    /// Keep a key that would expire
+    /// Remove a key's time to live
     Persist(OneKey),
     /// Print keys
     Scan {
@@ -430,9 +435,9 @@ enum Verb {
         #[command(flatten)]
         target: TargetFlags,
     },
-    /// Print the node's figures
+    /// Print the node's metrics
     Info(TargetFlags),
-    /// List, create, alter or remove namespaces
+    /// List, create, alter or remove namespaces (alias: namespace)
     #[command(visible_alias = "namespace")]
     Ns {
         #[command(subcommand)]
@@ -475,7 +480,7 @@ enum Verb {
     },
     /// Copy a Redis server, or its dump.rdb or append-only files, into a running node
     Import(ImportRun),
-    /// Write the Redis databases and functions of one moment to an RDB file that Redis loads; writers go on
+    /// Write the Redis databases and functions to an RDB file while the cluster serves
     Export(ExportFlags),
     /// Check a node's configuration file, or make one of a redis.conf
     Config(ConfigRun),
@@ -498,8 +503,8 @@ enum Verb {
     /// join NEW            Let a waiting node in; NEW is its id or HOST:PORT
     /// leave ID            Move a node's data to the others, then remove it
     /// replace DEAD NEW    Give a dead node's share to a new node
-    /// weight ID N         Change a node's share
-    /// rack ID NAME        Change a node's rack
+    /// weight ID N         Change a node's share; 0 empties it
+    /// rack ID NAME        Change a node's rack; - is none
     /// plan CHANGE         Print what one of these changes would move
     /// cancel              Stop a change; what has not moved stays
     /// databases           Which nodes have the databases of Redis clients, and which leads
@@ -515,8 +520,9 @@ enum Verb {
         #[command(flatten)]
         target: TargetFlags,
     },
-    /// Check the data folder of a stopped node, a snapshot, or a backup file; `-` reads a backup from standard input
+    /// Check the data folder of a stopped node, a snapshot, or a backup file
     Verify {
+        /// `-` reads a backup from standard input
         #[arg(value_parser = path())]
         dir: PathBuf,
         /// Copy all that is provably sound into this new folder, and list what was lost; DIR is only read
@@ -525,12 +531,12 @@ enum Verb {
     },
     /// Describe a file of a data folder, damaged or not
     Inspect(Inspect),
-    /// Print what this machine offers a node: io_uring, limits, clocks, and direct I/O of a data folder
+    /// Print what this machine offers a node: io_uring, limits, clocks, direct I/O
     Probe {
         #[arg(value_parser = path())]
         dir: Option<PathBuf>,
     },
-    /// Print how evenly a cluster would hold its data, and what a join and a leave would move; exit code 1 if a goal is missed
+    /// Print a cluster's balance, and what a join or leave moves; exit code 1 if it is poor
     Ring(RingRun),
     /// Make a CA and certificates for the nodes of a cluster
     Certs(CertsRun),
@@ -601,18 +607,19 @@ enum NsVerb {
         /// How long keys live that are put without a TTL
         #[arg(long, value_parser = parse::duration)]
         ttl: Option<Duration>,
+        /// When a write is acknowledged: sync (on disk) or interval (on disk within 100 ms)
         #[arg(long, value_name = "WHEN", default_value = "sync", value_parser = parse::durability)]
         durability: Durability,
         /// How tables keep its values: `lz4` where that saves an eighth, or `none`
         #[arg(long, value_name = "HOW", default_value = "none", value_parser = parse::compression)]
         compression: Compression,
-        /// In a cluster: how many replicas answer what names no level itself, as `--level` of get and put (quorum)
+        /// Consistency level of requests without --level [default: quorum, but see --on-conflict]
         #[arg(long = "default-level", value_name = "LEVEL")]
         levels: Option<LevelsAsked>,
-        /// In a cluster: how many replicas each of its keys has, 1, 3 or 5 (3); it stays so for the namespace's life
+        /// Copies of each key: 1, 3 or 5. It cannot be changed later [default: 3, in a cluster]
         #[arg(long, value_name = "N", value_parser = parse::replicas)]
         replicas: Option<u8>,
-        /// What becomes of concurrent writes: newest, siblings, crdt or merge:NAME. With the last three the default level is `one`
+        /// What becomes of concurrent writes: newest (the default), siblings, crdt or merge:NAME. The last three use level `one`
         #[arg(long, value_name = "POLICY")]
         on_conflict: Option<String>,
         /// Give each key one leader: conditions, increments and all types of Redis work in a cluster, and everything is linearizable
@@ -642,12 +649,13 @@ enum NsVerb {
         /// Show a namespace with a conflict policy to Redis clients as this database; `none` ends that
         #[arg(long, value_name = "N", conflicts_with_all = ["ttl", "durability", "compression", "levels"])]
         redis_database: Option<String>,
+        /// When a write is acknowledged: sync (on disk) or interval (on disk within 100 ms)
         #[arg(long, value_name = "WHEN", value_parser = parse::durability)]
         durability: Option<Durability>,
         /// How tables keep its values, `none` or `lz4`; what is on disk follows as it is merged
         #[arg(long, value_name = "HOW", value_parser = parse::compression)]
         compression: Option<Compression>,
-        /// In a cluster: how many replicas answer what names no level itself
+        /// Consistency level of requests without --level
         #[arg(long = "default-level", value_name = "LEVEL")]
         levels: Option<LevelsAsked>,
         #[command(flatten)]
@@ -674,7 +682,8 @@ fn ttl_or_never(text: &str) -> Result<Duration, String> {
 
 pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, Refusal> {
     let args = behind_word(args.into_iter().collect());
-    let line = Line::try_parse_from(&args).map_err(|error| refusal(error, &args))?;
+    let matches = help::grouped().try_get_matches_from(&args);
+    let line = matches.and_then(|mut matches| Line::from_arg_matches_mut(&mut matches)).map_err(|error| refusal(error, &args))?;
     let Some(verb) = line.verb else {
         return Ok(Parsed::Serve { file: line.config, settings: Box::new(line.settings) });
     };

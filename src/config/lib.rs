@@ -71,8 +71,6 @@ const REDIS_PORT_DEFAULT: u16 = 7379;
 const GOSSIP_PORT_DEFAULT: u16 = 7490;
 /// The address unless another is named.
 const HOST_DEFAULT: &str = "127.0.0.1";
-/// The data folder unless another is named.
-/// `--spin-us` unless said.
 const SPIN_US_DEFAULT: u64 = 20;
 /// `--rest-us` unless said. KVM polls for up to 200 µs before it lets a CPU sleep, so a shorter rest saves nothing.
 const REST_US_DEFAULT: u64 = 200;
@@ -113,9 +111,9 @@ impl Refusal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     pub data: PathBuf,
-    /// Where the native port listens. Port 0 draws a free one.
+    /// Where the native port listens. Port 0 picks a free one.
     pub native: SocketAddr,
-    /// Where the admin port listens. Port 0 draws a free one.
+    /// Where the admin port listens. Port 0 picks a free one.
     pub admin: SocketAddr,
     /// The CPUs of the data cores, in order, no CPU twice. Its length is the number of shards.
     pub cores: Vec<usize>,
@@ -197,70 +195,71 @@ const CLUSTER: &str = "Cluster";
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 struct Settings {
-    /// Folder of the node's data
+    /// Folder of the node's data [default: ./ringkv-data]
     #[arg(long, value_name = "DIR", help_heading = NODE)]
     pub data: Option<PathBuf>,
-    /// Memory budget of the node, as in 256MiB, 2G or 25%
+    /// Memory budget of the node, as in 256MiB, 2G or 25% [default: 25%]
     #[arg(long, value_name = "SIZE", help_heading = NODE)]
     pub memory: Option<String>,
-    /// CPUs of the data cores, one shard each, as in 0 or 0,2-5; more cores than the host has CPUs run unpinned
+    /// CPUs of the data cores, one shard each, as in 0 or 0,2-5; more cores than CPUs run unpinned [default: all allowed CPUs]
     #[arg(long, value_name = "LIST", help_heading = NODE)]
     pub cores: Option<String>,
-    /// When a write of the default namespace is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
+    /// When a write of the default namespace is acknowledged: sync (on disk) or interval (on disk within 100 ms) [default: sync]
     #[arg(long, value_name = "WHEN", help_heading = NODE)]
     pub durability: Option<String>,
-    /// Microseconds that an idle data core looks for work before it sleeps
+    /// Microseconds that an idle data core looks for work before it sleeps [default: 20]
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub spin_us: Option<u64>,
-    /// Microseconds that a busy data core lets requests gather while it is short of CPU; 0 never does
+    /// Microseconds that a busy data core lets requests gather while it is short of CPU; 0 never does [default: 200]
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub rest_us: Option<u64>,
-    /// What carries the I/O: uring, epoll, or auto, which is uring where the host has it
+    /// I/O driver: uring, epoll, or auto, which prefers uring [default: auto]
     #[arg(long, value_name = "WHAT", help_heading = NODE)]
     pub io: Option<String>,
     /// Refuse to start where the host would make the node slower than it could be
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = NODE)]
     pub strict_start: Option<bool>,
-    /// Beside the ready line say only what goes wrong or changes, no hints
+    /// Print only the ready line, changes and problems
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = NODE)]
     pub quiet: Option<bool>,
-    /// Address to listen on, or a name that leads to one of this machine's
+    /// Address or host name to listen on [default: 127.0.0.1]
     #[arg(long, value_name = "ADDR", help_heading = NETWORK)]
     pub host: Option<String>,
-    /// The name and the ports by which clients reach this node, as in db1.example.net or db1.example.net,redis=16379,sentinel=26379
+    /// Name and ports that clients are told, as in db1.example.net,redis=16379 [default: the name in --founders or --host]
     #[arg(long, value_name = "HOST", help_heading = NETWORK)]
     pub announce: Option<String>,
-    /// Native port; 0 draws a free one
+    /// Native port; 0 picks a free one [default: 7400]
     #[arg(long, value_name = "N", help_heading = NETWORK)]
     pub port: Option<u16>,
-    /// Port of metrics, health and the admin page; 0 draws a free one
+    /// Port of metrics, health and the admin page; 0 picks a free one [default: 7480]
     #[arg(long, value_name = "N", help_heading = NETWORK)]
     pub admin_port: Option<u16>,
-    /// Seconds after which a client's connection without a request is closed; 0: never
+    /// Seconds after which a client's connection without a request is closed; 0: never [default: 0]
     #[arg(long, value_name = "N", help_heading = NETWORK)]
     pub idle_seconds: Option<u32>,
-    /// Port for Redis clients; 0 draws a free one, off leaves it out
+    /// Port for Redis clients; 0 picks a free one, off leaves it out [default: 7379]
     #[arg(long, value_name = "N", help_heading = REDIS)]
     pub redis_port: Option<parse::Port>,
     /// Unix socket for Redis clients, beside the Redis port
     #[arg(long, value_name = "PATH", help_heading = REDIS)]
     pub unixsocket: Option<PathBuf>,
-    /// Permissions of that socket in octal, as in 770; by the umask unless said
+    /// Permissions of that socket in octal, as in 770 [default: by the umask]
     #[arg(long, value_name = "MODE", help_heading = REDIS)]
     pub unixsocketperm: Option<String>,
-    /// File with the password of the Redis port; the one of secret-file unless said
+    /// File with the password of the Redis port [default: that of --secret-file]
     #[arg(long, value_name = "FILE", help_heading = REDIS)]
     pub redis_password_file: Option<PathBuf>,
-    /// When a write of the Redis port is acknowledged: sync (on disk) or interval (in memory, on disk within 100 ms)
+    /// When a write of the Redis port is acknowledged: sync (on disk) or interval (on disk within 100 ms) [default: sync]
     #[arg(long, value_name = "WHEN", help_heading = REDIS)]
     pub redis_durability: Option<String>,
-    /// In a cluster: the most memory that the databases get, as in 6GiB or 75%; all that they use unless said
+    /// In a cluster: the most memory that the databases get, as in 6GiB or 75% [default: no cap]
     #[arg(long, value_name = "SIZE", help_heading = REDIS)]
     pub redis_memory: Option<String>,
-    /// What each database of Redis clients may take, as in 10GiB; no limit unless said
+    /// Limit on the data of each database, as in 10GiB [default: no limit]
     #[arg(long, value_name = "SIZE", help_heading = REDIS)]
     pub redis_maxmemory: Option<String>,
-    /// Which keys make room: noeviction, allkeys-lru, allkeys-random, volatile-lru, volatile-random or volatile-ttl
+    /// Eviction policy: noeviction, allkeys-lru, allkeys-lfu, allkeys-random, volatile-lru, volatile-lfu, volatile-random or
+    /// volatile-ttl [default: noeviction]
     #[arg(long, value_name = "NAME", help_heading = REDIS)]
     pub redis_maxmemory_policy: Option<String>,
     /// Events of keys that Redis clients are told of, as in Ex: the letters of Redis's notify-keyspace-events
@@ -269,7 +268,7 @@ struct Settings {
     /// Databases of a new data folder that use all cores and nodes, as in 0 or 0,15; `ringkv database` changes those in use
     #[arg(long, value_name = "LIST", help_heading = REDIS)]
     pub spread: Option<String>,
-    /// Port for clients of Redis Sentinel; 0 draws a free one. There is none unless said
+    /// Port for clients of Redis Sentinel; 0 picks a free one [default: no port]
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub sentinel_port: Option<u16>,
     /// The name by which these clients ask for the master [default: mymaster]
@@ -278,19 +277,19 @@ struct Settings {
     /// The Sentinel port tells addresses without a login, as a Sentinel without a password does
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = DISCOVERY)]
     pub sentinel_open: Option<bool>,
-    /// Port that shows a strict namespace to clients of Redis Cluster; 0 draws a free one. There is none unless said
+    /// Port that shows a spread database or a strict namespace to clients of Redis Cluster; 0 picks a free one [default: no port]
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub redis_cluster_port: Option<u16>,
-    /// A second such port, under which CLUSTER SLOTS lists this node as a replica. There is none unless said
+    /// A second such port, for reads from this node's replicas [default: no port]
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub redis_replica_port: Option<u16>,
-    /// The strict namespace that this port shows; the oldest unless said
+    /// The strict namespace that these ports show [default: the oldest]
     #[arg(long, value_name = "NAME", help_heading = DISCOVERY)]
     pub redis_cluster_namespace: Option<String>,
-    /// The database that this port shows. Unless said, it shows database 0 if that is spread and there is no strict namespace
+    /// The database that they show instead [default: 0, if it is spread and there is no strict namespace]
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub redis_cluster_database: Option<u8>,
-    /// Port for memcached clients, usually 11211; 0 draws a free one. There is none unless said
+    /// Port for memcached clients, usually 11211; 0 picks a free one [default: no port]
     #[arg(long, value_name = "N", help_heading = MEMCACHED)]
     pub memcached_port: Option<u16>,
     /// The database of Redis clients that this port shows [default: 15]
@@ -330,25 +329,25 @@ struct Settings {
     /// Join the running cluster of which these are some nodes, by the addresses that clients use, as in 10.0.0.1:7400,db2:7400
     #[arg(long, value_name = "LIST", help_heading = CLUSTER)]
     pub join: Option<String>,
-    /// This node's id in its cluster, not 0; only when the data folder is made
+    /// This node's id in its cluster, not 0; only when the data folder is made [default: a random id]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     pub node_id: Option<u64>,
     /// File with the key that all nodes of the cluster share
     #[arg(long, value_name = "FILE", help_heading = CLUSTER)]
     pub cluster_key: Option<PathBuf>,
-    /// Port of gossip, UDP and TCP; 0 draws a free one
+    /// Port of gossip, UDP and TCP; 0 picks a free one [default: 7490]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     pub gossip_port: Option<u16>,
     /// As a new node of a running cluster: hold no data until an operator says `ringkv cluster join` or `ringkv cluster replace`
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = CLUSTER)]
     pub standby: Option<bool>,
-    /// What this node may fail together with
+    /// This node's failure domain; replicas go to different racks first
     #[arg(long, value_name = "NAME", help_heading = CLUSTER)]
     pub rack: Option<String>,
-    /// This node's capacity against the others'; its number of cores unless said
+    /// This node's relative capacity [default: its number of cores]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     pub weight: Option<u32>,
-    /// Equal arcs of the ring, a power of two; only when the data folder is made
+    /// Equal arcs of the ring, a power of two; only when the data folder is made [default: 4096]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     pub vnodes: Option<u32>,
     /// All nodes start on copies of their data folders, as a new cluster that never talks to the original

@@ -350,13 +350,65 @@ fn help_manual_and_completion_are_printed_for_each_command() {
         assert_eq!(page.code, exit::CLEAN, "{words}: {}", page.text);
         page.text
     };
-    assert!(printed("help").contains("Commands:") && printed("help put").contains("--if-absent"));
-    assert!(printed("man").contains(".TH ringkv 1") && printed("man put").contains("ringkv\\-put"));
+    assert!(printed("help").contains("Keys:") && printed("help put").contains("--if-absent"));
+    assert!(printed("man").contains(".TH ringkv 1") && printed("man").contains("ringkv\\-put(1)"));
+    assert!(printed("man put").contains("ringkv\\-put"));
     for shell in ["bash", "zsh", "fish"] {
-        assert!(printed(&format!("completion {shell}")).contains("ringkv"));
+        assert!(printed(&format!("completion {shell}")).contains("siblings"));
     }
     assert!(run("man nothing", &[]).is_err_and(|refusal| refusal.code == exit::CONFIG && refusal.text.contains("nothing")));
     assert!(run("put k -abc", &[]).is_err_and(|refusal| refusal.text.contains("'-- -a'")), "how to write it");
+}
+
+/// Every command at any depth, with the words that call it. The first is the node itself.
+fn commands(words: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
+    let below = command.get_subcommands().flat_map(|below| commands(&format!("{words} {}", below.get_name()), below));
+    [(words.to_owned(), command.clone())].into_iter().chain(below).collect()
+}
+
+#[test]
+fn the_help_lists_each_command_once_and_fits_100_columns() {
+    let help = |words: &str| run(words, &[]).expect_err("help is text").text;
+    let (top, line) = (help("--help"), command::help::grouped());
+    assert!(!top.contains("Commands:") && ringkv_base::eviction::Policy::NAMES.iter().all(|name| top.contains(name)), "{top}");
+    for name in line.get_subcommands().map(clap::Command::get_name) {
+        assert_eq!(top.matches(&format!("\n  {name} ")).count(), 1, "{name} must be in one group");
+    }
+    for (words, command) in commands("", &line) {
+        let page = ["-h", "--help"].map(|flag| help(&format!("{words} {flag}"))).join("\n");
+        assert!(page.contains("Usage:") && page.lines().all(|line| line.chars().count() <= 100), "{page}");
+        assert!(command.get_arguments().all(|arg| arg.is_positional() || arg.get_help().is_some()), "a flag has no help: {page}");
+    }
+}
+
+/// The default that a flag's help names, if it is a value and not a description. clap prints those that it applies itself.
+fn shown_default(arg: &clap::Arg) -> Option<String> {
+    let help = arg.get_help()?.to_string();
+    let (value, _) = help.split_once("[default: ")?.1.split_once(']')?;
+    (!value.contains([' ', '$'])).then(|| value.to_owned())
+}
+
+#[test]
+fn giving_the_defaults_that_the_help_shows_changes_nothing() {
+    for (words, command) in commands("", &command::help::grouped()) {
+        let flags = command.get_arguments().filter_map(|arg| Some(format!(" --{} {}", arg.get_long()?, shown_default(arg)?)));
+        let flags = flags.collect::<String>();
+        let needed = match words.trim() {
+            _ if flags.is_empty() => continue,
+            "" => "--sentinel-port 1 --memcached-port 2 --tls-dir d --node-id 1 --founders 1=localhost:7400".to_owned(),
+            "ns remove" => "name --yes".to_owned(),
+            "ns alter" => "name --ttl 1s".to_owned(),
+            _ => "1 ".repeat(command.get_positionals().count()),
+        };
+        let mut expected = run(&format!("{words} {needed}"), &[]).expect(&words);
+        if let Command::Serve(config) = &mut expected {
+            // These fields record that a flag was given. The guide's test reads the three settings from a running node.
+            (config.is_redis_optional, config.vnodes) = (false, Some(config.vnodes_at_creation()));
+            let settings = [("timeout", "0"), ("appendfsync", "always"), ("maxmemory-policy", "noeviction")];
+            config.redis_settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        }
+        assert_eq!(run(&format!("{words} {flags} {needed}"), &[]), Ok(expected), "{words}{flags}");
+    }
 }
 
 #[test]
@@ -428,24 +480,12 @@ fn every_knob_has_its_row_in_tuning_md_and_every_row_its_knob() {
 
 #[test]
 fn the_defaults_that_tuning_md_tells_are_the_defaults() {
-    let mut shown = 0;
-    for (flag, default) in rows() {
-        let constant = match flag.as_str() {
-            "--data" => DATA_DEFAULT.to_owned(),
-            "--host" => HOST_DEFAULT.to_owned(),
-            "--port" => PORT_DEFAULT.to_string(),
-            "--admin-port" => ADMIN_PORT_DEFAULT.to_string(),
-            "--gossip-port" => GOSSIP_PORT_DEFAULT.to_string(),
-            "--memory" => format!("{MEMORY_PERCENT_DEFAULT}%"),
-            "--durability" => "sync".to_owned(),
-            "--vnodes" => VNODES_DEFAULT.to_string(),
-            "--io" => config("", &[]).io.map_or("auto", Backend::name).to_owned(),
-            _ => continue,
-        };
-        assert_eq!(default, constant, "{flag}");
-        shown += 1;
+    let line = command::help::grouped();
+    let shown: Vec<_> = line.get_arguments().filter_map(|arg| Some((format!("--{}", arg.get_long()?), shown_default(arg)?))).collect();
+    assert!(shown.len() >= 19, "the help has lost a default: {shown:?}");
+    for row in shown {
+        assert!(rows().contains(&row), "tuning.md lacks {row:?}");
     }
-    assert_eq!(shown, 9);
 }
 
 #[test]

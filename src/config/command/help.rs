@@ -1,0 +1,31 @@
+//! The layout of `ringkv --help`. clap has only one list of commands, so this file writes the groups.
+
+use clap::{Command, CommandFactory};
+
+const COLUMNS_MAX: usize = 100;
+
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Keys", &["put", "get", "del", "expire", "ttl", "persist", "scan", "siblings", "call"]),
+    ("Administration", &["info", "cluster", "database", "ns", "merge"]),
+    ("Backup and migration", &["backup", "restore", "snapshot", "import", "export"]),
+    ("Setup", &["config", "certs", "probe", "completion", "man"]),
+    ("Data files", &["verify", "inspect"]),
+    ("Experiments", &["local", "ring", "sim"]),
+];
+
+/// The parser of the command line. It hides clap's own list, so completions and manual pages must not use it.
+pub(crate) fn grouped() -> Command {
+    let line = super::Line::command();
+    let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
+    for (heading, names) in GROUPS {
+        template += &format!("\n{heading}:\n");
+        for name in names {
+            let about = line.find_subcommand(name).and_then(Command::get_about).expect("each name is a command with a summary");
+            template += &format!("  {name:<12}{about}\n");
+        }
+    }
+    line.help_template(template + "\n{all-args}{after-help}")
+        .override_usage("ringkv [OPTIONS]\n       ringkv <COMMAND>\n       ringkv help <COMMAND>")
+        .max_term_width(COLUMNS_MAX)
+        .mut_subcommands(|command| command.hide(true))
+}
