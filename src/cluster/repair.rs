@@ -24,6 +24,8 @@ pub mod hints;
 pub mod merkle;
 pub mod plan;
 #[cfg(test)]
+mod planted_tests;
+#[cfg(test)]
 pub(crate) mod tests;
 #[cfg(test)]
 pub(crate) mod world;

@@ -7,7 +7,7 @@ use super::policy::Policy;
 use super::share::Share;
 use super::state::{ShareCell, State, WHOLE};
 use super::{compare, tidy};
-use ringkv_base::prng::Prng;
+use ringkv_base::prng::{Prng, seeds};
 use ringkv_base::record::Version;
 use ringkv_wire::call::{Item, items};
 use ringkv_wire::resp::{Answer, OwnedArgs};
@@ -194,7 +194,7 @@ fn a_deadline_does_not_hold_for_a_newer_write_that_replaces_the_key() {
 /// Tidying sends its cells one by one, so each of them alone must leave the key as it is.
 #[test]
 fn tidying_concurrent_deadlines_never_changes_what_a_key_shows() {
-    for seed in 0..300 {
+    for seed in seeds(300) {
         let (mut three, mut prng) = (Three::new("crdt"), Prng::new(seed));
         for number in 0..8 {
             let (at, seconds) = (prng.below(3) as usize, prng.between(1, 9));
@@ -356,7 +356,7 @@ fn history(seed: u64) -> Three {
 
 #[test]
 fn random_histories_show_what_a_model_shows_and_leave_nothing_when_deleted() {
-    for seed in 0..300 {
+    for seed in seeds(300) {
         let mut three = history(seed);
         three.heal();
         three.ask(2, "del k");
@@ -373,7 +373,7 @@ fn the_join_is_commutative_associative_and_idempotent() {
         take(&mut both, &cells(other));
         both
     };
-    for seed in 0..90 {
+    for seed in seeds(90) {
         let (written, mut prng) = (history(seed).written, Prng::new(seed));
         let [a, b, c] = [(); 3].map(|()| {
             let mut state = State::default();
@@ -388,7 +388,7 @@ fn the_join_is_commutative_associative_and_idempotent() {
 
 #[test]
 fn damaged_bytes_are_refused_or_read_and_never_panic() {
-    for seed in 0..30 {
+    for seed in seeds(60) {
         let (mut three, mut prng) = (history(seed), Prng::new(seed));
         for mut cell in three.written.clone() {
             assert_eq!(Share::decode(&cell.bytes).unwrap().encode(), cell.bytes);

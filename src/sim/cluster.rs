@@ -24,8 +24,12 @@ pub(crate) mod air;
 #[cfg(test)]
 pub(crate) mod catch_up_tests;
 #[cfg(test)]
+mod directed;
+#[cfg(test)]
 mod namespace_tests;
 pub(crate) mod operator;
+#[cfg(test)]
+mod planted_tests;
 pub(crate) mod programs;
 pub(crate) mod run;
 #[cfg(test)]
@@ -442,11 +446,7 @@ impl Run {
 
     /// `begin` starts the clients, and `judge` looks at the cluster when the faults are over.
     pub(super) fn go(&mut self, begin: impl FnOnce(&mut Run) -> Result<(), String>, judge: impl FnOnce(&mut Run) -> Result<(), String>) {
-        if let Some(air) = self.air.clone() {
-            let machine = self.world.add_machine(Faults::default());
-            let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
-            drop(io.spawn(Class::Foreground, air.run(io.clone())));
-        }
+        self.carry_gossip();
         self.draw_programs();
         for node in 0..self.founding.nodes().len() {
             self.start(node);

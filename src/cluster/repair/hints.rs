@@ -338,7 +338,7 @@ impl<'a> HintRecord<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringkv_base::prng::Prng;
+    use ringkv_base::prng::{Prng, seeds};
     use std::collections::BTreeSet;
 
     const LIMITS: Limits = Limits { bytes_max: 5000, peer_bytes_max: 2000, age_ms_max: 30_000 };
@@ -346,7 +346,7 @@ mod tests {
     /// Random offers, answers, silence and age: nothing is lost but what expired, all within the bounds, each peer's in order.
     #[test]
     fn hints_are_bounded_replayed_in_order_and_each_ends_once() {
-        for seed in 0..200 {
+        for seed in seeds(200) {
             let (mut prng, mut hints, mut now_ms) = (Prng::new(seed), Hints::new(LIMITS, seed), 1_000_000u64);
             let (mut kept, mut ended) = (BTreeMap::new(), BTreeSet::new());
             let mut flying: Vec<(u64, u64)> = Vec::new();

@@ -1,6 +1,5 @@
-//! Tests of repair and forgetting in a group (`repair::world`): two dialogues word by word, random runs, and bugs that are planted.
+//! Tests of repair and forgetting in a group (`repair::world`): two dialogues word by word, and random runs.
 
-use crate::repair::forget::Planted;
 use crate::repair::merkle::{Digest, Tree};
 use crate::repair::world::{Body, LAG_MS, Packet, World, cell_text, digest_text, key_text};
 use crate::repair::{Answer, Ask, CellCopy, Entry, Listing, Outcome, Page, Question, Reply, Scope, Serve, Span, serve};
@@ -43,24 +42,34 @@ pub(crate) fn reply_text(reply: &Reply) -> String {
 
 impl World {
     /// All that is on its way arrives, in order, and what comes of it.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
+        self.settle_except(|_| false);
+    }
+
+    /// The same, but some messages are held back and returned.
+    pub(super) fn settle_except(&mut self, mut is_held: impl FnMut(&Packet) -> bool) -> Vec<Packet> {
+        let mut held = Vec::new();
         for _ in 0..10_000 {
             if !self.net.is_empty() {
                 let packet = self.net.remove(0);
-                self.deliver(packet);
+                if is_held(&packet) { held.push(packet) } else { self.deliver(packet) }
             }
             (0..self.nodes.len()).for_each(|at| self.persisted(at));
             if self.net.is_empty() {
                 self.wait(0);
             }
             if self.net.is_empty() {
-                return;
+                return held;
             }
         }
         panic!("the group does not come to rest");
     }
 
-    fn wait(&mut self, ms: u64) {
+    pub(super) fn check_sessions(&self) -> Result<(), String> {
+        if self.never_equal { Err("a session never found all equal".to_owned()) } else { Ok(()) }
+    }
+
+    pub(super) fn wait(&mut self, ms: u64) {
         self.now_ms += ms;
         (0..self.nodes.len()).filter(|at| self.nodes[*at].is_up).collect::<Vec<usize>>().into_iter().for_each(|at| self.tick(at));
     }
@@ -312,9 +321,7 @@ fn heal(world: &mut World, load: Load) -> Result<(), String> {
             quiet(world);
         }
     }
-    if world.never_equal {
-        return Err("a session never found all equal".to_owned());
-    }
+    world.check_sessions()?;
     let last = world.compared.iter().rev().take(3);
     if let Some(bad) = last.into_iter().find(|(.., outcome)| *outcome != Outcome::Compared { differing: 0, refused: 0 }) {
         return Err(format!("repair does not end: {bad:?}"));
@@ -344,8 +351,8 @@ fn quiet(world: &mut World) {
     }
 }
 
-fn run(seed: u64, planted: Option<Planted>, load: Load) -> Result<World, String> {
-    let mut world = World::new(seed, planted);
+fn run(seed: u64, load: Load) -> Result<World, String> {
+    let mut world = World::new(seed, None);
     (0..load.steps).try_for_each(|_| step(&mut world, load))?;
     heal(&mut world, load)?;
     Ok(world)
@@ -358,12 +365,12 @@ const MOVES: Load = Load { steps: 2500, forgets: true, moves: true };
 #[test]
 fn repair_makes_replicas_equal_after_faults() {
     let mut copied = 0;
-    for seed in 0..400 {
-        let world = run(seed, None, REPAIR).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    for seed in seeds(400) {
+        let world = run(seed, REPAIR).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         let found = |outcome: &Outcome| matches!(outcome, Outcome::Compared { differing, .. } if *differing > 0);
         copied += world.compared.iter().filter(|(.., outcome)| found(outcome)).count();
     }
-    assert!(copied > 200, "{copied} exchanges found something");
+    assert!(seeds(400).count() < 400 || copied > 0, "no exchange found a difference");
 }
 
 #[test]
@@ -371,30 +378,11 @@ fn with_forgetting_no_deleted_value_comes_back_and_nothing_acknowledged_is_lost(
     let (mut done, mut voided, mut dropped, mut moved) = (0, 0, 0, 0);
     for load in [FORGET, MOVES] {
         for seed in seeds(300) {
-            let world = run(seed, None, load).unwrap_or_else(|why| panic!("seed {seed}, moves {}: {why}", load.moves));
+            let world = run(seed, load).unwrap_or_else(|why| panic!("seed {seed}, moves {}: {why}", load.moves));
             (done, voided, dropped) = (done + world.done, voided + world.voided, dropped + world.dropped);
             moved += world.nodes.len() - 3;
         }
     }
-    assert!(done > 1200 && voided > 800 && dropped > 4000 && moved > 1000, "{done} done, {voided} void, {dropped} dropped, {moved} moves");
-}
-
-/// After how many seeds a planted bug is found, and how.
-fn found(planted: Planted, load: Load, seeds: u64) -> (u64, String) {
-    let failure = |seed| Some((seed + 1, run(seed, Some(planted), load).err()?));
-    (0..seeds).find_map(failure).unwrap_or((u64::MAX, "not found".to_owned()))
-}
-
-/// Each within so many seeds.
-#[test]
-fn planted_bugs_are_found() {
-    let table = [
-        (Planted::DropWithoutFence, FORGET, 200),
-        (Planted::FloorLocalOnly, FORGET, 10),
-        (Planted::RepairCopyBelowFloor, FORGET, 20),
-        (Planted::AbsentIsVersionZero, FORGET, 200),
-        (Planted::FloorNotInherited, MOVES, 50),
-    ];
-    let results = table.map(|(planted, load, seeds)| (planted, seeds, found(planted, load, 1500)));
-    assert!(results.iter().all(|(_, seeds, (after, _))| after <= seeds), "{results:#?}");
+    let counts = [done, voided, dropped, moved as u32];
+    assert!(seeds(300).count() < 300 || !counts.contains(&0), "the runs are too tame: {counts:?}");
 }

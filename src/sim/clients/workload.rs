@@ -80,7 +80,7 @@ pub(crate) fn key_name(key: u32) -> Vec<u8> {
 }
 
 /// The value of a write: its number and its key, and bytes that follow from them.
-fn value_of(key: u32, write: WriteId, bytes: usize) -> Vec<u8> {
+pub(crate) fn value_of(key: u32, write: WriteId, bytes: usize) -> Vec<u8> {
     let mut value = Vec::with_capacity(16 + bytes);
     value.extend_from_slice(&write.to_le_bytes());
     value.extend_from_slice(&key.to_le_bytes());

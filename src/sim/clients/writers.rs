@@ -170,13 +170,23 @@ impl Writer {
         }
         let recent = before.len().checked_sub(1 + self.prng.below(3) as usize).filter(|number| before[*number].1 == Fate::Never);
         if let Some(number) = recent.filter(|_| sort == Sort::Set && self.prng.one_in(2)) {
-            self.writes(key, |writes| writes[number].1 = Fate::Perhaps);
-            let outcome = call(node, "srem", key, &[&number.to_string()]).await;
-            let fate = if outcome == Ok(Data::Number(0)) { Fate::Never } else { self.fate(&outcome) };
-            self.writes(key, |writes| writes[number].1 = fate);
-            return outcome.map(drop);
+            return self.remove(node, key, number).await;
         }
-        let (number, (context, replaced)) = (before.len(), contexts.remove(&key).unwrap_or_default());
+        self.add(node, key, contexts.remove(&key)).await
+    }
+
+    /// Removes a member of a set.
+    pub(crate) async fn remove(&self, node: &mut Quiet, key: Key, number: usize) -> Result<(), ClientError> {
+        self.writes(key, |writes| writes[number].1 = Fate::Perhaps);
+        let outcome = call(node, "srem", key, &[&number.to_string()]).await;
+        let fate = if outcome == Ok(Data::Number(0)) { Fate::Never } else { self.fate(&outcome) };
+        self.writes(key, |writes| writes[number].1 = fate);
+        outcome.map(drop)
+    }
+
+    /// Makes the key's next write. It replaces the siblings that a read has `seen`.
+    pub(crate) async fn add(&self, node: &mut Quiet, key: Key, seen: Option<(String, Vec<usize>)>) -> Result<(), ClientError> {
+        let (sort, number, (context, replaced)) = (key.0, self.writes(key, |writes| writes.len()), seen.unwrap_or_default());
         let remove = |fate| {
             self.writes(key, |writes| {
                 replaced

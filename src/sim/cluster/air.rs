@@ -12,8 +12,9 @@ use ringkv_cluster::gossip::{Me, Now, Timing};
 use ringkv_cluster::registry::MemberRegistry;
 use ringkv_cluster::topology::NodeSpec;
 use ringkv_control::gossip::{GossipSetup, Shell, Todo, to_address};
-use ringkv_io::sim::{MachineId, World};
-use ringkv_io::{Io, SocketAddr};
+use ringkv_io::sim::{Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_runtime::plan::Plan;
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -225,6 +226,14 @@ impl Sky {
 }
 
 impl Run {
+    /// Starts the task that carries datagrams, if the run has gossip.
+    pub(crate) fn carry_gossip(&self) {
+        if let Some(air) = self.air.clone() {
+            let io = self.world.spawn_core(self.world.add_machine(Faults::default()), 0, &Wakers::new(1));
+            drop(io.spawn(Class::Foreground, air.run(io.clone())));
+        }
+    }
+
     /// As `node` does, before its shards have replayed their logs.
     pub(crate) fn begin_gossip(&mut self, node: usize, plan: &Plan) {
         let registry = plan.cluster.as_ref().and_then(|cluster| cluster.registry.clone());

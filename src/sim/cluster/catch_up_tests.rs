@@ -2,14 +2,11 @@
 //! repair takes minutes.
 
 use crate::checks::final_look::Quiet;
-use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, address};
+use crate::cluster::{COMPARED, Run, address};
 use crate::conflicts::{make, until_true};
 use ringkv_base::limits::VNODES_DEFAULT;
 use ringkv_client::{Answer, Data};
-use ringkv_cluster::forget::FORGET_LAG_MS;
-use ringkv_cluster::topology::Topology;
 use ringkv_wire::command::Command;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const NAMESPACE: u32 = 2;
@@ -19,12 +16,8 @@ const CAUGHT_UP: Duration = Duration::from_secs(3);
 
 /// Three nodes with a `crdt` namespace and no faults.
 pub(crate) fn three_nodes() -> Run {
-    let faults = FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
-    let mut run = Run::new(&Setup { cores: Some(1), faults, ..Setup::of(1, None) });
-    run.founding = Topology::found(CLUSTER, VNODES_DEFAULT, run.specs[..3].to_vec()).unwrap();
-    run.air = None;
-    run.pace.lag_ms = FORGET_LAG_MS;
-    run.late.is_over.store(true, Ordering::Relaxed);
+    let mut run = Run::without_faults(1, None, 3, 1);
+    run.found_with_three(VNODES_DEFAULT);
     (0..3).for_each(|node| run.start(node));
     let first = address(run.nodes[0].machine);
     run.converse("a namespace", move |io| async move { until_true(&io, async || make(&io, first, "crdt", 3).await).await }).unwrap();

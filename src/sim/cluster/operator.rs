@@ -376,7 +376,7 @@ impl Run {
     }
 
     /// The operator means the dead node, and names another. Where more than three hold data, that may well be done.
-    fn misname(&mut self, dead: usize) {
+    pub(super) fn misname(&mut self, dead: usize) {
         self.operator.mistake.set(Mistake::Never);
         let known = self.operator.known();
         let holders = known.nodes().iter().filter(|node| node.spec.weight > 0).map(|node| node.spec.id);

@@ -1,16 +1,13 @@
 //! Scans of each kind of namespace, at each of five nodes, after one of them has missed puts and deletes.
 
 use crate::checks::final_look::Quiet;
-use crate::cluster::shape::Shape;
-use crate::cluster::{COMPARED, FaultSet, Run, Setup, VNODES, address};
+use crate::cluster::{COMPARED, Run, VNODES, address};
 use crate::conflicts::{make, until_true};
 use ringkv_client::Answer;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::forget::FORGET_LAG_MS;
 use ringkv_wire::command::{Command, Condition, Delete, Level, LevelsAsked, Put, Scan, WriteOptions};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const NODES: usize = 5;
@@ -25,14 +22,10 @@ struct Scanned {
 impl Scanned {
     /// Nothing is repaired in the background.
     fn new(policy: Option<&'static str>) -> Scanned {
-        let faults =
-            FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
-        let mut run = Run::of_shape(&Setup { faults, cores: Some(2), ..Setup::of(1, Some(Planted::RepairOff)) }, Shape::of(NODES));
+        let mut run = Run::without_faults(1, Some(Planted::RepairOff), NODES, 2);
         if policy == Some("strict") {
             run.add_groups(1);
         }
-        run.pace.lag_ms = FORGET_LAG_MS;
-        run.late.is_over.store(true, Ordering::Relaxed);
         (0..NODES).for_each(|node| run.start(node));
         if let Some(policy) = policy {
             let first = address(run.nodes[0].machine);

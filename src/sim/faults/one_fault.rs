@@ -25,6 +25,14 @@ const KEYS: u32 = 32;
 const THOUGHT: Duration = Duration::from_millis(40);
 const AGAIN: Duration = Duration::from_millis(10);
 
+/// How the path is lost, how long it is whole again, and how the third node then falls.
+pub(crate) struct LostPath {
+    pub both_ways: bool,
+    pub lost_ms: u64,
+    pub whole_ms: u64,
+    pub by_power: bool,
+}
+
 /// How long a client has waited.
 #[derive(Default)]
 struct Waits {
@@ -90,7 +98,13 @@ impl Run {
             return Ok(());
         }
         let mut draw = || members.swap_remove(self.prng.below(members.len() as u64) as usize);
-        let (one, other, third) = (draw(), draw(), draw());
+        let (nodes, both_ways) = ([draw(), draw(), draw()], self.prng.one_in(2));
+        let (lost_ms, whole_ms, by_power) = (self.prng.between(2_000, 9_000), self.prng.between(0, 1_000), self.prng.one_in(2));
+        self.lose_path_then_node(nodes, LostPath { both_ways, lost_ms, whole_ms, by_power })
+    }
+
+    pub(crate) fn lose_path_then_node(&mut self, [one, other, third]: [usize; 3], path: LostPath) -> Result<(), String> {
+        let LostPath { both_ways, lost_ms, whole_ms, by_power } = path;
         self.late.is_over.store(true, Ordering::Relaxed);
         let machine = self.world.add_machine(Faults::default());
         let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
@@ -101,20 +115,16 @@ impl Run {
         });
         self.world.run_for(Duration::from_millis(500));
         let (from, to) = (self.nodes[one].machine, self.nodes[other].machine);
-        let both_ways = self.prng.one_in(2);
         self.note(format!("the path from node {} to node {} is lost{}", one + 1, other + 1, if both_ways { ", and back" } else { "" }));
         self.world.cut(from, to);
         if both_ways {
             self.world.cut(to, from);
         }
-        let lost_ms = self.prng.between(2_000, 9_000);
         self.world.run_for(Duration::from_millis(lost_ms));
         self.note("it is whole again");
         self.world.heal(from, to);
         self.world.heal(to, from);
-        let whole_ms = self.prng.between(0, 1_000);
         self.world.run_for(Duration::from_millis(whole_ms));
-        let by_power = self.prng.one_in(2);
         self.fall(third, by_power);
         self.world.run_for(Duration::from_secs(3));
         for (node, waits) in clients {
