@@ -5,7 +5,7 @@ use crate::placement::targets::{Share, Targets};
 use crate::placement::{NOBODY, Owners, Seat, UNOWNED, place};
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::RF_MAX;
-use ringkv_base::prng::Prng;
+use ringkv_base::prng::{Prng, seeds};
 use std::collections::BTreeSet;
 
 const VNODES: u32 = 1024;
@@ -75,6 +75,7 @@ fn the_figures_of_twenty_nodes_are_met() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_figures_of_small_clusters_are_met() {
     for nodes in 1..=9 {
         for cores in [vec![1], vec![4], vec![16]] {
@@ -87,7 +88,7 @@ fn the_figures_of_small_clusters_are_met() {
 #[test]
 fn random_clusters_keep_distinct_owners_racks_and_bounds() {
     let mut prng = Prng::new(0x91AC);
-    for _ in 0..150 {
+    for _ in seeds(150) {
         let (count, racks) = (1 + prng.below(40), 1 + prng.below(5));
         let seats = random_seats(&mut prng, count, racks);
         let mut dealt = seats.clone();
@@ -104,7 +105,7 @@ fn random_clusters_keep_distinct_owners_racks_and_bounds() {
 #[test]
 fn sequences_of_changes_keep_bounds_and_move_little() {
     let mut prng = Prng::new(0x5E90);
-    for _ in 0..40 {
+    for _ in seeds(40) {
         let (count, racks) = (2 + prng.below(20), 1 + prng.below(4));
         let mut seats = random_seats(&mut prng, count, racks);
         let mut lists = place(&seats, &vec![UNOWNED; VNODES as usize]);

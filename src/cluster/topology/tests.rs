@@ -7,7 +7,7 @@ use crate::topology::codec::{DecodeError, decode, encode};
 use crate::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Seating, Standing, Topology};
 use ringkv_base::checksum::checksum;
 use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
-use ringkv_base::prng::Prng;
+use ringkv_base::prng::{Prng, seeds};
 use std::collections::BTreeSet;
 
 const CLUSTER: u64 = 0xC0FFEE;
@@ -301,7 +301,7 @@ fn the_version_rises_while_vnodes_move_and_nothing_else_changes() {
 #[test]
 fn moves_done_in_any_order_end_where_the_plan_said() {
     let mut prng = Prng::new(0x707);
-    for round in 0..30 {
+    for round in seeds(30) {
         let (mut topology, mut next_id) = (founded(1 + prng.below(7)), 100);
         for _ in 0..6 {
             let change = random_change(&mut prng, &topology, &mut next_id);

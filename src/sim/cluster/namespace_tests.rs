@@ -51,6 +51,7 @@ fn assert_known(run: &mut Run, made: &[(String, u32)]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn changes_at_all_nodes_at_once_all_take_effect() {
     let mut run = three_nodes();
     let names = ["a", "b", "c", "d", "e", "f"];
@@ -60,6 +61,7 @@ fn changes_at_all_nodes_at_once_all_take_effect() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn any_majority_makes_a_namespace_and_a_minority_does_not() {
     let mut run = three_nodes();
     kill(&mut run, 0);

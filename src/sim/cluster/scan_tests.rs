@@ -113,17 +113,20 @@ fn scan_after_a_return(policy: Option<&'static str>) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_scan_of_plain_values_keeps_its_level() {
     scan_after_a_return(None);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_scan_under_a_conflict_policy_keeps_its_level() {
     scan_after_a_return(Some("siblings"));
     scan_after_a_return(Some("crdt"));
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_scan_of_a_strict_namespace_is_right_at_any_node() {
     scan_after_a_return(Some("strict"));
 }
