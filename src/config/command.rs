@@ -271,6 +271,9 @@ pub struct SimRun {
     /// Run this many seeds, from 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub seeds: Option<u64>,
+    /// Run fresh seeds for this time. The clock picks the first one, unless --first names it
+    #[arg(long, value_name = "N", conflicts_with_all = ["seed", "seeds"], value_parser = clap::value_parser!(u64).range(1..))]
+    pub seconds: Option<u64>,
     /// Plant this bug; the run passes when it is found
     #[arg(long, value_name = "NAME")]
     pub planted: Option<String>,

@@ -40,6 +40,7 @@ use ringkv_config::SimRun;
 
 /// Runs what the command line asks for; the exit code.
 pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
+    seeds::name_seed_at_panic();
     if asked.upgrades {
         know_next_version();
     }

@@ -2,10 +2,13 @@
 //! made smaller: fewer kinds of faults, fewer commands, as long as it still fails.
 
 use ringkv_base::limits::{CLUSTER_VERSION, cluster_version};
+use ringkv_base::time::Mono;
 use ringkv_config::{SimRun, exit};
 use ringkv_io::host;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::Write;
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
@@ -17,6 +20,24 @@ const STEP_MIN: u64 = 50;
 const COMMANDS_MIN: u64 = 2_000;
 /// How often a run of many seeds says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(30);
+/// A run of so many seeds must also have seen the rare faults. In a shorter one that would be luck.
+const LONG_FROM_SEEDS: u64 = 100;
+
+thread_local! {
+    /// The command that repeats this thread's seed.
+    static RUNNING: Cell<Option<String>> = const { Cell::new(None) };
+}
+
+/// Makes a panic name its seed. A release build ends at a panic, before the run can report anything.
+pub(crate) fn name_seed_at_panic() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        usual(panic);
+        if let Some(words) = RUNNING.take() {
+            let _ = writeln!(std::io::stderr(), "again: {words}");
+        }
+    }));
+}
 
 /// What came of a run.
 #[derive(Clone, Debug, Default)]
@@ -150,9 +171,15 @@ pub struct Summary {
 
 /// Runs what the command line asks for; the exit code.
 pub(crate) fn run<K: Kind>(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
-    let (first, count) = match asked.seed {
-        Some(seed) => (seed, 1),
-        None => (asked.first.unwrap_or(1), asked.seeds.unwrap_or(K::SEEDS)),
+    run_by::<K>(asked, host::mono, say)
+}
+
+fn run_by<K: Kind>(asked: &SimRun, now: impl Fn() -> Mono + Sync, say: &mut dyn FnMut(&str)) -> i32 {
+    let (first, count) = match (asked.seed, asked.seconds) {
+        (Some(seed), _) => (seed, 1),
+        // Searches that begin a millisecond apart share no seed.
+        (None, Some(_)) => (asked.first.unwrap_or_else(|| host::wall_ms() << 20), u64::MAX),
+        (None, None) => (asked.first.unwrap_or(1), asked.seeds.unwrap_or(K::SEEDS)),
     };
     let setup = match Setup::<K>::asked(first, asked) {
         Ok(setup) => setup,
@@ -161,41 +188,42 @@ pub(crate) fn run<K: Kind>(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
             return exit::CONFIG;
         }
     };
-    let started = host::mono();
+    let started = now();
     let jobs = asked.jobs.map_or_else(|| host::allowed_cpus().len(), usize::from);
     let mut summary = Summary::default();
-    let setups = (0..count).map(move |number| Setup { seed: first.wrapping_add(number), ..setup.clone() });
+    let has_time = |number: &u64| *number == 0 || asked.seconds.is_none_or(|seconds| now().since(started).as_secs() < seconds);
+    if let Some(seconds) = asked.seconds {
+        say(&format!("searching seeds{} for {seconds} s, from {first}", K::WHAT));
+    }
+    let setups = (0..count).take_while(has_time).map(move |number| Setup { seed: first.wrapping_add(number), ..setup.clone() });
     let mut said_at = started;
     let fails = in_order(setups, jobs, |setup, outcome| {
         if asked.seed.is_some() {
             tell::<K>(&outcome, say);
         }
         summary.add::<K>(&outcome);
-        if host::mono().since(said_at) >= TELL_EVERY {
-            said_at = host::mono();
-            say(&format!("{} of {count} seeds", summary.seeds));
+        if now().since(said_at) >= TELL_EVERY {
+            said_at = now();
+            let of_all = if asked.seconds.is_some() { String::new() } else { format!(" of {count}") };
+            say(&format!("{}{of_all} seeds", summary.seeds));
         }
         (!outcome.failures.is_empty()).then_some((setup, outcome))
     });
     if let Some((setup, outcome)) = fails {
         return failed(&setup, &outcome, summary.seeds, say);
     }
-    summary.tell::<K>(host::mono().since(started).as_secs_f64(), say);
+    summary.tell::<K>(now().since(started).as_secs_f64(), say);
     match &asked.planted {
         Some(planted) => {
-            say(&format!("the planted bug {planted} was not found in {count} seeds"));
+            say(&format!("the planted bug {planted} was not found in {} seeds", summary.seeds));
             exit::FAILED
         }
         // Of less than the whole nobody expects to see everything.
         None if asked.seed.is_some() || asked.commands.is_some() || !asked.without.is_empty() => exit::CLEAN,
+        None if asked.seconds.is_some() && !summary.is_long() => exit::CLEAN,
         None if !summary.is_complete::<K>(asked, say) => exit::FAILED,
         None => exit::CLEAN,
     }
-}
-
-/// The first of these runs that fails; so many run at once.
-pub fn first_failing<K: Kind>(setups: impl Iterator<Item = Setup<K>> + Send, jobs: usize) -> Option<Setup<K>> {
-    in_order(setups, jobs, |setup, outcome| (!outcome.failures.is_empty()).then_some(setup))
 }
 
 /// Runs setups on so many threads and hands what came of them on, in their order, until that says what to end with.
@@ -213,6 +241,7 @@ fn in_order<K: Kind, E>(
             scope.spawn(move || {
                 let next = || setups.lock().expect("no thread panics while it takes a seed").next();
                 while let Some((number, setup)) = next() {
+                    RUNNING.set(Some(setup.words()));
                     let outcome = K::run(&setup);
                     if ended.send((number, setup, outcome)).is_err() {
                         break;
@@ -338,6 +367,10 @@ impl Summary {
         lacks.is_empty() && self.thin.is_empty()
     }
 
+    pub(crate) fn is_long(&self) -> bool {
+        self.seeds >= LONG_FROM_SEEDS
+    }
+
     /// Those of the wanted kinds of faults that never happened.
     pub(crate) fn missing<'w>(&self, wanted: impl IntoIterator<Item = &'w &'static str>) -> Vec<String> {
         let happened = |name: &str| self.faults.iter().any(|(what, count)| *count > 0 && what.trim_end() == name);
@@ -348,6 +381,7 @@ impl Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
     /// Fails with so many commands and with the first group of faults on, up to some seed.
     type Fake = [bool; 3];
@@ -408,6 +442,21 @@ mod tests {
             (code, &lines[..]),
             (exit::CONFIG, &["no group of faults of fakes is called ice; there are fire, water, wind".to_owned()][..])
         );
+    }
+
+    #[test]
+    fn a_search_ends_with_its_time_or_at_a_failure() {
+        let search = |first, seconds| {
+            // Each reading of this clock takes a second.
+            let (readings, mut lines) = (AtomicU64::new(0), Vec::new());
+            let now = || Mono::default().plus(Duration::from_secs(readings.fetch_add(1, Relaxed)));
+            let asked = SimRun { first: Some(first), seconds: Some(seconds), ..SimRun::default() };
+            (run_by::<Fake>(&asked, now, &mut |line| lines.push(line.to_owned())), lines)
+        };
+        let (code, lines) = search(u64::MAX - 4, 1);
+        assert!(code == exit::CLEAN && lines[1].starts_with("1 seeds of fakes,"), "{lines:?}");
+        let (code, lines) = search(u64::MAX - 4, u64::MAX);
+        assert_eq!((code, lines.last().unwrap().as_str()), (exit::FAILED, "again: ringkv sim --fake --seed 0"));
     }
 
     #[test]

@@ -86,7 +86,9 @@ impl Kind for Stressed {
     }
 
     fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
-        all.missing(PATHS.iter().chain(&["crash", MERGED]))
+        // Only a few of the seeds with a spread cluster have parcels.
+        let paths = PATHS.iter().filter(|path| all.is_long() || **path != PATHS[stress::Path::Parcels as usize]);
+        all.missing(paths.chain(&["crash", MERGED]))
     }
 }
 

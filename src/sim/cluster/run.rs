@@ -14,9 +14,6 @@ use ringkv_config::SimRun;
 const FAULTS_WANTED: &[&str] = &[
     "crash",
     "kill",
-    "crash before",
-    "crash during",
-    "crash after",
     "link cut one way",
     "link cut both ways",
     "node cut off",
@@ -26,6 +23,13 @@ const FAULTS_WANTED: &[&str] = &[
     "slow io",
     "core pause",
     "torn write",
+];
+
+/// Faults that most seeds lack. Only a long run must have seen them.
+const RARE_FAULTS_WANTED: &[&str] = &[
+    "crash before",
+    "crash during",
+    "crash after",
     "ENOSPC",
     "EIO durable write",
     SHARD_STOPPED,
@@ -50,12 +54,7 @@ const FAULTS_WANTED: &[&str] = &[
     shape::FEW_NODES,
     shape::MANY_NODES,
     shape::RACKS,
-];
-
-/// Those that one seed in ten to thirty has. Fewer seeds than these need not have them.
-const RARE_FAULTS_WANTED: &[&str] = &[
     "EIO write",
-    "EIO durable write",
     "EIO read",
     operator::REJOIN,
     operator::TAKER_EMPTIED,
@@ -64,7 +63,6 @@ const RARE_FAULTS_WANTED: &[&str] = &[
     folders::SET_BACK,
     folders::MOVED,
 ];
-const RARE_FROM_SEEDS: u64 = 100;
 
 /// The switches of the kinds that run other clients on these clusters. One of them stands for all faults of disks.
 pub(crate) const fn few_switches<K: AsMut<FaultSet>>() -> [Switch<K>; 6] {
@@ -111,7 +109,7 @@ impl Kind for FaultSet {
 
     fn lacks(_asked: &SimRun, all: &Summary) -> Vec<String> {
         let versions = if programs::are_several() { programs::FAULTS_WANTED } else { &[] };
-        let rare = if all.seeds >= RARE_FROM_SEEDS { RARE_FAULTS_WANTED } else { &[] };
+        let rare = if all.is_long() { RARE_FAULTS_WANTED } else { &[] };
         let mut lacks = all.missing(FAULTS_WANTED.iter().chain(rare).chain(versions));
         let count = |name| all.counts.get(name).copied().unwrap_or_default();
         let ((_, rising), (forgotten, _)) = (count(FLOORS), count(FORGOTTEN));

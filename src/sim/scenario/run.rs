@@ -8,9 +8,6 @@ use ringkv_engine::Planted;
 
 /// Faults that every run of many seeds must have seen.
 const FAULTS_WANTED: &[&str] = &[
-    "EIO read",
-    "EIO durable write",
-    "EIO write",
     "ENOSPC",
     "bit rot",
     "chunked delivery",
@@ -34,6 +31,8 @@ const FAULTS_WANTED: &[&str] = &[
     "slow io",
     "wall clock jump",
 ];
+/// Faults that most seeds lack. Only a long run must have seen them, and the sites below.
+const RARE_FAULTS_WANTED: &[&str] = &["EIO read", "EIO durable write", "EIO write"];
 /// Operations at which the power must have failed: what comes before the space in `World::crash_sites`, and the kind of file.
 const SITES_WANTED: &[&str] = &[
     "before durable write wal",
@@ -83,12 +82,15 @@ impl Kind for FaultSet {
     }
 
     fn lacks(asked: &SimRun, all: &Summary) -> Vec<String> {
+        if !all.is_long() {
+            return all.missing(FAULTS_WANTED);
+        }
         // A site is named with the kind of file where that is told.
         let at_site = |name: &str| all.crash_sites.keys().any(|site| site.starts_with(name));
         let sites = SITES_WANTED.iter().filter(|name| !at_site(name)).map(|name| format!("never happened: {name}"));
         // With the number of cores given, their list does not change.
         let moves = if asked.cores.is_none() { scenario::MOVES } else { &[] };
-        let mut lacks = all.missing(FAULTS_WANTED.iter().chain(moves));
+        let mut lacks = all.missing(FAULTS_WANTED.iter().chain(RARE_FAULTS_WANTED).chain(moves));
         lacks.extend(sites);
         if all.counts.get(GAVE_WAY).is_none_or(|(sum, _)| *sum == 0) {
             lacks.push(format!("never happened: {GAVE_WAY}"));
