@@ -4,27 +4,18 @@
 //! record, and a `Receipt` says when their replies may be sent. The client side learns of each commit through `Observer`. It calls this
 //! crate directly; this crate reaches it only through that trait.
 //!
-//! | files | contents |
+//! | module | contents |
 //! | --- | --- |
 //! | `databases`, `volumes`, `places` | which databases this core owns; where keys are stored |
 //! | `database`, `shared` | the state of one database; the state that the databases of a core share |
-//! | `run`, `view`, `pins`, `program` | running commands, and what they see |
-//! | `long`, `yielder`, `scripting` | long commands; scripts |
-//! | `unattended` | commands without a session: internal ones, and those that another core forwards |
+//! | `execution` | running a command: its locks, its reads and its commit; long commands and scripts |
 //! | `crossing`, `parts` | commands over several partitions; moving keys between partitions |
-//! | `commit`, `computed`, `observer` | storing the writes of commands; notifications |
-//! | `kept`, `edit`, `changes`, `ring`, `replay` | the cache of collection parts, and the rows that store their edits |
-//! | `ranking`, `read_ahead`, `ids` | rank indexes of sorted sets; the next leaves of long queues; the ids of nodes |
-//! | `turns`, `watchers` | the locks of a database; watched keys |
-//! | `whole`, `random`, `counts` | operations on all keys; a random key; key counts |
-//! | `reading`, `follower` | reading a strict namespace from an engine alone; a replica's answers to reads at `one` |
-//! | `frozen`, `moment` | reading the data of one moment; a host's steps in a cut |
-//! | `room`, `size`, `gauge`, `uses`, `evict` | the size of a database and its limit; eviction |
-//! | `due`, `expiry`, `sweep`, `upkeep` | removing expired data and unreferenced nodes |
-//! | `verify` | checking the collections of a folder at rest |
-//! | `stress` | dropping caches between commands, for tests |
-//! | `figures`, `values` | statistics; settings |
-//! | `leading`, `coded` | what a group's leader is given; the bytes of messages between the leaders of groups |
+//! | `collections` | the parts of large collections: their cache, their change rows and their cleanup |
+//! | `readers` | reads on a follower, from a snapshot, or from a closed folder |
+//! | `capacity` | the size of a database and its limit; eviction |
+//! | `upkeep` | background work, such as removing expired data |
+//! | `observer`, `figures`, `values` | notifications; statistics; settings |
+//! | `leading`, `messages` | what a group's leader is given; the messages between leaders |
 //!
 //! This crate is internal to ringkv and has no stable API.
 

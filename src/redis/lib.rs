@@ -1,30 +1,22 @@
 //! The Redis port: its clients, its databases, and who listens for what. This crate is internal to ringkv and has no stable API.
 //!
-//! It does not know whether a partition is replicated. A write gives a receipt, and its answer waits for that. A partition that lies
-//! elsewhere takes jobs, and its leader may change.
+//! It does not know Raft. A write gives a receipt, and its answer waits for that. A partition that lies elsewhere takes jobs, and its
+//! leader may change.
 //!
 //! Each core has one [`Redis`] for its clients, and one more for each group that it leads. `life` has the calls that drive them.
 //!
-//! | files | what they have |
+//! | module | contents |
 //! | --- | --- |
 //! | `life`, `node` | what a core calls here; what is called there |
-//! | `session`, `client` | connections: requests, answers, transactions |
-//! | `tell` | what clients hear of commits: messages, events of keys |
-//! | `wait`, `serve`, `herds` | clients that wait for data, and how they get it |
-//! | `channels`, `tracking`, `unread` | messages; clients that keep copies of keys; what clients leave unread |
-//! | `swap`, `target` | SWAPDB; another server, to which MIGRATE sends keys |
-//! | `spread` | the command that spreads a database over the cores |
-//! | `functions` | scripts and functions of a node |
-//! | `jobs`, `coordinator` | in a cluster: how commands reach the leader of a partition, and which one that is |
-//! | `post`, `groups`, `stored_scripts` | in a cluster: what nodes and groups tell each other; scripts for the next leader |
-//! | `nearest`, `exposure` | in a cluster: reads that a replica may answer; when it must catch up first |
-//! | `slot_map` | what clients of Redis Cluster are told about slots |
-//! | `sentinel` | what clients of Redis Sentinel are told |
-//! | `rights` | which rules hold for a command; who must go when users change |
-//! | `ask` | what cores ask each other |
-//! | `server`, `settings`, `facts` | answers about the server; what CONFIG knows; figures for INFO |
-//! | `operate` | what operators ask of all cores: `pause` and `monitor` |
-//! | `measure`, `sampler` | how long commands take: `times`, `slowlog` and `latency`; which keys are hot |
+//! | `session`, `client` | connections: requests, replies, transactions, rights |
+//! | `blocking` | clients that wait for data, and how they get it |
+//! | `pubsub` | Pub/Sub, keyspace notifications and client-side caching |
+//! | `jobs`, `routing` | in a cluster: how commands reach the leader of a partition, and which leader or replica serves them |
+//! | `cores` | messages between cores, and between groups |
+//! | `server`, `settings`, `stats` | INFO, CONFIG, CLIENT, SLOWLOG and the like |
+//! | `functions` | the scripts and functions of a node |
+//! | `spread`, `swap`, `target` | DATABASE; SWAPDB; the server to which MIGRATE sends keys |
+//! | `calls`, `sentinel` | Redis commands of native clients; the Sentinel port |
 
 mod blocking;
 mod calls;

@@ -6,18 +6,16 @@
 //! world, runs clients and faults, and returns a [`seeds::Outcome`] with the failures. `seeds` shrinks a failing setup. A setup may name a
 //! planted bug, which the checker must then find; it reaches the nodes only through `World::plant`.
 //!
-//! | module | what it simulates | its parts |
-//! | --- | --- | --- |
-//! | `scenario` | one node | `workload` (clients), `checker`, `final_look` (last reads), `rot` (flips bits), `databases` (Redis) |
-//! | `cluster` | quorum replication | `fates` (faults), `air` (gossip), `programs` (upgrades), `operator` (moves), `folders` (old data) |
-//! | `conflicts` | a cluster with conflict policies | `writers` (clients) |
-//! | `partitions` | a cluster with strict namespaces | `tellers` (clients) |
-//! | `replicated` | the replicated databases of a cluster | |
-//! | `databases::spread::groups` | a cluster with spread databases | `replicas` (their threads) |
-//! | `stress` | the nodes and clusters above in stress mode, with all Redis commands | |
-//! | `gossip` | membership alone, for clusters of any size | |
-//!
-//! `agree`, `buried` and `revenants` check the replicas of a cluster at the end of a run. `shape` draws its nodes; `scans` scans it.
+//! | module | contents |
+//! | --- | --- |
+//! | `scenario` | runs of one node |
+//! | `cluster` | runs of quorum replication, with gossip, moves and upgrades |
+//! | `conflicts`, `partitions` | such clusters with conflict policies; with strict namespaces |
+//! | `replicated` | runs of the replicated databases of a cluster |
+//! | `databases` | Redis clients, and runs of a cluster with spread databases |
+//! | `stress` | the nodes and clusters above in stress mode, with all Redis commands |
+//! | `gossip` | membership alone, for clusters of any size |
+//! | `faults`, `clients`, `checks` | the parts that these runs share |
 //!
 //! This crate is internal to ringkv and has no stable API.
 

@@ -65,12 +65,8 @@ impl Placement {
         self.owners.iter().filter(|node| holds(**node)).count() >= majority(self.owners.len())
     }
 
-    /// Whether a group with these members can still elect a leader.
-    pub fn can_elect(&self, members: &Members) -> bool {
-        self.can_elect_without(members, |_| false)
-    }
-
-    /// The same if some nodes have no log. Those of them that are no owners have lost their disks, and do not vote.
+    /// Whether a group with these members can still elect a leader, if some nodes have no log. Those of them that are no owners have lost
+    /// their disks, and do not vote.
     pub fn can_elect_without(&self, members: &Members, is_empty: impl Fn(NodeId) -> bool) -> bool {
         members.epoch > self.epoch || members.agree(|node| self.owners.contains(&node) || self.nodes.contains(&node) && !is_empty(node))
     }

@@ -247,11 +247,6 @@ fn raised(state: &State, namespace: NamespaceId, vnodes: u32, floor: Version) ->
 }
 
 impl Engine {
-    /// Expired values are reclaimed only up to this time. An engine of a cluster that has strict data waits for this after its start.
-    pub fn reclaim_until(&self, now_ms: WallMs) {
-        self.core.tables.expiry().bound_ms.set(now_ms);
-    }
-
     /// Writes everything that is in memory as tables.
     ///
     /// # Errors
