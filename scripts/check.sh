@@ -1,22 +1,82 @@
 #!/usr/bin/env bash
-# The one check, for people and for CI: if it passes here, it passes there.
+# The full tier of tests, for people and for CI. `cargo test` is the quick tier. CONTRIBUTING.md names the packages that this needs.
 #
-#   scripts/check.sh            all steps
-#   scripts/check.sh NAME...    only these steps or groups of steps, as in `scripts/check.sh clippy tests`
+#   scripts/check.sh                  the next three steps
+#   scripts/check.sh lint             rustfmt, shellcheck, ruff and mypy
+#   scripts/check.sh api              the client without the server, the released API, the examples in rustdoc, and `cargo package`
+#   scripts/check.sh tests [NAME...]  clippy, and all tests with all their seeds; or the tests whose names contain a NAME
+#   scripts/check.sh search [SECONDS] fresh seeds of each kind of simulation, for this time in all (600)
 #
-# Each step's output goes to check/NAME.log in cargo's target folder, and is shown when the step fails; the others run on. At the end
-# stands the time of each step, the slowest last, and "N passed, N failed" over all tests and steps. With CI=true a skipped step or
-# test is a failed one.
-#
-#   RINGKV_SEEDS           seeds that the simulator runs (50)
-#   RINGKV_CLUSTER_SEEDS   seeds of clusters (40)
-#   RINGKV_NEXT_SEEDS      seeds of clusters of programs of two versions (20)
-#   RINGKV_DATABASE_SEEDS  seeds of a cluster's databases (20)
-#   RINGKV_SPREAD_SEEDS    seeds of databases that are spread over a cluster (10)
-#   RINGKV_CONFLICT_SEEDS  seeds of namespaces with conflict policies (10)
-#   RINGKV_STRICT_SEEDS    seeds of strict namespaces (15)
-#   RINGKV_STRESS_SEEDS    seeds in stress mode (40)
-set -euo pipefail
-cd "$(dirname "$0")/.."
-command -v python3 >/dev/null || { echo "scripts/check.sh needs python3" >&2; exit 1; }
-exec python3 -B scripts/check.py "$@"
+# A test or lint whose program is missing is skipped. With CI=true it fails.
+set -uo pipefail
+cd "$(dirname "$0")/.." || exit 1
+failed=()
+
+run() {
+    echo "[$SECONDS s] $*"
+    "$@" || { failed+=("$*") && false; }
+}
+
+if_installed() {
+    if [ "${CI:-}" = true ] || command -v "$1" >/dev/null; then run "$@"; else echo "SKIPPED: $1 is not installed"; fi
+}
+
+lint() {
+    run cargo fmt --all --check
+    if_installed shellcheck -x .ci/* scripts/*.sh scripts/debian/* tests/packaging/*.sh
+    if_installed ruff check
+    if_installed mypy
+}
+
+api() {
+    local client=(cargo check --quiet --locked -p ringkv --no-default-features --features)
+    run "${client[@]}" client
+    run "${client[@]}" tokio --examples --test api
+    run cargo test --quiet --locked --doc
+    run cargo package --quiet --workspace --no-verify --allow-dirty
+}
+
+tests() {
+    cargo nextest --version >/dev/null 2>&1 || { echo "the full tier needs: cargo install --locked cargo-nextest" >&2 && exit 1; }
+    run cargo test --quiet --locked --no-run --tests --test program --benches --examples || return
+    local chosen=(--locked --cargo-quiet --tests --test program --run-ignored all "$@") profile
+    [ -n "$(cargo nextest list "${chosen[@]}")" ] || { echo "no test has such a name: $*" >&2 && exit 2; }
+    local nextest=(cargo nextest run "${chosen[@]}" --no-tests pass --profile)
+    local -A pids
+    export RINGKV_SEEDS=${RINGKV_SEEDS:-all} NEXTEST_SHOW_PROGRESS=none
+    # Tests add a line here when they skip themselves.
+    RINGKV_SKIPPED=$(mktemp) && export RINGKV_SKIPPED
+    trap 'kill "${pids[@]}" 2>/dev/null; wait; exit 130' INT TERM
+    echo "[$SECONDS s] cargo nextest run"
+    nice -n 19 "${nextest[@]}" compute &
+    pids[compute]=$!
+    "${nextest[@]}" processes &
+    pids[processes]=$!
+    RINGKV_IO=epoll "${nextest[@]}" epoll &
+    pids[epoll]=$!
+    for profile in "${!pids[@]}"; do
+        wait "${pids[$profile]}" || failed+=("tests of the profile $profile")
+    done
+    grep . "$RINGKV_SKIPPED"
+    rm "$RINGKV_SKIPPED"
+}
+
+search() {
+    local seconds=${1:-600} kind kinds=("" --cluster "--cluster --upgrades" --conflicts --databases --spread --strict --stress)
+    [[ $seconds =~ ^[1-9][0-9]{0,8}$ ]] || { echo "search takes a number of seconds, not $seconds" >&2 && exit 2; }
+    run cargo build --release --locked || return
+    for kind in "${kinds[@]}"; do
+        # shellcheck disable=SC2086 # A kind has up to two flags.
+        run "${CARGO_TARGET_DIR:-target}/release/ringkv" sim $kind --seconds $(((seconds - 1) / ${#kinds[@]} + 1))
+    done
+}
+
+[ "${1:-}" = search ] || source .ci/env
+case ${1:-} in
+    "") lint; tests; api ;;
+    lint | api | tests | search) "$@" ;;
+    -h | --help) sed -n '2,/^set/s/^# \?//p' scripts/check.sh && exit ;;
+    *) tests "$@" ;;
+esac
+for step in "${failed[@]}"; do echo "FAILED: $step"; done
+[ ${#failed[@]} -eq 0 ] && echo "[$SECONDS s] all passed"

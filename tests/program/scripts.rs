@@ -1,0 +1,55 @@
+//! The tests that are Python or shell scripts. Each row has the command, and the programs that it needs.
+
+use crate::common::{BINARY, Folder};
+use crate::skip::skip;
+use std::os::unix::fs::MetadataExt;
+use std::process::Command;
+
+/// Stands among the programs of a test that needs root.
+const ROOT: &str = "root";
+
+fn passes(line: &str, needs: &[&str]) {
+    needs!("python3");
+    for &need in needs {
+        match need {
+            ROOT if std::fs::metadata("/proc/self").unwrap().uid() != 0 => return skip("it needs root"),
+            ROOT => {}
+            program => needs!(program),
+        }
+    }
+    let (mut words, folder) = (line.split(' '), Folder::in_memory());
+    let mut command = Command::new(words.next().unwrap());
+    command.args(words).env("RINGKV", BINARY).env("PYTHONDONTWRITEBYTECODE", "1");
+    // Nodes elect another leader when a disk hangs for a second.
+    if line.contains("tests.faults") || line.contains("redis_diff") {
+        command.env("TMPDIR", folder.path());
+    }
+    assert!(command.status().unwrap().success(), "{line}");
+}
+
+macro_rules! scripts {
+    ($($name:ident: $line:literal, $needs:expr;)*) => {$(
+        #[test]
+        fn $name() {
+            passes($line, &$needs);
+        }
+    )*};
+}
+
+scripts! {
+    history_checker: "python3 -m doctest tests/faults/history_check.py", [];
+    python_client: "python3 -m tests.harness python3 tests/ringkv_client.py HOST PORT", [];
+    redis_clients: "python3 -m tests.compat.redis_clients", ["npm"];
+    redis_replies: "python3 -m tests.compat.redis_diff --seeds 1-35 --resp both", ["redis-server"];
+    redis_replies_on_cores: "python3 -m tests.compat.redis_diff --seeds 1-35 --resp both --spread cores", ["redis-server"];
+    redis_replies_on_nodes: "python3 -m tests.compat.redis_diff --seeds 1-10 --resp both --spread nodes", ["redis-server"];
+    stress_replies: "python3 -m tests.compat.redis_diff --seeds 1-11 --commands 1500 --stress 1", ["redis-server"];
+    stress_replies_on_cores: "python3 -m tests.compat.redis_diff --seeds 1-11 --commands 1500 --stress 2 --spread cores", ["redis-server"];
+    lua_libraries: "python3 -m tests.compat.lua_diff --seeds 4", ["redis-server"];
+    memcached_replies: "python3 -m tests.compat.memcached_diff", ["memcached"];
+    memcached_clients: "python3 -m tests.compat.memcached_clients", ["memccapable"];
+    systemd_units: "tests/packaging/units.sh", ["systemd-analyze"];
+    packages_under_systemd: "tests/packaging/service.sh", [ROOT, "systemd-nspawn", "dpkg-deb"];
+    move_to_tls: "python3 -m tests.faults.secured", [ROOT, "ip", "redis-server"];
+    late_names: "python3 -m tests.faults.names", [ROOT, "ip", "nsenter"];
+}

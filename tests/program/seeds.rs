@@ -1,0 +1,24 @@
+//! Whole seeds of each kind of simulation, the same ones each time. A failing seed prints the command that repeats it.
+
+use crate::common::BINARY;
+use std::process::Command;
+
+macro_rules! runs {
+    ($($name:ident: $flags:literal,)*) => {$(
+        #[test]
+        fn $name() {
+            assert!(Command::new(BINARY).args(["sim", "--jobs", "1"]).args($flags.split(' ')).status().unwrap().success());
+        }
+    )*};
+}
+
+runs! {
+    lone_node: "--seeds 50",
+    quorums: "--cluster --seeds 40",
+    upgrades: "--cluster --upgrades --seeds 20",
+    databases: "--databases --seeds 20",
+    spread_databases: "--spread --seeds 10",
+    conflict_policies: "--conflicts --seeds 10",
+    strict_namespaces: "--strict --seeds 15",
+    all_commands: "--stress --seeds 40",
+}
