@@ -83,6 +83,8 @@ enum Planted {
     MissingDataCounts,
     #[cfg(test)]
     KilledVotes,
+    #[cfg(test)]
+    NewcomerVotes,
 }
 
 #[derive(Clone, Debug)]

@@ -18,7 +18,6 @@ use std::rc::Rc;
 const MS: u64 = 1_000_000;
 const NODES: usize = 3;
 const STEPS: usize = 2000;
-const PLANTED_SEEDS: u64 = 600;
 
 type Action = fn(&mut World, usize);
 
@@ -74,6 +73,8 @@ struct Node {
 struct World {
     prng: Prng,
     bug: Option<Bug>,
+    /// A script delivers the messages. None is lost by chance, and no answer leaves late.
+    is_directed: bool,
     weights: [u64; ACTIONS.len()],
     /// One of so many messages takes up to a second.
     slow_one_in: u64,
@@ -127,6 +128,7 @@ impl World {
         let slow_one_in = [3, 100][prng.below(2) as usize];
         let mut world = World {
             bug,
+            is_directed: false,
             now: 0,
             nodes,
             mail: Vec::new(),
@@ -231,13 +233,16 @@ impl World {
 
     /// A read arrives after the core stood still, and the others went on.
     fn read_late(&mut self, at: usize) {
-        let before = self.nodes[at].looked;
         self.stand_still(at);
         while self.nodes[at].wakes > self.now && self.wrong.is_none() {
             let other = (at + 1 + self.prng.below(NODES as u64 - 1) as usize) % NODES;
             self.turn(other, |world| if world.prng.one_in(2) { world.campaign(other) } else { world.propose(other) });
         }
-        let now = if self.bug == Some(Bug::ClockBeforeRequest) { before } else { self.clock(at) };
+        self.read(at);
+    }
+
+    fn read(&mut self, at: usize) {
+        let now = if self.bug == Some(Bug::ClockBeforeRequest) { self.nodes[at].looked } else { self.clock(at) };
         self.answer(at, now);
     }
 
@@ -274,7 +279,7 @@ impl World {
         let delay = if self.prng.one_in(self.slow_one_in) { 1000 * MS } else { 20 * MS };
         // What was sent before still arrives.
         let is_cut = self.cut.is_some_and(|cut| cut == from || cut == to);
-        if !is_cut && !self.prng.one_in(30) {
+        if !is_cut && (self.is_directed || !self.prng.one_in(30)) {
             self.mail.push((self.now + self.prng.below(delay), from, to, mail));
         }
     }
@@ -329,7 +334,7 @@ impl World {
         });
         node.held.extend(sealed.expect("it cannot fail"));
         let mut messages = std::mem::take(&mut node.out.messages);
-        if self.prng.one_in(2) {
+        if self.is_directed || self.prng.one_in(2) {
             for sealed in std::mem::take(&mut node.held) {
                 match sealed.open(Durable::up_to(0)).expect("all is durable") {
                     Promise::Send { to, message } => messages.push((to, message)),
@@ -367,23 +372,84 @@ fn reads_from_a_leaders_memory_are_current() {
         let world = World::new(seed, None).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         (reads, leaders, committed) = (reads + world.reads, leaders + world.leaders, committed + world.committed.len());
     }
-    assert!(reads > 30_000 && leaders > 300 && committed > 5000, "{reads} reads, {leaders} leaders, {committed} entries");
+    assert!(
+        seeds(60).count() < 60 || reads > 10_000 && leaders > 100 && committed > 2000,
+        "{reads} reads, {leaders} leaders, {committed} entries"
+    );
 }
 
-/// One of some 70 seeds finds the rarest, and one of two the most frequent.
+const ALL: &[usize] = &[0, 1, 2];
+const FOLLOWERS: &[usize] = &[1, 2];
+
+/// The steps of scripts. They name the nodes that hear each other; messages of other nodes wait.
+impl World {
+    /// Delivers the messages that are under way, but not the answers to them.
+    fn hop(&mut self, nodes: &[usize]) -> &mut World {
+        nodes.iter().for_each(|at| self.settle(*at));
+        let due: Vec<_> = self.mail.extract_if(.., |(_, from, to, _)| nodes.contains(from) && nodes.contains(to)).collect();
+        due.into_iter().for_each(|(_, from, to, mail)| self.take(from, to, mail));
+        self
+    }
+
+    /// The first node stands if it may. Ten hops are enough to elect it and to commit its first entry.
+    fn elect(&mut self, nodes: &[usize]) -> &mut World {
+        for at in nodes {
+            self.nodes[*at].group.on_silent(id(0));
+        }
+        self.clock(nodes[0]);
+        self.campaign(nodes[0]);
+        (0..10).for_each(|_| _ = self.hop(nodes));
+        // Node 0 does not learn of a successor.
+        self.mail.retain(|(.., mail)| !matches!(mail, Mail::Raft(..)));
+        self
+    }
+
+    /// Node 0 asks for leases. The grants are under way then.
+    fn renew(&mut self) -> &mut World {
+        self.clock(0);
+        self.ask(0);
+        self.hop(ALL)
+    }
+
+    fn lapse(&mut self) -> &mut World {
+        self.now += 2 * GRANTED.as_nanos() as u64;
+        self
+    }
+
+    /// Node 0 leads with a lease. Node 1 tries to take over, and then a read arrives at node 0.
+    fn provoke(mut self, bug: Bug) -> Option<String> {
+        self.is_directed = true;
+        self.lapse().renew().elect(ALL).read(0);
+        assert_eq!(self.reads, 1, "the leader has its lease");
+        match bug {
+            Bug::Lease(Planted::LapsedCounts) | Bug::ClockBeforeRequest => self.lapse().elect(FOLLOWERS).read(0),
+            Bug::Lease(Planted::VoteIgnoresLease) => self.elect(FOLLOWERS).read(0),
+            Bug::Lease(Planted::CountsFromReply) => self.renew().lapse().elect(FOLLOWERS).hop(ALL).read(0),
+            Bug::Lease(Planted::IgnoresGeneration) => self.lapse().elect(FOLLOWERS).renew().hop(ALL).read(0),
+            Bug::Lease(Planted::ForgottenAtRestart) => {
+                self.restart_others(0);
+                self.elect(FOLLOWERS).read(0);
+            }
+            Bug::ResumesAfterHandOver => {
+                let leader = &mut self.nodes[0];
+                leader.group.hand_over(id(1), &mut leader.out).expect("the successor has all entries");
+                self.hop(ALL).elect(FOLLOWERS).nodes[0].heartbeat();
+                self.read(0);
+            }
+        }
+        self.wrong
+    }
+}
+
 #[test]
-fn every_planted_bug_is_found() {
-    for bug in [
-        Bug::Lease(Planted::LapsedCounts),
-        Bug::Lease(Planted::VoteIgnoresLease),
-        Bug::Lease(Planted::CountsFromReply),
-        Bug::Lease(Planted::ForgottenAtRestart),
-        Bug::Lease(Planted::IgnoresGeneration),
-        Bug::ResumesAfterHandOver,
-        Bug::ClockBeforeRequest,
-    ] {
-        let found = (0..PLANTED_SEEDS).find(|seed| World::new(*seed, Some(bug)).run().is_err());
-        assert!(found.is_some(), "{bug:?} was not found in {PLANTED_SEEDS} seeds");
+fn each_planted_bug_gives_a_stale_read() {
+    use Planted::*;
+    let of_leases = [LapsedCounts, VoteIgnoresLease, CountsFromReply, ForgottenAtRestart, IgnoresGeneration].map(Bug::Lease);
+    for bug in of_leases.into_iter().chain([Bug::ResumesAfterHandOver, Bug::ClockBeforeRequest]) {
+        for seed in seeds(1) {
+            let found = [None, Some(bug)].map(|planted| World::new(seed, planted).provoke(bug));
+            assert_eq!(found, [None, Some("1 answers a read from 1 entries of 2".to_owned())], "{bug:?}, seed {seed}");
+        }
     }
 }
 

@@ -12,6 +12,7 @@
 //!
 //! `early` adds `interval`, and `wipe` a node that loses its disk while it joins.
 
+mod directed_tests;
 mod early;
 mod wipe;
 
@@ -27,7 +28,6 @@ use early::Early;
 use ringkv_base::prng::Prng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use wipe::Wipes;
 
 const NODES: usize = 5;
 const STEPS: usize = 4000;
@@ -35,7 +35,7 @@ const STEPS: usize = 4000;
 const NET_MAX: usize = 150;
 const LATE_MAX: usize = 30;
 /// Rounds without faults until all is well. In a round everything that was sent arrives.
-pub(super) const ROUNDS_MAX: usize = 200;
+const ROUNDS_MAX: usize = 200;
 
 pub(super) type Batch = u64;
 
@@ -128,12 +128,10 @@ pub(super) struct World {
     /// The epoch of the last members that were committed.
     epoch: u64,
     early: Early,
-    wipes: Wipes,
+    has_wipes: bool,
     wrong: Option<String>,
-    /// Rounds until all was well.
-    pub(super) rounds: usize,
-    /// How often what happened.
-    pub(super) seen: BTreeMap<&'static str, u32>,
+    /// The events that have happened.
+    pub(super) seen: BTreeSet<&'static str>,
 }
 
 fn id(node: usize) -> NodeId {
@@ -141,10 +139,10 @@ fn id(node: usize) -> NodeId {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, theme: Theme, planted: Option<Planted>) -> World {
+    pub(super) fn new(seed: u64, theme: Theme) -> World {
         let mut prng = Prng::new(seed);
         let first = some_owners(&mut prng);
-        World::among(prng, first, theme, planted)
+        World::among(prng, first, theme, None)
     }
 
     fn among(mut prng: Prng, first: Vec<NodeId>, theme: Theme, planted: Option<Planted>) -> World {
@@ -175,16 +173,15 @@ impl World {
             freed: BTreeSet::new(),
             epoch: 0,
             early: Early::default(),
-            wipes: Wipes::default(),
+            has_wipes: false,
             wrong: None,
-            rounds: 0,
-            seen: BTreeMap::new(),
+            seen: BTreeSet::new(),
             prng,
         }
     }
 
     fn saw(&mut self, what: &'static str) {
-        *self.seen.entry(what).or_insert(0) += 1;
+        self.seen.insert(what);
     }
 
     fn fail(&mut self, why: String) {
@@ -212,7 +209,7 @@ impl World {
         if self.early.is_on {
             self.step_early(at);
         }
-        if self.wipes.is_on {
+        if self.has_wipes {
             self.step_wipes(at);
         }
         let mut left = self.prng.below(self.weights.iter().sum());
@@ -312,7 +309,12 @@ impl World {
             return;
         }
         node.flushed = if whole || !self.prng.one_in(4) { end } else { self.prng.between(node.flushed, end + 1) };
-        let durable = Durable::up_to(node.flushed);
+        self.keep_promises(at);
+    }
+
+    /// Carries out the promises whose records are flushed.
+    fn keep_promises(&mut self, at: usize) {
+        let durable = Durable::up_to(self.nodes[at].flushed);
         for sealed in std::mem::take(&mut self.nodes[at].held) {
             let node = &mut self.nodes[at];
             match sealed.open(durable) {
@@ -535,7 +537,7 @@ impl World {
     }
 
     fn change_owners(&mut self, _: usize) {
-        let owners = if self.wipes.is_on { wipe::enough_owners(&mut self.prng) } else { some_owners(&mut self.prng) };
+        let owners = if self.has_wipes { wipe::enough_owners(&mut self.prng) } else { some_owners(&mut self.prng) };
         self.owners.push(owners);
     }
 
@@ -606,7 +608,7 @@ impl World {
         (0..NODES).for_each(|at| self.restart(at));
         let (newest, batch) = (self.owners.len() - 1, self.batches + 1);
         let mut is_committed = false;
-        for round in 0..ROUNDS_MAX {
+        for _ in 0..ROUNDS_MAX {
             for (from, to, message) in std::mem::take(&mut self.net) {
                 self.deliver(from, to, message);
             }
@@ -630,7 +632,6 @@ impl World {
             is_committed |= self.committed.iter().any(|data| matches!(data, Data::Batch(value) if *value >= batch));
             let has_leader = self.nodes.iter().any(|node| node.group.leads());
             if self.wrong.is_some() || (is_committed && is_silent && has_leader && self.net.is_empty()) {
-                self.rounds = round;
                 return self.check_end();
             }
         }

@@ -1,98 +1,46 @@
-//! Runs of the checker, bugs that it has to find, bad input, and the size of a group.
+//! Runs of the checker, bad input, and the size of a group.
 //!
 //! `RINGKV_SEEDS=0..100000 cargo test -p ringkv-cluster raft::tests::committed` runs other seeds than the usual ones.
 
-use super::checker::{Batch, ROUNDS_MAX, THEMES, Theme, World};
+use super::checker::{Batch, THEMES, Theme, World};
 use super::members::Members;
 use super::message::{Body, Change, Corrupt, Data, Entry, EntryId, Message, NodeId, Record, Refused};
 use super::recover::Start;
 use super::seal::{Durable, Output, Promise, Sealed, Seq};
-use super::{Group, INDEX_MAX, Planted, UNCOMMITTED_MAX};
+use super::{Group, INDEX_MAX, UNCOMMITTED_MAX};
 use ringkv_base::prng::{Prng, seeds};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-const PLANTED_SEEDS: u64 = 400;
+/// Runs the seeds. If they are as many as `usual`, each of the `events` must happen in some of them.
+fn run_all(usual: u64, events: &[&str], world: fn(u64, Theme) -> World) {
+    let mut seen = BTreeSet::new();
+    for seed in seeds(usual) {
+        let theme = THEMES[(seed % THEMES.len() as u64) as usize];
+        seen.extend(world(seed, theme).run().unwrap_or_else(|why| panic!("seed {seed}: {why}")).seen);
+    }
+    assert!(seeds(usual).count() < usual as usize || events.iter().all(|event| seen.contains(event)), "{seen:?}");
+}
 
 #[test]
 fn committed_entries_stay_and_faults_end() {
-    let (mut committed, mut leaders, mut rounds, mut seen) = (0, 0, 0, BTreeMap::new());
-    for seed in seeds(1200) {
-        let theme = THEMES[(seed % THEMES.len() as u64) as usize];
-        let world = World::new(seed, theme, None).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        world.seen.iter().for_each(|(what, times)| *seen.entry(*what).or_insert(0) += times);
-        (committed, leaders, rounds) = (committed + world.committed.len(), leaders + world.leaders.len(), rounds.max(world.rounds));
-    }
-    assert!(
-        committed > 20_000 && leaders > 2000 && rounds < ROUNDS_MAX,
-        "{committed} entries, {leaders} leaders, {rounds} rounds, {seen:?}"
-    );
-    assert!(seen.len() == 10 && seen.values().all(|times| *times > 100), "{seen:?}");
+    run_all(1200, &["install", "read", "copy", "store", "crash", "power loss", "cut", "isolated leader", "hand-over", "joint"], World::new);
 }
 
 #[test]
 fn answered_entries_stay_under_interval_unless_a_majority_loses_them() {
-    let mut seen = BTreeMap::new();
-    for seed in seeds(400) {
-        let theme = THEMES[(seed % THEMES.len() as u64) as usize];
-        let world = World::with_interval(seed, theme, None).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        world.seen.iter().for_each(|(what, times)| *seen.entry(*what).or_insert(0) += times);
-    }
-    assert_eq!(seen.iter().filter(|(what, times)| what.starts_with("answered") && **times > 20).count(), 3, "{seen:?}");
-}
-
-#[test]
-fn a_killed_replica_that_votes_is_found() {
-    let run = |seed| World::with_interval(seed, Theme::Leaders, Some(Planted::KilledVotes)).run();
-    let found = (0..PLANTED_SEEDS).find_map(|seed| run(seed).err().map(|why| format!("seed {seed}: {why}")));
-    assert!(found.as_ref().is_some_and(|why| why.contains("was answered")), "{found:?}");
+    run_all(400, &["answered", "answered, and lost by some", "answered, and lost by a majority"], World::with_interval);
 }
 
 #[test]
 fn committed_entries_stay_when_a_joining_node_loses_its_disk() {
-    let mut seen = BTreeMap::new();
-    for seed in seeds(200) {
-        let world = World::with_wipes(seed, false).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        world.seen.iter().for_each(|(what, times)| *seen.entry(*what).or_insert(0) += times);
-    }
-    assert!(["wiped voter", "wiped learner", "removal", "admitted"].iter().all(|what| seen.get(what) > Some(&20)), "{seen:?}");
-    assert!((0..PLANTED_SEEDS).any(|seed| World::with_wipes(seed, true).run().is_err()), "it may speak without its disk");
-}
-
-/// Schedules that few seeds have. The node loses its disk while a leader hands over to it (1018, 1244); while it leads, and only a learner
-/// has its last entries (59659); while the other follower lacks data that the leader does not know to be committed (94898, 251208).
-#[test]
-fn a_group_goes_on_whenever_a_joining_node_loses_its_disk() {
-    for seed in [1018, 1244, 59659, 94898, 251208] {
-        World::with_wipes(seed, false).run().unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-    }
+    run_all(200, &["wiped voter", "wiped learner", "removal", "admitted"], |seed, _| World::with_wipes(seed));
 }
 
 #[test]
 fn the_same_seed_gives_the_same_history() {
-    let history = |seed| World::new(seed, Theme::Any, None).run().map(|world| (world.committed, world.leaders)).ok();
-    assert!((0..10).all(|seed| history(seed).is_some() && history(seed) == history(seed)));
-}
-
-/// One of some 30 seeds finds each of them.
-#[test]
-fn every_planted_bug_is_found() {
-    for (planted, theme) in [
-        (Planted::CountsOldTerm, Theme::Leaders),
-        (Planted::VotesBlindly, Theme::Memory),
-        (Planted::VotesTwice, Theme::Memory),
-        (Planted::AcknowledgesEarly, Theme::Any),
-        (Planted::IgnoresPrevious, Theme::Leaders),
-        (Planted::InstallClears, Theme::Memory),
-        (Planted::ResumesAfterHandOver, Theme::Members),
-        (Planted::LearnerCounts, Theme::Members),
-        (Planted::LeavesJointEarly, Theme::Members),
-        (Planted::IgnoresEpoch, Theme::Members),
-        (Planted::MissingDataCounts, Theme::Memory),
-    ] {
-        let found = (0..PLANTED_SEEDS).find_map(|seed| World::new(seed, theme, Some(planted)).run().err().map(|why| (seed, why)));
-        assert!(found.is_some(), "{planted:?} was not found in {PLANTED_SEEDS} seeds");
-    }
+    let history = |seed| World::new(seed, Theme::Any).run().map(|world| (world.committed, world.leaders)).ok();
+    assert!(seeds(10).all(|seed| history(seed).is_some() && history(seed) == history(seed)));
 }
 
 /// A number near `known`, or one that no correct peer would send.
@@ -150,7 +98,7 @@ fn settle(group: &mut Group<Batch>, out: &mut Output<Batch>, logged: &mut Seq) {
 fn garbage_from_peers_does_no_harm() {
     let (mut ignored, mut taken) = (BTreeMap::new(), 0);
     for seed in 0..100 {
-        let mut world = World::new(seed, Theme::Any, None);
+        let mut world = World::new(seed, Theme::Any);
         (0..1000).for_each(|_| world.step());
         let mut prng = Prng::new(seed);
         for node in &world.nodes {

@@ -36,7 +36,7 @@ pub(super) struct Attempt {
     /// The answer waits until the coordinator's log is decided up to here.
     shown: u64,
     answer: Option<Answer>,
-    stalled_until: u64,
+    pub(super) stalled_until: u64,
 }
 
 impl Attempt {
@@ -68,7 +68,7 @@ impl Attempt {
         if context.now < self.stalled_until {
             return None;
         }
-        if self.visits.is_empty() && context.prng.one_in(40) {
+        if self.visits.is_empty() && context.happens(40) {
             self.stalled_until = context.stall();
         }
         let is_lost = |(host, visit): (&usize, &Visit)| {
@@ -109,6 +109,7 @@ impl Attempt {
     /// The map that it commits.
     fn next_map(&self, leader: &Leader, context: &mut Context) -> Option<KeyMap> {
         let (range, map) = (self.range.as_ref()?, leader.map());
+        let must_turn = context.choices.as_ref().is_some_and(|choices| choices.turns);
         Some(match self.operation {
             Operation::Step => {
                 context.count("step of a source");
@@ -116,9 +117,9 @@ impl Attempt {
             }
             _ if !map.is_moving() => {
                 let begun = map.begin(next_layout(map.target(), context));
-                if context.prng.one_in(4) { begun } else { begun.divided() }
+                if context.happens(4) { begun } else { begun.divided() }
             }
-            _ if (range.end > PLACES || map.is_divided()) && context.prng.one_in(3) => map.turned(),
+            _ if (range.end > PLACES || map.is_divided()) && (must_turn || context.happens(3)) => map.turned(),
             _ if map.is_divided() && map.open_sources().next().is_none() => {
                 context.count("end of a divided move");
                 map.advanced(PLACES)
@@ -271,7 +272,7 @@ impl Attempt {
         if !self.operation.only_reads() {
             let mut writes = self.writes(self.next_map(leader, context).as_ref(), context);
             let mut batch = std::mem::take(&mut writes[leader.partition]);
-            let number = leader.log.state.last_row_number + context.prng.between(1, 9);
+            let number = leader.log.state.last_row_number + if context.choices.is_some() { 1 } else { context.prng.between(1, 9) };
             self.shown = leader.log.last() + 1;
             for (host, writes) in writes.into_iter().enumerate().filter(|(_, writes)| !writes.is_empty()) {
                 let row = Row { owner: self.owner, writes };
@@ -315,19 +316,22 @@ impl Attempt {
 
 /// The places that a change of the map locks. None: the partition has no step to take.
 fn range_of(operation: &Operation, map: &KeyMap, partition: PartitionId, context: &mut Context) -> Option<Range<u64>> {
-    let step = context.prng.between(PLACES / 8, PLACES);
+    let step = context.choices.as_ref().map_or_else(|| context.prng.between(PLACES / 8, PLACES), |choices| choices.step);
     Some(match operation {
         Operation::Step => {
             map.open_sources().find(|(source, _)| *source == partition).map(|(_, from)| from..PLACES.min(from + 2 * step))?
         }
         _ if map.is_divided() && context.has(Bug::TurnsUnlocked) => 0..1,
-        _ if !map.is_moving() || map.is_divided() || context.prng.one_in(5) => 0..PLACES + 1,
+        _ if !map.is_moving() || map.is_divided() || context.happens(5) => 0..PLACES + 1,
         _ if map.is_undoing => map.cursor.saturating_sub(step)..map.cursor,
         _ => map.cursor..PLACES.min(map.cursor + step),
     })
 }
 
 pub(super) fn next_layout(layout: &Layout, context: &mut Context) -> Layout {
+    if let Some(choices) = &context.choices {
+        return choices.layout.clone();
+    }
     let (kind, prefix) = match context.index(8) {
         0 => (Kind::Home, ""),
         1 => (Kind::Spread, "rq:"),

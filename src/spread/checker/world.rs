@@ -1,5 +1,7 @@
 //! One run: the clients, the network, the faults, and a scheduler that picks one small step at a time.
 
+mod planted_tests;
+
 use super::commands::{Attempt, next_layout};
 use super::history::{self, Command, Operation};
 use super::leader::{Leader, ToCoordinator, ToHost};
@@ -39,12 +41,20 @@ impl Wire {
     }
 }
 
+/// What a script chooses for the moves of its run. Such a run has no random stalls.
+pub(super) struct Choices {
+    pub(super) layout: Layout,
+    pub(super) step: u64,
+    pub(super) turns: bool,
+}
+
 /// Everything outside the leaders.
 pub(super) struct Context {
     pub(super) prng: Prng,
     pub(super) now: u64,
     pub(super) tries: u64,
     pub(super) bug: Option<Bug>,
+    pub(super) choices: Option<Choices>,
     /// Whether a deposed leader loses its lease.
     pub(super) leases_end: bool,
     pub(super) commands: Vec<Command>,
@@ -62,6 +72,11 @@ impl Context {
         *self.counts.entry(event).or_insert(0) += 1;
     }
 
+    /// Whether something rare happens. Under a script it never does.
+    pub(super) fn happens(&mut self, one_in: u64) -> bool {
+        self.choices.is_none() && self.prng.one_in(one_in)
+    }
+
     pub(super) fn index(&mut self, len: usize) -> usize {
         self.prng.below(len as u64) as usize
     }
@@ -71,7 +86,7 @@ impl Context {
         for old in &mut self.wires {
             old.is_broken |= (old.coordinator, old.host, old.fence.line.term) == (new.coordinator, new.host, new.fence.line.term);
         }
-        if self.prng.one_in(10) {
+        if self.happens(10) {
             new.stalled_until = self.stall();
         }
         self.wires.push(new);
@@ -120,6 +135,8 @@ enum Fault {
 
 /// Each run has its own mix of commands and faults. One even mix would hardly ever reach some states.
 struct Mix {
+    /// With 0, clients neither send nor repeat anything.
+    commands: usize,
     clients: usize,
     /// The keys that commands name.
     keys: Vec<Key>,
@@ -145,6 +162,7 @@ impl Mix {
         keys.sort_by_cached_key(|_| prng.next_u64());
         keys.truncate(prng.between(3, 10) as usize);
         Mix {
+            commands: COMMANDS,
             clients: prng.between(2, 9) as usize,
             keys,
             commands_per_scan: 2 << prng.below(5),
@@ -168,12 +186,13 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, bug: Option<Bug>) -> World {
+    pub(super) fn new(seed: u64, bug: Option<Bug>, choices: Option<Choices>) -> World {
         let mut context = Context {
             prng: Prng::new(seed),
             now: 0,
             tries: 0,
             bug,
+            choices,
             leases_end: seed % 4 != 3,
             commands: Vec::new(),
             counts: BTreeMap::new(),
@@ -193,7 +212,8 @@ impl World {
 
     pub(super) fn run(&mut self) -> Result<(), Violation> {
         let is_idle = |node: &Node| node.attempts.is_empty() && node.leader.is_idle();
-        while (self.answered.count_ones() as usize) < COMMANDS || self.nodes.len() > PARTITIONS || !self.nodes.iter().all(is_idle) {
+        while (self.answered.count_ones() as usize) < self.mix.commands || self.nodes.len() > PARTITIONS || !self.nodes.iter().all(is_idle)
+        {
             self.step();
             if let Some(violation) = self.context.violation {
                 return Err(violation);
@@ -228,6 +248,7 @@ impl World {
             0 if node.leader.is_deposed || self.context.now < node.stalled_until => {}
             0 if node.is_failing => self.depose(at),
             0 => node.leader.log.decide_one(),
+            1 if self.mix.commands == 0 => {}
             1 => self.submit(at),
             2..=3 => node.leader.serve(&mut self.context),
             4..=6 => self.advance(at),
@@ -240,7 +261,7 @@ impl World {
     fn submit(&mut self, at: usize) {
         let partition = self.nodes[at].leader.partition;
         let begun = self.context.commands.len();
-        if begun < COMMANDS && begun - (self.answered.count_ones() as usize) < self.mix.clients {
+        if begun < self.mix.commands && begun - (self.answered.count_ones() as usize) < self.mix.clients {
             let operation = self.operation(at);
             self.context.commands.push(Command { operation, partition, after: self.answered, answer: None });
         }
@@ -395,9 +416,16 @@ impl World {
     }
 
     fn depose(&mut self, partition: usize) {
+        let log = &self.nodes[partition].leader.log;
+        let position = self.context.prng.between(log.decided, log.last() + 1);
+        self.depose_at(partition, position);
+    }
+
+    /// The successor has the log up to `position`.
+    fn depose_at(&mut self, partition: usize, position: u64) {
         self.context.count("lost leader");
         let Leader { log, term, .. } = &self.nodes[partition].leader;
-        let state = log.state_at(self.context.prng.between(log.decided, log.last() + 1));
+        let state = log.state_at(position);
         let successor = Node::new(Leader::new(partition, term + 1, state, &self.context));
         let mut old = std::mem::replace(&mut self.nodes[partition], successor);
         old.leader.is_deposed = true;

@@ -29,8 +29,8 @@ pub(super) struct Early {
 }
 
 impl World {
-    pub(in crate::raft) fn with_interval(seed: u64, theme: Theme, planted: Option<Planted>) -> World {
-        let mut world = World::new(seed, theme, planted);
+    pub(in crate::raft) fn with_interval(seed: u64, theme: Theme) -> World {
+        let mut world = World::new(seed, theme);
         world.early = Early { is_on: true, killed_one_in: [30, 100, 400][world.prng.below(3) as usize], ..Early::default() };
         // Logs are flushed less often.
         world.weights[1] /= [1, 3, 6][world.prng.below(3) as usize];
@@ -105,12 +105,12 @@ impl World {
         }
     }
 
-    fn turn(&mut self, at: usize, is_on: bool) {
+    pub(super) fn turn(&mut self, at: usize, is_on: bool) {
         let node = &mut self.nodes[at];
         node.interval.set_term(is_on.then_some(node.group.term()));
     }
 
-    fn write_mark(&mut self, at: usize) {
+    pub(super) fn write_mark(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if node.is_up && node.interval.wants_mark() {
             self.early.marks[at] = true;

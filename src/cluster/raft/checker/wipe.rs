@@ -1,7 +1,7 @@
 //! A node that joins the group and loses its disk, again and again, as a learner or as a voter. Each time it says nothing until the leader
 //! that holds the lease has admitted it (`Group::admit_empty`) and has given it a copy.
 
-use super::{NODES, Node, Theme, World, id, some_owners};
+use super::{NODES, Node, Planted, Theme, World, id, some_owners};
 use crate::raft::Group;
 use crate::raft::members::Members;
 use crate::raft::message::NodeId;
@@ -12,23 +12,15 @@ use ringkv_base::prng::Prng;
 /// The node that loses its disk.
 pub(super) const WIPED: usize = NODES - 1;
 
-/// What the world has for that.
-#[derive(Default)]
-pub(super) struct Wipes {
-    pub is_on: bool,
-    /// The bug: the node speaks though it has lost its disk.
-    is_heard: bool,
-}
-
 /// Owners that keep a majority without the node.
 pub(super) fn enough_owners(prng: &mut Prng) -> Vec<NodeId> {
     std::iter::repeat_with(|| some_owners(prng)).find(|owners| owners.len() >= 3).expect("it goes on until there are some")
 }
 
 impl World {
-    pub(in crate::raft) fn with_wipes(seed: u64, is_heard: bool) -> World {
+    pub(in crate::raft) fn with_wipes(seed: u64) -> World {
         let mut world = World::among(Prng::new(seed), vec![1, 2, 3], Theme::Members, None);
-        world.wipes = Wipes { is_on: true, is_heard };
+        world.has_wipes = true;
         world.owners.push(vec![1, 2, id(WIPED)]);
         world
     }
@@ -42,11 +34,11 @@ impl World {
     }
 
     pub(super) fn is_newcomer(&self, at: usize) -> bool {
-        self.wipes.is_on && !self.wipes.is_heard && at == WIPED && self.nodes[at].group.last().index == 0
+        self.has_wipes && self.planted != Some(Planted::NewcomerVotes) && at == WIPED && self.nodes[at].group.last().index == 0
     }
 
     /// Its connections end with it, so nothing that it has sent arrives later.
-    fn wipe(&mut self) {
+    pub(super) fn wipe(&mut self) {
         let old = &self.nodes[WIPED];
         let what = if old.group.members().is_voter(id(WIPED)) { "wiped voter" } else { "wiped learner" };
         self.nodes[WIPED] = Node { lives: old.lives + 1, ..Node::new(Group::new(id(WIPED), Start::default()), Start::default()) };
@@ -77,6 +69,6 @@ impl World {
     pub(super) fn is_removal(&self, members: &Members) -> bool {
         let voters = if members.is_joint() { &members.next } else { &members.voters };
         let is_rest = |owners: &Vec<NodeId>| owners.contains(&id(WIPED)) && owners.iter().filter(|node| **node != id(WIPED)).eq(voters);
-        self.wipes.is_on && self.owners.get(members.epoch as usize + 1).is_some_and(is_rest)
+        self.has_wipes && self.owners.get(members.epoch as usize + 1).is_some_and(is_rest)
     }
 }
