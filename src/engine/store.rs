@@ -18,6 +18,8 @@ pub(crate) mod journal;
 pub(crate) mod keep;
 pub mod marks;
 pub(crate) mod open;
+#[cfg(test)]
+mod planted_tests;
 pub(crate) mod read;
 pub mod repair;
 #[cfg(test)]

@@ -4,8 +4,6 @@
 //! Then no node but its owners may keep a replica.
 
 #[cfg(test)]
-mod cut_tests;
-#[cfg(test)]
 pub(super) mod deadly_tests;
 #[cfg(test)]
 mod directed;
@@ -19,6 +17,8 @@ mod lock_tests;
 mod move_tests;
 #[cfg(test)]
 mod pipeline_tests;
+#[cfg(test)]
+mod planted_tests;
 #[cfg(test)]
 mod readonly_tests;
 #[cfg(test)]

@@ -3,6 +3,8 @@
 
 #[cfg(test)]
 mod busy_key_tests;
+#[cfg(test)]
+pub(crate) mod planted_tests;
 pub(crate) mod rot;
 pub(crate) mod run;
 

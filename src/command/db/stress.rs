@@ -130,6 +130,12 @@ impl Stress {
         })
     }
 
+    /// For a directed test: sizes are as usual, and this one forced path is taken at each chance.
+    pub fn only(path: Path) -> Arc<Stress> {
+        let one_in = std::array::from_fn(|at| if at == path as usize { 1 } else { u64::MAX });
+        Arc::new(Stress { halvings: Default::default(), one_in, ..Arc::into_inner(Stress::new(0)).expect("it is not shared yet") })
+    }
+
     /// Turns it on for all threads that start from now on.
     pub fn begin_for_process(self: Arc<Stress>) {
         assert!(OF_PROCESS.set(self).is_ok(), "a process has one seed");

@@ -1,10 +1,9 @@
 //! One key that is written all the time, and its readers, on the simulated disk.
 
-use crate::Planted;
 use crate::store::EngineConfig;
 use crate::store::batch::{Batch, KeyRef};
 use crate::test_core::{on, open_alone};
-use ringkv_base::prng::Prng;
+use ringkv_base::prng::{Prng, seeds};
 use ringkv_base::record::{Body, Kind, Record, token_of};
 use ringkv_io::sim::{Faults, World};
 use std::cell::Cell;
@@ -19,9 +18,8 @@ struct Met {
     wrong: u32,
 }
 
-fn live(seed: u64, planted: Option<Planted>) -> Met {
+fn live(seed: u64) -> Met {
     let world = World::new(seed);
-    world.plant(planted);
     let machine = world.add_machine(Faults::default());
     let met = on(&world, machine, move |io| async move {
         // So little memory that it is flushed now and then.
@@ -68,14 +66,9 @@ fn live(seed: u64, planted: Option<Planted>) -> Met {
 
 #[test]
 fn a_reader_sees_the_last_durable_value_and_seldom_waits() {
-    for seed in 0..8 {
-        let Met { older, waited, flushes, wrong } = live(seed, None);
+    for seed in seeds(8) {
+        let Met { older, waited, flushes, wrong } = live(seed);
         assert_eq!(wrong, 0, "seed {seed}");
         assert!(older > 10 * waited && flushes > 2, "seed {seed}: {older} saw an older value, {waited} would wait; {flushes} flushes");
     }
-}
-
-#[test]
-fn a_value_older_than_the_last_durable_one_is_found() {
-    assert!((0..8).any(|seed| live(seed, Some(Planted::StaleCellShown)).wrong > 0));
 }

@@ -5,7 +5,7 @@ use crate::folder::recover::{NodeConfig, NodeStore};
 use crate::store::batch::{Batch, KeyRef};
 use crate::store::{Engine, EngineConfig};
 use crate::test_core::{lives_with_failing_syncs, on};
-use crate::{EngineError, Planted, Seq};
+use crate::{EngineError, Seq};
 use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::prng::{Prng, seeds};
 use ringkv_base::record::{Kind, Record, Version, token_of, vnode_of};
@@ -38,7 +38,7 @@ fn config(core: u16) -> EngineConfig {
 }
 
 /// A node's engines, all on one simulated core.
-struct Node {
+pub(super) struct Node {
     engines: Vec<Engine>,
 }
 
@@ -47,7 +47,7 @@ fn core_of(vnode: u32, cores: u16) -> u16 {
 }
 
 impl Node {
-    async fn open(io: &Io, cores: u16) -> Result<(Node, u32), EngineError> {
+    pub(super) async fn open(io: &Io, cores: u16) -> Result<(Node, u32), EngineError> {
         Node::open_at(io, Path::new("/data"), cores).await
     }
 
@@ -67,7 +67,7 @@ impl Node {
         Ok((Node { engines }, torn))
     }
 
-    fn engine(&self, key: &[u8]) -> &Engine {
+    pub(super) fn engine(&self, key: &[u8]) -> &Engine {
         &self.engines[self.shard(key)]
     }
 
@@ -86,7 +86,7 @@ impl Node {
     }
 }
 
-fn key_ref(key: &[u8]) -> KeyRef<'_> {
+pub(super) fn key_ref(key: &[u8]) -> KeyRef<'_> {
     KeyRef { namespace: 1, token: token_of(key), key }
 }
 
@@ -178,7 +178,7 @@ impl Write {
 type Waiting = (usize, Seq, Vec<u8>, Version);
 
 #[derive(Default)]
-struct Model {
+pub(super) struct Model {
     keys: RefCell<BTreeMap<Vec<u8>, Vec<Write>>>,
     /// What waits to be durable.
     waiting: RefCell<Vec<Waiting>>,
@@ -186,12 +186,12 @@ struct Model {
     checked: RefCell<u64>,
 }
 
-fn wrong(what: String) -> EngineError {
+pub(super) fn wrong(what: String) -> EngineError {
     EngineError::Stopped(format!("WRONG: {what}"))
 }
 
 impl Model {
-    fn acknowledge(&self, shard: usize, durable: Seq) {
+    pub(super) fn acknowledge(&self, shard: usize, durable: Seq) {
         self.waiting.borrow_mut().retain(|(of, seq, key, version)| {
             let is_durable = *of == shard && *seq <= durable;
             if is_durable {
@@ -205,7 +205,7 @@ impl Model {
     }
 
     /// After a restart: every key shows its last acknowledged write or a later one, and the model forgets what was lost.
-    async fn recover(&self, io: &Io, node: &Node) -> Result<(), EngineError> {
+    pub(super) async fn recover(&self, io: &Io, node: &Node) -> Result<(), EngineError> {
         self.waiting.borrow_mut().clear();
         let keys: Vec<Vec<u8>> = self.keys.borrow().keys().cloned().collect();
         for key in keys {
@@ -224,9 +224,14 @@ impl Model {
                 Some(at) => writes.truncate(first + at + 1),
                 None if nothing && found.is_none() => writes.clear(),
                 None => {
+                    let broken = match &found {
+                        Some(value) if !writes.iter().any(|w| w.value.as_ref() == Some(&value.bytes)) => "a value is invented",
+                        Some(_) if writes[first].value.is_none() => "a deleted value is back",
+                        _ => "an acknowledged write is lost",
+                    };
                     let seen = found.map(|v| (v.version, v.bytes.len()));
                     let may: Vec<_> = writes[first..].iter().map(|w| (w.version, w.value.as_ref().map(Vec::len), w.deadline_ms)).collect();
-                    return Err(wrong(format!("{key:?} shows {seen:?} and may show {may:?}, acknowledged {}", writes[first].acknowledged)));
+                    return Err(wrong(format!("{broken}: {key:?} shows {seen:?} and may show {may:?}")));
                 }
             }
             writes.iter_mut().for_each(|w| w.acknowledged = true);
@@ -289,23 +294,37 @@ impl Model {
 
     fn write(&self, io: &Io, node: &Node, prng: &mut Prng) -> Result<(), EngineError> {
         let key = format!("key {}", prng.below(60)).into_bytes();
+        let is_urgent = !prng.one_in(3);
+        if prng.one_in(4) {
+            return self.put(io, node, key, (None, 0), is_urgent);
+        }
+        let len = if prng.one_in(40) { CHUNK_BYTES as u64 + prng.below(100_000) } else { prng.below(1500) };
+        let mut value = vec![0; len as usize];
+        prng.fill(&mut value);
+        let deadline_ms = if prng.one_in(4) { io.wall_ms() + 1 + prng.below(300) } else { 0 };
+        self.put(io, node, key, (Some(value), deadline_ms), is_urgent)
+    }
+
+    pub(super) fn put(
+        &self,
+        io: &Io,
+        node: &Node,
+        key: Vec<u8>,
+        new: (Option<Vec<u8>>, WallMs),
+        is_urgent: bool,
+    ) -> Result<(), EngineError> {
+        let (value, deadline_ms) = new;
         let (shard, engine, now_ms) = (node.shard(&key), node.engine(&key), io.wall_ms());
         let version = engine.stamp(now_ms);
         if version <= *self.newest.borrow() && node.engines.len() == 1 {
-            return Err(wrong(format!("stamped {version:?} after {:?}", self.newest.borrow())));
+            return Err(wrong(format!("versions go back: stamped {version:?} after {:?}", self.newest.borrow())));
         }
-        let mut batch = Batch::new(!prng.one_in(3));
-        let mut write = Write { version, value: None, deadline_ms: 0, acknowledged: false };
-        if prng.one_in(4) {
-            batch.push(key_ref(&key), Kind::Head, b"", &Record::tombstone(version));
-        } else {
-            let len = if prng.one_in(40) { CHUNK_BYTES as u64 + prng.below(100_000) } else { prng.below(1500) };
-            let mut value = vec![0; len as usize];
-            prng.fill(&mut value);
-            write.deadline_ms = if prng.one_in(4) { now_ms + 1 + prng.below(300) } else { 0 };
-            batch.put_value(key_ref(&key), &value, version, write.deadline_ms);
-            write.value = Some(value);
+        let mut batch = Batch::new(is_urgent);
+        match &value {
+            Some(value) => batch.put_value(key_ref(&key), value, version, deadline_ms),
+            None => batch.push(key_ref(&key), Kind::Head, b"", &Record::tombstone(version)),
         }
+        let write = Write { version, value, deadline_ms, acknowledged: false };
         match engine.write(&batch) {
             Ok(seq) => {
                 self.keys.borrow_mut().entry(key.clone()).or_default().push(write);
@@ -360,9 +379,8 @@ struct Life {
 
 const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::After];
 
-fn lives(seed: u64, lives: &[Life], planted: Option<Planted>) -> Result<(World, Rc<Model>), EngineError> {
+fn lives(seed: u64, lives: &[Life]) -> Result<(World, Rc<Model>), EngineError> {
     let world = World::new(seed);
-    world.plant(planted);
     let machine = world.add_machine(Faults::default());
     let model = Rc::new(Model::default());
     let mut prng = Prng::new(seed);
@@ -395,10 +413,10 @@ fn crashes_at_any_operation_lose_nothing_acknowledged_and_bring_nothing_back() {
     let mut checked = 0;
     for seed in seeds(40) {
         let plan = random_lives(&mut Prng::new(seed), 5, 1);
-        let (_, model) = lives(seed, &plan, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
+        let (_, model) = lives(seed, &plan).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
         checked += *model.checked.borrow();
     }
-    assert!(checked > 3000, "{checked}");
+    assert!(seeds(40).count() < 40 || checked > 3000, "{checked}");
 }
 
 #[test]
@@ -412,14 +430,14 @@ fn what_a_failed_sync_left_in_the_cache_only_is_not_built_upon() {
         });
         checked += *model.checked.borrow();
     }
-    assert!(failed > 100 && checked > 1000, "{failed} failed, {checked} checked");
+    assert!(seeds(40).count() < 40 || failed > 100 && checked > 1000, "{failed} failed, {checked} checked");
 }
 
 #[test]
 fn another_core_count_keeps_everything_and_a_crash_while_it_moves_too() {
     for seed in seeds(40) {
         let plan = random_lives(&mut Prng::new(seed), 6, 3);
-        lives(500 + seed, &plan, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
+        lives(500 + seed, &plan).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
     }
 }
 
@@ -429,24 +447,7 @@ fn many_other_core_counts_one_after_another_keep_everything_and_bring_nothing_ba
         let mut plan = random_lives(&mut Prng::new(7000 + seed), 12, 5);
         // Many lives end in peace, so that tables come far.
         plan.iter_mut().filter(|life| life.crash_op % 3 == 0).for_each(|life| life.crash_op = u64::MAX / 2);
-        lives(7000 + seed, &plan, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
-    }
-}
-
-/// A seed that shows the bug is tried first. What a seed does changes with the code: then all are searched, which takes 10 s.
-#[test]
-fn the_planted_bugs_are_found() {
-    for (planted, listed) in [(Planted::SyncSkipped, 0), (Planted::TornTailAccepted, 358), (Planted::ClockRestartedLow, 2)] {
-        let mut prng = Prng::new(5);
-        let mut plan = |seed| {
-            let mut plan = random_lives(&mut prng, 4, 1);
-            plan.iter_mut().for_each(|life| life.crash_op = life.crash_op.min(1000));
-            plan.iter_mut().skip(1).for_each(|life| life.wall_offset_ms = -3_600_000 * i64::from(planted == Planted::ClockRestartedLow));
-            (seed, plan)
-        };
-        let plans: Vec<(u64, Vec<Life>)> = (0..1000).map(&mut plan).collect();
-        let is_found = plans[listed..=listed].iter().chain(&plans).any(|(seed, plan)| lives(*seed, plan, Some(planted)).is_err());
-        assert!(is_found, "{planted:?}");
+        lives(7000 + seed, &plan).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
     }
 }
 
@@ -491,14 +492,14 @@ fn a_snapshot_is_a_node_folder_that_opens_with_what_was_there() {
 
 #[test]
 fn a_clock_that_falls_back_between_two_lives_stamps_above_all_the_same() {
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let mut plan = random_lives(&mut Prng::new(seed), 4, 1);
         // Deadlines would come back to life for a while; a life that looks at them must not judge by a clock that fell.
         plan.iter_mut().for_each(|life| life.crash_op = u64::MAX / 2);
         for (number, life) in plan.iter_mut().enumerate() {
             life.wall_offset_ms = number as i64 * 1_000_000 * if seed % 2 == 0 { 1 } else { 0 };
         }
-        lives(900 + seed, &plan, None).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
+        lives(900 + seed, &plan).unwrap_or_else(|e| panic!("seed {seed}: {e}"));
     }
 }
 

@@ -4,3 +4,5 @@ pub(crate) mod agree;
 pub(crate) mod buried;
 pub(crate) mod checker;
 pub(crate) mod final_look;
+#[cfg(test)]
+pub(crate) mod planted;

@@ -1,6 +1,7 @@
 //! A cluster for directed tests of strict namespaces: no fault happens unless the test causes it.
 
 use crate::checks::final_look::Quiet;
+use crate::cluster::shape::Shape;
 use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, VNODES, address};
 use crate::conflicts::{make, until_true};
 use crate::databases::{REDIS_PORT, Talk, lines};
@@ -61,17 +62,15 @@ async fn call(quiet: &mut Quiet, words: &[String]) -> Result<Data, String> {
 }
 
 impl Directed {
-    /// At least five machines, of which the first `founders` run a cluster with a strict namespace.
+    /// Five machines, of which the first `founders` run a cluster with a strict namespace.
     pub(super) fn new(founders: usize, cores: u16) -> Directed {
-        Directed::with_bug(founders, cores, None)
+        Directed::with_bug(1, founders, cores, None::<()>)
     }
 
-    pub(super) fn with_bug(founders: usize, cores: u16, planted: Option<ringkv_databases::Planted>) -> Directed {
-        // With `moves`, a seed draws spare machines.
+    pub(super) fn with_bug<B: Copy + 'static>(seed: u64, founders: usize, cores: u16, planted: Option<B>) -> Directed {
         let faults =
-            FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: true };
-        let setups = (1..50).map(|seed| Setup { seed, cores: Some(cores), planted: None, commands: 0, faults });
-        let mut run = setups.map(|setup| Run::new(&setup)).find(|run| run.nodes.len() >= 5).expect("a seed with five machines");
+            FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
+        let mut run = Run::of_shape(&Setup { seed, cores: Some(cores), planted: None, commands: 0, faults }, Shape::of(5));
         run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
         run.air = None;
         run.world.plant(planted);
@@ -92,11 +91,14 @@ impl Directed {
 
     /// Three nodes of one core, with database 0 spread.
     pub(super) fn spread() -> Directed {
-        let cluster = Directed::new(3, 1);
-        let node = cluster.redis_port(0);
-        drop(cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
-        cluster.pass(5);
-        cluster
+        Directed::new(3, 1).with_spread_database()
+    }
+
+    pub(super) fn with_spread_database(self) -> Directed {
+        let node = self.redis_port(0);
+        drop(self.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
+        self.pass(5);
+        self
     }
 
     /// The same without jitter. Requests that are sent together arrive together.
@@ -170,9 +172,9 @@ impl Directed {
     }
 
     /// Sends a command, and does not wait for it.
-    pub(super) fn begin_call(&self, node: usize, words: Vec<String>) {
+    pub(super) fn begin_call(&self, node: usize, words: Vec<String>) -> Task<Result<Data, String>> {
         let node = address(self.machine(node));
-        drop(self.spawn(async move |io| call(&mut Quiet::open(io, node).await?, &words).await));
+        self.spawn(async move |io| call(&mut Quiet::open(io, node).await?, &words).await)
     }
 
     /// The answer to `ringkv cluster WORDS`.

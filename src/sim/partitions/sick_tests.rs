@@ -2,7 +2,6 @@
 
 use super::directed::{Counter, Directed, keys};
 use ringkv_client::Data;
-use ringkv_databases::Planted;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -156,20 +155,4 @@ fn terms_stay_bounded_if_a_leader_is_lost_and_the_other_disks_hang() {
     assert_eq!(cluster.total(ELECTIONS), terms);
     [1, 2].into_iter().for_each(|node| set(&cluster, node, Fault::DiskHangs, false));
     cluster.await_that("all partitions have leaders", |it| it.total("partitions_leading") == 3);
-}
-
-/// Whether a leader that is cut off shows a value after its successor has overwritten it.
-fn shows_old_value(key: &str, planted: Option<Planted>) -> bool {
-    let cluster = Directed::with_bug(3, 1, planted);
-    cluster.call(SICK, None, &["set", key, "old"]).unwrap();
-    let old = cluster.call(SICK, None, &["get", key]).unwrap();
-    [Fault::CutInward, Fault::CutOutward].into_iter().for_each(|fault| set(&cluster, SICK, fault, true));
-    cluster.call(1, None, &["set", key, "new"]).unwrap();
-    cluster.call(SICK, None, &["get", key]) == Ok(old)
-}
-
-#[test]
-fn only_its_lease_keeps_a_deposed_leader_from_showing_old_values() {
-    let key = keys().into_iter().find(|key| shows_old_value(key, Some(Planted::LeaseIgnored))).expect("the planted bug shows");
-    assert!(!shows_old_value(&key, None));
 }

@@ -9,6 +9,9 @@
 //! | deadlines | a key that was made permanent stays |
 //! | a list through an outage | only its end is lost, and nothing that `WAIT`, `WAITAOF` or `SAVE` has covered |
 
+#[cfg(test)]
+mod planted_tests;
+
 use super::port::Connection;
 use crate::databases::shapes::Shape;
 use crate::databases::{Model, apply, draw, encoded, lines, read_model, strings};
@@ -159,17 +162,22 @@ impl Talker {
     }
 
     async fn use_registers(mut self, writes: bool) {
-        let history = self.history.clone();
         while self.goes_on(150).await {
-            let at = history.known.borrow().ops.len();
-            let (key, value, is_put) = (at / REGISTER_OPS, at as u32 + 1, writes && self.prng.one_in(2));
-            let op = Op { began: history.world.now().0, ended: None, did: if is_put { Did::Put(value) } else { Did::Got(0) } };
-            history.known.borrow_mut().ops.push(op);
-            let line = if is_put { format!("set r{key} {value}") } else { format!("get r{key}") };
-            if let Some(answer) = self.say(&line).await {
-                let did = if is_put { op.did } else { Did::Got(answer.first().map_or(0, |text| text.parse().unwrap_or(u32::MAX))) };
-                history.known.borrow_mut().ops[at] = Op { ended: Some(history.world.now().0), did, ..op };
-            }
+            let is_put = writes && self.prng.one_in(2);
+            self.use_register(is_put).await;
+        }
+    }
+
+    async fn use_register(&mut self, is_put: bool) {
+        let history = self.history.clone();
+        let at = history.known.borrow().ops.len();
+        let (key, value) = (at / REGISTER_OPS, at as u32 + 1);
+        let op = Op { began: history.world.now().0, ended: None, did: if is_put { Did::Put(value) } else { Did::Got(0) } };
+        history.known.borrow_mut().ops.push(op);
+        let line = if is_put { format!("set r{key} {value}") } else { format!("get r{key}") };
+        if let Some(answer) = self.say(&line).await {
+            let did = if is_put { op.did } else { Did::Got(answer.first().map_or(0, |text| text.parse().unwrap_or(u32::MAX))) };
+            history.known.borrow_mut().ops[at] = Op { ended: Some(history.world.now().0), did, ..op };
         }
     }
 
@@ -197,11 +205,15 @@ impl Talker {
 
     async fn push(mut self) {
         while self.goes_on(100).await {
-            let element = format!("{}{}", self.prng.next_u64(), "e".repeat(self.prng.below(1500) as usize));
-            if self.say(&format!("rpush queue {element}")).await.is_some() {
-                self.history.known.borrow_mut().pushed.insert(element);
-                add(&self.history.writes, 1);
-            }
+            self.push_one().await;
+        }
+    }
+
+    async fn push_one(&mut self) {
+        let element = format!("{}{}", self.prng.next_u64(), "e".repeat(self.prng.below(1500) as usize));
+        if self.say(&format!("rpush queue {element}")).await.is_some() {
+            self.history.known.borrow_mut().pushed.insert(element);
+            add(&self.history.writes, 1);
         }
     }
 

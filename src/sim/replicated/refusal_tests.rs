@@ -1,7 +1,7 @@
 //! Clients that cannot be served are told why, and soon.
 
 use super::port::Connection;
-use super::{Run, Setup};
+use super::{Planted, Run, Setup};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_io::{Class, Task};
 use ringkv_peers::watcher::LeaderWatcher;
@@ -14,7 +14,11 @@ fn led() -> (Run, u64) {
 }
 
 pub(super) fn led_with(seed: u64) -> (Run, u64) {
-    let mut run = Run::new(&Setup::of(seed, None));
+    led_with_bug(seed, None)
+}
+
+pub(super) fn led_with_bug(seed: u64, planted: Option<Planted>) -> (Run, u64) {
+    let mut run = Run::new(&Setup::of(seed, planted));
     let watcher = run.sites[0].1.clone();
     watch(&watcher);
     run.wait("nobody leads", |_| watcher.leader().is_some()).unwrap();

@@ -80,7 +80,7 @@ fn line(words: &Command) -> String {
 }
 
 /// Names the first reply that is wrong.
-fn compare(commands: &[Command], got: &[Reply], right: &[Reply]) -> Result<(), String> {
+pub(super) fn compare(commands: &[Command], got: &[Reply], right: &[Reply]) -> Result<(), String> {
     if got.len() != commands.len() {
         return Err(format!("{} commands got the replies {got:?}", commands.len()));
     }

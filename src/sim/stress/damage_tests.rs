@@ -90,5 +90,5 @@ fn random_commands_survive_outdated_heads_and_mending_ends_all_faults() {
             }
         }
     }
-    assert!(mended > 20, "only {mended} keys were damaged");
+    assert!(seeds(150).count() < 150 || mended > 20, "only {mended} keys were damaged");
 }

@@ -1,7 +1,15 @@
 //! Stress mode tests the nodes, and this tests stress mode.
 
 use super::Stressed;
+use super::client::compare;
+use super::oracle::Oracle;
+use super::reply::Reply;
+use super::writer::command;
+use crate::checks::planted::assert_breaks;
+use crate::databases::Talk;
+use crate::scenario::planted_tests::{live, node};
 use crate::seeds::{Kind, Setup};
+use ringkv_command::stress::{Path, Stress};
 use ringkv_keyspace::leading::Planted;
 
 #[test]
@@ -13,10 +21,22 @@ fn a_seed_repeats_its_run() {
     }
 }
 
-/// Most seeds find it, so none of them needs care after a change.
+/// The engine's memory has no key, so a transaction gets the head of its key as a pin. Its edit changes only the kept head.
 #[test]
 fn a_pin_that_hides_an_edited_head_gives_a_wrong_reply() {
-    let first_failure = |seed| Stressed::run(&Setup::of(seed, Some(Planted::PinHidesHead))).failures.into_iter().next();
-    let why = (1..=12).find_map(first_failure).expect("the planted bug goes unnoticed");
-    assert!(why.contains(" gave "), "{why}");
+    assert_breaks(Planted::PinHidesHead, "HLEN key gave", |seed, planted| {
+        let steps = (0..20).map(|at| [command(&format!("HSET key f{at} {at:060}")), command("HLEN key")]);
+        let (mut oracle, mut run) = (Oracle::new(0), node(seed, None));
+        run.world.plant(planted);
+        let talk = async move |_: &_, [talk, _]: [Talk; 2]| {
+            let mut verdict = Ok(());
+            for step in steps {
+                talk.send(&[&[command("MULTI")], &step[..], &[command("EXEC")]].concat()).await;
+                let Reply::Array(got) = Reply::of(&talk.receive(4).await?[3]) else { return None };
+                verdict = verdict.and(compare(&step, &got, &step.each_ref().map(|words| oracle.run(words))));
+            }
+            Some(verdict)
+        };
+        Stress::during(Some(Stress::only(Path::CacheMissed)), || live(&mut run, talk))
+    });
 }

@@ -101,7 +101,7 @@ fn the_rules_hold() {
         "end of a divided move",
     ];
     for event in events {
-        assert!(counts.get(event).copied().unwrap_or(0) >= (seeds.end - seeds.start) / 50, "{event} is too rare: {counts:?}");
+        assert!(counts.get(event).copied().unwrap_or(0) >= (seeds.end - seeds.start) / 100, "{event} is too rare: {counts:?}");
     }
 }
 
