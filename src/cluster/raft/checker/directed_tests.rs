@@ -189,7 +189,7 @@ fn a_group_goes_on_whenever_a_joining_node_loses_its_disk() {
         // It leads, and only a learner has its last entry. A counts that learner as a voter.
         |world| world.join().name_owners([A, D, E]).change(2, ALL).change(2, &[A]).elect(&[E, B]).talk(&[E, D]).lose_disk(),
         // It leads. B lacks data that A does not know to be committed.
-        |world| world.join().lead(&[E, A, B]).write(&[E, A]).install(&[E, B]).lose_disk(),
+        |world| world.join().reboot(A).lead(&[E, A, B]).write(&[E, A]).install(&[E, B]).lose_disk(),
     ];
     for seed in seeds(1) {
         assert_eq!(scripts.map(|script| verdict(seed, script, None)), [None, None, None], "seed {seed}");
