@@ -29,4 +29,4 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "bench.sh needs python3" >&2; exit 2; }
 cargo build --locked --release --quiet
-PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/bench.py "$@"
+PYTHONDONTWRITEBYTECODE=1 exec python3 bench/suites/bench.py "$@"

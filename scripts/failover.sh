@@ -65,12 +65,12 @@ trap finish EXIT
 scripts/cluster.sh up 3 "$RINGKV_CLUSTER" | tee "$folder/up"
 target=$(awk '/^ready / { print $2 }' "$folder/up")
 case "$*" in
-    --strict) python3 -B scripts/failover_redis.py "$target"; exit ;;
-    --clients) python3 -B scripts/failover_clients.py "$target"; exit ;;
-    --slots) python3 -B scripts/failover_slots.py "$target"; exit ;;
-    --histories) python3 -B scripts/histories.py "$target"; exit ;;
-    --programs) python3 -B scripts/failover_programs.py "$target"; exit ;;
-    --upgrade*) python3 -B scripts/upgrade.py "$target" "$new"; exit ;;
+    --strict) python3 -B tests/faults/failover_redis.py "$target"; exit ;;
+    --clients) python3 -B tests/faults/failover_clients.py "$target"; exit ;;
+    --slots) python3 -B tests/faults/failover_slots.py "$target"; exit ;;
+    --histories) python3 -B tests/faults/histories.py "$target"; exit ;;
+    --programs) python3 -B tests/faults/failover_programs.py "$target"; exit ;;
+    --upgrade*) python3 -B tests/faults/upgrade.py "$target" "$new"; exit ;;
 esac
 verdict=0
 

@@ -11,4 +11,4 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "figures.sh needs python3" >&2; exit 2; }
 cargo build --locked --release --quiet
-PYTHONDONTWRITEBYTECODE=1 exec python3 scripts/figures.py "$@"
+PYTHONDONTWRITEBYTECODE=1 exec python3 bench/suites/figures.py "$@"

@@ -25,9 +25,9 @@ until [ -s "$folder/port" ]; do
     kill -0 "$peer"
     sleep 0.05
 done
-python3 -B scripts/memcached_diff.py "$port" "$(sed -n 's/^TCP INET: //p' "$folder/port")" "$@"
+python3 -B tests/compat/memcached_diff.py "$port" "$(sed -n 's/^TCP INET: //p' "$folder/port")" "$@"
 memccapable -h 127.0.0.1 -p "$port" -t 60
-"$tools/bin/python" -B scripts/memcached_clients.py "$port"
+"$tools/bin/python" -B tests/compat/memcached_clients.py "$port"
 # pymemcache's own integration tests come with it. Three are left out: that of TLS needs certificates which the package lacks,
 # test_misc needs `stats cachedump` and `cache_memlimit`, and one wants a value of 5 MiB to be refused.
 tests=$("$tools/bin/python" -c 'import pymemcache; print(pymemcache.__path__[0])')/test

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Gives the same random commands to a node and to a real redis-server, and compares their answers.
 #
-#   scripts/redis_answers.sh NODE [FLAGS...]     flags of scripts/redis_diff.py; without, the seeds of the check
+#   scripts/redis_answers.sh NODE [FLAGS...]     flags of tests/compat/redis_diff.py; without, the seeds of the check
 #
 # With RINGKV_REDIS=HOST:PORT a node that runs there is asked instead, and emptied.
 # With RINGKV_STRESS=SEED the node runs in stress mode. All keys are compared again after a restart.
@@ -20,9 +20,9 @@ if [ -n "${RINGKV_STRESS:-}" ]; then
     export RINGKV_AGAIN=--restarted
 fi
 if [ -n "${RINGKV_REDIS:-}" ]; then
-    python3 -B scripts/redis_diff.py --redis "127.0.0.1:$port" --ringkv "$RINGKV_REDIS" "$@"
+    python3 -B tests/compat/redis_diff.py --redis "127.0.0.1:$port" --ringkv "$RINGKV_REDIS" "$@"
     exit
 fi
 export port
 # shellcheck disable=SC2016
-scripts/with_node.sh "$node" bash -c 'exec python3 -B scripts/redis_diff.py --redis "127.0.0.1:$port" --ringkv "$REDIS" "$@"' words "$@"
+scripts/with_node.sh "$node" bash -c 'exec python3 -B tests/compat/redis_diff.py --redis "127.0.0.1:$port" --ringkv "$REDIS" "$@"' words "$@"

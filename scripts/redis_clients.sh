@@ -12,7 +12,7 @@ mkdir -p "$tools"
 [ -x "$tools/bin/python" ] || python3 -m venv "$tools"
 "$tools/bin/pip" install --quiet --disable-pip-version-check 'redis>=6,<9'
 [ -d "$tools/node_modules/ioredis" ] || npm install --silent --no-audit --no-fund --prefix "$tools" ioredis@5 >/dev/null
-cp scripts/redis_clients.js "$tools/"
+cp tests/compat/redis_clients.js "$tools/"
 check() { if [ -n "${RINGKV_REDIS:-}" ]; then "$@" "$RINGKV_REDIS"; else scripts/with_node.sh "$node" "$@" REDIS; fi; }
-check "$tools/bin/python" -B scripts/redis_clients.py
+check "$tools/bin/python" -B tests/compat/redis_clients.py
 check node "$tools/redis_clients.js"

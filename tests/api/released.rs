@@ -1,4 +1,4 @@
-//! Everything that the last release offers to Rust programs. `scripts/record_api.py` wrote this file; do not edit it.
+//! Everything that the last release offers to Rust programs. `tests/api/record_api.py` wrote this file; do not edit it.
 #![allow(warnings, clippy::all)]
 const _: () = { use ringkv::base as _; };
 const _: () = { use ringkv::base::bar as _; };

@@ -1,4 +1,4 @@
-//! The translator by itself. `tests/program/memcached.rs` has the commands on a node, and `scripts/memcached_diff.py` compares them with
+//! The translator by itself. `tests/program/memcached.rs` has the commands on a node, and `tests/compat/memcached_diff.py` compares them with
 //! memcached.
 
 use super::{Translator, Words, answer, find, number, put_number};

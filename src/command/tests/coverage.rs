@@ -1,4 +1,4 @@
-//! The command table against `COMMAND DOCS` of Redis and Valkey, as `scripts/record_commands.py` has recorded it.
+//! The command table against `COMMAND DOCS` of Redis and Valkey, as `tests/compat/record_commands.py` has recorded it.
 
 use crate::table::docs::tokens;
 use crate::table::words::named;

@@ -1,5 +1,5 @@
 //! The right replies: each command runs by itself on a plain map, without stress mode. There are no caches, edits in place, transactions
-//! or logs here. `scripts/redis_diff.py` compares the commands themselves with Redis.
+//! or logs here. `tests/compat/redis_diff.py` compares the commands themselves with Redis.
 
 use super::reply::Reply;
 use super::writer::Word;

@@ -1,4 +1,4 @@
-//! Nodes without `--node-id`, as the pods of a StatefulSet are. `scripts/check_deploy.py` does the same with the flags of that file.
+//! Nodes without `--node-id`, as the pods of a StatefulSet are. `tests/packaging/deploy.py` does the same with the flags of that file.
 
 use super::{PATIENCE, TURN, data_of, free_ports};
 use crate::common::{Folder, Node, becomes, run};

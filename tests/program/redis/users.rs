@@ -1,4 +1,4 @@
-//! Users of a node by itself, in both protocols. `tests/secured.py` has a cluster, TLS and other machines.
+//! Users of a node by itself, in both protocols. `tests/faults/secured.py` has a cluster, TLS and other machines.
 
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node, PATIENCE, becomes, one_core, run, two_cores};

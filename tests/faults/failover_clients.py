@@ -1,6 +1,6 @@
 """Whether 1,000 Redis clients of the other nodes go on when the leader of a cluster's databases hands over, or is killed.
 
-    python3 -B scripts/failover_clients.py TARGET
+    python3 -B tests/faults/failover_clients.py TARGET
 
 TARGET is what `scripts/cluster.sh up` prints behind "ready", and RINGKV_BINARY names the program. Half of the clients count, with
 pipelines and transactions. The others wait in blocking commands, and their data comes right after the fault. Half of each kind speak RESP3.

@@ -1,9 +1,9 @@
-"""Judges what clients saw of one key: could a single server have answered so? `scripts/histories.py` records it.
+"""Judges what clients saw of one key: could a single server have answered so? `tests/faults/histories.py` records it.
 
 Each check returns what is wrong, in words; nothing if all is right. A request that was refused is not in a history, so its effect is an
 invented one. A write without an answer never ends: it may take effect at any later time.
 
-The examples are tests: `python3 -m doctest scripts/history_check.py`.
+The examples are tests: `python3 -m doctest tests/faults/history_check.py`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """pymemcache, and Django's cache and sessions, on the memcached port of a node. `scripts/memcached.sh` runs it.
 
-python3 scripts/memcached_clients.py PORT
+python3 tests/compat/memcached_clients.py PORT
 """
 
 import importlib

@@ -1,6 +1,6 @@
 """Calls the library functions of scripts with seeded random arguments, at a node and at a real redis-server, and compares the results.
 
-    scripts/with_node.sh NODE bash -c 'python3 scripts/lua_diff.py "$REDIS" --seeds 20'
+    scripts/with_node.sh NODE bash -c 'python3 tests/compat/lua_diff.py "$REDIS" --seeds 20'
 
 It starts its own redis-server. The exit code is 1 if a result or an error message differs. Arguments that would hang or end Redis are not
 drawn; `src/script/limit_tests.rs` has those.

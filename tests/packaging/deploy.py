@@ -1,6 +1,6 @@
 """Checks the files of scripts/deploy, each with its own tool, as far as that works without Docker and Kubernetes.
 
-    sudo python3 scripts/check_deploy.py target/release/ringkv
+    sudo python3 tests/packaging/deploy.py target/release/ringkv
 
 The compose file and the StatefulSet are validated, and three nodes are started with the flags of each. A pod loses its volume, and one is
 added and removed. HAProxy passes a client on while the leader is killed, and Prometheus runs every query of the dashboard. All that happens

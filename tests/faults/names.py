@@ -1,6 +1,6 @@
 """Nodes on machines of their own find each other by name.
 
-    sudo python3 scripts/check_names.py target/release/ringkv
+    sudo python3 tests/faults/names.py target/release/ringkv
 
 The nodes start before the names are known. Most machines list their own name as 127.0.1.1, as Debian does. Certificates have no addresses.
 """

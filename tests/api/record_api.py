@@ -1,6 +1,6 @@
 """Records what a release offers to Rust programs, as a program that uses all of it:
 
-    python3 scripts/record_api.py CHECKOUT > tests/api/released.rs
+    python3 tests/api/record_api.py CHECKOUT > tests/api/released.rs
 
 The check compiles that program against today's code, with only the features `client` and `tokio`. It names each public item, calls each
 function from one with the same signature, and reads each field. It does not match exhaustively, so new variants and fields are allowed.
@@ -27,7 +27,7 @@ Json = dict[str, Any]
 ROOTS = {"ringkv": "ringkv"} | {f"ringkv_{name}": f"ringkv::{name}" for name in ("base", "wire", "tls", "client")}
 # Implementations that programs rely on, and that a change can take away unnoticed.
 TRAITS = {"Clone", "Copy", "Debug", "Default", "Display", "Eq", "Error", "Hash", "Iterator", "Ord", "Send", "Sync"}
-HEAD = """//! Everything that the last release offers to Rust programs. `scripts/record_api.py` wrote this file; do not edit it.
+HEAD = """//! Everything that the last release offers to Rust programs. `tests/api/record_api.py` wrote this file; do not edit it.
 #![allow(warnings, clippy::all)]"""
 
 

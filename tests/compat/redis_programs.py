@@ -1,4 +1,4 @@
-"""Random commands of the Redis protocol for scripts/redis_diff.py: few keys and values, which collide, and every option of Redis 7.0.
+"""Random commands of the Redis protocol for tests/compat/redis_diff.py: few keys and values, which collide, and every option of Redis 7.0.
 
 A line of COMMANDS is written like the syntax in a command's manual page:
 
@@ -11,7 +11,7 @@ A line of COMMANDS is written like the syntax in a command's manual page:
 
 A number in front says how often the line comes up, compared with the others of its group.
 
-Every second seed gives its words and collections a shape: see scripts/redis_shapes.py.
+Every second seed gives its words and collections a shape: see tests/compat/redis_shapes.py.
 
 Nothing depends on the clock to within a second: a deadline is long past, at least 100 s ahead, or in the year 2100.
 """

@@ -1,6 +1,6 @@
 """Records the names of the commands, subcommands and options that real servers list in COMMAND DOCS.
 
-    python3 scripts/record_commands.py REDIS_HOST:PORT VALKEY_HOST:PORT > tests/vectors/commands.txt
+    python3 tests/compat/record_commands.py REDIS_HOST:PORT VALKEY_HOST:PORT > tests/vectors/commands.txt
 
 A test compares them with the command table and with docs/reference/redis.md, so it needs no server.
 """
@@ -24,7 +24,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("servers", nargs="+", metavar="HOST:PORT")
     commands: dict[str, set[str]] = {}
-    print("# Written by scripts/record_commands.py: each command with its options, in any of these servers.")
+    print("# Written by tests/compat/record_commands.py: each command with its options, in any of these servers.")
     for address in parser.parse_args().servers:
         hello = plain(ask(address, "HELLO", "3"))
         if not isinstance(hello, dict):

@@ -1,13 +1,13 @@
 """Compares ringkv's answers with those of a real redis-server: random commands go to both, and the answers must be equal to the byte.
 
-    python3 scripts/redis_diff.py --redis HOST:PORT --ringkv HOST:PORT
+    python3 tests/compat/redis_diff.py --redis HOST:PORT --ringkv HOST:PORT
 
 Both servers are emptied at the start of each seed. The first difference is printed with the commands before it, then with as few of them as
 still show it. With --go-on all differences are counted by command instead, with an example of each: look at this first.
 
 The exit code is 0 without a difference, 1 with one, and 2 if a server cannot be used (any more).
 
-The commands come from scripts/redis_programs.py.
+The commands come from tests/compat/redis_programs.py.
 """
 
 from __future__ import annotations
@@ -644,7 +644,7 @@ class Run:
         what = f"--seeds {self.seed} --commands {difference.number or self.options.commands} --resp {self.pair.redis.resp}"
         what += " --stress" * self.options.stress
         groups = "" if self.options.groups == [*COMMANDS] else f" --groups {','.join(self.options.groups)}"
-        return f"python3 scripts/redis_diff.py {servers} {what}{groups}{' --go-on' if self.options.go_on else ''}"
+        return f"python3 tests/compat/redis_diff.py {servers} {what}{groups}{' --go-on' if self.options.go_on else ''}"
 
 
 def stop_at_first(runs: list[Run]) -> int:

@@ -1,6 +1,6 @@
 """Sends the same random requests to memcached and to a node's memcached port, and compares the replies.
 
-    python3 scripts/memcached_diff.py NODE_PORT MEMCACHED_PORT [--seeds N] [--requests N]
+    python3 tests/compat/memcached_diff.py NODE_PORT MEMCACHED_PORT [--seeds N] [--requests N]
 
 Both servers are on loopback. Tokens differ between the two, so a request names a token by the reply that showed it.
 Times to live are compared in hundreds of seconds. Left out is what memcached changed after 1.6.18, which is Debian's.

@@ -1,7 +1,7 @@
 """Whether real Sentinel clients go on when the leader of a cluster's databases is killed, frozen or cut off.
 
-    python3 -B scripts/failover_sentinel.py [LIBRARY | FAULT]...
-    python3 -B scripts/failover_sentinel.py install
+    python3 -B tests/faults/failover_sentinel.py [LIBRARY | FAULT]...
+    python3 -B tests/faults/failover_sentinel.py install
 
 RINGKV_BINARY names the program. Libraries come from pip, npm and cargo; Ruby must have the gems redis and sidekiq, and PHP Predis.
 Each fault gets a new `ringkv local`. The leader's Sentinel is the first in each client's list, which is the worst case.

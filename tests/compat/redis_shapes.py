@@ -1,4 +1,4 @@
-"""Shapes of data for scripts/redis_programs.py: long equal prefixes, lengths around ringkv's bounds, many members, equal scores.
+"""Shapes of data for tests/compat/redis_programs.py: long equal prefixes, lengths around ringkv's bounds, many members, equal scores.
 
 The plain words of a seed keep its commands colliding. A shape turns each into a longer one, the same one each time.
 """

@@ -1,6 +1,6 @@
 """Three nodes grow from plain connections to TLS and get users, while every packet between them and their clients is recorded.
 
-    unshare --net python3 tests/secured.py FOLDER_OF_PROGRAMS
+    unshare --net python3 tests/faults/secured.py FOLDER_OF_PROGRAMS
 
 It needs root, and runs only in a network namespace of its own.
 """

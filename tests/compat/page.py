@@ -1,6 +1,6 @@
 """Looks at the operator's page in a real browser, at every node of a cluster, before and after its leader is killed.
 
-    python3 scripts/check_page.py target/release/ringkv [--shots DIR] [--port N]
+    python3 tests/compat/page.py target/release/ringkv [--shots DIR] [--port N]
 
 Needs chromium and chromedriver on PATH (Debian: chromium, chromium-driver), and redis-cli. It ends with code 0 if the pages are right.
 """

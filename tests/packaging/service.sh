@@ -3,7 +3,7 @@
 # process that is killed are started again with their data, and what was installed goes away. The node comes from the tarball of
 # package.sh. Then its .deb is installed, upgraded and purged.
 #
-#   scripts/check_service.sh [NODE]    the program, target/release/ringkv if none is named
+#   tests/packaging/service.sh [NODE]    the program, target/release/ringkv if none is named
 #
 # Needs root, dpkg and systemd-nspawn (Debian: systemd-container, dbus). Nothing of this machine is changed.
 set -euo pipefail
@@ -105,7 +105,7 @@ After=basic.target dbus.service
 Type=oneshot
 StandardOutput=append:/run/check/log
 StandardError=inherit
-ExecStart=/mnt/scripts/check_service.sh --inside
+ExecStart=/mnt/tests/packaging/service.sh --inside
 ExecStopPost=/bin/systemctl --no-block poweroff
 TimeoutStartSec=200
 END

@@ -1,4 +1,4 @@
-"""What scripts/figures.py and scripts/bench.py measure with: a node, its metrics, a load, a table of results.
+"""What bench/suites/figures.py and bench/suites/bench.py measure with: a node, its metrics, a load, a table of results.
 
 The node runs on the first CPU and the load on the second, where there are two. Every load is bounded in requests and in time, and goes to
 this machine's loopback only.

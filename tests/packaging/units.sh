@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Holds the service units against systemd's own judgement: no line that it does not understand, and an exposure of at most 2.0 out of 10.
 #
-#   scripts/check_units.sh BINARY
+#   tests/packaging/units.sh BINARY
 #
 # The units are installed below a temporary folder, and looked at there.
 set -euo pipefail
