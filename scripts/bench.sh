@@ -16,17 +16,20 @@
 #                                  json (JSON documents and Bloom filters, over strings and sets),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
+#   scripts/bench.sh figures [ROW...]
+#                                  the storage engine alone; rows: dsync fill reads restart expiry slow_reader sim. Writes figures.json
 #
 # Peers are Debian's packages redis-server, memcached, rocksdb-tools and fio, and kvrocks (from conda-forge, say). A row whose peer is
 # missing says so. Writes
 # target/figures/bench.json, and for `million` the report target/figures/million.html. Exit code 0 only if every goal was reached.
 #
+#   RINGKV           the program, with loadgen, bare, gaps and dsync beside it; without it, cargo builds a release
 #   RINGKV_SCALE     shrinks keys and times for a quick look: 0.02 is enough to see every row run (1)
 #   RINGKV_PEERS     no leaves the peers out
 #   RINGKV_EARLIER   another ringkv program, with which `earlier` and `instructions` compare
 #   RINGKV_FIGURES   folder for the data (target/figures); it must lie on the disk that is to be measured, with some 40 GiB free
 set -euo pipefail
+case ${1:-} in --help | -h) sed -n '2,/^set -/s/^# \{0,1\}//p' "$0"; exit ;; esac
 cd "$(dirname "$0")/.."
 command -v python3 >/dev/null || { echo "bench.sh needs python3" >&2; exit 2; }
-cargo build --locked --release --quiet
-PYTHONDONTWRITEBYTECODE=1 exec python3 bench/suites/bench.py "$@"
+exec python3 -B -m bench.suites.bench "$@"

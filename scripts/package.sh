@@ -53,9 +53,10 @@ trap 'rm -rf "$stage"' EXIT
 
 # copy_manual DIR: in the layout of the source, so that its links work. Files of scripts/deploy are named: a .env may lie beside them.
 copy_manual() {
-    install -D -m 0644 -t "$1" "$top"/{README.md,tuning.md,LICENSE-MIT,LICENSE-APACHE}
-    local folder
-    for folder in docs docs/{operations,reference,internals}; do install -D -m 0644 -t "$1/$folder" "$top/$folder"/*.md; done
+    local file
+    while IFS= read -r file; do
+        install -D -m 0644 "$top/$file" "$1/$file"
+    done < <(cd "$top" && find ./*.md LICENSE-* docs {client,fuzz}/README.md client/examples tests/ringkv_client*.py -type f)
     install -D -m 0644 -t "$1/scripts" "$top/scripts/alerts.yml"
     install -D -m 0644 -t "$1/scripts/deploy" "$top"/scripts/deploy/{compose.yaml,statefulset.yaml,haproxy.cfg,grafana.json}
 }

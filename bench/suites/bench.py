@@ -1,4 +1,4 @@
-"""Races ringkv against its peers: scripts/bench.sh builds the binaries and calls this.
+"""Races ringkv against its peers: scripts/bench.sh calls this.
 
 Server and load have a CPU each, the same for all; peers and ringkv run in turn in one run, and what counts is the ratio. Every peer has the
 settings that its users run it with, named in the table. A peer that is not installed makes its rows say so.
@@ -8,7 +8,6 @@ import itertools
 import json
 import os
 import re
-import resource
 import shutil
 import socket
 import statistics
@@ -17,27 +16,49 @@ import sys
 import time
 from functools import partial
 
-import bench_backup
-import bench_commands
-import bench_cores
-import bench_earlier
-import bench_groups
-import bench_growing
-import bench_import
-import bench_instructions
-import bench_json
-import bench_larger
-import bench_overview
-import bench_overwrite
-import bench_redis
-import bench_route
-import bench_spread
-import bench_tail
-import measure
-from measure import (
-    KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Missing, Node, Sampler, bounded, cpu_seconds, disk_usage, load, report_of, result,
-    run_rows, say, scaled, start_load,
+from tests.harness.nodes import Node, leader_of
+from tests.harness.peers import Peer, redis_tls
+from tests.harness.processes import Missing, built, folder, output, scope
+
+from . import (
+    bench_backup,
+    bench_commands,
+    bench_cores,
+    bench_earlier,
+    bench_groups,
+    bench_growing,
+    bench_import,
+    bench_instructions,
+    bench_json,
+    bench_larger,
+    bench_overview,
+    bench_overwrite,
+    bench_redis,
+    bench_route,
+    bench_spread,
+    bench_tail,
+    figures,
+    measure,
 )
+from .measure import (
+    KEY_BYTES,
+    MIB,
+    NODE_CPU,
+    SCALE,
+    VALUE_BYTES,
+    WORK,
+    Sampler,
+    bounded,
+    disk_usage,
+    load,
+    requests,
+    result,
+    run_rows,
+    say,
+    scaled,
+    start_load,
+)
+from .servers import Several, bare_server, founded, merged, start_memcached, start_node, start_redis, three_redis, version_of
 
 PASSES = 3
 # By the depth of the pipeline: CPU, rate and p99 of strict writes over Redis's.
@@ -45,105 +66,9 @@ STRICT_GOALS = {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}
 SECONDS = max(0.5, 4 * min(1, SCALE))
 
 
-class Peer:
-    """Another server, on the node's CPU. It ends with the row."""
-
-    running: list = []
-
-    def __init__(self, name, scheme, words, port, version):
-        self.name, self.port, self.version = name, port, version
-        self.target = "%s://127.0.0.1:%d" % (scheme, port)
-        self.data = os.path.join(WORK, "peer-%s" % name.replace(" ", "-"))
-        shutil.rmtree(self.data, ignore_errors=True)
-        os.makedirs(self.data)
-        with open(os.path.join(self.data, "log"), "wb") as log:
-            words = ["taskset", "-c", str(NODE_CPU), *words]
-            self.process = subprocess.Popen(words, cwd=self.data, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        self.pid = self.process.pid
-        Peer.running.append(self)
-        for _ in range(200):
-            try:
-                socket.create_connection(("127.0.0.1", port), 1).close()
-                return
-            except OSError:
-                time.sleep(0.05)
-        raise RuntimeError("%s did not start; see %s/log" % (name, self.data))
-
-    def cpu_seconds(self):
-        return cpu_seconds(self.pid)
-
-    def stop(self):
-        self.process.terminate()
-        try:
-            self.process.wait(20)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
-        Peer.running.remove(self)
-        shutil.rmtree(self.data, ignore_errors=True)
-
-
-# Below the ports that the kernel gives to outgoing connections: those stay taken for a minute after a load.
-PORTS = iter(range(20_000, 32_000, 2))
-
-
-def is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
-
-
-def free_port() -> int:
-    """The one after it is free, too."""
-    return next(port for port in PORTS if is_free(port) and is_free(port + 1))
-
-
-def version_of(*words):
-    """What a peer says of itself, or Missing."""
-    if os.environ.get("RINGKV_PEERS") == "no":
-        raise Missing("peers are left out")
-    try:
-        said = subprocess.run(words, capture_output=True, timeout=20, check=False)
-    except FileNotFoundError:
-        raise Missing("%s is not installed" % words[0]) from None
-    found = re.search(r"\d+\.\d+(\.\d+)?", (said.stdout + said.stderr).decode())
-    return found[0] if found else "?"
-
-
-def redis(durable=False):
-    port, version = free_port(), version_of("redis-server", "--version")
-    words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", "."]
-    words += ["--appendonly", "yes", "--appendfsync", "always", "--no-appendfsync-on-rewrite", "no"] if durable else ["--appendonly", "no"]
-    return Peer("redis durable" if durable else "redis", "redis", words, port, "Redis " + version)
-
-
-def memcached():
-    port, version = free_port(), version_of("memcached", "--version")
-    words = ["memcached", "-p", str(port), "-U", "0", "-l", "127.0.0.1", "-t", "1", "-m", "2048", "-c", "4096", "-u", "root"]
-    return Peer("memcached", "memcached-meta", words, port, "memcached " + version)
-
-
-def bare_server(value_bytes: int, *flags: str) -> Peer:
-    """Does only the I/O of gets and puts: see bench/src/bin/bare/main.rs."""
-    port = free_port()
-    return Peer(f"bare-{port}", "redis", [os.path.join(measure.RELEASE, "bare"), str(port), str(value_bytes), *flags], port, "a bare server")
-
-
-def end_peers():
-    for peer in list(Peer.running):
-        peer.stop()
-
-
 def bounded_seconds(seconds):
     """Less of them in a quick look."""
     return max(1, int(seconds * min(1, SCALE)))
-
-
-def requests(report):
-    return sum(op["count"] for op in report["ops"].values())
 
 
 def cpu_of(server, *flags):
@@ -175,12 +100,12 @@ def cpu_flags(conns, pipeline, mix, seconds=SECONDS):
 
 def cpu():
     servers = {}
-    for name, start in (("redis", redis), ("memcached", memcached)):
+    for name, start in (("redis-server", start_redis), ("memcached", start_memcached)):
         try:
-            servers[name] = start()
+            servers[version_of(name)] = start()
         except Missing as why:
             say("             %s" % why)
-    servers["ringkv"] = Node("bench-cpu", "--memory", "2GiB", fresh=True)
+    servers["ringkv"] = start_node("--memory", "2GiB")
     for server in servers.values():
         load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", str(scaled(1_000_000, 10_000)), *CPU_KEYS)
     # Some times over all, so that nobody is measured on a cold cache.
@@ -189,12 +114,11 @@ def cpu():
     bare = bare_server(100)
     for (conns, pipeline), goal in CPU_GOALS.items():
         cpu_case({**servers, "bare": bare}, "get", conns, pipeline, goal)
-    bare.stop()
+    bare.kill()
     for conns, pipeline in CPU_GOALS:
         cpu_case(servers, "put", conns, pipeline, None)
     for server in servers.values():
         server.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-cpu"), ignore_errors=True)
 
 
 def cpu_case(servers, kind, conns, pipeline, goal):
@@ -207,7 +131,7 @@ def cpu_case(servers, kind, conns, pipeline, goal):
     what = "%s 100 B, %d connections, P=%d: " % (kind, conns, pipeline)
     for name in servers:
         rate = statistics.median(rates[name])
-        label = getattr(servers[name], "version", name)
+        label = "a bare server" if name == "bare" else name
         result("cpu", what + label, "", "%s µs, %.0f/s" % (spread(costs[name]), rate), None, costs=costs[name], rates=rates[name])
     peers = [statistics.median(costs[name]) for name in servers if name not in ("ringkv", "bare")]
     if peers:
@@ -221,18 +145,19 @@ def memcached_port() -> None:
     memcached_failover()
 
 
+@scope()
 def memcached_cpu() -> None:
     """The memcached port beside memcached with one thread, and beside the Redis port with the same keys. None waits for a disk."""
-    peer, port = memcached(), free_port()
-    flags = ["--memcached-port", str(port), "--memcached-database", "0", "--redis-port", str(free_port()), "--redis-durability", "interval"]
-    node = Node("bench-cpu", "--memory", "2GiB", *flags, fresh=True)
+    peer, version = start_memcached(), version_of("memcached")
+    flags = ["--memcached-port", "0", "--memcached-database", "0", "--redis-durability", "interval"]
+    node = start_node("--memory", "2GiB", *flags)
 
     def cost(server, target: str, flags: list[str]) -> float:
         server.target = target
         return cpu_of(server, *flags)[0]
 
     for dialect in ("memcached", "memcached-meta"):
-        targets = [(peer, f"{dialect}://127.0.0.1:{peer.port}"), (node, f"{dialect}://127.0.0.1:{port}")]
+        targets: list[tuple[Peer | Node, str]] = [(peer, f"{dialect}://127.0.0.1:{peer.port}"), (node, f"{dialect}://127.0.0.1:{node.memcached_port}")]
         for server, target in targets:
             server.target = target
             load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", str(scaled(1_000_000, 10_000)), *CPU_KEYS)
@@ -242,9 +167,8 @@ def memcached_cpu() -> None:
             theirs, ours, resp = zip(*([cost(server, target, flags) for server, target in targets] for _ in range(PASSES)))
             what = f"{dialect}, {kind} 100 B, P={pipeline}: {spread(ours)} µs of CPU over"
             median = statistics.median
-            bounded("memcached", f"{what} {spread(theirs)} of {peer.version}", median(ours) / median(theirs), high=goal, unit=" ×")
+            bounded("memcached", f"{what} {spread(theirs)} of {version}", median(ours) / median(theirs), high=goal, unit=" ×")
             bounded("memcached", f"{what} {spread(resp)} of the Redis port", median(ours) / median(resp), unit=" ×")
-    peer.stop()
     node.stop()
 
 
@@ -266,22 +190,20 @@ def stampede(ports: list[int], key: str) -> int:
 
 def memcached_failover() -> None:
     """Three nodes lose their leader under a checked load in each dialect. Clients miss one key before and after that."""
-    # Each client of the stampede has a socket in this process.
-    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     for dialect in ("memcached", "memcached-meta"):
-        nodes = three_nodes("--memcached-port", "0", "--redis-port", "0").servers
-        leader = leader_among(nodes)
+        nodes = three_nodes("--memcached-port", "0").servers
+        nodes[0].redis().pipeline(["set mark 1", "wait 2 0"])
+        leader = leader_of(nodes)
         others = [node for node in nodes if node is not leader]
         what = f"{STAMPEDE_CLIENTS} clients miss one key"
         bounded("memcached", f"{what} on three nodes: told to compute it", stampede([node.memcached_port for node in nodes], "page"), 1, 1, digits=0)
 
-        others[0].target, out = f"{dialect}://127.0.0.1:{others[0].memcached_port}", os.path.join(WORK, "load.json")
+        others[0].target = f"{dialect}://127.0.0.1:{others[0].memcached_port}"
         flags = ["--closed", "--conns", "50", "--pipeline", "4", "--keys", "20k", "--value", "100", "--mix", "get=50,put=45,del=5"]
-        running = start_load(others[0], *flags, "--warmup", "0", "--seconds", "8", "--check", "--reconnect", out=out)
+        running = start_load(others[0], *flags, "--warmup", "0", "--seconds", "8", "--check", "--reconnect")
         time.sleep(3)
         leader.kill()
-        report = report_of(running, out, 120)
+        report = running.report(120)
         got = f"{report['checked']} judged, {report['wrong']} wrong, {report['lost']} lost, errors: {report['errors'] or 'none'}"
         is_right = report["checked"] > 0 and not (report["wrong"] or report["lost"] or report["errors"])
         result("memcached", f"{dialect}: answers at a follower while the leader is killed", "all right", got, is_right)
@@ -292,21 +214,6 @@ def memcached_failover() -> None:
             node.kill()
 
 
-def leader_among(nodes: list[Node]) -> Node:
-    """Waits until a node of a new cluster leads the databases."""
-    words = [os.path.join(measure.RELEASE, "ringkv"), "cluster", "databases", "--host", nodes[0].host, "--port", str(nodes[0].port)]
-    for _ in range(100):
-        # The first client makes the cluster start its databases.
-        with socket.create_connection(("127.0.0.1", nodes[0].memcached_port), 30) as client:
-            client.sendall(b"set mark 0 0 1\r\n1\r\n")
-            is_served = client.recv(100) == b"STORED\r\n"
-        found = re.search(r"node (\d+) leads", subprocess.run(words, capture_output=True, check=False, text=True).stdout)
-        if is_served and found:
-            return nodes[int(found[1]) - 1]
-        time.sleep(0.2)
-    raise RuntimeError("no node leads the databases")
-
-
 # ----------------------------------------------------------------------------------------------------------------------------------
 # hop: a request that another core owns.
 
@@ -315,7 +222,7 @@ def hop():
     if measure.LOAD_CPU is None:
         raise Missing("two CPUs are needed")
     cores = "%s,%s" % (NODE_CPU, measure.LOAD_CPU)
-    node, costs = Node("bench-hop", "--memory", "1GiB", cores=cores, fresh=True), {}
+    node, costs = start_node("--memory", "1GiB", "--cores", cores), {}
     keys = ["--keys", str(scaled(100_000, 10_000)), *CPU_KEYS]
     load(node, "--fill", "--conns", "50", "--pipeline", "16", *keys)
     flags = ["--closed", "--conns", "50", "--pipeline", "16", "--mix", "get=100", *keys, "--warmup", "0.5", "--seconds", str(SECONDS)]
@@ -327,18 +234,16 @@ def hop():
             costs.setdefault(route, []).append(1e6 * (node.cpu_seconds() - before) / requests(report))
             share.append(report["hops"] / requests(report))
     node.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-hop"), ignore_errors=True)
     direct, mixed = (statistics.median(costs[route]) for route in ("--routed", "--any"))
     # Over any connection only some hop: what one that does costs follows from their share.
     hopped = direct + (mixed - direct) / max(share)
     what = "get 100 B, P=16, to the owning core / over any (%.0f %% hop)" % (100 * max(share))
     result("hop", what, "", "%s / %s µs" % tuple(map(spread, costs.values())), None)
     bounded("hop", "CPU of a request that hops over a direct one's", hopped / direct, high=1.5, unit=" ×")
-    peer = redis()
+    peer = start_redis()
     load(peer, "--fill", "--conns", "50", "--pipeline", "16", *keys)
     cost = statistics.median(cpu_of(peer, *flags)[0] for _ in range(PASSES))
-    peer.stop()
-    bounded("hop", "the same over %s" % peer.version, hopped / cost, high=0.8, unit=" ×")
+    bounded("hop", "the same over %s" % version_of("redis-server"), hopped / cost, high=0.8, unit=" ×")
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -346,7 +251,7 @@ def hop():
 
 
 def million():
-    node = Node("bench-million", "--memory", "4GiB", fresh=True)
+    node = start_node("--memory", "4GiB")
     keys = ["--keys", str(scaled(10_000_000, 100_000)), *CPU_KEYS]
     load(node, "--fill", "--conns", "50", "--pipeline", "16", *keys)
     rate = str(scaled(1_000_000, 10_000))
@@ -379,7 +284,6 @@ def million():
     best = "%.0f/s" % found["find"]["rate"] if found["find"]["rate"] else "none"
     result("million", "the highest rate that holds a p99 of 1 ms", "", "%s (%s)" % (best, found["find"]["limit"]), None)
     node.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-million"), ignore_errors=True)
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -389,8 +293,8 @@ def million():
 def durable():
     flags = ["--closed", "--conns", "50", "--pipeline", "16", "--mix", "put=100", "--keys", str(scaled(1_000_000, 10_000)), *CPU_KEYS]
     flags += ["--warmup", "1", "--seconds", str(SECONDS)]
-    peer, node = redis(durable=True), Node("bench-durable", "--memory", "2GiB", fresh=True)
-    rows = {peer.version: (peer, []), "ringkv": (node, [])}
+    peer, node = start_redis(fsync="always"), start_node("--memory", "2GiB")
+    rows = {version_of("redis-server"): (peer, []), "ringkv": (node, [])}
     for _ in range(PASSES):
         for server, reports in rows.values():
             reports.append(load(server, *flags))
@@ -400,11 +304,9 @@ def durable():
         p99 = statistics.median(report["ops"]["put"]["p99_us"] for report in reports)
         middle[name] = (rate, p99)
         result("durable", "put, 50 connections, P=16, sync before the answer: " + name, "", "%.0f/s, p99 %.0f µs" % (rate, p99), None)
-    peer.stop()
     node.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-durable"), ignore_errors=True)
     (their_rate, their_p99), (our_rate, our_p99) = middle.values()
-    bounded("durable", "rate over %s appendfsync always" % peer.version, our_rate / their_rate, low=1.5, unit=" ×")
+    bounded("durable", "rate over %s appendfsync always" % version_of("redis-server"), our_rate / their_rate, low=1.5, unit=" ×")
     bounded("durable", "p99 over theirs", our_p99 / their_p99, high=0.5, unit=" ×")
 
 
@@ -417,9 +319,8 @@ DISK_MEMORY_MIB = 512
 
 def db_bench(*flags, seconds_max=3600):
     """RocksDB's own benchmark, in its process, on the node's CPU: seconds, operations a second, CPU seconds."""
-    folder = os.path.join(WORK, "bench-rocksdb")
     half = str(DISK_MEMORY_MIB // 2 * MIB)
-    words = ["taskset", "-c", str(NODE_CPU), "db_bench", "--db=" + folder, "--key_size=%d" % KEY_BYTES, "--value_size=%d" % VALUE_BYTES,
+    words = ["taskset", "-c", str(NODE_CPU), "db_bench", f"--db={folder()}/rocksdb", "--key_size=%d" % KEY_BYTES, "--value_size=%d" % VALUE_BYTES,
              "--num=%d" % DISK_KEYS, "--cache_size=" + half, "--write_buffer_size=%d" % (64 * MIB), "--bloom_bits=10",
              "--compression_type=none",
              "--use_direct_reads=true", "--use_direct_io_for_flush_and_compaction=true", "--cache_index_and_filter_blocks=false",
@@ -444,7 +345,7 @@ def disk():
     keys = ["--keys", str(DISK_KEYS), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES)]
     rocks = None
     try:
-        version = version_of("db_bench", "--version")
+        version = version_of("db_bench")
         before = children_seconds()
         rate = db_bench("--benchmarks=filluniquerandom")
         rocks = {"fill": rate, "cpu": 1e6 * (children_seconds() - before) / DISK_KEYS, "version": version}
@@ -454,8 +355,8 @@ def disk():
         rocks["missing"] = db_bench("--benchmarks=readmissing", "--use_existing_db=true", "--reads=%d" % scaled(2_000_000, 20_000))
     except Missing as why:
         say("             %s" % why)
-    shutil.rmtree(os.path.join(WORK, "bench-rocksdb"), ignore_errors=True)
-    node = Node("bench-disk", "--memory", "%dMiB" % DISK_MEMORY_MIB, fresh=True)
+    shutil.rmtree(str(folder() / "rocksdb"), ignore_errors=True)
+    node = start_node("--memory", "%dMiB" % DISK_MEMORY_MIB)
     before = node.cpu_seconds()
     report = load(node, "--fill", "--conns", "50", "--pipeline", "16", *keys, seconds_max=3600)
     cost, rate = 1e6 * (node.cpu_seconds() - before) / DISK_KEYS, report["rate_reached"]
@@ -474,13 +375,12 @@ def disk():
         ratio = report["rate_reached"] / rocks["missing"]
         bounded("disk", "over RocksDB's readmissing in its process (%.0f/s)" % rocks["missing"], ratio, low=1.0, unit=" ×")
     node.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-disk"), ignore_errors=True)
 
 
-def fio_reads(folder, seconds):
+def fio_reads(tables, seconds):
     """4 KiB random reads at depth 32 of the node's own files, so of the same bytes wherever the host caches them: how many a second, and
     the µs of CPU each."""
-    words = ["taskset", "-c", str(NODE_CPU), "fio", "--name=read", "--opendir=" + folder, "--file_service_type=random"]
+    words = ["taskset", "-c", str(NODE_CPU), "fio", "--name=read", "--opendir=" + tables, "--file_service_type=random"]
     words += ["--readonly", "--rw=randread", "--bs=4k", "--iodepth=32", "--ioengine=io_uring", "--direct=1", "--time_based"]
     words += ["--runtime=%d" % seconds, "--output-format=json"]
     try:
@@ -493,18 +393,6 @@ def fio_reads(folder, seconds):
     job = json.loads(done.stdout[done.stdout.index(b"{"):])["jobs"][0]
     iops = job["read"]["iops"]
     return iops, 1e4 * (job["usr_cpu"] + job["sys_cpu"]) / iops
-
-
-def merged(node):
-    """Waits until merges have ended: the node writes nothing more."""
-    before = node.written_bytes()
-    for _ in range(200):
-        time.sleep(3)
-        now = node.written_bytes()
-        if now - before < MIB:
-            return
-        before = now
-    say("             merges still run after ten minutes")
 
 
 def disk_gets(node, keys, rocks):
@@ -531,7 +419,7 @@ def disk_gets(node, keys, rocks):
             for pages in (1, 2):
                 server = bare_server(VALUE_BYTES, "--read", os.path.join(node.data, "tables"), "--read-pages", str(pages))
                 server_rates[shape, pages].append(load(server, *flags, *shaped)["rate_reached"])
-                server.stop()
+                server.kill()
             before = node.cpu_seconds()
             report = load(node, *flags, *shaped, "--seed", str(next(seeds)))
             rates[shape].append(report["rate_reached"])
@@ -556,10 +444,6 @@ def disk_gets(node, keys, rocks):
             bounded("disk", "%s, over RocksDB's readrandom of 32 threads (%.0f/s)" % (shape, rocks["reads"]), ratio, low=1.0, unit=" ×")
 
 
-def overwrite() -> None:
-    bench_overwrite.run(merged, lambda folder: bare_server(VALUE_BYTES, "--read", folder))
-
-
 # ----------------------------------------------------------------------------------------------------------------------------------
 # share: what a node holds of a large cluster's data.
 
@@ -568,11 +452,10 @@ def share():
     """The seed's share of a node: far more data than memory, filled, read, overwritten, and started again after kill -9."""
     count = scaled(40_000_000, 100_000)
     raw = count * (KEY_BYTES + VALUE_BYTES)
-    shutil.rmtree(os.path.join(WORK, "bench-share"), ignore_errors=True)
     free = shutil.disk_usage(WORK).free
     if free < 1.45 * raw:
         raise Missing("the disk has %.0f GB free, and this needs %.0f" % (free / 1e9, 1.45 * raw / 1e9))
-    node = Node("bench-share", "--memory", "512MiB", fresh=True)
+    node = start_node("--memory", "512MiB")
     keys = ["--keys", str(count), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES)]
     reads = ["--closed", "--mix", "get=100", "--dist", "uniform", "--warmup", "1", "--seconds", str(2 * max(1, int(SECONDS)))]
     before, disk_peak = node.cpu_seconds(), Sampler(lambda: sum(disk_usage(node.data)))
@@ -593,11 +476,9 @@ def share():
     got = load(node, "--closed", "--conns", "50", "--pipeline", "16", "--mix", "put=100", *keys, *times, seconds_max=3600)
     result("share", "overwriting, closed loop: rate, longest gap", "", "%.0f/s, %.0f ms" % (got["rate_reached"], got["longest_gap_ms"]), None)
     bounded("share", "highest use of the disk meanwhile, over the data's bytes", disk_peak.finish() / raw, high=1.4, unit=" ×")
-    node.kill()
-    node = Node("bench-share", "--memory", "512MiB")
+    node.restart()
     bounded("share", "kill -9, then seconds to the ready line", node.start_seconds, high=5, unit=" s")
     node.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-share"), ignore_errors=True)
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -606,7 +487,7 @@ def share():
 
 def memory():
     keys, budget = scaled(4_000_000, 50_000), "%dMiB" % max(32, scaled(512))
-    node = Node("bench-memory", "--memory", budget, fresh=True)
+    node = start_node("--memory", budget)
     flags = ["--keys", str(keys), *CPU_KEYS]
     load(node, "--fill", "--conns", "50", "--pipeline", "16", *flags)
     entries, held = 0, 0
@@ -618,7 +499,6 @@ def memory():
         if held == before:
             break
     node.stop()
-    shutil.rmtree(os.path.join(WORK, "bench-memory"), ignore_errors=True)
     bounded("memory", "a cached string of 16 B key and 100 B value (%d of them)" % entries, held / entries, high=160, unit=" B", digits=0)
 
 
@@ -640,7 +520,7 @@ def knobs():
     keys = ["--keys", str(scaled(1_000_000, 10_000)), *CPU_KEYS]
     times = ["--warmup", "0.5", "--seconds", str(SECONDS)]
     for name, flags in KNOBS.items():
-        node = Node("bench-knobs", *(["--memory", "1GiB"] if "--memory" not in flags else []), *flags, fresh=True)
+        node = start_node("--memory", "1GiB", *flags)
         load(node, "--fill", "--conns", "50", "--pipeline", "16", *keys)
         load(node, *cpu_flags(50, 16, "get=100", 2 * SECONDS))
         alone = load(node, "--rate", "2000", "--conns", "1", "--mix", "get=100", *keys, *times)["ops"]["get"]["p50_us"]
@@ -652,7 +532,6 @@ def knobs():
         node.stop()
         got = (alone, idle, get_rate / 1e3, get_cost, put_rate / 1e3, put_cost)
         result("knobs", name, "", "get at 2k/s p50 %.0f µs, idle %.1f %% CPU, get %.0fk/s %.2f µs, put %.0fk/s %.2f µs" % got, None)
-    shutil.rmtree(os.path.join(WORK, "bench-knobs"), ignore_errors=True)
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -661,7 +540,7 @@ def knobs():
 
 def machine():
     """How long a thread that only reads the clock is kept from running, while another does the same on the other CPU."""
-    gaps = os.path.join(measure.RELEASE, "gaps")
+    gaps = built("gaps")
     cpus = [cpu for cpu in (NODE_CPU, measure.LOAD_CPU) if cpu is not None]
     running = [subprocess.Popen(["taskset", "-c", str(cpu), gaps, str(5 * SECONDS)], stdout=subprocess.PIPE) for cpu in cpus]
     for cpu, process in zip(cpus, running):
@@ -675,56 +554,8 @@ def machine():
 # cluster: three nodes on the node's CPU, against one node, and against Redis with two replicas that it waits for.
 
 
-class Several:
-    """Servers that are measured as one; the first is the one that is loaded."""
-
-    def __init__(self, servers):
-        self.servers, self.target = servers, servers[0].target
-
-    def cpu_seconds(self):
-        return sum(server.cpu_seconds() for server in self.servers)
-
-    def stop(self):
-        for server in self.servers:
-            server.stop()
-
-
 def three_nodes(*more: str):
-    return founded(3, "--memory", "1GiB", *more)
-
-
-def founded(count: int, *more: str, cores: "str | None" = None, beside: int = 0, program: "list[str] | None" = None) -> "Several":
-    """`beside` is the number of nodes that run already, and keep their folders."""
-    ports = [free_port() for _ in range(count)]
-    founders = ",".join("%d=127.0.0.1:%d" % (node, port) for node, port in enumerate(ports, 1))
-    # Gossip is as far from the native port at every node.
-    gossip = ["--gossip-port", None]
-    nodes = []
-    for node, port in enumerate(ports, 1):
-        gossip[1] = str(port + 1)
-        flags = ["--node-id", str(node), "--founders", founders, *gossip, "--spin-us", "0", *more]
-        nodes.append(Node(f"bench-cluster-{beside + node}", *flags, cores=cores, fresh=True, port=port, program=program))
-    return Several(nodes)
-
-
-def three_redis():
-    servers = []
-    for number in range(3):
-        port, version = free_port(), version_of("redis-server", "--version")
-        words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", "."]
-        words += ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"]
-        if number:
-            words += ["--replicaof", "127.0.0.1", str(servers[0].port)]
-        servers.append(Peer("redis-%d" % number, "redis-wait", words, port, "Redis " + version))
-    # Until both have the link.
-    for _ in range(200):
-        with socket.create_connection(("127.0.0.1", servers[0].port), 2) as control:
-            control.sendall(b"INFO replication\r\n")
-            said = control.recv(65536)
-        if said.count(b"state=online") == 2:
-            return Several(servers)
-        time.sleep(0.1)
-    raise RuntimeError("the replicas of Redis do not come online")
+    return Several(founded(3, *more))
 
 
 def three_bare() -> Several:
@@ -757,7 +588,7 @@ def cluster():
         peers = three_redis()
     except Missing as why:
         peers = say("             %s" % why)
-    nodes, alone = three_nodes(), Node("bench-cluster-0", "--memory", "1GiB", "--spin-us", "0", fresh=True)
+    nodes, alone = three_nodes(), start_node("--memory", "1GiB", "--spin-us", "0")
     for server in (nodes, alone):
         load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", "100000", *CPU_KEYS)
     bare = three_bare()
@@ -786,94 +617,33 @@ def cluster():
     result("cluster", what, "", "%s / %s µs" % (spread(costs["three"]), spread(costs["one"])), None)
     bounded("cluster", "CPU of all nodes over one node's", statistics.median(costs["three"]) / statistics.median(costs["one"]), high=3, unit=" ×")
     result("cluster", "the same get at three bare servers", "", "%s µs" % spread(costs["bare"]), None)
-    for server in (nodes, alone, bare, peers):
-        if server:
-            server.stop()
 
 
-def redis_with_log(when: str) -> bench_redis.Server:
-    """A Redis with this `appendfsync`."""
-    port, version = free_port(), version_of("redis-server", "--version")
-    words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", ".", "--appendonly", "yes",
-             "--appendfsync", when, "--auto-aof-rewrite-percentage", "0"]
-    peer = Peer("redis " + when, "redis", words, port, "Redis " + version)
-    return bench_redis.Server("redis", peer.port, peer.cpu_seconds)
-
-
-def spread_row() -> None:
-    """One database on two cores: see bench_spread.py."""
-    bench_spread.run(redis_with_log("everysec"))
-    end_peers()
-
-
-GROUP_PARTS = {f"groups-{part.__name__}": part for part in bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS}
-EARLIER_PARTS = {f"earlier-{part.__name__}": part for part in bench_earlier.PARTS}
-
-
-def makers() -> bench_groups.Makers:
-    def found(
-        count: int, memory: str = bench_groups.MEMORY, cores: "str | None" = None, beside: int = 0, program: "list[str] | None" = None
-    ) -> list[Node]:
-        return founded(count, *bench_groups.FLAGS, "--memory", memory, cores=cores, beside=beside, program=program).servers
-
-    def join(number: int, known: Node, memory: str) -> Node:
-        port = free_port()
-        flags = ["--node-id", str(number), "--join", f"127.0.0.1:{known.port}", "--gossip-port", str(port + 1), "--spin-us", "0"]
-        return Node(f"bench-cluster-{number}", *flags, *bench_groups.FLAGS, "--memory", memory, fresh=True, port=port)
-
-    def against_redis(nodes: list[Node]) -> tuple[float, float]:
-        ours, peers = Several(nodes), three_redis()
-        ours.target = f"redis://127.0.0.1:{nodes[0].redis_port}"
-        flags = ["--keys", "100000", *CPU_KEYS, "--warmup", "0", "--seconds", str(SECONDS), "--closed", "--conns", "50", "--mix", "put=100"]
-        passes = [[put_pass(side, *flags, "--pipeline", "16")[0] for side in (ours, peers)] for _ in range(PASSES)]
-        peers.stop()
-        return statistics.median(one for one, _ in passes), statistics.median(other for _, other in passes)
-
-    return bench_groups.Makers(found, join, against_redis, three_redis, end_peers)
-
-
-def run_parts(names: list[str]) -> None:
-    for name in names:
-        (GROUP_PARTS | EARLIER_PARTS)[name](makers())
-
-
-def tail() -> None:
-    """The owner's workload at rising rates: see bench_tail.py."""
-    def found(*flags: str) -> list[Node]:
-        return founded(3, *flags).servers
-
-    def bare(*flags: str) -> str:
-        return bare_server(VALUE_BYTES, *flags).target
-
-    bench_tail.run(bench_tail.Makers(found, bare, lambda: redis(durable=True).target, lambda: three_redis().target, end_peers))
-
-
-def redis_port():
+def redis_port() -> None:
     """What Redis programs get: see bench_redis.py."""
-    bench_redis.redis_port(redis_with_log, end_peers)
+    bench_redis.redis_port()
     larger()
 
 
 def larger() -> None:
     """Collections of four times the memory, beside Kvrocks: see bench_larger.py."""
-    port, version, memory = free_port(), version_of("kvrocks", "--version"), bench_larger.MEMORY_MIB
+    version_of("kvrocks")
+    memory = bench_larger.MEMORY_MIB
     # Each column family has memtables of its own.
-    settings = {"port": port, "bind": "127.0.0.1", "dir": ".", "workers": 1, "rocksdb.compression": "no", "rocksdb.block_size": 4096,
+    settings = {"port": "PORT", "bind": "127.0.0.1", "dir": ".", "workers": 1, "rocksdb.compression": "no", "rocksdb.block_size": 4096,
                 "rocksdb.block_cache_size": memory * 5 // 8, "rocksdb.write_buffer_size": memory // 8}
     words = [word for name, value in settings.items() for word in ("--" + name, str(value))]
-    peer = Peer("kvrocks", "redis", ["kvrocks", *words], port, "Kvrocks " + version)
-    node = Node("bench-redis", "--memory", "%dMiB" % memory, "--redis-port", "0", "--redis-durability", "interval", fresh=True)
-    bench_larger.compare(bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("kvrocks", port, peer.cpu_seconds))
+    peer = Peer("kvrocks", *words, cpu=NODE_CPU)
+    node = start_node("--memory", "%dMiB" % memory, "--redis-durability", "interval")
+    bench_larger.compare(bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("kvrocks", peer.port, peer.cpu_seconds))
     node.stop()
-    peer.stop()
 
 
 def strict() -> None:
     """The databases of three nodes, against Redis with two replicas that it waits for, and against a node by itself."""
-    peers, nodes = three_redis(), three_nodes("--redis-port", "0", "--redis-memory", "75%")
-    words = [os.path.join(measure.RELEASE, "ringkv"), "cluster", "databases", "--port", str(nodes.servers[0].port)]
+    peers, nodes = three_redis(), three_nodes("--redis-memory", "75%")
     time.sleep(5)
-    first = int(re.findall(r"node (\d) leads", subprocess.run(words, capture_output=True, check=True, text=True).stdout)[0]) - 1
+    first = leader_of(nodes.servers).number - 1
     ports = {"leader": nodes.servers[first].redis_port, "another node": nodes.servers[first - 1].redis_port}
     flags = ["--keys", "100000", *CPU_KEYS, "--warmup", "0", "--seconds", str(SECONDS), "--closed", "--conns", "50", "--mix", "put=100"]
     for pipeline in STRICT_GOALS:
@@ -882,18 +652,17 @@ def strict() -> None:
             nodes.target = "redis://127.0.0.1:%d" % ports.get(name, 0)
             passes[name].append(put_pass(nodes if name in ports else peers, *flags, "--pipeline", str(pipeline)))
         middle = {name: tuple(statistics.median(column) for column in zip(*rows)) for name, rows in passes.items()}
-        for name, figures in middle.items():
-            result("strict", "SET, P=%d, at %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % figures, None)
+        for name, got in middle.items():
+            result("strict", "SET, P=%d, at %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % got, None)
         judge_puts("strict", "SET at the leader", middle["leader"], middle["Redis"], pipeline)
-    peers.stop()
-    alone = Node("bench-cluster-0", "--memory", "1GiB", "--spin-us", "0", "--redis-port", "0", fresh=True)
+    peers.kill()
+    alone = start_node("--memory", "1GiB", "--spin-us", "0")
     leader = bench_redis.Server("leader", ports["leader"], nodes.servers[first].cpu_seconds)
     both, requests = [leader, bench_redis.Server("alone", alone.redis_port, alone.cpu_seconds)], bench_redis.REQUESTS
     sets, gets = (bench_redis.race(both, command, 16, 2 * requests) for command in (bench_redis.WRITES["SET"], "get key:__rand_int__"))
     bounded("strict", "GET at the leader, P=16: CPU over a lone node's", gets["leader"].cpu_us / gets["alone"].cpu_us, high=1.15, unit=" ×")
     busy = bench_redis.race([leader], "incr busy", 16, requests)["leader"]
     bounded("strict", "INCR of one key over SET of many, P=16: rate", busy.rate / sets["leader"].rate, low=0.5, unit=" ×")
-    nodes.stop()
     alone.stop()
 
 
@@ -908,33 +677,28 @@ def partitions() -> None:
     for pipeline in STRICT_GOALS:
         passes = [[put_pass(side, *puts, *more, "--pipeline", str(pipeline)) for side, more in sides.values()] for _ in range(PASSES)]
         middle = {name: tuple(statistics.median(column) for column in zip(*rows)) for name, rows in zip(sides, zip(*passes))}
-        for name, figures in middle.items():
-            result("partitions", "put, P=%d, %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % figures, None)
+        for name, got in middle.items():
+            result("partitions", "put, P=%d, %s" % (pipeline, name), "", "%.1f µs of all servers' CPU, %.0f/s, p99 %.0f µs" % got, None)
         judge_puts("partitions", "put", middle["strict"], middle["Redis"], pipeline)
     bounded("partitions", "put over a plain put at quorum, P=16: CPU", middle["strict"][0] / middle["quorum"][0], high=1.2, unit=" ×")
-    peers.stop()
+    peers.kill()
     busy = put_pass(nodes, *flags, *ours, "--keys", "1", "--mix", "put=100", "--incr", "--pipeline", "16")[1]
     bounded("partitions", "INCRBY of one key over puts of many, P=16: rate", busy / middle["strict"][1], low=0.5, unit=" ×")
     for name, more in {"strict": ours, "one": ["--level", "one"], "quorum": ["--level", "quorum"]}.items():
         before = nodes.cpu_seconds()
         report = load(nodes, *flags, *more, "--keys", "100000", "--mix", "get=100", "--pipeline", "16")
         result("partitions", "get, P=16, %s" % name, "", "%.1f µs" % (1e6 * (nodes.cpu_seconds() - before) / requests(report)), None)
-    nodes.stop()
 
 
 def tls() -> None:
     """TLS beside that of Redis, with the same certificate; and a user's rules."""
-    certs, port = os.path.join(WORK, "bench-certs"), free_port()
-    subprocess.run([os.path.join(measure.RELEASE, "ringkv"), "certs", "--dir", certs], capture_output=True, timeout=60, check=True)
-    own = os.path.join(certs, "localhost")
-    node = Node("bench-redis", "--memory", "2GiB", "--redis-port", "0", "--tls-dir", own, fresh=True)
-    words = ["redis-server", "--port", "0", "--tls-port", str(port), "--bind", "127.0.0.1", "--save", "", "--tls-auth-clients", "no"]
-    words += ["--tls-cert-file", own + "/tls.crt", "--tls-key-file", own + "/tls.key"]
-    peer = Peer("redis tls", "redis", words, port, "Redis " + version_of("redis-server", "--version"))
-    ours, theirs = bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("redis", port, peer.cpu_seconds)
+    output(built(), "certs", "--dir", folder())
+    own = f"{folder()}/localhost"
+    node = start_node("--memory", "2GiB", "--tls-dir", own)
+    peer = start_redis(*redis_tls(own), "--tls-auth-clients", "no")
+    ours, theirs = bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("redis", peer.port, peer.cpu_seconds)
     bench_redis.secured(ours, theirs, own + "/ca.crt")
     node.stop()
-    peer.stop()
 
 
 def conflicts() -> None:
@@ -967,52 +731,25 @@ def conflicts() -> None:
         while [value for _, value in client.scan(with_values=True)] != 50000 * [b"2"] and time.monotonic() < begun + 120:
             pass
     bounded("conflicts", "halves with 100,000 writes are equal and read back after", time.monotonic() - begun, high=10, unit=" s")
-    nodes.stop()
 
 
-# The sizes on the command line, for the row `import`.
-IMPORT_SIZES: list[str] = []
+USUAL = [machine, cpu, hop, million, durable, memory, disk]
+BY_NAME = [cluster, share, knobs, larger, strict, conflicts, partitions, tls, bench_growing.growing, bench_instructions.instructions]
+BY_NAME += [bench_overview.overview, bench_commands.commands]
+PARTS = {"groups": bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS, "earlier": bench_earlier.PARTS}
 
 
-def import_row() -> None:
-    """Files of Redis, and following it: see bench_import.py."""
-    def start(*flags: str) -> Peer:
-        port, version = free_port(), version_of("redis-server", "--version")
-        words = ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--dir", ".", *flags]
-        return Peer("redis import", "redis", words, port, "Redis " + version)
-
-    bench_import.run(start, IMPORT_SIZES)
-
-
-ROWS = {row.__name__: row for row in (cluster, machine, cpu, hop, million, durable, memory, disk, overwrite, share, knobs, larger, strict)}
-ROWS.update(redis=redis_port, conflicts=conflicts, partitions=partitions, tls=tls, growing=bench_growing.growing)
-ROWS.update(instructions=bench_instructions.instructions, memcached=memcached_port, spread=spread_row)
-BY_NAME: tuple[str, ...] = ("overwrite", "share", "knobs", "cluster", "redis", "larger", "strict", "partitions", "conflicts", "tls")
-BY_NAME += ("growing", "instructions", "memcached", "import", "spread")
-ROWS["import"] = import_row
-ROWS.update({name: partial(run_parts, [name]) for name in GROUP_PARTS | EARLIER_PARTS}, tail=tail)
-ROWS.update(groups=partial(run_parts, list(GROUP_PARTS)), earlier=partial(run_parts, list(EARLIER_PARTS)))
-ROWS["overview"] = lambda: bench_overview.overview(makers(), redis_with_log("always"))
-ROWS["commands"] = lambda: bench_commands.commands(redis_with_log("everysec"), end_peers)
-ROWS["json"] = bench_json.row
-BY_NAME += ("groups", *GROUP_PARTS, "tail", "overview", "commands", "json", "earlier", *EARLIER_PARTS)
-FOLDERS: tuple[str, ...] = ("bench-redis", "bench-cpu", "bench-hop", "bench-million", "bench-durable", "bench-disk", "bench-rocksdb", "bench-overwrite", "bench-share",
-           "bench-import", "bench-import-file", "bench-memory", "bench-certs", "bench-knobs", "bench-cluster-0", "bench-cluster-1", "bench-cluster-2", "bench-cluster-3")
-FOLDERS += tuple(f"bench-cluster-{node}" for node in range(4, 13))
-
-
-def main():
-    try:
-        if "import" in sys.argv:
-            IMPORT_SIZES.extend(word for word in sys.argv[1:] if bench_import.SIZE.fullmatch(word))
-            sys.argv = [word for word in sys.argv if word not in IMPORT_SIZES]
-        # Twenty minutes long, or no race: only by name.
-        if not sys.argv[1:]:
-            sys.argv += [name for name in ROWS if name not in BY_NAME]
-        return run_rows(ROWS, FOLDERS, "bench.json")
-    finally:
-        end_peers()
+def main(words: list[str]) -> int:
+    if words[:1] == ["figures"]:
+        return figures.main(words[1:])
+    sizes = [word for word in words if "import" in words and bench_import.SIZE.fullmatch(word)]
+    rows = {row.__name__: row for row in USUAL + BY_NAME}
+    rows |= {"redis": redis_port, "memcached": memcached_port, "import": partial(bench_import.run, sizes), "json": bench_json.row}
+    rows |= {"overwrite": bench_overwrite.run, "spread": bench_spread.run, "tail": bench_tail.run}
+    rows |= {f"{name}-{part.__name__}": part for name, parts in PARTS.items() for part in parts}
+    wanted = [name for word in words if word not in sizes for name in [row for row in rows if row.startswith(f"{word}-")] or [word]]
+    return run_rows(rows, wanted or [row.__name__ for row in USUAL], "bench.json")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -6,11 +6,14 @@ import os
 import statistics
 import subprocess
 import time
-from collections.abc import Callable
-from pathlib import Path
 
-from bench_groups import IDLE_SECONDS, Client, Makers, cpu_of, longest_waits, spread
-from measure import MIB, RELEASE, WORK, Node, Sampler, bounded, pinned, scaled
+from tests.harness.nodes import Node
+from tests.harness.processes import built, folder
+from tests.harness.resp import encoded
+
+from .bench_groups import IDLE_SECONDS, cpu_of, longest_waits, spread, start_cluster
+from .bench_redis import pipe
+from .measure import MIB, Sampler, bounded, pinned, scaled
 
 KEYS = scaled(500_000, 10_000)
 PASSES = 5
@@ -20,18 +23,14 @@ VALUE_BYTES = 10_000
 
 
 def fill(node: Node, keys: range, value_bytes: int) -> None:
-    value = b"$%d\r\n%b\r\n" % (value_bytes, os.urandom(value_bytes))
-    words = pinned(["redis-cli", "-p", str(node.redis_port), "--pipe"])
-    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as cli:
-        assert cli.stdin
-        cli.stdin.writelines(b"*3\r\n$3\r\nset\r\n$16\r\nkey:%012d\r\n%b" % (at, value) for at in keys)
-    assert cli.returncode == 0
+    value = os.urandom(value_bytes)
+    pipe(node, (encoded("set", f"key:{at:012}", value) for at in keys))
     time.sleep(IDLE_SECONDS / 4)
 
 
 def tool(node: Node, *words: str) -> int:
     """Runs a command of ringkv, and drops its output. Returns its highest resident memory in bytes."""
-    process = subprocess.Popen(pinned([f"{RELEASE}/ringkv", *words, "--port", str(node.port)]), stdout=subprocess.DEVNULL)
+    process = subprocess.Popen(pinned([built(), *words, "--port", str(node.port)]), stdout=subprocess.DEVNULL)
     _, process.returncode, usage = os.wait4(process.pid, 0)
     if process.returncode:
         raise RuntimeError(f"ringkv {words[0]} has failed")
@@ -46,11 +45,11 @@ def cost(nodes: list[Node], *words: str) -> float:
 
 def pauses(nodes: list[Node], keys: list[str]) -> None:
     """Each partition has a writer. A window of the same length without a cut follows each cut, and shows the machine's share."""
-    client, seconds = Client(nodes[0]), list[float]()
+    client, seconds = nodes[0].redis(), list[float]()
 
     def cut() -> None:
-        words, began = ["redis-cli", "-p", str(nodes[0].redis_port), "cut", "begin"], time.monotonic()
-        client.seconds("cut end " + subprocess.run(words, capture_output=True, text=True, check=True).stdout.split()[0])
+        began = time.monotonic()
+        client.call(("cut", "end", client.ask("cut begin").leaves()[0]))
         seconds.append(time.monotonic() - began)
 
     def rest() -> None:
@@ -62,10 +61,10 @@ def pauses(nodes: list[Node], keys: list[str]) -> None:
         bounded("groups", figure, max(waits), high=goal, unit=" ms", digits=0)
 
 
-def backup(makers: Makers) -> None:
-    file, costs = Path(WORK, "bench.backup"), []
+def backup() -> None:
+    file, costs = folder() / "backup", []
     for is_spread in (True, False):
-        nodes = makers.found(3)
+        nodes = start_cluster(3)
         keys = spread(nodes) if is_spread else []
         fill(nodes[0], range(KEYS), 100)
         if is_spread:
@@ -73,14 +72,13 @@ def backup(makers: Makers) -> None:
         costs.append([statistics.median(cost(nodes, verb, str(file)) for _ in range(PASSES)) for verb in ("backup", "restore")])
         for node in nodes:
             node.kill()
-    file.unlink()
     for verb, goal, one, two in zip(("backup", "restore"), (1.5, 2), *costs, strict=True):
         bounded("groups", f"{verb}: nodes' CPU, spread over not spread ({one:.2f} and {two:.2f} µs a key)", one / two, high=goal, unit=" ×")
 
 
-def bulk(makers: Makers) -> None:
+def bulk() -> None:
     """Backups of 1 GB and of 10 GB."""
-    nodes, keys, seconds = makers.found(3, f"{MEMORY_MIB}MiB"), scaled(10**9 // VALUE_BYTES), []
+    nodes, keys, seconds = start_cluster(3, f"{MEMORY_MIB}MiB"), scaled(10**9 // VALUE_BYTES), []
     spread(nodes)
     for added in (range(keys), range(keys, 10 * keys)):
         fill(nodes[0], added, VALUE_BYTES)
@@ -91,8 +89,6 @@ def bulk(makers: Makers) -> None:
             bounded("groups", f"backup of {added.stop:,} keys: memory of {whose}", used / MIB, high=goal, unit=" MiB", digits=0)
     small, large = seconds
     bounded("groups", f"backup of ten times the data: time ({large:.1f} and {small:.1f} s)", large / small, high=12, unit=" ×")
-    for node in nodes:
-        node.kill()
 
 
-PARTS: list[Callable[[Makers], None]] = [backup, bulk]
+PARTS = [backup, bulk]

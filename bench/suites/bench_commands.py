@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import json
 import os
-import socket
 import statistics
 import subprocess
 import time
-from collections.abc import Callable
 from pathlib import Path
 
-from bench_redis import Server
-from measure import SCALE, Node, bounded, result
+from tests.harness.resp import Connection, encoded
+
+from .bench_redis import Server, redis_with_log
+from .measure import SCALE, bounded, result
+from .servers import start_node
 
 # Elements of a collection. A string has 20 bytes for each.
 SIZES = (10, 5_000, 50_000)
@@ -27,7 +28,6 @@ GROWTH_MAX = {"1": 3, "n": 30}
 GROUPS = {"string", "list", "set", "hash", "sorted-set", "stream", "bitmap", "geo", "hyperloglog", "generic"}
 # These need another server, a payload or fresh state for each call, or they are for debugging.
 UNMEASURED = {"migrate", "restore", "wait", "waitaof", "pfdebug", "pfselftest", "xnack", "xidmprecord"}
-END = b"$7\r\nthe-end\r\n"
 
 
 def each(words: str) -> str:
@@ -52,37 +52,25 @@ FILLS = {
 }
 
 
-def encoded(*words: str) -> bytes:
-    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode()
-
-
 class Side:
     """A server with keys of one size. Each use gets copies of them."""
 
     def __init__(self, server: Server, size: int) -> None:
-        self.server, self.size, self.socket = server, size, socket.create_connection(("127.0.0.1", server.port), timeout=120)
-        self.ask(encoded("flushall"))
+        self.server, self.size, self.link = server, size, Connection(server.port, timeout_s=120)
+        self.link.bulk(encoded("flushall"))
         for key, fill in FILLS.items():
-            self.ask(encoded("eval", f"local k, n = KEYS[1], {size} {fill}", "1", f"{key}:model"))
-
-    def ask(self, requests: bytes) -> None:
-        self.socket.sendall(requests + encoded("echo", "the-end"))
-        replies = bytearray(b"\n")
-        while not replies.endswith(END):
-            replies += self.socket.recv(1 << 20) or b"\n-ERR closed" + END
-        if b"\n-ERR" in replies or b"\n-WRONGTYPE" in replies:
-            raise RuntimeError(f"{self.server.name}: {requests[:100]!r}: {replies[:200]!r}")
+            self.link.bulk(encoded("eval", f"local k, n = KEYS[1], {size} {fill}", "1", f"{key}:model"))
 
     def cost(self, use: str) -> float:
         """µs of CPU. The first pass warms the caches."""
         commands, count = [part.split() for part in use.replace("MID", str(self.size // 2)).split(";")], 0
         keys = sorted({word for words in commands for word in words[1:]} & FILLS.keys())
-        self.ask(encoded("del", "new", "new2") + b"".join(encoded("copy", f"{key}:model", key, "replace") for key in keys))
+        self.link.bulk(encoded("del", "new", "new2") + b"".join(encoded("copy", f"{key}:model", key, "replace") for key in keys))
         for seconds in (SECONDS / 2, SECONDS):
             first, before, until = count, self.server.cpu_seconds(), time.monotonic() + seconds
             while count == first or time.monotonic() < until:
                 numbers, count = map(str, range(count, count + 4)), count + 4
-                self.ask(b"".join(encoded(*(word.replace("SEQ", at) for word in words)) for at in numbers for words in commands))
+                self.link.bulk(b"".join(encoded(*(word.replace("SEQ", at) for word in words)) for at in numbers for words in commands))
         return 1e6 * (self.server.cpu_seconds() - before) / (count - first)
 
 
@@ -99,9 +87,9 @@ def data_commands(server: Server) -> set[str]:
     return {name for name, docs in json.loads(said).items() if docs.get("group") in GROUPS}
 
 
-def commands(redis: Server, end_peers: Callable[[], None]) -> None:
-    node = Node("bench-redis", "--redis-port", "0", "--memory", "2GiB", "--spin-us", "0", "--redis-durability", "interval", fresh=True)
-    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis]
+def commands() -> None:
+    node = start_node("--memory", "2GiB", "--spin-us", "0", "--redis-durability", "interval")
+    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis_with_log("everysec")]
     lines = Path(__file__).with_suffix(".txt").read_text(encoding="ascii").splitlines()
     uses = {line.split()[1]: line for line in lines if not line.startswith("#")}
     names = set.intersection(*map(data_commands, servers)) - UNMEASURED
@@ -114,7 +102,6 @@ def commands(redis: Server, end_peers: Callable[[], None]) -> None:
             cost, ratio = compared(one, peer, uses[name][2:])
             ours[name].append(cost)
             ratios[name].append(ratio)
-    end_peers()
     for name in sorted(wanted, key=lambda name: -max(ratios[name])):
         shown = ", ".join(f"{ratio:.1f}" for ratio in ratios[name])
         bounded("commands", f"{name}: CPU over Redis's ({shown}; {ours[name][-1]:.0f} µs)", max(ratios[name]), high=RATIO_MAX, unit=" ×")

@@ -10,15 +10,18 @@ import os
 import re
 import subprocess
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-import bench_tail
-from bench_groups import IDLE_SECONDS, PATIENCE_SECONDS, Client, Makers, cpu_of, spread
-from bench_tail import Side
-from measure import CPUS, KEY_BYTES, MIB, RELEASE, ROOT, Node, bounded, disk_usage, load, result, scaled
+from tests.harness.nodes import Node, await_whole
+from tests.harness.processes import CPUS, ROOT, scope
+
+from . import bench_tail
+from .bench_groups import IDLE_SECONDS, add_node, cpu_of, keys_at_rest, spread, start_cluster
+from .bench_tail import Side
+from .measure import KEY_BYTES, MIB, bounded, disk_usage, load, result, scaled
+from .servers import three_redis
 
 SMALL_MEMORY_MIB, SLACK_MIB = 128, 64
 DATA_BYTES, MISSED_BYTES = scaled(10**10, 10**9), scaled(10**9, 10**8)
@@ -65,11 +68,12 @@ def data_threads(node: Node) -> int:
     return sum(name.startswith("ringkv-") and name not in ("ringkv-control", "ringkv-folder") for name in names)
 
 
-def idle(makers: Makers, count: int) -> Idle:
+@scope()
+def idle(count: int) -> Idle:
     """Nodes of two cores. Each core has had clients."""
-    nodes = makers.found(count, "256MiB", ",".join(map(str, CPUS[:2])) if len(CPUS) > 1 else "0,1")
+    nodes = start_cluster(count, "256MiB", ",".join(map(str, CPUS[:2])) if len(CPUS) > 1 else "0,1")
     time.sleep(count)
-    subprocess.run([f"{RELEASE}/ringkv", "database", "spread", "0", "--port", str(nodes[0].port)], check=True, capture_output=True)
+    nodes[0].tool("database", "spread", 0)
     for node in nodes:
         load(side_of(node), "--conns", "16", "--requests", "3000", "--value", "10", "--mix", "get=50,put=50")
     time.sleep(IDLE_SECONDS / 2)
@@ -83,13 +87,11 @@ def idle(makers: Makers, count: int) -> Idle:
         self_sockets=sum(map(self_sockets, nodes)) / count,
         disk_mib=sum(sum(disk_usage(node.data)) for node in nodes) / MIB / count,
     )
-    for node in nodes:
-        node.kill()
     return got
 
 
-def size(makers: Makers) -> None:
-    small, large = idle(makers, 3), idle(makers, 12)
+def size() -> None:
+    small, large = idle(3), idle(12)
     bounded("groups", "12 × 2: threads that serve data, a core", large.threads / 2, low=1, high=1)
     bounded("groups", "12 × 2: sockets from a node to itself", large.self_sockets, high=0)
     bounded("groups", f"12 × 2: sockets of a node (3 × 2: {small.sockets:.0f})", large.sockets, high=160, digits=0)
@@ -99,7 +101,7 @@ def size(makers: Makers) -> None:
     bounded("groups", "disk of an empty node, a core", max(small.disk_mib, large.disk_mib) / 2, high=100, unit=" MiB", digits=0)
 
 
-def simulated(_: Makers) -> None:
+def simulated() -> None:
     """The test compares its counts with the goal, and with docs/operations/sizing.md."""
     words = ["cargo", "test", "--locked", "--workspace", "--features", "ringkv/tokio", "--lib", "--", "--ignored", "twenty_nodes"]
     ran = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
@@ -108,38 +110,26 @@ def simulated(_: Makers) -> None:
     result("groups", "20 × 16, simulated: sockets of a node", "≤ 2000", got, has_passed)
 
 
-def tail(makers: Makers) -> None:
+def tail() -> None:
     """The load of the row `tail`, from plain clients of one node."""
-    nodes, keys = makers.found(3), bench_tail.FEW_KEYS
+    nodes, keys = start_cluster(3), bench_tail.FEW_KEYS
     spread(nodes)
-    sides = [bench_tail.fill(side, keys) for side in (side_of(nodes[0]), Side(bench_tail.PEER, makers.three_redis().target))]
+    sides = [bench_tail.fill(side, keys) for side in (side_of(nodes[0]), Side(bench_tail.PEER, three_redis().target))]
     for rate in (10_000, 20_000):
         rounds = [[bench_tail.one_pass(side, keys, rate, rate + number) for side in sides] for number in range(bench_tail.PASSES)]
         ours, theirs = (bench_tail.median_of(list(passes)) for passes in zip(*rounds, strict=True))
         for what, one, two, goal in [("p50", ours.get_p50, theirs.get_p50, None), ("p99", ours.get_p99, theirs.get_p99, 0.5)]:
             bounded("groups", f"{rate}/s: {what} of GET over Redis's ({one:.0f} and {two:.0f} µs)", one / two, high=goal, unit=" ×")
-    makers.end_peers()
-    for node in nodes:
-        node.kill()
 
 
-def await_replicas(node: Node) -> None:
-    """Waits until the node may stop, so until its peers have all data."""
-    until, words = time.monotonic() + PATIENCE_SECONDS, [f"{RELEASE}/ringkv", "cluster", "can-stop", "--port", str(node.port)]
-    while (said := subprocess.run(words, capture_output=True, text=True, check=False)).returncode != 0:
-        if time.monotonic() > until:
-            raise RuntimeError(said.stdout + said.stderr)
-        time.sleep(1)
-
-
-def resident(makers: Makers) -> None:
+def resident() -> None:
     memory = f"{SMALL_MEMORY_MIB}MiB"
-    nodes = makers.found(3, memory)
-    client, large = Client(nodes[0]), [2**20 * mib - 1024 for mib in (16, 16, 16, 8, 8, 4, 2, 1)]
+    nodes = start_cluster(3, memory)
+    client, large = nodes[0].redis(), [2**20 * mib - 1024 for mib in (16, 16, 16, 8, 8, 4, 2, 1)]
 
     def judge(event: str, goal: int | None = SMALL_MEMORY_MIB + SLACK_MIB) -> None:
-        running = [node for node in nodes if node.process.poll() is None]
-        peaks = [int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{node.pid}/status").read_text())[0]) / 1024 for node in running]
+        running = [node for node in nodes if node.is_running()]
+        peaks = [node.peak_mib() for node in running]
         bounded("groups", f"most resident memory {event}", max(peaks), high=goal, unit=" MiB", digits=0)
         for node in running:
             Path(f"/proc/{node.pid}/clear_refs").write_text("5")
@@ -147,49 +137,44 @@ def resident(makers: Makers) -> None:
     load(side_of(nodes[0]), "--fill", "--pipeline", "4", *bench_tail.keys_of(scaled(200_000, 20_000)))
     load(side_of(nodes[0]), "--requests", "200k", "--mix", "get=100", *bench_tail.keys_of(scaled(200_000, 20_000)))
     for at, count in enumerate(large):
-        client.set(f"large{at}", os.urandom(count))
+        client.call(("set", f"large{at}", os.urandom(count)))
     # A command takes more while it runs: see --memory in tuning.md.
     time.sleep(2)
     judge("while values of up to 16 MiB are set", None)
-    client.seconds("database spread 0")
-    client.keys_at_rest(3)
+    client.call("database spread 0")
+    keys_at_rest(client, 3)
     judge("through `spread`")
     for number in (4, 5):
-        nodes.append(makers.join(number, nodes[0], memory))
-        client.keys_at_rest(number)
+        add_node(nodes, memory)
+        keys_at_rest(client, number)
     judge("through two joins")
     for at in (1, 2):
         nodes[at].kill()
-        client.keys_at_rest(5)
+        keys_at_rest(client, 5)
         judge(f"through a failover of node {at + 1}")
         for number, count in enumerate(large):
-            client.set(f"large{number}", os.urandom(count))
+            client.call(("set", f"large{number}", os.urandom(count)))
         time.sleep(2)
         judge("while the values are set again", None)
-        nodes[at] = nodes[at].again()
-        for node in nodes:
-            await_replicas(node)
+        nodes[at].restart()
+        await_whole(nodes)
         judge(f"while node {at + 1} catches up")
-    for node in nodes:
-        node.kill()
 
 
-def away(makers: Makers) -> None:
-    nodes = makers.found(3)
+def away() -> None:
+    nodes = start_cluster(3)
     spread(nodes)
     flags = ["--keys", str(DATA_BYTES // AWAY_VALUE_BYTES), "--key-size", str(KEY_BYTES), "--value", str(AWAY_VALUE_BYTES), "--conns", "32"]
     load(side_of(nodes[0]), "--fill", *flags, seconds_max=3600)
-    await_replicas(nodes[0])
+    await_whole(nodes[:1])
     nodes[2].kill()
     load(side_of(nodes[0]), "--mix", "put=100", "--dist", "uniform", "--requests", str(MISSED_BYTES // AWAY_VALUE_BYTES), *flags)
     sent, began = loopback("tx_bytes"), time.monotonic()
-    nodes[2] = nodes[2].again()
-    await_replicas(nodes[0])
+    nodes[2].restart()
+    await_whole(nodes[:1])
     seconds = time.monotonic() - began
     what = f"a node has missed {MISSED_BYTES / 1e9:g} GB of {DATA_BYTES / 1e9:g} GB: bytes sent in its {seconds:.0f} s of catching up"
     bounded("groups", what, (loopback("tx_bytes") - sent) / 1e9, high=1.5 * MISSED_BYTES / 1e9, unit=" GB")
-    for node in nodes:
-        node.kill()
 
 
-PARTS: list[Callable[[Makers], None]] = [size, simulated, tail, resident, away]
+PARTS = [size, simulated, tail, resident, away]

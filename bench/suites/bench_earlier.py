@@ -12,11 +12,14 @@ import statistics
 from collections.abc import Callable
 from itertools import count
 
-import bench_redis
-import bench_spread
-from bench_groups import GET, Makers, as_cluster_clients, cpu_of, first_leader, spread
-from bench_redis import KEYS, WRITES, Server, bench
-from measure import RELEASE, Missing, Node, bounded, scaled
+from tests.harness.nodes import Node, leader_of
+from tests.harness.processes import Missing, built, scope
+
+from . import bench_redis, bench_spread
+from .bench_groups import GET, as_cluster_clients, cpu_of, spread, start_cluster
+from .bench_redis import KEYS, WRITES, Server, bench
+from .measure import bounded, scaled
+from .servers import start_node
 
 ROUNDS = scaled(24, 4)
 REQUESTS = scaled(48_000, 8_000)
@@ -31,7 +34,7 @@ def programs() -> list[list[str]]:
     earlier = os.environ.get("RINGKV_EARLIER")
     if not earlier:
         raise Missing("RINGKV_EARLIER names no program")
-    return [[os.path.join(RELEASE, "ringkv")], [earlier]]
+    return [[built()], [earlier]]
 
 
 def plain(command: str, pipeline: int = 16) -> Load:
@@ -47,7 +50,7 @@ def plain(command: str, pipeline: int = 16) -> Load:
 
 def unspread(command: str) -> Load:
     return lambda nodes, requests: bench(
-        Server("leader", first_leader(nodes).redis_port, cpu_of(nodes), ("--dbnum", "1")), command, 16, requests
+        Server("leader", leader_of(nodes).redis_port, cpu_of(nodes), ("--dbnum", "1")), command, 16, requests
     )
 
 
@@ -74,44 +77,45 @@ def race(builds: list[list[Node]], what: str, load: Load, requests: int = REQUES
     bounded("earlier", figure, ours / theirs, high=round(1 + ERRORS_MAX * error, 2), unit=" ×")
 
 
-def end(builds: list[list[Node]]) -> None:
-    for nodes in builds:
-        for node in nodes:
-            node.kill()
+def single_nodes(*flags: str) -> list[list[Node]]:
+    flags += ("--memory", "2GiB", "--redis-durability", "interval")
+    return [[start_node(*flags, program=program)] for program in programs()]
 
 
-def single_nodes(*flags: str, cores: str | None = None) -> list[list[Node]]:
-    flags += ("--memory", "2GiB", "--redis-port", "0", "--redis-durability", "interval")
-    return [[Node(f"bench-cluster-{at}", *flags, cores=cores, fresh=True, program=program)] for at, program in enumerate(programs())]
-
-
-def lone(_: Makers) -> None:
+@scope()
+def strings() -> None:
     builds = single_nodes()
     fill(builds, plain(WRITES["SET"]))
     for pipeline in (16, 100):
         race(builds, f"GET, P={pipeline}", plain(GET, pipeline))
     for what, command in WRITES.items():
         race(builds, what, plain(command))
-    end(builds)
+
+
+@scope()
+def collections(rows: list[bench_redis.Row]) -> None:
+    builds = single_nodes()
+    for row in rows:
+        if row.fill[0]:
+            fill(builds, plain(row.fill[1]), row.fill[0])
+        race(builds, row.what, plain(row.command))
+
+
+def lone() -> None:
+    strings()
     for rows in bench_redis.COLLECTIONS:
-        builds = single_nodes()
-        for row in rows:
-            if row.fill[0]:
-                fill(builds, plain(row.fill[1]), row.fill[0])
-            race(builds, row.what, plain(row.command))
-        end(builds)
+        collections(rows)
 
 
-def cores(_: Makers) -> None:
-    builds = single_nodes("--spread", "0", cores=bench_spread.two_cores())
+def cores() -> None:
+    builds = single_nodes("--spread", "0", "--cores", bench_spread.two_cores())
     fill(builds, plain(WRITES["SET"]))
     for what, (command, _goal, weight) in bench_spread.COSTS.items():
         race(builds, f"two cores, {what}", plain(command), REQUESTS // weight)
-    end(builds)
 
 
-def nodes(makers: Makers) -> None:
-    builds = [makers.found(3, beside=3 * at, program=program) for at, program in enumerate(programs())]
+def nodes() -> None:
+    builds = [start_cluster(3, program=program) for program in programs()]
     for three in builds:
         spread(three)
     clients: dict[str, Callable[[str], Load]] = {"plain clients": plain, "cluster clients": at_masters, "not spread": unspread}
@@ -119,7 +123,6 @@ def nodes(makers: Makers) -> None:
         fill(builds, load_of(WRITES["SET"]))
         race(builds, f"three nodes, {kind}, SET", load_of(WRITES["SET"]))
         race(builds, f"three nodes, {kind}, GET", load_of(GET), 2 * REQUESTS)
-    end(builds)
 
 
 PARTS = [lone, cores, nodes]

@@ -7,12 +7,15 @@ one, so that what is kept for each element counts; a sorted set gets its order i
 from __future__ import annotations
 
 import re
-import socket
+import shutil
 import time
-from pathlib import Path
+from contextlib import closing
 
-from bench_redis import SECONDS_MAX, Server, answered, bench
-from measure import Node, bounded, say, scaled
+from tests.harness.resp import Connection, encoded
+
+from .bench_redis import SECONDS_MAX, Server, bench
+from .measure import bounded, say, scaled
+from .servers import start_node
 
 MEMORY_MIB = 64
 SLACK_MIB = 64
@@ -37,31 +40,24 @@ SINGLE = ("hsetex", "xadd")
 
 
 def add_long(port: int, front: str, element: str) -> None:
-    with socket.create_connection(("127.0.0.1", port), SECONDS_MAX) as link:
+    with closing(Connection(port, timeout_s=SECONDS_MAX)) as link:
         for first in range(0, LONG, AT_ONCE):
             numbers = [str(at * 7_919_993 % NUMBERS) for at in range(first, first + AT_ONCE)]
             elements = [element.replace("#", number).replace("@", number.ljust(LONG_BYTES, "x")).split() for number in numbers]
             groups = elements if front.startswith(SINGLE) else [[word for words in elements for word in words]]
-            commands = [*(front.split() + words for words in groups), ["echo", "end"]]
-            link.sendall("".join(f"*{len(words)}\r\n" + "".join(f"${len(w)}\r\n{w}\r\n" for w in words) for words in commands).encode())
-            answered(link, b"end\r\n")
-
-
-def peak_mib(pid: int) -> float:
-    found = re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
-    # A process that has just ended has none.
-    return int(found[1]) / 1024 if found else 0
+            link.bulk(b"".join(encoded(*front.split(), *words) for words in groups))
 
 
 def growing() -> None:
     for name, (front, element) in TYPES.items():
-        node = Node("bench-redis", "--memory", f"{MEMORY_MIB}MiB", "--redis-port", "0", "--redis-durability", "interval", fresh=True)
+        node = start_node("--memory", f"{MEMORY_MIB}MiB", "--redis-durability", "interval")
         began = time.monotonic()
         short = f"{front} {re.sub('[#@]', '__rand_int__', element)}"
         bench(Server("ringkv", node.redis_port, node.cpu_seconds), short, 16, SHORT, NUMBERS)
         add_long(node.redis_port, front, element)
-        peak = peak_mib(node.pid)
+        peak = node.peak_mib()
         say(f"             {name}: {time.monotonic() - began:.0f} s")
         figure = f"{name} of 10 × {MEMORY_MIB} MiB: highest resident memory"
         bounded("growing", figure, peak, high=MEMORY_MIB + SLACK_MIB, unit=" MiB", digits=0)
         node.stop()
+        shutil.rmtree(node.data)

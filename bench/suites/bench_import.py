@@ -11,17 +11,16 @@ from __future__ import annotations
 
 import random
 import re
-import shutil
-import subprocess
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol
 
-from bench_growing import peak_mib
-from measure import RELEASE, WORK, Node, Sampler, bounded, pinned, result, scaled
-from redis_diff import Answer, Server
+from tests.harness.nodes import Node
+from tests.harness.processes import Process, built, folder, scope, workers
+from tests.harness.resp import Connection
+
+from .measure import Sampler, bounded, pinned, result, scaled
+from .servers import start_node, start_redis
 
 SIZES = ["100M", "1G"]
 SIZE = re.compile(r"(\d+)([MG])")
@@ -60,62 +59,39 @@ FOLLOWED = {
 }
 
 
-class Redis(Protocol):
-    port: int
-    data: str
-
-    def stop(self) -> None: ...
-
-
-# Starts a redis-server with these further flags.
-Start = Callable[..., Redis]
-
-
-def connect(port: int) -> Server:
-    return Server("the server", f"127.0.0.1:{port}", 2)
-
-
-def ask(server: Server, line: str) -> Answer:
-    return server.ask([tuple(line.encode().split())])[0]
-
-
-def make_file(start: Start, path: Path, size: int) -> int:
+@scope()
+def make_file(path: Path, size: int) -> int:
     """Joins the records of files that Redis has saved. Returns the number of keys."""
     rounds, per_part, noise = size // ROUND_BYTES, PART_BYTES // ROUND_BYTES, random.Random(1).randbytes(1 << 20)
-    redis = start()
-    server, part = connect(redis.port), Path(redis.data, "dump.rdb")
+    redis = start_redis()
+    server, part = Connection(redis.port), Path(redis.data, "dump.rdb")
     with path.open("wb") as whole:
         for first in range(0, rounds, per_part):
             end = min(rounds, first + per_part)
             for at in range(first, end, ROUNDS_AT_ONCE):
-                answer = server.ask([(b"EVAL", FILL, b"0", b"%d" % at, b"%d" % min(end, at + ROUNDS_AT_ONCE), noise)])[0]
-                assert not answer.is_error, answer.raw
-            ask(server, "BGSAVE")
-            while b"rdb_bgsave_in_progress:1" in ask(server, "INFO persistence").raw:
+                server.call(("EVAL", FILL, "0", str(at), str(min(end, at + ROUNDS_AT_ONCE)), noise))
+            server.ask("BGSAVE")
+            while b"rdb_bgsave_in_progress:1" in server.ask("INFO persistence").raw:
                 time.sleep(0.1)
-            ask(server, "FLUSHALL ASYNC")
+            server.ask("FLUSHALL ASYNC")
             # The header has 9 bytes, and so have the end mark and the checksum.
             whole.write(part.read_bytes()[9 if first else 0 : -9])
         # A checksum of 0 is not compared, though both readers compute it.
         whole.write(b"\xff" + bytes(8))
-    redis.stop()
     return rounds * ROUND_KEYS
 
 
-def redis_seconds(start: Start, path: Path) -> float:
-    begun = time.monotonic()
-    redis = start("--dir", str(path.parent), "--dbfilename", path.name)
-    server = connect(redis.port)
-    while ask(server, "PING").is_error:
+@scope()
+def redis_seconds(path: Path) -> float:
+    redis = start_redis("--dir", str(path.parent), "--dbfilename", path.name)
+    server = Connection(redis.port)
+    while server.ask("PING").is_error:
         time.sleep(0.01)
-    took = time.monotonic() - begun
-    redis.stop()
-    return took
+    return time.monotonic() - redis.began
 
 
-def importer(node: Node, *words: str) -> subprocess.Popen[str]:
-    command = [f"{RELEASE}/ringkv", "import", *words, "--port", str(node.redis_port)]
-    return subprocess.Popen(pinned(command), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+def importer(node: Node, *words: str) -> Process:
+    return Process("import", *pinned([built(), "import", *words]), "--port", node.redis_port)
 
 
 def free_bytes() -> int:
@@ -124,94 +100,84 @@ def free_bytes() -> int:
     return int(found[1]) * 1024
 
 
-def file_of_size(start: Start, name: str, size: int) -> float:
+@scope()
+def file_of_size(name: str, size: int) -> float:
     """Returns the seconds of the import for each byte."""
-    folder = Path(WORK, "bench-import-file").resolve()
-    folder.mkdir(exist_ok=True)
-    path = folder / "dump.rdb"
-    keys = make_file(start, path, size)
+    path = folder() / "dump.rdb"
+    keys = make_file(path, size)
     size = path.stat().st_size
-    theirs = redis_seconds(start, path) if 3 * size < free_bytes() else None
-    node = Node("bench-import", "--redis-port", "0", fresh=True)
+    theirs = redis_seconds(path) if 3 * size < free_bytes() else None
+    node = start_node()
     begun, process = time.monotonic(), importer(node, str(path))
-    memory = Sampler(lambda: peak_mib(process.pid) if process.poll() is None else 0)
-    said = process.communicate()[0]
+    memory, code, said = Sampler(process.peak_mib), process.process.wait(), process.said()
     took = time.monotonic() - begun
-    if process.returncode != 0 or f"copied {keys} keys" not in said:
+    if code != 0 or f"copied {keys} keys" not in said:
         raise RuntimeError(f"the import did not copy {keys} keys: {said}")
     bounded("import", f"{name}: {size / 1e6:.0f} MB, {keys} keys; the node's CPU {node.cpu_seconds():.1f} s", took, unit=" s")
     if theirs:
         bounded("import", f"{name}: time over Redis loading it ({theirs:.2f} s)", took / theirs, high=3, unit=" ×")
     bounded("import", f"{name}: memory of the importer", memory.finish(), high=256, unit=" MiB", digits=0)
     node.stop()
-    shutil.rmtree(folder)
     return took / size
 
 
-def write(source: Server) -> float:
+def write(source: Connection) -> float:
     """Writes at the rate, with the time in the key `beat` at each tick. Returns the writes a second."""
     draw, begun, per_tick = random.Random(2), time.monotonic(), WRITES_PER_SECOND // TICKS_PER_SECOND
     for tick in range(FOLLOW_SECONDS * TICKS_PER_SECOND):
         time.sleep(max(0.0, begun + tick / TICKS_PER_SECOND - time.monotonic()))
         kinds = draw.choices(list(FOLLOWED), k=per_tick - 1)
         lines = [FOLLOWED[kind][0].replace("@", f"{kind}:{draw.randrange(FOLLOWED_KEYS)}").replace("#", str(tick % 10)) for kind in kinds]
-        source.ask([tuple(line.encode().split()) for line in [*lines, f"SET beat {time.monotonic()}"]])
+        source.pipeline([*lines, f"SET beat {time.monotonic()}"])
     return FOLLOW_SECONDS * WRITES_PER_SECOND / (time.monotonic() - begun)
 
 
-def watch_lag(target: Server, lags: list[float], is_over: threading.Event) -> None:
+def watch_lag(target: Connection, lags: list[float], is_over: threading.Event) -> None:
     """The age of the beat that a client of the node sees."""
     while not is_over.wait(0.02):
-        beat = ask(target, "GET beat").raw.split()
+        beat = target.ask("GET beat").raw.split()
         if len(beat) > 1:
             lags.append(time.monotonic() - float(beat[1]))
 
 
-def contents(server: Server) -> list[object]:
-    found: list[object] = [ask(server, "DBSIZE").raw]
+def contents(server: Connection) -> list[object]:
+    found: list[object] = [server.ask("DBSIZE").raw]
     for kind, (_, read) in FOLLOWED.items():
         lines = [line.replace("@", f"{kind}:{at}") for at in range(FOLLOWED_KEYS) for line in (read, "PEXPIRETIME @")]
-        for answer in server.ask([tuple(line.encode().split()) for line in lines]):
+        for answer in server.pipeline(lines):
             words = answer.raw.split()[2::2]
             found.append(sorted(zip(words[::2], words[1::2])) if kind == "hash" and words else answer.raw)
     return found
 
 
-def follow(start: Start) -> None:
-    redis, node = start("--repl-diskless-sync-delay", "0"), Node("bench-import", "--redis-port", "0", fresh=True)
-    source, target, is_over = connect(redis.port), connect(node.redis_port), threading.Event()
+def follow() -> None:
+    redis, node = start_redis("--repl-diskless-sync-delay", "0"), start_node()
+    source, target = Connection(redis.port), Connection(node.redis_port)
     lags: list[float] = []
-    with importer(node, "--follow", f"redis://127.0.0.1:{redis.port}") as process:
-        try:
-            assert process.stdout
-            if not any(line.startswith("in sync") for line in process.stdout):
-                raise RuntimeError("the import ended before it was in sync")
-            watcher = threading.Thread(target=watch_lag, args=(target, lags, is_over), daemon=True)
-            watcher.start()
-            rate = write(source)
-            is_over.set()
-            watcher.join()
-        finally:
-            stopped = time.monotonic()
-            process.terminate()
-        process.communicate()
+    process = importer(node, "--follow", f"redis://127.0.0.1:{redis.port}")
+    process.await_line("(?m)^in sync")
+    with workers(1) as (threads, is_over):
+        watcher = threads.submit(watch_lag, target, lags, is_over)
+        rate = write(source)
+    watcher.result()
+    stopped = time.monotonic()
+    process.stop()
     pause = time.monotonic() - stopped
     bounded("import", "--follow: writes a second at the source", rate, low=0.98 * WRITES_PER_SECOND, digits=0)
     bounded("import", f"--follow: longest lag (median {sorted(lags)[len(lags) // 2]:.3f} s)", max(lags), high=1, unit=" s", digits=3)
     bounded("import", "--follow: from the last write to the importer's end", pause, unit=" s")
-    is_equal = process.returncode == 0 and contents(source) == contents(target)
+    is_equal = contents(source) == contents(target)
     result("import", "--follow: data at the end", "equal", "equal" if is_equal else "different", is_equal)
     node.stop()
-    redis.stop()
 
 
-def run(start: Start, sizes: list[str]) -> None:
+def run(sizes: list[str]) -> None:
     by_size = {}
     for name in sizes or SIZES:
         size = int(name[:-1]) * {"M": 10**6, "G": 10**9}[name[-1]]
         size = size if sizes else scaled(size, 10**6)
-        by_size[size] = file_of_size(start, name, size)
+        by_size[size] = file_of_size(name, size)
     if len(by_size) > 1:
         ratio = by_size[max(by_size)] / by_size[min(by_size)]
         bounded("import", "time for each byte: the largest file over the smallest", ratio, high=1.5, unit=" ×")
-    follow(start)
+    follow()

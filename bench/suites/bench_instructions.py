@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from bench_redis import WRITES, Server, bench
-from measure import RELEASE, WORK, Missing, Node, bounded, load, scaled
+from tests.harness.nodes import Node
+from tests.harness.processes import built, need, scope
+
+from .bench_redis import WRITES, Server, bench
+from .measure import WORK, bounded, load, scaled
+from .servers import start_node
 
 KEYS = scaled(10_000, 1_000)
 REQUESTS = scaled(40_000, 10_000)
@@ -54,13 +57,14 @@ LOADS = {
 }
 
 
+@scope()
 def count(name: str, program: str, has_worker: bool = True) -> dict[str, float]:
     """Instructions for each request of each load, in all threads of the node, after a pass that makes the keys."""
     profile = Path(WORK, f"callgrind-{name}")
     callgrind = ["valgrind", "--tool=callgrind", "--quiet", f"--callgrind-out-file={profile}", program]
     # Under valgrind, a thread that waits in io_uring stops all others.
-    flags = ["--io", "epoll", "--memory", "2GiB", "--redis-port", "0", "--spin-us", "0"]
-    node = Node("bench-instructions", *flags, fresh=True, program=callgrind)
+    flags = ["--io", "epoll", "--memory", "2GiB", "--spin-us", "0"]
+    node = start_node(*flags, program=callgrind)
     counts = {}
     for number, (what, send) in enumerate(LOADS.items(), 1):
         send(node, 3 * KEYS, has_worker)
@@ -69,17 +73,14 @@ def count(name: str, program: str, has_worker: bool = True) -> dict[str, float]:
         subprocess.run(["callgrind_control", "--dump", str(node.pid)], check=True, capture_output=True)
         dump = Path(f"{profile}.{number}").rename(f"{profile}-{what}")
         counts[what] = int(re.findall(r"^totals: (\d+)", dump.read_text(), re.MULTILINE)[0]) / REQUESTS
-    node.kill()
-    shutil.rmtree(node.data)
     return counts
 
 
 def instructions() -> None:
-    if shutil.which("valgrind") is None:
-        raise Missing("there is no valgrind")
+    need("valgrind")
     earlier = os.environ.get("RINGKV_EARLIER")
     before = count("earlier", earlier) if earlier else {}
-    program = os.path.join(RELEASE, "ringkv")
+    program = built()
     alone = count("alone", program, has_worker=False)
     for what, got in count("ringkv", program).items():
         if before:

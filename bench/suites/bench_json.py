@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import json
 import random
-import socket
 import time
 from collections.abc import Iterable, Iterator
 from itertools import count, cycle, islice
 
-from bench_commands import END, encoded
-from measure import SCALE, Node, bounded, scaled
+from tests.harness.nodes import Node
+from tests.harness.resp import encoded
+
+from .measure import SCALE, bounded, scaled
+from .servers import start_node
 
 PIPELINE = 64
 PASSES = 5
@@ -22,7 +24,7 @@ SECONDS = max(0.05, SCALE)
 KEYS = 1_000
 ITEMS = scaled(10_000_000, 20_000)
 ERROR_RATE = 0.01
-FLAGS = ("--redis-port", "0", "--memory", "2GiB", "--spin-us", "0")
+FLAGS = ("--memory", "2GiB", "--spin-us", "0")
 
 
 def compact(value: object) -> str:
@@ -38,18 +40,9 @@ def document(records: int) -> str:
     return compact({"title": "Orders of the day", "total": 0, "items": [record(number) for number in range(records)]})
 
 
-class Connection:
+class Side:
     def __init__(self, node: Node) -> None:
-        self.node, self.socket = node, socket.create_connection(("127.0.0.1", node.redis_port), timeout=120)
-
-    def ask(self, requests: bytes) -> bytes:
-        self.socket.sendall(requests + encoded("echo", "the-end"))
-        replies = bytearray(b"\n")
-        while not replies.endswith(END):
-            replies += self.socket.recv(1 << 20) or b"\n-ERR closed" + END
-        if b"\n-" in replies:
-            raise RuntimeError(f"{requests[:100]!r}: {replies[:200]!r}")
-        return bytes(replies)
+        self.node, self.ask = node, node.redis().bulk
 
     def run(self, batches: Iterator[bytes]) -> tuple[int, float]:
         """The number of requests in one pass, and the µs of CPU for each."""
@@ -88,7 +81,7 @@ def repeated(requests: list[tuple[str, ...]]) -> Iterator[bytes]:
     return cycle(islice(batched(cycle(requests)), len(requests) // PIPELINE + 1))
 
 
-def documents(node: Connection) -> None:
+def documents(node: Side) -> None:
     text, keys = document(10), range(KEYS)
     # Each write changes the value.
     texts = [text, text.replace("19.95", "24.50")]
@@ -107,7 +100,7 @@ def documents(node: Connection) -> None:
     bounded("json", "  bytes logged for each in 1 KiB", node.logged(small), digits=0)
 
 
-def filters(node: Connection) -> None:
+def filters(node: Side) -> None:
     node.ask(encoded("bf.reserve", "filter", str(ERROR_RATE), str(ITEMS)) + encoded("bf.reserve", "roomy", str(ERROR_RATE), str(2 * ITEMS)))
     for command, key in (("bf.madd", "filter"), ("bf.madd", "roomy"), ("sadd", "set")):
         node.ones(command, key, "item:", ITEMS)
@@ -125,18 +118,17 @@ def batched_draws(command: str, key: str, draw: random.Random) -> Iterator[bytes
 
 
 def crash() -> None:
-    node, items = Node("bench-redis", *FLAGS, fresh=True), ITEMS // 50
-    Connection(node).ones("bf.madd", "filter", "item:", items)
-    node.kill()
-    node = node.again()
-    found = Connection(node).ones("bf.mexists", "filter", "item:", items)
+    node, items = start_node(*FLAGS), ITEMS // 50
+    Side(node).ones("bf.madd", "filter", "item:", items)
+    node.restart()
+    found = Side(node).ones("bf.mexists", "filter", "item:", items)
     bounded("json", f"false negatives among {items:,} items after kill -9", items - found, high=0, digits=0)
     node.stop()
 
 
 def row() -> None:
     for part in (documents, filters):
-        node = Node("bench-redis", *FLAGS, "--redis-durability", "interval", fresh=True)
-        part(Connection(node))
+        node = start_node(*FLAGS, "--redis-durability", "interval")
+        part(Side(node))
         node.stop()
     crash()

@@ -6,11 +6,13 @@ before it answers. Kvrocks also has the kernel's page cache, which holds all its
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
+from contextlib import closing
 
-from bench_redis import KEYS, REQUESTS, SECONDS_MAX, Server, answered, bench, race
-from measure import bounded, say
+from tests.harness.resp import Connection, encoded
+
+from .bench_redis import KEYS, REQUESTS, SECONDS_MAX, Server, bench, race
+from .measure import bounded, say
 
 # Of each type; the first one is used.
 COLLECTIONS = 10
@@ -50,16 +52,13 @@ def pipelines() -> Iterator[list[list[str]]]:
                 ["zadd", f"board:{number}", *scored],
                 *(["xadd", f"stream:{number}", "*", "field", member] for member in members),
                 *(["hset", f"hash:{at:012d}", *fields] for at in hashes),
-                ["echo", "end"],
             ]
 
 
 def fill(server: Server) -> None:
-    with socket.create_connection(("127.0.0.1", server.port), SECONDS_MAX) as link:
+    with closing(Connection(server.port, timeout_s=SECONDS_MAX)) as link:
         for commands in pipelines():
-            requests = (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words) for words in commands)
-            link.sendall("".join(requests).encode())
-            answered(link, b"end\r\n")
+            link.bulk(b"".join(encoded(*words) for words in commands))
 
 
 def compare(ours: Server, theirs: Server) -> None:

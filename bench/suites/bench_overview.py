@@ -10,11 +10,13 @@ import time
 from dataclasses import astuple, dataclass
 from pathlib import Path
 
-from bench_groups import FLAGS, IDLE_SECONDS, MEMORY, Makers, cpu_of, spread
-from bench_redis import KEYS, REQUESTS, WRITES, Pass, Server, bench
-from bench_route import LIMITER
-from bench_spread import GET, MGET, MSET, SET
-from measure import WORK, Node, bounded
+from tests.harness.processes import scope
+
+from .bench_groups import FLAGS, IDLE_SECONDS, MEMORY, cpu_of, spread, start_cluster
+from .bench_redis import KEYS, LIMITER, REQUESTS, WRITES, Pass, Server, bench, redis_with_log
+from .bench_spread import GET, MGET, MSET, SET
+from .measure import WORK, bounded
+from .servers import start_node, three_redis
 
 ROUNDS = 5
 HEAD = "| use | a second | Redis | p99 in ms | Redis | CPU in µs | Redis | CPU ratio |\n" + "| --- " * 8 + "|"
@@ -63,15 +65,13 @@ def compare(where: str, sides: list[Server], uses: list[Use]) -> list[str]:
     return lines
 
 
-def overview(makers: Makers, redis: Server) -> None:
-    node = Node("bench-cluster-0", *FLAGS, "--memory", MEMORY, "--spin-us", "0", fresh=True)
-    lines = compare("one node", [Server("ringkv", node.redis_port, node.cpu_seconds), redis], EVERYWHERE + ALONE)
-    node.kill()
-    makers.end_peers()
-    nodes, peers = makers.found(3), makers.three_redis()
+def overview() -> None:
+    with scope():
+        node = start_node(*FLAGS, "--memory", MEMORY, "--spin-us", "0")
+        lines = compare("one node", [Server("ringkv", node.redis_port, node.cpu_seconds), redis_with_log("always")], EVERYWHERE + ALONE)
+    nodes, peers = start_cluster(3), three_redis()
     spread(nodes)
     time.sleep(IDLE_SECONDS / 2)
-    sides = [Server("ringkv", nodes[0].redis_port, cpu_of(nodes)), Server("redis", int(peers.target.rsplit(":", 1)[1]), peers.cpu_seconds)]
+    sides = [Server("ringkv", nodes[0].redis_port, cpu_of(nodes)), Server("redis", peers.port, peers.cpu_seconds)]
     lines += compare("three nodes", sides, EVERYWHERE)
-    makers.end_peers()
     Path(WORK, "overview.md").write_text("\n".join([HEAD, *lines, ""]), encoding="utf-8")

@@ -6,16 +6,14 @@ wakes for each request takes so much of a machine's CPU quota that 80 % of the c
 
 from __future__ import annotations
 
-import os
-import shutil
 import subprocess
-from collections.abc import Callable
-from typing import Any
 
-from bench_tail import stolen_seconds
-from measure import KEY_BYTES, MIB, SCALE, VALUE_BYTES, WORK, Missing, Node, bounded, load, report_of, result, scaled, start_load
+from tests.harness.nodes import Node
+from tests.harness.peers import Report, stolen_seconds
+from tests.harness.processes import need
 
-Report = dict[str, Any]
+from .measure import KEY_BYTES, MIB, SCALE, VALUE_BYTES, WORK, Target, bounded, load, result, scaled, start_load
+from .servers import bare_server, merged, start_node
 
 
 def seconds(full: int, least: int) -> int:
@@ -33,19 +31,17 @@ READERS = ["--rate", "2000", "--conns", "20", "--pipeline", "16", "--mix", "get=
 def with_readers(node: Node, loop: list[str], warmup: int, length: int) -> tuple[Report, Report]:
     """The reports of the writers and of the readers."""
     times, seconds_max = ["--warmup", str(warmup), "--seconds", str(length)], warmup + length + 120
-    out = os.path.join(WORK, "reads.json")
-    readers = start_load(node, *READERS, *times, "--seed", str(length), out=out)
-    return load(node, *loop, *WRITERS, *times, seconds_max=seconds_max), report_of(readers, out, seconds_max)
+    readers = start_load(node, *READERS, *times, "--seed", str(length))
+    return load(node, *loop, *WRITERS, *times, seconds_max=seconds_max), readers.report(seconds_max)
 
 
-def get_p99_us(server: object) -> float:
+def get_p99_us(server: Target) -> float:
     return float(load(server, *READERS, "--warmup", "1", "--seconds", str(QUIET_SECONDS))["ops"]["get"]["p99_us"])
 
 
-def bound(bare: object, bytes_a_second: int) -> None:
+def bound(bare: Target, bytes_a_second: int) -> None:
     """The same readers at a bare server, while fio writes as many bytes as the node did."""
-    if shutil.which("fio") is None:
-        raise Missing("fio is not installed")
+    need("fio")
     quiet = get_p99_us(bare)
     words = ["fio", "--name=bench-writes", f"--directory={WORK}", "--unlink=1", "--size=4g", "--rw=write", "--bs=256k", "--direct=1"]
     words += ["--fdatasync=2", f"--rate={bytes_a_second}", "--time_based", f"--runtime={QUIET_SECONDS + 1}"]
@@ -62,14 +58,14 @@ def show(what: str, report: Report) -> None:
     bounded("overwrite", "longest gap without an answer meanwhile", report["longest_gap_ms"], high=50, unit=" ms")
 
 
-def run(await_merges: Callable[[Node], None], bare_server: Callable[[str], object]) -> None:
-    node = Node("bench-overwrite", "--memory", "512MiB", fresh=True)
+def run() -> None:
+    node = start_node("--memory", "512MiB")
     load(node, "--fill", "--conns", "50", "--pipeline", "16", *KEYS, seconds_max=3600)
     highest, _ = with_readers(node, ["--closed"], SETTLE_SECONDS, HIGHEST_SECONDS)
     show(f"closed loop, {HIGHEST_SECONDS} s after {SETTLE_SECONDS} s of it", highest)
     over, _ = with_readers(node, ["--rate", str(int(2 * highest["rate_reached"]))], 2, OVERLOAD_SECONDS)
     show(f"open loop at twice that rate, {OVERLOAD_SECONDS} s", over)
-    await_merges(node)
+    merged(node)
     quiet, written, stolen = get_p99_us(node), node.written_bytes(), stolen_seconds()
     steady, read = with_readers(node, ["--rate", str(int(0.8 * highest["rate_reached"]))], 2, STEADY_SECONDS)
     written, stolen = node.written_bytes() - written, stolen_seconds() - stolen
@@ -78,7 +74,4 @@ def run(await_merges: Callable[[Node], None], bare_server: Callable[[str], objec
     bounded("overwrite", "put p99", steady["ops"]["put"]["p99_us"] / 1000, unit=" ms")
     bounded("overwrite", "put p99.9", steady["ops"]["put"]["p999_us"] / 1000, high=100, unit=" ms")
     bounded("overwrite", f"get p99 over quiet ({quiet:.0f} µs)", read["ops"]["get"]["p99_us"] / quiet, high=2, unit=" ×")
-    try:
-        bound(bare_server(os.path.join(node.data, "tables")), written // STEADY_SECONDS)
-    finally:
-        shutil.rmtree(node.data)
+    bound(bare_server(VALUE_BYTES, "--read", node.data / "tables"), written // STEADY_SECONDS)

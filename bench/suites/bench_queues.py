@@ -1,4 +1,4 @@
-"""Job queues as loads. They are installed from PyPI and npm into the folder of the figures.
+"""Job queues as loads. They are installed from PyPI and npm into cargo's target folder.
 
 Each program takes a port and a database, and prints jobs a second.
 """
@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import statistics
 import subprocess
-import sys
-from pathlib import Path
 
-from measure import WORK, bounded, scaled
+from tests.harness.processes import install
+
+from .measure import bounded, scaled
 
 RQ = """
 import sys, time, redis, rq
@@ -86,11 +86,7 @@ PROGRAMS = {
 
 def compare(row: str, names: list[str], spread: tuple[int, int], plain: tuple[int, int], goal: float) -> None:
     """`spread` and `plain` are a port and a database."""
-    folder = Path(WORK, "queues").absolute()
-    if not (folder / "node_modules/bee-queue").exists():
-        subprocess.run([sys.executable, "-m", "venv", folder], check=True)
-        subprocess.run([folder / "bin/pip", "install", "--quiet", "rq", "dramatiq", "kombu[redis]"], check=True, capture_output=True)
-        subprocess.run(["npm", "install", "--silent", "--prefix", folder, "bullmq", "ioredis", "bee-queue"], check=True)
+    folder = install("queues", "rq dramatiq kombu[redis]", "bullmq ioredis bee-queue")
     for name in names:
         commands = [[*PROGRAMS[name], *map(str, side)] for side in (spread, plain)]
         rates = [[float(subprocess.check_output(words, cwd=folder, timeout=300)) for words in commands] for _ in range(scaled(5, 1))]

@@ -9,17 +9,21 @@ import contextlib
 import csv
 import random
 import shlex
-import signal
-import socket
 import statistics
 import subprocess
-import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
+from subprocess import PIPE
 
-from measure import MIB, Missing, Node, bounded, pinned, result, say, scaled
+from tests.harness.nodes import Node
+from tests.harness.processes import Process, need, scope, workers
+from tests.harness.resp import Connection, encoded
+
+from .measure import MIB, bounded, pinned, result, say, scaled
+from .servers import start_node, start_redis
 
 PASSES = 3
 ROUNDS = 7
@@ -61,11 +65,23 @@ class Pass:
     p99_ms: float
 
 
-def waiting_worker(server: Server) -> socket.socket:
+def redis_with_log(fsync: str) -> Server:
+    peer = start_redis("--auto-aof-rewrite-percentage", 0, fsync=fsync)
+    return Server("redis", peer.port, peer.cpu_seconds)
+
+
+def pipe(node: Node, commands: Iterable[bytes]) -> None:
+    """Sends encoded commands as fast as the node takes them."""
+    with subprocess.Popen(pinned(["redis-cli", "-p", str(node.redis_port), "--pipe"]), stdin=PIPE, stdout=subprocess.DEVNULL) as cli:
+        assert cli.stdin
+        cli.stdin.writelines(commands)
+    assert cli.returncode == 0
+
+
+def waiting_worker(server: Server) -> closing[Connection]:
     """A client that waits in BLPOP, as the workers of every job queue do."""
-    worker = socket.create_connection(("127.0.0.1", server.port))
-    worker.sendall(b"blpop jobs-that-never-come 0\r\n")
-    return worker
+    (worker := Connection(server.port)).send(["blpop jobs-that-never-come 0"])
+    return closing(worker)
 
 
 def bench(server: Server, command: str, pipeline: int, requests: int, keys: int = KEYS, conns: int = 50) -> Pass:
@@ -159,7 +175,7 @@ def growing(servers: list[Server]) -> None:
 
 def growing_board() -> None:
     """The rate of ZADD while one sorted set outgrows the memory. Each pass adds `KEYS` members."""
-    node = Node("bench-redis", "--memory", "256MiB", "--redis-port", "0", "--redis-durability", "interval", fresh=True)
+    node = start_node("--memory", "256MiB", "--redis-durability", "interval")
     server = Server("ringkv", node.redis_port, node.cpu_seconds)
     rates = [bench(server, f"zadd board __rand_int__ user{at:02}:__rand_int__", 16, KEYS, 2 * 10**9).rate for at in range(22)]
     node.stop()
@@ -201,72 +217,46 @@ def large(server: Server, node: Node) -> None:
     }.items():
         p99 = p99_ms(server, command)
         bounded("redis", "%s, %d elements: p99 over a plain get" % (what, MEMBERS), p99 / plain, high=3, unit=" ×")
-    waits: list[float] = []
-    is_over = threading.Event()
-    watch = threading.Thread(target=watch_waits, args=(server, waits, is_over))
-    watch.start()
-    time.sleep(0.5)
-    before = max(waits, default=0)
-    subprocess.run(["redis-cli", "-p", str(server.port), "del", "members", "ranks", "row"], capture_output=True, timeout=60, check=True)
-    time.sleep(2)
-    is_over.set()
-    watch.join()
+    with watched(server) as waits:
+        before = max(waits, default=0)
+        Connection(server.port).call("del members ranks row")
+        time.sleep(2)
     what = "longest wait of others while %d elements are deleted" % (3 * MEMBERS)
     result("redis", what, "< 10 ms", "%.1f ms" % max(waits), max(waits) < 10, before_ms=before)
 
 
+def wait_ms(link: Connection, line: str) -> float:
+    begun = time.monotonic()
+    link.bulk(f"{line}\r\n".encode())
+    return 1000 * (time.monotonic() - begun)
+
+
 def p99_ms(server: Server, command: Callable[[int], str]) -> float:
     """Of requests one after the other, each at another place."""
-    draw, waits = random.Random(1), []
-    with socket.create_connection(("127.0.0.1", server.port), 10) as link:
-        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        for _ in range(scaled(3_000, 1_000)):
-            begun = time.monotonic()
-            # PING shows where an answer of any form ends.
-            link.sendall(command(draw.randrange(MEMBERS)).encode() + b"\r\nPING\r\n")
-            answer = link.recv(65536)
-            while not answer.endswith(b"+PONG\r\n"):
-                answer = answer[-6:] + link.recv(65536)
-            waits.append(1000 * (time.monotonic() - begun))
+    draw, link = random.Random(1), Connection(server.port)
+    waits = [wait_ms(link, command(draw.randrange(MEMBERS))) for _ in range(scaled(3_000, 1_000))]
     return sorted(waits)[len(waits) * 99 // 100]
 
 
-def watch_waits(server: Server, waits: list[float], is_over: threading.Event) -> None:
-    """Asks for the same key again and again, and notes how long each answer takes."""
-    with socket.create_connection(("127.0.0.1", server.port), 10) as link:
-        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        while not is_over.is_set():
-            begun = time.monotonic()
-            link.sendall(b"GET nothing\r\n")
-            link.recv(100)
-            waits.append(1000 * (time.monotonic() - begun))
-
-
-def answered(link: socket.socket, end: bytes) -> None:
-    """Reads until the answers end with this."""
-    tail = b""
-    while not tail.endswith(end):
-        some = link.recv(1 << 20)
-        if not some:
-            raise ConnectionError("the server has closed the connection")
-        tail = (tail + some)[-len(end) :]
+@contextlib.contextmanager
+def watched(server: Server) -> Iterator[list[float]]:
+    """The waits of a client that asks for the same key again and again during the block."""
+    link, waits = Connection(server.port), list[float]()
+    with workers(1) as (threads, is_over):
+        watcher = threads.submit(waits.extend, (wait_ms(link, "GET nothing") for _ in iter(is_over.is_set, True)))
+        time.sleep(0.5)
+        yield waits
+    watcher.result()
 
 
 def at_once(server: Server, requests: bytes) -> tuple[float, float]:
     """Sends all of them before it reads an answer, as client libraries do: seconds until all are answered, and the longest wait in ms of
     another client meanwhile."""
-    waits: list[float] = []
-    is_over = threading.Event()
-    watch = threading.Thread(target=watch_waits, args=(server, waits, is_over))
-    with socket.create_connection(("127.0.0.1", server.port), SECONDS_MAX) as link:
-        watch.start()
-        time.sleep(0.3)
+    link = Connection(server.port, timeout_s=SECONDS_MAX)
+    with watched(server) as waits:
         begun = time.monotonic()
-        link.sendall(requests + b"ECHO the-last-one\r\n")
-        answered(link, b"$12\r\nthe-last-one\r\n")
+        link.bulk(requests)
         seconds = time.monotonic() - begun
-    is_over.set()
-    watch.join()
     return seconds, max(waits)
 
 
@@ -286,33 +276,21 @@ def together(servers: list[Server]) -> None:
 
 def restored(server: Server) -> None:
     """A large collection comes whole."""
-    link = socket.create_connection(("127.0.0.1", server.port), SECONDS_MAX)
-    with link:
-        for at in range(0, TOGETHER, 1000):
-            members = b" ".join(b"m%d" % one for one in range(at, at + 1000))
-            link.sendall(b"SADD dumped %s\r\nECHO end\r\n" % members)
-            answered(link, b"end\r\n")
-        link.sendall(b"DUMP dumped\r\n")
-        head = b""
-        while not head.endswith(b"\r\n"):
-            head += link.recv(1)
-        left, dump = int(head[1:-2]) + 2, bytearray()
-        while len(dump) < left:
-            dump += link.recv(1 << 20)
-    payload = bytes(dump[:-2])
-    _, wait = at_once(server, b"*4\r\n$7\r\nRESTORE\r\n$4\r\ncopy\r\n$1\r\n0\r\n$%d\r\n%s\r\n" % (len(payload), payload))
+    link = Connection(server.port, timeout_s=SECONDS_MAX)
+    for at in range(0, TOGETHER, 1000):
+        link.call(["SADD", "dumped", *(f"m{one}" for one in range(at, at + 1000))])
+    _, wait = at_once(server, encoded("RESTORE", "copy", "0", link.call("DUMP dumped")))
     what = "longest wait of others while %d elements are restored" % TOGETHER
     result("redis", what, "< 10 ms", "%.1f ms" % wait, wait < 10)
 
 
 def restarted() -> None:
     """A start after `kill -9` reads the rows of changes, and the stored parts that they belong to."""
-    flags = ("--memory", "2GiB", "--redis-port", "0")
-    node = Node("bench-redis", *flags, fresh=True)
+    flags = ("--memory", "2GiB")
+    node = start_node(*flags)
     server = Server("ringkv", node.redis_port, node.cpu_seconds)
     bench(server, "hset fields field:__rand_int__ __rand_int__" + "x" * 40, 16, 2 * MEMBERS, MEMBERS)
-    node.end(signal.SIGKILL)
-    node = Node("bench-redis", *flags)
+    node.restart()
     bounded("redis", "kill -9 while a hash of %d fields changes, to the ready line" % MEMBERS, node.start_seconds, high=3, unit=" s")
     node.stop()
 
@@ -329,18 +307,14 @@ def contended(servers: list[Server]) -> None:
     bounded("redis", what, ours, high=1.2, unit=" ×", theirs=theirs, passes=ratios)
 
 
+@scope()
 def busy_over_quiet(server: Server) -> float:
     """The p99 of a GET while its key is written, over that while it is not."""
-    name, port = "busy", str(server.port)
-    subprocess.run(["redis-cli", "-p", port, "set", name, "0"], capture_output=True, timeout=60, check=True)
-    quiet = p99_ms(server, lambda _: "GET " + name)
-    writer = subprocess.Popen(["redis-benchmark", "-p", port, "-c", "1", "-n", "1000000000", "set", name, "1"], stdout=subprocess.DEVNULL)
-    try:
-        time.sleep(0.5)
-        return p99_ms(server, lambda _: "GET " + name) / quiet
-    finally:
-        writer.kill()
-        writer.wait()
+    Connection(server.port).call("set busy 0")
+    quiet = p99_ms(server, lambda _: "GET busy")
+    Process("writer", "redis-benchmark", "-p", server.port, "-c", 1, "-n", 10**9, "set", "busy", 1)
+    time.sleep(0.5)
+    return p99_ms(server, lambda _: "GET busy") / quiet
 
 
 def secured(ours: Server, theirs: Server, ca: str) -> None:
@@ -353,25 +327,23 @@ def secured(ours: Server, theirs: Server, ca: str) -> None:
     report("GET over TLS, P=16", race(servers, get, 16, 2 * REQUESTS), 0.6)
     report("a new TLS connection", race([replace(server, flags=(*tls, "-k", "0")) for server in servers], get, 1, 500), 1.0)
     rules = ["on", ">pw", "+@read", *("~%s%d:*" % (stem, at) for stem in ("app", "key", "user") for at in range(33)), "~key:*"]
-    subprocess.run(["redis-cli", "-e", "-p", str(ours.port), "acl", "setuser", "app", *rules], capture_output=True, timeout=60, check=True)
+    Connection(ours.port).call(["acl", "setuser", "app", *rules])
     for pipeline, requests in ((1, REQUESTS // 2), (16, 5 * REQUESTS)):
         got = race([ours, replace(ours, name="app", flags=("--user", "app", "-a", "pw"))], get, pipeline, requests)
         what = "GET of a user with 100 patterns, P=%d: CPU over one without rules" % pipeline
         bounded("redis", what, got["app"].cpu_us / got["ringkv"].cpu_us, high=1.1, unit=" ×")
 
 
-def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]) -> None:
-    """All figures. `start_redis` takes what `appendfsync` is to be."""
-    if subprocess.run(["which", "redis-benchmark"], capture_output=True, check=False).returncode:
-        raise Missing("redis-benchmark is not installed")
+def redis_port() -> None:
+    need("redis-benchmark")
 
+    @scope()
     def on_new_servers(*runs: Callable[[list[Server]], None], durability: str = "interval", when: str = "everysec") -> None:
-        node = Node("bench-redis", "--memory", "2GiB", "--redis-port", "0", "--redis-durability", durability, fresh=True)
-        servers = [Server("ringkv", node.redis_port, node.cpu_seconds), start_redis(when)]
+        node = start_node("--memory", "2GiB", "--redis-durability", durability)
+        servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis_with_log(when)]
         for run in runs:
             run(servers)
         node.stop()
-        end_redis()
 
     on_new_servers(costs, together, lambda servers: restored(servers[0]))
     # Parts and tables are written long after their changes. On servers that all share, a row would pay for those before it.
@@ -381,7 +353,7 @@ def redis_port(start_redis: Callable[..., Server], end_redis: Callable[[], None]
     growing_board()
     on_new_servers(durable, contended, durability="sync", when="always")
     memory = "%dMiB" % max(64, MEMBERS * 100 // MIB)
-    node = Node("bench-redis", "--memory", memory, "--redis-port", "0", "--redis-durability", "interval", fresh=True)
+    node = start_node("--memory", memory, "--redis-durability", "interval")
     large(Server("ringkv", node.redis_port, node.cpu_seconds), node)
     node.stop()
     restarted()

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import random
 import statistics
-import subprocess
 import time
-from collections.abc import Callable
 
-import bench_queues
-from bench_groups import FLAGS, IDLE_SECONDS, MEMORY, Client, Makers, cpu_of, longest_waits, spread
-from bench_redis import PASSES, REQUESTS, Server, bench
-from bench_spread import EVAL_TRANSFER, GET, MGET, MSET, SET, TRANSFER
-from measure import RELEASE, Node, bounded, scaled
+from tests.harness.nodes import Node
+from tests.harness.processes import scope
+
+from . import bench_queues
+from .bench_groups import FLAGS, IDLE_SECONDS, MEMORY, add_node, cpu_of, keys_at_rest, longest_waits, spread, start_cluster
+from .bench_redis import LIMITER, PASSES, REQUESTS, Server, bench, pipe
+from .bench_spread import EVAL_TRANSFER, GET, MGET, MSET, SET, TRANSFER
+from .measure import bounded, scaled
+from .servers import start_node, three_redis
 
 KEYS = 50_000
-LIMITER = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('pexpire', KEYS[1], 60000) end return n"
 # The command, its goal, and by how much it gets fewer requests.
 COSTS = {
     "SET": (SET, 1.5, 10),
@@ -40,95 +41,82 @@ def report(what: str, rounds: list[tuple[float, float]], goal: float) -> None:
     bounded("groups", f"{what} ({one:.1f} and {two:.1f} µs)", ratio, high=goal, unit=" ×")
 
 
-def unpipelined(makers: Makers) -> None:
+def unpipelined() -> None:
     """Each node takes the clients in turn."""
-    nodes, peers = makers.found(3), makers.three_redis()
+    nodes, peers = start_cluster(3), three_redis()
     spread(nodes)
     time.sleep(IDLE_SECONDS / 2)
     for database, kind in enumerate(["spread", "not spread"]):
         flags = ("--dbnum", str(database))
-        redis = Server("redis", int(peers.target.rsplit(":", 1)[1]), peers.cpu_seconds, flags)
+        redis = Server("redis", peers.port, peers.cpu_seconds, flags)
         for name, (command, goal, weight) in COSTS.items():
             sides = [side for node in nodes for side in (Server(kind, node.redis_port, cpu_of(nodes), flags), redis)]
             costs = [bench(side, command, 1, REQUESTS // weight, KEYS).cpu_us for side in sides]
             report(f"{kind}, {name}: CPU over Redis's", list(zip(costs[::2], costs[1::2], strict=True)), goal)
-    makers.end_peers()
-    for node in nodes:
-        node.kill()
 
 
 def read_cost(nodes: list[Node], command: bytes, key: bytes, last_line: bytes) -> float:
     """µs of CPU for a read after READONLY, which redis-benchmark cannot send."""
-    clients, draw = [Client(nodes[0]) for _ in range(READERS)], random.Random(1)
+    clients, draw = [nodes[0].redis() for _ in range(READERS)], random.Random(1)
     for client in clients:
         client.ask("readonly")
     before, rounds = cpu_of(nodes)(), REQUESTS // 5 // READERS
     for _ in range(rounds):
         for client in clients:
-            name = b"%b:%012d" % (key, draw.randrange(READ_KEYS))
-            client.socket.sendall(b"*2\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(command), command, len(name), name))
+            client.send([(command, b"%b:%012d" % (key, draw.randrange(READ_KEYS)))])
         for client in clients:
             if not (reply := client.socket.recv(4096)).endswith(last_line):
                 raise RuntimeError(f"{command!r}: {reply!r}")
     return 1e6 * (cpu_of(nodes)() - before) / (rounds * READERS)
 
 
-def readonly(makers: Makers) -> None:
-    nodes, alone = makers.found(3), Node("bench-cluster-0", *FLAGS, "--memory", MEMORY, "--spin-us", "0", fresh=True)
+def readonly() -> None:
+    nodes, alone = start_cluster(3), start_node(*FLAGS, "--memory", MEMORY, "--spin-us", "0")
     spread(nodes)
     value = "x" * 100
     lines = "".join(f"set key:{at:012} {value}\r\nhset hash:{at:012} a 1 b 2 c {value}\r\n" for at in range(READ_KEYS))
     for node in (nodes[0], alone):
-        subprocess.run(["redis-cli", "-p", str(node.redis_port), "--pipe"], input=lines.encode(), check=True, capture_output=True)
+        pipe(node, [lines.encode()])
     time.sleep(IDLE_SECONDS / 2)
     for command, key in [(b"GET", b"key"), (b"HGETALL", b"hash")]:
         load = (command, key, f"{value}\r\n".encode())
         rounds = [(read_cost(nodes, *load), read_cost([alone], *load)) for _ in range(PASSES)]
         report(f"{command.decode()} after READONLY: CPU over a lone node's", rounds, 1.2)
-    for node in [*nodes, alone]:
-        node.kill()
 
 
-def queues(makers: Makers) -> None:
-    nodes = makers.found(3)
-    words = [f"{RELEASE}/ringkv", "database", "spread", "0", "--queues-too", "--port", str(nodes[0].port)]
-    subprocess.run(words, check=True, capture_output=True)
+def queues() -> None:
+    nodes = start_cluster(3)
+    nodes[0].tool("database", "spread", 0, "--queues-too")
     time.sleep(IDLE_SECONDS / 2)
     names = ["Dramatiq", "Bee-Queue", "Kombu, 200 workers", "BullMQ"]
     bench_queues.compare("groups", names, (nodes[0].redis_port, 0), (nodes[0].redis_port, 1), 0.5)
-    for node in nodes:
-        node.kill()
 
 
-def join_seconds(makers: Makers, keys: int) -> float:
+@scope()
+def join_seconds(keys: int) -> float:
     """From the start of a fourth node until the keys are at rest. Writers go on, and any error ends the run."""
-    nodes = makers.found(3)
+    nodes = start_cluster(3)
     probes = spread(nodes)
-    with subprocess.Popen(["redis-cli", "-p", str(nodes[0].redis_port), "--pipe"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as cli:
-        assert cli.stdin
-        cli.stdin.writelines(b"*3\r\n$3\r\nset\r\n$16\r\nkey:%012d\r\n$32\r\n%032d\r\n" % (at, at) for at in range(keys))
-    assert cli.returncode == 0
+    pipe(nodes[0], (b"set key:%012d %032d\r\n" % (at, at) for at in range(keys)))
     time.sleep(IDLE_SECONDS / 2)
     took = list[float]()
 
-    def join() -> None:
+    def grow() -> None:
         began = time.monotonic()
-        nodes.append(makers.join(len(nodes) + 1, nodes[0], MEMORY))
-        Client(nodes[0]).keys_at_rest(len(nodes))
+        add_node(nodes)
+        keys_at_rest(nodes[0].redis(), len(nodes))
         took.append(time.monotonic() - began)
 
-    waits = longest_waits(nodes[0], probes, join)
+    waits = longest_waits(nodes[0], probes, grow)
     bounded("groups", f"a join with {keys:,} keys, without an error: longest wait", max(waits), unit=" ms", digits=0)
-    client = Client(nodes[-1])
-    assert all(client.ask(f"get key:{at:012}") == f"{at:032}" for at in range(0, keys, keys // READ_KEYS))
-    for node in nodes:
-        node.kill()
+    client = nodes[-1].redis()
+    assert all(client.call(f"get key:{at:012}") == b"%032d" % at for at in range(0, keys, keys // READ_KEYS))
     return took[0]
 
 
-def joins(makers: Makers) -> None:
-    small, large = (join_seconds(makers, times * scaled(1_000_000, READ_KEYS)) for times in (1, 10))
+def joins() -> None:
+    small, large = (join_seconds(times * scaled(1_000_000, READ_KEYS)) for times in (1, 10))
     bounded("groups", f"a join with ten times the keys: time ({large:.0f} and {small:.0f} s)", large / small, high=12, unit=" ×")
 
 
-PARTS: list[Callable[[Makers], None]] = [unpipelined, readonly, queues, joins]
+PARTS = [unpipelined, readonly, queues, joins]

@@ -6,14 +6,17 @@ a larger machine gives.
 
 from __future__ import annotations
 
-import socket
 import subprocess
 import time
 from collections.abc import Callable
 
-import bench_queues
-from bench_redis import KEYS, REQUESTS, Server, bench, race
-from measure import CPUS, RELEASE, Missing, Node, bounded, scaled
+from tests.harness.nodes import Node
+from tests.harness.processes import CPUS, Missing, built, scope
+
+from . import bench_queues
+from .bench_redis import KEYS, REQUESTS, Server, bench, pipe, race, redis_with_log
+from .measure import bounded, scaled
+from .servers import start_node
 
 MOVED_KEYS = scaled(10_000_000, 100_000)
 TRANSFER = "redis.call('decrby', KEYS[1], 1) return redis.call('incrby', KEYS[2], 1)"
@@ -38,17 +41,18 @@ def two_cores() -> str:
     return f"{CPUS[0]},{CPUS[1]}"
 
 
-def start(name: str, *flags: str) -> Node:
-    return Node(name, "--memory", "2GiB", "--redis-port", "0", "--redis-durability", "interval", *flags, cores=two_cores(), fresh=True)
+def start(*flags: str) -> Node:
+    return start_node("--memory", "2GiB", "--redis-durability", "interval", *flags, "--cores", two_cores())
 
 
 def busy_seconds(node: Node) -> list[float]:
     return list(node.settled_metrics().values("busy_seconds_total"))
 
 
-def costs(redis: Server) -> None:
-    node = start("bench-redis", "--spread", "0")
-    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis]
+@scope()
+def costs() -> None:
+    node = start("--spread", "0")
+    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis_with_log("everysec")]
     for server in servers:
         bench(server, SET, 16, 3 * KEYS)
     for what, (command, goal, weight) in COSTS.items():
@@ -59,49 +63,39 @@ def costs(redis: Server) -> None:
         if weight == 1:
             spent = [has - had for has, had in zip(busy_seconds(node), before, strict=True)]
             bounded("spread", f"{what}: the busiest core's share", 100 * max(spent) / sum(spent), high=60, unit=" %", digits=0)
-    node.kill()
 
 
+@scope()
 def queues() -> None:
-    nodes = [start("bench-redis", "--spread", "0"), start("bench-cpu")]
+    nodes = [start("--spread", "0"), start()]
     bench_queues.compare("spread", ["BullMQ", "RQ"], (nodes[0].redis_port, 0), (nodes[1].redis_port, 0), 0.9)
-    for node in nodes:
-        node.kill()
 
 
 def waits(node: Node, goes_on: Callable[[], bool]) -> tuple[float, int]:
     """Reads and writes known keys in turn. Returns the longest wait in milliseconds, and the number of wrong replies."""
-    longest, wrong, at = 0.0, 0, 0
-    with socket.create_connection(("127.0.0.1", node.redis_port), timeout=60) as client, client.makefile("rb") as replies:
-        while goes_on():
-            at += 7919
-            began = time.monotonic()
-            client.sendall(b"get key:%d\r\nset key:%d %020d\r\n" % (3 * (at % MOVED_KEYS,)))
-            first = replies.readline()
-            value = replies.readline() if first == b"$20\r\n" else first
-            wrong += value + replies.readline() != b"%020d\r\n+OK\r\n" % (at % MOVED_KEYS)
-            longest = max(longest, time.monotonic() - began)
+    longest, wrong, at, client = 0.0, 0, 0, node.redis()
+    while goes_on():
+        at, began = (at + 7919) % MOVED_KEYS, time.monotonic()
+        wrong += [reply.text for reply in client.pipeline([f"get key:{at}", f"set key:{at} {at:020}"])] != [b"%020d" % at, b"OK"]
+        longest = max(longest, time.monotonic() - began)
     return 1000 * longest, wrong
 
 
 def move() -> None:
-    node = start("bench-redis")
-    with subprocess.Popen(["redis-cli", "-p", str(node.redis_port), "--pipe"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as pipe:
-        assert pipe.stdin
-        for first in range(0, MOVED_KEYS, 100):
-            pipe.stdin.write(b"mset %s\r\n" % b" ".join(b"key:%d %020d" % (at, at) for at in range(first, first + 100)))
+    node = start()
+    batches = (range(first, first + 100) for first in range(0, MOVED_KEYS, 100))
+    pipe(node, (b"mset %s\r\n" % b" ".join(b"key:%d %020d" % (at, at) for at in batch) for batch in batches))
     began = time.monotonic() + 5
     quiet, _ = waits(node, lambda: time.monotonic() < began)
-    spread = [f"{RELEASE}/ringkv", "database", "spread", "0", "--port", str(node.port)]
+    spread = [built(), "database", "spread", "0", "--port", str(node.port)]
     with subprocess.Popen(spread, stdout=subprocess.DEVNULL) as tool:
         longest, wrong = waits(node, lambda: tool.poll() is None)
     bounded("spread", f"spreading {MOVED_KEYS:,} keys under load takes", time.monotonic() - began, unit=" s", digits=0)
     bounded("spread", "errors meanwhile", wrong + tool.returncode, high=0, digits=0)
     bounded("spread", f"longest wait of a client ({quiet:.0f} ms before the move)", longest, high=50, unit=" ms", digits=0)
-    node.kill()
 
 
-def run(redis: Server) -> None:
-    costs(redis)
+def run() -> None:
+    costs()
     queues()
     move()

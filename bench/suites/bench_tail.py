@@ -13,11 +13,14 @@ import os
 import statistics
 import subprocess
 import time
-from collections.abc import Callable
 from dataclasses import astuple, dataclass, fields
 
-from measure import CPUS, KEY_BYTES, MIB, RELEASE, VALUE_BYTES, WORK, Node, bounded, load, result, scaled
-from tail_picture import Panel, draw
+from tests.harness.peers import stolen_seconds
+from tests.harness.processes import CPUS, built, scope
+
+from .measure import KEY_BYTES, MIB, VALUE_BYTES, WORK, bounded, load, result, scaled
+from .servers import bare_server, founded, start_node, start_redis, three_redis
+from .tail_picture import Panel, draw
 
 # Keys that all fit into a large memory, and keys of four times a small one. Redis always has all of them in memory.
 LARGE_MEMORY_MIB, MEMORY_MIB = 1024, 128
@@ -45,17 +48,6 @@ class Side:
 
 
 @dataclass(frozen=True)
-class Makers:
-    """What bench.py does for this row. Each peer syncs before it answers; the three also wait for a replica."""
-
-    found: Callable[..., list[Node]]
-    bare: Callable[..., str]
-    one_redis: Callable[[], str]
-    three_redis: Callable[[], str]
-    end_peers: Callable[[], None]
-
-
-@dataclass(frozen=True)
 class Point:
     """Latencies in µs, and what the machine did meanwhile."""
 
@@ -70,12 +62,6 @@ def flushes() -> int:
     """Flush requests of all disks so far."""
     with open("/proc/diskstats", encoding="ascii") as table:
         return sum(int(row[18]) for row in map(str.split, table) if len(row) > 18 and os.path.exists(f"/sys/block/{row[2]}/device"))
-
-
-def stolen_seconds() -> float:
-    """The time that the host has kept this machine's CPUs from running."""
-    with open("/proc/stat", encoding="ascii") as table:
-        return int(table.readline().split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
 def keys_of(count: int) -> list[str]:
@@ -126,36 +112,33 @@ def judge(points: dict[str, dict[int, Point]]) -> None:
             bounded("tail", f"{name}, {rate}/s: put p99 over Redis's", ours.put_p99 / theirs.put_p99, high=0.5, unit=" ×")
 
 
-def bare_bound(title: str, tables: str, read_percent: int, makers: Makers) -> dict[str, dict[int, Point]]:
+def bare_bound(title: str, tables: str, read_percent: int) -> dict[str, dict[int, Point]]:
     """A bare server that rests, reads its disk as often as the node did, and makes the 400 durable writes a second of a stalled log."""
     reads = ["--read", tables, "--read-percent", str(read_percent)] if read_percent else []
-    target = makers.bare(*reads, "--rest-us", "200", "--log", "wal", "--groups", "400")
-    points = sweep(f"{title}, {read_percent} % disk reads", [Side(BARE, target, mix="get=100")], MANY_KEYS)
-    makers.end_peers()
-    return points
+    target = bare_server(VALUE_BYTES, *reads, "--rest-us", "200", "--log", "wal", "--groups", "400").target
+    return sweep(f"{title}, {read_percent} % disk reads", [Side(BARE, target, mix="get=100")], MANY_KEYS)
 
 
-def on_one_node(title: str, keys: int, memory_mib: int, makers: Makers) -> dict[str, dict[int, Point]]:
-    native, resp = (Node(f"bench-cluster-{at}", "--memory", f"{memory_mib}MiB", "--redis-port", "0", fresh=True) for at in (1, 2))
+@scope()
+def on_one_node(title: str, keys: int, memory_mib: int) -> dict[str, dict[int, Point]]:
+    native, resp = (start_node("--memory", f"{memory_mib}MiB") for _ in range(2))
+    redis = start_redis(fsync="always")
     sides = [Side("ringkv, native", native.target), Side("ringkv, Redis port", f"redis://127.0.0.1:{resp.redis_port}")]
-    points = sweep(title, [fill(side, keys) for side in [*sides, Side(PEER, makers.one_redis())]], keys)
+    points = sweep(title, [fill(side, keys) for side in [*sides, Side(PEER, redis.target)]], keys)
     metrics = native.settled_metrics()
     native.stop()
     resp.stop()
-    makers.end_peers()
-    percent = round(100 * metrics.lookup_reads() / (metrics.gets() / 0.91))
-    return points | bare_bound(title, os.path.join(native.data, "tables"), percent, makers)
+    redis.kill()
+    percent = round(100 * metrics.sum("disk_reads_total") / (metrics.sum("requests_total", 'command="get"') / 0.91))
+    return points | bare_bound(title, os.path.join(native.data, "tables"), percent)
 
 
-def on_three_nodes(title: str, makers: Makers) -> dict[str, dict[int, Point]]:
+@scope()
+def on_three_nodes(title: str) -> dict[str, dict[int, Point]]:
     """Gets are at `one`, because Redis answers them from one copy, too."""
-    nodes = makers.found("--memory", f"{MEMORY_MIB}MiB", "--redis-port", "off")
+    nodes = founded(3, "--memory", f"{MEMORY_MIB}MiB", "--redis-port", "off")
     ours = Side("ringkv, native", nodes[0].target, ("--level", "one,quorum"))
-    points = sweep(title, [fill(side, MANY_KEYS) for side in (ours, Side(PEER, makers.three_redis()))], MANY_KEYS)
-    for node in nodes:
-        node.stop()
-    makers.end_peers()
-    return points
+    return sweep(title, [fill(side, MANY_KEYS) for side in (ours, Side(PEER, three_redis().target))], MANY_KEYS)
 
 
 def bound() -> None:
@@ -165,7 +148,7 @@ def bound() -> None:
     os.unlink(path)
     os.pwrite(file, mmap.mmap(-1, file_bytes), 0)
     for rate, block_bytes in ((0, 0), (400, 12_288), (2_400, 4_096)):
-        words = [os.path.join(RELEASE, "gaps"), str(2 * SECONDS)]
+        words = [built("gaps"), str(2 * SECONDS)]
         threads = [subprocess.Popen(["taskset", "-c", str(cpu), *words], stdout=subprocess.PIPE) for cpu in CPUS[:2]]
         began, flushed = time.monotonic(), flushes()
         for number in range(2 * SECONDS * rate):
@@ -179,13 +162,13 @@ def bound() -> None:
     os.close(file)
 
 
-def run(makers: Makers) -> None:
+def run() -> None:
     bound()
     in_memory, on_disk, three = "one node, data in memory", "one node, data 4 × memory", "three nodes, data 4 × memory"
-    cases = {in_memory: on_one_node(in_memory, FEW_KEYS, LARGE_MEMORY_MIB, makers)}
+    cases = {in_memory: on_one_node(in_memory, FEW_KEYS, LARGE_MEMORY_MIB)}
     judge(cases[in_memory])
-    cases[on_disk] = on_one_node(on_disk, MANY_KEYS, MEMORY_MIB, makers)
-    cases[three] = on_three_nodes(three, makers)
+    cases[on_disk] = on_one_node(on_disk, MANY_KEYS, MEMORY_MIB)
+    cases[three] = on_three_nodes(three)
     panels = [
         Panel(title, {name: [(rate, point.get_p99) for rate, point in curve.items()] for name, curve in points.items()})
         for title, points in cases.items()

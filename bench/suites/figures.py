@@ -1,23 +1,41 @@
 """Measures the figures of docs/reference/performance.md, section "Storage". The page says what a figure means and why it is measured like this.
-scripts/figures.sh builds the binaries and calls this.
+`scripts/bench.sh figures` calls this.
 """
 import json
 import os
 import random
 import re
 import resource
-import shutil
 import socket
 import statistics
 import subprocess
-import sys
 import threading
 import time
 
-from measure import (
-    CPUS, KEY_BYTES, MIB, NODE_CPU, RELEASE, SCALE, VALUE_BYTES, WORK, Node, Sampler, answered, bounded, disk_usage, encode, load, pinned,
-    result, run_rows, say, scaled, start_load,
+from tests.harness.nodes import Node
+from tests.harness.processes import CPUS, built, scope
+from tests.ringkv_client import encode
+
+from .measure import (
+    KEY_BYTES,
+    MIB,
+    NODE_CPU,
+    SCALE,
+    VALUE_BYTES,
+    WORK,
+    Sampler,
+    answered,
+    bounded,
+    disk_usage,
+    load,
+    pinned,
+    result,
+    run_rows,
+    say,
+    scaled,
+    start_load,
 )
+from .servers import start_node
 
 
 def device_flushes():
@@ -43,17 +61,17 @@ def dsync():
     disk, put, flushes, groups = [], [], 0, 0
     # Both ends look for work instead of sleeping: what is compared is the work, not how long an idle CPU takes to wake. Both yield between
     # looks, or the kernel's workers that end a durable write on their CPU would wait for the next tick.
-    node = Node("dsync", "--memory", "1GiB", "--spin-us", "2000", fresh=True)
+    node = start_node("--memory", "1GiB", "--spin-us", "2000")
     load(node, "--fill", "--keys", "1000", "--conns", "1", "--value", "100")
     for _ in range(rounds):
-        words = [os.path.join(RELEASE, "dsync"), WORK, str(seconds)]
+        words = [built("dsync"), WORK, str(seconds)]
         disk.append(json.loads(subprocess.run(pinned(words), check=True, capture_output=True, timeout=120).stdout))
         before, flushes_before = node.settled_metrics(), device_flushes()
         flags = ["--closed", "--spin", "--pipeline", "1", "--conns", "1", "--mix", "put=100", "--keys", "100k", "--value", "100"]
         report = load(node, *flags, "--warmup", "0.2", "--seconds", str(seconds))
         answered(report)
         put.append(report["ops"]["put"])
-        groups += node.settled_metrics().wal_groups() - before.wal_groups()
+        groups += node.settled_metrics().sum("wal_groups_total") - before.sum("wal_groups_total")
         flushes += (device_flushes() or 0) - (flushes_before or 0)
     node.stop()
     middle = {name: [statistics.median(row[name] for row in rows) for rows in (disk, put)] for name in ("p50_us", "p99_us")}
@@ -71,7 +89,7 @@ def dsync():
 # fill and reads: data larger than memory.
 
 BUDGET_MIB = 256
-filled_keys = None
+FILLED_KEYS = scaled(4_000_000, 20_000)
 
 
 def fill_flags(keys):
@@ -79,11 +97,10 @@ def fill_flags(keys):
 
 
 def fill():
-    global filled_keys
-    keys = scaled(4_000_000, 20_000)
-    node = Node("fill", "--memory", "%dMiB" % BUDGET_MIB, fresh=True)
+    keys = FILLED_KEYS
+    node = start_node("--memory", "%dMiB" % BUDGET_MIB)
     before, written_before = node.settled_metrics(), node.written_bytes()
-    memory, filters = Sampler(node.rss_bytes), Sampler(lambda: node.metrics().filter_and_index_bytes())
+    memory, filters = Sampler(node.rss_bytes), Sampler(lambda: node.metrics().sum("filter_index_bytes"))
     report = load(node, "--fill", "--conns", "50", "--pipeline", "16", *fill_flags(keys), seconds_max=3600)
     log, rest = disk_usage(node.data)
     written = node.written_bytes() - written_before
@@ -91,7 +108,7 @@ def fill():
     counts = answered(report)
     lost = keys - counts.get("put", 0)
     result("fill", "%d keys put, not acknowledged" % keys, "0", str(lost), lost == 0)
-    wal = after.wal_bytes() - before.wal_bytes()
+    wal = sum(after.sum(name) - before.sum(name) for name in ("wal_written_bytes_total", "wal_prepared_bytes_total"))
     p = report["ops"]["put"]
     got = "%.0f/s; %.1f / %.1f ms" % (report["rate_reached"], p["p50_us"] / 1e3, p["p99_us"] / 1e3)
     result("fill", "rate; p50 / p99 of a put", "", got, None)
@@ -99,18 +116,15 @@ def fill():
     bounded("fill", "WAL written over bytes put", wal / put, high=1.5)
     bounded("fill", "disk used over live bytes, without the WAL ring, at once", rest / put, high=1.15)
     bounded("fill", "disk used over live bytes, with the WAL ring (%d MiB)" % (log / MIB), (rest + log) / put)
-    at_once = after.filter_and_index_bytes() / keys
+    at_once = after.sum("filter_index_bytes") / keys
     bounded("fill", "filters and index, bytes a key, highest", max(filters.finish() / keys, at_once), high=2.5, at_once=at_once)
     bounded("fill", "resident memory, highest, MiB (budget %d)" % BUDGET_MIB, memory.finish() / MIB, high=BUDGET_MIB + 64, digits=0)
     node.stop()
-    filled_keys = keys
+    return node
 
 
 def reads():
-    if filled_keys is None:
-        fill()
-    keys = filled_keys
-    node = Node("fill", "--memory", "%dMiB" % BUDGET_MIB)
+    keys, node = FILLED_KEYS, fill().restart()
     memory = Sampler(node.rss_bytes)
     seconds = str(max(2, 20 * min(1, SCALE * 5)))
     flags = ["--closed", "--conns", "16", "--pipeline", "1", "--mix", "get=100", "--warmup", "0", "--seconds", seconds]
@@ -122,9 +136,9 @@ def reads():
         report = load(node, *flags, *more, "--seed", "12")
         after = node.settled_metrics()
         gets = answered(report)["get"]
-        reads, misses = after.lookup_reads() - before.lookup_reads(), after.memory_misses() - before.memory_misses()
+        reads, misses = after.sum("disk_reads_total") - before.sum("disk_reads_total"), after.sum("memory_misses_total") - before.sum("memory_misses_total")
         # An absent key is mostly known to be so without a disk: its lookups are the gets themselves.
-        lookups = misses if name == "present" else after.gets() - before.gets()
+        lookups = misses if name == "present" else after.sum("requests_total", 'command="get"') - before.sum("requests_total", 'command="get"')
         p = report["ops"]["get"]
         rate = "%.0f/s; %.0f / %.0f µs" % (report["rate_reached"], p["p50_us"], p["p99_us"])
         result("reads", "uniform gets, keys %s: rate; p50 / p99" % name, "", rate, None)
@@ -138,17 +152,16 @@ def reads():
 # restart: the log at its bound.
 
 
-def full_log(name, cores, fresh):
-    """A node under a load of new values until its log is as full as it gets, killed there; live bytes of the log and its files' size."""
-    node = Node(name, "--memory", "2GiB" if SCALE >= 1 else "1GiB", cores=cores, fresh=fresh)
-    out = os.path.join(WORK, "restart.json")
+def full_log(cores):
+    """A node under a load of new values until its log is as full as it gets, killed there; its site, live bytes of the log and its files' size."""
+    node = start_node("--memory", "2GiB" if SCALE >= 1 else "1GiB", "--cores", cores)
     # Puts of one key range over and over, so that it is the log that fills and not the disk.
     flags = ["--closed", "--conns", "50", "--pipeline", "16", "--mix", "put=100", "--keys", "400k", "--value", str(VALUE_BYTES)]
-    process = start_load(node, *flags, "--warmup", "0", "--seconds", "120", out=out)
+    process = start_load(node, *flags, "--warmup", "0", "--seconds", "120")
     learn, end = time.monotonic() + max(3, 15 * min(1, SCALE * 3)), time.monotonic() + 90
     peak, live = 0, 0
     while time.monotonic() < end:
-        live = node.metrics().wal_live_bytes()
+        live = node.metrics().sum("wal_live_bytes")
         if time.monotonic() < learn:
             peak = max(peak, live)
         elif live >= 0.95 * peak:
@@ -156,8 +169,7 @@ def full_log(name, cores, fresh):
         time.sleep(0.1)
     node.kill()
     process.kill()
-    process.communicate()
-    return live, disk_usage(node.data)[0]
+    return node.site, live, disk_usage(node.data)[0]
 
 
 def restart():
@@ -167,8 +179,8 @@ def restart():
         if cores is None:
             result("restart", "kill -9, then %s" % figure, "≤ %d s" % bound, "only one CPU here", None)
             continue
-        live, ring = full_log("restart", every, fresh=True)
-        node = Node("restart", "--memory", "2GiB" if SCALE >= 1 else "1GiB", cores=cores)
+        site, live, ring = full_log(every)
+        node = Node("--memory", "2GiB" if SCALE >= 1 else "1GiB", "--cores", cores, site=site).ready()
         found = node.client().get(b"no such key")
         assert found is None
         title = "kill -9, then %s: seconds to the ready line" % figure
@@ -178,7 +190,6 @@ def restart():
         full = ring / count >= 256 * MIB
         result("restart", "  the log at the kill", "ring ≥ 256 MiB", text, full if SCALE >= 1 else None)
         node.stop()
-    shutil.rmtree(os.path.join(WORK, "restart"), ignore_errors=True)
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -233,9 +244,10 @@ class Probes(threading.Thread):
             self.error = error
 
 
+@scope()
 def expire_all(figure, memory, value_bytes, ttl_s):
     keys = scaled(1_000_000, 20_000)
-    node = Node("expiry", "--memory", memory, fresh=True)
+    node = start_node("--memory", memory)
     begun = time.monotonic()
     flags = ["--fill", "--conns", "50", "--pipeline", "16", "--keys", str(keys), "--value", str(value_bytes), "--ttl", "%ds" % ttl_s]
     report = load(node, *flags, seconds_max=1200)
@@ -246,24 +258,23 @@ def expire_all(figure, memory, value_bytes, ttl_s):
     left = max(1.0, ttl_s - took)
     probes = Probes(node, 500, 1000, int(left * 1000) + 4000)
     end = time.monotonic() + left + took + 90
-    while time.monotonic() < end and node.metrics().expired() < keys + 500:
+    while time.monotonic() < end and node.metrics().sum("expired_total") < keys + 500:
         time.sleep(0.5)
     probes.join(60)
     after = node.settled_metrics()
     if probes.error:
         raise probes.error
-    result("expiry", "%s: %d keys, expired and counted" % (figure, keys), "all", "%.0f" % after.expired(), after.expired() >= keys)
+    result("expiry", "%s: %d keys, expired and counted" % (figure, keys), "all", "%.0f" % after.sum("expired_total"), after.sum("expired_total") >= keys)
     wrong = probes.late + probes.early
     text = "%d late, %d early" % (probes.late, probes.early)
     result("expiry", "  %d reads around 500 deadlines, wrong" % probes.reads, "0", text, wrong == 0)
     # What was still in a memtable at its deadline is counted there, also where most had gone to tables.
     for place, most in (("memory", 100), ("disk", 1000)):
-        lags = [after.expiry_lag_ms(place, quantile) for quantile in ("p50", "p99")]
+        lags = [1000 * max(after.values(f"expiry_lag_{place}_{quantile}_seconds")) for quantile in ("p50", "p99")]
         got, ok = "%.0f / %.0f ms" % tuple(lags), lags[1] < most
         where = "in memory" if place == "memory" else "on disk"
         result("expiry", "  from the deadline to counted, %s: p50 / p99" % where, "p99 < %d ms" % most, got, ok, lags_ms=lags)
     node.stop()
-    shutil.rmtree(node.data, ignore_errors=True)
 
 
 def expiry():
@@ -306,7 +317,7 @@ class Deaf(threading.Thread):
 
 
 def slow_reader():
-    node = Node("slow_reader", "--memory", "512MiB", fresh=True)
+    node = start_node("--memory", "512MiB")
     conns, keys = (1000, 200_000) if SCALE >= 1 else (100, 20_000)
     load(node, "--fill", "--conns", "50", "--keys", str(keys), "--value", "100")
     node.client().put(b"large", b"x" * MIB)
@@ -328,7 +339,6 @@ def slow_reader():
     result("slow_reader", "p99 of %d connections at 20k/s: alone / beside it" % conns, "", "%.0f / %.0f µs" % (a, b), None)
     bounded("slow_reader", "p99 beside one client that never reads, over alone", b / a, high=1.2, alone=alone, beside=beside)
     bounded("slow_reader", "resident memory beside it, highest, MiB", rss / MIB, digits=0)
-    shutil.rmtree(node.data, ignore_errors=True)
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -338,7 +348,7 @@ def slow_reader():
 def sim():
     seeds = scaled(200, 5)
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    done = subprocess.run([os.path.join(RELEASE, "ringkv"), "sim", "--seeds", str(seeds)], capture_output=True, text=True, timeout=1800)
+    done = subprocess.run([built(), "sim", "--seeds", str(seeds)], capture_output=True, text=True, timeout=1800)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     seconds = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
     found = re.search(r"(\d+) commands", done.stdout)
@@ -353,11 +363,7 @@ def sim():
 ROWS = {row.__name__: row for row in (dsync, fill, reads, restart, expiry, slow_reader, sim)}
 
 
-def main():
-    folders = ("dsync", "fill", "restart", "expiry", "slow_reader")
-    # The row `reads` fills by itself where `fill` has not run.
-    return run_rows(ROWS, folders, "figures.json", lambda name: name == "fill" and filled_keys is not None)
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+def main(words: list[str]) -> int:
+    wanted = words or list(ROWS)
+    # The row `reads` begins with `fill`.
+    return run_rows(ROWS, [name for name in wanted if name != "fill" or "reads" not in wanted], "figures.json")

@@ -1,7 +1,7 @@
 //! The databases of a simulated node: one client changes values of all types, the power fails again and again, and the node starts anew,
 //! also with other cores. What was answered must be there afterwards, and of the command under way all or nothing.
 //!
-//! What single commands mean is compared with Redis elsewhere (`scripts/redis_answers.sh`); here a few plain ones are enough.
+//! What single commands mean is compared with Redis elsewhere (`tests/compat/redis_diff.py`); here a few plain ones are enough.
 
 use super::scenario::{Run, Setup};
 use super::seeds::Outcome;

@@ -1,8 +1,6 @@
 """Calls the library functions of scripts with seeded random arguments, at a node and at a real redis-server, and compares the results.
 
-    scripts/with_node.sh NODE bash -c 'python3 tests/compat/lua_diff.py "$REDIS" --seeds 20'
-
-It starts its own redis-server. The exit code is 1 if a result or an error message differs. Arguments that would hang or end Redis are not
+The exit code is 1 if a result or an error message differs. Arguments that would hang or end Redis are not
 drawn; `src/script/limit_tests.rs` has those.
 """
 
@@ -10,13 +8,12 @@ from __future__ import annotations
 
 import argparse
 import random
-import socket
-import subprocess
-import sys
-import tempfile
-import time
 from collections.abc import Callable
-from pathlib import Path
+
+from tests.harness.nodes import Node
+from tests.harness.peers import redis_server
+from tests.harness.processes import options, run_test
+from tests.harness.resp import Connection
 
 CALLS_A_SEED = 500
 
@@ -158,26 +155,13 @@ class Writer:
         return self.random.choice([self.of_strings, self.of_strings, self.of_tables, self.of_codecs, self.of_the_rest])()
 
 
-class Server:
-    def __init__(self, family: socket.AddressFamily, address: str | tuple[str, int]) -> None:
-        self.socket = socket.socket(family)
-        self.socket.settimeout(60)
-        self.socket.connect(address)
-        self.file = self.socket.makefile("rb")
-
-    def result_of(self, call: str) -> bytes:
-        words = [b"EVAL", f"{SHOW} return show(all(pcall(function() return all({call}) end)), 0)".encode(), b"0"]
-        self.socket.sendall(b"*3\r\n" + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
-        line = self.file.readline()
-        return self.file.read(int(line[1:]) + 2)[:-2] if line.startswith(b"$") else line
-
-
-def compare(node: Server, redis: Server, seeds: int) -> int:
+def compare(node: Connection, redis: Connection, seeds: int) -> int:
     differences = 0
     for seed in range(1, seeds + 1):
         writer = Writer(seed)
         for call in (writer.call() for _ in range(CALLS_A_SEED)):
-            ours, theirs = node.result_of(call), redis.result_of(call)
+            request = ("EVAL", f"{SHOW} return show(all(pcall(function() return all({call}) end)), 0)", "0")
+            ours, theirs = node.ask(request).raw, redis.ask(request).raw
             if ours != theirs or ours.startswith(b"-"):
                 differences += 1
                 print(f"seed {seed}: {call}\n  ringkv: {ours!r}\n  Redis:  {theirs!r}")
@@ -185,24 +169,14 @@ def compare(node: Server, redis: Server, seeds: int) -> int:
     return differences
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("node", help="HOST:PORT of the node's Redis port")
-    parser.add_argument("--seeds", type=int, default=10)
-    flags = parser.parse_args()
-    host, port = flags.node.rsplit(":", 1)
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder, "redis.sock")
-        words = ["redis-server", "--port", "0", "--unixsocket", str(path), "--save", "", "--dir", folder]
-        with subprocess.Popen(words, stdout=subprocess.DEVNULL) as process:
-            try:
-                while process.poll() is None and not path.exists():
-                    time.sleep(0.05)
-                differences = compare(Server(socket.AF_INET, (host, int(port))), Server(socket.AF_UNIX, str(path)), flags.seeds)
-            finally:
-                process.kill()
+def main(given: argparse.Namespace) -> int:
+    node = Node("--memory", "64MiB").ready()
+    differences = compare(node.redis(), Connection(redis_server().port), given.seeds)
+    node.stop()
     return 1 if differences else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = options(__doc__)
+    parser.add_argument("--seeds", type=int, default=10)
+    run_test(main, parser)

@@ -1,12 +1,11 @@
-"""pymemcache, and Django's cache and sessions, on the memcached port of a node. `scripts/memcached.sh` runs it.
-
-python3 tests/compat/memcached_clients.py PORT
-"""
+"""memccapable, pymemcache, and Django's cache and sessions, on the memcached port of a node."""
 
 import importlib
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+
+from tests.harness.nodes import Node
+from tests.harness.processes import install, options, output, run_test
 
 
 def library(name: str) -> Any:
@@ -63,7 +62,20 @@ def with_django(port: int) -> None:
     assert cache.get_many(many) == {}
 
 
+def main(_: object) -> None:
+    tools = install("memcached-clients", "pymemcache>=4,<5 django>=4.2,<6 pytest>=8,<10")
+    node = Node("--memory", "64MiB", "--memcached-port", 0, "--redis-durability", "interval").ready()
+    print(output("memccapable", "-h", node.host, "-p", node.memcached_port, "-t", 60))
+    counts_with_cas(node.memcached_port)
+    with_django(node.memcached_port)
+    # pymemcache comes with its integration tests. Three are left out: test_tls needs certificates that the package lacks,
+    # test_misc needs `stats cachedump` and `cache_memlimit`, and one wants a value of 5 MiB to be refused.
+    tests = f"{library('pymemcache').__path__[0]}/test/test_integration.py"
+    flags = ["--server", node.host, "--port", node.memcached_port, "--quiet", "--disable-warnings", "-p", "no:cacheprovider"]
+    print(output(tools / "bin/python", "-m", "pytest", tests, *flags, "-k", "not (test_tls or test_misc or test_get_set_large and True)"))
+    node.stop()
+    print("memccapable, pymemcache and Django work")
+
+
 if __name__ == "__main__":
-    counts_with_cas(int(sys.argv[1]))
-    with_django(int(sys.argv[1]))
-    print("pymemcache and Django work")
+    run_test(main, options(__doc__))

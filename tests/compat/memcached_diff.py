@@ -1,8 +1,6 @@
 """Sends the same random requests to memcached and to a node's memcached port, and compares the replies.
 
-    python3 tests/compat/memcached_diff.py NODE_PORT MEMCACHED_PORT [--seeds N] [--requests N]
-
-Both servers are on loopback. Tokens differ between the two, so a request names a token by the reply that showed it.
+Tokens differ between the two, so a request names a token by the reply that showed it.
 Times to live are compared in hundreds of seconds. Left out is what memcached changed after 1.6.18, which is Debian's.
 """
 
@@ -12,8 +10,11 @@ import random
 import re
 import socket
 import struct
-import sys
 import time
+
+from tests.harness.nodes import Node
+from tests.harness.peers import memcached_server
+from tests.harness.processes import options, run_test
 
 KEYS = [b"a", b"b", b"c", b"noreply", b"k" * 250]
 BINARY_KEY = b"\0 \r\n"
@@ -165,16 +166,17 @@ def run(seed: int, count: int, ports: list[int]) -> bool:
     return True
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("ports", type=int, nargs=2)
-    parser.add_argument("--seeds", type=int, default=4)
-    parser.add_argument("--requests", type=int, default=1500)
-    said = parser.parse_args()
-    passed = sum(run(seed, said.requests, said.ports) for seed in range(1, said.seeds + 1))
+def main(said: argparse.Namespace) -> int:
+    node = Node("--memory", "64MiB", "--memcached-port", 0, "--redis-durability", "interval").ready()
+    ports = [node.memcached_port, memcached_server().port]
+    passed = sum(run(seed, said.requests, ports) for seed in range(1, said.seeds + 1))
     print(f"{passed} of {said.seeds} seeds of {said.requests} requests got the same replies")
+    node.stop()
     return 0 if passed == said.seeds else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = options(__doc__)
+    parser.add_argument("--seeds", type=int, default=4)
+    parser.add_argument("--requests", type=int, default=1500)
+    run_test(main, parser)

@@ -1,8 +1,6 @@
 """Looks at the operator's page in a real browser, at every node of a cluster, before and after its leader is killed.
 
-    python3 tests/compat/page.py target/release/ringkv [--shots DIR] [--port N]
-
-Needs chromium and chromedriver on PATH (Debian: chromium, chromium-driver), and redis-cli. It ends with code 0 if the pages are right.
+Needs chromium and chromedriver on PATH (Debian: chromium, chromium-driver). It ends with code 0 if the pages are right.
 """
 
 from __future__ import annotations
@@ -13,68 +11,33 @@ import json
 import os
 import re
 import shutil
-import signal
-import socket
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
+
+from tests.harness.nodes import HTTP, cluster, leader_of
+from tests.harness.processes import Process, defer, folder, need, options, run_test, wait_for
+from tests.harness.resp import Connection
 
 PATIENCE_S = 180
 KEY, NAME = "<img/src=x/onerror=alert(1)>", "<script>alert(2)</script>"
 # The browser is to talk to the nodes and to nobody else.
 BROWSER_FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-sync"]
 BROWSER_FLAGS += ["--disable-component-update", "--no-proxy-server"]
-# Loopback needs no proxy.
-HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def wait_for(what: str, find: Callable[[], Any]) -> Any:
-    """The first result of `find` that is true. A server that does not answer yet counts as none."""
-    until = time.monotonic() + PATIENCE_S
-    while time.monotonic() < until:
-        try:
-            if found := find():
-                return found
-        except OSError:
-            pass
-        time.sleep(0.2)
-    sys.exit(f"FAILED: {what}")
-
-
-@contextmanager
-def running(words: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A process that ends with the block."""
-    with log.open("wb") as out, subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=out, stderr=out) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
-
-
-@contextmanager
-def busy_client(port: int) -> Iterator[None]:
-    """A client with HTML in its name and in its key. It runs one slow script, and then keeps counting."""
-    is_over = threading.Event()
-
-    def work() -> None:
-        with socket.create_connection(("127.0.0.1", port)) as connection:
-            connection.sendall(f"client setname {NAME}\r\neval 'for i = 1, 2e7 do end' 1 {KEY}\r\n".encode())
-            while connection.recv(4096) and not is_over.wait(0.01):
-                connection.sendall(f"*2\r\n$4\r\nincr\r\n${len(KEY)}\r\n{KEY}\r\n".encode())
-
-    threading.Thread(target=work, daemon=True).start()
-    try:
-        yield
-    finally:
-        is_over.set()
+def keep_busy(client: Connection) -> None:
+    """A client with HTML in its name and in its key. It runs one slow script, and then counts until its node ends."""
+    with suppress(OSError):
+        client.pipeline([f"client setname {NAME}", f"eval 'for i = 1, 2e7 do end' 1 {KEY}"])
+        while True:
+            client.ask(("incr", KEY))
+            time.sleep(0.01)
 
 
 class Browser:
@@ -114,35 +77,31 @@ class Browser:
             file.write_bytes(base64.b64decode(self.ask("GET", "/screenshot")))
 
 
-def check(binary: str, port: int, shots: Path | None, folder: Path, stack: ExitStack) -> None:
-    def ringkv(*words: str) -> str:
-        return subprocess.run([binary, *words, "--port", str(port)], capture_output=True, text=True, check=False).stdout
-
+def main(given: argparse.Namespace) -> None:
     def create(name: str, *flags: str) -> bool:
-        ringkv("ns", "create", name, *flags)
-        return name in ringkv("ns", "list")
+        return name in nodes[0].tool("ns", "list") or bool(nodes[0].tool("ns", "create", name, *flags))
 
-    log = folder / "cluster.log"
-    stack.enter_context(running([binary, "local", "--nodes", "3", "--port", str(port), "--dir", str(folder / "data")], log))
-    leader = int(wait_for("a node leads", lambda: re.search(r"node (\d) leads", ringkv("cluster", "status")))[1])
-    nodes = [dict(re.findall(r"(\S+)=(\S+)", line)) for line in log.read_text().splitlines() if " pid=" in line]
-    follower = nodes[leader % 3]
-    redis = ["redis-cli", "-p", follower["redis"].split(":")[1]]
-    subprocess.run([*redis, "--pipe"], input="".join(f"set key{at} v\n" for at in range(1500)).encode(), capture_output=True, check=True)
+    need("chromium", "chromedriver")
+    if shots := given.shots:
+        shots.mkdir(parents=True, exist_ok=True)
+    nodes = cluster(3, "--memory", "512MiB", "--redis-cluster-port", 0, "--sentinel-port", 0)
+    leader = leader_of(nodes)
+    follower = nodes[leader.number % 3]
+    follower.redis().pipeline([f"set key{at} v" for at in range(1500)])
     for words in (["carts", "--on-conflict", "crdt", "--redis-database", "5"], ["locks", "--strict"]):
         wait_for(f"the namespace {words[0]} is made", partial(create, *words))
-    wait_for("database 0 is spread", lambda: "state: spread" in ringkv("database", "spread", "0"))
-    stack.enter_context(busy_client(int(redis[-1])))
+    wait_for("database 0 is spread", lambda: "state: spread" in nodes[0].tool("database", "spread", "0"))
+    threading.Thread(target=keep_busy, args=[follower.redis()], daemon=True).start()
 
-    stack.enter_context(running(["chromedriver", "--port=0"], folder / "driver.log"))
-    said = wait_for("chromedriver runs", lambda: re.search(r"successfully on port (\d+)", (folder / "driver.log").read_text()))
-    browser = Browser(int(said[1]), folder / "profile")
-    stack.callback(browser.ask, "DELETE", "")
+    driver = Process("driver", "chromedriver", "--port=0")
+    browser = Browser(int(driver.await_line(r"successfully on port (\d+)")[1]), folder() / "profile")
+    defer(lambda: browser.ask("DELETE", ""))
     # The busy follower comes last.
     for node in sorted(nodes, key=lambda node: node is follower):
-        browser.ask("POST", "/url", {"url": f"http://{node['admin']}/"})
+        browser.ask("POST", "/url", {"url": f"http://{node.host}:{node.admin_port}/"})
         browser.shows("Healthy", "Database 0 is spread", r"database 0\s+1,501", r"carts\s+crdt.*database 5", r"locks\s+strict")
-        browser.shows(r"of its 3 partitions\s+(none|\d+ entr)", *(re.escape(node[name]) for name in ("native", "admin", "redis")))
+        browser.shows(r"of its 3 partitions\s+(none|\d+ entr)")
+        browser.shows(*(re.escape(f"{node.host}:{port}") for port in (node.port, node.admin_port, node.redis_port)))
         browser.shows(*([r"Clients\s+1\s", r"Requests a second\s+[1-9]"] if node is follower else [r"Clients\s+0\s"]))
     browser.shows("3 of 3 have a leader", *(re.escape(f"{command}{KEY}") + ".*" + re.escape(NAME) for command in ("\n", "EVAL ")))
     if browser.evaluate("document.querySelector('img, script')"):
@@ -150,28 +109,16 @@ def check(binary: str, port: int, shots: Path | None, folder: Path, stack: ExitS
     browser.shoot(shots and shots / "follower.png", 1100)
     browser.shoot(shots and shots / "phone.png", 380)
 
-    os.kill(int(nodes[leader - 1]["pid"]), signal.SIGKILL)
+    leader.kill()
     browser.shows("0 of 3 have a leader and all replicas", r"does not answer", r"database 0\s+1,501")
     browser.shoot(shots and shots / "failover.png", 1100, "dark")
     messages = [entry["message"] for entry in browser.ask("POST", "/se/log", {"type": "browser"})]
     if complaints := [message for message in messages if message.startswith("http") and "favicon" not in message]:
         sys.exit(f"FAILED: the browser complains: {complaints}")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary")
-    parser.add_argument("--shots", type=Path, help="a folder for screenshots")
-    parser.add_argument("--port", type=int, default=23400, help="the first of the cluster's ports")
-    args = parser.parse_args()
-    if lacking := [program for program in (args.binary, "chromium", "chromedriver", "redis-cli") if not shutil.which(program)]:
-        sys.exit(f"there is no {lacking[0]}")
-    if args.shots:
-        args.shots.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="ringkv-page.") as folder, ExitStack() as stack:
-        check(args.binary, args.port, args.shots, Path(folder), stack)
     print("each node's page shows its clients, the databases, the partitions, hot keys, slow commands, the namespaces and the ports")
 
 
 if __name__ == "__main__":
-    main()
+    parser = options(__doc__)
+    parser.add_argument("--shots", type=Path, help="a folder for screenshots")
+    run_test(main, parser)

@@ -1,6 +1,6 @@
 """Records the names of the commands, subcommands and options that real servers list in COMMAND DOCS.
 
-    python3 tests/compat/record_commands.py REDIS_HOST:PORT VALKEY_HOST:PORT > tests/vectors/commands.txt
+    python3 -m tests.compat.record_commands REDIS_HOST:PORT VALKEY_HOST:PORT > tests/vectors/commands.txt
 
 A test compares them with the command table and with docs/reference/redis.md, so it needs no server.
 """
@@ -8,8 +8,14 @@ A test compares them with the command table and with docs/reference/redis.md, so
 from __future__ import annotations
 
 import argparse
+from typing import Any
 
-from redis_commands import ask, documents, plain
+from tests.harness.resp import Answer, Connection
+
+
+def plain(answer: Answer) -> Any:
+    parts = [plain(part) for part in answer.parts]
+    return dict(zip(parts[::2], parts[1::2])) if answer.kind == b"%" else parts if answer.text is None else answer.text.decode()
 
 
 def tokens(entry: object) -> set[str]:
@@ -26,11 +32,12 @@ def main() -> None:
     commands: dict[str, set[str]] = {}
     print("# Written by tests/compat/record_commands.py: each command with its options, in any of these servers.")
     for address in parser.parse_args().servers:
-        hello = plain(ask(address, "HELLO", "3"))
+        host, port = address.rsplit(":", 1)
+        hello, docs = map(plain, Connection(int(port), host).pipeline(["hello 3", "command docs"]))
         if not isinstance(hello, dict):
             raise SystemExit(f"{address} answers HELLO with {hello}")
         print(f"# {hello['server']} {hello['version']}")
-        for name, entry in documents(plain(ask(address, "COMMAND", "DOCS"))).items():
+        for name, entry in [*docs.items(), *(inner for outer in docs.values() for inner in outer.get("subcommands", {}).items())]:
             commands.setdefault(name.lower(), set()).update(tokens(entry))
     for name, options in sorted(commands.items()):
         print(name, *sorted(options))

@@ -1,14 +1,17 @@
-"""What programs do with redis-py, against a node: in both versions of the protocol. Ends with code 0 if all answers are right.
-
-    python3 redis_clients.py HOST:PORT
-"""
+"""What programs do with redis-py, in both versions of the protocol, and with ioredis."""
 
 from __future__ import annotations
 
+import argparse
 import importlib
-import sys
 import threading
+from pathlib import Path
 from typing import Any
+
+from tests.harness.nodes import Node
+from tests.harness.processes import install, options, output, run_test
+
+LIBRARIES = ("redis-clients", "redis>=6,<9", "ioredis@5")
 
 
 def check(redis: Any, host: str, port: int, protocol: int) -> None:
@@ -54,14 +57,22 @@ def check(redis: Any, host: str, port: int, protocol: int) -> None:
     assert client.get("large") == large
 
 
-def main(address: str) -> None:
+def main(given: argparse.Namespace) -> None:
+    install(*LIBRARIES)
+    node = None if given.ringkv else Node("--memory", "64MiB").ready()
+    address = f"{node.host}:{node.redis_port}" if node else given.ringkv
     # It lies in a folder of its own, which checks of types do not see.
     redis: Any = importlib.import_module("redis")
     host, _, port = address.rpartition(":")
     for protocol in (2, 3):
         check(redis, host, int(port), protocol)
     print(f"redis-py {redis.__version__}: all answers are right")
+    print(output("node", Path(__file__).with_suffix(".js"), address), end="")
+    if node:
+        node.stop()
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    parser = options(__doc__)
+    parser.add_argument("--ringkv", metavar="HOST:PORT", help="use this node; ALL ITS KEYS ARE DELETED")
+    run_test(main, parser)

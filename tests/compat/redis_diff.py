@@ -1,8 +1,6 @@
 """Compares ringkv's answers with those of a real redis-server: random commands go to both, and the answers must be equal to the byte.
 
-    python3 tests/compat/redis_diff.py --redis HOST:PORT --ringkv HOST:PORT
-
-Both servers are emptied at the start of each seed. The first difference is printed with the commands before it, then with as few of them as
+It starts both servers, and empties them for each seed. The first difference is printed with the commands before it, then with as few as
 still show it. With --go-on all differences are counted by command instead, with an example of each: look at this first.
 
 The exit code is 0 without a difference, 1 with one, and 2 if a server cannot be used (any more).
@@ -13,20 +11,26 @@ The commands come from tests/compat/redis_programs.py.
 from __future__ import annotations
 
 import argparse
+import os
 import re
-import socket
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from os.path import commonprefix
-from typing import BinaryIO, NamedTuple
+from typing import NamedTuple
 
-from redis_programs import ALL_KEYS, COMMANDS, Command, Step, meeting_program, program, scripted
+from tests.harness.nodes import Node, cluster
+from tests.harness.peers import redis_server
+from tests.harness.processes import CPUS, run_test, wait_for
+from tests.harness.resp import Answer, Connection
 
-TIMEOUT_S = 5
+from .redis_programs import ALL_KEYS, COMMANDS, Command, Step, meeting_program, program, scripted
+
+TIMEOUT_S = 30
 # Runs of a sequence while it is made shorter, and seconds after which no further one begins.
 SHORTENING_RUNS = 200
 SHORTENING_S = 20
@@ -41,66 +45,8 @@ PAGES = 10_000
 WANTED_PATHS = ["cache missed", "caches dropped", "kept parts dropped", "flush forced", "slice ended early", "pin read"]
 
 
-# ----------------------------------------------------------------------------------------------------------------------------------
-# Answers.
-
-
-@dataclass(frozen=True)
-class Answer:
-    """An answer as it came, and decoded: its kind (the first byte), and its text or its parts. Without a kind it says why there is none."""
-
-    raw: bytes
-    kind: bytes = b""
-    text: bytes | None = None
-    parts: tuple[Answer, ...] = ()
-
-    @property
-    def header(self) -> bytes:
-        return self.raw.partition(b"\r\n")[0]
-
-    @property
-    def is_error(self) -> bool:
-        return self.kind in (b"-", b"!", b"")
-
-    def leaves(self) -> list[bytes]:
-        """All that is in it, however it is nested. Zero has no sign."""
-        if self.text is None:
-            return [leaf for part in self.parts for leaf in part.leaves()]
-        return [b"0" if self.text == b"-0" else self.text]
-
-    def shape(self) -> object:
-        """What it is without its leaves."""
-        return self.kind, self.raw in (b"$-1\r\n", b"*-1\r\n"), [part.shape() for part in self.parts]
-
-
-class NoAnswerError(Exception):
-    """What came instead of an answer, in words."""
-
-
 class UnusableError(Exception):
     """Why a server cannot be used at all, in words."""
-
-
-def read_answer(reader: BinaryIO) -> Answer:
-    """Decodes the next answer, of RESP2 or RESP3."""
-    line = reader.readline()
-    if not line:
-        raise NoAnswerError("(the connection was closed)")
-    kind, rest = line[:1], line[1:-2]
-    if kind in b"+-:_#,(" and line.endswith(b"\r\n"):
-        return Answer(line, kind, None if kind == b"_" else rest)
-    if kind not in b"$=!*~>%" or not re.fullmatch(rb"-1|\d{1,9}", rest):
-        raise NoAnswerError(f"(no RESP: {line[:100]!r})")
-    size = int(rest)
-    if size < 0:
-        return Answer(line, kind)
-    if kind in b"$=!":
-        body = reader.read(size + 2)
-        if len(body) != size + 2 or not body.endswith(b"\r\n"):
-            raise NoAnswerError(f"(no RESP: {(line + body)[:100]!r})")
-        return Answer(line + body, kind, body[:-2])
-    parts = tuple(read_answer(reader) for _ in range(size * 2 if kind == b"%" else size))
-    return Answer(line + b"".join(part.raw for part in parts), kind, None, parts)
 
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -260,47 +206,39 @@ class Server:
         host, _, port = address.rpartition(":")
         self.name, self.resp = name, resp
         self.address = (host.strip("[]"), int(port))
-        self.socket: socket.socket | None = None
-        self.reader: BinaryIO | None = None
+        self.link: Connection | None = None
 
     def close(self) -> None:
-        if self.socket and self.reader:
-            self.reader.close()
-            self.socket.close()
-        self.socket = self.reader = None
+        if self.link:
+            self.link.close()
+        self.link = None
 
     def connect(self) -> None:
         """Opens a new connection, which knows of no transaction."""
         self.close()
         try:
-            self.socket = socket.create_connection(self.address, TIMEOUT_S)
+            self.link = Connection(self.address[1], self.address[0], TIMEOUT_S)
         except OSError as why:
-            self.socket = None
             raise UnusableError(f"{self.name} cannot be reached: {why}") from None
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.reader = self.socket.makefile("rb")
         if self.resp == 3 and (hello := self.ask([(b"HELLO", b"3")])[0]).is_error:
             raise UnusableError(f"{self.name} does not speak RESP3: {shown(hello)}")
 
     def send(self, commands: Sequence[Command]) -> None:
-        if self.socket is None:
+        if self.link is None:
             self.connect()
-        assert self.socket
-        words = [b"*%d\r\n%s" % (len(command), b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in command)) for command in commands]
-        try:
-            self.socket.sendall(b"".join(words))
-        except OSError:
-            # The answers will say so.
-            pass
+        assert self.link
+        # The answers will show a broken connection.
+        with suppress(OSError):
+            self.link.send(commands)
 
     def answers(self, count: int) -> list[Answer]:
         """The next answers. Where they end early, the rest says why."""
         answers: list[Answer] = []
         try:
             while len(answers) < count:
-                assert self.reader
-                answers.append(read_answer(self.reader))
-        except (NoAnswerError, OSError) as why:
+                assert self.link
+                answers.append(self.link.read())
+        except OSError as why:
             self.close()
             said = f"(no answer within {TIMEOUT_S} s)" if isinstance(why, TimeoutError) else str(why)
             answers += [Answer(said.encode())] * (count - len(answers))
@@ -640,11 +578,10 @@ class Run:
 
     def again(self, difference: Difference) -> str:
         """The command line that repeats this up to the difference."""
-        servers = f"--redis {self.options.redis} --ringkv {self.options.ringkv}"
         what = f"--seeds {self.seed} --commands {difference.number or self.options.commands} --resp {self.pair.redis.resp}"
-        what += " --stress" * self.options.stress
+        what += "".join(f" --{name} {value}" for name in ("stress", "spread", "redis", "ringkv") if (value := vars(self.options)[name]))
         groups = "" if self.options.groups == [*COMMANDS] else f" --groups {','.join(self.options.groups)}"
-        return f"python3 tests/compat/redis_diff.py {servers} {what}{groups}{' --go-on' if self.options.go_on else ''}"
+        return f"python3 -m tests.compat.redis_diff {what}{groups}{' --go-on' if self.options.go_on else ''}"
 
 
 def stop_at_first(runs: list[Run]) -> int:
@@ -745,39 +682,59 @@ def groups_of(text: str) -> list[str]:
     return groups
 
 
-def read_options() -> argparse.Namespace:
+def command_line() -> argparse.ArgumentParser:
     rules = "\n".join(f"  {rule.commands}: {rule.reason}" for rule in RULES)
     rules += "".join(f"\n  {rule.commands}: {rule.reason}" for rule in EXEMPTIONS)
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"not compared to the byte:\n{rules}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--redis", type=address_of, required=True, metavar="HOST:PORT", help="a redis-server; ALL ITS KEYS ARE DELETED")
-    parser.add_argument("--ringkv", type=address_of, required=True, metavar="HOST:PORT", help="ringkv; ALL ITS KEYS ARE DELETED")
+    parser.add_argument("--redis", type=address_of, metavar="HOST:PORT", help="use this redis-server; ALL ITS KEYS ARE DELETED")
+    parser.add_argument("--ringkv", type=address_of, metavar="HOST:PORT", help="use this node; ALL ITS KEYS ARE DELETED")
     parser.add_argument("--seeds", type=seeds_of, default="1-20", metavar="N-M", help="one seed or a range (%(default)s)")
     parser.add_argument("--commands", type=int, default=300, metavar="N", help="of each seed (%(default)s)")
     parser.add_argument("--groups", type=groups_of, default=",".join(COMMANDS), metavar="A,B", help="of commands (%(default)s)")
     parser.add_argument("--resp", choices=["2", "3", "both"], default="2", help="version of the protocol (%(default)s)")
-    parser.add_argument("--stress", action="store_true", help="commands meet on few keys, at a node in stress mode")
-    parser.add_argument("--restarted", action="store_true", help="only compare the keys that the last run has left")
+    parser.add_argument("--stress", metavar="SEED", help="commands meet on few keys in stress mode; keys are compared again after kill -9")
+    parser.add_argument("--spread", choices=["cores", "nodes"], help="spread the databases over two cores, or over three nodes")
     parser.add_argument("--go-on", action="store_true", help="count all differences by command")
-    return parser.parse_args()
+    return parser
 
 
-def main() -> int:
-    options = read_options()
+def start_nodes(spread: str | None) -> list[Node]:
+    if not spread:
+        return [Node("--memory", "64MiB").ready()]
+    two_cores = ["--memory", "128MiB", "--cores", ",".join(map(str, CPUS[:2]))]
+    nodes = cluster(3, "--memory", "512MiB") if spread == "nodes" else [Node(*two_cores).ready()]
+    # The commands use no other databases.
+    for database in range(3):
+        # A new cluster may have no leader yet, or change it.
+        wait_for(f"database {database} is spread", partial(nodes[0].tool, "database", "spread", database, "--queues-too"))
+    return nodes
+
+
+def main(options: argparse.Namespace) -> int:
+    if options.stress:
+        os.environ["RINGKV_STRESS"] = options.stress
+    nodes = [] if options.ringkv else start_nodes(options.spread)
+    redis, ringkv = options.redis or f"127.0.0.1:{redis_server().port}", options.ringkv or f"127.0.0.1:{nodes[0].redis_port}"
     versions = [2, 3] if options.resp == "both" else [int(options.resp)]
-    keeps_keys = options.stress and not options.restarted
-    pairs = [Pair(Server("redis", options.redis, resp), Server("ringkv", options.ringkv, resp), keeps_keys) for resp in versions]
+    pairs = [Pair(Server("redis", redis, resp), Server("ringkv", ringkv, resp), bool(options.stress)) for resp in versions]
     runs = [Run(options, seed, pair) for seed in options.seeds for pair in pairs]
     try:
-        if options.restarted:
-            return compare_restarted(pairs[0])
         code = go_on(runs) if options.go_on else stop_at_first(runs)
-        return code or (check_paths(pairs[0].ringkv) if options.stress else 0)
+        code = code or (check_paths(pairs[0].ringkv) if options.stress else 0)
+        if options.stress and nodes and not code:
+            for act in (Node.kill, Node.spawn, Node.ready):
+                for node in nodes:
+                    act(node)
+            code = compare_restarted(Pair(Server("redis", redis, versions[0]), Server("ringkv", ringkv, versions[0])))
     except UnusableError as why:
         print(why)
         return 2
+    for node in nodes:
+        node.stop()
+    return code
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_test(main, command_line())

@@ -1,4 +1,4 @@
-"""Random commands of the Redis protocol for tests/compat/redis_diff.py: few keys and values, which collide, and every option of Redis 7.0.
+"""Random commands of the Redis protocol for redis_diff.py: few keys and values, which collide, and every option of Redis 7.0.
 
 A line of COMMANDS is written like the syntax in a command's manual page:
 
@@ -23,7 +23,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from redis_shapes import BALLAST, KEY_BYTES_MAX, Shape
+from .redis_shapes import BALLAST, KEY_BYTES_MAX, Shape
 
 Command = tuple[bytes, ...]
 

@@ -1,29 +1,24 @@
 """Whether 1,000 Redis clients of the other nodes go on when the leader of a cluster's databases hands over, or is killed.
 
-    python3 -B tests/faults/failover_clients.py TARGET
-
-TARGET is what `scripts/cluster.sh up` prints behind "ready", and RINGKV_BINARY names the program. Half of the clients count, with
-pipelines and transactions. The others wait in blocking commands, and their data comes right after the fault. Half of each kind speak RESP3.
-The exit code is 1 if any client is disconnected or gets a wrong answer.
+Half of the clients count, with pipelines and transactions. The others wait in blocking commands, and their data comes right after the
+fault. Half of each kind speak RESP3. The exit code is 1 if any client is disconnected or gets a wrong answer.
 """
 
 from __future__ import annotations
 
-import re
-import resource
-import socket
-import sys
 import threading
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 
-from failover_redis import PATIENCE_S, REDIS_PORT_ABOVE, Address, cluster, leader_of
-from redis_diff import NoAnswerError, read_answer
+from tests.harness.faults import cause
+from tests.harness.nodes import Node, cluster
+from tests.harness.processes import options, run_test, workers
+
+from .failover_redis import settled_leader
 
 CLIENTS = 1000
 THREADS = 10
-# What happens to the leader, and the word of cluster.sh that does it.
+# What happens to the leader, and the word of harness/faults.py that does it.
 FAULTS = [("SIGTERM", "end"), ("kill -9", "kill")]
 
 # Requests and answers are separated by ";". An answer is given by its strings, and "?" stands for any. "@" is the client's own key.
@@ -62,18 +57,15 @@ def parts(text: str) -> list[str]:
 class Client:
     """A connection. After its first fault it does nothing more."""
 
-    def __init__(self, nodes: list[Address], number: int, prefix: str) -> None:
-        host, port = nodes[number % len(nodes)]
-        self.link = socket.create_connection((host, port + REDIS_PORT_ABOVE), PATIENCE_S)
-        self.reader = self.link.makefile("rb")
+    def __init__(self, nodes: list[Node], number: int, prefix: str) -> None:
+        self.link = nodes[number % len(nodes)].redis()
         self.key = f"{prefix}:{number}"
         self.fault: str | None = None
         self.ask("hello 3" if number // len(nodes) % 2 else "hello 2")
 
     def send(self, *requests: str) -> None:
-        lines = "".join(f"{line}\r\n" for line in parts(";".join(requests)))
         try:
-            self.link.sendall(lines.replace("@", self.key).encode())
+            self.link.send(parts(";".join(requests).replace("@", self.key)))
         except OSError:
             self.fault = self.fault or "disconnected"
 
@@ -82,10 +74,10 @@ class Client:
             if self.fault:
                 return
             try:
-                got = b" ".join(read_answer(self.reader).leaves()).decode()
+                got = b" ".join(self.link.read().leaves()).decode()
             except TimeoutError:
                 self.fault = "not answered"
-            except (NoAnswerError, OSError):
+            except OSError:
                 self.fault = "disconnected"
             else:
                 if wanted not in ("?", got.replace(self.key, "@")):
@@ -111,8 +103,8 @@ def keep_counting(clients: list[Client], is_over: threading.Event) -> int:
     return count * len(clients)
 
 
-def try_fault(nodes: list[Address], what: str, word: str) -> bool:
-    leader, is_over, prefix = leader_of(nodes), threading.Event(), f"{word}{time.time_ns()}"
+def try_fault(nodes: list[Node], what: str, word: str) -> bool:
+    leader, prefix = settled_leader(nodes), f"{word}{time.time_ns()}"
     others = [node for number, node in enumerate(nodes, 1) if number != leader]
     clients = [Client(others, number, prefix) for number in range(CLIENTS)]
     feeder = Client(others, CLIENTS, prefix)
@@ -122,29 +114,27 @@ def try_fault(nodes: list[Address], what: str, word: str) -> bool:
         client.ask(first)
         client.send(before, wait, behind)
         client.expect(answers)
-    with ThreadPoolExecutor(THREADS) as threads:
+    with workers(THREADS) as (threads, is_over):
         counting = [threads.submit(keep_counting, counters[at::THREADS], is_over) for at in range(THREADS)]
         time.sleep(2)
-        has_happened = cluster(word, str(leader))
+        cause(nodes, word, leader)
         feeder.ask(";".join(feed.replace("@", client.key) for client, (_, _, feed, _), _ in waiters))
         time.sleep(2)
-        is_over.set()
     for client, (_, _, _, answer), (_, _, _, answers) in waiters:
         client.expect(answer, answers)
     faults = Counter(client.fault for client in [*clients, feeder] if client.fault)
     told = " · ".join(f"{fault} {faults[fault]}" for fault in ("disconnected", "not answered", "answered wrongly"))
     print(f"{what:<10} of node {leader}: of {CLIENTS} clients {told} · pipelines {sum(one.result() for one in counting)}")
-    return cluster("restart", str(leader)) and has_happened and not faults
+    cause(nodes, "restart", leader)
+    return not faults
 
 
-def main(target: str) -> int:
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(4 * CLIENTS, files_max), files_max))
-    nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
+def main(_: object) -> int:
+    nodes = cluster(3)
     verdicts = [try_fault(nodes, *fault) for fault in FAULTS]
-    print("every client went on, and counted exactly" if all(verdicts) else "a client was lost or miscounted, or a fault did not happen")
+    print("every client went on, and counted exactly" if all(verdicts) else "a client was lost or miscounted")
     return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    run_test(main, options(__doc__))

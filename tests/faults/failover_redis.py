@@ -1,4 +1,4 @@
-"""What Redis clients notice when the leader of a cluster's databases fails: `scripts/failover.sh --strict` calls this.
+"""What Redis clients notice when the leader of a cluster's databases fails.
 
 Clients stay connected to the two other nodes. Each counts up a counter and pushes the same numbers into a queue, from which a worker pops
 them. Every number must come once and in order, and no connection may end. Another client keeps large collections of all types busy.
@@ -9,23 +9,18 @@ Then the leader is stopped without asking, to show what that costs.
 
 from __future__ import annotations
 
-import contextlib
 import os
-import re
-import socket
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 
-from redis_diff import Answer, NoAnswerError, read_answer
+from tests.harness.faults import cause, fragile_sites, is_possible
+from tests.harness.nodes import Node, await_whole, cluster, leader_of
+from tests.harness.processes import options, run_test, wait_for, workers
+from tests.harness.resp import Answer, NoAnswerError
 
 CLIENTS = 8
-REDIS_PORT_ABOVE = 79
-PATIENCE_S = 30
-# What happens to the leader, the words of cluster.sh that do and undo it, and the longest gap that is allowed, in seconds.
+# What happens to the leader, the words of harness/faults.py that do and undo it, and the longest gap that is allowed, in seconds.
 FAULTS = [("kill -9", "kill", "restart", 2.0), ("SIGSTOP", "stop", "cont", 2.0), ("SIGTERM", "end", "restart", 0.1)]
 # These need root and tools that a machine may lack.
 HARDER = [("partition", "partition", "heal", 2.0), ("firewall", "wall", "unwall", 2.0)]
@@ -33,19 +28,7 @@ HARDER += [("hung disk", "freeze", "thaw", 2.0), ("full disk", "fill", "free", 2
 MEMBERS = 100_000
 BEHIND_MB = 100
 
-Address = tuple[str, int]
 Ask = Callable[[list[str]], list[Answer]]
-
-
-def connect(node: Address) -> Ask:
-    link = socket.create_connection((node[0], node[1] + REDIS_PORT_ABOVE), PATIENCE_S)
-    reader = link.makefile("rb")
-
-    def ask(lines: list[str]) -> list[Answer]:
-        link.sendall("".join(f"{line}\r\n" for line in lines).encode())
-        return [read_answer(reader) for _ in lines]
-
-    return ask
 
 
 def produce(ask: Ask, name: str, is_over: threading.Event) -> tuple[int, float]:
@@ -71,13 +54,9 @@ def consume(ask: Ask, name: str) -> int:
     return count
 
 
-def cluster(*words: str) -> bool:
-    return subprocess.run(["scripts/cluster.sh", *words], capture_output=True, check=False).returncode == 0
-
-
-def possible_faults() -> list[tuple[str, str, str, float]]:
+def possible_faults(nodes: list[Node]) -> list[tuple[str, str, str, float]]:
     """The faults that this machine can cause. It names the others."""
-    lacking = [fault for fault in HARDER if not cluster(fault[2], "1")]
+    lacking = [fault for fault in HARDER if not is_possible(nodes, fault[2])]
     if lacking:
         print(f"not possible here: {', '.join(fault[0] for fault in lacking)}")
     return FAULTS + [fault for fault in HARDER if fault not in lacking]
@@ -105,98 +84,79 @@ def use_collections(ask: Ask, is_over: threading.Event) -> float:
     return longest
 
 
-def can_stop(nodes: list[Address], number: int) -> bool:
-    host, port = nodes[number - 1]
-    words = [os.environ["RINGKV_BINARY"], "cluster", "can-stop", "--host", host, "--port", str(port)]
-    return subprocess.run(words, capture_output=True, check=False).returncode == 0
-
-
-def await_whole(nodes: list[Address]) -> bool:
-    """Waits until any node could be stopped."""
-    until = time.monotonic() + 4 * PATIENCE_S
-    while not all(can_stop(nodes, number) for number in range(1, len(nodes) + 1)):
-        if time.monotonic() > until:
-            return False
-        time.sleep(0.2)
-    return True
-
-
-def make_lagging(nodes: list[Address]) -> tuple[int, int]:
+def make_lagging(nodes: list[Node]) -> tuple[int, int]:
     """Stops a follower and writes much. Returns the leader and that follower."""
-    leader = leader_of(nodes)
-    lagging, ask = leader % len(nodes) + 1, connect(nodes[leader - 1])
-    cluster("end", str(lagging))
+    leader = settled_leader(nodes)
+    lagging, ask = leader % len(nodes) + 1, nodes[leader - 1].redis().pipeline
+    cause(nodes, "end", lagging)
     for at in range(BEHIND_MB * 20):
         ask([f"set bulk:{at} {os.urandom(25_000).hex()}"])
     return leader, lagging
 
 
-def try_hasty(nodes: list[Address]) -> bool:
+def try_hasty(nodes: list[Node]) -> None:
     """Stops the leader without asking `can-stop`. The gap is the time that the follower needs to catch up, so it has no bound."""
     leader, lagging = make_lagging(nodes)
-    cluster("restart", str(lagging))
+    cause(nodes, "restart", lagging)
     began = time.monotonic()
-    cluster("end", str(leader))
-    is_served = False
-    while not is_served and time.monotonic() < began + 4 * PATIENCE_S:
-        with contextlib.suppress(NoAnswerError, OSError):
-            is_served = connect(nodes[lagging % len(nodes)])(["set mark 2"])[0].raw == b"+OK\r\n"
+    cause(nodes, "end", leader)
+    wait_for("a write works", lambda: nodes[lagging % len(nodes)].redis().ask("set mark 2").text == b"OK", pause_s=0.001)
     print(f"SIGTERM    of node {leader} while node {lagging} is {BEHIND_MB} MB behind: gap {(time.monotonic() - began) * 1000:.0f} ms")
-    return is_served and cluster("restart", str(leader)) and await_whole(nodes)
+    cause(nodes, "restart", leader)
+    await_whole(nodes)
 
 
-def try_lagging(nodes: list[Address]) -> bool:
+def try_lagging(nodes: list[Node]) -> bool:
     leader, lagging = make_lagging(nodes)
-    is_held_back = not can_stop(nodes, leader)
-    cluster("restart", str(lagging))
+    is_held_back = not nodes[leader - 1].can_stop()
+    cause(nodes, "restart", lagging)
     began = time.monotonic()
-    is_whole = await_whole(nodes)
+    await_whole(nodes)
     print(f"node {lagging} was {BEHIND_MB} MB behind; can-stop said yes {time.monotonic() - began:.1f} s after its start")
-    return is_held_back and is_whole and try_fault(nodes, "SIGTERM", "end", "restart", 0.1)
+    return is_held_back and try_fault(nodes, "SIGTERM", "end", "restart", 0.1)
 
 
-def leader_of(nodes: list[Address]) -> int:
+def settled_leader(nodes: list[Node]) -> int:
     """The number of the node that leads, once both others have caught up."""
-    connect(nodes[0])(["set mark 1", "wait 2 0"])
-    words = [os.environ["RINGKV_BINARY"], "cluster", "databases", "--host", nodes[0][0], "--port", str(nodes[0][1])]
-    return int(re.findall(r"node (\d+) leads", subprocess.run(words, capture_output=True, check=True, text=True).stdout)[0])
+    nodes[0].redis().pipeline(["set mark 1", "wait 2 0"])
+    return leader_of(nodes).number
 
 
-def try_fault(nodes: list[Address], what: str, begin: str, end: str, bound_s: float) -> bool:
-    leader, is_over = leader_of(nodes), threading.Event()
+def try_fault(nodes: list[Node], what: str, begin: str, end: str, bound_s: float) -> bool:
+    leader = settled_leader(nodes)
     others = [node for number, node in enumerate(nodes, 1) if number != leader]
-    connect(others[0])([f"del counter:{begin}{at}" for at in range(CLIENTS)])
-    with ThreadPoolExecutor(2 * CLIENTS + 1) as threads:
-        busy = threads.submit(use_collections, connect(others[0]), is_over)
-        producers = [threads.submit(produce, connect(others[at % 2]), f"{begin}{at}", is_over) for at in range(CLIENTS)]
-        workers = [threads.submit(consume, connect(others[at // 2 % 2]), f"{begin}{at}") for at in range(CLIENTS)]
+    others[0].redis().pipeline([f"del counter:{begin}{at}" for at in range(CLIENTS)])
+    with workers(2 * CLIENTS + 1) as (threads, is_over):
+        busy = threads.submit(use_collections, others[0].redis().pipeline, is_over)
+        producers = [threads.submit(produce, others[at % 2].redis().pipeline, f"{begin}{at}", is_over) for at in range(CLIENTS)]
+        consumers = [threads.submit(consume, others[at // 2 % 2].redis().pipeline, f"{begin}{at}") for at in range(CLIENTS)]
         time.sleep(2)
-        has_happened = cluster(begin, str(leader))
+        cause(nodes, begin, leader)
         time.sleep(4)
-        is_over.set()
-    has_happened &= cluster(end, str(leader))
+    cause(nodes, end, leader)
     # A disk that was sick is not handed the leadership for a minute.
     if begin in ("freeze", "fill"):
-        has_happened &= cluster("restart", str(leader))
-    has_happened &= await_whole(nodes)
+        cause(nodes, "restart", leader)
+    await_whole(nodes)
     try:
         gap = max(busy.result(), *(one.result()[1] for one in producers))
-        pushed, popped = sum(one.result()[0] for one in producers), sum(one.result() for one in workers)
-    except (NoAnswerError, OSError) as why:
+        pushed, popped = sum(one.result()[0] for one in producers), sum(one.result() for one in consumers)
+    except OSError as why:
         print(f"{what:<10} of node {leader}: {why}")
         return False
     counts = f"pushed {pushed} · popped {popped}"
     print(f"{what:<10} of node {leader}: longest gap {gap * 1000:4.0f} ms (allowed {bound_s * 1000:.0f}) · {counts}")
-    return has_happened and pushed == popped and gap < bound_s
+    return pushed == popped and gap < bound_s
 
 
-def main(target: str) -> int:
-    nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
-    fill_collections(connect(nodes[0]))
-    verdicts = [try_fault(nodes, *fault) for fault in possible_faults()] + [try_lagging(nodes), try_hasty(nodes)]
+def main(_: object) -> int:
+    nodes = cluster(fragile_sites(3, has_disks=True), "--memory", "512MiB")
+    fill_collections(nodes[0].redis().pipeline)
+    verdicts = [try_fault(nodes, *fault) for fault in possible_faults(nodes)] + [try_lagging(nodes)]
+    try_hasty(nodes)
     print("every gap is within its bound; nothing lost, nothing twice" if all(verdicts) else "a gap is too long, or a client failed")
     return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    run_test(main, options(__doc__))

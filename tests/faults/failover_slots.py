@@ -1,4 +1,4 @@
-"""What clients of Redis Cluster notice when a node of three fails: `scripts/failover.sh --slots` calls this.
+"""What clients of Redis Cluster notice when a node of three fails.
 
 Each client appends numbers to a list of its own in a strict namespace, and follows MOVED as libraries do. A number whose answer was lost is
 not sent again. In the end every list must have each answered number once, in order. Gaps are told apart: those of the keys that the failed
@@ -7,21 +7,19 @@ node led, and those of the others.
 
 from __future__ import annotations
 
-import os
 import re
-import socket
-import subprocess
-import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from failover_redis import Address, cluster, possible_faults
-from redis_diff import Answer, NoAnswerError, read_answer
+from tests.harness.faults import cause, fragile_sites
+from tests.harness.nodes import Node, cluster
+from tests.harness.processes import options, run_test, workers
+from tests.harness.resp import Answer, Connection
+
+from .failover_redis import possible_faults
 
 CLIENTS = 12
-SLOTS_PORT_ABOVE = 78
 # A library gives a silent node up after this long, and asks another.
 PATIENCE_S = 0.25
 # No election touches the keys of other nodes, but their nodes are busy with it for a moment.
@@ -31,11 +29,11 @@ OTHERS_S = 0.5
 class Client:
     """One connection at a time, to the node that has its key."""
 
-    def __init__(self, nodes: list[Address]) -> None:
+    def __init__(self, nodes: list[Node]) -> None:
         self.nodes, self.node = nodes, nodes[0]
-        self.link: socket.socket | None = None
+        self.link: Connection | None = None
 
-    def go(self, node: Address) -> None:
+    def go(self, node: Node) -> None:
         if self.link:
             self.link.close()
         self.node, self.link = node, None
@@ -46,32 +44,31 @@ class Client:
             is_sent = False
             try:
                 if not self.link:
-                    self.link = socket.create_connection(self.node, PATIENCE_S)
-                    self.reader = self.link.makefile("rb")
-                self.link.sendall(f"{line}\r\n".encode())
+                    self.link = Connection(self.node.slots_port, self.node.host, PATIENCE_S)
+                self.link.send([line])
                 is_sent = True
-                answer = read_answer(self.reader)
-            except (OSError, NoAnswerError):
+                answer = self.link.read()
+            except OSError:
                 self.go(self.nodes[(self.nodes.index(self.node) + 1) % len(self.nodes)])
                 if is_sent:
                     return None
                 time.sleep(0.005)
                 continue
             if moved := re.match(rb"-MOVED \d+ (.*):(\d+)", answer.raw):
-                self.go((moved[1].decode(), int(moved[2])))
+                self.go({(node.host, node.slots_port): node for node in self.nodes}[moved[1].decode(), int(moved[2])])
             elif not answer.raw.startswith((b"-TRYAGAIN", b"-CLUSTERDOWN")):
                 return None if answer.raw.startswith(b"-UNKNOWN") else answer
 
 
 class Outcome(NamedTuple):
-    master: Address
+    master: Node
     gap_s: float
     answered: int
     unknown: int
     is_right: bool
 
 
-def append(nodes: list[Address], key: str, is_over: threading.Event) -> Outcome:
+def append(nodes: list[Node], key: str, is_over: threading.Event) -> Outcome:
     client, answered, sent, gap_s = Client(nodes), [], 0, 0.0
     client.ask(f"llen {key}")
     master, last = client.node, time.monotonic()
@@ -88,15 +85,13 @@ def append(nodes: list[Address], key: str, is_over: threading.Event) -> Outcome:
     return Outcome(master, gap_s, len(answered), sent - len(answered), is_right)
 
 
-def try_fault(nodes: list[Address], failing: int, what: str, begin: str, end: str, bound_s: float) -> bool:
-    is_over = threading.Event()
-    with ThreadPoolExecutor(CLIENTS) as threads:
+def try_fault(nodes: list[Node], failing: int, what: str, begin: str, end: str, bound_s: float) -> bool:
+    with workers(CLIENTS) as (threads, is_over):
         clients = [threads.submit(append, nodes, f"{begin}:{at}", is_over) for at in range(CLIENTS)]
         time.sleep(2)
-        has_happened = cluster(begin, str(failing))
+        cause(nodes, begin, failing)
         time.sleep(4)
-        is_over.set()
-    has_happened &= cluster(end, str(failing))
+    cause(nodes, end, failing)
     time.sleep(6)
     outcomes = [client.result() for client in clients]
     its, others = ([one.gap_s for one in outcomes if (one.master == nodes[failing - 1]) == is_its] for is_its in (True, False))
@@ -104,19 +99,17 @@ def try_fault(nodes: list[Address], failing: int, what: str, begin: str, end: st
     answered, unknown = sum(one.answered for one in outcomes), sum(one.unknown for one in outcomes)
     is_right = all(one.is_right for one in outcomes)
     print(f"{what:<10} of node {failing}: {gaps} · answered {answered} · unknown {unknown} · {'all there once' if is_right else 'WRONG'}")
-    return has_happened and is_right and max(its) < bound_s and max(others) < OTHERS_S
+    return is_right and max(its) < bound_s and max(others) < OTHERS_S
 
 
-def main(target: str) -> int:
-    native = re.findall(r"([\d.]+):(\d+)", target)
-    words = [os.environ["RINGKV_BINARY"], "namespace", "create", "accounts", "--strict", "--host", native[0][0], "--port", native[0][1]]
+def main(_: object) -> int:
+    nodes = cluster(fragile_sites(3, has_disks=True), "--redis-cluster-port", 0)
     time.sleep(3)
-    subprocess.run(words, check=True, capture_output=True)
-    nodes = [(host, int(port) + SLOTS_PORT_ABOVE) for host, port in native]
-    verdicts = [try_fault(nodes, 1 + at % len(nodes), *fault) for at, fault in enumerate(possible_faults())]
+    nodes[0].tool("namespace", "create", "accounts", "--strict")
+    verdicts = [try_fault(nodes, 1 + at % len(nodes), *fault) for at, fault in enumerate(possible_faults(nodes))]
     print("every gap is within its bound; nothing lost, nothing twice" if all(verdicts) else "a gap is too long, or a list is wrong")
     return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    run_test(main, options(__doc__))

@@ -1,38 +1,31 @@
-"""Histories of three real nodes under random faults: `scripts/failover.sh --histories` calls this.
+"""Histories of three real nodes under random faults.
 
 Clients of both protocols, at every node, share registers, counters and queues, in the databases and in a strict namespace. Meanwhile nodes
 are killed, stopped for longer than a lease and cut off from their peers, and their wall clocks are stepped. `history_check.py` judges
 every answer.
-
-    RINGKV_HISTORY_SEED, RINGKV_HISTORY_ROUNDS    which faults, and how many times each (1 and 2)
 """
 
 from __future__ import annotations
 
-import importlib
+import argparse
 import itertools
-import os
 import random
-import re
 import socket
-import subprocess
-import sys
 import threading
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
-import history_check
-from failover_redis import REDIS_PORT_ABOVE, Address, cluster, leader_of
-from failover_slots import SLOTS_PORT_ABOVE
-from history_check import NEVER, Event
-from redis_diff import NoAnswerError, read_answer
+from tests import ringkv_client as native
+from tests.harness.faults import cause, fragile_sites, is_possible
+from tests.harness.nodes import Node, cluster
+from tests.harness.processes import options, run_test, workers
+from tests.harness.resp import Connection
 
-sys.path.append(str(Path(__file__).parent.parent / "tests"))
-native: Any = importlib.import_module("ringkv_client")
+from . import history_check
+from .failover_redis import settled_leader
+from .history_check import NEVER, Event
 
 # Of each kind, in each store. With these, every node leads some keys of the strict namespace.
 KEYS = 6
@@ -57,7 +50,7 @@ class RefusedError(Exception):
 class Link:
     """A connection that is made again when it has broken. `ask` raises OSError where the outcome is unknown."""
 
-    def __init__(self, node: Address, is_strict: bool) -> None:
+    def __init__(self, node: Node, is_strict: bool) -> None:
         self.node, self.is_strict = node, is_strict
         self.socket: socket.socket | None = None
 
@@ -81,7 +74,7 @@ class Link:
             raise RefusedError from why
         try:
             return self.exchange(words)
-        except (OSError, NoAnswerError) as why:
+        except OSError as why:
             self.close()
             raise OSError from why
 
@@ -90,14 +83,11 @@ class RedisLink(Link):
     """It does not follow MOVED: a node that has lost its lead is asked on and on."""
 
     def open(self) -> None:
-        above = SLOTS_PORT_ABOVE if self.is_strict else REDIS_PORT_ABOVE
-        self.socket = socket.create_connection((self.node[0], self.node[1] + above), PATIENCE_S)
-        self.reader = self.socket.makefile("rb")
+        self.link = Connection(self.node.slots_port if self.is_strict else self.node.redis_port, self.node.host, PATIENCE_S)
+        self.socket = self.link.socket
 
     def exchange(self, words: Words) -> Values:
-        assert self.socket
-        self.socket.sendall(" ".join(map(str, words)).encode() + b"\r\n")
-        answer = read_answer(self.reader)
+        answer = self.link.ask(" ".join(map(str, words)))
         if answer.raw.startswith(REDIS_REFUSALS):
             raise RefusedError
         if answer.raw.startswith(b"-UNKNOWN"):
@@ -108,7 +98,7 @@ class RedisLink(Link):
 
 class NativeLink(Link):
     def open(self) -> None:
-        self.client = native.Client(*self.node, namespace=NAMESPACE_ID if self.is_strict else 1)
+        self.client = native.Client(self.node.host, self.node.port, namespace=NAMESPACE_ID if self.is_strict else 1)
         self.client.socket.settimeout(PATIENCE_S)
         self.socket = self.client.socket
 
@@ -171,7 +161,7 @@ class Store:
             self.request(link, draw.choice(kinds), draw.randrange(KEYS))
         link.close()
 
-    def judge(self, node: Address) -> list[str]:
+    def judge(self, node: Node) -> list[str]:
         """Reads everything a last time, and says what is wrong."""
         link, wrong = NativeLink(node, self.is_strict), []
         for key in range(KEYS):
@@ -183,7 +173,7 @@ class Store:
             wrong += [f"queue{key}: {why}" for why in history_check.queue(self.seen["push", key], self.seen["move", key], done, left)]
         return wrong
 
-    def report(self, node: Address) -> bool:
+    def report(self, node: Node) -> bool:
         wrong, counts = self.judge(node), Counter(self.outcomes)
         for link, protocol in ((RedisLink, "Redis"), (NativeLink, "native")):
             told = " · ".join(f"{outcome} {counts[link, outcome]}" for outcome in ("answered", "refused", "unknown"))
@@ -193,7 +183,7 @@ class Store:
         return not wrong
 
 
-# The words of cluster.sh that begin a fault of a node, and those that end it.
+# The words of harness/faults.py that begin a fault of a node, and those that end it.
 Fault = Callable[[int], tuple[list[str], list[str]]]
 
 
@@ -205,53 +195,49 @@ def step(seconds: str) -> Fault:
     return lambda node: ([f"clock {node} {seconds}"], [f"clock {node} +0"])
 
 
-def faults() -> dict[str, Fault]:
+def faults(nodes: list[Node]) -> dict[str, Fault]:
     """Those that are possible here."""
     possible: dict[str, Fault] = {
         "kill -9": lambda node: ([f"kill {node}"], [f"restart {node}"]),
         "SIGSTOP": lambda node: ([f"stop {node}"], [f"cont {node}"]),
         "SIGTERM": lambda node: ([f"end {node}"], [f"restart {node}"]),
     }
-    if cluster("heal", "1"):
+    if is_possible(nodes, "heal"):
         possible["cut off from its peers"] = lambda node: (paths("partition", node), paths("heal", node))
         possible["one path lost"] = lambda node: (paths("partition", node)[:1], paths("heal", node)[:1])
     else:
         print("no network namespaces here: no node is cut off")
-    if cluster("clock", "1", "+0"):
+    if is_possible(nodes, "clock", "+0"):
         possible |= {f"clock {seconds} s": step(seconds) for seconds in ("+0.3", "-30", "+3600")}
     else:
         print("no libfaketime here: no clock is stepped")
     return possible
 
 
-def disturb(nodes: list[Address], draw: random.Random, rounds: int) -> None:
+def disturb(nodes: list[Node], draw: random.Random, rounds: int) -> None:
     """Each fault once a round, mostly at the leader of the databases."""
-    possible = list(faults().items())
+    possible = list(faults(nodes).items())
     for name, fault in (one for _ in range(rounds) for one in draw.sample(possible, len(possible))):
-        node = leader_of(nodes) if draw.randrange(4) else draw.randint(1, len(nodes))
+        node = settled_leader(nodes) if draw.randrange(4) else draw.randint(1, len(nodes))
         print(f"node {node}: {name}", flush=True)
         for lines, seconds in zip(fault(node), (FAULT_S, REST_S)):
             for line in lines:
-                assert cluster(*line.split()), f"cluster.sh {line} has failed"
+                cause(nodes, *line.split())
             time.sleep(seconds)
 
 
-def is_right_under(disturbance: Callable[[], None], nodes: list[Address], draw: random.Random) -> bool:
+def is_right_under(disturbance: Callable[[], None], nodes: list[Node], draw: random.Random) -> bool:
     """Lets the clients work through a disturbance, and judges what they have seen."""
-    create = [os.environ["RINGKV_BINARY"], "namespace", "create", "accounts", "--strict", "--host", nodes[0][0], "--port", str(nodes[0][1])]
-    subprocess.run(create, check=True, capture_output=True)
-    stores, is_over = [Store(False), Store(True)], threading.Event()
+    nodes[0].tool("namespace", "create", "accounts", "--strict")
+    stores = [Store(False), Store(True)]
     # Readers of their own go on asking a leader whose writers wait for a majority.
     clients = list(itertools.product(stores, (RedisLink, NativeLink), nodes, (["write", "count", "push", "move"], ["read", "look"])))
-    with ThreadPoolExecutor(len(clients)) as threads:
+    with workers(len(clients)) as (threads, is_over):
         working = [
             threads.submit(store.work, link(node, store.is_strict), kinds, draw.getrandbits(32), is_over)
             for store, link, node, kinds in clients
         ]
-        try:
-            disturbance()
-        finally:
-            is_over.set()
+        disturbance()
     for client in working:
         client.result()
     verdicts = [store.report(nodes[0]) for store in stores]
@@ -259,12 +245,14 @@ def is_right_under(disturbance: Callable[[], None], nodes: list[Address], draw: 
     return all(verdicts)
 
 
-def main(target: str) -> int:
-    nodes = [(host, int(port)) for host, port in re.findall(r"([\d.]+):(\d+)", target)]
-    draw = random.Random(int(os.environ.get("RINGKV_HISTORY_SEED", "1")))
+def main(given: argparse.Namespace) -> int:
+    nodes, draw = cluster(fragile_sites(3, has_clocks=True), "--redis-cluster-port", 0), random.Random(given.seed)
     time.sleep(3)
-    return 0 if is_right_under(lambda: disturb(nodes, draw, int(os.environ.get("RINGKV_HISTORY_ROUNDS", "2"))), nodes, draw) else 1
+    return 0 if is_right_under(lambda: disturb(nodes, draw, given.rounds), nodes, draw) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    parser = options(__doc__)
+    parser.add_argument("--seed", type=int, default=1, help="picks the order of the faults, and their nodes (%(default)s)")
+    parser.add_argument("--rounds", type=int, default=2, help="how often each fault happens (%(default)s)")
+    run_test(main, parser)

@@ -1,8 +1,6 @@
 """Three nodes grow from plain connections to TLS and get users, while every packet between them and their clients is recorded.
 
-    unshare --net python3 tests/faults/secured.py FOLDER_OF_PROGRAMS
-
-It needs root, and runs only in a network namespace of its own.
+It needs root, and runs in a network namespace of its own.
 """
 
 from __future__ import annotations
@@ -12,15 +10,16 @@ import http.client
 import socket
 import ssl
 import struct
-import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from ringkv_client import Client, Error
+from tests.harness.machines import isolate
+from tests.harness.nodes import Node, Site
+from tests.harness.peers import redis_server, redis_tls
+from tests.harness.processes import attempt, built, folder, options, output, run_test
+from tests.ringkv_client import Client, Error
 
 HOSTS = ["10.9.0.1", "10.9.0.2", "10.9.0.3"]
 OTHER_MACHINE = ("10.9.0.9", 0)
@@ -31,7 +30,7 @@ ETH_P_IP, SO_RCVBUFFORCE, SOL_PACKET, PACKET_STATISTICS = 0x0800, 33, 263, 6
 
 
 def run(*words: object) -> str:
-    done = subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    done = attempt(*words)
     return done.stdout + done.stderr
 
 
@@ -66,10 +65,10 @@ def captured(work: Callable[[], None]) -> bytes:
 class Cluster:
     """The nodes, and their clients."""
 
-    def __init__(self, programs: Path, folder: Path) -> None:
-        self.program, self.folder = programs / "ringkv", folder
+    def __init__(self, folder: Path) -> None:
+        self.program, self.folder = built(), folder
         self.secret, self.ca = folder / "secret", folder / "ca.crt"
-        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
+        self.nodes: dict[str, Node] = {}
         self.secret.write_text(SECRET)
         (folder / "key").write_text("k" * 32)
         assert "--tls-dir" in run(self.program, "certs", "--dir", folder, *HOSTS)
@@ -79,16 +78,12 @@ class Cluster:
     def start(self, host: str, plain: str = "") -> None:
         """With TLS if `plain` is given."""
         if host in self.nodes:
-            self.nodes[host].terminate()
-            assert self.nodes[host].wait(PATIENCE_S) == 0
+            self.nodes[host].stop()
         founders = ",".join(f"{host[-1]}={host}:{NATIVE}" for host in HOSTS)
-        line = f"--host {host} --node-id {host[-1]} --founders {founders} --data data{host} --secret-file secret --cluster-key key"
-        line += " --memory 64MiB --vnodes 16 --spin-us 0 --quiet" + (f" --tls-dir {host} --tls-plain {plain}" if plain else "")
-        with (self.folder / f"{host}.log").open("wb") as log:
-            self.nodes[host] = subprocess.Popen([self.program, *line.split()], cwd=self.folder, stdout=log, stderr=log)
-
-    def logs(self, host: str, wanted: str) -> None:
-        says(wanted, (self.folder / f"{host}.log").read_text)
+        line = f"--host {host} --node-id {host[-1]} --founders {founders} --memory 64MiB --vnodes 16 --spin-us 0 --quiet"
+        files = ["--secret-file", self.secret, "--cluster-key", self.folder / "key"]
+        tls = ["--tls-dir", self.folder / host, "--tls-plain", plain] if plain else []
+        self.nodes[host] = Node(*line.split(), *files, *tls, site=Site(data=self.folder / f"data{host}"), is_verbatim=True)
 
     def shell(self, host: str, line: str, tls: bool = True) -> str:
         return run(self.program, *line.split(), "--host", host, "--secret-file", self.secret, *(["--tls-ca", self.ca] if tls else []))
@@ -133,15 +128,14 @@ def all_clients(cluster: Cluster) -> None:
     says("ringkv_tls_certificate_end_seconds", lambda: cluster.page(HOSTS[1], "/metrics", f"default:{SECRET}"))
     says("ertificate", lambda: cluster.page(HOSTS[1], "/", f"default:{SECRET}"))
     load = [f"native://{HOSTS[1]}:{NATIVE}", "--fill", "--keys", 20, "--tls-ca", cluster.ca, "--secret-file", cluster.secret]
-    says("put 20 0", lambda: " ".join(run(cluster.program.with_name("loadgen"), "--target", *load).split()))
+    says("put 20 0", lambda: " ".join(run(built("loadgen"), "--target", *load).split()))
     own = cluster.folder / HOSTS[0]
-    line = f"--bind 127.0.0.1 --port 0 --tls-port 6379 --tls-cert-file tls.crt --tls-key-file tls.key --tls-ca-cert-file {cluster.ca}"
-    cluster.nodes["source"] = subprocess.Popen(["redis-server", *line.split()], cwd=own, stdout=subprocess.DEVNULL)
+    source = redis_server(*redis_tls(own)).port
     shown = f"--cacert {cluster.ca} --cert {own}/tls.crt --key {own}/tls.key"
-    says("OK", lambda: run("redis-cli", "--tls", *shown.split(), "set", "moved", VALUE))
-    flags = shown.replace("--cacert", "--ca").replace("--", "--source-tls-")
+    says("OK", lambda: run("redis-cli", "-p", source, "--tls", *shown.split(), "set", "moved", VALUE))
+    flags = f"rediss://127.0.0.1:{source} " + shown.replace("--cacert", "--ca").replace("--", "--source-tls-")
     flags += f" --host {HOSTS[1]} --tls-ca {cluster.ca} --secret-file {cluster.secret}"
-    says(VALUE, lambda: run(cluster.program, "import", "rediss://127.0.0.1", *flags.split()) + cluster.redis(HOSTS[2], "get moved"))
+    says(VALUE, lambda: run(cluster.program, "import", *flags.split()) + cluster.redis(HOSTS[2], "get moved"))
 
 
 def plain_answer(port: int, request: bytes) -> str:
@@ -179,7 +173,7 @@ def users(cluster: Cluster) -> None:
     for host in HOSTS:
         log_in(host)
     assert all(cluster.page(HOSTS[0], "/", login).startswith("status=401") for login in ("", "app:pw", "watcher:wrong"))
-    cluster.logs(HOSTS[0], "watcher")
+    cluster.nodes[HOSTS[0]].await_line("watcher")
     says("(nil)", lambda: cluster.redis(HOSTS[2], "acl deluser app") + cluster.redis(HOSTS[2], "--no-raw acl getuser app"))
     for link in [links[-1], *(client.socket for client in natives)]:
         with suppress(ConnectionResetError):
@@ -190,7 +184,7 @@ def renewal(cluster: Cluster) -> None:
     host = HOSTS[2]
     old = cluster.connect(host).getpeercert()
     (cluster.folder / host / "tls.key").write_text((cluster.folder / HOSTS[0] / "tls.key").read_text())
-    cluster.logs(host, "the old certificate stays in use")
+    cluster.nodes[host].await_line("the old certificate stays in use")
     assert cluster.connect(host).getpeercert() == old
     run(cluster.program, "certs", "--dir", cluster.folder, "--days", 30, host)
     cluster.tls.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -198,27 +192,18 @@ def renewal(cluster: Cluster) -> None:
     cluster.serves(host)
 
 
-def main(programs: Path) -> None:
-    assert not run("ip", "-o", "address"), "this is no new network namespace"
-    assert not run("ip", "link", "set", "lo", "up")
-    assert not any(run("ip", "address", "add", host, "dev", "lo") for host in [*HOSTS, OTHER_MACHINE[0]])
-    with tempfile.TemporaryDirectory() as folder:
-        cluster = Cluster(programs, Path(folder))
-        try:
-            grow(cluster)
-            packets = captured(lambda: all_clients(cluster))
-            assert VALUE.encode() not in packets and SECRET.encode() not in packets
-            print(f"{len(packets)} bytes of packets have no value and no secret in clear text")
-            for part in (refusals, users, renewal):
-                part(cluster)
-        except BaseException:
-            print(*(log.read_text()[-2000:] for log in sorted(cluster.folder.glob("*.log"))), sep="\n")
-            raise
-        finally:
-            for node in cluster.nodes.values():
-                node.kill()
-                node.wait()
+def main(_: object) -> None:
+    isolate()
+    for host in [*HOSTS, OTHER_MACHINE[0]]:
+        output("ip", "address", "add", host, "dev", "lo")
+    cluster = Cluster(folder())
+    grow(cluster)
+    packets = captured(lambda: all_clients(cluster))
+    assert VALUE.encode() not in packets and SECRET.encode() not in packets
+    print(f"{len(packets)} bytes of packets have no value and no secret in clear text")
+    for part in (refusals, users, renewal):
+        part(cluster)
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]).absolute())
+    run_test(main, options(__doc__))

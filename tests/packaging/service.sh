@@ -3,11 +3,10 @@
 # process that is killed are started again with their data, and what was installed goes away. The node comes from the tarball of
 # package.sh. Then its .deb is installed, upgraded and purged.
 #
-#   tests/packaging/service.sh [NODE]    the program, target/release/ringkv if none is named
-#
+# RINGKV names the program; without it, cargo builds a release.
 # Needs root, dpkg and systemd-nspawn (Debian: systemd-container, dbus). Nothing of this machine is changed.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 # What the container's systemd runs; the first thing that is not so ends it.
 inside() {
@@ -88,7 +87,7 @@ if [ "${1:-}" = --inside ]; then
 fi
 
 # The mounts below are of a namespace of its own, and end with it.
-[ "${1:-}" = --apart ] || exec unshare --mount "$0" --apart "$(realpath "${1:-${CARGO_TARGET_DIR:-target}/release/ringkv}")"
+[ "${1:-}" = --apart ] || exec unshare --mount tests/packaging/service.sh --apart
 
 # This machine's own files, with an overlay in memory that takes what is written.
 share=$(mktemp -d)
@@ -96,7 +95,7 @@ trap 'umount -l "$share/root" "$share" 2>/dev/null || true; rmdir "$share"' EXIT
 mount -t tmpfs tmpfs "$share"
 mkdir "$share"/{upper,work,root,check}
 mount -t overlay overlay -o "lowerdir=/,upperdir=$share/upper,workdir=$share/work" "$share/root"
-scripts/package.sh --quick --binary "$2" --out "$share/check"
+scripts/package.sh --quick ${RINGKV:+--binary "$RINGKV"} --out "$share/check"
 cat >"$share/root/etc/systemd/system/check.service" <<END
 [Unit]
 Requires=dbus.service

@@ -1,14 +1,13 @@
 #!/usr/bin/env bash
 # Holds the service units against systemd's own judgement: no line that it does not understand, and an exposure of at most 2.0 out of 10.
-#
-#   tests/packaging/units.sh BINARY
-#
-# The units are installed below a temporary folder, and looked at there.
+# The units are installed below a temporary folder, and looked at there. RINGKV names the program; without it, cargo builds one.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
+[ -n "${RINGKV:-}" ] || cargo build --locked --release --quiet
+RINGKV=$(realpath "${RINGKV:-${CARGO_TARGET_DIR:-target}/release/ringkv}")
 folder=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-units.XXXXXX")
 trap 'rm -rf "$folder"' EXIT
-scripts/install.sh --binary "$1" --root "$folder/root" >/dev/null
+scripts/install.sh --binary "$RINGKV" --root "$folder/root" >/dev/null
 for unit in ringkv.service ringkv-tune.service ringkv-snapshot.{service,timer}; do
     # systemd looks whether the program is there.
     sed "s|=\(-\{0,1\}\)/usr/local/|=\1$folder/root/usr/local/|" "$folder/root/etc/systemd/system/$unit" >"$folder/$unit"

@@ -522,7 +522,7 @@ fn a_node_that_stands_still_is_left_out_and_taken_in_again() {
         let mut clients: Vec<Client> = others.iter().map(|at| cluster.client(*at, Level::Quorum)).collect();
         let mut all = cluster.client(others[0], Level::All);
         nudge(cluster.node(stopped).pid(), Nudge::Pause).expect("it is ours");
-        // The node never answers, so an answer shows that nobody waits for it. `scripts/failover.sh` measures how soon.
+        // The node never answers, so an answer shows that nobody waits for it. `tests/faults/failover.py` measures how soon.
         let is_noticed = becomes(PATIENCE, || matches!(all.put(b"key", b"value"), Err(ClientError::Unavailable { need: 3, alive: 2 })));
         let is_answered = (0..64u8).all(|key| {
             let client = &mut clients[usize::from(key) % 2];
@@ -912,7 +912,7 @@ fn folder_version(cluster: &Cluster, at: usize) -> u64 {
     version.and_then(|version| version.parse().ok()).unwrap_or_else(|| panic!("{told:?}"))
 }
 
-/// One program plays both versions, so this tests only the rules of versions. `scripts/failover.sh --upgrade` runs two programs.
+/// One program plays both versions, so this tests only the rules of versions. `tests/faults/upgrade.py` runs two programs.
 #[test]
 fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
     if !cfg!(debug_assertions) {

@@ -1,4 +1,4 @@
-//! The memcached port of a real node: what it shares with Redis clients, and what must hold over a restart. `scripts/memcached.sh` compares
+//! The memcached port of a real node: what it shares with Redis clients, and what must hold over a restart. `memcached_diff.py` compares
 //! single replies with those of memcached, and runs other people's clients.
 
 use crate::common::typed::Typed;

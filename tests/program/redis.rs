@@ -1,5 +1,5 @@
-//! The Redis port of a real node: what must hold over restarts, between connections and across cores. `scripts/redis_answers.sh` compares
-//! single answers with those of Redis, `scripts/redis_clients.sh` has other people's libraries.
+//! The Redis port of a real node: what must hold over restarts, between connections and across cores. `tests/compat/redis_diff.py` compares
+//! single answers with those of Redis, `tests/compat/redis_clients.py` has other people's libraries.
 
 mod busy;
 mod cache;

@@ -1,5 +1,5 @@
-//! The translator by itself. `tests/program/memcached.rs` has the commands on a node, and `tests/compat/memcached_diff.py` compares them with
-//! memcached.
+//! The translator by itself. `tests/program/memcached.rs` has the commands on a node, and `tests/compat/memcached_diff.py` compares them
+//! with memcached.
 
 use super::{Translator, Words, answer, find, number, put_number};
 use ringkv_wire::resp::{Answer, RequestReader};

@@ -23,6 +23,7 @@ def count(send: Callable[[int], object]) -> None:
 def redis_py() -> None:
     from redis.backoff import NoBackoff
     from redis.retry import Retry
+
     from redis.sentinel import Sentinel
 
     # By default a silent Sentinel is tried several times before the next one.

@@ -1,4 +1,4 @@
-//! Clients of Sentinel find the leader at every node, under the name that it announces. `tests/faults/failover_sentinel.py` has real libraries.
+//! Clients of Sentinel find the leader at every node, under the name that it announces. `failover_sentinel.py` has real libraries.
 
 use super::{Cluster, NODES, PATIENCE, TURN, data_of, flags, free_ports, start_with};
 use crate::common::typed::Typed;

@@ -1,0 +1,77 @@
+"""The servers of the benchmarks. All run on one CPU, and end with their row or another `scope`."""
+
+import os
+import re
+import time
+from collections.abc import Sequence
+
+from tests.harness.nodes import Node, cluster
+from tests.harness.peers import Peer, memcached_server, redis_server
+from tests.harness.processes import Missing, attempt, built, need, wait_for
+from tests.harness.resp import Connection
+
+from .measure import MIB, NODE_CPU, say
+
+
+def start_node(*flags: str, program: Sequence[str] = ()) -> Node:
+    return Node("--cores", NODE_CPU, *flags, program=program).ready()
+
+
+def founded(count: int, *flags: str, program: Sequence[str] = ()) -> list[Node]:
+    return cluster(count, "--cores", NODE_CPU, "--memory", "1GiB", *flags, program=program)
+
+
+def merged(node: Node) -> None:
+    """Waits until merges have ended: the node writes nothing more."""
+    for _ in range(200):
+        before = node.written_bytes()
+        time.sleep(3)
+        if node.written_bytes() - before < MIB:
+            return
+    say("             merges still run after ten minutes")
+
+
+class Several:
+    """Servers that are measured as one. The first one gets the load."""
+
+    def __init__(self, servers: Sequence[Node | Peer]) -> None:
+        self.servers, self.target, self.port = servers, servers[0].target, servers[0].port
+
+    def cpu_seconds(self) -> float:
+        return sum(server.cpu_seconds() for server in self.servers)
+
+    def kill(self) -> None:
+        for server in self.servers:
+            server.kill()
+
+
+def version_of(program: str) -> str:
+    """A peer's name and version. Raises Missing if it is left out or not installed."""
+    if os.environ.get("RINGKV_PEERS") == "no":
+        raise Missing("peers are left out")
+    need(program)
+    found = re.search(r"\d+\.\d+(\.\d+)?", attempt(program, "--version").stdout)
+    return f"{program.replace('redis-server', 'Redis')} {found[0] if found else '?'}"
+
+
+def start_redis(*flags: object, fsync: str = "", scheme: str = "redis") -> Peer:
+    version_of("redis-server")
+    return redis_server(*(["--appendonly", "yes", "--appendfsync", fsync] if fsync else []), *flags, scheme=scheme, cpu=NODE_CPU)
+
+
+def three_redis() -> Several:
+    """Redis with two replicas. Each syncs before it answers, and loadgen waits for one replica."""
+    master = start_redis("--repl-diskless-sync-delay", 0, fsync="always", scheme="redis-wait")
+    replicas = [start_redis("--replicaof", "127.0.0.1", master.port, fsync="always") for _ in range(2)]
+    wait_for("the replicas are online", lambda: Connection(master.port).call("info replication").count(b"state=online") == 2)
+    return Several([master, *replicas])
+
+
+def start_memcached() -> Peer:
+    version_of("memcached")
+    return memcached_server("-m", 2048, "-c", 4096, cpu=NODE_CPU)
+
+
+def bare_server(value_bytes: int, *flags: object) -> Peer:
+    """Does only the I/O of gets and puts: see bench/src/bin/bare/main.rs."""
+    return Peer(built("bare"), "PORT", value_bytes, *flags, cpu=NODE_CPU)
