@@ -384,20 +384,18 @@ class Pair:
         listed = [part.text or b"" for side in self.ask([(b"KEYS", b"*")]) for part in side[0].parts]
         keys = sorted({*ALL_KEYS, *listed})
         types, others = self.ask([(b"TYPE", key) for key in keys])
-        for key, one, other in zip(keys, types, others):
-            commands = [about(key, READ.get(one.text or b"", [b"EXISTS"])), (b"PTTL", key)]
-            rows = [((b"TYPE", key), one, other), *zip(commands, *self.ask(commands))]
-            different = next((Difference(0, *row) for row in rows if not alike(*row)), None)
-            if different := different or self.verify(key):
-                yield different
-            elif not self.keeps_keys:
-                yield from self.compare_moved(key, one.text or b"")
-
-    def verify(self, key: bytes) -> Difference | None:
-        """The count of a collection must equal its elements."""
-        command = (b"VERIFY-KEY", key)
-        fault = self.ringkv.ask([command])[0]
-        return None if fault.raw in NOTHING else Difference(0, command, Answer(NOTHING[0]), fault)
+        reads = [about(key, READ.get(one.text or b"", [b"EXISTS"])) for key, one in zip(keys, types)]
+        # A pipeline for each kind of command: round trips for each key would take longer than the seed.
+        values, ttls = (zip(commands, *self.ask(commands)) for commands in (reads, [(b"PTTL", key) for key in keys]))
+        # The count of a collection must equal its elements.
+        faults = self.ringkv.ask([(b"VERIFY-KEY", key) for key in keys])
+        for key, one, other, value, ttl, fault in zip(keys, types, others, values, ttls, faults):
+            if different := [row for row in [((b"TYPE", key), one, other), value, ttl] if not alike(*row)]:
+                yield Difference(0, *different[0])
+            elif fault.raw not in NOTHING:
+                yield Difference(0, (b"VERIFY-KEY", key), Answer(NOTHING[0]), fault)
+            elif one.text in READ and not self.keeps_keys:
+                yield from self.compare_moved(key, one.text)
 
     def compare_moved(self, key: bytes, of_type: bytes) -> Iterator[Difference]:
         """Gives each server the value as the other one dumps it, and reads it again."""

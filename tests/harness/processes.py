@@ -75,7 +75,7 @@ def prepare() -> None:
 
 
 def run_test(test: Callable[[argparse.Namespace], int | None], parser: argparse.ArgumentParser) -> NoReturn:
-    """Runs a test in a scope. It fails by an exception or by returning an exit code; then the end of each log is shown."""
+    """Runs a test in a scope. It fails by an exception or by returning an exit code; then the nodes' last lines are shown."""
     given = parser.parse_args()
     prepare()
     with scope() as path:
@@ -86,8 +86,9 @@ def run_test(test: Callable[[argparse.Namespace], int | None], parser: argparse.
             print(f"FAILED: {why}", file=sys.stderr)
             code = 2
         except BaseException:
-            for log in sorted(path.rglob("*.log"), key=os.path.getmtime)[-6:]:
-                print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-6:], sep="\n", file=sys.stderr)
+            sys.stdout.flush()
+            for log in sorted(path.rglob("node-*.log"), key=os.path.getmtime)[-4:]:
+                print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-5:], sep="\n", file=sys.stderr)
             print(f"FAILED: data and logs are in {path}", file=sys.stderr)
             raise
     sys.exit(code)
