@@ -100,28 +100,27 @@ async fn rounds_in_a_cut(talk: &Talk) -> Option<Vec<String>> {
     Some(rows.split("round-").skip(1).map(|rest| rest[..6].to_owned()).collect())
 }
 
-/// One node freezes late for a cut. Meanwhile a client of the third node writes all keys. Each node has each role once.
+/// A command is committed, and its row for one host is held up during a cut. Any node may take the cut, so the roles go round.
 fn cut_under_writer(cluster: Directed) -> Verdict {
     let cluster = cluster.with_spread_database();
     let write = |node, round: usize| {
         let (port, pairs) = (cluster.redis_port(node), Vec::from_iter(keys().iter().map(|key| format!("{key} round-{round:06}"))));
         drop(cluster.spawn(async move |io| Talk::open(&io, port).await?.ask(&lines(&[&format!("mset {}", pairs.join(" "))])).await));
-        cluster.run.world.run_for(MOMENT / 5);
+        cluster.run.world.run_for(MOMENT);
     };
-    for [asked, late, third] in [[0, 1, 2], [1, 2, 0], [2, 0, 1]] {
-        let (world, port) = (&cluster.run.world, cluster.redis_port(asked));
-        let [asked, late] = [asked, late].map(|node| cluster.machine(node));
-        write(third, 0);
-        world.run_for(MOMENT);
+    let world = &cluster.run.world;
+    let set_hanging = |hangs| (0..3).for_each(|node| world.faults(cluster.machine(node), |faults| faults.disk_hangs = hangs));
+    for node in 0..3 {
+        let [coordinator, host] = [node, (node + 1) % 3].map(|node| cluster.machine(node));
+        let port = cluster.redis_port((node + 2) % 3);
+        write(node, 0);
+        set_hanging(true);
+        write(node, 1);
+        world.cut(coordinator, host);
+        set_hanging(false);
         let reader = cluster.spawn(async move |io| rounds_in_a_cut(&Talk::open(&io, port).await?).await);
-        // `Begin`, `Hold` and their replies pass, and `Freeze` waits. All this must fit into a hold of 40 ms.
-        for (from, to) in [(late, asked), (asked, late)].repeat(2) {
-            world.heal(to, from);
-            world.cut(from, to);
-            world.run_for(MOMENT / 10);
-        }
-        write(third, 1);
-        world.heal(asked, late);
+        world.run_for(MOMENT);
+        world.heal(coordinator, host);
         cluster.await_that("the cut is read", |_| reader.is_done());
         let rounds = reader.take_result().flatten().expect("no connection ends");
         assert_eq!(rounds.len(), keys().len());
