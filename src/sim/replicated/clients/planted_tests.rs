@@ -117,9 +117,21 @@ fn lose_one_holder(run: &mut Run, [leader, holder, lagging]: [usize; 3]) -> Verd
     Ok(())
 }
 
-fn empty_newcomer(run: &mut Run, _: [usize; 3]) -> Verdict {
-    drop(run.start_client(0, Talker::push));
-    run.empty_newcomer()
+/// Only the leader and a node that joins have a write. That node loses its disk, and the leader is cut off.
+fn empty_newcomer(run: &mut Run, [leader, lagging, _]: [usize; 3]) -> Verdict {
+    const NEWCOMER: usize = 3;
+    run.is_flip_held = true;
+    run.place(vec![1, 2, 3], [leader, lagging, NEWCOMER].map(|at| at as u64 + 1).into());
+    run.wait("the newcomer gets no vote", |run| run.sites[0].1.has_moved(&run.placement))?;
+    run.pass(1_000)?;
+    run.world.cut(run.id(leader), run.id(lagging));
+    run.talk(0, async |mut client| client.push_one().await);
+    run.set_cut(leader as u64 + 1, true);
+    run.nodes[NEWCOMER].lose_disk();
+    run.pass(2 * FAILOVER_MS)?;
+    run.set_cut(leader as u64 + 1, false);
+    run.is_flip_held = false;
+    Ok(())
 }
 
 #[test]
@@ -132,7 +144,7 @@ fn each_planted_bug_breaks_its_promise() {
             Planted::NoteIgnored => (lose_reply, "with 0 unknown increments, and the next one gives"),
             Planted::OwnClock => (persist_behind_fast_clocks, "was made permanent, and is gone"),
             Planted::KilledVotes => (lose_one_holder, "1 elements of the queue are lost"),
-            Planted::NewcomerVotes => (empty_newcomer, "elements of the queue are lost"),
+            Planted::NewcomerVotes => (empty_newcomer, "1 elements of the queue are lost"),
         };
         assert_breaks(*bug, broken, |seed, planted| {
             let (mut run, leader) = led_with_bug(seed, planted);
