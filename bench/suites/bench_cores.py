@@ -103,7 +103,7 @@ def size() -> None:
 
 def simulated() -> None:
     """The test compares its counts with the goal, and with docs/operations/sizing.md."""
-    words = ["cargo", "test", "--locked", "--workspace", "--features", "ringkv/tokio", "--lib", "--", "--ignored", "twenty_nodes"]
+    words = ["cargo", "test", "--locked", "--workspace", "--lib", "--", "--ignored", "twenty_nodes"]
     ran = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, check=False)
     has_passed = ran.returncode == 0 and "ok. 1 passed" in ran.stdout
     got = "as in docs/operations/sizing.md" if has_passed else (ran.stdout or ran.stderr)[-600:]

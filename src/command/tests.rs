@@ -467,6 +467,7 @@ fn what_is_added_at_the_end_writes_little_however_much_there_is() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn damaged_nodes_are_answered_and_nothing_panics() {
     let mut memory = Memory { is_warm: true, ..Memory::default() };
     for at in 0..3_000 {

@@ -77,6 +77,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_idle_node_costs_little_more_in_a_larger_cluster() {
     let [small, large] = [3, 12].map(|nodes| Cluster::spread(nodes, 2, 256).idle_cost());
     assert!(large.0 <= 160 && 2 * large.1 <= 3 * small.1, "{small:?}, {large:?}");
@@ -109,12 +110,14 @@ fn run_without_election(cluster: &mut Cluster, words: &[&[u8]]) -> String {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_long_script_costs_no_group_of_its_core_the_leadership() {
     let script = b"for n = 1, 70000000 do end return redis.call('incr', KEYS[1])";
     assert_eq!(run_without_election(&mut Cluster::spread(3, 1, VNODES), &[b"eval", script, b"1", b"n"]), ":1\r\n");
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_large_command_costs_no_group_of_its_core_the_leadership() {
     let mut cluster = Cluster::spread(3, 1, VNODES);
     let rounds = 100;
@@ -126,6 +129,7 @@ fn a_large_command_costs_no_group_of_its_core_the_leadership() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn groups_that_have_filled_their_disks_go_on_reading_and_deleting() {
     let mut cluster = Cluster::spread(3, 2, 64);
     for machine in cluster.members().map(|id| cluster.node(id).machine) {
@@ -149,6 +153,7 @@ fn groups_that_have_filled_their_disks_go_on_reading_and_deleting() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_node_that_was_away_catches_up_without_a_copy() {
     let mut cluster = Cluster::healthy();
     let [leader, away, other] = cluster.roles();
@@ -174,6 +179,7 @@ fn a_node_that_was_away_catches_up_without_a_copy() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_copy_waits_for_room_on_the_disk() {
     let mut cluster = Cluster::healthy();
     let [leader, away, _] = cluster.roles();
@@ -192,6 +198,7 @@ fn a_copy_waits_for_room_on_the_disk() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn groups_without_keys_end_and_others_take_their_place() {
     let mut cluster = Cluster::spread(3, 2, 64);
     assert_eq!(cluster.fill(1, 0..60), OK);
@@ -207,6 +214,7 @@ fn groups_without_keys_end_and_others_take_their_place() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn sources_that_are_also_targets_exchange_their_keys_through_a_failover() {
     let mut cluster = Cluster::spread(3, 2, 64);
     let keys = |round: u64| (0..200).map(move |at| format!("k:{}:{round}", at + round));
@@ -245,6 +253,7 @@ fn a_pipeline_of_scripts_with_undeclared_keys_shares_its_commits() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_node_that_starts_while_the_first_group_is_down_reaches_the_others() {
     let mut cluster = Cluster::spread(6, 1, 64);
     (0..30).for_each(|key| assert_eq!(cluster.say(1, &format!("set {key} v")), OK));

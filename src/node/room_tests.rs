@@ -47,6 +47,7 @@ const REMOVALS: [(&str, &str); 15] = [
 ];
 
 #[test]
+#[ignore = "full tier"]
 fn a_queue_that_has_filled_the_disks_drains_also_under_new_leaders() {
     for mut cluster in [Cluster::healthy(), Cluster::spread(3, 1, VNODES)] {
         for line in ["lpush jobs job#", "hset hash field# value#", "sadd set member#", "zadd board # member#", "xadd log 1-# a b"] {
@@ -72,6 +73,7 @@ fn a_queue_that_has_filled_the_disks_drains_also_under_new_leaders() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn volatile_policies_keep_the_best_of_the_few_keys_with_deadlines() {
     for (policy, is_spread) in [("lru", false), ("lru", true), ("lfu", true), ("ttl", false), ("random", false)] {
         let mut cluster = if is_spread { Cluster::spread(3, 1, VNODES) } else { Cluster::healthy() };

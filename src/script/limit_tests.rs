@@ -73,6 +73,7 @@ fn assert_refused(host: &mut Host, cases: &[(&str, &str)]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn library_calls_pause_and_are_killed() {
     let mut host = Host::new();
     ENDLESS.iter().for_each(|text| assert_killed(&mut host, text));
@@ -175,6 +176,7 @@ local f = loadstring(string.rep('n = 1 ', 10000)) return {#s, type(f), cjson.enc
 }
 
 #[test]
+#[ignore = "full tier"]
 fn merge_functions_have_the_same_guards() {
     let error = |text: &str| merge::run(text.as_bytes(), b"k", &[b"a", b"b"]).unwrap_err();
     assert_eq!(error("while true do end"), "the function takes more than a million steps");
@@ -186,6 +188,7 @@ fn merge_functions_have_the_same_guards() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn tables_of_100_000_entries_pass_through_every_library() {
     let mut host = Host::new();
     let text = "local list, map = {}, {} for n = 1, 100000 do table.insert(list, 'v' .. n) map['k' .. n] = {'v' .. n} end
@@ -206,6 +209,7 @@ return {#cjson.decode(cjson.encode(list)), #cmsgpack.unpack(cmsgpack.pack(list))
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_core_keeps_100_000_loaded_scripts() {
     let mut host = Host::with_memory(16 << 20);
     let text = |at: usize| format!("return {at}");

@@ -93,6 +93,7 @@ mod tests {
     use ringkv_base::prng::Prng;
 
     #[test]
+    #[ignore = "full tier"]
     fn random_and_damaged_messages_never_panic() {
         let (mut prng, examples) = (Prng::new(6), examples());
         assert!(examples.len() == 7, "a kind each: {}", examples.len());

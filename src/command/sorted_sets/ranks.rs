@@ -369,6 +369,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn members_are_in_order_whatever_comes_and_goes() {
         for (seed, members, scores, steps) in [(1, 60, 5, 2_000), (2, 30_000, 300, 60_000), (3, 30_000, u64::MAX, 60_000)] {
             let (mut ranks, mut model, mut prng) = (Ranks::default(), BTreeSet::new(), Prng::new(seed));

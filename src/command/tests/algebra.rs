@@ -20,6 +20,7 @@ fn scored(reply: &str) -> BTreeMap<u64, u64> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn sets_of_all_kinds_and_sizes_combine_as_a_model_does() {
     let sizes = [(0, 1), (5, 6), (100, 2), (2_500, 3)];
     for (at, (one, other)) in sizes.iter().flat_map(|one| sizes.map(|(len, step)| (*one, (len, step + 1)))).enumerate() {

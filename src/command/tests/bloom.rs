@@ -84,6 +84,7 @@ impl Memory {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_filter_that_scales_keeps_every_item_and_its_rate() {
     let mut memory = Memory { is_warm: true, ..Memory::default() };
     assert_eq!(memory.ask("bf.reserve f 0.05 20"), "+OK");

@@ -72,6 +72,7 @@ fn commands_that_need_not_gather_stay_within_any_quota() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_loop_over_words_or_bytes_reaches_the_end_of_its_slice() {
     let mut memory = filled();
     // The words behind the bar are repeated.
@@ -125,6 +126,7 @@ fn settle(memory: &mut Memory) -> Result<usize, CommandError> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_order_leaves_memory_in_small_commits_and_a_failure_leaves_only_listed_nodes() {
     let mut memory = lifted(1 << 26, 4_000, 1_000);
     let all = memory.ask("zrange a 0 -1 withscores");

@@ -112,6 +112,7 @@ fn a_cursor_notices_that_its_string_was_replaced() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_item_that_fits_no_word_is_staged() {
     let mut memory = Memory { is_warm: true, ..Memory::default() };
     let value = b"0123456".repeat(VALUE_BYTES_MAX / 7 + 1);

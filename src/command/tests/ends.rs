@@ -44,6 +44,7 @@ fn remove_tree(memory: &mut Memory, id: u64, height: u8) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn what_large_collections_leave_when_they_expire_is_found() {
     let many = |from: u64, count: u64, word: &str| (from..from + count).map(|at| format!(" {word}{at}")).collect::<String>();
     let mut prng = Prng::new(7);

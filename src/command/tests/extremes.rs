@@ -131,6 +131,7 @@ fn prepared() -> Memory {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_command_takes_extreme_words_in_every_place() {
     let (mut memory, words, forms) = (prepared(), words(), forms());
     for row in TABLE.iter().filter(|row| pure(row).is_some()) {

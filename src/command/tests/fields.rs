@@ -23,6 +23,7 @@ fn check_list(memory: &Memory) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn small_hashes_and_sets_keep_their_order() {
     for (seed, of, fields) in [(1, CollectionType::Hash, 126), (2, CollectionType::Hash, 40), (3, CollectionType::Set, 126)] {
         let (mut memory, mut prng, mut model) = (Memory { is_warm: true, ..Memory::default() }, Prng::new(seed), Vec::<OwnedItem>::new());
@@ -208,6 +209,7 @@ fn fields_expire_at_their_millisecond_at_any_size() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn members_are_drawn_fairly() {
     for members in [40, 300, 1_000] {
         let mut memory = Memory { is_warm: true, ..Memory::default() };

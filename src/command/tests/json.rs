@@ -160,6 +160,7 @@ fn random_command(prng: &mut Prng) -> String {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_document_in_trees_answers_as_one_piece_of_text_does() {
     let long = "~".repeat(400);
     // The lengths of bulk strings differ.
@@ -183,6 +184,7 @@ fn a_document_in_trees_answers_as_one_piece_of_text_does() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_long_array_and_a_wide_object_hold_what_vectors_hold() {
     let (mut memory, mut prng) = (warm(), Prng::new(3));
     let mut array: Vec<String> = (0..3_000).map(|at| format!("\"{at:060}\"")).collect();

@@ -56,6 +56,7 @@ fn drawn_command(prng: &mut Prng) -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_string_in_pieces_answers_as_a_whole_one() {
     for seed in 0..6 {
         let mut whole = Memory { is_warm: true, has_old_types: true, ..Memory::default() };

@@ -86,6 +86,7 @@ fn command(prng: &mut Prng, step: u64) -> String {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_order_in_memory_changes_no_answer() {
     let (mut ranked, mut stored, mut prng) = (with_rank_indexes(1 << 24), Memory { is_warm: true, ..Memory::default() }, Prng::new(7));
     let mut seen = 0;
@@ -200,6 +201,7 @@ fn an_order_that_its_set_has_left_goes_and_spares_the_next_one() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn lifting_ends_for_a_set_of_any_size() {
     let mut memory = with_rank_indexes(1 << 24);
     for count in 1..300 {

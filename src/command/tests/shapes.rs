@@ -96,6 +96,7 @@ fn renew(memory: &mut Memory, tree: &mut Tree, items: &[OwnedItem], is_copy: boo
 const STEPS: u64 = 600;
 
 #[test]
+#[ignore = "full tier"]
 fn trees_with_keys_hold_what_a_map_holds() {
     let mut highest = 0;
     for seed in 0..64 {
@@ -131,6 +132,7 @@ fn trees_with_keys_hold_what_a_map_holds() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn listed_trees_hold_what_a_vector_holds() {
     for seed in 0..24 {
         let (mut shapes, mut memory) = (Shapes::new(seed), Memory { is_warm: true, ..Memory::default() });
@@ -157,6 +159,7 @@ fn listed_trees_hold_what_a_vector_holds() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_tree_that_grows_at_either_end_stays_low_whatever_its_items_share() {
     for (prefix, count) in [(700, 2_000u32), (20_000, 200), ((1 << 20) - 4, 12)] {
         for is_back in [false, true] {

@@ -51,6 +51,7 @@ async fn overwrite(engine: Engine) -> [u32; 2] {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn work_is_spread_over_time_and_still_keeps_up_with_writes() {
     // The least duty cycle alone would be far too little for these writes.
     let (at_once, spread) = (with_engine(1.0, overwrite), with_engine(1e-6, overwrite));

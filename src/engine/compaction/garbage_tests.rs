@@ -70,6 +70,7 @@ async fn play(io: Io, fate: Fate, (count, bytes): (u32, usize), nest_bytes: u64)
 }
 
 #[test]
+#[ignore = "full tier"]
 fn dead_data_of_any_size_leaves_the_disk_without_further_writes() {
     for fate in [Fate::Stays, Fate::Deleted, Fate::Shortened, Fate::Expires, Fate::GetsDeadline, Fate::Voided] {
         // The second tree counts as large, so its level 0 is merged first.

@@ -213,6 +213,7 @@ impl Sim {
 const SIZES: [u64; 7] = [2, 6, 7, 8, 10, 16, 32];
 
 #[test]
+#[ignore = "full tier"]
 fn the_highest_load_keeps_the_bounds_and_four_fifths_of_it_never_wait() {
     for gib in SIZES {
         let mut sim = Sim::new(gib * GIB);

@@ -215,6 +215,7 @@ fn every_record_of_the_old_logs_is_read_once_and_goes_to_its_owner_alone() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_disk_that_is_full_refuses_the_move_and_the_old_cores_go_on() {
     let (mut refused, mut moved) = (0, 0);
     for seed in 0..24 {

@@ -55,6 +55,7 @@ async fn live(io: Io, acknowledged: Rc<Cell<u64>>, commits: u64) -> Result<(), E
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_crash_at_any_operation_loses_no_acknowledged_commit_and_leaves_none_by_half() {
     let mut runs = 0;
     for (index, site) in [CrashSite::Before, CrashSite::During, CrashSite::After].into_iter().enumerate() {

@@ -464,6 +464,7 @@ fn a_snapshot_opens_as_a_folder_of_its_own_and_outlives_what_it_was_taken_of() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_same_on_real_files() {
     [Backend::Uring, Backend::Epoll].into_iter().for_each(snapshot_on_real_files);
 }

@@ -778,6 +778,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn a_cell_of_100_bytes_under_a_key_of_16_costs_less_than_160() {
         let budget = 32 << 20;
         let cache = CellCache::new(budget, 3);

@@ -152,6 +152,7 @@ fn a_sound_folder_is_copied_whole() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn whatever_rots_what_is_sound_is_copied_and_the_rest_is_told() {
     let (mut older, mut gone, mut lost) = (0, 0, 0);
     for seed in 0..24 {

@@ -186,6 +186,7 @@ fn is_named(report: &FolderReport, path: &str) -> bool {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_flipped_bit_is_reported_with_its_file_or_changes_nothing_that_a_node_reads() {
     let (world, machine) = folder(3);
     let sound = all(&world, machine);
@@ -236,6 +237,7 @@ fn a_flipped_bit_is_reported_with_its_file_or_changes_nothing_that_a_node_reads(
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_file_that_is_gone_is_reported() {
     let (world, machine) = folder(3);
     for path in files(&world, machine).into_keys() {

@@ -219,6 +219,7 @@ mod tests {
     use ringkv_base::record::token_of;
 
     #[test]
+    #[ignore = "full tier"]
     fn the_largest_value_under_the_worst_key_fits_into_one_record() {
         let key = vec![0; KEY_BYTES_MAX];
         let key = KeyRef { namespace: 1, token: token_of(&key), key: &key };

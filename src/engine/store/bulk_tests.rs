@@ -37,6 +37,7 @@ async fn values(engine: &Engine, io: &Io) -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_large_write_happens_whole_or_not_at_all() {
     let mut seen = [0, 0];
     for (crash_op, site) in (0..24).flat_map(|op| [CrashSite::Before, CrashSite::During, CrashSite::After].map(|site| (op, site))) {

@@ -132,6 +132,7 @@ fn a_namespace_that_becomes_packed_shrinks_as_merges_rewrite_it_and_grows_back()
 }
 
 #[test]
+#[ignore = "full tier"]
 fn writes_that_keep_the_engines_pace_are_never_refused() {
     let world = World::new(11);
     let machine = world.add_machine(Faults::default());

@@ -129,6 +129,7 @@ async fn collect(table: &Rc<Table>, from: &[u8], to: Option<&[u8]>) -> Vec<(Vec<
 }
 
 #[test]
+#[ignore = "full tier"]
 fn what_was_written_is_read_and_nothing_else() {
     let plain: &[u32] = &[];
     for (seed, bytes_max, block_bytes, packed) in [
@@ -599,6 +600,7 @@ async fn replace_file(io: &Io, bytes: &[u8]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_flipped_bit_is_found_or_harmless() {
     flip_every_bit(any_model(&mut Prng::new(44), 60, 60), options());
     flip_every_bit(text_model(40), TableOptions { packed: [1, 2].into(), ..options() });

@@ -154,6 +154,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn two_senders_ring_at_most_once_for_a_sleep_and_at_least_once_when_needed() {
         loom::model(|| {
             let bell = Arc::new(modelled::Doorbell::new());

@@ -593,6 +593,7 @@ fn a_wake_turns_the_core_it_names() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_driver_keeps_the_contract_in_fair_and_rough_weather() {
     for (seed, faults) in [Faults::default(), Faults::rough()].into_iter().enumerate() {
         for (name, scenario) in SCENARIOS {

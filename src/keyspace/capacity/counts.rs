@@ -482,6 +482,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn a_small_database_is_counted_exactly_and_a_large_one_nearly_whatever_happens() {
         for seed in 0..5 {
             let mut world = World::new(seed);

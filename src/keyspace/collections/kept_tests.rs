@@ -130,6 +130,7 @@ impl Core {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn what_is_stored_makes_what_was_committed() {
     let mut several = 0;
     for seed in 0..20 {

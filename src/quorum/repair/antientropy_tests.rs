@@ -247,6 +247,7 @@ fn what_a_new_replica_was_given_is_known_before_anything_else_and_needs_no_secon
 
 /// However far a comparison comes, whoever holds a large string holds all of it: head and chunks never travel apart.
 #[test]
+#[ignore = "full tier"]
 fn large_strings_are_copied_whole_and_stay_whole_wherever_a_comparison_is_cut_off() {
     let world = World::new(3);
     let machine = world.add_machine(Faults::default());

@@ -64,6 +64,7 @@ fn the_survivors_exchange_the_last_writes_of_a_dead_node() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_node_that_restarts_hands_on_the_writes_that_only_it_has() {
     let mut run = three_nodes();
     write_and_die(&mut run, &[1, 2]);

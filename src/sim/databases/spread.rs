@@ -331,6 +331,7 @@ mod tests {
 
     /// The first move and the first commits begin within these operations.
     #[test]
+    #[ignore = "full tier"]
     fn the_power_may_fail_at_each_operation_of_a_move_and_of_commits() {
         for operation in 1..=60 {
             let mut run = Run::with_databases(&Setup { cores: Some(3), ..Setup::of(1, None) });
@@ -342,6 +343,7 @@ mod tests {
 
     /// In this seed, a client reads a list that a flush has cached ahead of the log. Then the power fails.
     #[test]
+    #[ignore = "full tier"]
     fn a_read_during_a_flush_shows_only_durable_writes() {
         assert_eq!(run(&Setup::of(216, None)).failures, Vec::<String>::new());
     }
@@ -366,6 +368,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn sixteen_cores_share_the_connections_and_the_keys_evenly() {
         let mut run = Run::with_databases(&Setup { cores: Some(16), ..Setup::of(1, None) });
         let (life, shared) = (run.boot_surely().expect("it starts"), Rc::default());

@@ -19,6 +19,7 @@ fn rounds(from: Mono, to: Mono) -> f64 {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_change_is_known_everywhere_within_twice_the_logarithm_of_rounds() {
     for nodes in [3, 10, 50, 100] {
         let mut world = cluster(nodes as u64, nodes);
@@ -41,6 +42,7 @@ fn a_change_is_known_everywhere_within_twice_the_logarithm_of_rounds() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_dead_node_is_known_dead_by_all_within_two_seconds() {
     for (seed, nodes) in [(1, 3), (2, 3), (3, 3), (4, 10), (5, 10), (6, 50), (7, 100)] {
         let mut world = cluster(seed, nodes);
@@ -116,6 +118,7 @@ fn model(lost: f64) -> f64 {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn probes_fail_as_rarely_as_loss_alone_explains() {
     let timing = Timing { doubt_max: 0, ..Timing::default() };
     let mut world = World::cluster(14, 20, Network::losing(0), timing);

@@ -61,6 +61,7 @@ fn send_deadly_script(run: &mut Run, through: usize, command: &'static str) -> O
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_request_to_a_strict_namespace_ends_at_most_two_leaders() {
     for command in ["eval", "eval_ro"] {
         let through = |node| send_deadly_script(&mut Directed::new(5, 1).run, node, command);

@@ -11,6 +11,7 @@ const CLIENTS: usize = 16;
 
 /// The node still takes the silent leaders for alive when the clients come.
 #[test]
+#[ignore = "full tier"]
 fn a_client_stays_connected_when_the_groups_of_its_database_go_down() {
     let mut cluster = Directed::new(3, 1);
     let node = SocketAddr::new(World::ip(cluster.machine(0)), REDIS_PORT);

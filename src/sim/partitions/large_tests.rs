@@ -45,6 +45,7 @@ fn finish(cluster: &Directed, workers: &[Task<Result<(), String>>]) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn each_command_of_a_large_job_runs_once_and_is_answered_when_another_node_is_killed() {
     const MOMENTS: u32 = 8;
     let mut cluster = Directed::spread();

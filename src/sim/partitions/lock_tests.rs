@@ -5,6 +5,7 @@ use crate::databases::{Talk, lines};
 use std::time::Duration;
 
 #[test]
+#[ignore = "full tier"]
 fn the_nodes_that_were_used_last_come_with_their_key() {
     const TRIP: Duration = Duration::from_millis(5);
     let cluster = Directed::steady();

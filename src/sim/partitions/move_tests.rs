@@ -98,6 +98,7 @@ fn move_large_partition(kind: Kind, restart: Restart) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_large_partition_moves_under_writes() {
     for kind in [Kind::Join, Kind::Leave, Kind::Replace] {
         move_large_partition(kind, Restart::Nobody);
@@ -105,6 +106,7 @@ fn a_large_partition_moves_under_writes() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_partition_moves_although_a_node_restarts_during_the_copy() {
     for (kind, restart) in [
         (Kind::Join, Restart::Leader),
@@ -118,6 +120,7 @@ fn a_partition_moves_although_a_node_restarts_during_the_copy() {
 
 /// The newcomer gets its votes before any vnode flips. With a dead owner, its groups have no majority without it.
 #[test]
+#[ignore = "full tier"]
 fn a_cancelled_join_takes_no_majority_from_a_group() {
     let mut cluster = Directed::new(3, 1);
     cluster.run.start(NEW);
@@ -142,6 +145,7 @@ fn a_cancelled_join_takes_no_majority_from_a_group() {
 const STALLED: &str = "no progress";
 
 #[test]
+#[ignore = "full tier"]
 fn a_move_without_progress_says_what_it_waits_for() {
     let (mut cluster, words) = plan(Kind::Replace);
     cluster.order(0, &words);

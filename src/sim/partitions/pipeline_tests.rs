@@ -6,6 +6,7 @@ use ringkv_command::stress::Stress;
 use std::time::Duration;
 
 #[test]
+#[ignore = "full tier"]
 fn a_deposed_leaders_own_clients_get_the_replies_that_its_notes_lack() {
     let cluster = Directed::spread();
     let (world, own, others) = (&cluster.run.world, cluster.machine(0), [1, 2].map(|node| cluster.machine(node)));
@@ -61,6 +62,7 @@ fn writes_that_arrive_one_by_one_share_their_commits() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn one_follower_of_a_busy_leader_flushes_seldom_and_steps_in_for_any_slow_disk() {
     let cluster = Directed::new(3, 1);
     let (world, machines) = (&cluster.run.world, [0, 1, 2].map(|node| cluster.machine(node)));
@@ -88,6 +90,7 @@ fn one_follower_of_a_busy_leader_flushes_seldom_and_steps_in_for_any_slow_disk()
 
 /// Cache misses make a job change between its session and the path from memory.
 #[test]
+#[ignore = "full tier"]
 fn a_read_shows_the_writes_of_its_own_pipeline_on_any_path() {
     let cluster = Directed::steady();
     let (node, mut count) = (cluster.redis_port(0), 0);

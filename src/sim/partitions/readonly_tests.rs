@@ -81,6 +81,7 @@ fn an_idle_follower_shows_a_commit_within_milliseconds() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn no_node_goes_back_behind_wait_or_a_reply_of_the_leader() {
     for (nodes, cores, fsync) in [(3, 1, "always"), (3, 2, "everysec"), (5, 1, "always")] {
         let cluster = spread(nodes, cores);
@@ -97,6 +98,7 @@ fn no_node_goes_back_behind_wait_or_a_reply_of_the_leader() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_invalidation_or_a_notification_never_comes_before_its_data() {
     let cluster = spread(3, 2);
     for (node, database) in (0..3).flat_map(|node| [(node, 0), (node, 1)]) {
@@ -125,6 +127,7 @@ fn an_invalidation_or_a_notification_never_comes_before_its_data() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_deleted_key_stays_deleted_when_leaders_resign_and_nodes_restart() {
     let mut cluster = Directed::steady();
     let (writer, readers) = (Client::open(&cluster, 0, 0), [0, 1, 2].map(|node| Client::readonly(&cluster, node, 0)));
@@ -163,6 +166,7 @@ fn a_node_that_restarts_alone_has_its_last_write_at_level_one() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn replica_serve_stale_data_decides_whether_a_node_answers_without_a_leader() {
     let cluster = Directed::steady();
     let readers = [0, 1, 2].map(|node| Client::readonly(&cluster, node, 0));

@@ -33,6 +33,7 @@ fn for_each_key(commands: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn each_client_gets_its_own_reply_or_error() {
     let cluster = Directed::steady();
     send_together(&cluster, &for_each_key(&["set @ @"]));
@@ -45,6 +46,7 @@ fn each_client_gets_its_own_reply_or_error() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_locked_key_holds_up_only_its_own_client() {
     let cluster = Directed::steady();
     let script = "eval return(redis.call('incr',KEYS[1])) 1";
@@ -76,6 +78,7 @@ fn an_uncommitted_write_holds_up_only_its_own_readers() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_read_beside_an_uncommitted_write_misses_no_acknowledged_edit() {
     let cluster = Directed::steady();
     let ask = |command: &str| replies(&send_together(&cluster, &[command.to_owned()])).remove(0);
@@ -101,6 +104,7 @@ fn a_read_beside_an_uncommitted_write_misses_no_acknowledged_edit() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
     let mut cluster = Directed::steady();
     let node = cluster.redis_port(0);
@@ -128,6 +132,7 @@ fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn reads_that_were_held_get_their_own_values() {
     let cluster = Directed::steady();
     send_together(&cluster, &for_each_key(&["set @ @"]));

@@ -84,6 +84,7 @@ fn survive(founders: usize, cores: u16, fault: Fault) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_that_hears_no_majority_resigns() {
     for fault in [Fault::Firewall, Fault::CutInward, Fault::CutOutward] {
         survive(3, 1, fault);
@@ -92,6 +93,7 @@ fn a_leader_that_hears_no_majority_resigns() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_whose_disk_stores_nothing_resigns() {
     for fault in [Fault::DiskHangs, Fault::DiskFull, Fault::DiskFails] {
         survive(3, 1, fault);
@@ -101,6 +103,7 @@ fn a_leader_whose_disk_stores_nothing_resigns() {
 
 /// Large writes fill the memory of the node whose disk hangs, so requests wait there for room.
 #[test]
+#[ignore = "full tier"]
 fn requests_that_wait_for_a_hung_disk_go_to_the_next_leader() {
     let cluster = Directed::new(3, 1);
     let value = "x".repeat(40_000);
@@ -114,6 +117,7 @@ fn requests_that_wait_for_a_hung_disk_go_to_the_next_leader() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn leaders_stay_and_answer_reads_if_no_majority_is_well() {
     for (fault, sick) in [(Fault::DiskFull, 3), (Fault::DiskFull, 2), (Fault::DiskHangs, 3)] {
         let cluster = Directed::new(3, 1);
@@ -145,6 +149,7 @@ fn leaders_stay_and_answer_reads_if_no_majority_is_well() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn terms_stay_bounded_if_a_leader_is_lost_and_the_other_disks_hang() {
     let mut cluster = Directed::new(3, 1);
     [1, 2].into_iter().for_each(|node| set(&cluster, node, Fault::DiskHangs, true));

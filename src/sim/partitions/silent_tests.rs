@@ -102,6 +102,7 @@ impl Queues {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn jobs_that_are_pushed_after_a_node_fell_silent_reach_other_workers() {
     for (is_spread, silent) in [false, true].into_iter().flat_map(|is_spread| (0..3).map(move |node| (is_spread, node))) {
         let (mut queues, producer) = (Queues::new(is_spread), (silent + 1) % 3);
@@ -119,6 +120,7 @@ fn jobs_that_are_pushed_after_a_node_fell_silent_reach_other_workers() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_only_workers_get_their_jobs_when_their_node_answers_again() {
     for (is_spread, silent) in [(false, 0), (false, 1), (true, 2)] {
         let mut queues = Queues::new(is_spread);

@@ -21,6 +21,7 @@ fn reply(client: Task<Option<String>>) -> String {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_blocked_reader_claims_what_becomes_idle() {
     let cluster = Directed::steady();
     // The streams lie in an unspread database, in one partition, and in several.
@@ -44,6 +45,7 @@ fn a_blocked_reader_claims_what_becomes_idle() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn idempotent_ids_outlive_moves_between_partitions_and_a_lost_leader() {
     let mut cluster = Directed::steady();
     let adds = |key: &str| (0..60).map(|at| format!("xadd {key} idmp p message{at} * f v; ")).collect::<String>() + &format!("xlen {key}");

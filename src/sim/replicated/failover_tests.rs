@@ -168,6 +168,7 @@ const PIPELINES: [(&str, &str); 14] = [
 ];
 
 #[test]
+#[ignore = "full tier"]
 fn pipelines_run_exactly_once_through_every_failure() {
     let mut cluster = Cluster::new(1);
     cluster.start("big", false, async |client| client.expect(&format!("set @ {}", "b".repeat(40_000)), "OK").await);
@@ -201,6 +202,7 @@ fn pipelines_run_exactly_once_through_every_failure() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn jobs_run_once_when_the_link_to_their_leader_breaks() {
     let mut cluster = Cluster::new(9);
     for at in 0..8 {
@@ -307,6 +309,7 @@ fn every_blocking_command_goes_on_waiting_through_several_leaders() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_wait_outlives_the_time_for_which_notes_are_kept() {
     wait_through(Cluster::new(3), ROUND_NOTE_MS * 6 / 5, &[Failure::Kill, Failure::Stop]);
 }

@@ -82,26 +82,31 @@ fn leader_gives_way(fault: fn(&Run, u64)) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_whose_disk_hangs_gives_way() {
     leader_gives_way(|run, node| hang(run, node, true));
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_whose_disk_is_full_gives_way() {
     leader_gives_way(fill);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_behind_a_firewall_gives_way() {
     leader_gives_way(|run, node| run.world.firewall(machine(run, node), true));
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_that_is_heard_and_hears_nothing_gives_way() {
     leader_gives_way(|run, node| (1..=3).filter(|other| *other != node).for_each(|it| run.world.cut(machine(run, it), machine(run, node))));
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_leader_to_which_no_other_node_can_connect_gives_way() {
     leader_gives_way(|run, leader| run.nodes.iter().for_each(|node| node.machine.blocked_leader.set(Some(leader))));
 }
@@ -132,6 +137,7 @@ fn leadership_stays_if_all_disks_stall_together() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn leadership_stays_if_all_disks_are_full() {
     let (mut run, _) = led_with(1);
     let (writer, first) = (Writer::start(&run), term(&run));
@@ -194,6 +200,7 @@ fn a_leader_whose_move_is_cancelled_hands_over_to_an_owner() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_follower_that_needs_a_copy_gets_it_while_the_other_follower_stores_nothing() {
     let (mut run, leader) = led_with(1);
     let (lagging, other) = (leader as usize % 3, (leader as usize + 1) % 3);

@@ -71,6 +71,7 @@ fn work(writer: &mut Writer, oracle: &mut Oracle, steps: u64) -> Vec<(Command, R
 
 /// Heads fall back to an earlier state, while their nodes stay.
 #[test]
+#[ignore = "full tier"]
 fn random_commands_survive_outdated_heads_and_mending_ends_all_faults() {
     let mut mended = 0;
     for seed in seeds(150) {

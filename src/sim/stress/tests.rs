@@ -13,6 +13,7 @@ use ringkv_command::stress::{Path, Stress};
 use ringkv_keyspace::leading::Planted;
 
 #[test]
+#[ignore = "full tier"]
 fn a_seed_repeats_its_run() {
     for seed in [3, 4] {
         let [one, other] = [(); 2].map(|()| Stressed::run(&Setup { commands: 1_000, ..Setup::of(seed, None) }));

@@ -75,6 +75,7 @@ enum Violation {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_rules_hold() {
     let mut counts = std::collections::BTreeMap::new();
     let seeds = ringkv_base::prng::seeds(1000);

@@ -411,6 +411,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full tier"]
     fn what_is_written_is_read() {
         let said = told(&sample()).unwrap();
         assert_eq!(said.len(), 9, "{said:?}");
