@@ -150,7 +150,7 @@ impl Shared {
     }
 
     /// Calls `write` again while flushes, compactions or the log are behind.
-    pub(crate) async fn write_when_possible<T>(&self, write: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
+    pub async fn write_when_possible<T>(&self, write: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
         loop {
             match if self.common.engine.is_behind() { Err(EngineError::Overloaded) } else { write() } {
                 Err(EngineError::Overloaded) if !self.common.is_ending() => self.common.io.sleep(BEHIND_PAUSE).await,

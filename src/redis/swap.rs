@@ -91,7 +91,7 @@ async fn hold(redis: &Rc<Redis>, volumes: &[u8]) -> Result<(), EngineError> {
 async fn store_volumes(redis: &Redis, volumes: &Volumes) -> Result<(), EngineError> {
     let mut batch = redis.common.engine.batch(true);
     batch.put_value(VOLUMES_KEY, &volumes.encode(), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
-    let stored = redis.common.engine.write(&batch);
+    let stored = redis.shared.write_when_possible(|| redis.common.engine.write(&batch)).await;
     redis.common.engine.give_back(batch);
     redis.common.engine.wait_synced(stored?).await
 }

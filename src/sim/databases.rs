@@ -341,7 +341,7 @@ async fn swap(io: Io, address: SocketAddr, shared: Rc<Shared>) {
         shared.has_swap_doubt.set(false);
         shared.is_swapped.set(!shared.is_swapped.get());
         if answers.last() != Some(&vec![if shared.is_swapped.get() { "3" } else { "2" }.to_owned()]) {
-            shared.torn.replace(Some("a database shows what it had before it was swapped".to_owned()));
+            shared.torn.replace(Some(format!("a database shows what it had before it was swapped: {answers:?}")));
         }
         io.sleep(SWAP_EVERY).await;
     }

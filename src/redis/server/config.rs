@@ -134,7 +134,7 @@ pub(crate) async fn keep_settings(redis: &Redis) -> Result<Vec<u8>, EngineError>
     let (kept, lost) = redis.settings.changed();
     let mut batch = redis.common.engine.batch(true);
     batch.put_value(KEPT, &encode(&kept), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
-    let stored = redis.common.engine.write(&batch);
+    let stored = redis.shared.write_when_possible(|| redis.common.engine.write(&batch)).await;
     redis.common.engine.give_back(batch);
     redis.common.engine.wait_durable(stored?).await?;
     if lost.is_empty() {
