@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
+from itertools import pairwise
 
 from tests.harness.faults import cause
 from tests.harness.nodes import Node, cluster
@@ -69,12 +70,15 @@ class Client:
         except OSError:
             self.fault = self.fault or "disconnected"
 
-    def expect(self, *answers: str) -> None:
-        for wanted in parts(";".join(answers)):
+    def expect(self, *answers: str, is_watching: bool = False) -> None:
+        for last, wanted in pairwise(["", *parts(";".join(answers))]):
             if self.fault:
                 return
             try:
                 got = b" ".join(self.link.read().leaves()).decode()
+                if not got and is_watching and last == "QUEUED":
+                    # A failover makes EXEC answer nil after WATCH. The transaction must not have run then.
+                    got = b" ".join(self.link.ask(f"incr {self.key}").leaves()).decode()
             except TimeoutError:
                 self.fault = "not answered"
             except OSError:
@@ -99,7 +103,8 @@ def keep_counting(clients: list[Client], is_over: threading.Event) -> int:
         for at, client in enumerate(clients):
             client.send(PIPELINES[at % len(PIPELINES)][0])
         for at, client in enumerate(clients):
-            client.expect(PIPELINES[at % len(PIPELINES)][1].format(old=count - 1, new=count))
+            requests, answers = PIPELINES[at % len(PIPELINES)]
+            client.expect(answers.format(old=count - 1, new=count), is_watching=requests.startswith("watch"))
     return count * len(clients)
 
 
