@@ -56,7 +56,7 @@ copy_manual() {
     local file
     while IFS= read -r file; do
         install -D -m 0644 "$top/$file" "$1/$file"
-    done < <(cd "$top" && find ./*.md LICENSE-* docs {client,fuzz}/README.md client/examples tests/ringkv_client*.py -type f)
+    done < <(cd "$top" && find ./*.md LICENSE-* Dockerfile docs {client,fuzz}/README.md client/examples tests/ringkv_client*.py -type f)
     install -D -m 0644 -t "$1/scripts" "$top/scripts/alerts.yml"
     install -D -m 0644 -t "$1/scripts/deploy" "$top"/scripts/deploy/{compose.yaml,statefulset.yaml,haproxy.cfg,grafana.json}
 }

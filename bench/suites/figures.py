@@ -17,22 +17,7 @@ from tests.harness.processes import CPUS, built, scope
 from tests.ringkv_client import encode
 
 from .measure import (
-    KEY_BYTES,
-    MIB,
-    NODE_CPU,
-    SCALE,
-    VALUE_BYTES,
-    WORK,
-    Sampler,
-    answered,
-    bounded,
-    disk_usage,
-    load,
-    pinned,
-    result,
-    run_rows,
-    say,
-    scaled,
+    KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, answered, bounded, disk_usage, load, pinned, result, run_rows, say, scaled,
     start_load,
 )
 from .servers import start_node

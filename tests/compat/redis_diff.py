@@ -386,7 +386,7 @@ class Pair:
         types, others = self.ask([(b"TYPE", key) for key in keys])
         reads = [about(key, READ.get(one.text or b"", [b"EXISTS"])) for key, one in zip(keys, types)]
         # A pipeline for each kind of command: round trips for each key would take longer than the seed.
-        values, ttls = (zip(commands, *self.ask(commands)) for commands in (reads, [(b"PTTL", key) for key in keys]))
+        values, ttls = (zip(commands, *self.ask(commands)) for commands in (reads, [about(key, [b"PTTL"]) for key in keys]))
         # The count of a collection must equal its elements.
         faults = self.ringkv.ask([(b"VERIFY-KEY", key) for key in keys])
         for key, one, other, value, ttl, fault in zip(keys, types, others, values, ttls, faults):
