@@ -443,15 +443,15 @@ async fn expire_large(io: Io, address: SocketAddr) -> Result<(), String> {
 /// Runs the seed's databases; what went wrong is among the outcome's failures.
 pub(crate) fn run(setup: &Setup) -> Outcome {
     let mut run = Run::with_databases(setup);
-    if let Err(why) = live(&mut run, Shape::of(setup.seed)) {
+    if let Err(why) = live(&mut run, Shape::of(setup.seed), 1 + setup.scaled(LIVES - 1)) {
         run.fail(format!("databases: {why}"));
     }
     run.finish()
 }
 
-fn live(run: &mut Run, shape: Shape) -> Result<(), String> {
+fn live(run: &mut Run, shape: Shape, lives: u64) -> Result<(), String> {
     let (shared, address) = (Rc::new(Shared::default()), SocketAddr::new(World::ip(run.node), REDIS_PORT));
-    for life in 0..LIVES {
+    for life in 0..lives {
         run.draw_cores();
         let current = run.boot_surely().ok_or("the node does not start")?;
         let (found, sum) = converse(run, move |io, _| read_all(io, address))?;
@@ -473,7 +473,7 @@ fn live(run: &mut Run, shape: Shape) -> Result<(), String> {
             return Err(format!("life {life}: {key} is {:?}, and was {:?}", found.get(&key), before.get(&key)));
         }
         *shared.model.borrow_mut() = found;
-        if life + 1 == LIVES {
+        if life + 1 == lives {
             converse(run, move |io, _| expire_large(io, address))?;
             run.shut_down(current);
             break;

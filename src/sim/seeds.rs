@@ -106,6 +106,11 @@ impl<K: Kind> Setup<K> {
         Setup { seed, cores: None, planted, commands: K::COMMANDS, faults: K::FAULTS }
     }
 
+    /// `usual`, or fewer in a run with fewer commands than usual.
+    pub(crate) fn scaled(&self, usual: u64) -> u64 {
+        (usual * self.commands.min(K::COMMANDS)).div_ceil(K::COMMANDS)
+    }
+
     /// Err: there is no planted bug or no group of faults of a name, and which there are.
     fn asked(seed: u64, asked: &SimRun) -> Result<Setup<K>, String> {
         let strange =

@@ -1,5 +1,5 @@
 //! A few short seeds of each kind of simulation, in stress mode. `tests/program/seeds.rs` has the long runs. The directed tests of
-//! planted bugs lie beside the code, in files called `planted_tests.rs`.
+//! planted bugs lie beside the code, mostly in files called `planted_tests.rs`.
 
 use ringkv::command::stress::Stress;
 use ringkv::sim::seeds::{Kind, Outcome, Setup};

@@ -22,7 +22,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const LARGE: &str = "large commits";
-const LIVES: usize = 5;
+const LIVES: u64 = 5;
 const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::After];
 /// The lists: the last ones are in database 1, and the others in database 0.
 const LISTS: usize = 10;
@@ -276,7 +276,7 @@ fn alone(run: &mut Run, shared: &Rc<Shared>, talk: impl AsyncFnOnce(&mut Client)
 /// Runs the seed; what went wrong is among the outcome's failures.
 pub(crate) fn run(setup: &Setup) -> Outcome {
     let mut run = Run::with_databases(setup);
-    let cuts: Vec<_> = (0..LIVES).map(|_| (run.prng.between(5, 600), SITES[run.prng.below(3) as usize])).collect();
+    let cuts: Vec<_> = (0..setup.scaled(LIVES)).map(|_| (run.prng.between(5, 600), SITES[run.prng.below(3) as usize])).collect();
     if let Err(why) = live(&mut run, &cuts, Duration::from_millis(50), has_bulk(setup.seed)) {
         run.fail(format!("spread databases: {why}"));
     }
