@@ -1,9 +1,6 @@
 //! The binary as scripts use it: exit codes, the JSON file, an orderly end at SIGTERM.
 
-#[allow(dead_code)]
-mod server;
-
-use server::{Fault, Server};
+use crate::server::{Fault, Server};
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 

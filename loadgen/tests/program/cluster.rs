@@ -1,13 +1,10 @@
 //! The generator against several servers over one store: what it does when one of them dies, comes back, or falls silent.
 
-#[allow(dead_code)]
-mod server;
-
+use crate::server::{Fault, Server, Store};
 use clap::Parser;
 use loadgen::options::Options;
 use loadgen::report::Report;
 use loadgen::run::{exit_code, run};
-use server::{Fault, Server, Store};
 
 const LOAD: &str = "--level quorum --keys 300 --conns 6 --mix get=50,put=45,del=5 --check";
 

@@ -1,5 +1,4 @@
-//! How many requests a second the generator itself can make and judge. Run by hand:
-//! `cargo test --release -p loadgen --test speed -- --ignored --nocapture`
+//! How many requests a second the generator itself can make and judge. Run it with `cargo bench -p loadgen`.
 
 use clap::Parser;
 use loadgen::options::Options;
@@ -53,9 +52,7 @@ fn serve(mut stream: TcpStream) {
     }
 }
 
-#[test]
-#[ignore = "a measurement"]
-fn the_generator_makes_half_a_million_requests_a_core_second() {
+fn main() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || listener.incoming().flatten().for_each(|stream| drop(std::thread::spawn(move || serve(stream)))));

@@ -1,14 +1,11 @@
 //! The generator against a small server that is right, or wrong in one known way.
 
-#[allow(dead_code)]
-mod server;
-
+use crate::server::{Fault, Server};
 use clap::Parser;
 use loadgen::options::Options;
 use loadgen::plan::OpKind;
 use loadgen::report::Report;
 use loadgen::run::{Failure, exit_code, run};
-use server::{Fault, Server};
 use std::net::SocketAddr;
 use std::time::Duration;
 
