@@ -3,6 +3,7 @@
 
 mod cuts;
 mod databases;
+#[path = "common/dialogue.rs"]
 mod dialogue;
 mod folders;
 mod large_values;
