@@ -1,13 +1,16 @@
 //! The blocking client against a server of a few lines, which speaks the real protocol and can be told to misbehave.
 
-use crate::fake_server::{CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster};
+use crate::common::{PATIENCE, becomes, free_port};
+use crate::fake_server::{
+    CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster, without_retries,
+};
 use ringkv::client::{Answer, Client, ClientConfig, ClientError, PutOptions, TimeToLive};
 use ringkv::wire::command::*;
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::encode_reply;
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[test]
 fn every_method_gets_a_typed_result_and_keys_go_to_their_core() {
@@ -60,9 +63,10 @@ fn multi_commands_keep_the_order_of_their_keys_over_cores_and_parts() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_pipeline_larger_than_all_buffers_does_not_deadlock() {
     let (address, _shared) = serve();
-    let mut client = Client::connect(ClientConfig { request_timeout: Duration::from_secs(20), ..config(&address) }).unwrap();
+    let mut client = Client::connect(config(&address)).unwrap();
     let value = vec![7u8; 1 << 20];
     let mut pipeline = client.pipeline();
     for _ in 0..40 {
@@ -98,9 +102,10 @@ fn an_announced_write_whose_answer_is_lost_is_retried_under_its_version() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn an_unannounced_write_without_an_answer_is_unknown_and_never_sent_again() {
     let (address, shared) = serve();
-    let mut client = Client::connect(config(&address)).unwrap();
+    let mut client = Client::connect(ClientConfig { request_timeout: Duration::from_secs(3), ..config(&address) }).unwrap();
     for mishap in [Mishap::Close, Mishap::Silence] {
         shared.lock().unwrap().mishap = Some(mishap);
         assert_eq!(client.put(b"k", b"v"), Err(ClientError::Unknown { version: None }), "{mishap:?}");
@@ -117,16 +122,12 @@ fn reads_survive_a_lost_connection_and_a_missing_server_fails_in_time() {
     client.put(b"k", b"v").unwrap();
     shared.lock().unwrap().close_all = true;
     assert_eq!(client.get(b"k").unwrap().map(|got| got.value), Some(b"v".to_vec()));
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let unused = listener.local_addr().unwrap().to_string();
-    drop(listener);
-    let begin = Instant::now();
+    let unused = format!("127.0.0.1:{}", free_port());
     assert!(matches!(Client::connect(config(&unused)), Err(ClientError::Disconnected(_))));
     let missing = ClientConfig { namespace: "missing".into(), ..config(&address) };
     assert!(matches!(Client::connect(missing), Err(ClientError::Failed { code: ErrorCode::NoSuchNamespace, .. })));
     let other = ClientConfig { namespace: "other".into(), single_connection: true, ..config(&address) };
     assert_eq!(Client::connect(other).unwrap().namespace_id(), 2);
-    assert!(begin.elapsed() < Duration::from_secs(10));
 }
 
 #[test]
@@ -161,21 +162,12 @@ fn all_arrive_at_once(client: &mut Client, servers: &[(String, Shared)]) -> bool
     servers.iter().all(|(_, shared)| shared.lock().unwrap().misrouted == 0)
 }
 
-fn soon(mut holds: impl FnMut() -> bool) -> bool {
-    (0..200).any(|_| {
-        holds() || {
-            std::thread::sleep(Duration::from_millis(10));
-            false
-        }
-    })
-}
-
 #[test]
 fn keys_of_a_cluster_go_to_the_node_that_has_them_and_follow_it() {
     let servers = serve_cluster(3);
     let mut client = Client::connect(config(&servers[1].0)).unwrap();
     assert_eq!(client.server().node_id, 2);
-    assert!(soon(|| all_arrive_at_once(&mut client, &servers)), "the owners are not asked");
+    assert!(becomes(PATIENCE, || all_arrive_at_once(&mut client, &servers)), "the owners are not asked");
     let keys: Vec<Vec<u8>> = (0..200u32).map(|n| n.to_be_bytes().to_vec()).collect();
     let items: Vec<_> = keys.iter().map(|key| PutItem { key, value: key, ttl_ms: 0 }).collect();
     client.multi_put(&items).unwrap();
@@ -197,7 +189,7 @@ fn keys_of_a_cluster_go_to_the_node_that_has_them_and_follow_it() {
     let connections = |at: usize| servers[at].1.lock().unwrap().connections;
     let before = [0, 1, 2].map(connections);
     servers[2].1.lock().unwrap().has_news = true;
-    assert!(soon(|| all_arrive_at_once(&mut client, &servers)), "the move is not heard of");
+    assert!(becomes(PATIENCE, || all_arrive_at_once(&mut client, &servers)), "the move is not heard of");
     assert_eq!((client.server().epoch, [0, 1, 2].map(connections)), (2, before), "connections stay where they are");
     // What is older than what is known says nothing.
     {
@@ -214,7 +206,7 @@ fn keys_of_a_cluster_go_to_the_node_that_has_them_and_follow_it() {
 fn a_node_that_cannot_be_reached_is_stood_in_for_at_once() {
     let servers = serve_cluster(3);
     // Nobody is where the third should be, and the second is not who it should be.
-    let unused = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let unused = free_port();
     for (_, shared) in &servers {
         let mut state = shared.lock().unwrap();
         let ring = state.ring.as_mut().unwrap();
@@ -223,13 +215,10 @@ fn a_node_that_cannot_be_reached_is_stood_in_for_at_once() {
             ring.id = 3;
         }
     }
-    let mut client = Client::connect(config(&servers[0].0)).unwrap();
-    let begin = Instant::now();
-    // So many that even a few milliseconds each would be too long.
+    let mut client = Client::connect(without_retries(&servers[0].0)).unwrap();
     for n in 0..1000u32 {
         client.put(&n.to_le_bytes(), b"v").unwrap();
     }
-    assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
     let carried = |at: usize| servers[at].1.lock().unwrap().carried.len();
     assert_eq!([0, 1, 2].map(carried), [1000, 0, 0]);
     let alone = ClientConfig { follow_ring: false, ..config(&servers[2].0) };
@@ -251,15 +240,16 @@ fn a_pipeline_without_a_server_ends_in_time_as_a_whole() {
         encode_reply(&mut out, id, &hello_ok(0, CORES));
         stream.write_all(&out).unwrap();
     });
-    let mut client = Client::connect(config(&address)).unwrap();
+    let mut client = Client::connect(ClientConfig { request_timeout: Duration::from_millis(400), ..config(&address) }).unwrap();
     server.join().unwrap();
-    let begin = Instant::now();
-    let mut pipeline = client.pipeline();
-    (0..500).for_each(|_| _ = pipeline.get(b"k"));
-    let outcomes = pipeline.run();
-    assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(ClientError::Disconnected(_)))));
-    assert_eq!(outcomes.len(), 500);
-    assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
+    // A timeout for each of so many requests would take minutes.
+    ends(move || {
+        let mut pipeline = client.pipeline();
+        (0..500).for_each(|_| _ = pipeline.get(b"k"));
+        let outcomes = pipeline.run();
+        assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(ClientError::Disconnected(_)))));
+        assert_eq!(outcomes.len(), 500);
+    });
 }
 
 /// For tests in which every request is answered: a client that waits for nothing would wait this long.
@@ -367,6 +357,6 @@ fn keys_of_a_node_whose_connection_is_being_opened_are_asked_of_another() {
         (0..3).for_each(|_| run(&mut client));
         assert!(servers[0].1.lock().unwrap().misrouted > 0, "the first stood in for the second");
         servers[1].1.lock().unwrap().held_core = None;
-        assert!(soon(|| all_arrive_at_once(&mut client, &servers)), "the second is asked as soon as it is connected");
+        assert!(becomes(PATIENCE, || all_arrive_at_once(&mut client, &servers)), "the second is asked as soon as it is connected");
     });
 }

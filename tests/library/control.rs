@@ -1,12 +1,13 @@
 //! The admin port over real loopback connections; on epoll with `RINGKV_IO=epoll` in the environment.
 
+use crate::common::{PATIENCE, becomes};
 use ringkv::control::{CONNECTIONS_MAX, ControlConfig, ControlHandle, Source, StartError, start};
 use ringkv::io::driver::Backend;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[derive(Default)]
 struct Figures {
@@ -25,13 +26,12 @@ impl Source for Figures {
     }
 }
 
-/// What should come comes much sooner; a machine that stands still for a while fails no test.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Nothing is closed for being idle.
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn backend() -> Backend {
-    if std::env::var("RINGKV_IO").is_ok_and(|io| io == "epoll") { Backend::Epoll } else { Backend::Uring }
+    let wanted = std::env::var("RINGKV_IO").is_ok_and(|io| io == "epoll").then_some(Backend::Epoll);
+    Backend::choose(wanted, 1).expect("epoll is always there").0
 }
 
 fn started(idle_max: Duration) -> (ControlHandle, Arc<Figures>) {
@@ -41,9 +41,10 @@ fn started(idle_max: Duration) -> (ControlHandle, Arc<Figures>) {
 fn started_on(address: &str, idle_max: Duration) -> (ControlHandle, Arc<Figures>) {
     let source = Arc::new(Figures::default());
     let address = address.parse().unwrap();
-    let config = ControlConfig { address, cpu: None, shares: true, idle_max, source: source.clone(), backend: backend(), gossip: None };
-    let handle = start(config).expect("starts");
-    (handle, source)
+    let on = |backend| start(ControlConfig { address, cpu: None, shares: true, idle_max, source: source.clone(), backend, gossip: None });
+    // A node does the same when it cannot lock enough memory.
+    let handle = on(backend()).or_else(|error| if matches!(error, StartError::Runtime(_)) { on(Backend::Epoll) } else { Err(error) });
+    (handle.expect("starts"), source)
 }
 
 fn connect(handle: &ControlHandle) -> TcpStream {
@@ -129,12 +130,8 @@ fn clients_that_drip_or_sleep_are_closed() {
     let (handle, _) = started(Duration::from_millis(400));
     let sleeper = connect(&handle);
     let mut dripper = connect(&handle);
-    let began = Instant::now();
     dripper.write_all(b"GET /health HTTP/1.1\r\nHost: ").unwrap();
-    while dripper.write_all(b"a").is_ok() {
-        assert!(began.elapsed() < PATIENCE, "a head that drips on keeps its connection");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    assert!(becomes(PATIENCE, || dripper.write_all(b"a").is_err()), "a head that drips on keeps its connection");
     assert_eq!(rest(&dripper), "");
     assert_eq!(rest(&sleeper), "");
 }
@@ -151,10 +148,7 @@ fn one_connection_too_many_is_closed_and_room_comes_back() {
     }
     assert_eq!(rest(&connect(&handle)), "");
     drop(crowd);
-    let began = Instant::now();
-    while !refusable(&handle).starts_with("HTTP/1.1 200") {
-        assert!(began.elapsed() < PATIENCE, "room should come back");
-    }
+    assert!(becomes(PATIENCE, || refusable(&handle).starts_with("HTTP/1.1 200")), "room should come back");
 }
 
 /// Like `ask`, but the port may close while the request is being sent.
@@ -187,15 +181,12 @@ fn a_busy_port_is_named_with_the_flag_that_moves_it() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_core_starts_and_stops_many_times_without_leaving_descriptors() {
     let open = || std::fs::read_dir("/proc/self/fd").unwrap().count();
     started(HOUR).0.stop();
     let before = open();
     (0..20).for_each(|_| started(HOUR).0.stop());
     // Other tests of this process open and close theirs meanwhile.
-    let began = Instant::now();
-    while open() >= before + 20 {
-        assert!(began.elapsed() < PATIENCE, "20 starts left {} descriptors", open() - before);
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    assert!(becomes(PATIENCE, || open() < before + 20), "20 starts left {} descriptors", open() - before);
 }

@@ -290,10 +290,16 @@ pub fn hello_ok(core: u16, cores: u16) -> Reply<'static> {
 pub fn config(address: &str) -> ClientConfig {
     ClientConfig {
         addresses: vec![address.to_owned()],
-        request_timeout: Duration::from_millis(400),
+        request_timeout: crate::common::PATIENCE,
+        connect_timeout: crate::common::PATIENCE,
         backoff_min: Duration::from_millis(5),
         ..ClientConfig::default()
     }
+}
+
+/// A client that never tries again, so a request fails unless its first try succeeds.
+pub fn without_retries(address: &str) -> ClientConfig {
+    ClientConfig { retries: 0, ..config(address) }
 }
 
 /// A key that belongs to this core of `CORES`.

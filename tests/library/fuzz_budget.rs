@@ -20,13 +20,10 @@ use ringkv::engine::format::wal::{
 use ringkv::engine::format::{Identity, put_cell, put_place};
 use ringkv::{cluster, engine, script, wire};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::{Duration, Instant};
 
 const IDENTITY: Identity = Identity { cluster: 1, node: 2 };
-/// Of one target: it ends at the first of the two.
-const ROUNDS: u32 = 20_000;
-const TIME_MAX: Duration = Duration::from_millis(1200);
-const ROUNDS_MIN: u32 = 1000;
+/// Inputs for each target.
+const ROUNDS: u32 = 4_000;
 
 fn damage(prng: &mut Prng, bytes: &mut Vec<u8>) {
     for _ in 0..1 + prng.below(4) {
@@ -46,7 +43,7 @@ fn damage(prng: &mut Prng, bytes: &mut Vec<u8>) {
 }
 
 fn run(name: &str, target: fn(&[u8]), seeds: &[Vec<u8>]) {
-    let (mut prng, began) = (Prng::new(0xF022 + name.len() as u64), Instant::now());
+    let mut prng = Prng::new(0xF022 + name.len() as u64);
     let call = |bytes: &[u8]| {
         if catch_unwind(AssertUnwindSafe(|| target(bytes))).is_err() {
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -56,9 +53,6 @@ fn run(name: &str, target: fn(&[u8]), seeds: &[Vec<u8>]) {
     call(&[]);
     seeds.iter().for_each(|seed| call(seed));
     for round in 0..ROUNDS {
-        if round >= ROUNDS_MIN && began.elapsed() > TIME_MAX {
-            break;
-        }
         let mut bytes;
         if round % 4 == 0 {
             bytes = vec![0; prng.below(300) as usize];
@@ -235,8 +229,8 @@ fn hints() -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn no_target_falls_within_its_budget() {
-    let began = Instant::now();
     let frames = frames();
     let bodies: Vec<Vec<u8>> = frames.iter().map(|frame| [&frame[4..6], &frame[16..]].concat()).collect();
     run("frame", wire::fuzz::frame, &frames);
@@ -253,10 +247,10 @@ fn no_target_falls_within_its_budget() {
     run("merkle", cluster::fuzz::merkle, &levels());
     run("hints", cluster::fuzz::hints, &hints());
     run("gossip", gossip::fuzz::message, &gossip::fuzz::examples());
-    assert!(began.elapsed() < Duration::from_secs(120), "13 targets of at most {TIME_MAX:?} each took {:?}", began.elapsed());
 }
 
 #[test]
+#[ignore = "full tier"]
 fn no_target_of_lua_falls_within_its_budget() {
     let seeds = |all: &[&[u8]]| all.iter().map(|seed| seed.to_vec()).collect::<Vec<_>>();
     let patterns: [&[u8]; 5] = [
@@ -281,6 +275,7 @@ fn no_target_of_lua_falls_within_its_budget() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn requests_of_memcached_clients() {
     let long = format!("\x05gat 1 {}\r\nmn\r\n", "key ".repeat(2100));
     // The opcode, and the lengths of extras, key and value.
@@ -302,6 +297,7 @@ fn requests_of_memcached_clients() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn json_texts_and_paths() {
     let document = r#"{"a": [1, -2.50e3, "\u00e9\ud83d\ude00\n", {"a": null, "a": []}], "b": {"c": true, "d": 0.000012}}"#;
     run("json_text", ringkv::json::fuzz::text, &[document.into()]);

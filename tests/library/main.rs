@@ -1,13 +1,19 @@
-//! Tests that need no process of the program: clients, the protocol, the control core, fuzz targets and the simulator.
+//! Clients, the protocol, the control core, fuzz targets and the simulator. Only `journey` starts real nodes.
+
+#[macro_use]
+#[path = "../program/skip.rs"]
+mod skip;
 
 mod client;
+#[allow(dead_code, reason = "tests/program uses the rest")]
+#[path = "../program/common/mod.rs"]
+mod common;
 mod control;
 mod fake_server;
 mod fuzz_budget;
 mod gossip_shell;
+mod journey;
 mod manual;
 mod protocol;
 mod simulator;
-#[path = "../program/skip.rs"]
-mod skip;
 mod tokio_client;

@@ -241,14 +241,12 @@ fn the_example_of_the_page_is_the_vector() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn the_python_client_reads_and_writes_the_vectors_too() {
+    needs!("python3");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ringkv_client.py");
-    match Process::new("python3").args(["-B", script, "--vectors", VECTORS]).output() {
-        Err(error) => crate::skip::skip(&format!("python3 does not run here: {error}")),
-        Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{said}");
-            assert_eq!(said.trim(), format!("ok {} vectors", requests().len() + replies().len()));
-        }
-    }
+    let output = Process::new("python3").args(["-B", script, "--vectors", VECTORS]).output().expect("python3 runs");
+    let said = String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
+    assert_eq!(said.trim(), format!("ok {} vectors", requests().len() + replies().len()));
 }

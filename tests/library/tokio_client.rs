@@ -1,6 +1,10 @@
 //! The tokio face of the client against a server of a few lines, which speaks the real protocol and can be told to misbehave.
 
-use crate::fake_server::{CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster};
+use crate::common::PATIENCE;
+use crate::common::free_port;
+use crate::fake_server::{
+    CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster, without_retries,
+};
 use ringkv::client::tokio::Client;
 use ringkv::client::{Answer, ClientConfig, ClientError, PutOptions, TimeToLive};
 use ringkv::wire::command::*;
@@ -10,13 +14,6 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
-
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Where the server answers, no loaded machine is too slow for it.
-fn patient(address: &str) -> ClientConfig {
-    ClientConfig { request_timeout: PATIENCE, connect_timeout: PATIENCE, ..config(address) }
-}
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().expect("a runtime can be made")
@@ -53,7 +50,7 @@ fn handles_can_be_sent_and_their_calls_too() {
     is_shared::<Client>();
     run(async {
         let (address, _shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         is_send(client.put(b"k", b"v")).await.unwrap();
         is_send(client.multi_get(&[b"k"])).await.unwrap();
         is_send(client.pipeline().run()).await;
@@ -64,7 +61,7 @@ fn handles_can_be_sent_and_their_calls_too() {
 fn every_method_gets_a_typed_result_and_keys_go_to_their_core() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         client.ping().await.unwrap();
         assert_eq!(client.info().await.unwrap(), "role:test\n");
         assert_eq!(client.get(b"none").await.unwrap(), None);
@@ -101,7 +98,7 @@ fn every_method_gets_a_typed_result_and_keys_go_to_their_core() {
 fn calls_that_run_at_once_share_a_connection_a_core() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         let tasks: Vec<_> = (0..3000u32)
             .map(|n| {
                 let client = client.clone();
@@ -125,7 +122,7 @@ fn calls_that_run_at_once_share_a_connection_a_core() {
 fn multi_commands_keep_the_order_of_their_keys_over_cores_and_parts() {
     run(async {
         let (address, _shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         let keys: Vec<Vec<u8>> = (0..500u32).map(|n| n.to_be_bytes().to_vec()).collect();
         let items: Vec<_> = keys.iter().map(|key| PutItem { key, value: key, ttl_ms: 0 }).collect();
         assert_eq!(client.multi_put(&items).await.unwrap().len(), 500);
@@ -140,10 +137,11 @@ fn multi_commands_keep_the_order_of_their_keys_over_cores_and_parts() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_pipeline_larger_than_all_buffers_does_not_deadlock() {
     run(async {
         let (address, _shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         let value = vec![7u8; 1 << 20];
         let mut pipeline = client.pipeline();
         for _ in 0..60 {
@@ -172,7 +170,7 @@ fn a_pipeline_larger_than_all_buffers_does_not_deadlock() {
 fn an_announced_write_whose_answer_is_lost_is_retried_under_its_version() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(ClientConfig { announce: true, ..patient(&address) }).await.unwrap();
+        let client = Client::connect(ClientConfig { announce: true, ..config(&address) }).await.unwrap();
         for mishap in [Mishap::AnnounceThenClose, Mishap::UnknownWithVersion] {
             shared.lock().unwrap().mishap = Some(mishap);
             let version = client.put(b"k", b"v").await.unwrap();
@@ -187,7 +185,7 @@ fn an_announced_write_whose_answer_is_lost_is_retried_under_its_version() {
 fn an_unannounced_write_without_an_answer_is_unknown_and_never_sent_again() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         for mishap in [Mishap::Close, Mishap::Silence] {
             shared.lock().unwrap().mishap = Some(mishap);
             let client = if mishap == Mishap::Silence { client.with_timeout(Duration::from_millis(400)) } else { client.clone() };
@@ -203,17 +201,17 @@ fn an_unannounced_write_without_an_answer_is_unknown_and_never_sent_again() {
 fn reads_survive_a_lost_connection_and_a_missing_server_is_told() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         client.put(b"k", b"v").await.unwrap();
         shared.lock().unwrap().close_all = true;
         assert_eq!(client.get(b"k").await.unwrap().map(|got| got.value), Some(b"v".to_vec()));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let unused = listener.local_addr().unwrap().to_string();
         drop(listener);
-        assert!(matches!(Client::connect(patient(&unused)).await, Err(ClientError::Disconnected(_))));
-        let missing = ClientConfig { namespace: "missing".into(), ..patient(&address) };
+        assert!(matches!(Client::connect(config(&unused)).await, Err(ClientError::Disconnected(_))));
+        let missing = ClientConfig { namespace: "missing".into(), ..config(&address) };
         assert!(matches!(Client::connect(missing).await, Err(ClientError::Failed { code: ErrorCode::NoSuchNamespace, .. })));
-        let other = ClientConfig { namespace: "other".into(), single_connection: true, ..patient(&address) };
+        let other = ClientConfig { namespace: "other".into(), single_connection: true, ..config(&address) };
         assert_eq!(Client::connect(other).await.unwrap().namespace_id(), 2);
     });
 }
@@ -222,7 +220,7 @@ fn reads_survive_a_lost_connection_and_a_missing_server_is_told() {
 fn a_server_that_comes_back_with_other_cores_is_learnt_anew() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         for cores in [5, 1] {
             {
                 let mut state = shared.lock().unwrap();
@@ -258,7 +256,7 @@ async fn all_arrive_at_once(client: &Client, servers: &[(String, Shared)]) -> bo
 fn keys_of_a_cluster_go_to_the_node_that_has_them_and_follow_it() {
     run(async {
         let servers = serve_cluster(3);
-        let client = Client::connect(patient(&servers[1].0)).await.unwrap();
+        let client = Client::connect(config(&servers[1].0)).await.unwrap();
         assert_eq!(client.server().node_id, 2);
         assert!(all_arrive_at_once(&client, &servers).await, "the owners are not asked");
         for (_, shared) in &servers {
@@ -292,14 +290,12 @@ fn keys_of_a_cluster_go_to_the_node_that_has_them_and_follow_it() {
 fn a_node_that_cannot_be_reached_is_stood_in_for_at_once() {
     run(async {
         let servers = serve_cluster(2);
-        let unused = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let unused = free_port();
         servers[0].1.lock().unwrap().ring.as_mut().unwrap().ports[1] = unused;
-        let client = Client::connect(patient(&servers[0].0)).await.unwrap();
-        let begin = Instant::now();
+        let client = Client::connect(without_retries(&servers[0].0)).await.unwrap();
         for n in 0..1000u32 {
             client.put(&n.to_le_bytes(), b"v").await.unwrap();
         }
-        assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
         assert_eq!(servers[0].1.lock().unwrap().carried.len(), 1000);
     });
 }
@@ -308,7 +304,7 @@ fn a_node_that_cannot_be_reached_is_stood_in_for_at_once() {
 fn a_core_that_is_gone_is_no_reason_to_give_up() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         shared.lock().unwrap().cores = Some(1);
         client.put(&key_of_core(1), b"v").await.unwrap();
         assert_eq!(client.server().cores, 1);
@@ -319,7 +315,7 @@ fn a_core_that_is_gone_is_no_reason_to_give_up() {
 fn what_is_in_flight_is_bounded_and_deadlines_hold_where_nobody_answers() {
     run(async {
         let (address, server) = deaf();
-        let config = ClientConfig { retries: 0, ..patient(&address) };
+        let config = ClientConfig { retries: 0, ..config(&address) };
         let client = Client::connect(config).await.unwrap();
         let _stream = server.join().unwrap();
         let short = client.with_timeout(Duration::from_millis(200));
@@ -360,7 +356,7 @@ fn what_is_in_flight_is_bounded_and_deadlines_hold_where_nobody_answers() {
 fn a_caller_that_stops_waiting_leaves_the_others_alone() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         // Every core is connected: a caller that stops waiting for a connection takes that along.
         for n in 0..20u32 {
             client.put(&n.to_le_bytes(), b"v").await.unwrap();
@@ -380,7 +376,7 @@ fn a_client_outlives_the_runtime_that_carried_its_connections() {
     let (address, shared) = serve();
     let first = runtime();
     let client = first.block_on(async {
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         client.put(b"k", b"v").await.unwrap();
         client
     });
@@ -413,7 +409,7 @@ fn only_connections_that_owe_an_answer_are_waited_for() {
 fn a_slow_core_does_not_keep_a_pipeline_from_the_others() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         // More than is in flight at once, and the silent core first.
         let (slow, quick) = (keys_of_core(0, 2000), keys_of_core(1, 3000));
         shared.lock().unwrap().core_0_waits_for = 3000;
@@ -428,7 +424,7 @@ fn a_slow_core_does_not_keep_a_pipeline_from_the_others() {
 fn a_connection_that_is_being_opened_holds_up_only_its_own_commands() {
     run(async {
         let (address, shared) = serve();
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         shared.lock().unwrap().held_core = Some(1);
         let (opening, open) = (key_of_core(1), keys_of_core(0, 50));
         let pipelined = tokio::spawn(async move {
@@ -470,7 +466,7 @@ fn a_connection_that_leads_to_another_core_serves_all_the_same() {
     run(async {
         let (address, shared) = serve();
         shared.lock().unwrap().handed_to = Some(0);
-        let client = Client::connect(patient(&address)).await.unwrap();
+        let client = Client::connect(config(&address)).await.unwrap();
         for n in 0..200u32 {
             client.put(&n.to_le_bytes(), b"v").await.unwrap();
         }

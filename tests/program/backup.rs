@@ -125,8 +125,7 @@ fn everything_of_one_node_is_restored_at_another() {
 
 #[test]
 fn a_backup_has_each_database_once_although_they_are_swapped() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     node.client().database(0).set(b"name", b"zero").expect("it is stored");
     let swap = || _ = Keys::of_database(&node, 0).lines("swapdb 0 1");
     let save =
@@ -140,7 +139,7 @@ fn a_few_keys_on_two_cores_are_saved_without_a_pause() {
     let Some(cores) = two_cores() else { return };
     let folder = Folder::new();
     let path = folder.path().join("saved");
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::start(&folder.data(), &["--cores", &cores, "--vnodes", "4096"]);
     let mut client = node.client();
     (0..20_u32).for_each(|n| _ = client.put(&n.to_le_bytes(), b"v").expect("it is stored"));
     // It would not end in time if each vnode without keys of its own took a request's timeout.

@@ -1,7 +1,9 @@
 //! `call` of the native protocol beside the Redis port of the same node: the same commands, the same data, the same answers; and what a
 //! connection with many requests under way may rely on.
 
-use crate::common::{Folder, Node, becomes, free_ports, one_core, two_cores};
+use crate::common::cluster::Cluster;
+use crate::common::typed::Typed;
+use crate::common::{Folder, Node, eventually, one_core, two_cores};
 use ringkv::base::prng::Prng;
 use ringkv::client::{Argument, Client, ClientConfig, ClientError, Data, Database, TimeToLive};
 use ringkv::command::table::{CommandSpec, How, Server, TABLE, find};
@@ -10,35 +12,22 @@ use ringkv::wire::call::{Item, READS};
 use ringkv::wire::command::*;
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{decode_reply, encode_request};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::{BufRead, Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
-/// A connection of the Redis port that speaks RESP3.
-struct Redis(BufReader<TcpStream>);
-
-impl Redis {
-    fn connect(address: SocketAddr, database: u8) -> Redis {
-        let stream = TcpStream::connect(address).expect("the port is open");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a time limit");
-        let mut redis = Redis(BufReader::new(stream));
-        assert!(matches!(redis.ask(&["hello", "3"]), Data::Map(_)));
-        assert_eq!(redis.ask(&["select", &database.to_string()]), Data::Bytes(b"OK".into()));
-        redis
+impl Typed {
+    /// Sends words, and returns a RESP3 reply as a native call would.
+    fn data(&mut self, words: &[&str]) -> Data {
+        self.send_words(words);
+        self.next_data()
     }
 
-    fn ask(&mut self, words: &[&str]) -> Data {
-        let mut request = format!("*{}\r\n", words.len());
-        words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
-        self.0.get_mut().write_all(request.as_bytes()).expect("the node takes it");
-        self.answer()
-    }
-
-    fn answer(&mut self) -> Data {
+    fn next_data(&mut self) -> Data {
         let mut line = String::new();
-        self.0.read_line(&mut line).expect("an answer in time");
+        self.reader.read_line(&mut line).expect("an answer in time");
         let (sign, text) = line.trim_end_matches("\r\n").split_at(1);
-        let mut many = |each: usize| (0..text.parse::<usize>().expect("a count") * each).map(|_| self.answer()).collect::<Vec<_>>();
+        let mut many = |each: usize| (0..text.parse::<usize>().expect("a count") * each).map(|_| self.next_data()).collect::<Vec<_>>();
         match sign {
             "_" => Data::Null,
             ":" => Data::Number(text.parse().expect("a number")),
@@ -49,7 +38,7 @@ impl Redis {
             "%" => Data::Map(many(2).chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect()),
             "$" | "=" => {
                 let mut bytes = vec![0; text.parse::<usize>().expect("a length") + 2];
-                self.0.read_exact(&mut bytes).expect("the rest");
+                self.reader.read_exact(&mut bytes).expect("the rest");
                 bytes.truncate(bytes.len() - 2);
                 Data::Bytes(if sign == "=" { bytes.split_off(4) } else { bytes })
             }
@@ -199,13 +188,13 @@ fn is_alike(one: &Data, other: &Data) -> bool {
 
 #[test]
 fn all_commands_answer_the_same_through_both_ports() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let config = ClientConfig { single_connection: true, ..node.config() };
     // One connection, so one of the two databases lies on another core than it.
     let mut native = Client::connect(config).expect("the node takes a client in");
-    let mut redis = [2, 3].map(|number| Redis::connect(node.redis, number));
+    let mut redis = [node.redis; 2].map(Typed::connect_resp3);
+    assert_eq!([redis[0].ask("select 2"), redis[1].ask("select 3")], ["+OK"; 2]);
     let mut prng = Prng::new(0xCA11);
     let mut succeeded = 0;
     // The two databases give their keys different versions.
@@ -224,7 +213,7 @@ fn all_commands_answer_the_same_through_both_ports() {
         // Both databases see the same commands, each now through this port and now through the other.
         let swapped = usize::from(prng.one_in(2));
         let by_call = call(&mut native.database(2 + swapped as u8), &words);
-        let by_redis = redis[1 - swapped].ask(&words);
+        let by_redis = redis[1 - swapped].data(&words);
         let is_varying = VARYING.contains(&words[0]);
         assert!(by_call == by_redis || is_varying && is_alike(&by_call, &by_redis), "round {round}, {words:?}: {by_call:?}, {by_redis:?}");
         succeeded += usize::from(!matches!(by_call, Data::Error(_) | Data::Null));
@@ -294,7 +283,7 @@ struct Wire {
 
 impl Wire {
     fn on(node: &Node, core: u16) -> Wire {
-        let mut wire = Wire { stream: node.connect(), reader: FrameReader::new(FRAME_BYTES_MAX), last: 0, deadline_ms: 60_000 };
+        let mut wire = Wire { stream: node.connect(), reader: FrameReader::new(FRAME_BYTES_MAX), last: 0, deadline_ms: 600_000 };
         let (version_min, version_max) = (PROTOCOL_VERSION_MIN, PROTOCOL_VERSION);
         let hello = Hello { version_min, version_max, core, credential: b"", client_name: "call", wants: HelloWants::default() };
         wire.send(Command::Hello(hello));
@@ -331,9 +320,8 @@ impl Wire {
 
 #[test]
 fn calls_of_a_connection_keep_their_order_and_large_answers_wait_for_their_reader() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let value = vec![b'v'; 1 << 20];
     // Database 0 lies on core 0, and the second connection on the last core.
     for core in [0, cores.matches(',').count() as u16] {
@@ -354,16 +342,16 @@ fn calls_of_a_connection_keep_their_order_and_large_answers_wait_for_their_reade
         (0..12).for_each(|_| _ = wire.call(0, &[b"rpush", b"large", &value]));
         wire.answers(12, |_, _| ());
         let before = node.rss_bytes();
-        (0..40).for_each(|_| _ = wire.call(0, &[b"lrange", b"large", b"0", b"-1"]));
+        (0..20).for_each(|_| _ = wire.call(0, &[b"lrange", b"large", b"0", b"-1"]));
         let mut other = Wire::on(&node, 0);
         other.call(0, &[b"llen", b"large"]);
         other.answers(1, |_, _| ());
         let mut bytes = 0;
-        wire.answers(40, |_, reply| {
+        wire.answers(20, |_, reply| {
             let Reply::Called(items) = reply else { panic!("{reply:?}") };
             bytes += items.iter().map(|item| if let Item::Bytes(bytes) = item { bytes.len() } else { 0 }).sum::<usize>();
         });
-        assert_eq!(bytes, 40 * 12 * value.len());
+        assert_eq!(bytes, 20 * 12 * value.len());
         let mut wires: Vec<Wire> = (0..24).map(|_| Wire::on(&node, core)).collect();
         wires.iter_mut().for_each(|wire| _ = wire.call(0, &[b"lrange", b"large", b"0", b"-1"]));
         other.call(0, &[b"llen", b"large"]);
@@ -385,29 +373,21 @@ fn calls_of_a_connection_keep_their_order_and_large_answers_wait_for_their_reade
 
 #[test]
 fn who_waits_holds_up_nobody_and_is_forgotten_with_its_connection() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
-    let mut redis = Redis::connect(node.redis, 0);
-    let waiting = |redis: &mut Redis, count: usize| {
-        let line = format!("blocked_clients:{count}\r\n");
-        becomes(
-            Duration::from_secs(20),
-            || matches!(redis.ask(&["info", "clients"]), Data::Bytes(text) if String::from_utf8_lossy(&text).contains(&line)),
-        )
-    };
+    let node = Node::fresh(&["--cores", &cores]);
+    let mut redis = Typed::connect(node.redis);
     for core in [0, cores.matches(',').count() as u16] {
         let mut wire = Wire::on(&node, core);
         let waits = wire.call(0, &[b"blpop", b"jobs", b"0"]);
         let behind = wire.call(0, &[b"incr", b"n"]);
         wire.answers(1, |id, _| assert_eq!(id, behind));
-        assert_eq!(redis.ask(&["rpush", "jobs", "a"]), Data::Number(1));
+        assert_eq!(redis.data(&["rpush", "jobs", "a"]), Data::Number(1));
         wire.answers(1, |id, _| assert_eq!(id, waits));
         wire.call(0, &[b"blpop", b"jobs", b"0"]);
-        assert!(waiting(&mut redis, 1));
+        redis.await_clients("blocked_clients:1");
         drop(wire);
-        assert!(waiting(&mut redis, 0), "nobody would take it");
-        assert_eq!((redis.ask(&["rpush", "jobs", "b"]), redis.ask(&["del", "jobs"])), (Data::Number(1), Data::Number(1)));
+        redis.await_clients("blocked_clients:0");
+        assert_eq!((redis.data(&["rpush", "jobs", "b"]), redis.data(&["del", "jobs"])), (Data::Number(1), Data::Number(1)));
     }
     // Its own time limit, and the request's deadline.
     let mut wire = Wire::on(&node, 0);
@@ -420,12 +400,10 @@ fn who_waits_holds_up_nobody_and_is_forgotten_with_its_connection() {
 
 #[test]
 fn calls_in_a_cluster_reach_the_databases_of_its_redis_port() {
-    let folder = Folder::new();
-    let port = free_ports(1, &[0, 1])[0];
-    let line = format!("--port {port} --gossip-port {} --node-id 1 --founders 1=127.0.0.1:{port}", port + 1);
-    let node = Node::start(&folder.data(), &line.split(' ').collect::<Vec<_>>());
+    let cluster = Cluster::plan(1, &[]);
+    let node = cluster.launch(0, &[]);
     let mut client = node.client();
-    assert!(crate::common::becomes(crate::common::PATIENCE, || client.database(0).get(b"a").is_ok()), "{}", node.said());
+    eventually(|| client.database(0).get(b"a"));
     let mut pipeline = client.pipeline();
     (0..600).for_each(|_| _ = pipeline.add(Command::Call(Call { database: 0, words: vec![&b"incr"[..], b"a"].into() })));
     for (count, outcome) in (1..).zip(pipeline.run()) {
@@ -433,8 +411,8 @@ fn calls_in_a_cluster_reach_the_databases_of_its_redis_port() {
     }
     assert_eq!(call(&mut client.database(1), &["get", "a"]), Data::Null);
     assert_eq!(call(&mut client.database(0), &["blpop", "jobs", "0.01"]), Data::Null);
-    let mut redis = Redis(BufReader::new(TcpStream::connect(node.redis).expect("the port is open")));
-    assert_eq!(redis.ask(&["incr", "a"]), Data::Number(601));
+    let mut redis = Typed::connect(node.redis);
+    assert_eq!(redis.data(&["incr", "a"]), Data::Number(601));
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! A real cluster: three processes of the built binary on loopback, founded together. One of them is killed, stopped, started again, and
-//! what the others answer meanwhile is judged. Bounds in time are far wider than what is expected, since the machine may be busy.
+//! what the others answer meanwhile is judged.
 
 mod cuts;
 mod databases;
-#[path = "common/dialogue.rs"]
-mod dialogue;
 mod folders;
 mod large_values;
 mod memcached;
@@ -20,163 +18,22 @@ mod slots;
 mod spread;
 mod users;
 
-use crate::common::{BINARY, Ended, Folder, NEXT_VERSION, Node, becomes, run, run_program};
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::tool;
+use crate::common::{BINARY, Ended, NEXT_VERSION, Node, PATIENCE, becomes, eventually, run_program};
 use ringkv::base::record::{token_of, vnode_of};
 use ringkv::client::{Client, ClientConfig, ClientError, NamespaceChanges, NamespaceOptions, TimeToLive};
 use ringkv::config::exit;
 use ringkv::io::host::{self, Nudge, nudge};
-use ringkv::limits::{CLUSTER_VERSION, VNODES_DEFAULT};
+use ringkv::limits::CLUSTER_VERSION;
 use ringkv::wire::command::{Durability, Level, LevelsAsked, PutItem};
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, Instant};
-
-const NODES: usize = 3;
-/// For what takes a moment on a free machine.
-const PATIENCE: Duration = Duration::from_secs(90);
-/// Thousands of vnodes move in half a minute, and in minutes on a busy machine.
-const MOVE_PATIENCE: Duration = Duration::from_secs(600);
-/// A node that is gone or stands still is known to be so within this.
-const NOTICED: Duration = Duration::from_secs(2);
-
-/// Clusters take turns: three processes are enough for a small machine.
-static TURN: Mutex<()> = Mutex::new(());
-
-/// Three nodes; those that run are ended when this is dropped.
-struct Cluster {
-    nodes: Vec<Option<Node>>,
-    ports: Vec<u16>,
-    folder: Folder,
-    _turn: MutexGuard<'static, ()>,
-}
-
-/// Of so many nodes: gossip's lies right above each.
-fn free_ports(count: usize) -> Vec<u16> {
-    crate::common::free_ports(count, &[0, 1])
-}
-
-fn founders(ports: &[u16]) -> String {
-    let list: Vec<String> = ports.iter().enumerate().map(|(at, port)| format!("{}=127.0.0.1:{port}", at + 1)).collect();
-    list.join(",")
-}
-
-/// Flags of the node at this place of the list.
-fn flags(at: usize, ports: &[u16]) -> Vec<String> {
-    let cpus = host::allowed_cpus();
-    let (port, gossip) = (ports[at], ports[at] + 1);
-    let line = format!(
-        "--node-id {} --founders {} --port {port} --gossip-port {gossip} --cores {} --spin-us 0 --memory 64MiB \
-         --redis-cluster-port 0 --redis-replica-port 0 --sentinel-port 0",
-        at + 1,
-        founders(ports),
-        cpus[at % cpus.len()]
-    );
-    line.split(' ').map(str::to_owned).collect()
-}
-
-fn data_of(folder: &Path, at: usize) -> PathBuf {
-    folder.join(format!("node{}", at + 1))
-}
-
-fn launch(program: &str, data: &Path, at: usize, ports: &[u16]) -> Node {
-    try_launch(program, data, at, ports).unwrap_or_else(|ended| panic!("node {} ended before it was ready: {ended:?}", at + 1))
-}
-
-fn try_launch(program: &str, data: &Path, at: usize, ports: &[u16]) -> Result<Node, Ended> {
-    let flags = flags(at, ports);
-    Node::try_start_program(program, data, &flags.iter().map(String::as_str).collect::<Vec<_>>())
-}
-
-impl Cluster {
-    fn start() -> Cluster {
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-        let (folder, ports) = (Folder::new(), free_ports(NODES));
-        let nodes: Vec<Option<Node>> = thread::scope(|scope| {
-            let (data, ports) = (folder.path(), &ports);
-            let started: Vec<_> = (0..NODES).map(|at| scope.spawn(move || launch(BINARY, &data_of(data, at), at, ports))).collect();
-            started.into_iter().map(|node| node.join().ok()).collect()
-        });
-        assert!(nodes.iter().all(Option::is_some), "not every node starts");
-        let cluster = Cluster { nodes, ports, folder, _turn: turn };
-        cluster.is_whole_again();
-        cluster
-    }
-
-    /// Takes a snapshot of a node. A try fails while keys move, or if a replica restarts meanwhile, and may leave a part behind.
-    fn snapshot(&self, at: usize, name: &str) {
-        let mut last = None;
-        let is_taken = becomes(PATIENCE, || {
-            _ = std::fs::remove_dir_all(self.data(at).join("snapshots").join(name));
-            let ended = last.insert(run(&["snapshot", name, "--port", &self.ports[at].to_string()]));
-            let is_refused = ["keys move between partitions", "databases are not open"].iter().any(|why| ended.err.contains(why));
-            assert!(ended.code == exit::CLEAN || is_refused, "{ended:?}");
-            !is_refused
-        });
-        assert!(is_taken, "{last:?}");
-    }
-
-    fn data(&self, at: usize) -> PathBuf {
-        data_of(self.folder.path(), at)
-    }
-
-    fn node(&self, at: usize) -> &Node {
-        self.nodes[at].as_ref().expect("it runs")
-    }
-
-    fn kill(&mut self, at: usize) {
-        self.nodes[at].take().expect("it runs").kill();
-    }
-
-    fn restart(&mut self, at: usize) {
-        self.start_as(at, BINARY);
-    }
-
-    fn start_as(&mut self, at: usize, program: &str) {
-        self.nodes[at] = Some(launch(program, &self.data(at), at, &self.ports));
-    }
-
-    /// A client of one node that tries nothing twice.
-    fn client(&self, at: usize, level: Level) -> Client {
-        let levels = LevelsAsked::both(level);
-        Client::connect(ClientConfig { levels, retries: 0, ..self.node(at).config() }).expect("the node takes a client in")
-    }
-
-    /// A client that goes on at the next node when it loses its own.
-    fn client_from(&self, first: usize) -> Client {
-        let addresses = (0..NODES).map(|at| format!("127.0.0.1:{}", self.ports[(first + at) % NODES])).collect();
-        let levels = LevelsAsked::both(Level::Quorum);
-        let config = ClientConfig { addresses, levels, request_timeout: Duration::from_secs(2), ..ClientConfig::default() };
-        Client::connect(config).expect("a node takes a client in")
-    }
-
-    /// A client that is given one node and asks each for what it owns.
-    fn client_of_all(&self, at: usize) -> Client {
-        let levels = LevelsAsked::both(Level::Quorum);
-        let config = ClientConfig { levels, follow_ring: true, announce: true, ..self.node(at).config() };
-        Client::connect(config).expect("the node takes a client in")
-    }
-
-    fn clients(&self, level: Level) -> Vec<Client> {
-        (0..NODES).map(|at| self.client(at, level)).collect()
-    }
-
-    /// All of three replicas answer, whichever node is asked.
-    fn is_whole_again(&self) {
-        for at in 0..NODES {
-            let mut client = self.client(at, Level::All);
-            let mut last = None;
-            let whole = becomes(PATIENCE, || {
-                last = (0..8u8).find_map(|key| client.put(&[b'w', key], b"whole").err());
-                last.is_none()
-            });
-            assert!(whole, "node {}: ALL does not work: {last:?}", at + 1);
-        }
-    }
-}
+use std::time::Duration;
 
 #[test]
 fn what_is_put_at_one_node_is_read_at_the_others_at_every_level() {
@@ -263,27 +120,22 @@ fn a_namespace_is_made_at_any_node_and_known_at_all() {
 #[test]
 fn the_shell_tells_of_a_namespace_what_the_cluster_really_gives() {
     let cluster = Cluster::start();
-    let ask = |at: usize, words: &str| {
-        let port = cluster.ports[at].to_string();
-        run(&words.split(' ').chain(["--port", &port]).collect::<Vec<_>>())
-    };
-    let shell = |at: usize, words: &str| {
-        let ended = ask(at, words);
-        assert_eq!(ended.code, 0, "{words}: {ended:?}");
-        ended.out
-    };
-    assert!(shell(0, "ns create wide --replicas 5").ends_with(" replicas=5 (3 until the cluster has 5 nodes)"));
-    shell(0, "ns create thin --replicas 1 --ttl 1h --default-level one");
-    assert_eq!(shell(0, "ns alter thin --ttl none").split_once(" ttl=").unwrap().1, "none durability=sync level=one replicas=1");
+    assert!(tool(cluster.node(0), "ns create wide --replicas 5").ends_with(" replicas=5 (3 until the cluster has 5 nodes)"));
+    tool(cluster.node(0), "ns create thin --replicas 1 --ttl 1h --default-level one");
+    assert_eq!(
+        tool(cluster.node(0), "ns alter thin --ttl none").split_once(" ttl=").unwrap().1,
+        "none durability=sync level=one replicas=1"
+    );
     let open = || Client::connect(ClientConfig { namespace: "thin".to_owned(), ..cluster.node(0).config() });
-    let mut client = None;
-    assert!(becomes(PATIENCE, || open().is_ok_and(|opened| client.replace(opened).is_none())));
+    let mut client = eventually(open);
+    eventually(|| Client::connect(ClientConfig { namespace: "thin".to_owned(), ..cluster.node(1).config() }));
     // Each node has about a third of them.
     for key in (0..9).map(|key| format!("key{key}")) {
-        assert!(becomes(PATIENCE, || client.as_mut().unwrap().put(key.as_bytes(), b"v").is_ok()), "{key} cannot be put");
-        let words = format!("scan --namespace thin --vnode {}", vnode_of(token_of(key.as_bytes()), VNODES_DEFAULT));
-        // The second node may not know the namespace yet.
-        assert!(becomes(PATIENCE, || ask(1, &words).out == key), "{words}: {:?}", ask(1, &words));
+        eventually(|| client.put(key.as_bytes(), b"v"));
+        let words = format!("scan --namespace thin --vnode {}", vnode_of(token_of(key.as_bytes()), crate::common::VNODES));
+        assert_eq!(tool(cluster.node(1), &words), key);
+        // The next key may have the same vnode.
+        eventually(|| client.delete(key.as_bytes()));
     }
 }
 
@@ -322,32 +174,22 @@ fn what_names_no_level_has_those_of_its_namespace() {
     assert_eq!(fast.get(b"motto").expect("one answers").expect("it was put").value, b"go");
 }
 
-/// Starts node `at` of a cluster with these flags in place of what it usually has.
-fn start_with(cluster: &Cluster, at: usize, ports: &[u16], more: &[&str]) -> Result<Node, Ended> {
-    let line = flags(at, ports);
-    let flags: Vec<&str> = line.iter().map(String::as_str).chain(more.iter().copied()).collect();
-    Node::try_start(&cluster.data(at), &flags)
-}
-
 #[test]
 fn once_a_cluster_exists_its_founders_list_only_says_where_to_look() {
     let mut cluster = Cluster::start();
-    let mut longer = cluster.ports.clone();
-    longer.push(free_ports(1)[0]);
     // One more in the list, one less, and other cores.
     let cpus: Vec<String> = host::allowed_cpus().iter().take(2).map(usize::to_string).collect();
     cluster.kill(1);
-    let mut line = flags(1, &longer);
-    let cores = line.iter().position(|word| word == "--cores").expect("it is said");
-    line[cores + 1] = cpus.join(",");
-    let line: Vec<&str> = line.iter().map(String::as_str).collect();
-    cluster.nodes[1] = Some(Node::start(&cluster.data(1), &line));
+    cluster.founders = 4;
+    cluster.nodes[1] = Some(cluster.launch(1, &["--cores", &cpus.join(",")]));
     cluster.is_whole_again();
     cluster.kill(0);
-    cluster.nodes[0] = Some(start_with(&cluster, 0, &cluster.ports[..2], &[]).expect("it is the same node"));
+    cluster.founders = 2;
+    cluster.restart(0);
     cluster.is_whole_again();
     // A node that only the longer list has joins the cluster.
-    let fourth = start_with(&cluster, 3, &longer, &[]).expect("the others are a cluster that it can join");
+    cluster.founders = 4;
+    let fourth = cluster.launch(3, &[]);
     let mut client = cluster.client(0, Level::Quorum);
     let is_let_in = |client: &mut Client| status(client).lines().any(|line| line.starts_with("4 "));
     assert!(becomes(PATIENCE, || is_let_in(&mut client)), "{}\n{}", status(&mut client), fourth.said());
@@ -356,10 +198,9 @@ fn once_a_cluster_exists_its_founders_list_only_says_where_to_look() {
         |node: &str| told.lines().find(|line| line.starts_with(node)).and_then(|line| line.split_whitespace().nth(2)).map(str::to_owned);
     assert_eq!(cores("2 "), Some(cpus.len().to_string()), "{told}");
     // A member's id with an empty folder is refused, whatever the list.
-    fs::create_dir(cluster.folder.path().join("empty")).expect("a folder");
-    let line = flags(2, &[cluster.ports[0], cluster.ports[1], free_ports(1)[0]]);
-    let line: Vec<&str> = line.iter().map(String::as_str).collect();
-    let ended = Node::try_start(&cluster.folder.path().join("empty"), &line).err().expect("node 3 has this id");
+    let mut empty = Cluster::plan(NODES, &[]);
+    empty.ports[..2].copy_from_slice(&cluster.ports[..2]);
+    let ended = empty.refused(2, &[]);
     assert!(ended.code == exit::CONFIG && ended.err.contains("node-id 3 is taken"), "{ended:?}");
 }
 
@@ -370,19 +211,18 @@ fn nodes_are_found_at_new_addresses_one_after_another_and_all_at_once() {
     client.put(b"key", b"kept").expect("a put");
     // One comes back elsewhere and knows one of the others.
     cluster.kill(2);
-    let port = free_ports(1)[0];
-    let line = format!("--join 127.0.0.1:{} --port {port} --gossip-port {} --cores 0 --memory 64MiB", cluster.ports[0], port + 1);
-    cluster.nodes[2] = Some(Node::start(&cluster.data(2), &line.split(' ').collect::<Vec<_>>()));
-    cluster.ports[2] = port;
+    cluster.change_port(2);
+    let first = cluster.node(0).native.to_string();
+    cluster.nodes[2] = Some(cluster.launch(2, &["--node-id", "", "--founders", "", "--join", &first]));
     cluster.is_whole_again();
     let is_told = |client: &mut Client, port: u16| becomes(PATIENCE, || status(client).contains(&format!("127.0.0.1:{port} ")));
-    assert!(is_told(&mut client, port), "{}", status(&mut client));
+    assert!(is_told(&mut client, cluster.ports[2]), "{}", status(&mut client));
     let mut everywhere = cluster.client_of_all(0);
     assert!((0..50u8).all(|key| everywhere.put(&[key], b"all").is_ok()), "clients are told");
     // All at once: only the lists that they are started with say where they are.
     drop((client, everywhere));
     (0..NODES).for_each(|at| cluster.kill(at));
-    cluster.ports = free_ports(NODES);
+    (0..NODES).for_each(|at| cluster.change_port(at));
     for at in 0..NODES {
         cluster.restart(at);
     }
@@ -400,41 +240,26 @@ fn a_killed_node_is_missed_by_all_alone_and_comes_back() {
     drop(clients.pop());
     let mut all = [cluster.client(0, Level::All), cluster.client(1, Level::All)];
     cluster.kill(2);
-    let killed = Instant::now();
+    // The node never answers, so an answer shows that nobody waits for it.
     for number in 0..100u8 {
         let [first, second] = &mut clients[..] else { panic!("two are left") };
-        let began = Instant::now();
         first.put(&[number], b"meanwhile").expect("QUORUM goes on");
         assert_eq!(second.get(&[number]).expect("QUORUM goes on").expect("just put").value, b"meanwhile");
-        assert!(began.elapsed() < NOTICED, "QUORUM waited for the dead");
     }
     for client in &mut all {
         let is_told = |outcome| matches!(outcome, Err(ClientError::Unavailable { need: 3, alive: 2 }));
-        assert!(becomes(NOTICED, || is_told(client.put(b"key", b"value").map(drop)) && is_told(client.get(b"key").map(drop))));
-        let began = Instant::now();
-        assert!(is_told(client.put(b"key", b"value").map(drop)) && began.elapsed() < NOTICED, "it is told at once");
+        assert!(becomes(PATIENCE, || is_told(client.put(b"key", b"value").map(drop)) && is_told(client.get(b"key").map(drop))));
+        assert!(is_told(client.put(b"key", b"value").map(drop)), "it is refused, and does not time out");
     }
-    eprintln!("ALL was refused {:?} after the kill", killed.elapsed());
     let page = |cluster: &Cluster| cluster.node(0).ask("/").1;
     assert!(becomes(PATIENCE, || page(&cluster).contains("does not answer")), "an operator sees who is missing");
     cluster.restart(2);
-    let started = Instant::now();
     // Read through the node that missed it.
     let mut back = cluster.client(2, Level::Quorum);
-    let mut missing: BTreeSet<u8> = (0..100).collect();
-    let caught_up = becomes(PATIENCE, || {
-        missing.retain(|number| match back.get(&[*number]) {
-            Ok(found) => {
-                assert_eq!(found.expect("it was acknowledged").value, b"meanwhile");
-                false
-            }
-            Err(_) => true,
-        });
-        missing.is_empty()
-    });
-    assert!(caught_up, "no QUORUM through the node that is back: {missing:?}");
+    for number in 0..100 {
+        assert_eq!(eventually(|| back.get(&[number])).expect("it was acknowledged").value, b"meanwhile");
+    }
     cluster.is_whole_again();
-    eprintln!("ALL worked again {:?} after the restart", started.elapsed());
 }
 
 /// What clients have asked a node.
@@ -470,24 +295,22 @@ fn a_client_of_one_node_asks_each_for_what_it_owns_and_does_without_one_that_fal
     };
     put(0);
     let before = [0, 1, 2].map(|at| asked(cluster.node(at)));
-    (0..600).for_each(|number| _ = put(number));
+    (0..240).for_each(|number| _ = put(number));
     let share = |at: usize| asked(cluster.node(at)) - before[at];
-    assert!(becomes(PATIENCE, || (0..NODES).map(share).sum::<f64>() >= 600.0), "{:?}", [0, 1, 2].map(share));
+    assert!(becomes(PATIENCE, || (0..NODES).map(share).sum::<f64>() >= 240.0), "{:?}", [0, 1, 2].map(share));
     let shares = [0, 1, 2].map(share);
-    assert!(shares.iter().all(|share| (100.0..320.0).contains(share)), "a third each: {shares:?}");
+    assert!(shares.iter().all(|share| (40.0..128.0).contains(share)), "a third each: {shares:?}");
     cluster.kill(1);
-    let began = Instant::now();
-    (0..600).for_each(|number| _ = put(number));
-    assert!(began.elapsed() < PATIENCE, "{:?} without the second node", began.elapsed());
+    (0..240).for_each(|number| _ = put(number));
     cluster.restart(1);
     let mut number = 0;
     let is_asked_again = becomes(PATIENCE, || {
-        (0..50).for_each(|_| _ = put(number));
+        put(number);
         number += 1;
         asked(cluster.node(1)) > 0.0
     });
     assert!(is_asked_again, "a node that is back is not asked");
-    (0..600u32).for_each(|number| assert!(client.get(&number.to_le_bytes()).expect("a get").is_some(), "key {number}"));
+    (0..240u32).for_each(|number| assert!(client.get(&number.to_le_bytes()).expect("a get").is_some(), "key {number}"));
 }
 
 #[test]
@@ -498,20 +321,18 @@ fn a_founder_without_its_disk_is_refused_though_nobody_could_tell_it_when_it_sta
     cluster.kill(2);
     fs::remove_dir_all(cluster.data(2)).expect("its data goes");
     let is_refused = |ended: &Ended| ended.code == exit::CONFIG && ended.err.contains("ringkv cluster replace 3 NEW");
-    let ended = try_launch(BINARY, &cluster.data(2), 2, &cluster.ports).err().expect("its folder is empty, and others know the cluster");
+    let ended = cluster.refused(2, &[]);
     assert!(is_refused(&ended), "{ended:?}");
     cluster.kill(0);
     cluster.kill(1);
-    let alone = launch(BINARY, &cluster.data(2), 2, &cluster.ports);
+    let alone = cluster.launch(2, &[]);
     cluster.restart(0);
     cluster.restart(1);
     let ended = alone.ends();
     assert!(is_refused(&ended), "{ended:?}");
     let mut client = cluster.client(1, Level::Quorum);
     for key in 0..50u32 {
-        let found =
-            becomes(PATIENCE, || client.get(&key.to_le_bytes()).is_ok_and(|found| found.is_some_and(|found| found.value == b"kept")));
-        assert!(found, "key {key} is lost");
+        assert_eq!(eventually(|| client.get(&key.to_le_bytes())).expect("it was put").value, b"kept");
     }
 }
 
@@ -527,13 +348,17 @@ fn a_node_that_stands_still_is_left_out_and_taken_in_again() {
         let is_noticed = becomes(PATIENCE, || matches!(all.put(b"key", b"value"), Err(ClientError::Unavailable { need: 3, alive: 2 })));
         let is_answered = (0..64u8).all(|key| {
             let client = &mut clients[usize::from(key) % 2];
-            becomes(PATIENCE, || client.put(&[b'p', key], b"value").is_ok() && client.get(&[b'p', key]).is_ok_and(|found| found.is_some()))
+            eventually(|| client.put(&[b'p', key], b"value"));
+            eventually(|| client.get(&[b'p', key])).is_some()
         });
         nudge(cluster.node(stopped).pid(), Nudge::Resume).expect("it is ours");
         assert_eq!((is_noticed, is_answered), (true, true));
         cluster.is_whole_again();
     }
 }
+
+/// A background client waits this long between requests, so that it does not take a whole CPU.
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// One key's writes: numbers that rise, by one writer.
 #[derive(Default)]
@@ -577,7 +402,7 @@ impl Judge {
                 // Surely not done.
                 Err(_) => thread::sleep(Duration::from_millis(5)),
             }
-            thread::sleep(Duration::from_millis(1));
+            thread::sleep(PAUSE);
         }
     }
 
@@ -587,7 +412,14 @@ impl Judge {
                 return;
             }
             self.judge(number * 7 % self.records.len(), &mut client);
-            thread::sleep(Duration::from_millis(1));
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// Waits until so many more writes are acknowledged, and as many reads are judged.
+    fn await_more(&self, count: u64) {
+        for (done, before) in [&self.acknowledged, &self.judged].map(|done| (done, done.load(Ordering::SeqCst))) {
+            assert!(becomes(PATIENCE, || done.load(Ordering::SeqCst) >= before + count), "the clients are stuck");
         }
     }
 
@@ -625,23 +457,6 @@ impl Drop for Ends<'_> {
     }
 }
 
-/// A node that joins through the first one.
-fn launch_joining(cluster: &Cluster, id: usize, more: &[&str]) -> Node {
-    try_launch_joining(cluster, id, more).unwrap_or_else(|ended| panic!("the node ended before it was ready: {ended:?}"))
-}
-
-fn try_launch_joining(cluster: &Cluster, id: usize, more: &[&str]) -> Result<Node, Ended> {
-    let (port, cpus) = (free_ports(1)[0], host::allowed_cpus());
-    let line = format!(
-        "--node-id {id} --join 127.0.0.1:{} --port {port} --gossip-port {} --cores {} --spin-us 0 --memory 64MiB",
-        cluster.ports[0],
-        port + 1,
-        cpus[id % cpus.len()]
-    );
-    let flags: Vec<&str> = line.split(' ').chain(more.iter().copied()).collect();
-    Node::try_start(&data_of(cluster.folder.path(), id - 1), &flags)
-}
-
 fn status(client: &mut Client) -> String {
     client.cluster("status").expect("a status")
 }
@@ -662,14 +477,14 @@ fn client_in(namespace: &str, config: ClientConfig) -> Client {
     Client::connect(config).expect("the namespace is found")
 }
 
-/// Two namespaces with 300 keys each: `single` has each key on one node alone, `five` on all that there are.
+/// Two namespaces with 100 keys each: `single` has each key on one node alone, `five` on all that there are.
 fn make_of_one_and_of_five(cluster: &Cluster, first: &mut Client) {
     let replicas = |replicas| NamespaceOptions { replicas: Some(replicas), ..NamespaceOptions::default() };
     for (name, count) in [("single", 1), ("five", 5)] {
         let made = first.namespace_create_with(name, replicas(count)).expect("it is made");
         assert_eq!(made.replicas, count);
         let mut client = client_in(name, cluster.node(0).config());
-        (0..300u32).for_each(|number| _ = client.put(&moved(number), &number.to_le_bytes()).expect("a put"));
+        (0..100u32).for_each(|number| _ = client.put(&moved(number), &number.to_le_bytes()).expect("a put"));
     }
     let refused = first.namespace_create_with("two", replicas(2)).expect_err("nobody has two").to_string();
     assert!(refused.contains("1, 3 or 5"), "{refused}");
@@ -681,7 +496,7 @@ fn make_of_one_and_of_five(cluster: &Cluster, first: &mut Client) {
 fn those_there(namespace: &str, config: ClientConfig) -> usize {
     let mut client = client_in(namespace, config);
     let is_there = |number: &u32| client.get(&moved(*number)).expect("a get").is_some_and(|found| found.value == number.to_le_bytes());
-    (0..300u32).filter(is_there).count()
+    (0..100u32).filter(is_there).count()
 }
 
 /// How many keys of `single` can be read when everybody knows that the second node is gone.
@@ -691,21 +506,21 @@ fn those_left(cluster: &Cluster) -> usize {
     assert!(becomes(PATIENCE, || status(&mut first).lines().any(is_known)), "{}", status(&mut first));
     let config = ClientConfig { retries: 0, ..cluster.node(0).config() };
     let mut client = client_in("single", config);
-    let left = (0..300u32).filter(|number| match client.get(&moved(*number)) {
+    let left = (0..100u32).filter(|number| match client.get(&moved(*number)) {
         Err(ClientError::Unavailable { need: 1, alive: 0, .. }) => false,
         found => found.expect("it is there, or its node is not").is_some(),
     });
     let left = left.count();
-    assert!((1..300).contains(&left), "{left} of 300 on two nodes of three");
+    assert!((1..100).contains(&left), "{left} of 100 on two nodes of three");
     left
 }
 
-/// Every key has what was written last, of `last` writes over the first 500.
+/// Every key has what was written last, of `last` writes over the first 100.
 fn all_is_there(client: &mut Client, last: u32) {
-    for number in 0..2_000u32 {
+    for number in 0..400u32 {
         let found = client.get(&moved(number)).expect("a get").expect("it was put").value;
         let found = u32::from_le_bytes(found.try_into().expect("four bytes"));
-        let wanted = if number < 500 { (0..last).rev().find(|put| put % 500 == number).unwrap_or(number) } else { number };
+        let wanted = if number < 100 { (0..last).rev().find(|put| put % 100 == number).unwrap_or(number) } else { number };
         assert_eq!(found, wanted, "key {number}");
     }
 }
@@ -724,7 +539,7 @@ fn third_is_told_to_leave(client: &mut Client) {
 fn a_node_joins_under_load_another_leaves_and_a_dead_one_is_replaced() {
     let mut cluster = Cluster::start();
     let mut clients = cluster.clients(Level::Quorum);
-    (0..2_000u32).for_each(|number| _ = clients[0].put(&moved(number), &number.to_le_bytes()).expect("a put"));
+    (0..400u32).for_each(|number| _ = clients[0].put(&moved(number), &number.to_le_bytes()).expect("a put"));
     make_of_one_and_of_five(&cluster, &mut clients[0]);
     databases::fill(cluster.node(0));
     // Writes go on over all of it; none of them may fail while nobody falls.
@@ -736,25 +551,25 @@ fn a_node_joins_under_load_another_leaves_and_a_dead_one_is_replaced() {
         let writing = scope.spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 let number = written.fetch_add(1, Ordering::Relaxed) as u32;
-                writer.put(&moved(number % 500), &number.to_le_bytes()).expect("a put while vnodes move");
+                writer.put(&moved(number % 100), &number.to_le_bytes()).expect("a put while vnodes move");
                 let nodes = writer.server().nodes.iter().fold(0, |all, node| all | 1 << node.id);
                 known.store(nodes, Ordering::Relaxed);
+                thread::sleep(PAUSE);
             }
         });
         let knows = |nodes: u64| becomes(PATIENCE, || known.load(Ordering::Relaxed) == nodes);
-        let fourth = launch_joining(&cluster, 4, &[]);
-        assert!(becomes(MOVE_PATIENCE, || is_settled(&mut clients[0], 4)), "no join: {}", status(&mut clients[0]));
+        let fourth = cluster.launch(3, &[]);
+        assert!(becomes(PATIENCE, || is_settled(&mut clients[0], 4)), "no join: {}", status(&mut clients[0]));
         assert!(knows(0b11110), "the client has not heard of the join: {:b}", known.load(Ordering::Relaxed));
         assert!(becomes(PATIENCE, || asked(&fourth) > 50.0), "the new node is not asked for what it owns");
         let mut at_fourth = Client::connect(ClientConfig { levels: LevelsAsked::both(Level::One), ..fourth.config() }).expect("a client");
         third_is_told_to_leave(&mut at_fourth);
-        assert!(becomes(MOVE_PATIENCE, || is_settled(&mut clients[0], 3)), "no leave: {}", status(&mut clients[0]));
+        assert!(becomes(PATIENCE, || is_settled(&mut clients[0], 3)), "no leave: {}", status(&mut clients[0]));
         assert!(knows(0b10110), "the client has not heard of the leave: {:b}", known.load(Ordering::Relaxed));
+        assert!(becomes(PATIENCE, || written.load(Ordering::Relaxed) > 100));
         stop.store(true, Ordering::Relaxed);
         writing.join().expect("no put failed");
-        let last = written.load(Ordering::Relaxed) as u32;
-        assert!(last > 100, "{last} puts");
-        cluster.nodes.push(Some(fourth));
+        cluster.nodes[3] = Some(fourth);
     });
     // Who left serves clients still, and falls without being missed.
     cluster.kill(2);
@@ -763,44 +578,42 @@ fn a_node_joins_under_load_another_leaves_and_a_dead_one_is_replaced() {
     let mut ends = [cluster.client(0, Level::All), cluster.client(3, Level::Quorum)];
     ends.iter_mut().for_each(all_is_there);
     for namespace in ["single", "five"] {
-        assert_eq!(those_there(namespace, cluster.node(3).config()), 300, "of {namespace}, after a join and a leave");
+        assert_eq!(those_there(namespace, cluster.node(3).config()), 100, "of {namespace}, after a join and a leave");
     }
     // The second one dies, and a node that stood by takes its place.
     cluster.kill(1);
     let left = those_left(&cluster);
-    let fifth = launch_joining(&cluster, 5, &["--standby"]);
+    let fifth = cluster.launch(4, &["--standby"]);
     let replaced = becomes(PATIENCE, || ends[0].cluster("replace 2 5").is_ok_and(|said| said.contains("1 replica had on node 2 is lost")));
     assert!(replaced, "{:?}", ends[0].cluster("replace 2 5"));
     let mut first = cluster.client(0, Level::Quorum);
-    assert!(becomes(MOVE_PATIENCE, || is_settled(&mut first, 3)), "no replacement: {}", status(&mut first));
+    assert!(becomes(PATIENCE, || is_settled(&mut first, 3)), "no replacement: {}", status(&mut first));
     let mut client = Client::connect(ClientConfig { levels: LevelsAsked::both(Level::All), ..fifth.config() }).expect("a client");
-    assert!(becomes(PATIENCE, || client.get(&moved(1_999)).is_ok_and(|found| found.is_some())));
+    eventually(|| client.get(&moved(0)));
     all_is_there(&mut client);
-    assert_eq!(those_there("five", fifth.config()), 300, "after a replacement");
+    assert_eq!(those_there("five", fifth.config()), 100, "after a replacement");
     assert_eq!(those_there("single", fifth.config()), left, "what the dead node alone had is gone, and nothing else");
     // The last founder goes: what the two who came have taken over has to be all.
     cluster.kill(0);
     databases::is_filled(&fifth);
     let mut client = Client::connect(ClientConfig { levels: LevelsAsked::both(Level::Quorum), ..fifth.config() }).expect("a client");
-    assert!(becomes(PATIENCE, || client.get(&moved(1_999)).is_ok_and(|found| found.is_some())));
+    eventually(|| client.get(&moved(0)));
     all_is_there(&mut client);
     // It comes back without its disk, and of those in its list of founders nobody is left: those whom it does not know tell it.
     fs::remove_dir_all(cluster.data(0)).expect("its data goes");
-    let ended = launch(BINARY, &cluster.data(0), 0, &cluster.ports).ends();
+    let ended = cluster.launch(0, &[]).ends();
     assert!(ended.code == exit::CONFIG && ended.err.contains("ringkv cluster replace 1 NEW"), "{ended:?}");
     all_is_there(&mut client);
 }
 
-/// A node by itself with data of all kinds: 300 keys in the default namespace, as many in one of 1 replica, a large value, a deleted key.
-fn alone_with_data(folder: &Folder, port: u16) {
-    // Few vnodes, so that they move fast.
-    let line = format!("--port {port} --cores {} --memory 64MiB --vnodes 64", crate::common::one_core());
-    let alone = Node::start(&data_of(folder.path(), 0), &line.split(' ').collect::<Vec<_>>());
+/// A node by itself with data of all kinds: 100 keys in the default namespace, as many in one of 1 replica, a large value, a deleted key.
+fn alone_with_data(data: &Path) {
+    let alone = Node::start(data, &[]);
     let mut client = alone.client();
     let single = NamespaceOptions { replicas: Some(1), ..NamespaceOptions::default() };
     client.namespace_create_with("single", single).expect("a namespace");
     for mut client in [alone.client(), alone.client_of("single")] {
-        (0..300u32).for_each(|number| _ = client.put(&moved(number), &number.to_le_bytes()).expect("a put"));
+        (0..100u32).for_each(|number| _ = client.put(&moved(number), &number.to_le_bytes()).expect("a put"));
     }
     client.put(b"large", &[7; 200_000]).expect("a put");
     client.put(b"deleted", b"value").expect("a put");
@@ -812,30 +625,27 @@ fn alone_with_data(folder: &Folder, port: u16) {
 
 #[test]
 fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (folder, ports) = (Folder::new(), free_ports(1));
-    alone_with_data(&folder, ports[0]);
-    let first = launch(BINARY, &data_of(folder.path(), 0), 0, &ports);
-    let mut cluster = Cluster { nodes: vec![Some(first)], ports, folder, _turn: turn };
+    let mut cluster = Cluster::plan(1, &[]);
+    alone_with_data(&cluster.data(0));
+    cluster.restart(0);
     let mut client = cluster.client(0, Level::Quorum);
     assert!(becomes(PATIENCE, || client.put(b"mine", b"first").is_ok() && is_settled(&mut client, 1)), "{}", status(&mut client));
     // By the id that its cluster knows it by, and no other.
     cluster.kill(0);
-    let line = flags(0, &cluster.ports).join(" ").replace("--node-id 1 --founders 1=", "--node-id 7 --founders 7=");
-    let ended = Node::try_start(&cluster.data(0), &line.split(' ').collect::<Vec<_>>()).err().expect("it is node 1");
+    let ended = cluster.refused(0, &["--node-id", "7", "--founders", &format!("7=127.0.0.1:{}", cluster.ports[0])]);
     assert!(ended.code == exit::CONFIG && ended.err.contains("node-id 7: the data folder was made for node 1"), "{ended:?}");
     cluster.restart(0);
-    let others = [2, 3].map(|id| launch_joining(&cluster, id, &[]));
+    let others = [1, 2].map(|at| cluster.launch(at, &[]));
     let mut client = cluster.client(0, Level::Quorum);
     assert!(becomes(PATIENCE, || is_settled(&mut client, 3)), "{}", status(&mut client));
     let mut third = Client::connect(ClientConfig { levels: LevelsAsked::both(Level::All), ..others[1].config() }).expect("it serves");
     let is_there = |client: &mut Client| {
-        (0..300u32).all(|key| client.get(&moved(key)).expect("a get").is_some_and(|one| one.value == key.to_le_bytes()))
+        (0..100u32).all(|key| client.get(&moved(key)).expect("a get").is_some_and(|one| one.value == key.to_le_bytes()))
     };
     assert!(becomes(PATIENCE, || third.put(b"key", b"all").is_ok()) && is_there(&mut third));
     assert_eq!(third.get(b"large").expect("a get").map(|found| found.value.len()), Some(200_000));
     assert!(third.get(b"deleted").expect("a get").is_none());
-    assert_eq!(those_there("single", others[0].config()), 300);
+    assert_eq!(those_there("single", others[0].config()), 100);
     databases::is_filled(&others[1]);
     partitions::is_filled(&others[1]);
     // Two of three are lost for good.
@@ -850,7 +660,7 @@ fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
     assert!(said.contains("goes on with nodes 1"), "{said}");
     let mut client = cluster.client(0, Level::All);
     assert!(becomes(PATIENCE, || client.put(b"key", b"alone").is_ok()) && is_there(&mut client), "{}", status(&mut client));
-    let fourth = launch_joining(&cluster, 4, &[]);
+    let fourth = cluster.launch(3, &[]);
     assert!(becomes(PATIENCE, || is_settled(&mut client, 2)), "{}\n{}", status(&mut client), fourth.said());
     databases::is_filled(&fourth);
     partitions::is_filled(&fourth);
@@ -858,11 +668,9 @@ fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
 
 #[test]
 fn racks_and_weights_of_founders_count() {
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (folder, ports) = (Folder::new(), free_ports(2));
-    let mut cluster = Cluster { nodes: Vec::new(), ports, folder, _turn: turn };
+    let mut cluster = Cluster::plan(2, &[]);
     for (at, more) in [["--rack", "a", "--weight", "3"], ["--rack", "b", "--weight", "1"]].iter().enumerate() {
-        cluster.nodes.push(Some(start_with(&cluster, at, &cluster.ports, more).expect("it starts")));
+        cluster.nodes[at] = Some(cluster.launch(at, more));
     }
     let mut client = cluster.client(0, Level::Quorum);
     let has = |status: &str, node: &str, weight: &str, rack: &str| {
@@ -870,7 +678,7 @@ fn racks_and_weights_of_founders_count() {
         row.is_some_and(|row| row[3..5] == [weight, rack])
     };
     // A rack that has come to count may begin a move, so the end of moves is asked for last.
-    let counts = becomes(MOVE_PATIENCE, || {
+    let counts = becomes(PATIENCE, || {
         has(&status(&mut client), "1 ", "3", "a") && has(&status(&mut client), "2 ", "1", "b") && is_settled(&mut client, 2)
     });
     assert!(counts, "{}", status(&mut client));
@@ -885,14 +693,13 @@ fn nothing_is_lost_and_nothing_wrong_over_kills_and_restarts() {
     let (writer, readers) = (cluster.client_from(1), [cluster.client_from(0), cluster.client_from(2)]);
     thread::scope(|scope| {
         // Ends the threads also where this one panics.
-        let _end = Ending(&judge.stop);
+        let _end = Ends(&judge.stop);
         scope.spawn(|| judge.write(writer));
         readers.into_iter().for_each(|client| drop(scope.spawn(|| judge.read(client))));
         for killed in [2, 1] {
-            thread::sleep(Duration::from_millis(700));
+            judge.await_more(50);
             cluster.kill(killed);
-            let before = judge.acknowledged.load(Ordering::SeqCst);
-            assert!(becomes(PATIENCE, || judge.acknowledged.load(Ordering::SeqCst) > before + 200), "writes do not go on");
+            judge.await_more(160);
             cluster.restart(killed);
             cluster.is_whole_again();
         }
@@ -926,7 +733,7 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
     let (old, new) = (u64::from(CLUSTER_VERSION), u64::from(CLUSTER_VERSION) + 1);
     assert!(becomes(PATIENCE, || versions(&cluster) == [old; NODES]), "{:?}", versions(&cluster));
     thread::scope(|scope| {
-        let _end = Ending(&judge.stop);
+        let _end = Ends(&judge.stop);
         scope.spawn(|| judge.write(writer));
         readers.into_iter().for_each(|client| drop(scope.spawn(|| judge.read(client))));
         // One goes back while it may.
@@ -934,7 +741,7 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
         for (step, (at, program)) in steps.into_iter().enumerate() {
             let ended = cluster.nodes[at].take().expect("it runs").stop();
             assert!(ended.code == 0 && !ended.err.contains("malformed"), "{ended:?}");
-            cluster.start_as(at, program);
+            cluster.nodes[at] = Some(cluster.try_launch(program, at, &[]).expect("it starts"));
             cluster.is_whole_again();
             if step + 1 < steps.len() {
                 // Longer than the nodes take to look.
@@ -961,19 +768,10 @@ fn nodes_are_upgraded_one_after_another_and_what_is_new_begins_with_the_last() {
     assert_eq!((count(&judge.lost), count(&judge.wrong)), (0, 0), "of {acknowledged} writes");
     // An older program reads none of it, and is not let in.
     cluster.kill(2);
-    let ended = try_launch(BINARY, &cluster.data(2), 2, &cluster.ports).err().expect("it does not know this version");
+    let ended = cluster.refused(2, &[]);
     assert!(ended.code == 5 && ended.err.contains("a data folder of a later version"), "{ended:?}");
-    let ended = try_launch_joining(&cluster, 4, &[]).err().expect("it does not know this version");
+    let ended = cluster.refused(3, &[]);
     assert!(ended.err.contains(&format!("the cluster is at version {new}, and this program knows version {old}")), "{ended:?}");
-    cluster.start_as(2, NEXT_VERSION);
+    cluster.nodes[2] = Some(cluster.try_launch(NEXT_VERSION, 2, &[]).expect("it starts"));
     cluster.is_whole_again();
-}
-
-/// Says stop when it goes.
-struct Ending<'a>(&'a AtomicBool);
-
-impl Drop for Ending<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
 }

@@ -1,6 +1,6 @@
 //! `ringkv config`, and hints for mistyped command lines.
 
-use crate::common::{Ended, Folder, free_ports, run};
+use crate::common::{Ended, Folder, free_port, run};
 use ringkv::config::exit;
 use std::path::Path;
 
@@ -44,7 +44,7 @@ fn the_check_refuses_what_a_node_would_and_starts_nothing() {
 
 #[test]
 fn hints_name_what_was_meant() {
-    let port = free_ports(1, &[0])[0].to_string();
+    let port = free_port().to_string();
     for (line, said) in [
         (&["--dir", "x"][..], "did you mean --data?"),
         (&["get", "k", "--prot", "1"], "did you mean --port?"),

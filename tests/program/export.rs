@@ -1,12 +1,11 @@
 //! `ringkv export` and SYNC: the file has one moment, Redis loads it, and a replica is refused.
 
 use crate::common::typed::{Typed, set_long};
-use crate::common::{Ended, Folder, Node, PATIENCE, becomes, free_ports, one_core, run, run_program, two_cores};
+use crate::common::{Ended, Folder, Node, PATIENCE, becomes, one_core, run, run_program, two_cores};
+use crate::import::Redis;
 use ringkv::config::exit;
 use std::io::{BufRead, Read};
-use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub fn export(node: &Node, file: &Path, flags: &[&str]) -> Ended {
@@ -14,7 +13,7 @@ pub fn export(node: &Node, file: &Path, flags: &[&str]) -> Ended {
 }
 
 fn start(folder: &Folder) -> Node {
-    Node::start(&folder.data(), &["--cores", &two_cores().unwrap_or_else(one_core), "--spin-us", "0"])
+    Node::start(&folder.data(), &["--cores", &two_cores().unwrap_or_else(one_core)])
 }
 
 /// Sends all lines at once. No answer is an error.
@@ -31,31 +30,17 @@ fn each(count: usize, text: impl Fn(usize) -> String) -> String {
 }
 
 /// A `redis-server` that has loaded the `dump.rdb` of a folder, and ends with the test.
-struct Redis(Child, SocketAddr);
-
-impl Redis {
-    fn load(folder: &Folder) -> Redis {
-        let checked = run_program("redis-check-rdb", &[folder.path().join("dump.rdb").to_str().expect("plain names")]);
-        assert!(checked.code == 0 && checked.out.contains("Checksum OK"), "{checked:?}");
-        let address = SocketAddr::from(([127, 0, 0, 1], free_ports(1, &[0])[0]));
-        let mut command = Command::new("redis-server");
-        command.args(["--port", &address.port().to_string(), "--bind", "127.0.0.1", "--save", "", "--sanitize-dump-payload", "yes"]);
-        let redis = Redis(command.arg("--dir").arg(folder.path()).stdout(Stdio::null()).spawn().expect("it is installed"), address);
-        assert!(becomes(PATIENCE, || TcpStream::connect(address).is_ok() && Typed::connect(address).try_ask("ping") == "+PONG"));
-        redis
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
-    }
+fn load(folder: &Folder) -> Redis {
+    let checked = run_program("redis-check-rdb", &[folder.path().join("dump.rdb").to_str().expect("plain names")]);
+    assert!(checked.code == 0 && checked.out.contains("Checksum OK"), "{checked:?}");
+    let redis = Redis::start(&["--sanitize-dump-payload", "yes", "--dir", &folder.arg("")]);
+    assert!(becomes(PATIENCE, || Typed::connect(redis.address).try_ask("ping") == "+PONG"));
+    redis
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn redis_loads_every_type_from_an_export() {
+    needs!("redis-server");
     let folder = Folder::new();
     let node = start(&folder);
     let mut lines = vec![
@@ -84,8 +69,8 @@ fn redis_loads_every_type_from_an_export() {
     client.dialogue("swapdb 1 4 -> +OK");
     let ended = export(&node, &folder.path().join("dump.rdb"), &[]);
     assert!(ended.code == 0 && ended.err.contains("exported 1108 keys of 2 databases and 1 function libraries"), "{ended:?}");
-    let redis = Redis::load(&folder);
-    let (mut ours, mut theirs) = (Typed::connect(node.redis), Typed::connect(redis.1));
+    let redis = load(&folder);
+    let (mut ours, mut theirs) = (Typed::connect(node.redis), Typed::connect(redis.address));
     let (keys, fields) = (each(1_100, |at| format!("k{at}")), each(1_000, |at| format!("f{at}")));
     let looks = format!(
         "mget {keys};get long;pexpiretime soon;fcall f 0;select 4;lrange list 0 -1;sort set alpha;hmget hash {fields};pexpiretime board;\
@@ -95,8 +80,8 @@ fn redis_loads_every_type_from_an_export() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn an_export_has_one_moment_of_all_databases_while_a_client_writes() {
+    needs!("redis-server");
     let folder = Folder::new();
     let node = start(&folder);
     let (mut client, is_over) = (Typed::connect(node.redis), AtomicBool::new(false));
@@ -117,8 +102,8 @@ fn an_export_has_one_moment_of_all_databases_while_a_client_writes() {
         ended
     });
     assert_eq!(ended.code, 0, "{ended:?}");
-    let redis = Redis::load(&folder);
-    let mut loaded = Typed::connect(redis.1);
+    let redis = load(&folder);
+    let mut loaded = Typed::connect(redis.address);
     let [first, _, second] = ["get n", "select 1", "get n"].map(|line| loaded.ask(line).parse::<u64>().unwrap_or(0));
     assert!(second > 0 && (second..=second + 1).contains(&first), "{first} and {second}");
 }

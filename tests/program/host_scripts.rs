@@ -141,6 +141,7 @@ fn status_of<'o>(json: &'o str, check: &str) -> &'o str {
 }
 
 fn assert_is_json(text: &str) {
+    needs!("python3");
     let read = "import json, sys\nfor row in json.load(sys.stdin)['checks']:\n    assert all(isinstance(row[k], str) for k in \
         ('status', 'name', 'found', 'wanted', 'why', 'mend'))\n    assert row['found'] and row['wanted'] and row['why'], row\n    \
         assert bool(row['mend']) == (row['status'] in ('warn', 'fail')), row\n";

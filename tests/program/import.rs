@@ -1,5 +1,4 @@
-//! `ringkv import`: what a node has afterwards is what the source has, and what cannot be done is told. The tests that need `redis-server`
-//! are ignored unless asked for: `cargo test --test import -- --ignored`.
+//! `ringkv import`: what a node has afterwards is what the source has, and what cannot be done is told.
 
 mod cluster;
 mod evictions;
@@ -10,40 +9,22 @@ mod json;
 mod large_values;
 mod trust;
 
-use crate::common::{BINARY, Ended, Folder, Node, becomes, free_ports, run};
-use ringkv::io::host::{self, Nudge};
+use crate::common::cluster::Cluster;
+use crate::common::typed::Typed;
+use crate::common::{BINARY, Ended, Folder, Node, PATIENCE, Process, becomes, free_port, free_ports, run};
 use ringkv::wire::number::parse_f64;
-use ringkv::wire::reply::{self, Batch, Reply};
+use ringkv::wire::reply::Reply;
 use std::collections::BTreeMap;
-use std::io::{BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// A connection to either server.
-struct Client(BufReader<TcpStream>);
-
-impl Client {
-    fn connect(address: SocketAddr) -> Client {
-        let stream = TcpStream::connect(address).expect("the port is open");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a stream takes a timeout");
-        Client(BufReader::new(stream))
-    }
-
-    fn ask(&mut self, words: &[&[u8]]) -> Reply {
-        let mut batch = Batch::default();
-        batch.add(words);
-        self.0.get_mut().write_all(&batch.bytes).expect("the server reads");
-        reply::read(&mut self.0, usize::MAX).expect("the server answers")
-    }
-
+impl Typed {
     /// Words with spaces between them; the answer is no error.
     fn type_in(&mut self, line: &str) -> Reply {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply = self.ask(&words);
+        let reply = self.reply(&words);
         assert!(!matches!(reply, Reply::Error(_)), "{line:.200}: {reply:?}");
         reply
     }
@@ -63,15 +44,15 @@ impl Client {
     }
 
     fn value(&mut self, key: &[u8]) -> Vec<Reply> {
-        let (of, deadline) = (self.ask(&[b"type", key]), self.ask(&[b"pexpiretime", key]));
+        let (of, deadline) = (self.reply(&[b"type", key]), self.reply(&[b"pexpiretime", key]));
         let Reply::Status(name) = &of else { panic!("{of:?}") };
         let value = match &name[..] {
-            b"string" => self.ask(&[b"get", key]),
-            b"list" => self.ask(&[b"lrange", key, b"0", b"-1"]),
-            b"set" => sorted(self.ask(&[b"smembers", key]), 1),
-            b"hash" => sorted(self.ask(&[b"hgetall", key]), 2),
+            b"string" => self.reply(&[b"get", key]),
+            b"list" => self.reply(&[b"lrange", key, b"0", b"-1"]),
+            b"set" => sorted(self.reply(&[b"smembers", key]), 1),
+            b"hash" => sorted(self.reply(&[b"hgetall", key]), 2),
             b"zset" => {
-                let text = words(self.ask(&[b"zrange", key, b"0", b"-1", b"withscores"]));
+                let text = words(self.reply(&[b"zrange", key, b"0", b"-1", b"withscores"]));
                 let number = |at: usize| parse_f64(&text[at]).expect("a score").to_string().into_bytes();
                 (0..text.len()).map(|at| Reply::Bulk(if at % 2 == 1 { number(at) } else { text[at].clone() })).collect()
             }
@@ -81,13 +62,13 @@ impl Client {
     }
 
     fn stream(&mut self, key: &[u8]) -> Reply {
-        let mut parts = vec![self.ask(&[b"xrange", key, b"-", b"+"])];
-        let about = pairs(self.ask(&[b"xinfo", b"stream", key]));
+        let mut parts = vec![self.reply(&[b"xrange", key, b"-", b"+"])];
+        let about = pairs(self.reply(&[b"xinfo", b"stream", key]));
         parts.extend(["length", "last-generated-id", "entries-added", "max-deleted-entry-id"].map(|name| about[name.as_bytes()].clone()));
-        let Reply::Array(groups) = self.ask(&[b"xinfo", b"groups", key]) else { panic!("no groups") };
+        let Reply::Array(groups) = self.reply(&[b"xinfo", b"groups", key]) else { panic!("no groups") };
         for group in groups.into_iter().map(pairs) {
             let Reply::Bulk(name) = &group[&b"name"[..]] else { panic!("a group has a name") };
-            let Reply::Array(pending) = self.ask(&[b"xpending", key, name, b"-", b"+", b"10000"]) else { panic!("no list") };
+            let Reply::Array(pending) = self.reply(&[b"xpending", key, name, b"-", b"+", b"10000"]) else { panic!("no list") };
             for row in pending {
                 let Reply::Array(mut row) = row else { panic!("no row") };
                 // The time since it was given.
@@ -119,23 +100,22 @@ fn pairs(reply: Reply) -> BTreeMap<Vec<u8>, Reply> {
 }
 
 /// A `redis-server` that ends with the test.
-struct Redis {
-    child: Child,
-    address: SocketAddr,
+pub struct Redis {
+    process: Process,
+    pub address: SocketAddr,
     folder: Folder,
 }
 
 impl Redis {
-    fn start(flags: &[&str]) -> Redis {
+    pub fn start(flags: &[&str]) -> Redis {
         // A master of a cluster listens on a second port.
         let (folder, port) = (Folder::new(), free_ports(1, &[0, 10_000])[0]);
         let mut command = Command::new("redis-server");
         command.args(["--repl-diskless-sync-delay", "0"]);
         command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir"]).arg(folder.path()).args(flags);
-        let child = command.stdout(Stdio::null()).spawn().expect("redis-server is installed");
         let address = SocketAddr::from(([127, 0, 0, 1], port));
-        let redis = Redis { child, address, folder };
-        assert!(becomes(Duration::from_secs(20), || TcpStream::connect(address).is_ok()), "redis-server does not listen");
+        let redis = Redis { process: Process::spawn(&mut command), address, folder };
+        assert!(becomes(PATIENCE, || TcpStream::connect(address).is_ok()), "redis-server does not listen");
         redis
     }
 
@@ -148,21 +128,14 @@ impl Redis {
 
     /// Runs a command over a new connection.
     fn type_in(&self, line: &str) -> Reply {
-        Client::connect(self.address).type_in(line)
+        Typed::connect(self.address).type_in(line)
     }
 
     /// Waits until the text that a command answers has this part.
     fn shows(&self, line: &str, part: &str) {
-        let mut client = Client::connect(self.address);
+        let mut client = Typed::connect(self.address);
         let has_part = || matches!(client.type_in(line), Reply::Bulk(text) if String::from_utf8_lossy(&text).contains(part));
         assert!(becomes(PATIENCE, has_part), "`{line}` never shows {part}");
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -195,7 +168,7 @@ fn import(source: SocketAddr, node: &Node, flags: &[&str]) -> Ended {
 }
 
 /// Keys of all types, small and large ones, in three databases.
-fn fill(client: &mut Client) {
+fn fill(client: &mut Typed) {
     for database in [0, 3, 15] {
         client.type_in(&format!("select {database}"));
         (0..1_200).for_each(|at| _ = client.type_in(&format!("set string:{at} {at}")));
@@ -207,8 +180,8 @@ fn fill(client: &mut Client) {
         client.type_in("sadd set 1 2 three");
     }
     client.type_in("select 0");
-    client.ask(&[b"set", b"bytes\r\n\0\xff", &[7, 0, 255, b'\r'].repeat(1 << 20)]);
-    client.ask(&[b"set", b"empty", b""]);
+    client.reply(&[b"set", b"bytes\r\n\0\xff", &[7, 0, 255, b'\r'].repeat(1 << 20)]);
+    client.reply(&[b"set", b"empty", b""]);
     for from in (0..6_000).step_by(1_000) {
         let each = |text: &dyn Fn(i32) -> String| (from..from + 1_000).map(text).collect::<Vec<_>>().join(" ");
         client.type_in(&format!("rpush large:list {}", each(&|at| format!("v{at}"))));
@@ -217,7 +190,7 @@ fn fill(client: &mut Client) {
         client.type_in(&format!("zadd large:scores {}", each(&|at| format!("{}.5 v{at}", at % 77))));
     }
     client.type_in("pexpire large:list 80000000");
-    (0..4).for_each(|_| _ = client.ask(&[b"rpush", b"long", &[b'x'; 900_000]]));
+    (0..4).for_each(|_| _ = client.reply(&[b"rpush", b"long", &[b'x'; 900_000]]));
     (1..=1_500).for_each(|at| _ = client.type_in(&format!("xadd stream {at}-1 field {at} other x")));
     client.type_in("xdel stream 1500-1 7-1");
     client.type_in("xgroup create stream readers 0");
@@ -232,7 +205,7 @@ fn fill(client: &mut Client) {
     client.type_in("xgroup create stream:empty readers 0 mkstream");
 }
 
-fn assert_same(source: &mut Client, node: &mut Client) {
+fn assert_same(source: &mut Typed, node: &mut Typed) {
     for database in 0..16 {
         let (there, here) = (source.all(database), node.all(database));
         assert!(there.keys().eq(here.keys()), "database {database} has other keys");
@@ -243,11 +216,11 @@ fn assert_same(source: &mut Client, node: &mut Client) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_node_has_all_that_a_redis_server_has_and_follows_it() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&[]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    let (mut source, mut target) = (Typed::connect(redis.address), Typed::connect(node.redis));
     fill(&mut source);
     let first = import(redis.address, &node, &[]);
     assert_eq!(first.code, 0, "{first:?}");
@@ -289,17 +262,17 @@ fn a_node_has_all_that_a_redis_server_has_and_follows_it() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn what_a_node_cannot_hold_is_named_and_an_older_server_is_read_too() {
+    needs!("redis-server");
     let flags = ["--rename-command", "PEXPIRETIME", "", "--requirepass", "p@ss", "--databases", "20"];
     let (folder, redis) = (Folder::new(), Redis::start(&flags));
     let node = Node::start(&folder.data(), &[]);
-    let mut source = Client::connect(redis.address);
+    let mut source = Typed::connect(redis.address);
     source.type_in("auth p@ss");
     source.type_in("set good 1 px 5000000");
-    source.ask(&[b"sadd", b"too\x1blong", &vec![b'x'; (1 << 20) + 1]]);
-    source.ask(&[b"hset", b"element", &vec![b'f'; (1 << 20) + 1], b"x"]);
-    source.ask(&[b"set", &[b'k'; 33_000], b"1"]);
+    source.reply(&[b"sadd", b"too\x1blong", &vec![b'x'; (1 << 20) + 1]]);
+    source.reply(&[b"hset", b"element", &vec![b'f'; (1 << 20) + 1], b"x"]);
+    source.reply(&[b"set", &[b'k'; 33_000], b"1"]);
     source.type_in("select 17");
     source.type_in("set far 1");
     let said = run(&["import", &format!("redis://:p%40ss@{}", redis.address), "--port", &node.redis.port().to_string()]);
@@ -309,7 +282,7 @@ fn what_a_node_cannot_hold_is_named_and_an_older_server_is_read_too() {
     {
         assert!(said.out.contains(part), "{part}: {said:?}");
     }
-    let mut target = Client::connect(node.redis);
+    let mut target = Typed::connect(node.redis);
     let (Reply::Int(here), Reply::Int(there)) = (target.type_in("pttl good"), {
         source.type_in("select 0");
         source.type_in("pttl good")
@@ -324,17 +297,17 @@ fn what_a_node_cannot_hold_is_named_and_an_older_server_is_read_too() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_master_of_a_redis_cluster_gives_its_part() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&["--cluster-enabled", "yes"]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    let (mut source, mut target) = (Typed::connect(redis.address), Typed::connect(node.redis));
     source.type_in("cluster addslotsrange 0 8191");
     source.type_in("config set cluster-require-full-coverage no");
-    assert!(becomes(Duration::from_secs(20), || !matches!(source.ask(&[b"exists", b"b"]), Reply::Error(_))), "the cluster serves");
+    assert!(becomes(PATIENCE, || !matches!(source.reply(&[b"exists", b"b"]), Reply::Error(_))), "the cluster serves");
     let mut taken = 0;
     for at in 0..300 {
-        taken += i64::from(source.ask(&[b"hset", format!("key {at}").as_bytes(), b"field", b"value"]) == Reply::Int(1));
+        taken += i64::from(source.reply(&[b"hset", format!("key {at}").as_bytes(), b"field", b"value"]) == Reply::Int(1));
     }
     let said = import(redis.address, &node, &[]);
     assert!(said.code == 0 && said.out.contains("--all-masters copies them all"), "{said:?}");
@@ -344,54 +317,52 @@ fn a_master_of_a_redis_cluster_gives_its_part() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_whole_redis_cluster_fills_a_spread_database() {
+    needs!("redis-server");
     let (folder, masters) = (Folder::new(), [0, 1].map(|_| Redis::start(&["--cluster-enabled", "yes"])));
     let node = Node::start(&folder.data(), &["--spread", "0"]);
-    let mut sources = [0, 1].map(|at| Client::connect(masters[at].address));
+    let mut sources = [0, 1].map(|at| Typed::connect(masters[at].address));
     sources[0].type_in("cluster addslotsrange 0 8191");
     let refused = import(masters[0].address, &node, &["--all-masters"]);
     assert!(refused.code == 1 && refused.err.contains("serve 8192 of 16384 slots"), "{refused:?}");
     sources[1].type_in("cluster addslotsrange 8192 16383");
     sources[1].type_in(&format!("cluster meet 127.0.0.1 {}", masters[0].address.port()));
     for (source, key) in sources.iter_mut().zip(["b", "a"]) {
-        assert!(becomes(Duration::from_secs(30), || source.ask(&[b"exists", key.as_bytes()]) == Reply::Int(0)), "the cluster serves");
+        assert!(becomes(PATIENCE, || source.reply(&[b"exists", key.as_bytes()]) == Reply::Int(0)), "the cluster serves");
     }
     for at in 0..300 {
-        assert!(sources.iter_mut().any(|source| source.ask(&[b"sadd", format!("key {at}").as_bytes(), b"member"]) == Reply::Int(1)));
+        assert!(sources.iter_mut().any(|source| source.reply(&[b"sadd", format!("key {at}").as_bytes(), b"member"]) == Reply::Int(1)));
     }
     let said = import(masters[1].address, &node, &["--all-masters"]);
     assert!(said.code == 0 && said.out.contains("master 2 of 2"), "{said:?}");
-    assert_eq!(Client::connect(node.redis).type_in("dbsize"), Reply::Int(300));
+    assert_eq!(Typed::connect(node.redis).type_in("dbsize"), Reply::Int(300));
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn an_interrupted_import_leaves_no_part_of_a_key() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&[]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    let (mut source, mut target) = (Typed::connect(redis.address), Typed::connect(node.redis));
     for from in (0..400_000).step_by(10_000) {
         source.type_in(&format!("sadd large {}", (from..from + 10_000).map(|at| at.to_string()).collect::<Vec<_>>().join(" ")));
     }
     let mut command = Command::new(BINARY);
     command.args(["import", &format!("redis://{}", redis.address), "--port", &node.redis.port().to_string()]);
-    let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary starts");
-    let has_part = becomes(Duration::from_secs(30), || !words(target.type_in("keys ringkv-import:*")).is_empty());
-    host::nudge(child.id(), Nudge::Terminate).expect("it runs");
-    let ended = child.wait().expect("it is our child");
-    assert!(has_part && ended.code() == Some(1), "{ended:?}");
+    let mut running = Process::spawn(&mut command);
+    assert!(becomes(PATIENCE, || !words(target.type_in("keys ringkv-import:*")).is_empty()));
+    assert_eq!(running.stop().code, 1);
     assert_eq!(target.type_in("dbsize"), Reply::Int(0));
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_source_with_one_database_is_copied_in_two_passes_with_its_functions() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&["--databases", "1"]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    let (mut source, mut target) = (Typed::connect(redis.address), Typed::connect(node.redis));
     source.type_in("set kept 1");
-    source.ask(&[b"function", b"load", b"#!lua name=mine\nredis.register_function('seven', function() return 7 end)"]);
+    source.reply(&[b"function", b"load", b"#!lua name=mine\nredis.register_function('seven', function() return 7 end)"]);
     ["set deleted 1", "select 1", "set mine 1"].iter().for_each(|line| _ = target.type_in(line));
     let said = import(redis.address, &node, &["--delete"]);
     assert_eq!(said.code, 0, "{said:?}");
@@ -403,7 +374,7 @@ fn a_source_with_one_database_is_copied_in_two_passes_with_its_functions() {
 fn a_server_is_added_to_other_keys_but_a_second_pass_must_not_miss_deletes() {
     let folder = Folder::new();
     let [from, to] = ["from", "to"].map(|name| Node::start(&folder.path().join(name), &[]));
-    let (mut source, mut target) = (Client::connect(from.redis), Client::connect(to.redis));
+    let (mut source, mut target) = (Typed::connect(from.redis), Typed::connect(to.redis));
     source.type_in("mset a 1 b 2");
     target.type_in("set mine 1");
     assert_eq!(import(from.redis, &to, &[]).code, 0);
@@ -418,7 +389,7 @@ fn a_server_is_added_to_other_keys_but_a_second_pass_must_not_miss_deletes() {
 fn a_node_is_copied_into_another() {
     let folder = Folder::new();
     let (from, into) = (Node::start(&folder.path().join("from"), &[]), Node::start(&folder.path().join("into"), &[]));
-    let (mut source, mut target) = (Client::connect(from.redis), Client::connect(into.redis));
+    let (mut source, mut target) = (Typed::connect(from.redis), Typed::connect(into.redis));
     source.type_in("set string text px 1000000");
     source.type_in("select 2");
     source.type_in("rpush list a b");
@@ -444,7 +415,7 @@ fn what_cannot_be_imported_is_told() {
     let password = folder.file("password", "secret\n");
     let node = Node::start(&folder.data(), &["--redis-password-file", password.to_str().expect("plain names")]);
     let (port, file) = (node.redis.port().to_string(), password.to_str().expect("plain names"));
-    let nowhere = free_ports(1, &[0])[0];
+    let nowhere = free_port();
     let tls = run(&["import", &format!("rediss://:secret@127.0.0.1:{nowhere}"), "--port", &port]);
     assert!(tls.code == 1 && tls.err.contains("no server answers") && !tls.err.contains("secret"), "{tls:?}");
     let plain = run(&["import", &format!("redis://127.0.0.1:{nowhere}"), "--port", &port, "--source-tls-ca", file]);
@@ -460,10 +431,8 @@ fn what_cannot_be_imported_is_told() {
     let itself = run(&[&["import", &format!("redis://{}", node.redis), "--port", &port], &files[..]].concat());
     assert!(itself.code == 1 && itself.err.contains("are the same server"), "{itself:?}");
 
-    let [gossip, port] = free_ports(2, &[0])[..] else { panic!("two ports") };
-    let (founders, gossip) = (format!("1=127.0.0.1:{port}"), gossip.to_string());
-    let flags = ["--port", &port.to_string(), "--node-id", "1", "--founders", &founders, "--gossip-port", &gossip];
-    let member = Node::start(&folder.path().join("member"), &flags);
+    let cluster = Cluster::plan(1, &[]);
+    let member = cluster.launch(0, &[]);
     let copied = run(&["import", &url, "--port", &member.redis.port().to_string()]);
     assert!(copied.code == 0 && copied.out.contains("copied"), "a cluster is a target like any other: {copied:?}");
 }

@@ -1,10 +1,9 @@
 //! `ringkv local`: a cluster in one terminal, as the README shows it.
 
-use crate::common::{BINARY, Ended, Folder, PATIENCE, free_ports, run};
+use crate::common::{BINARY, Ended, Folder, PATIENCE, becomes, free_ports, run};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Instant;
 
 const NODES: u16 = 3;
 
@@ -67,22 +66,17 @@ impl Drop for Local {
 
 #[test]
 fn what_is_put_on_one_node_is_got_from_another_when_one_is_killed_too() {
-    let folder = Folder::new();
+    let folder = Folder::in_memory();
     let local = Local::start(folder.path(), free_port());
     let all = ["put", "greeting", "hello", "--level", "all"];
-    let began = Instant::now();
     // Until all have heard that the cluster is founded.
-    while local.ask(1, &all).code != 0 {
-        assert!(began.elapsed() < PATIENCE, "it is never whole");
-    }
+    assert!(becomes(PATIENCE, || local.ask(1, &all).code == 0), "it is never whole");
     assert_eq!(local.ask(2, &["get", "greeting"]).out, "hello");
     assert!(signal("-KILL", &local.pids[1]));
     assert_eq!(local.ask(3, &["get", "greeting"]).out, "hello");
     assert_eq!(local.ask(3, &["put", "greeting", "again", "--level", "quorum"]).code, 0);
     assert_eq!(local.ask(1, &["get", "greeting"]).out, "again");
-    while !local.ask(1, &all).err.contains("3 replicas needed, 2 alive") {
-        assert!(began.elapsed() < PATIENCE, "nobody misses the dead");
-    }
+    assert!(becomes(PATIENCE, || local.ask(1, &all).err.contains("3 replicas needed, 2 alive")), "nobody misses the dead");
     // The kernel holds the ports of killed nodes for a moment. They come back with all of them.
     assert!(signal("-KILL", &local.child.id().to_string()) && signal("-KILL", &local.pids[0]) && signal("-KILL", &local.pids[2]));
     let mut local = Local::start(folder.path(), local.first);
@@ -93,7 +87,7 @@ fn what_is_put_on_one_node_is_got_from_another_when_one_is_killed_too() {
 
 #[test]
 fn torture_says_how_it_goes_and_ends_with_what_was_lost() {
-    let folder = Folder::new();
+    let folder = Folder::in_memory();
     let (port, dir) = (free_port().to_string(), folder.path().to_string_lossy().into_owned());
     let ended = run(&["local", "--nodes", "3", "--port", &port, "--dir", &dir, "--torture", "--seconds", "8"]);
     let last = ended.out.lines().last().unwrap_or_default();
@@ -106,7 +100,7 @@ fn torture_says_how_it_goes_and_ends_with_what_was_lost() {
 
 #[test]
 fn a_node_runs_without_its_redis_port_where_another_program_has_it() {
-    let folder = Folder::new();
+    let folder = Folder::in_memory();
     let port = free_port();
     let _other = std::net::TcpListener::bind(("127.0.0.1", port + 79)).unwrap();
     let mut command = Command::new(BINARY);

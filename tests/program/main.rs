@@ -1,5 +1,8 @@
 //! Tests of the built program: real nodes and tools, each in a process of its own.
 
+#[macro_use]
+mod skip;
+
 mod backup;
 mod call;
 mod cli;
@@ -17,6 +20,5 @@ mod readme;
 mod redis;
 mod service;
 mod session;
-mod skip;
 mod tls;
 mod tokio_node;

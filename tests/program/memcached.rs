@@ -42,9 +42,8 @@ impl Cache {
 
 #[test]
 fn redis_clients_share_the_strings_and_any_write_changes_the_token() {
-    let folder = Folder::new();
     // With two cores, database 15 is not on the one that accepts.
-    let node = Node::start(&folder.data(), &[&PORT[..], &["--cores", &two_cores().unwrap_or_else(one_core)]].concat());
+    let node = Node::fresh(&[&PORT[..], &["--cores", &two_cores().unwrap_or_else(one_core)]].concat());
     let (mut cache, mut redis) = (Cache::connect(node.memcached), Typed::connect(node.redis));
     assert_eq!(cache.ask("set k 0 100 5|hello|set flagged 4294967295 0 1|x"), "STORED|STORED");
     assert_eq!(["get k", "select 15", "get k"].map(|line| redis.ask(line)), ["$-1", "+OK", "hello"]);
@@ -116,8 +115,7 @@ fn a_client_logs_in_as_one_of_the_users_and_keeps_to_its_rules() {
 
 #[test]
 fn a_node_without_a_password_takes_the_sasl_login_of_an_unknown_user() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &PORT);
+    let node = Node::fresh(&PORT);
     let status = |login: &str| {
         let (mut cache, mut header) = (Cache::connect(node.memcached), [0; 24]);
         header[..12].copy_from_slice(&[0x80, 0x21, 0, 5, 0, 0, 0, 0, 0, 0, 0, 5 + login.len() as u8]);
@@ -135,8 +133,7 @@ fn a_node_without_a_password_takes_the_sasl_login_of_an_unknown_user() {
 
 #[test]
 fn a_full_database_refuses_new_items_and_still_serves_and_deletes() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &PORT);
+    let node = Node::fresh(&PORT);
     let mut cache = Cache::connect(node.memcached);
     assert_eq!(cache.ask("set k 0 0 1|x"), "STORED");
     assert_eq!(Typed::connect(node.redis).ask("config set maxmemory 1"), "+OK");
@@ -148,8 +145,7 @@ fn a_full_database_refuses_new_items_and_still_serves_and_deletes() {
 
 #[test]
 fn stats_count_each_outcome_of_the_requests_of_all_clients() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &PORT);
+    let node = Node::fresh(&PORT);
     let (mut cache, mut other) = (Cache::connect(node.memcached), Cache::connect(node.memcached));
     cache.ask(
         "set k 0 0 1 noreply|1|add k 0 0 1|2|cas k 0 0 1 1|3|ms k 1 C1|3|cas none 0 0 1 1|4|incr k 1|ma none MD|touch k 0|delete none",

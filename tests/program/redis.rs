@@ -28,8 +28,10 @@ mod unread;
 mod users;
 mod waiting;
 
+use crate::common::cluster::Cluster;
+use crate::common::dialogue::answers;
 use crate::common::typed::Typed;
-use crate::common::{Folder, Node, one_core, run, two_cores};
+use crate::common::{Folder, Node, one_core, two_cores};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -57,7 +59,7 @@ fn what_was_acknowledged_is_there_after_kill_9_in_all_types_and_databases() {
     for database in [0, 1] {
         assert_eq!(client.ask(&format!("select {database}")), "+OK");
         assert_eq!(client.ask("get string"), "text");
-        assert_eq!(client.ask("ttl string").len(), 5 - usize::from(client.ask("ttl string").len() == 4));
+        assert!(matches!(client.ask("ttl string")[1..].parse(), Ok(1..=1000)));
         assert_eq!(client.ask("hgetall hash"), "[a 1 b 2]");
         assert_eq!(client.ask("zrange scores 2998 -1 withscores"), "[m2998 2998 m2999 2999]");
         assert_eq!(client.ask("zrank scores m1234"), ":1234");
@@ -70,13 +72,12 @@ fn what_was_acknowledged_is_there_after_kill_9_in_all_types_and_databases() {
 
 #[test]
 fn who_waits_first_is_served_first_and_a_transaction_is_one_step() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut first, mut second, mut client) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     first.send("blpop jobs 0");
-    while !client.ask("info clients").contains("blocked_clients:1") {}
+    client.await_clients("blocked_clients:1");
     second.send("blpop jobs 0");
-    while !client.ask("info clients").contains("blocked_clients:2") {}
+    client.await_clients("blocked_clients:2");
     assert_eq!(client.ask("eval \"return redis.call('rpush', 'jobs', 'a', 'b', 'c')\" 0"), ":3");
     assert_eq!((first.answer(), second.answer()), ("[jobs a]".to_owned(), "[jobs b]".to_owned()));
     assert_eq!(client.ask("lrange jobs 0 -1"), "[c]");
@@ -120,8 +121,7 @@ fn functions_are_there_after_kill_9_and_on_all_cores() {
 
 #[test]
 fn a_full_database_lets_scripts_release_their_locks() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     assert_eq!(
         (client.ask(&format!("set lock {}", "x".repeat(2000))), client.ask("config set maxmemory 1000")),
@@ -134,9 +134,8 @@ fn a_full_database_lets_scripts_release_their_locks() {
 
 #[test]
 fn messages_reach_clients_of_all_databases() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let (mut here, mut there, mut client) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     assert_eq!(there.ask("select 1"), "+OK");
     assert_eq!(
@@ -171,23 +170,20 @@ fn a_password_is_asked_for_and_bad_requests_end_no_node() {
 
 #[test]
 fn databases_that_a_node_of_a_cluster_got_by_itself_are_not_dropped() {
-    let (folder, port) = (Folder::new(), crate::common::free_ports(1, &[0, 1])[0]);
-    let line = format!("--port {port} --gossip-port {} --node-id 1 --founders 1=127.0.0.1:{port}", port + 1);
-    let flags: Vec<&str> = line.split(' ').collect();
-    for (flags, value) in [(&flags[..], "together"), (&[], "alone")] {
-        let node = Node::start(&folder.data(), flags);
-        assert!(crate::common::becomes(crate::common::PATIENCE, || Typed::connect(node.redis).try_ask(&format!("set a {value}")) == "+OK"));
-        assert_eq!(node.stop().err.contains("a cluster's databases"), flags.is_empty());
+    let cluster = Cluster::plan(1, &[]);
+    for is_alone in [false, true] {
+        let node = if is_alone { Node::start(&cluster.data(0), &[]) } else { cluster.launch(0, &[]) };
+        answers(&node, &[("set a 1", "+OK")]);
+        assert_eq!(node.stop().err.contains("a cluster's databases"), is_alone);
     }
-    let ended = Node::try_start(&folder.data(), &flags).err().expect("there are two sets of databases");
+    let ended = cluster.refused(0, &[]);
     assert!(ended.code == 2 && ended.err.contains("databases of a node by itself"), "{ended:?}");
 }
 
 /// The size of a database is estimated, and keys are drawn: what is asserted lies far from both.
 #[test]
 fn a_cache_stays_within_its_limit_and_keeps_what_is_used() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--redis-maxmemory", "1MiB", "--redis-maxmemory-policy", "allkeys-lru"]);
+    let node = Node::fresh(&["--redis-maxmemory", "1MiB", "--redis-maxmemory-policy", "allkeys-lru"]);
     let mut client = Typed::connect(node.redis);
     let used = |client: &mut Typed| (0..50).filter(|at| client.ask(&format!("get used{at}")) == "yes").count();
     for at in 0..50 {
@@ -216,8 +212,7 @@ fn a_cache_stays_within_its_limit_and_keeps_what_is_used() {
 fn all_events_of_one_large_transaction_reach_a_client_of_another_core() {
     const KEYS: usize = 9_000;
     let Some(cores) = two_cores() else { return };
-    let folder = Folder::new();
-    let mut node = Node::start(&folder.data(), &["--cores", &cores]);
+    let mut node = Node::fresh(&["--cores", &cores]);
     let (mut here, mut there) = (Typed::connect(node.redis), Typed::connect(node.redis));
     assert_eq!((there.ask("select 1"), here.ask("config set notify-keyspace-events E$")), ("+OK".to_owned(), "+OK".to_owned()));
     assert_eq!(there.ask("subscribe __keyevent@0__:set"), "[subscribe __keyevent@0__:set :1]");
@@ -240,9 +235,8 @@ fn all_events_of_one_large_transaction_reach_a_client_of_another_core() {
 
 #[test]
 fn keys_move_between_databases_and_clients_are_known_on_all_cores() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let (mut here, mut there) = (Typed::connect(node.redis), Typed::connect(node.redis));
     let members: Vec<String> = (0..3_000).map(|at| format!("{at} m{at}")).collect();
     assert_eq!(here.ask(&format!("zadd scores {}", members.join(" "))), ":3000");
@@ -281,8 +275,7 @@ fn keys_move_between_databases_and_clients_are_known_on_all_cores() {
 #[test]
 fn answers_that_nobody_reads_do_not_fill_the_memory() {
     const ELEMENTS: usize = 12;
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut first = Typed::connect(node.redis);
     let element = "x".repeat(1 << 20);
     let push = format!("*3\r\n$5\r\nrpush\r\n$5\r\nlarge\r\n${}\r\n{element}", element.len());

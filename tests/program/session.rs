@@ -1,10 +1,10 @@
 //! What a connection promises, byte by byte over a plain socket: answers under their ids, one effect for a write however often it is sent,
 //! conditions that races cannot break, and a server that a client which does not read cannot make grow.
 
-use crate::common::{Folder, Node, becomes, one_core, two_cores};
+use crate::common::{Folder, Node, PATIENCE, becomes, one_core, two_cores};
 use ringkv::base::record::{NAMESPACE_DEFAULT, Version, core_of, token_of, vnode_of};
 use ringkv::client::{Answer, OwnedPage, OwnedValue, VersionedBytes};
-use ringkv::limits::{CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, MULTI_KEYS_MAX, VNODES_DEFAULT};
+use ringkv::limits::{CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, MULTI_KEYS_MAX};
 use ringkv::wire::command::*;
 use ringkv::wire::frame::FrameReader;
 use ringkv::wire::native::{decode_reply, encode_request};
@@ -250,8 +250,7 @@ fn a_retry_under_the_announced_version_is_the_same_write() {
 
 #[test]
 fn a_retry_of_a_conditional_put_counts_as_met_once_and_never_overwrites() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut wire = Wire::new(&node);
     let first = Put { condition: Condition::IfAbsent, write: ANNOUNCE, ..put(b"lock", b"mine") };
     let (_, version) = wire.announced(Command::Put(first.clone()));
@@ -266,8 +265,7 @@ fn a_retry_of_a_conditional_put_counts_as_met_once_and_never_overwrites() {
 
 #[test]
 fn a_retry_of_a_conditional_put_that_was_deleted_since_or_never_stored_is_not_called_done() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut wire = Wire::new(&node);
     // A version that was told, and under which nothing was stored at this key.
     let never = wire.ask(Command::Put(put(b"elsewhere", b"x"))).done();
@@ -287,8 +285,7 @@ fn a_retry_of_a_conditional_put_that_was_deleted_since_or_never_stored_is_not_ca
 
 #[test]
 fn a_put_may_say_that_it_never_expires_whatever_the_default_is() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut wire = Wire::new(&node);
     let create = Command::NamespaceCreate { name: "short", default_ttl_ms: 600_000, durability: Durability::Sync };
     let Said::Answer(Answer::Namespaces(rows)) = wire.ask(create) else { panic!("made") };
@@ -538,7 +535,7 @@ fn requests_of_many_keys_reach_all_cores_and_come_back_in_order() {
     let folder = Folder::new();
     let (node, cores) = wide(&folder);
     let names: Vec<_> = (0..MULTI_KEYS_MAX).map(name).collect();
-    let owner = |key: &[u8]| core_of(vnode_of(token_of(key), VNODES_DEFAULT), cores);
+    let owner = |key: &[u8]| core_of(vnode_of(token_of(key), crate::common::VNODES), cores);
     let here = names.iter().filter(|key| owner(key) == 0).count();
     assert!(cores == 1 || (here > 1000 && here < 3000), "the keys lie on both cores: {here}");
     let values: Vec<_> = names.iter().map(|key| [&key[..], b"=value"].concat()).collect();
@@ -614,9 +611,8 @@ fn a_namespace_is_known_to_every_core_once_its_maker_was_answered() {
 
 #[test]
 fn pages_of_a_scan_meet_every_key_once_over_any_connection() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores, "--vnodes", "4"]);
+    let node = Node::fresh(&["--cores", &cores, "--vnodes", "4"]);
     let mut wires = [Wire::new(&node), Wire::new(&node)];
     let names: Vec<_> = (0..3000).map(name).collect();
     for part in names.chunks(1000) {
@@ -658,8 +654,7 @@ fn pages_of_a_scan_meet_every_key_once_over_any_connection() {
 
 #[test]
 fn a_client_that_sends_and_never_reads_stops_itself_and_loses_nothing() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--memory", "64MiB"]);
+    let node = Node::fresh(&["--memory", "64MiB"]);
     let mut other = Wire::new(&node);
     (0..2000).for_each(|number| _ = other.ask(Command::Put(put(&name(number % 100), &[3; 100]))).done());
     let before = node.rss_bytes();
@@ -694,8 +689,7 @@ fn a_client_that_sends_and_never_reads_stops_itself_and_loses_nothing() {
         }
     }
     assert!(refused < total / 2, "{refused} of {total} refused");
-    let few = Duration::from_secs(5);
-    assert!(becomes(few, || node.metric("ringkv_requests_waiting") <= CONNECTION_REQUESTS_MAX as f64), "nothing is left behind");
+    assert!(becomes(PATIENCE, || node.metric("ringkv_requests_waiting") <= CONNECTION_REQUESTS_MAX as f64), "nothing is left behind");
 }
 
 #[test]

@@ -2,10 +2,20 @@
 
 use std::io::Write;
 
-/// Says that the calling test is skipped, and why. `scripts/check.py` counts these lines, and fails on them in CI.
+/// Says that the calling test is skipped, and why. With `CI=true`, the test fails instead.
 pub fn skip(why: &str) {
+    assert!(!std::env::var("CI").is_ok_and(|ci| ci == "true"), "CI skips no test: {why}");
     let thread = std::thread::current();
     // The test harness hides what `eprintln!` prints in a test that passes.
     let line = format!("\nSKIPPED {}: {why}\n", thread.name().unwrap_or("a test"));
     std::io::stderr().write_all(line.as_bytes()).expect("standard error takes a line");
+}
+
+/// Skips the rest of a test if a program is not installed.
+macro_rules! needs {
+    ($program:expr) => {
+        if !std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|folder| folder.join($program).is_file()) {
+            return crate::skip::skip(&format!("{} is not installed", $program));
+        }
+    };
 }

@@ -1,6 +1,6 @@
 //! The tokio face of the client against the built node.
 
-use crate::common::{Folder, Node, PATIENCE, two_cores};
+use crate::common::{Folder, Node, PATIENCE, free_port, two_cores};
 use ringkv::base::record::Version;
 use ringkv::client::tokio::Client;
 use ringkv::client::{ClientConfig, ClientError, Data, PutOptions, TimeToLive};
@@ -16,8 +16,7 @@ fn run(test: impl Future<Output = ()>) {
 
 #[test]
 fn a_node_answers_every_kind_of_call() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     run(async {
         let client = Client::connect(node.config()).await.unwrap();
         let lost = ClientConfig { addresses: vec![node.redis.to_string()], ..node.config() };
@@ -73,8 +72,8 @@ async fn write_until(client: &Client, key: &[u8], stop: &AtomicBool) -> (u32, u3
 fn writes_that_were_acknowledged_are_there_when_a_killed_node_is_back_on_other_cores() {
     let Some(cores) = two_cores() else { return };
     let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
-    let port = node.native.port().to_string();
+    let port = free_port().to_string();
+    let node = Node::start(&folder.data(), &["--cores", &cores, "--port", &port]);
     run(async {
         let client = Client::connect(ClientConfig { retries: 20, ..node.config() }).await.unwrap();
         let stop = Arc::new(AtomicBool::new(false));

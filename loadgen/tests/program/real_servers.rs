@@ -1,6 +1,4 @@
-//! The generator against the real redis-server and memcached: golden dialogues of its codecs, byte for byte, and checked runs. They need
-//! these servers, so they run by name only (`scripts/check.sh peers` does, where they are installed):
-//! `cargo test -p loadgen --test real_servers -- --ignored`
+//! The generator against the real redis-server and memcached: golden dialogues of its codecs, byte for byte, and checked runs.
 
 use clap::Parser;
 use loadgen::options::Options;
@@ -106,8 +104,8 @@ fn hold(protocol: Protocol, dialogue: &Dialogue) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn redis_answers_as_the_codec_expects() {
+    needs!("redis-server");
     hold(
         Protocol::Resp,
         &[
@@ -126,8 +124,8 @@ fn redis_answers_as_the_codec_expects() {
 }
 
 #[test]
-#[ignore = "needs memcached"]
 fn memcached_answers_as_the_text_codec_expects() {
+    needs!("memcached");
     hold(
         Protocol::MemcachedText,
         &[
@@ -143,8 +141,8 @@ fn memcached_answers_as_the_text_codec_expects() {
 }
 
 #[test]
-#[ignore = "needs memcached"]
 fn memcached_answers_as_the_meta_codec_expects() {
+    needs!("memcached");
     hold(
         Protocol::MemcachedMeta,
         &[
@@ -178,22 +176,23 @@ fn checked_runs(protocol: Protocol) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn redis_passes_the_check() {
+    needs!("redis-server");
     checked_runs(Protocol::Resp);
 }
 
 #[test]
-#[ignore = "needs memcached"]
 fn memcached_passes_the_check() {
+    needs!("memcached");
     checked_runs(Protocol::MemcachedText);
     checked_runs(Protocol::MemcachedMeta);
 }
 
 /// Keys that vanish behind the generator's back are lost.
 #[test]
-#[ignore = "needs redis-server and memcached"]
 fn what_a_server_drops_is_found_lost() {
+    needs!("redis-server");
+    needs!("memcached");
     for protocol in [Protocol::Resp, Protocol::MemcachedText] {
         let peer = Peer::of(protocol);
         let drop_all = if protocol == Protocol::Resp { "*1\r\n$8\r\nFLUSHALL\r\n" } else { "flush_all\r\n" };
@@ -210,8 +209,8 @@ fn what_a_server_drops_is_found_lost() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn errors_of_a_server_are_counted_by_kind() {
+    needs!("redis-server");
     let peer = Peer::redis();
     peer.talk(b"CONFIG SET maxmemory 1\r\n", "+OK\r\n");
     let report = peer.load(Protocol::Resp, "--closed --requests 1000 --keys 100 --check");
@@ -220,8 +219,8 @@ fn errors_of_a_server_are_counted_by_kind() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_password_is_sent_and_missed() {
+    needs!("redis-server");
     let peer = Peer::redis();
     peer.talk(b"CONFIG SET requirepass sesame\r\n", "+OK\r\n");
     let secret = std::env::temp_dir().join(format!("loadgen-secret-{}", std::process::id()));
@@ -235,8 +234,8 @@ fn a_password_is_sent_and_missed() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_search_ends_with_a_rate_that_holds() {
+    needs!("redis-server");
     let peer = Peer::redis();
     let report = peer.load(Protocol::Resp, "--find-p99-us 30000000 --rate 1000 --warmup 0.05 --seconds 0.15 --keys 100 --conns 4");
     let search = report.search.as_ref().unwrap();

@@ -1,19 +1,21 @@
 //! Every kind of data at every size class goes from a node through a backup into an empty cluster, and is compared with ordinary commands.
 
 use super::{Keys, array, bytes};
-use crate::common::{Folder, Node, PATIENCE, becomes, free_ports};
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::answers;
+use crate::common::typed::Typed;
+use crate::common::{Folder, Node};
 use ringkv::backup::{Extras, restore, save};
 use ringkv::base::prng::Prng;
 use ringkv::client::{Context, Data, NamespaceChanges, NamespaceOptions, PolicyInfo, TimeToLive};
 use ringkv::io::host;
 use ringkv::limits::{ELEMENT_BYTES_MAX, KEY_BYTES_MAX, STRICT_WRITE_BYTES_MAX, VALUE_BYTES_MAX};
-use ringkv::wire::reply::{self, Batch, Reply};
-use std::io::{BufReader, Write};
+use ringkv::wire::reply::Reply;
 use std::time::Duration;
 
 /// The year 2100.
 const LATER_MS: u64 = 4_102_444_800_000;
-const FLAGS: [&str; 6] = ["--vnodes", "16", "--spin-us", "0", "--memory", "128MiB"];
+const FLAGS: [&str; 4] = ["--vnodes", "16", "--memory", "128MiB"];
 const LIBRARY: &[u8] = b"#!lua name=shop\nredis.register_function('hello', function() return 'hi' end)";
 const MERGE: &[u8] = b"return VALUES[1]";
 
@@ -103,10 +105,8 @@ fn fill_types(keys: &mut Keys, prng: &mut Prng) {
 
 /// An entry with more words than a native call takes.
 fn fill_wide_entry(node: &Node) {
-    let (mut batch, mut port) = (Batch::default(), std::net::TcpStream::connect(node.redis).expect("the port is open"));
-    batch.add(&[&[&b"xadd"[..], b"wide", b"1-1"], &[&b"f"[..]; 70_000][..]].concat());
-    port.write_all(&batch.bytes).expect("the node reads");
-    assert_eq!(reply::read(&mut BufReader::new(port), 100).expect("an answer"), Reply::Bulk(b"1-1".to_vec()));
+    let words = [&[&b"xadd"[..], b"wide", b"1-1"], &[&b"f"[..]; 70_000][..]].concat();
+    assert_eq!(Typed::connect(node.redis).reply(&words), Reply::Bulk(b"1-1".to_vec()));
 }
 
 fn fill_namespaces(node: &Node, prng: &mut Prng) {
@@ -191,19 +191,6 @@ fn assert_same_namespaces(from: &Node, into: &Node) {
     assert!(["smembers members", "smembers long"].iter().all(|line| sorted(original.lines(line)) == sorted(restored.lines(line))));
 }
 
-fn start_cluster(folder: &Folder) -> Vec<Node> {
-    let (ports, cpus) = (free_ports(3, &[0, 1]), host::allowed_cpus());
-    let founders: Vec<String> = ports.iter().zip(1..).map(|(port, id)| format!("{id}=127.0.0.1:{port}")).collect();
-    let start = |at: usize| {
-        let (id, port, cpu) = (at + 1, ports[at], cpus[at % cpus.len()]);
-        let own = format!("--node-id {id} --founders {} --port {port} --gossip-port {} --cores {cpu}", founders.join(","), port + 1);
-        Node::start(&folder.path().join(format!("node{id}")), &own.split(' ').chain(FLAGS).collect::<Vec<_>>())
-    };
-    let nodes = std::thread::scope(|scope| [0, 1, 2].map(|at| scope.spawn(move || start(at))).map(|node| node.join().expect("it starts")));
-    assert!(becomes(PATIENCE, || nodes.iter().all(|node| Keys::of_database(node, 0).try_call("dbsize", &[]).is_ok())));
-    nodes.into()
-}
-
 #[test]
 fn every_kind_of_data_at_every_size_comes_back_in_an_empty_cluster() {
     let (folder, mut prng) = (Folder::new(), Prng::new(0xBAC45));
@@ -221,11 +208,12 @@ fn every_kind_of_data_at_every_size_comes_back_in_an_empty_cluster() {
     let mut file = Vec::new();
     let saved = save(&from.config(), &host::wall_ms, &mut file, &mut |why| panic!("{why}")).expect("it is saved");
     assert_eq!((saved.libraries, saved.merge_functions, saved.users), (1, 2, 2));
-    let (cluster, extras) = (start_cluster(&folder), Extras { users: true, settings: true });
-    let restored = restore(&cluster[1].config(), extras, &host::wall_ms, &mut &file[..], &mut |why| panic!("{why}"));
+    let (cluster, extras) = (Cluster::plan(NODES, &FLAGS).found(), Extras { users: true, settings: true });
+    let into = cluster.node(1);
+    answers(into, &[("dbsize", ":0")]);
+    let restored = restore(&into.config(), extras, &host::wall_ms, &mut &file[..], &mut |why| panic!("{why}"));
     assert_eq!(restored.map(|restored| restored.keys), Ok(saved.keys));
 
-    let into = &cluster[1];
     assert_same_namespaces(&from, into);
     let mut restored = Keys::of_database(into, 0);
     for line in ["fcall hello 0", "function list withcode", "acl list", "config get slowlog-max-len"] {

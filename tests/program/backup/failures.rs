@@ -121,8 +121,7 @@ fn a_large_list_that_changes_during_a_backup_is_saved_as_it_was() {
 /// The last program that wrote versions 1, 2, 4, 7 and 8 wrote these files. Each has what the one before has.
 #[test]
 fn backups_of_earlier_releases_stay_readable() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--vnodes", "16"]);
+    let node = Node::fresh(&["--vnodes", "16"]);
     for (version, keys) in [(1, 1), (2, 7), (4, 11), (7, 11), (8, 11)] {
         let restored = word(&node, "restore", &format!("{}/tests/vectors/backup_v{version}.bin", env!("CARGO_MANIFEST_DIR")));
         assert!(restored.code == 0 && restored.err.contains(&format!("restored {keys} keys")), "{restored:?}");

@@ -4,14 +4,12 @@ use super::{Keys, bytes, word, word_with};
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node, one_core, run};
 use ringkv::client::Data;
-use ringkv::wire::reply::Batch;
-use std::io::Write;
 
 /// More than one word of a native call holds.
 const LONG_BYTES: usize = 17 << 20;
 
 fn start(folder: &Folder, name: &str) -> Node {
-    Node::start(&folder.path().join(name), &["--cores", &one_core(), "--memory", "1GiB", "--vnodes", "16", "--spin-us", "0"])
+    Node::start(&folder.path().join(name), &["--cores", &one_core(), "--memory", "1GiB", "--vnodes", "16"])
 }
 
 /// Saves a node of one moment and key by key, and restores each file into another one. Returns the size of the larger file.
@@ -58,9 +56,7 @@ fn values_above_one_word_come_back() {
     let from = start(&folder, "from");
     let (mut client, value) = (Typed::connect(from.redis), b"0123456".repeat(LONG_BYTES / 7));
     for head in ["set k:string", "rpush k:list a", "hset k:hash a 1 b", "xadd k:stream 1-1 f"] {
-        let mut batch = Batch::default();
-        batch.add(&head.split(' ').map(str::as_bytes).chain([&value[..]]).collect::<Vec<_>>());
-        client.reader.get_mut().write_all(&batch.bytes).expect("the node reads");
+        client.send_words(&head.split(' ').map(str::as_bytes).chain([&value[..]]).collect::<Vec<_>>());
         assert!(!client.answer().starts_with('-'), "{head}");
     }
     copy_both_ways(&folder, &from, &["get k:string", "lrange k:list 0 -1", "hmget k:hash a b", "xrange k:stream - +"]);

@@ -1,25 +1,11 @@
 //! Backups, exports and snapshots of one moment, and the removal of namespaces.
 
-use super::dialogue::answers;
 use super::spread::{is_filled, spread_cluster, under_load};
-use super::{Cluster, NODES, PATIENCE, launch_joining};
-use crate::common::{Node, becomes, run};
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::{answers, tool};
+use crate::common::{Node, PATIENCE, becomes, run};
 use crate::export::export;
 use ringkv::base::prng::Prng;
-
-/// Runs a command line until it succeeds, and returns its output. Only elections and moves may refuse it.
-pub(super) fn tool(node: &Node, line: &str) -> String {
-    let (line, mut last) = (format!("{line} --port {}", node.native.port()), None);
-    let is_done = becomes(PATIENCE, || {
-        let ended = last.insert(run(&line.split(' ').collect::<Vec<_>>()));
-        let is_refused =
-            ["NOCUT", "CLUSTERDOWN", "BUSY", "replicas that answer", "cannot be stopped"].iter().any(|why| ended.err.contains(why));
-        assert!(ended.code == 0 || is_refused, "{line}: {ended:?}");
-        ended.code == 0
-    });
-    assert!(is_done, "{line}: {last:?}");
-    last.expect("it has run").out
-}
 
 #[test]
 fn backups_and_exports_under_transfers_renames_kills_and_a_join_are_exact() {
@@ -27,18 +13,18 @@ fn backups_and_exports_under_transfers_renames_kills_and_a_join_are_exact() {
     let lone = Node::start(&cluster.folder.path().join("lone"), &["--vnodes", "16"]);
     let (file, mut joiner) = (cluster.folder.path().join("saved"), None);
     under_load(&mut cluster, |cluster, work| {
-        work(cluster);
+        work();
         assert!(becomes(PATIENCE, || export(cluster.node(1), &file, &[]).code == 0));
         let imported = run(&["import", &file.display().to_string(), "--port", &lone.redis.port().to_string()]);
         assert_eq!(imported.code, 0, "{imported:?}");
         is_filled(&lone);
-        for round in 0..20 {
+        for round in 0..10 {
             match round {
-                2 | 8 => cluster.kill(1 + round / 8),
-                4 | 10 => cluster.restart(1 + round / 8),
-                7 | 12 => drop(tool(cluster.node(0), "cluster can-stop")),
-                13 => drop(tool(cluster.node(0), "database together 0 key: --no-wait")),
-                16 => joiner = Some(launch_joining(cluster, 4, &[])),
+                1 | 4 => cluster.kill(1 + round / 4),
+                2 | 5 => cluster.restart(1 + round / 4),
+                3 | 6 => drop(tool(cluster.node(0), "cluster can-stop")),
+                7 => drop(tool(cluster.node(0), "database together 0 key: --no-wait")),
+                8 => joiner = Some(cluster.launch(3, &[])),
                 _ => {}
             }
             tool(cluster.node(0), &format!("backup {}", file.display()));

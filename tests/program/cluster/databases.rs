@@ -1,10 +1,10 @@
 //! Redis clients find the same databases at every node, and those outlive any of them. Tests of moves and snapshots use `fill` and
 //! `is_filled`, too.
 
-use super::dialogue::{answer, answers, elections, elections_of, is_refusal, without_election};
-use super::{Cluster, NODES, PATIENCE, start_with};
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::{answer, answers, elections, is_refusal, without_election};
 use crate::common::typed::{Typed, set_long};
-use crate::common::{Node, becomes, run};
+use crate::common::{Node, PATIENCE, becomes, eventually, run};
 use ringkv::client::Data;
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
@@ -28,12 +28,8 @@ pub fn is_filled(node: &Node) {
 /// The place of the node that leads, once all three replicas have everything.
 pub fn leader(cluster: &Cluster) -> usize {
     answers(cluster.node(0), &[("set mark 1", "+OK"), ("wait 2 0", ":2")]);
-    let (mut client, mut found) = (cluster.client(0, Level::One), None);
-    becomes(PATIENCE, || {
-        found = client.cluster("databases").ok().and_then(|said| said.lines().position(|line| line.contains("leads")));
-        found.is_some()
-    });
-    found.expect("a node leads")
+    let mut client = cluster.client(0, Level::One);
+    eventually(|| client.cluster("databases").ok().and_then(|said| said.lines().position(|line| line.contains("leads"))).ok_or("no leader"))
 }
 
 /// Kills the leader under clients of the other nodes. Returns false if another election has spoiled that.
@@ -50,13 +46,13 @@ fn fail_over(cluster: &mut Cluster, round: u32) -> bool {
     let mut got = ["select 3", "client setname ada", &count].map(|line| client.try_ask(line)).to_vec();
     got.extend([worker.try_ask("select 3"), watcher.try_ask("watch key"), listener.try_ask("subscribe news")]);
     let popped = std::thread::spawn(move || worker.try_ask(&format!("blpop jobs{round} 20")));
-    let (at_kill, of_killed) = (elections(cluster), elections_of(cluster.node(killed)));
+    let at_kill = elections(cluster);
     cluster.kill(killed);
     got.extend([&count, "client getname", &format!("rpush jobs{round} job")].map(|line| client.try_ask(line)));
     got.extend(["multi", "set key 1", "exec"].map(|line| watcher.try_ask(line)));
     got.extend([listener.try_ask("ping"), popped.join().expect("the worker"), uploader.try_ask("v")]);
     answer(cluster.node((killed + 1) % NODES), "dbsize");
-    let had_other_election = at_kill > before || elections(cluster) + of_killed > at_kill + 1;
+    let had_other_election = at_kill > before || elections(cluster) > at_kill + 1;
     cluster.restart(killed);
     let wanted = format!("+OK,+OK,:1,+OK,+OK,[subscribe news :1],:2,ada,:1,+OK,+QUEUED,*-1,,[jobs{round} job],:600001");
     // No election excuses a wrong count, or a job that was pushed and never came.
@@ -92,7 +88,7 @@ fn connections_outlive_the_leader_and_without_a_majority_the_missing_nodes_are_n
     let verified = run(&["verify", cluster.data(other).to_str().unwrap()]);
     assert!(verified.code == exit::CLEAN && verified.out.contains("databases/log: up to entry"), "{verified:?}");
     let password = cluster.folder.file("password", "sesame");
-    let node = start_with(&cluster, other, &cluster.ports, &["--redis-password-file", password.to_str().unwrap()]).expect("it starts");
+    let node = cluster.launch(other, &["--redis-password-file", password.to_str().unwrap()]);
     let (no_login, wrong) = ("-NOAUTH Authentication required.", "-WRONGPASS invalid username-password pair or user is disabled.");
     answers(&node, &[("get text", no_login), ("auth default wrong", wrong), ("auth sesame", "+OK"), ("get text", "kept")]);
     let gone: Vec<usize> = (0..NODES).filter(|at| *at != other).collect();

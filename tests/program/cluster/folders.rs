@@ -1,7 +1,7 @@
 //! Data folders that are not the newest of their nodes.
 
-use super::{Cluster, NODES, databases, flags, launch, partitions, try_launch};
-use crate::common::{BINARY, Node};
+use super::{databases, partitions};
+use crate::common::cluster::{Cluster, NODES};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
 use std::path::Path;
@@ -27,15 +27,10 @@ fn a_copy_of_a_nodes_data_is_refused_unless_all_are_set_back() {
         fs::rename(data.join("snapshots").join("monday"), &copy).expect("a snapshot is a folder");
         fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data)).expect("it takes the folder's place");
     }
-    let ended = try_launch(BINARY, &cluster.data(1), 1, &cluster.ports).err().expect("it lacks what came later");
+    let ended = cluster.refused(1, &[]);
     assert!(ended.code == exit::CONFIG && ended.err.contains("is a copy") && ended.err.contains("--restored"), "{ended:?}");
-    let ports = cluster.ports.clone();
-    let start = |at: usize, cluster: &Cluster| {
-        let flags: Vec<String> = flags(at, &ports).into_iter().chain(["--restored".to_owned()]).collect();
-        Node::try_start(&cluster.data(at), &flags.iter().map(String::as_str).collect::<Vec<_>>())
-    };
     for at in 0..NODES {
-        cluster.nodes[at] = Some(start(at, &cluster).expect("all of them are set back"));
+        cluster.nodes[at] = Some(cluster.launch(at, &["--restored"]));
     }
     cluster.is_whole_again();
     let mut client = cluster.client(2, Level::Quorum);
@@ -72,7 +67,7 @@ fn a_data_folder_that_is_not_the_newest_of_its_node_neither_votes_nor_serves() {
     cluster.kill(2);
     let newest = cluster.folder.path().join("newest");
     fs::rename(&data, &newest).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
-    let ended = try_launch(BINARY, &data, 2, &cluster.ports).err().expect("the others remember more");
+    let ended = cluster.refused(2, &[]);
     let says = ["not the newest", "ringkv cluster replace 3 NEW", "--restored"].iter().all(|words| ended.err.contains(words));
     assert!(ended.code == exit::CONFIG && says, "{ended:?}");
     fs::remove_dir_all(&data).and_then(|()| fs::rename(&newest, &data)).expect("the newest comes back");
@@ -92,7 +87,7 @@ fn a_folder_that_was_set_back_while_no_node_ran_is_found_out_when_the_others_com
     thread::sleep(Duration::from_secs(10));
     (0..NODES).rev().for_each(|at| cluster.kill(at));
     fs::remove_dir_all(&data).and_then(|()| fs::rename(&older, &data)).expect("the older one takes its place");
-    let alone = launch(BINARY, &data, 2, &cluster.ports);
+    let alone = cluster.launch(2, &[]);
     cluster.restart(0);
     let ended = alone.ends();
     assert!(ended.code == exit::CONFIG && ended.err.contains("not the newest"), "{ended:?}");

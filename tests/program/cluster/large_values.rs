@@ -1,8 +1,7 @@
 //! The largest values of lists and hashes on their ways through a cluster.
 
-use super::Cluster;
-use super::cuts::tool;
-use super::dialogue::answers;
+use crate::common::cluster::Cluster;
+use crate::common::dialogue::{answers, tool};
 use crate::common::{Node, run};
 use crate::export::export;
 

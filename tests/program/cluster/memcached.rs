@@ -1,7 +1,8 @@
 //! The memcached port of a cluster: quiet writes need a majority, and stampede control and `cas` tokens outlive the leader.
 
 use super::databases::leader;
-use super::{Cluster, NODES, PATIENCE, start_with};
+use crate::common::PATIENCE;
+use crate::common::cluster::{Cluster, NODES};
 use crate::memcached::Cache;
 use ringkv::io::host::{Nudge, nudge};
 use std::io::{BufRead, BufReader, Write};
@@ -11,12 +12,7 @@ use std::time::Duration;
 const CLIENTS: usize = 300;
 
 fn start() -> Cluster {
-    let mut cluster = Cluster::start();
-    for at in 0..NODES {
-        cluster.kill(at);
-        cluster.nodes[at] = Some(start_with(&cluster, at, &cluster.ports, &["--memcached-port", "0"]).expect("it starts"));
-    }
-    cluster
+    Cluster::plan(NODES, &["--memcached-port", "0"]).found()
 }
 
 #[test]

@@ -1,31 +1,17 @@
 //! Two of five nodes are down. Some partitions have no majority, and clients must still find the others.
 
-use super::dialogue::answers;
-use super::{Cluster, PATIENCE, TURN, free_ports, start_with};
+use crate::common::cluster::Cluster;
+use crate::common::dialogue::{answers, tool};
 use crate::common::typed::{Typed, set_long};
-use crate::common::{Folder, becomes, run};
-use ringkv::config::exit;
+use crate::common::{PATIENCE, becomes};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
 const NODES: usize = 5;
-
-fn start(cluster: &mut Cluster, at: usize) {
-    cluster.nodes[at] =
-        Some(start_with(cluster, at, &cluster.ports, &["--vnodes", "16", "--redis-maxmemory", "10MiB"]).expect("the node starts"));
-}
-
-/// What a command of the operator prints once it is no longer refused.
-fn operate(cluster: &Cluster, line: &str) -> String {
-    let (line, mut last) = (format!("{line} --port {}", cluster.ports[0]), None);
-    assert!(becomes(PATIENCE, || last.insert(run(&line.split(' ').collect::<Vec<_>>())).code == exit::CLEAN), "{line}: {last:?}");
-    last.expect("it has run").out
-}
 
 /// The places of each partition's nodes.
 fn holders(cluster: &Cluster) -> BTreeMap<u16, BTreeSet<usize>> {
     let mut all = BTreeMap::<u16, BTreeSet<usize>>::new();
-    for line in operate(cluster, "cluster databases").lines() {
+    for line in tool(cluster.node(0), "cluster databases").lines() {
         let (partition, rest) = line.strip_prefix("partition ").and_then(|line| line.split_once(": ")).unwrap_or(("0", line));
         let node: usize = rest.split(' ').nth(1).and_then(|id| id.parse().ok()).expect(line);
         all.entry(partition.parse().expect(line)).or_default().insert(node - 1);
@@ -35,13 +21,11 @@ fn holders(cluster: &Cluster) -> BTreeMap<u16, BTreeSet<usize>> {
 
 #[test]
 fn nodes_stay_healthy_and_name_the_partitions_that_are_down() {
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut cluster = Cluster { nodes: (0..NODES).map(|_| None).collect(), ports: free_ports(NODES), folder: Folder::new(), _turn: turn };
-    (0..NODES).for_each(|at| start(&mut cluster, at));
-    operate(&cluster, "database spread 0");
+    let mut cluster = Cluster::plan(NODES, &["--vnodes", "16", "--redis-maxmemory", "10MiB"]).found();
+    tool(cluster.node(0), "database spread 0");
     for is_first_down in [false, true] {
         for id in [1, 2] {
-            operate(&cluster, &format!("cluster can-stop {id}"));
+            tool(cluster.node(0), &format!("cluster can-stop {id}"));
         }
         assert!(becomes(PATIENCE, || cluster.nodes.iter().flatten().all(|node| node.ask("/health") == (200, "ok\n".to_owned()))));
         let holders = holders(&cluster);
@@ -64,11 +48,7 @@ fn nodes_stay_healthy_and_name_the_partitions_that_are_down() {
                 assert!(*partition == 0 || health.1.contains(&format!("partition {partition} need")), "{health:?}");
                 assert!(metrics.contains(&format!("ringkv_partition_down{{partition=\"{partition}\"}} 1")));
             }
-            let mut master = String::new();
-            becomes(PATIENCE, || {
-                master = Typed::connect(node.sentinel).try_ask("sentinel get-master-addr-by-name mymaster");
-                !master.is_empty()
-            });
+            let master = super::sentinel::answer(node, super::sentinel::ASK);
             assert!(master.starts_with("[127.0.0.1 "), "{master}");
         }
         // Each of these writes has the size measured again, and that must not need the partitions that are down.
@@ -76,7 +56,7 @@ fn nodes_stay_healthy_and_name_the_partitions_that_are_down() {
         let key = (0..100).find(|key| Typed::connect(node.redis).try_ask(&format!("exists {key}")) == ":0").expect("a served key");
         answers(node, &[(set_long(&key.to_string(), "v", 400_000).as_str(), ":1"); 3]);
         if !is_first_down {
-            pair.iter().for_each(|at| start(&mut cluster, *at));
+            pair.iter().for_each(|at| cluster.restart(*at));
         }
     }
 }

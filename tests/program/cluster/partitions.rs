@@ -1,11 +1,11 @@
 //! A strict namespace on three nodes, through both protocols and the loss of nodes. Tests of growth and snapshots use `fill` and
 //! `is_filled`, too.
 
-use super::dialogue::is_refusal;
 use super::replica_port::replica_port_of;
-use super::{Cluster, NODES, PATIENCE};
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::is_refusal;
 use crate::common::typed::Typed;
-use crate::common::{Node, becomes};
+use crate::common::{Node, PATIENCE, becomes, eventually};
 use ringkv::client::{Client, ClientConfig, ClientError, Data, NamespaceOptions, PutOptions};
 use ringkv::wire::command::{Condition, Level, LevelsAsked};
 
@@ -33,8 +33,8 @@ pub fn fill(node: &Node) {
 
 /// All of it is there, with its versions wherever it has moved, and takes writes.
 pub fn is_filled(node: &Node) {
-    let (mut client, mut last) = (node.client_of("accounts"), None);
-    let mut look = || -> Result<(), ClientError> {
+    let mut client = node.client_of("accounts");
+    eventually(|| -> Result<(), ClientError> {
         for key in 0..KEYS {
             let found = client.get(&key.to_le_bytes())?.map(|found| (found.value, format!("{:?}", found.version).into_bytes()));
             let noted = client.get(format!("version of {key}").as_bytes())?.map(|noted| noted.value).unwrap_or_default();
@@ -42,12 +42,7 @@ pub fn is_filled(node: &Node) {
         }
         assert_eq!(client.types().call("scard", &[&"set"])?, Data::Number(2_000));
         client.types().incr(b"looks", 1).map(drop)
-    };
-    let is_answered = becomes(PATIENCE, || {
-        last = look().err();
-        last.is_none()
     });
-    assert!(is_answered, "{last:?}\n{}", node.said());
 }
 
 /// Each replica comes to show the last write by itself.
@@ -74,13 +69,10 @@ fn master_of(cluster: &Cluster, key: &str) -> usize {
 
 /// The first answer of a node that neither redirects nor refuses.
 fn read_at_master(cluster: &Cluster, key: &str) -> String {
-    let mut found = None;
-    becomes(PATIENCE, || {
+    eventually(|| {
         let mut said = cluster.nodes.iter().flatten().map(|node| Typed::connect(node.slots).try_ask(&format!("get {key}")));
-        found = said.find(|answer| !is_refusal(answer) && !answer.starts_with("-MOVED "));
-        found.is_some()
-    });
-    found.expect("a node serves the key")
+        said.find(|answer| !is_refusal(answer) && !answer.starts_with("-MOVED ")).ok_or("no node serves the key")
+    })
 }
 
 #[test]

@@ -1,20 +1,15 @@
 //! Nodes without `--node-id`, as the pods of a StatefulSet are. `tests/packaging/deploy.py` does the same with the flags of that file.
 
-use super::{PATIENCE, TURN, data_of, free_ports};
-use crate::common::{Folder, Node, becomes, run};
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::{Node, PATIENCE, becomes, run};
 use ringkv::config::exit;
-use std::sync::PoisonError;
 
 #[test]
 fn founders_go_by_their_names_and_an_empty_folder_waits_under_a_new_id() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (folder, ports) = (Folder::new(), free_ports(3));
+    let cluster = Cluster::plan(NODES, &["--node-id", "", "--announce", "localhost", "--standby"]);
+    let ports = &cluster.ports;
     let founders = format!("1=localhost:{},2=localhost:{},3=localhost:{}", ports[0], ports[1], ports[2]);
-    let start = |at: usize| {
-        let own = format!("--announce localhost --port {} --gossip-port {}", ports[at], ports[at] + 1);
-        let line = format!("{own} --founders {founders} --standby --vnodes 16 --spin-us 0");
-        Node::start(&data_of(folder.path(), at), &line.split(' ').collect::<Vec<_>>())
-    };
+    let start = |at: usize| cluster.launch(at, &["--founders", &founders]);
     let await_health = |node: &Node| assert!(becomes(PATIENCE, || node.ask("/health").0 == 200), "{}", node.said());
     let port = ports[0].to_string();
     let nodes = [0, 1, 2].map(start);
@@ -30,7 +25,7 @@ fn founders_go_by_their_names_and_an_empty_folder_waits_under_a_new_id() {
     let first = start(0);
     assert_eq!(first.client().server().nodes.iter().map(|node| node.host.as_str()).collect::<Vec<_>>(), ["localhost"; 3]);
 
-    std::fs::remove_dir_all(data_of(folder.path(), 2)).unwrap();
+    std::fs::remove_dir_all(cluster.data(2)).unwrap();
     let new = start(2);
     let id = new.client().server().node_id;
     assert!(id > 3 && becomes(PATIENCE, || new.said().contains(&format!("cluster replace DEAD {id}"))), "{}", new.said());

@@ -1,11 +1,11 @@
 //! The two addresses of a node for clients of Redis Cluster: a master and a replica.
 
-use super::dialogue::without_election;
 use super::slots::wait_for_masters;
 use super::spread::spread_cluster;
-use super::{Cluster, NODES, PATIENCE};
-use crate::common::becomes;
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::without_election;
 use crate::common::typed::Typed;
+use crate::common::{PATIENCE, becomes, eventually};
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -30,12 +30,8 @@ fn listed(cluster: &Cluster, role: &str) -> Vec<Listed> {
 }
 
 pub(super) fn replica_port_of(cluster: &Cluster, at: usize) -> SocketAddr {
-    let mut found = None;
-    becomes(PATIENCE, || {
-        found = listed(cluster, "slave").into_iter().find(|replica| replica.id.ends_with(&format!("{:016x}", at + 1)));
-        found.is_some()
-    });
-    found.expect("the node is listed as a replica").address
+    let id = format!("{:016x}", at + 1);
+    eventually(|| listed(cluster, "slave").into_iter().find(|replica| replica.id.ends_with(&id)).ok_or("it is not listed")).address
 }
 
 #[track_caller]

@@ -1,8 +1,8 @@
 //! The shell's scan and a backup, right after the return of a node that has missed writes.
 
-use super::cuts::tool;
-use super::{Cluster, PATIENCE};
-use crate::common::{Node, becomes, run};
+use crate::common::cluster::Cluster;
+use crate::common::dialogue::tool;
+use crate::common::{Node, PATIENCE, becomes, run};
 use ringkv::wire::command::Level;
 use std::collections::BTreeSet;
 

@@ -1,32 +1,14 @@
 //! Clients of Sentinel find the leader at every node, under the name that it announces. `failover_sentinel.py` has real libraries.
 
-use super::{Cluster, NODES, PATIENCE, TURN, data_of, flags, free_ports, start_with};
+use crate::common::cluster::{Cluster, NODES};
 use crate::common::typed::Typed;
-use crate::common::{Folder, Node, becomes, run};
+use crate::common::{Node, PATIENCE, becomes, eventually, run};
 use ringkv::wire::command::Level;
-use std::sync::PoisonError;
 use std::time::Duration;
 
-const ASK: &str = "sentinel get-master-addr-by-name mymaster";
+pub(super) const ASK: &str = "sentinel get-master-addr-by-name mymaster";
 /// A failover that has changed nothing is asked for again after this long.
 const FAILOVER_AGAIN: Duration = Duration::from_secs(10);
-
-/// It has few vnodes, so that a strict namespace is ready soon.
-fn start_cluster() -> Cluster {
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut cluster = Cluster { nodes: Vec::new(), ports: free_ports(NODES), folder: Folder::new(), _turn: turn };
-    cluster.nodes = std::thread::scope(|scope| {
-        let (folder, ports) = (cluster.folder.path(), &cluster.ports);
-        let start = move |at| {
-            let flags = flags(at, ports);
-            Node::start(&data_of(folder, at), &flags.iter().map(String::as_str).chain(["--vnodes", "16"]).collect::<Vec<_>>())
-        };
-        let started: Vec<_> = (0..NODES).map(|at| scope.spawn(move || start(at))).collect();
-        started.into_iter().map(|node| Some(node.join().expect("the node starts"))).collect()
-    });
-    cluster.is_whole_again();
-    cluster
-}
 
 /// The answer is empty while the node hears no majority.
 fn ask(cluster: &Cluster, at: usize, line: &str) -> String {
@@ -34,26 +16,17 @@ fn ask(cluster: &Cluster, at: usize, line: &str) -> String {
 }
 
 /// Asks again while the node hangs up.
-fn answer(cluster: &Cluster, at: usize, line: &str) -> String {
-    let mut said = String::new();
-    becomes(PATIENCE, || {
-        said = ask(cluster, at, line);
-        !said.is_empty()
-    });
-    said
+pub(super) fn answer(node: &Node, line: &str) -> String {
+    eventually(|| Some(Typed::connect(node.sentinel).try_ask(line)).filter(|said| !said.is_empty()).ok_or(line))
 }
 
 /// Waits until all nodes that run name the same one of them, and returns its place.
 fn master(cluster: &Cluster) -> usize {
     let running = || (0..NODES).filter(|at| cluster.nodes[*at].is_some());
-    let mut found = None;
-    let is_agreed = becomes(PATIENCE, || {
+    eventually(|| {
         let told: Vec<_> = running().map(|at| ask(cluster, at, ASK)).collect();
-        found = running().find(|at| told.iter().all(|told| told.ends_with(&format!(" {}]", cluster.node(*at).redis.port()))));
-        found.is_some()
-    });
-    assert!(is_agreed, "the nodes name no master, or different ones");
-    found.expect("they agree")
+        running().find(|at| told.iter().all(|told| told.ends_with(&format!(" {}]", cluster.node(*at).redis.port())))).ok_or(told)
+    })
 }
 
 /// Asks one node for a failover, and says whether a subscriber at another hears of it. As with Redis Sentinel, `OK` only means that it
@@ -73,14 +46,16 @@ fn is_failover_told(cluster: &Cluster, asked: usize, heard: usize) -> bool {
 
 #[test]
 fn every_node_names_the_leader_and_one_without_a_majority_hangs_up() {
-    let mut cluster = start_cluster();
+    let mut cluster = Cluster::plan(NODES, &["--vnodes", "16"]).found();
     let first = master(&cluster);
     let (second, third) = ((first + 1) % NODES, (first + 2) % NODES);
     let is_whole = |text: String| text.contains(" num-slaves 0 num-other-sentinels 2 quorum 2 ");
     assert!(becomes(PATIENCE, || is_whole(ask(&cluster, second, "sentinel master mymaster"))));
     // Clients reject a replica that says `master` to ROLE, as every node does.
-    assert_eq!(["replicas", "slaves"].map(|word| answer(&cluster, second, &format!("sentinel {word} mymaster"))), ["[]"; 2]);
-    assert!(answer(&cluster, second, "sentinel sentinels mymaster").contains(&format!(" port {} ", cluster.node(third).sentinel.port())));
+    assert_eq!(["replicas", "slaves"].map(|word| answer(cluster.node(second), &format!("sentinel {word} mymaster"))), ["[]"; 2]);
+    assert!(
+        answer(cluster.node(second), "sentinel sentinels mymaster").contains(&format!(" port {} ", cluster.node(third).sentinel.port()))
+    );
 
     assert!(becomes(PATIENCE, || is_failover_told(&cluster, third, second)));
 
@@ -105,14 +80,14 @@ fn every_node_names_the_leader_and_one_without_a_majority_hangs_up() {
 
 #[test]
 fn what_a_node_announces_is_told_by_the_others_on_every_port() {
-    let mut cluster = start_cluster();
+    let mut cluster = Cluster::plan(NODES, &["--vnodes", "16"]).found();
     cluster.kill(2);
     let announce = ["--announce", "three.example.net,native=17400,redis=16379,redis-cluster=16378,sentinel=26379"];
-    cluster.nodes[2] = start_with(&cluster, 2, &cluster.ports, &announce).ok();
+    cluster.nodes[2] = Some(cluster.launch(2, &announce));
     let is_in_ring =
         || cluster.client(0, Level::One).server().nodes.iter().any(|node| node.host == "three.example.net" && node.port == 17400);
     assert!(becomes(PATIENCE, is_in_ring));
-    assert!(answer(&cluster, 0, "sentinel sentinels mymaster").contains(" ip three.example.net port 26379 "));
+    assert!(answer(cluster.node(0), "sentinel sentinels mymaster").contains(" ip three.example.net port 26379 "));
     let port = cluster.ports[0].to_string();
     assert!(becomes(PATIENCE, || {
         run(&["namespace", "create", "shop", "--strict", "--port", &port]);

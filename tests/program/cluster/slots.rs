@@ -1,10 +1,10 @@
 //! A spread database on the port for Redis Cluster clients.
 
-use super::dialogue::{answers, without_election};
 use super::spread::{KEYS, spread_cluster};
-use super::{Cluster, NODES, PATIENCE};
-use crate::common::becomes;
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::{answers, without_election};
 use crate::common::typed::Typed;
+use crate::common::{PATIENCE, becomes};
 use std::collections::BTreeSet;
 
 /// `fill` also writes eight accounts and a sorted set.

@@ -1,15 +1,15 @@
 //! A database that is spread over the nodes of a real cluster.
 
-use super::dialogue::{answer, answers, is_refusal, without_election};
-use super::{Cluster, MOVE_PATIENCE, NODES, PATIENCE, TURN, data_of, free_ports, is_settled, launch, launch_joining};
+use super::is_settled;
+use super::{Ends, PAUSE};
+use crate::common::cluster::{Cluster, NODES};
+use crate::common::dialogue::{answer, answers, is_refusal, keys_at_rest, tool, without_election};
 use crate::common::typed::Typed;
-use crate::common::{BINARY, Folder, Node, becomes, one_core, run, two_cores};
+use crate::common::{Node, PATIENCE, becomes, one_core, run, two_cores};
 use ringkv::config::exit;
 use ringkv::wire::command::Level;
-use std::cell::Cell;
 use std::fs;
 use std::net::SocketAddr;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
@@ -18,25 +18,6 @@ const TRANSFER: &str = "redis.call('decr',ARGV[1]) redis.call('incr',ARGV[2]) lo
     if redis.call('exists',job)==1 then redis.call('rename',job,job..':taken') else redis.call('rename',job..':taken',job) end \
     return redis.call('incr',ARGV[3])";
 pub(super) const KEYS: usize = 2_000;
-
-fn show(node: &Node) -> String {
-    run(&["database", "show", "0", "--port", &node.native.port().to_string()]).out
-}
-
-/// The keys of each partition, once they are at rest.
-fn keys_at_rest(node: &Node, partitions: usize) -> Vec<usize> {
-    let mut keys = Vec::new();
-    let mut count_keys = || {
-        let shown = show(node);
-        let counts = shown.lines().filter(|line| line.starts_with("partition ")).filter_map(|line| line.split(' ').nth(2)?.parse().ok());
-        keys = counts.collect();
-        shown.contains("state: spread") && keys.len() == partitions
-    };
-    // DBSIZE waits until the last keys of the move have arrived.
-    let is_spread = becomes(MOVE_PATIENCE, || count_keys() && answer(node, "dbsize").starts_with(':') && count_keys());
-    assert!(is_spread, "{}\n{}", show(node), node.said());
-    keys
-}
 
 fn fill(node: &Node) {
     let pairs: String =
@@ -62,8 +43,8 @@ pub(super) fn spread_cluster() -> Cluster {
 }
 
 /// Transfers and counts through one node until it is told to stop. A count that is answered must follow the last one, but for commands
-/// whose connection has ended. Returns how often it ended without a refusal.
-fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, is_over: &AtomicBool) -> usize {
+/// whose connection has ended. Returns how often it ended without a refusal; drops in a row count once.
+fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, rush_until: &AtomicU64, is_over: &AtomicBool) -> usize {
     let (mut last, mut doubts, mut drops, mut client) = (0, 0, 0, Typed::connect(address));
     for at in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
         let (from, to) = (ACCOUNTS[at % 8], ACCOUNTS[at / 8 % 8]);
@@ -75,39 +56,39 @@ fn keep_transferring(address: SocketAddr, name: &str, answered: &AtomicU64, is_o
             answered.fetch_add(1, Ordering::Relaxed);
         } else {
             assert!(is_refusal(&answer), "{line}: {answer}");
+            drops += usize::from(answer.is_empty() && doubts == 0);
             doubts += u64::from(answer.is_empty());
-            drops += usize::from(answer.is_empty());
             client = Typed::connect(address);
+        }
+        if answered.load(Ordering::Relaxed) >= rush_until.load(Ordering::Relaxed) {
+            thread::sleep(2 * PAUSE);
         }
     }
     drops
 }
 
-/// Runs `faults` while two clients of the first node work. Its second argument waits until they have done some more. They must stay
-/// connected, unless a leader's log says that it has lost its group in another way, as on a busy machine.
-pub(super) fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster, &dyn Fn(&Cluster))) {
-    struct Ends<'a>(&'a AtomicBool);
-    impl Drop for Ends<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
+/// Runs `faults` while two clients of the first node work. Its second argument waits until they have done some more. They run at full
+/// speed then and into the next fault. Each may lose its connection once for each leader that logs its resignation meanwhile.
+pub(super) fn under_load(cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster, &dyn Fn())) {
     let (answered, is_over) = (&AtomicU64::new(0), &AtomicBool::new(false));
-    let (address, has_lost_group) = (cluster.node(0).redis, Cell::new(false));
-    let work = |cluster: &Cluster| {
-        let wanted = answered.load(Ordering::Relaxed) + 100;
+    let resignations = |cluster: &Cluster| cluster.said().matches("no longer leads").count();
+    let (address, rush_until, before) = (cluster.node(0).redis, &AtomicU64::new(0), resignations(cluster));
+    let work = || {
+        let wanted = answered.load(Ordering::Relaxed) + 50;
+        rush_until.store(wanted + 50, Ordering::Relaxed);
         assert!(becomes(PATIENCE, || answered.load(Ordering::Relaxed) >= wanted), "the clients are stuck");
-        has_lost_group.update(|has| has || cluster.nodes.iter().flatten().any(|node| node.said().contains("no longer leads")));
     };
     let drops = thread::scope(|scope| {
         let ends = Ends(is_over);
-        let clients = ["count:one", "count:two"].map(|name| scope.spawn(move || keep_transferring(address, name, answered, is_over)));
+        let clients =
+            ["count:one", "count:two"].map(|name| scope.spawn(move || keep_transferring(address, name, answered, rush_until, is_over)));
         faults(cluster, &work);
-        work(cluster);
+        work();
         drop(ends);
         clients.map(|client| client.join().expect("its counts are right"))
     });
-    assert!(drops == [0, 0] || has_lost_group.get(), "{drops:?} connections were dropped\n{}", cluster.node(0).said());
+    let excused = resignations(cluster) - before;
+    assert!(drops.iter().all(|drops| *drops <= excused), "{drops:?} drops, {excused} resignations\n{}", cluster.said());
 }
 
 #[test]
@@ -115,13 +96,12 @@ fn commands_over_several_nodes_stay_atomic_and_happen_once_while_nodes_are_kille
     let mut cluster = spread_cluster();
     under_load(&mut cluster, |cluster, work| {
         for killed in [1, 2] {
-            work(cluster);
+            work();
             cluster.kill(killed);
-            work(cluster);
+            work();
             is_filled(cluster.node(0));
             cluster.restart(killed);
-            let can_stop = || run(&["cluster", "can-stop", "3", "--port", &cluster.ports[0].to_string()]).code == exit::CLEAN;
-            assert!(becomes(PATIENCE, can_stop));
+            tool(cluster.node(0), "cluster can-stop 3");
         }
     });
     (0..NODES).for_each(|at| is_filled(cluster.node(at)));
@@ -129,7 +109,7 @@ fn commands_over_several_nodes_stay_atomic_and_happen_once_while_nodes_are_kille
     let verified = run(&["verify", cluster.data(0).join("snapshots/one").to_str().unwrap()]);
     assert!(verified.code == exit::CLEAN && verified.out.contains("databases-"), "{verified:?}");
     answers(cluster.node(1), &[("database gather 0", "+OK")]);
-    assert!(becomes(PATIENCE, || show(cluster.node(0)).contains("state: gathered")));
+    assert!(becomes(PATIENCE, || cluster.node(0).run(&["database", "show", "0"]).out.contains("state: gathered")));
     is_filled(cluster.node(2));
 }
 
@@ -219,21 +199,18 @@ fn messages_scripts_functions_and_settings_reach_every_partition() {
 
 #[test]
 fn a_spread_node_grows_into_a_cluster_and_each_new_node_takes_its_share() {
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (folder, ports) = (Folder::new(), free_ports(1));
+    let mut cluster = Cluster::plan(1, &[]);
     let cores = two_cores().unwrap_or_else(one_core);
-    let alone = Node::start(&data_of(folder.path(), 0), &["--cores", &cores, "--memory", "128MiB", "--vnodes", "64", "--spread", "0"]);
+    let alone = Node::start(&cluster.data(0), &["--cores", &cores, "--memory", "128MiB", "--vnodes", "64", "--spread", "0"]);
     fill(&alone);
     alone.kill();
-    let first = launch(BINARY, &data_of(folder.path(), 0), 0, &ports);
-    let mut cluster = Cluster { nodes: vec![Some(first)], ports, folder, _turn: turn };
+    cluster.restart(0);
     is_filled(cluster.node(0));
     under_load(&mut cluster, |cluster, work| {
         for id in 2..=4 {
-            work(cluster);
-            let joined = launch_joining(cluster, id, &[]);
-            cluster.nodes.push(Some(joined));
-            assert!(becomes(MOVE_PATIENCE, || is_settled(&mut cluster.client(0, Level::One), id)));
+            work();
+            cluster.restart(id - 1);
+            assert!(becomes(PATIENCE, || is_settled(&mut cluster.client(0, Level::One), id)));
         }
         let keys = keys_at_rest(cluster.node(3), 4);
         assert!(keys.iter().all(|keys| keys.abs_diff(KEYS / 4) < KEYS / 40), "{keys:?}");
@@ -255,12 +232,9 @@ fn threads_and_self_sockets(node: &Node) -> (Vec<String>, usize) {
 
 #[test]
 fn partitions_need_no_thread_and_no_socket_of_their_own_also_with_more_cores_than_cpus() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (folder, port) = (Folder::new(), free_ports(1)[0]);
+    let cluster = Cluster::plan(1, &["--memory", "256MiB"]);
     let cores = ringkv::io::host::allowed_cpus().first_chunk().map_or("0-3".to_owned(), |[a, b, c, d]| format!("{a},{b},{c},{d}"));
-    let line = format!("--node-id 1 --founders 1=127.0.0.1:{port} --port {port} --gossip-port {} --cores {cores}", port + 1);
-    let node =
-        Node::start(&folder.data(), &line.split(' ').chain(["--memory", "256MiB", "--vnodes", "64", "--spin-us", "0"]).collect::<Vec<_>>());
+    let node = cluster.launch(0, &["--cores", &cores]);
     fill(&node);
     let (threads, _) = threads_and_self_sockets(&node);
     answers(&node, &[("database spread 0", "+OK")]);

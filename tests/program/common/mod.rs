@@ -1,12 +1,15 @@
-//! A real node for a test: the built binary on a temporary data folder and ports of its own choice, always ended by its pid, everything
-//! in time. With `RINGKV_IO` in the environment every node runs on that (`epoll`), unless its test says other.
+//! Real nodes and clusters for tests. Each has its own folder and ports, so tests run side by side, as threads or as processes. Dropping a
+//! node kills it. With `RINGKV_IO=epoll`, every node uses that driver unless its test names another.
 
+pub mod cluster;
+pub mod dialogue;
 pub mod seccomp;
 pub mod typed;
 
 use ringkv::base::prng::Prng;
 use ringkv::client::{Client, ClientConfig};
-use ringkv::io::host;
+use ringkv::io::host::{self, Nudge};
+use std::fmt::Debug;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::ops::Range;
@@ -14,7 +17,6 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -23,23 +25,44 @@ use std::time::{Duration, Instant};
 pub const BINARY: &str = env!("CARGO_BIN_EXE_ringkv");
 /// In the place of a program: the one under test, as if it were of the next version of all that a cluster keeps and says.
 pub const NEXT_VERSION: &str = "next version";
-/// Until the ready line, and until a process ends that was told to.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Ends a wait that hangs. It is far above what a busy machine needs.
+pub const PATIENCE: Duration = Duration::from_secs(120);
+/// The vnodes of a new folder. Moves, scans and backups take time for each vnode.
+pub const VNODES: u32 = 64;
+const MEMORY_FOLDER: &str = "/dev/shm";
+/// Enough for the clusters of several tests.
+const MEMORY_FREE_BYTES_MIN: u64 = 6 << 30;
 
 /// A temporary folder, removed at the end.
 pub struct Folder(PathBuf);
 
 impl Folder {
     pub fn new() -> Folder {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("node-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = Path::new(&std::env::var_os("RINGKV_TEST_FOLDER").unwrap_or(env!("CARGO_TARGET_TMPDIR").into())).join(name);
+        Folder::below(env!("CARGO_TARGET_TMPDIR"))
+    }
+
+    /// A folder in memory if that has room, or else on disk. Clusters elect another leader when a busy disk hangs for a second.
+    pub fn in_memory() -> Folder {
+        let has_room = host::disk_room(Path::new(MEMORY_FOLDER)).is_ok_and(|(free, _)| free >= MEMORY_FREE_BYTES_MIN);
+        if has_room { Folder::below(MEMORY_FOLDER) } else { Folder::new() }
+    }
+
+    fn below(parent: &str) -> Folder {
+        // Every test makes a folder before it starts nodes, also through a shell or `ringkv local`. They inherit this.
+        seccomp::never_yield();
+        let parent = std::env::var_os("RINGKV_TEST_FOLDER").unwrap_or(parent.into());
+        let path = Path::new(&parent).join(format!("ringkv-{:08x}", host::random_u64() as u32));
         std::fs::create_dir_all(&path).expect("a temporary folder can be made");
         Folder(path)
     }
 
     pub fn path(&self) -> &Path {
         &self.0
+    }
+
+    /// A path in the folder, as an argument of a command.
+    pub fn arg(&self, name: &str) -> String {
+        self.0.join(name).display().to_string()
     }
 
     /// Where the node's data lies.
@@ -70,51 +93,46 @@ pub struct Ended {
 }
 
 /// A process whose streams are read all along; killed when dropped.
-struct Process {
+pub struct Process {
     child: Child,
     err: Arc<Mutex<String>>,
     readers: Vec<JoinHandle<()>>,
-    lines: mpsc::Receiver<String>,
+    lines: Mutex<mpsc::Receiver<String>>,
 }
 
 impl Process {
-    fn spawn(program: &str, words: &[String]) -> Process {
-        let mut command = Command::new(if program == NEXT_VERSION { BINARY } else { program });
-        if program == NEXT_VERSION {
-            command.env("RINGKV_NEXT_VERSION", "1");
-        }
-        command.args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("the binary starts");
-        let (out, err) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
+    pub fn spawn(command: &mut Command) -> Process {
+        Process::adopt(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts"))
+    }
+
+    /// Takes over a child, and reads those of its streams that are piped.
+    pub fn adopt(mut child: Child) -> Process {
+        let (out, err) = (child.stdout.take(), child.stderr.take());
         let (tell, lines) = mpsc::channel();
         let said = Arc::new(Mutex::new(String::new()));
         let heard = said.clone();
-        let out = std::thread::spawn(move || BufReader::new(out).lines().map_while(Result::ok).for_each(|line| drop(tell.send(line))));
+        let out = std::thread::spawn(move || lines_of(out).for_each(|line| drop(tell.send(line))));
         let err = std::thread::spawn(move || {
-            for line in BufReader::new(err).lines().map_while(Result::ok) {
+            for line in lines_of(err) {
                 let mut said = heard.lock().expect("nobody panics with it");
                 said.push_str(&line);
                 said.push('\n');
             }
         });
-        Process { child, err: said, readers: vec![out, err], lines }
+        Process { child, err: said, readers: vec![out, err], lines: Mutex::new(lines) }
     }
 
-    /// Waits for its end; kills it and panics if that takes too long.
-    fn wait(&mut self) -> Ended {
-        let by = Instant::now() + PATIENCE;
-        let status = loop {
-            match self.child.try_wait().expect("it is our child") {
-                Some(status) => break status,
-                None if Instant::now() > by => {
-                    let _ = self.child.kill();
-                    panic!("the process does not end; it said: {}", self.said());
-                }
-                None => std::thread::sleep(Duration::from_millis(5)),
-            }
-        };
+    /// Ends it with SIGTERM.
+    pub fn stop(&mut self) -> Ended {
+        host::nudge(self.child.id(), Nudge::Terminate).expect("it is our child");
+        self.wait()
+    }
+
+    /// Waits for its end.
+    pub fn wait(&mut self) -> Ended {
+        let status = eventually(|| self.child.try_wait().expect("it is our child").ok_or_else(|| format!("it runs on: {}", self.said())));
         self.readers.drain(..).for_each(|reader| drop(reader.join()));
-        let out: Vec<String> = self.lines.try_iter().collect();
+        let out: Vec<String> = self.lines.get_mut().expect("nobody locks it").try_iter().collect();
         Ended { code: status.code().unwrap_or(-1), out: out.join("\n"), err: self.said() }
     }
 
@@ -130,8 +148,19 @@ impl Drop for Process {
     }
 }
 
-fn words(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn lines_of(stream: Option<impl Read>) -> impl Iterator<Item = String> {
+    stream.into_iter().flat_map(|stream| BufReader::new(stream).lines().map_while(Result::ok))
+}
+
+fn command_of(program: &str) -> Command {
+    let mut command = Command::new(if program == NEXT_VERSION { BINARY } else { program });
+    command.envs((program == NEXT_VERSION).then_some(("RINGKV_NEXT_VERSION", "1")));
+    command
+}
+
+/// Adds each default that `flags` do not name.
+fn with_defaults<'a>(flags: &[&'a str], defaults: &[[&'a str; 2]]) -> Vec<&'a str> {
+    defaults.iter().filter(|[flag, _]| !flags.contains(flag)).flatten().chain(flags).copied().collect()
 }
 
 /// Runs the binary with these words to its end.
@@ -141,12 +170,16 @@ pub fn run(args: &[&str]) -> Ended {
 
 /// The same of another build.
 pub fn run_program(program: &str, args: &[&str]) -> Ended {
-    Process::spawn(program, &words(args)).wait()
+    Process::spawn(command_of(program).args(args)).wait()
 }
 
 /// A running node.
 pub struct Node {
     process: Process,
+    /// The folder of a `fresh` node. It is removed after the process has ended.
+    _folder: Option<Folder>,
+    /// The first line of its standard output.
+    pub ready: String,
     pub native: SocketAddr,
     pub admin: SocketAddr,
     /// For Redis clients.
@@ -158,7 +191,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Serves `data` on the first CPU with 64 MiB, unless `flags` say other.
+    /// Starts a node on an empty folder of its own.
+    pub fn fresh(flags: &[&str]) -> Node {
+        let folder = Folder::new();
+        let node = Node::start(&folder.data(), flags);
+        Node { _folder: Some(folder), ..node }
+    }
+
+    /// Serves `data`, and waits until the node is ready.
     pub fn start(data: &Path, flags: &[&str]) -> Node {
         match Node::try_start(data, flags) {
             Ok(node) => node,
@@ -173,30 +213,35 @@ impl Node {
 
     /// The same of another build.
     pub fn try_start_program(program: &str, data: &Path, flags: &[&str]) -> Result<Node, Ended> {
-        let mut line = words(&["--data", data.to_str().expect("plain names")]);
-        let one = one_core();
-        for (flag, value) in [("--port", "0"), ("--admin-port", "0"), ("--redis-port", "0"), ("--memory", "64MiB"), ("--cores", &one)] {
-            if !flags.contains(&flag) {
-                line.extend(words(&[flag, value]));
+        let mut process = Process::spawn(&mut Node::command(program, data, flags));
+        match process.lines.get_mut().expect("nobody locks it").recv_timeout(PATIENCE) {
+            Ok(ready) => {
+                let [native, admin, redis, slots, sentinel, memcached] = addresses(&ready);
+                Ok(Node { process, _folder: None, ready, native, admin, redis, slots, sentinel, memcached })
             }
+            Err(mpsc::RecvTimeoutError::Disconnected) => Err(process.wait()),
+            Err(mpsc::RecvTimeoutError::Timeout) => panic!("no ready line; it said: {}", process.said()),
         }
-        if let (Ok(io), false) = (std::env::var("RINGKV_IO"), flags.contains(&"--io")) {
-            line.extend(["--io".to_owned(), io]);
+    }
+
+    /// The command line of a small node with one core. `flags` override the defaults, and an empty value leaves its flag out.
+    pub fn command(program: &str, data: &Path, flags: &[&str]) -> Command {
+        let (core, io) = (one_core(), std::env::var("RINGKV_IO").unwrap_or_default());
+        let vnodes = if data.join("LAYOUT").exists() { String::new() } else { VNODES.to_string() };
+        let flags =
+            with_defaults(flags, &[["--port", "0"], ["--admin-port", "0"], ["--redis-port", "0"], ["--io", &io], ["--rest-us", "0"]]);
+        let mut flags = with_defaults(&flags, &[["--memory", "64MiB"], ["--cores", &core], ["--spin-us", "0"], ["--vnodes", &vnodes]]);
+        while let Some(at) = flags.iter().position(|value| value.is_empty()) {
+            flags.drain(at - 1..=at);
         }
-        line.extend(words(flags));
-        let mut process = Process::spawn(program, &line);
-        let by = Instant::now() + PATIENCE;
-        loop {
-            match process.lines.recv_timeout(by.saturating_duration_since(Instant::now())) {
-                Ok(line) if line.starts_with("ready ") => {
-                    let [native, admin, redis, slots, sentinel, memcached] = addresses(&line);
-                    return Ok(Node { process, native, admin, redis, slots, sentinel, memcached });
-                }
-                Ok(_) => {}
-                Err(mpsc::RecvTimeoutError::Disconnected) => return Err(process.wait()),
-                Err(mpsc::RecvTimeoutError::Timeout) => panic!("no ready line; it said: {}", process.said()),
-            }
-        }
+        let mut command = command_of(program);
+        command.arg("--data").arg(data).args(flags);
+        command
+    }
+
+    /// Runs a command of the shell against the native port.
+    pub fn run(&self, words: &[&str]) -> Ended {
+        run(&[words, &["--port", &self.native.port().to_string()]].concat())
     }
 
     /// How clients of these tests connect.
@@ -214,7 +259,7 @@ impl Node {
         Client::connect(ClientConfig { namespace: namespace.to_owned(), ..self.config() }).expect("the node takes a client in")
     }
 
-    /// A bare connection that waits at most ten seconds for anything.
+    /// A bare connection that waits at most `PATIENCE` for anything.
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(("127.0.0.1", self.native.port())).expect("the port is open");
         stream.set_read_timeout(Some(PATIENCE)).expect("a stream takes a timeout");
@@ -239,10 +284,7 @@ impl Node {
 
     /// Ends it with SIGTERM.
     pub fn stop(mut self) -> Ended {
-        let pid = self.pid().to_string();
-        let sent = Command::new("sh").args(["-c", "kill -TERM \"$1\"", "sh", &pid]).status().expect("there is a shell");
-        assert!(sent.success(), "the node was not there to be ended: {}", self.process.said());
-        self.process.wait()
+        self.process.stop()
     }
 
     /// Panics if the process ended.
@@ -266,7 +308,7 @@ impl Node {
 
     /// A GET on the admin port: status and body.
     pub fn ask(&self, path: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.admin.port())).expect("the admin port is open");
+        let mut stream = TcpStream::connect(self.admin).expect("the admin port is open");
         stream.set_read_timeout(Some(PATIENCE)).expect("a stream takes a timeout");
         write!(stream, "GET {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").expect("the admin port reads");
         let mut answer = String::new();
@@ -297,8 +339,13 @@ fn addresses(line: &str) -> [SocketAddr; 6] {
     }
 }
 
-/// Ports are drawn from here, below those that the kernel hands out by itself.
-const PORTS: Range<u64> = 11_000..30_000;
+/// Ports are drawn from here, below those that the kernel hands out by itself. A Redis Cluster also takes the port 10,000 higher.
+const PORTS: Range<u64> = 11_000..22_000;
+
+/// A port that no other test takes, also while nothing listens on it.
+pub fn free_port() -> u16 {
+    free_ports(1, &[0])[0]
+}
 
 /// So many ports, none twice; each has every port that lies `above` it free as well, for connections and datagrams: nobody else's now.
 /// No other test draws them while this process lives.
@@ -323,15 +370,23 @@ fn claim(port: u16) -> Option<UnixDatagram> {
     (TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok()).then_some(claim)
 }
 
-/// The first CPU that may be used.
+/// The allowed CPUs, from a random one on. Nodes pin their threads, and the nodes of all tests must not crowd on one CPU.
+fn cpus() -> Vec<usize> {
+    let mut cpus = host::allowed_cpus();
+    let first = host::random_u64() as usize % cpus.len();
+    cpus.rotate_left(first);
+    cpus
+}
+
+/// One of the allowed CPUs.
 pub fn one_core() -> String {
-    host::allowed_cpus()[0].to_string()
+    cpus()[0].to_string()
 }
 
 /// Two CPUs. Where there is only one, the test is skipped.
 pub fn two_cores() -> Option<String> {
-    match host::allowed_cpus()[..] {
-        [first, second, ..] => Some(format!("{first},{second}")),
+    match cpus()[..] {
+        [first, second, ..] => Some(format!("{},{}", first.min(second), first.max(second))),
         _ => {
             crate::skip::skip("this machine allows only one CPU");
             None
@@ -341,14 +396,21 @@ pub fn two_cores() -> Option<String> {
 
 /// Waits until `is_so`, at most `patience`; whether it became so.
 pub fn becomes(patience: Duration, mut is_so: impl FnMut() -> bool) -> bool {
-    let by = Instant::now() + patience;
-    loop {
-        if is_so() {
-            return true;
-        }
-        if Instant::now() > by {
+    let began = Instant::now();
+    while !is_so() {
+        if began.elapsed() > patience {
             return false;
         }
-        std::thread::sleep(Duration::from_millis(50));
+        // A short wait ends soon, and a long one costs little CPU.
+        std::thread::sleep((began.elapsed() / 4).clamp(Duration::from_millis(1), Duration::from_millis(250)));
     }
+    true
+}
+
+/// Tries until an attempt succeeds, and returns its value. It panics with the last error after `PATIENCE`.
+#[track_caller]
+pub fn eventually<T, E: Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    let mut last = None;
+    becomes(PATIENCE, || last.insert(attempt()).is_ok());
+    last.expect("there was an attempt").expect("an attempt succeeds in time")
 }

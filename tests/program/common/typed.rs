@@ -1,6 +1,7 @@
 //! A client of the Redis port.
 
-use super::PATIENCE;
+use super::{PATIENCE, becomes};
+use ringkv::wire::reply::{self, Batch, Reply};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -35,9 +36,21 @@ impl Typed {
     }
 
     /// Sends words of any length and content.
-    pub fn send_words(&mut self, words: &[&str]) {
-        let request: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
-        self.reader.get_mut().write_all(format!("*{}\r\n{request}", words.len()).as_bytes()).expect("the node takes it");
+    pub fn send_words(&mut self, words: &[impl AsRef<[u8]>]) {
+        let mut batch = Batch::default();
+        batch.add(&words.iter().map(AsRef::as_ref).collect::<Vec<_>>());
+        self.reader.get_mut().write_all(&batch.bytes).expect("the node takes it");
+    }
+
+    /// Sends such words, and returns the reply with its types and bytes.
+    pub fn reply(&mut self, words: &[&[u8]]) -> Reply {
+        self.send_words(words);
+        reply::read(&mut self.reader, usize::MAX).expect("the server answers")
+    }
+
+    /// Waits until `INFO clients` has exactly this line.
+    pub fn await_clients(&mut self, wanted: &str) {
+        assert!(becomes(PATIENCE, || self.ask("info clients").lines().any(|line| line == wanted)), "INFO never has {wanted}");
     }
 
     pub fn answer(&mut self) -> String {
@@ -77,7 +90,8 @@ impl Typed {
         self.send(&pairs.iter().map(|(asked, _)| *asked).collect::<Vec<_>>().join("\r\n"));
         for (asked, wanted) in pairs {
             let answer = self.answer();
-            assert!(answer == wanted || answer.starts_with('-') && answer.contains(wanted), "{asked}: {answer}");
+            let is_text = wanted.starts_with(|first: char| !first.is_ascii_digit() && !":+$*[".contains(first));
+            assert!(answer == wanted || is_text && answer.starts_with('-') && answer.contains(wanted), "{asked}: {answer}");
         }
     }
 

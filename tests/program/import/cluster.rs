@@ -1,7 +1,8 @@
 //! `ringkv import --all-masters`: a Redis Cluster is copied in two passes, or followed.
 
 use super::follow::Follower;
-use super::{Client, Redis, import, interpose};
+use super::{Redis, import, interpose};
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 use ringkv::io::host::Nudge;
 use ringkv::wire::reply::Reply;
@@ -43,12 +44,12 @@ fn at_each(masters: &[Redis; 2], line: &str) {
 }
 
 fn assert_same(masters: &[Redis; 2], node: &Node) {
-    assert_eq!(Client::connect(node.redis).all(0), masters.iter().flat_map(|master| Client::connect(master.address).all(0)).collect());
+    assert_eq!(Typed::connect(node.redis).all(0), masters.iter().flat_map(|master| Typed::connect(master.address).all(0)).collect());
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_second_pass_deletes_what_the_masters_have_deleted() {
+    needs!("redis-server");
     let (folder, masters) = (Folder::new(), two_masters());
     let node = Node::start(&folder.data(), &["--spread", "0"]);
     assert_eq!(import(masters[0].address, &node, &["--all-masters"]).code, 0);
@@ -61,12 +62,12 @@ fn a_second_pass_deletes_what_the_masters_have_deleted() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_slot_that_moves_ends_the_import_with_code_1() {
+    needs!("redis-server");
     let (folder, masters) = (Folder::new(), two_masters());
     let node = Node::start(&folder.data(), &[]);
     let follower = Follower::in_sync(&masters[1], &node, &["--all-masters"]);
-    let (mut first, line) = (Client::connect(masters[0].address), format!("cluster setslot {SLOT_OF_B} migrating {}", id_of(&masters[1])));
+    let (mut first, line) = (Typed::connect(masters[0].address), format!("cluster setslot {SLOT_OF_B} migrating {}", id_of(&masters[1])));
     // The move begins during the first import. The node that the second one names knows nothing of it.
     for seed in [interpose(masters[0].address, "SCAN", move || _ = first.type_in(&line)), masters[1].address] {
         let said = import(seed, &node, &["--all-masters", "--delete"]);
@@ -77,14 +78,14 @@ fn a_slot_that_moves_ends_the_import_with_code_1() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn all_masters_are_followed_through_a_flush_a_new_copy_and_a_failover() {
+    needs!("redis-server");
     let (folder, mut masters, mut replica) = (Folder::new(), two_masters(), member());
     let node = Node::start(&folder.data(), &["--spread", "0"]);
     masters.iter().for_each(|master| meet(&replica, master));
     replica.type_in(&format!("cluster replicate {}", id_of(&masters[0])));
     replica.shows("info", "master_link_status:up");
-    Client::connect(node.redis).type_in("set stale 1");
+    Typed::connect(node.redis).type_in("set stale 1");
     let mut follower = Follower::in_sync(&masters[0], &node, &["--all-masters", "--delete"]);
     at_each(&masters, "incr TAG:count");
 
@@ -95,7 +96,7 @@ fn all_masters_are_followed_through_a_flush_a_new_copy_and_a_failover() {
     follower.nudge(Nudge::Resume);
     follower.awaits("master 2 of 2: emptying its slots");
     follower.awaits("in sync");
-    assert_eq!(Client::connect(node.redis).type_in("get {b}:count"), Reply::Bulk(b"2".into()));
+    assert_eq!(Typed::connect(node.redis).type_in("get {b}:count"), Reply::Bulk(b"2".into()));
 
     masters[0].type_in("flushall");
     at_each(&masters, "incr TAG:count");

@@ -1,13 +1,13 @@
 //! `ringkv import FILE`: RDB files and AOFs of real servers, whole and damaged.
 
-use super::{Client, Redis, assert_same, fill};
-use crate::common::{BINARY, Ended, Folder, Node, becomes, run};
+use super::{Redis, assert_same, fill};
+use crate::common::typed::Typed;
+use crate::common::{BINARY, Ended, Folder, Node, PATIENCE, becomes, run};
 use ringkv::base::prng::Prng;
 use ringkv::import::fuzz;
 use ringkv::wire::reply::{Batch, Reply};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 /// The files of `tests/vectors/rdb`, and their RDB versions.
 const VECTORS: [(&str, u16); 4] = [("redis-6.2.rdb", 9), ("redis-7.4.rdb", 12), ("redis-8.8.rdb", 14), ("valkey-9.1.rdb", 80)];
@@ -34,7 +34,7 @@ pub(super) fn log(lines: &[&str]) -> Vec<u8> {
 }
 
 /// Runs the commands that a server of this RDB version got.
-fn type_commands(client: &mut Client, version: u16) {
+fn type_commands(client: &mut Typed, version: u16) {
     let text = std::fs::read_to_string(vector("commands.txt")).expect("the vectors are there");
     client.type_in("flushall");
     client.type_in("function flush");
@@ -46,7 +46,7 @@ fn type_commands(client: &mut Client, version: u16) {
         };
         let words: Vec<String> = line.split(' ').map(expand).collect();
         if since.parse::<u16>().expect("a version") <= version {
-            let reply = client.ask(&words.iter().map(String::as_bytes).collect::<Vec<_>>());
+            let reply = client.reply(&words.iter().map(String::as_bytes).collect::<Vec<_>>());
             assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
         }
     }
@@ -56,7 +56,7 @@ fn type_commands(client: &mut Client, version: u16) {
 fn files_of_redis_and_valkey_give_what_their_commands_give() {
     let folder = Folder::new();
     let (typed, node) = (Node::start(&folder.path().join("typed"), &[]), Node::start(&folder.data(), &[]));
-    let (mut wanted, mut target) = (Client::connect(typed.redis), Client::connect(node.redis));
+    let (mut wanted, mut target) = (Typed::connect(typed.redis), Typed::connect(node.redis));
     for (name, version) in VECTORS {
         type_commands(&mut wanted, version);
         target.type_in("function flush");
@@ -122,7 +122,7 @@ fn a_damaged_file_ends_with_code_1_and_leaves_the_node_in_order() {
         let said = import_bytes(&folder, bytes, &node, &["--delete"]);
         assert!(said.code == 1 && said.err.contains(part), "{part}: {said:?}");
     }
-    assert_eq!(Client::connect(node.redis).type_in("dbsize"), Reply::Int(21), "a wrong file deletes nothing");
+    assert_eq!(Typed::connect(node.redis).type_in("dbsize"), Reply::Int(21), "a wrong file deletes nothing");
     let (missing, other) = (import(&folder.path().join("none"), &node, &[]), import(&vector(""), &node, &[]));
     assert!(missing.code == 2 && missing.err.contains("there is no file"), "{missing:?}");
     assert!(other.code == 1 && other.err.contains("has no manifest") && other.err.contains("redis-6.2.rdb"), "{other:?}");
@@ -153,7 +153,7 @@ fn what_a_node_cannot_hold_is_named_with_its_offset_and_the_rest_is_copied() {
     for part in [module, "1073741824 bytes", "skipped set", "far of database 17", "copied 1 keys", "1 had expired; 4 skipped"] {
         assert!(said.out.contains(part), "{part}: {said:?}");
     }
-    assert_eq!(Client::connect(node.redis).type_in("keys *"), Reply::Array(vec![Reply::Bulk(b"good".into())]));
+    assert_eq!(Typed::connect(node.redis).type_in("keys *"), Reply::Array(vec![Reply::Bulk(b"good".into())]));
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn arrays_and_data_of_modules_at_keys_are_named_and_the_rest_is_copied() {
     for part in ["mixed of database 0 at offset 9: a node has no type array", "skipped ring", "has attached", "2 strings; 3 skipped"] {
         assert!(said.code == 1 && said.out.contains(part), "{part}: {said:?}");
     }
-    assert_eq!(Client::connect(node.redis).type_in("pexpiretime tagged"), Reply::Int(1 << 42));
+    assert_eq!(Typed::connect(node.redis).type_in("pexpiretime tagged"), Reply::Int(1 << 42));
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn the_log_of_redis_8_is_replayed() {
     ];
     let said = import_bytes(&folder, &log(&lines), &node, &[]);
     assert_eq!(said.code, 0, "{said:?}");
-    let mut target = Client::connect(node.redis);
+    let mut target = Typed::connect(node.redis);
     assert_eq!(["xlen s", "xack s g 2-1", "exists a", "exists b"].map(|line| target.type_in(line)), [1, 1, 1, 0].map(Reply::Int));
 }
 
@@ -212,7 +212,7 @@ fn a_log_brings_the_ids_of_idempotent_producers() {
     ];
     let said = import_bytes(&folder, &log(&lines), &node, &[]);
     assert_eq!(said.code, 0, "{said:?}");
-    let mut target = Client::connect(node.redis);
+    let mut target = Typed::connect(node.redis);
     for (option, seq) in [("idmp q recorded", 1), ("idmp p twice", 3), ("idmpauto p", 4), ("idmp p new", 5)] {
         assert_eq!(target.type_in(&format!("xadd s {option} * f v")), Reply::Bulk(format!("9000000000000-{seq}").into()));
     }
@@ -242,7 +242,7 @@ fn keys_of_an_old_log_expire_only_when_it_is_through() {
     let said = import_bytes(&folder, &bytes, &node, &[]);
     assert!(said.code == 1 && said.out.contains("skipped cf.add cuckoo at offset "), "{said:?}");
     assert!(said.err.contains(&format!("it ends at offset {}", bytes.len())), "{said:?}");
-    let mut target = Client::connect(node.redis);
+    let mut target = Typed::connect(node.redis);
     assert_eq!([target.type_in("dbsize"), target.type_in("hlen session")], [Reply::Int(3), Reply::Int(2)]);
     assert_eq!(target.type_in("hpexpiretime fields fields 3 a b c"), [4_102_444_800_000, -2, -1].map(Reply::Int).into_iter().collect());
     let again = import_bytes(&folder, &bytes, &node, &[]);
@@ -250,11 +250,11 @@ fn keys_of_an_old_log_expire_only_when_it_is_through() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_node_has_all_that_the_files_of_a_redis_server_have() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&["--appendonly", "yes"]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    let (mut source, mut target) = (Typed::connect(redis.address), Typed::connect(node.redis));
     fill(&mut source);
     source.type_in("save");
     let file = std::fs::File::open(redis.folder.path().join("dump.rdb")).expect("the server has saved");
@@ -264,7 +264,7 @@ fn a_node_has_all_that_the_files_of_a_redis_server_have() {
     assert_same(&mut source, &mut target);
 
     source.type_in("bgrewriteaof");
-    assert!(becomes(Duration::from_secs(60), || source.info("aof_rewrite_in_progress") == "0"));
+    assert!(becomes(PATIENCE, || source.info("aof_rewrite_in_progress") == "0"));
     let lines = ["select 3", "multi", "incr count", "rpush list z", "exec", "move list 4", "swapdb 3 15", "select 0", "del large:set"];
     lines.iter().for_each(|line| _ = source.type_in(line));
     let said = import(&redis.folder.path().join("appendonlydir"), &node, &["--delete"]);

@@ -1,7 +1,8 @@
 //! `ringkv import --follow`: the node ends up with what the source has, whichever connection breaks.
 
-use super::{Client, PATIENCE, Redis, assert_same};
-use crate::common::{BINARY, Folder, Node, becomes, run};
+use super::{Redis, assert_same};
+use crate::common::typed::Typed;
+use crate::common::{BINARY, Folder, Node, PATIENCE, becomes, run};
 use ringkv::io::host::{self, Nudge};
 use ringkv::wire::reply::Reply;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -138,21 +139,21 @@ impl Relay {
 }
 
 /// Writes of which none may be applied twice.
-fn work(source: &mut Client) {
+fn work(source: &mut Typed) {
     let script = b"redis.call('zadd', 'jobs', redis.call('incr', 'id'), redis.call('xadd', 'events', 'maxlen', '~', 9, '*', 'a', 1))";
     for _ in 0..20 {
-        assert_eq!(source.ask(&[b"eval", script, b"0"]), Reply::Null);
+        assert_eq!(source.reply(&[b"eval", script, b"0"]), Reply::Null);
         let lines = ["multi", "rpush list x", "select 5", "incr count", "select 0", "append text y", "exec", "set lock 1 px 500000"];
         lines.iter().for_each(|line| _ = source.type_in(line));
     }
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn nothing_is_lost_or_applied_twice_when_connections_break() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&["--repl-backlog-size", "64kb"]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target, relay) = (Client::connect(redis.address), Client::connect(node.redis), Relay::start(node.redis));
+    let (mut source, mut target, relay) = (Typed::connect(redis.address), Typed::connect(node.redis), Relay::start(node.redis));
     work(&mut source);
     let mut follower = Follower::start(&format!("redis://{}", redis.address), relay.address, &[]);
     follower.awaits("in sync");
@@ -161,7 +162,7 @@ fn nothing_is_lost_or_applied_twice_when_connections_break() {
     for (bytes, line) in [(200_000, "copying the source again"), (1, "the source goes on")] {
         follower.nudge(Nudge::Pause);
         source.type_in("client kill type replica");
-        (0..5).for_each(|_| _ = source.ask(&[b"set", b"filler", &vec![b'x'; bytes]]));
+        (0..5).for_each(|_| _ = source.reply(&[b"set", b"filler", &vec![b'x'; bytes]]));
         source.type_in(if bytes == 1 { "incr id" } else { "del text" });
         follower.nudge(Nudge::Resume);
         follower.awaits(line);
@@ -194,11 +195,11 @@ fn nothing_is_lost_or_applied_twice_when_connections_break() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn one_database_is_followed_until_the_source_is_idle() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&["--repl-diskless-sync", "no"]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    let (mut source, mut target) = (Typed::connect(redis.address), Typed::connect(node.redis));
     work(&mut source);
     ["set mine 1", "select 5", "set stale 1"].iter().for_each(|line| _ = target.type_in(line));
     let url = format!("redis://{}/5", redis.address);
@@ -209,11 +210,11 @@ fn one_database_is_followed_until_the_source_is_idle() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_source_that_forbids_psync_is_told_with_the_other_way() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&["--rename-command", "PSYNC", ""]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut target) = (Client::connect(redis.address), Client::connect(node.redis));
+    let (mut source, mut target) = (Typed::connect(redis.address), Typed::connect(node.redis));
     source.type_in("acl setuser reader on >secret ~* +@all -replconf");
     target.type_in("set mine 1");
     for url in [format!("redis://{}", redis.address), format!("redis://reader:secret@{}", redis.address), format!("redis://{}", node.redis)]

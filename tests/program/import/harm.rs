@@ -1,17 +1,17 @@
 //! A source that is followed never relies on the import as on a replica.
 
 use super::follow::Follower;
-use super::{Client, Redis, assert_same, import};
+use super::{Redis, assert_same, import};
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 use ringkv::wire::reply::Reply;
-use std::io::Write;
 
 #[test]
-#[ignore = "needs redis-server"]
 fn wait_and_failover_count_only_real_replicas() {
+    needs!("redis-server");
     let (folder, master) = (Folder::new(), Redis::start(&["--repl-ping-replica-period", "50"]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut follower) = (Client::connect(master.address), Follower::in_sync(&master, &node, &[]));
+    let (mut source, mut follower) = (Typed::connect(master.address), Follower::in_sync(&master, &node, &[]));
     // The source is still at offset 0.
     source.type_in("failover");
     follower.awaits("the import has aborted it");
@@ -26,12 +26,12 @@ fn wait_and_failover_count_only_real_replicas() {
     replica.type_in("incr count");
     follower.awaits("in sync");
     follower.stop(0);
-    assert_same(&mut Client::connect(replica.address), &mut Client::connect(node.redis));
+    assert_same(&mut Typed::connect(replica.address), &mut Typed::connect(node.redis));
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn the_import_never_makes_up_for_a_missing_replica() {
+    needs!("redis-server");
     let (folder, master) = (Folder::new(), Redis::start(&["--min-replicas-to-write", "1", "--min-replicas-max-lag", "100"]));
     let node = Node::start(&folder.data(), &[]);
     let said = import(master.address, &node, &["--follow", "--until-idle", "100ms"]);
@@ -48,17 +48,17 @@ fn the_import_never_makes_up_for_a_missing_replica() {
     follower.awaits("in sync");
     master.type_in("set later 1");
     follower.stop(0);
-    assert_same(&mut Client::connect(master.address), &mut Client::connect(node.redis));
+    assert_same(&mut Typed::connect(master.address), &mut Typed::connect(node.redis));
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_shutdown_waits_only_until_the_node_has_all_writes() {
+    needs!("redis-server");
     let (folder, mut master) = (Folder::new(), Redis::start(&["--shutdown-timeout", "100"]));
     let node = Node::start(&folder.data(), &[]);
-    let (mut source, mut follower) = (Client::connect(master.address), Follower::in_sync(&master, &node, &[]));
-    source.0.get_mut().write_all(b"set last 1\r\nshutdown\r\n").expect("the server reads");
+    let (mut source, mut follower) = (Typed::connect(master.address), Follower::in_sync(&master, &node, &[]));
+    source.send("set last 1\r\nshutdown");
     follower.awaits("is shutting down");
-    assert!(master.child.wait().expect("it is our child").success());
-    assert_eq!(Client::connect(node.redis).type_in("exists last"), Reply::Int(1));
+    assert_eq!(master.process.wait().code, 0);
+    assert_eq!(Typed::connect(node.redis).type_in("exists last"), Reply::Int(1));
 }

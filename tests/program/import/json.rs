@@ -1,7 +1,7 @@
 //! JSON commands of Redis Stack and Valkey: the document arrives equal, or the import names it and ends with code 1.
 
-use super::Client;
 use super::files::{import_bytes, log};
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 use ringkv::wire::reply::Reply;
 
@@ -17,7 +17,7 @@ fn check(server: &[u8], cases: &[&str]) {
         let command = format!("json.{} k{at} {}", words[1], words[2..words.len() - 1].join(" ").replace("KEY", &format!("k{at}")));
         file.extend(log(&[&format!("json.set k{at} . {}", words[0]), &format!("pexpireat k{at} 9000000000000"), &command]));
     }
-    let (said, mut client) = (import_bytes(&folder, &file, &node, &[]), Client::connect(node.redis));
+    let (said, mut client) = (import_bytes(&folder, &file, &node, &[]), Typed::connect(node.redis));
     for (at, words) in cases.iter().enumerate() {
         let found = match client.type_in(&format!("json.get k{at}")) {
             _ if said.out.contains(&format!(" k{at} ")) => "named".to_owned(),

@@ -2,7 +2,8 @@
 
 use super::files::{import as import_file, import_bytes, log};
 use super::follow::Follower;
-use super::{Client, Redis, import};
+use super::{Redis, import};
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node, one_core};
 use crate::export::export;
 use ringkv::wire::reply::Reply;
@@ -13,20 +14,20 @@ const LOOKS: [&str; 7] =
     ["get string", "strlen bits", "bitcount bits", "bitpos bits 1 1", "pexpiretime bits", "lrange list 0 -1", "xrange stream - +"];
 
 fn start(folder: &Folder, name: &str) -> Node {
-    Node::start(&folder.path().join(name), &["--cores", &one_core(), "--memory", "1GiB", "--spin-us", "0"])
+    Node::start(&folder.path().join(name), &["--cores", &one_core(), "--memory", "1GiB"])
 }
 
-fn fill(client: &mut Client) {
+fn fill(client: &mut Typed) {
     let value = b"0123456".repeat(LONG_BYTES / 7);
     for head in ["set string", "rpush list a", "xadd stream 1-1 f"] {
-        let reply = client.ask(&head.split(' ').map(str::as_bytes).chain([&value[..]]).collect::<Vec<_>>());
+        let reply = client.reply(&head.split(' ').map(str::as_bytes).chain([&value[..]]).collect::<Vec<_>>());
         assert!(!matches!(reply, Reply::Error(_)), "{head}: {reply:?}");
     }
     ["setbit bits 200000000 1", "setbit bits 7 1", "pexpireat bits 4102444800000"].into_iter().for_each(|line| _ = client.type_in(line));
 }
 
-fn assert_same(source: &mut Client, node: &Node, more: &[&str]) {
-    let mut target = Client::connect(node.redis);
+fn assert_same(source: &mut Typed, node: &Node, more: &[&str]) {
+    let mut target = Typed::connect(node.redis);
     LOOKS.iter().chain(more).for_each(|look| assert!(source.type_in(look) == target.type_in(look), "{look}"));
     assert!(matches!(target.type_in("memory usage bits"), Reply::Int(..10_000)), "holes stay holes");
     assert_eq!(target.type_in("keys ringkv-import:*"), Reply::Array(Vec::new()));
@@ -37,7 +38,7 @@ fn assert_same(source: &mut Client, node: &Node, more: &[&str]) {
 fn they_pass_through_a_file_and_a_live_import_and_filters_are_named() {
     let folder = Folder::new();
     let (from, into, file) = (start(&folder, "from"), start(&folder, "into"), folder.path().join("dump.rdb"));
-    let mut source = Client::connect(from.redis);
+    let mut source = Typed::connect(from.redis);
     fill(&mut source);
     let large = format!("json.set large $ [{}]", vec![format!(r#"{{"a":"{}"}}"#, "x".repeat(999)); 1_200].join(","));
     [&large, r#"json.set small $ {"b":1.0,"a":[]}"#, "bf.add seen\x1b a"].into_iter().for_each(|line| _ = source.type_in(line));
@@ -62,7 +63,7 @@ fn they_pass_through_a_file_and_a_live_import_and_filters_are_named() {
 
     // As `redis-cli --rdb` asks, which would not tell that the file lacks something.
     source.type_in("replconf rdb-only 1");
-    assert!(matches!(source.ask(&[b"sync"]), Reply::Error(why) if String::from_utf8_lossy(&why).contains("such as seen\\x1b")));
+    assert!(matches!(source.reply(&[b"sync"]), Reply::Error(why) if String::from_utf8_lossy(&why).contains("such as seen\\x1b")));
 }
 
 #[test]
@@ -75,18 +76,18 @@ fn a_log_replays_documents_and_new_filters_but_adds_to_no_lost_filter() {
     for part in ["non scaling filter is full", "skipped bf.loadchunk g", "skipped bf.add g", "3 skipped"] {
         assert!(said.code == 1 && said.out.contains(part), "{part}: {said:?}");
     }
-    let answers = ["json.get d", "bf.exists f a", "exists g"].map(|line| Client::connect(node.redis).type_in(line));
+    let answers = ["json.get d", "bf.exists f a", "exists g"].map(|line| Typed::connect(node.redis).type_in(line));
     assert_eq!(answers, [Reply::Bulk(b"[1,2]".into()), Reply::Int(1), Reply::Int(0)]);
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn long_values_of_redis_arrive_in_its_snapshot_and_in_its_stream() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&[]));
-    let (node, mut source) = (start(&folder, "node"), Client::connect(redis.address));
+    let (node, mut source) = (start(&folder, "node"), Typed::connect(redis.address));
     fill(&mut source);
     let follower = Follower::in_sync(&redis, &node, &[]);
-    source.ask(&[b"hset", b"hash", b"f", &vec![b'x'; LONG_BYTES]]);
+    source.reply(&[b"hset", b"hash", b"f", &vec![b'x'; LONG_BYTES]]);
     follower.stop(0);
     assert_same(&mut source, &node, &["hget hash f"]);
 }

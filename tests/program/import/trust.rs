@@ -1,15 +1,15 @@
 //! No import trusts a server that is loading, or a replica that lacks writes of its master.
 
 use super::follow::Follower;
-use super::{Client, Redis, assert_same, import, interpose};
+use super::{Redis, assert_same, import, interpose};
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node, run};
 use ringkv::wire::reply::Reply;
-use std::io::Write;
 use std::sync::Arc;
 
 /// Each way to import fails with this reason, and deletes nothing.
 fn assert_refused(source: &Redis, node: &Node, why: &str) {
-    let mut target = Client::connect(node.redis);
+    let mut target = Typed::connect(node.redis);
     target.type_in("set mine 1");
     for flags in [&[][..], &["--delete"], &["--follow", "--delete"]] {
         let said = import(source.address, node, flags);
@@ -19,22 +19,22 @@ fn assert_refused(source: &Redis, node: &Node, why: &str) {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_server_that_is_loading_is_no_source() {
+    needs!("redis-server");
     let flags = ["--enable-debug-command", "yes", "--key-load-delay", "2000", "--loading-process-events-interval-bytes", "1024"];
     let (folder, redis) = (Folder::new(), Redis::start(&flags));
-    let (node, mut source) = (Node::start(&folder.data(), &[]), Client::connect(redis.address));
-    source.0.get_mut().write_all(b"debug populate 200000\r\ndebug reload\r\n").expect("the server reads");
+    let (node, mut source) = (Node::start(&folder.data(), &[]), Typed::connect(redis.address));
+    source.send("debug populate 200000\r\ndebug reload");
     redis.shows("info", "\nloading:1");
     assert_refused(&redis, &node, "is loading its data");
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_replica_that_loses_its_master_at_any_moment_is_no_source() {
+    needs!("redis-server");
     let (folder, master) = (Folder::new(), Redis::start(&[]));
     let (node, replica) = (Node::start(&folder.data(), &[]), Arc::new(master.replica()));
-    let (mut target, follower) = (Client::connect(node.redis), Follower::in_sync(&replica, &node, &[]));
+    let (mut target, follower) = (Typed::connect(node.redis), Follower::in_sync(&replica, &node, &[]));
     target.type_in("set mine 1");
     let cut_off = replica.clone();
     let address = interpose(replica.address, "mine", move || {
@@ -54,8 +54,8 @@ fn a_replica_that_loses_its_master_at_any_moment_is_no_source() {
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn a_replica_that_lags_is_awaited() {
+    needs!("redis-server");
     let (folder, master) = (Folder::new(), Redis::start(&[]));
     let (node, replica) = (Node::start(&folder.data(), &[]), master.replica());
     for follower in [Some(Follower::in_sync(&replica, &node, &[])), None] {
@@ -65,13 +65,13 @@ fn a_replica_that_lags_is_awaited() {
             Some(follower) => _ = follower.stop(0),
             None => assert_eq!(import(replica.address, &node, &[]).code, 0),
         }
-        assert_same(&mut Client::connect(master.address), &mut Client::connect(node.redis));
+        assert_same(&mut Typed::connect(master.address), &mut Typed::connect(node.redis));
     }
 }
 
 #[test]
-#[ignore = "needs redis-server"]
 fn databases_that_the_user_cannot_see_do_not_count_as_empty() {
+    needs!("redis-server");
     let (folder, redis) = (Folder::new(), Redis::start(&[]));
     let node = Node::start(&folder.data(), &[]);
     redis.type_in("acl setuser reader on >secret ~* +@all -info -select");

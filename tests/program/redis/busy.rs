@@ -1,7 +1,7 @@
 //! Keys that several clients write while others read them.
 
-use super::Typed;
-use crate::common::{Folder, Node};
+use crate::common::Node;
+use crate::common::typed::Typed;
 
 fn number(answer: &str) -> u64 {
     answer.trim_start_matches(':').parse().unwrap_or_else(|_| panic!("no number: {answer}"))
@@ -9,8 +9,7 @@ fn number(answer: &str) -> u64 {
 
 #[test]
 fn writers_see_what_they_have_written_and_no_reader_goes_back() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut one, mut other, mut reader) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     let (mut read, mut written) = (0, 0);
     for _ in 0..500 {

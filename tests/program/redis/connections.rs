@@ -1,14 +1,13 @@
 //! What ends a connection, and what the client is told before.
 
-use super::Typed;
-use crate::common::{Folder, Node};
+use crate::common::Node;
+use crate::common::typed::Typed;
 use ringkv::client::{Client, ClientConfig, ClientError};
 use std::io::{Read, Write};
 
 #[test]
 fn a_native_client_is_told_at_once_where_it_is() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let lost = ClientConfig { addresses: vec![node.redis.to_string()], ..node.config() };
     let Err(ClientError::Failed { message, .. }) = Client::connect(lost) else { panic!("it is no native port") };
     assert_eq!(message, format!("this port is for Redis clients; connect to port {}", node.native.port()));
@@ -19,8 +18,7 @@ fn a_native_client_is_told_at_once_where_it_is() {
 
 #[test]
 fn what_a_web_page_posts_is_not_carried_out() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let requests = ["POST / HTTP/1.1\r\nContent-Length: 9\r\n\r\nset a 1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n\r\nset a 1\r\n"];
     for (request, piece) in requests.into_iter().flat_map(|request| [(request, 3), (request, request.len())]) {
         let mut page = Typed::connect(node.redis);
@@ -36,8 +34,7 @@ fn what_a_web_page_posts_is_not_carried_out() {
 
 #[test]
 fn a_request_that_is_too_large_is_refused_in_words_while_the_client_still_sends() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     for (head, rest, why) in [
         ("*1048577\r\n", "$1\r\na\r\n", "-ERR Protocol error: invalid multibulk length"),
         ("*2\r\n$3\r\nGET\r\n$999999999\r\n", "aaaaaaa", "-ERR Protocol error: invalid bulk length"),

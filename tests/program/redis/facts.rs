@@ -1,6 +1,6 @@
 //! What tools read of a node: counts of keys, INFO, settings, times of use.
 
-use super::Typed;
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node, one_core, two_cores};
 
 /// A line of INFO.
@@ -50,9 +50,8 @@ fn keys_are_counted_through_writes_expiry_flushes_and_a_restart() {
 
 #[test]
 fn info_has_true_figures_of_all_cores() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let (mut client, mut other) = (Typed::connect(node.redis), Typed::connect(node.redis));
     assert_eq!((other.ask("select 1"), other.ask("set b 1"), other.ask("get b")), ("+OK".to_owned(), "+OK".to_owned(), "1".to_owned()));
     assert_eq!((client.ask("mset a 1 c 2"), client.ask("mget a b c")), ("+OK".to_owned(), "[1 $-1 2]".to_owned()));
@@ -85,8 +84,7 @@ fn info_has_true_figures_of_all_cores() {
 
 #[test]
 fn used_memory_is_what_counts_against_maxmemory() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--cores", &one_core(), "--memory", "1GiB"]);
+    let node = Node::fresh(&["--cores", &one_core(), "--memory", "1GiB"]);
     let mut client = Typed::connect(node.redis);
     assert!(number(&mut client, "used_memory") < 4 << 20, "memory that is only reserved does not count");
     assert_eq!(fact(&mut client, "mem_fragmentation_ratio"), "1.00");
@@ -143,8 +141,7 @@ fn settings_change_together_on_all_cores_and_are_kept() {
 
 #[test]
 fn object_tells_how_redis_would_keep_a_value_and_when_it_was_used() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     let long = "x".repeat(65);
     let few: Vec<String> = (0..200).map(|at| at.to_string()).collect();
@@ -187,8 +184,7 @@ fn object_tells_how_redis_would_keep_a_value_and_when_it_was_used() {
 
 #[test]
 fn what_reads_or_touches_a_key_is_a_use_of_it_also_in_a_script() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     assert_eq!(client.ask("config set maxmemory-policy allkeys-lfu lfu-log-factor 0 lfu-decay-time 0"), "+OK");
     assert_eq!((client.ask("set key a"), client.ask("object freq key")), ("+OK".to_owned(), ":5".to_owned()));
@@ -204,8 +200,7 @@ fn what_reads_or_touches_a_key_is_a_use_of_it_also_in_a_script() {
 
 #[test]
 fn clients_that_wait_or_watch_are_counted_with_their_keys() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut worker, mut reader) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     let names = ["blocked_clients", "total_blocking_keys", "total_blocking_keys_on_nokey", "total_watched_keys", "watching_clients"];
     assert_eq!((client.ask("xgroup create s g $ mkstream"), client.ask("watch a b a")), ("+OK".to_owned(), "+OK".to_owned()));
@@ -220,8 +215,7 @@ fn clients_that_wait_or_watch_are_counted_with_their_keys() {
 
 #[test]
 fn writes_refused_at_maxmemory_are_counted() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--redis-maxmemory", "1KiB"]);
+    let node = Node::fresh(&["--redis-maxmemory", "1KiB"]);
     let mut client = Typed::connect(node.redis);
     assert_eq!(client.ask(&format!("set a {}", "x".repeat(5_000))), "+OK");
     while !client.ask("set b 1").starts_with("-OOM") {}

@@ -27,8 +27,7 @@ fn edits_of_small_and_large_documents_are_there_after_kill_9() {
 
 #[test]
 fn a_failed_command_leaves_its_transaction_and_its_script_whole() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     client.dialogue(&format!("{LARGE} d -> +OK; json.set d $.a[1].n 9223372036854775807 -> +OK"));
     client.dialogue("multi -> +OK; incr n -> +QUEUED; json.numincrby d $.a[0:3].n 1 -> +QUEUED; json.arrpop d a -> +QUEUED");
@@ -39,8 +38,7 @@ fn a_failed_command_leaves_its_transaction_and_its_script_whole() {
 
 #[test]
 fn documents_are_set_together_and_renamed_across_cores() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--cores", &two_cores().unwrap_or_else(one_core), "--memory", "256MiB", "--spread", "0"]);
+    let node = Node::fresh(&["--cores", &two_cores().unwrap_or_else(one_core), "--memory", "256MiB", "--spread", "0"]);
     let mut client = Typed::connect(node.redis);
     assert!(becomes(PATIENCE, || run(&["database", "show", "0", "--port", &node.native.port().to_string()]).out.contains("state: spread")));
     let keys = ["a", "b", "c", "d", "e", "f"];
@@ -56,8 +54,7 @@ fn documents_are_set_together_and_renamed_across_cores() {
 
 #[test]
 fn clients_find_json_among_modules_categories_and_notifications() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut listener) = (Typed::connect(node.redis), Typed::connect_resp3(node.redis));
     assert_eq!(client.ask("module list"), "[[name ReJSON ver :80800 path  args []] [name bf ver :80800 path  args []]]");
     assert!(client.ask("info modules").contains("module:name=ReJSON,ver=80800"));

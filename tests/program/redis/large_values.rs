@@ -31,8 +31,7 @@ fn the_longest_values_survive_a_kill() {
 
 #[test]
 fn a_small_node_refuses_a_long_request_at_its_first_bytes() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--memory", "64MiB"]);
+    let node = Node::fresh(&["--memory", "64MiB"]);
     let mut client = Typed::connect(node.redis);
     client.dialogue("config get proto-max-bulk-len -> [proto-max-bulk-len 16777216]");
     client.send("*3\r\n$3\r\nset\r\n$1\r\nk\r\n$20000000");

@@ -1,6 +1,6 @@
 //! Transactions and commands that take longer than one turn of a core.
 
-use super::Typed;
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node, one_core, two_cores};
 use std::io::Write;
 
@@ -58,9 +58,8 @@ fn node_that_writes_changes(folder: &Folder) -> Node {
 
 #[test]
 fn a_transaction_never_lands_in_the_wrong_database() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let mut client = Typed::connect(node.redis);
     // Database 1 lies on another core if there are two, database 2 on this one.
     for number in [1, 2] {
@@ -93,8 +92,7 @@ fn a_long_script_lets_others_go_on_and_waits_for_what_is_on_disk() {
 
 #[test]
 fn a_script_that_does_not_end_is_killed_and_nothing_of_it_has_happened() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut other) = (Typed::connect(node.redis), Typed::connect(node.redis));
     assert_eq!((other.ask("config set busy-reply-threshold 1"), other.ask("set a old")), ("+OK".to_owned(), "+OK".to_owned()));
     assert_eq!(other.ask("script kill"), "-NOTBUSY No scripts in execution right now.");

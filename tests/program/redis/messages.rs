@@ -1,12 +1,11 @@
 //! Messages of channels: what clients hear, and in which order.
 
-use super::Typed;
-use crate::common::{Folder, Node, one_core, two_cores};
+use crate::common::typed::Typed;
+use crate::common::{Node, one_core, two_cores};
 
 #[test]
 fn messages_reach_their_own_sender_and_clients_that_want_no_answers() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect_resp3(node.redis);
     assert_eq!(client.ask("subscribe news"), "[subscribe news :1]");
     assert_eq!((client.ask("publish news one"), client.answer()), (":1".to_owned(), "[message news one]".to_owned()));
@@ -25,8 +24,7 @@ fn messages_reach_their_own_sender_and_clients_that_want_no_answers() {
 
 #[test]
 fn scripts_publish_to_both_kinds_of_channels_and_never_wait() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut plain, mut sharded) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     assert_eq!((plain.ask("subscribe c"), sharded.ask("ssubscribe c")), ("[subscribe c :1]".into(), "[ssubscribe c :1]".into()));
     assert_eq!(client.ask("eval \"return {redis.call('publish', 'c', 'x'), redis.call('spublish', 'c', 'y')}\" 0"), "[:1 :1]");
@@ -37,9 +35,8 @@ fn scripts_publish_to_both_kinds_of_channels_and_never_wait() {
 
 #[test]
 fn sharded_channels_are_apart_from_others() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let (mut sharded, mut plain, mut client) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     assert_eq!(sharded.ask("select 1"), "+OK");
     assert_eq!((sharded.ask("ssubscribe a b"), sharded.answer()), ("[ssubscribe a :1]".to_owned(), "[ssubscribe b :2]".to_owned()));

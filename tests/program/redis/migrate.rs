@@ -1,6 +1,6 @@
 //! MIGRATE: keys that go to another node, and what becomes of them where that does not take them.
 
-use super::Typed;
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -102,8 +102,7 @@ fn read_request(reader: &mut impl BufRead) -> Vec<String> {
 
 #[test]
 fn no_key_goes_before_the_target_has_said_ok() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     let reading = "-IOERR error or timeout reading to target instance";
     for (answers, said, left) in [
@@ -128,8 +127,7 @@ fn no_key_goes_before_the_target_has_said_ok() {
 
 #[test]
 fn who_writes_to_a_key_that_goes_loses_nothing_and_readers_go_on() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let [mut client, mut writer, mut reader] = [(); 3].map(|()| Typed::connect(node.redis));
     talk(&mut client, &[("set a old", "+OK")]);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");

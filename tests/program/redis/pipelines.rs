@@ -1,6 +1,6 @@
 //! Requests that come together are answered as if they came one by one.
 
-use super::Typed;
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 use ringkv::base::prng::Prng;
 use std::io::Write;
@@ -145,8 +145,7 @@ fn commands_that_come_together_find_their_leaves_while_trees_grow_and_shrink() {
 
 #[test]
 fn scripts_of_a_pipeline_are_counted_each_with_their_errors() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut lines) = (Typed::connect(node.redis), vec!["eval return(redis.call('incr','n')) 0".to_owned(); 60]);
     lines[30] = "eval return(redis.error_reply('OWN\\32text')) 0".to_owned();
     let answers = client.ask_all(&lines);
@@ -157,14 +156,13 @@ fn scripts_of_a_pipeline_are_counted_each_with_their_errors() {
 
 #[test]
 fn a_waiting_client_gets_what_its_pipeline_would_take_next() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut worker) = (Typed::connect(node.redis), Typed::connect(node.redis));
     // The last two do not name the queue as their first key.
     let pushes = [("lpush queue job", ":1"), ("rpoplpush other queue", "job"), ("eval return(redis.call('lpush','queue','job')) 0", ":1")];
     for (push, answer) in pushes {
         worker.send("blpop queue 0");
-        while !client.ask("info clients").contains("blocked_clients:1\r\n") {}
+        client.await_clients("blocked_clients:1");
         let lines = ["del other", "lpush other job", push, "lmpop 2 none queue left", "set c 3"].map(str::to_owned);
         // A new connection tries a bundle at once.
         assert_eq!(Typed::connect(node.redis).ask_all(&lines)[1..], [":1", answer, "*-1", "+OK"]);

@@ -8,8 +8,7 @@ const TRIM: &str = "return #string.match('x' .. string.rep(' ', 150000) .. 'x', 
 
 #[test]
 fn large_and_deep_inputs_end_no_node() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     let elements: String = (0..10_000).map(|at| format!(" v{at}")).collect();
     assert_eq!(client.ask(&format!("rpush list{elements}")), ":10000");
@@ -29,8 +28,7 @@ fn large_and_deep_inputs_end_no_node() {
 
 #[test]
 fn one_long_call_lets_others_go_on_and_is_killed() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut other) = (Typed::connect(node.redis), Typed::connect(node.redis));
     assert_eq!(other.ask("config set busy-reply-threshold 1"), "+OK");
     // The second script has no library call in its loop, and counts few instructions for its time.
@@ -47,8 +45,7 @@ fn one_long_call_lets_others_go_on_and_is_killed() {
 
 #[test]
 fn one_long_call_ends_at_the_limit_of_a_strict_namespace() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--redis-cluster-port", "0", "--vnodes", "16"]);
+    let node = Node::fresh(&["--redis-cluster-port", "0", "--vnodes", "16"]);
     assert_eq!(run(&["namespace", "create", "accounts", "--strict", "--port", &node.native.port().to_string()]).code, 0);
     let (mut client, mut other) = (Typed::connect(node.slots), Typed::connect(node.slots));
     client.send(&format!("eval \"redis.call('set', KEYS[1], 1) {TRIM}\" 1 a"));

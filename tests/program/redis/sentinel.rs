@@ -51,8 +51,7 @@ fn an_open_sentinel_tells_the_announced_address_and_does_nothing_else() {
 
 #[test]
 fn the_handshakes_of_libraries_pass_and_tracking_shows_no_keys() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--sentinel-port", "0"]);
+    let node = Node::fresh(&["--sentinel-port", "0"]);
     let mut client = Typed::connect_resp3(node.sentinel);
     client.dialogue(
         "client tracking on optin -> +OK; client caching yes -> +OK; client no-touch on -> +OK; client no-evict on -> +OK; \

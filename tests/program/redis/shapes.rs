@@ -1,6 +1,6 @@
 //! Requests of odd shapes and sizes: each gets an answer or an error, and the node goes on.
 
-use super::Typed;
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node};
 
 /// Asks with words of any length.
@@ -80,12 +80,11 @@ fn the_longest_keys_and_elements_expire_and_an_entry_may_have_many_of_them() {
 
 #[test]
 fn a_client_waits_at_very_many_keys() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut other) = (Typed::connect(node.redis), Typed::connect(node.redis));
     let keys: Vec<String> = (0..5_000).map(|at| format!("k{at}")).collect();
     client.send(&format!("blpop {} 0", keys.join(" ")));
-    while !other.ask("info clients").contains("blocked_clients:1") {}
+    other.await_clients("blocked_clients:1");
     other.dialogue("flushall -> +OK; rpush k4999 job -> :1");
     assert_eq!(client.answer(), "[k4999 job]");
     let keys: Vec<String> = (0..40_000).map(|at| at.to_string()).collect();
@@ -95,8 +94,7 @@ fn a_client_waits_at_very_many_keys() {
 
 #[test]
 fn patterns_and_prefixes_are_bounded() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, pattern) = (Typed::connect(node.redis), format!("*{}*", "?".repeat(5_000)));
     assert_eq!(client.ask("sadd set a"), ":1");
     for front in
@@ -111,8 +109,7 @@ fn patterns_and_prefixes_are_bounded() {
 /// One seek serves several calls, and the keys change between them.
 #[test]
 fn randomkey_gives_only_keys_that_exist_until_none_is_left() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &["--redis-durability", "interval"]);
+    let node = Node::fresh(&["--redis-durability", "interval"]);
     let mut client = Typed::connect(node.redis);
     let each = |code: &str| format!("eval \"for i = 1, 100 do redis.call({code}) end return 1\" 0");
     for removal in [each("'del', i"), each("'pexpireat', i, 1"), each("'rename', i, 'one'"), "flushdb".to_owned()] {

@@ -1,7 +1,8 @@
 //! A database that is spread over two cores. The simulator has power cuts and more cores, and the step `spread-answers` single commands.
 
+use crate::common::dialogue::tool;
 use crate::common::typed::Typed;
-use crate::common::{Folder, Node, PATIENCE, becomes, one_core, run, two_cores};
+use crate::common::{Folder, Node, PATIENCE, becomes, one_core, two_cores};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Enough keys that both cores have some.
@@ -10,12 +11,6 @@ const TRANSFER: &str = "redis.call('decr',ARGV[1]) return redis.call('incr',ARGV
 
 fn start(folder: &Folder, flags: &[&str]) -> Node {
     Node::start(&folder.data(), &[&["--cores", &two_cores().unwrap_or_else(one_core), "--memory", "256MiB"], flags].concat())
-}
-
-fn tool(node: &Node, line: &str) -> String {
-    let ended = run(&line.split(' ').chain(["--port", &node.native.port().to_string()]).collect::<Vec<_>>());
-    assert_eq!(ended.code, 0, "{line}: {ended:?}");
-    ended.out
 }
 
 fn spread(folder: &Folder) -> (Node, Typed) {
@@ -117,7 +112,7 @@ fn watchers_blocked_clients_and_caching_clients_hear_of_keys_on_every_core() {
         [("a b", "a", "show"), ("a b", "b", "show"), ("a", "a", "gather"), ("a", "a", "spread"), ("b", "b", "gather")]
     {
         client.send(&format!("blpop {keys} 0"));
-        assert!(becomes(PATIENCE, || other.ask("info clients").contains("blocked_clients:1")));
+        other.await_clients("blocked_clients:1");
         tool(&node, &format!("database {between} 0"));
         other.ask(&format!("rpush {key} job"));
         assert_eq!(client.answer(), format!("[{key} job]"));

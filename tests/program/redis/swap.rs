@@ -1,7 +1,7 @@
 //! SWAPDB: two databases exchange what they hold, also where they lie on different cores, under all that clients do meanwhile.
 
-use super::Typed;
-use crate::common::{Folder, Node, one_core, two_cores};
+use crate::common::typed::Typed;
+use crate::common::{Folder, Node, one_core, run, two_cores};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A node whose databases 0 and 1 lie on different cores, if there are two.
@@ -47,7 +47,7 @@ fn clients_of_both_databases_see_the_other_one_at_once_and_after_kill_9() {
     assert_eq!(listener.answer(), "[pmessage __keyspace@*__:name __keyspace@1__:name append]");
     // A new client, and one of the native protocol.
     talk(&mut Typed::connect(node.redis), &[("get name", "one")]);
-    let shown = super::run(&["get", "name", "--database", "1", "--port", &node.native.port().to_string()]);
+    let shown = run(&["get", "name", "--database", "1", "--port", &node.native.port().to_string()]);
     assert_eq!(shown.out.trim_end(), "zero!", "{shown:?}");
     node.kill();
     let node = Node::start(&folder.data(), &[]);
@@ -85,9 +85,9 @@ fn clients_that_wait_go_on_waiting_in_the_other_database() {
     let [mut zero, mut one, mut two] = clients(&node);
     let [mut first, mut second] = [(); 2].map(|()| Typed::connect(node.redis));
     first.send("blpop jobs 0");
-    while !two.ask("info clients").contains("blocked_clients:1\r\n") {}
+    two.await_clients("blocked_clients:1");
     second.send("xread block 0 streams news $");
-    while !two.ask("info clients").contains("blocked_clients:2\r\n") {}
+    two.await_clients("blocked_clients:2");
     assert_eq!(two.ask("swapdb 0 1"), "+OK");
     // What comes to the database that they waited for is not for them any more.
     talk(&mut one, &[("rpush jobs old", ":1"), ("llen jobs", ":1")]);
@@ -95,7 +95,7 @@ fn clients_that_wait_go_on_waiting_in_the_other_database() {
     assert_eq!((first.answer(), second.answer()), ("[jobs new]".to_owned(), "[[news [[5-1 [a 1]]]]]".to_owned()));
     // What lies there already is theirs at once.
     first.send("blpop jobs 0");
-    while !two.ask("info clients").contains("blocked_clients:1\r\n") {}
+    two.await_clients("blocked_clients:1");
     assert_eq!((two.ask("swapdb 0 1"), first.answer()), ("+OK".to_owned(), "[jobs old]".to_owned()));
     // A wait is no longer than it says.
     first.send("blpop jobs 0.05");

@@ -1,12 +1,11 @@
 //! Clients that keep copies of keys are told of every change.
 
-use super::Typed;
-use crate::common::{Folder, Node, one_core, two_cores};
+use crate::common::typed::Typed;
+use crate::common::{Node, one_core, two_cores};
 
 #[test]
 fn a_client_is_told_once_of_the_next_change_of_each_key_that_it_has_read() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut other) = (Typed::connect_resp3(node.redis), Typed::connect(node.redis));
     assert_eq!((client.ask("client tracking on"), other.ask("mset a 1 b 1 c 1 d 1")), ("+OK".to_owned(), "+OK".to_owned()));
     assert_eq!(client.ask("mget a b"), "[1 1]");
@@ -36,13 +35,12 @@ fn a_client_is_told_once_of_the_next_change_of_each_key_that_it_has_read() {
 
 #[test]
 fn a_client_that_waited_is_told_of_its_own_change_behind_its_answer() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut other) = (Typed::connect_resp3(node.redis), Typed::connect_resp3(node.redis));
     assert_eq!((client.ask("client tracking on"), other.ask("client tracking on noloop")), ("+OK".to_owned(), "+OK".to_owned()));
     assert_eq!((client.ask("lrange to 0 -1"), other.ask("lrange to 0 -1")), ("[]".to_owned(), "[]".to_owned()));
     client.send("blmove from to left left 0");
-    while !other.ask("info clients").contains("blocked_clients:1") {}
+    other.await_clients("blocked_clients:1");
     // Another client's change, though it happens while this one's push is carried out.
     other.send("rpush from x");
     let mut heard = [other.answer(), other.answer()];
@@ -51,15 +49,14 @@ fn a_client_that_waited_is_told_of_its_own_change_behind_its_answer() {
     assert_eq!((client.answer(), client.answer()), ("x".to_owned(), "[invalidate [to]]".to_owned()));
     // What it read when it was served counts.
     client.send("xread block 0 streams s $");
-    while !other.ask("info clients").contains("blocked_clients:1") {}
+    other.await_clients("blocked_clients:1");
     assert_eq!(other.ask("xadd s 1-1 a b"), "1-1");
     assert_eq!((client.answer(), client.answer()), ("[invalidate [s]]".to_owned(), "%1".to_owned()));
 }
 
 #[test]
 fn a_transaction_that_empties_a_database_voids_all_copies() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect_resp3(node.redis);
     assert_eq!((client.ask("client tracking on"), client.ask("set a 1"), client.ask("get a")), ("+OK".into(), "+OK".into(), "1".into()));
     assert_eq!((client.ask("multi"), client.ask("flushdb"), client.ask("exec")), ("+OK".into(), "+QUEUED".into(), "[+OK]".into()));
@@ -68,9 +65,8 @@ fn a_transaction_that_empties_a_database_voids_all_copies() {
 
 #[test]
 fn modes_of_tracking_say_which_keys_count_and_who_is_told() {
-    let folder = Folder::new();
     let cores = two_cores().unwrap_or_else(one_core);
-    let node = Node::start(&folder.data(), &["--cores", &cores]);
+    let node = Node::fresh(&["--cores", &cores]);
     let (mut client, mut ear, mut other) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     // The one that is told lies on another core than the one that reads.
     assert_eq!(ear.ask("select 1"), "+OK");

@@ -1,15 +1,14 @@
 //! Clients that do not read, or not yet: nobody waits for ever, and nobody is forgotten on an open connection.
 
-use super::Typed;
-use crate::common::{Folder, Node};
+use crate::common::Node;
+use crate::common::typed::Typed;
 use std::io::{Read, Write};
 use std::time::Duration;
 
 #[test]
 fn a_pipeline_is_answered_though_its_first_answer_is_read_after_the_last_command_was_written() {
     const GETS: usize = 40_000;
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     let value = "x".repeat(500);
     assert_eq!(client.ask(&format!("set key {value}")), "+OK");
@@ -25,8 +24,7 @@ fn a_pipeline_is_answered_though_its_first_answer_is_read_after_the_last_command
 
 #[test]
 fn a_subscriber_past_its_limit_is_disconnected_and_may_subscribe_again() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut deaf, mut client) = (Typed::connect(node.redis), Typed::connect(node.redis));
     let limits = "normal 0 0 0 slave 268435456 67108864 60 pubsub 1048576 8388608 60";
     assert_eq!(client.ask("config set client-output-buffer-limit \"pubsub 1mb 8mb 60\""), "+OK");

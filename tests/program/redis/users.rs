@@ -48,7 +48,7 @@ fn rules_hold_in_pipelines_scripts_and_transactions_on_every_core() {
         client.send(line);
         client
     });
-    assert!(becomes(PATIENCE, || admin.ask("info clients").contains("blocked_clients:2")));
+    admin.await_clients("blocked_clients:2");
     admin.dialogue("select 0 -> +OK; acl setuser app -del -blpop resetchannels -> +OK; rpush app:l job -> :1");
     assert!(worker.answer().starts_with("-NOPERM") && other.answer() == "[app:l [job]]");
     talk(&node, "acl setuser odd on nopass +@all %W~w ~s* -> +OK; auth odd x -> +OK; set w get -> +OK; set w x get -> NOPERM")

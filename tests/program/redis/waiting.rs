@@ -1,12 +1,11 @@
 //! Clients that wait (BLPOP and its kin, XREAD and XREADGROUP with BLOCK): whatever ends their wait, what they did not get is still there.
 
-use super::Typed;
+use crate::common::typed::Typed;
 use crate::common::{Folder, Node, two_cores};
 use ringkv::base::prng::Prng;
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::time::Duration;
+use std::io::Read;
+use std::net::Shutdown;
 
 /// Commands that wait for `T`, what ends their wait, the answer then, and how to see what is still there, with its answer.
 const COMMANDS: &[[&str; 5]] = &[
@@ -24,7 +23,7 @@ const COMMANDS: &[[&str; 5]] = &[
 
 /// Waits until so many clients wait.
 fn until_waiting(client: &mut Typed, count: usize) {
-    while !client.ask("info clients").contains(&format!("blocked_clients:{count}\r\n")) {}
+    client.await_clients(&format!("blocked_clients:{count}"));
 }
 
 /// Empties the databases, and makes a group for those who want one.
@@ -67,8 +66,7 @@ fn each_waiting_command_is_served_runs_out_of_time_and_can_be_ended() {
 
 #[test]
 fn nothing_is_taken_for_a_client_that_went_while_it_waited() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     for [command, push, _, look, left] in COMMANDS {
         for way in ["close", "half close", "reset", "kill", "close with much behind"] {
@@ -96,25 +94,23 @@ fn nothing_is_taken_for_a_client_that_went_while_it_waited() {
             assert_eq!(client.ask(look), *left, "{command}: {way}");
         }
     }
-    while !client.ask("info clients").contains("connected_clients:1\r\n") {}
+    client.await_clients("connected_clients:1");
 }
 
 /// A worker that is stopped between two jobs asks for the next one and closes its connection at once. The log takes longer than that.
 #[test]
 fn what_was_popped_goes_back_where_the_client_went_before_the_log_had_it() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     client.ask("rpush jobs 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19");
     (0..20).for_each(|_| Typed::connect(node.redis).send("blpop jobs 0"));
-    while !client.ask("info clients").contains("connected_clients:1\r\n") {}
+    client.await_clients("connected_clients:1");
     assert_ne!(client.ask("llen jobs"), ":0");
 }
 
 #[test]
 fn what_a_client_sends_behind_a_command_that_waits_is_done_afterwards() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut worker) = (Typed::connect(node.redis), Typed::connect(node.redis));
     for kilobytes in [1, 100, 1_000] {
         worker.send("blpop a 0");
@@ -128,8 +124,7 @@ fn what_a_client_sends_behind_a_command_that_waits_is_done_afterwards() {
 
 #[test]
 fn waiting_clients_are_served_in_their_order_and_by_what_their_keys_become() {
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let mut client = Typed::connect(node.redis);
     let waiting = |client: &mut Typed, lines: &[&str]| -> Vec<Typed> {
         let wait = |(at, line): (usize, &&str)| {
@@ -177,8 +172,7 @@ fn waiting_clients_are_served_in_their_order_and_by_what_their_keys_become() {
 #[test]
 fn waiting_for_thousands_of_keys_or_entries_ends_well() {
     const MANY: usize = 3_000;
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut first, mut second) = (Typed::connect(node.redis), Typed::connect(node.redis), Typed::connect(node.redis));
     let keys: Vec<String> = (0..MANY).map(|at| format!("k{at}")).collect();
     let line = format!("blmpop 0 {MANY} {} left", keys.join(" "));
@@ -244,42 +238,28 @@ fn waiting_clients_keep_their_order_where_data_is_on_the_disk() {
     assert!(client.ask("xpending s g").starts_with(&format!("[:{WORKERS} ")));
 }
 
-/// A client whose answers are read at its end.
-struct Worker(TcpStream);
-
-impl Worker {
-    fn connect(address: SocketAddr) -> Worker {
-        let stream = TcpStream::connect(address).expect("the port is open");
-        stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a time limit");
-        Worker(stream)
-    }
-
-    /// Ends its side of the stream: all that was sent to it until the node saw that.
-    fn end(mut self) -> String {
-        self.0.shutdown(Shutdown::Write).expect("it was open");
-        let mut said = Vec::new();
-        self.0.read_to_end(&mut said).expect("the node ends the stream in time");
-        String::from_utf8(said).expect("text")
-    }
+/// Ends a worker's side of the stream. Returns all that was sent to it until the node saw that.
+fn end(worker: Typed) -> String {
+    worker.reader.get_ref().shutdown(Shutdown::Write).expect("it was open");
+    std::io::read_to_string(worker.reader).expect("the node ends the stream in time")
 }
 
 /// Workers come and go at any moment, also while something is pushed for them. Elements have names like `e7.`.
 #[test]
 fn what_was_taken_was_sent_or_is_still_there() {
     const STEPS: usize = 600;
-    let folder = Folder::new();
-    let node = Node::start(&folder.data(), &[]);
+    let node = Node::fresh(&[]);
     let (mut client, mut prng) = (Typed::connect(node.redis), Prng::new(27));
     let (mut workers, mut pushed, mut said) = (Vec::new(), 0, String::new());
     let waits =
         ["blpop a b 0", "brpop b 0", "blmpop 0 2 b a right count 3", "bzpopmin x y 0", "bzmpop 0 2 y x max count 2", "bzpopmax x 0.001"];
     for _ in 0..STEPS {
         match prng.below(8) {
-            0..3 => workers.push(Worker::connect(node.redis)),
+            0..3 => workers.push(Typed::connect(node.redis)),
             3 | 4 if !workers.is_empty() => {
                 let at = prng.below(workers.len() as u64) as usize;
                 let line = waits[prng.below(waits.len() as u64) as usize];
-                workers[at].0.write_all(format!("{line}\r\n").as_bytes()).expect("the node takes it");
+                workers[at].send(line);
             }
             5 | 6 => {
                 let names: Vec<String> = (0..prng.between(1, 4)).map(|at| format!("e{}.", pushed + at)).collect();
@@ -292,15 +272,15 @@ fn what_was_taken_was_sent_or_is_still_there() {
                 });
                 // Somebody may go before the log has what was taken for it.
                 if prng.one_in(2) && !workers.is_empty() {
-                    said += &workers.swap_remove(prng.below(workers.len() as u64) as usize).end();
+                    said += &end(workers.swap_remove(prng.below(workers.len() as u64) as usize));
                 }
                 client.answer();
             }
-            _ if !workers.is_empty() => said += &workers.swap_remove(prng.below(workers.len() as u64) as usize).end(),
+            _ if !workers.is_empty() => said += &end(workers.swap_remove(prng.below(workers.len() as u64) as usize)),
             _ => {}
         }
     }
-    workers.into_iter().for_each(|worker| said += &worker.end());
+    workers.into_iter().for_each(|worker| said += &end(worker));
     let sent = said.matches('.').count();
     for line in ["lrange a 0 -1", "lrange b 0 -1", "zrange x 0 -1", "zrange y 0 -1"] {
         said += &client.ask(line).replace([' ', ']', '['], "\r\n");
