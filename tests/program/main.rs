@@ -18,6 +18,8 @@ mod memcached;
 mod node;
 mod readme;
 mod redis;
+mod scripts;
+mod seeds;
 mod service;
 mod session;
 mod tls;

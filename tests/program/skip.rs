@@ -9,6 +9,10 @@ pub fn skip(why: &str) {
     // The test harness hides what `eprintln!` prints in a test that passes.
     let line = format!("\nSKIPPED {}: {why}\n", thread.name().unwrap_or("a test"));
     std::io::stderr().write_all(line.as_bytes()).expect("standard error takes a line");
+    // nextest hides that too, so `scripts/check.sh` collects the lines in a file.
+    if let Some(path) = std::env::var_os("RINGKV_SKIPPED") {
+        std::fs::File::options().append(true).open(path).and_then(|mut file| file.write_all(line.as_bytes())).expect("the file takes it");
+    }
 }
 
 /// Skips the rest of a test if a program is not installed.
