@@ -10,7 +10,7 @@ const ROUNDS_MAX: u32 = 5;
 
 /// Whether the connection was closed, or the node says that there is no leader.
 pub fn is_refusal(answer: &str) -> bool {
-    answer.is_empty() || answer.starts_with("-CLUSTERDOWN ")
+    answer.is_empty() || answer.starts_with("-CLUSTERDOWN ") || answer.starts_with("-TRYAGAIN a new partition needs ")
 }
 
 /// Sends commands over a new connection, and compares their whole answers. It starts again after a refusal, so the dialogue must give the
@@ -40,7 +40,7 @@ pub fn answer(node: &Node, line: &str) -> String {
 pub fn tool_words(node: &Node, words: &[&str]) -> String {
     eventually(|| {
         let ended = node.run(words);
-        let refusals = ["NOCUT", "CLUSTERDOWN", "BUSY", "replicas that answer", "cannot be stopped"];
+        let refusals = ["NOCUT", "CLUSTERDOWN", "BUSY", "replicas that answer", "cannot be stopped", "a new partition needs"];
         assert!(ended.code == 0 || refusals.iter().any(|why| ended.err.contains(why)), "{words:?}: {ended:?}");
         if ended.code == 0 { Ok(ended.out) } else { Err((words, ended)) }
     })
