@@ -38,8 +38,8 @@ api() {
 
 tests() {
     cargo nextest --version >/dev/null 2>&1 || { echo "the full tier needs: cargo install --locked cargo-nextest" >&2 && exit 1; }
-    run cargo test --quiet --locked --no-run --tests --test program --benches --examples || return
-    local chosen=(--locked --cargo-quiet --tests --test program --run-ignored all "$@") profile
+    run cargo test --quiet --locked --no-run --lib --test '*' --benches --examples || return
+    local chosen=(--locked --cargo-quiet --lib --test '*' --run-ignored all "$@") profile
     [ -n "$(cargo nextest list "${chosen[@]}")" ] || { echo "no test has such a name: $*" >&2 && exit 2; }
     local nextest=(cargo nextest run "${chosen[@]}" --no-tests pass --profile)
     local -A pids

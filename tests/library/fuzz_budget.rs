@@ -22,8 +22,8 @@ use ringkv::{cluster, engine, script, wire};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const IDENTITY: Identity = Identity { cluster: 1, node: 2 };
-/// Inputs for each target.
-const ROUNDS: u32 = 4_000;
+/// Inputs for each target in the full tier.
+const ROUNDS: u64 = 20_000;
 
 fn damage(prng: &mut Prng, bytes: &mut Vec<u8>) {
     for _ in 0..1 + prng.below(4) {
@@ -52,7 +52,7 @@ fn run(name: &str, target: fn(&[u8]), seeds: &[Vec<u8>]) {
     };
     call(&[]);
     seeds.iter().for_each(|seed| call(seed));
-    for round in 0..ROUNDS {
+    for round in 0..ringkv::base::prng::seeds(ROUNDS).end {
         let mut bytes;
         if round % 4 == 0 {
             bytes = vec![0; prng.below(300) as usize];
@@ -229,7 +229,6 @@ fn hints() -> Vec<Vec<u8>> {
 }
 
 #[test]
-#[ignore = "full tier"]
 fn no_target_falls_within_its_budget() {
     let frames = frames();
     let bodies: Vec<Vec<u8>> = frames.iter().map(|frame| [&frame[4..6], &frame[16..]].concat()).collect();
@@ -250,7 +249,6 @@ fn no_target_falls_within_its_budget() {
 }
 
 #[test]
-#[ignore = "full tier"]
 fn no_target_of_lua_falls_within_its_budget() {
     let seeds = |all: &[&[u8]]| all.iter().map(|seed| seed.to_vec()).collect::<Vec<_>>();
     let patterns: [&[u8]; 5] = [
@@ -275,7 +273,6 @@ fn no_target_of_lua_falls_within_its_budget() {
 }
 
 #[test]
-#[ignore = "full tier"]
 fn requests_of_memcached_clients() {
     let long = format!("\x05gat 1 {}\r\nmn\r\n", "key ".repeat(2100));
     // The opcode, and the lengths of extras, key and value.
@@ -297,7 +294,6 @@ fn requests_of_memcached_clients() {
 }
 
 #[test]
-#[ignore = "full tier"]
 fn json_texts_and_paths() {
     let document = r#"{"a": [1, -2.50e3, "\u00e9\ud83d\ude00\n", {"a": null, "a": []}], "b": {"c": true, "d": 0.000012}}"#;
     run("json_text", ringkv::json::fuzz::text, &[document.into()]);

@@ -17,13 +17,12 @@ fn passes(line: &str, needs: &[&str]) {
             program => needs!(program),
         }
     }
-    let (mut words, folder) = (line.split(' '), Folder::in_memory());
+    let mut words = line.split(' ');
     let mut command = Command::new(words.next().unwrap());
     command.args(words).env("RINGKV", BINARY).env("PYTHONDONTWRITEBYTECODE", "1");
     // Nodes elect another leader when a disk hangs for a second.
-    if line.contains("tests.faults") || line.contains("redis_diff") {
-        command.env("TMPDIR", folder.path());
-    }
+    let folder = (line.contains("tests.faults") || line.contains("redis_diff")).then(Folder::in_memory);
+    command.envs(folder.iter().map(|folder| ("TMPDIR", folder.path())));
     assert!(command.status().unwrap().success(), "{line}");
 }
 

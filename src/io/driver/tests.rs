@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+#[allow(dead_code, reason = "the tests of the program use the rest")]
 #[path = "../../../tests/program/common/seccomp.rs"]
 mod seccomp;
 
