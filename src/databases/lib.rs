@@ -45,6 +45,7 @@ use ringkv_keyspace::follower::Follower;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
 use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_runtime::flow::account::Account;
 use ringkv_runtime::plan::Plan;
 use ringkv_shard::front::shard::Shard;
 use std::rc::Rc;
@@ -63,6 +64,11 @@ pub trait Host {
 
     /// The leader, while this node cannot open connections to it. The replica tells it so over a link that still works.
     fn blocked_leader(&self) -> Option<u64>;
+
+    /// The memory account of the replica's core.
+    fn account(&self) -> Option<Rc<Account>> {
+        None
+    }
 
     /// Takes the replica's figures.
     fn publish(&self, _report: Report) {}

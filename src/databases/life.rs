@@ -157,6 +157,7 @@ impl Life {
         let leading = Leading {
             nodes: setup.nodes.clone(),
             watcher: setup.watcher.clone(),
+            account: setup.host.account(),
             term,
             inbox: setup.inbox.clone(),
             replica: Rc::<Replica>::downgrade(replica),

@@ -12,6 +12,7 @@ use ringkv_keyspace::follower::Follower;
 use ringkv_peers::Peers;
 use ringkv_peers::bridge::{endpoint_of, folder_of, name_of};
 use ringkv_peers::inbox::ReplicaInbox;
+use ringkv_runtime::flow::account::Account;
 use ringkv_runtime::mailbox::MailboxEnds;
 use ringkv_runtime::plan::{Plan, StartFailure};
 use ringkv_shard::front::shard::Shard;
@@ -183,6 +184,10 @@ impl Host for NodeHost {
 
     fn has_observers(&self) -> bool {
         self.core.node.has_census
+    }
+
+    fn account(&self) -> Option<Rc<Account>> {
+        Some(self.core.shard.common.admit.account.clone())
     }
 
     fn note_copied(&self) {

@@ -5,6 +5,7 @@ use ringkv_io::Boxed;
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::nodes::Nodes;
 use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_runtime::flow::account::Account;
 use std::rc::{Rc, Weak};
 
 #[derive(Clone)]
@@ -12,6 +13,8 @@ pub struct Leading {
     pub nodes: Nodes,
     /// The core's watcher of the first group.
     pub watcher: Rc<LeaderWatcher>,
+    /// The account of the core's own shard. None: a simulated replica runs without one.
+    pub account: Option<Rc<Account>>,
     pub term: u64,
     pub inbox: Rc<ReplicaInbox>,
     pub replica: Weak<dyn Snapshots>,

@@ -6,7 +6,7 @@ use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::Signal;
 use ringkv_runtime::conn::{Conn, Kept};
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::call::{encode_called, items};
@@ -59,7 +59,7 @@ pub(crate) struct Job {
     /// Set once it has run.
     pub ran: Option<Ran>,
     /// What its answer takes while it waits.
-    pub reservation: Option<Reservation>,
+    pub reservation: Option<Lease>,
     /// Bytes that its answer had for which there was no room; 0: it has not run, or there was.
     pub wanted: usize,
     pub _bytes: Option<Kept>,

@@ -10,27 +10,30 @@ pub(crate) mod unread;
 use crate::jobs::JobOutput;
 use crate::stats::times::Meter;
 use ringkv_acl::{DEFAULT, UserId};
-use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CONNECTION_REQUESTS_MAX};
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CONNECTION_REQUESTS_MAX, STALLED_MS_MAX};
 use ringkv_base::time::Mono;
 use ringkv_command::memcached::Translator;
 use ringkv_command::table::CommandSpec;
 use ringkv_io::SocketAddr;
-use ringkv_io::signal::{Signal, race};
+use ringkv_io::signal::{Signal, either};
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::shared::Shared;
 use ringkv_keyspace::watchers::Touched;
 use ringkv_runtime::Common;
-use ringkv_runtime::conn::{Conn, move_behind};
+use ringkv_runtime::conn::{Conn, Piece, SharedBytes, move_behind};
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::pressure::Cut;
 use ringkv_runtime::stats::REDIS;
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
-use std::time::Duration;
 
-/// While the core's budget for answers is used up, a waiting client checks again after this pause.
-const FULL_PAUSE: Duration = Duration::from_millis(5);
+/// A client with unread replies goes on when there is room for so many more bytes.
+const NEXT_REPLIES_BYTES: usize = 64 * 1024;
+/// Above the account's limit, the backlogs of listeners are compared each time that so many more bytes are held.
+const BACKLOG_STEP_BYTES: usize = 1 << 20;
 
 /// A client yields to others after this many commands. If they are small, that is less than a millisecond.
 const COMMANDS_IN_A_ROW: usize = 128;
@@ -264,10 +267,11 @@ pub(crate) struct Client {
     /// When the running commands arrived.
     pub asked: Cell<Mono>,
     /// Answers that wait for their receipts, each with the time at which its requests arrived.
-    held: RefCell<VecDeque<(Receipt, Mono, Vec<u8>)>>,
+    held: RefCell<VecDeque<(Receipt, Mono, Piece)>>,
     /// A command is running. Push messages wait in `pushed` and follow its answer.
     is_answering: Cell<bool>,
     pushed: RefCell<Vec<u8>>,
+    pushed_lease: Cell<Option<Lease>>,
     /// The receipt that `pushed` waits for.
     pushed_after: Cell<Receipt>,
     /// The running command answers with push messages. They are sent even after CLIENT REPLY OFF.
@@ -310,6 +314,7 @@ pub(crate) struct Tally {
 impl Client {
     pub(crate) fn new(mut about: About, conn: Rc<Conn>, clients: &Rc<Clients>) -> Client {
         let now = clients.common.io.now();
+        conn.name.set(Some((about.id, about.address)));
         Client {
             clients: clients.clone(),
             translator: RefCell::new(about.translator.take()),
@@ -326,6 +331,7 @@ impl Client {
             held: RefCell::default(),
             is_answering: Cell::new(false),
             pushed: RefCell::default(),
+            pushed_lease: Cell::new(None),
             pushed_after: Cell::default(),
             answers_by_push: Cell::new(false),
             names_kept: Cell::new(false),
@@ -377,23 +383,54 @@ impl Client {
         self.translate(answers);
         let (clients, common) = (&self.clients, &self.clients.common);
         clients.shared.figures.add(Count::BytesOut, answers.len() as u64);
-        let mut held = self.held.borrow_mut();
-        if held.is_empty() && receipt.is_fulfilled(&common.engine) {
+        if self.held.borrow().is_empty() && receipt.is_fulfilled(&common.engine) {
             self.conn.append(answers);
             common.stats.took(REDIS, common.io.now().since(self.asked.get()));
             common.mark_dirty(&self.conn);
         } else {
-            if held.is_empty() {
-                clients.waiting.borrow_mut().push(self.clone());
-            }
-            self.conn.begin_request();
-            self.conn.held_bytes.set(self.conn.held_bytes.get() + answers.len());
             let mut own = Vec::new();
             move_behind(&mut own, answers);
-            held.push_back((receipt, self.asked.get(), own));
+            self.hold(receipt, Piece::Own(own));
         }
-        drop(held);
         self.keep_within_limits();
+    }
+
+    /// `give` for bytes that other clients get, too.
+    pub(crate) fn give_shared(self: &Rc<Client>, receipt: Receipt, bytes: &SharedBytes) {
+        if self.conn.closed.get() && self.job.is_none() {
+            return;
+        }
+        if self.job.is_some() || self.translator.borrow().is_some() {
+            return self.give(receipt, &mut bytes.to_vec());
+        }
+        let common = &self.clients.common;
+        self.clients.shared.figures.add(Count::BytesOut, bytes.len() as u64);
+        if self.held.borrow().is_empty() && receipt.is_fulfilled(&common.engine) {
+            self.conn.append_shared(bytes);
+            common.mark_dirty(&self.conn);
+        } else {
+            self.hold(receipt, Piece::Shared(bytes.clone()));
+        }
+        self.keep_within_limits();
+    }
+
+    #[inline]
+    fn hold(self: &Rc<Client>, receipt: Receipt, piece: Piece) {
+        let mut held = self.held.borrow_mut();
+        if held.is_empty() {
+            self.clients.waiting.borrow_mut().push(self.clone());
+        }
+        self.conn.begin_request();
+        self.conn.held_bytes.update(|bytes| bytes + piece.bytes().len());
+        self.conn.held_shared_bytes.update(|bytes| bytes + piece.shared_bytes());
+        held.push_back((receipt, self.asked.get(), piece));
+    }
+
+    #[inline]
+    fn end_hold(&self, piece: &Piece) {
+        self.conn.held_bytes.update(|bytes| bytes - piece.bytes().len());
+        self.conn.held_shared_bytes.update(|bytes| bytes - piece.shared_bytes());
+        self.conn.end_request();
     }
 
     /// Sends the held answers whose receipts are fulfilled. Returns false if some still wait.
@@ -401,14 +438,17 @@ impl Client {
         let common = &self.clients.common;
         let mut held = self.held.borrow_mut();
         while held.front().is_some_and(|(receipt, ..)| receipt.is_fulfilled(&common.engine)) {
-            let Some((_, asked, mut answers)) = held.pop_front() else { break };
-            self.conn.held_bytes.set(self.conn.held_bytes.get() - answers.len());
-            self.conn.end_request();
-            if !self.conn.closed.get() {
-                self.conn.append(&mut answers);
-                common.stats.took(REDIS, common.io.now().since(asked));
-                common.mark_dirty(&self.conn);
+            let Some((_, asked, piece)) = held.pop_front() else { break };
+            self.end_hold(&piece);
+            match piece {
+                _ if self.conn.closed.get() => {}
+                Piece::Own(mut answers) => {
+                    self.conn.append(&mut answers);
+                    common.stats.took(REDIS, common.io.now().since(asked));
+                }
+                Piece::Shared(bytes) => self.conn.append_shared(&bytes),
             }
+            common.mark_dirty(&self.conn);
         }
         held.is_empty()
     }
@@ -422,23 +462,30 @@ impl Client {
     }
 
     fn forget_held(&self) {
-        let held = self.held.take();
-        let bytes: usize = held.iter().map(|(.., answers)| answers.len()).sum();
-        self.conn.held_bytes.set(self.conn.held_bytes.get() - bytes);
-        for _ in &held {
-            self.conn.end_request();
+        for (.., piece) in self.held.take() {
+            self.end_hold(&piece);
         }
     }
 
     /// Sends a push message. It never lands in the middle of an answer.
     pub(crate) fn push(self: &Rc<Client>, receipt: Receipt, words: &mut Vec<u8>) {
-        if !self.is_answering.get() {
+        if !self.is_answering.get() || self.conn.closed.get() && self.job.is_none() {
             return self.give(receipt, words);
         }
         self.pushed_after.set(self.pushed_after.get().and(receipt));
         self.conn.held_bytes.set(self.conn.held_bytes.get() + words.len());
+        // These bytes cannot drain while the command waits for room, so they do not count as replies.
+        self.conn.held_shared_bytes.update(|bytes| bytes + words.len());
         self.pushed.borrow_mut().append(words);
+        let lease = self.pushed_lease.take().unwrap_or_else(|| self.clients.common.admit.account.charge(Stage::Message, 0));
+        lease.resize(self.pushed.borrow().len());
+        self.pushed_lease.set(Some(lease));
         self.keep_within_limits();
+    }
+
+    /// `push` for bytes that other clients get, too.
+    pub(crate) fn push_shared(self: &Rc<Client>, receipt: Receipt, bytes: &SharedBytes) {
+        if self.is_answering.get() { self.push(receipt, &mut bytes.to_vec()) } else { self.give_shared(receipt, bytes) }
     }
 
     /// Called when a command starts.
@@ -452,14 +499,21 @@ impl Client {
         if self.conn.is_listening() && !self.hears() {
             self.conn.set_listening(false);
         }
-        let pushed = self.pushed.take();
-        assert!(self.conn.held_bytes.get() >= pushed.len(), "held messages are counted");
-        self.conn.held_bytes.set(self.conn.held_bytes.get() - pushed.len());
-        (self.pushed_after.take(), pushed)
+        (self.pushed_after.take(), self.take_pushed())
     }
 
-    /// Disconnects this client if it is above its output limit. If subscribers together are above their budget, disconnects the one that
-    /// holds most, because a publisher cannot wait for room.
+    #[inline]
+    fn take_pushed(&self) -> Vec<u8> {
+        let pushed = self.pushed.take();
+        if !pushed.is_empty() {
+            self.conn.held_bytes.update(|bytes| bytes - pushed.len());
+            self.conn.held_shared_bytes.update(|bytes| bytes - pushed.len());
+            self.pushed_lease.take();
+        }
+        pushed
+    }
+
+    /// Disconnects this client if it is above its output limit.
     fn keep_within_limits(&self) {
         if self.conn.out_bytes() <= CONNECTION_OUT_BYTES_FREE {
             return self.past_limit_since.set(None);
@@ -471,21 +525,26 @@ impl Client {
         let mut since = self.past_limit_since.get();
         let is_past = unread::is_past(limit, self.conn.out_bytes(), &mut since, common.io.now());
         self.past_limit_since.set(since);
-        let messages = &common.admit.messages;
         if is_past {
-            self.cut();
-        } else if self.conn.is_listening() && messages.held() > messages.max() {
-            let listening = clients.all().into_iter().filter(|client| client.conn.is_listening());
-            if let Some(largest) = listening.max_by_key(|client| client.conn.shared_bytes()) {
-                largest.cut();
-            }
+            self.cut_for(Cut::OutputLimit);
+        } else if self.conn.is_listening() {
+            clients.limit_backlogs();
         }
     }
 
-    /// Disconnects a client that does not read, and drops its unsent output.
+    /// Disconnects a client that does not read.
     pub(crate) fn cut(&self) {
-        self.clients.common.stats.cut();
+        self.cut_for(Cut::NotReading);
+    }
+
+    /// Disconnects a client, drops its unsent output, and reports why.
+    pub(crate) fn cut_for(&self, why: Cut) {
+        let common = &self.clients.common;
+        if !self.conn.closed.get() {
+            common.pressure.note_cut(&common.node, common.io.now(), &self.conn, why);
+        }
         self.forget_held();
+        self.take_pushed();
         self.conn.abandon();
         self.end();
     }
@@ -499,13 +558,17 @@ impl Client {
         }
     }
 
-    /// Waits until the session may make more answers. A slow reader's answers are buffered while the core's budget lasts. After that the
-    /// session stops reading requests until some client takes answers. `cut_stalled` disconnects clients that take none.
+    /// Waits until the session may make more answers. A slow reader's answers are buffered up to its share of the account. After that the
+    /// session stops reading requests. `cut_stalled` disconnects a client that takes no answers then.
     pub(crate) async fn room(&self) {
-        let (conn, io) = (&self.conn, &self.clients.common.io);
+        let conn = &self.conn;
         conn.drained.until(|| conn.pending() < CONNECTION_REQUESTS_MAX || conn.closed.get()).await;
-        while !conn.closed.get() && conn.out_bytes() > CONNECTION_OUT_BYTES_FREE && is_full(conn) {
-            race(conn.drained.wait(), io.sleep(FULL_PAUSE)).await;
+        if conn.out_bytes() > CONNECTION_OUT_BYTES_FREE {
+            let is_drained = || {
+                conn.recount();
+                conn.replies.held() == 0
+            };
+            Box::pin(either(conn.drained.until(is_drained), conn.reserve_reply(NEXT_REPLIES_BYTES))).await;
         }
     }
 
@@ -573,12 +636,6 @@ impl Client {
     }
 }
 
-/// Whether the budget that this connection draws on is used up. Listening clients stop at half of theirs; the rest is kept for messages.
-fn is_full(conn: &Conn) -> bool {
-    let budget = conn.shared_budget();
-    budget.held() >= if conn.is_listening() { budget.max() / 2 } else { budget.max() }
-}
-
 /// In a cluster, the id of a client has that of its node above so many bits. It still fits into a double.
 const ID_BITS: u32 = 37;
 
@@ -597,6 +654,8 @@ pub(crate) struct Clients {
     node: u64,
     /// The clients that have answers waiting for a receipt.
     waiting: RefCell<Vec<Rc<Client>>>,
+    /// The least that the account has held since the backlogs were last compared.
+    least_held: Cell<usize>,
 }
 
 impl Clients {
@@ -607,6 +666,7 @@ impl Clients {
             shared: shared.clone(),
             all: RefCell::default(),
             last: Cell::new(0),
+            least_held: Cell::new(0),
             waiting: RefCell::default(),
         }
     }
@@ -668,13 +728,36 @@ impl Clients {
         self.waiting.replace(waiting);
     }
 
-    /// Disconnects clients that have been above a soft limit for too long, and stalled subscribers whose memory others need.
+    /// Some messages cannot wait for room. If listeners alone hold more than the account's limit, those with most are disconnected.
+    fn limit_backlogs(&self) {
+        let account = &self.common.admit.account;
+        self.least_held.update(|least| least.min(account.held()));
+        if account.held() <= account.limit().max(self.least_held.get() + BACKLOG_STEP_BYTES) {
+            return;
+        }
+        let mut listeners = self.all();
+        listeners.retain(|client| client.conn.is_listening() && client.conn.out_bytes() > CONNECTION_OUT_BYTES_FREE);
+        listeners.sort_by_key(|client| client.conn.out_bytes());
+        // An overdraft was waited for, so it is no reason.
+        let pooled = |client: &Rc<Client>| if client.conn.replies.is_debtor() { 0 } else { client.conn.replies.held() };
+        let mut own: usize = listeners.iter().map(pooled).sum();
+        while own + account.pooled(Stage::Message) > account.limit()
+            && let Some(largest) = listeners.pop()
+        {
+            own = own.saturating_sub(pooled(&largest));
+            largest.cut_for(Cut::Backlog);
+        }
+        self.least_held.set(account.held());
+    }
+
+    /// Disconnects clients that have been above a soft limit for too long, and one that blocks on an overdraft for which others wait.
     pub(crate) fn cut_unread(&self) {
-        let now = self.common.io.now();
+        let (now, is_contended) = (self.common.io.now(), self.common.admit.account.is_contended(Stage::Request));
         for client in self.all() {
             client.keep_within_limits();
-            if client.conn.is_listening() && is_full(&client.conn) && client.conn.is_stuck(now) {
-                client.cut();
+            let is_stalled = client.is_waiting.get() && now.since(client.asked.get()).as_millis() >= STALLED_MS_MAX.into();
+            if is_contended && is_stalled && client.conn.input.holder().is_debtor() {
+                client.cut_for(Cut::NotSending);
             }
         }
     }

@@ -29,6 +29,7 @@ mod operate;
 mod output;
 mod plan;
 mod replica_port;
+mod room;
 mod routing;
 mod scatter;
 mod scripting;
@@ -55,21 +56,19 @@ use executor::{Carried, CommandRunner};
 use messages::{stop_listening, subscribe, unsubscribe};
 use output::End;
 use ringkv_acl::DEFAULT;
-use ringkv_base::limits::UNFINISHED_BYTES_FREE;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::docs::help;
 use ringkv_command::streams;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server, left_out};
 use ringkv_command::words::row_of;
-use ringkv_io::signal::either;
 use ringkv_io::{Io, Socket};
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::CLUSTER_DOWN;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use ringkv_wire::frame::hello_id;
@@ -118,6 +117,8 @@ struct Session {
     moved: moved::MovedSlots,
     blocking: Blocking,
     export: export::Wish,
+    /// Pays for pipelined requests that were received ahead.
+    read_ahead: Option<Lease>,
 }
 
 impl Session {
@@ -137,6 +138,7 @@ impl Session {
             round: plan::Round::default(),
             moved: moved::MovedSlots::default(),
             blocking: Blocking::default(),
+            read_ahead: None,
             export: export::Wish::default(),
             redis,
             client,
@@ -162,13 +164,12 @@ impl Session {
     }
 
     async fn read(&mut self, socket: &Socket, reader: &mut RequestReader) -> End {
-        let mut reservation = None::<Reservation>;
         let mut prefetched = 0;
         loop {
             loop {
                 let is_far = self.access.has_databases_elsewhere && !reader.rest().is_empty() && self.blocking.again.is_none();
                 if is_far && let Some(count) = self.run_ahead(reader).await {
-                    reservation = None;
+                    self.release_input(reader);
                     self.client.take_turns(count).await;
                     match self.executor.output.end_or_give().await {
                         Some(end) => return end,
@@ -187,6 +188,7 @@ impl Session {
                     let bundled = self.pipeline.run_bundle(&mut self.executor, &self.access, &self.transaction, reader, prefetched + 1);
                     if bundled > 0 {
                         prefetched = prefetched + 1 - bundled;
+                        self.release_input(reader);
                         self.client.take_turns(bundled).await;
                         if let Some(end) = self.executor.output.end_or_give().await {
                             return end;
@@ -198,8 +200,8 @@ impl Session {
                 self.client.tally.input_bytes.set(reader.rest().len());
                 match again.as_ref().map_or_else(|| reader.next_request(), |again| Ok(Some(again.words.args()))) {
                     Ok(Some(args)) => {
-                        reservation = None;
                         small(self.handle(args)).await;
+                        self.release_input(reader);
                         self.take_input_behind(reader);
                         self.take_turns().await;
                     }
@@ -210,7 +212,7 @@ impl Session {
                     return end;
                 }
             }
-            if let Some(end) = self.end_input(reader, &mut reservation).await {
+            if let Some(end) = self.end_input(reader).await {
                 return end;
             }
             if let Err(end) = self.receive(socket, reader).await {
@@ -221,7 +223,7 @@ impl Session {
 
     /// Called when all complete requests have run. It waits until there is room for more.
     #[inline]
-    async fn end_input(&mut self, reader: &RequestReader, reservation: &mut Option<Reservation>) -> Option<End> {
+    async fn end_input(&mut self, reader: &RequestReader) -> Option<End> {
         if self.refuses_native(reader.rest()) {
             return Some(End::Done);
         }
@@ -229,11 +231,11 @@ impl Session {
         self.redis.profiler.settle(&self.client.meter);
         self.executor.output.give();
         self.redis.common.io.expect_value(reader.unfinished());
-        // A large request that is still arriving counts against the core's budget for unfinished requests.
-        if reader.unfinished() > UNFINISHED_BYTES_FREE && reservation.is_none() {
-            *reservation = self.redis.common.admit.unfinished.take(reader.unfinished()).await;
-        }
         self.client.room().await;
+        if !self.is_input_free(reader) {
+            Box::pin(self.reserve_input(reader)).await;
+        }
+        self.read_ahead = None;
         self.client.conn.closed.get().then_some(End::Broken)
     }
 
@@ -308,6 +310,7 @@ impl Session {
         }
         loop {
             let count = self.scatter(reader).await;
+            self.release_input(reader);
             self.client.take_turns(count).await;
             let end = self.executor.output.end_or_give().await;
             if end.is_some() || !self.plan_round(reader) {
@@ -328,10 +331,10 @@ impl Session {
             reader.feed(&self.client.commands_of(&chunk));
             chunk.len()
         };
-        if self.access.has_databases_elsewhere {
-            // A round may take a commit, so it gets all requests that have arrived.
-            either(self.client.conn.take_in(&mut self.blocking.behind.bytes, plan::BYTES_MAX), async {}).await;
-            self.take_input_behind(reader);
+        self.client.conn.awaits_input.set(false);
+        // Reading ahead would pass the reservation of a large request.
+        if self.access.has_databases_elsewhere && reader.unfinished() <= plan::BYTES_MAX {
+            self.read_ahead(reader).await;
         }
         let (redis, client) = (&self.redis, &self.client);
         client.conn.has_heard.set(true);

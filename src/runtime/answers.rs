@@ -79,7 +79,7 @@ impl Common {
     /// Charges a waiting request's bytes to its connection. A forwarded request, or a part of a larger one, is charged at its origin.
     pub fn keep(&self, ticket: &Ticket, bytes: usize) -> Option<Kept> {
         match &ticket.origin {
-            Origin::Connection(conn) => Some(Kept::new(&self.admit, conn, bytes)),
+            Origin::Connection(conn) => Some(Kept::new(conn, bytes)),
             Origin::Core { .. } | Origin::Part(_) | Origin::Peer(_) | Origin::Local(_) | Origin::Nobody => None,
         }
     }

@@ -6,26 +6,36 @@
 
 use super::own_writes::OwnWrites;
 use super::stats::Timed;
+use crate::flow::account::{Holder, Lease, Stage};
 use crate::flow::admit::Admit;
+use crate::flow::backlog::{Backlog, PIECE_BYTES, WHOLE_BYTES_MAX};
+pub use crate::flow::backlog::{Piece, SharedBytes, move_behind};
 use crate::flow::budget::{Budget, Reservation};
 use ringkv_acl::UserId;
 use ringkv_base::limits::{
-    CONNECTION_BYTES_MAX, CONNECTION_OUT_BYTES_FREE, CONNECTION_OUT_BYTES_MAX, CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, IDLE_MS_MAX,
-    STALLED_MS_MAX,
+    CONNECTION_BYTES_MAX, CONNECTION_OUT_BYTES_FREE, CONNECTION_OUT_BYTES_MAX, CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, STALLED_MS_MAX,
+    UNFINISHED_BYTES_FREE,
 };
 use ringkv_base::time::Mono;
 use ringkv_io::SocketAddr;
-use ringkv_io::signal::Signal;
+use ringkv_io::signal::{Either, Signal, either};
 use ringkv_io::{Io, OnSent, Socket};
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// A buffer that grew for one large answer is not kept for small ones.
 const SPARE_BYTES_MAX: usize = 256 * 1024;
-/// Queued replies are stored in pieces of about this size. Each piece is freed when it is sent.
-const PIECE_BYTES: usize = 256 * 1024;
+/// Beyond its free allowance, a connection keeps a buffer only if one such for each connection fits into this.
+const ALL_SPARES_BYTES_MAX: usize = 8 << 20;
+/// A slice of the backlog takes 1 / this of the free memory for replies. The smallest is within the free allowance.
+const SLICE_PART: usize = 512;
+const SLICE_BYTES_MIN: usize = 8 * 1024;
+/// An upload reserves ahead as much as has arrived, within these bounds. The smaller one also counts as progress.
+const INPUT_STEP_BYTES: (usize, usize) = (16 * 1024, 256 * 1024);
+const STALLED_MAX: Duration = Duration::from_millis(STALLED_MS_MAX);
 /// How long replies may wait for more replies of their connection, while the core has other work.
 const HOLD_MAX: Duration = Duration::from_micros(500);
 /// This many bytes are sent without waiting for more.
@@ -41,12 +51,13 @@ pub struct Conn {
     outlet: Option<(Io, Socket)>,
     /// Encoded answers that were not sent yet.
     pub out: RefCell<Vec<u8>>,
-    /// The replies queued after `out`, and their total size. While there are any, `out` is not empty.
-    later: RefCell<VecDeque<Vec<u8>>>,
-    later_bytes: Cell<usize>,
+    /// The output that follows `out`.
+    later: RefCell<Backlog>,
     /// Bytes of answers that wait for the log.
     pub held_bytes: Cell<usize>,
-    /// Whether the client is a Pub/Sub subscriber. Then its output counts in the budget for messages.
+    /// The part of `held_bytes` that is charged as messages.
+    pub held_shared_bytes: Cell<usize>,
+    /// Whether the client may get push messages.
     is_listening: Cell<bool>,
     /// An empty buffer that becomes the next `out`.
     spare: Cell<Vec<u8>>,
@@ -54,11 +65,22 @@ pub struct Conn {
     sending: Cell<usize>,
     /// When that send began.
     sending_since: Cell<Mono>,
-    /// The reply bytes charged to the connection's budget, and the bytes beyond the free allowance charged to the core's.
+    /// The reply bytes charged to `answers`.
     counted: Cell<usize>,
-    counted_beyond: Cell<usize>,
-    /// The large request that is being received.
-    pub incoming: Cell<Option<Upload>>,
+    /// Pays for replies in the core's account. `output` is its lease for the unsent ones, beyond the free allowance.
+    pub replies: Rc<Holder>,
+    output: Lease,
+    /// Pays for a large request or transaction: see `reserve_input`.
+    pub input: Lease,
+    /// When the input last made progress, and its size then.
+    input_progress: Cell<(Mono, usize)>,
+    /// Whether the reader waits for the client to send more of that input.
+    pub awaits_input: Cell<bool>,
+    /// The id of the native request that is arriving.
+    pub incoming: Cell<Option<u64>>,
+    slowed_by: Cell<Option<Stage>>,
+    /// The id and address of a client of the Redis port.
+    pub name: Cell<Option<(u64, SocketAddr)>>,
     /// Whether the peer is a client rather than another node.
     pub is_client: Cell<bool>,
     /// The user and address of a native client.
@@ -72,7 +94,9 @@ pub struct Conn {
     pub own_writes: OwnWrites,
     /// The bytes of its waiting requests.
     kept: Cell<usize>,
-    /// The budget for its replies, both encoded and promised.
+    /// Pays for those beyond the free allowance.
+    waiting: Lease,
+    /// The window of the native protocol for its replies, both encoded and promised.
     answers: Rc<Budget>,
     /// Raised when replies were sent or a request has ended.
     pub drained: Signal,
@@ -90,38 +114,49 @@ pub struct Conn {
     pub timed: Cell<Option<Timed>>,
 }
 
-/// A large request that has not fully arrived. It holds a share of the core's budget for uploads.
-#[derive(Clone, Copy, Debug)]
-pub struct Upload {
-    pub id: u64,
-    pub since: Mono,
-    /// When its last bytes came.
-    pub last: Mono,
-}
+/// Marks a connection as slowed while it lives.
+struct Slowed<'a>(&'a Conn);
 
-impl Upload {
-    /// Whether it arrives too slowly, given that other requests may be waiting for its budget.
-    pub fn is_stuck(&self, now: Mono) -> bool {
-        now.since(self.since) >= Duration::from_millis(STALLED_MS_MAX) || now.since(self.last) >= Duration::from_millis(IDLE_MS_MAX)
+impl Drop for Slowed<'_> {
+    fn drop(&mut self) {
+        self.0.slowed_by.set(None);
     }
 }
 
 impl Conn {
-    /// Creates a connection that uses this core's budgets.
+    /// Creates a connection that uses this core's account.
     pub fn new(admit: &Rc<Admit>, outlet: Option<(Io, Socket)>) -> Conn {
+        Conn::with_stage(admit, outlet, Stage::Reply)
+    }
+
+    /// Stands for the caller of a job at its leader.
+    pub fn of_job(admit: &Rc<Admit>) -> Conn {
+        Conn::with_stage(admit, None, Stage::JobReply)
+    }
+
+    fn with_stage(admit: &Rc<Admit>, outlet: Option<(Io, Socket)>, stage: Stage) -> Conn {
+        let replies = admit.account.holder(stage);
+        admit.conns.update(|count| count + 1);
         Conn {
             admit: admit.clone(),
             outlet,
             out: RefCell::default(),
             later: RefCell::default(),
-            later_bytes: Cell::new(0),
+            held_shared_bytes: Cell::new(0),
             held_bytes: Cell::new(0),
             is_listening: Cell::new(false),
             spare: Cell::default(),
             sending: Cell::new(0),
             sending_since: Cell::default(),
             counted: Cell::new(0),
-            counted_beyond: Cell::new(0),
+            output: replies.charge(0),
+            replies,
+            input: admit.account.charge(Stage::Request, 0),
+            input_progress: Cell::default(),
+            awaits_input: Cell::new(false),
+            slowed_by: Cell::new(None),
+            name: Cell::new(None),
+            waiting: admit.account.charge(Stage::Waiting, 0),
             incoming: Cell::default(),
             is_client: Cell::default(),
             login: Cell::default(),
@@ -169,38 +204,106 @@ impl Conn {
 
     /// Bytes waiting or being sent.
     pub fn out_bytes(&self) -> usize {
-        self.out.borrow().len() + self.later_bytes.get() + self.held_bytes.get() + self.sending.get()
+        self.out.borrow().len() + self.later.borrow().bytes + self.held_bytes.get() + self.sending.get()
     }
 
     /// Moves replies to the end of the output queue.
     pub fn append(&self, answers: &mut Vec<u8>) {
         let (mut out, mut later) = (self.out.borrow_mut(), self.later.borrow_mut());
-        if later.is_empty() && (out.is_empty() || out.len() + answers.len() <= PIECE_BYTES) {
-            return move_behind(&mut out, answers);
+        if later.bytes == 0 && out.len() + answers.len() <= if out.is_empty() { WHOLE_BYTES_MAX } else { PIECE_BYTES } {
+            move_behind(&mut out, answers);
+        } else {
+            later.append(answers);
         }
-        // An empty piece would look like the end of the output.
-        if answers.is_empty() {
-            return;
+    }
+
+    /// Queues a shared buffer behind the output. It is copied if it fits into the free allowance.
+    pub fn append_shared(&self, bytes: &SharedBytes) {
+        if bytes.is_empty() || self.later.borrow().bytes == 0 && self.out_bytes() + bytes.len() <= CONNECTION_OUT_BYTES_FREE {
+            self.out.borrow_mut().extend_from_slice(bytes);
+        } else {
+            self.later.borrow_mut().push(Piece::Shared(bytes.clone()));
         }
-        self.later_bytes.set(self.later_bytes.get() + answers.len());
-        match later.back_mut().filter(|last| last.len() + answers.len() <= PIECE_BYTES) {
-            Some(last) => move_behind(last, answers),
-            None => {
-                let mut piece = Vec::new();
-                move_behind(&mut piece, answers);
-                later.push_back(piece);
+    }
+
+    /// The part of `out_bytes` that is charged as messages.
+    fn shared_bytes(&self) -> usize {
+        self.later.borrow().shared_bytes + self.held_shared_bytes.get()
+    }
+
+    /// Whether an empty buffer of this capacity may be kept for later use.
+    #[inline]
+    pub fn may_keep_buffer(&self, capacity: usize) -> bool {
+        capacity <= CONNECTION_OUT_BYTES_FREE || capacity <= SPARE_BYTES_MAX && capacity * self.admit.conns.get() <= ALL_SPARES_BYTES_MAX
+    }
+
+    /// Awaits memory of a stage. If that takes a wait, the client counts as slowed meanwhile. None: the connection is closed.
+    pub async fn slowed<T>(&self, stage: Stage, room: impl Future<Output = T>) -> Option<T> {
+        let (mut room, mut mark) = (pin!(room), None);
+        let marking = poll_fn(|context| {
+            let polled = room.as_mut().poll(context);
+            if polled.is_pending() && mark.is_none() {
+                self.admit.account.count_slowed(stage);
+                self.slowed_by.set(Some(stage));
+                mark = Some(Slowed(self));
             }
+            polled
+        });
+        match either(marking, self.drained.until(|| self.closed.get())).await {
+            Either::One(result) => Some(result),
+            Either::Other(()) => None,
         }
     }
 
-    /// The core's budget that this connection is charged to.
-    pub fn shared_budget(&self) -> &Rc<Budget> {
-        if self.is_listening.get() { &self.admit.messages } else { &self.admit.answers }
+    /// The stage for whose memory it waits.
+    pub fn slowed_by(&self) -> Option<Stage> {
+        self.slowed_by.get()
     }
 
-    /// Bytes that it holds of the core's budget.
-    pub fn shared_bytes(&self) -> usize {
-        self.counted_beyond.get()
+    /// Waits for room for a reply. None: the connection is closed.
+    pub async fn reserve_reply(&self, bytes: usize) -> Option<Lease> {
+        self.recount();
+        self.slowed(self.replies.stage, self.replies.reserve(bytes)).await
+    }
+
+    /// Waits until more input may be received. `arrived` bytes are buffered, of at least `size`. The caller resets `awaits_input` when
+    /// bytes arrive, and empties `input` when the request has run.
+    pub async fn reserve_input(&self, arrived: usize, size: usize) {
+        let Some((io, _)) = self.outlet.as_ref().filter(|_| size > UNFINISHED_BYTES_FREE) else { return self.input.resize(0) };
+        let (step_min, step_max) = INPUT_STEP_BYTES;
+        let claim = size.max(arrived + step_min);
+        let target = claim.min(arrived + arrived.clamp(step_min, step_max));
+        let held = self.input.bytes().min(target);
+        self.input.resize(held);
+        if held <= arrived {
+            self.slowed(Stage::Request, self.input.grow(target - held, claim - held)).await;
+        }
+        let (_, before) = self.input_progress.get();
+        if held <= arrived || !(before..before + step_min).contains(&arrived) {
+            self.input_progress.set((io.now(), arrived));
+        }
+        self.awaits_input.set(true);
+    }
+
+    /// Whether a native request of `bytes` may be accepted, although it may have to wait. The number of small ones is bounded.
+    #[inline]
+    pub fn may_keep(&self, bytes: usize) -> bool {
+        bytes <= UNFINISHED_BYTES_FREE || self.admit.account.fits(Stage::Waiting, self.kept.get() / 8 + bytes)
+    }
+
+    /// Waits until it may. Keep the lease until the request is accepted.
+    pub async fn room_to_keep(&self, bytes: usize) -> Option<Lease> {
+        if bytes <= UNFINISHED_BYTES_FREE { None } else { self.slowed(Stage::Waiting, self.waiting.holder().reserve(bytes)).await }
+    }
+
+    /// The client as the log names it.
+    pub(crate) fn describe(&self) -> String {
+        let name = match (self.name.get(), self.login.get()) {
+            (Some((id, address)), _) => format!("client id={id} addr={address}"),
+            (None, Some((_, address))) => format!("native client addr={address}"),
+            (None, None) => "a connection of another node".to_owned(),
+        };
+        format!("{name} with {} bytes of requests and {} of replies", self.input.bytes() + self.kept.get(), self.out_bytes())
     }
 
     pub fn is_listening(&self) -> bool {
@@ -209,20 +312,20 @@ impl Conn {
 
     /// Records that the client has become a subscriber, or is no longer one.
     pub fn set_listening(&self, is_listening: bool) {
-        self.shared_budget().release(self.counted_beyond.get());
         self.is_listening.set(is_listening);
-        self.shared_budget().charge(self.counted_beyond.get());
     }
 
-    /// The most reply bytes that it may hold now. The limit is low while the core's budget is used up.
+    /// The most reply bytes that it may hold now. The limit falls with the free memory, except for the link of another node.
     fn out_max(&self) -> usize {
-        if self.admit.answers.is_short() { CONNECTION_OUT_BYTES_FREE } else { CONNECTION_OUT_BYTES_MAX }
+        let share = if self.is_client.get() { self.admit.account.free(Stage::Reply) / 4 } else { usize::MAX };
+        share.clamp(CONNECTION_OUT_BYTES_FREE, CONNECTION_OUT_BYTES_MAX)
     }
 
     /// Whether another request may be accepted.
     #[inline]
     pub fn has_room(&self) -> bool {
-        self.out_bytes() < self.out_max()
+        let bytes = self.out_bytes();
+        (bytes < CONNECTION_OUT_BYTES_FREE || bytes < self.out_max())
             && self.pending.get() < CONNECTION_REQUESTS_MAX
             && self.kept.get() + FRAME_BYTES_MAX <= CONNECTION_BYTES_MAX
     }
@@ -232,11 +335,12 @@ impl Conn {
         self.drained.until(|| self.has_room() || self.closed.get()).await;
     }
 
-    /// Updates the connection's and the core's budget to the current size of the output.
+    /// Updates the connection's window and the core's account to the current size of the output.
     pub fn recount(&self) {
         let bytes = self.out_bytes();
         count(&self.answers, &self.counted, bytes);
-        count(self.shared_budget(), &self.counted_beyond, bytes.saturating_sub(CONNECTION_OUT_BYTES_FREE));
+        let beyond = bytes.saturating_sub(CONNECTION_OUT_BYTES_FREE);
+        self.output.resize(if beyond == 0 { 0 } else { beyond.saturating_sub(self.shared_bytes()) });
     }
 
     /// Reserves memory for a reply of about `bytes` without waiting. Returns `None` if that would leave too little for other replies.
@@ -246,7 +350,7 @@ impl Conn {
         if held > 0 && held + bytes > self.out_max() / 2 {
             return None;
         }
-        let beyond = if held + bytes <= CONNECTION_OUT_BYTES_FREE { None } else { Some(self.admit.answers.try_take(bytes)?) };
+        let beyond = if held + bytes <= CONNECTION_OUT_BYTES_FREE { None } else { Some(self.replies.try_reserve(bytes)?) };
         Some(Promise { conn: self.clone(), _own: self.answers.try_take(bytes)?, _beyond: beyond })
     }
 
@@ -256,15 +360,28 @@ impl Conn {
         self.recount();
         let own = self.answers.take(bytes).await?;
         let is_small = self.answers.held() <= CONNECTION_OUT_BYTES_FREE;
-        let beyond = if is_small { None } else { self.admit.answers.take(bytes).await };
+        let beyond = if is_small { None } else { Box::pin(self.reserve_reply(bytes)).await };
         let promise = Promise { conn: self.clone(), _own: own, _beyond: beyond };
         (!self.closed.get()).then_some(promise)
     }
 
-    /// Whether its replies hold some of the core's budget while the client has stopped reading.
-    pub fn is_stuck(&self, now: Mono) -> bool {
-        let since = now.since(self.sending_since.get());
-        self.counted_beyond.get() > 0 && self.sending.get() > 0 && since >= Duration::from_millis(STALLED_MS_MAX)
+    /// Whether the current send has taken so long.
+    pub(crate) fn is_deaf_for(&self, time: Duration, now: Mono) -> bool {
+        self.is_sending() && now.since(self.sending_since.get()) >= time
+    }
+
+    /// The bytes of a stage that it holds, if the client has stopped sending or reading them. A debtor counts as the whole stage.
+    pub(crate) fn stalled_bytes(&self, stage: Stage, now: Mono) -> usize {
+        let weight = |lease: &Lease| if lease.holder().is_debtor() { self.admit.account.cap(stage) } else { lease.bytes() };
+        let is_deaf = self.is_deaf_for(STALLED_MAX, now);
+        let is_mute = self.awaits_input.get() && now.since(self.input_progress.get().0) >= STALLED_MAX;
+        match stage {
+            _ if self.closed.get() => 0,
+            Stage::Request if is_mute => weight(&self.input),
+            Stage::Reply if is_deaf => weight(&self.output),
+            Stage::Message if is_deaf => self.shared_bytes(),
+            _ => 0,
+        }
     }
 
     /// Whether this is a client that has been idle for `idle_max`. Call it periodically: idle time counts from the last call that found
@@ -279,10 +396,12 @@ impl Conn {
     /// Counts the bytes of a waiting request: see `Kept`.
     fn keep(&self, bytes: usize) {
         self.kept.set(self.kept.get() + bytes);
+        self.waiting.resize(self.kept.get().saturating_sub(UNFINISHED_BYTES_FREE));
     }
 
     fn let_go(&self, bytes: usize) {
         self.kept.set(self.kept.get() - bytes);
+        self.waiting.resize(self.kept.get().saturating_sub(UNFINISHED_BYTES_FREE));
         self.drained.raise();
     }
 
@@ -307,18 +426,23 @@ impl Conn {
 
     /// Sends the output. If a send is in progress, its completion starts the next one.
     pub fn flush(self: &Rc<Conn>) {
-        self.recount();
-        let Some((io, socket)) = &self.outlet else { return };
-        if self.sending.get() == 0 && !self.closed.get() && !self.out.borrow().is_empty() {
+        if let Some((io, socket)) = &self.outlet
+            && self.sending.get() == 0
+            && !self.closed.get()
+            && (!self.out.borrow().is_empty() || self.later.borrow().bytes > 0)
+        {
             io.send_to(socket, self.take_out(io.now()), self.clone());
         }
+        self.recount();
     }
 
-    /// Takes `out` for sending, and moves the next queued piece into it.
+    /// Takes the next bytes for sending.
     fn take_out(&self, now: Mono) -> Vec<u8> {
-        let next = self.later.borrow_mut().pop_front();
-        self.later_bytes.set(self.later_bytes.get() - next.as_ref().map_or(0, Vec::len));
-        let out = self.out.replace(next.unwrap_or_else(|| self.spare.take()));
+        let out = if self.out.borrow().is_empty() {
+            self.later.borrow_mut().take((self.admit.account.free(Stage::Reply) / SLICE_PART).clamp(SLICE_BYTES_MIN, PIECE_BYTES))
+        } else {
+            self.out.replace(self.spare.take())
+        };
         self.sending.set(out.len());
         self.sending_since.set(now);
         out
@@ -339,20 +463,8 @@ impl Conn {
     /// Closes the connection of a client that does not read, and frees the replies that are not being sent.
     pub fn abandon(&self) {
         drop((self.out.take(), self.later.take()));
-        self.later_bytes.set(0);
         self.recount();
         self.close();
-    }
-}
-
-/// Moves `answers` to the end of `out`. A large buffer is handed over rather than copied, if `out` is empty. Otherwise it is shrunk.
-pub fn move_behind(out: &mut Vec<u8>, answers: &mut Vec<u8>) {
-    if out.is_empty() && answers.capacity() > PIECE_BYTES / 2 {
-        *out = std::mem::take(answers);
-    } else {
-        out.extend_from_slice(answers);
-        answers.clear();
-        answers.shrink_to(PIECE_BYTES / 2);
     }
 }
 
@@ -360,12 +472,9 @@ impl OnSent for Conn {
     fn sent(self: Rc<Conn>, outcome: std::io::Result<Vec<u8>>) {
         self.sending.set(0);
         match outcome {
-            Err(_) => {
-                self.recount();
-                self.close();
-            }
+            Err(_) => self.abandon(),
             Ok(emptied) => {
-                if emptied.capacity() <= SPARE_BYTES_MAX {
+                if self.may_keep_buffer(emptied.capacity()) {
                     self.spare.set(emptied);
                 }
                 // A dirty connection is flushed at the end of the turn.
@@ -392,7 +501,7 @@ pub struct Promise {
     conn: Rc<Conn>,
     _own: Reservation,
     /// The share of the core's budget, unless the reply is small.
-    _beyond: Option<Reservation>,
+    _beyond: Option<Lease>,
 }
 
 impl Drop for Promise {
@@ -404,28 +513,25 @@ impl Drop for Promise {
 
 impl Drop for Conn {
     fn drop(&mut self) {
-        self.shared_budget().release(self.counted_beyond.get());
+        self.admit.conns.update(|count| count - 1);
     }
 }
 
 /// Charges the bytes of a waiting request to its connection and core. They are released on drop.
 pub struct Kept {
-    admit: Rc<Admit>,
     conn: Rc<Conn>,
     bytes: usize,
 }
 
 impl Kept {
-    pub fn new(admit: &Rc<Admit>, conn: &Rc<Conn>, bytes: usize) -> Kept {
-        admit.keep(bytes);
+    pub fn new(conn: &Rc<Conn>, bytes: usize) -> Kept {
         conn.keep(bytes);
-        Kept { admit: admit.clone(), conn: conn.clone(), bytes }
+        Kept { conn: conn.clone(), bytes }
     }
 }
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        self.admit.let_go(self.bytes);
         self.conn.let_go(self.bytes);
     }
 }
@@ -433,9 +539,12 @@ impl Drop for Kept {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::future::Future;
-    use std::pin::pin;
+    use crate::flow::account::Account;
     use std::task::{Context, Poll, Waker};
+
+    fn admit() -> Rc<Admit> {
+        Admit::new(Account::new(4 << 20, None), 1 << 20, 1 << 20)
+    }
 
     fn holding(admit: &Rc<Admit>, bytes: usize) -> Rc<Conn> {
         let conn = Rc::new(Conn::new(admit, None));
@@ -446,38 +555,31 @@ mod tests {
 
     #[test]
     fn where_a_core_holds_all_it_may_each_connection_holds_little_and_small_answers_go_on() {
-        let budget = 4 * CONNECTION_OUT_BYTES_MAX;
-        let admit = Admit::new(1 << 20, 1 << 20, budget);
-        assert!(holding(&admit, CONNECTION_OUT_BYTES_MAX - 1).has_room(), "alone");
-        let mut deaf: Vec<_> = (0..5).map(|_| holding(&admit, CONNECTION_OUT_BYTES_MAX - 1)).collect();
-        assert!(admit.answers.is_short());
-        assert!(!holding(&admit, CONNECTION_OUT_BYTES_FREE).has_room() && holding(&admit, CONNECTION_OUT_BYTES_FREE - 1).has_room());
-        let context = &mut Context::from_waker(Waker::noop());
-        let conn = holding(&admit, 0);
-        let Poll::Ready(Some(small)) = pin!(conn.promise(CONNECTION_OUT_BYTES_FREE)).poll(context) else { panic!("free") };
-        drop(small);
-        assert!(conn.try_promise(CONNECTION_OUT_BYTES_FREE + 1).is_none());
+        let (admit, context) = (admit(), &mut Context::from_waker(Waker::noop()));
+        let deaf: Vec<_> = (0..5).map(|_| holding(&admit, CONNECTION_OUT_BYTES_MAX)).collect();
+        let conn = holding(&admit, CONNECTION_OUT_BYTES_FREE);
+        assert!(conn.has_room(), "the link of another node");
+        conn.is_client.set(true);
+        assert!(!conn.has_room());
+        conn.out.take();
+        let debt = holding(&admit, 0).try_promise(CONNECTION_OUT_BYTES_MAX).expect("one may overdraw");
+        assert!(conn.try_promise(CONNECTION_OUT_BYTES_FREE).is_some());
+        assert!(conn.has_room() && conn.try_promise(CONNECTION_OUT_BYTES_FREE + 1).is_none());
         let mut large = pin!(conn.promise(CONNECTION_OUT_BYTES_MAX));
-        assert!(large.as_mut().poll(context).is_pending());
-        let other = holding(&admit, CONNECTION_OUT_BYTES_FREE);
-        let mut given_up = pin!(other.promise(CONNECTION_OUT_BYTES_MAX));
-        assert!(given_up.as_mut().poll(context).is_pending());
-        other.close();
-        assert!(matches!(given_up.as_mut().poll(context), Poll::Ready(None)), "its connection ended");
-        for conn in deaf.drain(..2) {
+        assert!(large.as_mut().poll(context).is_pending() && conn.slowed_by() == Some(Stage::Reply));
+        for conn in deaf {
             drop(conn.take_out(Mono(7)));
-            let later = |ms| Mono(7).plus(Duration::from_millis(ms));
-            assert!(conn.is_stuck(later(STALLED_MS_MAX)) && !conn.is_stuck(later(STALLED_MS_MAX - 1)));
-            conn.sent(Ok(Vec::new()));
+            assert!(conn.stalled_bytes(Stage::Reply, Mono(7).plus(STALLED_MAX)) > 0);
+            assert_eq!(conn.stalled_bytes(Stage::Reply, Mono(6).plus(STALLED_MAX)), 0);
         }
-        assert!(matches!(large.as_mut().poll(context), Poll::Ready(Some(_))));
-        drop(deaf);
-        assert_eq!(admit.answers.held(), 0, "what ends gives back");
+        assert!(matches!(large.as_mut().poll(context), Poll::Ready(Some(_))) && conn.slowed_by().is_none());
+        drop(debt);
+        assert_eq!(admit.account.held(), 0);
     }
 
     #[test]
     fn a_client_is_idle_once_it_has_neither_asked_nor_waited_for_so_long() {
-        let conn = holding(&Admit::new(1 << 20, 1 << 20, 1 << 20), 0);
+        let conn = holding(&admit(), 0);
         let idle_at = |second: u64| conn.is_idle(Mono(second * 1_000_000_000), Duration::from_secs(10));
         assert!(!idle_at(0) && !idle_at(20), "a link of another node");
         conn.is_client.set(true);
@@ -495,7 +597,7 @@ mod tests {
 
     #[test]
     fn answers_wait_for_others_of_their_connection_a_moment_and_not_for_nobody() {
-        let conn = holding(&Admit::new(1 << 20, 1 << 20, 1 << 20), 100);
+        let conn = holding(&admit(), 100);
         let later = |held: Duration| Mono(7).plus(held);
         conn.dirty_since.set(Mono(7));
         assert!(!conn.waits_for_more(Mono(7)), "no other core has a request of it");
@@ -507,16 +609,14 @@ mod tests {
 
     #[test]
     fn kept_requests_are_bounded_and_one_larger_than_all_comes_in_alone() {
-        let admit = Admit::new(100, 50_000, 50_000);
-        let conn = Rc::new(Conn::new(&admit, None));
-        let first = Kept::new(&admit, &conn, 40_000);
-        assert!(admit.may_keep(10_000) && !admit.may_keep(10_001) && admit.may_keep(4096));
-        let context = &mut Context::from_waker(Waker::noop());
-        let mut large = pin!(admit.room_to_keep(1_000_000));
+        let (conn, context) = (holding(&admit(), 0), &mut Context::from_waker(Waker::noop()));
+        let first = Kept::new(&conn, 1 << 20);
+        assert!(conn.may_keep(10_000) && !conn.may_keep(1 << 20));
+        let mut large = pin!(conn.room_to_keep(CONNECTION_BYTES_MAX));
         assert!(large.as_mut().poll(context).is_pending());
         drop(first);
         assert!(large.as_mut().poll(context).is_ready());
-        let _alone = Kept::new(&admit, &conn, CONNECTION_BYTES_MAX);
-        assert!(!conn.has_room() && !admit.may_keep(10_000));
+        let _alone = Kept::new(&conn, CONNECTION_BYTES_MAX);
+        assert!(!conn.has_room() && !conn.may_keep(10_000) && conn.may_keep(4096));
     }
 }

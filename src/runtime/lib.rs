@@ -15,6 +15,7 @@ pub mod namespaces;
 pub mod node;
 pub(crate) mod own_writes;
 pub mod plan;
+pub mod pressure;
 pub mod refusals;
 pub mod replies;
 pub mod stats;
@@ -68,6 +69,7 @@ pub struct Common {
     pub locks: Rc<KeyLocks>,
     pub mailbox: Rc<Mailbox>,
     pub stats: Stats,
+    pub pressure: pressure::Pressure,
     pub node: Rc<NodeInfo>,
     pub answers: Answers,
     pub connections: Connections,
@@ -99,6 +101,7 @@ impl Common {
             locks: KeyLocks::new(seed),
             mailbox,
             stats: Stats::default(),
+            pressure: pressure::Pressure::default(),
             answers: Answers::default(),
             connections: Connections::default(),
             tls_acceptor: tls_acceptor::TlsAcceptor::default(),

@@ -52,7 +52,6 @@ pub struct Stats {
     requests: [Cell<u64>; KINDS],
     errors: [Cell<u64>; CODES],
     forwarded: Cell<u64>,
-    cut: Cell<u64>,
     memory_hits: Cell<u64>,
     memory_misses: Cell<u64>,
     malformed: Cell<u64>,
@@ -69,7 +68,6 @@ impl Default for Stats {
             requests: [const { Cell::new(0) }; KINDS],
             errors: [const { Cell::new(0) }; CODES],
             forwarded: Cell::new(0),
-            cut: Cell::new(0),
             memory_hits: Cell::new(0),
             memory_misses: Cell::new(0),
             malformed: Cell::new(0),
@@ -119,11 +117,6 @@ impl Stats {
         bump(&self.forwarded);
     }
 
-    /// A connection was ended because others waited for what it held.
-    pub fn cut(&self) {
-        bump(&self.cut);
-    }
-
     /// A link was closed because what came over it was no message.
     pub fn malformed(&self) {
         bump(&self.malformed);
@@ -159,7 +152,6 @@ impl Stats {
             }
         }
         report.count(&FORWARDED, &[], self.forwarded.get());
-        report.count(&CUT, &[], self.cut.get());
         report.count(&MEMORY_HITS, &[], self.memory_hits.get());
         report.count(&MEMORY_MISSES, &[], self.memory_misses.get());
         if self.malformed.get() + self.hints_not_kept.get() > 0 {
@@ -177,7 +169,6 @@ static REQUEST_TIMES: Meaning = Meaning {
 };
 static ERRORS: Meaning = counter("errors_total", "Requests answered with an error, by code.");
 static FORWARDED: Meaning = counter("forwarded_total", "Requests sent on to the core that owns their key.");
-static CUT: Meaning = counter("connections_cut_total", "Connections ended because others waited for the bytes that they held.");
 pub static MEMORY_HITS: Meaning = counter("memory_hits_total", "Reads answered from memory.");
 pub static MEMORY_MISSES: Meaning = counter("memory_misses_total", "Reads that memory could not answer.");
 static MALFORMED: Meaning = counter("peer_frames_malformed_total", "Links closed, or messages dropped, because what came was no message.");

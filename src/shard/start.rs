@@ -11,7 +11,7 @@ use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::strict::{convert, opening};
 use crate::front::{for_redis, session, welcome};
-use ringkv_base::limits::{CORE_ANSWER_BYTES_MIN, IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
+use ringkv_base::limits::{IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
 use ringkv_cluster::groups::{FIRST, GroupId};
@@ -44,6 +44,7 @@ use ringkv_redis::{Port, Redis};
 use ringkv_runtime::Common;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::errand::Errand;
+use ringkv_runtime::flow::account::Account;
 use ringkv_runtime::flow::admit::Admit;
 use ringkv_runtime::flow::rests::{self, Rests};
 use ringkv_runtime::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
@@ -334,9 +335,10 @@ async fn assemble(
     watcher: Option<&Rc<LeaderWatcher>>,
 ) -> Result<Rc<Shard>, StartFailure> {
     let (seed, memory_bytes) = (io.random_u64(), plan.memory_bytes);
-    // A leader's buffers come on top of those of its core.
+    // A leader's disk reads come on top of those of its core.
     let buffer_bytes = if leading.is_some() { (memory_bytes / 4).max(memory_bytes.min(LEADER_BYTES_MIN)) } else { memory_bytes };
-    let admit = Admit::with_written_max(buffer_bytes / 4, buffer_bytes / 8, (buffer_bytes / 4).max(CORE_ANSWER_BYTES_MIN), memory_bytes);
+    let account = leading.as_ref().and_then(|leading| leading.account.clone());
+    let admit = Admit::new(account.unwrap_or_else(|| Account::of_core(io, memory_bytes, plan.cores)), buffer_bytes / 4, memory_bytes);
     let common = Rc::new(Common::new(io, engine, admit, mailbox.clone(), NodeInfo::new(plan, layout), seed));
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());

@@ -52,7 +52,6 @@ use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
 use ringkv_runtime::Common;
-use ringkv_runtime::flow::budget::Budget;
 use ringkv_spread::locks::Owner;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -69,8 +68,6 @@ pub struct Crossing {
     last_number: Cell<u64>,
     /// Requests that another core has not answered yet.
     open: RefCell<Map<u64, Rc<Slot>>>,
-    /// The memory of fetched values.
-    fetched: Rc<Budget>,
     visits: RefCell<Map<(Owner, Part), Rc<host::Visit>>>,
     visit_ended: Signal,
     flags: flags::Tables,
@@ -114,7 +111,6 @@ impl Crossing {
             // Other groups may remember the numbers of an earlier leader.
             last_number: Cell::new(if leading.is_some() { io.random_u64() >> 24 } else { 0 }),
             open: RefCell::new(Map::with_hasher(Seeded(shared.seed))),
-            fetched: Budget::new(shared.common.admit.loaded.max()),
             visits: RefCell::new(Map::with_hasher(Seeded(shared.seed))),
             visit_ended: Signal::new(),
             flags: flags::Tables::default(),

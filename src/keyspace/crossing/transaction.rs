@@ -24,7 +24,7 @@ use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Listed, Page};
 use ringkv_command::stress::{self, Size};
 use ringkv_engine::EngineError;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Claim, Mode, Owner};
 use ringkv_wire::command::Durability;
@@ -113,7 +113,7 @@ pub struct Transaction {
     /// The last try has met a host whose clock disagrees about a value.
     waits_for_clock: bool,
     reserved: usize,
-    reservation: Option<Reservation>,
+    reservation: Option<Lease>,
 }
 
 impl Drop for Transaction {
@@ -192,7 +192,7 @@ impl Transaction {
             crossing.ask(part, Request::StoreOrder(key)).await?;
         }
         if self.reserved > LOADED_BYTES_FREE && self.reservation.is_none() {
-            self.reservation = crossing.fetched.take(self.reserved).await;
+            self.reservation = Some(crossing.common.admit.account.reserve(Stage::Fetch, self.reserved).await);
         }
         if let Some((part, claim)) = self.refused.take() {
             crossing.tally.borrow_mut().conflicts += 1;
@@ -345,7 +345,7 @@ impl Transaction {
         }
         self.reserved = 2 * held;
         self.reservation = None;
-        self.reservation = Some(self.crossing.fetched.try_take(self.reserved).ok_or(Stop::Again)?);
+        self.reservation = Some(self.crossing.common.admit.account.holder(Stage::Fetch).try_reserve(self.reserved).ok_or(Stop::Again)?);
         Ok(())
     }
 

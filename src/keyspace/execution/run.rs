@@ -20,7 +20,7 @@ use ringkv_command::stress::{self, Path, Size};
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell};
@@ -56,8 +56,8 @@ pub struct Attempt {
     pub now_ms: WallMs,
     random: u64,
     pub pins: RefCell<Pins>,
-    /// The bytes that the pins may hold, reserved from the core's budget for loaded values.
-    reservation: Option<(usize, Reservation)>,
+    /// The bytes that the pins may hold, reserved from the core's account.
+    reservation: Option<Lease>,
     /// If the pins hold more, the command becomes a long command, which can release them.
     pub(crate) bytes_max: usize,
     /// Whether a read may return the last durable value of a key that has newer writes. The caller sets it before each run.
@@ -162,6 +162,10 @@ impl Attempt {
     /// A disk read failed.
     pub async fn load(&mut self, database: &Rc<DatabasePart>, missing: Vec<(Space, Vec<u8>)>) -> Result<(), EngineError> {
         let admit = &database.shared.common.admit;
+        // Ranks are loaded by an attempt of their own, which may need the overdraft.
+        if missing.iter().any(|(space, _)| *space == Space::Ranks) {
+            self.reservation = self.reservation.take().map(|lease| admit.account.charge(Stage::Load, lease.bytes()));
+        }
         let at_once = admit.reads_at_once(read_bytes_max(&missing));
         let mut missing = missing.into_iter();
         loop {
@@ -174,18 +178,17 @@ impl Attempt {
             if held > self.bytes_max {
                 return Ok(());
             }
-            let reserved = self.reservation.as_ref().map_or(stress::size(Size::Loaded, LOADED_BYTES_FREE), |(bytes, _)| *bytes);
+            let reserved = self.reservation.as_ref().map_or(stress::size(Size::Loaded, LOADED_BYTES_FREE), Lease::bytes);
             if held <= reserved {
                 continue;
             }
             // Reserve twice as much, so that a command that needs more does not restart for each key.
             let bytes = 2 * held;
             self.reservation = None;
-            self.reservation =
-                admit.loaded.try_take(bytes).filter(|_| !stress::happens(Path::ReservationRefused)).map(|reservation| (bytes, reservation));
+            self.reservation = admit.account.holder(Stage::Load).try_reserve(bytes).filter(|_| !stress::happens(Path::ReservationRefused));
             if self.reservation.is_none() {
                 self.pins.borrow_mut().clear();
-                let reservation = admit.loaded.take(bytes).await.map(|reservation| (bytes, reservation));
+                let reservation = Some(admit.account.reserve(Stage::Load, bytes).await);
                 *self = Attempt { reservation, bytes_max: self.bytes_max, guard: self.guard, ..Attempt::new(database) };
                 return Ok(());
             }

@@ -4,7 +4,7 @@ use crate::messages::coded::Coded;
 use ringkv_io::signal::Signal;
 use ringkv_io::{Io, Socket};
 use ringkv_peers::stream::Stream;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_wire::relay::{HEADER_BYTES, seal_frame};
 use std::cell::RefCell;
 
@@ -57,7 +57,7 @@ pub async fn receive_message<T: Coded>(stream: &mut Stream) -> Option<T> {
 #[derive(Default)]
 pub struct Outgoing {
     bytes: RefCell<Vec<u8>>,
-    reservations: RefCell<Vec<Reservation>>,
+    reservations: RefCell<Vec<Lease>>,
     filled: Signal,
     emptied: Signal,
 }
@@ -72,7 +72,7 @@ impl Outgoing {
     }
 
     /// These cover the next message.
-    pub fn keep_until_sent(&self, reservations: Vec<Reservation>) {
+    pub fn keep_until_sent(&self, reservations: Vec<Lease>) {
         self.reservations.borrow_mut().extend(reservations);
     }
 

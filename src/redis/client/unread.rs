@@ -1,8 +1,8 @@
 //! How much a client of the Redis port may leave unread (`client-output-buffer-limit`).
 //!
 //! Libraries write a whole pipeline before they read its first answer, so answers are kept instead of waiting for a reader. A client that
-//! goes past its limit is disconnected, and so notices. Beside these limits, all clients of a core share its budgets
-//! (`ringkv_runtime::flow::admit`).
+//! goes past its limit is disconnected, and so notices. Beside these limits, all clients of a core share its account
+//! (`ringkv_runtime::flow::account`).
 
 use ringkv_base::time::Mono;
 use ringkv_keyspace::values::OutputLimit;

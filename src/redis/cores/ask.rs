@@ -15,6 +15,7 @@ use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_keyspace::run::storage_error;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::pressure::Cut;
 use ringkv_script::Scripts;
 use std::rc::Rc;
 
@@ -63,7 +64,7 @@ impl Redis {
             .all()
             .iter()
             .filter(|client| client.conn.is_listening() && client.about.borrow().port != Port::Sentinel)
-            .for_each(|client| client.cut());
+            .for_each(|client| client.cut_for(Cut::MissedMessages));
     }
 
     /// Asks all other cores and groups, and answers for this one.

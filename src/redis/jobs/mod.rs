@@ -28,7 +28,7 @@ mod waves;
 use offers::Offer;
 use ringkv_acl::UserId;
 use ringkv_base::time::Mono;
-use ringkv_command::table::{Flag, How, Server};
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::Boxed;
 use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::unattended::Forwarded;
@@ -107,10 +107,26 @@ impl Job {
         matches!(self.caller.id, Caller::SEVERAL | Caller::SEVERAL_CROSSING)
     }
 
+    /// Whether its replies may be dropped for lack of memory. Then it runs again.
+    pub(crate) fn may_repeat(&self) -> bool {
+        self.caller.watch.is_none() && are_reads(&self.commands.rows)
+    }
+
     /// Whether it may run twice.
     pub(crate) fn only_reads(&self) -> bool {
         self.commands.rows.iter().all(|row| row.has_flag(Flag::ReadOnly) || matches!(row.how, How::Own(Server::Info)))
     }
+}
+
+/// Whether commands and transactions only read keys.
+fn are_reads(rows: &[&CommandSpec]) -> bool {
+    rows.iter().all(|row| row.has_flag(Flag::ReadOnly) || matches!(row.how, How::Own(Server::Multi | Server::Exec)))
+}
+
+/// Whether a command usually replies with stored values. It is slow, so ask only while memory is short.
+pub(crate) fn returns_data(row: &CommandSpec) -> bool {
+    let is_counter = row.name.contains("incr") || row.name.contains("decr");
+    matches!(row.how, How::Eval) || row.key_groups.contains("access") && !row.has_flag(Flag::VariableKeyAccess) && !is_counter
 }
 
 /// The job that a client without a socket stands for.

@@ -8,10 +8,10 @@ use super::notes::{self, Noted, Notes, Slot};
 use super::offers::{Offer, Unconfirmed};
 use super::running::Running;
 use super::together::Together;
-use super::{Answered, Cancel, Job};
+use super::{Answered, Cancel, Job, are_reads, returns_data};
 use crate::Redis;
 use crate::session::transaction::Watched;
-use ringkv_base::limits::{ROUND_ANSWER_BYTES_MAX, ROUND_NOTE_MS};
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_ANSWER_BYTES_MAX, ROUND_BYTES_MAX, ROUND_NOTE_MS, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
 use ringkv_command::stress::{self, Size};
 use ringkv_command::table::{CommandSpec, Flag};
@@ -23,7 +23,7 @@ use ringkv_keyspace::outgoing::{Outgoing, receive_message};
 use ringkv_keyspace::unattended::{Halt, Replies};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::Common;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -44,7 +44,9 @@ pub(crate) struct Progress {
     pub answered: Answered,
     pub(super) note: LastNote,
     /// For large replies.
-    pub reservations: Vec<Reservation>,
+    pub reservations: Vec<Lease>,
+    /// Pays for the commands of another core until they have run.
+    commands_lease: Option<Lease>,
 }
 
 /// The newest note of a job.
@@ -144,6 +146,8 @@ pub(crate) struct Guest {
     /// The sender knows `Keep`.
     keeps_replies: Cell<bool>,
     unconfirmed: Unconfirmed,
+    /// The room for the job that has just arrived.
+    next_lease: Cell<Option<Lease>>,
     /// The sender is on another node.
     is_remote: Cell<bool>,
     pub(super) watches: RefCell<BTreeMap<u64, Vec<Watched>>>,
@@ -163,6 +167,9 @@ pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u
         let receiving = async {
             while let Some(message) = receive_message(&mut stream).await {
                 stream.release();
+                if let ToLeader::Run { job, .. } = &message {
+                    guest.next_lease.set(room_for(&redis, job).await);
+                }
                 guest.clone().hear(message);
                 guest.out.until_below(UNSENT_BYTES_MAX).await;
                 if io.slice_is_over() {
@@ -174,6 +181,17 @@ pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u
         guest.close();
         Some(())
     })
+}
+
+/// Pays for a job that has arrived. A large one has a lane of its own, which is not read while it waits for room.
+async fn room_for(redis: &Redis, job: &Job) -> Option<Lease> {
+    let (account, bytes) = (&redis.common.admit.account, job.commands.program.word_bytes());
+    if bytes <= UNFINISHED_BYTES_FREE {
+        return None;
+    }
+    let may_block = job.commands.rows.last().is_some_and(|row| row.has_flag(Flag::Blocking));
+    let may_wait = bytes > ROUND_BYTES_MAX && job.caller.watch.is_none() && !may_block;
+    Some(if may_wait { account.reserve(Stage::Job, bytes).await } else { account.charge(Stage::Job, bytes) })
 }
 
 impl LocalLeader for Redis {
@@ -253,7 +271,7 @@ impl Guest {
     }
 
     fn begin(self: &Rc<Guest>, redis: Rc<Redis>, number: u64, job: Rc<Job>, is_repeated: bool) {
-        let (mut progress, told) = (Progress::default(), redis.told());
+        let (mut progress, told) = (Progress { commands_lease: self.next_lease.take(), ..Progress::default() }, redis.told());
         progress.answered.replies = Replies::with_room_for(&job.commands);
         let halt = (!is_repeated).then(|| self.run_from_memory(&redis, number, &job, &mut progress));
         // A read that has seen an uncommitted write must not hold up the reads of others.
@@ -277,7 +295,11 @@ impl Guest {
         let is_plain = job.caller.tracking.is_none() && job.caller.watch.is_none();
         let database = redis.databases.get(job.commands.number).filter(|_| is_plain).ok_or(Halt::Waits)?;
         let (looks, began, timed) = (looks_of(redis), io.read_clock(), progress.answered.replies.times.len());
-        let mut written = None;
+        let (account, mut written) = (&redis.common.admit.account, None);
+        let (first, begun) = (progress.answered.replies.ends.len(), progress.answered.replies.bytes.len());
+        if job.commands.writes && account.is_full(Stage::JobReply) && job.commands.rows[first..].iter().any(|row| returns_data(row)) {
+            return Err(Halt::Waits);
+        }
         let halt = loop {
             let (last, replies) = (engine.last(), &mut progress.answered.replies);
             let ran = database.run_next(&job.commands, replies, !redis.profiler.wants_each_time() && !redis.monitors.is_on());
@@ -292,6 +314,17 @@ impl Guest {
             }
         };
         let answered = &mut progress.answered;
+        let (bytes, replies) = (answered.replies.bytes.len() - begun, &mut answered.replies);
+        if bytes > CONNECTION_OUT_BYTES_FREE {
+            if !account.fits(Stage::JobReply, bytes) && written.is_none() && are_reads(&job.commands.rows[first..replies.ends.len()]) {
+                // A session runs the reads again, and waits for room.
+                replies.bytes = replies.bytes[..begun].to_vec();
+                replies.ends.truncate(first);
+                replies.times.truncate(timed);
+                return Err(Halt::Waits);
+            }
+            progress.reservations.push(account.charge(Stage::JobReply, bytes));
+        }
         let timed_ns: u64 = answered.replies.times[timed..].iter().map(|(_, ns)| ns).sum();
         answered.shared_ns += (io.read_clock().since(began).as_nanos() as u64).saturating_sub(timed_ns);
         add_looks(redis, looks, answered);
@@ -352,7 +385,8 @@ impl Guest {
     }
 
     /// Sends the replies of a job once their receipt is fulfilled.
-    pub(super) fn finish(self: &Rc<Guest>, redis: &Redis, number: u64, progress: Progress) {
+    pub(super) fn finish(self: &Rc<Guest>, redis: &Redis, number: u64, mut progress: Progress) {
+        progress.commands_lease = None;
         if progress.answered.replies.receipt.is_fulfilled(&redis.common.engine) {
             return self.send_done(number, progress);
         }
@@ -362,7 +396,7 @@ impl Guest {
         self.held.borrow_mut().push((number, progress));
     }
 
-    fn send_done(&self, number: u64, Progress { mut answered, note, reservations }: Progress) {
+    fn send_done(&self, number: u64, Progress { mut answered, note, reservations, .. }: Progress) {
         self.done.update(|done| done + 1);
         self.unacknowledged.borrow_mut().extend(note.slot.map(|slot| (self.done.get(), slot)));
         answered.replies.receipt = Receipt::FULFILLED;

@@ -362,7 +362,9 @@ impl Tracking {
         let (common, values) = (&self.clients.common, &self.clients.shared.values);
         let keys_max = usize::try_from(values.tracking_keys_max.get()).unwrap_or(0);
         for _ in 0..at_once {
-            let Some(tracked) = self.readers.take_surplus(keys_max, common.admit.messages.max(), common.io.random_u64()) else { return };
+            let Some(tracked) = self.readers.take_surplus(keys_max, common.admit.account.limit() / 3 * 2, common.io.random_u64()) else {
+                return;
+            };
             self.tell_readers(&tracked, 0, Receipt::FULFILLED);
         }
     }

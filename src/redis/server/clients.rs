@@ -263,11 +263,13 @@ pub(crate) fn line_of(client: &Rc<Client>, redis: &Redis) -> String {
     let (about, tally, now) = (client.about.borrow(), &client.tally, redis.common.io.now());
     let (out, waiting) = (client.conn.out.borrow(), client.held());
     let kept = client.conn.out_bytes() - out.len();
+    // Some libraries refuse unknown fields in CLIENT INFO. A client that asks about itself is not slowed.
+    let slowed = client.conn.slowed_by().map(|stage| format!(" slowed={}", stage.name())).unwrap_or_default();
     let own = size_of::<Client>() + tally.input_bytes.get() + tally.argument_bytes.get() + tally.queue_bytes.get();
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} watch={} qbuf={} qbuf-free=0 \
          argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={kept} tot-mem={} events={} cmd={} user={user} redir={} resp={} \
-         lib-name={} lib-ver={}",
+         lib-name={} lib-ver={}{slowed}",
         about.id,
         about.address,
         own_address(redis),

@@ -161,7 +161,7 @@ async fn serve(redis: Rc<Redis>, _counted: Counted, socket: Socket, (about, sess
     reader.feed(&rest);
     drop(rest);
     let number = client.about.borrow().database;
-    let (end, session_state) = match find_database(&redis, number).await {
+    let (end, mut session_state) = match find_database(&redis, number).await {
         Ok(database) => {
             let mut session = Session::new(redis.clone(), client.clone(), database);
             session.unpack(session_state);
@@ -175,6 +175,10 @@ async fn serve(redis: Rc<Redis>, _counted: Counted, socket: Socket, (about, sess
         // SWAPDB has moved it since the connection came or left for here.
         Err(core) => (End::Moves(usize::from(core)), session_state),
     };
+    if !matches!(end, End::Moves(_)) {
+        (reader, session_state) = (reader.emptied(), SessionState::none());
+    }
+    conn.input.resize(0);
     let (id, is_target) = (client.about.borrow().id, client.about.borrow().is_target);
     if is_target && !matches!(end, End::Moves(_)) {
         redis.tracking.target_gone(id);

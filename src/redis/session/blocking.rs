@@ -24,7 +24,7 @@ use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::{is_nothing, storage_error};
 use ringkv_runtime::Common;
 use ringkv_runtime::conn::Conn;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::{COPIES_EVERY, Receipt};
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
@@ -350,8 +350,7 @@ impl Blocking {
     /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.
     pub(super) async fn wait_out_pause(&mut self, executor: &mut CommandRunner, transaction: &Transaction, row: &CommandSpec) {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
-        let has_writes =
-            matches!(row.how, How::Own(Server::Exec)) && transaction.queue.as_ref().is_some_and(|queue| queue.queued.may_write);
+        let has_writes = matches!(row.how, How::Own(Server::Exec)) && transaction.queue.as_ref().is_some_and(|queue| queue.may_write);
         let held = || redis.pause.holds(row, has_writes, redis.common.io.now());
         if held().is_none() {
             return;
@@ -439,7 +438,7 @@ enum WaitEnd {
 pub(super) struct Behind {
     pub bytes: Vec<u8>,
     /// Its part of the core's memory budget, if it is large.
-    reservation: Option<Reservation>,
+    reservation: Option<Lease>,
 }
 
 impl Behind {
@@ -452,7 +451,7 @@ impl Behind {
             return;
         }
         if self.reservation.is_none() {
-            self.reservation = common.admit.unfinished.try_take(BEHIND_BYTES_MAX);
+            self.reservation = common.admit.account.try_reserve(Stage::Request, BEHIND_BYTES_MAX);
         }
         let room = if self.reservation.is_some() { BEHIND_BYTES_MAX } else { 0 };
         if !conn.take_in(&mut self.bytes, room).await {

@@ -9,7 +9,6 @@ use super::executor::{CommandRunner, Steps};
 use super::transaction::Transaction;
 use crate::Redis;
 use crate::client::Wants;
-use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::tree::is_same;
 use ringkv_command::words::row_of;
@@ -160,7 +159,7 @@ impl Pipeline {
         let database = executor.database.clone();
         let at = executor.output.bytes.len();
         let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
-        if kind == Bundle::Writes && !redis.common.may_write(cost()) {
+        if kind == Bundle::Writes && (executor.client.conn.replies.is_stage_full() || !redis.common.may_write(cost())) {
             return 0;
         }
         // The keyspace refuses a bundle that writes an awaited key. The likely keys show most of those without running it.
@@ -173,15 +172,11 @@ impl Pipeline {
         let done = executor.try_steps(&database, Steps::Few(&steps), &attempt, 0);
         executor.may_be_older = false;
         let Ok(receipt) = done else { return 0 };
-        let beyond = (executor.output.bytes.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
-        if beyond > 0 {
-            let reservation = redis.common.admit.answers.try_take(beyond);
-            if reservation.is_none() && kind == Bundle::Reads {
-                // Run them one by one, so that each can wait for memory.
-                executor.output.bytes.truncate(at);
-                return 0;
-            }
-            executor.output.reservations.extend(reservation);
+        if kind == Bundle::Writes {
+            executor.output.cover(executor.output.bytes.len() - at, None);
+        } else if !executor.output.cover_or_drop(at) {
+            // Run them one by one, so that each can wait for memory.
+            return 0;
         }
         executor.output.depend_on(receipt);
         let rows = &rows[..attempt.ran.get()];

@@ -26,6 +26,7 @@ use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::{Attempt, CLUSTER_DOWN};
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Conn;
+use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::commits::Pending;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -294,17 +295,19 @@ fn client_of_call(redis: &Redis, database: u8, user: UserId) -> Rc<Client> {
 fn keep_answer(redis: &Redis, job: &mut Job) {
     let Some(bytes) = job.ran.as_ref().map(|ran| ran.frames.len()) else { return };
     if job.reservation.is_none() {
-        job.reservation = redis.common.admit.called.try_take(bytes);
+        job.reservation = redis.common.admit.account.holder(Stage::Call).try_reserve(bytes);
     }
     if job.reservation.is_none() && job.stamp().is_none() {
         (job.ran, job.wanted) = (None, bytes);
+    } else if job.reservation.is_none() {
+        job.reservation = Some(redis.common.admit.account.charge(Stage::Call, bytes));
     }
 }
 
 /// Waits for the room that an answer lacked. False: there was none in time, and the client was told.
 async fn room_for_answer(redis: &Redis, job: &mut Job) -> bool {
     if job.wanted > 0 && job.reservation.is_none() {
-        job.reservation = within(&redis.common.io, job.deadline, redis.common.admit.called.take(job.wanted)).await.flatten();
+        job.reservation = within(&redis.common.io, job.deadline, redis.common.admit.account.reserve(Stage::Call, job.wanted)).await;
         if job.reservation.is_none() {
             redis.common.fail(&job.ticket, ErrorCode::Overloaded, NO_ROOM);
             return false;

@@ -14,6 +14,7 @@ use ringkv_keyspace::follower::Freshness;
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::command::ErrorCode;
@@ -87,7 +88,8 @@ async fn answer_calls(redis: &Rc<Redis>, calls: &mut VecDeque<Call>) -> Result<(
         redis.figures.add(Count::Commands, answered.replies.ends.len() as u64);
         for reply in answered.replies.iter() {
             // With its room, a reply is never made a second time.
-            let reservation = within(io, until, redis.common.admit.called.take(reply.len())).await.flatten().ok_or(Unanswered::Unknown)?;
+            let reservation =
+                within(io, until, redis.common.admit.account.reserve(Stage::Call, reply.len())).await.ok_or(Unanswered::Unknown)?;
             let mut call = Call { reservation: Some(reservation), ..calls.pop_front().ok_or(Unanswered::Unknown)? };
             redis.figures.answered(reply);
             call.ran(Receipt::FULFILLED, reply);

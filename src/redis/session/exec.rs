@@ -25,7 +25,7 @@ impl Session {
     /// Whether the transaction may run: its user still has the rights, its databases have room, and no busy script holds them. If not, the
     /// transaction is discarded and the client gets the error.
     pub(super) async fn can_exec(&mut self) -> bool {
-        let Some(queue) = self.transaction.queue.as_ref().map(|queue| &queue.queued).filter(|queue| !queue.is_void) else { return true };
+        let Some(queue) = self.transaction.queue.as_ref().filter(|queue| !queue.is_void) else { return true };
         let unchecked = if queue.checked == Some(self.redis.common.users.generation()) { 0 } else { queue.program.len() };
         let lost = queue.program.steps(0..unchecked).find_map(|step| {
             let (row, words) = as_it_came(step.args)?;
@@ -72,12 +72,12 @@ impl Session {
             self.answer().error("ERR EXEC without MULTI");
             return Ok(());
         };
-        let program = Rc::new(std::mem::take(&mut queue.queued.program));
-        let done = self.run_queue(&queue.queued, &program).await;
+        let program = Rc::new(std::mem::take(&mut queue.program));
+        let done = self.run_queue(&queue, &program).await;
         self.executor.watched.clear();
         if matches!(done, Err(SessionError::Swapped)) {
             // EXEC restarts once the session has the other database.
-            queue.queued.program = Rc::into_inner(program).expect("nobody runs it any more");
+            queue.program = Rc::into_inner(program).expect("nobody runs it any more");
             self.transaction.queue = Some(queue);
         } else if program.bytes() > LARGE_BYTES
             && let Some(mut program) = Rc::into_inner(program)
@@ -87,8 +87,6 @@ impl Session {
                 while program.dismantle() {
                     io.yield_now().await;
                 }
-                // This releases its part of the memory budget.
-                drop(queue);
             }));
         }
         done

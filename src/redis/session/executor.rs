@@ -1,11 +1,14 @@
 //! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
 
-use super::output::{GATHERED_BYTES_MAX, Output};
+use super::output::Output;
 use super::routing::{Habit, Route};
 use crate::Redis;
 use crate::client::Client;
+use crate::jobs::returns_data;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
 use ringkv_base::time::Mono;
+use ringkv_command::table::{CommandSpec, Flag};
+use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::database::DatabasePart;
@@ -14,7 +17,7 @@ use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
 use ringkv_keyspace::turns::Alone;
 use ringkv_keyspace::unattended::LOADS_MAX;
 use ringkv_keyspace::view::Guard;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use std::cell::Cell;
@@ -75,6 +78,10 @@ impl<'a> Steps<'a> {
             Steps::Few(steps) => steps[at],
             Steps::Many(portion) => portion.program.step(portion.range.start + at),
         }
+    }
+
+    fn rows(self) -> impl Iterator<Item = Option<&'static CommandSpec>> {
+        (0..self.len()).map(move |at| row_of(self.get(at).args))
     }
 
     pub(super) fn to_portion(self) -> Portion {
@@ -193,68 +200,81 @@ impl CommandRunner {
                 Box::pin(common.pace.join(cost, common.io.now(), &common.engine).come()).await;
             }
         }
-        if self.database.is_spread()
-            && let route @ (Route::There(_) | Route::Crossing) = self.route(steps)
-        {
-            return Box::pin(self.run_elsewhere(route, is_lost, steps, bytes.is_some())).await;
-        }
-        let database = self.database.clone();
         // The holder of the lock must not wait for other clients to free memory. A native call accounts for its answer itself.
-        let is_counted = !is_alone && self.deadline.is_none();
-        let (mut attempt, mut reservation, mut loads) = (Attempt::new(&database), None, 0);
+        let may_wait = !is_alone && (self.deadline.is_none() || self.client.job.is_some());
+        let mut reserved = None;
         loop {
-            // Check in each round: another client may have locked the database while this one waited for the disk.
-            if !is_alone && !database.turns.admits(bytes.is_some()) {
-                self.output.give();
-                drop(attempt);
-                Box::pin(database.turns.admitted(bytes.is_some())).await;
-                attempt = Attempt::new(&database);
-            }
-            if is_lost() {
-                return Ok(None);
-            }
-            if !is_alone && self.is_swapped() {
-                return Err(SessionError::Swapped);
-            }
-            if !self.watched.is_empty() && !self.are_watched_at_hand() {
-                break;
-            }
-            let at = self.output.bytes.len();
-            match self.try_steps(&database, steps, &attempt, loads) {
-                Ok(receipt) => {
-                    let beyond = (self.output.bytes.len() - at).saturating_sub(CONNECTION_OUT_BYTES_FREE);
-                    if beyond > 0 && is_counted && reservation.is_none() {
-                        reservation = self.redis.common.admit.answers.try_take(beyond);
-                        if reservation.is_none() && bytes.is_none() {
-                            drop(attempt);
-                            reservation = Box::pin(self.wait_for_answer_room(at, beyond)).await;
-                            attempt = Attempt::new(&database);
-                            continue;
-                        }
+            let ran = 'ran: {
+                if self.database.is_spread()
+                    && let route @ (Route::There(_) | Route::Crossing) = self.route(steps)
+                {
+                    break 'ran Box::pin(self.run_elsewhere(route, is_lost, steps, bytes.is_some())).await?;
+                }
+                let database = self.database.clone();
+                let (mut attempt, mut loads) = (Attempt::new(&database), 0);
+                let is_long = loop {
+                    // Check in each round: another client may have locked the database while this one waited for the disk.
+                    let lacks_room = bytes.is_some() && may_wait && reserved.is_none() && self.lacks_room_for(steps);
+                    if lacks_room || !is_alone && !database.turns.admits(bytes.is_some()) {
+                        drop(attempt);
+                        reserved = Box::pin(self.wait_for_turn(lacks_room, bytes.is_some())).await.or(reserved);
+                        attempt = Attempt::new(&database);
                     }
-                    self.output.reservations.extend(reservation);
-                    self.output.depend_on(receipt);
-                    return Ok(Some(at));
+                    if is_lost() {
+                        return Ok(None);
+                    } else if !is_alone && self.is_swapped() {
+                        return Err(SessionError::Swapped);
+                    } else if !self.watched.is_empty() && !self.are_watched_at_hand() {
+                        break false;
+                    }
+                    let at = self.output.bytes.len();
+                    match self.try_steps(&database, steps, &attempt, loads) {
+                        Ok(receipt) => {
+                            self.output.depend_on(receipt);
+                            break 'ran Some(at);
+                        }
+                        Err(RunError::Retry(Retry::Yield)) => break true,
+                        Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break false,
+                        Err(RunError::Retry(retry)) => loads += Box::pin(attempt.prepare(&database, retry)).await?,
+                        Err(RunError::Failed(error)) => return Err(error.into()),
+                    }
+                };
+                drop(attempt);
+                if is_long {
+                    break 'ran Box::pin(self.run_long(is_lost, is_alone, steps, bytes.is_some())).await?;
                 }
-                Err(RunError::Retry(Retry::Yield)) => {
-                    drop(attempt);
-                    return Box::pin(self.run_long(is_lost, is_alone, steps, bytes.is_some())).await;
-                }
-                Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break,
-                Err(RunError::Retry(retry)) => loads += Box::pin(attempt.prepare(&database, retry)).await?,
-                Err(RunError::Failed(error)) => return Err(error.into()),
-            }
+                Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, bytes.is_some())).await?
+            };
+            let Some(at) = ran.filter(|at| self.output.bytes.len() - at > CONNECTION_OUT_BYTES_FREE && may_wait) else { return Ok(ran) };
+            let Some(lease) = Box::pin(self.pay_for_reply(at, steps, reserved)).await? else { return Ok(ran) };
+            reserved = Some(lease);
         }
-        drop((attempt, reservation));
-        Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, bytes.is_some())).await
     }
 
-    /// Drops the answer from `at` on while it waits for memory. The caller repeats the read afterwards.
-    async fn wait_for_answer_room(&mut self, at: usize, bytes: usize) -> Option<Reservation> {
-        self.output.bytes.truncate(at);
-        self.output.bytes.shrink_to(GATHERED_BYTES_MAX);
+    /// Whether writes must wait, because their replies may be large and the account is full.
+    #[inline]
+    fn lacks_room_for(&self, steps: Steps<'_>) -> bool {
+        self.client.conn.replies.is_stage_full() && steps.rows().flatten().any(returns_data)
+    }
+
+    /// Waits for room if that is lacking, and then until the database admits the command.
+    async fn wait_for_turn(&mut self, lacks_room: bool, writes: bool) -> Option<Lease> {
         self.output.give();
-        self.redis.common.admit.answers.take(bytes).await
+        let reserved = if lacks_room { self.output.room_for_unknown().await } else { None };
+        if !self.database.turns.admits(writes) {
+            self.database.turns.admitted(writes).await;
+        }
+        reserved
+    }
+
+    /// Pays for the reply from `at` on. If it returns a lease, the reply was dropped, and the caller runs the reads again.
+    async fn pay_for_reply(&mut self, at: usize, steps: Steps<'_>, reserved: Option<Lease>) -> Result<Option<Lease>, SessionError> {
+        let bytes = self.output.bytes.len() - at;
+        if self.output.settle(bytes, reserved, || steps.rows().all(|row| row.is_some_and(|row| row.has_flag(Flag::ReadOnly)))) {
+            return Ok(None);
+        }
+        self.output.drop_from(at);
+        self.output.reserve(bytes).await.map(Some).ok_or_else(|| SessionError::Refused("ERR the client has gone".into()))
     }
 
     async fn run_long(

@@ -9,7 +9,7 @@ use crate::blocking::wait::can_go_back;
 use crate::client::rights::as_it_came;
 use crate::client::{ALL_NODES, About};
 use crate::jobs::lanes::{Lanes, Sent, Watching};
-use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
+use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered, returns_data};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::table::{Action, CommandSpec, How, Server};
@@ -24,6 +24,7 @@ use ringkv_keyspace::run::{CLUSTER_DOWN, is_nothing};
 use ringkv_keyspace::watchers::Touched;
 use ringkv_peers::masters::replica_id;
 use ringkv_peers::release::REPLICA_SHARES;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::reply::reply_len;
@@ -283,8 +284,16 @@ impl Session {
         Some(self.executor.take_answered(answered))
     }
 
-    /// An answer has at least one reply.
-    pub(super) async fn outcome_of(&mut self, mut job: Rc<Job>, mut group: Option<GroupId>) -> Outcome {
+    /// An answer has at least one reply. The replies are paid for until the next `Output::give`.
+    pub(super) async fn outcome_of(&mut self, job: Rc<Job>, group: Option<GroupId>) -> Outcome {
+        if self.client.conn.replies.is_stage_full() && job.commands.writes && job.commands.rows.iter().any(|row| returns_data(row)) {
+            Box::pin(self.executor.output.room_for_unknown()).await;
+        }
+        self.outcome_with(job, group, None).await
+    }
+
+    /// The same if the session may have reserved room for the replies.
+    pub(super) async fn outcome_with(&mut self, mut job: Rc<Job>, mut wished: Option<GroupId>, mut reserved: Option<Lease>) -> Outcome {
         let (lanes, io) = (self.executor.lanes(), self.redis.common.io.clone());
         let row = *job.commands.rows.last().expect("a job has a command");
         if can_go_back(row.action) && self.client.conn.has_ended() {
@@ -292,13 +301,22 @@ impl Session {
         }
         let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(WAY_BACK));
         for _ in 0..RETURNS_MAX {
-            let group = group.take().unwrap_or_else(|| self.redis.group_for(&job.commands));
-            let sent = lanes.send(group, job);
+            let group = wished.take().unwrap_or_else(|| self.redis.group_for(&job.commands));
+            let sent = lanes.send(group, job.clone());
             self.client.conn.begin_request();
-            let outcome = within(&io, until, self.attend(row, group, &sent)).await;
+            let outcome = within(&io, until, self.attend(row, group, &sent, &mut reserved)).await;
             self.client.conn.end_request();
             match outcome {
                 Some(Ok(answered)) if answered.replies.ends.is_empty() => io.sleep(RETURN_PAUSE).await,
+                Some(Ok(answered)) if self.executor.deadline.is_none() => {
+                    let bytes = answered.replies.bytes.len();
+                    if self.executor.output.settle(bytes, reserved.take(), || job.may_repeat()) {
+                        return Ok(answered);
+                    }
+                    drop(self.executor.take_answered(answered));
+                    reserved = Some(Box::pin(self.executor.output.reserve(bytes)).await.ok_or(Unanswered::Unknown)?);
+                    wished = Some(group);
+                }
                 Some(outcome) => return outcome,
                 None if sent.withdraw() => return Err(Unanswered::Refused(format!("{CLUSTER_DOWN}{}", lanes.watcher.of(group).trouble()))),
                 None => {
@@ -312,7 +330,7 @@ impl Session {
     }
 
     /// Waits for a job. If it may block, this also watches the client.
-    async fn attend(&mut self, row: &CommandSpec, group: GroupId, sent: &Sent) -> Outcome {
+    async fn attend(&mut self, row: &CommandSpec, group: GroupId, sent: &Sent, reserved: &mut Option<Lease>) -> Outcome {
         let takes = matches!(row.how, How::Wait(..) | How::WaitIf(_));
         if !takes && !matches!(row.how, How::Own(Server::Wait | Server::Waitaof | Server::Replication)) {
             return sent.outcome().await;
@@ -330,6 +348,7 @@ impl Session {
                 continue;
             }
             if takes && sent.has_blocked() && !client.is_waiting.replace(true) {
+                *reserved = None;
                 self.executor.output.end_answer(false);
                 self.executor.output.give();
             }

@@ -31,7 +31,7 @@ async fn open(running: &Rc<Running>) -> Headless {
         port: caller.slots_node.map_or(Port::Redis, |node| Port::Slots { node }),
         ..About::new(caller.id, SocketAddr::from(([0, 0, 0, 0], 0)), redis.common.io.now())
     };
-    let mut client = Client::new(about, Rc::new(Conn::new(&redis.common.admit, None)), &redis.clients);
+    let mut client = Client::new(about, Rc::new(Conn::of_job(&redis.common.admit)), &redis.clients);
     client.job = Some(running.clone());
     client.tally.is_no_touch.set(commands.is_untouched);
     let database = find_database(redis, commands.number).await.expect("a group has a part of each database");

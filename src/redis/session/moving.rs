@@ -5,7 +5,7 @@ use super::Session;
 use super::blocking::Restart;
 use super::executor::{Carried, CommandRunner};
 use super::output::End;
-use super::transaction::{Queue, Queued};
+use super::transaction::Queued;
 use crate::client::{Client, Wants};
 use crate::cores::words::{Question, SwapQuestion};
 use crate::swap::find_database;
@@ -43,7 +43,7 @@ impl Session {
     pub(super) fn pack(self, client: &Client) -> SessionState {
         SessionState {
             again: self.blocking.again,
-            queue: self.transaction.queue.map(|queue| queue.queued),
+            queue: self.transaction.queue,
             wants: client.wants.get(),
             is_no_evict: client.tally.is_no_evict.get(),
             is_no_touch: client.tally.is_no_touch.get(),
@@ -52,10 +52,10 @@ impl Session {
 
     pub(super) fn unpack(&mut self, session_state: SessionState) {
         self.blocking.again = session_state.again;
-        self.transaction.queue = session_state.queue.map(|queued| Queue::of(queued, &self.redis.common.admit));
+        self.transaction.queue = session_state.queue;
         let (client, queue) = (&self.client, self.transaction.queue.as_ref());
-        client.queued.set(queue.map(Queue::len));
-        client.tally.queue_bytes.set(queue.map_or(0, Queue::bytes));
+        client.queued.set(queue.map(Queued::len));
+        client.tally.queue_bytes.set(queue.map_or(0, Queued::bytes));
         client.wants.set(session_state.wants);
         client.tally.is_no_evict.set(session_state.is_no_evict);
         client.tally.is_no_touch.set(session_state.is_no_touch);

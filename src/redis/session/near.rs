@@ -1,13 +1,11 @@
 //! Reads that need no job: those of a partition that this core leads, and after READONLY those that a replica can answer.
 
 use super::Session;
-use super::output::GATHERED_BYTES_MAX;
 use crate::client::{About, Wants};
 use crate::jobs::serve::looks_of;
 use crate::routing::coordinator::only_key;
 use crate::routing::nearest;
 use arrayvec::ArrayVec;
-use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_command::words::row_of;
@@ -81,15 +79,11 @@ impl Session {
         attempt.may_be_older.set(self.transaction.watching.is_none() && database.may_show_older());
         let begun = output.bytes.len();
         let receipt = database.run(steps, &attempt, &mut output.answer()).ok()?;
-        let beyond = (output.bytes.len() - begun).saturating_sub(CONNECTION_OUT_BYTES_FREE);
-        let reservation = (beyond > 0).then(|| redis.common.admit.answers.try_take(beyond));
         // A fulfilled receipt includes the leader's lease.
-        if !receipt.is_fulfilled(&leader.common.engine) || matches!(reservation, Some(None)) {
-            output.bytes.truncate(begun);
-            output.bytes.shrink_to(GATHERED_BYTES_MAX);
+        if !receipt.is_fulfilled(&leader.common.engine) || !output.try_cover(output.bytes.len() - begun) {
+            output.drop_from(begun);
             return None;
         }
-        output.reservations.extend(reservation.flatten());
         let (hits, misses) = looks_of(&leader);
         redis.figures.add(Count::Hits, hits - looks.0);
         redis.figures.add(Count::Misses, misses - looks.1);
@@ -128,9 +122,9 @@ impl Session {
         let (args, number) = (reader.args_ahead(&self.round.ahead, 0), self.client.about.borrow().database);
         let may_read =
             matches!(row.how, How::Run(_)) && !row.has_words && self.transaction.watching.is_none() && self.access.has_rights(row, args);
-        let has_room = self.redis.common.admit.answers.held() < self.redis.common.admit.answers.max();
-        (may_read && has_room && follower.read_at_once(number, self.freshness(), (row, args), &mut self.executor.output.answer()))
-            .then(|| self.take_reads(reader, &[row]))
+        let begun = self.executor.output.bytes.len();
+        let has_read = may_read && follower.read_at_once(number, self.freshness(), (row, args), &mut self.executor.output.answer());
+        (has_read && self.executor.output.cover_or_drop(begun)).then(|| self.take_reads(reader, &[row]))
     }
 
     /// After READONLY: lets a replica answer the next reads, and returns how many they were.
@@ -149,7 +143,16 @@ impl Session {
         });
         let requests = Vec::from_iter((0..rows.len()).map(|at| reader.args_ahead(&self.round.ahead, at)));
         redis.profiler.settle(&self.client.meter);
-        let replies = nearest::read(&self.redis, &lanes.watcher, (group, database), self.freshness(), is_resp3, &requests).await;
+        let (freshness, mut reserved) = (self.freshness(), None);
+        let replies = loop {
+            let replies = nearest::read(&redis, &lanes.watcher, (group, database), freshness, is_resp3, &requests).await;
+            let bytes = replies.iter().flatten().map(Vec::len).sum();
+            if self.executor.output.settle(bytes, reserved, || true) {
+                break replies;
+            }
+            drop(replies);
+            reserved = Some(self.executor.output.reserve(bytes).await?);
+        };
         let is_refused = matches!(replies.first(), Some(None))
             && redis.settings.values.serves_stale.get() == 0
             && lanes.watcher.of(group).find().await.is_none();

@@ -3,13 +3,13 @@
 use crate::client::Client;
 use ringkv_command::table::Action;
 use ringkv_engine::Engine;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::rc::Rc;
 
 /// Answers are handed over once they have this many bytes, even if more requests are waiting.
-pub(super) const GATHERED_BYTES_MAX: usize = 64 * 1024;
+const GATHERED_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a session ends on this core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) enum End {
 
 /// A command writes with `answer` and names the commits that it saw with `depend_on`. Later `give` hands all of it to the client.
 pub(super) struct Output {
-    client: Rc<Client>,
+    pub client: Rc<Client>,
     pub bytes: Vec<u8>,
     /// The bytes must not be sent before this receipt is fulfilled.
     pub needed: Receipt,
@@ -34,8 +34,8 @@ pub(super) struct Output {
     seen: Receipt,
     /// The offset in `bytes` of the running command's answer.
     pub begun: usize,
-    /// The part of the core's memory budget that large answers in `bytes` hold.
-    pub reservations: Vec<Reservation>,
+    /// The part of the core's account that large answers in `bytes` hold.
+    pub reservations: Vec<Lease>,
     /// Set if the session ends after the running command.
     pub end: Option<End>,
     /// A command may have published a message since the last `Session::deliver_published`.
@@ -80,6 +80,9 @@ impl Output {
     /// Hands the answers to the client, which sends them when their receipt is fulfilled.
     pub(super) fn give(&mut self) {
         self.client.give(self.needed, &mut self.bytes);
+        if !self.client.conn.may_keep_buffer(self.bytes.capacity()) {
+            self.bytes = Vec::new();
+        }
         self.seen = self.seen.and(self.needed);
         self.needed = Receipt::FULFILLED;
         self.begun = 0;

@@ -4,7 +4,6 @@
 //! time.
 
 use super::executor::{CommandRunner, SessionError, Steps};
-use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_command::table::Flag;
 use ringkv_command::words::row_of;
 use ringkv_keyspace::crossing::commands::{Commands, Ran};
@@ -188,9 +187,6 @@ impl CommandRunner {
     pub(super) fn add_replies(&mut self, replies: &[u8]) -> usize {
         let at = self.output.bytes.len();
         self.output.bytes.extend_from_slice(replies);
-        if replies.len() > CONNECTION_OUT_BYTES_FREE && self.deadline.is_none() {
-            self.output.reservations.extend(self.redis.common.admit.answers.try_take(replies.len() - CONNECTION_OUT_BYTES_FREE));
-        }
         at
     }
 

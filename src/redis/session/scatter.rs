@@ -6,8 +6,10 @@ use super::Session;
 use super::executor::{SessionError, Steps};
 use super::output::End;
 use super::plan::{APART, BYTES_MAX, REDIRECTED, Round};
+use super::room::free_consumed;
 use super::routing::Route;
 use crate::client::Wants;
+use crate::jobs::lanes::Sent;
 use crate::jobs::{Answered, Job, Unanswered};
 use crate::routing::coordinator::Choice;
 use crate::stats::monitor::Giver;
@@ -20,9 +22,13 @@ use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::places::Part;
 use ringkv_keyspace::program::{Program, Step, Work};
 use ringkv_keyspace::unattended::Forwarded;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_spread::PartitionId;
 use ringkv_wire::resp::{Args, RequestReader};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 
 /// During a round of more commands, the session receives the next ones.
 const LONG_ROUND: usize = 32;
@@ -35,6 +41,42 @@ struct Share {
     next: usize,
     /// There was no memory for so many bytes of replies, so they were dropped.
     dropped: usize,
+    may_repeat: bool,
+    /// Pays for large replies until the client has got them.
+    lease: Option<Lease>,
+}
+
+impl Share {
+    fn new(partition: PartitionId, replies: Result<Replies, Unanswered>, may_repeat: bool) -> Share {
+        Share { partition, replies, next: 0, dropped: 0, may_repeat, lease: None }
+    }
+
+    fn bytes(&self) -> usize {
+        self.replies.as_ref().map_or(0, |replies| replies.bytes.len())
+    }
+
+    fn is_used_up(&self) -> bool {
+        self.replies.as_ref().is_ok_and(|replies| replies.ends.len() == self.next)
+    }
+
+    /// Frees the replies. The commands of those that the client has not got run again.
+    fn drop_replies(&mut self) {
+        let dropped = if self.is_used_up() { self.dropped } else { self.bytes() };
+        *self = Share { dropped, ..Share::new(self.partition, Ok(Replies::default()), false) };
+    }
+}
+
+/// Waits until one of the jobs is over, and returns its position.
+async fn first_over(open: &[(PartitionId, bool, Rc<Sent>)]) -> usize {
+    poll_fn(|context| match open.iter().position(|(.., sent)| sent.is_over()) {
+        Some(at) => Poll::Ready(at),
+        None => {
+            // A signal keeps the waker.
+            open.iter().for_each(|(.., sent)| _ = pin!(sent.changed.wait()).poll(context));
+            Poll::Pending
+        }
+    })
+    .await
 }
 
 fn step_of<'a>(row: &CommandSpec, args: Args<'a>) -> Step<'a> {
@@ -62,10 +104,9 @@ impl Session {
         let count = round.planned.len();
         reader.skip(&round.ahead, count);
         if !self.blocking.behind.bytes.is_empty() {
-            // A reader frees what it has consumed only when it runs dry.
-            let rest = std::mem::replace(reader, reader.emptied());
-            reader.feed(rest.rest());
+            free_consumed(reader);
             self.take_input_behind(reader);
+            self.read_ahead = Some(redis.common.admit.account.charge(Stage::Request, reader.rest().len()));
         }
         self.note_ran(count, round.planned.last().map(|(row, _)| *row));
         round.redirections.clear();
@@ -111,7 +152,8 @@ impl Session {
                 if seat.position == 0 {
                     self.executor.note_answered(answered);
                 }
-                let reply = replies.get(seat.position).filter(|reply| !row.has_flag(Flag::ReadOnly) || self.lacking_bytes(reply) == 0)?;
+                let reply = replies.get(seat.position)?;
+                self.executor.output.settle(reply.len(), None, || row.has_flag(Flag::ReadOnly)).then_some(())?;
                 self.note_leader_reply(row, || args);
                 self.executor.add_replies(reply);
                 replies.time_of(seat.position).unwrap_or(shared_ns / replies.ends.len() as u64)
@@ -133,14 +175,14 @@ impl Session {
         let (mut redirections, mut is_in_multi) = (round.redirections.iter(), false);
         for (at, (row, partition)) in round.planned.iter().enumerate() {
             let args = || reader.args_ahead(&round.ahead, at);
-            let mut share = shares.iter_mut().find(|share| share.partition == *partition);
-            if let Some(share) = share.as_mut().filter(|share| share.replies.as_ref().is_ok_and(|replies| replies.ends.len() == share.next))
-            {
+            let index = shares.iter().position(|share| share.partition == *partition);
+            if let Some(index) = index.filter(|index| shares[*index].is_used_up()) {
+                self.prepare_to_wait(&mut shares, index);
                 if !self.access.has_databases_elsewhere {
                     Box::pin(self.run_left_over(row, args())).await;
                     continue;
                 }
-                **share = Box::pin(self.run_rest(round, reader, at, share.dropped)).await;
+                shares[index] = Box::pin(self.run_rest(round, reader, at, shares[index].dropped)).await;
             }
             let (begun, mut ns) = (self.executor.output.bytes.len(), None);
             let was_in_multi = is_in_multi;
@@ -148,7 +190,7 @@ impl Session {
             if is_in_multi {
                 self.answer().status(if was_in_multi { "QUEUED" } else { "OK" });
             }
-            match share {
+            match index.map(|index| &mut shares[index]) {
                 None => self.answer().error(redirections.next().expect("a command without a job is redirected")),
                 Some(Share { replies: Ok(replies), next, .. }) => {
                     self.note_leader_reply(row, args);
@@ -162,6 +204,18 @@ impl Session {
                 Some(Share { replies: Err(why), .. }) => self.executor.say_unanswered(why),
             }
             self.count_reply(row, begun, ns.map(|ns| (ns, args())));
+        }
+        self.executor.output.reservations.extend(shares.into_iter().filter_map(|share| share.lease));
+    }
+
+    /// Frees the replies that the client has got. If there is no room for the next ones, it also frees those that can be made again.
+    fn prepare_to_wait(&mut self, shares: &mut [Share], next: usize) {
+        let is_short = shares[next].dropped > 0;
+        if shares.iter().any(|share| share.lease.is_some()) {
+            self.executor.output.give();
+        }
+        for share in shares.iter_mut().filter(|share| share.is_used_up() || is_short && share.may_repeat && share.lease.is_some()) {
+            share.drop_replies();
         }
     }
 
@@ -209,40 +263,45 @@ impl Session {
             let caller = self.executor.caller();
             let send = |(part, commands): (Part, Forwarded)| {
                 let job = Job { commands, caller };
-                (part.partition, job.only_reads(), lanes.send(part.partition & !APART, Rc::new(job)))
+                (part.partition, job.may_repeat(), lanes.send(part.partition & !APART, Rc::new(job)))
             };
-            for (partition, only_reads, sent) in jobs.into_iter().map(send).collect::<Vec<_>>() {
+            let mut open: Vec<_> = jobs.into_iter().map(send).collect();
+            while !open.is_empty() {
                 if receives {
-                    let receiving = self.client.conn.take_in(&mut self.blocking.behind.bytes, BYTES_MAX);
-                    Box::pin(either(sent.changed.until(|| sent.is_over()), receiving)).await;
+                    let bytes_max = self.read_ahead_bytes();
+                    Box::pin(either(first_over(&open), self.client.conn.take_in(&mut self.blocking.behind.bytes, bytes_max))).await;
                 }
+                // Replies are paid for as they arrive.
+                let (partition, may_repeat, sent) = open.swap_remove(first_over(&open).await);
                 let outcome = sent.outcome().await.inspect(|answered| ns += answered.shared_ns);
                 let replies = outcome.map(|answered| self.executor.take_answered(answered));
-                shares.push(self.new_share(partition, replies, only_reads));
+                shares.push(self.new_share(partition, replies, may_repeat));
             }
         } else {
-            shares.extend(jobs.iter().map(|(part, _)| self.new_share(part.partition, Ok(Replies::default()), false)));
+            shares.extend(jobs.iter().map(|(part, job)| Share::new(part.partition, Ok(Replies::default()), !job.writes)));
             // If the log has failed, each command finds that out by itself.
             let is_settled = self.executor.settle_here().await.is_ok();
             for (part, replies) in if is_settled { Box::pin(redis.crossing.forward(jobs)).await } else { Vec::new() } {
-                shares.iter_mut().find(|share| share.partition == part.partition).expect("it was asked").replies =
-                    Ok(replies.unwrap_or_default());
+                let share = shares.iter_mut().find(|share| share.partition == part.partition).expect("it was asked");
+                *share = self.new_share(part.partition, Ok(replies.unwrap_or_default()), share.may_repeat);
             }
         }
         self.client.meter.begin(Mono(redis.common.io.read_clock().0.saturating_sub(ns)));
         shares
     }
 
-    /// The memory that replies need of the core's budget, if that does not have it.
-    fn lacking_bytes(&self, replies: &[u8]) -> usize {
-        let beyond = replies.len().saturating_sub(CONNECTION_OUT_BYTES_FREE);
-        if beyond > 0 && self.redis.common.admit.answers.try_take(beyond).is_none() { beyond } else { 0 }
-    }
-
     /// Reads for whose replies there is no memory run again later.
     fn new_share(&self, partition: PartitionId, replies: Result<Replies, Unanswered>, may_repeat: bool) -> Share {
-        let dropped = replies.as_ref().ok().filter(|_| may_repeat).map_or(0, |replies| self.lacking_bytes(&replies.bytes));
-        Share { partition, replies: if dropped > 0 { Ok(Replies::default()) } else { replies }, next: 0, dropped }
+        let (mut share, account) = (Share::new(partition, replies, may_repeat), &self.redis.common.admit.account);
+        if share.bytes() > CONNECTION_OUT_BYTES_FREE {
+            // The session may wait for more room while it keeps this, so the lease must not be an overdraft.
+            if may_repeat && !account.fits(Stage::Reply, share.bytes()) {
+                share.drop_replies();
+            } else {
+                share.lease = Some(account.charge(Stage::Reply, share.bytes()));
+            }
+        }
+        share
     }
 
     /// Sends the requests from `at` on again that their partition has left, once the client has room for more replies.
@@ -250,17 +309,20 @@ impl Session {
         let partition = round.planned[at].1;
         self.executor.output.give();
         self.client.room().await;
+        let room = if wanted > 0 { self.executor.output.reserve(wanted).await } else { None };
         if self.executor.output.end == Some(End::Done) || self.client.conn.closed.get() {
             return self.new_share(partition, Err(Unanswered::Unknown), false);
         }
-        let room = if wanted > 0 { self.redis.common.admit.answers.take(wanted).await } else { None };
         let (_, commands) = self.jobs_of(round, reader, (at..round.planned.len()).filter(|at| round.planned[*at].1 == partition)).remove(0);
         self.redis.profiler.settle(&self.client.meter);
-        let outcome = self.outcome_of(Rc::new(Job { commands, caller: self.executor.caller() }), Some(partition & !APART)).await;
+        let job = Rc::new(Job { commands, caller: self.executor.caller() });
+        let outcome = self.outcome_with(job.clone(), Some(partition & !APART), room).await;
         self.client.meter.begin(self.redis.common.io.now());
         let replies = outcome.map(|answered| self.executor.take_answered(answered));
-        drop(room);
-        self.new_share(partition, replies, false)
+        // The output pays for the first reply. Others may stay here for longer.
+        let later = replies.as_ref().map_or(0, |replies| replies.bytes.len() - replies.ends.iter().find(|end| **end > 0).unwrap_or(&0));
+        let lease = (later > CONNECTION_OUT_BYTES_FREE).then(|| self.redis.common.admit.account.charge(Stage::Reply, later));
+        Share { lease, ..Share::new(partition, replies, job.may_repeat()) }
     }
 
     /// Runs a command that its partition has left: its key has moved, the database was swapped, or the replies before it were large.

@@ -14,12 +14,12 @@ use ringkv_keyspace::crossing::commands::{number_of, target_of};
 use ringkv_keyspace::crossing::flags::Watch;
 use ringkv_keyspace::program::{Program, Step, Work};
 use ringkv_keyspace::watchers::Touched;
-use ringkv_runtime::flow::admit::Admit;
-use ringkv_runtime::flow::budget::Reservation;
 use ringkv_wire::resp::{Args, OwnedArgs};
 
-/// A transaction reserves memory in steps of this size. The first step is free.
-const RESERVED_AT_ONCE: usize = 256 * 1024;
+/// The memory of a queued command, and of each of its words, beside their bytes.
+const OVERHEAD_BYTES: usize = 8;
+/// The offsets of a `Program` have 32 bits.
+const QUEUED_BYTES_MAX: usize = 3 << 30;
 
 /// A key whose change makes the next EXEC fail.
 pub(crate) struct Watched {
@@ -36,7 +36,7 @@ pub(crate) struct Watched {
 #[derive(Default)]
 pub(super) struct Transaction {
     /// Set from MULTI until EXEC or DISCARD.
-    pub queue: Option<Queue>,
+    pub queue: Option<Queued>,
     pub watched: Vec<Watched>,
     /// Set instead if a leader has the watched keys.
     pub watching: Option<Watching>,
@@ -48,23 +48,29 @@ impl Transaction {
         self.queue.is_some()
     }
 
+    /// What the session pays for the queued commands.
+    #[inline]
+    pub(super) fn used_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.used_bytes)
+    }
+
     /// MULTI.
     pub(super) fn begin(&mut self, client: &Client) {
-        self.queue = Some(Queue::default());
+        self.queue = Some(Queued::default());
         client.queued.set(Some(0));
     }
 
     /// Makes EXEC fail, if a transaction is open.
     pub(super) fn void(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.queued.is_void = true;
+            queue.is_void = true;
         }
     }
 
     /// Adds a command to the open transaction.
     ///
     /// # Errors
-    /// The command is not allowed in a transaction, or there is no memory for it.
+    /// The command is not allowed in a transaction, or the transaction is too large.
     pub(super) fn enqueue(
         &mut self,
         redis: &Redis,
@@ -79,12 +85,14 @@ impl Transaction {
             return Err(why);
         }
         let queue = self.queue.as_mut().expect("the caller has seen that a transaction is open");
-        if !queue.is_covered(&redis.common.admit) {
-            return Err("ERR the transaction is too large: others have queued commands, too, or it takes half of the node's memory");
+        // The client's node has checked the size of a job.
+        if client.job.is_none() && queue.used_bytes > QUEUED_BYTES_MAX.min(redis.common.admit.written_max / 2) {
+            return Err("ERR the transaction is too large: it takes more than half of a core's memory");
         }
-        queue.queued.checked.get_or_insert(redis.common.users.generation());
+        queue.used_bytes += args.bytes() + OVERHEAD_BYTES * (1 + args.len());
+        queue.checked.get_or_insert(redis.common.users.generation());
         let is_spread = || redis.databases.get(client.about.borrow().database).is_some_and(|database| database.is_spread());
-        queue.queued.add(row, args, client.about.borrow().user, is_spread);
+        queue.add(row, args, client.about.borrow().user, is_spread);
         client.queued.set(Some(queue.len()));
         client.tally.queue_bytes.set(queue.bytes());
         Ok(())
@@ -143,6 +151,8 @@ fn cannot_join(row: &CommandSpec) -> Option<&'static str> {
 #[derive(Default)]
 pub(super) struct Queued {
     pub program: Program,
+    /// The memory that the program has touched.
+    used_bytes: usize,
     /// Some command may write.
     pub is_write: bool,
     /// Some command may add data.
@@ -159,47 +169,15 @@ pub(super) struct Queued {
     pub checked: Option<u64>,
 }
 
-/// The queued commands, with their part of the core's memory budget for transactions.
-#[derive(Default)]
-pub(super) struct Queue {
-    pub queued: Queued,
-    reservations: Vec<Reservation>,
-    /// The memory that the reservations cover.
-    reserved: usize,
-}
-
-impl Queue {
-    /// Rebuilds the queue after a move to this core. If there is no memory for it here, EXEC will fail.
-    pub(crate) fn of(queued: Queued, admit: &Admit) -> Queue {
-        let mut queue = Queue { queued, ..Queue::default() };
-        if !queue.is_covered(admit) {
-            queue.queued = Queued { is_void: true, ..Queued::default() };
-        }
-        queue
-    }
-
+impl Queued {
     pub(crate) fn len(&self) -> usize {
-        self.queued.program.len()
+        self.program.len()
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.queued.program.bytes()
+        self.program.bytes()
     }
 
-    /// Reserves memory for what is queued. Returns false if the budget is used up.
-    fn is_covered(&mut self, admit: &Admit) -> bool {
-        while self.bytes() > self.reserved {
-            if self.reserved > 0 {
-                let Some(reservation) = admit.queued.try_take(RESERVED_AT_ONCE) else { return false };
-                self.reservations.push(reservation);
-            }
-            self.reserved += RESERVED_AT_ONCE;
-        }
-        true
-    }
-}
-
-impl Queued {
     fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId, is_spread: impl Fn() -> bool) {
         self.is_write |= row.is_write || matches!(row.how, How::Eval);
         self.may_add |= row.may_add && !matches!(row.how, How::Eval);

@@ -3,6 +3,7 @@
 use crate::Redis;
 use crate::stats::facts::{Facts, Memory};
 use ringkv_keyspace::room::Measured;
+use ringkv_runtime::flow::account::Stage;
 
 /// Memory that this core has in use.
 pub(crate) fn core_memory(redis: &Redis) -> Memory {
@@ -12,7 +13,7 @@ pub(crate) fn core_memory(redis: &Redis) -> Memory {
     Memory {
         data: (stats.memtable_bytes + stats.cache.bytes + stats.cells.bytes - stats.cell_index_bytes + parts) as u64,
         indexes: stats.table_memory_bytes as u64,
-        clients: redis.common.admit.answers.held() as u64,
+        clients: redis.common.admit.account.held_in(Stage::Reply) as u64,
         samples: (redis.databases.shared.counts.bytes() + uses) as u64,
     }
 }

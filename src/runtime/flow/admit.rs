@@ -1,17 +1,15 @@
 //! What a core takes on at a time. Refusing early costs little and keeps what was taken on within its deadline.
 
+use super::account::Account;
 use super::budget::{Budget, Reservation};
 use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX};
-use ringkv_io::signal::Signal;
 use std::cell::Cell;
 use std::rc::Rc;
 
 /// Disk reads of one command at a time.
 const ELEMENTS_AT_ONCE_MAX: usize = 32;
-/// Requests up to this size are taken in whatever else is kept.
-const REQUEST_BYTES_FREE: usize = 4096;
 
-/// The budgets of one core.
+/// The limits of one shard.
 pub struct Admit {
     /// Bytes of values that are being read.
     bytes: Rc<Budget>,
@@ -19,22 +17,10 @@ pub struct Admit {
     waiting: Cell<usize>,
     /// Disk reads under way, each counted as one.
     reads: Rc<Budget>,
-    /// Bytes of requests that are kept while they wait, for all connections of the core; bounded by `kept_max`.
-    kept: Cell<usize>,
-    kept_max: usize,
-    kept_freed: Signal,
-    /// Bytes of answers that connections hold beyond what is free to each, made or promised.
-    pub answers: Rc<Budget>,
-    /// The same of clients that listen to channels: a message cannot wait until there is room.
-    pub messages: Rc<Budget>,
-    /// Bytes of answers to calls that wait until their connection has room.
-    pub called: Rc<Budget>,
-    /// Bytes that commands have loaded from the disk and need until they are through.
-    pub loaded: Rc<Budget>,
-    /// Bytes of large requests whose end has not come.
-    pub unfinished: Rc<Budget>,
-    /// Bytes of commands that transactions have queued, beyond what is free to each.
-    pub queued: Rc<Budget>,
+    /// The bytes in flight. All shards of a core have the same account.
+    pub account: Rc<Account>,
+    /// How many `Conn`s there are.
+    pub(crate) conns: Cell<usize>,
     /// What one command or transaction may write.
     pub written_max: usize,
 }
@@ -46,57 +32,10 @@ pub struct Permit {
 }
 
 impl Admit {
-    /// `bytes_max` for what is read, `kept_max` for requests that wait and for those that are coming in, `answers_max` for answers and for
-    /// messages that nobody has read.
-    pub fn new(bytes_max: usize, kept_max: usize, answers_max: usize) -> Rc<Admit> {
-        Admit::with_written_max(bytes_max, kept_max, answers_max, 4 * bytes_max)
-    }
-
-    pub fn with_written_max(bytes_max: usize, kept_max: usize, answers_max: usize, written_max: usize) -> Rc<Admit> {
-        let zero = || Cell::new(0);
-        let (bytes, reads) = (Budget::new(bytes_max), Budget::new(CORE_READS_MAX));
-        let budget = || Budget::new(kept_max);
-        let (called, loaded, unfinished) = (budget(), budget(), budget());
-        let (answers, messages) = (Budget::new(answers_max), Budget::new(answers_max));
-        let (kept_freed, queued) = (Signal::default(), Budget::new(2 * bytes_max));
-        let (waiting, kept) = (zero(), zero());
-        Rc::new(Admit {
-            bytes,
-            waiting,
-            reads,
-            kept,
-            kept_max,
-            kept_freed,
-            answers,
-            messages,
-            called,
-            loaded,
-            unfinished,
-            queued,
-            written_max,
-        })
-    }
-
-    /// A request of `bytes` may be taken in. Small ones always may: their number is bounded.
-    pub fn may_keep(&self, bytes: usize) -> bool {
-        bytes <= REQUEST_BYTES_FREE || self.kept.get() == 0 || self.kept.get() + bytes <= self.kept_max
-    }
-
-    /// Waits until it may. One that is larger than the whole budget waits until it is alone.
-    pub async fn room_to_keep(&self, bytes: usize) {
-        self.kept_freed.until(|| self.may_keep(bytes)).await;
-        self.kept_freed.raise_first();
-    }
-
-    /// A request of `bytes` waits from now on.
-    pub fn keep(&self, bytes: usize) {
-        self.kept.set(self.kept.get() + bytes);
-    }
-
-    /// It does no more.
-    pub fn let_go(&self, bytes: usize) {
-        self.kept.set(self.kept.get() - bytes);
-        self.kept_freed.raise_first();
+    /// `read_bytes_max` is for the disk reads under way.
+    pub fn new(account: Rc<Account>, read_bytes_max: usize, written_max: usize) -> Rc<Admit> {
+        let (bytes, reads) = (Budget::new(read_bytes_max), Budget::new(CORE_READS_MAX));
+        Rc::new(Admit { bytes, waiting: Cell::new(0), reads, account, conns: Cell::new(0), written_max })
     }
 
     /// One more request that will wait; false: the core has taken on what it can.
@@ -148,7 +87,7 @@ mod tests {
 
     #[test]
     fn bytes_and_reads_are_bounded_and_come_back() {
-        let admit = Admit::new(100, 100, 100);
+        let admit = Admit::new(Account::new(100, None), 100, 100);
         let context = &mut Context::from_waker(Waker::noop());
         let Poll::Ready(first) = pin!(admit.read(80)).poll(context) else { panic!("fits") };
         let mut second = pin!(admit.read(500));

@@ -46,17 +46,6 @@ impl Budget {
         self.waiters() > 0
     }
 
-    /// Somebody waits, or would have to.
-    pub(crate) fn is_short(&self) -> bool {
-        self.held.get() >= self.max || self.has_waiters()
-    }
-
-    /// Bytes that have to come back before who waits first can go on, or who comes next.
-    pub fn excess(&self) -> usize {
-        let wanted = self.line.borrow().front().map_or(1, |first| first.bytes);
-        if wanted > self.max { self.held.get() } else { (self.held.get() + wanted).saturating_sub(self.max) }
-    }
-
     /// Bytes held now.
     pub fn held(&self) -> usize {
         self.held.get()
@@ -171,7 +160,7 @@ mod tests {
         let mut small = Box::pin(budget.take(10));
         assert!(large.as_mut().poll(context).is_pending());
         assert!(small.as_mut().poll(context).is_pending(), "nobody is overtaken");
-        assert!(budget.try_take(1).is_none() && budget.is_short() && budget.excess() == 60);
+        assert!(budget.try_take(1).is_none());
         drop(first);
         assert_eq!(budget.held(), 500, "more than all there is goes to one alone");
         let Poll::Ready(Some(alone)) = large.as_mut().poll(context) else { panic!("given") };
@@ -179,7 +168,7 @@ mod tests {
         drop(alone);
         assert_eq!(budget.held(), 10);
         drop(small);
-        assert!(budget.held() == 0 && !budget.is_short(), "given, and never taken");
+        assert!(budget.held() == 0 && !budget.has_waiters(), "given, and never taken");
         budget.charge(100);
         let mut given_up = Box::pin(budget.take(90));
         assert!(given_up.as_mut().poll(context).is_pending());

@@ -116,6 +116,8 @@ fn report_clients(shard: &Shard, report: &mut Report) {
 pub fn report(shard: &Shard) -> Report {
     let mut report = Report::new();
     shard.common.stats.report(&mut report);
+    shard.common.pressure.report(&mut report);
+    shard.common.admit.account.report(&mut report);
     shard.merging.figures.report(shard.common.io.now(), &mut report);
     refusals::report(&[&shard.common.stats.refusals, &shard.redis.figures.refusals], &mut report);
     report.count(&stats::CONNECTIONS, &[], shard.common.connections.count() as u64);

@@ -8,8 +8,7 @@ use super::welcome::welcome;
 use arrayvec::ArrayVec;
 use ringkv_acl::UserId;
 use ringkv_base::limits::{
-    CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, CORE_UNFINISHED_WAIT_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, STALLED_MS_MAX,
-    UNFINISHED_BYTES_FREE,
+    CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, STALLED_MS_MAX, UNFINISHED_BYTES_FREE,
 };
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::SocketAddr;
@@ -20,11 +19,12 @@ use ringkv_quorum::bridge;
 use ringkv_quorum::replicate;
 use ringkv_quorum::replicate::FirstFrame;
 use ringkv_redis::session::call::end_calls;
-use ringkv_runtime::conn::{Conn, Upload};
+use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
-use ringkv_runtime::flow::budget::Reservation;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::priority::Priority;
 use ringkv_runtime::mailbox::{Greeting, Mail, PeerConnection};
+use ringkv_runtime::pressure::{Cut, verdicts};
 use ringkv_runtime::refusals::Reason;
 use ringkv_runtime::stats::Timed;
 use ringkv_runtime::ticket::{Origin, Ticket};
@@ -34,7 +34,6 @@ use ringkv_wire::frame::{FrameError, FrameReader, Frames};
 use ringkv_wire::native::{Form, decode_request, encode_reply, put_goodbye};
 use ringkv_wire::peer_hello;
 use ringkv_wire::peer_hello::PeerHello;
-use std::cmp::Reverse;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -257,6 +256,7 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
     shard.common.mark_dirty(&conn);
     shard.common.connections.add(&conn, &socket);
     let is_whole = read(shard, &socket, &conn, rest).await;
+    conn.input.resize(0);
     end_calls(&shard.redis, &conn);
     if is_whole {
         // The client has closed its sending side. Its pending requests are still answered.
@@ -272,14 +272,14 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
 /// The receiving state of a connection.
 struct Intake {
     reader: FrameReader,
-    /// The memory reserved for a large request that is still arriving.
-    reservation: Option<Reservation>,
+    /// About how much of a large request has arrived.
+    arrived_bytes: usize,
     priority: Priority,
 }
 
 /// Reads and runs requests. Returns true if the client ended its stream, and false if the connection failed or was closed.
 async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>) -> bool {
-    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), reservation: None, priority: Priority::default() };
+    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), arrived_bytes: 0, priority: Priority::default() };
     if !take_in(shard, conn, &mut intake, &rest).await {
         return false;
     }
@@ -287,7 +287,7 @@ async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>
     loop {
         intake.reader.release();
         conn.room().await;
-        if conn.closed.get() {
+        if !room_for_the_rest(shard, conn, &intake).await || conn.closed.get() {
             return false;
         }
         match shard.common.io.receive_chunk(socket).await {
@@ -302,12 +302,10 @@ async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>
 /// Runs the requests that a chunk completes. Returns false if the connection has to end; the client was told why, if possible.
 async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk: &[u8]) -> bool {
     conn.has_heard.set(true);
-    if let Some(incoming) = conn.incoming.get() {
-        conn.incoming.set(Some(Upload { last: shard.common.io.now(), ..incoming }));
-    }
-    let mut frames = intake.reader.feed(chunk);
+    conn.awaits_input.set(false);
+    let (mut frames, mut reserved) = (intake.reader.feed(chunk), None);
     loop {
-        match carry_out(shard, conn, &mut intake.reservation, &mut intake.priority, &mut frames) {
+        match carry_out(shard, conn, reserved.take(), &mut intake.priority, &mut frames) {
             ChunkEnd::End => break,
             ChunkEnd::Closed => return false,
             ChunkEnd::Lost(error) => {
@@ -316,12 +314,13 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
             }
             ChunkEnd::Full { bytes } => {
                 conn.room().await;
-                shard.common.admit.room_to_keep(bytes).await;
+                reserved = Box::pin(conn.room_to_keep(bytes)).await;
             }
         }
     }
     shard.common.io.set_class(intake.priority.end_chunk());
-    room_for_the_rest(shard, conn, intake).await
+    intake.arrived_bytes = chunk.len() + if conn.incoming.get().is_some() { intake.arrived_bytes } else { 0 };
+    true
 }
 
 /// Why `carry_out` stopped.
@@ -336,11 +335,11 @@ enum ChunkEnd {
     Closed,
 }
 
-/// Runs a chunk's requests while there is room for them.
+/// Runs a chunk's requests while there is room for them. `reserved` is the room for the first.
 fn carry_out(
     shard: &Rc<Shard>,
     conn: &Rc<Conn>,
-    reservation: &mut Option<Reservation>,
+    mut reserved: Option<Lease>,
     priority: &mut Priority,
     frames: &mut Frames<'_>,
 ) -> ChunkEnd {
@@ -363,13 +362,14 @@ fn carry_out(
             if conn.closed.get() {
                 return ChunkEnd::Closed;
             }
-            if !conn.has_room() || !shard.common.admit.may_keep(bytes) {
+            let reserved = reserved.take();
+            if !conn.has_room() || reserved.is_none() && !conn.may_keep(bytes) {
                 *frames = at;
                 return ChunkEnd::Full { bytes };
             }
             at.next();
             conn.incoming.set(None);
-            *reservation = None;
+            conn.input.resize(0);
             conn.begin_request();
             if conn.timed.get().is_none() {
                 conn.timed.set(Some(Timed { id: *id, kind: asked.form.kind, since: shard.common.io.now() }));
@@ -390,55 +390,45 @@ fn carry_out(
     }
 }
 
-/// Reserves memory for a large request before the rest of it is read, so that unfinished requests cannot exhaust the core's memory. Small
-/// requests are free. Returns false, after sending an error, if no memory became available in time.
-async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake) -> bool {
-    let Some((id, bytes)) = intake.reader.unfinished().filter(|(_, bytes)| *bytes > UNFINISHED_BYTES_FREE && intake.reservation.is_none())
-    else {
-        return true;
-    };
-    intake.reservation = shard.common.admit.unfinished.try_take(bytes);
-    if intake.reservation.is_none() && shard.common.admit.unfinished.waiters() < CORE_UNFINISHED_WAIT_MAX {
-        // Wait longer than the current holder may stall.
-        let until = shard.common.io.now().plus(Duration::from_millis(2 * STALLED_MS_MAX));
-        intake.reservation = within(&shard.common.io, until, shard.common.admit.unfinished.take(bytes)).await.flatten();
-    }
-    if intake.reservation.is_none() {
+/// Reserves memory for the next bytes of a large request. Returns false, after sending an error, if none became available in time.
+async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &Intake) -> bool {
+    let Some((id, bytes)) = intake.reader.unfinished().filter(|(_, bytes)| *bytes > UNFINISHED_BYTES_FREE) else { return true };
+    conn.incoming.set(Some(id));
+    // Wait longer than the current holders may stall.
+    let until = shard.common.io.now().plus(Duration::from_millis(2 * STALLED_MS_MAX));
+    let has_room = Box::pin(within(&shard.common.io, until, conn.reserve_input(intake.arrived_bytes.min(bytes), bytes))).await.is_some();
+    if !has_room {
         refuse_rest(shard, conn, id, "too many large requests are coming in").await;
-        return false;
     }
-    let now = shard.common.io.now();
-    conn.incoming.set(Some(Upload { id, since: now, last: now }));
-    true
+    has_room
 }
 
-/// Closes connections that hold memory which others wait for: those with a stalled large request, and those that do not read their answers.
-/// Of the latter it closes the largest first, and only as many as needed.
+/// Closes stalled connections of all ports whose memory is needed, and logs slowed ones.
 pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
-    let mut excess = shard.common.admit.answers.excess();
-    let requests = shard.common.admit.unfinished.has_waiters();
-    let now = shard.common.io.now();
+    let (common, now) = (&shard.common, shard.common.io.now());
     shard.redis.keep_within_limits();
-    if excess == 0 && !requests {
+    if common.admit.account.held() == 0 {
         return;
     }
-    let mut open = shard.common.connections.all();
-    open.sort_by_key(|(conn, _)| Reverse(conn.shared_bytes()));
-    for (conn, socket) in open {
-        if excess > 0 && !conn.is_listening() && conn.is_stuck(now) {
-            excess = excess.saturating_sub(conn.shared_bytes());
-            shard.common.stats.cut();
-            conn.abandon();
-            shard.common.io.close(&socket);
-        } else if requests && conn.incoming.get().is_some_and(|incoming| incoming.is_stuck(now)) {
-            shard.common.stats.cut();
+    let open = common.connections.all();
+    let verdicts = verdicts(&common.admit.account, &Vec::from_iter(open.iter().map(|(conn, _)| &**conn)), now);
+    for ((conn, socket), verdict) in open.into_iter().zip(verdicts) {
+        let Some(why) = verdict else {
+            common.pressure.note_if_slowed(&common.node, now, &conn);
+            continue;
+        };
+        common.pressure.note_cut(&common.node, now, &conn, why);
+        conn.awaits_input.set(false);
+        if let Some(id) = conn.incoming.take().filter(|_| why == Cut::NotSending) {
             let shard = shard.clone();
-            let incoming = conn.incoming.take().expect("just seen");
-            drop(shard.common.io.clone().spawn(Class::Foreground, async move {
-                refuse_rest(&shard, &conn, incoming.id, "others wait, and the rest of the request did not come").await;
+            drop(common.io.spawn(Class::Foreground, async move {
+                refuse_rest(&shard, &conn, id, "others wait, and the rest of the request did not come").await;
                 conn.close();
                 shard.common.io.close(&socket);
             }));
+        } else {
+            conn.abandon();
+            common.io.close(&socket);
         }
     }
 }

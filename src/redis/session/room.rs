@@ -1,0 +1,134 @@
+//! How a session pays for its requests and replies in the core's account.
+//!
+//! A request pays while it arrives, and until it has run. The size of a reply is known only afterwards. So a read whose reply finds no room
+//! is dropped, and runs again when there is room. A write cannot run twice: its reply is charged anyway, and later ones wait.
+
+use super::Session;
+use super::output::Output;
+use super::plan;
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
+use ringkv_io::signal::either;
+use ringkv_runtime::flow::account::{Lease, Stage};
+use ringkv_wire::resp::RequestReader;
+
+/// One session reads ahead at most 1 / this of the free memory for requests.
+const READ_AHEAD_PART: usize = 16;
+/// The buffer of a larger request is freed as soon as that has run.
+const LARGE_BYTES: usize = 64 * 1024;
+
+impl Session {
+    /// Whether the incomplete request and the open transaction need nothing of the account.
+    #[inline]
+    pub(super) fn is_input_free(&self, reader: &RequestReader) -> bool {
+        reader.unfinished() + self.transaction.used_bytes() <= UNFINISHED_BYTES_FREE && self.client.conn.input.bytes() == 0
+    }
+
+    /// Waits until more of them may arrive.
+    pub(super) async fn reserve_input(&self, reader: &RequestReader) {
+        let queued = self.transaction.used_bytes();
+        self.client.conn.reserve_input(queued + reader.rest().len(), queued + reader.unfinished()).await;
+    }
+
+    /// Called when requests have run.
+    #[inline]
+    pub(super) fn release_input(&self, reader: &mut RequestReader) {
+        let input = &self.client.conn.input;
+        if input.bytes() > 0 && !self.transaction.is_open() && self.blocking.again.is_none() {
+            if input.bytes() > LARGE_BYTES {
+                free_consumed(reader);
+            }
+            input.resize(0);
+        }
+    }
+
+    /// A round may take a commit, so it gets the requests that have arrived.
+    pub(super) async fn read_ahead(&mut self, reader: &mut RequestReader) {
+        let bytes_max = self.read_ahead_bytes();
+        either(self.client.conn.take_in(&mut self.blocking.behind.bytes, bytes_max), async {}).await;
+        if !self.blocking.behind.bytes.is_empty() {
+            self.read_ahead = Some(self.redis.common.admit.account.charge(Stage::Request, self.blocking.behind.bytes.len()));
+        }
+        self.take_input_behind(reader);
+    }
+
+    /// It leaves half of the stage to requests that are incomplete.
+    pub(super) fn read_ahead_bytes(&self) -> usize {
+        let account = &self.redis.common.admit.account;
+        let spare = (account.cap(Stage::Request) / 2).saturating_sub(account.held_in(Stage::Request));
+        plan::BYTES_MAX.min(spare / READ_AHEAD_PART)
+    }
+}
+
+/// A reader frees what it has consumed only when it runs dry.
+pub(super) fn free_consumed(reader: &mut RequestReader) {
+    let old = std::mem::replace(reader, reader.emptied());
+    reader.feed(old.rest());
+}
+
+impl Output {
+    /// Pays for a reply of `bytes` if there is room.
+    #[inline]
+    pub(super) fn try_cover(&mut self, bytes: usize) -> bool {
+        if bytes <= CONNECTION_OUT_BYTES_FREE {
+            return true;
+        }
+        let Some(lease) = self.client.conn.replies.try_reserve(bytes) else { return false };
+        self.reservations.push(lease);
+        true
+    }
+
+    /// Pays for a reply that cannot be dropped. `reserved` is what the session has waited for.
+    pub(super) fn cover(&mut self, bytes: usize, reserved: Option<Lease>) {
+        match reserved {
+            Some(_) if bytes <= CONNECTION_OUT_BYTES_FREE => {}
+            Some(lease) => {
+                lease.resize(bytes);
+                self.reservations.push(lease);
+            }
+            None if self.try_cover(bytes) => {}
+            None => self.reservations.push(self.client.conn.replies.charge(bytes)),
+        }
+    }
+
+    /// Pays for a reply. False: there is no room, so the caller drops it, calls `reserve`, and runs the command again.
+    #[inline]
+    pub(super) fn settle(&mut self, bytes: usize, reserved: Option<Lease>, may_repeat: impl FnOnce() -> bool) -> bool {
+        if reserved.is_none() {
+            if self.try_cover(bytes) {
+                return true;
+            } else if may_repeat() {
+                return false;
+            }
+        }
+        self.cover(bytes, reserved);
+        true
+    }
+
+    /// Pays for the replies of reads from `at` on. If there is no room, it drops them and returns false.
+    #[inline]
+    pub(super) fn cover_or_drop(&mut self, at: usize) -> bool {
+        let is_covered = self.try_cover(self.bytes.len() - at);
+        if !is_covered {
+            self.drop_from(at);
+        }
+        is_covered
+    }
+
+    /// Drops replies, and frees their memory.
+    pub(super) fn drop_from(&mut self, at: usize) {
+        self.bytes = self.bytes[..at].to_vec();
+    }
+
+    /// Waits for room for a reply. None: the connection is closed.
+    pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
+        self.give();
+        self.client.conn.reserve_reply(bytes).await
+    }
+
+    /// Waits before a write that returns data, while earlier ones have filled the account.
+    pub(super) async fn room_for_unknown(&mut self) -> Option<Lease> {
+        self.give();
+        let conn = &self.client.conn;
+        conn.slowed(conn.replies.stage, conn.replies.room_for_unknown()).await?
+    }
+}
