@@ -86,6 +86,11 @@ impl BufferRing {
         self.free.get() < self.count / 4
     }
 
+    /// Half of the buffers are away, so some sockets are not being read.
+    pub(crate) fn is_half_taken(&self) -> bool {
+        self.free.get() < self.count / 2
+    }
+
     pub(crate) fn bytes(&self, buffer: u16, len: u32) -> &[u8] {
         assert!(buffer < self.count && len <= self.buffer_bytes);
         // SAFETY: within the allocation by the assertion; the kernel has handed the buffer over (`taken`) and gets it back only by

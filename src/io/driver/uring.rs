@@ -164,8 +164,8 @@ pub struct UringDriver {
     /// The pool's slab is registered, as `SLAB_BUFFER`.
     pub(crate) fixed_buffers: bool,
     pub(crate) buffers: Rc<BufferRing>,
-    /// Receives that found no buffer.
-    pub(crate) starved: Vec<OpId>,
+    /// Receives that must be submitted again, and whether each got a buffer last time.
+    pub(crate) starved: Vec<(OpId, bool)>,
     ready: Vec<Completion>,
     backlog: VecDeque<squeue::Entry>,
     taken: Vec<(u64, i32, u32)>,
@@ -265,8 +265,8 @@ impl UringDriver {
             return;
         }
         let on = flight.on;
-        if let Some(position) = self.starved.iter().position(|starved| *starved == id) {
-            self.starved.swap_remove(position);
+        if let Some(position) = self.starved.iter().position(|(starved, _)| *starved == id) {
+            self.starved.remove(position);
             self.end(id, Err(cancelled()));
         } else if on.is_some_and(|fd| self.is_queued_send(fd, id)) {
             self.end(id, Err(cancelled()));
@@ -513,11 +513,13 @@ impl UringDriver {
         self.taken = taken;
     }
 
+    /// Receives take turns, so that uploads cannot keep the buffers from the link of another node.
     fn feed_starved(&mut self) {
-        while self.buffers.has_free()
-            && let Some(id) = self.starved.pop()
-        {
-            self.relaunch(id);
+        if !self.starved.is_empty() && self.buffers.has_free() {
+            self.starved.sort_by_key(|(_, was_served)| *was_served);
+            for (id, _) in std::mem::take(&mut self.starved) {
+                self.relaunch(id);
+            }
         }
     }
 }

@@ -226,7 +226,14 @@ impl UringDriver {
             job => {
                 let fd = flight.on.expect("these are on a descriptor");
                 let target = types::Fd(if self.direct { fd.0 as i32 } else { self.descriptor(fd).raw.as_raw_fd() });
-                let entry = self.fixed_entry(job, target).unwrap_or_else(|| job_entry(job, target));
+                let entry = match job {
+                    // A multishot receive takes all free buffers before it can be paused. Each waiting client would hold a megabyte.
+                    Job::Receive if self.buffers.is_half_taken() => {
+                        let once = opcode::Recv::new(target, std::ptr::null_mut(), self.config.receive_buffer_bytes);
+                        once.buf_group(BUFFER_GROUP).build().flags(squeue::Flags::BUFFER_SELECT)
+                    }
+                    _ => self.fixed_entry(job, target).unwrap_or_else(|| job_entry(job, target)),
+                };
                 if self.direct { entry.flags(squeue::Flags::FIXED_FILE) } else { entry }
             }
         }
@@ -401,13 +408,13 @@ impl UringDriver {
                 match more {
                     true => {}
                     false if is_cancelled => self.end(id, Err(cancelled())),
-                    false => self.relaunch(id),
+                    false => self.starved.push((id, true)),
                 }
             }
             Err(_) if more => {}
             Err(error) => match error.raw_os_error() {
                 Some(libc::ENOBUFS | libc::EINTR | libc::EAGAIN) if is_cancelled => self.end(id, Err(cancelled())),
-                Some(libc::ENOBUFS) => self.starved.push(id),
+                Some(libc::ENOBUFS) => self.starved.push((id, false)),
                 Some(libc::EINTR | libc::EAGAIN) => self.relaunch(id),
                 _ => self.end(id, Err(error)),
             },
