@@ -340,7 +340,8 @@ impl Conn {
         let bytes = self.out_bytes();
         count(&self.answers, &self.counted, bytes);
         let beyond = bytes.saturating_sub(CONNECTION_OUT_BYTES_FREE);
-        self.output.resize(if beyond == 0 { 0 } else { beyond.saturating_sub(self.shared_bytes()) });
+        let covered = || self.shared_bytes() + if self.later.borrow().covers_slice() { self.sending.get() } else { 0 };
+        self.output.resize(if beyond == 0 { 0 } else { beyond.saturating_sub(covered()) });
     }
 
     /// Reserves memory for a reply of about `bytes` without waiting. Returns `None` if that would leave too little for other replies.

@@ -9,6 +9,8 @@ use std::rc::Rc;
 pub(crate) const PIECE_BYTES: usize = 256 * 1024;
 /// A larger piece is sent in slices, so that a slow reader shows progress.
 pub(crate) const WHOLE_BYTES_MAX: usize = 5 * PIECE_BYTES;
+/// Each of those slices is 1 / this of the piece. Smaller ones would take many turns of a busy core.
+const LARGE_SLICES: usize = 8;
 /// The memory of a shared buffer beside its bytes.
 const SHARED_OVERHEAD_BYTES: usize = 160;
 
@@ -92,8 +94,16 @@ impl Backlog {
         }
     }
 
-    /// The next bytes to send. It copies at most `slice_bytes`.
-    pub(crate) fn take(&mut self, slice_bytes: usize) -> Vec<u8> {
+    /// Whether the last slice came from one of the connection's own pieces, which still counts in full.
+    pub(crate) fn covers_slice(&self) -> bool {
+        self.taken > 0 && matches!(self.pieces.front(), Some(Piece::Own(_)))
+    }
+
+    /// The next bytes to send. Shared and small pieces are gathered into a slice of `slice_bytes`.
+    pub(crate) fn take(&mut self, mut slice_bytes: usize) -> Vec<u8> {
+        if let Some(Piece::Own(own)) = self.pieces.front().filter(|first| first.bytes().len() > WHOLE_BYTES_MAX) {
+            slice_bytes = own.len().div_ceil(LARGE_SLICES).min(WHOLE_BYTES_MAX).min(own.len() - self.taken);
+        }
         let is_whole =
             |piece: &Piece| matches!(piece, Piece::Own(own) if (slice_bytes.min(self.bytes)..=WHOLE_BYTES_MAX).contains(&own.len()));
         if self.taken == 0
