@@ -4,6 +4,8 @@
 //! Then no node but its owners may keep a replica.
 
 #[cfg(test)]
+mod account_tests;
+#[cfg(test)]
 pub(super) mod deadly_tests;
 #[cfg(test)]
 mod directed;

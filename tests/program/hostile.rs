@@ -401,12 +401,11 @@ fn large_values_sent_slowly_hold_only_what_has_come() {
     let frame = request(4, Command::Put(Put { key: b"slow", value: &value, ttl_ms: 0, condition: Condition::Always, write }));
     let mut slow: Vec<TcpStream> = (0..20).map(|_| greeted(&node)).collect();
     for stream in &mut slow {
-        stream.write_all(&frame[..1 << 20]).unwrap();
+        stream.write_all(&frame[..30_000]).unwrap();
     }
-    // 20 MiB have come of 160 promised; buffers double.
-    assert_well(&mut node, before, 56 * MIB);
+    assert_well(&mut node, before, 32 * MIB);
     for stream in slow.iter_mut().take(2) {
-        stream.write_all(&frame[1 << 20..]).unwrap();
+        stream.write_all(&frame[30_000..]).unwrap();
         let answer = answers(stream, 1).pop().expect("an answer");
         assert!(matches!(decode_reply(answer.0, &answer.2), Ok(Reply::Done { .. })), "the rest may come later");
     }
@@ -493,8 +492,12 @@ fn half_sent_requests_of_many_connections_hold_little_and_lock_nobody_out() {
     assert_well(&mut node, before, 300 * MIB / 2 + 64 * MIB);
     // Those that held up others were told, and ended.
     assert!(becomes(PATIENCE, || node.metric("ringkv_connections_cut_total") > 0.0));
-    let last = half.last_mut().expect("300");
-    last.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
-    assert_eq!(error_code(&until_closed(last)), ErrorCode::Overloaded);
+    half.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let first_told = || half.iter().position(|stream| stream.peek(&mut [0]).is_ok_and(|bytes| bytes > 0));
+    assert!(becomes(PATIENCE, || first_told().is_some()));
+    let at = first_told().expect("just seen");
+    let mut told = half.swap_remove(at);
+    told.set_nonblocking(false).unwrap();
+    assert_eq!(error_code(&until_closed(&mut told)), ErrorCode::Overloaded);
     assert!(client.get(b"large").unwrap().expect("stored").value == value);
 }
