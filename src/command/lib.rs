@@ -20,6 +20,7 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
+pub mod blocking;
 mod bloom;
 pub mod db;
 mod hashes;

@@ -346,7 +346,7 @@ pub(crate) fn xsetid(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 
 /// What XREAD and XREADGROUP say before their streams.
 pub struct Reading<'a> {
-    pub(crate) count: u64,
+    pub count: u64,
     /// Group and consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
     pub(crate) keeps_none: bool,

@@ -701,9 +701,7 @@ impl Clients {
 
     /// CLIENT UNBLOCK. Returns how many clients were unblocked: 0 or 1.
     pub(crate) fn unblock(&self, id: i64, is_error: bool) -> usize {
-        let is_meant = |client: &&Rc<Client>| client.is_waiting.get() && client.about.borrow().id as i64 == id;
-        let clients = self.all();
-        let Some(client) = clients.iter().find(is_meant) else { return 0 };
+        let Some(client) = self.get(id as u64).filter(|client| client.is_waiting.get()) else { return 0 };
         client.unblocked.set(Some(is_error));
         client.woken.raise();
         1

@@ -43,7 +43,6 @@ pub use routing::nearest;
 
 pub use client::Port;
 
-use blocking::herds::Herds;
 use client::Clients;
 use cores::words::Pairs;
 use jobs::lanes::Lanes;
@@ -124,7 +123,9 @@ pub struct Redis {
     host: OnceCell<Weak<Redis>>,
     contended: Contended,
     sampler: stats::sampler::Sampler,
-    herds: Rc<Herds>,
+    queues: Rc<blocking::queues::Queues>,
+    consumers: blocking::consumers::Consumers,
+    recent_replies: blocking::replies::Recent,
     scans: RefCell<RecentScans>,
 }
 
@@ -167,7 +168,9 @@ impl Redis {
             node: OnceCell::new(),
             contended: Contended::default(),
             sampler: stats::sampler::Sampler::default(),
-            herds: Rc::default(),
+            queues: Rc::default(),
+            consumers: Default::default(),
+            recent_replies: Default::default(),
             scans: RefCell::default(),
             databases,
             shared,

@@ -28,6 +28,7 @@ mod near;
 mod operate;
 mod output;
 mod plan;
+mod queueing;
 mod replica_port;
 mod room;
 mod routing;
@@ -37,6 +38,7 @@ mod sentinel;
 pub(crate) mod transaction;
 mod users;
 mod whole;
+mod woken;
 
 use crate::client::{Client, Topic, Wants};
 use crate::cores::words::Question;
@@ -50,7 +52,7 @@ use crate::stats::monitor::Giver;
 use crate::swap::find_database;
 use crate::{Redis, server};
 use access::Access;
-use blocking::{Behind, Blocking, wait_seconds, with_last_ids};
+use blocking::{Behind, Blocking, wait_seconds};
 use bundle::Pipeline;
 use executor::{Carried, CommandRunner};
 use messages::{stop_listening, subscribe, unsubscribe};
@@ -361,7 +363,7 @@ impl Session {
 
     /// Answers with an error. Inside a transaction this also makes EXEC fail.
     fn refuse(&mut self, text: &str) {
-        self.blocking.membership = None;
+        self.blocking.ticket = None;
         self.transaction.void();
         self.answer().error(text);
     }
@@ -574,7 +576,7 @@ impl Session {
             How::Wait(run, 0) => (run, wait_seconds(&args[args.len() - 1]).map(Some), args.to_owned()),
             // The non-blocking form has no timeout in front of its keys.
             How::Wait(run, place) => (run, wait_seconds(&args[place]).map(Some), without(args, place)),
-            How::WaitIf(run) => (run, streams::wait_seconds(args), Box::pin(with_last_ids(&mut self.executor, args)).await?),
+            How::WaitIf(run) => (run, streams::wait_seconds(args), args.to_owned()),
             _ => unreachable!("no other command blocks"),
         };
         self.blocking.run_or_wait(&mut self.executor, row, run, seconds, (args, asked)).await

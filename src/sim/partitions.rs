@@ -6,6 +6,8 @@
 #[cfg(test)]
 mod account_tests;
 #[cfg(test)]
+mod blocked_tests;
+#[cfg(test)]
 pub(super) mod deadly_tests;
 #[cfg(test)]
 mod directed;

@@ -95,7 +95,7 @@ pub(crate) fn xgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
 }
 
 /// A consumer asks for something, and is made if need be; true if so.
-fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> Result<bool, CommandError> {
+pub(crate) fn join(db: &mut Db<'_>, group: &mut Group, key: &[u8], name: &[u8]) -> Result<bool, CommandError> {
     if name.len() >= CHUNK_BYTES {
         return Err(TOO_MANY_NAMES.into());
     }

@@ -4,10 +4,13 @@
 //! reply to any later read. So once EXEC has locked a watched key, its flag is right.
 
 use super::Crossing;
-use super::messages::Message;
+use super::messages::{Message, Read, Reply, Request, Wishes};
+use super::transaction::{Stop, Transaction};
 use crate::database::DatabasePart;
 use crate::execution::watchers::Touched;
+use crate::places::Part;
 use ringkv_command::db::Space;
+use ringkv_spread::locks::Mode;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -55,6 +58,27 @@ pub struct Watch {
     crossing: Rc<Crossing>,
     pub flag: u64,
     pub touched: Touched,
+}
+
+impl Watch {
+    /// Whether its only key was not written before this call. The host locks the key for a moment, and sends no value.
+    pub async fn is_unchanged(&self, number: u8, key: &[u8]) -> Result<bool, Stop> {
+        let (crossing, databases) = (&self.crossing, &self.crossing.databases);
+        let Some(volume) = databases.volumes().of(number) else { return Ok(false) };
+        let part = Part { partition: databases.map(volume).owner(key), volume };
+        // Only the messages of one host keep their order.
+        let is_host = crossing.flags.own.borrow()[&self.flag].1.iter().eq([&databases.core_of_partition(part.partition)]);
+        let each_try = async |transaction: &mut Transaction| {
+            if !is_host || self.touched.get() {
+                return Ok(false);
+            }
+            let (owner, keys, wishes) = (transaction.owner, [key].into_iter().collect(), Wishes::default());
+            let read = Read { owner, mode: Mode::Shared, is_patient: true, keys, nodes: Vec::new(), bytes_max: 0, wishes };
+            transaction.visit(part);
+            Ok(matches!(crossing.ask(part, Request::Read(read)).await?, Reply::Values(_)) && !self.touched.get())
+        };
+        Transaction::new(crossing, Mode::Shared, Wishes::default()).repeat(each_try).await
+    }
 }
 
 impl Drop for Watch {

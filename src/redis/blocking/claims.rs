@@ -1,6 +1,8 @@
-//! Clients that block in `XREADGROUP CLAIM`. A pending entry becomes idle without any write, so a timer tries their command again.
+//! Clients that block in `XREADGROUP CLAIM`. A pending entry becomes idle without any write, so a timer tries the command again. Only the
+//! first client of a line has that timer.
 
 use crate::Redis;
+use crate::blocking::queues::{Queue, Ticket};
 use crate::blocking::serve::serve_ready;
 use crate::blocking::wait::Waiter;
 use ringkv_command::streams::Reading;
@@ -14,23 +16,30 @@ const PERIOD_MS: u64 = 100;
 /// A try over several partitions costs messages. It comes after a tenth of the idle time, and at least this often.
 const CROSSING_PERIOD_MS_MAX: u64 = 1000;
 
-/// Runs beside the wait of any client, and does nothing unless it claims. `is_watching`: the client stands in no line.
-pub(crate) async fn keep_claiming(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter, is_watching: bool) -> Infallible {
-    let (args, io) = (waiter.args.args(), &redis.common.io);
-    let claim_ms = if args.is(0, "xreadgroup") { Reading::parse(args).ok().and_then(|reading| reading.claim_ms) } else { None };
-    let Some(claim_ms) = claim_ms else { return std::future::pending().await };
-    let period_ms = if is_watching { (claim_ms / 10).clamp(PERIOD_MS, CROSSING_PERIOD_MS_MAX) } else { PERIOD_MS };
+/// Runs beside the wait of any client, and does nothing unless it claims. A client has a ticket if its keys lie in several partitions.
+pub(crate) async fn keep_claiming(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter, ticket: Option<&Ticket>) -> Infallible {
+    let (args, io, lines) = (waiter.args.args(), &redis.common.io, redis.waiters.of(database.index));
+    let claim = if args.is(0, "xreadgroup") { Reading::parse(args).ok().and_then(|it| it.claim_ms.zip(it.group)) } else { None };
+    let Some((claim_ms, (group, _))) = claim else { return std::future::pending().await };
+    let period_ms = if ticket.is_some() { (claim_ms / 10).clamp(PERIOD_MS, CROSSING_PERIOD_MS_MAX) } else { PERIOD_MS };
+    let has_pending = |queue: &Rc<Queue>| queue.summary.borrow().as_ref().and_then(|it| it.0.group(group)).is_some_and(|it| it.pending > 0);
     loop {
+        match ticket {
+            Some(ticket) => ticket.changed.until(|| ticket.led_queues().next().is_some()).await,
+            None => waiter.woken.until(|| lines.is_first_somewhere(waiter)).await,
+        }
         io.sleep(Duration::from_millis(period_ms)).await;
         let is_paused = redis.host().as_ref().unwrap_or(redis).pause.until(io.now()).is_some();
         if is_paused || !waiter.is_in_line.get() {
             continue;
         }
-        if is_watching {
-            waiter.send_away();
-        } else {
-            redis.waiters.of(database.index).these_changed(waiter);
-            serve_ready(redis, database);
+        match ticket {
+            Some(ticket) if ticket.led_queues().any(has_pending) => ticket.call(),
+            Some(_) => {}
+            None => {
+                lines.these_changed(waiter);
+                serve_ready(redis, database);
+            }
         }
     }
 }

@@ -5,12 +5,17 @@
 //!
 //! A client of another node first gets an offer (`jobs::offers`), and the same task waits for the answer. If the offer lapses, the client
 //! leaves the line. Its session tries again when its node answers.
+//!
+//! Equal readers share a large reply (`replies`). A reader for whose reply there is no room runs its command itself. After a large pop, the
+//! next one waits for room.
 
 use crate::Redis;
 use crate::blocking::put_back::put_back;
-use crate::blocking::wait::{Lines, Waiter, Wish};
+use crate::blocking::replies::{Given, Reply, is_large, reply_stage};
+use crate::blocking::wait::{GroupWish, Lines, Waiter, Wish, signature_of};
 use crate::jobs::offers::Offer;
 use ringkv_base::time::Mono;
+use ringkv_command::blocking::group_lags;
 use ringkv_command::db::{New, Space, Writes};
 use ringkv_command::keys::type_of;
 use ringkv_engine::EngineError;
@@ -19,14 +24,17 @@ use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::{Portion, Step, Work};
 use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, is_nothing, storage_error};
 use ringkv_keyspace::view::Guard;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 /// The most clients of a line that get an offer together.
 const OFFERS_AT_ONCE_MAX: usize = 256;
+/// Other tasks get a turn once replies of so many bytes are made.
+const MADE_BYTES_MAX: usize = 4 << 20;
 
 /// Why somebody cannot be served yet.
 enum Obstacle {
@@ -35,6 +43,10 @@ enum Obstacle {
     NotRun(Rc<Waiter>, RunError),
     /// The next client's node has not answered this yet.
     Offered(Rc<Offer>),
+    /// See `Round::wanted_bytes`.
+    NoRoom,
+    /// See `MADE_BYTES_MAX`.
+    LongTurn,
 }
 
 /// What is known while the clients at one key are served.
@@ -46,9 +58,56 @@ struct Round {
     offers: BTreeMap<(Wish, u64), Rc<Offer>>,
     /// How many further clients get an offer along with the next one. It grows, so that a burst takes few round trips.
     ahead: usize,
+    /// The large replies of readers by their signatures, each with the count of `Lines::changes` at which it was read.
+    read: BTreeMap<Vec<u8>, (u64, Receipt, Weak<Reply>)>,
+    /// The length of the last reply that took something. The next one needs a `lease` of that size, if it is large.
+    wanted_bytes: usize,
+    lease: Option<Lease>,
+    /// The bytes of the large replies of this turn.
+    made_bytes: usize,
 }
 
 impl Round {
+    /// Ends a client's wait with the reply that its command has made at this count of `Lines::changes`.
+    fn give(&mut self, redis: &Redis, database: &DatabasePart, waiter: &Waiter, changes: u64, (receipt, bytes): (Receipt, Vec<u8>)) {
+        let (len, lease) = (bytes.len(), self.lease.take());
+        if waiter.takes {
+            self.wanted_bytes = len;
+        }
+        if !is_large(len) {
+            return redis.waiters.give(database.index, waiter, receipt, Given::Own(bytes, None));
+        }
+        self.made_bytes += len;
+        let given = if let Some(signature) = signature_of(&waiter.client, waiter.args.args()) {
+            let Some(reply) = Reply::try_new(redis, bytes) else { return send_away(redis, database, waiter) };
+            self.read.insert(signature, (changes, receipt, Rc::downgrade(&reply)));
+            Given::Shared(reply)
+        } else {
+            let lease = lease.unwrap_or_else(|| redis.common.admit.account.charge(reply_stage(redis), len));
+            lease.resize(len);
+            Given::Own(bytes, Some(lease))
+        };
+        redis.waiters.give(database.index, waiter, receipt, given);
+    }
+
+    /// The reply of an equal reader, if no key has changed since.
+    fn reply_for(&self, lines: &Lines, waiter: &Waiter) -> Option<(Receipt, Rc<Reply>)> {
+        if self.read.is_empty() {
+            return None;
+        }
+        let (changes, receipt, reply) = self.read.get(&signature_of(&waiter.client, waiter.args.args())?)?;
+        Some((*receipt, reply.upgrade().filter(|_| *changes == lines.changes.get())?))
+    }
+
+    /// Whether the next client may take something.
+    fn find_room(&mut self, redis: &Redis) -> bool {
+        if self.lease.is_none() && is_large(self.wanted_bytes) {
+            self.lease = redis.common.admit.account.try_reserve(reply_stage(redis), self.wanted_bytes);
+            return self.lease.is_some();
+        }
+        true
+    }
+
     /// The offer to the remote client that has this turn. It is made now if there is none.
     fn offer(&mut self, lines: &Lines, (key, wish): (&[u8], &Wish), turn: u64, now: Mono) -> Rc<Offer> {
         if !self.offers.contains_key(&(wish.clone(), turn)) {
@@ -73,6 +132,11 @@ impl Round {
     fn withdraw(&mut self, wish: &Wish) {
         self.offers.retain(|(line, _), _| line != wish);
         self.ahead = 0;
+    }
+
+    /// Called after a pause. Clients whose answers have grown old keep their places, and get new offers.
+    fn forget_old_answers(&mut self, now: Mono) {
+        self.offers.retain(|_, offer| !offer.is_accepted() || now < offer.lapses_at);
     }
 
     async fn await_answer(&mut self, io: &Io, offer: &Offer) {
@@ -133,12 +197,23 @@ async fn serve_later(
     loop {
         match obstacle {
             Obstacle::Held => {}
+            Obstacle::LongTurn => {
+                round.made_bytes = 0;
+                redis.common.io.yield_now().await;
+                round.forget_old_answers(redis.common.io.now());
+            }
+            Obstacle::NoRoom => {
+                drop(attempt);
+                round.lease = Some(redis.common.admit.account.reserve(reply_stage(&redis), round.wanted_bytes).await);
+                round.forget_old_answers(redis.common.io.now());
+                attempt = Attempt::new(&database);
+            }
             Obstacle::Offered(offer) => {
                 drop(attempt);
                 round.await_answer(&redis.common.io, &offer).await;
                 attempt = Attempt::new(&database);
             }
-            Obstacle::NotRun(waiter, RunError::Retry(Retry::Yield)) => match serve_long(&redis, &database, &waiter).await {
+            Obstacle::NotRun(waiter, RunError::Retry(Retry::Yield)) => match serve_long(&redis, &database, &waiter, &mut round).await {
                 Ok(true) => {}
                 Ok(false) => round.passed.push(waiter),
                 Err(error) => give_error(&redis, &database, &waiter, &error),
@@ -179,11 +254,21 @@ fn serve_key(redis: &Rc<Redis>, database: &Rc<DatabasePart>, key: &[u8], attempt
             if round.passed.iter().any(|passed| Rc::ptr_eq(passed, &waiter)) {
                 break;
             }
-            let now = redis.common.io.now();
-            if waiter.remote_taker().is_some() && !round.has_accepted(&wish, turn, now) {
+            if let Some((receipt, reply)) = round.reply_for(lines, &waiter) {
+                redis.waiters.give(database.index, &waiter, receipt, Given::Shared(reply));
+                continue;
+            }
+            if round.made_bytes > MADE_BYTES_MAX {
+                return Err(Obstacle::LongTurn);
+            }
+            let (now, has_room) = (redis.common.io.now(), !waiter.takes || round.find_room(redis));
+            if !has_room || waiter.remote_taker().is_some() && !round.has_accepted(&wish, turn, now) {
                 if !may_find(lines, database, (key, &wish), &waiter, attempt).map_err(|why| Obstacle::NotRun(waiter.clone(), why))? {
                     round.withdraw(&wish);
                     break;
+                }
+                if !has_room {
+                    return Err(Obstacle::NoRoom);
                 }
                 let offer = round.offer(lines, (key, &wish), turn, now);
                 if now < offer.lapses_at {
@@ -193,7 +278,7 @@ fn serve_key(redis: &Rc<Redis>, database: &Rc<DatabasePart>, key: &[u8], attempt
                 send_away(redis, database, &waiter);
                 continue;
             }
-            match serve(redis, database, (key, &wish), &waiter, attempt) {
+            match serve(redis, database, (key, &wish), &waiter, attempt, round) {
                 Ok(true) => {}
                 Ok(false) => {
                     round.withdraw(&wish);
@@ -217,13 +302,22 @@ fn may_find(
     if waiter.empty_at.get() == Some(lines.changes.get()) {
         return Ok(false);
     }
-    let found = if matches!(wish, Wish::Group(_)) {
+    let found = if let Wish::Group(GroupWish { name, claim_ms: None }) = wish {
+        has_lag(database, (key, name), attempt)
+    } else if matches!(wish, Wish::Group(_)) {
         let (mut out, steps) = (Vec::new(), [Step { run: Work::Trial(waiter.run), args: waiter.args.args() }]);
         database.run(steps.into_iter(), attempt, &mut Answer { out: &mut out, is_resp3: false }).map(|_| !is_nothing(&out))
     } else {
         has_wanted_type(database, (key, wish), attempt)
     };
     if matches!(found, Err(RunError::Retry(Retry::Yield))) { Ok(true) } else { found }
+}
+
+fn has_lag(database: &Rc<DatabasePart>, (key, group): (&[u8], &[u8]), attempt: &Attempt) -> Result<bool, RunError> {
+    let (mut answer, words): (_, OwnedArgs) = (Vec::new(), [&b"lags"[..], key, group].into_iter().collect());
+    let steps = [Step { run: Work::Trial(group_lags), args: words.args() }];
+    database.run(steps.into_iter(), attempt, &mut Answer { out: &mut answer, is_resp3: false })?;
+    Ok(answer != b":0\r\n")
 }
 
 fn has_wanted_type(database: &Rc<DatabasePart>, (key, wish): (&[u8], &Wish), attempt: &Attempt) -> Result<bool, RunError> {
@@ -240,6 +334,7 @@ fn serve(
     (key, wish): (&[u8], &Wish),
     waiter: &Waiter,
     attempt: &Attempt,
+    round: &mut Round,
 ) -> Result<bool, RunError> {
     let changes = redis.waiters.of(database.index).changes.get();
     if waiter.empty_at.get() == Some(changes) {
@@ -268,12 +363,12 @@ fn serve(
     if is_other_type || is_nothing(&out) {
         return Ok(false);
     }
-    redis.waiters.give(database.index, waiter, receipt, out);
+    round.give(redis, database, waiter, changes, (receipt, out));
     Ok(true)
 }
 
 /// The same for a command that takes long. Its client may go meanwhile.
-async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter) -> Result<bool, EngineError> {
+async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter, round: &mut Round) -> Result<bool, EngineError> {
     let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
     let is_resp3 = waiter.client.about.borrow().is_resp3;
     let (lines, changes) = (redis.waiters.of(database.index), Cell::new(None));
@@ -291,7 +386,7 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
         }
     };
     match done.filter(|(_, answer)| !is_nothing(answer)) {
-        Some((receipt, answer)) if waiter.is_in_line.get() => redis.waiters.give(database.index, waiter, receipt, answer),
+        Some(reply) if waiter.is_in_line.get() => round.give(redis, database, waiter, changes.get().unwrap_or(0), reply),
         Some((_, answer)) => put_back(redis, database, waiter, &answer).await?,
         None => {
             waiter.empty_at.set(changes.get());
@@ -310,6 +405,11 @@ fn send_away(redis: &Redis, database: &DatabasePart, waiter: &Waiter) {
 fn give_error(redis: &Redis, database: &DatabasePart, waiter: &Waiter, error: &EngineError) {
     // It may have given up meanwhile.
     if waiter.is_in_line.get() {
-        redis.waiters.give(database.index, waiter, Receipt::FULFILLED, format!("-{}\r\n", storage_error(error)).into_bytes());
+        redis.waiters.give(
+            database.index,
+            waiter,
+            Receipt::FULFILLED,
+            Given::Own(format!("-{}\r\n", storage_error(error)).into_bytes(), None),
+        );
     }
 }

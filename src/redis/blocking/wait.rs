@@ -2,8 +2,10 @@
 //!
 //! `serve` gives them what comes. A write finds those whom it serves by its keys, so it costs nothing however many others wait.
 
+use crate::blocking::replies::Given;
 use crate::client::Client;
 use crate::jobs::JobOutput;
+use ringkv_base::codec::{put_bytes, put_varint};
 use ringkv_command::streams::Reading;
 use ringkv_command::table::{Action, Command, CommandSpec, How};
 use ringkv_io::signal::Signal;
@@ -28,9 +30,9 @@ pub(crate) enum Wish {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupWish {
-    name: Rc<[u8]>,
+    pub name: Rc<[u8]>,
     /// With CLAIM, pending entries that are idle for so long will do, too.
-    claim_ms: Option<u64>,
+    pub claim_ms: Option<u64>,
 }
 
 impl Wish {
@@ -49,7 +51,7 @@ pub(crate) struct Waiter {
     pub client: Rc<Client>,
     pub action: Action,
     /// Its command takes what it finds, so that no other client gets it.
-    takes: bool,
+    pub takes: bool,
     pub run: Command,
     /// The form of the command that does not wait.
     pub args: OwnedArgs,
@@ -61,7 +63,7 @@ pub(crate) struct Waiter {
     /// partition may have something for it.
     pub is_sent_away: Cell<bool>,
     /// Its answer, with the receipt that holds it.
-    given: RefCell<Option<(Receipt, Vec<u8>)>>,
+    given: RefCell<Option<(Receipt, Given)>>,
     pub woken: Signal,
     /// Its command found nothing at this count of `Lines::changes`. It looks at all its keys, so one try is enough for all of them.
     pub empty_at: Cell<Option<u64>>,
@@ -103,16 +105,17 @@ impl Waiter {
         self.given.borrow().as_ref().map(|(receipt, _)| *receipt)
     }
 
-    pub(crate) fn give(&self, receipt: Receipt, answer: Vec<u8>) {
+    pub(crate) fn give(&self, receipt: Receipt, answer: Given) {
         self.client.is_served.set(true);
-        if let Some(job) = &self.client.job {
-            job.note_served(&answer);
+        // A read needs no note, because the next leader can run it again.
+        if let (Some(job), Given::Own(bytes, _), true) = (&self.client.job, &answer, self.takes) {
+            job.note_served(bytes);
         }
         *self.given.borrow_mut() = Some((receipt, answer));
         self.woken.raise();
     }
 
-    pub(crate) fn take(&self) -> Option<(Receipt, Vec<u8>)> {
+    pub(crate) fn take(&self) -> Option<(Receipt, Given)> {
         self.given.take()
     }
 }
@@ -143,6 +146,18 @@ pub(crate) fn wishes_of(row: &CommandSpec, args: Args<'_>, asked: Args<'_>) -> V
         }
     }
     wishes
+}
+
+/// Only XREAD has a signature. Readers with the same one get the same reply. A tracking client must read for itself.
+pub(crate) fn signature_of(client: &Client, args: Args<'_>) -> Option<Vec<u8>> {
+    let (reading, about) = (args.is(0, "xread").then(|| Reading::parse(args).ok())??, client.about.borrow());
+    let mut signature = vec![u8::from(about.is_resp3), u8::from(about.tracking.is_some())];
+    put_varint(&mut signature, if about.tracking.is_some() { about.id } else { 0 });
+    put_varint(&mut signature, reading.count);
+    for word in reading.keys.iter().chain(reading.ids.iter()) {
+        put_bytes(&mut signature, word);
+    }
+    Some(signature)
 }
 
 /// All who wait on a core.
@@ -178,7 +193,8 @@ struct AtKey {
 
 impl AtKey {
     fn has_group(&self) -> bool {
-        self.lines.keys().any(|wish| matches!(wish, Wish::Group(_)))
+        // Groups sort last.
+        matches!(self.lines.keys().next_back(), Some(Wish::Group(_)))
     }
 }
 
@@ -235,8 +251,11 @@ impl Waiters {
             let Some(at_key) = keys.get_mut(key) else { continue };
             if let Some(line) = at_key.lines.get_mut(wish) {
                 line.remove(&waiter.turn.get());
-                if line.is_empty() {
-                    at_key.lines.remove(wish);
+                match line.values().next() {
+                    // It takes over the timer: see `claims`.
+                    Some(first) if matches!(wish, Wish::Group(GroupWish { claim_ms: Some(_), .. })) => first.woken.raise(),
+                    Some(_) => {}
+                    None => drop(at_key.lines.remove(wish)),
                 }
             }
             if at_key.lines.is_empty() && !at_key.is_loading {
@@ -263,7 +282,7 @@ impl Waiters {
     }
 
     /// Ends a client's wait with its answer.
-    pub(crate) fn give(&self, index: u16, waiter: &Waiter, receipt: Receipt, answer: Vec<u8>) {
+    pub(crate) fn give(&self, index: u16, waiter: &Waiter, receipt: Receipt, answer: Given) {
         self.remove(index, waiter);
         waiter.give(receipt, answer);
     }
@@ -278,6 +297,10 @@ impl Lines {
     pub(crate) fn are_loading(&self, wishes: &[(Vec<u8>, Wish)]) -> bool {
         let keys = self.keys.borrow();
         wishes.iter().any(|(key, wish)| keys.get(key).is_some_and(|at_key| at_key.is_loading && at_key.lines.contains_key(wish)))
+    }
+
+    pub(crate) fn is_first_somewhere(&self, waiter: &Waiter) -> bool {
+        waiter.wishes.iter().any(|(key, wish)| self.next(key, wish, &mut 0).is_some_and(|first| first.turn == waiter.turn))
     }
 
     pub(crate) fn has_line_at(&self, key: &[u8]) -> bool {

@@ -46,6 +46,8 @@ pub(crate) enum ToLeader {
 
 /// A sender that knows `Keep` first sends `More` with this number. No job has it, so leaders before release 0.1.7 ignore it.
 pub(crate) const KEEPS_REPLIES: u64 = 0;
+/// The same for `Share`, `Same` and `Unshare`. Leaders before release 0.1.11 ignore it.
+pub(crate) const TAKES_SHARED: u64 = u64::MAX;
 
 pub(crate) enum FromLeader {
     Done {
@@ -73,6 +75,18 @@ pub(crate) enum FromLeader {
         number: u64,
         replies: Replies,
     },
+    /// The reply of this job, which others will get too: see `fan_out`.
+    Share {
+        number: u64,
+        bytes: Vec<u8>,
+    },
+    Same {
+        number: u64,
+        first: u64,
+    },
+    Unshare {
+        first: u64,
+    },
 }
 
 coded_struct!(Hello { id, earlier, slots });
@@ -89,6 +103,9 @@ coded_enum!(FromLeader {
     2 => Waits { number, at_ms, left_ms, words },
     3 => Piece { number, bytes },
     4 => Keep { number, replies },
+    5 => Share { number, bytes },
+    6 => Same { number, first },
+    7 => Unshare { first },
 });
 coded_enum!(Cancel { 0 => Gone, 1 => Timeout, 2 => Error });
 coded_struct!(Caller { id, user, tracking, watch, slots_node, left_ms, patience_ms });

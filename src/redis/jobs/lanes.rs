@@ -3,7 +3,7 @@
 //! A *lane* leads to one group. It calls a leader on this core, and has a stream to any other. The leader answers jobs in any order, so one
 //! that waits holds up no other. A new leader gets the open jobs again, and `notes` makes each run once.
 
-use super::frames::{FromLeader, Hello, KEEPS_REPLIES, LaneId, ToLeader};
+use super::frames::{FromLeader, Hello, KEEPS_REPLIES, LaneId, TAKES_SHARED, ToLeader};
 use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
 use ringkv_base::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
@@ -54,7 +54,7 @@ pub struct Sent {
     lane: Weak<Lane>,
     number: u64,
     state: RefCell<State>,
-    /// Raised when the job blocks, has a piece, or ends.
+    /// Raised when the job blocks, has a piece, or ends, and when its group is to end.
     pub changed: Signal,
 }
 
@@ -70,6 +70,8 @@ struct State {
     tries: usize,
     cancel: Option<Cancel>,
     piece: Option<Vec<u8>>,
+    /// See `fan_out`.
+    shared: Option<Rc<Vec<u8>>>,
     /// See `kept`.
     kept: Option<Box<Replies>>,
     outcome: Option<Outcome>,
@@ -137,6 +139,11 @@ impl Sent {
         Some(piece)
     }
 
+    /// The reply, if it has come apart from the outcome.
+    pub(crate) fn take_shared(&self) -> Option<Rc<Vec<u8>>> {
+        self.state.borrow_mut().shared.take()
+    }
+
     pub fn cancel(&self, why: Cancel) {
         self.state.borrow_mut().cancel = Some(why);
         if let Some(lane) = self.lane.upgrade() {
@@ -199,6 +206,8 @@ pub(crate) struct Lane {
     acknowledged: Cell<u64>,
     repeated: Cell<u64>,
     out: Outgoing,
+    /// The replies that the leader may name again, by their first jobs.
+    shared: RefCell<BTreeMap<u64, Rc<Vec<u8>>>>,
     pub(super) work: Signal,
 }
 
@@ -236,10 +245,23 @@ impl Lanes {
 
     fn lane(self: &Rc<Lanes>, group: GroupId, is_large: bool) -> Rc<Lane> {
         let new = || {
-            let (open, last_number, open_max, watches, connection, has_unsent, acknowledged, repeated, out, work) = Default::default();
+            let (open, last_number, open_max, watches, connection, has_unsent, acknowledged, repeated, out, shared, work) =
+                Default::default();
             let watcher = self.watcher.of(group);
-            let lane =
-                Rc::new(Lane { watcher, open, last_number, open_max, watches, connection, has_unsent, acknowledged, repeated, out, work });
+            let lane = Rc::new(Lane {
+                watcher,
+                open,
+                last_number,
+                open_max,
+                watches,
+                connection,
+                has_unsent,
+                acknowledged,
+                repeated,
+                out,
+                shared,
+                work,
+            });
             drop(self.watcher.io.spawn(Class::Foreground, lane.clone().keep_connected(self.clone())));
             lane
         };
@@ -257,8 +279,9 @@ impl Lanes {
     pub(super) fn prepare(self: &Rc<Lanes>, group: GroupId, job: Rc<Job>) -> Rc<Sent> {
         let lane = self.lane(group, job.caller.watch.is_none() && job.commands.program.word_bytes() > ROUND_BYTES_MAX);
         lane.last_number.update(|last| last + 1);
-        let (last, earlier, wait, tries, cancel, piece, kept, outcome) = Default::default();
-        let state = RefCell::new(State { job, since: self.watcher.io.now(), last, earlier, wait, tries, cancel, piece, kept, outcome });
+        let (last, earlier, wait, tries, cancel, piece, shared, kept, outcome) = Default::default();
+        let state =
+            RefCell::new(State { job, since: self.watcher.io.now(), last, earlier, wait, tries, cancel, piece, shared, kept, outcome });
         Rc::new(Sent { lane: Rc::downgrade(&lane), number: lane.last_number.get(), state, changed: Signal::new() })
     }
 
@@ -295,6 +318,7 @@ impl Lane {
         let (is_repeated, cancel) = {
             let state = &mut *sent.state.borrow_mut();
             self.repeated.update(|count| count + u64::from(state.last.is_some()));
+            state.shared = None;
             state.tries += usize::from(state.last.is_none_or(|(_, last)| last != *term));
             state.earlier.extend(state.last.replace((*id, *term)).map(|(id, _)| id));
             (!state.earlier.is_empty(), state.cancel)
@@ -329,6 +353,12 @@ impl Lane {
                 self.open.borrow().get(&number)?.state.borrow_mut().kept = Some(Box::new(replies));
                 self.tell(ToLeader::Kept);
             }
+            FromLeader::Share { number, bytes } => {
+                self.shared.borrow_mut().insert(number, Rc::new(bytes));
+                self.hear(FromLeader::Same { number, first: number })?;
+            }
+            FromLeader::Same { number, first } => sent(number)?.state.borrow_mut().shared = Some(self.shared.borrow().get(&first)?.clone()),
+            FromLeader::Unshare { first } => drop(self.shared.borrow_mut().remove(&first)),
             FromLeader::InDoubt { number } => self.end(number, Err(Unanswered::Unknown))?,
             FromLeader::Waits { number, at_ms, left_ms, words } => {
                 let sent = sent(number)?;
@@ -366,6 +396,7 @@ impl Lane {
                 let is_over = || watcher.leader().map_or_else(|| watcher.is_down(), |next| next.term > leader.term);
                 either(self.run(&lanes, leader, hello), watcher.changed.until(is_over)).await;
                 self.out.clear();
+                self.shared.take();
                 let connection = self.connection.take();
                 was_connected = connection.is_some();
                 earlier.extend(connection.as_ref().map(|connection| connection.id));
@@ -438,6 +469,7 @@ impl Lane {
         let io = &self.watcher.io;
         self.connection.replace(Some(connection.clone()));
         self.tell(ToLeader::More { number: KEEPS_REPLIES });
+        self.tell(ToLeader::More { number: TAKES_SHARED });
         self.acknowledged.set(0);
         self.has_unsent.set(true);
         loop {
@@ -446,6 +478,10 @@ impl Lane {
                     let may_go = sent.state.borrow().may_go_to(connection.term, io);
                     if may_go { self.transmit(sent, &connection) } else { _ = self.end(sent.number, Err(Unanswered::Unknown)) }
                 }
+            }
+            if self.watcher.is_ending() {
+                // The sessions of blocked jobs call them back.
+                self.open.borrow().values().for_each(|sent| sent.changed.raise());
             }
             let last = self.last_number.get();
             let is_quiet = io.within(IDLE_MAX, self.watcher.changed.wait()).await.is_none() && last == self.last_number.get();

@@ -11,8 +11,10 @@
 //! | `notes` | what the log keeps, so that each job runs once |
 //! | `kept` | long replies, which the sender keeps in the place of the log |
 //! | `offers` | nothing is popped for a blocked client before its node has answered |
+//! | `fan_out` | a large reply for many blocked readers crosses a lane once |
 
 mod backlog;
+mod fan_out;
 mod frames;
 mod kept;
 pub mod lanes;
@@ -25,6 +27,7 @@ mod together;
 mod trial;
 mod waves;
 
+use crate::blocking::replies::Reply;
 use offers::Offer;
 use ringkv_acl::UserId;
 use ringkv_base::time::Mono;
@@ -149,6 +152,8 @@ pub(crate) trait JobOutput {
     fn takes_offers(&self) -> bool;
     /// Asks that node for a sign of life. The job must still be blocked.
     fn offer(&self) -> Rc<Offer>;
+    /// Sends the job's only reply, which has these bytes: see `fan_out`. False: it must be copied instead.
+    fn send_shared(&self, reply: &Rc<Reply>, bytes: &[u8]) -> bool;
     /// Tells the sender again and again that the job blocks. The ids in `words` depend on `seen`. It returns when the job is served.
     fn keep_telling_wait<'a>(&'a self, seen: Receipt, until: Mono, words: Option<Args<'a>>) -> Boxed<'a, ()>;
     /// Sends bytes of an export, and waits until the sender has taken them. False: the client has gone.

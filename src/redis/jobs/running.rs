@@ -6,8 +6,9 @@ use super::frames::FromLeader;
 use super::lanes::LocalGuest;
 use super::offers::Offer;
 use super::serve::{Guest, Progress};
-use super::{Caller, Cancel, Job, JobOutput, together};
+use super::{Caller, Cancel, Job, JobOutput, fan_out, together};
 use crate::Redis;
+use crate::blocking::replies::Reply;
 use crate::client::Client;
 use crate::session::transaction::Watched;
 use ringkv_base::limits::ROUND_NOTE_MS;
@@ -168,6 +169,10 @@ impl JobOutput for Running {
 
     fn offer(&self) -> Rc<Offer> {
         self.guest.offer(self.number, self.redis.common.io.now())
+    }
+
+    fn send_shared(&self, reply: &Rc<Reply>, bytes: &[u8]) -> bool {
+        self.job.commands.rows.len() == 1 && fan_out::send_shared(&self.redis, &self.guest, self.number, (reply, bytes))
     }
 
     fn keep_telling_wait<'a>(&'a self, seen: Receipt, until: Mono, words: Option<Args<'a>>) -> Boxed<'a, ()> {

@@ -1,7 +1,7 @@
 //! The leader's end of a lane. A job runs at once if memory can answer it. Any other gets a task (`running`). Replies wait for their
 //! receipts, and so for the leader's lease.
 
-use super::frames::{FromLeader, Hello, KEEPS_REPLIES, ToLeader};
+use super::frames::{FromLeader, Hello, KEEPS_REPLIES, TAKES_SHARED, ToLeader};
 use super::kept::{CONFIRMED_WITHIN, Digest, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
 use super::notes::{self, Noted, Notes, Slot};
@@ -148,6 +148,7 @@ pub(crate) struct Guest {
     unconfirmed: Unconfirmed,
     /// The room for the job that has just arrived.
     next_lease: Cell<Option<Lease>>,
+    pub(super) takes_shared: Cell<bool>,
     /// The sender is on another node.
     is_remote: Cell<bool>,
     pub(super) watches: RefCell<BTreeMap<u64, Vec<Watched>>>,
@@ -218,6 +219,7 @@ impl LocalGuest for Guest {
             }
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),
             ToLeader::More { number: KEEPS_REPLIES } => self.keeps_replies.set(true),
+            ToLeader::More { number: TAKES_SHARED } => self.takes_shared.set(true),
             ToLeader::Kept => self.unconfirmed.confirm(),
             ToLeader::More { number } => running(number)?.allow_piece(),
             ToLeader::Unwatch { name } => drop(self.watches.borrow_mut().remove(&name)),
@@ -372,6 +374,14 @@ impl Guest {
         if owed == 0 && self.unconfirmed.replies() > 0 {
             awaited.push(self.clone());
         }
+    }
+
+    /// Sends a message, and holds the lease until it has left.
+    pub(super) fn send_charged(&self, message: FromLeader, lease: Lease) {
+        if self.lane.is_none() && !self.is_closed() {
+            self.out.keep_until_sent(vec![lease]);
+        }
+        self.send(message);
     }
 
     pub(super) fn takes_offers(&self) -> bool {

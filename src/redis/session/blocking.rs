@@ -2,11 +2,13 @@
 
 use super::executor::{Carried, CommandRunner, SessionError, Steps};
 use super::output::End;
+use super::queueing::{Queueing, Tried};
 use super::routing::Route;
 use super::transaction::Transaction;
 use crate::blocking::claims::keep_claiming;
-use crate::blocking::herds::Membership;
 use crate::blocking::put_back::put_back;
+use crate::blocking::queues::Ticket;
+use crate::blocking::replies::Given;
 use crate::blocking::serve::serve_ready;
 use crate::blocking::wait::can_go_back;
 use crate::blocking::wait::{Waiter, Wish, wishes_of};
@@ -19,7 +21,6 @@ use ringkv_command::streams;
 use ringkv_command::table::{Command, CommandSpec, How, Server};
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::within;
-use ringkv_keyspace::crossing::flags::Watch;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::{is_nothing, storage_error};
 use ringkv_runtime::Common;
@@ -30,11 +31,12 @@ use ringkv_wire::number::parse_f64;
 use ringkv_wire::resp::{Args, OwnedArgs, RequestReader};
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// At most this much input is buffered while a command blocks. The rest stays in the socket.
 const BEHIND_BYTES_MAX: usize = 1024 * 1024;
-/// One command blocks on at most this many keys. Each takes about a KiB meanwhile.
+/// One command blocks on at most this many keys. Each takes one to three KiB meanwhile.
 const WAITED_KEYS_MAX: usize = 32_768;
 /// Timeouts are capped at this, so that the clock cannot overflow.
 const SECONDS_MAX: f64 = 1e9;
@@ -51,10 +53,7 @@ pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
 }
 
 /// Replaces `$` and `+` in XREAD by ids, so that entries added during the wait come after them.
-pub(super) async fn with_last_ids(executor: &mut CommandRunner, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
-    if args.is(0, "xreadgroup") || !args.iter().any(|word| matches!(word, b"$" | b"+")) {
-        return Ok(args.to_owned());
-    }
+async fn with_last_ids(executor: &mut CommandRunner, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
     let at = executor.run(&[Step { run: Work::Pure(streams::last_ids), args }], None).await?;
     let said = executor.output.bytes.split_off(at);
     if !said.starts_with(b"*") {
@@ -85,7 +84,7 @@ pub(super) struct Blocking {
     /// Set if the running command was restarted, here or by a new leader. It blocks no longer than until then.
     pub resumed: Option<Mono>,
     /// A command that restarts keeps its place.
-    pub membership: Option<Membership>,
+    pub ticket: Option<Rc<Ticket>>,
     /// The command restarts because its node has accepted an offer. It does not stand in line for another one.
     has_accepted: bool,
 }
@@ -107,117 +106,106 @@ impl Blocking {
         row: &CommandSpec,
         run: Command,
         seconds: Result<Option<f64>, &'static str>,
-        (args, asked): (Args<'_>, OwnedArgs),
+        (args, mut asked): (Args<'_>, OwnedArgs),
     ) -> Carried {
         let Ok(seconds) = seconds.inspect_err(|text| executor.output.answer().error(text)) else { return Ok(()) };
-        let wishes = if seconds.is_some() { wishes_of(row, args, asked.args()) } else { Vec::new() };
+        let Some(seconds) = seconds else {
+            let steps = [Step { run: Work::Pure(run), args }];
+            return Box::pin(executor.run(&steps, row.is_write.then_some(args.bytes()))).await.map(drop);
+        };
+        let (client, redis, had) = (executor.client.clone(), executor.redis.clone(), self.ticket.take());
+        let until = self.end_of_wait(redis.common.io.now(), seconds).min(executor.deadline.unwrap_or(FOREVER));
+        let crosses = executor.database.is_spread() && self.crosses(executor, &[Step { run: Work::Pure(run), args: asked.args() }])?;
+        let (database, had) = (executor.database.clone(), had.filter(|_| crosses));
+        let epoch = database.map().epoch;
+        if args.is(0, "xread") && args.iter().any(|word| word == b"+" || word == b"$" && !crosses) {
+            asked = Box::pin(with_last_ids(executor, args)).await?;
+        }
+        let mut wishes = wishes_of(row, args, asked.args());
         if wishes.len() > WAITED_KEYS_MAX {
             executor.output.answer().error(&format!("ERR a command waits at {WAITED_KEYS_MAX} keys at most"));
             return Ok(());
         }
-        let steps = [Step { run: Work::Pure(run), args: asked.args() }];
-        let had = self.membership.take();
-        let mut watch = if seconds.is_some() && executor.database.is_spread() { self.watch_for(executor, &steps)? } else { None };
-        let (client, redis, database) = (executor.client.clone(), executor.redis.clone(), executor.database.clone());
-        let epoch = database.map().epoch;
-        let (at, has_run) = self.try_first(executor, row, (run, asked.args()), &wishes, watch.as_ref()).await?;
-        let output = &mut executor.output;
-        let is_refused = output.bytes[at..].starts_with(b"-");
-        let is_answered = if has_run { !is_nothing(&output.bytes[at..]) } else { is_refused };
-        // Until the pop is durable, it is undone if the client leaves, just as for a client that blocked.
-        let is_popped = is_answered && !is_refused && can_go_back(row.action) && executor.deadline.is_none();
-        let popped = (is_popped && !output.needed.is_fulfilled(&redis.common.engine)).then(|| (output.needed, output.bytes.split_off(at)));
-        let Some(seconds) = seconds.filter(|_| !is_answered || popped.is_some()) else { return Ok(()) };
-        output.bytes.truncate(at);
-        output.end_answer(false);
-        output.give();
+        let (tried, mut ticket) = if crosses {
+            let (is_new, has_accepted) = (self.resumed.is_none(), self.has_accepted);
+            Box::pin(Queueing { executor, row, run, asked: &mut asked, is_new, has_accepted }.run(had, std::mem::take(&mut wishes))).await?
+        } else {
+            (Box::pin(self.try_here(executor, row, (run, asked.args()), &wishes)).await?, None)
+        };
+        let mut popped = None;
+        if let Tried::Answered(at) = tried {
+            let Some(pop) = undurable_pop(executor, row, at) else { return Ok(()) };
+            popped = Some(pop);
+        }
+        executor.output.end_answer(false);
+        executor.output.give();
         // A restarted XREAD keeps the ids that replaced `$` and `+`.
         let words = if matches!(row.how, How::WaitIf(_)) { asked.clone() } else { args.to_owned() };
-        let waiter = Waiter::new(client.clone(), row, run, asked, if watch.is_some() { Vec::new() } else { wishes });
+        let waiter = Waiter::new(client.clone(), row, run, asked, wishes);
         client.unblocked.set(None);
         client.conn.begin_request();
-        let until = self.end_of_wait(redis.common.io.now(), seconds).min(executor.deadline.unwrap_or(FOREVER));
-        let waiting = Waiting { until, words: args.is(0, "xread").then(|| words.args()) };
-        let (is_watching, joins) = (watch.is_some(), || redis.herds.join(database.volume, row, &waiter, had));
-        let mut membership = (is_watching && popped.is_none()).then(joins).flatten();
-        watch.take_if(|_| membership.as_ref().is_some_and(|membership| !membership.is_first()));
-        match popped {
-            Some((receipt, answer)) => waiter.give(receipt, answer),
-            None => {
-                executor.client.apply_cancel();
-                redis.waiters.add(database.index, &waiter);
-                if let Some(watch) = &watch {
-                    let waiter = waiter.clone();
-                    watch.touched.on_raise(move || waiter.send_away());
-                } else if !is_watching && (database.map().epoch != epoch || !waiter.keys().all(|key| database.owns(key))) {
-                    // The command may have run in another partition, where something has come since.
-                    waiter.send_away();
-                }
-            }
+        if let Some((receipt, answer)) = popped {
+            waiter.give(receipt, answer);
+        } else {
+            client.apply_cancel();
+            redis.waiters.add(database.index, &waiter);
+            // The command may have run in another partition, where something has come since.
+            let has_moved = !crosses && (database.map().epoch != epoch || !waiter.keys().all(|key| database.owns(key)));
+            waiter.is_sent_away.set(has_moved || matches!(tried, Tried::Silent));
         }
-        if !has_run {
+        if matches!(tried, Tried::Behind) {
             redis.waiters.of(database.index).these_changed(&waiter);
             serve_ready(&redis, &database);
         }
-        let claiming = keep_claiming(&redis, &database, &waiter, is_watching);
-        let Either::One(end) = either(self.wait(executor, &waiter, waiting, &mut membership), claiming).await;
+        let (waiting, held) = (Waiting { until, words: args.is(0, "xread").then(|| words.args()) }, ticket.clone());
+        let claiming = keep_claiming(&redis, &database, &waiter, held.as_deref());
+        let Either::One(end) = either(self.wait(executor, &waiter, waiting, &mut ticket), claiming).await;
         redis.waiters.remove(database.index, &waiter);
-        client.asked.set(redis.common.io.now());
-        client.begin_answer();
-        client.conn.end_request();
         if matches!(end, WaitEnd::SentAway) {
-            (self.again, self.membership) = (Some(Restart { words, until }), membership);
-            return Err(SessionError::Swapped);
+            (self.again, self.ticket) = (Some(Restart { words, until }), ticket);
         }
-        end_wait(executor, &waiter, end).await
+        Box::pin(end_wait(executor, &waiter, end)).await
     }
 
     /// Decides how a command waits in a spread database. If its keys lie in one partition, it waits in line there, and its connection
-    /// moves to that core. Otherwise it gets a watch, and is tried again whenever one of its keys is written.
-    fn watch_for(&self, executor: &mut CommandRunner, steps: &[Step<'_>]) -> Result<Option<Watch>, SessionError> {
+    /// moves to that core. Otherwise this returns true, and it waits in `blocking::queues`.
+    fn crosses(&self, executor: &mut CommandRunner, steps: &[Step<'_>]) -> Result<bool, SessionError> {
         // While keys move, a line in one partition could miss them.
         let is_moving = executor.redis.databases.map(executor.database.volume).is_moving();
         match executor.route(Steps::Few(steps)) {
-            Route::Here if !is_moving && !executor.database.map().is_moving() => Ok(None),
+            Route::Here if !is_moving && !executor.database.map().is_moving() => Ok(false),
             Route::There(part) if !is_moving && self.resumed.is_none() && executor.can_move() => {
                 executor.output.end = Some(End::Moves(executor.redis.databases.core_of_partition(part.partition).into()));
                 Err(SessionError::Swapped)
             }
-            _ => Ok(Some(executor.redis.crossing.new_watch())),
+            _ => Ok(true),
         }
     }
 
-    /// Runs the form of a command that does not wait. Returns the offset of its answer, and false if it was only checked for errors.
-    async fn try_first(
+    /// Runs the form of a command that does not wait, in the partition that has all its keys.
+    async fn try_here(
         &self,
         executor: &mut CommandRunner,
         row: &CommandSpec,
         (run, args): (Command, Args<'_>),
         wishes: &[(Vec<u8>, Wish)],
-        watch: Option<&Watch>,
-    ) -> Result<(usize, bool), SessionError> {
-        if let Some(watch) = watch {
-            // A try that finds nothing must not write, or it would raise its own flag each time.
-            let steps = [Step { run: if self.resumed.is_some() { Work::Waiting(run) } else { Work::Pure(run) }, args }];
-            let at = Box::pin(executor.run_watching(watch, &steps, row.is_write)).await?;
-            // Another type at a key is no reason to stop waiting.
-            if self.resumed.is_some()
-                && (can_go_back(row.action) || !row.is_write)
-                && executor.output.bytes[at..].starts_with(b"-WRONGTYPE")
-            {
-                executor.output.bytes.truncate(at);
-                executor.output.answer().null_array();
-            }
-            return Ok((at, true));
-        }
+    ) -> Result<Tried, SessionError> {
         let (redis, bytes) = (executor.redis.clone(), row.is_write.then_some(args.bytes()));
         let lines = redis.waiters.of(executor.database.index);
-        // Clients that blocked earlier are served first.
-        let has_others_before = || !self.has_accepted && lines.are_loading(wishes);
-        match executor.run_unless(&has_others_before, false, Steps::Few(&[Step { run: Work::Pure(run), args }]), bytes).await? {
-            Some(at) => Ok((at, true)),
-            None => Ok((executor.run(&[Step { run: Work::Trial(run), args }], bytes).await?, false)),
+        // Clients that blocked earlier are served first. A reader takes nothing from them.
+        let has_others_before = || row.is_write && !self.has_accepted && lines.are_loading(wishes);
+        let ran = executor.run_unless(&has_others_before, false, Steps::Few(&[Step { run: Work::Pure(run), args }]), bytes).await?;
+        let at = match ran {
+            Some(at) => at,
+            // It is only checked for errors.
+            None => executor.run(&[Step { run: Work::Trial(run), args }], bytes).await?,
+        };
+        let reply = &executor.output.bytes[at..];
+        if reply.starts_with(b"-") || ran.is_some() && !is_nothing(reply) {
+            return Ok(Tried::Answered(at));
         }
+        executor.output.drop_from(at);
+        Ok(if ran.is_some() { Tried::Blocks } else { Tried::Behind })
     }
 
     /// When a command that blocks from now on times out. 0 seconds mean never. A restarted command keeps its first timeout.
@@ -227,7 +215,7 @@ impl Blocking {
     }
 
     /// Waits until the client is served and its answer is durable. It keeps reading the socket, to notice when the client leaves.
-    async fn wait(&mut self, executor: &CommandRunner, waiter: &Waiter, waiting: Waiting<'_>, herd: &mut Option<Membership>) -> WaitEnd {
+    async fn wait(&mut self, executor: &CommandRunner, waiter: &Waiter, waiting: Waiting<'_>, ticket: &mut Option<Rc<Ticket>>) -> WaitEnd {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
         let until = (waiting.until < FOREVER).then_some(waiting.until);
         let mut telling = pin!(waiting.keep_telling(executor));
@@ -238,8 +226,9 @@ impl Blocking {
                 return WaitEnd::Gone;
             }
             let given = waiter.given();
+            waiter.is_sent_away.update(|is_sent_away| is_sent_away || ticket.as_ref().is_some_and(|ticket| ticket.is_called()));
             if let Some(error) = log_ended.take() {
-                return WaitEnd::Given(Receipt::FULFILLED, format!("-{}\r\n", storage_error(&error)).into_bytes());
+                return WaitEnd::Given(Receipt::FULFILLED, Given::Own(format!("-{}\r\n", storage_error(&error)).into_bytes(), None));
             }
             if given.is_some_and(|receipt| receipt.is_fulfilled(&redis.common.engine))
                 && let Some((receipt, answer)) = waiter.take()
@@ -277,10 +266,13 @@ impl Blocking {
                 }
             };
             let accepted = async {
-                let Some(offer) = offer.as_ref().filter(|_| given.is_none()) else { return std::future::pending().await };
+                let Some(offer) = offer.as_ref().filter(|_| given.is_none()) else {
+                    let Some(ticket) = ticket else { return std::future::pending().await };
+                    return ticket.changed.until(|| ticket.is_called()).await;
+                };
                 if within(&redis.common.io, offer.lapses_at, offer.accepted()).await.is_none() {
-                    // The next member of the herd gets the offer.
-                    *herd = None;
+                    // The next client of the line gets the offer.
+                    ticket.take().inspect(|ticket| ticket.leave());
                     offer.accepted().await;
                 }
             };
@@ -381,21 +373,42 @@ impl Blocking {
     }
 }
 
+/// Takes the reply at `at` out of the output, if it is that of a pop that is not durable yet. Until then the pop is undone if the client
+/// leaves, just as for a client that has blocked.
+fn undurable_pop(executor: &mut CommandRunner, row: &CommandSpec, at: usize) -> Option<(Receipt, Given)> {
+    let output = &mut executor.output;
+    let is_popped = can_go_back(row.action) && executor.deadline.is_none() && !output.bytes[at..].starts_with(b"-");
+    if !is_popped || output.needed.is_fulfilled(&executor.redis.common.engine) {
+        return None;
+    }
+    let reply = output.bytes.split_off(at);
+    output.drop_from(at);
+    Some((output.needed, Given::Own(reply, output.reservations.pop())))
+}
+
 async fn end_wait(executor: &mut CommandRunner, waiter: &Waiter, end: WaitEnd) -> Carried {
+    executor.client.asked.set(executor.redis.common.io.now());
+    executor.client.begin_answer();
+    executor.client.conn.end_request();
     match end {
-        WaitEnd::Given(receipt, bytes) => {
+        WaitEnd::Given(receipt, Given::Own(bytes, lease)) => {
             executor.output.depend_on(receipt);
+            executor.output.reservations.extend(lease);
             executor.take_replies(bytes);
+        }
+        WaitEnd::Given(receipt, Given::Shared(reply)) => {
+            executor.output.depend_on(receipt);
+            executor.add_shared_reply(reply).await;
         }
         WaitEnd::Over => executor.output.answer().null_array(),
         WaitEnd::Unblocked => executor.output.answer().error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
-        WaitEnd::SentAway => {}
+        WaitEnd::SentAway => return Err(SessionError::Swapped),
         WaitEnd::Gone => {
             // Earlier answers are still sent. Later requests do not run.
             executor.output.end = Some(End::Done);
-            if let Some((_, taken)) = waiter.take() {
+            if let Some((_, Given::Own(taken, _))) = waiter.take() {
                 executor.client.note_doubt();
-                put_back(&executor.redis, &executor.database, waiter, &taken).await?;
+                Box::pin(put_back(&executor.redis, &executor.database, waiter, &taken)).await?;
             }
         }
     }
@@ -423,7 +436,7 @@ impl Waiting<'_> {
 /// How a wait ends.
 enum WaitEnd {
     /// The client was served. The answer must wait for the receipt.
-    Given(Receipt, Vec<u8>),
+    Given(Receipt, Given),
     /// The timeout has passed, or CLIENT UNBLOCK simulates that.
     Over,
     Unblocked,

@@ -38,8 +38,6 @@ pub(super) const RETURN_PAUSE: Duration = Duration::from_millis(20);
 const RETURNED: &str = "TRYAGAIN the partition of this command has ended, and this node does not know the new one yet";
 /// The leader ends a native call at its deadline. The reply may take this long on top.
 const WAY_BACK: Duration = Duration::from_secs(1);
-/// How often a blocked job looks whether its group is to end.
-const ENDING_EVERY: Duration = Duration::from_secs(2);
 
 /// Where a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -358,7 +356,7 @@ impl Session {
             } else if takes && watcher.is_ending() && !std::mem::replace(&mut is_recalled, true) {
                 sent.cancel(Cancel::Error);
             }
-            let told = race(race(sent.changed.wait(), client.woken.wait()), redis.common.io.sleep(ENDING_EVERY));
+            let told = race(sent.changed.wait(), client.woken.wait());
             let gone =
                 race(self.blocking.behind.take_in(&redis.common, &client.conn), client.conn.drained.until(|| client.conn.closed.get()));
             is_gone = matches!(either(told, gone).await, Either::Other(()));
@@ -370,7 +368,10 @@ impl Session {
         if is_gone {
             sent.cancel(Cancel::Gone);
         }
-        let outcome = sent.outcome().await;
+        let mut outcome = sent.outcome().await;
+        if takes && let Ok(answered) = &mut outcome {
+            self.executor.share_leader_reply(&mut answered.replies, sent.take_shared(), row.is_write);
+        }
         outcome
             .map(|answered| if is_recalled && answered.replies.bytes.starts_with(b"-UNBLOCKED") { Answered::default() } else { answered })
     }

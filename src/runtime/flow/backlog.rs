@@ -3,7 +3,7 @@
 use super::account::{Account, Lease, Stage};
 use std::collections::VecDeque;
 use std::ops::Deref;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 /// Queued replies are stored in pieces of about this size. Each piece is freed when it is sent.
 pub(crate) const PIECE_BYTES: usize = 256 * 1024;
@@ -28,6 +28,19 @@ impl SharedBytes {
     /// For a message that cannot wait for room.
     pub fn charged(account: &Rc<Account>, bytes: Vec<u8>) -> SharedBytes {
         SharedBytes::new(bytes, account.charge(Stage::Message, 0))
+    }
+
+    pub fn downgrade(&self) -> WeakBytes {
+        WeakBytes(Rc::downgrade(&self.0))
+    }
+}
+
+/// Finds `SharedBytes` again, as long as somebody holds them.
+pub struct WeakBytes(Weak<(Vec<u8>, Lease)>);
+
+impl WeakBytes {
+    pub fn upgrade(&self) -> Option<SharedBytes> {
+        self.0.upgrade().map(SharedBytes)
     }
 }
 
