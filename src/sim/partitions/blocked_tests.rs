@@ -43,6 +43,7 @@ fn create_group(cluster: &Directed, group: &str) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_storm_of_workers_blocks_without_lock_conflicts_and_a_job_runs_one_command() {
     let cluster = Directed::steady();
     let first = send(&cluster, 1, &format!("brpop {KEYS} 0"));
@@ -59,6 +60,7 @@ fn a_storm_of_workers_blocks_without_lock_conflicts_and_a_job_runs_one_command()
 }
 
 #[test]
+#[ignore = "full tier"]
 fn commands_that_need_not_block_get_their_replies() {
     let cluster = Directed::steady();
     ask(&cluster, &format!("set text x; xadd s 1-1 f v; xadd s 2-1 f v; xdel s 2-1; rpush full{}", " job".repeat(30)));
@@ -134,9 +136,30 @@ fn readers_of_a_large_entry_share_one_buffer() {
         for reader in &readers {
             assert!(reply(&cluster, reader) == format!("k0 {id}-1 f {value}"));
         }
+        // Cores publish their metrics now and then.
+        cluster.pass(2);
         for node in 0..3 {
             let peak = cluster.run.figure(node, "account_peak_bytes") as usize;
             assert!((1..30 * ENTRY_BYTES).contains(&peak), "{streams}: node {node} has held {peak} bytes");
         }
     }
+}
+
+/// The replies together are more than a leader has room for.
+#[test]
+#[ignore = "full tier"]
+fn many_groups_get_a_large_entry_as_the_leader_has_room() {
+    const GROUPS: usize = 72;
+    let (cluster, value) = (Directed::steady(), "v".repeat(200_000));
+    (0..GROUPS).for_each(|group| create_group(&cluster, &group.to_string()));
+    let streams = |group: usize| if group < 12 { format!("{KEYS} > > > > > >") } else { "k0 >".to_owned() };
+    let read = |group| send(&cluster, group % 3, &format!("xreadgroup group {group} c block 0 streams {}", streams(group)));
+    let readers = Vec::from_iter((0..GROUPS).map(read));
+    pass_ms(&cluster, 200);
+    ask(&cluster, &format!("xadd k0 1-1 f {value}"));
+    for reader in &readers {
+        assert!(reply(&cluster, reader) == format!("k0 1-1 f {value}"));
+    }
+    cluster.pass(2);
+    assert_eq!(cluster.total("account_held_bytes"), 0);
 }
