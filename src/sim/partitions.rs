@@ -24,6 +24,8 @@ mod pipeline_tests;
 #[cfg(test)]
 mod planted_tests;
 #[cfg(test)]
+mod pubsub_tests;
+#[cfg(test)]
 mod readonly_tests;
 #[cfg(test)]
 mod sharing_tests;

@@ -1,7 +1,6 @@
 //! What the cores of a node ask each other, and how they answer.
 
 use crate::Redis;
-use crate::client::Port;
 use crate::cores::operate::{answer_operator, hear_operator};
 use crate::cores::words::{News, OperatorWord, Question, Told, Word};
 use crate::functions::{change_functions, tell_functions};
@@ -15,7 +14,6 @@ use ringkv_engine::EngineError;
 use ringkv_io::Class;
 use ringkv_keyspace::run::storage_error;
 use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_runtime::pressure::Cut;
 use ringkv_script::Scripts;
 use std::rc::Rc;
 
@@ -34,11 +32,11 @@ impl Redis {
             Word::Operator(word) => hear_operator(self, from, word),
             Word::Ended { connection } => self.calls.end_waiting(from as u16, connection),
             Word::Message { kind, channel, text } => drop(self.channels.deliver(kind, &channel, &text, Receipt::FULFILLED)),
-            Word::Missed => self.hear_for(None, word),
+            Word::Missed => self.on_gap(true),
             Word::For(visitor, word) => self.hear_for(visitor, *word),
             Word::From(visitor, word) => self.hear(visitor, *word),
             Word::Left => {
-                self.channels.forget_listeners_of(from);
+                self.channels.table.borrow_mut().remove_peer(from);
                 hear_operator(self, from, OperatorWord::Monitors { count: 0 });
             }
             Word::Settings(bytes) => self.settings.adopt(&bytes),
@@ -53,18 +51,9 @@ impl Redis {
                 }
                 self.tracking.hear(news);
             }
-            Word::ReplicaListener { kind, name, listens } => self.channels.count_at_replica_port(kind, &name, listens),
-            Word::Listeners { kind, name, count } => self.channels.hear_of_listeners(from, (kind, &name), count),
+            Word::ReplicaListener { kind, name, listens } => self.channels.table.borrow_mut().count_at_replica_port(kind, &name, listens),
+            Word::Listeners { kind, name, count } => self.channels.set_peer(from, (kind, &name), count),
         }
-    }
-
-    /// Disconnects the clients that may have missed a message.
-    pub(crate) fn cut_listeners(&self) {
-        self.clients
-            .all()
-            .iter()
-            .filter(|client| client.conn.is_listening() && client.about.borrow().port != Port::Sentinel)
-            .for_each(|client| client.cut_for(Cut::MissedMessages));
     }
 
     /// Asks all other cores and groups, and answers for this one.
@@ -116,6 +105,7 @@ impl Redis {
             Question::Delivered => self.await_visitors().await,
             Question::PassedOn if self.is_other_group() => {}
             Question::PassedOn => drop(self.ask_others(Question::Nothing).await),
+            Question::Announced => drop(self.ask_nodes(None, Question::Nothing).await),
             Question::Visit(node) => self.visit_now(node).await,
             Question::HasCalled => told.count = self.post.visits.has_called().into(),
             Question::Configure(pairs) => told.text = change_settings(self, &pairs).await,

@@ -39,7 +39,7 @@ pub(crate) enum Word {
         channel: Arc<[u8]>,
         text: Arc<[u8]>,
     },
-    /// Messages were lost, because too much waits for the receiver.
+    /// Messages for the receiver may have been lost.
     Missed,
     /// What clients are told that keep copies of keys.
     Cached(News),
@@ -103,7 +103,7 @@ impl Letter for Word {
 
     fn sort(&self) -> Sort {
         match self {
-            Word::Missed => Sort::Missed,
+            Word::For(None, word) if matches!(**word, Word::Missed) => Sort::Missed,
             Word::For(..) | Word::Message { .. } | Word::Cached(_) => Sort::Message,
             _ => Sort::Any,
         }
@@ -125,7 +125,7 @@ impl Word {
 
     /// `send` for a word that nobody can wait with. False: it was lost.
     pub(crate) fn send_message(self, common: &Common, core: usize) -> bool {
-        common.mailbox.send_message(core, Box::new(self), || Box::new(Word::Missed))
+        common.mailbox.send_message(core, Box::new(self), || Box::new(Word::For(None, Box::new(Word::Missed))))
     }
 
     /// Tells all other cores and groups.
@@ -144,6 +144,8 @@ pub(crate) enum Question {
     Delivered,
     /// The same, once the first group has passed it on to the others.
     PassedOn,
+    /// The same, once the other nodes know your subscriptions. Only the gateway is asked.
+    Announced,
     /// Visit this node now, if your clients listen.
     Visit(u64),
     /// Count 1 if you may have published.
@@ -190,6 +192,7 @@ impl Question {
         match self {
             Question::Delivered
             | Question::PassedOn
+            | Question::Announced
             | Question::Visit(_)
             | Question::HasCalled
             | Question::Nothing

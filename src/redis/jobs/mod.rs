@@ -78,7 +78,7 @@ pub struct Answered {
     pub shared_ns: u64,
     pub hits: u64,
     pub misses: u64,
-    /// All that the client caches is void.
+    /// The client must empty its cache. Leaders before release 0.1.11 say so after a long read.
     pub voids_cache: bool,
     /// The client's connection ends behind the replies.
     pub closes: bool,
@@ -144,8 +144,6 @@ pub(crate) trait JobOutput {
     fn note_served(&self, reply: &[u8]);
     /// A command has written or is about to, and its reply is not known yet.
     fn note_doubt(&self);
-    /// See `Answered::voids_cache`.
-    fn void_cache(&self);
     /// Passes on a `Cancel` that came before the command blocked.
     fn apply_cancel(&self);
     /// Whether the client is at another node, which answers offers.

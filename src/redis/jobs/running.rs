@@ -130,10 +130,6 @@ impl JobOutput for Running {
         self.job.commands.sees_newest
     }
 
-    fn void_cache(&self) {
-        self.progress.borrow_mut().answered.voids_cache = true;
-    }
-
     fn give(&self, receipt: Receipt, bytes: &mut Vec<u8>) {
         let replies = &mut self.progress.borrow_mut().answered.replies;
         replies.receipt = replies.receipt.and(receipt);

@@ -9,8 +9,8 @@
 use crate::client::{Client, Port, Topic};
 use crate::cores::words::Word;
 use crate::pubsub::post::{HOST, Post};
+use crate::pubsub::subscriptions::{Scope, Subscriptions};
 use crate::routing::exposure::Exposure;
-use ringkv_command::glob::fits;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::Letter;
@@ -22,8 +22,10 @@ use std::rc::Rc;
 /// Beyond this, messages go to other cores without waiting for the disk.
 const HELD_BYTES_MAX: usize = 8 << 20;
 
-/// Names with those who listen, by kind.
-type Names<T> = [BTreeMap<Vec<u8>, T>; Topic::ALL.len()];
+/// Whose subscriptions of a kind a core announces to other nodes. Invalidations go to each core, and messages to the gateway.
+fn announced_scope(kind: Topic, is_gateway: bool) -> Option<Scope> {
+    if kind == Topic::Prefix { Some(Scope::Core) } else { is_gateway.then_some(Scope::Node) }
+}
 
 /// See the module.
 pub(crate) struct Channels {
@@ -31,11 +33,7 @@ pub(crate) struct Channels {
     held: RefCell<VecDeque<(Receipt, usize, Word)>>,
     held_bytes: Cell<usize>,
     common: Rc<Common>,
-    here: RefCell<Names<Vec<Rc<Client>>>>,
-    /// How many each other core or visitor has.
-    elsewhere: RefCell<Names<BTreeMap<usize, usize>>>,
-    /// How many of this node's listeners came through the replica port.
-    at_replica_port: RefCell<Names<usize>>,
+    pub table: RefCell<Subscriptions<Rc<Client>>>,
     pub post: Rc<Post>,
     pub exposure: Exposure,
     /// How many messages were meant for other cores, and how many of those are known to be there. Events of keys do not count.
@@ -58,23 +56,25 @@ impl Channels {
             held: RefCell::default(),
             held_bytes: Cell::new(0),
             common: common.clone(),
-            here: RefCell::default(),
-            elsewhere: RefCell::default(),
-            at_replica_port: RefCell::default(),
+            table: RefCell::default(),
         }
     }
 
-    /// Whether a client of this core listens.
-    pub(crate) fn has_own(&self) -> bool {
-        self.here.borrow().iter().any(|names| !names.is_empty())
+    fn announced(&self) -> impl Iterator<Item = (Topic, Scope)> {
+        Topic::ALL.into_iter().filter_map(|kind| Some((kind, announced_scope(kind, self.post.is_gateway())?)))
     }
 
-    /// The words that tell another node of them.
-    pub(crate) fn own_interests(&self) -> Vec<Word> {
-        let here = self.here.borrow();
-        let of_kind =
-            |kind| here[kind as usize].iter().map(move |(name, all)| Word::Listeners { kind, name: name[..].into(), count: all.len() });
-        Topic::ALL.into_iter().flat_map(of_kind).collect()
+    /// Whether this core has subscriptions to announce to other nodes.
+    pub(crate) fn has_announcements(&self) -> bool {
+        self.announced().any(|(kind, scope)| self.table.borrow().total(kind, scope) > 0)
+    }
+
+    pub(crate) fn announcements(&self) -> Vec<Word> {
+        let (table, mut words) = (self.table.borrow(), Vec::new());
+        for (kind, scope) in self.announced() {
+            words.extend(table.names(kind, scope).map(|(name, it)| Word::Listeners { kind, name: name.into(), count: it.count(scope) }));
+        }
+        words
     }
 
     /// Whether a published message may still be on its way.
@@ -87,137 +87,63 @@ impl Channels {
         self.held.borrow().iter().map(|(receipt, ..)| *receipt).max()
     }
 
-    /// Channels that somebody of this node listens to, with how many do; those that fit a pattern.
-    pub(crate) fn active(&self, pattern: Option<&[u8]>) -> BTreeMap<Vec<u8>, usize> {
-        self.active_as(Topic::Channel, pattern)
-    }
-
-    /// The same for names of any kind.
-    pub(crate) fn active_as(&self, kind: Topic, pattern: Option<&[u8]>) -> BTreeMap<Vec<u8>, usize> {
-        self.active_among(kind, pattern, false)
-    }
-
-    /// The same, and `with_visitors` also at the other nodes.
-    pub(crate) fn active_among(&self, kind: Topic, pattern: Option<&[u8]>, with_visitors: bool) -> BTreeMap<Vec<u8>, usize> {
-        let mut all: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
-        for (name, clients) in &self.here.borrow()[kind as usize] {
-            *all.entry(name.clone()).or_default() += clients.len();
-        }
-        for (name, counts) in &self.elsewhere.borrow()[kind as usize] {
-            *all.entry(name.clone()).or_default() +=
-                counts.iter().filter(|(at, _)| with_visitors || !Post::is_visitor(**at)).map(|(_, count)| count).sum::<usize>();
-        }
-        all.retain(|name, count| *count > 0 && pattern.is_none_or(|pattern| fits(pattern, name)));
-        all
-    }
-
-    /// The same for the listeners at this node's replica port, or for those at its other ports.
-    pub(crate) fn active_at_port(&self, kind: Topic, pattern: Option<&[u8]>, is_replica_port: bool) -> BTreeMap<Vec<u8>, usize> {
-        let mut all = self.active_as(kind, pattern);
-        all.retain(|name, count| {
-            let at_replica_port = self.at_replica_port.borrow()[kind as usize].get(name).copied().unwrap_or(0);
-            *count = if is_replica_port { at_replica_port } else { count.saturating_sub(at_replica_port) };
-            *count > 0
-        });
-        all
-    }
-
-    /// How many would hear a message.
+    /// How many clients of the cluster would receive a message.
     pub(crate) fn listeners(&self, kind: Topic, channel: &[u8]) -> usize {
-        let here = self.here.borrow();
-        let patterns = here[Topic::Pattern as usize].iter().filter(|(pattern, _)| kind == Topic::Channel && fits(pattern, channel));
-        let patterns = patterns.map(|(_, clients)| clients.len());
-        let others = self.listeners_elsewhere(kind, channel);
-        here[kind as usize].get(channel).map_or(0, Vec::len) + patterns.sum::<usize>() + others.values().sum::<usize>()
-    }
-
-    /// The same of each other core.
-    fn listeners_elsewhere(&self, kind: Topic, channel: &[u8]) -> BTreeMap<usize, usize> {
-        let (elsewhere, mut cores) = (self.elsewhere.borrow(), BTreeMap::new());
-        let patterns = elsewhere[Topic::Pattern as usize].iter().filter(|(pattern, _)| kind == Topic::Channel && fits(pattern, channel));
-        for counts in elsewhere[kind as usize].get(channel).into_iter().chain(patterns.map(|(_, counts)| counts)) {
-            counts.iter().for_each(|(at, count)| *cores.entry(*at).or_default() += count);
+        match self.post.host() {
+            Some(host) => host.listeners(kind, channel).unwrap_or(0),
+            None => self.table.borrow().matching(kind, channel).map(|(_, subscribers)| subscribers.count(Scope::Cluster)).sum(),
         }
-        cores.extend(self.post.host().and_then(|host| host.listeners(kind, channel)).map(|count| (HOST, count)));
-        cores
     }
 
-    /// Different patterns that somebody listens to.
-    pub(crate) fn patterns(&self) -> usize {
-        self.active_as(Topic::Pattern, None).len()
-    }
-
-    /// Somebody wants to know of changed keys by their beginnings.
+    /// Whether some client of the cluster tracks keys in BCAST mode.
     pub(crate) fn has_prefixes(&self) -> bool {
-        let at = Topic::Prefix as usize;
-        !self.here.borrow()[at].is_empty()
-            || !self.elsewhere.borrow()[at].is_empty()
-            || self.post.host().is_some_and(|host| host.has_prefixes())
+        self.table.borrow().total(Topic::Prefix, Scope::Cluster) > 0 || self.post.host().is_some_and(|host| host.has_prefixes())
     }
 
-    /// Clients of this core by the beginnings of keys that they want to know of.
-    pub(crate) fn by_prefix(&self) -> Vec<(Vec<u8>, Vec<Rc<Client>>)> {
-        self.here.borrow()[Topic::Prefix as usize].iter().map(|(prefix, clients)| (prefix.clone(), clients.clone())).collect()
+    /// The peers whose clients track one of these keys in BCAST mode.
+    pub(crate) fn peers_tracking(&self, keys: &[Vec<u8>]) -> BTreeSet<usize> {
+        let table = self.table.borrow();
+        let matching = table.names(Topic::Prefix, Scope::Cluster).filter(|(prefix, _)| keys.iter().any(|key| key.starts_with(prefix)));
+        matching.flat_map(|(_, subscribers)| subscribers.peers()).chain(self.post.host.get().map(|_| HOST)).collect()
     }
 
-    /// Other cores with clients that want to know of such a key.
-    pub(crate) fn cores_with_prefix(&self, is_wanted: impl Fn(&[u8]) -> bool) -> BTreeSet<usize> {
-        let elsewhere = self.elsewhere.borrow();
-        let wanted: Vec<_> = elsewhere[Topic::Prefix as usize].iter().filter(|(prefix, _)| is_wanted(prefix)).collect();
-        wanted.iter().flat_map(|(_, counts)| counts.keys().copied()).chain(self.post.host.get().map(|_| HOST)).collect()
-    }
-}
-
-impl Channels {
-    fn tell_listeners(&self, kind: Topic, name: &[u8], count: usize) {
-        self.post.tell_interest(Word::Listeners { kind, name: name.into(), count });
-    }
-
-    fn tell_port(&self, client: &Client, kind: Topic, name: &[u8], listens: bool) {
-        if client.about.borrow().is_at_replica_port {
-            self.count_at_replica_port(kind, name, listens);
-            Word::ReplicaListener { kind, name: name.into(), listens }.tell_others(&self.common);
-        }
-    }
-
-    /// See `Word::ReplicaListener`.
-    pub(crate) fn count_at_replica_port(&self, kind: Topic, name: &[u8], listens: bool) {
-        let names = &mut self.at_replica_port.borrow_mut()[kind as usize];
-        let count = names.remove(name).unwrap_or(0).saturating_add_signed(if listens { 1 } else { -1 });
-        if count > 0 {
-            names.insert(name.to_vec(), count);
-        }
-    }
-
-    /// A client listens from now on.
+    /// Subscribes a client.
     pub(crate) fn listen_to(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
+        client.conn.set_listening(true);
         // The Sentinel port has channels of its own (`sentinel::events`).
-        if client.about.borrow().port == Port::Sentinel {
-            return client.conn.set_listening(true);
-        }
-        let mut here = self.here.borrow_mut();
-        let clients = here[kind as usize].entry(name.to_vec()).or_default();
-        if !clients.iter().any(|other| Rc::ptr_eq(other, client)) {
-            clients.push(client.clone());
-            client.conn.set_listening(true);
-            self.tell_port(client, kind, name, true);
-            self.tell_listeners(kind, name, clients.len());
+        if client.about.borrow().port != Port::Sentinel {
+            self.set_subscribed(client, kind, name, true);
         }
     }
 
     pub(crate) fn stop_listening(&self, client: &Rc<Client>, kind: Topic, name: &[u8]) {
-        let mut here = self.here.borrow_mut();
-        let names = &mut here[kind as usize];
-        let Some(clients) = names.get_mut(name) else { return };
-        if let Some(at) = clients.iter().position(|other| Rc::ptr_eq(other, client)) {
-            clients.remove(at);
-            self.tell_port(client, kind, name, false);
+        self.set_subscribed(client, kind, name, false);
+    }
+
+    fn set_subscribed(&self, client: &Rc<Client>, kind: Topic, name: &[u8], listens: bool) {
+        if !self.table.borrow_mut().set_client(kind, name, client.about.borrow().id, listens.then(|| client.clone())) {
+            return;
         }
-        let count = clients.len();
-        if count == 0 {
-            names.remove(name);
+        if client.about.borrow().is_at_replica_port {
+            self.table.borrow_mut().count_at_replica_port(kind, name, listens);
+            Word::ReplicaListener { kind, name: name.into(), listens }.tell_others(&self.common);
         }
-        self.tell_listeners(kind, name, count);
+        self.count_word(kind, name, Scope::Core).tell_others(&self.common);
+        if let Some(scope) = announced_scope(kind, self.post.is_gateway()) {
+            self.post.visits.tell(self.count_word(kind, name, scope));
+        }
+    }
+
+    /// A peer has so many subscribers now.
+    pub(crate) fn set_peer(&self, peer: usize, (kind, name): (Topic, &[u8]), count: usize) {
+        self.table.borrow_mut().set_peer(kind, name, peer, count);
+        if !Post::is_visitor(peer) && announced_scope(kind, self.post.is_gateway()) == Some(Scope::Node) {
+            self.post.visits.tell(self.count_word(kind, name, Scope::Node));
+        }
+    }
+
+    fn count_word(&self, kind: Topic, name: &[u8], scope: Scope) -> Word {
+        Word::Listeners { kind, name: name.into(), count: self.table.borrow().count(kind, name, scope) }
     }
 
     /// Sends the event of a key to all who listen, once the receipt is fulfilled. No writer waits for it.
@@ -229,13 +155,17 @@ impl Channels {
 
     /// Sends a message to all who listen, once the receipt is fulfilled: how many they are.
     pub(crate) fn publish_as(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
-        let (mut heard, mut word) = (self.deliver(kind, channel, text, receipt), None);
-        for (to, count) in self.listeners_elsewhere(kind, channel) {
+        let (count, peers) = match self.post.host() {
+            Some(host) => host.listeners(kind, channel).map(|count| (count, [HOST].into())).unwrap_or_default(),
+            None => self.deliver(kind, channel, text, receipt),
+        };
+        let mut word = None;
+        for peer in peers {
             let word = word.get_or_insert_with(|| Word::Message { kind, channel: channel.into(), text: text.into() });
-            heard += if self.send_after(receipt, to, word.clone()) { count } else { 0 };
+            self.send_after(receipt, peer, word.clone());
             self.published.update(|published| published + 1);
         }
-        heard
+        count
     }
 
     fn may_leave(&self, receipt: Receipt) -> bool {
@@ -269,9 +199,8 @@ impl Channels {
         }
     }
 
-    /// Sends a message to those of this core who listen: how many they are.
-    pub(crate) fn deliver(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
-        let here = self.here.borrow();
+    /// Pushes a message to this core's subscribers. Returns how many the cluster has, and the peers that have the others.
+    pub(crate) fn deliver(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> (usize, BTreeSet<usize>) {
         let mut heard = 0;
         let mut is_exposed = false;
         let mut say = |client: &Rc<Client>, words: &[&[u8]]| {
@@ -288,31 +217,17 @@ impl Channels {
             heard += 1;
         };
         let word: &[u8] = if kind == Topic::Shard { b"smessage" } else { b"message" };
-        for client in here[kind as usize].get(channel).into_iter().flatten() {
-            say(client, &[word, channel, text]);
+        let (mut count, mut peers) = (0, BTreeSet::new());
+        for (pattern, subscribers) in self.table.borrow().matching(kind, channel) {
+            count += subscribers.count(Scope::Cluster);
+            peers.extend(subscribers.peers());
+            for client in subscribers.clients() {
+                match pattern {
+                    Some(pattern) => say(client, &[b"pmessage", pattern, channel, text]),
+                    None => say(client, &[word, channel, text]),
+                }
+            }
         }
-        let patterns = here[Topic::Pattern as usize].iter().filter(|(pattern, _)| kind == Topic::Channel && fits(pattern, channel));
-        for (pattern, clients) in patterns {
-            clients.iter().for_each(|client| say(client, &[b"pmessage", pattern, channel, text]));
-        }
-        heard
-    }
-
-    /// A visitor has left.
-    pub(crate) fn forget_listeners_of(&self, visitor: usize) {
-        for names in self.elsewhere.borrow_mut().iter_mut() {
-            names.retain(|_, counts| counts.remove(&visitor).is_none() || !counts.is_empty());
-        }
-    }
-
-    /// Another core has so many clients now that listen there.
-    pub(crate) fn hear_of_listeners(&self, from: usize, (kind, name): (Topic, &[u8]), count: usize) {
-        let mut elsewhere = self.elsewhere.borrow_mut();
-        let names = &mut elsewhere[kind as usize];
-        let counts = names.entry(name.to_vec()).or_default();
-        _ = if count > 0 { counts.insert(from, count) } else { counts.remove(&from) };
-        if counts.is_empty() {
-            names.remove(name);
-        }
+        (count, peers)
     }
 }

@@ -1,6 +1,8 @@
 //! Pub/Sub, keyspace notifications and client-side caching.
 
 pub(crate) mod channels;
+mod gaps;
 pub(crate) mod post;
+pub(crate) mod subscriptions;
 pub(crate) mod tell;
 pub(crate) mod tracking;

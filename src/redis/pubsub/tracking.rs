@@ -6,10 +6,11 @@
 //! What a client has read stays with the core where it did. When its connection moves to another core, all of its copies are declared void.
 //! So are those of everybody when a database is emptied.
 
-use crate::client::{Client, Clients};
+use crate::client::{Client, Clients, Topic};
 use crate::cores::words::{News, Word};
 use crate::pubsub::channels::Channels;
 use crate::pubsub::post::HOST;
+use crate::pubsub::subscriptions::Scope;
 use ringkv_base::checksum::hash64;
 use ringkv_base::record::SLOT_BITS;
 use ringkv_command::db::{Space, Writes};
@@ -21,7 +22,9 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
 use std::ops::Range;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -33,7 +36,7 @@ const FORGOTTEN_AT_ONCE: usize = 100;
 const FORGOTTEN_LATER: usize = 10_000;
 
 /// The channel on which clients of RESP2 hear of changed keys.
-const CHANNEL: &[u8] = b"__redis__:invalidate";
+pub(super) const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// A key and who has read it, by their numbers in order.
 struct Tracked {
@@ -48,8 +51,8 @@ pub(crate) struct Tracking {
     readers: Readers,
     /// Whose command runs now.
     acting: Cell<u64>,
-    /// It keeps copies of what the command reads.
-    is_reading: Cell<bool>,
+    /// The client that caches what the running command reads.
+    reader: Cell<Option<u64>>,
     /// Some readers may be clients of other cores.
     has_far_readers: Cell<bool>,
     /// The clients of this core that have sent CLIENT TRACKING ON.
@@ -126,7 +129,7 @@ impl Tracking {
             channels,
             readers,
             acting: Cell::new(0),
-            is_reading: Cell::new(false),
+            reader: Cell::new(None),
             has_far_readers: Cell::new(false),
             caching: RefCell::default(),
         }
@@ -153,41 +156,58 @@ impl Tracking {
     /// A client's commands are about to run. Where it keeps copies of what they read, that is noted at the database.
     pub(crate) fn begin<'a>(&self, client: &Client, database: &DatabasePart, steps: impl Iterator<Item = Step<'a>>) {
         self.acting.set(client.about.borrow().id);
-        if !client.keeps_reads() {
-            return;
+        if client.keeps_reads() {
+            self.begin_reads(client, database, keys_read_by(steps));
         }
-        self.is_reading.set(true);
+    }
+
+    fn begin_reads(&self, client: &Client, database: &DatabasePart, keys: Vec<Vec<u8>>) {
+        self.reader.set(Some(client.about.borrow().id));
         self.has_far_readers.update(|has| has || client.job.is_some());
-        let mut reads = Vec::new();
-        for Step { args, .. } in steps {
-            // What a script reads is noted when it does.
-            if let Some(row) = find(&args[0]).filter(|row| row.has_flag(Flag::ReadOnly) && !row.has_flag(Flag::InScriptingGroup)) {
-                reads.extend(row.key_places(args).into_iter().map(|at| args[at].to_vec()));
+        database.reads.replace(Some(keys));
+    }
+
+    /// Runs a long command, and tracks the keys that it has noted in `DatabasePart::reads` after each slice. So a key that expires or
+    /// changes before the command ends is invalidated, too.
+    pub(crate) async fn track_slices<T>(&self, client: &Client, database: &DatabasePart, mut run: Pin<&mut impl Future<Output = T>>) -> T {
+        poll_fn(|context| {
+            if client.keeps_reads() {
+                self.begin_reads(client, database, Vec::new());
             }
+            let polled = run.as_mut().poll(context);
+            self.track_reads(database, Receipt::FULFILLED);
+            self.end(database);
+            polled
+        })
+        .await
+    }
+
+    /// Moves the keys that the running command has read into the tracking table.
+    #[inline]
+    fn track_reads(&self, database: &DatabasePart, receipt: Receipt) {
+        if let Some(reader) = self.reader.get()
+            && let Some(reads) = database.reads.borrow_mut().as_mut()
+        {
+            let count = reads.len();
+            for key in reads.drain(..) {
+                self.readers.add(&key, reader).iter().for_each(|early| self.tell_readers(early, 0, receipt));
+            }
+            self.forget_surplus(count + FORGOTTEN_AT_ONCE);
         }
-        database.reads.replace(Some(reads));
     }
 
     /// They have run.
     pub(crate) fn end(&self, database: &DatabasePart) {
         self.acting.set(0);
-        if self.is_reading.take() {
+        if self.reader.take().is_some() {
             database.reads.take();
         }
     }
 
     /// Commands have run: remembers what they read, and tells who keeps copies of what they wrote.
     pub(crate) fn wrote(&self, database: &DatabasePart, writes: &Writes, receipt: Receipt) {
-        let by = self.acting.get();
-        if self.is_reading.get()
-            && let Some(reads) = database.reads.borrow_mut().as_mut()
-        {
-            for key in reads.drain(..) {
-                self.readers.add(&key, by).iter().for_each(|early| self.tell_readers(early, 0, receipt));
-            }
-            self.forget_surplus(FORGOTTEN_AT_ONCE);
-        }
-        self.wrote_as(by, writes, receipt);
+        self.track_reads(database, receipt);
+        self.wrote_as(self.acting.get(), writes, receipt);
     }
 
     /// Remembers a read of a crossing command. Its client may be on another core.
@@ -225,7 +245,7 @@ impl Tracking {
             return;
         }
         self.tell_by_prefix(&keys, by, receipt);
-        let cores = self.channels.cores_with_prefix(|prefix| keys.iter().any(|key| key.starts_with(prefix)));
+        let cores = self.channels.peers_tracking(&keys);
         let keys: Arc<[Vec<u8>]> = keys.into();
         for core in cores {
             self.channels.send_after(receipt, core, Word::Cached(News::Changed { keys: keys.clone(), by }));
@@ -254,10 +274,10 @@ impl Tracking {
     }
 
     fn tell_by_prefix(&self, keys: &[Vec<u8>], by: u64, receipt: Receipt) {
-        for (prefix, clients) in self.channels.by_prefix() {
-            let meant: Vec<Vec<u8>> = keys.iter().filter(|key| key.starts_with(&prefix)).cloned().collect();
+        for (prefix, subscribers) in self.channels.table.borrow().names(Topic::Prefix, Scope::Core) {
+            let meant: Vec<Vec<u8>> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
             let skips = |client: &Client| is(client, by) && client.about.borrow().tracking.as_ref().is_none_or(|mode| mode.skips_own);
-            for client in clients.iter().filter(|client| !meant.is_empty() && !skips(client)) {
+            for client in subscribers.clients().take_while(|_| !meant.is_empty()).filter(|client| !skips(client)) {
                 self.void(client, Some(&meant), receipt);
             }
         }
@@ -265,12 +285,6 @@ impl Tracking {
 
     /// Tells a client, or who is told in its place, that its copies of these keys are void, or all.
     pub(crate) fn void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
-        if let Some(job) = &client.job {
-            if client.keeps_reads() {
-                job.void_cache();
-            }
-            return;
-        }
         let (redirect, is_gone) = match &client.about.borrow().tracking {
             Some(mode) => (mode.redirect, mode.is_target_gone),
             None => return,
@@ -340,6 +354,18 @@ impl Tracking {
     pub(crate) fn void_all(&self) {
         self.void_here();
         self.tell_cores(&Word::Cached(News::AllVoid));
+    }
+
+    /// Invalidations may have been lost. Targets of REDIRECT are told directly, because their tracking clients may be on a lost node.
+    pub(crate) fn invalidate_after_gap(&self) {
+        let mut clients = self.clients.all();
+        clients.retain(|client| client.about.borrow().is_target || client.about.borrow().tracking.is_some());
+        if !clients.is_empty() {
+            self.channels.exposure.of_change(None);
+        }
+        for client in &clients {
+            self.void_after_move(client);
+        }
     }
 
     fn void_here(&self) {
@@ -414,6 +440,17 @@ impl Tracking {
             }
         }
     }
+}
+
+/// The keys that read-only commands name. A script notes its reads while it runs.
+pub(crate) fn keys_read_by<'a>(steps: impl Iterator<Item = Step<'a>>) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    for Step { args, .. } in steps {
+        if let Some(row) = find(&args[0]).filter(|row| row.has_flag(Flag::ReadOnly) && !row.has_flag(Flag::InScriptingGroup)) {
+            keys.extend(row.key_places(args).into_iter().map(|at| args[at].to_vec()));
+        }
+    }
+    keys
 }
 
 fn is(client: &Client, id: u64) -> bool {

@@ -8,6 +8,7 @@ use super::memory::MemoryUse;
 use crate::Redis;
 use crate::client::Topic;
 use crate::cores::words::Question;
+use crate::pubsub::subscriptions::Scope;
 use crate::stats::count::{core_facts, good_facts};
 use crate::stats::facts::Facts;
 use crate::stats::times::Figure;
@@ -274,15 +275,15 @@ fn stats(redis: &Redis, facts: &Facts, text: &mut String) {
         "evicted_clients": 0,
         "keyspace_hits": count(Count::Hits),
         "keyspace_misses": count(Count::Misses),
-        "pubsub_channels": channels.active(None).len(),
-        "pubsub_patterns": channels.patterns(),
-        "pubsubshard_channels": channels.active_as(Topic::Shard, None).len(),
+        "pubsub_channels": channels.table.borrow().total(Topic::Channel, Scope::Node),
+        "pubsub_patterns": channels.table.borrow().total(Topic::Pattern, Scope::Node),
+        "pubsubshard_channels": channels.table.borrow().total(Topic::Shard, Scope::Node),
         "latest_fork_usec": 0,
         "total_forks": 0,
         "migrate_cached_sockets": 0,
         "tracking_total_keys": facts.tracked_keys,
         "tracking_total_items": facts.tracked_items,
-        "tracking_total_prefixes": channels.active_as(Topic::Prefix, None).len(),
+        "tracking_total_prefixes": channels.table.borrow().total(Topic::Prefix, Scope::Node),
         "acl_access_denied_auth": redis.common.users.known().log.counts.get("auth").copied().unwrap_or(0),
         "acl_access_denied_cmd": redis.common.users.known().log.counts.get("command").copied().unwrap_or(0),
         "acl_access_denied_key": redis.common.users.known().log.counts.get("key").copied().unwrap_or(0),

@@ -5,6 +5,7 @@ use super::routing::{Habit, Route};
 use crate::Redis;
 use crate::client::Client;
 use crate::jobs::returns_data;
+use crate::pubsub::tracking::keys_read_by;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag};
@@ -22,6 +23,7 @@ use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
 
 /// A transaction with more steps runs as a long command, in slices.
@@ -288,20 +290,25 @@ impl CommandRunner {
         let database = self.database.clone();
         let is_resp3 = self.client.about.borrow().is_resp3;
         let is_swapped = Cell::new(false);
+        // Called once other writers are kept out.
         let is_off = || {
+            if let Some(reads) = database.reads.borrow_mut().as_mut() {
+                *reads = keys_read_by((0..steps.len()).map(|at| steps.get(at)));
+            }
             is_lost() || {
                 is_swapped.set(!is_alone && self.is_swapped());
                 is_swapped.get()
             }
         };
-        let (receipt, mut answers) = match database.run_long(steps.to_portion(), (is_alone, is_resp3), Guard::Owner, &is_off).await {
+        let run = database.run_long(steps.to_portion(), (is_alone, is_resp3), Guard::Owner, &is_off);
+        let ran = self.redis.tracking.track_slices(&self.client, &database, pin!(run)).await;
+        let (receipt, mut answers) = match ran {
             Ok(Some(done)) => done,
             Ok(None) => return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) },
             Err(RunError::Retry(_)) => return Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, writes)).await,
             Err(RunError::Failed(error)) => return Err(error.into()),
         };
         self.output.depend_on(receipt);
-        self.void_long_reads();
         let at = self.output.bytes.len();
         if at == 0 {
             self.output.bytes = answers
@@ -317,13 +324,6 @@ impl CommandRunner {
         match steps {
             Steps::Few(steps) => tracking.begin(&self.client, &self.database, steps.iter().copied()),
             Steps::Many(portion) => tracking.begin(&self.client, &self.database, portion.steps()),
-        }
-    }
-
-    /// Called after a long command. Others may have changed what it read, so the client's whole cache is invalidated.
-    fn void_long_reads(&self) {
-        if self.client.keeps_reads() {
-            self.redis.tracking.void(&self.client, None, Receipt::FULFILLED);
         }
     }
 

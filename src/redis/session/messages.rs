@@ -4,6 +4,8 @@ use super::output::Output;
 use crate::Redis;
 use crate::client::{About, Client, Topic};
 use crate::cores::words::Question;
+use crate::pubsub::post::GATEWAY;
+use crate::pubsub::subscriptions::Scope;
 use ringkv_command::db::Done;
 use ringkv_command::glob;
 use ringkv_wire::resp::Args;
@@ -23,7 +25,11 @@ pub(super) async fn subscribe(redis: &Rc<Redis>, client: &Rc<Client>, output: &m
         tell_count(client, output, kind.word(false), Some(name), kind);
         yield_within(redis, args).await;
     }
-    be_known(redis).await;
+    // The client receives all that is published once it has its reply.
+    if redis.has_databases_elsewhere() {
+        let _ = Box::pin(redis.ask_core(GATEWAY, Question::Announced)).await;
+    }
+    redis.ask_others(Question::Nothing).await;
 }
 
 /// Called between the names of a command. If they are many, other clients go on when the slice is over.
@@ -33,7 +39,7 @@ pub(super) async fn yield_within(redis: &Rc<Redis>, args: Args<'_>) {
     }
 }
 
-/// Waits until the other cores know to what this client listens: it hears all that is sent once it has its answer.
+/// Waits until all cores and nodes know of a new tracking client or monitor.
 pub(super) async fn be_known(redis: &Rc<Redis>) {
     redis.ask_nodes(None, Question::Nothing).await;
     redis.ask_others(Question::Nothing).await;
@@ -84,29 +90,30 @@ pub(super) fn stop_listening(redis: &Rc<Redis>, client: &Rc<Client>) {
 /// A client of Redis Cluster asks every master and replica and adds up the answers, so it gets only the counts of its address.
 pub(super) fn pubsub(redis: &Rc<Redis>, client: &Client, output: &mut Output, args: Args<'_>) -> Done {
     let About { port, is_at_replica_port, .. } = *client.about.borrow();
-    let active = |kind, pattern| {
-        if port.is_for_cluster_clients() {
-            redis.channels.active_at_port(kind, pattern, is_at_replica_port)
-        } else {
-            redis.channels.active_among(kind, pattern, true)
-        }
+    let scope = match (port.is_for_cluster_clients(), is_at_replica_port) {
+        (false, _) => Scope::Cluster,
+        (true, true) => Scope::ReplicaPort,
+        (true, false) => Scope::OtherPorts,
     };
+    let table = redis.channels.table.borrow();
     let kind = if args.is(1, "shardchannels") || args.is(1, "shardnumsub") { Topic::Shard } else { Topic::Channel };
     let mut answer = output.answer();
     if (args.is(1, "channels") || args.is(1, "shardchannels")) && args.len() <= 3 {
         args.get(2).map_or(Ok(()), glob::check)?;
-        let active = active(kind, args.get(2));
-        answer.array(active.len());
-        active.keys().for_each(|name| answer.bulk(name));
+        let matches = |name: &&[u8]| args.get(2).is_none_or(|pattern| glob::fits(pattern, name));
+        let names: Vec<_> = table.names(kind, scope).map(|(name, _)| name).filter(matches).collect();
+        answer.array(names.len());
+        for name in names {
+            answer.bulk(name);
+        }
     } else if args.is(1, "numsub") || args.is(1, "shardnumsub") {
-        let active = active(kind, None);
         answer.array(2 * (args.len() - 2));
         for name in args.from(2).iter() {
             answer.bulk(name);
-            answer.count(active.get(name).copied().unwrap_or(0));
+            answer.count(table.count(kind, name, scope));
         }
     } else if args.is(1, "numpat") && args.len() == 2 {
-        answer.count(active(Topic::Pattern, None).len());
+        answer.count(table.total(Topic::Pattern, scope));
     } else {
         return Err(format!("ERR unknown subcommand '{}'. Try PUBSUB HELP.", args[1].escape_ascii()).into());
     }

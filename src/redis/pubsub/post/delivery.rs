@@ -40,7 +40,7 @@ impl Redis {
     pub(crate) fn hear_for(self: &Rc<Redis>, visitor: Option<usize>, word: Word) {
         match (visitor, &word) {
             (Some(_), _) => {}
-            (None, Word::Missed) => self.cut_listeners(),
+            (None, Word::Missed) => self.on_gap(true),
             (None, _) => self.hear(HOST, word.clone()),
         }
         self.post.visitors.send(visitor, word);

@@ -1,7 +1,10 @@
 //! Takes words and questions (`words`) to the client sides of other nodes. No group takes part in that.
 //!
-//! A core with subscribers *visits* every other node: it opens a stream there, and says what its clients listen to. To the cores of that
-//! node, a visitor looks like one more core. Their messages come back over its stream, so it knows when it may have missed one.
+//! A core *visits* every other node: it opens a stream there, and announces its subscriptions. To the cores of that node, a visitor
+//! looks like one more core. Their words come back over its stream, so it knows when it may have missed one.
+//!
+//! Tracking clients and monitors make their own core visit. One core, the *gateway*, visits for the Pub/Sub subscribers of all cores. So
+//! a message crosses to each node once.
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -15,13 +18,14 @@ pub(crate) mod visits;
 
 use crate::client::Topic;
 use crate::cores::words::{Question, Told, Word};
+use crate::pubsub::subscriptions::VISITORS_FROM;
 use ringkv_keyspace::coded::coded_enum;
 use ringkv_runtime::Common;
 use std::cell::OnceCell;
 use std::rc::{Rc, Weak};
 
-/// A word goes to a core by its number, or to a visitor by a number from here on. The remainder by the cores is the core with its stream.
-const VISITORS_FROM: usize = 1 << 20;
+/// The core that receives the Pub/Sub messages of other nodes.
+pub(crate) const GATEWAY: u16 = 0;
 /// The leader of a group gives words for clients to the core that it runs on.
 pub(crate) const HOST: usize = usize::MAX;
 
@@ -65,6 +69,10 @@ impl Post {
     #[inline]
     pub(crate) fn host(&self) -> Option<Rc<dyn Host>> {
         self.host.get()?.upgrade()
+    }
+
+    pub(crate) fn is_gateway(&self) -> bool {
+        self.common.core() == GATEWAY
     }
 
     pub(crate) fn is_visitor(to: usize) -> bool {

@@ -1,6 +1,6 @@
 //! A core's streams to the other nodes. It keeps them while its clients listen, and for a while after a question.
 //!
-//! Listening clients are disconnected when they may have missed an acknowledged message:
+//! Clients may have missed an acknowledged message (`gaps`) in these cases:
 //!
 //! - A node that led a group has gone without a `Bye`. Its last commits may have had messages.
 //! - A node has published while this core had no stream to it, or may do so because it runs and takes no stream.
@@ -8,7 +8,7 @@
 //!
 //! A node that starts calls all visitors before its first message. So its restart disconnects nobody.
 
-use super::{Frame, HOST};
+use super::{Frame, HOST, Post};
 use crate::Redis;
 use crate::cores::words::{News, OperatorWord, Question, Told, Word};
 use ringkv_base::time::Mono;
@@ -19,8 +19,10 @@ use ringkv_io::{Boxed, Class, Io};
 use ringkv_keyspace::outgoing::{Outgoing, receive_message};
 use ringkv_peers::stream::Stream;
 use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::mailbox::Letter;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,6 +35,10 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 const LED_LATELY: Duration = Duration::from_secs(10);
 /// How long a node that runs may take no stream.
 const UNREACHED_MAX: Duration = Duration::from_secs(15);
+/// Words are acknowledged after this many bytes, even if more have arrived.
+const BATCH_BYTES_MAX: usize = 256 * 1024;
+/// The ticket of the question that follows a gap.
+const AFTER_GAP: u64 = u64::MAX;
 
 #[derive(Default)]
 struct Visit {
@@ -107,7 +113,7 @@ impl Redis {
     }
 
     fn has_listeners(&self) -> bool {
-        self.channels.has_own() || self.monitors.count() > 0 || self.tracking.has_clients()
+        self.channels.has_announcements() || self.monitors.count() > 0 || self.tracking.has_clients()
     }
 
     fn visit(self: &Rc<Redis>, node: u64, has_gap: bool) -> Rc<Visit> {
@@ -201,7 +207,7 @@ impl Redis {
                     self.tracking.hear(News::AllVoid);
                 }
                 if watcher.is_down() && !watcher.has_any_leader() {
-                    self.cut_listeners();
+                    self.on_isolation();
                 }
             }
             self.end_visits(|_, _| true);
@@ -224,13 +230,13 @@ impl Redis {
                 if let Ok(stream) = nodes.visit(node).await {
                     let is_clean = self.run_visit(&visit, stream).await;
                     if !is_clean && visit.led_at.take().is_some_and(|at| io.now().since(at) < LED_LATELY) {
-                        self.cut_listeners();
+                        self.on_stream_gap();
                     }
                     reached_at = io.now();
                 } else if !nodes.is_alive(node) {
                     reached_at = io.now();
                 } else if io.now().since(reached_at) > UNREACHED_MAX {
-                    self.cut_listeners();
+                    self.on_stream_gap();
                     reached_at = io.now();
                 }
                 visit.is_up.set(false);
@@ -243,11 +249,19 @@ impl Redis {
         })
     }
 
+    /// Takes a word of another node. A message is relayed to the other cores with subscribers, which are added to `cores`.
+    fn take_word(self: &Rc<Redis>, word: Word, cores: &mut BTreeSet<usize>) {
+        let Word::Message { kind, channel, text } = &word else { return self.hear(HOST, word) };
+        let (_, peers) = self.channels.deliver(*kind, channel, text, Receipt::FULFILLED);
+        for core in peers.into_iter().filter(|peer| !Post::is_visitor(*peer)) {
+            word.clone().send(&self.common, core);
+            cores.insert(core);
+        }
+    }
+
     /// Returns when the stream ends, and whether that was planned.
     async fn run_visit(self: &Rc<Redis>, visit: &Visit, mut stream: Stream) -> bool {
-        /// The ticket of the question that follows a gap.
-        const AFTER_GAP: u64 = u64::MAX;
-        for word in self.channels.own_interests().into_iter().chain([OperatorWord::Monitors { count: self.monitors.count() }.into()]) {
+        for word in self.channels.announcements().into_iter().chain([OperatorWord::Monitors { count: self.monitors.count() }.into()]) {
             visit.out.send(&Frame::Word(word));
         }
         if visit.has_gap.take() && self.has_listeners() {
@@ -257,12 +271,15 @@ impl Redis {
         visit.changed.raise();
         let (io, socket, mut is_clean) = (&self.common.io, stream.socket.clone(), false);
         let receiving = async {
-            let (mut taken, mut told) = (0, 0);
+            let (mut taken, mut told, mut bytes, mut cores) = (0, 0, 0, BTreeSet::new());
             while let Some(frame) = receive_message(&mut stream).await {
                 taken += u64::from(matches!(frame, Frame::Word(_)));
                 match frame {
-                    Frame::Word(Word::Missed) | Frame::Told(AFTER_GAP, Told { count: 1.., .. }) => self.cut_listeners(),
-                    Frame::Word(word) => self.hear(HOST, word),
+                    Frame::Word(Word::Missed) | Frame::Told(AFTER_GAP, Told { count: 1.., .. }) => self.on_stream_gap(),
+                    Frame::Word(word) => {
+                        bytes += word.bytes();
+                        self.take_word(word, &mut cores);
+                    }
                     Frame::Told(AFTER_GAP, _) => self.hear(HOST, Word::Cached(News::AllVoid)),
                     Frame::Told(ticket, told) => {
                         visit.answers.borrow_mut().entry(ticket).and_modify(|answer| *answer = Some(told));
@@ -271,7 +288,11 @@ impl Redis {
                     Frame::Bye => is_clean = true,
                     Frame::Ask(..) | Frame::Taken(_) => return,
                 }
-                if !stream.has_frame() && std::mem::replace(&mut told, taken) != taken {
+                if (!stream.has_frame() || bytes >= BATCH_BYTES_MAX) && told != taken {
+                    (told, bytes) = (taken, 0);
+                    stream.release();
+                    // Once the publisher has its reply, no later message may overtake these on another core.
+                    self.answers(self.ask(&Vec::from_iter(std::mem::take(&mut cores)), &Question::Nothing)).await;
                     visit.out.send(&Frame::Taken(taken));
                 }
                 if io.slice_is_over() {
@@ -279,7 +300,12 @@ impl Redis {
                 }
             }
         };
-        race(race(receiving, visit.out.keep_sending(io, &socket)), visit.changed.until(|| visit.is_over.get())).await;
+        let sending = async {
+            visit.out.keep_sending(io, &socket).await;
+            // The last words of a node that has stopped may still be unread.
+            std::future::pending().await
+        };
+        race(race(receiving, sending), visit.changed.until(|| visit.is_over.get())).await;
         is_clean || visit.is_over.get()
     }
 }
