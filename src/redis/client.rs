@@ -647,6 +647,8 @@ pub(crate) fn is_client_of(id: u64, node: u64) -> bool {
 pub(crate) struct Clients {
     pub common: Rc<Common>,
     pub shared: Rc<Shared>,
+    /// Pays for messages on their way to other cores. They are no backlog of these clients.
+    pub in_transit: Rc<Lease>,
     /// All clients, by id.
     all: RefCell<BTreeMap<u64, Weak<Client>>>,
     last: Cell<u64>,
@@ -664,6 +666,7 @@ impl Clients {
             node,
             common: shared.common.clone(),
             shared: shared.clone(),
+            in_transit: Rc::new(shared.common.admit.account.charge(Stage::Message, 0)),
             all: RefCell::default(),
             last: Cell::new(0),
             least_held: Cell::new(0),
@@ -739,7 +742,7 @@ impl Clients {
         // An overdraft was waited for, so it is no reason.
         let pooled = |client: &Rc<Client>| if client.conn.replies.is_debtor() { 0 } else { client.conn.replies.held() };
         let mut own: usize = listeners.iter().map(pooled).sum();
-        while own + account.pooled(Stage::Message) > account.limit()
+        while own + account.pooled(Stage::Message) > account.limit() + self.in_transit.bytes()
             && let Some(largest) = listeners.pop()
         {
             own = own.saturating_sub(pooled(&largest));

@@ -133,9 +133,10 @@ impl Redis {
     /// `settings` are those of the operator. `leading` is set at the leader of a cluster's group.
     pub fn new(databases: Rc<Databases>, leading: Option<Leading>, lanes: Option<Rc<Lanes>>, now_ms: WallMs, settings: &Pairs) -> Redis {
         let shared = databases.shared.clone();
-        let (post, node) = (Rc::new(Post::new(&shared.common)), lanes.as_ref().map_or(0, |lanes| lanes.watcher.nodes.me()));
+        let clients = Rc::new(Clients::new(&shared, lanes.as_ref().map_or(0, |lanes| lanes.watcher.nodes.me())));
+        let post = Rc::new(Post::new(&shared.common, &clients.in_transit));
         let exposure = routing::exposure::Exposure(lanes.as_ref().map(|lanes| lanes.watcher.clone()));
-        let (clients, channels) = (Rc::new(Clients::new(&shared, node)), Rc::new(Channels::new(&shared.common, &post, exposure)));
+        let channels = Rc::new(Channels::new(&shared.common, &post, exposure));
         let redis = Redis {
             common: shared.common.clone(),
             crossing: Crossing::new(&databases, leading),

@@ -10,7 +10,6 @@ use crate::client::Port;
 use crate::cores::words::Word;
 use crate::functions::stored_scripts::{load_scripts, store_scripts};
 use crate::node::Node;
-use crate::pubsub::post::HOST;
 use crate::pubsub::tell::keep_telling_expired;
 use crate::server::config::{follow_settings, load_settings};
 use crate::session::accept::{self, Moved};
@@ -28,6 +27,7 @@ use std::rc::{Rc, Weak};
 impl Redis {
     pub fn attach(self: &Rc<Redis>, node: Weak<dyn Node>, peers: Option<&Rc<Peers>>) {
         self.node.get_or_init(|| node);
+        self.post.owner.get_or_init(|| Rc::<Redis>::downgrade(self));
         self.shared.set_observer(Rc::<Redis>::downgrade(self));
         if let Some(peers) = peers {
             let (redis, io) = (Rc::downgrade(self), self.common.io.clone());
@@ -84,7 +84,7 @@ impl Redis {
         self.channels.send_held();
         match failure {
             None => self.guests.on_fulfilled(&self.common.engine),
-            Some(_) => self.guests.close(),
+            Some(_) => self.stop_leading(),
         }
         self.crossing.on_durable(failure);
     }
@@ -145,9 +145,6 @@ impl Redis {
     /// Ends all lanes that lead here.
     pub fn stop_leading(&self) {
         self.guests.close();
-        // The next leader may commit what these messages were about.
-        if self.channels.last_held().is_some() {
-            self.post.send_message(HOST, Word::Missed);
-        }
+        self.channels.drop_uncommitted();
     }
 }

@@ -29,6 +29,7 @@ mod operate;
 mod output;
 mod plan;
 mod queueing;
+mod publishing;
 mod replica_port;
 mod room;
 mod routing;
@@ -291,7 +292,7 @@ impl Session {
     async fn deliver_published(&mut self) {
         if std::mem::take(&mut self.executor.output.may_have_published) && self.redis.channels.is_owing() {
             self.redis.profiler.settle(&self.client.meter);
-            Box::pin(self.redis.deliver_published()).await;
+            Box::pin(self.redis.deliver_published(Some(&self.client.conn))).await;
         }
     }
 
@@ -549,7 +550,7 @@ impl Session {
         self.executor.output.may_have_published |=
             matches!(row.how, How::Eval | How::Own(Server::Publish | Server::Spublish | Server::Exec));
         let done = match row.how {
-            How::Own(what) => Box::pin(self.own(what, row, args)).await,
+            How::Own(what) => Box::pin(self.own_when_room(what, row, args)).await,
             _ if self.access.has_databases_elsewhere => return Box::pin(self.forward(row, args)).await,
             How::Run(run) => {
                 self.executor.may_be_older = !row.is_write && self.transaction.watched.is_empty();
@@ -699,7 +700,7 @@ impl Session {
             }
             Server::Publish | Server::Spublish => {
                 let kind = if what == Server::Spublish { Topic::Shard } else { Topic::Channel };
-                let heard = redis.channels.publish_as(kind, &args[1], &args[2], output.needed);
+                let heard = redis.channels.publish_as(kind, &args[1], &args[2], output.all_needed());
                 output.answer().count(heard);
                 Ok(())
             }

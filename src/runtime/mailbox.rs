@@ -33,7 +33,7 @@ const OTHERS_MAX: usize = 512;
 const BUNDLE_MAX: usize = 64;
 const _: () = assert!(FORWARDS_MAX * 3 + OTHERS_MAX < MAILBOX_MAX, "connections can be handed over");
 
-/// Letters that wait for one core; beyond, whoever causes more waits, or messages are lost (`send_message`).
+/// Letters that wait for one core; beyond, whoever causes more waits.
 const LETTERS_BYTES_MAX: usize = 32 * 1024 * 1024;
 const LETTER_BYTES: usize = 128;
 const BEHIND_EVERY: Duration = Duration::from_millis(1);
@@ -50,25 +50,10 @@ pub trait Letter: Any + Send {
     fn bytes(&self) -> usize {
         0
     }
-
-    fn sort(&self) -> Sort {
-        Sort::Any
-    }
 }
 
 /// The credits of streams bound these.
 impl Letter for ringkv_peers::Notice {}
-
-/// Whether a letter may be lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sort {
-    /// It may not.
-    Any,
-    /// It may, if the receiver is told.
-    Message,
-    /// This tells it.
-    Missed,
-}
 
 /// What one core says to another.
 pub enum Mail {
@@ -305,19 +290,6 @@ impl Mailbox {
                 }
             }));
         }
-    }
-
-    /// Sends a letter that nobody can wait with. False: too much waits for that core, which is told once that it `missed` something.
-    pub fn send_message(&self, core: usize, letter: Box<dyn Letter>, missed: impl FnOnce() -> Box<dyn Letter>) -> bool {
-        if !self.is_far_behind(core) {
-            self.send_letter(core, letter);
-            return true;
-        }
-        let last = self.peer(core).letters.borrow().iter().rev().map(|letter| letter.sort()).find(|sort| *sort != Sort::Any);
-        if last != Some(Sort::Missed) {
-            self.send_letter(core, missed());
-        }
-        false
     }
 
     /// More letters wait for a core than should.

@@ -35,7 +35,9 @@ impl Redis {
             Word::Missed => self.on_gap(true),
             Word::For(visitor, word) => self.hear_for(visitor, *word),
             Word::From(visitor, word) => self.hear(visitor, *word),
+            Word::Congested(is_congested) => self.set_congested(from, is_congested),
             Word::Left => {
+                self.set_congested(from, false);
                 self.channels.table.borrow_mut().remove_peer(from);
                 hear_operator(self, from, OperatorWord::Monitors { count: 0 });
             }
@@ -105,6 +107,7 @@ impl Redis {
             Question::Delivered => self.await_visitors().await,
             Question::PassedOn if self.is_other_group() => {}
             Question::PassedOn => drop(self.ask_others(Question::Nothing).await),
+            Question::Capacity => self.post.flow().await_capacity().await,
             Question::Announced => drop(self.ask_nodes(None, Question::Nothing).await),
             Question::Visit(node) => self.visit_now(node).await,
             Question::HasCalled => told.count = self.post.visits.has_called().into(),

@@ -9,7 +9,7 @@ use ringkv_io::signal::Signal;
 use ringkv_keyspace::coded::Coded;
 use ringkv_keyspace::volumes::Volumes;
 use ringkv_runtime::Common;
-use ringkv_runtime::mailbox::{Letter, Sort};
+use ringkv_runtime::mailbox::Letter;
 use ringkv_wire::resp::OwnedArgs;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,6 +41,8 @@ pub(crate) enum Word {
     },
     /// Messages for the receiver may have been lost.
     Missed,
+    /// Whether unread messages fill the account of the sender. It stays within the node.
+    Congested(bool),
     /// What clients are told that keep copies of keys.
     Cached(News),
     /// CONFIG SET, for the databases of all cores.
@@ -100,14 +102,6 @@ impl Letter for Word {
             _ => 0,
         }
     }
-
-    fn sort(&self) -> Sort {
-        match self {
-            Word::For(None, word) if matches!(**word, Word::Missed) => Sort::Missed,
-            Word::For(..) | Word::Message { .. } | Word::Cached(_) => Sort::Message,
-            _ => Sort::Any,
-        }
-    }
 }
 
 impl Word {
@@ -121,11 +115,6 @@ impl Word {
         if let Some(groups) = common.groups.get().and_then(Weak::upgrade).filter(|groups| self.leaves_group(groups.is_first())) {
             groups.tell(&|| self.encoded());
         }
-    }
-
-    /// `send` for a word that nobody can wait with. False: it was lost.
-    pub(crate) fn send_message(self, common: &Common, core: usize) -> bool {
-        common.mailbox.send_message(core, Box::new(self), || Box::new(Word::For(None, Box::new(Word::Missed))))
     }
 
     /// Tells all other cores and groups.
@@ -146,6 +135,8 @@ pub(crate) enum Question {
     PassedOn,
     /// The same, once the other nodes know your subscriptions. Only the gateway is asked.
     Announced,
+    /// The same, once you can take more messages.
+    Capacity,
     /// Visit this node now, if your clients listen.
     Visit(u64),
     /// Count 1 if you may have published.
@@ -193,6 +184,7 @@ impl Question {
             Question::Delivered
             | Question::PassedOn
             | Question::Announced
+            | Question::Capacity
             | Question::Visit(_)
             | Question::HasCalled
             | Question::Nothing

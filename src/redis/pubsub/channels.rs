@@ -1,26 +1,53 @@
-//! Messages: who listens to which channel, on this core and on the others.
+//! Subscribes clients, and publishes messages to this core's subscribers and to the peers that have others.
 //!
-//! A message goes out once the writes before it are durable, to other cores by mail. Each core knows how many clients the others have for
-//! a channel, so PUBLISH can say how many heard it.
-//!
-//! Too much may wait for a core that is busy. PUBLISH waits then. Scripts and events of keys cannot: their messages are lost, and the core
-//! disconnects its subscribers, who subscribe again. None stays connected and misses something.
+//! A message leaves once the writes before it are committed. Each core encodes it once for all its subscribers. No message is dropped for
+//! lack of memory: publishers wait instead (`window`).
 
-use crate::client::{Client, Port, Topic};
+use crate::client::{About, Client, Port, Topic};
 use crate::cores::words::Word;
-use crate::pubsub::post::{HOST, Post};
+use crate::pubsub::flow::Flow;
+use crate::pubsub::post::{HOST, Post, WORD_BYTES, cost};
 use crate::pubsub::subscriptions::{Scope, Subscriptions};
 use crate::routing::exposure::Exposure;
+use ringkv_io::Class;
 use ringkv_runtime::Common;
+use ringkv_runtime::conn::SharedBytes;
+use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_runtime::mailbox::Letter;
 use ringkv_wire::resp::Answer;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
-/// Beyond this, messages go to other cores without waiting for the disk.
-const HELD_BYTES_MAX: usize = 8 << 20;
+/// A longer message has a buffer apart from its header, which differs by pattern and protocol.
+const JOINED_BYTES_MAX: usize = 1024;
+/// A message has at most so many bytes of RESP around its strings.
+const FRAMING_BYTES_MAX: usize = 64;
+
+/// Who receives a message.
+#[derive(Default)]
+pub(crate) struct Receivers {
+    /// The subscribers in the whole cluster.
+    count: usize,
+    pub peers: BTreeSet<usize>,
+    /// This core has some of them, and is congested.
+    is_congested: bool,
+}
+
+/// A word that waits for its commit. It counts in the window while it lives.
+struct Held {
+    /// It includes the receipts of all earlier ones.
+    receipt: Receipt,
+    peers: Vec<usize>,
+    word: Word,
+    flow: Rc<Flow>,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.flow.update(|window| window.release(cost(&self.word)));
+    }
+}
 
 /// Whose subscriptions of a kind a core announces to other nodes. Invalidations go to each core, and messages to the gateway.
 fn announced_scope(kind: Topic, is_gateway: bool) -> Option<Scope> {
@@ -29,19 +56,14 @@ fn announced_scope(kind: Topic, is_gateway: bool) -> Option<Scope> {
 
 /// See the module.
 pub(crate) struct Channels {
-    /// Messages for other cores that wait for their receipts, in their order, and their bytes.
-    held: RefCell<VecDeque<(Receipt, usize, Word)>>,
-    held_bytes: Cell<usize>,
+    held: RefCell<VecDeque<Held>>,
     common: Rc<Common>,
     pub table: RefCell<Subscriptions<Rc<Client>>>,
     pub post: Rc<Post>,
     pub exposure: Exposure,
-    /// How many messages were meant for other cores, and how many of those are known to be there. Events of keys do not count.
+    /// Running totals: the bytes that publishers must wait for, and those that have arrived. Keyspace notifications do not count.
     pub published: Cell<u64>,
     pub delivered: Cell<u64>,
-    /// The cores that may not have all words yet, each with the number of its last one.
-    pub owed: RefCell<BTreeMap<usize, u64>>,
-    sent: Cell<u64>,
 }
 
 impl Channels {
@@ -51,10 +73,7 @@ impl Channels {
             exposure,
             published: Cell::new(0),
             delivered: Cell::new(0),
-            owed: RefCell::default(),
-            sent: Cell::new(0),
             held: RefCell::default(),
-            held_bytes: Cell::new(0),
             common: common.clone(),
             table: RefCell::default(),
         }
@@ -84,7 +103,7 @@ impl Channels {
     }
 
     pub(crate) fn last_held(&self) -> Option<Receipt> {
-        self.held.borrow().iter().map(|(receipt, ..)| *receipt).max()
+        self.held.borrow().back().map(|held| held.receipt)
     }
 
     /// How many clients of the cluster would receive a message.
@@ -155,79 +174,121 @@ impl Channels {
 
     /// Sends a message to all who listen, once the receipt is fulfilled: how many they are.
     pub(crate) fn publish_as(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> usize {
-        let (count, peers) = match self.post.host() {
-            Some(host) => host.listeners(kind, channel).map(|count| (count, [HOST].into())).unwrap_or_default(),
+        let to_host = |count| Receivers { count, peers: [HOST].into(), is_congested: false };
+        let receivers = match self.post.host() {
+            Some(host) => host.listeners(kind, channel).map(to_host).unwrap_or_default(),
             None => self.deliver(kind, channel, text, receipt),
         };
-        let mut word = None;
-        for peer in peers {
-            let word = word.get_or_insert_with(|| Word::Message { kind, channel: channel.into(), text: text.into() });
-            self.send_after(receipt, peer, word.clone());
-            self.published.update(|published| published + 1);
+        if receivers.is_congested || !receivers.peers.is_empty() {
+            self.published.update(|published| published + (WORD_BYTES + channel.len() + text.len()) as u64);
         }
-        count
+        self.send_after(receipt, receivers.peers, || Word::Message { kind, channel: channel.into(), text: text.into() });
+        receivers.count
+    }
+
+    /// Sends the push messages of a commit, which cannot wait. If they pile up, the next writes of this core or leader wait instead.
+    pub(crate) fn for_commit(&self, send: impl FnOnce()) {
+        let (flow, common) = (self.post.flow(), self.common.clone());
+        let before = flow.window().outstanding();
+        send();
+        if flow.update(|window| window.count_commit(before)) && !common.pace.set_paused(true, common.io.now(), &common.engine) {
+            common.admit.account.count_slowed(Stage::Message);
+            drop(self.common.io.spawn(Class::Foreground, async move {
+                flow.until(|window| !window.is_full()).await;
+                common.pace.set_paused(false, common.io.now(), &common.engine);
+            }));
+        }
     }
 
     fn may_leave(&self, receipt: Receipt) -> bool {
         receipt.is_fulfilled(&self.common.engine) && self.post.host().is_none_or(|host| host.is_ready())
     }
 
-    fn send(&self, to: usize, word: Word) -> bool {
-        self.sent.update(|sent| sent + 1);
-        self.owed.borrow_mut().insert(self.post.core_of(to), self.sent.get());
-        self.post.send_message(to, word)
-    }
-
-    /// Sends a message to another core once the receipt is fulfilled, so that its clients can read what it is about. False: it was lost.
-    pub(crate) fn send_after(&self, receipt: Receipt, core: usize, word: Word) -> bool {
-        if self.held.borrow().is_empty() && self.may_leave(receipt) {
-            return self.send(core, word);
+    /// Sends a word to peers once the receipt is fulfilled, so that their clients can read what it is about.
+    pub(crate) fn send_after(&self, receipt: Receipt, peers: BTreeSet<usize>, word: impl FnOnce() -> Word) {
+        if peers.is_empty() {
+            return;
         }
-        self.held_bytes.update(|bytes| bytes + size_of::<Word>() + word.bytes());
-        self.held.borrow_mut().push_back((receipt, core, word));
+        let (word, flow, last) = (word(), self.post.flow(), self.last_held());
+        if last.is_none() && self.may_leave(receipt) {
+            return self.post.send(peers, &word);
+        }
+        flow.update(|window| window.hold(cost(&word)));
+        self.held.borrow_mut().push_back(Held { receipt: receipt.and(last.unwrap_or_default()), peers: Vec::from_iter(peers), word, flow });
         self.send_held();
-        true
     }
 
     /// Called when more of the log is durable.
     pub(crate) fn send_held(&self) {
         let mut held = self.held.borrow_mut();
-        while held.front().is_some_and(|(receipt, ..)| self.may_leave(*receipt) || self.held_bytes.get() > HELD_BYTES_MAX) {
-            let Some((_, core, word)) = held.pop_front() else { return };
-            self.held_bytes.update(|bytes| bytes - size_of::<Word>() - word.bytes());
-            self.send(core, word);
+        while held.front().is_some_and(|first| self.may_leave(first.receipt))
+            && let Some(first) = held.pop_front()
+        {
+            self.post.send(first.peers.iter().copied(), &first.word);
         }
     }
 
-    /// Pushes a message to this core's subscribers. Returns how many the cluster has, and the peers that have the others.
-    pub(crate) fn deliver(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> (usize, BTreeSet<usize>) {
-        let mut heard = 0;
-        let mut is_exposed = false;
-        let mut say = |client: &Rc<Client>, words: &[&[u8]]| {
-            let (mut out, is_resp3) = (Vec::new(), client.about.borrow().is_resp3);
-            let mut answer = Answer { out: &mut out, is_resp3 };
-            answer.push(words.len());
-            words.iter().for_each(|word| answer.bulk(word));
-            let is_at_replica = client.about.borrow().reads_anywhere || client.about.borrow().is_at_replica_port;
-            if heard == 0 || is_at_replica && !is_exposed {
-                self.exposure.of_message(channel, text, is_at_replica);
-                is_exposed = is_at_replica;
-            }
-            client.push(receipt, &mut out);
-            heard += 1;
+    /// The log has failed, or this node leads no longer. The next leader may still commit what the held messages are about.
+    pub(crate) fn drop_uncommitted(&self) {
+        if !self.held.take().is_empty() {
+            self.post.send(self.common.other_cores().chain([HOST]), &Word::Missed);
+        }
+    }
+
+    /// Encodes a push message of about `bytes` into a buffer for many clients.
+    pub(crate) fn encode(&self, bytes: usize, is_resp3: bool, write: impl FnOnce(&mut Answer<'_>)) -> SharedBytes {
+        let mut out = Vec::with_capacity(bytes + FRAMING_BYTES_MAX);
+        write(&mut Answer { out: &mut out, is_resp3 });
+        SharedBytes::charged(&self.common.admit.account, out)
+    }
+
+    /// Pushes a message to this core's subscribers.
+    pub(crate) fn deliver(&self, kind: Topic, channel: &[u8], text: &[u8], receipt: Receipt) -> Receivers {
+        let (mut receivers, mut body, mut has_clients, mut is_at_replica) = (Receivers::default(), None, false, false);
+        let (bytes, is_joined) = (channel.len() + text.len(), channel.len() + text.len() <= JOINED_BYTES_MAX);
+        let write_body = |answer: &mut Answer<'_>| {
+            answer.bulk(channel);
+            answer.bulk(text);
         };
-        let word: &[u8] = if kind == Topic::Shard { b"smessage" } else { b"message" };
-        let (mut count, mut peers) = (0, BTreeSet::new());
         for (pattern, subscribers) in self.table.borrow().matching(kind, channel) {
-            count += subscribers.count(Scope::Cluster);
-            peers.extend(subscribers.peers());
+            receivers.count += subscribers.count(Scope::Cluster);
+            receivers.peers.extend(subscribers.peers());
+            let write_head = |answer: &mut Answer<'_>| {
+                write_header(answer, kind, pattern);
+                if is_joined {
+                    write_body(answer);
+                }
+            };
+            let (mut heads, head_bytes) = ([None, None], pattern.map_or(0, <[u8]>::len) + if is_joined { bytes } else { 0 });
             for client in subscribers.clients() {
-                match pattern {
-                    Some(pattern) => say(client, &[b"pmessage", pattern, channel, text]),
-                    None => say(client, &[word, channel, text]),
+                let About { is_resp3, reads_anywhere, is_at_replica_port, .. } = *client.about.borrow();
+                has_clients = true;
+                is_at_replica |= reads_anywhere || is_at_replica_port;
+                client.push_shared(
+                    receipt,
+                    heads[usize::from(is_resp3)].get_or_insert_with(|| self.encode(head_bytes, is_resp3, write_head)),
+                );
+                if !is_joined {
+                    client.push_shared(receipt, body.get_or_insert_with(|| self.encode(bytes, is_resp3, write_body)));
                 }
             }
         }
-        (count, peers)
+        if has_clients {
+            self.exposure.of_message(channel, text, is_at_replica);
+            receivers.is_congested = self.post.count_pushed(WORD_BYTES + bytes);
+        }
+        receivers
+    }
+}
+
+/// Writes what comes before the channel of a message.
+fn write_header(answer: &mut Answer<'_>, kind: Topic, pattern: Option<&[u8]>) {
+    if let Some(pattern) = pattern {
+        answer.push(4);
+        answer.bulk(b"pmessage");
+        answer.bulk(pattern);
+    } else {
+        answer.push(3);
+        answer.bulk(if kind == Topic::Shard { b"smessage" } else { b"message" });
     }
 }

@@ -7,6 +7,7 @@ use crate::Redis;
 use crate::client::{About, Port};
 use crate::cores::words::Word;
 use crate::pubsub::tracking::CHANNEL;
+use ringkv_runtime::pressure::Cut;
 
 /// Whether a client has subscribed to anything but its invalidations.
 fn expects_messages(about: &About) -> bool {
@@ -40,7 +41,7 @@ impl Redis {
     fn cut_listeners(&self, is_affected: impl Fn(&About) -> bool) {
         for client in self.clients.all() {
             if client.conn.is_listening() && client.about.borrow().port != Port::Sentinel && is_affected(&client.about.borrow()) {
-                client.cut();
+                client.cut_for(Cut::MissedMessages);
             }
         }
     }

@@ -24,7 +24,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// During CLIENT PAUSE, notifications are held back for at most this many expired keys.
+/// During CLIENT PAUSE or a full window, notifications are held back for at most this many expired keys.
 const EXPIRED_MAX: usize = 100_000;
 
 impl Observer for Redis {
@@ -62,7 +62,7 @@ impl Observer for Redis {
     }
 
     fn deliver_messages(self: Rc<Redis>) -> Option<Boxed<'static, ()>> {
-        self.channels.is_owing().then(|| Box::pin(async move { self.deliver_published().await }) as Boxed<'static, ()>)
+        self.channels.is_owing().then(|| Box::pin(async move { self.deliver_published(None).await }) as Boxed<'static, ()>)
     }
 
     fn listeners(&self, channel: &[u8], is_sharded: bool) -> usize {
@@ -108,6 +108,12 @@ fn announce(redis: &Redis, number: u8, writes: &Writes, receipt: Receipt) {
             redis.monitors.show(Giver::Script, number, row, shown.args());
         }
     }
+    if !writes.messages.is_empty() || !writes.events.is_empty() {
+        redis.channels.for_commit(|| publish_commit(redis, number, writes, receipt));
+    }
+}
+
+fn publish_commit(redis: &Redis, number: u8, writes: &Writes, receipt: Receipt) {
     for (channel, text, is_sharded) in &writes.messages {
         redis.channels.publish_as(if *is_sharded { Topic::Shard } else { Topic::Channel }, channel, text, receipt);
     }
@@ -125,7 +131,9 @@ pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
             let changed = race(paused.pause.changed.wait(), redis.has_expired.wait());
             race(changed, redis.common.io.sleep_until(until)).await;
         }
+        let flow = redis.post.flow();
         for (index, key) in redis.expired.take() {
+            race(flow.until(|window| !window.is_full()), redis.has_expired.until(|| redis.expired.borrow().len() >= EXPIRED_MAX)).await;
             redis.tracking.changed(vec![key.clone()], 0, Receipt::FULFILLED);
             if let Some(database) = redis.databases.at(index) {
                 redis.waiters.of(index).changed(&key, false);

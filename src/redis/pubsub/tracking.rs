@@ -18,9 +18,10 @@ use ringkv_command::table::{Flag, find};
 use ringkv_io::Class;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::Step;
+use ringkv_runtime::conn::SharedBytes;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::ops::Range;
@@ -42,6 +43,34 @@ pub(super) const CHANNEL: &[u8] = b"__redis__:invalidate";
 struct Tracked {
     key: Box<[u8]>,
     clients: Vec<u64>,
+}
+
+/// An invalidation of some keys, or of all. It is encoded at most once for RESP2 and once for RESP3.
+struct Invalidation<'a> {
+    keys: Option<&'a [Vec<u8>]>,
+    encoded: [OnceCell<SharedBytes>; 2],
+}
+
+impl<'a> Invalidation<'a> {
+    fn of(keys: Option<&'a [Vec<u8>]>) -> Invalidation<'a> {
+        Invalidation { keys, encoded: Default::default() }
+    }
+
+    fn write(&self, answer: &mut Answer<'_>) {
+        if answer.is_resp3 {
+            answer.push(2);
+            answer.bulk(b"invalidate");
+        } else {
+            answer.push(3);
+            answer.bulk(b"message");
+            answer.bulk(CHANNEL);
+        }
+        let Some(keys) = self.keys else { return answer.null() };
+        answer.array(keys.len());
+        for key in keys {
+            answer.bulk(key);
+        }
+    }
 }
 
 /// What a core remembers.
@@ -233,7 +262,7 @@ impl Tracking {
             return;
         }
         let keys = writes.rows().iter().filter(|write| write.space == Space::Keys).map(|write| write.key.clone()).collect();
-        self.changed(keys, by, receipt);
+        self.channels.for_commit(|| self.changed(keys, by, receipt));
     }
 
     /// These keys have changed, or expired.
@@ -241,15 +270,15 @@ impl Tracking {
         for key in &keys {
             self.readers.take(key).iter().for_each(|tracked| self.tell_readers(tracked, by, receipt));
         }
-        if keys.is_empty() || !self.channels.has_prefixes() {
-            return;
+        if !keys.is_empty() && self.channels.has_prefixes() {
+            self.broadcast(keys.into(), by, receipt);
         }
+    }
+
+    /// Invalidates keys for the clients in BCAST mode, on all cores and nodes.
+    pub(crate) fn broadcast(&self, keys: Arc<[Vec<u8>]>, by: u64, receipt: Receipt) {
         self.tell_by_prefix(&keys, by, receipt);
-        let cores = self.channels.peers_tracking(&keys);
-        let keys: Arc<[Vec<u8>]> = keys.into();
-        for core in cores {
-            self.channels.send_after(receipt, core, Word::Cached(News::Changed { keys: keys.clone(), by }));
-        }
+        self.channels.send_after(receipt, self.channels.peers_tracking(&keys), || Word::Cached(News::Changed { keys, by }));
     }
 
     fn tell_readers(&self, tracked: &Tracked, by: u64, receipt: Receipt) {
@@ -264,11 +293,12 @@ impl Tracking {
 
     fn tell_readers_here(&self, key: &[u8], clients: &[u64], by: u64, receipt: Receipt) {
         let key = [key.to_vec()];
+        let invalidation = Invalidation::of(Some(&key));
         for client in clients.iter().filter_map(|id| self.clients.get(*id)) {
             let wants =
                 client.about.borrow().tracking.as_ref().is_some_and(|mode| !(mode.is_broadcast || mode.skips_own && is(&client, by)));
             if wants {
-                self.void(&client, Some(&key), receipt);
+                self.invalidate(&client, &invalidation, receipt);
             }
         }
     }
@@ -276,15 +306,20 @@ impl Tracking {
     fn tell_by_prefix(&self, keys: &[Vec<u8>], by: u64, receipt: Receipt) {
         for (prefix, subscribers) in self.channels.table.borrow().names(Topic::Prefix, Scope::Core) {
             let meant: Vec<Vec<u8>> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
+            let invalidation = Invalidation::of(Some(&meant));
             let skips = |client: &Client| is(client, by) && client.about.borrow().tracking.as_ref().is_none_or(|mode| mode.skips_own);
             for client in subscribers.clients().take_while(|_| !meant.is_empty()).filter(|client| !skips(client)) {
-                self.void(client, Some(&meant), receipt);
+                self.invalidate(client, &invalidation, receipt);
             }
         }
     }
 
     /// Tells a client, or who is told in its place, that its copies of these keys are void, or all.
     pub(crate) fn void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
+        self.invalidate(client, &Invalidation::of(keys), receipt);
+    }
+
+    fn invalidate(&self, client: &Rc<Client>, invalidation: &Invalidation<'_>, receipt: Receipt) {
         let (redirect, is_gone) = match &client.about.borrow().tracking {
             Some(mode) => (mode.redirect, mode.is_target_gone),
             None => return,
@@ -292,7 +327,7 @@ impl Tracking {
         let is_resp3 = client.about.borrow().is_resp3;
         if redirect == 0 {
             if is_resp3 {
-                self.push_void(client, keys, receipt);
+                self.push(client, invalidation, receipt);
             }
         } else if is_gone {
             client.about.borrow_mut().tracking.iter_mut().for_each(|mode| mode.is_broken = true);
@@ -305,10 +340,10 @@ impl Tracking {
                 client.push(receipt, &mut out);
             }
         } else if let Some(target) = self.clients.get(redirect) {
-            self.push_void(&target, keys, receipt);
+            self.push(&target, invalidation, receipt);
         } else {
-            let news = News::Void { to: redirect, keys: keys.map(Into::into) };
-            self.tell_cores(&Word::Cached(news.clone()));
+            let news = News::Void { to: redirect, keys: invalidation.keys.map(Into::into) };
+            self.tell_cores(&Word::Cached(news));
         }
     }
 
@@ -320,34 +355,23 @@ impl Tracking {
         }
         self.void(client, None, Receipt::FULFILLED);
         if is_target {
-            self.push_void(client, None, Receipt::FULFILLED);
+            self.push(client, &Invalidation::of(None), Receipt::FULFILLED);
         }
     }
 
-    fn push_void(&self, client: &Rc<Client>, keys: Option<&[Vec<u8>]>, receipt: Receipt) {
-        let (mut out, is_resp3) = (Vec::new(), client.about.borrow().is_resp3);
-        let mut answer = Answer { out: &mut out, is_resp3 };
-        if is_resp3 {
-            answer.push(2);
-            answer.bulk(b"invalidate");
-        } else if client.is_subscribed() {
-            answer.push(3);
-            answer.bulk(b"message");
-            answer.bulk(CHANNEL);
-        } else {
-            return;
-        }
-        match keys {
-            Some(keys) => {
-                answer.array(keys.len());
-                for key in keys {
-                    self.channels.exposure.of_change(Some(key));
-                    answer.bulk(key);
-                }
+    fn push(&self, client: &Rc<Client>, invalidation: &Invalidation<'_>, receipt: Receipt) {
+        let (is_resp3, keys) = (client.about.borrow().is_resp3, invalidation.keys.unwrap_or_default());
+        let encode = || {
+            for key in keys {
+                self.channels.exposure.of_change(Some(key));
             }
-            None => answer.null(),
+            let encoded = self.channels.encode(keys.iter().map(Vec::len).sum(), is_resp3, |answer| invalidation.write(answer));
+            self.channels.post.count_pushed(encoded.len());
+            encoded
+        };
+        if is_resp3 || client.is_subscribed() {
+            client.push_shared(receipt, invalidation.encoded[usize::from(is_resp3)].get_or_init(encode));
         }
-        client.push(receipt, &mut out);
     }
 
     /// A database was emptied: nobody knows which keys had copies.
@@ -417,10 +441,8 @@ impl Tracking {
     }
 
     fn tell_cores(&self, word: &Word) {
-        let common = &self.clients.common;
-        common.other_cores().for_each(|core| _ = word.clone().send_message(common, core));
         self.channels.post.visits.tell(word.clone());
-        self.channels.post.send_message(HOST, word.clone());
+        self.channels.post.send(self.clients.common.other_cores().chain([HOST]), word);
     }
 
     /// What another core says of changed keys.
@@ -429,7 +451,7 @@ impl Tracking {
             News::Changed { keys, by } => self.tell_by_prefix(&keys, by, Receipt::FULFILLED),
             News::Read { key, clients, by } => self.tell_readers_here(&key, &clients, by, Receipt::FULFILLED),
             News::Void { to, keys } => {
-                self.clients.get(to).iter().for_each(|client| self.push_void(client, keys.as_deref(), Receipt::FULFILLED))
+                self.clients.get(to).iter().for_each(|client| self.push(client, &Invalidation::of(keys.as_deref()), Receipt::FULFILLED))
             }
             News::AllVoid => self.void_here(),
             News::Gone(id) => {

@@ -139,8 +139,10 @@ impl Session {
             && queue.databases.iter().all(is_plain)
             && self.executor.are_watched_at_hand()
             && !hows().any(|how| matches!(how, How::Between(_) | How::Own(Server::Flushall)));
-        let needs_one_commit = hows().any(|how| matches!(how, How::Own(Server::Select | Server::Flushdb)))
-            && hows().all(|how| matches!(how, How::Own(Server::Select | Server::Flushdb | Server::Publish)));
+        // In turn, a message would leave before the writes that follow it.
+        let writes_later = queue.is_write && queue.own[0] + queue.own.len() < program.len();
+        let needs_one_commit = (writes_later || hows().any(|how| matches!(how, How::Own(Server::Select | Server::Flushdb))))
+            && hows().all(|how| matches!(how, How::Own(Server::Select | Server::Flushdb | Server::Publish | Server::Spublish)));
         if !can_run_in_turn || needs_one_commit {
             match Box::pin(self.run_across(queue, program, &is_changed)).await {
                 Err(SessionError::Stopped(stop)) if can_run_in_turn && matches!(*stop, Stop::TooLarge) => {}

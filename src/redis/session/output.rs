@@ -32,6 +32,8 @@ pub(super) struct Output {
     pub needed: Receipt,
     /// The combined receipt of all answers that were already handed over.
     seen: Receipt,
+    /// The receipt of all that was committed before the session began.
+    earlier: Receipt,
     /// The offset in `bytes` of the running command's answer.
     pub begun: usize,
     /// The part of the core's account that large answers in `bytes` hold.
@@ -45,12 +47,13 @@ pub(super) struct Output {
 impl Output {
     pub(super) fn new(client: Rc<Client>, engine: &Engine) -> Output {
         // The client may have written on this core in an earlier session.
-        let seen = Receipt::of_all(engine);
+        let earlier = Receipt::of_all(engine);
         Output {
             client,
             bytes: Vec::new(),
             needed: Receipt::FULFILLED,
-            seen,
+            seen: Receipt::FULFILLED,
+            earlier,
             begun: 0,
             reservations: Vec::new(),
             end: None,
@@ -96,6 +99,12 @@ impl Output {
     /// The receipt of all that the client has read or written so far.
     #[inline]
     pub(super) fn all_seen(&self) -> Receipt {
+        self.earlier.and(self.all_needed())
+    }
+
+    /// The receipt of all answers of this session, which a message must not overtake.
+    #[inline]
+    pub(super) fn all_needed(&self) -> Receipt {
         self.seen.and(self.needed)
     }
 

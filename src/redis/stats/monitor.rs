@@ -97,7 +97,7 @@ impl Monitors {
         let common = &self.shared.common;
         self.show_line(line);
         for to in self.elsewhere.borrow().iter().filter(|to| !common.mailbox.is_far_behind(self.post.core_of(**to))) {
-            self.post.send_message(*to, OperatorWord::Command(line.clone()).into());
+            self.post.route(*to, OperatorWord::Command(line.clone()).into());
         }
     }
 

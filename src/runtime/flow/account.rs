@@ -132,7 +132,7 @@ impl Account {
         self.ledger.borrow().is_contended(stage)
     }
 
-    pub(crate) fn count_slowed(&self, stage: Stage) {
+    pub fn count_slowed(&self, stage: Stage) {
         self.slowed[stage as usize].update(|count| count + 1);
     }
 

@@ -44,6 +44,7 @@ pub struct Pace<W> {
     wanted_bytes: Cell<usize>,
     /// Nobody waits any more.
     is_over: Cell<bool>,
+    is_paused: Cell<bool>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -99,6 +100,7 @@ impl<W> Default for Pace<W> {
             waited: Cell::new(0),
             wanted_bytes: Cell::new(0),
             is_over: Cell::new(false),
+            is_paused: Cell::new(false),
         }
     }
 }
@@ -131,8 +133,15 @@ impl<W: Later> Pace<W> {
 
     fn look(&self, now: Mono, engine: &Engine) {
         if !self.is_over.get() {
-            self.refill(now, engine.write_rate(), engine.is_behind());
+            self.refill(now, engine.write_rate(), engine.is_behind() || self.is_paused.get());
         }
+    }
+
+    /// Stops or resumes all writes, because their push messages pile up. Returns whether they were stopped before.
+    pub fn set_paused(&self, is_paused: bool, now: Mono, engine: &Engine) -> bool {
+        let was_paused = self.is_paused.replace(is_paused);
+        self.look(now, engine);
+        was_paused
     }
 
     /// Time has passed, and the rate is another.

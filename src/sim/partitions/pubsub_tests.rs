@@ -48,6 +48,30 @@ impl Client {
         self.next(cluster)
     }
 
+    /// Reads so many replies or messages, with a pause after each. The task returns how many have come.
+    fn read_slowly(&self, cluster: &Directed, count: usize, pause_ms: u64) -> Task<usize> {
+        let talk = self.0.clone();
+        cluster.spawn(async move |io| {
+            let mut read = 0;
+            while read < count && talk.receive(1).await.is_some_and(|replies| !replies[0].starts_with(b"-")) {
+                read += 1;
+                io.sleep(Duration::from_millis(pause_ms)).await;
+            }
+            read
+        })
+    }
+
+    /// Sends the same commands again and again, and waits for their replies each time.
+    fn repeat(&self, cluster: &Directed, commands: &[&str], count: usize) -> Task<()> {
+        let (talk, commands) = (self.0.clone(), lines(commands));
+        cluster.spawn(async move |_| {
+            for _ in 0..count {
+                let replies = talk.ask(&commands).await.expect("the client stays connected").concat();
+                assert!(!replies.iter().any(|reply| reply.starts_with('-')), "{replies:?}");
+            }
+        })
+    }
+
     /// All that comes before the reply to a PING.
     fn drain(&self, cluster: &Directed) -> Vec<String> {
         self.send(cluster, &["ping"]);
@@ -130,5 +154,97 @@ fn acknowledged_messages_of_all_nodes_reach_each_core_once_and_in_order() {
         subscriber.ask(&cluster, "unsubscribe");
         cluster.pass(1);
         assert!(publishers.iter().all(|it| it.ask(&cluster, "pubsub numsub news") == format!("*2 news :{left}")));
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn all_subscribers_of_a_message_share_one_buffer() {
+    let cluster = spread(1);
+    let open = |number| Client::open(&cluster, 1, &[&format!("hello {}", 2 + number % 2), &format!("psubscribe new[s{number}]")]);
+    let (subscribers, text) = ((0..100).map(open).collect::<Vec<_>>(), "x".repeat(900_000));
+    assert_eq!(Client::open(&cluster, 0, &[]).ask(&cluster, &format!("publish news {text}")), ":100");
+    for (number, subscriber) in subscribers.iter().enumerate() {
+        assert!(subscriber.next(&cluster) == format!("{}4 pmessage new[s{number}] news {text}", ["*", ">"][number % 2]));
+    }
+    cluster.pass(1);
+    assert!(cluster.run.figure(1, "account_peak_bytes") < 16 << 20);
+}
+
+/// Four subscribers of one core get 20 MB each, which is within their limits and more than its account. Returns how many were cut.
+fn flood(cores: u16, node: usize, frozen: usize, command: &str) -> u64 {
+    let (cluster, count) = (spread(cores), 200);
+    let quiet = Client::open(&cluster, 1, &["subscribe quiet"]);
+    // Connections are dealt out to the cores in turn.
+    let subscribers = [0, 1, 2, 3].map(|name| {
+        for _ in 1..cores {
+            Client::open(&cluster, 1, &["ping"]);
+        }
+        Client::open(&cluster, 1, &[&format!("subscribe news{name}")])
+    });
+    let commands = ["0", "1", "2", "3"].map(|name| command.replace("NAME", name).replace("TEXT", &"x".repeat(100_000)));
+    let rounds = count / command.matches("NAME").count();
+    let publishers = commands.map(|it| Client::open(&cluster, node, &[]).repeat(&cluster, &it.split(';').collect::<Vec<_>>(), rounds));
+    cluster.await_that("memory is short", |it| it.run.figure(1, "account_held_bytes") > 36 << 20);
+    cluster.pass(1);
+    assert!(!publishers.iter().all(Task::is_done), "the publishers wait");
+    let began = cluster.run.world.now();
+    Client::open(&cluster, node, &["publish quiet hello", "get k"]);
+    assert_eq!(quiet.next(&cluster), "*3 message quiet hello");
+    assert!(cluster.run.world.now().since(began) < Duration::from_millis(500), "others do not");
+    let readers: Vec<_> = subscribers[frozen..].iter().map(|it| it.read_slowly(&cluster, count, 10)).collect();
+    for reader in readers {
+        assert_eq!(finish(&cluster, reader), count);
+    }
+    for publisher in publishers {
+        finish(&cluster, publisher);
+    }
+    assert!(cluster.run.world.now().since(began) < Duration::from_secs(15) && quiet.drain(&cluster).is_empty());
+    cluster.pass(1);
+    assert!(cluster.run.figure(1, "account_peak_bytes") <= cluster.run.figure(1, "account_limit_bytes"));
+    cluster.total("clients_cut_total")
+}
+
+const PUBLISH: &str = "publish newsNAME TEXT";
+
+#[test]
+#[ignore = "full tier"]
+fn a_publisher_waits_for_the_subscribers_of_another_node() {
+    assert_eq!(flood(2, 0, 0, PUBLISH), 0);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn transactions_and_scripts_wait_for_subscribers() {
+    assert_eq!(flood(1, 0, 0, &format!("multi;{PUBLISH};exec")), 0);
+    let pipeline = ["eval redis.call('publish','newsNAME',string.rep('x',1000):rep(100)) 0"; 200].join(";");
+    assert_eq!(flood(1, 0, 0, &pipeline), 0);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn frozen_subscribers_are_disconnected_and_the_others_go_on() {
+    assert!((1..=3).contains(&flood(1, 1, 3, PUBLISH)));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn no_message_leaves_before_its_write_commits() {
+    let cluster = spread(1);
+    let subscribers = [0, 1, 2].map(|node| Client::open(&cluster, node, &["subscribe news"]));
+    let script = "eval redis.call('incr',KEYS[1])redis.call('publish','news',string.rep('x',1000):rep(900)) 1 k";
+    let set_hanging = |hangs| (0..3).for_each(|node| cluster.run.world.faults(cluster.machine(node), |it| it.disk_hangs = hangs));
+    for (commands, count) in [(&[script][..], 12), (&["multi", "publish news first", "incr k", "exec"], 1)] {
+        let writers: Vec<_> = (0..count).map(|_| Client::open(&cluster, 0, &["select 1", "client tracking on"])).collect();
+        set_hanging(true);
+        for writer in &writers {
+            writer.send(&cluster, commands);
+        }
+        cluster.run.world.run_for(Duration::from_millis(100));
+        assert!(subscribers.iter().all(|subscriber| subscriber.drain(&cluster).is_empty()));
+        set_hanging(false);
+        for subscriber in &subscribers {
+            assert_eq!(finish(&cluster, subscriber.read_slowly(&cluster, count, 0)), count);
+        }
     }
 }

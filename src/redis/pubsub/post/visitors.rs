@@ -1,6 +1,6 @@
 //! The streams that cores of other nodes have opened to this one.
 
-use super::{Frame, VISITORS_FROM};
+use super::{CONGESTED, Frame, UNCONGESTED, VISITORS_FROM, cost};
 use crate::Redis;
 use crate::client::is_client_of;
 use crate::cores::words::{News, Question, Word};
@@ -9,11 +9,13 @@ use ringkv_io::signal::{Signal, race};
 use ringkv_keyspace::outgoing::{Outgoing, receive_message};
 use ringkv_peers::stream::Stream;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-/// A visitor that has so many bytes waiting misses messages, and is told so.
-const WAITING_BYTES_MAX: usize = 32 << 20;
+/// Words are encoded only while fewer bytes wait for the stream. Until then, all visitors share their payloads.
+const ENCODED_BYTES_MAX: usize = 128 * 1024;
+/// MONITOR slows nobody down. A visitor misses its lines while so many bytes are queued.
+const MONITOR_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Default)]
 struct Visitor {
@@ -22,7 +24,14 @@ struct Visitor {
     /// The words that were sent, and those that it has taken. After the end of its stream, that is all.
     sent: Cell<u64>,
     taken: Cell<u64>,
-    has_missed: Cell<bool>,
+    /// The words that a gap has replaced. They count as taken.
+    dropped: Cell<u64>,
+    /// The frames that follow `out`, with their sizes. The windows of the senders bound them.
+    queue: RefCell<VecDeque<(Frame, usize)>>,
+    queued_bytes: Cell<usize>,
+    /// Reads cause some words too, such as `keymiss` events, and they never wait. Beyond this size, the visitor is told of a gap.
+    queued_bytes_max: usize,
+    queued: Signal,
     changed: Signal,
 }
 
@@ -33,22 +42,50 @@ pub(super) struct Visitors {
 }
 
 impl Visitor {
-    fn send(&self, word: Word) -> bool {
-        let is_full = self.out.waiting_bytes() > WAITING_BYTES_MAX;
-        if !self.has_missed.replace(is_full) || !is_full {
-            self.sent.update(|sent| sent + 1);
-            self.out.send(&Frame::Word(if is_full { Word::Missed } else { word }));
+    fn send(&self, word: Word) {
+        if self.queued_bytes.get() > self.queued_bytes_max {
+            let dropped = self.queue.take().iter().filter(|(frame, _)| matches!(frame, Frame::Word(_))).count();
+            self.dropped.update(|before| before + dropped as u64);
+            self.queued_bytes.set(0);
+            self.send(Word::Missed);
         }
-        !is_full
+        if !matches!(word, Word::Operator(_)) || self.queued_bytes.get() < MONITOR_BYTES_MAX {
+            self.sent.update(|sent| sent + 1);
+            self.enqueue(cost(&word), Frame::Word(word));
+        }
+    }
+
+    fn enqueue(&self, bytes: usize, frame: Frame) {
+        if self.queue.borrow().is_empty() && self.out.waiting_bytes() < ENCODED_BYTES_MAX {
+            return self.out.send(&frame);
+        }
+        self.queue.borrow_mut().push_back((frame, bytes));
+        self.queued_bytes.update(|queued| queued + bytes);
+        self.queued.raise();
+    }
+
+    async fn keep_encoding(&self) {
+        loop {
+            self.queued.until(|| !self.queue.borrow().is_empty()).await;
+            self.out.until_below(ENCODED_BYTES_MAX).await;
+            let queue = &mut *self.queue.borrow_mut();
+            if let Some((frame, bytes)) = queue.pop_front() {
+                self.queued_bytes.update(|queued| queued - bytes);
+                self.out.send(&frame);
+            }
+            if queue.is_empty() {
+                queue.shrink_to_fit();
+            }
+        }
     }
 }
 
 impl Visitors {
-    /// Sends a word to one visitor, or to all that it may concern. False: it was lost.
-    pub(super) fn send(&self, to: Option<usize>, word: Word) -> bool {
+    /// Sends a word to one visitor, or to all that it may concern.
+    pub(super) fn send(&self, to: Option<usize>, word: Word) {
         let all = self.all.borrow();
         if let Some(to) = to {
-            return all.get(&to).is_some_and(|visitor| visitor.send(word));
+            return all.get(&to).map_or((), |visitor| visitor.send(word));
         }
         let is_meant = |visitor: &&Rc<Visitor>| match &word {
             Word::Cached(News::Read { clients, .. }) => clients.iter().any(|id| is_client_of(*id, visitor.node)),
@@ -57,7 +94,6 @@ impl Visitors {
         for visitor in all.values().filter(is_meant) {
             visitor.send(word.clone());
         }
-        true
     }
 }
 
@@ -66,7 +102,7 @@ impl Redis {
     pub(crate) async fn serve_visitor(self: Rc<Redis>, node: u64, mut stream: Stream) {
         let (visitors, common, socket) = (&self.post.visitors, &self.common, stream.socket.clone());
         let number = VISITORS_FROM + visitors.count.replace(visitors.count.get() + 1) * common.mailbox.cores() + usize::from(common.core());
-        let visitor = Rc::new(Visitor { node, ..Visitor::default() });
+        let visitor = Rc::new(Visitor { node, queued_bytes_max: 2 * common.admit.account.limit(), ..Visitor::default() });
         visitors.all.borrow_mut().insert(number, visitor.clone());
         if common.is_closing() {
             visitor.out.send(&Frame::Bye);
@@ -79,16 +115,17 @@ impl Redis {
             loop {
                 match receive_message(&mut stream).await {
                     Some(Frame::Word(word)) => tell_cores(word),
+                    Some(Frame::Ask(ticket @ (CONGESTED | UNCONGESTED), _)) => tell_cores(Word::Congested(ticket == CONGESTED)),
                     Some(Frame::Ask(ticket, question)) => self.answer_visitor(visitor.clone(), ticket, question),
                     Some(Frame::Taken(count)) => {
-                        visitor.taken.set(count);
+                        visitor.taken.set(count.saturating_add(visitor.dropped.get()));
                         visitor.changed.raise();
                     }
                     _ => return,
                 }
             }
         };
-        race(receiving, visitor.out.keep_sending(&common.io, &socket)).await;
+        race(race(receiving, visitor.keep_encoding()), visitor.out.keep_sending(&common.io, &socket)).await;
         visitors.all.borrow_mut().remove(&number);
         visitor.taken.set(u64::MAX);
         visitor.changed.raise();
@@ -113,6 +150,6 @@ impl Redis {
 
     /// This node stops cleanly, so the subscribers of other nodes can stay.
     pub fn say_bye(&self) {
-        self.post.visitors.all.borrow().values().for_each(|visitor| visitor.out.send(&Frame::Bye));
+        self.post.visitors.all.borrow().values().for_each(|visitor| visitor.enqueue(0, Frame::Bye));
     }
 }

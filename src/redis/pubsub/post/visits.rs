@@ -70,8 +70,11 @@ pub(crate) struct Visits {
 
 impl Visits {
     pub(crate) fn tell(&self, word: Word) {
-        let frame = Frame::Word(word);
-        self.all.borrow().values().filter(|visit| visit.is_up.get()).for_each(|visit| visit.out.send(&frame));
+        self.send(&Frame::Word(word));
+    }
+
+    pub(super) fn send(&self, frame: &Frame) {
+        self.all.borrow().values().filter(|visit| visit.is_up.get()).for_each(|visit| visit.out.send(frame));
     }
 
     /// Whether this core knows who listens at other nodes.
@@ -252,7 +255,7 @@ impl Redis {
     /// Takes a word of another node. A message is relayed to the other cores with subscribers, which are added to `cores`.
     fn take_word(self: &Rc<Redis>, word: Word, cores: &mut BTreeSet<usize>) {
         let Word::Message { kind, channel, text } = &word else { return self.hear(HOST, word) };
-        let (_, peers) = self.channels.deliver(*kind, channel, text, Receipt::FULFILLED);
+        let peers = self.channels.deliver(*kind, channel, text, Receipt::FULFILLED).peers;
         for core in peers.into_iter().filter(|peer| !Post::is_visitor(*peer)) {
             word.clone().send(&self.common, core);
             cores.insert(core);
@@ -264,6 +267,7 @@ impl Redis {
         for word in self.channels.announcements().into_iter().chain([OperatorWord::Monitors { count: self.monitors.count() }.into()]) {
             visit.out.send(&Frame::Word(word));
         }
+        visit.out.send(&self.post.congestion_frame());
         if visit.has_gap.take() && self.has_listeners() {
             visit.out.send(&Frame::Ask(AFTER_GAP, Question::HasCalled));
         }
@@ -292,8 +296,9 @@ impl Redis {
                     (told, bytes) = (taken, 0);
                     stream.release();
                     // Once the publisher has its reply, no later message may overtake these on another core.
-                    self.answers(self.ask(&Vec::from_iter(std::mem::take(&mut cores)), &Question::Nothing)).await;
+                    self.answers(self.ask(&Vec::from_iter(std::mem::take(&mut cores)), &Question::Capacity)).await;
                     visit.out.send(&Frame::Taken(taken));
+                    self.post.own_flow.await_capacity().await;
                 }
                 if io.slice_is_over() {
                     io.yield_now().await;
