@@ -35,6 +35,8 @@ mod sick_tests;
 mod silent_tests;
 #[cfg(test)]
 mod stream_tests;
+#[cfg(test)]
+mod sweep_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::conflicts::{make, until_true};

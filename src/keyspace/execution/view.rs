@@ -354,7 +354,9 @@ impl Keyspace for View<'_> {
     }
 
     fn new_id(&mut self) -> u64 {
-        new_id(self.engine, group_of(self.database.part().partition), 0)
+        // A new group's clock is near 0. The sweep would take such an id for one from after the next wrap of the clock's bits.
+        let now_ms = if self.engine.has_journal() { self.now_ms } else { 0 };
+        new_id(self.engine, group_of(self.database.part().partition), now_ms)
     }
 
     fn version_of(&mut self, key: &[u8]) -> Result<Version, CommandError> {

@@ -68,6 +68,22 @@ impl Directed {
     }
 
     pub(super) fn with_bug<B: Copy + 'static>(seed: u64, founders: usize, cores: u16, planted: Option<B>) -> Directed {
+        let mut run = Directed::found(seed, founders, cores, planted);
+        let first = address(run.nodes[0].machine);
+        let create = move |io| async move { until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await };
+        run.converse("making a namespace", create).unwrap();
+        let cluster = Directed::of(run);
+        cluster.await_that("each core leads a partition", |it| (0..founders).all(|node| it.leading(node) == u64::from(cores)));
+        cluster.pass(2);
+        cluster
+    }
+
+    /// Three nodes of one core, without the namespace. Nothing has been written.
+    pub(super) fn unused() -> Directed {
+        Directed::of(Directed::found(1, 3, 1, None::<()>))
+    }
+
+    fn found<B: Copy + 'static>(seed: u64, founders: usize, cores: u16, planted: Option<B>) -> Run {
         let faults =
             FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
         let mut run = Run::of_shape(&Setup { seed, cores: Some(cores), planted: None, commands: 0, faults }, Shape::of(5));
@@ -77,16 +93,14 @@ impl Directed {
         run.add_groups(1);
         run.late.is_over.store(true, Ordering::Relaxed);
         (0..founders).for_each(|node| run.start(node));
-        let first = address(run.nodes[0].machine);
-        let create = move |io| async move { until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await };
-        run.converse("making a namespace", create).unwrap();
+        run
+    }
+
+    fn of(run: Run) -> Directed {
         run.world.run_for(COMPARED);
         let clients = run.world.add_machine(Faults::default());
         let io = run.world.spawn_core(clients, 0, &Wakers::new(1));
-        let cluster = Directed { run, clients, io };
-        cluster.await_that("each core leads a partition", |it| (0..founders).all(|node| it.leading(node) == u64::from(cores)));
-        cluster.pass(2);
-        cluster
+        Directed { run, clients, io }
     }
 
     /// Three nodes of one core, with database 0 spread.
