@@ -410,6 +410,22 @@ fn a_node_is_copied_into_another() {
 }
 
 #[test]
+fn idempotent_ids_that_are_left_out_are_reported_in_each_pass() {
+    let folder = Folder::new();
+    let (from, into) = (Node::start(&folder.path().join("from"), &[]), Node::start(&folder.path().join("into"), &[]));
+    let mut source = Client::connect(from.redis);
+    source.type_in("xadd orders 1-1 a b");
+    source.type_in("xcfgset orders idmp-duration 86400");
+    assert_eq!(import(from.redis, &into, &[]).code, 0, "the settings are copied");
+    source.type_in("xadd orders idmp shop first * a b");
+    for summary in ["copied 1 keys", "1 were up to date"] {
+        let ended = import(from.redis, &into, &[]);
+        assert!(ended.code == 1 && ["orders", "1 idempotent ids", summary].iter().all(|part| ended.out.contains(part)), "{ended:?}");
+    }
+    assert_eq!(Client::connect(into.redis).type_in("xlen orders"), Reply::Int(2));
+}
+
+#[test]
 fn what_cannot_be_imported_is_told() {
     let folder = Folder::new();
     let password = folder.file("password", "secret\n");

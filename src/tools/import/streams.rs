@@ -22,6 +22,8 @@ struct About {
     max_deleted: Option<Vec<u8>>,
     groups: Vec<Group>,
     idempotency: Idempotency,
+    /// How many idempotent ids it tracks. No command lists them.
+    idempotent_ids: i64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -182,14 +184,25 @@ impl Import<'_> {
                 from = behind(&pending);
             }
         }
+        self.report_missing_ids(item, about.idempotent_ids);
         Ok(Fate::Copied)
+    }
+
+    fn report_missing_ids(&mut self, item: &Item, count: i64) {
+        if count > 0 {
+            let why = format!("{count} idempotent ids are left out, because no command lists them; an RDB file and --follow have them");
+            self.tally.doubt(self.tally.database, &item.key, &why);
+        }
     }
 
     /// Whether the node has the same stream. Its length is the same.
     pub(super) fn is_same_stream(&mut self, item: &Item) -> Result<bool, String> {
         let (there, mut here) = (self.about(End::Source, &item.key)?, self.about(End::Node, &item.key)?);
         let Some(there) = there else { return Ok(false) };
+        let mut missing_ids = 0;
         if let Some(here) = &mut here {
+            // Another copy would not bring them.
+            missing_ids = there.idempotent_ids.saturating_sub(std::mem::replace(&mut here.idempotent_ids, there.idempotent_ids));
             // What an older server does not tell.
             here.added = here.added.filter(|_| there.added.is_some());
             here.max_deleted = here.max_deleted.take().filter(|_| there.max_deleted.is_some());
@@ -220,6 +233,7 @@ impl Import<'_> {
                 from = behind(&there);
             }
         }
+        self.report_missing_ids(item, missing_ids);
         Ok(true)
     }
 
@@ -267,6 +281,7 @@ impl Import<'_> {
             max_deleted: text(&stream, "max-deleted-entry-id"),
             groups,
             idempotency,
+            idempotent_ids: number(&stream, "iids-tracked").unwrap_or(0),
         }))
     }
 }
