@@ -11,6 +11,8 @@ use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 /// Lines that a script may write into the log.
 const LOGGED_MAX: usize = 100;
 
+pub const NO_WRITES: &str = "ERR Write commands are not allowed from read-only scripts.";
+pub const NO_WRITE_FLAG: &str = "ERR Can not execute a script with write flag using *_ro command.";
 const NO_ROOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// What the commands of a script may do.
@@ -28,7 +30,7 @@ impl Rights {
     pub(crate) fn new(flags: Option<Flags>, reads_only: bool, is_full: bool) -> Result<Rights, CommandError> {
         let said = flags.unwrap_or_default();
         if flags.is_some() && reads_only && !said.reads_only() {
-            return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+            return Err(NO_WRITE_FLAG.into());
         }
         let is_full = is_full && !said.allows_oom();
         if flags.is_some() && is_full && !said.reads_only() {
@@ -44,7 +46,7 @@ impl Rights {
         }
         // What others hear of counts as a write.
         if self.reads_only && (row.is_write || matches!(row.how, How::Own(Server::Publish | Server::Spublish))) {
-            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+            return Err(NO_WRITES.into());
         }
         if self.is_full && row.may_add && !self.has_written {
             return Err(NO_ROOM.into());

@@ -58,6 +58,7 @@ mod values;
 mod vm;
 
 use call::Rights;
+pub use call::{NO_WRITE_FLAG, NO_WRITES};
 use host::Host;
 use known::{Known, Script};
 use library::{Change, Libraries};

@@ -5,6 +5,7 @@ use super::Session;
 use super::blocking::FOREVER;
 use super::executor::CommandRunner;
 use super::output::End;
+use super::replica_port::reword_refusals;
 use crate::blocking::wait::can_go_back;
 use crate::client::rights::as_it_came;
 use crate::client::{ALL_NODES, About};
@@ -270,8 +271,9 @@ impl Session {
     }
 
     /// Runs a job at a group, or where its keys lie. None: the client has its error, or the session ends.
-    pub(super) async fn run_job(&mut self, job: Job, group: Option<GroupId>) -> Option<Replies> {
+    pub(super) async fn run_job(&mut self, mut job: Job, group: Option<GroupId>) -> Option<Replies> {
         self.deliver_published().await;
+        let former_rows = self.make_scripts_read_only(&mut job);
         let job = Rc::new(job);
         let outcome = self.outcome_of(job.clone(), group).await;
         let answered = outcome.inspect_err(|why| self.executor.say_unanswered(why)).ok()?;
@@ -279,7 +281,11 @@ impl Session {
             self.note_leader_reply(row, || job.commands.program.step(at).args);
         }
         self.client.meter.add(Duration::from_nanos(answered.shared_ns + answered.replies.times.iter().map(|(_, ns)| ns).sum::<u64>()));
-        Some(self.executor.take_answered(answered))
+        let mut replies = self.executor.take_answered(answered);
+        if let Some(rows) = former_rows {
+            reword_refusals(&rows, &mut replies);
+        }
+        Some(replies)
     }
 
     /// An answer has at least one reply. The replies are paid for until the next `Output::give`.

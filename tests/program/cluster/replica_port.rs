@@ -43,6 +43,20 @@ fn words(reply: &str) -> BTreeSet<String> {
     reply.split(['[', ']', ' ']).filter(|word| word.starts_with("key:")).map(str::to_owned).collect()
 }
 
+fn scripts_without_keys_only_read(client: &mut Typed, at_master: &mut Typed) -> Scene {
+    let write = "return redis.call('set', 'by-script', 1)";
+    let library = format!("function load replace \"#!lua name=lib\\nredis.register_function('write', function() {write} end)\"");
+    same(at_master.try_ask(&library), "lib")?;
+    let (eval, hash) = (format!("eval \"{write}\" 0"), at_master.try_ask(&format!("script load \"{write}\"")));
+    for line in [&eval, &format!("evalsha {hash} 0"), "fcall write 0"] {
+        same((line, client.try_ask(line).split(' ').next()), (line, Some("-READONLY")))?;
+    }
+    let read = "eval \"return redis.call('exists', 'by-script')\" 0";
+    let [.., replies] = ["multi", read, "ping", &eval, "exec"].map(|line| client.try_ask(line));
+    same(replies.split(" You").next(), Some("[:0 +PONG -READONLY"))?;
+    same(client.try_ask(read), ":0")
+}
+
 fn is_a_replica(replica: &Listed, masters: &[Listed]) -> Scene {
     let master = masters.iter().find(|master| master.id == replica.master).ok_or("its master is not listed")?;
     let (mut client, mut at_master) = (Typed::connect(replica.address), Typed::connect(master.address));
@@ -58,6 +72,7 @@ fn is_a_replica(replica: &Listed, masters: &[Listed]) -> Scene {
     ] {
         same((line, client.try_ask(line).matches(part).count()), (line, count))?;
     }
+    scripts_without_keys_only_read(&mut client, &mut at_master)?;
     // The ids of a node's two addresses end alike.
     let followed = masters.iter().filter(|master| master.id[24..] != replica.id[24..]);
     let keys: BTreeSet<_> = followed.flat_map(|master| words(&Typed::connect(master.address).try_ask("keys key:1?"))).collect();
