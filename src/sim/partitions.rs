@@ -37,6 +37,8 @@ mod silent_tests;
 mod stream_tests;
 #[cfg(test)]
 mod sweep_tests;
+#[cfg(test)]
+mod turn_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::conflicts::{make, until_true};

@@ -194,9 +194,10 @@ impl Draft<'_> {
                     self.with(volume, |db| shared.run_step_on(scripting, db, volume, Step { run, args }, answer))
                 }
                 // A core has one Lua machine. Who holds it must not wait for a lock.
-                Work::Script(_) if self.yielder.is_some() && self.need_whole(VolumeSet::of(volume), false).is_err() => {
-                    Err(CommandError::Retry)
-                }
+                Work::Script(_) if self.yielder.is_some() => self.need_whole(VolumeSet::of(volume), false).and_then(|()| {
+                    let yielder = self.yielder.expect("the command is long");
+                    yielder.with_machine(|| self.with(volume, |db| shared.run_step(db, volume, Step { run, args }, answer)))
+                }),
                 _ => self.with(volume, |db| shared.run_step(db, volume, Step { run, args }, answer)),
             };
             match done {

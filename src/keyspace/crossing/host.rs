@@ -196,7 +196,7 @@ impl Crossing {
                     return Ok(refusal);
                 }
                 if keeps_writers_out {
-                    visit.held.keep_writers_out();
+                    visit.held.keep_writers_out().await;
                 }
                 // The coordinator may list the range. A key that is missing there must not come back after a crash.
                 let seen = if takes_range { self.decided(from, Receipt::of_all(engine)).await? } else { Receipt::FULFILLED };
@@ -207,6 +207,7 @@ impl Crossing {
             Request::Busy { script, is_only, .. } => {
                 let running = database.shared.scripting.note(database.volume, self.common.io.now(), (script, is_only), &Ended::default());
                 visit.script.set(Some(running));
+                database.turns.admission.wake_all();
             }
             Request::Build { subtrees, .. } => {
                 database.builders_begun.update(|begun| begun + u64::from(!visit.is_builder.replace(true)));

@@ -453,6 +453,10 @@ impl Transaction {
                     self.visit(part);
                     crossing.ask(part, Request::Build { owner, subtrees }).await?;
                 }
+                CoroutineResult::Yield(Want::Machine(reservation)) => {
+                    let scripting = &crossing.databases.shared.scripting;
+                    reservation.set(Some(scripting.reserve(scripting.ticket()).await));
+                }
                 CoroutineResult::Return(done) => return Ok(done),
             }
         }

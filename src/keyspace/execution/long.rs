@@ -8,6 +8,7 @@ use crate::execution::commit::CELL_BYTES;
 use crate::execution::computed::Computed;
 use crate::execution::pins::Pins;
 use crate::execution::program::{Portion, Work};
+use crate::execution::queue::TicketGuard;
 use crate::execution::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
 use crate::execution::scripting::Ended;
 use crate::execution::turns::Held;
@@ -36,8 +37,6 @@ const STACK_BYTES: usize = 2 * 1024 * 1024;
 /// A long command commits as one log record up to this many bytes and writes. Larger commits are written directly as tables.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECORD_ROWS_MAX: usize = 8192;
-/// How often a blocked writer checks whether the lock's holder has become a busy script.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// A running long command, which ends with a `T`.
 pub(crate) struct CommandCoroutine<T: 'static> {
@@ -97,6 +96,14 @@ impl Drop for Unfinished {
     }
 }
 
+/// What a long command holds while it runs.
+struct LongLocks {
+    /// `None` if its caller holds the database.
+    quiet: Option<Held>,
+    /// `None` if it has no script.
+    machine: Option<TicketGuard>,
+}
+
 impl DatabasePart {
     /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` without running them if `is_lost` is true once
     /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
@@ -113,12 +120,28 @@ impl DatabasePart {
         guard: Guard,
         is_lost: &dyn Fn() -> bool,
     ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
-        let quiet = if is_alone { None } else { Some(self.turns.take_writes(self.io().wall_ms()).await.map_err(RunError::Failed)?) };
+        let has_script = program.steps().any(|step| matches!(step.run, Work::Script(_)));
+        let locks = Box::pin(self.lock_for_long(is_alone, has_script)).await.map_err(RunError::Failed)?;
         if is_lost() {
             return Ok(None);
         }
-        let done = self.run_in_slices(program, is_resp3, guard, quiet).await.map_err(RunError::Failed)?;
+        let done = self.run_in_slices(program, is_resp3, guard, locks).await.map_err(RunError::Failed)?;
         done.map(Some).ok_or(RunError::Retry(Retry::Barred(Barred::Foreign)))
+    }
+
+    /// A script queues for the Lua machine first, so the writers of its database go on meanwhile. If the database is locked when its turn
+    /// comes, it gives the machine back: the lock's holder may need it. It keeps its position in the queue.
+    async fn lock_for_long(&self, is_alone: bool, has_script: bool) -> Result<LongLocks, EngineError> {
+        let scripting = &self.shared.scripting;
+        let (ticket, age) = (scripting.ticket(), self.io().wall_ms());
+        let reserve = async || if has_script { Some(scripting.reserve(ticket).await) } else { None };
+        if is_alone {
+            return Ok(LongLocks { quiet: None, machine: reserve().await });
+        }
+        let machine = reserve().await.filter(|_| self.turns.is_free());
+        let quiet = Some(self.turns.take_writes(age).await?);
+        let machine = if machine.is_some() { machine } else { reserve().await };
+        Ok(LongLocks { quiet, machine })
     }
 
     /// Returns `None` if the commands have met a key of another partition.
@@ -127,7 +150,7 @@ impl DatabasePart {
         program: Portion,
         is_resp3: bool,
         guard: Guard,
-        quiet: Option<Held>,
+        LongLocks { quiet, machine }: LongLocks,
     ) -> Result<Option<(Receipt, Vec<u8>)>, EngineError> {
         let io = self.io();
         let mut attempt = Attempt::new(self);
@@ -145,6 +168,10 @@ impl DatabasePart {
             (computed, out)
         })?;
         let noted = words.map(|words| self.shared.scripting.note(self.volume, io.now(), (words, is_only), &running.ended));
+        if noted.is_some() {
+            // Writers that wait already must learn when to answer BUSY.
+            self.turns.admission.wake_all();
+        }
         let mut built_bytes = 0;
         let (computed, answers) = loop {
             match running.resume() {
@@ -157,10 +184,11 @@ impl DatabasePart {
                     built_bytes += subtrees.nodes.iter().map(|(_, node)| node.len() as u64).sum::<u64>();
                     self.store_ahead(subtrees).await?;
                 }
+                CoroutineResult::Yield(Want::Machine(_)) => unreachable!("the machine is reserved already"),
                 CoroutineResult::Return(finished) => break finished,
             }
         };
-        drop(running);
+        drop((running, machine));
         let mut computed = match computed {
             Ok(computed) => computed,
             Err(RunError::Failed(error)) => return Err(error),
@@ -245,18 +273,19 @@ impl DatabasePart {
     pub async fn wait_for_script(&self) -> Done {
         let io = self.io();
         let threshold_ms = &self.shared.values.busy_reply_ms;
+        // When the running script counts as busy, and the error for that.
+        let limit = || {
+            let running = self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0 && !self.is_strict())?;
+            Some((running.since.plus(Duration::from_millis(threshold_ms.get() as u64)), running.busy()))
+        };
         while !self.turns.admits(true) {
-            let until = match self.shared.scripting.running_in(self.volume).filter(|_| threshold_ms.get() > 0 && !self.is_strict()) {
-                Some(running) => {
-                    let until = running.since.plus(Duration::from_millis(threshold_ms.get() as u64));
-                    if io.now() >= until {
-                        return Err(running.busy().into());
-                    }
-                    until
-                }
-                None => io.now().plus(LOOK_AGAIN),
-            };
-            race(self.turns.changed(), io.sleep_until(until)).await;
+            let known = limit();
+            let changed = self.turns.admission.until(|| self.turns.admits(true) || limit() != known);
+            match known {
+                Some((until, busy)) if io.now() >= until => return Err(busy.into()),
+                Some((until, _)) => race(changed, io.sleep_until(until)).await,
+                None => changed.await,
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ pub(crate) mod computed;
 pub(crate) mod long;
 pub(crate) mod pins;
 pub mod program;
+pub(crate) mod queue;
 pub(crate) mod random;
 pub mod run;
 pub(crate) mod scripting;

@@ -29,6 +29,9 @@ use std::time::Duration;
 
 /// A command may hold this many loaded bytes without a reservation.
 pub(crate) const LOADED_BYTES_FREE: usize = 64 * 1024;
+/// After this many loads and waits for locks, a command runs as a long command. That loads in place and blocks other writers meanwhile.
+/// For scale: a new score in a large sorted set that is only on disk takes a dozen loads.
+pub const LOADS_MAX: usize = 24;
 /// A bundle ends once its client has this many bytes of unsent replies.
 const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
 /// If the scripts of a bundle take longer in total, they run one by one. Then other clients are served in between, and the slow log gets
@@ -133,7 +136,7 @@ impl Attempt {
         if self.pins.borrow().bytes() > LOADED_BYTES_FREE { Attempt::new(database) } else { self }
     }
 
-    /// Waits for what a command needs before it runs here again. Returns 1 if it may find something else missing then, and else 0.
+    /// Waits for what a command needs before it runs here again. Returns how much that counts towards `LOADS_MAX`.
     ///
     /// # Errors
     /// A disk has failed.
@@ -145,6 +148,14 @@ impl Attempt {
                 self.reservation = None;
                 database.turns.wait_for_place(place, writes, self.now_ms).await?;
                 self.now_ms = database.io().wall_ms();
+            }
+            Retry::Machine => {
+                self.pins.borrow_mut().clear();
+                self.reservation = None;
+                database.shared.scripting.idle().await;
+                self.now_ms = database.io().wall_ms();
+                // A script that needs the disk would wait again after each load. As a long command it keeps the machine.
+                return Ok(LOADS_MAX / 2);
             }
             Retry::Backoff => {
                 database.io().sleep(BEHIND_PAUSE).await;
@@ -210,6 +221,8 @@ pub enum Retry {
     Yield,
     /// Pause, because flushes or compactions are behind.
     Backoff,
+    /// Wait for the long script that runs on the core's Lua machine.
+    Machine,
     Barred(Barred),
 }
 
@@ -240,7 +253,7 @@ pub fn storage_error(error: &EngineError) -> String {
     match error {
         EngineError::DiskFull => DISK_FULL.to_owned(),
         EngineError::TooLarge => format!("{TOO_MUCH} (see --memory), or has run into another bound. Nothing of it has happened"),
-        EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) || why == TOO_SLOW => why.clone(),
+        EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) || why.starts_with("BUSY ") || why == TOO_SLOW => why.clone(),
         other => format!("MISCONF {other}"),
     }
 }
@@ -251,11 +264,13 @@ pub fn is_nothing(answer: &[u8]) -> bool {
 }
 
 /// What must happen before a command that stopped with `CommandError::Retry` runs again.
-fn retry_of(view: View<'_>) -> Retry {
+fn retry_of(view: View<'_>, is_script: bool) -> Retry {
     if let Some(barred) = view.barred {
         Retry::Barred(barred)
     } else if view.visibility == Visibility::Mixed {
         Retry::Load(Vec::new())
+    } else if is_script && view.database.shared.scripting.is_running() {
+        Retry::Machine
     } else if view.is_long {
         Retry::Yield
     } else {
@@ -375,7 +390,7 @@ impl DatabasePart {
                     answer.error(&text);
                     ran.failed(text);
                 }
-                Err(CommandError::Retry) => return Err(RunError::Retry(retry_of(view))),
+                Err(CommandError::Retry) => return Err(RunError::Retry(retry_of(view, matches!(run, Work::Script(_))))),
             }
             if writes.memory() > writes.memory_max || at - begun > writes.quota_bytes {
                 return Err(RunError::Failed(EngineError::TooLarge));
@@ -395,7 +410,7 @@ impl DatabasePart {
         }
         let has_parcels = yielder.is_some() && self.engine().has_journal() && self.needs_several_records(&writes);
         if (has_parcels || self.is_strict()) && add_values(Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), has_parcels)? {
-            return Err(RunError::Retry(retry_of(view)));
+            return Err(RunError::Retry(retry_of(view, false)));
         }
         check_outcome(&mut view, &writes).map_err(RunError::Retry)?;
         Ok(Computed { writes, seen: view.seen, ran, edits })

@@ -1,5 +1,9 @@
 //! The scripts of a core: the machine that runs them, one at a time, and those that take long.
+//!
+//! Long scripts reserve the machine in the order of their arrival. A script's first try needs no reservation, because it never pauses. It
+//! waits only for the script that runs now.
 
+use crate::execution::queue::{Ticket, TicketGuard, TicketLock, WaitQueue};
 use crate::places::is_strict;
 use ringkv_acl::UserId;
 use ringkv_acl::selector::AclRequest;
@@ -67,6 +71,9 @@ pub struct Scripting {
     machine: OnceCell<Scripts>,
     /// A script runs, or has stopped between two slices.
     is_running: Cell<bool>,
+    /// The first tries that wait for the running script.
+    first_tries: WaitQueue,
+    reservations: Rc<TicketLock>,
     long: RefCell<Vec<Weak<RunningScript>>>,
     /// Each `OwnMachine` holds a clone.
     own_machines: Rc<()>,
@@ -89,17 +96,39 @@ impl Scripting {
         self.machine.get()
     }
 
-    /// EVAL, FCALL and the like. Gives a script that is new to this core.
+    pub(crate) fn is_running(&self) -> bool {
+        self.is_running.get()
+    }
+
+    /// Waits until no script runs. That holds until the caller awaits something else.
+    pub(crate) async fn idle(&self) {
+        self.first_tries.until(|| !self.is_running()).await;
+    }
+
+    pub(crate) fn ticket(&self) -> Ticket {
+        self.reservations.ticket()
+    }
+
+    /// Reserves the machine for a long command. The command must not wait for a lock while it has the reservation.
+    pub(crate) async fn reserve(&self, ticket: Ticket) -> TicketGuard {
+        let reservation = self.reservations.lock(ticket).await;
+        self.first_tries.let_woken_run().await;
+        reservation
+    }
+
+    /// EVAL, FCALL and the like. Gives a script that is new to this core. A long command calls `reserve` first.
     ///
     /// # Errors
     /// As a command.
     pub fn run(&self, db: &mut Db<'_>, args: Args<'_>, answer: &mut Answer<'_>) -> Result<News, CommandError> {
-        while self.is_running.get() {
-            db.pause()?;
+        if self.is_running() {
+            // Only a first try gets here. The pause marks it as one that cannot end within this turn.
+            return db.pause().and(Err(CommandError::Retry));
         }
         self.is_running.set(true);
         let done = self.machine().and_then(|machine| machine.run(db, args, answer));
         self.is_running.set(false);
+        self.first_tries.wake_all();
         done
     }
 

@@ -1,7 +1,9 @@
 //! Who may use a database now. Most commands take no time and no lock. Long commands and crossing ones keep others away for a while.
 //!
-//! All who hold something stand in one table (`ringkv_spread::locks`), which orders them by age and prevents deadlocks.
+//! All who hold something stand in one table (`ringkv_spread::locks`), which orders them by age and prevents deadlocks. The commands
+//! without locks that have waited for one holder run before the next.
 
+use crate::execution::queue::WaitQueue;
 use crate::places::PLACES;
 use ringkv_base::time::WallMs;
 use ringkv_engine::EngineError;
@@ -28,7 +30,10 @@ pub struct Turns {
     failure: OnceCell<String>,
     /// How often `stall` was called, and its last reason.
     stalls: RefCell<(u64, String)>,
+    /// Wakes the claims in `locks`.
     changed: Signal,
+    /// The commands that wait for `admits`.
+    pub(crate) admission: WaitQueue,
 }
 
 /// The claim of a command that works on all keys. Commands without locks are kept out by `admits`.
@@ -47,22 +52,34 @@ impl Turns {
             failure: OnceCell::new(),
             stalls: RefCell::default(),
             changed: Signal::new(),
+            admission: WaitQueue::default(),
         }
     }
 
-    /// Whether a command may run now. Whoever must wait is woken by `changed`.
+    /// Whether a command may run now.
     pub fn admits(&self, writes: bool) -> bool {
         !(self.is_taken.get() || writes && self.is_quiet.get())
     }
 
     /// Waits until a command may run.
     pub async fn admitted(&self, writes: bool) {
-        self.changed.until(|| self.admits(writes)).await;
+        self.admission.until(|| self.admits(writes)).await;
     }
 
-    /// Waits until somebody else may have a turn.
-    pub async fn changed(&self) {
-        self.changed.wait().await;
+    /// Whether no lock is held or awaited.
+    pub(crate) fn is_free(&self) -> bool {
+        self.locks.borrow().is_empty()
+    }
+
+    /// Waits behind all older claims. Without this, a stream of callers of `take` would starve them. The caller must hold no lock.
+    ///
+    /// # Errors
+    /// As `Held::acquire`.
+    pub async fn wait_for_older(self: &Rc<Turns>, age: WallMs) -> Result<(), EngineError> {
+        if !self.is_free() {
+            self.holder(self.owner(age)).acquire(&claim_of_all(false), true).await?;
+        }
+        Ok(())
     }
 
     /// Whether a crossing command has locked a place against this use.
@@ -88,7 +105,7 @@ impl Turns {
         let mode = if writes { Mode::Exclusive } else { Mode::Shared };
         let claim = Claim { mode, places: vec![place], range: None, stops_local: true };
         if self.holder(self.owner(age)).acquire(&claim, true).await? == Verdict::Full && self.blocks(place, writes) {
-            self.changed().await;
+            self.changed.wait().await;
         }
         Ok(())
     }
@@ -127,7 +144,7 @@ impl Turns {
         let held = self.holder(self.owner(age));
         let verdict = held.acquire(&claim_of_all(false), true).await?;
         assert_eq!(verdict, Verdict::Granted, "a patient claim without places is granted in the end");
-        held.keep_writers_out();
+        held.keep_writers_out().await;
         Ok(held)
     }
 
@@ -155,7 +172,7 @@ pub struct Alone {
 impl Drop for Alone {
     fn drop(&mut self) {
         self.turns.is_taken.set(self.was_taken);
-        self.turns.changed.raise();
+        self.turns.admission.wake_all();
     }
 }
 
@@ -186,12 +203,13 @@ impl Held {
             if turns.stalls.borrow().0 >= stalls + 2 {
                 return Err(EngineError::Stopped(turns.stalls.borrow().1.clone()));
             }
-            turns.changed().await;
+            turns.changed.wait().await;
         }
     }
 
     /// For an owner with `claim_of_all`: commands without locks do not write either.
-    pub(crate) fn keep_writers_out(&self) {
+    pub(crate) async fn keep_writers_out(&self) {
+        self.turns.admission.let_woken_run().await;
         assert_eq!(self.turns.is_quiet.get(), self.is_quiet.get(), "only one command at a time keeps writers out");
         self.is_quiet.set(true);
         self.turns.is_quiet.set(true);
@@ -201,6 +219,7 @@ impl Held {
     pub(crate) fn let_writers_in(&self) {
         if self.is_quiet.take() {
             self.turns.is_quiet.set(false);
+            self.turns.admission.wake_all();
         }
         self.turns.changed.raise();
     }
@@ -235,5 +254,16 @@ mod tests {
         assert!(!turns.admits(false), "it was taken before");
         drop(alone);
         assert!(turns.admits(true));
+    }
+
+    #[test]
+    fn a_waiting_writer_runs_between_two_long_commands() {
+        let (turns, context) = (Rc::new(Turns::new(1)), &mut Context::from_waker(Waker::noop()));
+        let first = pin!(turns.take_writes(5)).poll(context);
+        let (mut second, mut writer) = (pin!(turns.take_writes(6)), pin!(turns.admitted(true)));
+        assert!(second.as_mut().poll(context).is_pending() && writer.as_mut().poll(context).is_pending());
+        drop(first);
+        assert!(second.as_mut().poll(context).is_pending());
+        assert!(writer.poll(context).is_ready() && second.poll(context).is_ready());
     }
 }

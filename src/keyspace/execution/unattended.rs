@@ -2,11 +2,12 @@
 
 use crate::database::DatabasePart;
 use crate::execution::program::{Portion, Program, Step, Work};
+pub use crate::execution::run::LOADS_MAX;
 use crate::execution::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
 use crate::execution::view::Guard;
 pub use crate::messages::forwarded::{Forwarded, Replies};
 use crate::messages::forwarded::{may_write, steps_of};
-use ringkv_command::db::FIRST_SLICE;
+use ringkv_command::db::{CommandError, FIRST_SLICE};
 use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_command::words::row_of;
 use ringkv_engine::{EngineError, PREFETCH_MAX};
@@ -18,9 +19,6 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 
-/// After this many loads and waits for locks, a command runs as a long command. That loads in place and blocks other writers meanwhile.
-/// For scale: a new score in a large sorted set that is only on disk takes a dozen loads.
-pub const LOADS_MAX: usize = 24;
 /// Forwarded commands stop once their replies have this many bytes. The session sends the rest again.
 const REPLIES_BYTES_MAX: usize = 256 * 1024;
 
@@ -211,6 +209,12 @@ impl DatabasePart {
         let began = loop {
             if !self.turns.admits(writes) {
                 attempt = None;
+                if writes
+                    && guard == Guard::Owner
+                    && let Err(CommandError::Reply(busy)) = Box::pin(self.wait_for_script()).await
+                {
+                    return Err(EngineError::Stopped(busy.into_owned()));
+                }
                 self.turns.admitted(writes).await;
             }
             if is_swapped() {

@@ -1,9 +1,12 @@
 //! Suspends and resumes a long command: see `long`.
 
+use crate::execution::queue::TicketGuard;
 use crate::execution::scripting::Ended;
 use ringkv_command::db::{CommandError, Done, Space};
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::stress::{self, Path, Size};
+use std::cell::Cell;
+use std::rc::Rc;
 
 /// The work of one slice, in lookups. It takes a few milliseconds.
 const SLICE: u32 = 1024;
@@ -13,6 +16,8 @@ pub(crate) enum Want {
     Turn,
     Load(Vec<(Space, Vec<u8>)>),
     Store(Subtrees),
+    /// Reserve the core's Lua machine, and put the reservation here.
+    Machine(Rc<Cell<Option<TicketGuard>>>),
 }
 
 /// The handle with which a long command suspends its coroutine. `DatabasePart::run_long` does what it wants, and resumes it.
@@ -45,6 +50,16 @@ impl Yielder<'_> {
     pub(crate) fn store(&self, subtrees: Subtrees) -> Done {
         stress::took(Path::StoredAhead);
         self.stop(Want::Store(subtrees))
+    }
+
+    /// Runs `script` with the core's Lua machine reserved. Only a crossing command needs this.
+    ///
+    /// # Errors
+    /// As `pause`, or those of `script`.
+    pub(crate) fn with_machine(&self, script: impl FnOnce() -> Done) -> Done {
+        let reservation = Rc::default();
+        self.stop(Want::Machine(Rc::clone(&reservation)))?;
+        script()
     }
 
     /// Whether the command was killed or abandoned.

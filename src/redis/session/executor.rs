@@ -237,7 +237,7 @@ impl CommandRunner {
                         }
                         Err(RunError::Retry(Retry::Yield)) => break true,
                         Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break false,
-                        Err(RunError::Retry(retry)) => loads += Box::pin(attempt.prepare(&database, retry)).await?,
+                        Err(RunError::Retry(retry)) => loads += Box::pin(self.prepare(&mut attempt, retry)).await?,
                         Err(RunError::Failed(error)) => return Err(error.into()),
                     }
                 };
@@ -318,6 +318,14 @@ impl CommandRunner {
         Ok(Some(at))
     }
 
+    /// Earlier replies do not wait for another client's script.
+    async fn prepare(&mut self, attempt: &mut Attempt, retry: Retry) -> Result<usize, EngineError> {
+        if matches!(retry, Retry::Machine) {
+            self.output.give();
+        }
+        attempt.prepare(&self.database, retry).await
+    }
+
     /// Called before the steps run. With client-side caching, the keys that they read are tracked.
     fn begin_reads(&self, steps: Steps<'_>) {
         let tracking = &self.redis.tracking;
@@ -345,7 +353,10 @@ impl CommandRunner {
             let Some(databases) = numbers().map(|number| redis.databases.get(number)).collect::<Option<Vec<_>>>() else { return Ok(None) };
             // Lock in the order of volumes, as SWAPDB does, to avoid deadlock.
             let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&self.database]).map(|found| (found.volume, found)).collect();
-            let mut alone = Vec::new();
+            let (mut alone, age) = (Vec::new(), redis.common.io.wall_ms());
+            for database in in_order.values().rev() {
+                database.turns.wait_for_older(age).await?;
+            }
             for database in in_order.values() {
                 alone.push(database.turns.take().await?);
             }
