@@ -40,6 +40,6 @@ pub mod volumes;
 // Other crates name these modules without their folder.
 pub use capacity::{counts, room};
 pub use collections::ranking;
-pub use execution::{program, run, turns, unattended, view, watchers};
+pub use execution::{cut_gate, program, run, turns, unattended, view, watchers};
 pub use messages::{coded, forwarded, outgoing};
 pub use readers::{follower, moment, reading, row_index, verify};

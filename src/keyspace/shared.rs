@@ -7,6 +7,7 @@ use super::places::{ALL_CHANGES, is_strict};
 use super::values::SettingValues;
 use crate::capacity::counts::Counts;
 use crate::collections::kept::CollectionCache;
+use crate::execution::cut_gate::CutGate;
 use crate::execution::scripting::Scripting;
 use ringkv_base::eviction::Limit;
 use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION, REDIS_ANSWER_BYTES_MAX};
@@ -67,6 +68,7 @@ pub struct Shared {
     /// A start has memory for so many rows of changes of a database.
     pub(crate) change_rows: u64,
     pub scripting: Scripting,
+    pub cut_gate: Rc<CutGate>,
     /// There is a part of a strict namespace. A group that has one answers nothing before the disk.
     pub has_named: Rc<Cell<bool>>,
     /// Covers the writes here that crossing commands have made or read. Clients of other partitions may depend on them before they are
@@ -105,6 +107,7 @@ impl Shared {
             has_parts: Signal::new(),
             change_rows: (core_bytes / CHANGE_ROW_PART).max(CHANGE_ROWS_MIN) as u64,
             scripting: Scripting::default(),
+            cut_gate: Rc::default(),
             has_named: Rc::default(),
             observer: OnceCell::new(),
         }

@@ -180,6 +180,15 @@ impl Locks {
         self.holders.keys().min().copied()
     }
 
+    /// The owners that hold a lock.
+    pub fn holders(&self) -> BTreeSet<Owner> {
+        self.holders.keys().copied().collect()
+    }
+
+    pub fn is_holder(&self, owner: Owner) -> bool {
+        self.holders.contains_key(&owner)
+    }
+
     /// Whether nothing is held or queued.
     #[inline]
     pub fn is_empty(&self) -> bool {

@@ -43,6 +43,8 @@ impl Transaction {
         self.fetched.borrow_mut().guesses = portion.steps().any(|step| matches!(step.run, Work::Script(_)));
         let batch =
             Batch { program: portion.program.clone(), units: units.to_vec(), count: Cell::new(units.len()), number, volume, is_resp3 };
+        // A batch is taken apart instead of running long.
+        self.ignores_cuts = true;
         self.compute(move |draft| batch.run(draft)).await
     }
 }

@@ -1,9 +1,10 @@
 //! A *cut* is the data of all databases and strict namespaces at one moment. Backups, exports and snapshots read one. Any core of a single
 //! node can take it. In a cluster the leader of the first group does.
 //!
-//! 1. Each host keeps writers out. That waits for all crossing locks, so no command is half delivered.
-//! 2. When all hold, each freezes its engine.
-//! 3. When all have frozen, each confirms that it has held and led all along, and lets its writers go on.
+//! 1. Each host keeps new long commands out (`cut_gate`), and waits for the running ones. Other writers go on.
+//! 2. Each host keeps writers out. That waits for all crossing locks, so no command is half delivered.
+//! 3. When all hold, each freezes its engine.
+//! 4. When all have frozen, each confirms that it has held and led all along, and lets its writers go on.
 //!
 //! A hold ends by itself, so a lost coordinator stops no writer for long. That fails the try, and the next one has a new id.
 
@@ -13,6 +14,7 @@ use crate::execution::run::storage_error;
 use crate::messages::coded::Coded;
 use crate::places::Part;
 use crate::readers::moment::{LOST, NOT_HELD, Step};
+use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, group_of};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_io::Boxed;
@@ -26,6 +28,8 @@ use std::time::Duration;
 const HOLD_MS: u64 = 40;
 const HOLD_DOUBLINGS_MAX: u32 = 4;
 const TRIES_OF_LIMIT: u32 = 2;
+/// This much of the wait for long commands does not count against the patience of a cut.
+const QUEUED_MAX: Duration = Duration::from_secs(15);
 const CONFIRM_MAX: Duration = Duration::from_secs(5);
 const KEEP_EVERY: Duration = Duration::from_secs(10);
 pub const NOT_UPGRADED: &str = "ERR one moment of a cluster needs release 0.1.5 or later on all its nodes";
@@ -95,7 +99,8 @@ impl Crossing {
     ) -> Boxed<'a, Result<Cut, CommandError>> {
         Box::pin(async move {
             let (io, mut limit) = (&self.common.io, HoldLimit::default());
-            let until = io.now().plus(patience);
+            let mut until = io.now().plus(patience);
+            let latest = until.plus(QUEUED_MAX);
             loop {
                 let mut cut = Cut { crossing: self.clone(), id: io.random_u64() >> 1, hosts: self.hosts_of_cut(), parts: Vec::new() };
                 if cut.hosts.len() > 1 && self.groups.as_ref().is_some_and(|groups| groups.leading.nodes.oldest().is_before(CUTS)) {
@@ -104,11 +109,14 @@ impl Crossing {
                 }
                 let begun = cut.ask_all(Step::Begin).await;
                 let hold_ms = limit.begin(begun.clone().ok());
-                let taken = match begun {
-                    Ok(_) => cut.take(hold_ms, meanwhile).await,
-                    Err(error) => Err(error),
+                let taken = async {
+                    begun?;
+                    let queued_at = io.now();
+                    cut.queue(latest).await?;
+                    until = until.plus(io.now().since(queued_at)).min(latest);
+                    cut.take(hold_ms, meanwhile).await
                 };
-                match taken {
+                match taken.await {
                     Ok(()) => return Ok(cut),
                     Err(error) if io.now() >= until || self.common.is_ending() => return Err(error),
                     Err(_) => drop(cut),
@@ -154,6 +162,17 @@ impl Crossing {
 }
 
 impl Cut {
+    /// Waits until no host runs a long command. Each round keeps the gates of all hosts closed.
+    async fn queue(&self, until: Mono) -> Done {
+        let common = &self.crossing.common;
+        while !self.ask_all(Step::Keep).await?.iter().all(Vec::is_empty) {
+            if common.io.now() >= until || common.is_ending() {
+                return Err(NOT_HELD.into());
+            }
+        }
+        Ok(())
+    }
+
     async fn take<'a>(&mut self, hold_ms: u64, meanwhile: Option<&dyn Fn() -> Boxed<'a, Done>>) -> Done {
         let io = &self.crossing.common.io;
         let freeze = async {

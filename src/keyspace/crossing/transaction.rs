@@ -112,6 +112,9 @@ pub struct Transaction {
     agreed_ms: Range<WallMs>,
     /// The last try has met a host whose clock disagrees about a value.
     waits_for_clock: bool,
+    /// The last try has turned out to be long while a cut was waiting.
+    waits_for_cut: bool,
+    pub(super) ignores_cuts: bool,
     reserved: usize,
     reservation: Option<Lease>,
 }
@@ -140,6 +143,8 @@ impl Transaction {
             order: None,
             agreed_ms: 0..WallMs::MAX,
             waits_for_clock: false,
+            waits_for_cut: false,
+            ignores_cuts: false,
             reserved: LOADED_BYTES_FREE,
             reservation: None,
         }
@@ -187,6 +192,10 @@ impl Transaction {
             crossing.common.io.sleep(CLOCK_PAUSE).await;
         } else if self.refused.is_none() {
             crossing.common.io.yield_now().await;
+        }
+        if std::mem::take(&mut self.waits_for_cut) {
+            self.reservation = None;
+            self.ignores_cuts = crossing.databases.shared.cut_gate.wait(&crossing.common.io, self.script.is_some()).await;
         }
         if let Some((part, key)) = self.order.take() {
             crossing.ask(part, Request::StoreOrder(key)).await?;
@@ -403,6 +412,10 @@ impl Transaction {
                 break;
             }
             Box::pin(self.load()).await?;
+        }
+        self.waits_for_cut = !self.ignores_cuts && !self.crossing.databases.shared.cut_gate.is_open();
+        if self.waits_for_cut {
+            return Err(Stop::Again);
         }
         let running = CommandCoroutine::begin(move |yielder| run(Some(yielder))).map_err(EngineError::from)?;
         let ran = Box::pin(self.run_long(running)).await?;

@@ -138,10 +138,15 @@ impl DatabasePart {
         if is_alone {
             return Ok(LongLocks { quiet: None, machine: reserve().await });
         }
-        let machine = reserve().await.filter(|_| self.turns.is_free());
-        let quiet = Some(self.turns.take_writes(age).await?);
-        let machine = if machine.is_some() { machine } else { reserve().await };
-        Ok(LongLocks { quiet, machine })
+        loop {
+            let ignores_cuts = self.shared.cut_gate.wait(self.io(), has_script).await;
+            let machine = reserve().await.filter(|_| self.turns.is_free());
+            let quiet = Some(self.turns.take_writes(age).await?);
+            let machine = if machine.is_some() { machine } else { reserve().await };
+            if ignores_cuts || self.shared.cut_gate.is_open() {
+                return Ok(LongLocks { quiet, machine });
+            }
+        }
     }
 
     /// Returns `None` if the commands have met a key of another partition.

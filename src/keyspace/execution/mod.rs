@@ -2,6 +2,7 @@
 
 pub(crate) mod commit;
 pub(crate) mod computed;
+pub mod cut_gate;
 pub(crate) mod long;
 pub(crate) mod pins;
 pub mod program;

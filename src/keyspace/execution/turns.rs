@@ -11,6 +11,7 @@ use ringkv_io::signal::Signal;
 use ringkv_spread::PartitionId;
 use ringkv_spread::locks::{Claim, Locks, Mode, Owner, Verdict};
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 /// The most keys that are locked in one part of a database.
@@ -90,6 +91,17 @@ impl Turns {
     /// The oldest command that holds a lock.
     pub(crate) fn oldest_holder(&self) -> Option<Owner> {
         self.locks.borrow().oldest_holder()
+    }
+
+    pub(crate) fn holders(&self) -> BTreeSet<Owner> {
+        self.locks.borrow().holders()
+    }
+
+    /// Waits until these owners have freed their locks, or never will. It keeps nobody out.
+    pub(crate) async fn wait_for_release(&self, owners: &BTreeSet<Owner>) {
+        for owner in owners {
+            self.changed.until(|| !self.locks.borrow().is_holder(*owner) || self.failure.get().is_some()).await;
+        }
     }
 
     /// How many keys and ranges are locked.

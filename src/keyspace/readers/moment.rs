@@ -4,8 +4,9 @@
 
 use crate::database::DatabasePart;
 use crate::databases::Databases;
+use crate::execution::cut_gate::Closed;
 use crate::execution::run::storage_error;
-use crate::execution::turns::{Held, OLDEST};
+use crate::execution::turns::{Held, OLDEST, Turns};
 use crate::execution::yielder::Yielder;
 use crate::leading::{Leading, Planted};
 use crate::messages::coded::{Coded, coded_enum};
@@ -17,11 +18,12 @@ use ringkv_command::rdb::snapshot::{Contents, put_database, survey};
 use ringkv_command::rdb::write::{FieldDeadlines, Sink};
 use ringkv_engine::Frozen;
 use ringkv_io::Class;
-use ringkv_io::signal::Signal;
+use ringkv_io::signal::{Signal, all};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::node::is_snapshot_name;
+use ringkv_spread::locks::Owner;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -33,6 +35,9 @@ const CUTS_MAX: usize = 4;
 const IDLE_MAX: Duration = Duration::from_secs(300);
 const GIVES_WAY_AFTER: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// `Step::Keep` is answered within this time. Long commands go on after `CLOSED_IDLE_MAX` without a step: the coordinator may be lost.
+const QUEUE_ROUND: Duration = Duration::from_millis(500);
+const CLOSED_IDLE_MAX: Duration = QUEUE_ROUND.saturating_mul(3);
 
 pub const LOST: &str = "NOCUT the data of that moment is gone: a leader has changed, or it was not read for five minutes";
 pub(crate) const NOT_HELD: &str = "BUSY a long command or script keeps running, or a partition answers too slowly";
@@ -58,7 +63,8 @@ pub enum Step {
     },
     /// Put the data into the snapshot of this name.
     Snapshot(String),
-    /// The cut is still in use.
+    /// The cut is still in use. Before `Hold`, also keep new long commands out, and wait a while for the commands that hold locks. Answer
+    /// with nothing once they have ended. Releases before 0.1.11 answer so at once.
     Keep,
     End,
 }
@@ -110,6 +116,9 @@ impl Moment {
 #[derive(Default)]
 struct Kept {
     used_at: Cell<Mono>,
+    gate: Cell<Option<Closed>>,
+    /// The owners that held locks when the gate closed.
+    ahead: OnceCell<Vec<(Rc<Turns>, BTreeSet<Owner>)>>,
     was_held: Cell<bool>,
     held: RefCell<Option<Vec<Held>>>,
     moment: RefCell<Option<Rc<Moment>>>,
@@ -148,6 +157,7 @@ impl Moments {
             Step::Hold(ms) => kept.hold(databases, Duration::from_millis(ms).min(LOOK_EVERY)).await?,
             Step::Freeze => kept.freeze(databases)?,
             Step::Confirm => {
+                kept.gate.take();
                 kept.held.take().ok_or(NOT_HELD)?;
                 let moment = moment()?;
                 // This needs the lease, too. So no other leader has taken a write during the hold.
@@ -179,7 +189,8 @@ impl Moments {
                 };
                 stored.map_err(|error| storage_error(&error))?;
             }
-            Step::Keep => {}
+            Step::Keep if kept.was_held.get() || common.io.planted() == Some(Planted::CutsWithoutHold) => {}
+            Step::Keep => return Ok(if kept.queue(databases).await { Vec::new() } else { vec![1] }),
             Step::End => self.end(id),
         }
         Ok(Vec::new())
@@ -199,6 +210,9 @@ impl Moments {
                 && moments.0.borrow().get(&id).is_some_and(|kept| common.io.now().since(kept.used_at.get()) < IDLE_MAX)
             {
                 common.io.sleep(LOOK_EVERY).await;
+                if let Some(kept) = moments.0.borrow().get(&id).filter(|kept| common.io.now().since(kept.used_at.get()) > CLOSED_IDLE_MAX) {
+                    kept.gate.take();
+                }
             }
             moments.end(id);
         }));
@@ -214,6 +228,7 @@ impl Moments {
     pub(crate) fn end(&self, id: u64) {
         if let Some(kept) = self.0.borrow_mut().remove(&id) {
             kept.is_ended.set(true);
+            kept.gate.take();
             kept.held.take();
             kept.reading.take().finish(Err(LOST.into()));
         }
@@ -221,6 +236,14 @@ impl Moments {
 }
 
 impl Kept {
+    /// Returns whether the commands ahead of the cut have ended within one round.
+    async fn queue(&self, databases: &Databases) -> bool {
+        self.gate.set(Some(databases.shared.cut_gate.close()));
+        let ahead = self.ahead.get_or_init(|| databases.all().map(|database| (database.turns.clone(), database.turns.holders())).collect());
+        let ended = all(ahead.iter().map(|(turns, owners)| turns.wait_for_release(owners)).collect());
+        databases.shared.common.io.within(QUEUE_ROUND, ended).await.is_some()
+    }
+
     async fn hold(self: &Rc<Kept>, databases: &Databases, limit: Duration) -> Done {
         let io = databases.shared.common.io.clone();
         let until = io.now().plus(limit);

@@ -198,7 +198,7 @@ impl Session {
         is_changed: &dyn Fn() -> bool,
     ) -> Carried {
         self.executor.output.give();
-        let alone = self.executor.take_all(&queue.databases).await;
+        let alone = self.executor.take_all(&queue.databases, program).await;
         if is_changed() {
             self.answer().null_array();
             return Ok(());

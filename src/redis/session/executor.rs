@@ -8,12 +8,13 @@ use crate::jobs::returns_data;
 use crate::pubsub::tracking::keys_read_by;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
 use ringkv_base::time::Mono;
-use ringkv_command::table::{CommandSpec, Flag};
+use ringkv_command::db::FIRST_SLICE;
+use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::database::DatabasePart;
-use ringkv_keyspace::program::{Portion, Step};
+use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
 use ringkv_keyspace::turns::Alone;
 use ringkv_keyspace::unattended::LOADS_MAX;
@@ -99,6 +100,16 @@ impl<'a> Steps<'a> {
             Steps::Many(portion) => portion.range.len(),
         }
     }
+}
+
+/// A transaction that is stored in parts cannot give way to a cut once it turns out to be long, so this is a guess.
+fn may_be_long(program: &Program) -> bool {
+    let is_slow = |step: Step<'_>| match step.run {
+        Work::Own(row) => matches!(row.how, How::Own(Server::Keys)),
+        Work::Script(_) => true,
+        _ => row_of(step.args).is_some_and(|row| !row.is_quick),
+    };
+    program.len() > FIRST_SLICE as usize || program.steps(0..program.len()).any(is_slow)
 }
 
 /// The part of a session that commands run in. `run` is the usual entry; it calls `try_steps` until nothing is missing.
@@ -346,8 +357,8 @@ impl CommandRunner {
     }
 
     /// Locks the client's database and the `selected` ones. Returns `None` if SWAPDB has moved one of those to another core.
-    pub(super) async fn take_all(&self, selected: &[u8]) -> Result<Option<Vec<Alone>>, SessionError> {
-        let redis = &self.redis;
+    pub(super) async fn take_all(&self, selected: &[u8], program: &Program) -> Result<Option<Vec<Alone>>, SessionError> {
+        let (redis, mut ignores_cuts) = (&self.redis, false);
         loop {
             let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);
             let Some(databases) = numbers().map(|number| redis.databases.get(number)).collect::<Option<Vec<_>>>() else { return Ok(None) };
@@ -359,6 +370,11 @@ impl CommandRunner {
             }
             for database in in_order.values() {
                 alone.push(database.turns.take().await?);
+            }
+            if !ignores_cuts && !redis.shared.cut_gate.is_open() && may_be_long(program) {
+                drop(alone);
+                ignores_cuts = Box::pin(redis.shared.cut_gate.wait(&redis.common.io, false)).await;
+                continue;
             }
             if self.is_swapped() || in_order.values().any(|database| database.is_spread()) {
                 return Err(SessionError::Swapped);

@@ -74,6 +74,7 @@ async fn send_keys(executor: &mut CommandRunner, asked: &Migrate<'_>) -> Result<
         Ok(None) => {}
         ended => return Ok(ended),
     }
+    redis.shared.cut_gate.wait(&redis.common.io, false).await;
     if executor.database.is_spread() {
         return Box::pin(send_spread_keys(executor, asked, &mut target)).await;
     }

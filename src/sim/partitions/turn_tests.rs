@@ -86,3 +86,38 @@ fn a_queued_script_holds_up_no_writer_and_is_not_killed() {
     assert_eq!([ask(2, "incr short"), ask(1, "incr short"), ask(1, "script kill")], [":1", "-BUSY", "+OK"]);
     assert_eq!([endless, queued].map(|task| cluster.reply_to(&task)), ["-ERR", ":2"]);
 }
+
+#[test]
+#[ignore = "full tier"]
+fn a_cut_gets_its_turn_among_long_scripts_of_all_kinds() {
+    let (cluster, runs) = (slow_cluster(), Rc::default());
+    let slow = |keys: &str, ms: u32| format!("eval {SLOW} {} {keys} {ms}", keys.split(' ').count());
+    for (database, keys, ms) in [(1, "a", 300), (2, "a", 310), (0, "a", 270), (0, "b", 330), (0, "c", 350), (0, "d e f g h", 290)] {
+        cluster.repeat_in(database, &[&slow(keys, ms)], &runs);
+    }
+    cluster.repeat_in(3, &["multi", &slow("a", 300), "dbsize", "exec"], &runs);
+    for _ in 0..3 {
+        let before = runs.get() + 4;
+        cluster.await_that("the scripts go on", |_| runs.get() >= before);
+        assert!(cluster.reply_to(&cluster.send_in(0, "cut begin")).starts_with(':'));
+        assert!(runs.get() - before <= 7, "the cut has waited for {} scripts", runs.get() - before);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn other_clients_go_on_while_a_cut_waits_for_an_endless_script() {
+    let cluster = slow_cluster();
+    let ask = |database, line: &str| cluster.reply_to(&cluster.send_in(database, line));
+    let [_endless, cut] = [&format!("eval {SLOW} 1 slow 1e9"), "cut begin"].map(|line| {
+        let task = cluster.send_in(1, line);
+        cluster.run.world.run_for(Duration::from_millis(400));
+        task
+    });
+    let long = cluster.send_in(2, &format!("exists{}", " a".repeat(10_000)));
+    assert_eq!([ask(2, "incr a"), ask(0, "mset a 1 b 2 c 3 d 4")], [":1", "+OK"]);
+    assert_eq!(cluster.reply_to(&long), ":10000");
+    assert!(!cut.is_done());
+    assert_eq!(ask(1, "script kill"), "+OK");
+    assert!(cluster.reply_to(&cut).starts_with(':'));
+}
