@@ -408,6 +408,7 @@ pub struct Event {
 pub struct Db<'a> {
     /// The ACL check for the commands of the running script. `None` allows everything.
     pub gate: Option<super::table::Gate>,
+    pub is_in_script: bool,
     pub(super) keys: &'a mut dyn Keyspace,
     pub(super) writes: &'a mut Writes,
     pub random: &'a mut Prng,
@@ -425,7 +426,7 @@ fn bytes_of(stored: Option<Stored<'_>>) -> usize {
 
 impl<'a> Db<'a> {
     pub fn new(keys: &'a mut dyn Keyspace, writes: &'a mut Writes, random: &'a mut Prng, now_ms: WallMs) -> Db<'a> {
-        Db { gate: None, keys, writes, random, now_ms }
+        Db { gate: None, is_in_script: false, keys, writes, random, now_ms }
     }
 
     /// Runs one command of a transaction or script. If it fails after a write, its collection may be half changed. Then nothing of the

@@ -74,6 +74,7 @@ pub(crate) struct Commands<'c, 'd> {
 
 impl<'c, 'd> Commands<'c, 'd> {
     pub(crate) fn new(db: &'c mut Db<'d>, rights: Rights) -> Commands<'c, 'd> {
+        db.is_in_script = true;
         Commands { db, rights, logged: Vec::new(), noted_bytes: 0 }
     }
 

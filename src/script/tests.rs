@@ -398,3 +398,9 @@ fn a_script_gathers_no_more_than_it_may() {
     }
     assert_eq!(run("for n = 1, 50000 do redis.call('incr', 'n') end"), Ok(()), "one key, however often it is written");
 }
+
+#[test]
+fn a_script_gets_a_set_in_alphabetical_order_from_sort_by_a_constant() {
+    let (mut host, script) = (Host::new(), "redis.call('sadd', 's', 'b', 'c', 'a') return redis.call('sort', 's', 'by', 'nosort')");
+    assert_eq!(run(&host.scripts, &mut host.memory, &words(&["eval", script, "0"])), "*3 $1 a $1 b $1 c");
+}

@@ -192,7 +192,7 @@ fn arrange(db: &mut Db<'_>, mut elements: Vec<Vec<u8>>, question: &Question<'_>)
 fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) -> Done {
     let mut question = Question::parse(args, only_reads)?;
     let (mut elements, of) = elements(db, &args[1])?;
-    if matches!(question.by, By::Nothing) && of == Some(CollectionType::Set) && question.store.is_some() {
+    if matches!(question.by, By::Nothing) && of == Some(CollectionType::Set) && (question.store.is_some() || db.is_in_script) {
         // A set has no order that could be kept.
         (question.by, question.is_text) = (By::Element, true);
     }
