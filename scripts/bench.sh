@@ -14,6 +14,7 @@
 #                                  commands (every data command at three sizes; RINGKV_COMMANDS may name some),
 #                                  earlier (pipelines beside another build; its parts are earlier-lone, -cores and -nodes),
 #                                  json (JSON documents and Bloom filters, over strings and sets),
+#                                  crowds (10,000 clients, and slow ones, at three nodes; its parts are crowds-256MiB and -2GiB),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #   scripts/bench.sh figures [ROW...]
