@@ -4,6 +4,7 @@
 //! mimalloc goes through a whole page before it gives a freed piece out again, so each new piece misses the processor's nearest cache. A
 //! thread with an executor therefore keeps the pieces that it has freed last, and takes these first.
 
+use super::ledger;
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -63,6 +64,49 @@ pub(crate) fn keep_spare_pieces() {
     }
 }
 
+/// The system's allocator, which also reports to the simulator's `ledger`.
+struct Large;
+
+// SAFETY: each call goes to `System` unchanged. The ledger touches no piece and does not unwind.
+unsafe impl GlobalAlloc for Large {
+    // SAFETY: the caller keeps the contract of `GlobalAlloc`.
+    #[inline(never)]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: `System` has the same contract.
+        let piece = unsafe { System.alloc(layout) };
+        ledger::record(null_mut(), piece, layout.size());
+        piece
+    }
+
+    // SAFETY: the caller keeps the contract of `GlobalAlloc`.
+    #[inline(never)]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as in `alloc`.
+        let piece = unsafe { System.alloc_zeroed(layout) };
+        ledger::record(null_mut(), piece, layout.size());
+        piece
+    }
+
+    // SAFETY: the caller keeps the contract of `GlobalAlloc`.
+    #[inline(never)]
+    unsafe fn dealloc(&self, piece: *mut u8, layout: Layout) {
+        ledger::record(piece, null_mut(), 0);
+        // SAFETY: as in `alloc`.
+        unsafe { System.dealloc(piece, layout) }
+    }
+
+    // SAFETY: the caller keeps the contract of `GlobalAlloc`.
+    #[inline(never)]
+    unsafe fn realloc(&self, piece: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        // SAFETY: as in `alloc`.
+        let new = unsafe { System.realloc(piece, layout, bytes) };
+        if !new.is_null() {
+            ledger::record(piece, new, bytes);
+        }
+        new
+    }
+}
+
 /// Chooses an allocator by the size of a piece.
 pub struct BySize;
 
@@ -88,7 +132,7 @@ unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some((class, whole)) = class_of(layout) else {
             // SAFETY: both ask of the layout what our caller promises.
-            return unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) } };
+            return unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { Large.alloc(layout) } };
         };
         // SAFETY: no class is of size 0.
         SPARE.with(|classes| classes[class].take()).unwrap_or_else(|| unsafe { MiMalloc.alloc(whole) })
@@ -99,7 +143,7 @@ unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let layout = class_of(layout).map_or(layout, |(_, whole)| whole);
         // SAFETY: as in `alloc`.
-        unsafe { if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) } }
+        unsafe { if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { Large.alloc_zeroed(layout) } }
     }
 
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
@@ -107,7 +151,7 @@ unsafe impl GlobalAlloc for BySize {
     unsafe fn dealloc(&self, piece: *mut u8, layout: Layout) {
         let Some((class, whole)) = class_of(layout) else {
             // SAFETY: the size chooses the allocator that made the piece.
-            return unsafe { if is_small(layout.size()) { MiMalloc.dealloc(piece, layout) } else { System.dealloc(piece, layout) } };
+            return unsafe { if is_small(layout.size()) { MiMalloc.dealloc(piece, layout) } else { Large.dealloc(piece, layout) } };
         };
         // SAFETY: the caller has given the piece up. mimalloc has made it with this layout, and takes it back from any thread.
         unsafe {
@@ -124,7 +168,7 @@ unsafe impl GlobalAlloc for BySize {
         // a new one, which cannot overlap it, up to the smaller size.
         unsafe {
             if !is_small(layout.size()) && !is_small(bytes) {
-                return System.realloc(piece, layout, bytes);
+                return Large.realloc(piece, layout, bytes);
             }
             let wanted = Layout::from_size_align_unchecked(bytes, layout.align());
             if class_of(layout).is_some_and(|class| class_of(wanted) == Some(class)) {

@@ -3,5 +3,6 @@
 pub mod allocator;
 pub mod buffer;
 pub mod large;
+pub mod ledger;
 pub mod pages;
 pub(crate) mod pool;

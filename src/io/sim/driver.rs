@@ -5,6 +5,7 @@ use super::disk::{Ino, os_error};
 use super::faults::Faults;
 use super::world::{CrashSite, Doom, Event, State};
 use crate::driver::op::{Completion, Done, Fd, Op, OpId, OpenHow, cancelled};
+use crate::memory::ledger;
 use crate::memory::pool::Pool;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::prng::Prng;
@@ -60,7 +61,7 @@ impl SimDriver {
     }
 
     pub(crate) fn submit(&mut self, id: OpId, op: Op) {
-        self.state.borrow_mut().submit(self.slot, id, op);
+        ledger::owned_by(None, || self.state.borrow_mut().submit(self.slot, id, op));
     }
 
     pub(crate) fn cancel(&mut self, id: OpId) {

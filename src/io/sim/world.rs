@@ -12,6 +12,7 @@ use crate::driver::Driver;
 use crate::driver::op::{Completion, Done, OpId};
 use crate::executor::wakers::Wakers;
 use crate::executor::{Executor, Turn};
+use crate::memory::ledger;
 use crate::memory::pool::Pool;
 use crate::{Io, Task};
 use ringkv_base::map::{Map, Seeded};
@@ -427,12 +428,13 @@ impl World {
         }
         let Some(slot) = state.choose() else { return state.advance(until) };
         state.turning = true;
-        state.last_turned = state.cores[slot].machine;
+        let machine = state.cores[slot].machine;
+        state.last_turned = machine;
         state.note(slot as u64);
         state.cores[slot].timer = None;
         drop(state);
         let mut executor = self.shared.executors.borrow_mut()[slot].take().expect("a core that lives has its executor");
-        let turn = executor.turn();
+        let turn = ledger::owned_by(Some(machine), || executor.turn());
         let ended = executor.is_finished();
         let mut state = self.shared.state.borrow_mut();
         state.turning = false;
