@@ -295,6 +295,9 @@ pub struct SimRun {
     /// All Redis commands on nodes and clusters that are short of memory, compared with a plain map
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread"])]
     pub stress: bool,
+    /// Hundreds of slow, frozen, blocked and large clients, which must not harm each other
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress"])]
+    pub crowds: bool,
     /// Programs of two versions in the cluster, upgraded under way
     #[arg(long, requires = "cluster")]
     pub upgrades: bool,

@@ -327,6 +327,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         drained: 0.into(),
         ready: Box::new(move |address| drop(tell.send(News::Serving(address)))),
         has_census: true,
+        account_bytes: None,
     }
 }
 

@@ -185,6 +185,7 @@ pub(super) fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         drained: 0.into(),
         ready: Box::new(move |_| ready.store(true, Ordering::Release)),
         has_census: true,
+        account_bytes: None,
     }
 }
 

@@ -54,6 +54,8 @@ pub struct Plan {
     pub ready: Box<dyn Fn(SocketAddr) + Send + Sync>,
     /// Keys are counted, for the operator. Simulations do without: it changes nothing, and their seeds would take longer.
     pub has_census: bool,
+    /// The limit of each core's memory account, if `memory_bytes` is not to decide it. Simulations use a small one.
+    pub account_bytes: Option<usize>,
 }
 
 /// What a node is told of its cluster when it starts.
@@ -226,6 +228,7 @@ impl Plan {
             drained: 0.into(),
             ready: Box::new(|_| ()),
             has_census: false,
+            account_bytes: None,
         }
     }
 }

@@ -338,6 +338,7 @@ async fn assemble(
     // A leader's disk reads come on top of those of its core.
     let buffer_bytes = if leading.is_some() { (memory_bytes / 4).max(memory_bytes.min(LEADER_BYTES_MIN)) } else { memory_bytes };
     let account = leading.as_ref().and_then(|leading| leading.account.clone());
+    let account = account.or_else(|| plan.account_bytes.map(|limit| Account::new(limit, None)));
     let admit = Admit::new(account.unwrap_or_else(|| Account::of_core(io, memory_bytes, plan.cores)), buffer_bytes / 4, memory_bytes);
     let common = Rc::new(Common::new(io, engine, admit, mailbox.clone(), NodeInfo::new(plan, layout), seed));
     let cluster = open_cluster(&common, plan, layout).await?;

@@ -36,8 +36,7 @@ pub(crate) mod run;
 mod scan_tests;
 pub(crate) mod shape;
 
-use super::databases::REDIS_PORT;
-use super::scenario::small_engine;
+use super::scenario::{redis_plan, small_engine};
 use super::seeds::{self, Outcome};
 use crate::checks::agree::{AGREE_MAX, all_agree};
 use crate::checks::buried::{all_absent, fill};
@@ -72,7 +71,7 @@ use ringkv_runtime::mailbox;
 use ringkv_runtime::plan::ClusterPlan;
 use ringkv_runtime::plan::ForgetTimes;
 use ringkv_runtime::plan::Late;
-use ringkv_runtime::plan::{Plan, RedisPlan, StartFailure};
+use ringkv_runtime::plan::{Plan, StartFailure};
 use ringkv_runtime::stats::StatsRegistry;
 use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
 use std::cell::{Cell, RefCell};
@@ -135,6 +134,11 @@ pub struct FaultSet {
     pub errors: bool,
     /// Joins, leaves, weights, replacements.
     pub moves: bool,
+}
+
+impl FaultSet {
+    pub(crate) const NONE: FaultSet =
+        FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
 }
 
 /// How fast time passes for those who forget. A session's f lies behind every clock, and behind what clients may still be waiting for.
@@ -262,6 +266,8 @@ pub(super) struct Run {
     pub replicas: usize,
     /// If it is set, nodes have the Redis port and replicas of the databases, with such engines.
     pub databases: Option<EngineConfig>,
+    /// If it is set, each core has a memory account of this size, and the memcached port is open.
+    pub(super) account_bytes: Option<usize>,
     pub(super) founding: Topology,
     /// Where a bug is planted there is none, but for one of gossip's own, and nodes know of each other by their links: with gossip an old
     /// epoch hardly lives long enough to do harm, and what nodes keep for each other arrives too soon.
@@ -408,6 +414,7 @@ impl Run {
             keeps_disks: false,
             replicas,
             databases: None,
+            account_bytes: None,
             founding,
             air,
             said: Arc::default(),
@@ -546,10 +553,7 @@ impl Run {
             engine,
             registry: Arc::new(StatsRegistry::default()),
             cluster: Some(cluster),
-            redis: RedisPlan {
-                listen: self.databases.is_some().then(|| SocketAddr::new(World::ip(machine), REDIS_PORT)),
-                ..RedisPlan::off()
-            },
+            redis: redis_plan(machine, self.databases.is_some(), self.account_bytes.is_some()),
             redis_port: 0.into(),
             publish_every: Duration::from_millis(200),
             port: 0.into(),
@@ -557,6 +561,7 @@ impl Run {
             drained: 0.into(),
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,
+            account_bytes: self.account_bytes,
         }
     }
 

@@ -14,6 +14,7 @@
 //! | `replicated` | runs of the replicated databases of a cluster |
 //! | `databases` | Redis clients, and runs of a cluster with spread databases |
 //! | `stress` | the nodes and clusters above in stress mode, with all Redis commands |
+//! | `crowds` | those nodes and clusters with hundreds of slow, frozen, blocked and large clients |
 //! | `gossip` | membership alone, for clusters of any size |
 //! | `faults`, `clients`, `checks` | the parts that these runs share |
 //!
@@ -23,6 +24,7 @@ mod checks;
 mod clients;
 pub mod cluster;
 pub mod conflicts;
+pub mod crowds;
 mod databases;
 mod faults;
 pub mod gossip;
@@ -41,6 +43,9 @@ pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     seeds::name_seed_at_panic();
     if asked.upgrades {
         know_next_version();
+    }
+    if asked.crowds {
+        return seeds::run::<crowds::Crowds>(asked, say);
     }
     if asked.stress {
         return seeds::run::<stress::Stressed>(asked, say);

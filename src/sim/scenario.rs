@@ -41,6 +41,7 @@ const CRASHES_MIN: u64 = 3;
 /// Simulated time after which a run that does not come forward counts as stuck.
 const STUCK: Duration = Duration::from_secs(120);
 const PORT: u16 = 7400;
+pub(crate) const MEMCACHED_PORT: u16 = 11_211;
 /// Few, so that each holds several keys.
 pub(super) const VNODES: u32 = 16;
 
@@ -85,6 +86,8 @@ pub(super) struct Run {
     drawn: Faults,
     /// The node has its Redis port.
     has_databases: bool,
+    /// If it is set, each core has a memory account of this size, and the memcached port is open.
+    pub(super) account_bytes: Option<usize>,
 }
 
 /// A node that was started.
@@ -153,7 +156,7 @@ impl Run {
         let hash_seed = prng.next_u64();
         let outcome = Outcome { seed: setup.seed, ..Outcome::default() };
         let (setup, shared, served, has_databases) = (setup.clone(), Rc::new(shared), cores, false);
-        Run { world, node, prng, setup, shared, outcome, cores, served, hash_seed, drawn, has_databases }
+        Run { world, node, prng, setup, shared, outcome, cores, served, hash_seed, drawn, has_databases, account_bytes: None }
     }
 
     /// A run of `databases`: only the power fails.
@@ -261,11 +264,6 @@ impl Run {
 
     fn plan(&mut self, cores: u16, ready: &Arc<AtomicBool>) -> Plan {
         let ready = ready.clone();
-        let redis = if self.has_databases {
-            RedisPlan { listen: Some(SocketAddr::new(World::ip(self.node), databases::REDIS_PORT)), ..RedisPlan::off() }
-        } else {
-            RedisPlan::off()
-        };
         Plan {
             data: self.data(),
             listen: SocketAddr::new(World::ip(self.node), PORT),
@@ -278,7 +276,7 @@ impl Run {
             engine: EngineConfig { duty_min: 0.25, ..small_engine(&mut self.prng, self.hash_seed) },
             registry: Arc::new(StatsRegistry::default()),
             cluster: None,
-            redis,
+            redis: redis_plan(self.node, self.has_databases, self.account_bytes.is_some()),
             redis_port: 0.into(),
             publish_every: Duration::from_millis(8),
             port: 0.into(),
@@ -286,6 +284,7 @@ impl Run {
             drained: 0.into(),
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,
+            account_bytes: self.account_bytes,
         }
     }
 
@@ -539,6 +538,13 @@ impl Run {
         self.world.end();
         self.outcome
     }
+}
+
+pub(super) fn redis_plan(machine: MachineId, has_redis: bool, has_memcached: bool) -> RedisPlan {
+    let mut plan = RedisPlan::off();
+    plan.listen = has_redis.then(|| SocketAddr::new(World::ip(machine), databases::REDIS_PORT));
+    plan.memcached.listen = has_memcached.then(|| SocketAddr::new(World::ip(machine), MEMCACHED_PORT));
+    plan
 }
 
 /// Sizes small enough that a few hundred writes flush and compact.

@@ -55,7 +55,7 @@ impl Account {
         Account::new(limit, Some((io.clone(), BESIDE_CACHES_BYTES / usize::from(cores) + memory_bytes / 32)))
     }
 
-    pub(crate) fn new(limit: usize, caches: Option<(Io, usize)>) -> Rc<Account> {
+    pub fn new(limit: usize, caches: Option<(Io, usize)>) -> Rc<Account> {
         let (wakers, peak, slowed) = Default::default();
         Rc::new(Account { ledger: RefCell::new(Ledger::new(limit)), wakers, caches, peak, slowed })
     }

@@ -13,9 +13,7 @@ use std::sync::atomic::Ordering;
 impl Run {
     /// No node runs yet. There is no gossip, no message is late, and no tombstone is dropped.
     pub(super) fn without_faults(seed: u64, planted: Option<Planted>, nodes: usize, cores: u16) -> Run {
-        let faults =
-            FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
-        let mut run = Run::of_shape(&Setup { faults, cores: Some(cores), ..Setup::of(seed, planted) }, Shape::of(nodes));
+        let mut run = Run::of_shape(&Setup { faults: FaultSet::NONE, cores: Some(cores), ..Setup::of(seed, planted) }, Shape::of(nodes));
         (run.air, run.replicas, run.pace.lag_ms) = (None, RF_DEFAULT, FORGET_LAG_MS);
         run.late.is_over.store(true, Ordering::Relaxed);
         run

@@ -23,7 +23,6 @@ impl Shape {
         Shape { founders, racks: prng.one_in(2).then(|| prng.between(2, 4) as usize) }
     }
 
-    #[cfg(test)]
     pub(crate) fn of(founders: usize) -> Shape {
         Shape { founders: Some(founders), racks: None }
     }
