@@ -3,7 +3,7 @@
 
 use ringkv::command::stress::Stress;
 use ringkv::sim::seeds::{Kind, Outcome, Setup};
-use ringkv::sim::{Groups, cluster, conflicts, partitions, replicated, scenario, stress};
+use ringkv::sim::{Groups, cluster, conflicts, crowds, partitions, replicated, scenario, stress};
 
 fn run<K: Kind>(seed: u64) -> Outcome {
     let setup = Setup { commands: K::COMMANDS / 20, ..Setup::<K>::of(seed, None) };
@@ -41,4 +41,5 @@ kinds! {
     conflict_policies: conflicts::Conflicts,
     strict_namespaces: partitions::Partitions,
     all_commands: stress::Stressed,
+    slow_clients: crowds::Crowds,
 }
