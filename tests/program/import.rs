@@ -413,7 +413,7 @@ fn a_node_is_copied_into_another() {
 fn idempotent_ids_that_are_left_out_are_reported_in_each_pass() {
     let folder = Folder::new();
     let (from, into) = (Node::start(&folder.path().join("from"), &[]), Node::start(&folder.path().join("into"), &[]));
-    let mut source = Client::connect(from.redis);
+    let mut source = Typed::connect(from.redis);
     source.type_in("xadd orders 1-1 a b");
     source.type_in("xcfgset orders idmp-duration 86400");
     assert_eq!(import(from.redis, &into, &[]).code, 0, "the settings are copied");
@@ -422,7 +422,7 @@ fn idempotent_ids_that_are_left_out_are_reported_in_each_pass() {
         let ended = import(from.redis, &into, &[]);
         assert!(ended.code == 1 && ["orders", "1 idempotent ids", summary].iter().all(|part| ended.out.contains(part)), "{ended:?}");
     }
-    assert_eq!(Client::connect(into.redis).type_in("xlen orders"), Reply::Int(2));
+    assert_eq!(Typed::connect(into.redis).type_in("xlen orders"), Reply::Int(2));
 }
 
 #[test]
