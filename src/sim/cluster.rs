@@ -399,8 +399,8 @@ impl Run {
         let replicas = any_of(&mut prng, &[RF_DEFAULT, RF_DEFAULT, RF_DEFAULT, RF_MAX, RF_MAX, 1]);
         let late = draw_late(&mut prng);
         let has_gossip = setup.planted.is_none_or(|planted| planted == Planted::OlderFolderServes);
-        let air = has_gossip.then(|| Air::draw(&world, &mut prng, setup.faults.network));
         Run {
+            air: has_gossip.then(|| Air::draw(&world, &mut prng, setup.faults.network)),
             world,
             prng,
             outcome: Outcome { seed: setup.seed, ..Outcome::default() },
@@ -416,7 +416,6 @@ impl Run {
             databases: None,
             account_bytes: None,
             founding,
-            air,
             said: Arc::default(),
             shared,
             drawn,

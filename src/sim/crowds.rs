@@ -15,7 +15,7 @@ use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet, STUCK};
 use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use connection::{Checked, Connection, Port, shown};
+use connection::{Checked, Connection, Port, UPLOAD_REFUSED, shown};
 use habits::{Crowd, Habit};
 use memory::Node;
 use ringkv_base::prng::Prng;
@@ -147,8 +147,8 @@ fn prepare(world: &World, nodes: &[Node], is_spread: bool) -> Checked<u64> {
 fn serve(world: &World, nodes: &[Node], setup: &Setup<Crowds>, prng: &mut Prng, outcome: &mut Outcome) -> Checked {
     let is_spread = !prng.one_in(3);
     let terms = prepare(world, nodes, is_spread)?;
-    let mut draw = |(habit, least, most)| (habit, (prng.between(least, most + 1) * setup.commands).div_ceil(Crowds::COMMANDS));
-    let habits: Vec<(Habit, u64)> = CLIENTS.into_iter().map(&mut draw).filter(|(habit, _)| setup.faults.0[*habit as usize]).collect();
+    let draw = |(habit, least, most)| (habit, (prng.between(least, most + 1) * setup.commands).div_ceil(Crowds::COMMANDS));
+    let habits: Vec<(Habit, u64)> = CLIENTS.into_iter().map(draw).filter(|(habit, _)| setup.faults.0[*habit as usize]).collect();
     let clients = habits.iter().map(|(_, count)| count).sum();
     outcome.timeline.push(format!("at {:.1} s, spread: {is_spread}, clients: {habits:?}", world.now().0 as f64 / 1e9));
 
@@ -170,6 +170,7 @@ fn serve(world: &World, nodes: &[Node], setup: &Setup<Crowds>, prng: &mut Prng, 
     for (what, metric) in [(SLOWED, "clients_slowed_total"), (CUT, "connections_cut_total")] {
         outcome.faults.insert(what.to_owned(), total(nodes, metric));
     }
+    outcome.faults.insert(UPLOAD_REFUSED.to_owned(), crowd.refused.get());
     outcome.timeline.extend(nodes.iter().flat_map(|node| node.describe(&heap)));
     if let Some(why) = failure.or_else(|| (crowd.present.get() > 0).then(|| "the crowd does not end".to_owned())) {
         return Err(why);

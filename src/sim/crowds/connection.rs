@@ -4,6 +4,8 @@ use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::PORT;
 use crate::databases::{REDIS_PORT, encoded};
 use crate::scenario::MEMCACHED_PORT;
+use ringkv_base::limits::STALLED_MS_MAX;
+use ringkv_base::time::Mono;
 use ringkv_client::ClientError;
 use ringkv_client::core::Core;
 use ringkv_io::sim::{MachineId, World};
@@ -18,6 +20,9 @@ use std::time::Duration;
 
 /// Longer than any run, so no native request ends by its deadline.
 const NATIVE_DEADLINE: Duration = Duration::from_secs(3_600);
+/// The native port refuses an upload that has waited this long for memory, and closes its connection (docs/reference/protocol.md).
+const UPLOAD_WAIT_MAX: Duration = Duration::from_millis(2 * STALLED_MS_MAX);
+pub(super) const UPLOAD_REFUSED: &str = "native upload refused after its wait";
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// A slow client sends or reads so many bytes, and then pauses.
 const SLOW_BYTES: usize = 16 * 1024;
@@ -61,6 +66,7 @@ pub(super) struct Connection {
     /// Native replies come in any order.
     pending: BTreeMap<u64, Native>,
     refused: Vec<Native>,
+    last_put_at: Mono,
     /// Requests since the caller last reset this.
     pub requests: u64,
 }
@@ -77,10 +83,10 @@ impl Connection {
             Port::Native => PORT,
         };
         let socket = io.connect(SocketAddr::new(World::ip(node), number)).await.map_err(|error| format!("cannot connect: {error}"))?;
-        let (unsent, expected, matched, unread, pending, refused, requests) = Default::default();
+        let (unsent, expected, matched, unread, pending, refused, last_put_at, requests) = Default::default();
         let native = Core::new(usize::MAX);
         let mut connection =
-            Connection { io: io.clone(), socket, port, unsent, expected, matched, unread, native, pending, refused, requests };
+            Connection { io: io.clone(), socket, port, unsent, expected, matched, unread, native, pending, refused, last_put_at, requests };
         if port == Port::Native {
             connection.submit(Native::Hello);
             connection.exchange().await?;
@@ -133,7 +139,10 @@ impl Connection {
             Port::Memcached => {
                 self.queue(&[format!("set {key} 0 0 {}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat(), "STORED\r\n")
             }
-            Port::Native => self.submit(Native::Put(key.to_owned(), value.into())),
+            Port::Native => {
+                self.last_put_at = self.io.now();
+                self.submit(Native::Put(key.to_owned(), value.into()));
+            }
         }
     }
 
@@ -152,11 +161,17 @@ impl Connection {
         }
     }
 
+    fn why_closed(&self) -> String {
+        let is_uploading = self.pending.values().any(|request| matches!(request, Native::Put(..)));
+        let has_waited = self.io.now().since(self.last_put_at) >= UPLOAD_WAIT_MAX;
+        String::from(if is_uploading && has_waited { UPLOAD_REFUSED } else { "was disconnected" })
+    }
+
     /// Sends up to so many of the queued bytes.
     pub(super) async fn send(&mut self, bytes_max: usize) -> Checked {
         let rest = self.unsent.split_off(bytes_max.min(self.unsent.len()));
         let bytes = std::mem::replace(&mut self.unsent, rest);
-        self.io.send(&self.socket, bytes).await.map(drop).map_err(|_| "was disconnected while it sent".to_owned())
+        self.io.send(&self.socket, bytes).await.map(drop).map_err(|_| self.why_closed())
     }
 
     pub(super) async fn send_slowly(&mut self) -> Checked {
@@ -201,7 +216,7 @@ impl Connection {
     }
 
     async fn read(&mut self) -> Checked<usize> {
-        let chunk = self.io.receive_chunk(&self.socket).await.ok().flatten().ok_or("was disconnected")?;
+        let chunk = self.io.receive_chunk(&self.socket).await.ok().flatten().ok_or_else(|| self.why_closed())?;
         let checked = if self.port == Port::Native { self.check_frames(&chunk) } else { self.check_text(&chunk) };
         checked?;
         // One at a time, so that a refused pipeline does not come back as a burst. The caller's time limit goes on.

@@ -1,6 +1,6 @@
 //! What the clients of a crowd do. All but the frozen ones are well-behaved: each must get the right replies in time, and stay connected.
 
-use super::connection::{Checked, Connection, Port, Value, shown};
+use super::connection::{Checked, Connection, Port, UPLOAD_REFUSED, Value, shown};
 use crate::databases::encoded;
 use ringkv_base::prng::Prng;
 use ringkv_io::signal::{Signal, race};
@@ -56,6 +56,8 @@ pub(super) struct Crowd {
     pub present: Cell<u64>,
     pub answered: Cell<u64>,
     pub acknowledged: Cell<u64>,
+    /// Native clients that ended with `UPLOAD_REFUSED`.
+    pub refused: Cell<u64>,
     pub failures: RefCell<Vec<String>>,
 }
 
@@ -144,13 +146,11 @@ impl Client {
     fn spawn(mut self, habit: impl AsyncFnOnce(&mut Client) -> Checked + 'static) {
         self.crowd.present.update(|count| count + 1);
         drop(self.io.clone().spawn(Class::Foreground, async move {
-            if let Err(why) = habit(&mut self).await {
-                self.crowd.failures.borrow_mut().push(format!(
-                    "{} at the {:?} port of node {} {why}",
-                    self.name,
-                    self.port,
-                    self.node.0 + 1
-                ));
+            let who = format!("{} at the {:?} port of node {}", self.name, self.port, self.node.0 + 1);
+            match habit(&mut self).await {
+                Err(why) if why.starts_with(UPLOAD_REFUSED) => self.crowd.refused.update(|count| count + 1),
+                Err(why) => self.crowd.failures.borrow_mut().push(format!("{who} {why}")),
+                Ok(()) => {}
             }
             self.crowd.present.update(|count| count - 1);
         }));
