@@ -23,6 +23,7 @@ const NATIVE_DEADLINE: Duration = Duration::from_secs(3_600);
 /// The native port refuses an upload that has waited this long for memory, and closes its connection (docs/reference/protocol.md).
 const UPLOAD_WAIT_MAX: Duration = Duration::from_millis(2 * STALLED_MS_MAX);
 pub(super) const UPLOAD_REFUSED: &str = "native upload refused after its wait";
+/// The pause before a refused request is repeated. It grows with the refusals in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// A slow client sends or reads so many bytes, and then pauses.
 const SLOW_BYTES: usize = 16 * 1024;
@@ -66,6 +67,7 @@ pub(super) struct Connection {
     /// Native replies come in any order.
     pending: BTreeMap<u64, Native>,
     refused: Vec<Native>,
+    retries: u32,
     last_put_at: Mono,
     /// Requests since the caller last reset this.
     pub requests: u64,
@@ -83,10 +85,23 @@ impl Connection {
             Port::Native => PORT,
         };
         let socket = io.connect(SocketAddr::new(World::ip(node), number)).await.map_err(|error| format!("cannot connect: {error}"))?;
-        let (unsent, expected, matched, unread, pending, refused, last_put_at, requests) = Default::default();
+        let (unsent, expected, matched, unread, pending, refused, retries, last_put_at, requests) = Default::default();
         let native = Core::new(usize::MAX);
-        let mut connection =
-            Connection { io: io.clone(), socket, port, unsent, expected, matched, unread, native, pending, refused, last_put_at, requests };
+        let mut connection = Connection {
+            io: io.clone(),
+            socket,
+            port,
+            unsent,
+            expected,
+            matched,
+            unread,
+            native,
+            pending,
+            refused,
+            retries,
+            last_put_at,
+            requests,
+        };
         if port == Port::Native {
             connection.submit(Native::Hello);
             connection.exchange().await?;
@@ -222,7 +237,8 @@ impl Connection {
         // One at a time, so that a refused pipeline does not come back as a burst. The caller's time limit goes on.
         if let Some(request) = self.refused.pop_if(|_| self.pending.is_empty()) {
             self.submit(request);
-            self.io.sleep(RETRY_PAUSE).await;
+            self.retries += 1;
+            self.io.sleep(RETRY_PAUSE * self.retries).await;
             self.send(usize::MAX).await?;
         }
         Ok(chunk.len())
@@ -250,8 +266,8 @@ impl Connection {
         let received = self.native.receive(bytes, |event| {
             let Some(request) = event.last.then(|| self.pending.remove(&event.id)).flatten() else { return };
             match (event.outcome, request) {
-                (Ok(Reply::Value(got)), Native::Get(_, wanted)) if *got.value == *wanted => {}
-                (Ok(Reply::Done { .. }), Native::Put(..)) | (Ok(Reply::HelloOk(_)), Native::Hello) => {}
+                (Ok(Reply::Value(got)), Native::Get(_, wanted)) if *got.value == *wanted => self.retries = 0,
+                (Ok(Reply::Done { .. }), Native::Put(..)) | (Ok(Reply::HelloOk(_)), Native::Hello) => self.retries = 0,
                 (Err(error), request) if is_refusal(&error) => self.refused.push(request),
                 (other, _) => checked = Err(format!("got {:.200}", format!("{other:?}"))),
             }

@@ -128,7 +128,7 @@ impl Client {
                 Habit::SlowSender => self.another("slow-sender", number).on_any_port().work(Client::slow_sender),
                 Habit::SlowReader => self.another("slow-reader", number).on_any_port().spawn(Client::slow_reader),
                 Habit::Frozen => self.another("frozen", number).on_any_port().spawn(Client::frozen),
-                Habit::Blocked if number % 4 == 0 => self.another("worker", number).work(Client::worker),
+                Habit::Blocked if number.is_multiple_of(4) => self.another("worker", number).work(Client::worker),
                 Habit::Blocked if number % 8 == 1 => self.another("poller", number).work(Client::poller),
                 Habit::Blocked => self.another("follower", number).work(Client::follower),
                 Habit::Subscribed => self.another("subscriber", number).work(Client::subscriber),
