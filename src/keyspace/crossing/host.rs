@@ -253,6 +253,7 @@ impl Crossing {
                 Request::Retire => return self.retire().await,
                 Request::DeliverAll => self.deliver_all().await?,
                 Request::Cut(id, step) => return Ok(self.serve_cut(id, step).await),
+                Request::Learn(maps) => maps.iter().for_each(|(volume, map)| self.databases.learn_map(*volume, map)),
                 Request::Serve(maps) => {
                     self.adopt_maps(maps);
                     upkeep::begin(&self.databases);

@@ -131,6 +131,8 @@ pub enum Request {
     Retire,
     /// Recovery is over, and these are the maps.
     Serve(Vec<(u8, KeyMap)>),
+    /// On a lone node: the maps after a move in which this core had no part.
+    Learn(Vec<(u8, KeyMap)>),
 }
 
 impl Request {

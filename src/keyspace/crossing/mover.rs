@@ -150,7 +150,8 @@ impl Crossing {
     async fn keep_moving(self: Rc<Crossing>, volume: u8) {
         let (state, common) = (&self.moves.0[usize::from(volume)], &self.common);
         while self.databases.map(volume).is_moving() && !common.is_ending() {
-            let has_sources = self.databases.map(volume).open_sources().next().is_some();
+            let before = self.databases.map(volume);
+            let has_sources = before.open_sources().next().is_some();
             let moved = if has_sources { self.run_shift(volume).await } else { self.take_step(volume, None).await };
             let had = state.trouble.replace(moved.as_ref().err().map(Stop::text));
             if let Err(stop) = moved {
@@ -160,9 +161,18 @@ impl Crossing {
                     common.node.warn(&format!("the keys of {name} cannot move now: {}", stop.text()));
                 }
                 common.io.sleep(FAILED_PAUSE).await;
+            } else if self.groups.is_none() && !self.databases.map(volume).is_moving() {
+                self.announce_end(volume, &before.partitions()).await;
             }
         }
         state.is_running.set(false);
+    }
+
+    /// Cores without a part in a move may know of it, for example from a start with more cores. They would show it as running for ever.
+    async fn announce_end(self: &Rc<Crossing>, volume: u8, partitions: &[PartitionId]) {
+        let others = (1..self.common.node.cores).filter(|core| !partitions.contains(core));
+        let request = || Request::Learn(vec![(volume, (*self.databases.map(volume)).clone())]);
+        self.ask_all(others.map(|core| (Part { partition: core, volume: 0 }, request()))).await;
     }
 
     /// Lets the sources move that are furthest behind.
