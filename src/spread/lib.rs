@@ -3,7 +3,7 @@
 //! A command over several partitions locks its keys and commits in one log. The partition that gets the command is its *coordinator*;
 //! the others are *hosts*.
 //!
-//! - [`map`] says which partition owns a key, also while keys move.
+//! - `map` says which partition owns a key, also while keys move.
 //! - [`locks`] is the lock table of one partition's part of a database.
 //! - [`outbox`] brings committed writes from the coordinator to a host exactly once.
 //! - [`mod@line`] recovers from broken connections and lost leaders.
@@ -12,12 +12,10 @@
 
 #[cfg(test)]
 mod checker;
-mod layout;
 pub mod line;
 pub mod locks;
-pub mod map;
 pub mod outbox;
 mod plant;
 
-/// A partition is named by the number of a vnode.
-pub type PartitionId = u16;
+// Clients route by the same maps.
+pub use ringkv_wire::key_map::{self as map, PartitionId};

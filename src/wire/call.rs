@@ -135,7 +135,7 @@ impl Call<'_> {
 
 /// The words of a `NamespaceCall` or a `Catalog` may be tried again.
 pub(super) fn reads_in_namespace(words: &[&[u8]]) -> bool {
-    let mut reads = READS.iter().chain(&["siblings", "clock", "export", "policies", "functions"]);
+    let mut reads = READS.iter().chain(&["siblings", "clock", "export", "policies", "functions", "routes", "commands", "stamp"]);
     words.first().is_some_and(|name| reads.any(|read| name.eq_ignore_ascii_case(read.as_bytes())))
 }
 

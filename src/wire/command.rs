@@ -390,6 +390,8 @@ pub const FEATURE_CALL: u64 = 64;
 pub const FEATURE_POLICIES: u64 = 128;
 /// The server scans any vnode, and asks as many replicas as the read level says.
 pub const FEATURE_SCAN_LEVELS: u64 = 256;
+/// The server knows `catalog routes`, `catalog commands`, `stamp`, transactions, call ids, and write levels of calls.
+pub const FEATURE_ROUTES: u64 = 512;
 
 /// What is answered. `Announced` comes before another answer to the same request; `Values` may come in several parts.
 #[derive(Clone, Debug, PartialEq)]

@@ -16,6 +16,10 @@ pub const HEADER_BYTES: usize = 16;
 const HELLO_KIND: u16 = 1;
 /// Flag: more frames of this answer follow.
 pub const FLAG_MORE: u16 = 1;
+/// Flag of an answer's first frame: another node or core serves the request's partition, so the client's routes may be stale.
+pub const FLAG_FORWARDED: u16 = 2;
+/// Flag of a request: its body begins with a call id.
+pub const FLAG_CALL_ID: u16 = 4;
 /// An assembling buffer starts with at most this much.
 const STEP_BYTES: usize = 64 * 1024;
 /// What a connection keeps of a buffer between frames, so that thousands of idle ones cost little.
@@ -311,6 +315,16 @@ fn frame_at(bytes: &[u8]) -> Frame<'_> {
         id: id_field(header),
         body,
     }
+}
+
+/// Sets a flag in the first of these frames.
+///
+/// # Panics
+/// If they do not begin with a header.
+#[inline]
+pub fn set_flag(frames: &mut [u8], flag: u16) {
+    let flags = u16::from_le_bytes([frames[6], frames[7]]) | flag;
+    frames[6..8].copy_from_slice(&flags.to_le_bytes());
 }
 
 /// A header's bytes.

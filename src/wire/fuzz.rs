@@ -1,10 +1,13 @@
 //! Entry points for fuzzing: plain functions over arbitrary bytes that must neither panic nor grow. A unit test runs them for a fixed
 //! budget.
 
+use super::call_id::CallId;
+use super::commands::Commands;
 use super::frame::{Frame, FrameReader, HEADER_BYTES};
 use super::native::{decode_reply, decode_request, encode_reply, encode_request};
 use super::peer_stream::StreamMessage;
-use super::{peer, peer_moves, peer_repair};
+use super::routes::Routes;
+use super::{peer, peer_moves, peer_repair, transaction};
 use ringkv_base::limits::FRAME_BYTES_MAX;
 
 /// A stream: however it is cut into chunks, the same frames and the same end come out.
@@ -86,4 +89,25 @@ pub fn peer_moves(bytes: &[u8]) {
         assert_eq!(peer_moves::encode_body(&mut out, head, &message), kind);
         assert_eq!(peer_moves::decode_body(kind, &out).as_ref(), Ok(&(head, message)));
     }
+}
+
+/// A routing table, a command table, a call id, or the words of a transaction. A table that decodes can be used, and encoded again.
+pub fn routing(bytes: &[u8]) {
+    let words: Vec<&[u8]> = bytes.split(|byte| *byte == b' ').collect();
+    if let Ok(routes) = Routes::decode(bytes) {
+        let partitions = (0..3).flat_map(|number| [None, Some(bytes)].map(|key| routes.partition_in_database(number, key)));
+        assert!(partitions.flatten().filter_map(|it| it.leader).all(|seat| seat.core < routes.nodes[usize::from(seat.node)].cores));
+        assert_eq!(Routes::decode(&routes.encode()), Ok(routes));
+    }
+    if let Ok(commands) = Commands::decode(bytes) {
+        for line in ["eval x 1 a", "eval x 9223372036854775807", "xread streams a 0", "xinfo stream", "blpop"] {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            assert!(commands.find(&words).is_none_or(|command| command.keys(&words).all(|key| words.contains(&key))));
+        }
+        assert_eq!(Commands::decode(&commands.encode()), Ok(commands));
+    }
+    if let Ok(commands) = transaction::split(&words) {
+        assert_eq!(1 + commands.iter().map(|command| 1 + command.len()).sum::<usize>(), words.len());
+    }
+    let _ = CallId::of(u16::MAX, bytes);
 }

@@ -7,6 +7,8 @@
 //! 2. [`native::decode_request`] reads a frame as a [`command::Request`], which holds a [`command::Command`].
 //! 3. [`native::encode_reply`] writes the [`command::Reply`].
 //!
+//! A client routes by [`routes`] and [`commands`], repeats writes under a [`call_id`], and sends a [`transaction`] as one call.
+//!
 //! A Redis request is cut into [`resp::Args`] by [`resp::RequestReader`], and answered through [`resp::Answer`]. `reply` reads such answers
 //! for a client.
 //!
@@ -14,9 +16,15 @@
 //! the entry points that must survive any input.
 
 pub mod call;
+pub mod call_id;
 pub mod command;
+pub mod commands;
 pub mod frame;
 pub mod fuzz;
+// Its bytes are stable, but its Rust items are not.
+#[doc(hidden)]
+pub mod key_map;
+mod lists;
 pub mod native;
 pub mod number;
 pub mod peer;
@@ -28,10 +36,14 @@ pub mod peer_stream;
 pub mod relay;
 pub mod reply;
 pub mod resp;
+pub mod routes;
+pub mod transaction;
 
 #[cfg(test)]
 mod peer_repair_tests;
 #[cfg(test)]
 mod peer_tests;
+#[cfg(test)]
+mod routing_tests;
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Rules, moves, and the frozen forms of placement and of the stored map.
 
+use super::layout::bucket_of;
 use super::*;
-use crate::layout::bucket_of;
 use ringkv_base::limits::VNODES_MAX;
 use ringkv_base::record::slot_of;
 

@@ -12,14 +12,13 @@
 //! | layout | count `u16`, partitions `u16` with home first, count `u16`, rules sorted by prefix |
 //! | rule | kind `u8`, length `u16`, prefix |
 
+mod layout;
 #[cfg(test)]
-#[path = "map_tests.rs"]
 mod tests;
 
-pub use crate::layout::{Kind, Layout, PREFIX_BYTES_MAX, QUEUE_PREFIXES, RULES_MAX, Rule};
+pub use layout::{Kind, Layout, PREFIX_BYTES_MAX, PartitionId, QUEUE_PREFIXES, RULES_MAX, Rule};
 
-use crate::PartitionId;
-use crate::layout::SLOTS;
+use layout::SLOTS;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::record::{SLOT_BITS, token_of};

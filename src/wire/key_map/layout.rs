@@ -1,10 +1,12 @@
-//! The partitions of a database, and the rules that place its keys on them. `map` describes the stored form.
+//! The partitions of a database, and the rules that place its keys on them. `key_map` describes the stored form.
 
-use crate::PartitionId;
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::VNODES_MAX;
 use ringkv_base::record::{SLOT_BITS, slot_of};
 use std::collections::BTreeSet;
+
+/// A partition is named by the number of a vnode.
+pub type PartitionId = u16;
 
 /// The most rules of a layout.
 pub const RULES_MAX: usize = 256;
