@@ -10,7 +10,7 @@ use crate::repair::hints::Handoff;
 use crate::repair::trees::Repair;
 use crate::serving::requests::Requests;
 use ringkv_base::checksum::checksum;
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, GATHERED_SHARE, REPAIR_SHARE, RF_DEFAULT, cluster_version};
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, REPAIR_SHARE, RF_DEFAULT, cluster_version};
 use ringkv_base::record::{NamespaceId, Token, vnode_of};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::coordinator::{Effect, Planted, Roster, Turn, View};
@@ -132,7 +132,7 @@ impl Cluster {
             planted,
             taken: plan.taken.clone(),
             links: Links::new(seed),
-            requests: Requests::new(seed, memory_bytes / GATHERED_SHARE),
+            requests: Requests::new(seed),
             notices: Notices::default(),
             handoff,
             repair: Repair::new(topology.cluster(), topology.vnodes(), seed, memory_bytes / REPAIR_SHARE),

@@ -17,6 +17,7 @@ mod executor;
 mod export;
 mod far;
 mod forward;
+pub mod gate;
 mod headless;
 mod login;
 mod merging;
@@ -55,7 +56,7 @@ use crate::{Redis, server};
 use access::Access;
 use blocking::{Behind, Blocking, wait_seconds};
 use bundle::Pipeline;
-use executor::{Carried, CommandRunner};
+use executor::{Carried, CommandRunner, SessionError};
 use messages::{stop_listening, subscribe, unsubscribe};
 use output::End;
 use ringkv_acl::DEFAULT;
@@ -563,6 +564,9 @@ impl Session {
             How::Between(run) => Box::pin(far::between(&mut self.executor, row, run, args)).await,
         };
         if let Err(error) = done {
+            if let (SessionError::NoRoom(bytes), Some(job)) = (&error, &self.client.job) {
+                return job.give_back(*bytes);
+            }
             let Some(text) = error.text() else { return self.blocking.begin_anew(args) };
             self.answer().error(&text);
         }

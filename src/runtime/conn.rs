@@ -36,6 +36,9 @@ const SLICE_BYTES_MIN: usize = 8 * 1024;
 /// An upload reserves ahead as much as has arrived, within these bounds. The smaller one also counts as progress.
 const INPUT_STEP_BYTES: (usize, usize) = (16 * 1024, 256 * 1024);
 const STALLED_MAX: Duration = Duration::from_millis(STALLED_MS_MAX);
+const PAUSED_AFTER: Duration = Duration::from_millis(250);
+/// A native connection holds at most so much of replies that were made before it had room for them.
+const EARLY_BYTES_MAX: usize = 8 * CONNECTION_OUT_BYTES_MAX;
 /// How long replies may wait for more replies of their connection, while the core has other work.
 const HOLD_MAX: Duration = Duration::from_micros(500);
 /// This many bytes are sent without waiting for more.
@@ -137,6 +140,7 @@ impl Conn {
     fn with_stage(admit: &Rc<Admit>, outlet: Option<(Io, Socket)>, stage: Stage) -> Conn {
         let replies = admit.account.holder(stage);
         admit.conns.update(|count| count + 1);
+        admit.account.count_connections(1);
         Conn {
             admit: admit.clone(),
             outlet,
@@ -285,6 +289,13 @@ impl Conn {
         self.awaits_input.set(true);
     }
 
+    /// Call it periodically. An upload that pauses does not keep the turn of larger ones.
+    pub fn yield_if_paused(&self, now: Mono) {
+        if self.awaits_input.get() && now.since(self.input_progress.get().0) >= PAUSED_AFTER {
+            self.input.holder().drop_claim();
+        }
+    }
+
     /// Whether a native request of `bytes` may be accepted, although it may have to wait. The number of small ones is bounded.
     #[inline]
     pub fn may_keep(&self, bytes: usize) -> bool {
@@ -352,7 +363,13 @@ impl Conn {
             return None;
         }
         let beyond = if held + bytes <= CONNECTION_OUT_BYTES_FREE { None } else { Some(self.replies.try_reserve(bytes)?) };
-        Some(Promise { conn: self.clone(), _own: self.answers.try_take(bytes)?, _beyond: beyond })
+        Some(Promise { conn: self.clone(), bytes, _own: self.answers.try_take(bytes)?, _beyond: beyond })
+    }
+
+    /// Pays for a reply that is ready, if the account has room. It may pass the connection's window.
+    pub fn try_cover(&self, bytes: usize) -> Option<Lease> {
+        self.recount();
+        (self.out_bytes() < EARLY_BYTES_MAX).then(|| self.replies.try_reserve(bytes)).flatten()
     }
 
     /// Waits until memory for a reply of about `bytes` is reserved. A reply larger than the whole budget is made alone. Without this, a
@@ -362,7 +379,7 @@ impl Conn {
         let own = self.answers.take(bytes).await?;
         let is_small = self.answers.held() <= CONNECTION_OUT_BYTES_FREE;
         let beyond = if is_small { None } else { Box::pin(self.reserve_reply(bytes)).await };
-        let promise = Promise { conn: self.clone(), _own: own, _beyond: beyond };
+        let promise = Promise { conn: self.clone(), bytes, _own: own, _beyond: beyond };
         (!self.closed.get()).then_some(promise)
     }
 
@@ -500,9 +517,16 @@ fn count(budget: &Budget, counted: &Cell<usize>, now: usize) {
 /// Memory reserved for a reply in progress. It is released on drop.
 pub struct Promise {
     conn: Rc<Conn>,
+    bytes: usize,
     _own: Reservation,
     /// The share of the core's budget, unless the reply is small.
     _beyond: Option<Lease>,
+}
+
+impl Promise {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
 }
 
 impl Drop for Promise {
@@ -515,6 +539,7 @@ impl Drop for Promise {
 impl Drop for Conn {
     fn drop(&mut self) {
         self.admit.conns.update(|count| count - 1);
+        self.admit.account.count_connections(-1);
     }
 }
 

@@ -15,7 +15,7 @@ use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet, STUCK};
 use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use connection::{Checked, Connection, Port, UPLOAD_REFUSED, shown};
+use connection::{Checked, Connection, Port, shown};
 use habits::{Crowd, Habit};
 use memory::Node;
 use ringkv_base::prng::Prng;
@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The fewest and the most clients of each habit. `--commands` scales them.
-const CLIENTS: [(Habit, u64, u64); 8] = [
+const CLIENTS: [(Habit, u64, u64); 9] = [
     (Habit::Polite, 40, 60),
     (Habit::SlowSender, 1, 8),
     (Habit::SlowReader, 1, 3),
@@ -38,6 +38,7 @@ const CLIENTS: [(Habit, u64, u64); 8] = [
     (Habit::Subscribed, 40, 200),
     (Habit::Large, 4, 24),
     (Habit::Reconnecting, 4, 16),
+    (Habit::Taker, 8, 80),
 ];
 /// One of so many seeds has a cluster, which costs about five times as much.
 const CLUSTER_PART: u64 = 4;
@@ -71,6 +72,7 @@ impl Kind for Crowds {
         ("slow-sender", |set| set.0[Habit::SlowSender as usize] = false),
         ("subscribed", |set| set.0[Habit::Subscribed as usize] = false),
         ("blocked", |set| set.0[Habit::Blocked as usize] = false),
+        ("taker", |set| set.0[Habit::Taker as usize] = false),
         ("large", |set| set.0[Habit::Large as usize] = false),
         ("polite", |set| set.0[Habit::Polite as usize] = false),
         ("frozen", |set| set.0[Habit::Frozen as usize] = false),
@@ -170,7 +172,6 @@ fn serve(world: &World, nodes: &[Node], setup: &Setup<Crowds>, prng: &mut Prng, 
     for (what, metric) in [(SLOWED, "clients_slowed_total"), (CUT, "connections_cut_total")] {
         outcome.faults.insert(what.to_owned(), total(nodes, metric));
     }
-    outcome.faults.insert(UPLOAD_REFUSED.to_owned(), crowd.refused.get());
     outcome.timeline.extend(nodes.iter().flat_map(|node| node.describe(&heap)));
     if let Some(why) = failure.or_else(|| (crowd.present.get() > 0).then(|| "the crowd does not end".to_owned())) {
         return Err(why);

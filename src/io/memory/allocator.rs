@@ -55,6 +55,34 @@ thread_local! {
     // Without a destructor, so it can be used at any time and allocates nothing.
     static SPARE: [Spare; CLASSES] = const { [const { Spare { first: Cell::new(null_mut()), room: Cell::new(0) } }; CLASSES] };
     static KEEPS_SPARE: Cell<bool> = const { Cell::new(false) };
+    static GROWTH: Cell<Growth> = const { Cell::new(Growth { net_bytes: 0, largest_bytes: 0 }) };
+}
+
+/// Measures the large pieces that some work allocates on this thread.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Growth {
+    net_bytes: usize,
+    largest_bytes: usize,
+}
+
+impl Growth {
+    /// Adds what `work` allocates and frees.
+    pub fn during<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let outer = GROWTH.replace(*self);
+        let result = work();
+        *self = GROWTH.replace(outer);
+        result
+    }
+
+    /// About what the work holds. It may also have freed the pieces of others, so its largest piece counts in any case.
+    pub fn bytes(self) -> usize {
+        self.net_bytes.max(self.largest_bytes)
+    }
+
+    fn record(freed: usize, taken: usize) {
+        let Growth { net_bytes, largest_bytes } = GROWTH.get();
+        GROWTH.set(Growth { net_bytes: net_bytes.saturating_sub(freed).saturating_add(taken), largest_bytes: largest_bytes.max(taken) });
+    }
 }
 
 /// This thread keeps freed pieces from now on. For threads that live long: what they hold at their end is not given back.
@@ -75,6 +103,7 @@ unsafe impl GlobalAlloc for Large {
         // SAFETY: `System` has the same contract.
         let piece = unsafe { System.alloc(layout) };
         ledger::record(null_mut(), piece, layout.size());
+        Growth::record(0, layout.size());
         piece
     }
 
@@ -84,6 +113,7 @@ unsafe impl GlobalAlloc for Large {
         // SAFETY: as in `alloc`.
         let piece = unsafe { System.alloc_zeroed(layout) };
         ledger::record(null_mut(), piece, layout.size());
+        Growth::record(0, layout.size());
         piece
     }
 
@@ -91,6 +121,7 @@ unsafe impl GlobalAlloc for Large {
     #[inline(never)]
     unsafe fn dealloc(&self, piece: *mut u8, layout: Layout) {
         ledger::record(piece, null_mut(), 0);
+        Growth::record(layout.size(), 0);
         // SAFETY: as in `alloc`.
         unsafe { System.dealloc(piece, layout) }
     }
@@ -102,6 +133,7 @@ unsafe impl GlobalAlloc for Large {
         let new = unsafe { System.realloc(piece, layout, bytes) };
         if !new.is_null() {
             ledger::record(piece, new, bytes);
+            Growth::record(layout.size(), bytes);
         }
         new
     }
@@ -187,6 +219,17 @@ unsafe impl GlobalAlloc for BySize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn growth_counts_only_the_pieces_of_its_own_work() {
+        let mut growth = Growth::default();
+        growth.during(|| Growth::record(0, 5_000));
+        Growth::record(0, 1 << 30);
+        growth.during(|| (Growth::record(5_000, 9_000), Growth::record(0, 3_000)));
+        assert_eq!(growth.bytes(), 12_000);
+        growth.during(|| Growth::record(1 << 20, 0));
+        assert_eq!(growth.bytes(), 9_000);
+    }
 
     #[test]
     fn piece_keeps_its_bytes_and_alignment_when_it_changes_its_allocator() {

@@ -11,12 +11,11 @@
 use super::commands::{Commands, Ran};
 use super::draft::Draft;
 use super::transaction::{Outcome, Stop, Transaction};
-use crate::execution::program::{Program, Work};
+use crate::execution::program::{Portion, Work};
 use ringkv_command::db::{Class, CommandError, FIRST_SLICE};
 use ringkv_wire::resp::Answer;
 use std::cell::Cell;
 use std::ops::Range;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// Longer replies need a session, which counts their memory.
@@ -27,7 +26,7 @@ const WORK_MAX: u32 = 4 * FIRST_SLICE;
 const APART: &str = "ERR these commands cannot share a commit";
 
 struct Batch {
-    program: Rc<Program>,
+    portion: Portion,
     units: Vec<Range<usize>>,
     /// So many of the units are still in it.
     count: Cell<usize>,
@@ -41,8 +40,7 @@ impl Transaction {
     pub(super) async fn run_batch(&mut self, commands: &Commands<'_>, volume: u8) -> Result<(Ran, Outcome), Stop> {
         let &Commands { ref portion, units, number, is_resp3, .. } = commands;
         self.fetched.borrow_mut().guesses = portion.steps().any(|step| matches!(step.run, Work::Script(_)));
-        let batch =
-            Batch { program: portion.program.clone(), units: units.to_vec(), count: Cell::new(units.len()), number, volume, is_resp3 };
+        let batch = Batch { portion: portion.clone(), units: units.to_vec(), count: Cell::new(units.len()), number, volume, is_resp3 };
         // A batch is taken apart instead of running long.
         self.ignores_cuts = true;
         self.compute(move |draft| batch.run(draft)).await
@@ -80,7 +78,7 @@ impl Batch {
     /// Returns whether all its commands have succeeded.
     fn run_unit(&self, draft: &mut Draft<'_>, unit: Range<usize>, ran: &mut Ran) -> bool {
         let (shared, mut has_run) = (&draft.databases.shared, true);
-        for step in self.program.steps(unit) {
+        for step in self.portion.program().steps(unit) {
             let answer = &mut Answer { out: &mut ran.replies, is_resp3: self.is_resp3 };
             has_run &= draft.with(self.volume, |db| shared.run_step(db, self.volume, step, answer)).is_ok();
             draft.ran.looked(step.args, draft.looks);

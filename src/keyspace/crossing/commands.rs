@@ -5,7 +5,7 @@ use super::draft::Draft;
 use super::messages::Wishes;
 use super::transaction::{Outcome, Stop, Transaction};
 use crate::execution::program::{Portion, Step, Work};
-use crate::execution::run::{is_nothing, note_misses};
+use crate::execution::run::{HasRoom, is_nothing, lacks_room, note_misses};
 use crate::execution::yielder::Yielder;
 use crate::places::{VolumeSet, is_strict};
 use crate::volumes::Volumes;
@@ -40,6 +40,7 @@ pub struct Commands<'a> {
     pub watched: &'a [(u8, Vec<u8>)],
     /// Asked once they are. If it says true, nothing runs.
     pub is_lost: &'a dyn Fn() -> bool,
+    pub has_room: HasRoom<'a>,
     /// Set for a batch of several clients: the steps of each command or transaction. See `batch`.
     pub units: &'a [Range<usize>],
 }
@@ -47,7 +48,8 @@ pub struct Commands<'a> {
 impl Commands<'_> {
     /// One command without a client.
     pub fn one(number: u8, step: Step<'_>) -> Commands<'static> {
-        Commands { portion: Portion::of(&[step]), number, is_resp3: false, client: 0, watched: &[], is_lost: &|| false, units: &[] }
+        let portion = Portion::of(&[step]);
+        Commands { portion, number, is_resp3: false, client: 0, watched: &[], is_lost: &|| false, has_room: &|_| true, units: &[] }
     }
 }
 
@@ -72,6 +74,9 @@ impl Crossing {
     pub async fn run(self: &Rc<Crossing>, commands: &Commands<'_>, mode: Mode, wishes: Wishes) -> Result<Option<Ran>, Stop> {
         let each_try = async |transaction: &mut Transaction| {
             let Some((ran, outcome)) = transaction.run(commands).await? else { return Ok(None) };
+            if lacks_room(commands.has_room, ran.replies.len()) {
+                return Err(Stop::NoRoom(ran.replies.len()));
+            }
             if transaction.visited.len() > 1 && ran.emptied.is_empty() {
                 self.tally.borrow_mut().count(
                     commands.number,

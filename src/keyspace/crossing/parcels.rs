@@ -27,6 +27,8 @@ use std::rc::Rc;
 
 /// A host has a row's bytes in its log and in its tables for a while.
 const STORED_TIMES: u64 = 2;
+/// The allocator may keep so much of the values that went into a row. The row's copies cannot use that memory.
+const FREED_BYTES_MAX: usize = 8 << 20;
 
 /// The pieces that were logged ahead, for each row of a commit. Dropping it deletes those that no commit has taken.
 pub(super) struct Ahead {
@@ -70,6 +72,9 @@ impl Crossing {
         for parcel in shares.into_iter().flat_map(|share| share.into_parcels(self.databases.shared.parcel_bytes())) {
             parcel.encode(&mut bytes);
             self.common.io.yield_now().await;
+        }
+        if bytes.len() > FREED_BYTES_MAX {
+            ringkv_io::host::give_memory_back();
         }
         Delivery { line, number: 0, owner, by, bytes: bytes.into() }
     }

@@ -52,7 +52,7 @@ impl Tally {
     pub(super) fn count(&mut self, number: u8, portion: &Portion, units: &[Range<usize>], mode: Mode, keys: Args<'_>) {
         let (shared, whole) = (prefix_of(keys.iter()), [portion.range.clone()]);
         for unit in if units.is_empty() { &whole } else { units } {
-            let (mut steps, mut named) = (portion.program.steps(unit.clone()), Vec::new());
+            let (mut steps, mut named) = (portion.program().steps(unit.clone()), Vec::new());
             // In a batch, only the keys that a command names can be told from those of the others.
             if shared.is_empty() && units.len() > 1 {
                 steps.clone().for_each(|step| step.for_each_key(|key| named.push(key)));

@@ -48,6 +48,8 @@ pub enum Stop {
     /// `Transaction::repeat` tries again.
     Again,
     TooLarge,
+    /// There is no memory for a reply of this length.
+    NoRoom(usize),
     /// The error reply for the client.
     Refused(String),
     Failed(EngineError),
@@ -69,6 +71,7 @@ impl Stop {
                  This one writes more, or has run into another bound. Nothing of it has happened",
                 CROSSING_BYTES_MAX >> 20
             ),
+            Stop::NoRoom(bytes) => format!("TRYAGAIN there is no memory for a reply of {bytes} bytes"),
             Stop::Refused(text) => text.clone(),
             Stop::Failed(error) => storage_error(error),
         }
@@ -449,7 +452,7 @@ impl Transaction {
             crossing.ask_all(self.visited.iter().map(busy)).await;
         }
         loop {
-            match running.resume() {
+            match running.resume_within(&crossing.common.admit.account) {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(crossing.common.io.now())) => {
                     return Err(Stop::Refused(TOO_SLOW.to_owned()));
                 }

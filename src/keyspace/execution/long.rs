@@ -9,7 +9,7 @@ use crate::execution::computed::Computed;
 use crate::execution::pins::Pins;
 use crate::execution::program::{Portion, Work};
 use crate::execution::queue::TicketGuard;
-use crate::execution::run::{Attempt, Barred, Retry, RunError, TOO_SLOW};
+use crate::execution::run::{Attempt, Barred, HasRoom, Retry, RunError, TOO_SLOW, lacks_room};
 use crate::execution::scripting::Ended;
 use crate::execution::turns::Held;
 use crate::execution::view::Guard;
@@ -24,8 +24,10 @@ use ringkv_command::db::{Done, Space, Writes};
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::stress::{self, Path, Size};
 use ringkv_engine::EngineError;
+use ringkv_io::allocator::Growth;
 use ringkv_io::signal::race;
 use ringkv_io::{Boxed, Class};
+use ringkv_runtime::flow::account::Account;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::RefCell;
@@ -43,6 +45,7 @@ pub(crate) struct CommandCoroutine<T: 'static> {
     coroutine: Coroutine<(), Want, T, DefaultStack>,
     /// Set to an error reply to make the command stop.
     pub ended: Ended,
+    growth: Growth,
 }
 
 impl<T> CommandCoroutine<T> {
@@ -52,11 +55,18 @@ impl<T> CommandCoroutine<T> {
         let coroutine = Coroutine::with_stack(DefaultStack::new(STACK_BYTES)?, move |inner: &corosensei::Yielder<(), Want>, ()| {
             run(&Yielder { inner, ended: &to_end })
         });
-        Ok(CommandCoroutine { coroutine, ended })
+        Ok(CommandCoroutine { coroutine, ended, growth: Growth::default() })
     }
 
     pub(crate) fn resume(&mut self) -> CoroutineResult<Want, T> {
         self.coroutine.resume(())
+    }
+
+    /// The same for a client's command. The caches make room for the reply and the writes that it has built so far.
+    pub(crate) fn resume_within(&mut self, account: &Account) -> CoroutineResult<Want, T> {
+        let result = self.growth.during(|| self.coroutine.resume(()));
+        account.make_room(self.growth.bytes());
+        result
     }
 }
 
@@ -112,21 +122,21 @@ impl DatabasePart {
     /// for a while after that.
     ///
     /// # Errors
-    /// Nothing was committed. The only `Retry` is `Barred::Foreign`.
+    /// Nothing was committed. A `Retry` is `Barred::Foreign` or `Room`.
     pub async fn run_long(
         self: &Rc<DatabasePart>,
         program: Portion,
         (is_alone, is_resp3): (bool, bool),
         guard: Guard,
-        is_lost: &dyn Fn() -> bool,
+        (is_lost, has_room): (&dyn Fn() -> bool, HasRoom<'_>),
     ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
         let has_script = program.steps().any(|step| matches!(step.run, Work::Script(_)));
         let locks = Box::pin(self.lock_for_long(is_alone, has_script)).await.map_err(RunError::Failed)?;
         if is_lost() {
             return Ok(None);
         }
-        let done = self.run_in_slices(program, is_resp3, guard, locks).await.map_err(RunError::Failed)?;
-        done.map(Some).ok_or(RunError::Retry(Retry::Barred(Barred::Foreign)))
+        let done = self.run_in_slices(program, is_resp3, guard, has_room, locks).await.map_err(RunError::Failed)?;
+        done.map(Some).map_err(RunError::Retry)
     }
 
     /// A script queues for the Lua machine first, so the writers of its database go on meanwhile. If the database is locked when its turn
@@ -149,14 +159,14 @@ impl DatabasePart {
         }
     }
 
-    /// Returns `None` if the commands have met a key of another partition.
     async fn run_in_slices(
         self: &Rc<DatabasePart>,
         program: Portion,
         is_resp3: bool,
         guard: Guard,
+        has_room: HasRoom<'_>,
         LongLocks { quiet, machine }: LongLocks,
-    ) -> Result<Option<(Receipt, Vec<u8>)>, EngineError> {
+    ) -> Result<Result<(Receipt, Vec<u8>), Retry>, EngineError> {
         let io = self.io();
         let mut attempt = Attempt::new(self);
         attempt.guard = guard;
@@ -179,7 +189,7 @@ impl DatabasePart {
         }
         let mut built_bytes = 0;
         let (computed, answers) = loop {
-            match running.resume() {
+            match running.resume_within(&self.shared.common.admit.account) {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
                     return Err(EngineError::Stopped(TOO_SLOW.to_owned()));
                 }
@@ -195,9 +205,10 @@ impl DatabasePart {
         };
         drop((running, machine));
         let mut computed = match computed {
+            Ok(_) if lacks_room(has_room, answers.len()) => return Ok(Err(Retry::Room(answers.len()))),
             Ok(computed) => computed,
             Err(RunError::Failed(error)) => return Err(error),
-            Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(None),
+            Err(RunError::Retry(foreign @ Retry::Barred(Barred::Foreign))) => return Ok(Err(foreign)),
             Err(_) => return Err(EngineError::Overloaded),
         };
         let mut committed = self.commit_when_possible(&mut computed, now_ms).await;
@@ -209,7 +220,7 @@ impl DatabasePart {
             let ending = unfinished.end(storing, computed.writes, quiet);
             if is_noted { drop(io.spawn(Class::Foreground, ending)) } else { ending.await }
         }
-        Ok(Some((committed?.receipt, answers)))
+        Ok(Ok((committed?.receipt, answers)))
     }
 
     /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released

@@ -146,10 +146,17 @@ impl Program {
     }
 }
 
+impl AsRef<Program> for Program {
+    fn as_ref(&self) -> &Program {
+        self
+    }
+}
+
 /// Some steps of a program.
 #[derive(Clone)]
 pub struct Portion {
-    pub program: Rc<Program>,
+    /// The program, or the job that has it.
+    pub source: Rc<dyn AsRef<Program>>,
     pub range: Range<usize>,
 }
 
@@ -159,10 +166,14 @@ impl Portion {
         let (words, bytes) = steps.first().map_or((0, 0), |step| (step.args.len(), step.args.span_bytes()));
         let mut program = Program::with_capacity(steps.len(), words, bytes);
         steps.iter().for_each(|step| program.push(step.run, step.args.iter()));
-        Portion { range: 0..program.len(), program: Rc::new(program) }
+        Portion { range: 0..program.len(), source: Rc::new(program) }
+    }
+
+    pub fn program(&self) -> &Program {
+        (*self.source).as_ref()
     }
 
     pub fn steps(&self) -> impl ExactSizeIterator<Item = Step<'_>> + Clone {
-        self.program.steps(self.range.clone())
+        self.program().steps(self.range.clone())
     }
 }

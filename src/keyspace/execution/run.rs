@@ -11,7 +11,7 @@ use crate::execution::view::{Guard, View, Visibility};
 use crate::execution::yielder::Yielder;
 use crate::figures::{Looks, RunCounts};
 use crate::shared::{BEHIND_PAUSE, Shared};
-use ringkv_base::limits::{CHUNK_BYTES, ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, CONNECTION_OUT_BYTES_FREE, ELEMENT_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::WallMs;
 use ringkv_command::ahead::find_leaves;
@@ -161,7 +161,7 @@ impl Attempt {
                 database.io().sleep(BEHIND_PAUSE).await;
                 return Ok(0);
             }
-            Retry::Yield | Retry::Barred(Barred::Foreign) => unreachable!("such a command runs in another way"),
+            Retry::Yield | Retry::Room(_) | Retry::Barred(Barred::Foreign) => unreachable!("such a command runs in another way"),
         }
         Ok(1)
     }
@@ -223,6 +223,8 @@ pub enum Retry {
     Backoff,
     /// Wait for the long script that runs on the core's Lua machine.
     Machine,
+    /// Wait for memory for a reply of this length.
+    Room(usize),
     Barred(Barred),
 }
 
@@ -256,6 +258,20 @@ pub fn storage_error(error: &EngineError) -> String {
         EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) || why.starts_with("BUSY ") || why == TOO_SLOW => why.clone(),
         other => format!("MISCONF {other}"),
     }
+}
+
+/// Asked before a commit: whether there is memory for replies of this length.
+pub type HasRoom<'a> = &'a dyn Fn(usize) -> bool;
+
+/// A reply of up to this length always has room.
+#[inline]
+pub fn free_reply_bytes() -> usize {
+    stress::size(Size::Reply, CONNECTION_OUT_BYTES_FREE)
+}
+
+#[inline]
+pub fn lacks_room(has_room: HasRoom<'_>, bytes: usize) -> bool {
+    bytes > free_reply_bytes() && !has_room(bytes)
 }
 
 /// Whether a reply is null: the command found nothing to take.
@@ -322,6 +338,20 @@ impl DatabasePart {
         attempt: &Attempt,
         answer: &mut Answer<'_>,
     ) -> Result<Receipt, RunError> {
+        self.run_if(&|_| true, steps, attempt, answer)
+    }
+
+    /// `run` that commits only if the replies have room.
+    ///
+    /// # Errors
+    /// As `run`.
+    pub fn run_if<'a>(
+        self: &Rc<DatabasePart>,
+        has_room: HasRoom<'_>,
+        steps: impl ExactSizeIterator<Item = Step<'a>> + Clone,
+        attempt: &Attempt,
+        answer: &mut Answer<'_>,
+    ) -> Result<Receipt, RunError> {
         // Each step costs at least one lookup.
         if steps.len() > FIRST_SLICE as usize || attempt.pins.borrow().bytes() > attempt.bytes_max {
             return Err(RunError::Retry(Retry::Yield));
@@ -330,6 +360,7 @@ impl DatabasePart {
         let done = self.compute(steps, attempt, None, answer).and_then(|computed| match computed.writes.len() {
             // A blocked client must be served right after the write that it waits for, before the next command runs.
             _ if attempt.bundle == Some(Bundle::Writes) && self.is_awaited(&computed.writes) => Err(RunError::Retry(Retry::Yield)),
+            _ if lacks_room(has_room, answer.out.len() - begun) => Err(RunError::Retry(Retry::Room(answer.out.len() - begun))),
             0..=WRITTEN_AT_ONCE if !self.needs_several_records(&computed.writes) => Ok(self.commit(&computed, attempt.now_ms)?),
             _ => Err(RunError::Retry(Retry::Yield)),
         });

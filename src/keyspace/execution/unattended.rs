@@ -3,7 +3,7 @@
 use crate::database::DatabasePart;
 use crate::execution::program::{Portion, Program, Step, Work};
 pub use crate::execution::run::LOADS_MAX;
-use crate::execution::run::{Attempt, Barred, Bundle, Retry, RunError, storage_error};
+use crate::execution::run::{Attempt, Barred, Bundle, Retry, RunError, free_reply_bytes, storage_error};
 use crate::execution::view::Guard;
 pub use crate::messages::forwarded::{Forwarded, Replies};
 use crate::messages::forwarded::{may_write, steps_of};
@@ -11,6 +11,8 @@ use ringkv_command::db::{CommandError, FIRST_SLICE};
 use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_command::words::row_of;
 use ringkv_engine::{EngineError, PREFETCH_MAX};
+use ringkv_runtime::conn::move_behind;
+use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
@@ -37,6 +39,12 @@ fn end_of_bundle(job: &Forwarded, at: usize) -> usize {
     let is_short = |row: &CommandSpec| row.is_quick && matches!(row.how, How::Run(_)) || matches!(row.how, How::Eval) && may_write(row);
     let is_alike = |row: &&&CommandSpec| is_short(row) && may_write(row) == may_write(job.rows[at]);
     at + job.rows[at..].iter().take(PREFETCH_MAX).take_while(is_alike).count()
+}
+
+/// Leaves a unit to the sender of its job.
+fn leave(replies: &mut Replies, why: &Retry) -> Result<(), EngineError> {
+    replies.wanted = if let Retry::Room(bytes) = why { *bytes } else { 0 };
+    Ok(())
 }
 
 impl DatabasePart {
@@ -120,6 +128,11 @@ impl DatabasePart {
         replies.begin_unit(&unit);
         if let Err(error) = self.try_range(job, steps_of(&unit), &attempt, replies) {
             replies.bytes.truncate(at);
+            if let RunError::Retry(Retry::Room(bytes)) = error
+                && bytes > job.reply_bytes_max()
+            {
+                replies.wanted = bytes;
+            }
             let crosses = matches!(error, RunError::Retry(Retry::Barred(barred)) if barred == Barred::Foreign || !is_simple);
             return Err(if crosses && self.is_spread() { Halt::Crosses } else { Halt::Waits });
         }
@@ -190,8 +203,18 @@ impl DatabasePart {
         replies: &mut Replies,
     ) -> Result<(), RunError> {
         self.room.is_untouched.set(job.is_untouched);
-        let ran = self.run(job.program.steps(range), attempt, &mut Answer { out: &mut replies.bytes, is_resp3: job.is_resp3 });
+        let has_room = |bytes: usize| {
+            // The commands of a bundle may have different clients.
+            let others = if attempt.ends.is_some() { attempt.ran.get().saturating_sub(1) } else { 0 };
+            let may_stay = || !self.engine().has_journal() || self.shared.common.admit.account.fits(Stage::JobReply, bytes);
+            bytes.saturating_sub(others * free_reply_bytes()) <= job.reply_bytes_max() && (job.rows.is_empty() || may_stay())
+        };
+        let ran =
+            self.run_if(&has_room, job.program.steps(range), attempt, &mut Answer { out: &mut replies.bytes, is_resp3: job.is_resp3 });
         self.room.is_untouched.set(false);
+        if matches!(ran, Err(RunError::Retry(Retry::Room(_)))) {
+            replies.bytes.shrink_to_fit();
+        }
         ran.map(|receipt| replies.receipt = replies.receipt.and(receipt))
     }
 
@@ -227,18 +250,20 @@ impl DatabasePart {
                 if loads > LOADS_MAX { Err(RunError::Retry(Retry::Yield)) } else { self.try_range(job, range.clone(), running, replies) };
             match tried {
                 Ok(()) => break began,
-                Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(()),
+                Err(RunError::Retry(retry @ (Retry::Barred(Barred::Foreign) | Retry::Room(_)))) => return leave(replies, &retry),
                 Err(RunError::Failed(error)) => return Err(error),
                 Err(RunError::Retry(Retry::Yield)) => {
                     drop(attempt);
                     let steps: Vec<Step<'_>> = job.program.steps(range.clone()).collect();
-                    match self.run_long(Portion::of(&steps), (false, job.is_resp3), guard, &is_swapped).await {
+                    let has_room = |bytes| bytes <= job.reply_bytes_max();
+                    match self.run_long(Portion::of(&steps), (false, job.is_resp3), guard, (&is_swapped, &has_room)).await {
                         Ok(Some((receipt, mut bytes))) => {
-                            replies.bytes.append(&mut bytes);
+                            move_behind(&mut replies.bytes, &mut bytes);
                             replies.receipt = replies.receipt.and(receipt);
                             break began;
                         }
-                        Ok(None) | Err(RunError::Retry(_)) => return Ok(()),
+                        Ok(None) => return Ok(()),
+                        Err(RunError::Retry(retry)) => return leave(replies, &retry),
                         Err(RunError::Failed(error)) => return Err(error),
                     }
                 }

@@ -28,6 +28,8 @@ pub struct Forwarded {
     pub sees_newest: bool,
     /// The transaction is a client's, so `maxmemory` may refuse it. The session's own part may not know that the database is full.
     pub is_limited: bool,
+    /// The sender has no room for a longer reply. Such a unit does not run: see `Replies::wanted`.
+    pub allowance: Option<usize>,
 }
 
 pub(crate) fn may_write(row: &CommandSpec) -> bool {
@@ -53,6 +55,11 @@ impl Forwarded {
         self.program.push(work_of(row, user), args.iter());
         self.rows.push(row);
         self.writes |= may_write(row);
+    }
+
+    #[inline]
+    pub fn reply_bytes_max(&self) -> usize {
+        self.allowance.unwrap_or(usize::MAX)
     }
 
     /// The same without commands.
@@ -118,6 +125,8 @@ pub struct Replies {
     pub receipt: Receipt,
     /// The error reply to a transaction that has not run, because the database is full.
     pub refusal: Option<String>,
+    /// The length of the next unit's reply, if that exceeds `Forwarded::allowance`. Otherwise 0.
+    pub wanted: usize,
 }
 
 impl Replies {

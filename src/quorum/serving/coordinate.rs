@@ -11,10 +11,10 @@
 use crate::cluster::Cluster;
 use crate::serving::replicate::{AsAsked, Incoming, key_at};
 use crate::serving::requests::{
-    ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, Gathered, HINT_BIT, Machine, NOBODY,
+    ASK_BIT, ATTEMPT_MASK, Answered, AsRead, Asked, Asker, Asking, Begin, BeginPut, CLOCK_BIT, Detail, HINT_BIT, Machine, NOBODY,
     RUNNING_MAX, Requests, Running, Stored, Then, What, frame_id, request_of_frame,
 };
-use ringkv_base::limits::{CHUNK_BYTES, CORE_REQUESTS_MAX};
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, CORE_REQUESTS_MAX};
 use ringkv_base::record::{Body, Kind, Record};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::get::{Get, GetStart};
@@ -23,6 +23,7 @@ use ringkv_cluster::coordinator::{Effect, From, Outcome, Turn};
 use ringkv_cluster::topology::Topology;
 use ringkv_io::within;
 use ringkv_peers::links::{At, Link};
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
 use ringkv_wire::peer::{Head, Message, OwnedCell, Place, Refusal, Road, encode};
@@ -262,9 +263,15 @@ impl Requests {
         let deadline = running.deadline;
         let durability = cluster.namespace_durability(running.namespace).unwrap_or_default();
         let now_ms = cluster.now_ms();
-        let machine = &mut running.machine;
+        let (machine, then, gathered) = (&mut running.machine, &running.then, &mut running.gathered);
         let peeked = cluster.engine.peek(key, |cell, settled| {
             if full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
+                return false;
+            }
+            if let Some(Record { body: Body::Bytes(value), .. }) = cell.filter(|_| full)
+                && !has_room(cluster, (then, gathered), value.len())
+            {
+                // `hear` decides what becomes of the get.
                 return false;
             }
             let cell = ringkv_cluster::replica::Replica::shown(cell.copied(), now_ms, || cluster.absent(&place));
@@ -298,8 +305,7 @@ impl Requests {
             (Then::Reply { ticket, told, held }, Machine::Get(get)) if outcome == Outcome::Read => {
                 let asked = AsRead { told, levels: running.levels, namespace: running.namespace, deadline: running.deadline };
                 let key = &running.bytes[..running.key_len];
-                let gathered = running.gathered.take();
-                cluster.show_gathered(Gathered { ticket, held, gathered }, asked, key, get.cell());
+                cluster.show_gathered((ticket, held), asked, key, get.cell());
             }
             (Then::Reply { ticket, held, .. }, machine) => {
                 if let Machine::Put(_) = machine {
@@ -444,24 +450,10 @@ impl Requests {
     }
 
     fn on_own(&self, cluster: &Rc<Cluster>, id: RequestId, from: From, message: &Message<'_>) {
-        // A large value needs a memory reservation before it is kept. Without one, the answer counts as a refusal for overload.
-        if let Message::ReadFull { cell: Ok(cell) } = message
-            && let Body::Bytes(bytes) = cell.body
-            && bytes.len() > CHUNK_BYTES
-            && !self.has_room_for(id, bytes.len())
-        {
-            let message = Message::Refused { why: Refusal::Overloaded };
-            return self.drive(cluster, id, |machine, turn| on_message(machine, turn, from, &message));
-        }
-        self.drive(cluster, id, |machine, turn| on_message(machine, turn, from, message));
-    }
-
-    fn has_room_for(&self, id: RequestId, bytes: usize) -> bool {
-        let mut slots = self.slots.borrow_mut();
-        let Some(slot) = slots.get_mut(id.slot as usize).filter(|slot| slot.generation == id.generation) else { return true };
-        let Some(running) = &mut slot.running else { return true };
-        running.gathered = self.gathered.try_take(bytes);
-        running.gathered.is_some()
+        let Some(mut running) = self.take(id) else { return };
+        let mut out = self.spare.take();
+        hear(cluster, &mut running, from, message, &mut out);
+        self.carry_out(cluster, id, running, out);
     }
 
     /// Handles a delayed answer of this core's own replica, which waited for the log or for a disk read.
@@ -539,6 +531,39 @@ impl Requests {
 /// Whether this core is itself the replica. Another core of this node is reached over a link, like any remote core.
 fn is_here(cluster: &Cluster, running: &Running, to: u64) -> bool {
     to == cluster.me && cluster.owner(running.token) == cluster.core()
+}
+
+/// Whether a get may keep a value of this length. It reserves the memory.
+#[inline]
+fn has_room(cluster: &Cluster, (then, gathered): (&Then, &mut Option<Lease>), bytes: usize) -> bool {
+    let is_covered = || matches!(then, Then::Reply { ticket, held, .. } if bytes <= held.covered(ticket));
+    if bytes <= CONNECTION_OUT_BYTES_FREE || is_covered() || gathered.as_ref().is_some_and(|lease| bytes <= lease.bytes()) {
+        return true;
+    }
+    *gathered = None;
+    *gathered = cluster.admit.account.holder(Stage::Load).try_reserve(bytes);
+    gathered.is_some()
+}
+
+/// Passes a replica's reply to its request. A value without room counts as a refusal, and a client's get begins again when it has room.
+#[inline]
+fn hear(cluster: &Rc<Cluster>, running: &mut Running, from: From, message: &Message<'_>, out: &mut Vec<Effect>) {
+    let bytes = if let Message::ReadFull { cell: Ok(Record { body: Body::Bytes(value), .. }) } = message { value.len() } else { 0 };
+    if has_room(cluster, (&running.then, &mut running.gathered), bytes) {
+        return cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, message));
+    }
+    match std::mem::replace(&mut running.then, Then::Nothing) {
+        Then::Reply {
+            ticket: ticket @ Ticket { origin: Origin::Connection(_) | Origin::Core { .. }, .. },
+            told: told @ Detail::Value,
+            ..
+        } => {
+            let asked = AsRead { told, levels: running.levels, namespace: running.namespace, deadline: running.deadline };
+            cluster.repeat_get(ticket, asked, &running.bytes[..running.key_len], bytes);
+        }
+        other => running.then = other,
+    }
+    cluster.turn(out, |turn| on_message(&mut running.machine, turn, from, &Message::Refused { why: Refusal::Overloaded }));
 }
 
 /// Refuses a request because too many are in flight.

@@ -4,8 +4,8 @@
 //! `perform`, which calls this module for each step. A get at ONE of a key that this node owns is answered locally.
 
 use crate::cluster::Cluster;
-use crate::serving::requests::{AsRead, Begin, BeginPut, Detail, Gathered, OnBehalf, Stored, Then, Waiting};
-use ringkv_base::limits::CHUNK_BYTES;
+use crate::serving::requests::{AsRead, Begin, BeginPut, Detail, OnBehalf, Stored, Then, Waiting};
+use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{Levels, Outcome};
@@ -18,7 +18,7 @@ use ringkv_runtime::flow::pace;
 use ringkv_runtime::mailbox::Mail;
 use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply};
 use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_wire::command::{Command, ErrorCode, LevelsAsked, PutItem, Reply, Request, TTL_NEVER};
+use ringkv_wire::command::{Command, ErrorCode, LevelsAsked, PutItem, Request, TTL_NEVER};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, decode_request, encode_request};
 use ringkv_wire::peer::OwnedCell;
@@ -68,54 +68,64 @@ impl Cluster {
         deadline: Mono,
     ) {
         let what = Begin { namespace: request.namespace, token, key, levels: self.levels(request), deadline };
-        if let Some(then) = self.reply_then(ticket, told, OnBehalf { _room: room, ..OnBehalf::default() }) {
+        if let Some(then) = self.reply_then(ticket, told, OnBehalf { room, ..OnBehalf::default() }) {
             self.requests.begin_get(self, &what, then);
         }
     }
 
-    /// Answers a get with the result from its replicas. A large value first waits for space on the connection. If the client is on another
-    /// core, that core is told to reserve the space and repeat the get.
-    pub(crate) fn show_gathered(self: &Rc<Cluster>, gathered: Gathered, asked: AsRead, key: &[u8], cell: Option<Record<'_>>) {
-        let Gathered { ticket, held, gathered } = gathered;
+    /// Answers a get with the result from its replicas, or repeats it if the client's connection has no room for that.
+    pub(crate) fn show_gathered(
+        self: &Rc<Cluster>,
+        (ticket, held): (Ticket, OnBehalf),
+        asked: AsRead,
+        key: &[u8],
+        cell: Option<Record<'_>>,
+    ) {
         let now_ms = self.now_ms();
         let reply = match asked.told {
             Detail::Ttl => Some(ttl_reply(cell.as_ref(), now_ms)),
             _ => value_reply(cell.as_ref(), now_ms),
         };
         let bytes = reply.as_ref().map_or(0, value_bytes);
-        match (&ticket.origin, reply, cell) {
-            (Origin::Connection(_), Some(_), Some(cell)) if bytes > CHUNK_BYTES => {
+        match (&ticket.origin, reply) {
+            (Origin::Connection(conn), Some(reply)) if bytes > held.covered(&ticket).max(CONNECTION_OUT_BYTES_FREE) => {
                 drop(held);
-                let cluster = self.clone();
-                let cell = OwnedCell::new(&cell);
-                drop(self.io.spawn(Class::Foreground, async move {
-                    let _gathered = gathered;
-                    match cluster.room_for(&ticket, bytes, asked.deadline).await {
-                        Err((code, why)) => cluster.fail(&ticket, code, why),
-                        Ok(_room) => {
-                            let reply = value_reply(Some(&cell.as_cell()), cluster.now_ms()).unwrap_or(Reply::Absent);
-                            cluster.answer(&ticket, &reply);
-                        }
-                    }
-                    cluster.admit.end();
-                }));
-                return;
+                let Some(_lease) = conn.try_cover(bytes) else { return self.repeat_get(ticket, asked, key, bytes) };
+                self.answer(&ticket, &reply);
+                conn.recount();
             }
-            (&Origin::Core { core, ticket: number, room }, Some(_), _) if bytes > room => {
-                let levels = LevelsAsked { read: Some(asked.levels.read), write: Some(asked.levels.write) };
-                let left_ms = asked.deadline.since(self.io.now()).as_millis().max(1);
-                let deadline_ms = u32::try_from(left_ms).unwrap_or(u32::MAX);
-                let request = Request { deadline_ms, namespace: asked.namespace, levels, command: Command::Get { key } };
-                let mut frame = Vec::new();
-                encode_request(&mut frame, 0, &request);
-                let form = Form::from(&request);
-                let body = frame.split_off(HEADER_BYTES);
-                self.mailbox.send(usize::from(core), Mail::NeedsRoom { ticket: number, bytes, form, body });
-            }
-            (_, Some(reply), _) => self.answer(&ticket, &reply),
-            (_, None, _) => self.fail(&ticket, ErrorCode::BadRequest, "that key holds no string"),
+            (Origin::Core { room, .. }, Some(_)) if bytes > *room => return self.repeat_get(ticket, asked, key, bytes),
+            (_, Some(reply)) => self.answer(&ticket, &reply),
+            (_, None) => self.fail(&ticket, ErrorCode::BadRequest, "that key holds no string"),
         }
         self.admit.end();
+    }
+
+    /// Begins an admitted get again once its connection has room for `bytes`. So no value waits in memory for a slow reader.
+    pub(crate) fn repeat_get(self: &Rc<Cluster>, ticket: Ticket, asked: AsRead, key: &[u8], bytes: usize) {
+        let AsRead { told, levels, namespace, deadline } = asked;
+        if let Origin::Core { core, ticket, .. } = ticket.origin {
+            let levels = LevelsAsked { read: Some(levels.read), write: Some(levels.write) };
+            let deadline_ms = u32::try_from(deadline.since(self.io.now()).as_millis().max(1)).unwrap_or(u32::MAX);
+            let (request, mut frame) = (Request { deadline_ms, namespace, levels, command: Command::Get { key } }, Vec::new());
+            encode_request(&mut frame, 0, &request);
+            let (form, body) = (Form::from(&request), frame.split_off(HEADER_BYTES));
+            self.mailbox.send(usize::from(core), Mail::NeedsRoom { ticket, bytes, form, body });
+            return self.admit.end();
+        }
+        let (cluster, key, kept) = (self.clone(), key.to_vec(), self.keep(&ticket, key.len()));
+        drop(self.io.spawn(Class::Foreground, async move {
+            match cluster.room_for(&ticket, bytes, deadline).await {
+                Ok(room) => {
+                    let what = Begin { namespace, token: token_of(&key), key: &key, levels, deadline };
+                    cluster.requests.begin_get(&cluster, &what, Then::Reply { ticket, told, held: OnBehalf { _request: kept, room } });
+                }
+                Err((code, why)) => {
+                    cluster.fail(&ticket, code, why);
+                    cluster.admit.end();
+                }
+            }
+        }));
     }
 
     pub fn coordinate_write(self: &Rc<Cluster>, ticket: Ticket, request: &Request<'_>, token: Token, deadline: Mono) {

@@ -9,8 +9,8 @@ use ringkv_cluster::coordinator::put::Put;
 use ringkv_cluster::coordinator::{Effect, Levels, Outcome};
 use ringkv_io::signal::Signal;
 use ringkv_runtime::conn::{Kept, Promise};
-use ringkv_runtime::flow::budget::{Budget, Reservation};
-use ringkv_runtime::ticket::{RequestId, Ticket};
+use ringkv_runtime::flow::account::Lease;
+use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
 use ringkv_wire::peer::{Head, OwnedCell, Place};
 use ringkv_wire::peer_moves::MoveMessage;
 use ringkv_wire::peer_repair::RepairMessage;
@@ -118,18 +118,21 @@ pub(crate) struct AsRead {
     pub deadline: Mono,
 }
 
-/// Whom the answer to a get is for, and what is held until it is given.
-pub(crate) struct Gathered {
-    pub ticket: Ticket,
-    pub held: OnBehalf,
-    pub gathered: Option<Reservation>,
-}
-
 /// What is held on behalf of a client until its answer is made; given back when dropped.
 #[derive(Default)]
 pub(crate) struct OnBehalf {
     pub _request: Option<Kept>,
-    pub _room: Option<Promise>,
+    pub room: Option<Promise>,
+}
+
+impl OnBehalf {
+    /// The bytes of a reply for which the client's connection has room.
+    pub(crate) fn covered(&self, ticket: &Ticket) -> usize {
+        match ticket.origin {
+            Origin::Core { room, .. } => room,
+            _ => self.room.as_ref().map_or(0, Promise::bytes),
+        }
+    }
 }
 
 /// A task that waits for a request.
@@ -138,7 +141,7 @@ pub struct Waiting {
     outcome: Cell<Option<Outcome>>,
     pub(crate) cell: RefCell<Option<OwnedCell>>,
     /// Of a large one, for as long as this lives.
-    pub(crate) gathered: Cell<Option<Reservation>>,
+    pub(crate) gathered: Cell<Option<Lease>>,
     done: Signal,
 }
 
@@ -177,7 +180,7 @@ pub(crate) struct Running {
     pub(crate) deadline: Mono,
     pub(crate) then: Then,
     /// For a large value that was gathered.
-    pub(crate) gathered: Option<Reservation>,
+    pub(crate) gathered: Option<Lease>,
 }
 
 impl Running {
@@ -306,8 +309,6 @@ pub struct Requests {
     pub(crate) lingering: RefCell<VecDeque<RequestId>>,
     pub(crate) clocks: RefCell<Clocks<Asker>>,
     pub(crate) asked: Cell<bool>,
-    /// Values of gets that are being gathered.
-    pub(crate) gathered: Rc<Budget>,
     pub(crate) asks: RefCell<Asks>,
     pub(crate) began: Signal,
     pub(crate) spare: RefCell<Vec<Effect>>,
@@ -340,8 +341,8 @@ pub(crate) struct BeginPut<'a> {
 }
 
 impl Requests {
-    /// `seed` of the tables, see `base::map`; values that are being gathered have so many bytes at most.
-    pub fn new(seed: u64, gathered_bytes_max: usize) -> Requests {
+    /// `seed` of the tables, see `base::map`.
+    pub fn new(seed: u64) -> Requests {
         Requests {
             slots: RefCell::default(),
             free: RefCell::default(),
@@ -350,7 +351,6 @@ impl Requests {
             lingering: RefCell::default(),
             clocks: RefCell::new(Clocks::new(seed)),
             asked: Cell::new(false),
-            gathered: Budget::new(gathered_bytes_max),
             asks: RefCell::default(),
             began: Signal::default(),
             spare: RefCell::default(),

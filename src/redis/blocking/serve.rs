@@ -218,7 +218,9 @@ async fn serve_later(
                 Ok(false) => round.passed.push(waiter),
                 Err(error) => give_error(&redis, &database, &waiter, &error),
             },
-            Obstacle::NotRun(waiter, RunError::Retry(Retry::Barred(Barred::Foreign))) => send_away(&redis, &database, &waiter),
+            Obstacle::NotRun(waiter, RunError::Retry(Retry::Barred(Barred::Foreign) | Retry::Room(_))) => {
+                send_away(&redis, &database, &waiter)
+            }
             Obstacle::NotRun(waiter, RunError::Retry(retry)) => {
                 if let Err(error) = attempt.prepare(&database, retry).await {
                     give_error(&redis, &database, &waiter, &error);
@@ -348,7 +350,7 @@ fn serve(
     // It is this client that reads and writes, not the one whose write brought something. What it is told of follows its answer.
     waiter.client.begin_answer();
     redis.tracking.begin(&waiter.client, database, steps.iter().copied());
-    let ran = database.run(steps.into_iter(), attempt, &mut Answer { out: &mut out, is_resp3 });
+    let ran = database.run_if(&|bytes| has_room(waiter, bytes), steps.into_iter(), attempt, &mut Answer { out: &mut out, is_resp3 });
     redis.tracking.end(database);
     if ran.is_err() || is_nothing(&out) || out.starts_with(b"-") {
         let (receipt, mut pushed) = waiter.client.end_answer();
@@ -377,7 +379,7 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
         changes.set(Some(lines.changes.get()));
         !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
     };
-    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, &is_needless).await {
+    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, (&is_needless, &|bytes| has_room(waiter, bytes))).await {
         Ok(done) => done,
         Err(RunError::Failed(error)) => return Err(error),
         Err(RunError::Retry(_)) => {
@@ -396,7 +398,12 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
     Ok(true)
 }
 
-/// The command needs a key of another partition, or its offer has lapsed. Its session runs it again.
+/// Whether the client's core can take a reply. That of a reader can be dropped there.
+fn has_room(waiter: &Waiter, bytes: usize) -> bool {
+    !waiter.takes || bytes <= waiter.client.allowance()
+}
+
+/// The command needs a key of another partition or room for its reply, or its offer has lapsed. Its session runs it again.
 fn send_away(redis: &Redis, database: &DatabasePart, waiter: &Waiter) {
     redis.waiters.remove(database.index, waiter);
     waiter.send_away();

@@ -48,6 +48,11 @@ pub(crate) enum ToLeader {
 pub(crate) const KEEPS_REPLIES: u64 = 0;
 /// The same for `Share`, `Same` and `Unshare`. Leaders before release 0.1.11 ignore it.
 pub(crate) const TAKES_SHARED: u64 = u64::MAX;
+/// With these, a sender says whether replies fill its memory. Leaders before release 0.1.12 ignore them.
+pub(crate) const CONGESTED: u64 = u64::MAX - 1;
+pub(crate) const RELIEVED: u64 = u64::MAX - 2;
+/// No reply is longer, and the account can count that much.
+const WANTED_MAX: usize = 1 << 40;
 
 pub(crate) enum FromLeader {
     Done {
@@ -109,17 +114,39 @@ coded_enum!(FromLeader {
 });
 coded_enum!(Cancel { 0 => Gone, 1 => Timeout, 2 => Error });
 coded_struct!(Caller { id, user, tracking, watch, slots_node, left_ms, patience_ms });
-coded_struct!(Answered { replies, shared_ns, hits, misses, voids_cache, closes });
+
+/// Reads a number at the end of a message. Releases before 0.1.12 do not send it, and ignore it.
+fn trailer(reader: &mut Reader<'_>) -> Decoded<Option<usize>> {
+    (!reader.is_empty()).then(|| usize::read(reader)).transpose()
+}
+
+impl Coded for Answered {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.replies.put(out);
+        ((self.shared_ns, (self.hits, self.misses)), (self.voids_cache, self.closes)).put(out);
+        self.replies.wanted.put(out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Answered> {
+        let mut replies = Replies::read(reader)?;
+        let ((shared_ns, (hits, misses)), (voids_cache, closes)) = Coded::read(reader)?;
+        replies.wanted = trailer(reader)?.map_or(0, |wanted| wanted.min(WANTED_MAX));
+        Ok(Answered { replies, shared_ns, hits, misses, voids_cache, closes })
+    }
+}
 
 impl Coded for Job {
     fn put(&self, out: &mut Vec<u8>) {
         self.caller.put(out);
         self.commands.put(out);
+        self.commands.allowance.inspect(|allowance| allowance.put(out));
     }
 
     fn read(reader: &mut Reader<'_>) -> Decoded<Job> {
         let caller = Caller::read(reader)?;
-        Ok(Job { commands: Forwarded::read(reader, caller.user)?, caller })
+        let mut commands = Forwarded::read(reader, caller.user)?;
+        commands.allowance = trailer(reader)?;
+        Ok(Job { commands, caller })
     }
 }
 
@@ -145,6 +172,17 @@ mod tests {
         let replies = Replies { bytes: b":1\r\n+OK\r\n".into(), ends: vec![4, 4, 9], times: vec![(2, 900)], ..Replies::default() };
         try_damaged::<FromLeader>(&FromLeader::Done { number: 3, answered: Answered { replies, ..Answered::default() } }.encoded());
         try_damaged::<Hello>(&Hello { id: (1, 2), earlier: vec![(3, 4)], slots: 5 }.encoded());
+    }
+
+    #[test]
+    fn messages_of_older_releases_have_no_allowance() {
+        let mut job = job_of(&["lpop a"]);
+        let older = job.encoded();
+        job.commands.allowance = Some(70_000);
+        assert!(job.encoded().starts_with(&older));
+        assert_eq!([older, job.encoded()].map(|bytes| Job::decode(&bytes).unwrap().commands.allowance), [None, Some(70_000)]);
+        let older = Answered::decode(&[0, 0, 5, 6, 7, 0, 1]).unwrap();
+        assert_eq!((older.shared_ns, older.hits, older.misses, older.closes, older.replies.wanted), (5, 6, 7, true, 0));
     }
 
     #[test]

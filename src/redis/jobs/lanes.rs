@@ -3,10 +3,10 @@
 //! A *lane* leads to one group. It calls a leader on this core, and has a stream to any other. The leader answers jobs in any order, so one
 //! that waits holds up no other. A new leader gets the open jobs again, and `notes` makes each run once.
 
-use super::frames::{FromLeader, Hello, KEEPS_REPLIES, LaneId, TAKES_SHARED, ToLeader};
+use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, LaneId, RELIEVED, TAKES_SHARED, ToLeader};
 use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
-use ringkv_base::limits::{ROUND_BYTES_MAX, ROUND_NOTE_MS};
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::{GroupId, group_of};
 use ringkv_command::words::row_of;
@@ -17,6 +17,7 @@ use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::outgoing::{Outgoing, put_message, receive_message};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
+use ringkv_runtime::flow::account::{Account, Stage};
 use ringkv_spread::map::KeyMap;
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,6 +196,8 @@ struct Connection {
 
 pub(crate) struct Lane {
     watcher: Rc<LeaderWatcher>,
+    account: Rc<Account>,
+    told_congested: Cell<bool>,
     open: RefCell<BTreeMap<u64, Rc<Sent>>>,
     last_number: Cell<u64>,
     /// The most jobs that were ever open. No connection has used more slots than one above this.
@@ -215,6 +218,7 @@ pub(crate) struct Lane {
 pub struct Lanes {
     /// That of the first group, which has the others.
     pub watcher: Rc<LeaderWatcher>,
+    account: Rc<Account>,
     /// Large jobs have lanes of their own.
     lanes: RefCell<BTreeMap<(GroupId, bool), Rc<Lane>>>,
     pub(crate) leaders: RefCell<BTreeMap<GroupId, Weak<dyn LocalLeader>>>,
@@ -223,9 +227,9 @@ pub struct Lanes {
 }
 
 impl Lanes {
-    pub fn new(watcher: &Rc<LeaderWatcher>) -> Rc<Lanes> {
+    pub fn new(watcher: &Rc<LeaderWatcher>, account: &Rc<Account>) -> Rc<Lanes> {
         let (lanes, leaders, followers, sharing) = Default::default();
-        Rc::new(Lanes { watcher: watcher.clone(), lanes, leaders, followers, sharing })
+        Rc::new(Lanes { watcher: watcher.clone(), account: account.clone(), lanes, leaders, followers, sharing })
     }
 
     fn leader_of(&self, group: GroupId) -> Option<Rc<dyn LocalLeader>> {
@@ -245,23 +249,7 @@ impl Lanes {
 
     fn lane(self: &Rc<Lanes>, group: GroupId, is_large: bool) -> Rc<Lane> {
         let new = || {
-            let (open, last_number, open_max, watches, connection, has_unsent, acknowledged, repeated, out, shared, work) =
-                Default::default();
-            let watcher = self.watcher.of(group);
-            let lane = Rc::new(Lane {
-                watcher,
-                open,
-                last_number,
-                open_max,
-                watches,
-                connection,
-                has_unsent,
-                acknowledged,
-                repeated,
-                out,
-                shared,
-                work,
-            });
+            let lane = Rc::new(Lane::new(self.watcher.of(group), self.account.clone()));
             drop(self.watcher.io.spawn(Class::Foreground, lane.clone().keep_connected(self.clone())));
             lane
         };
@@ -298,6 +286,38 @@ impl Lanes {
 }
 
 impl Lane {
+    fn new(watcher: Rc<LeaderWatcher>, account: Rc<Account>) -> Lane {
+        let (open, last_number, open_max, watches, connection, has_unsent, acknowledged, repeated, out, shared, work) = Default::default();
+        Lane {
+            watcher,
+            account,
+            told_congested: Cell::new(false),
+            open,
+            last_number,
+            open_max,
+            watches,
+            connection,
+            has_unsent,
+            acknowledged,
+            repeated,
+            out,
+            shared,
+            work,
+        }
+    }
+
+    /// A job that has blocked gets a long reply only while this is false.
+    pub(super) fn is_congested(&self) -> bool {
+        self.account.spare(Stage::Reply) == 0
+    }
+
+    fn tell_congestion(&self) {
+        let is_congested = self.is_congested();
+        if self.told_congested.replace(is_congested) != is_congested {
+            self.tell(ToLeader::More { number: if is_congested { CONGESTED } else { RELIEVED } });
+        }
+    }
+
     /// The connection, if its leader still serves.
     fn current(&self) -> Option<Connection> {
         self.connection.borrow().clone().filter(|it| self.watcher.leader().is_some_and(|leader| leader.term == it.term))
@@ -323,6 +343,7 @@ impl Lane {
             state.earlier.extend(state.last.replace((*id, *term)).map(|(id, _)| id));
             (!state.earlier.is_empty(), state.cancel)
         };
+        self.tell_congestion();
         self.tell(ToLeader::Run { number, acknowledged: self.acknowledged.get(), is_repeated, job });
         if let Some(why) = cancel {
             self.tell(ToLeader::Cancel { number, why });
@@ -347,10 +368,14 @@ impl Lane {
                 self.acknowledged.update(|count| count + 1);
                 let sent = self.open.borrow_mut().remove(&number)?;
                 let restored = kept::restore(&mut answered.replies, sent.state.borrow_mut().kept.take());
+                if answered.replies.bytes.len() > CONNECTION_OUT_BYTES_FREE {
+                    self.tell_congestion();
+                }
                 sent.end(restored.map(|()| answered).ok_or(Unanswered::Unknown));
             }
             FromLeader::Keep { number, replies } => {
                 self.open.borrow().get(&number)?.state.borrow_mut().kept = Some(Box::new(replies));
+                self.tell_congestion();
                 self.tell(ToLeader::Kept);
             }
             FromLeader::Share { number, bytes } => {
@@ -471,6 +496,7 @@ impl Lane {
         self.tell(ToLeader::More { number: KEEPS_REPLIES });
         self.tell(ToLeader::More { number: TAKES_SHARED });
         self.acknowledged.set(0);
+        self.told_congested.set(false);
         self.has_unsent.set(true);
         loop {
             if self.current().is_some() && self.has_unsent.take() {

@@ -34,13 +34,14 @@ use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::Boxed;
 use ringkv_keyspace::forwarded::Replies;
+use ringkv_keyspace::program::Program;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
 /// Commands that run in their order. A blocking command has a job of its own.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Job {
     pub commands: Forwarded,
     pub caller: Caller,
@@ -126,16 +127,22 @@ fn are_reads(rows: &[&CommandSpec]) -> bool {
     rows.iter().all(|row| row.has_flag(Flag::ReadOnly) || matches!(row.how, How::Own(Server::Multi | Server::Exec)))
 }
 
-/// Whether a command usually replies with stored values. It is slow, so ask only while memory is short.
-pub(crate) fn returns_data(row: &CommandSpec) -> bool {
-    let is_counter = row.name.contains("incr") || row.name.contains("decr");
-    matches!(row.how, How::Eval) || row.key_groups.contains("access") && !row.has_flag(Flag::VariableKeyAccess) && !is_counter
+impl AsRef<Program> for Job {
+    fn as_ref(&self) -> &Program {
+        &self.commands.program
+    }
 }
 
 /// The job that a client without a socket stands for.
 pub(crate) trait JobOutput {
     /// See `Forwarded::sees_newest`.
     fn sees_newest(&self) -> bool;
+    /// The longest reply for which the sender has room.
+    fn allowance(&self) -> usize;
+    /// Ends the job before the running command, whose reply of `bytes` exceeds that.
+    fn give_back(&self, bytes: usize);
+    /// Whether replies fill the sender's memory.
+    fn is_congested(&self) -> bool;
     /// Appends a part of the next reply.
     fn give(&self, receipt: Receipt, bytes: &mut Vec<u8>);
     /// Notes the commands that are through. Call it in the turn of their last write.

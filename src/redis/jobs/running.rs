@@ -11,7 +11,7 @@ use crate::Redis;
 use crate::blocking::replies::Reply;
 use crate::client::Client;
 use crate::session::transaction::Watched;
-use ringkv_base::limits::ROUND_NOTE_MS;
+use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_NOTE_MS};
 use ringkv_base::time::Mono;
 use ringkv_command::table::How;
 use ringkv_io::signal::Signal;
@@ -37,6 +37,7 @@ pub(crate) struct Running {
     pub progress: RefCell<Progress>,
     pub client: RefCell<Weak<Client>>,
     cancel: Cell<Option<Cancel>>,
+    has_blocked: Cell<bool>,
     /// The sender has not taken the last piece.
     owes_more: Cell<bool>,
     /// Set by `together`: whether the commands that it had have run.
@@ -46,8 +47,20 @@ pub(crate) struct Running {
 
 impl Running {
     pub(super) fn new(redis: Rc<Redis>, guest: Rc<Guest>, number: u64, job: Rc<Job>, progress: Progress) -> Rc<Running> {
-        let (client, cancel, owes_more, verdict, changed) = Default::default();
-        Rc::new(Running { redis, guest, number, job, progress: RefCell::new(progress), client, cancel, owes_more, verdict, changed })
+        let (client, cancel, has_blocked, owes_more, verdict, changed) = Default::default();
+        Rc::new(Running {
+            redis,
+            guest,
+            number,
+            job,
+            progress: RefCell::new(progress),
+            client,
+            cancel,
+            has_blocked,
+            owes_more,
+            verdict,
+            changed,
+        })
     }
 
     /// `halt` is what has stopped it so far. There is none if an earlier leader had the job. `told` is `Redis::told` before it began.
@@ -130,6 +143,23 @@ impl JobOutput for Running {
         self.job.commands.sees_newest
     }
 
+    /// The allowance of a job that has blocked is out of date, so the sender's last news count.
+    fn allowance(&self) -> usize {
+        match self.job.commands.allowance {
+            Some(allowance) if !self.has_blocked.get() => allowance,
+            Some(_) if self.is_congested() => CONNECTION_OUT_BYTES_FREE,
+            _ => usize::MAX,
+        }
+    }
+
+    fn give_back(&self, bytes: usize) {
+        self.progress.borrow_mut().answered.replies.wanted = bytes;
+    }
+
+    fn is_congested(&self) -> bool {
+        self.guest.is_congested()
+    }
+
     fn give(&self, receipt: Receipt, bytes: &mut Vec<u8>) {
         let replies = &mut self.progress.borrow_mut().answered.replies;
         replies.receipt = replies.receipt.and(receipt);
@@ -172,6 +202,7 @@ impl JobOutput for Running {
     }
 
     fn keep_telling_wait<'a>(&'a self, seen: Receipt, until: Mono, words: Option<Args<'a>>) -> Boxed<'a, ()> {
+        self.has_blocked.set(true);
         Box::pin(async move {
             let (io, engine) = (&self.redis.common.io, &self.redis.common.engine);
             while seen.fulfilled(engine).await.is_ok() && self.client.borrow().upgrade().is_some_and(|client| !client.is_served.get()) {

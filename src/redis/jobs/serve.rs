@@ -1,14 +1,14 @@
 //! The leader's end of a lane. A job runs at once if memory can answer it. Any other gets a task (`running`). Replies wait for their
 //! receipts, and so for the leader's lease.
 
-use super::frames::{FromLeader, Hello, KEEPS_REPLIES, TAKES_SHARED, ToLeader};
+use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, RELIEVED, TAKES_SHARED, ToLeader};
 use super::kept::{CONFIRMED_WITHIN, Digest, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
 use super::notes::{self, Noted, Notes, Slot};
 use super::offers::{Offer, Unconfirmed};
 use super::running::Running;
 use super::together::Together;
-use super::{Answered, Cancel, Job, are_reads, returns_data};
+use super::{Answered, Cancel, Job};
 use crate::Redis;
 use crate::session::transaction::Watched;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_ANSWER_BYTES_MAX, ROUND_BYTES_MAX, ROUND_NOTE_MS, UNFINISHED_BYTES_FREE};
@@ -63,7 +63,9 @@ impl Progress {
         let replies = &self.answered.replies;
         let bytes_max =
             |row: &CommandSpec| if are_kept || row.has_flag(Flag::ReadOnly) { REPLIES_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX / 2 };
-        self.answered.closes || job.commands.rows.get(replies.ends.len()).is_none_or(|row| replies.bytes.len() >= bytes_max(row))
+        self.answered.closes
+            || replies.wanted > 0
+            || job.commands.rows.get(replies.ends.len()).is_none_or(|row| replies.bytes.len() >= bytes_max(row))
     }
 }
 
@@ -149,6 +151,7 @@ pub(crate) struct Guest {
     /// The room for the job that has just arrived.
     next_lease: Cell<Option<Lease>>,
     pub(super) takes_shared: Cell<bool>,
+    is_congested: Cell<bool>,
     /// The sender is on another node.
     is_remote: Cell<bool>,
     pub(super) watches: RefCell<BTreeMap<u64, Vec<Watched>>>,
@@ -220,6 +223,7 @@ impl LocalGuest for Guest {
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),
             ToLeader::More { number: KEEPS_REPLIES } => self.keeps_replies.set(true),
             ToLeader::More { number: TAKES_SHARED } => self.takes_shared.set(true),
+            ToLeader::More { number: state @ (CONGESTED | RELIEVED) } => self.is_congested.set(state == CONGESTED),
             ToLeader::Kept => self.unconfirmed.confirm(),
             ToLeader::More { number } => running(number)?.allow_piece(),
             ToLeader::Unwatch { name } => drop(self.watches.borrow_mut().remove(&name)),
@@ -298,17 +302,16 @@ impl Guest {
         let database = redis.databases.get(job.commands.number).filter(|_| is_plain).ok_or(Halt::Waits)?;
         let (looks, began, timed) = (looks_of(redis), io.read_clock(), progress.answered.replies.times.len());
         let (account, mut written) = (&redis.common.admit.account, None);
-        let (first, begun) = (progress.answered.replies.ends.len(), progress.answered.replies.bytes.len());
-        if job.commands.writes && account.is_full(Stage::JobReply) && job.commands.rows[first..].iter().any(|row| returns_data(row)) {
-            return Err(Halt::Waits);
-        }
+        let begun = progress.answered.replies.bytes.len();
         let halt = loop {
             let (last, replies) = (engine.last(), &mut progress.answered.replies);
             let ran = database.run_next(&job.commands, replies, !redis.profiler.wants_each_time() && !redis.monitors.is_on());
             if engine.last() != last {
                 written = Some(replies.ends.len());
             }
-            if ran.is_err() || progress.is_over(job, self.lane.is_some()) {
+            if progress.is_over(job, self.lane.is_some()) {
+                break Ok(());
+            } else if ran.is_err() {
                 break ran;
             }
             if io.slice_is_over() {
@@ -316,15 +319,8 @@ impl Guest {
             }
         };
         let answered = &mut progress.answered;
-        let (bytes, replies) = (answered.replies.bytes.len() - begun, &mut answered.replies);
+        let bytes = answered.replies.bytes.len() - begun;
         if bytes > CONNECTION_OUT_BYTES_FREE {
-            if !account.fits(Stage::JobReply, bytes) && written.is_none() && are_reads(&job.commands.rows[first..replies.ends.len()]) {
-                // A session runs the reads again, and waits for room.
-                replies.bytes = replies.bytes[..begun].to_vec();
-                replies.ends.truncate(first);
-                replies.times.truncate(timed);
-                return Err(Halt::Waits);
-            }
             progress.reservations.push(account.charge(Stage::JobReply, bytes));
         }
         let timed_ns: u64 = answered.replies.times[timed..].iter().map(|(_, ns)| ns).sum();
@@ -382,6 +378,10 @@ impl Guest {
             self.out.keep_until_sent(vec![lease]);
         }
         self.send(message);
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        self.lane.as_ref().and_then(Weak::upgrade).map_or(self.is_congested.get(), |lane| lane.is_congested())
     }
 
     pub(super) fn takes_offers(&self) -> bool {

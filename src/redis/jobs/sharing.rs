@@ -135,7 +135,8 @@ impl Lanes {
             sharing.waves.borrow_mut().on_back(trip);
             sharing.wake_whole_wave();
         }
-        let (Forwarded { number, is_resp3, is_untouched, sees_newest, .. }, pause) = (empty.commands, &sharing.pauses[usize::from(writes)]);
+        let Forwarded { number, is_resp3, is_untouched, sees_newest, allowance, .. } = empty.commands;
+        let pause = &sharing.pauses[usize::from(writes)];
         let Caller { user, slots_node, tracking, .. } = empty.caller;
         // In a strict namespace, each write has a version of its own.
         let is_plain = tracking.is_none() && !is_untouched && !sees_newest && !is_strict(number);
@@ -155,6 +156,7 @@ impl Lanes {
                 sharing.joined.update(|count| count + 1);
                 job.caller.id = if is_crossing { Caller::SEVERAL_CROSSING } else { Caller::SEVERAL };
             }
+            job.commands.allowance = allowance;
             job.commands.push(row, args, user);
             job.commands.rows.len() - 1
         });

@@ -15,6 +15,8 @@ use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::forwarded::steps_of;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Portion, Program, Work};
+use ringkv_keyspace::run::free_reply_bytes;
+use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::Mode;
 use std::cell::{Cell, RefCell, RefMut};
@@ -186,8 +188,11 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
             units.push(start..program.len());
         }
     }
-    let portion = Portion { range: 0..program.len(), program: Rc::new(program) };
-    let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost: &|| false, units: &units };
+    let portion = Portion { range: 0..program.len(), source: Rc::new(program) };
+    let (account, allowances) = (&redis.common.admit.account, members.iter().map(|(running, _)| running.job.commands.reply_bytes_max()));
+    let allowance = allowances.fold(units.len().saturating_sub(members.len()) * free_reply_bytes(), usize::saturating_add);
+    let has_room = &|bytes| bytes <= allowance && account.fits(Stage::JobReply, bytes);
+    let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost: &|| false, has_room, units: &units };
     let mut crossing = pin!(redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, Wishes::default()));
     let mut ns = 0;
     // Nothing is awaited behind the commit, so the time limit cannot hide one.
@@ -205,6 +210,9 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
         Some(Err(Stop::Refused(_))) => return Ended::Refused,
         _ => return Ended::Failed,
     };
+    if let Some((first, _)) = members.first().filter(|_| ran.replies.len() > free_reply_bytes()) {
+        first.progress.borrow_mut().reservations.push(account.charge(Stage::JobReply, ran.replies.len()));
+    }
     let (units, mut done) = (&units[..ran.units], 0);
     let (mut units_left, start_of) = (units.iter(), |step: usize| step.checked_sub(1).map_or(0, |before| ran.ends[before]));
     for (running, rows) in members {

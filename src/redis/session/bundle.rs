@@ -159,7 +159,7 @@ impl Pipeline {
         let database = executor.database.clone();
         let at = executor.output.bytes.len();
         let cost = || pace::cost(steps.iter().map(|step| step.args.bytes()).sum(), steps.len());
-        if kind == Bundle::Writes && (executor.client.conn.replies.is_stage_full() || !redis.common.may_write(cost())) {
+        if kind == Bundle::Writes && !redis.common.may_write(cost()) {
             return 0;
         }
         // The keyspace refuses a bundle that writes an awaited key. The likely keys show most of those without running it.
@@ -167,17 +167,12 @@ impl Pipeline {
         if kind == Bundle::Writes && !lines.is_empty() && steps.iter().any(|step| lines.has_line_at(step.args.likely_key())) {
             return 0;
         }
-        let attempt = Attempt::of_bundle(&database, kind, rows);
+        let (attempt, gate) = (Attempt::of_bundle(&database, kind, rows), executor.gate(false));
         executor.may_be_older = kind == Bundle::Reads && transaction.watched.is_empty();
-        let done = executor.try_steps(&database, Steps::Few(&steps), &attempt, 0);
+        let done = executor.try_steps(&database, Steps::Few(&steps), (&attempt, &gate), 0);
         executor.may_be_older = false;
         let Ok(receipt) = done else { return 0 };
-        if kind == Bundle::Writes {
-            executor.output.cover(executor.output.bytes.len() - at, None);
-        } else if !executor.output.cover_or_drop(at) {
-            // Run them one by one, so that each can wait for memory.
-            return 0;
-        }
+        executor.pass(&gate, executor.output.bytes.len() - at);
         executor.output.depend_on(receipt);
         let rows = &rows[..attempt.ran.get()];
         executor.output.may_have_published |= redis.channels.is_owing() && rows.iter().any(|row| matches!(row.how, How::Eval));

@@ -72,30 +72,39 @@ impl Session {
             self.answer().error("ERR EXEC without MULTI");
             return Ok(());
         };
-        let program = Rc::new(std::mem::take(&mut queue.program));
-        let done = self.run_queue(&queue, &program).await;
+        let mut program = Rc::new(std::mem::take(&mut queue.program));
+        let mut watched = std::mem::take(&mut self.transaction.watched);
+        self.executor.watched.extend(watched.iter_mut().map(|watched| (watched.volume, std::mem::take(&mut watched.key))));
+        let done = self.run_queue(&queue, &mut program, &watched).await;
+        if matches!(done, Err(SessionError::NoRoom(_))) {
+            // The job comes again, and the keys stay watched until then.
+            watched.iter_mut().zip(self.executor.watched.drain(..)).for_each(|(watched, (_, key))| watched.key = key);
+            self.transaction.watched = watched;
+        }
         self.executor.watched.clear();
         if matches!(done, Err(SessionError::Swapped)) {
             // EXEC restarts once the session has the other database.
             queue.program = Rc::into_inner(program).expect("nobody runs it any more");
             self.transaction.queue = Some(queue);
-        } else if program.bytes() > LARGE_BYTES
-            && let Some(mut program) = Rc::into_inner(program)
-        {
+        } else {
+            self.free_program(program);
+        }
+        done
+    }
+
+    pub(super) fn free_program(&self, program: Rc<Program>) {
+        if let Some(mut program) = Rc::into_inner(program).filter(|program| program.bytes() > LARGE_BYTES) {
             let io = self.redis.common.io.clone();
-            drop(self.redis.common.io.spawn(Class::Background, async move {
+            drop(self.redis.common.io.spawn(Class::Foreground, async move {
                 while program.dismantle() {
                     io.yield_now().await;
                 }
             }));
         }
-        done
     }
 
-    async fn run_queue(&mut self, queue: &Queued, program: &Rc<Program>) -> Carried {
+    async fn run_queue(&mut self, queue: &Queued, program: &mut Rc<Program>, watched: &[Watched]) -> Carried {
         let redis = self.redis.clone();
-        let mut watched = std::mem::take(&mut self.transaction.watched);
-        self.executor.watched.extend(watched.iter_mut().map(|watched| (watched.volume, std::mem::take(&mut watched.key))));
         let has_expired = |watched: &Watched| watched.deadline_ms != 0 && watched.deadline_ms <= redis.common.io.wall_ms();
         // Others may change a watched key until the moment in which the commands run.
         let is_changed = || watched.iter().any(|watched| watched.touched.get() || has_expired(watched));
@@ -123,8 +132,8 @@ impl Session {
             return Ok(());
         }
         if queue.own.is_empty() {
-            let portion = Portion { range: 0..program.len(), program: program.clone() };
-            let len = portion.range.len();
+            let portion = self.transaction.of_job.clone().unwrap_or_else(|| Portion { range: 0..program.len(), source: program.clone() });
+            let (len, bytes) = (portion.range.len(), bytes.map(|_| portion.program().bytes()));
             match self.executor.run_unless(&is_changed, false, Steps::Many(&portion), bytes).await {
                 Ok(Some(at)) => self.answer().array_from(at, len),
                 Ok(None) => self.answer().null_array(),
@@ -143,7 +152,9 @@ impl Session {
         let writes_later = queue.is_write && queue.own[0] + queue.own.len() < program.len();
         let needs_one_commit = (writes_later || hows().any(|how| matches!(how, How::Own(Server::Select | Server::Flushdb))))
             && hows().all(|how| matches!(how, How::Own(Server::Select | Server::Flushdb | Server::Publish | Server::Spublish)));
-        if !can_run_in_turn || needs_one_commit {
+        // In turn, it could not wait for room for its reply.
+        let is_short = self.client.conn.replies.is_stage_full() || self.client.job.as_ref().is_some_and(|job| job.is_congested());
+        if !can_run_in_turn || needs_one_commit || is_short {
             match Box::pin(self.run_across(queue, program, &is_changed)).await {
                 Err(SessionError::Stopped(stop)) if can_run_in_turn && matches!(*stop, Stop::TooLarge) => {}
                 done => return done,
@@ -167,8 +178,15 @@ impl Session {
                 yield_between_scripts(&self.redis.common.io, row_of(args)).await;
             }
         }
-        let portion = Portion { range: 0..program.len(), program: program.clone() };
-        let Some(ran) = self.executor.cross(is_changed, Steps::Many(&portion), queue.is_write, None).await? else {
+        let portion = Portion { range: 0..program.len(), source: program.clone() };
+        let gate = self.executor.gate(false);
+        let ran = loop {
+            match self.executor.cross((is_changed, &|bytes| gate.admits(bytes)), Steps::Many(&portion), queue.is_write, None).await {
+                Err(SessionError::NoRoom(bytes)) => self.executor.wait_at(&gate, bytes).await?,
+                ran => break ran?,
+            }
+        };
+        let Some(ran) = ran else {
             self.answer().null_array();
             return Ok(());
         };
@@ -183,6 +201,7 @@ impl Session {
             }
         }
         self.executor.add_replies(&ran.replies[given..]);
+        self.executor.pass(&gate, ran.replies.len());
         if ran.number != self.client.about.borrow().database {
             self.go_to(ran.number);
         }
@@ -208,7 +227,7 @@ impl Session {
         let mut at = 0;
         for end in queue.own.iter().copied().chain([program.len()]) {
             if end > at {
-                let portion = Portion { range: at..end, program: program.clone() };
+                let portion = Portion { range: at..end, source: program.clone() };
                 // Only the first part waits for the pace of writes. A pause between two parts would store them separately.
                 self.executor.run_alone(Steps::Many(&portion), bytes.take()).await?;
             }

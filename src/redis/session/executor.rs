@@ -1,15 +1,15 @@
 //! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
 
+use super::gate::Gate;
 use super::output::Output;
 use super::routing::{Habit, Route};
 use crate::Redis;
 use crate::client::Client;
-use crate::jobs::returns_data;
 use crate::pubsub::tracking::keys_read_by;
-use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, DATABASES};
+use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_command::db::FIRST_SLICE;
-use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_command::table::{How, Server};
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::transaction::Stop;
@@ -19,7 +19,6 @@ use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
 use ringkv_keyspace::turns::Alone;
 use ringkv_keyspace::unattended::LOADS_MAX;
 use ringkv_keyspace::view::Guard;
-use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use std::cell::Cell;
@@ -38,6 +37,8 @@ pub(super) enum SessionError {
     Stopped(Box<Stop>),
     /// The part that has its keys has no room.
     Refused(Box<str>),
+    /// There is no memory for its reply of this length: see `gate`.
+    NoRoom(usize),
     /// SWAPDB gave the client another database meanwhile, or its keys have moved. The command restarts.
     Swapped,
 }
@@ -49,6 +50,7 @@ impl SessionError {
             SessionError::Failed(error) => Some(storage_error(error)),
             SessionError::Stopped(stop) => Some(stop.text()),
             SessionError::Refused(text) => Some(text.to_string()),
+            SessionError::NoRoom(bytes) => Some(Stop::NoRoom(*bytes).text()),
             SessionError::Swapped => None,
         }
     }
@@ -56,7 +58,7 @@ impl SessionError {
 
 impl From<Stop> for SessionError {
     fn from(stop: Stop) -> SessionError {
-        SessionError::Stopped(Box::new(stop))
+        if let Stop::NoRoom(bytes) = stop { SessionError::NoRoom(bytes) } else { SessionError::Stopped(Box::new(stop)) }
     }
 }
 
@@ -79,12 +81,8 @@ impl<'a> Steps<'a> {
     pub(super) fn get(self, at: usize) -> Step<'a> {
         match self {
             Steps::Few(steps) => steps[at],
-            Steps::Many(portion) => portion.program.step(portion.range.start + at),
+            Steps::Many(portion) => portion.program().step(portion.range.start + at),
         }
-    }
-
-    fn rows(self) -> impl Iterator<Item = Option<&'static CommandSpec>> {
-        (0..self.len()).map(move |at| row_of(self.get(at).args))
     }
 
     pub(super) fn to_portion(self) -> Portion {
@@ -180,17 +178,18 @@ impl CommandRunner {
         &mut self,
         database: &Rc<DatabasePart>,
         steps: Steps<'_>,
-        attempt: &Attempt,
+        (attempt, gate): (&Attempt, &Gate),
         loads: usize,
     ) -> Result<Receipt, RunError> {
         self.begin_reads(steps);
         attempt.may_be_older.set(self.may_be_older && loads == 0 && self.sees_durable());
         database.room.is_untouched.set(self.client.tally.is_no_touch.get());
+        let has_room = &|bytes| gate.admits(bytes);
         let tried = match steps {
             _ if loads > LOADS_MAX => Err(RunError::Retry(Retry::Yield)),
-            Steps::Few(steps) => database.run(steps.iter().copied(), attempt, &mut self.output.answer()),
+            Steps::Few(steps) => database.run_if(has_room, steps.iter().copied(), attempt, &mut self.output.answer()),
             Steps::Many(portion) if portion.range.len() > STEPS_AT_ONCE => Err(RunError::Retry(Retry::Yield)),
-            Steps::Many(portion) => database.run(portion.steps(), attempt, &mut self.output.answer()),
+            Steps::Many(portion) => database.run_if(has_room, portion.steps(), attempt, &mut self.output.answer()),
         };
         database.room.is_untouched.set(false);
         self.redis.tracking.end(database);
@@ -213,24 +212,22 @@ impl CommandRunner {
                 Box::pin(common.pace.join(cost, common.io.now(), &common.engine).come()).await;
             }
         }
-        // The holder of the lock must not wait for other clients to free memory. A native call accounts for its answer itself.
-        let may_wait = !is_alone && (self.deadline.is_none() || self.client.job.is_some());
-        let mut reserved = None;
+        let (gate, writes) = (self.gate(is_alone), bytes.is_some());
         loop {
             let ran = 'ran: {
                 if self.database.is_spread()
                     && let route @ (Route::There(_) | Route::Crossing) = self.route(steps)
                 {
-                    break 'ran Box::pin(self.run_elsewhere(route, is_lost, steps, bytes.is_some())).await?;
+                    break 'ran Box::pin(self.run_elsewhere(route, (is_lost, &gate), steps, writes)).await;
                 }
                 let database = self.database.clone();
                 let (mut attempt, mut loads) = (Attempt::new(&database), 0);
                 let is_long = loop {
                     // Check in each round: another client may have locked the database while this one waited for the disk.
-                    let lacks_room = bytes.is_some() && may_wait && reserved.is_none() && self.lacks_room_for(steps);
-                    if lacks_room || !is_alone && !database.turns.admits(bytes.is_some()) {
+                    if !is_alone && !database.turns.admits(writes) {
                         drop(attempt);
-                        reserved = Box::pin(self.wait_for_turn(lacks_room, bytes.is_some())).await.or(reserved);
+                        self.output.give();
+                        Box::pin(database.turns.admitted(writes)).await;
                         attempt = Attempt::new(&database);
                     }
                     if is_lost() {
@@ -241,58 +238,34 @@ impl CommandRunner {
                         break false;
                     }
                     let at = self.output.bytes.len();
-                    match self.try_steps(&database, steps, &attempt, loads) {
+                    match self.try_steps(&database, steps, (&attempt, &gate), loads) {
                         Ok(receipt) => {
                             self.output.depend_on(receipt);
-                            break 'ran Some(at);
+                            break 'ran Ok(Some(at));
                         }
                         Err(RunError::Retry(Retry::Yield)) => break true,
                         Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break false,
+                        Err(RunError::Retry(Retry::Room(bytes))) => break 'ran Err(SessionError::NoRoom(bytes)),
                         Err(RunError::Retry(retry)) => loads += Box::pin(self.prepare(&mut attempt, retry)).await?,
                         Err(RunError::Failed(error)) => return Err(error.into()),
                     }
                 };
                 drop(attempt);
                 if is_long {
-                    break 'ran Box::pin(self.run_long(is_lost, is_alone, steps, bytes.is_some())).await?;
+                    break 'ran Box::pin(self.run_long((is_lost, &gate), is_alone, steps, writes)).await;
                 }
-                Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, bytes.is_some())).await?
+                Box::pin(self.run_elsewhere(Route::Crossing, (is_lost, &gate), steps, writes)).await
             };
-            let Some(at) = ran.filter(|at| self.output.bytes.len() - at > CONNECTION_OUT_BYTES_FREE && may_wait) else { return Ok(ran) };
-            let Some(lease) = Box::pin(self.pay_for_reply(at, steps, reserved)).await? else { return Ok(ran) };
-            reserved = Some(lease);
+            match ran {
+                Err(SessionError::NoRoom(bytes)) => Box::pin(self.wait_at(&gate, bytes)).await?,
+                ran => return Ok(ran?.inspect(|at| self.pass(&gate, self.output.bytes.len() - at))),
+            }
         }
-    }
-
-    /// Whether writes must wait, because their replies may be large and the account is full.
-    #[inline]
-    fn lacks_room_for(&self, steps: Steps<'_>) -> bool {
-        self.client.conn.replies.is_stage_full() && steps.rows().flatten().any(returns_data)
-    }
-
-    /// Waits for room if that is lacking, and then until the database admits the command.
-    async fn wait_for_turn(&mut self, lacks_room: bool, writes: bool) -> Option<Lease> {
-        self.output.give();
-        let reserved = if lacks_room { self.output.room_for_unknown().await } else { None };
-        if !self.database.turns.admits(writes) {
-            self.database.turns.admitted(writes).await;
-        }
-        reserved
-    }
-
-    /// Pays for the reply from `at` on. If it returns a lease, the reply was dropped, and the caller runs the reads again.
-    async fn pay_for_reply(&mut self, at: usize, steps: Steps<'_>, reserved: Option<Lease>) -> Result<Option<Lease>, SessionError> {
-        let bytes = self.output.bytes.len() - at;
-        if self.output.settle(bytes, reserved, || steps.rows().all(|row| row.is_some_and(|row| row.has_flag(Flag::ReadOnly)))) {
-            return Ok(None);
-        }
-        self.output.drop_from(at);
-        self.output.reserve(bytes).await.map(Some).ok_or_else(|| SessionError::Refused("ERR the client has gone".into()))
     }
 
     async fn run_long(
         &mut self,
-        is_lost: &dyn Fn() -> bool,
+        (is_lost, gate): (&dyn Fn() -> bool, &Gate),
         is_alone: bool,
         steps: Steps<'_>,
         writes: bool,
@@ -311,12 +284,14 @@ impl CommandRunner {
                 is_swapped.get()
             }
         };
-        let run = database.run_long(steps.to_portion(), (is_alone, is_resp3), Guard::Owner, &is_off);
+        let has_room = |bytes| gate.admits(bytes);
+        let run = database.run_long(steps.to_portion(), (is_alone, is_resp3), Guard::Owner, (&is_off, &has_room));
         let ran = self.redis.tracking.track_slices(&self.client, &database, pin!(run)).await;
         let (receipt, mut answers) = match ran {
             Ok(Some(done)) => done,
             Ok(None) => return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) },
-            Err(RunError::Retry(_)) => return Box::pin(self.run_elsewhere(Route::Crossing, is_lost, steps, writes)).await,
+            Err(RunError::Retry(Retry::Room(bytes))) => return Err(SessionError::NoRoom(bytes)),
+            Err(RunError::Retry(_)) => return Box::pin(self.run_elsewhere(Route::Crossing, (is_lost, gate), steps, writes)).await,
             Err(RunError::Failed(error)) => return Err(error.into()),
         };
         self.output.depend_on(receipt);

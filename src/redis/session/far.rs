@@ -1,6 +1,7 @@
 //! Commands that other cores take part in: MOVE, COPY to another database, FLUSHDB, FLUSHALL, DATABASE, CLIENT LIST and CLIENT KILL.
 
 use super::executor::{Carried, CommandRunner, Steps};
+use super::gate::Gate;
 use super::output::End;
 use super::routing::Route;
 use crate::cores::words::Question;
@@ -31,7 +32,8 @@ pub(super) async fn between(executor: &mut CommandRunner, row: &'static CommandS
 /// Runs MOVE, COPY, FLUSHDB or FLUSHALL as a crossing command.
 pub(super) async fn across(executor: &mut CommandRunner, row: &'static CommandSpec, args: Args<'_>) -> Carried {
     executor.output.give();
-    Box::pin(executor.run_elsewhere(Route::Crossing, &|| false, Steps::Few(&[Step { run: Work::Own(row), args }]), true)).await.map(drop)
+    let steps = [Step { run: Work::Own(row), args }];
+    Box::pin(executor.run_elsewhere(Route::Crossing, (&|| false, &Gate::default()), Steps::Few(&steps), true)).await.map(drop)
 }
 
 /// DATABASE.

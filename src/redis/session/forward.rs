@@ -4,13 +4,14 @@
 use super::Session;
 use super::blocking::FOREVER;
 use super::executor::CommandRunner;
+use super::gate::{GROWTH, allowance};
 use super::output::End;
 use super::replica_port::reword_refusals;
 use crate::blocking::wait::can_go_back;
 use crate::client::rights::as_it_came;
 use crate::client::{ALL_NODES, About};
 use crate::jobs::lanes::{Lanes, Sent, Watching};
-use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered, returns_data};
+use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::table::{Action, CommandSpec, How, Server};
@@ -189,7 +190,7 @@ impl Session {
     }
 
     /// EXEC. Commands about the connection or the node run after the commit.
-    pub(super) async fn forward_transaction(&mut self, program: &Program, watching: Option<Watching>) {
+    pub(super) async fn forward_transaction(&mut self, program: &mut Rc<Program>, watching: Option<Watching>) {
         let mut job = self.executor.job_of(&[&[b"multi"]]);
         job.caller.watch = watching.as_ref().map(|watching| (watching.name, watching.keys));
         let (mut group, mut left, mut selected) = (watching.as_ref().map(|watching| watching.group), Vec::new(), None);
@@ -206,11 +207,12 @@ impl Session {
             if goes {
                 job.commands.push(row, words.args(), job.caller.user)
             } else {
-                left.push((at, row))
+                left.push((at, row, args.to_owned()))
             }
             self.client.take_turns(1).await;
         }
-
+        let count = program.len();
+        self.free_program(std::mem::take(program));
         push_words(&mut job, &[b"exec"]);
         let Some(Replies { bytes, .. }) = self.run_job(job, group).await else { return };
         let has_run = bytes.starts_with(b"*") && !is_nothing(&bytes);
@@ -220,13 +222,13 @@ impl Session {
         if left.is_empty() || !has_run {
             return self.executor.take_replies(bytes);
         }
-        self.answer().array(program.len());
+        self.answer().array(count);
         let (mut rest, mut next) = (bytes.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default(), 0);
-        for (at, row) in left {
+        for (at, row, args) in left {
             for _ in std::mem::replace(&mut next, at + 1)..at {
                 self.executor.add_replies(rest.split_off(..reply_len(rest).unwrap_or(0)).unwrap_or_default());
             }
-            if let Some(text) = self.own_queued(row, program.step(at).args).await.err().and_then(|error| error.text()) {
+            if let Some(text) = self.own_queued(row, args.args()).await.err().and_then(|error| error.text()) {
                 self.answer().error(&text);
             }
         }
@@ -240,7 +242,7 @@ impl Session {
         if words.len() > 1 {
             let mut job = self.executor.job_of(&[&words]);
             job.commands.is_resp3 = false;
-            of_data = self.outcome_of(Rc::new(job), Some(FIRST)).await.unwrap_or_default().replies.bytes;
+            of_data = self.outcome_with(&mut Rc::new(job), Some(FIRST), None).await.unwrap_or_default().replies.bytes;
         }
         let of_data = String::from_utf8_lossy(&of_data);
         let text = ask_info_of_node(&self.redis, sections, of_data.split_once('\n').unwrap_or_default().1).await;
@@ -274,8 +276,8 @@ impl Session {
     pub(super) async fn run_job(&mut self, mut job: Job, group: Option<GroupId>) -> Option<Replies> {
         self.deliver_published().await;
         let former_rows = self.make_scripts_read_only(&mut job);
-        let job = Rc::new(job);
-        let outcome = self.outcome_of(job.clone(), group).await;
+        let mut job = Rc::new(job);
+        let outcome = self.outcome_with(&mut job, group, None).await;
         let answered = outcome.inspect_err(|why| self.executor.say_unanswered(why)).ok()?;
         for (at, row) in job.commands.rows.iter().enumerate() {
             self.note_leader_reply(row, || job.commands.program.step(at).args);
@@ -288,16 +290,8 @@ impl Session {
         Some(replies)
     }
 
-    /// An answer has at least one reply. The replies are paid for until the next `Output::give`.
-    pub(super) async fn outcome_of(&mut self, job: Rc<Job>, group: Option<GroupId>) -> Outcome {
-        if self.client.conn.replies.is_stage_full() && job.commands.writes && job.commands.rows.iter().any(|row| returns_data(row)) {
-            Box::pin(self.executor.output.room_for_unknown()).await;
-        }
-        self.outcome_with(job, group, None).await
-    }
-
-    /// The same if the session may have reserved room for the replies.
-    pub(super) async fn outcome_with(&mut self, mut job: Rc<Job>, mut wished: Option<GroupId>, mut reserved: Option<Lease>) -> Outcome {
+    /// An answer has at least one reply. The replies are paid for until the next `Output::give`. `reserved` is room for them.
+    pub(super) async fn outcome_with(&mut self, job: &mut Rc<Job>, mut wished: Option<GroupId>, mut reserved: Option<Lease>) -> Outcome {
         let (lanes, io) = (self.executor.lanes(), self.redis.common.io.clone());
         let row = *job.commands.rows.last().expect("a job has a command");
         if can_go_back(row.action) && self.client.conn.has_ended() {
@@ -306,11 +300,20 @@ impl Session {
         let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(WAY_BACK));
         for _ in 0..RETURNS_MAX {
             let group = wished.take().unwrap_or_else(|| self.redis.group_for(&job.commands));
+            if self.executor.deadline.is_none() {
+                let covered = reserved.as_ref().map(|lease| GROWTH * lease.bytes());
+                Rc::make_mut(job).commands.allowance = allowance(&self.redis.common.admit, job.may_repeat()).max(covered);
+            }
             let sent = lanes.send(group, job.clone());
             self.client.conn.begin_request();
             let outcome = within(&io, until, self.attend(row, group, &sent, &mut reserved)).await;
             self.client.conn.end_request();
             match outcome {
+                Some(Ok(Answered { replies: Replies { ends, wanted: wanted @ 1.., .. }, .. })) if ends.is_empty() => {
+                    drop(reserved);
+                    reserved = Some(Box::pin(self.executor.output.reserve(wanted)).await.ok_or(Unanswered::Unknown)?);
+                    wished = Some(group);
+                }
                 Some(Ok(answered)) if answered.replies.ends.is_empty() => io.sleep(RETURN_PAUSE).await,
                 Some(Ok(answered)) if self.executor.deadline.is_none() => {
                     let bytes = answered.replies.bytes.len();
@@ -328,7 +331,7 @@ impl Session {
                     return Err(Unanswered::Unknown);
                 }
             }
-            job = sent.job(io.now());
+            *job = sent.job(io.now());
         }
         Err(Unanswered::Refused(RETURNED.to_owned()))
     }
@@ -376,7 +379,7 @@ impl Session {
         }
         let mut outcome = sent.outcome().await;
         if takes && let Ok(answered) = &mut outcome {
-            self.executor.share_leader_reply(&mut answered.replies, sent.take_shared(), row.is_write);
+            self.executor.share_leader_reply(&mut answered.replies, sent.take_shared());
         }
         outcome
             .map(|answered| if is_recalled && answered.replies.bytes.starts_with(b"-UNBLOCKED") { Answered::default() } else { answered })

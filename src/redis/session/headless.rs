@@ -8,6 +8,7 @@ use crate::jobs::running::Running;
 use crate::jobs::serve::{add_looks, looks_of};
 use crate::jobs::{Job, JobOutput};
 use crate::swap::find_database;
+use ringkv_command::table::How;
 use ringkv_io::SocketAddr;
 use ringkv_keyspace::forwarded::steps_of;
 use ringkv_runtime::conn::Conn;
@@ -84,7 +85,9 @@ impl Running {
         self.progress.borrow_mut().reservations.append(&mut output.reservations);
         output.give();
         self.progress.borrow_mut().answered.closes = output.end.is_some();
-        self.progress.borrow_mut().answered.replies.end_unit(&unit, ns);
+        if self.progress.borrow().answered.replies.wanted == 0 {
+            self.progress.borrow_mut().answered.replies.end_unit(&unit, ns);
+        }
         if has_written && output.end.is_none() {
             self.note_replies();
         }
@@ -101,7 +104,10 @@ impl Session {
         let watched = running.take_watched();
         self.client.about.borrow_mut().has_lost_watch = watched.is_none();
         self.transaction.watched = watched.unwrap_or_default();
-        if unit.len() > 1 {
+        let is_plain = || commands.rows[steps_of(unit)].iter().all(|row| matches!(row.how, How::Run(_) | How::Eval));
+        if unit.len() > 1 && is_plain() && !self.redis.monitors.is_on() {
+            self.transaction.adopt(&running.job, steps_of(unit));
+        } else if unit.len() > 1 {
             self.transaction.begin(&self.client);
             for at in steps_of(unit) {
                 if let Err(why) = self.transaction.enqueue(&self.redis, &self.client, commands.rows[at], commands.program.step(at).args) {

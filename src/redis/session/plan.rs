@@ -7,7 +7,6 @@ use super::Session;
 use super::access::Access;
 use super::bundle::may_bundle;
 use crate::client::Wants;
-use crate::jobs::returns_data;
 use crate::jobs::sharing::Sharer;
 use crate::routing::coordinator::{Choice, only_key};
 use ringkv_base::limits::VNODES_MAX;
@@ -129,12 +128,6 @@ impl Session {
             if let Some(map) = map.filter(|map| simple > READS_APART_MIN && simple == self.round.planned.len() && !map.is_moving()) {
                 self.round.set_reads_apart(reader, map.target());
             }
-        }
-        // Such a write waits for room by itself.
-        let may_overflow = |(row, _): &(&CommandSpec, PartitionId)| !row.has_flag(Flag::ReadOnly) && returns_data(row);
-        if self.client.conn.replies.is_stage_full() && self.round.planned.iter().any(may_overflow) {
-            self.round.redirections.clear();
-            return false;
         }
         self.round.planned.len() > usize::from(!is_far)
     }

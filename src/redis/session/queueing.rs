@@ -121,7 +121,9 @@ impl Queueing<'_> {
         let (executor, began_at) = (&mut *self.executor, ticket.begin_try());
         // A try that finds nothing writes nothing, or it would raise the watches each time.
         let steps = [Step { run: Work::Waiting(self.run), args: self.asked.args() }];
-        let ran = executor.cross(&|| false, Steps::Few(&steps), self.row.is_write, None).await?.unwrap_or_default();
+        let client = executor.client.clone();
+        let has_room = |bytes| !self.row.is_write || bytes <= client.allowance();
+        let ran = executor.cross((&|| false, &has_room), Steps::Few(&steps), self.row.is_write, None).await?.unwrap_or_default();
         for queue in ticket.queues() {
             queue.reply_bytes.set(ran.replies.len());
         }

@@ -1,7 +1,7 @@
 //! How a session pays for its requests and replies in the core's account.
 //!
-//! A request pays while it arrives, and until it has run. The size of a reply is known only afterwards. So a read whose reply finds no room
-//! is dropped, and runs again when there is room. A write cannot run twice: its reply is charged anyway, and later ones wait.
+//! A request pays while it arrives, and until it has run. A reply pays before its command commits (`gate`), or when it arrives from a
+//! leader. A read whose reply finds no room then is dropped, and runs again when there is room.
 
 use super::Session;
 use super::output::Output;
@@ -123,12 +123,5 @@ impl Output {
     pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
         self.give();
         self.client.conn.reserve_reply(bytes).await
-    }
-
-    /// Waits before a write that returns data, while earlier ones have filled the account.
-    pub(super) async fn room_for_unknown(&mut self) -> Option<Lease> {
-        self.give();
-        let conn = &self.client.conn;
-        conn.slowed(conn.replies.stage, conn.replies.room_for_unknown()).await?
     }
 }

@@ -4,6 +4,7 @@
 //! time.
 
 use super::executor::{CommandRunner, SessionError, Steps};
+use super::gate::Gate;
 use ringkv_command::table::Flag;
 use ringkv_command::words::row_of;
 use ringkv_keyspace::crossing::commands::{Commands, Ran};
@@ -13,6 +14,7 @@ use ringkv_keyspace::parts::Parts;
 use ringkv_keyspace::places::Part;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::storage_error;
+use ringkv_keyspace::run::{HasRoom, lacks_room};
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_runtime::conn::move_behind;
 use ringkv_spread::locks::Mode;
@@ -149,31 +151,36 @@ impl CommandRunner {
     pub(super) async fn run_elsewhere(
         &mut self,
         route: Route,
-        is_lost: &dyn Fn() -> bool,
+        (is_lost, gate): (&dyn Fn() -> bool, &Gate),
         steps: Steps<'_>,
         writes: bool,
     ) -> Result<Option<usize>, SessionError> {
-        let mut replies = None;
+        let (mut replies, has_room) = (None, &|bytes| gate.admits(bytes));
         if let Route::There(part) = route {
             self.settle_here().await?;
-            let mut job = Forwarded { writes, is_limited: writes, ..self.job() };
+            let mut job =
+                Forwarded { writes, is_limited: writes, allowance: gate.allowance(&self.redis.common.admit, !writes), ..self.job() };
             (0..steps.len()).map(|at| steps.get(at)).for_each(|step| job.program.push(step.run, step.args.iter()));
             let ran = self.redis.crossing.forward(vec![(part, job)]).await.remove(0).1?;
             if let Some(text) = ran.refusal {
                 return Err(SessionError::Refused(text.into()));
             }
+            if ran.wanted > 0 || !writes && lacks_room(has_room, ran.bytes.len()) {
+                return Err(SessionError::NoRoom(ran.wanted.max(ran.bytes.len())));
+            }
             ran.times.iter().for_each(|(_, ns)| self.client.meter.before_ns.update(|before| before + ns));
             replies = (!ran.ends.is_empty()).then_some(ran.bytes);
         }
         if replies.is_none() {
-            replies = self.cross(is_lost, steps, writes, None).await?.map(|ran| ran.replies);
+            replies = self.cross((is_lost, has_room), steps, writes, None).await?.map(|ran| ran.replies);
         }
-        Ok(replies.map(|replies| self.add_replies(&replies)))
+        let at = self.output.bytes.len();
+        Ok(replies.map(|replies| self.take_replies(replies)).and(Some(at)))
     }
 
     /// `run` as a crossing command that leaves a flag on its keys.
     pub(super) async fn run_watching(&mut self, watch: &Watch, steps: &[Step<'_>], writes: bool) -> Result<usize, SessionError> {
-        let ran = self.cross(&|| false, Steps::Few(steps), writes, Some(watch.flag)).await?;
+        let ran = self.cross((&|| false, &|_| true), Steps::Few(steps), writes, Some(watch.flag)).await?;
         Ok(self.add_replies(&ran.unwrap_or_default().replies))
     }
 
@@ -193,14 +200,15 @@ impl CommandRunner {
     /// Runs commands as a crossing command. The caller adds the replies to the output.
     pub(super) async fn cross(
         &mut self,
-        is_lost: &dyn Fn() -> bool,
+        (is_lost, has_room): (&dyn Fn() -> bool, HasRoom<'_>),
         steps: Steps<'_>,
         writes: bool,
         flag: Option<u64>,
     ) -> Result<Option<Ran>, SessionError> {
         let client = self.client.about.borrow().id;
         let Forwarded { number, is_resp3, is_untouched, .. } = self.job();
-        let commands = Commands { portion: steps.to_portion(), number, is_resp3, client, watched: &self.watched, is_lost, units: &[] };
+        let commands =
+            Commands { portion: steps.to_portion(), number, is_resp3, client, watched: &self.watched, is_lost, has_room, units: &[] };
         let reads =
             |step: Step<'_>| matches!(step.run, Work::Script(_)) || row_of(step.args).is_some_and(|row| row.has_flag(Flag::ReadOnly));
         let reader = (self.client.keeps_reads() && commands.portion.steps().any(reads)).then_some(client);

@@ -4,6 +4,7 @@
 
 use super::Session;
 use super::executor::{SessionError, Steps};
+use super::gate::{Gate, allowance};
 use super::output::End;
 use super::plan::{APART, BYTES_MAX, REDIRECTED, Round};
 use super::room::free_consumed;
@@ -39,7 +40,7 @@ struct Share {
     replies: Result<Replies, Unanswered>,
     /// The first reply that the client has not got.
     next: usize,
-    /// There was no memory for so many bytes of replies, so they were dropped.
+    /// There was no memory for so many bytes of replies, so they were dropped or not made.
     dropped: usize,
     may_repeat: bool,
     /// Pays for large replies until the client has got them.
@@ -48,7 +49,8 @@ struct Share {
 
 impl Share {
     fn new(partition: PartitionId, replies: Result<Replies, Unanswered>, may_repeat: bool) -> Share {
-        Share { partition, replies, next: 0, dropped: 0, may_repeat, lease: None }
+        let dropped = replies.as_ref().map_or(0, |replies| replies.wanted);
+        Share { partition, replies, next: 0, dropped, may_repeat, lease: None }
     }
 
     fn bytes(&self) -> usize {
@@ -141,7 +143,9 @@ impl Session {
         let [(row, group @ ..APART)] = round.planned[..] else { return None };
         let (lanes, args) = (self.redis.lanes.clone()?, reader.args_ahead(&round.ahead, 0));
         let choice = Choice { group, is_crossing: round.begins_crossing };
-        let seat = lanes.share(&mut round.sharer, choice, self.executor.job_of(&[]), (row, args))?;
+        let mut empty = self.executor.job_of(&[]);
+        empty.commands.allowance = allowance(&self.redis.common.admit, row.has_flag(Flag::ReadOnly));
+        let seat = lanes.share(&mut round.sharer, choice, empty, (row, args))?;
         self.redis.profiler.settle(&self.client.meter);
         seat.sent.changed.until(|| seat.sent.is_over()).await;
         self.client.meter.begin(lanes.watcher.io.now());
@@ -252,6 +256,9 @@ impl Session {
                 self.executor.note_use(Some(self.redis.databases.core_of_partition(partition)), &args[1]);
             }
         }
+        for (_, job) in &mut jobs {
+            job.allowance = allowance(&self.redis.common.admit, !job.writes);
+        }
         jobs
     }
 
@@ -315,8 +322,8 @@ impl Session {
         }
         let (_, commands) = self.jobs_of(round, reader, (at..round.planned.len()).filter(|at| round.planned[*at].1 == partition)).remove(0);
         self.redis.profiler.settle(&self.client.meter);
-        let job = Rc::new(Job { commands, caller: self.executor.caller() });
-        let outcome = self.outcome_with(job.clone(), Some(partition & !APART), room).await;
+        let mut job = Rc::new(Job { commands, caller: self.executor.caller() });
+        let outcome = self.outcome_with(&mut job, Some(partition & !APART), room).await;
         self.client.meter.begin(self.redis.common.io.now());
         let replies = outcome.map(|answered| self.executor.take_answered(answered));
         // The output pays for the first reply. Others may stay here for longer.
@@ -340,7 +347,7 @@ impl Session {
         let mut done = executor.run(&steps, row.is_write.then_some(args.bytes())).await.map(drop);
         if matches!(done, Err(SessionError::Swapped)) {
             // The connection cannot follow its database now: later commands of the round have run.
-            done = executor.run_elsewhere(Route::Crossing, &|| false, Steps::Few(&steps), row.is_write).await.map(drop);
+            done = executor.run_elsewhere(Route::Crossing, (&|| false, &Gate::default()), Steps::Few(&steps), row.is_write).await.map(drop);
         }
         if let Some(text) = done.err().and_then(|error| error.text()) {
             executor.output.answer().error(&text);

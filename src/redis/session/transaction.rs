@@ -4,6 +4,7 @@ use super::executor::{Carried, CommandRunner};
 use super::messages::yield_within;
 use crate::Redis;
 use crate::client::Client;
+use crate::jobs::Job;
 use crate::jobs::lanes::Watching;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
@@ -12,9 +13,11 @@ use ringkv_command::server::publish;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_keyspace::crossing::commands::{number_of, target_of};
 use ringkv_keyspace::crossing::flags::Watch;
-use ringkv_keyspace::program::{Program, Step, Work};
+use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_keyspace::watchers::Touched;
 use ringkv_wire::resp::{Args, OwnedArgs};
+use std::ops::Range;
+use std::rc::Rc;
 
 /// The memory of a queued command, and of each of its words, beside their bytes.
 const OVERHEAD_BYTES: usize = 8;
@@ -37,6 +40,8 @@ pub(crate) struct Watched {
 pub(super) struct Transaction {
     /// Set from MULTI until EXEC or DISCARD.
     pub queue: Option<Queued>,
+    /// At a leader: the queued commands, if they stay in their job.
+    pub of_job: Option<Portion>,
     pub watched: Vec<Watched>,
     /// Set instead if a leader has the watched keys.
     pub watching: Option<Watching>,
@@ -56,8 +61,15 @@ impl Transaction {
 
     /// MULTI.
     pub(super) fn begin(&mut self, client: &Client) {
-        self.queue = Some(Queued::default());
+        (self.queue, self.of_job) = (Some(Queued::default()), None);
         client.queued.set(Some(0));
+    }
+
+    /// Queues these rows of a job without a copy. None of them may need the session.
+    pub(super) fn adopt(&mut self, job: &Rc<Job>, range: Range<usize>) {
+        let queue = self.queue.insert(Queued::default());
+        job.commands.rows[range.clone()].iter().for_each(|row| queue.add_flags(row));
+        self.of_job = Some(Portion { source: job.clone(), range });
     }
 
     /// Makes EXEC fail, if a transaction is open.
@@ -178,10 +190,14 @@ impl Queued {
         self.program.bytes()
     }
 
-    fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId, is_spread: impl Fn() -> bool) {
+    fn add_flags(&mut self, row: &CommandSpec) {
         self.is_write |= row.is_write || matches!(row.how, How::Eval);
         self.may_add |= row.may_add && !matches!(row.how, How::Eval);
         self.may_write |= row.is_write || row.has_flag(Flag::MayWrite);
+    }
+
+    fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId, is_spread: impl Fn() -> bool) {
+        self.add_flags(row);
         let work = match row.how {
             How::Eval => Work::Script(user),
             // The non-blocking form has no timeout in front of its keys.

@@ -36,8 +36,8 @@ impl CommandRunner {
     }
 
     /// At the client's node: gives out a leader's large reply to a blocking command, and leaves an empty one in its place. `carried` is
-    /// set if the lane has carried it apart. A read for which there is no room stays in `replies`.
-    pub(super) fn share_leader_reply(&mut self, replies: &mut Replies, carried: Option<Rc<Vec<u8>>>, is_write: bool) {
+    /// set if the lane has carried it apart. A reply for which there is no room stays in `replies`.
+    pub(super) fn share_leader_reply(&mut self, replies: &mut Replies, carried: Option<Rc<Vec<u8>>>) {
         let (redis, bytes) = (self.redis.clone(), carried.as_deref().unwrap_or(&replies.bytes));
         let (account, len) = (&redis.common.admit.account, bytes.len());
         if !is_large(len) || replies.ends.len() != 1 || bytes.starts_with(b"-") {
@@ -48,7 +48,7 @@ impl CommandRunner {
             (replies.bytes, replies.ends[0]) = (Rc::unwrap_or_clone(carried), len);
         }
         let add = || {
-            let lease = if is_write { account.charge(Stage::Reply, len) } else { account.try_reserve(Stage::Reply, len)? };
+            let lease = account.try_reserve(Stage::Reply, len)?;
             Some(redis.recent_replies.add(std::mem::take(&mut replies.bytes), lease))
         };
         if self.replies_directly()

@@ -19,6 +19,10 @@ const SHRINK_STEP_BYTES: usize = 4 << 20;
 /// `Io::expect_value` frees at least so many times the bytes of a value above the usual size.
 const VALUE_COPIES: usize = 7;
 const VALUE_BYTES_USUAL: usize = 3 << 20;
+/// A connection with its session, while that blocks or uses its free allowance.
+const CONNECTION_BYTES: usize = 20 * 1024;
+/// What a long command has built is copied once more, when it is stored or sent.
+const COMMAND_COPIES: usize = 2;
 /// What is reserved for a reply of unknown size while its stage is full.
 const UNKNOWN_BYTES: usize = 64 * 1024;
 
@@ -34,6 +38,8 @@ pub struct Account {
     wakers: RefCell<BTreeMap<Ticket, Waker>>,
     /// The core whose caches make room, and its part of `BESIDE_CACHES_BYTES`.
     caches: Option<(Io, usize)>,
+    /// With the sessions that jobs have at their leaders.
+    connections: Cell<usize>,
     peak: Cell<usize>,
     slowed: [Cell<u64>; Stage::ALL.len()],
 }
@@ -56,8 +62,8 @@ impl Account {
     }
 
     pub fn new(limit: usize, caches: Option<(Io, usize)>) -> Rc<Account> {
-        let (wakers, peak, slowed) = Default::default();
-        Rc::new(Account { ledger: RefCell::new(Ledger::new(limit)), wakers, caches, peak, slowed })
+        let (wakers, connections, peak, slowed) = Default::default();
+        Rc::new(Account { ledger: RefCell::new(Ledger::new(limit)), wakers, caches, connections, peak, slowed })
     }
 
     pub fn holder(self: &Rc<Account>, stage: Stage) -> Rc<Holder> {
@@ -121,6 +127,12 @@ impl Account {
         self.ledger.borrow().free(stage)
     }
 
+    /// Less than `free`, and quicker to compute. A charge of this size leaves headroom for others.
+    #[inline]
+    pub fn spare(&self, stage: Stage) -> usize {
+        self.ledger.borrow().spare(stage)
+    }
+
     /// Whether a stage has reached its cap. Grants leave headroom, so only `charge` can cause that.
     #[inline]
     pub fn is_full(&self, stage: Stage) -> bool {
@@ -145,6 +157,26 @@ impl Account {
         report.count(&LIMIT, &[], self.limit() as u64);
     }
 
+    /// Makes the caches shrink for all that is held, and for the memory of a running command. That lasts ten minutes.
+    pub fn make_room(&self, command_bytes: usize) {
+        self.shrink_caches(&self.ledger.borrow(), command_bytes);
+    }
+
+    pub(crate) fn count_connections(&self, change: isize) {
+        self.connections.update(|count| count.strict_add_signed(change));
+        if change > 0 {
+            self.make_room(0);
+        }
+    }
+
+    fn shrink_caches(&self, ledger: &Ledger, command_bytes: usize) {
+        let fixed = COMMAND_COPIES * command_bytes + CONNECTION_BYTES * self.connections.get();
+        if let Some((io, beside)) = self.caches.as_ref().filter(|(_, beside)| fixed + COPIES_MAX * ledger.held() > *beside) {
+            let bytes = fixed + Stage::ALL.into_iter().map(|stage| copies(stage) * ledger.held_in(stage)).sum::<usize>();
+            io.expect_value(VALUE_BYTES_USUAL + bytes.saturating_sub(*beside).next_multiple_of(SHRINK_STEP_BYTES) / VALUE_COPIES);
+        }
+    }
+
     /// Changes the ledger, and wakes the waiters that have room afterwards.
     fn change<T>(&self, change: impl FnOnce(&mut Ledger) -> T) -> T {
         let ledger = &mut *self.ledger.borrow_mut();
@@ -153,10 +185,7 @@ impl Account {
             self.wakers.borrow_mut().remove(&ticket).expect("each waiter has a waker").wake();
         }
         self.peak.update(|peak| peak.max(ledger.held()));
-        if let Some((io, beside)) = self.caches.as_ref().filter(|(_, beside)| COPIES_MAX * ledger.held() > *beside) {
-            let bytes: usize = Stage::ALL.into_iter().map(|stage| copies(stage) * ledger.held_in(stage)).sum();
-            io.expect_value(VALUE_BYTES_USUAL + bytes.saturating_sub(*beside).next_multiple_of(SHRINK_STEP_BYTES) / VALUE_COPIES);
-        }
+        self.shrink_caches(ledger, 0);
         result
     }
 }
@@ -176,6 +205,11 @@ impl Holder {
     /// Whether it has the overdraft of its stage.
     pub fn is_debtor(&self) -> bool {
         self.account.ledger.borrow().is_debtor(self.id)
+    }
+
+    /// A debtor that has stopped growing leaves the overdraft to the next one, if its bytes fit into the pool.
+    pub fn drop_claim(&self) {
+        self.account.change(|ledger| ledger.drop_claim(self.id));
     }
 
     /// See `Account::is_full`.
@@ -205,7 +239,7 @@ impl Holder {
     }
 
     /// Waits while the stage is full. Call it before work whose bytes must be charged afterwards, whatever their number.
-    pub async fn room_for_unknown(self: &Rc<Holder>) -> Option<Lease> {
+    async fn room_for_unknown(self: &Rc<Holder>) -> Option<Lease> {
         while self.is_stage_full() {
             let lease = self.reserve(UNKNOWN_BYTES).await;
             if self.is_debtor() {

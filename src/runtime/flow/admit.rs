@@ -1,6 +1,6 @@
 //! What a core takes on at a time. Refusing early costs little and keeps what was taken on within its deadline.
 
-use super::account::Account;
+use super::account::{Account, Stage};
 use super::budget::{Budget, Reservation};
 use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX};
 use std::cell::Cell;
@@ -36,6 +36,12 @@ impl Admit {
     pub fn new(account: Rc<Account>, read_bytes_max: usize, written_max: usize) -> Rc<Admit> {
         let (bytes, reads) = (Budget::new(read_bytes_max), Budget::new(CORE_READS_MAX));
         Rc::new(Admit { bytes, waiting: Cell::new(0), reads, account, conns: Cell::new(0), written_max })
+    }
+
+    /// What each connection could hold of replies, if all got one at once.
+    #[inline]
+    pub fn reply_share(&self) -> usize {
+        self.account.spare(Stage::Reply) / self.conns.get().max(1)
     }
 
     /// One more request that will wait; false: the core has taken on what it can.

@@ -26,7 +26,7 @@ pub enum Stage {
     Message,
     /// Values that a cross-partition command has fetched.
     Fetch,
-    /// Values that commands have loaded from disk.
+    /// Values that commands have loaded from disk, or from the replicas of a namespace.
     Load,
 }
 
@@ -166,6 +166,12 @@ impl Ledger {
         self.limit.saturating_sub(others).clamp(floor, book.cap).saturating_sub(book.pooled)
     }
 
+    #[inline]
+    pub(super) fn spare(&self, stage: Stage) -> usize {
+        let book = &self.books[stage as usize];
+        book.cap.saturating_sub(book.pooled).min(self.limit.saturating_sub(self.held)).saturating_sub(book.cap / 8) / 2
+    }
+
     /// What must be free for a grant. A pipeline, whose bytes would drain, always leaves a tenth of the cap.
     pub(super) fn need(&self, stage: Stage, held: usize, claim: usize) -> usize {
         let (size, tenth) = (held + claim, self.cap(stage) / 10);
@@ -220,6 +226,14 @@ impl Ledger {
         }
         if !balance.tickets.is_empty() {
             self.requeue(holder);
+        }
+    }
+
+    pub(super) fn drop_claim(&mut self, holder: HolderId) {
+        let Balance { stage, held, .. } = self.balances[holder];
+        if self.is_debtor(holder) {
+            self.books[stage as usize].debtor_size = held;
+            self.settle(stage);
         }
     }
 

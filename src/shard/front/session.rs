@@ -7,9 +7,7 @@ use super::shard::Shard;
 use super::welcome::welcome;
 use arrayvec::ArrayVec;
 use ringkv_acl::UserId;
-use ringkv_base::limits::{
-    CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, STALLED_MS_MAX, UNFINISHED_BYTES_FREE,
-};
+use ringkv_base::limits::{CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, UNFINISHED_BYTES_FREE};
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::SocketAddr;
 use ringkv_io::tls::PLAIN_REFUSED;
@@ -287,7 +285,8 @@ async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>
     loop {
         intake.reader.release();
         conn.room().await;
-        if !room_for_the_rest(shard, conn, &intake).await || conn.closed.get() {
+        room_for_the_rest(conn, &intake).await;
+        if conn.closed.get() {
             return false;
         }
         match shard.common.io.receive_chunk(socket).await {
@@ -390,27 +389,24 @@ fn carry_out(
     }
 }
 
-/// Reserves memory for the next bytes of a large request. Returns false, after sending an error, if none became available in time.
-async fn room_for_the_rest(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &Intake) -> bool {
-    let Some((id, bytes)) = intake.reader.unfinished().filter(|(_, bytes)| *bytes > UNFINISHED_BYTES_FREE) else { return true };
-    conn.incoming.set(Some(id));
-    // Wait longer than the current holders may stall.
-    let until = shard.common.io.now().plus(Duration::from_millis(2 * STALLED_MS_MAX));
-    let has_room = Box::pin(within(&shard.common.io, until, conn.reserve_input(intake.arrived_bytes.min(bytes), bytes))).await.is_some();
-    if !has_room {
-        refuse_rest(shard, conn, id, "too many large requests are coming in").await;
+/// Waits for memory for the next bytes of a large request.
+async fn room_for_the_rest(conn: &Rc<Conn>, intake: &Intake) {
+    if let Some((id, bytes)) = intake.reader.unfinished().filter(|(_, bytes)| *bytes > UNFINISHED_BYTES_FREE) {
+        conn.incoming.set(Some(id));
+        Box::pin(conn.reserve_input(intake.arrived_bytes.min(bytes), bytes)).await;
     }
-    has_room
 }
 
 /// Closes stalled connections of all ports whose memory is needed, and logs slowed ones.
 pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
     let (common, now) = (&shard.common, shard.common.io.now());
     shard.redis.keep_within_limits();
+    common.admit.account.make_room(0);
     if common.admit.account.held() == 0 {
         return;
     }
     let open = common.connections.all();
+    open.iter().for_each(|(conn, _)| conn.yield_if_paused(now));
     let verdicts = verdicts(&common.admit.account, &Vec::from_iter(open.iter().map(|(conn, _)| &**conn)), now);
     for ((conn, socket), verdict) in open.into_iter().zip(verdicts) {
         let Some(why) = verdict else {

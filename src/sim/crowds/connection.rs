@@ -4,8 +4,6 @@ use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::PORT;
 use crate::databases::{REDIS_PORT, encoded};
 use crate::scenario::MEMCACHED_PORT;
-use ringkv_base::limits::STALLED_MS_MAX;
-use ringkv_base::time::Mono;
 use ringkv_client::ClientError;
 use ringkv_client::core::Core;
 use ringkv_io::sim::{MachineId, World};
@@ -20,9 +18,7 @@ use std::time::Duration;
 
 /// Longer than any run, so no native request ends by its deadline.
 const NATIVE_DEADLINE: Duration = Duration::from_secs(3_600);
-/// The native port refuses an upload that has waited this long for memory, and closes its connection (docs/reference/protocol.md).
-const UPLOAD_WAIT_MAX: Duration = Duration::from_millis(2 * STALLED_MS_MAX);
-pub(super) const UPLOAD_REFUSED: &str = "native upload refused after its wait";
+const CLOSED: &str = "was disconnected";
 /// The pause before a refused request is repeated. It grows with the refusals in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// A slow client sends or reads so many bytes, and then pauses.
@@ -68,7 +64,6 @@ pub(super) struct Connection {
     pending: BTreeMap<u64, Native>,
     refused: Vec<Native>,
     retries: u32,
-    last_put_at: Mono,
     /// Requests since the caller last reset this.
     pub requests: u64,
 }
@@ -85,23 +80,10 @@ impl Connection {
             Port::Native => PORT,
         };
         let socket = io.connect(SocketAddr::new(World::ip(node), number)).await.map_err(|error| format!("cannot connect: {error}"))?;
-        let (unsent, expected, matched, unread, pending, refused, retries, last_put_at, requests) = Default::default();
+        let (unsent, expected, matched, unread, pending, refused, retries, requests) = Default::default();
         let native = Core::new(usize::MAX);
-        let mut connection = Connection {
-            io: io.clone(),
-            socket,
-            port,
-            unsent,
-            expected,
-            matched,
-            unread,
-            native,
-            pending,
-            refused,
-            retries,
-            last_put_at,
-            requests,
-        };
+        let mut connection =
+            Connection { io: io.clone(), socket, port, unsent, expected, matched, unread, native, pending, refused, retries, requests };
         if port == Port::Native {
             connection.submit(Native::Hello);
             connection.exchange().await?;
@@ -154,10 +136,7 @@ impl Connection {
             Port::Memcached => {
                 self.queue(&[format!("set {key} 0 0 {}\r\n", value.len()).as_bytes(), value, b"\r\n"].concat(), "STORED\r\n")
             }
-            Port::Native => {
-                self.last_put_at = self.io.now();
-                self.submit(Native::Put(key.to_owned(), value.into()));
-            }
+            Port::Native => self.submit(Native::Put(key.to_owned(), value.into())),
         }
     }
 
@@ -176,17 +155,11 @@ impl Connection {
         }
     }
 
-    fn why_closed(&self) -> String {
-        let is_uploading = self.pending.values().any(|request| matches!(request, Native::Put(..)));
-        let has_waited = self.io.now().since(self.last_put_at) >= UPLOAD_WAIT_MAX;
-        String::from(if is_uploading && has_waited { UPLOAD_REFUSED } else { "was disconnected" })
-    }
-
     /// Sends up to so many of the queued bytes.
     pub(super) async fn send(&mut self, bytes_max: usize) -> Checked {
         let rest = self.unsent.split_off(bytes_max.min(self.unsent.len()));
         let bytes = std::mem::replace(&mut self.unsent, rest);
-        self.io.send(&self.socket, bytes).await.map(drop).map_err(|_| self.why_closed())
+        self.io.send(&self.socket, bytes).await.map(drop).map_err(|_| CLOSED.to_owned())
     }
 
     pub(super) async fn send_slowly(&mut self) -> Checked {
@@ -231,7 +204,7 @@ impl Connection {
     }
 
     async fn read(&mut self) -> Checked<usize> {
-        let chunk = self.io.receive_chunk(&self.socket).await.ok().flatten().ok_or_else(|| self.why_closed())?;
+        let chunk = self.io.receive_chunk(&self.socket).await.ok().flatten().ok_or(CLOSED)?;
         let checked = if self.port == Port::Native { self.check_frames(&chunk) } else { self.check_text(&chunk) };
         checked?;
         // One at a time, so that a refused pipeline does not come back as a burst. The caller's time limit goes on.

@@ -1,6 +1,6 @@
 //! What the clients of a crowd do. All but the frozen ones are well-behaved: each must get the right replies in time, and stay connected.
 
-use super::connection::{Checked, Connection, Port, UPLOAD_REFUSED, Value, shown};
+use super::connection::{Checked, Connection, Port, Value, shown};
 use crate::databases::encoded;
 use ringkv_base::prng::Prng;
 use ringkv_io::signal::{Signal, race};
@@ -33,6 +33,8 @@ pub(super) enum Habit {
     Subscribed,
     Large,
     Reconnecting,
+    /// It sends a write with a large reply, and reads that late.
+    Taker,
 }
 
 /// What the clients share.
@@ -56,8 +58,6 @@ pub(super) struct Crowd {
     pub present: Cell<u64>,
     pub answered: Cell<u64>,
     pub acknowledged: Cell<u64>,
-    /// Native clients that ended with `UPLOAD_REFUSED`.
-    pub refused: Cell<u64>,
     pub failures: RefCell<Vec<String>>,
 }
 
@@ -133,6 +133,7 @@ impl Client {
                 Habit::Blocked => self.another("follower", number).work(Client::follower),
                 Habit::Subscribed => self.another("subscriber", number).work(Client::subscriber),
                 Habit::Large => self.another("large", number).on_any_port().work(async move |client| client.large(burst).await),
+                Habit::Taker => self.another("taker", number).work(async move |client| client.taker(burst).await),
                 Habit::Reconnecting => self.another("reconnecting", number).on_any_port().work(Client::reconnecting),
             }
         }
@@ -147,10 +148,8 @@ impl Client {
         self.crowd.present.update(|count| count + 1);
         drop(self.io.clone().spawn(Class::Foreground, async move {
             let who = format!("{} at the {:?} port of node {}", self.name, self.port, self.node.0 + 1);
-            match habit(&mut self).await {
-                Err(why) if why.starts_with(UPLOAD_REFUSED) => self.crowd.refused.update(|count| count + 1),
-                Err(why) => self.crowd.failures.borrow_mut().push(format!("{who} {why}")),
-                Ok(()) => {}
+            if let Err(why) = habit(&mut self).await {
+                self.crowd.failures.borrow_mut().push(format!("{who} {why}"));
             }
             self.crowd.present.update(|count| count - 1);
         }));
@@ -247,6 +246,11 @@ impl Client {
                 (0..8).for_each(|_| connection.get(&self.name, &value));
                 self.exchange(&mut connection, PROMPT, "a pipeline of small reads").await?;
             }
+            if !is_page && self.port == Port::Redis {
+                connection.command(&format!("getdel {}", self.name), None, "");
+                connection.expect_bulk(&value);
+                self.exchange(&mut connection, PROMPT, "a write with a small reply").await?;
+            }
         }
         Ok(())
     }
@@ -308,6 +312,39 @@ impl Client {
         connection.command(&format!("mget{keys}"), None, &format!("*{}\r\n", parts.len()));
         parts.iter().for_each(|part| connection.expect_bulk(part));
         self.exchange(&mut connection, patience, "a transaction and MGET").await
+    }
+
+    /// All takers begin at the same moment. Each counts its runs under its own key, which may lie in another partition than the blob.
+    async fn taker(&mut self, burst: Duration) -> Checked {
+        let (mut connection, crowd, name) = (self.connect().await?, self.crowd.clone(), self.name.clone());
+        self.io.sleep(burst).await;
+        match self.prng.below(5) {
+            0 => {
+                connection.command(&format!("incr {name}"), None, ":1\r\n");
+                connection.command("getex blob", None, "");
+            }
+            1 => connection.command(&format!("eval redis.call('incr',KEYS[2])return(redis.call('get',KEYS[1])) 2 blob {name}"), None, ""),
+            2 => {
+                connection.command(&format!("incr {name}"), None, ":1\r\n");
+                connection.command(&format!("blpop {name}:jobs 0"), None, &format!("*2\r\n${}\r\n{name}:jobs\r\n", name.len() + 5));
+                connection.send(usize::MAX).await?;
+                let mut producer = self.connect().await?;
+                producer.command(&format!("rpush {name}:jobs"), Some(&crowd.blob), ":1\r\n");
+                self.exchange(&mut producer, crowd.patience, "RPUSH").await?;
+            }
+            kind => {
+                connection.command(&if kind == 3 { format!("watch {name}") } else { "unwatch".to_owned() }, None, "+OK\r\n");
+                connection.command("multi", None, "+OK\r\n");
+                connection.command(&format!("incr {name}"), None, "+QUEUED\r\n");
+                connection.command("get blob", None, "+QUEUED\r\n");
+                connection.command("exec", None, "*2\r\n:1\r\n");
+            }
+        }
+        connection.expect_bulk(&crowd.blob);
+        connection.send(usize::MAX).await?;
+        self.io.sleep(PROMPT).await;
+        connection.command(&format!("get {name}"), None, "$1\r\n1\r\n");
+        self.exchange(&mut connection, crowd.patience, "a write with a large reply").await
     }
 
     /// Adds one job for each worker, and the entry for the followers.

@@ -33,7 +33,7 @@ fn stall(cluster: &Directed, bytes: usize, sent: usize) -> Socket {
         let socket = io.connect(node).await.ok()?;
         io.send(&socket, request).await.ok().map(|_| socket)
     });
-    finish(cluster, 1, &task)
+    finish(cluster, 3, &task)
 }
 
 fn has_logged(cluster: &Directed, text: &str) -> bool {
@@ -57,8 +57,10 @@ fn stalled_uploads_pay_for_what_has_arrived_and_go_when_others_wait() {
     assert_eq!(ask(&cluster, vec![set("page", 200_000)]), ["+OK"]);
     cluster.pass(6);
     assert!(cluster.total("clients_cut_total") == 0 && cluster.total("account_held_bytes") < 1 << 20);
+    let _large = stall(&cluster, 16 << 20, 14 << 20);
+    assert_eq!(cluster.total("clients_cut_total"), 0, "an upload that holds little only loses its turn");
     let _next = stall(&cluster, 16 << 20, 50_000);
-    cluster.pass(1);
+    cluster.pass(7);
     assert!(cluster.total("clients_cut_total") == 1 && has_logged(&cluster, "has stalled"));
 }
 

@@ -1,0 +1,97 @@
+//! Decides whether a command may commit, once the size of its reply is known.
+//!
+//! A command whose reply finds no room has no effect. It waits for room, holds nothing meanwhile, and runs again. A job needs room at
+//! its leader and at its client's core, so it carries an *allowance*. The leader gives a command with a longer reply back, and the
+//! client's session sends it again when it has reserved the room.
+
+use super::executor::{CommandRunner, SessionError};
+use crate::client::Client;
+use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
+use ringkv_keyspace::run::free_reply_bytes;
+use ringkv_runtime::flow::account::{Lease, Stage};
+use ringkv_runtime::flow::admit::Admit;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// A reply may be this many times as long as its reservation, so that a growing value does not restart a command for ever.
+pub const GROWTH: usize = 2;
+/// The reply of a read can be dropped when it arrives. So it may take 1 / this of all memory for replies.
+const READ_PART: usize = 8;
+
+/// The longest reply that a job may get without a reservation.
+#[inline]
+pub fn allowance(admit: &Admit, may_repeat: bool) -> Option<usize> {
+    Some(match free_reply_bytes() {
+        stressed @ ..CONNECTION_OUT_BYTES_FREE => stressed,
+        free if may_repeat => free.max(admit.account.cap(Stage::Reply) / READ_PART),
+        free => free.max(admit.reply_share()),
+    })
+}
+
+/// The room for the reply of one command or transaction. The default admits any reply.
+#[derive(Default)]
+pub(super) struct Gate {
+    client: Option<Rc<Client>>,
+    lease: RefCell<Option<Lease>>,
+}
+
+impl Gate {
+    #[inline]
+    pub(super) fn of(client: &Rc<Client>) -> Gate {
+        Gate { client: Some(client.clone()), lease: RefCell::default() }
+    }
+
+    /// Whether a reply of this length has room. It reserves that room.
+    pub(super) fn admits(&self, bytes: usize) -> bool {
+        let (Some(client), lease) = (&self.client, &mut *self.lease.borrow_mut()) else { return true };
+        if bytes > client.allowance() {
+            return false;
+        }
+        *lease = lease.take().or_else(|| client.conn.replies.try_reserve(bytes));
+        lease.as_ref().is_some_and(|lease| bytes <= GROWTH * lease.bytes())
+    }
+
+    /// The allowance for a command that another core of this node runs.
+    pub(super) fn allowance(&self, admit: &Admit, may_repeat: bool) -> Option<usize> {
+        self.client.as_ref()?;
+        allowance(admit, may_repeat).max(self.lease.borrow().as_ref().map(|lease| GROWTH * lease.bytes()))
+    }
+}
+
+impl Client {
+    /// The longest reply for which the sender of its job has room.
+    pub(crate) fn allowance(&self) -> usize {
+        self.job.as_ref().map_or(usize::MAX, |job| job.allowance())
+    }
+}
+
+impl CommandRunner {
+    /// The holder of a database's lock must not wait for other clients to free memory. A native call pays for its reply itself.
+    #[inline]
+    pub(super) fn gate(&self, is_alone: bool) -> Gate {
+        if is_alone || self.deadline.is_some() && self.client.job.is_none() { Gate::default() } else { Gate::of(&self.client) }
+    }
+
+    /// Waits until the gate admits a reply that it has refused.
+    ///
+    /// # Errors
+    /// The client has gone, or the job goes back to its sender.
+    pub(super) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
+        gate.lease.take();
+        self.output.drop_from(self.output.bytes.len());
+        if bytes > self.client.allowance() {
+            return Err(SessionError::NoRoom(bytes));
+        }
+        let lease = self.output.reserve(bytes).await.ok_or_else(|| SessionError::Refused("ERR the client has gone".into()))?;
+        gate.lease.replace(Some(lease));
+        Ok(())
+    }
+
+    /// Hands the room to the output, which has the reply of `bytes` by now.
+    #[inline]
+    pub(super) fn pass(&mut self, gate: &Gate, bytes: usize) {
+        if bytes > CONNECTION_OUT_BYTES_FREE && gate.client.is_some() {
+            self.output.cover(bytes, gate.lease.take());
+        }
+    }
+}
