@@ -365,7 +365,11 @@ impl DatabasePart {
             _ => Err(RunError::Retry(Retry::Yield)),
         });
         if done.is_err() {
-            answer.out.truncate(begun);
+            let dropped = answer.out.drain(begun..).len();
+            // The commands may wait now, and nobody pays for that memory.
+            if dropped > CONNECTION_OUT_BYTES_FREE {
+                *answer.out = answer.out.clone();
+            }
         }
         done
     }

@@ -212,9 +212,6 @@ impl DatabasePart {
         let ran =
             self.run_if(&has_room, job.program.steps(range), attempt, &mut Answer { out: &mut replies.bytes, is_resp3: job.is_resp3 });
         self.room.is_untouched.set(false);
-        if matches!(ran, Err(RunError::Retry(Retry::Room(_)))) {
-            replies.bytes.shrink_to_fit();
-        }
         ran.map(|receipt| replies.receipt = replies.receipt.and(receipt))
     }
 

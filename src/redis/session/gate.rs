@@ -78,7 +78,6 @@ impl CommandRunner {
     /// The client has gone, or the job goes back to its sender.
     pub(super) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
         gate.lease.take();
-        self.output.drop_from(self.output.bytes.len());
         if bytes > self.client.allowance() {
             return Err(SessionError::NoRoom(bytes));
         }
