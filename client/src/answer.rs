@@ -10,24 +10,46 @@ use std::time::Duration;
 pub enum ClientError {
     /// A write that was sent, and nobody knows whether it takes effect, now or later. Carried again under `version` (where one was
     /// announced) it is the same write; without one a second try is a new write.
-    Unknown { version: Option<Version> },
+    Unknown {
+        /// The version of the write, if the client knows it.
+        version: Option<Version>,
+    },
     /// The server says that it did not execute the request.
-    Failed { code: ErrorCode, message: String },
+    Failed {
+        /// The kind of refusal.
+        code: ErrorCode,
+        /// The reason, for people. For a call it is the error of Redis.
+        message: String,
+    },
     /// The level cannot be met: replicas needed, and alive. Not executed.
-    Unavailable { need: u16, alive: u16 },
+    Unavailable {
+        /// The replicas that the level needs.
+        need: u16,
+        /// The replicas that are alive.
+        alive: u16,
+    },
     /// The condition failed: the version that the key has, or `None` where it is absent.
-    NotMet { present: Option<Version> },
+    NotMet {
+        /// The version that the key has.
+        present: Option<Version>,
+    },
     /// A read that nobody answered in time.
     TimedOut,
     /// The connection is gone. A read without an answer, or a write that never left.
     Disconnected(String),
     /// Too many requests in flight on this connection. Not sent.
     Full,
-    /// The server sent what this client does not understand.
+    /// The answer is malformed, or does not convert to the type that was asked for.
     Protocol(&'static str),
 }
 
 impl ClientError {
+    /// The error without its text, which may quote keys.
+    #[cfg(feature = "tracing")]
+    pub(crate) fn kind(&self) -> String {
+        if let ClientError::Failed { code, .. } = self { format!("{code:?}") } else { self.to_string() }
+    }
+
     /// Trying again, as it is, can do no harm: a read, or a write that certainly did not happen.
     pub(crate) fn is_harmless(&self) -> bool {
         matches!(self, ClientError::TimedOut | ClientError::Disconnected(_))
@@ -58,25 +80,33 @@ impl std::error::Error for ClientError {}
 /// A value and what goes with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedValue {
+    /// The version of the write that stored it.
     pub version: Version,
     /// Until it expires; `None` is never.
     pub remaining: Option<Duration>,
+    /// The stored bytes.
     pub value: Vec<u8>,
 }
 
 /// How long a key lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeToLive {
+    /// The key does not exist.
     Absent,
+    /// The key does not expire.
     Never,
+    /// The key expires after this time.
     Remaining(Duration),
 }
 
 /// One key of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyInfo {
+    /// The key.
     pub key: Vec<u8>,
+    /// The version of its value.
     pub version: Version,
+    /// The time until it expires; `None` is never.
     pub remaining: Option<Duration>,
     /// Where the scan asked for values.
     pub value: Option<Vec<u8>>,
@@ -85,18 +115,24 @@ pub struct KeyInfo {
 /// A page of a scan; an empty cursor says that the vnode is through.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OwnedPage {
+    /// Where the next page begins.
     pub cursor: Vec<u8>,
+    /// The keys. A page may be empty although more follow.
     pub entries: Vec<KeyInfo>,
 }
 
 /// A namespace as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamespaceInfo {
+    /// The number by which requests name it.
     pub id: NamespaceId,
+    /// Its name.
     pub name: String,
     /// Zero: no default.
     pub default_ttl: Duration,
+    /// When a write is acknowledged.
     pub durability: Durability,
+    /// How its tables are compressed.
     pub compression: Compression,
     /// Of requests that name none, in a cluster; what is None is a quorum.
     pub levels: LevelsAsked,
@@ -107,15 +143,25 @@ pub struct NamespaceInfo {
 /// What the hello told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
+    /// The version of the protocol in use.
     pub protocol_version: u16,
+    /// The core that has answered.
     pub core: u16,
+    /// The data cores of the node.
     pub cores: u16,
+    /// The number of vnodes, a power of two.
     pub vnodes: u32,
+    /// The node that has answered.
     pub node_id: u64,
+    /// The same on all nodes of a cluster.
     pub cluster_id: [u8; 16],
+    /// It rises when nodes or owners change.
     pub epoch: u64,
+    /// The `FEATURE_` bits of [`protocol`](crate::protocol).
     pub features: u64,
+    /// The bounds of requests.
     pub limits: Limits,
+    /// All nodes, including this one.
     pub nodes: Vec<NodeInfo>,
     /// For each vnode the index in `nodes` of its first owner; empty where a node has them all.
     pub owners: Vec<u16>,
@@ -126,8 +172,11 @@ pub struct ServerInfo {
 /// A node of the cluster, as clients reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeInfo {
+    /// Its `--node-id`.
     pub id: u64,
+    /// An address or a name, without brackets.
     pub host: String,
+    /// The native port.
     pub port: u16,
     /// Data cores.
     pub cores: u16,
@@ -158,15 +207,25 @@ pub type VersionedBytes = (Version, Vec<u8>);
 /// An owned answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
+    /// To a hello.
     Hello(Box<ServerInfo>),
+    /// To a ping.
     Pong,
+    /// To `info`, `snapshot` and `cluster`.
     Text(String),
+    /// A write was stored under this version.
     Done(Version),
+    /// A get has found its key.
     Value(OwnedValue),
+    /// The key does not exist.
     Absent,
+    /// To a multi-get, in the order of its keys.
     Values(Vec<Option<VersionedBytes>>),
+    /// The time until a key expires; `None` is never.
     Ttl(Option<Duration>),
+    /// To a scan.
     Page(OwnedPage),
+    /// All namespaces, or the one that was made or changed.
     Namespaces(Vec<NamespaceInfo>),
     /// To a `call`; `Called::data` tells what.
     Called(Called),

@@ -1,334 +1,171 @@
-//! A blocking client over std's sockets: a connection a core, a key straight to the node and core that own it, pipelines, reconnect,
-//! retries.
-//!
-//! Connections are opened when first needed. In a cluster that happens beside (a thread each, a few at a time), for any node answers
-//! any key: while the owner is not connected another node is asked, so a dead one holds up nobody who has not sent to it. A request that
-//! certainly did nothing, and a write whose version is known, are tried again (`ClientConfig::retries`); any other unanswered write is
-//! handed to the caller as `Unknown`.
+//! The blocking client. It drives a [`Router`](crate::router::Router) on the caller's thread, and does nothing between calls.
 
-mod connection;
+pub(crate) mod driver;
 mod pipeline;
+mod scan;
+mod socket;
 
-use super::answer::{Answer, ClientError, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
-use super::core::backoff;
-use super::request::{self, ClientConfig, DeleteOptions, NamespaceChanges, NamespaceOptions, Outcome, PutOptions};
-use super::request::{NAMESPACE_AT_FIRST, gone, ms};
-use super::ring::{Ring, check_node};
-use connection::Connection;
+use super::answer::{Answer, ClientError, KeyInfo, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
+use super::convert::FromData;
+use super::data::Argument;
+use super::options::{Counters, Options, Routing};
+use super::request::{self, ClientConfig, DeleteOptions, NamespaceChanges, NamespaceOptions, Outcome, PutOptions, ms};
+use super::scan::{NamespacePages, ScanOptions};
+use driver::Driver;
 pub use pipeline::Pipeline;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{NamespaceId, Version};
-use ringkv_base::time::Mono;
-use ringkv_wire::command::*;
-use std::hash::{BuildHasher, Hasher, RandomState};
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::{Duration, Instant};
+use ringkv_wire::command::{self, Command, Durability, Level, LevelsAsked, List, PutItem};
+pub use scan::Scan;
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
 
-/// Connections being opened beside at once.
-const DIALS_MAX: usize = 4;
-
-/// The place of one core's connection.
-#[derive(Default)]
-struct Slot {
-    connection: Option<Connection>,
-    /// Connects that failed in a row.
-    failures: u32,
-    not_before: Mono,
-    /// It is being opened beside.
-    is_dialed: bool,
-}
-
-/// A connection that was opened beside, for this node and core.
-struct Dialed {
-    node: u64,
-    core: u16,
-    opened: Result<(Connection, ServerInfo), ClientError>,
-}
-
-/// Connections being opened beside.
-struct Dials {
-    running: usize,
-    tell: Sender<Dialed>,
-    opened: Receiver<Dialed>,
-}
-
-/// A client of a node, or of a cluster through any of its nodes.
+/// A client of a node, or of a cluster through any of its nodes. Each thread needs its own.
+///
+/// The methods `with_level`, `with_deadline` and `with_namespace` change the operations that are called on their result:
+///
+/// ```no_run
+/// use ringkv_client::{Client, ClientConfig, Level};
+/// use std::time::Duration;
+///
+/// let mut client = Client::connect(ClientConfig::default())?;
+/// let found = client.with_level(Level::One).with_deadline(Duration::from_millis(50)).get(b"greeting")?;
+/// # Ok::<(), ringkv_client::ClientError>(())
+/// ```
 pub struct Client {
-    config: Arc<ClientConfig>,
-    start: Instant,
-    prng: Prng,
-    server: ServerInfo,
-    /// Says whose the slots are.
-    ring: Ring,
-    /// Taken in before the next command: the slots of one that is under way stay where they are.
-    news: Option<Box<ServerInfo>>,
-    namespace: NamespaceId,
-    slots: Vec<Slot>,
-    dials: Dials,
-    next_address: usize,
+    driver: Box<Driver>,
+    pub(crate) options: Options,
 }
 
-impl Default for Dials {
-    fn default() -> Dials {
-        let (tell, opened) = channel();
-        Dials { running: 0, tell, opened }
+/// A client with other options. It has all methods of [`Client`], which gets its own options back when this is dropped.
+pub struct Scoped<'c> {
+    client: &'c mut Client,
+    before: Options,
+}
+
+impl Deref for Scoped<'_> {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        self.client
     }
 }
 
-fn mono(start: Instant) -> Mono {
-    Mono(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+impl DerefMut for Scoped<'_> {
+    fn deref_mut(&mut self) -> &mut Client {
+        self.client
+    }
+}
+
+impl Drop for Scoped<'_> {
+    fn drop(&mut self) {
+        self.client.options = self.before;
+    }
+}
+
+impl Scoped<'_> {
+    /// The same client, whose reads and writes have this level. The manual's page on guarantees says what each level means.
+    #[must_use]
+    pub fn with_level(self, level: Level) -> Self {
+        self.with_levels(LevelsAsked::both(level))
+    }
+
+    /// As `with_level`, for reads and writes apart. A missing level stays as it is.
+    #[must_use]
+    pub fn with_levels(self, levels: LevelsAsked) -> Self {
+        self.client.options.levels = levels.or(self.options.levels);
+        self
+    }
+
+    /// The same client, whose operations each end within this time, retries included. A late write is `Unknown`.
+    #[must_use]
+    pub fn with_deadline(self, deadline: Duration) -> Self {
+        self.client.options.deadline = Some(deadline);
+        self
+    }
 }
 
 impl Client {
-    /// Connects to the first address that answers, and learns cores and topology. Tries as long as `retries` allows.
+    /// Connects to the first address that answers, and learns the cluster from it. Each address gets `retries` further tries.
+    ///
+    /// # Errors
+    /// `Failed` if the server refuses the credential or lacks the namespace, and `Disconnected` if no server answers.
     pub fn connect(config: ClientConfig) -> Result<Client, ClientError> {
-        let start = Instant::now();
-        let mut prng = Prng::new(RandomState::new().build_hasher().finish());
-        let mut error = gone("no address given");
-        for attempt in 0..=config.retries {
-            if attempt > 0 {
-                std::thread::sleep(backoff(attempt, config.backoff_min, config.backoff_max, prng.unit()));
-            }
-            for (index, address) in config.addresses.iter().enumerate() {
-                match Connection::open(address, CORE_ANY, &config, start) {
-                    Ok((connection, server)) => {
-                        let mut client = Client {
-                            ring: Ring::of(&server, &config),
-                            config: Arc::new(config),
-                            start,
-                            prng,
-                            server,
-                            news: None,
-                            namespace: NAMESPACE_AT_FIRST,
-                            slots: Vec::new(),
-                            dials: Dials::default(),
-                            next_address: index,
-                        };
-                        client.slots.resize_with(client.ring.places(), Slot::default);
-                        client.place(connection, 0);
-                        client.find_namespace()?;
-                        return Ok(client);
-                    }
-                    Err(why @ ClientError::Failed { .. }) => return Err(why),
-                    Err(why) => error = why,
-                }
-            }
-        }
-        Err(error)
+        Client::connect_with(config, Routing::default())
     }
 
-    /// Puts a connection where its node and core belong, or at `otherwise` where that is not known or taken: any core answers any key.
-    /// Where it is now.
-    fn place(&mut self, connection: Connection, otherwise: usize) -> usize {
-        let (node, core) = connection.end;
-        let own = self.ring.place_at(node, core).filter(|own| self.slots[*own].connection.is_none());
-        let at = own.unwrap_or(otherwise);
-        self.slots[at] = Slot { connection: Some(connection), is_dialed: self.slots[at].is_dialed, ..Slot::default() };
-        at
+    /// As `connect`, with the client's rack or other options of routing.
+    pub fn connect_with(config: ClientConfig, routing: Routing) -> Result<Client, ClientError> {
+        let name = (!config.is_default_namespace()).then(|| config.namespace.clone());
+        let mut client = Client { driver: Box::new(Driver::connect(config, routing)?), options: Options::default() };
+        if let Some(name) = name {
+            let known = request::find_namespace(&name, &client.server().namespaces);
+            client.options.namespace = known.or_else(|_| request::find_namespace(&name, &client.namespaces()?))?;
+        }
+        Ok(client)
     }
 
-    fn find_namespace(&mut self) -> Result<(), ClientError> {
-        if !self.config.is_default_namespace() {
-            let rows = std::mem::take(&mut self.server.namespaces);
-            let rows = if rows.is_empty() { self.namespaces()? } else { rows };
-            self.namespace = self.config.find_namespace(&rows)?;
-        }
-        Ok(())
+    pub(crate) fn scoped(&mut self, options: Options) -> Scoped<'_> {
+        Scoped { before: std::mem::replace(&mut self.options, options), client: self }
+    }
+
+    /// A view of the client whose reads and writes have this level. The manual's page on guarantees says what each level means.
+    #[must_use]
+    pub fn with_level(&mut self, level: Level) -> Scoped<'_> {
+        self.with_levels(LevelsAsked::both(level))
+    }
+
+    /// As `with_level`, for reads and writes apart. A missing level stays as it is.
+    #[must_use]
+    pub fn with_levels(&mut self, levels: LevelsAsked) -> Scoped<'_> {
+        self.scoped(self.options).with_levels(levels)
+    }
+
+    /// A view of the client whose operations each end within this time, retries included. A late write is `Unknown`.
+    #[must_use]
+    pub fn with_deadline(&mut self, deadline: Duration) -> Scoped<'_> {
+        self.scoped(self.options).with_deadline(deadline)
+    }
+
+    /// A view of the client in another namespace. It asks a node for the name.
+    pub fn with_namespace(&mut self, name: &str) -> Result<Scoped<'_>, ClientError> {
+        let namespace = request::find_namespace(name, &self.namespaces()?)?;
+        Ok(self.scoped(Options { namespace, ..self.options }))
     }
 
     /// What the newest hello told.
     pub fn server(&self) -> &ServerInfo {
-        &self.server
+        self.driver.router.server().expect("the client has connected")
     }
 
     /// The namespace in use.
     pub fn namespace_id(&self) -> NamespaceId {
-        self.namespace
+        self.options.namespace
     }
 
-    /// Keeps what a server said of itself or its cluster, if that is news.
-    fn hear(&mut self, told: Box<ServerInfo>) {
-        if self.ring.is_news(&told, self.news.as_deref().unwrap_or(&self.server)) {
-            self.news = Some(told);
-        }
+    /// The numbers of requests, retries, hedges and hops so far.
+    pub fn counters(&self) -> Counters {
+        self.driver.router.counters()
     }
 
-    /// Takes in what was heard since the last command: connections go to where they belong now.
-    fn take_news(&mut self) {
-        let Some(told) = self.news.take() else { return };
-        let ring = Ring::of(&told, &self.config);
-        self.server = *told;
-        if ring == self.ring {
-            return;
-        }
-        self.ring = ring;
-        let places = self.ring.places();
-        let old = std::mem::replace(&mut self.slots, std::iter::repeat_with(Slot::default).take(places).collect());
-        for connection in old.into_iter().filter_map(|slot| slot.connection) {
-            let (node, core) = connection.end;
-            if self.ring.place_at(node, core).is_some_and(|at| self.slots[at].connection.is_none()) {
-                self.place(connection, 0);
-            }
-        }
-    }
-
-    /// Whether a slot has a connection; one that the server has ended meanwhile is forgotten.
-    fn is_connected(&mut self, at: usize) -> bool {
-        if self.slots[at].connection.as_mut().is_some_and(|connection| connection.is_over()) {
-            self.look_at(at);
-        }
-        self.slots[at].connection.is_some()
-    }
-
-    /// The slot that serves in place of `at`: itself, where it has a connection. In a cluster its connection is opened beside, and another
-    /// node asked until it is there; where none is connected, one is opened here, waiting out the backoff.
-    fn ensure(&mut self, at: usize, deadline: Mono) -> Result<usize, ClientError> {
-        loop {
-            self.take_dialed();
-            if self.is_connected(at) {
-                return Ok(at);
-            }
-            if self.ring.is_cluster() {
-                self.dial(at);
-                let others: Vec<usize> = self.ring.instead(at).filter(|other| self.slots[*other].connection.is_some()).collect();
-                if let Some(other) = others.into_iter().find(|other| self.is_connected(*other)) {
-                    return Ok(other);
-                }
-            }
-            let wait = self.slots[at].not_before.since(mono(self.start));
-            if mono(self.start).plus(wait) >= deadline {
-                return Err(gone("no connection in time"));
-            }
-            std::thread::sleep(wait);
-            let core = if self.ring.is_cluster() { CORE_ANY } else { self.ring.target(at).1 };
-            match Connection::open(&self.address(), core, &self.config, self.start) {
-                Ok((connection, server)) => {
-                    self.hear(Box::new(server));
-                    return Ok(self.place(connection, at));
-                }
-                Err(error @ ClientError::Failed { .. }) => return Err(error),
-                Err(_) => {
-                    self.next_address += 1;
-                    self.back_off(at);
-                }
-            }
-        }
-    }
-
-    /// The address to try next, among those given and those that the cluster named.
-    fn address(&self) -> String {
-        let given = self.config.addresses.iter().map(String::as_str);
-        let all: Vec<&str> = given.chain(self.ring.addresses()).collect();
-        all[self.next_address % all.len()].to_owned()
-    }
-
-    fn back_off(&mut self, at: usize) {
-        let (min, max) = (self.config.backoff_min, self.config.backoff_max);
-        let slot = &mut self.slots[at];
-        slot.failures += 1;
-        slot.not_before = mono(self.start).plus(backoff(slot.failures, min, max, self.prng.unit()));
-    }
-
-    /// Begins to open the connection of a slot beside, unless that is under way or its time has not come.
-    fn dial(&mut self, at: usize) {
-        let slot = &self.slots[at];
-        if slot.is_dialed || self.dials.running >= DIALS_MAX || slot.not_before > mono(self.start) {
-            return;
-        }
-        let (node, core) = self.ring.target(at);
-        let (address, config, start, tell) = (self.ring.address(at).to_owned(), self.config.clone(), self.start, self.dials.tell.clone());
-        let open = move || {
-            let opened = Connection::open(&address, core, &config, start);
-            let opened = opened.and_then(|opened| check_node(node, &opened.1).map(|()| opened));
-            // The client may be gone by now.
-            _ = tell.send(Dialed { node, core, opened });
-        };
-        match std::thread::Builder::new().name("ringkv-dial".into()).spawn(open) {
-            Ok(_) => {
-                self.dials.running += 1;
-                self.slots[at].is_dialed = true;
-            }
-            Err(_) => self.back_off(at),
-        }
-    }
-
-    /// Takes in the connections that were opened beside.
-    fn take_dialed(&mut self) {
-        while self.dials.running > 0 {
-            let Ok(Dialed { node, core, opened }) = self.dials.opened.try_recv() else { return };
-            self.dials.running -= 1;
-            // What is no place of the ring any more is not needed either.
-            let Some(at) = self.ring.place_at(node, core) else { continue };
-            self.slots[at].is_dialed = false;
-            match opened {
-                Ok((connection, server)) => {
-                    self.hear(Box::new(server));
-                    let slot = &mut self.slots[at];
-                    if slot.connection.is_none() {
-                        *slot = Slot { connection: Some(connection), ..Slot::default() };
-                    }
-                }
-                Err(_) => self.back_off(at),
-            }
-        }
-    }
-
-    /// One try of one command.
-    fn try_once(&mut self, command: Command<'_>, give_up: Mono) -> Outcome {
-        let (start, patience) = (self.start, self.config.request_timeout);
-        let deadline = mono(start).plus(patience).min(give_up);
-        self.take_news();
-        let at = self.ensure(self.ring.place_of(&command), deadline)?;
-        let connection = self.slots[at].connection.as_mut().expect("ensured");
-        let id = connection.core.submit(mono(start), deadline, self.namespace, command)?;
-        let outcome = connection.wait(id);
-        self.look_at(at);
-        self.take_news();
-        outcome
-    }
-
-    /// Hears what came unasked on a connection, and forgets it if it was lost.
-    fn look_at(&mut self, at: usize) {
-        let Some(connection) = &mut self.slots[at].connection else { return };
-        let (news, is_lost) = (connection.said.news.take(), connection.lost);
-        if is_lost {
-            self.slots[at].connection = None;
-        }
-        if let Some(news) = news {
-            self.hear(news);
-        }
-    }
-
-    /// Tries a command, and again where that cannot act twice.
-    fn call(&mut self, command: Command<'_>) -> Outcome {
-        let command = self.config.prepared(command);
-        let give_up = self.give_up();
-        let first = self.try_once(command.clone(), give_up);
-        self.retry(command, first, give_up)
+    /// All keys of the namespace, in no order. A key that exists throughout comes exactly once.
+    pub fn scan_all(&mut self, options: ScanOptions) -> Scan<'_, KeyInfo> {
+        Scan::new(self.options, NamespacePages::new(options, self.server().vnodes), self)
     }
 
     /// Waits before a further try of a request. The first one is attempt 1.
     #[doc(hidden)]
     pub fn wait_before_try(&mut self, attempt: u32) {
-        std::thread::sleep(backoff(attempt, self.config.backoff_min, self.config.backoff_max, self.prng.unit()));
+        let (config, unit) = (&self.driver.config, Prng::new(driver::random_seed() as u64).unit());
+        std::thread::sleep(crate::core::backoff(attempt, config.backoff_min, config.backoff_max, unit));
     }
 
-    /// When even the last try of what begins now is over.
-    fn give_up(&self) -> Mono {
-        mono(self.start).plus(self.config.request_timeout.saturating_mul(self.config.retries.saturating_add(1)))
+    fn call(&mut self, command: Command<'_>) -> Outcome {
+        self.driver.call(&self.options, command)
     }
 
-    fn retry(&mut self, mut command: Command<'_>, mut outcome: Outcome, give_up: Mono) -> Outcome {
-        for attempt in 1..=self.config.retries {
-            if mono(self.start) >= give_up || !request::may_try_again(&mut command, &outcome) {
-                break;
-            }
-            self.wait_before_try(attempt);
-            let next = self.try_once(command.clone(), give_up);
-            outcome = request::after_another(outcome, next);
-        }
-        outcome
+    pub(crate) fn run(&mut self, options: Options, commands: Vec<Command<'_>>) -> Vec<Outcome> {
+        self.driver.run(options, commands)
     }
 }
 
@@ -344,6 +181,7 @@ impl Client {
         Pipeline { client: self, commands: Vec::new() }
     }
 
+    /// Checks that a node answers.
     pub fn ping(&mut self) -> Result<(), ClientError> {
         request::pong(self.call(Command::Ping)?)
     }
@@ -358,6 +196,17 @@ impl Client {
         request::value(self.call(Command::Get { key })?)
     }
 
+    /// A get that converts the value, as in `get_as::<u64>("visits")`. It has the errors of [`Data::to`](crate::Data::to).
+    pub fn get_as<T: FromData>(&mut self, key: impl Argument) -> Result<Option<T>, ClientError> {
+        self.get(&key.to_bytes())?.map(OwnedValue::to).transpose()
+    }
+
+    /// A put whose key and value are text, bytes or numbers.
+    pub fn put_as(&mut self, key: impl Argument, value: impl Argument) -> Result<Version, ClientError> {
+        self.put(&key.to_bytes(), &value.to_bytes())
+    }
+
+    /// Stores a value, and returns its version.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<Version, ClientError> {
         self.put_with(key, value, PutOptions::default())
     }
@@ -387,36 +236,36 @@ impl Client {
         request::done_or_absent(self.call(request::persist(key))?)
     }
 
+    /// How long a key still lives.
     pub fn ttl(&mut self, key: &[u8]) -> Result<TimeToLive, ClientError> {
         request::time_to_live(self.call(Command::Ttl { key })?)
     }
 
     /// Values in the order of the keys. Split by core and in parts of at most the server's bound; not one snapshot across them.
     pub fn multi_get(&mut self, keys: &[&[u8]]) -> Result<Vec<Option<VersionedBytes>>, ClientError> {
-        self.take_news();
-        let parts = self.ring.parts(keys.iter().copied(), self.server.limits.multi_keys_max);
+        let parts = self.driver.router.parts(&self.options, false, keys.iter().copied());
         let lists: Vec<Vec<&[u8]>> = parts.iter().map(|part| part.iter().map(|&index| keys[index]).collect()).collect();
-        let outcomes = self.run(lists.iter().map(|keys| Command::MultiGet { keys: List::Borrowed(keys) }).collect());
+        let outcomes = self.run(self.options, lists.iter().map(|keys| Command::MultiGet { keys: List::Borrowed(keys) }).collect());
         request::join_values(keys.len(), &parts, outcomes)
     }
 
-    /// Several puts, each item's version in the order of the items. Split by core; what goes to one core goes in requests of at most the
-    /// server's bound of keys, and such a request is atomic. Where parts fail, the first error comes back and others may have been stored.
+    /// Several puts, each item's version in the order of the items. It is split by node and core, and is not one transaction.
+    /// If parts fail, the first error is returned, and other parts may have been stored.
     pub fn multi_put(&mut self, items: &[PutItem<'_>]) -> Result<Vec<Version>, ClientError> {
-        self.take_news();
-        let parts = self.ring.parts(items.iter().map(|item| item.key), self.server.limits.multi_keys_max);
+        let parts = self.driver.router.parts(&self.options, true, items.iter().map(|item| item.key));
         let lists: Vec<Vec<PutItem<'_>>> = parts.iter().map(|part| part.iter().map(|&index| items[index]).collect()).collect();
-        let outcomes = self.run(lists.iter().map(|items| request::multi_put(items)).collect());
+        let outcomes = self.run(self.options, lists.iter().map(|items| request::multi_put(items)).collect());
         request::join_versions(items.len(), &parts, outcomes)
     }
 
     /// One page of a vnode's keys; an empty cursor starts, and an empty one in the page says that the vnode is through.
     pub fn scan(&mut self, vnode: u32, cursor: &[u8], limit: u32, with_values: bool) -> Result<OwnedPage, ClientError> {
-        request::page(self.call(Command::Scan(Scan { vnode, cursor, limit, with_values }))?)
+        request::page(self.call(Command::Scan(command::Scan { vnode, cursor, limit, with_values }))?)
     }
 
+    /// All namespaces.
     pub fn namespaces(&mut self) -> Result<Vec<NamespaceInfo>, ClientError> {
-        request::namespaces(self.call(request::namespace_list(&self.server))?)
+        request::namespaces(self.call(request::namespace_list(self.server()))?)
     }
 
     /// A zero TTL is none.

@@ -1,7 +1,8 @@
 //! Namespaces with a conflict policy, for both clients: siblings and their contexts, policies and merge functions.
 
 use super::answer::ClientError;
-use super::data::{self, Data, Field, Read};
+use super::convert::FromData;
+use super::data::{self, Data, Field};
 use super::request::{NEVER, NamespaceOptions, ms};
 use ringkv_wire::command::{Command, Compression, FEATURE_POLICIES, LevelsAsked};
 use std::time::Duration;
@@ -15,12 +16,14 @@ pub struct Context(pub String);
 pub struct Siblings {
     /// The oldest first; none if the key is absent.
     pub values: Vec<Vec<u8>>,
+    /// What `resolve` needs to replace exactly these values.
     pub context: Context,
 }
 
 /// The conflict policy of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyInfo {
+    /// The name of the namespace.
     pub namespace: String,
     /// `siblings`, `crdt`, `merge:NAME`, or `strict`.
     pub policy: String,
@@ -35,26 +38,17 @@ impl PolicyInfo {
     }
 }
 
-fn text(data: Data) -> Option<String> {
-    String::from_utf8(Read::read(data)?).ok()
-}
-
-impl Read for Siblings {
-    fn read(data: Data) -> Option<Siblings> {
-        let Data::Array(all) = data else { return None };
-        let mut all = all.into_iter();
-        Some(Siblings { context: Context(text(all.next()?)?), values: all.map(Read::read).collect::<Option<_>>()? })
+impl FromData for Siblings {
+    fn from_data(data: Data) -> Option<Siblings> {
+        let mut all = Vec::<Vec<u8>>::from_data(data)?.into_iter();
+        Some(Siblings { context: Context(String::from_utf8(all.next()?).ok()?), values: all.collect() })
     }
 }
 
-impl Read for Vec<PolicyInfo> {
-    fn read(data: Data) -> Option<Vec<PolicyInfo>> {
-        let row = |row| {
-            let Data::Array(row) = row else { return None };
-            let [namespace, policy, database] = row.try_into().ok()?;
-            Some(PolicyInfo { namespace: text(namespace)?, policy: text(policy)?, redis_database: i64::read(database)?.try_into().ok() })
-        };
-        if let Data::Array(rows) = data { rows.into_iter().map(row).collect() } else { None }
+impl FromData for PolicyInfo {
+    fn from_data(data: Data) -> Option<PolicyInfo> {
+        let (namespace, policy, database): (_, _, i64) = FromData::from_data(data)?;
+        Some(PolicyInfo { namespace, policy, redis_database: database.try_into().ok() })
     }
 }
 
@@ -87,7 +81,7 @@ macro_rules! methods {
         impl $client {
             /// All concurrent values of a key, in a namespace with the policy `siblings` or `merge`.
             pub $($async)? fn siblings(self: $this, key: &[u8]) -> Result<Siblings, ClientError> {
-                data::read(self.command(data::call(None, &[b"siblings", key]))$($wait)*?)
+                self.command(data::call(None, &[b"siblings", key]))$($wait)*?.to()
             }
 
             /// Stores a value in place of those that were read with `context`. Values that others wrote meanwhile stay. `ttl` is as in
@@ -102,19 +96,19 @@ macro_rules! methods {
                     Some(_) => words.extend([b"px", ttl_ms.as_bytes()]),
                     None => {}
                 }
-                data::read(self.command(data::call(None, &words))$($wait)*?)
+                self.command(data::call(None, &words))$($wait)*?.to()
             }
 
             /// Deletes the values that were read with `context`.
             pub $($async)? fn delete_read(self: $this, key: &[u8], context: &Context) -> Result<(), ClientError> {
-                data::read(self.command(data::call(None, &[b"resolve", key, context.0.as_bytes()]))$($wait)*?)
+                self.command(data::call(None, &[b"resolve", key, context.0.as_bytes()]))$($wait)*?.to()
             }
 
             /// Makes a namespace with a conflict policy. Its levels are `one` unless `options` names others.
             pub $($async)? fn namespace_create_merging(
                 self: $this, policy: &PolicyInfo, options: NamespaceOptions,
             ) -> Result<(), ClientError> {
-                data::read(self.command(catalog(&create(policy, options)))$($wait)*?)
+                self.command(catalog(&create(policy, options)))$($wait)*?.to()
             }
 
             /// Makes a strict namespace: each key has one leader, so conditions and all commands of `data` work in a cluster.
@@ -125,12 +119,12 @@ macro_rules! methods {
 
             /// Lets a namespace with a conflict policy stand behind a database of the Redis port, or behind none.
             pub $($async)? fn set_redis_database(self: $this, namespace: &str, database: Option<u8>) -> Result<(), ClientError> {
-                data::read(self.command(catalog(&["database", namespace, &number(database)]))$($wait)*?)
+                self.command(catalog(&["database", namespace, &number(database)]))$($wait)*?.to()
             }
 
             /// Removes a namespace with all its keys. The nodes free their disks in the background.
             pub $($async)? fn namespace_remove(self: $this, name: &str) -> Result<(), ClientError> {
-                data::read(self.command(catalog(&["remove", name]))$($wait)*?)
+                self.command(catalog(&["remove", name]))$($wait)*?.to()
             }
 
             /// The namespaces that have a conflict policy.
@@ -138,17 +132,17 @@ macro_rules! methods {
                 if self.server().features & FEATURE_POLICIES == 0 {
                     return Ok(Vec::new());
                 }
-                data::read(self.command(catalog(&["policies"]))$($wait)*?)
+                self.command(catalog(&["policies"]))$($wait)*?.to()
             }
 
             /// Names and Lua texts of the stored merge functions.
             pub $($async)? fn merge_functions(self: $this) -> Result<Vec<Field>, ClientError> {
-                data::read(self.command(catalog(&["functions"]))$($wait)*?)
+                self.command(catalog(&["functions"]))$($wait)*?.to()
             }
 
             /// Stores or replaces a merge function; without a text it is removed.
             pub $($async)? fn set_merge_function(self: $this, name: &str, lua: Option<&[u8]>) -> Result<(), ClientError> {
-                data::read(self.command(catalog(&data::keyed("function", name.as_bytes(), lua)))$($wait)*?)
+                self.command(catalog(&data::keyed("function", name.as_bytes(), lua)))$($wait)*?.to()
             }
         }
     };

@@ -44,15 +44,68 @@ impl Pending {
     }
 }
 
-/// The protocol state of one connection.
+/// The output of a connection.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    /// The bytes from `start` on have not left.
+    bytes: Vec<u8>,
+    start: usize,
+    sent: u64,
+}
+
+impl Outbox {
+    const KEPT_BYTES_MAX: usize = 1 << 20;
+
+    /// The buffer to append frames to.
+    pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    pub(crate) fn unsent(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
+
+    /// The number of bytes that have ever left.
+    pub(crate) fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    /// The number of bytes that were ever appended.
+    pub(crate) fn end(&self) -> u64 {
+        self.sent + self.unsent().len() as u64
+    }
+
+    pub(crate) fn mark_sent(&mut self, bytes: usize) {
+        assert!(bytes <= self.unsent().len(), "more sent than there was");
+        self.start += bytes;
+        self.sent += bytes as u64;
+        if self.start >= self.unsent().len() {
+            self.bytes.drain(..self.start);
+            self.start = 0;
+        }
+        if self.bytes.is_empty() {
+            self.bytes.shrink_to(Outbox::KEPT_BYTES_MAX);
+        }
+    }
+}
+
+/// The server's deadline is a little shorter than the client's, so that its "not executed" arrives in time.
+pub(crate) fn deadline_ms(left: Duration) -> u32 {
+    (left.as_millis() * 7 / 8).clamp(1, u128::from(u32::MAX)) as u32
+}
+
+pub(crate) fn check_size(frame_bytes: usize) -> Result<(), ClientError> {
+    if frame_bytes > FRAME_BYTES_MAX + HEADER_BYTES {
+        return Err(ClientError::Failed { code: ErrorCode::TooLarge, message: "the request is larger than a frame may be".into() });
+    }
+    Ok(())
+}
+
+/// The protocol state of one connection. It neither routes nor retries: [`Router`](crate::router::Router) does that.
 #[derive(Debug)]
 pub struct Core {
     reader: FrameReader,
-    /// Output that has not left, from `out_start` on.
-    out: Vec<u8>,
-    out_start: usize,
-    /// Bytes of output that ever left.
-    sent: u64,
+    outbox: Outbox,
     next_id: u64,
     pending: Map<u64, Pending>,
     in_flight_max: usize,
@@ -66,9 +119,7 @@ impl Core {
     pub fn new(in_flight_max: usize) -> Core {
         Core {
             reader: FrameReader::new(FRAME_BYTES_MAX),
-            out: Vec::new(),
-            out_start: 0,
-            sent: 0,
+            outbox: Outbox::default(),
             next_id: 1,
             pending: Map::with_hasher(Seeded(0)),
             in_flight_max,
@@ -87,21 +138,16 @@ impl Core {
         if self.pending.len() >= self.in_flight_max {
             return Err(ClientError::Full);
         }
-        self.compact();
         let is_write = command.may_write();
         let has_keys = command.row().has_keys;
         let namespace = if has_keys { namespace } else { 0 };
         let levels = if has_keys { self.levels } else { LevelsAsked::default() };
-        // A little less than we wait, so that the server's own word ("not executed") can arrive in time.
-        let deadline_ms = (deadline.since(now).as_millis() * 7 / 8).clamp(1, u128::from(u32::MAX)) as u32;
-        let version = version_of(&command);
-        let before = self.out.len();
-        encode_request(&mut self.out, self.next_id, &Request { deadline_ms, namespace, levels, command });
-        if self.out.len() - before > FRAME_BYTES_MAX + HEADER_BYTES {
-            self.out.truncate(before);
-            return Err(ClientError::Failed { code: ErrorCode::TooLarge, message: "the request is larger than a frame may be".into() });
-        }
-        let end = self.sent + self.output().len() as u64;
+        let (deadline_ms, version) = (deadline_ms(deadline.since(now)), version_of(&command));
+        let out = self.outbox.buffer();
+        let before = out.len();
+        encode_request(out, self.next_id, &Request { deadline_ms, namespace, levels, command });
+        check_size(out.len() - before).inspect_err(|_| out.truncate(before))?;
+        let end = self.outbox.end();
         self.earliest = self.earliest.min(deadline);
         self.pending.insert(self.next_id, Pending { deadline, is_write, version, end });
         self.next_id += 1;
@@ -110,25 +156,12 @@ impl Core {
 
     /// What is to be sent.
     pub fn output(&self) -> &[u8] {
-        &self.out[self.out_start..]
+        self.outbox.unsent()
     }
 
     /// The first `bytes` of the output have left.
     pub fn mark_sent(&mut self, bytes: usize) {
-        assert!(bytes <= self.output().len(), "more sent than there was");
-        self.out_start += bytes;
-        self.sent += bytes as u64;
-        self.compact();
-    }
-
-    fn compact(&mut self) {
-        if self.out_start == self.out.len() {
-            self.out.clear();
-            self.out_start = 0;
-        } else if self.out_start > 1 << 20 {
-            self.out.drain(..self.out_start);
-            self.out_start = 0;
-        }
+        self.outbox.mark_sent(bytes);
     }
 
     /// Requests without their last answer.
@@ -162,7 +195,7 @@ impl Core {
                     Ok(Reply::Announced { version })
                 }
                 Ok(Reply::NotMet { present }) => Err(ClientError::NotMet { present }),
-                Ok(Reply::Error(error)) => Err(error_of(&error, pending)),
+                Ok(Reply::Error(error)) => Err(error_of(&error, pending.version)),
                 Ok(reply) => Ok(reply),
                 Err(error) => Err(pending.without_answer(u64::MAX, ClientError::Protocol(error.what))),
             };
@@ -195,7 +228,7 @@ impl Core {
 
     /// The connection is gone: every request in flight is over.
     pub fn disconnect(&mut self, why: &str, mut on: impl FnMut(Event<'_>)) {
-        let sent = self.sent;
+        let sent = self.outbox.sent();
         for (id, pending) in self.pending.drain() {
             let outcome = Err(pending.without_answer(sent, ClientError::Disconnected(why.to_owned())));
             on(Event { id, last: true, outcome });
@@ -204,7 +237,7 @@ impl Core {
 }
 
 /// The version that a write carries from an earlier try.
-fn version_of(command: &Command<'_>) -> Option<Version> {
+pub(crate) fn version_of(command: &Command<'_>) -> Option<Version> {
     match command {
         Command::Put(put) => put.write.version,
         Command::Delete(delete) => delete.write.version,
@@ -215,7 +248,7 @@ fn version_of(command: &Command<'_>) -> Option<Version> {
 }
 
 /// What a server that is no native port seems to be.
-fn stranger(error: &FrameError) -> &'static str {
+pub(crate) fn stranger(error: &FrameError) -> &'static str {
     match error {
         FrameError::Foreign(Foreign::Http) => "it speaks HTTP, as the admin port does",
         FrameError::Foreign(Foreign::Redis) => "it speaks the protocol of Redis",
@@ -223,9 +256,9 @@ fn stranger(error: &FrameError) -> &'static str {
     }
 }
 
-fn error_of(error: &ErrorReply<'_>, pending: &Pending) -> ClientError {
+pub(crate) fn error_of(error: &ErrorReply<'_>, version: Option<Version>) -> ClientError {
     match error.code {
-        ErrorCode::Unknown => ClientError::Unknown { version: error.version.or(pending.version) },
+        ErrorCode::Unknown => ClientError::Unknown { version: error.version.or(version) },
         ErrorCode::Unavailable => ClientError::Unavailable { need: error.need, alive: error.alive },
         code => ClientError::Failed { code, message: error.message.to_owned() },
     }

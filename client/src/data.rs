@@ -1,11 +1,10 @@
 //! The data types of Redis, as both clients have them: the arguments of a command, what it answers, and what the typed methods make of it.
 
-use super::answer::{Answer, ClientError, TimeToLive};
+use super::answer::ClientError;
 use super::request::UNEXPECTED;
 use ringkv_wire::call::Item;
 use ringkv_wire::command::{Call, Command, ErrorCode};
 use std::borrow::Cow;
-use std::time::Duration;
 
 /// Answers are nested no deeper; scripts end below it.
 const DEPTH_MAX: usize = 128;
@@ -15,12 +14,15 @@ const DEPTH_MAX: usize = 128;
 pub enum Data {
     /// There is no such key, field or member.
     Null,
+    /// An integer.
     Number(i64),
     /// Values, and all else that is text: a status such as `OK`, a score such as `1.5`.
     Bytes(Vec<u8>),
+    /// A list or a set.
     Array(Vec<Data>),
+    /// Keys and their values, such as the fields of a hash.
     Map(Vec<(Data, Data)>),
-    /// Of one command within a script. What fails as a whole is a `ClientError::Failed`.
+    /// Of one command within a script or a transaction. What fails as a whole is a `ClientError::Failed`.
     Error(String),
 }
 
@@ -29,6 +31,7 @@ pub type Field = (Vec<u8>, Vec<u8>);
 
 /// An argument of a command: text, bytes or a number.
 pub trait Argument: Sync {
+    /// The bytes to send. A number is decimal text.
     fn to_bytes(&self) -> Cow<'_, [u8]>;
 }
 
@@ -107,6 +110,11 @@ impl Called {
         Called(items.iter().map(flat).collect())
     }
 
+    /// The command's error, if it has failed as a whole.
+    pub(super) fn error(&self) -> Option<&str> {
+        if let [Flat::Error(text)] = &self.0[..] { Some(text) } else { None }
+    }
+
     /// The next part of the same answer.
     pub(super) fn extend(&mut self, part: Called) {
         self.0.extend(part.0);
@@ -142,104 +150,6 @@ fn grow(items: &mut std::vec::IntoIter<Flat>, depth: usize) -> Option<Data> {
             Data::Map((0..pairs).map(pair).collect::<Option<_>>()?)
         }
     })
-}
-
-// How the typed methods read their answers.
-
-pub(super) fn data(answer: Answer) -> Result<Data, ClientError> {
-    if let Answer::Called(called) = answer { called.data() } else { Err(UNEXPECTED) }
-}
-
-/// A type that a command's answer can be read as.
-pub(super) trait Read: Sized {
-    fn read(data: Data) -> Option<Self>;
-}
-
-pub(super) fn read<T: Read>(answer: Answer) -> Result<T, ClientError> {
-    T::read(data(answer)?).ok_or(UNEXPECTED)
-}
-
-impl Read for Data {
-    fn read(data: Data) -> Option<Data> {
-        Some(data)
-    }
-}
-
-/// `OK`, or a number that nobody asks for.
-impl Read for () {
-    fn read(_: Data) -> Option<()> {
-        Some(())
-    }
-}
-
-impl Read for i64 {
-    fn read(data: Data) -> Option<i64> {
-        if let Data::Number(number) = data { Some(number) } else { None }
-    }
-}
-
-impl Read for u64 {
-    fn read(data: Data) -> Option<u64> {
-        i64::read(data)?.try_into().ok()
-    }
-}
-
-impl Read for bool {
-    fn read(data: Data) -> Option<bool> {
-        i64::read(data).map(|number| number != 0)
-    }
-}
-
-impl Read for Vec<u8> {
-    fn read(data: Data) -> Option<Vec<u8>> {
-        if let Data::Bytes(bytes) = data { Some(bytes) } else { None }
-    }
-}
-
-/// A score.
-impl Read for f64 {
-    fn read(data: Data) -> Option<f64> {
-        std::str::from_utf8(&Vec::read(data)?).ok()?.parse().ok()
-    }
-}
-
-impl<T: Read> Read for Option<T> {
-    fn read(data: Data) -> Option<Option<T>> {
-        if data == Data::Null { Some(None) } else { T::read(data).map(Some) }
-    }
-}
-
-impl Read for Vec<Vec<u8>> {
-    fn read(data: Data) -> Option<Vec<Vec<u8>>> {
-        let Data::Array(elements) = data else { return None };
-        elements.into_iter().map(Vec::read).collect()
-    }
-}
-
-/// Pairs: of a map, or each an array of two.
-impl<T: Read> Read for Vec<(Vec<u8>, T)> {
-    fn read(data: Data) -> Option<Vec<(Vec<u8>, T)>> {
-        let pair = |(first, second)| Some((Vec::read(first)?, T::read(second)?));
-        match data {
-            Data::Map(pairs) => pairs.into_iter().map(pair).collect(),
-            Data::Array(elements) => {
-                let two = |element| if let Data::Array(two) = element { <[Data; 2]>::try_from(two).ok() } else { None };
-                elements.into_iter().map(|element| two(element).and_then(|[first, second]| pair((first, second)))).collect()
-            }
-            _ => None,
-        }
-    }
-}
-
-/// PTTL's number.
-impl Read for TimeToLive {
-    fn read(data: Data) -> Option<TimeToLive> {
-        Some(match i64::read(data)? {
-            -2 => TimeToLive::Absent,
-            -1 => TimeToLive::Never,
-            ms => TimeToLive::Remaining(Duration::from_millis(ms.try_into().ok()?)),
-        })
-    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,14 @@
 //! Hashes, lists, sets and the other data types of Redis, for the blocking client.
 
-use super::answer::{ClientError, TimeToLive};
-use super::blocking::Client;
-use super::data::{self, Argument, Data, Field, Read, keyed, words};
-use super::request::ms;
+use crate::answer::{ClientError, TimeToLive};
+use crate::batch::{Batch, explain_refusal};
+use crate::blocking::{Client, Scan};
+use crate::convert::FromData;
+use crate::data::{self, Argument, Data, Field, keyed, words};
+use crate::options::Options;
+use crate::request::ms;
+use crate::scan::DatabasePages;
+use ringkv_wire::command::{Level, LevelsAsked};
 use std::time::Duration;
 
 /// A database, as the Redis port shows it; or a namespace with a conflict policy.
@@ -23,6 +28,7 @@ use std::time::Duration;
 /// ```
 pub struct Database<'c> {
     client: &'c mut Client,
+    options: Options,
     /// None: the client's namespace.
     number: Option<u8>,
 }
@@ -30,27 +36,68 @@ pub struct Database<'c> {
 impl Client {
     /// A database, 0 to 15. It has nothing to do with the client's namespace.
     pub fn database(&mut self, number: u8) -> Database<'_> {
-        Database { client: self, number: Some(number) }
+        Database { options: self.options, client: self, number: Some(number) }
     }
 
     /// The client's namespace in the words of Redis, if it is strict; or counters, sets and hashes under the policy `crdt`.
     pub fn types(&mut self) -> Database<'_> {
-        Database { client: self, number: None }
+        Database { options: self.options, client: self, number: None }
     }
 }
 
 impl Database<'_> {
-    /// Any command but those about a connection, such as MULTI. One that waits, such as BLPOP, does so for most of `request_timeout` and
-    /// then answers `Null`.
+    /// Any command but those about a connection, such as MULTI. One that waits, such as BLPOP, does so for most of the deadline or of
+    /// `request_timeout`, and then answers `Null`.
     ///
     /// # Errors
-    /// `Failed` with the command's own words, and `Unknown` where a command that may write got no answer: it is not tried again.
+    /// `Failed` with the command's own words, and `Unknown` if a command that may write got no answer. It never runs twice.
     pub fn call(&mut self, command: &str, arguments: &[&dyn Argument]) -> Result<Data, ClientError> {
         self.ask(&words(command, arguments))
     }
 
-    fn ask<T: Read>(&mut self, words: &[impl AsRef<[u8]>]) -> Result<T, ClientError> {
-        data::read(self.client.command(data::call(self.number, words))?)
+    /// A `call` that converts the answer, as in `call_as::<Vec<String>>("smembers", &[&"tags"])`. It also has the errors of [`Data::to`].
+    pub fn call_as<T: FromData>(&mut self, command: &str, arguments: &[&dyn Argument]) -> Result<T, ClientError> {
+        self.ask(&words(command, arguments))
+    }
+
+    /// Sends the commands together, and returns a result for each. Commands that share a key keep their order.
+    pub fn pipeline(&mut self, batch: &Batch) -> Vec<Result<Data, ClientError>> {
+        self.client.run(self.options, batch.calls(self.number)).into_iter().map(|outcome| outcome?.data()).collect()
+    }
+
+    /// Runs the commands as one atomic step, on any keys. As in Redis, a failed command gives a `Data::Error`, and the others still run.
+    ///
+    /// # Errors
+    /// `Failed` if a command is malformed or not allowed; then none has run. After `Unknown`, all have run or none.
+    pub fn transaction(&mut self, batch: &Batch) -> Result<Vec<Data>, ClientError> {
+        if batch.is_empty() { Ok(Vec::new()) } else { self.ask(&batch.transaction()).map_err(explain_refusal) }
+    }
+
+    /// All keys that match a pattern such as `user:*`, from all partitions. A key that exists throughout comes at least once.
+    pub fn scan(&mut self, pattern: &[u8]) -> Scan<'_, Vec<u8>> {
+        Scan::new(self.options, DatabasePages::new(self.number, pattern), self.client)
+    }
+
+    /// A view of the database whose reads and writes have this level. The manual's page on guarantees says what each level means.
+    #[must_use]
+    pub fn with_level(&mut self, level: Level) -> Database<'_> {
+        self.with_levels(LevelsAsked::both(level))
+    }
+
+    /// As `with_level`, for reads and writes apart. A missing level stays as it is.
+    #[must_use]
+    pub fn with_levels(&mut self, levels: LevelsAsked) -> Database<'_> {
+        Database { options: Options { levels: levels.or(self.options.levels), ..self.options }, client: self.client, number: self.number }
+    }
+
+    /// A view of the database whose operations each end within this time, retries included. A late write is `Unknown`.
+    #[must_use]
+    pub fn with_deadline(&mut self, deadline: Duration) -> Database<'_> {
+        Database { options: Options { deadline: Some(deadline), ..self.options }, client: self.client, number: self.number }
+    }
+
+    fn ask<T: FromData>(&mut self, words: &[impl AsRef<[u8]>]) -> Result<T, ClientError> {
+        self.client.scoped(self.options).command(data::call(self.number, words))?.to()
     }
 
     // Strings.

@@ -1,9 +1,8 @@
-//! What every face of the client shares: how patient it is, how a command is made and where it goes, how its answer is read, and when
-//! it may be tried again. No I/O, no clock.
+//! What both clients share: their settings, how a command is made, and how its answer is read. No I/O, no clock.
 
 use super::answer::{Answer, ClientError, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
 use ringkv_base::limits::RF_DEFAULT;
-use ringkv_base::record::{NAMESPACE_DEFAULT, NamespaceId, Version};
+use ringkv_base::record::{NamespaceId, Version};
 use ringkv_wire::command::*;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ pub(super) const IN_FLIGHT_MAX: usize = 1024;
 /// What one read from a socket takes at most.
 pub(super) const READ_BYTES: usize = 256 * 1024;
 
+pub(super) const CLOSED: &str = "the server closed the connection";
 pub(super) const UNEXPECTED: ClientError = ClientError::Protocol("an answer of another kind than asked");
 
 pub(super) type Outcome = Result<Answer, ClientError>;
@@ -22,12 +22,15 @@ pub struct ClientConfig {
     /// `host:port`, tried in turn. One of them leads to all of a cluster. If one is `tls://host:port` or `tls://host:port?ca=FILE`,
     /// all connections have TLS; `with_tls` writes that.
     pub addresses: Vec<String>,
+    /// The server's secret. `with_user` sets a user's name and password instead.
     pub credential: Vec<u8>,
+    /// A name for people who look at connections.
     pub client_name: String,
     /// By name.
     pub namespace: String,
-    /// How many replicas must answer; what is not said is the namespace's.
+    /// How many replicas must answer in a namespace; a missing level is the namespace's own. Databases take a level from `with_level`.
     pub levels: LevelsAsked,
+    /// The limit of one connect, with TLS and hello.
     pub connect_timeout: Duration,
     /// Of one try.
     pub request_timeout: Duration,
@@ -35,7 +38,9 @@ pub struct ClientConfig {
     pub retries: u32,
     /// Asks to be told the version of each write before it is stored, so that an unanswered one can be retried. Costs a frame a write.
     pub announce: bool,
+    /// The pause before the first retry at the same node. It doubles with each further one.
     pub backoff_min: Duration,
+    /// The longest such pause.
     pub backoff_max: Duration,
     /// Everything over one connection, whatever core the server hands it to.
     pub single_connection: bool,
@@ -66,14 +71,17 @@ impl Default for ClientConfig {
 
 impl ClientConfig {
     /// The first command of a connection to `core`. One of a node's connections is enough to hear of changes.
-    pub(super) fn hello(&self, core: u16) -> Command<'_> {
+    pub(super) fn hello(&self, core: u16, needs_levels: bool) -> Command<'_> {
         Command::Hello(Hello {
             version_min: PROTOCOL_VERSION_MIN,
             version_max: PROTOCOL_VERSION,
             core,
             credential: &self.credential,
             client_name: &self.client_name,
-            wants: HelloWants { namespaces: !self.is_default_namespace(), news: self.follow_ring && matches!(core, 0 | CORE_ANY) },
+            wants: HelloWants {
+                namespaces: needs_levels || !self.is_default_namespace(),
+                news: self.follow_ring && matches!(core, 0 | CORE_ANY),
+            },
         })
     }
 
@@ -85,11 +93,8 @@ impl ClientConfig {
         command
     }
 
-    /// The namespace in use, among all; not asked where it is the default one.
-    pub(super) fn find_namespace(&self, rows: &[NamespaceInfo]) -> Result<NamespaceId, ClientError> {
-        let found = rows.iter().find(|row| row.name == self.namespace).map(|row| row.id);
-        let message = || format!("no namespace is called '{}'", self.namespace);
-        found.ok_or_else(|| ClientError::Failed { code: ErrorCode::NoSuchNamespace, message: message() })
+    pub(super) fn time_of_all_tries(&self, timeout: Duration) -> Duration {
+        timeout.saturating_mul(self.retries.saturating_add(1))
     }
 
     pub(super) fn is_default_namespace(&self) -> bool {
@@ -97,8 +102,10 @@ impl ClientConfig {
     }
 }
 
-/// The namespace that a client has until it has asked for another by name.
-pub(super) const NAMESPACE_AT_FIRST: NamespaceId = NAMESPACE_DEFAULT;
+pub(super) fn find_namespace(name: &str, rows: &[NamespaceInfo]) -> Result<NamespaceId, ClientError> {
+    let found = rows.iter().find(|row| row.name == name).map(|row| row.id);
+    found.ok_or_else(|| ClientError::Failed { code: ErrorCode::NoSuchNamespace, message: format!("no namespace is called '{name}'") })
+}
 
 /// As a put's time to live: it never expires, whatever the namespace's default is. (The longest there is.)
 pub const NEVER: Duration = Duration::MAX;
@@ -108,6 +115,7 @@ pub const NEVER: Duration = Duration::MAX;
 pub struct PutOptions {
     /// `None` takes the namespace's default; `NEVER` takes none.
     pub ttl: Option<Duration>,
+    /// In a cluster, conditions need a strict namespace.
     pub condition: Condition,
     /// From an earlier try.
     pub version: Option<Version>,
@@ -116,6 +124,7 @@ pub struct PutOptions {
 /// What a delete may carry beside its key.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DeleteOptions {
+    /// In a cluster, conditions need a strict namespace.
     pub condition: Condition,
     /// From an earlier try.
     pub version: Option<Version>,
@@ -126,7 +135,9 @@ pub struct DeleteOptions {
 pub struct NamespaceOptions {
     /// Zero: none.
     pub default_ttl: Duration,
+    /// When a write is acknowledged.
     pub durability: Durability,
+    /// How tables are compressed.
     pub compression: Compression,
     /// Of requests that name none, in a cluster.
     pub levels: LevelsAsked,
@@ -147,8 +158,11 @@ impl NamespaceOptions {
 pub struct NamespaceChanges {
     /// Zero: none from now on.
     pub default_ttl: Option<Duration>,
+    /// When a write is acknowledged.
     pub durability: Option<Durability>,
+    /// How new tables are compressed.
     pub compression: Option<Compression>,
+    /// The levels of requests that name none.
     pub levels: LevelsAsked,
 }
 
@@ -243,8 +257,6 @@ pub(super) fn join_versions(items: usize, parts: &[Vec<usize>], outcomes: Vec<Ou
     Ok(versions)
 }
 
-// When it is tried again.
-
 fn write_of<'c>(command: &'c mut Command<'_>) -> Option<&'c mut WriteOptions> {
     match command {
         Command::Put(put) => Some(&mut put.write),
@@ -252,27 +264,6 @@ fn write_of<'c>(command: &'c mut Command<'_>) -> Option<&'c mut WriteOptions> {
         Command::MultiPut(multi) => Some(&mut multi.write),
         Command::Expire { write, .. } | Command::Persist { write, .. } => Some(write),
         _ => None,
-    }
-}
-
-/// Whether a command with this outcome may be tried again, as it is then: a read, what certainly did nothing, or a write under the
-/// version that it is known to have.
-pub(super) fn may_try_again(command: &mut Command<'_>, outcome: &Outcome) -> bool {
-    match outcome {
-        Err(ClientError::Unknown { version: Some(version) }) => write_of(command).map(|write| write.version = Some(*version)).is_some(),
-        Err(error) => error.is_harmless(),
-        Ok(_) => false,
-    }
-}
-
-/// What is known after a further try. Only a success tells more than what the first left unknown: a refusal now says nothing about it.
-pub(super) fn after_another(outcome: Outcome, next: Outcome) -> Outcome {
-    match (outcome, next) {
-        (Err(ClientError::Unknown { .. }), Err(ClientError::Unknown { version: Some(version) })) => {
-            Err(ClientError::Unknown { version: Some(version) })
-        }
-        (Err(unknown @ ClientError::Unknown { .. }), Err(_)) => Err(unknown),
-        (_, next) => next,
     }
 }
 
@@ -364,25 +355,5 @@ mod tests {
             let told = namespace_with(row(has), reads, replicas);
             assert!(matches!(told, Err(ClientError::Failed { code: ErrorCode::UnknownKind, .. })), "{told:?}");
         }
-    }
-
-    #[test]
-    fn only_what_cannot_act_twice_is_tried_again() {
-        let (v, w) = (Version(7), Version(8));
-        let unknown = |version| Err(ClientError::Unknown { version });
-        let mut write = put(b"k", b"v", PutOptions::default());
-        assert!(!may_try_again(&mut write, &unknown(None)));
-        assert!(may_try_again(&mut write, &Err(ClientError::TimedOut)), "a write that timed out before it left");
-        assert!(may_try_again(&mut write, &unknown(Some(v))));
-        assert!(matches!(&write, Command::Put(put) if put.write.version == Some(v)), "the same write");
-        let refused = ClientError::Failed { code: ErrorCode::Overloaded, message: String::new() };
-        for outcome in [Ok(Answer::Pong), Err(refused.clone()), Err(ClientError::NotMet { present: None }), Err(ClientError::Full)] {
-            assert!(!may_try_again(&mut write, &outcome), "{outcome:?}");
-        }
-        assert!(!may_try_again(&mut Command::Ping, &unknown(Some(v))));
-        assert_eq!(after_another(unknown(Some(v)), Err(refused.clone())), unknown(Some(v)), "a refusal tells nothing of the first try");
-        assert_eq!(after_another(unknown(None), unknown(Some(w))), unknown(Some(w)));
-        assert_eq!(after_another(unknown(Some(v)), Ok(Answer::Done(v))), Ok(Answer::Done(v)));
-        assert_eq!(after_another(Err(ClientError::TimedOut), Err(refused.clone())), Err(refused));
     }
 }

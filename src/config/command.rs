@@ -582,7 +582,7 @@ fn database_number() -> clap::builder::RangedI64ValueParser<u8> {
 #[derive(Args)]
 struct DatabaseFlag {
     /// A database of Redis clients, 0 to 15, in place of a namespace
-    #[arg(long, value_name = "N", value_parser = database_number(), conflicts_with_all = ["namespace", "level"])]
+    #[arg(long, value_name = "N", value_parser = database_number(), conflicts_with = "namespace")]
     database: Option<u8>,
 }
 

@@ -16,9 +16,7 @@ pub use conflicts::test_merge;
 use ringkv_base::json::quote;
 use ringkv_base::limits::{RF_DEFAULT, VALUE_BYTES_MAX};
 use ringkv_base::record::Version;
-use ringkv_client::{
-    Client, ClientConfig, ClientError, NamespaceChanges, NamespaceInfo, NamespaceOptions, OwnedPage, PutOptions, ServerInfo, TimeToLive,
-};
+use ringkv_client::{Client, ClientConfig, ClientError, NamespaceChanges, NamespaceInfo, NamespaceOptions, PutOptions, TimeToLive};
 use ringkv_config::{self as config, Input, KeyForm, Namespaces, Target, Word};
 use ringkv_io::draft::read_through;
 use ringkv_io::trouble::explain_at;
@@ -46,9 +44,11 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
             "{flag} is sent to {host}:{port} as a word of the command; flags stand before it: ringkv call {flag} ... COMMAND"
         ));
     }
-    let mut client = connect(&request.target, &credential)?;
+    // For a single request, a hop costs less than a second connection.
+    let single_connection = !matches!(request.word, Word::Scan { .. });
+    let mut client = connect_with(&request.target, &credential, ClientConfig { single_connection, ..ClientConfig::default() })?;
     if let Some(number) = request.database {
-        return database::run(&mut client, number, &request.word, &input, out);
+        return database::run(&mut client.with_levels(request.target.level.unwrap_or_default()), number, &request.word, &input, out);
     }
     let text = match &request.word {
         Word::Get { key } => {
@@ -60,8 +60,7 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
             return write(out.out, &value);
         }
         Word::Scan { vnode, limit, prefix, form } => {
-            let nodes = &mut Visits::new(client, &request.target, &credential);
-            return scan(nodes, *vnode, &mut Listing { left: *limit, prefix, form: *form, is_odd: false }, out);
+            return scan(&mut client, *vnode, &mut Listing { left: *limit, prefix, form: *form, is_odd: false }, out);
         }
         Word::Put { key, ttl, condition, .. } => {
             let options = PutOptions { ttl: *ttl, condition: *condition, version: None };
@@ -123,10 +122,6 @@ pub fn with_access(config: ClientConfig, access: &config::Access) -> ClientConfi
     access.user.iter().fold(config, |config, user| config.with_user(user, &password))
 }
 
-fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
-    connect_with(target, credential, ClientConfig::default())
-}
-
 fn connect_with(target: &Target, credential: &[u8], defaults: ClientConfig) -> Result<Client, Failure> {
     let host = if target.host.contains(':') && !target.host.starts_with('[') { format!("[{}]", target.host) } else { target.host.clone() };
     let address = format!("{host}:{}", target.port);
@@ -137,7 +132,6 @@ fn connect_with(target: &Target, credential: &[u8], defaults: ClientConfig) -> R
         namespace: target.namespace.clone(),
         levels: target.level.unwrap_or_default(),
         announce: true,
-        single_connection: true,
         ..defaults
     };
     Client::connect(with_access(config, &target.access)).map_err(|error| match error {
@@ -153,54 +147,6 @@ fn connect_with(target: &Target, credential: &[u8], defaults: ClientConfig) -> R
         ClientError::Failed { code: ErrorCode::Unauthorized, .. } => format!("the node at {address} has another secret"),
         error => say(error),
     })
-}
-
-/// The nodes that a scan asks, each over one connection. A node before release 0.1.10 scans only the vnodes that it has.
-struct Visits<'a> {
-    target: &'a Target,
-    credential: &'a [u8],
-    server: ServerInfo,
-    /// As in the server's list; the connection, or why there is none, once it was needed.
-    nodes: Vec<Option<Result<Client, Failure>>>,
-    /// The index of the node that was named.
-    home: usize,
-}
-
-impl<'a> Visits<'a> {
-    /// `client` is connected to the target.
-    fn new(client: Client, target: &'a Target, credential: &'a [u8]) -> Visits<'a> {
-        let server = client.server().clone();
-        let home = server.nodes.iter().position(|node| node.id == server.node_id);
-        let mut nodes: Vec<_> = server.nodes.iter().filter(|_| home.is_some()).map(|_| None).collect();
-        let home = home.unwrap_or(0);
-        nodes.resize_with(nodes.len().max(1), || None);
-        nodes[home] = Some(Ok(client));
-        Visits { target, credential, server, nodes, home }
-    }
-
-    /// A page of a vnode from its first owner; without that one from any node that has it. Errors: what the first of them said.
-    fn page(&mut self, vnode: u32, cursor: &[u8], limit: u32) -> Result<OwnedPage, Failure> {
-        let owner = self.server.owners.get(vnode as usize).map_or(self.home, |owner| usize::from(*owner)).min(self.nodes.len() - 1);
-        let mut refused = None;
-        for at in std::iter::once(owner).chain((0..self.nodes.len()).filter(|at| *at != owner)) {
-            let page = match self.node(at) {
-                Ok(client) => client.scan(vnode, cursor, limit, false).map_err(say),
-                Err(why) => Err(why.clone()),
-            };
-            match page {
-                Ok(page) => return Ok(page),
-                Err(why) => _ = refused.get_or_insert(why),
-            }
-        }
-        Err(refused.expect("there is a node"))
-    }
-
-    fn node(&mut self, at: usize) -> &mut Result<Client, Failure> {
-        self.nodes[at].get_or_insert_with(|| {
-            let node = &self.server.nodes[at];
-            connect(&Target { host: node.host.clone(), port: node.port, ..self.target.clone() }, self.credential)
-        })
-    }
 }
 
 /// Which keys a scan prints, and how.
@@ -249,14 +195,14 @@ fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn scan(nodes: &mut Visits<'_>, vnode: Option<u32>, listing: &mut Listing<'_>, out: &mut Screen<'_>) -> Result<(), Failure> {
-    let all = nodes.server.vnodes;
+fn scan(client: &mut Client, vnode: Option<u32>, listing: &mut Listing<'_>, out: &mut Screen<'_>) -> Result<(), Failure> {
+    let all = client.server().vnodes;
     let vnodes = vnode.map_or(0..all, |vnode| vnode..vnode.saturating_add(1));
     for vnode in vnodes {
         let mut cursor = Vec::new();
         while listing.left > 0 {
             let asked = if listing.prefix.is_empty() { u32::try_from(listing.left).unwrap_or(PAGE_KEYS) } else { PAGE_KEYS };
-            let page = nodes.page(vnode, &cursor, PAGE_KEYS.min(asked))?;
+            let page = client.scan(vnode, &cursor, PAGE_KEYS.min(asked), false).map_err(say)?;
             let (mut lines, left) = (Vec::new(), usize::try_from(listing.left).unwrap_or(usize::MAX));
             let wanted = page.entries.iter().filter(|entry| entry.key.starts_with(listing.prefix));
             wanted.take(left).for_each(|entry| listing.put(&entry.key, &mut lines));

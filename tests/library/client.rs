@@ -2,7 +2,7 @@
 
 use crate::common::{PATIENCE, becomes, free_port};
 use crate::fake_server::{
-    CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster, without_retries,
+    CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster, without_failover, without_retries,
 };
 use ringkv::client::{Answer, Client, ClientConfig, ClientError, PutOptions, TimeToLive};
 use ringkv::wire::command::*;
@@ -165,7 +165,7 @@ fn all_arrive_at_once(client: &mut Client, servers: &[(String, Shared)]) -> bool
 #[test]
 fn keys_of_a_cluster_go_to_the_node_that_has_them_and_follow_it() {
     let servers = serve_cluster(3);
-    let mut client = Client::connect(config(&servers[1].0)).unwrap();
+    let mut client = Client::connect_with(config(&servers[1].0), without_failover()).unwrap();
     assert_eq!(client.server().node_id, 2);
     assert!(becomes(PATIENCE, || all_arrive_at_once(&mut client, &servers)), "the owners are not asked");
     let keys: Vec<Vec<u8>> = (0..200u32).map(|n| n.to_be_bytes().to_vec()).collect();
@@ -355,7 +355,7 @@ fn keys_of_a_node_whose_connection_is_being_opened_are_asked_of_another() {
             assert!(pipeline.run().iter().all(Result::is_ok));
         };
         (0..3).for_each(|_| run(&mut client));
-        assert!(servers[0].1.lock().unwrap().misrouted > 0, "the first stood in for the second");
+        assert!(servers.iter().any(|(_, shared)| shared.lock().unwrap().misrouted > 0), "another connection stood in");
         servers[1].1.lock().unwrap().held_core = None;
         assert!(becomes(PATIENCE, || all_arrive_at_once(&mut client, &servers)), "the second is asked as soon as it is connected");
     });

@@ -3,7 +3,7 @@
 #![allow(dead_code, reason = "each test file uses its part of this")]
 
 use ringkv::base::record::{Version, core_of, token_of, vnode_of};
-use ringkv::client::ClientConfig;
+use ringkv::client::{ClientConfig, Routing};
 use ringkv::limits::FRAME_BYTES_MAX;
 use ringkv::wire::command::*;
 use ringkv::wire::frame::FrameReader;
@@ -300,6 +300,11 @@ pub fn config(address: &str) -> ClientConfig {
 /// A client that never tries again, so a request fails unless its first try succeeds.
 pub fn without_retries(address: &str) -> ClientConfig {
     ClientConfig { retries: 0, ..config(address) }
+}
+
+/// Each of these servers has data of its own, so a slow one must not be replaced.
+pub fn without_failover() -> Routing {
+    Routing::default().with_hedging(false).with_failover_after(crate::common::PATIENCE)
 }
 
 /// A key that belongs to this core of `CORES`.

@@ -3,7 +3,7 @@
 use crate::common::PATIENCE;
 use crate::common::free_port;
 use crate::fake_server::{
-    CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster, without_retries,
+    CORES, Mishap, Shared, VNODES, config, hello_ok, key_of_core, keys_of_core, serve, serve_cluster, without_failover, without_retries,
 };
 use ringkv::client::tokio::Client;
 use ringkv::client::{Answer, ClientConfig, ClientError, PutOptions, TimeToLive};
@@ -256,7 +256,7 @@ async fn all_arrive_at_once(client: &Client, servers: &[(String, Shared)]) -> bo
 fn keys_of_a_cluster_go_to_the_node_that_has_them_and_follow_it() {
     run(async {
         let servers = serve_cluster(3);
-        let client = Client::connect(config(&servers[1].0)).await.unwrap();
+        let client = Client::connect_with(config(&servers[1].0), without_failover()).await.unwrap();
         assert_eq!(client.server().node_id, 2);
         assert!(all_arrive_at_once(&client, &servers).await, "the owners are not asked");
         for (_, shared) in &servers {

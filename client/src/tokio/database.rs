@@ -1,9 +1,13 @@
 //! Hashes, lists, sets and the other data types of Redis, for the async client.
 
-use super::Client;
+use super::{Client, Scan};
 use crate::answer::{ClientError, TimeToLive};
-use crate::data::{self, Argument, Data, Field, Read, keyed, words};
+use crate::batch::{Batch, explain_refusal};
+use crate::convert::FromData;
+use crate::data::{self, Argument, Data, Field, keyed, words};
 use crate::request::ms;
+use crate::scan::DatabasePages;
+use ringkv_wire::command::{Level, LevelsAsked};
 use std::time::Duration;
 
 /// A database, as the Redis port shows it; or a namespace with a conflict policy. As cheap to clone as the client.
@@ -40,17 +44,58 @@ impl Client {
 }
 
 impl Database {
-    /// Any command but those about a connection, such as MULTI. One that waits, such as BLPOP, does so for most of `request_timeout` and
-    /// then answers `Null`.
+    /// Any command but those about a connection, such as MULTI. One that waits, such as BLPOP, does so for most of the deadline or of
+    /// `request_timeout`, and then answers `Null`.
     ///
     /// # Errors
-    /// `Failed` with the command's own words, and `Unknown` where a command that may write got no answer: it is not tried again.
+    /// `Failed` with the command's own words, and `Unknown` if a command that may write got no answer. It never runs twice.
     pub async fn call(&self, command: &str, arguments: &[&dyn Argument]) -> Result<Data, ClientError> {
         self.ask(&words(command, arguments)).await
     }
 
-    async fn ask<T: Read>(&self, words: &[impl AsRef<[u8]>]) -> Result<T, ClientError> {
-        data::read(self.client.command(data::call(self.number, words)).await?)
+    /// A `call` that converts the answer, as in `call_as::<Vec<String>>("smembers", &[&"tags"])`. It also has the errors of [`Data::to`].
+    pub async fn call_as<T: FromData>(&self, command: &str, arguments: &[&dyn Argument]) -> Result<T, ClientError> {
+        self.ask(&words(command, arguments)).await
+    }
+
+    /// Sends the commands together, and returns a result for each. Commands that share a key keep their order.
+    pub async fn pipeline(&self, batch: &Batch) -> Vec<Result<Data, ClientError>> {
+        self.client.run(batch.calls(self.number)).await.into_iter().map(|outcome| outcome?.data()).collect()
+    }
+
+    /// Runs the commands as one atomic step, on any keys. As in Redis, a failed command gives a `Data::Error`, and the others still run.
+    ///
+    /// # Errors
+    /// `Failed` if a command is malformed or not allowed; then none has run. After `Unknown`, all have run or none.
+    pub async fn transaction(&self, batch: &Batch) -> Result<Vec<Data>, ClientError> {
+        if batch.is_empty() { Ok(Vec::new()) } else { self.ask(&batch.transaction()).await.map_err(explain_refusal) }
+    }
+
+    /// All keys that match a pattern such as `user:*`, from all partitions. A key that exists throughout comes at least once.
+    pub fn scan(&self, pattern: &[u8]) -> Scan<Vec<u8>> {
+        Scan::new(&self.client, DatabasePages::new(self.number, pattern))
+    }
+
+    /// A handle whose reads and writes have this level. The manual's page on guarantees says what each level means.
+    #[must_use]
+    pub fn with_level(&self, level: Level) -> Database {
+        self.with_levels(LevelsAsked::both(level))
+    }
+
+    /// As `with_level`, for reads and writes apart. A missing level stays as it is.
+    #[must_use]
+    pub fn with_levels(&self, levels: LevelsAsked) -> Database {
+        Database { client: self.client.with_levels(levels), number: self.number }
+    }
+
+    /// A handle whose operations each end within this time, retries included. A late write is `Unknown`.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Database {
+        Database { client: self.client.with_deadline(deadline), number: self.number }
+    }
+
+    async fn ask<T: FromData>(&self, words: &[impl AsRef<[u8]>]) -> Result<T, ClientError> {
+        self.client.command(data::call(self.number, words)).await?.to()
     }
 
     // Strings.

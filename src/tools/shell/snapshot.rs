@@ -25,7 +25,11 @@ const STAMP: &str = "-0000-00-00-000000";
 struct Nodes(Vec<(u64, Client)>);
 
 fn connect(target: &Target, credential: &[u8]) -> Result<Client, Failure> {
-    connect_with(target, credential, ClientConfig { request_timeout: ANSWER_MAX, follow_ring: false, ..ClientConfig::default() })
+    connect_with(
+        target,
+        credential,
+        ClientConfig { request_timeout: ANSWER_MAX, follow_ring: false, single_connection: true, ..ClientConfig::default() },
+    )
 }
 
 /// Sends words about snapshots, and returns the texts of the answer.
