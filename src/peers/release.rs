@@ -16,6 +16,8 @@ pub const CUTS: Release = [0, 1, 5];
 const VERSIONS: [(u16, Release); 2] = [(NEW_TYPES_VERSION, [0, 1, 6]), (STREAM_INDEXES_VERSION, [0, 1, 10])];
 /// The first release that knows `masters::replica_id`.
 pub const REPLICA_SHARES: Release = [0, 1, 10];
+/// The first release whose leaders deduplicate native calls by their ids.
+pub const CALL_IDS: Release = [0, 1, 12];
 
 /// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

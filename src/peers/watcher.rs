@@ -355,7 +355,13 @@ impl LeaderWatcher {
         Some(self.said_by(node)?.ok()?.has_data())
     }
 
-    fn is_missing(&self, node: u64) -> bool {
+    /// Whether a leader is known, or all replicas were asked for one.
+    pub fn has_looked(&self) -> bool {
+        self.leader().is_some() || self.holders().into_iter().all(|node| self.said_by(node).is_some())
+    }
+
+    /// Whether a replica is known not to answer.
+    pub fn is_missing(&self, node: u64) -> bool {
         matches!(self.said_by(node), Some(Err(_)))
     }
 

@@ -1,5 +1,10 @@
 //! Calls of native clients that this core carries out, as it keeps them: see `session::call`.
 
+pub mod commands;
+pub mod replicas;
+
+use replicas::Wanted;
+use ringkv_acl::UserId;
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_command::table::{CommandSpec, Flag};
@@ -10,11 +15,15 @@ use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::call::{encode_called, items};
+use ringkv_wire::call_id::CallId;
+use ringkv_wire::frame::{FLAG_FORWARDED, set_flag};
 use ringkv_wire::native::encode_reply;
 use ringkv_wire::resp::OwnedArgs;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Weak;
+
+pub const NO_ANSWER: &str = "the leader of the databases did not answer";
 
 /// The calls of one connection to one database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,19 +54,29 @@ pub(crate) struct Calls {
     pub fetched: Signal,
     pub last_kept: Cell<u64>,
     pub connections: Cell<u32>,
+    /// On a single node: the connections of this core whose calls to a spread database run here, and not at its home.
+    pub staying: RefCell<BTreeSet<(u32, u8)>>,
+}
+
+/// What a call has beside its commands.
+#[derive(Default)]
+pub struct Terms {
+    pub id: Option<CallId>,
+    pub replicas: Wanted,
+    /// Another node or core serves its partition.
+    pub is_forwarded: bool,
 }
 
 /// A call on its way.
-pub(crate) struct Job {
+pub struct Job {
     pub ticket: Ticket,
-    pub user: ringkv_acl::UserId,
+    pub user: UserId,
     pub database: u8,
     pub args: OwnedArgs,
     pub deadline: Mono,
-    /// It asks for level `one`.
-    pub reads_anywhere: bool,
+    pub terms: Terms,
     /// Set once it has run.
-    pub ran: Option<Ran>,
+    pub(crate) ran: Option<Ran>,
     /// What its answer takes while it waits.
     pub reservation: Option<Lease>,
     /// Bytes that its answer had for which there was no room; 0: it has not run, or there was.
@@ -72,6 +91,10 @@ pub(crate) struct Ran {
 }
 
 impl Job {
+    pub fn new(ticket: Ticket, (database, user): (u8, UserId), args: OwnedArgs, deadline: Mono, terms: Terms, bytes: Option<Kept>) -> Job {
+        Job { ticket, user, database, args, deadline, terms, ran: None, reservation: None, wanted: 0, _bytes: bytes }
+    }
+
     pub(crate) fn row(&self) -> Option<&'static CommandSpec> {
         row_of(self.args.args())
     }
@@ -86,6 +109,9 @@ impl Job {
         match items(answer) {
             Ok(items) => encode_called(&mut frames, id, &items),
             Err(error) => encode_reply(&mut frames, id, &error.reply()),
+        }
+        if self.terms.is_forwarded {
+            set_flag(&mut frames, FLAG_FORWARDED);
         }
         self.ran = Some(Ran { receipt, frames });
     }
@@ -113,11 +139,6 @@ impl Calls {
             }
         }
         job
-    }
-
-    /// The next call of a lane, if it is wanted. The lane stays.
-    pub(crate) fn next_if(&self, lane: Lane, is_wanted: impl Fn(&Job) -> bool) -> Option<Job> {
-        self.lanes.borrow_mut().get_mut(&lane).filter(|jobs| jobs.front().is_some_and(is_wanted))?.pop_front()
     }
 
     /// Nobody would take what a call of this lane waits for.

@@ -19,7 +19,7 @@
 //! | `calls`, `sentinel` | Redis commands of native clients; the Sentinel port |
 
 mod blocking;
-mod calls;
+pub mod calls;
 mod client;
 mod cores;
 mod functions;
@@ -223,6 +223,12 @@ impl Redis {
     /// Whether the databases lie at the leaders of their groups.
     fn has_databases_elsewhere(&self) -> bool {
         self.lanes.is_some()
+    }
+
+    /// Whether CLIENT PAUSE or MONITOR is on.
+    #[inline]
+    pub fn is_paused_or_monitored(&self) -> bool {
+        self.pause.is_on() || self.monitors.is_on()
     }
 
     /// Whether a leader may not know this command. It is then refused with `TOO_NEW`, and goes into no job.

@@ -9,7 +9,6 @@ mod blocking;
 mod bundle;
 mod caching;
 pub mod call;
-mod call_jobs;
 mod cluster_view;
 mod cut;
 mod exec;
@@ -42,6 +41,7 @@ mod users;
 mod whole;
 mod woken;
 
+use crate::calls::commands::{CallCommands, aborted, is_transaction};
 use crate::client::{Client, Topic, Wants};
 use crate::cores::words::Question;
 use crate::functions::script_word;
@@ -74,6 +74,7 @@ use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::call_id::CallId;
 use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use ringkv_wire::frame::hello_id;
 use ringkv_wire::native::encode_reply;
@@ -151,11 +152,23 @@ impl Session {
 
     /// Runs one command of a native `call`, and returns the receipt and the answer. Returns `None`, with nothing done, if another core owns
     /// the database now.
-    async fn run_call(redis: &Rc<Redis>, client: Rc<Client>, deadline: Mono, args: &OwnedArgs) -> Option<(Receipt, Vec<u8>)> {
+    async fn run_call(
+        redis: &Rc<Redis>,
+        client: Rc<Client>,
+        deadline: Mono,
+        id: Option<CallId>,
+        args: &OwnedArgs,
+    ) -> Option<(Receipt, Vec<u8>)> {
         let number = client.about.borrow().database;
         let mut session = Session::new(redis.clone(), client, find_database(redis, number).await.ok()?);
         session.executor.deadline = Some(deadline);
-        session.handle(args.args()).await;
+        session.executor.call_id = id.map(Box::new);
+        if !is_transaction(args.args()) {
+            session.handle(args.args()).await;
+        } else if let Err(text) = Box::pin(session.handle_transaction(args)).await {
+            session.forget_transaction();
+            session.answer().error(&text);
+        }
         while let Some(again) = session.blocking.again.take() {
             if session.executor.output.end.is_some() {
                 return None;
@@ -165,6 +178,25 @@ impl Session {
         }
         session.deliver_published().await;
         Some((session.executor.output.needed, session.executor.output.bytes))
+    }
+
+    /// Runs the transaction of a native call. Only the reply to EXEC stays in the output.
+    async fn handle_transaction(&mut self, words: &OwnedArgs) -> Result<(), String> {
+        let commands = CallCommands::parse(words.args().to_owned())?;
+        self.executor.output.is_kept = true;
+        for args in std::iter::once(words.args().first(1)).chain(commands.iter().map(|(_, args)| args)) {
+            self.handle(args).await;
+            match std::mem::take(&mut self.executor.output.bytes).split_first() {
+                Some((b'+', _)) => self.client.take_turns(1).await,
+                Some((_, error)) => return Err(aborted(&String::from_utf8_lossy(error.trim_ascii_end()))),
+                None => {
+                    self.blocking.again = None;
+                    return Err(aborted("TRYAGAIN the database was swapped or paused"));
+                }
+            }
+        }
+        self.handle(OwnedArgs::from_iter([&b"exec"[..]]).args()).await;
+        Ok(())
     }
 
     async fn read(&mut self, socket: &Socket, reader: &mut RequestReader) -> End {
@@ -759,7 +791,7 @@ fn is_never_queued(row: &CommandSpec) -> bool {
 }
 
 /// Whether a command would take a client of a strict namespace to other data.
-fn leaves_namespace(row: &CommandSpec, args: Args<'_>) -> bool {
+pub fn leaves_namespace(row: &CommandSpec, args: Args<'_>) -> bool {
     match row.how {
         How::Own(Server::Swapdb | Server::Database | Server::Cut) => true,
         How::Between(_) => args.is(0, "move") || (3..args.len()).any(|at| args.is(at, "db")),

@@ -202,7 +202,18 @@ impl Common {
 
     /// Whether `store_beside` can take a long value in this turn.
     pub fn has_room_beside(&self, bytes: usize) -> bool {
-        self.engine.journal().is_none_or(|journal| bytes < journal.room_bytes() / 4)
+        bytes < self.room_beside() / 4
+    }
+
+    /// How many more bytes can be committed together with the writes of this turn.
+    pub fn room_beside(&self) -> usize {
+        self.engine.journal().map_or(usize::MAX, |journal| journal.room_bytes())
+    }
+
+    /// # Errors
+    /// Why the log of a group would refuse an ordinary write of this size.
+    pub fn log_admits(&self, bytes: usize) -> Result<(), ringkv_engine::EngineError> {
+        self.engine.journal().map_or(Ok(()), |journal| journal.admits(bytes))
     }
 
     /// The receipt of a write, by which its client is answered.

@@ -47,11 +47,21 @@ impl Latencies {
     }
 }
 
+/// What a native request is for.
+#[derive(Clone, Copy)]
+pub enum DataKind {
+    Namespace,
+    Strict,
+    Database,
+}
+
 /// Counters of one core. Plain cells: nobody else touches them.
 pub struct Stats {
     requests: [Cell<u64>; KINDS],
     errors: [Cell<u64>; CODES],
     forwarded: Cell<u64>,
+    /// By `DataKind`: forwarded, and direct.
+    routed: [[Cell<u64>; 2]; 3],
     memory_hits: Cell<u64>,
     memory_misses: Cell<u64>,
     malformed: Cell<u64>,
@@ -68,6 +78,7 @@ impl Default for Stats {
             requests: [const { Cell::new(0) }; KINDS],
             errors: [const { Cell::new(0) }; CODES],
             forwarded: Cell::new(0),
+            routed: Default::default(),
             memory_hits: Cell::new(0),
             memory_misses: Cell::new(0),
             malformed: Cell::new(0),
@@ -117,6 +128,12 @@ impl Stats {
         bump(&self.forwarded);
     }
 
+    /// Counts a client's request with keys. It is direct if it came to a node and core that serve them.
+    #[inline]
+    pub fn routed(&self, data: DataKind, is_direct: bool) {
+        self.routed[data as usize][usize::from(is_direct)].update(|count| count + 1);
+    }
+
     /// A link was closed because what came over it was no message.
     pub fn malformed(&self) {
         bump(&self.malformed);
@@ -152,6 +169,10 @@ impl Stats {
             }
         }
         report.count(&FORWARDED, &[], self.forwarded.get());
+        for (data, [forwarded, direct]) in ["namespace", "strict", "database"].into_iter().zip(&self.routed) {
+            report.count(&ROUTED, &[("data", data), ("route", "direct")], direct.get());
+            report.count(&ROUTED, &[("data", data), ("route", "forwarded")], forwarded.get());
+        }
         report.count(&MEMORY_HITS, &[], self.memory_hits.get());
         report.count(&MEMORY_MISSES, &[], self.memory_misses.get());
         if self.malformed.get() + self.hints_not_kept.get() > 0 {
@@ -169,6 +190,8 @@ static REQUEST_TIMES: Meaning = Meaning {
 };
 static ERRORS: Meaning = counter("errors_total", "Requests answered with an error, by code.");
 static FORWARDED: Meaning = counter("forwarded_total", "Requests sent on to the core that owns their key.");
+static ROUTED: Meaning =
+    counter("native_routed_total", "Native requests with keys, by kind of data and by whether they came to the right node and core.");
 pub static MEMORY_HITS: Meaning = counter("memory_hits_total", "Reads answered from memory.");
 pub static MEMORY_MISSES: Meaning = counter("memory_misses_total", "Reads that memory could not answer.");
 static MALFORMED: Meaning = counter("peer_frames_malformed_total", "Links closed, or messages dropped, because what came was no message.");

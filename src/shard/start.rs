@@ -354,6 +354,7 @@ async fn assemble(
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
         lanes: Default::default(),
+        routes: Default::default(),
         census: Rc::new(Census::new(&common, cluster.as_ref())),
         common,
         cluster,

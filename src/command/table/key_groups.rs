@@ -11,6 +11,7 @@
 //! | `?` | are not known before the command runs |
 
 use crate::table::{Action, CommandSpec, Flag, How, Server};
+use ringkv_wire::commands::{Extent, KeySpec};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -88,6 +89,23 @@ impl KeyGroup {
                 (first..args.len()).take(count.max(0) as usize).step_by(step.max(1) as usize).collect()
             }
         }
+    }
+
+    /// The group as native clients get it. None: its keys are not known in advance.
+    fn spec(&self) -> Option<KeySpec> {
+        let (keyword, first) = match self.begin {
+            Begin::At(at) => ("", at),
+            Begin::Behind(word, from) => (word, from.max(1)),
+            Begin::Unknown(word) => (word?, 2),
+        };
+        let (extent, step) = match self.span {
+            Span::Unknown => (Extent::Words(1), 1),
+            Span::Counted { step } => (Extent::Counted, step as u8),
+            Span::Range { last: last @ 0.., step, .. } => (Extent::Words(last as u8 + 1), step as u8),
+            Span::Range { last, step, limit: ..=1 } => (Extent::AllBut((-1 - last) as u8), step as u8),
+            Span::Range { step, limit, .. } => (Extent::Share(limit as u8), step as u8),
+        };
+        Some(KeySpec { keyword: keyword.to_owned(), first: first as u8, extent, step: step.max(1) })
     }
 
     fn put(&self, answer: &mut Answer<'_>) {
@@ -189,6 +207,11 @@ impl CommandSpec {
         // MIGRATE has its keys behind the word KEYS if it names none before.
         found.retain(|(place, _)| !matches!(self.how, How::Own(Server::Migrate)) || *place != 3 || !args[3].is_empty());
         found
+    }
+
+    /// Where native clients find its keys.
+    pub fn key_specs(&self) -> Vec<KeySpec> {
+        self.groups().filter(|group| !group.flags.contains("not_key")).filter_map(|group| group.spec()).collect()
     }
 
     /// Its groups of keys as COMMAND has them.

@@ -221,18 +221,13 @@ impl Cluster {
     }
 
     /// Finds one version above the clocks of these keys' replicas, for puts that share a version (P1, first round).
-    pub async fn quorum_stamp(
-        self: &Rc<Cluster>,
-        request: &Request<'_>,
-        items: &[PutItem<'_>],
-        deadline: Mono,
-    ) -> Result<Version, Trouble> {
+    pub async fn quorum_stamp(self: &Rc<Cluster>, request: &Request<'_>, keys: &[&[u8]], deadline: Mono) -> Result<Version, Trouble> {
         self.stamps_are_safe().await?;
         if let Some(why) = self.why_not_stamp() {
             return Err(Trouble::Clock(why));
         }
         let levels = self.levels(request);
-        let vnodes: BTreeMap<u32, &[u8]> = items.iter().map(|item| (vnode_of(token_of(item.key), self.node.vnodes), item.key)).collect();
+        let vnodes: BTreeMap<u32, &[u8]> = keys.iter().map(|key| (vnode_of(token_of(key), self.node.vnodes), *key)).collect();
         let keys: Vec<&[u8]> = vnodes.into_values().collect();
         let mut highest = Version::ZERO;
         for some in keys.chunks(AT_ONCE) {

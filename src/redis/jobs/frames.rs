@@ -1,10 +1,11 @@
 //! What goes over a lane, and its bytes.
 
 use super::{Answered, Caller, Cancel, Job};
-use ringkv_base::codec::Reader;
+use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::time::WallMs;
 use ringkv_keyspace::coded::{Coded, Decoded, coded_enum, coded_struct};
 use ringkv_keyspace::unattended::{Forwarded, Replies};
+use ringkv_wire::call_id::CallId;
 use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 
@@ -139,14 +140,26 @@ impl Coded for Job {
     fn put(&self, out: &mut Vec<u8>) {
         self.caller.put(out);
         self.commands.put(out);
-        self.commands.allowance.inspect(|allowance| allowance.put(out));
+        self.commands.allowance.or((!self.ids.is_empty()).then_some(usize::MAX)).inspect(|allowance| allowance.put(out));
+        // A job ends its message. Only leaders from `release::CALL_IDS` on get ids.
+        for (position, id) in &self.ids {
+            position.put(out);
+            id.put(out);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Decoded<Job> {
         let caller = Caller::read(reader)?;
-        let mut commands = Forwarded::read(reader, caller.user)?;
-        commands.allowance = trailer(reader)?;
-        Ok(Job { commands, caller })
+        let mut job = Job::new(Forwarded::read(reader, caller.user)?, caller);
+        job.commands.allowance = trailer(reader)?.filter(|allowance| *allowance < usize::MAX);
+        while !reader.is_empty() {
+            job.ids.push((usize::read(reader)?, CallId::read(reader)?));
+        }
+        let are_placed = job.ids.is_empty() || {
+            let mut units = job.commands.units(0..job.commands.rows.len());
+            job.ids.iter().all(|(position, _)| units.any(|unit| unit.end - 1 == *position))
+        };
+        if are_placed { Ok(job) } else { Err(Malformed("a call id without a command")) }
     }
 }
 
@@ -167,7 +180,7 @@ mod tests {
 
     #[test]
     fn damaged_frames_are_refused_or_mean_something() {
-        let job = Rc::new(job_of(&["get a", "multi", "set b 1", "eval return 0", "exec"]));
+        let job = Rc::new(Job { ids: vec![(4, CallId::default())], ..job_of(&["get a", "multi", "set b 1", "eval return 0", "exec"]) });
         try_damaged::<ToLeader>(&ToLeader::Run { number: 3, acknowledged: 2, is_repeated: true, job }.encoded());
         let replies = Replies { bytes: b":1\r\n+OK\r\n".into(), ends: vec![4, 4, 9], times: vec![(2, 900)], ..Replies::default() };
         try_damaged::<FromLeader>(&FromLeader::Done { number: 3, answered: Answered { replies, ..Answered::default() } }.encoded());

@@ -130,7 +130,7 @@ impl Sent {
         let state = self.state.borrow();
         let Some((_, until)) = state.wait else { return state.job.clone() };
         let caller = Caller { left_ms: Some(until.since(now).as_nanos().div_ceil(1_000_000) as u64), ..state.job.caller };
-        Rc::new(Job { commands: state.job.commands.clone(), caller })
+        Rc::new(Job::new(state.job.commands.clone(), caller))
     }
 
     /// The next bytes of an export. The leader then sends more.
@@ -392,7 +392,7 @@ impl Lane {
                 state.tries = 0;
                 state.earlier.clear();
                 if !words.is_empty() {
-                    let mut job = Job { commands: state.job.commands.emptied(), caller: state.job.caller };
+                    let mut job = Job::new(state.job.commands.emptied(), state.job.caller);
                     job.commands.push(row_of(words.args())?, words.args(), job.caller.user);
                     state.job = Rc::new(job);
                 }

@@ -9,11 +9,13 @@
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
 //! | `notes` | what the log keeps, so that each job runs once |
+//! | `call_ids` | the same for a native client that repeats a write at another node |
 //! | `kept` | long replies, which the sender keeps in the place of the log |
 //! | `offers` | nothing is popped for a blocked client before its node has answered |
 //! | `fan_out` | a large reply for many blocked readers crosses a lane once |
 
 mod backlog;
+pub mod call_ids;
 mod fan_out;
 mod frames;
 mod kept;
@@ -31,12 +33,14 @@ use crate::blocking::replies::Reply;
 use offers::Offer;
 use ringkv_acl::UserId;
 use ringkv_base::time::Mono;
+use ringkv_cluster::groups::{GroupId, group_of};
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_io::Boxed;
 use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::program::Program;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::call_id::CallId;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
@@ -45,6 +49,8 @@ use std::rc::Rc;
 pub struct Job {
     pub commands: Forwarded,
     pub caller: Caller,
+    /// The ids of native calls, each with the position of its reply. All name the same group.
+    pub ids: Vec<(usize, CallId)>,
 }
 
 /// What a partition must know of the client.
@@ -69,6 +75,8 @@ impl Caller {
     const SEVERAL: u64 = u64::MAX;
     /// The same if each command names keys of several partitions. Those would share a batch anyway (`together`).
     const SEVERAL_CROSSING: u64 = u64::MAX - 1;
+    /// The id in a WAIT that is only about the group that gets it. Leaders before release 0.1.12 ask other groups, too.
+    pub(crate) const ONE_GROUP: u64 = u64::MAX - 2;
 }
 
 /// The replies to the first commands of a job. The others have not run.
@@ -106,6 +114,16 @@ pub enum Cancel {
 }
 
 impl Job {
+    #[inline]
+    pub fn new(commands: Forwarded, caller: Caller) -> Job {
+        Job { commands, caller, ids: Vec::new() }
+    }
+
+    /// The group that has the records of its call ids. No other may run it.
+    pub fn pinned_group(&self) -> Option<GroupId> {
+        self.ids.first().map(|(_, id)| group_of(id.partition))
+    }
+
     /// See `sharing`.
     fn is_shared(&self) -> bool {
         matches!(self.caller.id, Caller::SEVERAL | Caller::SEVERAL_CROSSING)

@@ -168,6 +168,7 @@ impl JobOutput for Running {
 
     fn note_replies(&self) {
         let progress = &mut *self.progress.borrow_mut();
+        progress.record_calls(&self.redis.common);
         let replies = &progress.answered.replies;
         self.guest.note(&self.redis, self.number, Some((&replies.ends, &replies.bytes)), &mut progress.note);
     }
@@ -177,6 +178,7 @@ impl JobOutput for Running {
     }
 
     fn note_doubt(&self) {
+        self.progress.borrow_mut().record_doubt(&self.redis.common, &self.job);
         self.guest.note(&self.redis, self.number, None, &mut self.progress.borrow_mut().note);
     }
 

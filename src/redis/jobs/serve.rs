@@ -1,6 +1,7 @@
 //! The leader's end of a lane. A job runs at once if memory can answer it. Any other gets a task (`running`). Replies wait for their
 //! receipts, and so for the leader's lease.
 
+use super::call_ids::{Claimed, Claims, Screened};
 use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, RELIEVED, TAKES_SHARED, ToLeader};
 use super::kept::{CONFIRMED_WITHIN, Digest, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
@@ -47,6 +48,7 @@ pub(crate) struct Progress {
     pub reservations: Vec<Lease>,
     /// Pays for the commands of another core until they have run.
     commands_lease: Option<Lease>,
+    claims: Option<Box<Claims>>,
 }
 
 /// The newest note of a job.
@@ -58,6 +60,22 @@ pub(super) struct LastNote {
 }
 
 impl Progress {
+    /// See `Claims::record`.
+    #[inline]
+    pub(super) fn record_calls(&mut self, common: &Common) {
+        if let Some(claims) = &mut self.claims {
+            claims.record(common, &mut self.answered.replies, self.answered.closes);
+        }
+    }
+
+    /// The next command or transaction has written.
+    pub(super) fn record_doubt(&mut self, common: &Common, job: &Job) {
+        self.record_calls(common);
+        if let Some(claims) = &mut self.claims {
+            claims.record_doubt(common, job.commands.unit_at(self.answered.replies.ends.len()).end - 1);
+        }
+    }
+
     /// Whether no further command of the job runs. The replies up to a write must fit into a note, unless the sender keeps them.
     fn is_over(&self, job: &Job, are_kept: bool) -> bool {
         let replies = &self.answered.replies;
@@ -81,6 +99,7 @@ pub(crate) struct Guests {
     awaited_until: Cell<Mono>,
     is_closed: Cell<bool>,
     pub(super) together: Together,
+    claimed: Claimed,
     /// How many have come from other cores and nodes.
     pub commands: Cell<u64>,
     /// See `Redis::take_has_shared`.
@@ -277,7 +296,46 @@ impl Guest {
     }
 
     fn begin(self: &Rc<Guest>, redis: Rc<Redis>, number: u64, job: Rc<Job>, is_repeated: bool) {
-        let (mut progress, told) = (Progress { commands_lease: self.next_lease.take(), ..Progress::default() }, redis.told());
+        let progress = Progress { commands_lease: self.next_lease.take(), ..Progress::default() };
+        if job.ids.is_empty() {
+            return self.start(redis, number, job, progress, is_repeated);
+        }
+        if !is_repeated
+            && let claims = Claims::new(&redis.guests.claimed, &redis.common, &job)
+            && let Some(verdicts) = claims.peek(&redis.common)
+        {
+            return self.start_screened(redis.clone(), number, claims.screen(job, &verdicts, &redis.common), progress);
+        }
+        drop(redis.common.io.clone().spawn(Class::Foreground, self.clone().screen_later(redis, number, job, progress)));
+    }
+
+    /// Reads the records of a job's call ids from disk. The notes of the lane come first, because they also cover writes without ids.
+    async fn screen_later(self: Rc<Guest>, redis: Rc<Redis>, number: u64, job: Rc<Job>, progress: Progress) {
+        self.changed.until(|| self.noted.borrow().is_some() || self.is_closed()).await;
+        if self.noted.borrow().as_ref().is_some_and(|noted| noted.contains_key(&number)) {
+            return self.start(redis, number, job, progress, true);
+        }
+        let claims = Claims::new(&redis.guests.claimed, &redis.common, &job);
+        match claims.load(&redis.common).await {
+            Ok(verdicts) if !self.is_closed() => {
+                self.start_screened(redis.clone(), number, claims.screen(job, &verdicts, &redis.common), progress)
+            }
+            _ => self.send(FromLeader::InDoubt { number }),
+        }
+    }
+
+    fn start_screened(self: &Rc<Guest>, redis: Rc<Redis>, number: u64, screened: Screened, mut progress: Progress) {
+        match screened {
+            Screened::Run(job, claims) => self.start(redis, number, job, Progress { claims: Some(claims.into()), ..progress }, false),
+            Screened::Replay(replies) => {
+                progress.answered.replies = Replies { receipt: Receipt::of_all(&redis.common.engine), ..replies };
+                self.finish(&redis, number, progress);
+            }
+        }
+    }
+
+    fn start(self: &Rc<Guest>, redis: Rc<Redis>, number: u64, job: Rc<Job>, mut progress: Progress, is_repeated: bool) {
+        let told = redis.told();
         progress.answered.replies = Replies::with_room_for(&job.commands);
         let halt = (!is_repeated).then(|| self.run_from_memory(&redis, number, &job, &mut progress));
         // A read that has seen an uncommitted write must not hold up the reads of others.
@@ -329,6 +387,7 @@ impl Guest {
         if let Some(count) = written {
             self.note(redis, number, Some((&answered.replies.ends[..count], &answered.replies.bytes)), &mut progress.note);
         }
+        progress.record_calls(&redis.common);
         halt
     }
 
@@ -396,7 +455,8 @@ impl Guest {
 
     /// Sends the replies of a job once their receipt is fulfilled.
     pub(super) fn finish(self: &Rc<Guest>, redis: &Redis, number: u64, mut progress: Progress) {
-        progress.commands_lease = None;
+        progress.record_calls(&redis.common);
+        (progress.commands_lease, progress.claims) = (None, None);
         if progress.answered.replies.receipt.is_fulfilled(&redis.common.engine) {
             return self.send_done(number, progress);
         }

@@ -180,7 +180,7 @@ impl Lanes {
         let count = if is_wave { COMMANDS_MAX / 2 } else { COMMANDS_USUAL };
         let (program, rows) = (Program::with_capacity(count, count * args.len(), count * args.span_bytes()), Vec::with_capacity(count));
         let commands = Forwarded { number: sort.number, is_resp3: sort.is_resp3, program, rows, ..Forwarded::default() };
-        let sent = self.prepare(sort.group, Rc::new(Job { commands, caller }));
+        let sent = self.prepare(sort.group, Rc::new(Job::new(commands, caller)));
         jobs.push((sort, sent.clone()));
         sent
     }

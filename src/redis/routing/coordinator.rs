@@ -58,7 +58,7 @@ pub(crate) struct Choice {
 }
 
 impl Redis {
-    pub(crate) fn group_for(&self, commands: &Forwarded) -> GroupId {
+    pub fn group_for(&self, commands: &Forwarded) -> GroupId {
         let routing = self.lanes.as_ref().and_then(|lanes| lanes.watcher.routing());
         let unit = commands.unit_at(0).map(|at| (commands.rows[at], commands.program.step(at).args));
         self.choose(routing.as_ref().and_then(|routing| routing.map(commands.number)), unit).group

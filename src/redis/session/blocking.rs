@@ -13,6 +13,7 @@ use crate::blocking::serve::serve_ready;
 use crate::blocking::wait::can_go_back;
 use crate::blocking::wait::{Waiter, Wish, wishes_of};
 use crate::cores::words::{OperatorQuestion, Question};
+use crate::jobs::Caller;
 use crate::server::alone::Copies;
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
@@ -300,8 +301,9 @@ impl Blocking {
         if copies.local == Some(true) && executor.database.is_spread() && !redis.databases.spans_nodes() {
             redis.ask_others(Question::Operator(OperatorQuestion::Save)).await;
         }
+        let asks_others = || redis.crossing.has_other_groups() && executor.client.about.borrow().id != Caller::ONE_GROUP;
         // The fewest replicas that have the writes of another group, once all have synced them.
-        let elsewhere = Cell::new((!redis.crossing.has_other_groups()).then_some(usize::MAX));
+        let elsewhere = Cell::new((!asks_others()).then_some(usize::MAX));
         let copied = async {
             if !has_all {
                 redis.crossing.await_deliveries().await;
@@ -311,7 +313,7 @@ impl Blocking {
                 receipt.synced(engine).await?;
             }
             // The other groups come first, so that a timeout finds their counts.
-            while redis.crossing.has_other_groups() && !conn.has_ended() {
+            while asks_others() && !conn.has_ended() {
                 let told = redis.ask_groups(&Question::Operator(OperatorQuestion::Copies(copies.replicas))).await?.text;
                 let groups = told.as_chunks().0.iter().map(|[have, all]| (usize::from(*have), usize::from(*all)));
                 elsewhere.set(groups.clone().map(|(have, _)| have).min());

@@ -4,26 +4,31 @@
 //! answer, else as a session of one command. The calls of one connection to one database are a lane: they take effect in the order in which
 //! they came, so what comes behind one that waits for a disk waits, too. A command that waits for others (BLPOP) lets its lane go on.
 //!
+//! In a cluster, the shard queues calls by partition. Only those that need a session come here, through `run_in_session`.
+//!
 //! An answer that is too large to be made unasked waits until its client's connection has room, and so does its lane. Where the connection
 //! lies on another core, that core fetches the answer when there is room.
 
 use super::Session;
-use super::call_jobs::{fail_call, is_plain, read_nearest, send_calls};
+use super::forward::RETURNED;
 use crate::Redis;
-use crate::calls::{Job, Lane, Ran};
+use crate::calls::commands::{connection_error, is_transaction};
+use crate::calls::replicas::TOO_FEW_REPLICAS;
+use crate::calls::{Job, Lane, NO_ANSWER, Ran, Terms};
 use crate::client::{About, Client};
 use crate::cores::words::Word;
-use crate::jobs::Unanswered;
+use crate::jobs::call_ids::{IN_DOUBT, NOT_RECORDED};
 use ringkv_acl::{DEFAULT, NODE, UserId};
 use ringkv_base::limits::{CHUNK_BYTES, DATABASES};
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
-use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_command::table::{Flag, How, Server};
+use ringkv_command::words::row_of;
 use ringkv_io::Boxed;
 use ringkv_io::{Class, SocketAddr, within};
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::program::{Step, Work};
-use ringkv_keyspace::run::{Attempt, CLUSTER_DOWN};
+use ringkv_keyspace::run::{Attempt, CLUSTER_DOWN, is_nothing};
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::flow::account::Stage;
@@ -31,12 +36,14 @@ use ringkv_runtime::flow::commits::Pending;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::{Holds, Mail};
+use ringkv_runtime::stats::DataKind;
 use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_wire::command::{Call, Command, ErrorCode, Level, LevelsAsked, List, Request};
+use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, encode_request};
+use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Answer;
-use ringkv_wire::resp::OwnedArgs;
+use ringkv_wire::resp::{Args, OwnedArgs};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -58,14 +65,6 @@ const SWAPPED: &str = "SWAPDB has given this number to another database meanwhil
 const FETCH: u8 = u8::MAX;
 const _: () = assert!(DATABASES < FETCH);
 
-/// It asks about a connection of the Redis port, or changes it.
-fn wants_connection(row: &CommandSpec) -> bool {
-    use Server::*;
-    matches!(row.how, How::Own(Auth | Client | Hello | Monitor | Quit | Reset | Select))
-        || matches!(row.how, How::Own(Multi | Exec | Discard | Watch | Unwatch))
-        || matches!(row.how, How::Own(Subscribe | Psubscribe | Ssubscribe | Unsubscribe | Punsubscribe | Sunsubscribe))
-}
-
 /// A call from a client of this core, or from another core.
 pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call: &Call<'_>) {
     let (database, deadline_ms) = (call.database as u8, request.deadline_ms);
@@ -85,7 +84,7 @@ pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call
         }
         origin => {
             let connection = if let Origin::Connection(conn) = origin { redis.calls.number_of(conn) } else { 0 };
-            let owner = if redis.has_databases_elsewhere() { redis.common.core() } else { redis.databases.core_of(database) };
+            let owner = core_for(redis, origin, database);
             if owner != redis.common.core() {
                 let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
                 let words = mark.as_deref().map_or(List::Borrowed(words), |mark| [&[mark], words].concat().into());
@@ -95,23 +94,39 @@ pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call
             Lane { core: owner, connection, database }
         }
     };
-    let args = words.iter().copied().collect();
-    begin_call(
-        redis,
-        lane,
-        Job {
-            ticket,
-            user,
-            database,
-            args,
-            deadline: redis.common.deadline(deadline_ms),
-            ran: None,
-            reservation: None,
-            wanted: 0,
-            reads_anywhere: request.levels.read == Some(Level::One),
-            _bytes: None,
-        },
-    );
+    let args: OwnedArgs = words.iter().copied().collect();
+    let is_forwarded = count_route(redis, &ticket, database, args.args());
+    let terms = Terms { is_forwarded, ..Terms::default() };
+    begin_call(redis, lane, Job::new(ticket, (database, user), args, redis.common.deadline(deadline_ms), terms, None));
+}
+
+/// The core that runs a connection's calls: its own if that has a part of the database, or else the database's home. The choice changes
+/// only while the connection has no other request, which keeps the order of calls.
+fn core_for(redis: &Redis, origin: &Origin, database: u8) -> u16 {
+    let (here, home) = (redis.common.core(), redis.databases.core_of(database));
+    if here == home || redis.has_databases_elsewhere() {
+        return here;
+    }
+    let (Origin::Connection(conn), Some(part)) = (origin, redis.databases.get(database)) else { return home };
+    let (mut staying, name) = (redis.calls.staying.borrow_mut(), (conn.calls_as.get(), database));
+    if conn.pending() <= 1 {
+        _ = if part.is_spread() { staying.insert(name) } else { staying.remove(&name) };
+    }
+    if staying.contains(&name) { here } else { home }
+}
+
+/// On a single node: counts a call that has a key. Returns whether its client has sent it to another core than that of the key.
+fn count_route(redis: &Redis, ticket: &Ticket, database: u8, args: Args<'_>) -> bool {
+    let mut first = None;
+    let count = is_transaction(args).then(|| parse_i64(&args[1])).flatten().and_then(|count| usize::try_from(count).ok());
+    let args = count.filter(|count| *count <= args.len() - 2).map_or(args, |count| args.from(2).first(count));
+    if let Some(row) = row_of(args).filter(|row| row.takes(args.len()) && !redis.has_databases_elsewhere()) {
+        row.for_each_key(args, |key| first = first.or(Some(key)));
+    }
+    let Some((key, volume)) = first.zip(redis.databases.volumes().of(database)) else { return false };
+    let is_direct = !ticket.is_from_within() && redis.databases.is_here(redis.databases.map(volume).owner(key));
+    redis.common.stats.routed(DataKind::Database, is_direct);
+    !is_direct
 }
 
 /// The Redis port asks `default` for a password, and the native port has not.
@@ -152,7 +167,7 @@ fn begin_call(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
         let (io, redis) = (&redis.common.io, redis.clone());
         drop(io.spawn(Class::Foreground, async move {
             while let Some(job) = redis.calls.next(lane) {
-                work_off(&redis, lane, job).await;
+                work_off(&redis, lane, job, &|| redis.calls.has_ended(lane)).await;
                 redis.common.admit.end();
             }
         }));
@@ -163,7 +178,7 @@ fn begin_call(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
 fn run_at_once(redis: &Rc<Redis>, number: u8, job: &mut Job) {
     let (args, Some(database)) = (job.args.args(), redis.databases.get(number)) else { return };
     // A session waits for the end of a pause, and shows what it does to monitors.
-    if redis.pause.is_on() || redis.monitors.is_on() {
+    if redis.is_paused_or_monitored() {
         return;
     }
     let Some(row) = job.row().filter(|row| {
@@ -207,59 +222,38 @@ fn show_at_once(redis: &Redis, job: &Job) -> bool {
     true
 }
 
-/// Carries out what had to wait, in its lane.
-async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
+/// In a cluster: runs and answers a call of a connection of this core. It returns early if the call blocks.
+pub fn run_in_session<'a>(redis: &'a Rc<Redis>, connection: u32, job: Job, has_ended: &'a dyn Fn() -> bool) -> Boxed<'a, ()> {
+    Box::pin(work_off(redis, Lane { core: redis.common.core(), connection, database: job.database }, job, has_ended))
+}
+
+/// Carries out what had to wait, in its lane. `has_ended` says whether its connection has.
+async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job, has_ended: &dyn Fn() -> bool) {
     if job.ran.is_some() {
         return show(redis, job).await;
     }
     if redis.common.io.now() >= job.deadline {
         return redis.common.fail(&job.ticket, ErrorCode::DeadlinePassed, TOO_LATE);
     }
-    if let Some(row) = job.row().filter(|row| wants_connection(row)) {
-        let name = row.name.to_ascii_uppercase();
-        job.ran(Receipt::FULFILLED, format!("-ERR {name} is about a connection of the Redis port, and works only there\r\n").as_bytes());
+    if let Some(error) = job.row().filter(|_| !is_transaction(job.args.args())).and_then(connection_error) {
+        job.ran(Receipt::FULFILLED, format!("-{error}\r\n").as_bytes());
         return show(redis, job).await;
     }
     if !room_for_answer(redis, &mut job).await {
         return;
     }
-    if redis.calls.has_ended(lane) && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
+    if has_ended() && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
         return redis.common.fail(&job.ticket, ErrorCode::Stopped, GONE);
     }
     let client = client_of_call(redis, job.database, job.user);
-    let (owned, asked_by) = (redis.clone(), client.clone());
-    let mut running = Box::pin(async move {
-        let redis = &owned;
-        // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
-        if let Some(watcher) = redis.first_watcher()
-            && job.row().is_none_or(|row| !matches!(row.how, How::Own(Server::Shutdown)))
-        {
-            if let Some(reply) = read_nearest(redis, watcher, &job).await {
-                job.ran(Receipt::FULFILLED, &reply);
-                return show(redis, job).await;
-            }
-            within(&redis.common.io, job.deadline, watcher.find_any()).await;
-            if is_plain(redis, &job) {
-                return send_calls(redis, lane, job).await;
-            }
-        }
-        let Some((receipt, answer)) = Session::run_call(redis, asked_by, job.deadline, &job.args).await else {
-            return redis.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
-        };
-        if redis.has_databases_elsewhere() && (answer.is_empty() || answer[1..].starts_with(CLUSTER_DOWN.as_bytes())) {
-            let refusal = answer.get(1..).map(|text| Unanswered::Refused(String::from_utf8_lossy(text.trim_ascii_end()).into_owned()));
-            return fail_call(redis, &job, &refusal.unwrap_or(Unanswered::Unknown));
-        }
-        job.ran(receipt, &answer);
-        show(redis, job).await;
-    });
+    let mut running = Box::pin(run_and_answer(redis.clone(), client.clone(), job));
     let is_over = poll_fn(|context| match running.as_mut().poll(context) {
         Poll::Ready(()) => Poll::Ready(true),
         Poll::Pending if client.is_waiting.get() => Poll::Ready(false),
         Poll::Pending => Poll::Pending,
     });
     if !is_over.await {
-        if redis.calls.has_ended(lane) {
+        if has_ended() {
             client.conn.close();
         }
         let mut patient = redis.calls.patient.borrow_mut();
@@ -269,14 +263,47 @@ async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
     }
 }
 
-/// Runs one command of a user in a database of this core, in a session of its own. See `Session::run_call`.
+async fn run_and_answer(redis: Rc<Redis>, client: Rc<Client>, mut job: Job) {
+    let (common, how) = (&redis.common, job.row().map(|row| row.how));
+    // SHUTDOWN means this node. Until the cluster has databases, the node answers what needs none.
+    if let Some(watcher) = redis.first_watcher().filter(|_| !matches!(how, Some(How::Own(Server::Shutdown)))) {
+        within(&common.io, job.deadline, watcher.find_any()).await;
+    }
+    let Some((receipt, answer)) = Session::run_call(&redis, client.clone(), job.deadline, job.terms.id, &job.args).await else {
+        return common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
+    };
+    if let Some(lanes) = &redis.lanes {
+        let error = String::from_utf8_lossy(answer.strip_prefix(b"-").unwrap_or_default().trim_ascii_end());
+        match &answer[..] {
+            [] if job.stamp().is_none() => return common.fail(&job.ticket, ErrorCode::Overloaded, NO_ANSWER),
+            [] => return common.unknown(&job.ticket, Version::ZERO, NO_ANSWER),
+            IN_DOUBT => return common.unknown(&job.ticket, Version::ZERO, NOT_RECORDED),
+            _ if error.starts_with(CLUSTER_DOWN) => return common.fail(&job.ticket, ErrorCode::Failed, &error),
+            _ if error == RETURNED => return common.fail(&job.ticket, ErrorCode::Overloaded, &error),
+            _ => {}
+        }
+        let has_timed_out = matches!(how, Some(How::Wait(..) | How::WaitIf(_))) && is_nothing(&answer);
+        if !job.terms.replicas.is_empty() && !has_timed_out {
+            let _kept = common.keep(&job.ticket, answer.len());
+            // The calls behind it go on.
+            client.is_waiting.set(true);
+            if within(&common.io, job.deadline, job.terms.replicas.confirm(lanes).wait()).await != Some(true) {
+                return common.unknown(&job.ticket, Version::ZERO, TOO_FEW_REPLICAS);
+            }
+        }
+    }
+    job.ran(receipt, &answer);
+    show(&redis, job).await;
+}
+
+/// Runs one command or transaction of a user in a database of this core, in a session of its own. See `Session::run_call`.
 pub fn run_apart<'a>(
     redis: &'a Rc<Redis>,
     (database, user): (u8, UserId),
     until: Mono,
     args: &'a OwnedArgs,
 ) -> Boxed<'a, Option<(Receipt, Vec<u8>)>> {
-    Box::pin(async move { Session::run_call(redis, client_of_call(redis, database, user), until, args).await })
+    Box::pin(async move { Session::run_call(redis, client_of_call(redis, database, user), until, None, args).await })
 }
 
 /// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
@@ -317,7 +344,7 @@ async fn room_for_answer(redis: &Redis, job: &mut Job) -> bool {
 }
 
 /// Answers a call that has run, when the log has what the answer depends on and the client's connection has room.
-pub(super) async fn show(redis: &Rc<Redis>, mut job: Job) {
+async fn show(redis: &Rc<Redis>, mut job: Job) {
     if show_at_once(redis, &job) {
         return;
     }
@@ -375,6 +402,7 @@ pub fn end_calls(redis: &Redis, conn: &Conn) {
     if connection == 0 {
         return;
     }
+    redis.calls.staying.borrow_mut().extract_if((connection, 0)..=(connection, u8::MAX), |_| true).for_each(drop);
     redis.calls.end_waiting(redis.common.core(), connection);
     for core in (0..redis.common.mailbox.cores()).filter(|core| *core != usize::from(redis.common.core())) {
         Word::Ended { connection }.send(&redis.common, core);

@@ -21,6 +21,7 @@ use ringkv_keyspace::unattended::LOADS_MAX;
 use ringkv_keyspace::view::Guard;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::call_id::CallId;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -121,6 +122,8 @@ pub(super) struct CommandRunner {
     pub may_be_older: bool,
     /// The deadline of a native `call`. Blocking commands stop waiting then.
     pub deadline: Option<Mono>,
+    /// The id of a native `call`, until its job is sent.
+    pub call_id: Option<Box<CallId>>,
     /// Set during EXEC: the watched keys, with their volumes.
     pub watched: Vec<(u8, Vec<u8>)>,
     pub habit: Habit,
@@ -129,7 +132,17 @@ pub(super) struct CommandRunner {
 impl CommandRunner {
     pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<DatabasePart>) -> CommandRunner {
         let output = Output::new(client.clone(), &redis.common.engine);
-        CommandRunner { redis, client, database, output, may_be_older: false, deadline: None, watched: Vec::new(), habit: Habit::default() }
+        CommandRunner {
+            redis,
+            client,
+            database,
+            output,
+            may_be_older: false,
+            deadline: None,
+            call_id: None,
+            watched: Vec::new(),
+            habit: Habit::default(),
+        }
     }
 
     /// Evicts keys from a database that has reached its memory limit. Callers on the hot path check `room.is_enough` first. A script may

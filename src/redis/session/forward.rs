@@ -13,7 +13,7 @@ use crate::client::{ALL_NODES, About};
 use crate::jobs::lanes::{Lanes, Sent, Watching};
 use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
-use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_command::table::{Action, CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::{Either, either, race};
@@ -36,9 +36,9 @@ use std::time::Duration;
 
 /// A group that has ended gives jobs back. They are sent again so often, with this pause, while news of the maps is on its way.
 const RETURNS_MAX: usize = 500;
-pub(super) const RETURN_PAUSE: Duration = Duration::from_millis(20);
-const RETURNED: &str = "TRYAGAIN the partition of this command has ended, and this node does not know the new one yet";
-/// The leader ends a native call at its deadline. The reply may take this long on top.
+const RETURN_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const RETURNED: &str = "TRYAGAIN the partition of this command has ended, and this node does not know the new one yet";
+/// The leader ends a blocking native call at its deadline. The reply may take this long on top.
 const WAY_BACK: Duration = Duration::from_secs(1);
 
 /// Where a command runs.
@@ -91,7 +91,7 @@ impl CommandRunner {
 
     /// A job with commands that the session has made itself.
     pub(super) fn job_of(&self, commands: &[&[&[u8]]]) -> Job {
-        let mut job = Job { commands: self.job(), caller: self.caller() };
+        let mut job = Job::new(self.job(), self.caller());
         commands.iter().for_each(|words| push_words(&mut job, words));
         job
     }
@@ -194,6 +194,7 @@ impl Session {
         let mut job = self.executor.job_of(&[&[b"multi"]]);
         job.caller.watch = watching.as_ref().map(|watching| (watching.name, watching.keys));
         let (mut group, mut left, mut selected) = (watching.as_ref().map(|watching| watching.group), Vec::new(), None);
+        group = group.or(self.executor.call_id.as_ref().map(|id| group_of(id.partition)));
         for (at, Step { args, .. }) in program.steps(0..program.len()).enumerate() {
             let (row, words) = as_it_came(args).expect("only known commands are queued");
             let goes = match (row.how, place_of(row, args)) {
@@ -276,6 +277,7 @@ impl Session {
     pub(super) async fn run_job(&mut self, mut job: Job, group: Option<GroupId>) -> Option<Replies> {
         self.deliver_published().await;
         let former_rows = self.make_scripts_read_only(&mut job);
+        job.ids.extend(self.executor.call_id.take().map(|id| (job.commands.rows.len() - 1, *id)));
         let mut job = Rc::new(job);
         let outcome = self.outcome_with(&mut job, group, None).await;
         let answered = outcome.inspect_err(|why| self.executor.say_unanswered(why)).ok()?;
@@ -297,9 +299,10 @@ impl Session {
         if can_go_back(row.action) && self.client.conn.has_ended() {
             return Err(Unanswered::Unknown);
         }
-        let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(WAY_BACK));
+        let way_back = if matches!(row.how, How::Wait(..) | How::WaitIf(_)) { WAY_BACK } else { Duration::ZERO };
+        let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(way_back));
         for _ in 0..RETURNS_MAX {
-            let group = wished.take().unwrap_or_else(|| self.redis.group_for(&job.commands));
+            let group = job.pinned_group().or(wished.take()).unwrap_or_else(|| self.redis.group_for(&job.commands));
             if self.executor.deadline.is_none() {
                 let covered = reserved.as_ref().map(|lease| GROWTH * lease.bytes());
                 Rc::make_mut(job).commands.allowance = allowance(&self.redis.common.admit, job.may_repeat()).max(covered);
@@ -314,7 +317,12 @@ impl Session {
                     reserved = Some(Box::pin(self.executor.output.reserve(wanted)).await.ok_or(Unanswered::Unknown)?);
                     wished = Some(group);
                 }
-                Some(Ok(answered)) if answered.replies.ends.is_empty() => io.sleep(RETURN_PAUSE).await,
+                Some(Ok(answered)) if answered.replies.ends.is_empty() => {
+                    if io.now() >= until || job.pinned_group().is_some() && lanes.watcher.of(group).is_ending() {
+                        break;
+                    }
+                    io.sleep(RETURN_PAUSE).await;
+                }
                 Some(Ok(answered)) if self.executor.deadline.is_none() => {
                     let bytes = answered.replies.bytes.len();
                     if self.executor.output.settle(bytes, reserved.take(), || job.may_repeat()) {

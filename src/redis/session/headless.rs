@@ -22,7 +22,7 @@ use std::rc::Rc;
 pub(crate) struct Headless(Box<Session>);
 
 async fn open(running: &Rc<Running>) -> Headless {
-    let (redis, Job { commands, caller }) = (&running.redis, &*running.job);
+    let (redis, Job { commands, caller, .. }) = (&running.redis, &*running.job);
     let about = About {
         is_resp3: commands.is_resp3,
         is_known: true,

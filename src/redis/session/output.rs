@@ -42,6 +42,8 @@ pub(super) struct Output {
     pub end: Option<End>,
     /// A command may have published a message since the last `Session::deliver_published`.
     pub may_have_published: bool,
+    /// The transaction of a native call takes its reply out of `bytes` at the end, so nothing is handed over.
+    pub is_kept: bool,
 }
 
 impl Output {
@@ -58,6 +60,7 @@ impl Output {
             reservations: Vec::new(),
             end: None,
             may_have_published: false,
+            is_kept: false,
         }
     }
 
@@ -82,6 +85,9 @@ impl Output {
 
     /// Hands the answers to the client, which sends them when their receipt is fulfilled.
     pub(super) fn give(&mut self) {
+        if self.is_kept {
+            return;
+        }
         self.client.give(self.needed, &mut self.bytes);
         if !self.client.conn.may_keep_buffer(self.bytes.capacity()) {
             self.bytes = Vec::new();

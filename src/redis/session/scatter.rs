@@ -269,7 +269,7 @@ impl Session {
         if let Some(lanes) = &redis.lanes {
             let caller = self.executor.caller();
             let send = |(part, commands): (Part, Forwarded)| {
-                let job = Job { commands, caller };
+                let job = Job::new(commands, caller);
                 (part.partition, job.may_repeat(), lanes.send(part.partition & !APART, Rc::new(job)))
             };
             let mut open: Vec<_> = jobs.into_iter().map(send).collect();
@@ -322,7 +322,7 @@ impl Session {
         }
         let (_, commands) = self.jobs_of(round, reader, (at..round.planned.len()).filter(|at| round.planned[*at].1 == partition)).remove(0);
         self.redis.profiler.settle(&self.client.meter);
-        let mut job = Rc::new(Job { commands, caller: self.executor.caller() });
+        let mut job = Rc::new(Job::new(commands, self.executor.caller()));
         let outcome = self.outcome_with(&mut job, Some(partition & !APART), room).await;
         self.client.meter.begin(self.redis.common.io.now());
         let replies = outcome.map(|answered| self.executor.take_answered(answered));

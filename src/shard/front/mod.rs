@@ -7,14 +7,17 @@ pub(crate) mod clustered;
 pub(crate) mod execute;
 pub(crate) mod for_redis;
 pub(crate) mod gather;
+pub(crate) mod leaders;
 mod own;
 pub(crate) mod perform;
 pub mod report;
 pub(crate) mod rights;
 pub(crate) mod route;
+mod routes;
 pub(crate) mod session;
 mod several;
 pub mod shard;
+mod stamp;
 pub(crate) mod strict;
 pub(crate) mod welcome;
 

@@ -449,7 +449,7 @@ impl Task<'_> {
             self.turn_comes().await;
             let version = match put.write.version {
                 Some(version) => version,
-                None => cluster.quorum_stamp(self.request, &put.items, self.deadline).await?,
+                None => cluster.quorum_stamp(self.request, &Vec::from_iter(put.items.iter().map(|item| item.key)), self.deadline).await?,
             };
             if put.write.announce {
                 shard.common.announce(self.ticket, version);

@@ -1,16 +1,23 @@
 //! What a native client may do. Each request counts as the command of Redis that does the same, so one set of rules holds for both ports.
 
+use super::routes::is_for_routing;
 use super::shard::Shard;
+use super::stamp::keys_to_stamp;
 use ringkv_acl::selector::AclRequest;
 use ringkv_redis::rights::row_for_rules;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
-use ringkv_wire::command::{Command, Request};
+use ringkv_wire::command::{Call, Command, Request};
 use ringkv_wire::native::WireError;
 use ringkv_wire::resp::OwnedArgs;
+use ringkv_wire::transaction::{is_transaction, split};
 
 /// None: every user may.
 fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
+    if keys_to_stamp(command).is_some() {
+        // A stamp shows and changes nothing. The write that follows it is checked.
+        return None;
+    }
     let words: &[&[u8]] = match command {
         Command::Hello(_) | Command::Ping | Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => return None,
         Command::Get { key } => &[b"get", key],
@@ -36,7 +43,7 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
         {
             &[b"save"]
         }
-        Command::Catalog { words } if words[0] == b"policies" => return None,
+        Command::Catalog { words } if words[0] == b"policies" || is_for_routing(words) => return None,
         Command::Catalog { words } if words[0] == b"functions" => &[b"function", b"list"],
         Command::Catalog { .. }
         | Command::Cluster { .. }
@@ -56,15 +63,22 @@ pub(super) fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<
     if shard.common.users.is_unbounded(user) {
         return Ok(());
     }
-    let (Some(words), table) = (words_of(&request.command), shard.common.namespaces()) else { return Ok(()) };
-    let Some(row) = row_for_rules(words.args()) else { return Ok(()) };
+    let table = shard.common.namespaces();
     let namespace =
         if let Command::Call(call) = &request.command { table.behind(call.database as u8) } else { table.get(request.namespace) };
-    let acl_request = AclRequest { row, args: words.args(), namespace: namespace.map(|row| row.name.as_str()) };
-    shard.common.users.check(user, acl_request).map_err(|denial| {
-        format!(
-            "NOPERM {}",
-            shard.common.users.deny(user, acl_request, denial, ("native", &format!("addr={from}")), shard.common.io.wall_ms())
-        )
-    })
+    let check = |words: OwnedArgs| {
+        let Some(row) = row_for_rules(words.args()) else { return Ok(()) };
+        let (users, now_ms) = (&shard.common.users, shard.common.io.wall_ms());
+        let acl_request = AclRequest { row, args: words.args(), namespace: namespace.map(|row| row.name.as_str()) };
+        let deny = |denial| format!("NOPERM {}", users.deny(user, acl_request, denial, ("native", &format!("addr={from}")), now_ms));
+        users.check(user, acl_request).map_err(deny)
+    };
+    match &request.command {
+        Command::Call(Call { words, .. }) | Command::NamespaceCall { words } if is_transaction(words) => {
+            // A transaction that cannot be split is refused later.
+            let mut commands = split(words).unwrap_or_default().into_iter().chain([&words[..1], &[b"exec"]]);
+            commands.try_for_each(|words| check(words.iter().copied().collect()))
+        }
+        command => words_of(command).map_or(Ok(()), check),
+    }
 }

@@ -3,23 +3,27 @@
 use super::clustered::coordinate;
 use super::execute::Progress;
 use super::gather::{Gather, MultiGet, Values, Whole};
-use super::perform::{multi_get_guess, tell_trouble};
+use super::leaders::intake::Intake;
+use super::perform::multi_get_guess;
+use super::routes::{answer_routing, is_for_routing};
 use super::several;
 use super::shard::Shard;
+use super::stamp::{self, keys_to_stamp};
 use super::strict::route::route_strict;
 use super::{execute, perform};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
-use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of};
+use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
-use ringkv_redis::session::call::{lacks_password, serve_call};
+use ringkv_redis::session::call::lacks_password;
 use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_LATE, TOO_MANY_FORWARDS, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Kept;
 use ringkv_runtime::flow::bundle::Bundle;
 use ringkv_runtime::mailbox::{Holds, RequestRow};
+use ringkv_runtime::stats::DataKind;
 use ringkv_runtime::ticket::{Origin, PacedWrite, Ticket};
 use ringkv_wire::call;
 use ringkv_wire::command::{
@@ -95,25 +99,45 @@ impl Shard {
         }
         let owner = match &request.command {
             command if self.common.is_strict(request.namespace) && command.row().has_keys => {
-                return route_strict(self, ticket, request, form, body);
+                return route_strict(Intake { shard: self, ticket, request, form, body });
             }
             command if self.common.is_merging(request.namespace) && several::has_several_keys(command) => {
                 return several::serve(self, ticket, form, body);
             }
-            Command::Call(call) if self.is_for_namespace(&ticket, call) => return self.call_namespace(ticket, request.deadline_ms, call),
+            Command::Call(call) if self.is_for_namespace(&ticket, call) => return self.call_namespace(ticket, request, call),
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
             Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
-            Command::Call(call) => return serve_call(&self.redis, ticket, request, call),
+            Command::Call(call) => return Intake { shard: self, ticket, request, form, body }.call(call),
+            Command::NamespaceCall { .. } if !self.common.is_merging(request.namespace) => return stamp::serve(self, ticket, form, body),
+            Command::Catalog { words } if is_for_routing(words) => return answer_routing(self, ticket, words),
             // Core 0 handles what concerns the whole node.
             Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
             Command::NamespaceMake(_) | Command::NamespaceChange(_) | Command::Snapshot { .. } | Command::Cluster { .. } => 0,
-            command => command.key().map_or(self.common.core(), |_| self.common.owner(token)),
+            command if command.key().is_none() => self.common.core(),
+            _ => {
+                let owner = self.common.owner(token);
+                self.count_route(&ticket, || owner == self.common.core() && self.has_replica(request, token));
+                owner
+            }
         };
         if owner == self.common.core() {
             self.run_here(ticket, request, token, form, body)
         } else {
             self.pass_on(owner, ticket, form, body)
         }
+    }
+
+    /// Counts a client's request to a namespace that is not strict.
+    #[inline(always)]
+    fn count_route(&self, ticket: &Ticket, is_direct: impl FnOnce() -> bool) {
+        if matches!(ticket.origin, Origin::Connection(_)) {
+            self.common.stats.routed(DataKind::Namespace, is_direct());
+        }
+    }
+
+    #[inline(always)]
+    fn has_replica(&self, request: &Request<'_>, token: Token) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.is_owner(request.namespace, vnode_of(token, self.common.node.vnodes)))
     }
 
     /// Whether a client calls a database behind which a namespace stands.
@@ -128,10 +152,10 @@ impl Shard {
             && !is_refused()
     }
 
-    fn call_namespace(self: &Rc<Shard>, ticket: Ticket, deadline_ms: u32, call: &Call<'_>) {
+    fn call_namespace(self: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, call: &Call<'_>) {
         let namespace = self.common.namespaces().behind(call.database as u8).map_or(NAMESPACE_SYSTEM, |row| row.id);
         let command = Command::NamespaceCall { words: call.words.clone() };
-        self.handle_own(ticket, &Request { deadline_ms, namespace, levels: LevelsAsked::default(), command });
+        self.handle_own(ticket, &Request { namespace, command, ..*request });
     }
 
     /// Routes a request that the node itself has made.
@@ -152,6 +176,7 @@ impl Shard {
         if matches!(request.command, Command::NamespaceCall { .. })
             && !self.common.is_merging(request.namespace)
             && !self.common.is_strict(request.namespace)
+            && (self.cluster.is_none() || keys_to_stamp(&request.command).is_none())
         {
             let why = "this namespace has no conflict policy and is not strict; `ringkv namespace create` makes both kinds";
             return Err((ErrorCode::Failed, why));
@@ -164,6 +189,7 @@ impl Shard {
             Command::MultiPut(put) => {
                 put.items.len() <= MULTI_KEYS_MAX && put.items.iter().all(|item| key_fits(item.key) && value_fits(item.value))
             }
+            command @ Command::NamespaceCall { .. } if keys_to_stamp(command).is_some_and(|keys| keys.len() > MULTI_KEYS_MAX) => false,
             command => command.key().is_none_or(key_fits),
         };
         if !fits {
@@ -339,6 +365,7 @@ impl Shard {
             return execute::refuse_version(self, &ticket);
         }
         let (owners, places) = self.split(&keys);
+        self.count_route(&ticket, || owners == [self.common.core()] && keys.iter().all(|key| self.has_replica(request, token_of(key))));
         match owners[..] {
             [] => return self.run_here(ticket, request, 0, form, body),
             [owner] if owner == self.common.core() => return self.run_here(ticket, request, 0, form, body),
@@ -459,13 +486,7 @@ impl Shard {
         if put.write.version.is_some() {
             return put.write.version;
         }
-        if let Some(cluster) = &self.cluster {
-            let stamped = cluster.quorum_stamp(request, &put.items, self.common.deadline(request.deadline_ms)).await;
-            return stamped.map_err(|trouble| tell_trouble(self, ticket, trouble)).ok();
-        }
-        let version = self.common.engine.stamp(self.common.io.wall_ms());
-        let told = self.common.engine.make_ceiling_durable(version).await;
-        told.map_err(|error| self.common.fail_by_engine(ticket, &error)).ok().map(|()| version)
+        stamp::version_for(self, ticket, request, &Vec::from_iter(put.items.iter().map(|item| item.key))).await
     }
 
     /// Sends the parts of a multi-put. They share one version, so a retry of the whole request is the same write on every core.

@@ -256,6 +256,7 @@ async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<
     let is_whole = read(shard, &socket, &conn, rest).await;
     conn.input.resize(0);
     end_calls(&shard.redis, &conn);
+    shard.lanes.end_connection(conn.calls_as.get());
     if is_whole {
         // The client has closed its sending side. Its pending requests are still answered.
         conn.drained.until(|| conn.closed.get() || conn.pending() == 0 && conn.out_bytes() == 0).await;

@@ -1,7 +1,7 @@
 //! The parts that one core owns. Each is a type with its own file; `route` passes native requests to them.
 
 use super::census::Census;
-use super::strict::queue::Lanes;
+use super::leaders::queue::Lanes;
 use ringkv_base::time::WallMs;
 use ringkv_peers::Peers;
 use ringkv_quorum::cluster::Cluster;
@@ -9,6 +9,8 @@ use ringkv_quorum::merging::Merging;
 use ringkv_redis::Redis;
 use ringkv_runtime::Common;
 use ringkv_runtime::namespaces::NamespaceTable;
+use ringkv_wire::routes::Routes;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,6 +23,15 @@ pub struct Shard {
     pub(crate) census: Rc<Census>,
     pub(crate) merging: Rc<Merging>,
     pub(crate) lanes: Lanes,
+    pub(crate) routes: RefCell<CachedRoutes>,
+}
+
+/// The routing table that a client of this core has got last.
+#[derive(Default)]
+pub(crate) struct CachedRoutes {
+    pub without_vnodes: Routes,
+    pub table: Vec<u8>,
+    pub digest: u64,
 }
 
 impl Shard {

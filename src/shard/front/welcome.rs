@@ -10,7 +10,7 @@ use ringkv_runtime::conn::Conn;
 use ringkv_runtime::replies::wire_namespace;
 use ringkv_wire::command::{
     FEATURE_CALL, FEATURE_HELLO_WANTS, FEATURE_LEVELS, FEATURE_NAMESPACE_DETAILS, FEATURE_NAMESPACE_LEVELS, FEATURE_NAMESPACE_REPLICAS,
-    FEATURE_POLICIES, FEATURE_SCAN_LEVELS, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,
+    FEATURE_POLICIES, FEATURE_ROUTES, FEATURE_SCAN_LEVELS, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,
 };
 use ringkv_wire::native::{encode_reply, encode_reply_part};
 use std::rc::Rc;
@@ -25,7 +25,8 @@ const FEATURES: u64 = FEATURE_TTL_NEVER
     | FEATURE_HELLO_WANTS
     | FEATURE_CALL
     | FEATURE_POLICIES
-    | FEATURE_SCAN_LEVELS;
+    | FEATURE_SCAN_LEVELS
+    | FEATURE_ROUTES;
 
 /// How often a core looks whether there is a newer topology than its clients were told.
 const NEWS_EVERY: Duration = Duration::from_secs(1);
@@ -53,7 +54,7 @@ pub(crate) fn welcome(shard: &Shard, conn: &Conn, id: u64, wants: HelloWants, cl
 }
 
 /// What this node and the others announce to a client at `client`.
-fn announced(shard: &Shard, client: IpAddr) -> Announced {
+pub(super) fn announced(shard: &Shard, client: IpAddr) -> Announced {
     let (node, announcements) = (&shard.common.node, shard.common.node.announcements());
     let native = announcements.own().map_or(node.port(), |own| own.native);
     let mut all = Announced::clone(&announcements.others());
@@ -100,7 +101,7 @@ fn ring_of<'a>(topology: &'a Topology, announced: &'a Announced) -> (Vec<Node<'a
 }
 
 /// Where clients reach a node: as it announces, or else as the topology has it.
-fn address_of<'a>(spec: &'a NodeSpec, announced: &'a Announced) -> (&'a str, u16) {
+pub(super) fn address_of<'a>(spec: &'a NodeSpec, announced: &'a Announced) -> (&'a str, u16) {
     announced.get(&spec.id).map_or_else(|| split_address(&spec.native), |it| (it.host.as_str(), it.native))
 }
 

@@ -1,9 +1,9 @@
 //! Spreads each strict namespace over all cores. Until then its home serves all of its keys.
 
+use crate::front::leaders::maps::{map_of, watcher_of};
 use crate::front::shard::Shard;
 use ringkv_base::time::Mono;
-use ringkv_cluster::groups::{FIRST, group_of};
-use ringkv_peers::watcher::LeaderWatcher;
+use ringkv_cluster::groups::group_of;
 use ringkv_redis::Redis;
 use ringkv_spread::PartitionId;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
@@ -31,19 +31,6 @@ pub(crate) async fn keep_opening(redis: Rc<Redis>) {
             }
         }
         common.io.tick(LOOK_EVERY).await;
-    }
-}
-
-/// The first group's watcher. It watches that group from now on.
-fn watcher_of(shard: &Shard) -> Option<Rc<LeaderWatcher>> {
-    Some(shard.cluster.as_ref()?.watcher.as_ref()?.of(FIRST))
-}
-
-/// Shows the newest map of a volume that this core knows.
-pub(super) fn map_of<R>(shard: &Shard, volume: u8, look: impl FnOnce(&KeyMap) -> R) -> R {
-    match watcher_of(shard).and_then(|watcher| watcher.routing()).as_ref().and_then(|routing| routing.map(volume)) {
-        Some(map) => look(map),
-        None => look(&shard.redis.databases.map(volume)),
     }
 }
 

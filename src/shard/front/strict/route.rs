@@ -1,46 +1,54 @@
 //! Takes in a native request for a strict namespace. The core of its connection does that, whichever partition has its keys.
 
-use super::opening::map_of;
-use super::queue::{Job, Lane};
-use super::translate::command_of;
-use super::{lanes, scan};
+use super::scan;
+use crate::front::leaders::intake::{Intake, NO_CALL_ID};
+use crate::front::leaders::translate::command_of;
 use crate::front::several;
 use crate::front::shard::Shard;
-use ringkv_acl::{DEFAULT, NODE};
 use ringkv_base::record::slot_of;
 use ringkv_command::db::TOO_NEW;
-use ringkv_command::table::{CommandSpec, How, Server};
-use ringkv_command::words::row_of;
+use ringkv_command::table::{How, Server};
 use ringkv_quorum::merging::failure::Failure;
-use ringkv_redis::nearest;
-use ringkv_runtime::answers::{ANSWER_BYTES_GUESS, TOO_MANY_WAIT};
+use ringkv_redis::calls::commands::{CallCommands, aborted};
+use ringkv_redis::session::leaves_namespace;
 use ringkv_runtime::namespaces::PAUSED;
-use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_wire::command::{Command, ErrorCode, Level, Request};
-use ringkv_wire::native::Form;
-use ringkv_wire::resp::Args;
-use std::cell::Cell;
-use std::rc::Rc;
+use ringkv_runtime::stats::DataKind;
+use ringkv_runtime::ticket::Origin;
+use ringkv_wire::call::Item;
+use ringkv_wire::command::{Command, ErrorCode, Reply};
+use ringkv_wire::resp::OwnedArgs;
+use ringkv_wire::transaction::is_transaction;
 
 /// A request with keys.
-pub(crate) fn route_strict(shard: &Rc<Shard>, ticket: Ticket, request: &Request<'_>, form: Form, body: &[u8]) {
+pub(crate) fn route_strict(intake: Intake<'_>) {
+    let Intake { shard, ref ticket, request, form, body } = intake;
     let table = shard.common.namespaces();
     // The node's own requests convert the data.
     if table.is_paused() && matches!(ticket.origin, Origin::Connection(_)) {
-        return shard.common.fail(&ticket, ErrorCode::Overloaded, PAUSED);
+        return shard.common.fail(ticket, ErrorCode::Overloaded, PAUSED);
     }
     let Some((volume, namespace)) = table.volumes().find(|(_, row)| row.id == request.namespace) else {
-        return shard.common.fail(&ticket, ErrorCode::Failed, "a node serves at most 239 strict namespaces");
+        return shard.common.fail(ticket, ErrorCode::Failed, "a node serves at most 239 strict namespaces");
     };
-    match &request.command {
-        Command::Scan(_) => scan::serve(shard, ticket, form, body),
-        Command::MultiGet { keys } if !have_one_slot(keys.iter().copied()) => several::serve(shard, ticket, form, body),
-        Command::MultiPut(put) if !have_one_slot(put.items.iter().map(|item| item.key)) => several::serve(shard, ticket, form, body),
-        _ => {
-            if let Err(failure) = begin(shard, &ticket, request, volume, namespace.default_ttl_ms) {
-                failure.tell(&shard.common, &ticket);
-            }
+    let is_split = match &request.command {
+        Command::Scan(_) => return scan::serve(shard, intake.ticket, form, body),
+        Command::MultiGet { keys } => !have_one_slot(keys.iter().copied()),
+        Command::MultiPut(put) => !have_one_slot(put.items.iter().map(|item| item.key)),
+        _ => false,
+    };
+    if is_split && intake.has_call_id() {
+        return shard.common.fail(ticket, ErrorCode::BadRequest, NO_CALL_ID);
+    } else if is_split {
+        shard.common.stats.routed(DataKind::Strict, false);
+        return several::serve(shard, intake.ticket, form, body);
+    }
+    let (shape, words) = command_of(&request.command, namespace.default_ttl_ms);
+    match offered(shard, words) {
+        Ok(commands) => intake.begin(volume, shape, commands).unwrap_or_else(|failure| failure.tell(&shard.common, ticket)),
+        Err(why) if matches!(&request.command, Command::NamespaceCall { words } if is_transaction(words)) => {
+            shard.common.answer(ticket, &Reply::Called(vec![Item::Error(&why)].into()));
         }
+        Err(why) => Failure::from(why).tell(&shard.common, ticket),
     }
 }
 
@@ -48,57 +56,23 @@ fn have_one_slot<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
     keys.next().map(slot_of).is_some_and(|slot| keys.all(|key| slot_of(key) == slot))
 }
 
-/// The row of a command that is about the keys of the namespace.
-fn offered(args: Args<'_>) -> Result<&'static CommandSpec, Failure> {
+/// The commands, if all are about the keys of the namespace.
+fn offered(shard: &Shard, words: OwnedArgs) -> Result<CallCommands, String> {
     use Server::{Dbsize, Echo, Flushdb, Keys, NativeScan, Ping, Randomkey, Scan};
-    let row = row_of(args).ok_or_else(|| format!("ERR unknown command '{}'", args[0].escape_ascii()))?;
-    match row.how {
-        _ if !row.takes(args.len()) => Err(format!("ERR wrong number of arguments for '{}' command", row.name).into()),
-        How::Own(Dbsize | Echo | Flushdb | Keys | NativeScan | Ping | Randomkey | Scan) => Ok(row),
-        How::Own(_) => Err(format!("ERR a strict namespace has no {}", row.name.to_ascii_uppercase()).into()),
-        _ => Ok(row),
+    let commands = CallCommands::parse(words)?;
+    let is_single = commands.single().is_some();
+    for (row, args) in commands.iter() {
+        let why = match row.how {
+            _ if shard.redis.is_too_new(row) => TOO_NEW.to_owned(),
+            How::Own(Dbsize | Echo | Flushdb | Keys | NativeScan | Ping | Randomkey | Scan) => continue,
+            How::Own(_) => format!("ERR a strict namespace has no {}", row.name.to_ascii_uppercase()),
+            // A session checks a single command for these.
+            _ if is_single => continue,
+            _ if row.has_words => format!("ERR unknown subcommand of '{}'", row.name),
+            _ if leaves_namespace(row, args) => "ERR a key cannot leave a strict namespace".to_owned(),
+            _ => continue,
+        };
+        return Err(if is_single { why } else { aborted(&why) });
     }
-}
-
-fn begin(shard: &Rc<Shard>, ticket: &Ticket, request: &Request<'_>, volume: u8, default_ttl_ms: u64) -> Result<(), Failure> {
-    let (shape, words) = command_of(&request.command, default_ttl_ms);
-    let (args, row) = (words.args(), offered(words.args())?);
-    if shard.redis.is_too_new(row) {
-        return Err(TOO_NEW.to_owned().into());
-    }
-    let (connection, login) = match &ticket.origin {
-        Origin::Connection(conn) => (shard.redis.number_of(conn), conn.login.get().map_or(DEFAULT, |(user, _)| user)),
-        _ => (0, NODE),
-    };
-    let is_plain = matches!(row.how, How::Run(_) | How::Eval) && row.takes(args.len()) && !row.has_words;
-    let (partition, is_one) = map_of(shard, volume, |map| {
-        let (mut first, mut is_one) = (None, true);
-        if is_plain {
-            row.for_each_key(args, |key| is_one &= *first.get_or_insert(map.owner(key)) == map.owner(key));
-        } else if !matches!(row.how, How::Own(_)) {
-            first = args.get(1).map(|key| map.owner(key));
-        }
-        (first.unwrap_or(map.home()), is_one)
-    });
-    let is_nearest = shard.cluster.is_some()
-        && is_one
-        && nearest::may_read(row, args, shard.common.users.is_unbounded(login))
-        && shard.common.levels(request).read == Level::One;
-    if !shard.common.admit.begin() {
-        return Err(Failure::new(ErrorCode::Overloaded, TOO_MANY_WAIT));
-    }
-    let job = Job {
-        _bytes: shard.common.keep(ticket, args.bytes() + ANSWER_BYTES_GUESS),
-        ticket: ticket.clone(),
-        shape,
-        row,
-        user: if matches!(row.how, How::Eval) && !shard.common.users.is_unbounded(login) { login } else { NODE },
-        deadline: shard.common.deadline(request.deadline_ms),
-        is_apart: !is_plain || !is_one,
-        may_go_back: is_nearest,
-        is_over: Cell::new(false),
-        args: words,
-    };
-    lanes::push(shard, Lane { connection, volume, partition, is_nearest }, job);
-    Ok(())
+    Ok(commands)
 }

@@ -1,6 +1,6 @@
 //! A native scan of one vnode of a strict namespace. Its keys are a range of places, and the cursor is a token.
 
-use super::translate::version_of;
+use crate::front::leaders::translate::version_of;
 use crate::front::own::OwnRequest;
 use crate::front::shard::Shard;
 use ringkv_base::limits::SCAN_ENTRIES_MAX;

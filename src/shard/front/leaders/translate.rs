@@ -7,6 +7,7 @@ use ringkv_command::db::{TOO_MUCH, WRONG_TYPE};
 use ringkv_command::native::ANSWER_TOO_LARGE;
 use ringkv_keyspace::run::{CLUSTER_DOWN, DISK_FULL};
 use ringkv_quorum::merging::failure::Failure;
+use ringkv_redis::jobs::call_ids::{IN_DOUBT, NOT_RECORDED};
 use ringkv_wire::call::{Item, encode_called, items};
 use ringkv_wire::command::{Command, Condition, ErrorCode, Reply, TTL_NEVER, Value, VersionedValue};
 use ringkv_wire::native::{encode_reply, encode_values};
@@ -14,7 +15,7 @@ use ringkv_wire::resp::OwnedArgs;
 
 /// What kind of reply the client expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(crate) enum Shape {
     Value,
     Values,
     Ttl,
@@ -23,10 +24,12 @@ pub(super) enum Shape {
     /// Of an expire or a persist.
     Touched,
     Call,
+    /// Of a call to a database. All its errors are items.
+    Database,
 }
 
 /// The version that clients see for a clock. Conditions compare only clocks, so those of an earlier release still match.
-pub(super) fn version_of(clock: i64) -> Version {
+pub(crate) fn version_of(clock: i64) -> Version {
     Version::put(clock as u64, u16::MAX)
 }
 
@@ -50,7 +53,7 @@ fn push_condition(words: &mut OwnedArgs, condition: Condition) {
 }
 
 /// The command for a request with keys. `default_ttl_ms` is that of the namespace.
-pub(super) fn command_of(command: &Command<'_>, default_ttl_ms: u64) -> (Shape, OwnedArgs) {
+pub(crate) fn command_of(command: &Command<'_>, default_ttl_ms: u64) -> (Shape, OwnedArgs) {
     let value_bytes = if let Command::Put(put) = command { put.value.len() } else { 0 };
     let mut words = OwnedArgs::with_capacity(5, 48 + command.key().map_or(0, <[u8]>::len) + value_bytes);
     let put = |words: &mut OwnedArgs, key: &[u8], value: &[u8], ttl_ms: u64, condition| {
@@ -110,15 +113,19 @@ fn string_of<'a>(found: &[Item<'a>]) -> Option<Value<'a>> {
 
 /// The frames for the client.
 pub(super) fn frames_of(shape: Shape, id: u64, answer: &[u8]) -> Result<Vec<u8>, Failure> {
+    if answer == IN_DOUBT {
+        return Err(Failure::new(ErrorCode::Unknown, NOT_RECORDED));
+    }
     let items = items(answer).map_err(|error| Failure::new(error.code, error.what))?;
     let mut frames = Vec::with_capacity(answer.len() + 128);
     if let [Item::Error(text)] = items[..]
+        && shape != Shape::Database
         && let Some(failure) = failure_of(text).or_else(|| (shape != Shape::Call).then(|| text.to_owned().into()))
     {
         return Err(failure);
     }
     let reply = match (shape, &items[..]) {
-        (Shape::Call, [_, ..]) => {
+        (Shape::Call | Shape::Database, [_, ..]) => {
             encode_called(&mut frames, id, &items);
             return Ok(frames);
         }

@@ -1,0 +1,46 @@
+//! `stamp`: the first round of a put by itself (P1). A client that has the version before it sends the write can repeat the write at any
+//! node, even if the first one never answers.
+
+use super::perform::tell_trouble;
+use super::shard::Shard;
+use ringkv_base::record::Version;
+use ringkv_io::Class;
+use ringkv_runtime::answers::TOO_MANY_WAIT;
+use ringkv_runtime::ticket::Ticket;
+use ringkv_wire::command::{Command, ErrorCode, Reply, Request};
+use ringkv_wire::native::{Form, decode_request};
+use std::rc::Rc;
+
+/// The keys, if the command is a `stamp`.
+pub(super) fn keys_to_stamp<'a>(command: &'a Command<'_>) -> Option<&'a [&'a [u8]]> {
+    match command {
+        Command::NamespaceCall { words } if words.len() > 1 && words[0].eq_ignore_ascii_case(b"stamp") => Some(&words[1..]),
+        _ => None,
+    }
+}
+
+/// Answers with a version, and stores nothing. Any core can do that for any key.
+pub(super) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) {
+    if !shard.common.admit.begin() {
+        return shard.common.fail(&ticket, ErrorCode::Overloaded, TOO_MANY_WAIT);
+    }
+    let (kept, shard, body) = (shard.common.keep(&ticket, body.len()), shard.clone(), body.to_vec());
+    drop(shard.common.io.clone().spawn(Class::Foreground, async move {
+        let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
+        if let Some(version) = version_for(&shard, &ticket, &request, keys_to_stamp(&request.command).unwrap_or_default()).await {
+            shard.common.answer(&ticket, &Reply::Done { version });
+        }
+        shard.common.admit.end();
+    }));
+}
+
+/// One version for writes of these keys. Returns `None`, after answering with the error, if there is none.
+pub(super) async fn version_for(shard: &Shard, ticket: &Ticket, request: &Request<'_>, keys: &[&[u8]]) -> Option<Version> {
+    if let Some(cluster) = &shard.cluster {
+        let stamped = cluster.quorum_stamp(request, keys, shard.common.deadline(request.deadline_ms)).await;
+        return stamped.map_err(|trouble| tell_trouble(shard, ticket, trouble)).ok();
+    }
+    let version = shard.common.engine.stamp(shard.common.io.wall_ms());
+    let told = shard.common.engine.make_ceiling_durable(version).await;
+    told.map_err(|error| shard.common.fail_by_engine(ticket, &error)).ok().map(|()| version)
+}
