@@ -404,7 +404,7 @@ impl View for Health<'_> {
     }
 
     fn p99(&self, node: u64) -> Option<Duration> {
-        self.cluster.detector.borrow().p99(node)
+        self.cluster.detector.borrow().hedge_after(node)
     }
 
     /// Oneself first: no network lies between.

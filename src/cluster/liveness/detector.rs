@@ -22,6 +22,11 @@ const WEIGHT_MAX: u32 = 512;
 const REFRESH: u32 = 32;
 /// Of a peer that has not been asked for this long, the estimate halves, again and again: so that one that was slow is tried again.
 const FADE: Duration = Duration::from_secs(5);
+/// An answer that takes this long, and `STALL_MEDIANS` times as long as usual, shows a stall. Nobody waits for that without a hedge.
+const STALL_MIN: Duration = Duration::from_millis(40);
+const STALL_MEDIANS: u32 = 4;
+/// After a stall, a peer is asked last for this long. Its median would not show that it stutters.
+const STALL_PENALTY: Duration = Duration::from_secs(10);
 
 /// What one peer did.
 #[derive(Clone, Debug)]
@@ -40,6 +45,7 @@ struct Peer {
     /// When the peer last answered, or, if nothing was owed, was asked.
     progress: Mono,
     sampled: Mono,
+    penalized_until: Mono,
 }
 
 /// All peers of a shard.
@@ -69,6 +75,7 @@ impl Detector {
             in_vain: 0,
             progress: now,
             sampled: now,
+            penalized_until: Mono(0),
         });
         if peer.owed == 0 {
             peer.progress = now;
@@ -81,6 +88,9 @@ impl Detector {
         let Some(peer) = self.peers.get_mut(&peer) else { return };
         peer.owed = peer.owed.saturating_sub(1);
         (peer.progress, peer.in_vain) = (now, 0);
+        if took >= STALL_MIN && took >= peer.stall() {
+            peer.penalized_until = now.plus(STALL_PENALTY);
+        }
         peer.take(now, took);
     }
 
@@ -120,6 +130,12 @@ impl Detector {
         self.peers.get(&peer).filter(|peer| peer.weight >= REFRESH).map(|peer| upper(usize::from(peer.p99)))
     }
 
+    /// When another peer is asked as well: after the p99, unless stalls have raised that.
+    pub fn hedge_after(&self, peer: u64) -> Option<Duration> {
+        let p99 = self.p99(peer)?;
+        Some(if p99 <= STALL_MIN { p99 } else { p99.min(self.peers.get(&peer)?.stall()) })
+    }
+
     /// Puts the fastest first, by what each is expected to take now. Who is about as fast as another keeps its place.
     pub fn order(&self, now: Mono, peers: &mut [u64]) {
         peers.sort_by_key(|peer| self.peers.get(peer).map_or(0, |peer| peer.expected(now)));
@@ -127,6 +143,10 @@ impl Detector {
 }
 
 impl Peer {
+    fn stall(&self) -> Duration {
+        STALL_MIN.max(upper(usize::from(self.p50)) * STALL_MEDIANS)
+    }
+
     fn take(&mut self, now: Mono, took: Duration) {
         self.counts[bucket(took)] += 1;
         self.weight += 1;
@@ -166,7 +186,7 @@ impl Peer {
         let owed = if self.owed > 0 { bucket(now.since(self.progress)) } else { 0 };
         let idle = now.0.saturating_sub(self.sampled.0) / FADE.as_nanos() as u64;
         let faded = usize::from(self.p50.max(self.in_vain)).saturating_sub(idle as usize * STEPS as usize);
-        faded.max(owed)
+        faded.max(owed).max(if now < self.penalized_until { bucket(STALL_MIN) } else { 0 })
     }
 }
 
