@@ -14,11 +14,17 @@ mod directed;
 #[cfg(test)]
 mod down_tests;
 #[cfg(test)]
+mod hedge_tests;
+#[cfg(test)]
 mod large_tests;
 #[cfg(test)]
 mod lock_tests;
 #[cfg(test)]
 mod move_tests;
+#[cfg(test)]
+mod native;
+#[cfg(test)]
+mod native_tests;
 #[cfg(test)]
 mod pipeline_tests;
 #[cfg(test)]

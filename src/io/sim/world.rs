@@ -542,6 +542,15 @@ impl World {
         self.fall(machine, Doom::Kill);
     }
 
+    /// All cores of the machine stand still for so long, as under SIGSTOP. Its kernel goes on.
+    pub fn freeze(&self, machine: MachineId, time: Duration) {
+        self.with(|state| {
+            for core in state.cores.iter_mut().filter(|core| core.machine == machine.0) {
+                core.local = core.local.max(state.now + time.as_nanos() as u64);
+            }
+        });
+    }
+
     /// Kills everything. What runs in a world may hold the world, and would keep it for ever; nothing of it is used after this.
     pub fn end(&self) {
         let machines = self.with(|state| state.machines.len());
