@@ -21,5 +21,5 @@ runs! {
     conflict_policies: "--conflicts --seeds 10",
     strict_namespaces: "--strict --seeds 15",
     all_commands: "--stress --seeds 40",
-    slow_clients: "--crowds --seeds 12",
+    slow_clients: "--crowds --seeds 16",
 }

@@ -10,7 +10,7 @@ use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_keyspace::run::free_reply_bytes;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::admit::Admit;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 /// A reply may be this many times as long as its reservation, so that a growing value does not restart a command for ever.
@@ -33,18 +33,21 @@ pub fn allowance(admit: &Admit, may_repeat: bool) -> Option<usize> {
 pub(super) struct Gate {
     client: Option<Rc<Client>>,
     lease: RefCell<Option<Lease>>,
+    /// Why it has refused. The allowance may have risen since, by the memory that the command itself has freed.
+    exceeds_allowance: Cell<bool>,
 }
 
 impl Gate {
     #[inline]
     pub(super) fn of(client: &Rc<Client>) -> Gate {
-        Gate { client: Some(client.clone()), lease: RefCell::default() }
+        Gate { client: Some(client.clone()), ..Gate::default() }
     }
 
     /// Whether a reply of this length has room. It reserves that room.
     pub(super) fn admits(&self, bytes: usize) -> bool {
         let (Some(client), lease) = (&self.client, &mut *self.lease.borrow_mut()) else { return true };
-        if bytes > client.allowance() {
+        self.exceeds_allowance.set(bytes > client.allowance());
+        if self.exceeds_allowance.get() {
             return false;
         }
         *lease = lease.take().or_else(|| client.conn.replies.try_reserve(bytes));
@@ -78,7 +81,7 @@ impl CommandRunner {
     /// The client has gone, or the job goes back to its sender.
     pub(super) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
         gate.lease.take();
-        if bytes > self.client.allowance() {
+        if gate.exceeds_allowance.get() {
             return Err(SessionError::NoRoom(bytes));
         }
         let lease = self.output.reserve(bytes).await.ok_or_else(|| SessionError::Refused("ERR the client has gone".into()))?;
