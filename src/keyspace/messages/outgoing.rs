@@ -38,6 +38,11 @@ pub fn put_message(message: &impl Coded, out: &mut Vec<u8>) {
 
 /// The next message. None: the stream has ended, or carries nonsense.
 pub async fn receive_message<T: Coded>(stream: &mut Stream) -> Option<T> {
+    receive_paying(stream, None).await
+}
+
+/// The same. The lease grows with a message of several pieces, and the stream is not read while that waits for room.
+pub async fn receive_paying<T: Coded>(stream: &mut Stream, lease: Option<&Lease>) -> Option<T> {
     let mut pieces = Vec::new();
     while pieces.len() < MESSAGE_BYTES_MAX {
         let (has_more, piece) = stream.receive().await?.split_first()?;
@@ -49,6 +54,10 @@ pub async fn receive_message<T: Coded>(stream: &mut Stream) -> Option<T> {
             return T::decode(&pieces).ok();
         }
         stream.io.expect_value(pieces.len());
+        if let Some(lease) = lease {
+            let bytes = (pieces.len() + PIECE_BYTES).saturating_sub(lease.bytes());
+            Box::pin(lease.grow(bytes, bytes)).await;
+        }
     }
     None
 }

@@ -52,6 +52,8 @@ pub(crate) const TAKES_SHARED: u64 = u64::MAX;
 /// With these, a sender says whether replies fill its memory. Leaders before release 0.1.12 ignore them.
 pub(crate) const CONGESTED: u64 = u64::MAX - 1;
 pub(crate) const RELIEVED: u64 = u64::MAX - 2;
+/// A lane that carries only large jobs begins with this. Those leaders ignore it, too.
+pub(crate) const LARGE_JOBS: u64 = u64::MAX - 3;
 /// No reply is longer, and the account can count that much.
 const WANTED_MAX: usize = 1 << 40;
 

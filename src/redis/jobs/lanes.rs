@@ -3,7 +3,7 @@
 //! A *lane* leads to one group. It calls a leader on this core, and has a stream to any other. The leader answers jobs in any order, so one
 //! that waits holds up no other. A new leader gets the open jobs again, and `notes` makes each run once.
 
-use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, LaneId, RELIEVED, TAKES_SHARED, ToLeader};
+use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, LARGE_JOBS, LaneId, RELIEVED, TAKES_SHARED, ToLeader};
 use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_BYTES_MAX, ROUND_NOTE_MS};
@@ -197,6 +197,7 @@ struct Connection {
 pub(crate) struct Lane {
     watcher: Rc<LeaderWatcher>,
     account: Rc<Account>,
+    is_large: bool,
     told_congested: Cell<bool>,
     open: RefCell<BTreeMap<u64, Rc<Sent>>>,
     last_number: Cell<u64>,
@@ -249,7 +250,7 @@ impl Lanes {
 
     fn lane(self: &Rc<Lanes>, group: GroupId, is_large: bool) -> Rc<Lane> {
         let new = || {
-            let lane = Rc::new(Lane::new(self.watcher.of(group), self.account.clone()));
+            let lane = Rc::new(Lane::new(self.watcher.of(group), self.account.clone(), is_large));
             drop(self.watcher.io.spawn(Class::Foreground, lane.clone().keep_connected(self.clone())));
             lane
         };
@@ -286,11 +287,12 @@ impl Lanes {
 }
 
 impl Lane {
-    fn new(watcher: Rc<LeaderWatcher>, account: Rc<Account>) -> Lane {
+    fn new(watcher: Rc<LeaderWatcher>, account: Rc<Account>, is_large: bool) -> Lane {
         let (open, last_number, open_max, watches, connection, has_unsent, acknowledged, repeated, out, shared, work) = Default::default();
         Lane {
             watcher,
             account,
+            is_large,
             told_congested: Cell::new(false),
             open,
             last_number,
@@ -495,6 +497,9 @@ impl Lane {
         self.connection.replace(Some(connection.clone()));
         self.tell(ToLeader::More { number: KEEPS_REPLIES });
         self.tell(ToLeader::More { number: TAKES_SHARED });
+        if self.is_large {
+            self.tell(ToLeader::More { number: LARGE_JOBS });
+        }
         self.acknowledged.set(0);
         self.told_congested.set(false);
         self.has_unsent.set(true);

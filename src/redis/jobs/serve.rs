@@ -2,7 +2,7 @@
 //! receipts, and so for the leader's lease.
 
 use super::call_ids::{Claimed, Claims, Screened};
-use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, RELIEVED, TAKES_SHARED, ToLeader};
+use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, LARGE_JOBS, RELIEVED, TAKES_SHARED, ToLeader};
 use super::kept::{CONFIRMED_WITHIN, Digest, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
 use super::notes::{self, Noted, Notes, Slot};
@@ -20,7 +20,7 @@ use ringkv_engine::Engine;
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Boxed, Class};
 use ringkv_keyspace::figures::Count;
-use ringkv_keyspace::outgoing::{Outgoing, receive_message};
+use ringkv_keyspace::outgoing::{Outgoing, receive_message, receive_paying};
 use ringkv_keyspace::unattended::{Halt, Replies};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::Common;
@@ -188,10 +188,16 @@ pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u
         guest.is_remote.set(is_remote);
         guest.out.send(&term);
         let receiving = async {
-            while let Some(message) = receive_message(&mut stream).await {
+            let (mut arriving, empty) = (None, || redis.common.admit.account.charge(Stage::Job, 0));
+            while let Some(message) = receive_paying(&mut stream, arriving.as_ref()).await {
                 stream.release();
-                if let ToLeader::Run { job, .. } = &message {
-                    guest.next_lease.set(room_for(&redis, job).await);
+                match &message {
+                    ToLeader::More { number: LARGE_JOBS } => arriving = Some(empty()),
+                    ToLeader::Run { job, .. } => {
+                        let paid = arriving.as_mut().filter(|lease| lease.bytes() > 0).map(|lease| std::mem::replace(lease, empty()));
+                        guest.next_lease.set(room_for(&redis, job, paid).await);
+                    }
+                    _ => {}
                 }
                 guest.clone().hear(message);
                 guest.out.until_below(UNSENT_BYTES_MAX).await;
@@ -207,14 +213,18 @@ pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u
 }
 
 /// Pays for a job that has arrived. A large one has a lane of its own, which is not read while it waits for room.
-async fn room_for(redis: &Redis, job: &Job) -> Option<Lease> {
+async fn room_for(redis: &Redis, job: &Job, paid: Option<Lease>) -> Option<Lease> {
     let (account, bytes) = (&redis.common.admit.account, job.commands.program.word_bytes());
     if bytes <= UNFINISHED_BYTES_FREE {
         return None;
     }
     let may_block = job.commands.rows.last().is_some_and(|row| row.has_flag(Flag::Blocking));
     let may_wait = bytes > ROUND_BYTES_MAX && job.caller.watch.is_none() && !may_block;
-    Some(if may_wait { account.reserve(Stage::Job, bytes).await } else { account.charge(Stage::Job, bytes) })
+    match paid {
+        _ if !may_wait => Some(account.charge(Stage::Job, bytes)),
+        None => Some(account.reserve(Stage::Job, bytes).await),
+        paid => paid.inspect(|lease| lease.resize(bytes)),
+    }
 }
 
 impl LocalLeader for Redis {

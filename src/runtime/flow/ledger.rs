@@ -54,7 +54,7 @@ impl Stage {
 
     /// Whether a holder may need more before it can release anything. In other stages its bytes drain while it waits.
     fn accumulates(self) -> bool {
-        matches!(self, Stage::Request | Stage::JobReply)
+        matches!(self, Stage::Request | Stage::Job | Stage::JobReply)
     }
 }
 
