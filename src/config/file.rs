@@ -22,7 +22,7 @@ const NUMBERS: &[&str] = &[
     "memcached-database",
 ];
 const SIZES: &[&str] = &["memory", "redis-memory", "redis-maxmemory"];
-const SWITCHES: &[&str] = &["insecure", "strict-start", "quiet", "standby", "restored", "sentinel-open"];
+const SWITCHES: &[&str] = &["insecure", "strict-start", "strict-memory", "quiet", "standby", "restored", "sentinel-open"];
 const QUOTES: [char; 4] = ['"', '\'', '“', '”'];
 
 /// `names`: all settings.

@@ -161,6 +161,8 @@ pub struct Config {
     pub security: Security,
     /// Refuse to start where something would only run slower than it could.
     pub strict_start: bool,
+    /// Refuse a command that cannot run within the memory bound.
+    pub strict_memory: bool,
     /// Say only what is wrong, no hints.
     pub quiet: bool,
     /// How long an idle data core looks for work before it sleeps.
@@ -219,6 +221,9 @@ struct Settings {
     /// Refuse to start where the host would make the node slower than it could be
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = NODE)]
     pub strict_start: Option<bool>,
+    /// Refuse a command or transaction that is too large to run within --memory
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = NODE)]
+    pub strict_memory: Option<bool>,
     /// Print only the ready line, changes and problems
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = NODE)]
     pub quiet: Option<bool>,
@@ -410,6 +415,7 @@ impl Settings {
             tls_plain: self.tls_plain.or(under.tls_plain),
             admin_login: self.admin_login.or(under.admin_login),
             strict_start: self.strict_start.or(under.strict_start),
+            strict_memory: self.strict_memory.or(under.strict_memory),
             quiet: self.quiet.or(under.quiet),
             spin_us: self.spin_us.or(under.spin_us),
             rest_us: self.rest_us.or(under.rest_us),
@@ -499,6 +505,7 @@ impl Settings {
             insecure,
             security,
             strict_start: self.strict_start.unwrap_or(false),
+            strict_memory: self.strict_memory.unwrap_or(false),
             quiet: self.quiet.unwrap_or(false),
             spin: check_micros("spin-us", self.spin_us.unwrap_or(SPIN_US_DEFAULT), SPIN_US_MAX)?,
             rest: check_micros("rest-us", self.rest_us.unwrap_or(REST_US_DEFAULT), REST_US_MAX)?,

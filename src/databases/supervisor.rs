@@ -144,6 +144,7 @@ impl Supervisor {
             redis: node.redis.clone(),
             redis_port: node.redis_port.load(Ordering::Relaxed).into(),
             port: node.port.load(Ordering::Relaxed).into(),
+            strict_memory: node.strict_memory,
             ..Plan::of_replica(node.data.join(folder_of(group)), node.listen, *memory_bytes, engine)
         };
         plan.registry.set_memory_limit_bytes(node.registry.memory_limit_bytes());

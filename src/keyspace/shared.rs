@@ -10,7 +10,7 @@ use crate::collections::kept::CollectionCache;
 use crate::execution::cut_gate::CutGate;
 use crate::execution::scripting::Scripting;
 use ringkv_base::eviction::Limit;
-use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION, REDIS_ANSWER_BYTES_MAX};
+use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION};
 use ringkv_command::rank_indexes::RankIndexes;
 use ringkv_command::stress::{self, Size};
 use ringkv_engine::EngineError;
@@ -35,10 +35,9 @@ const EACH_PART: usize = 6;
 /// A row of changes for so many bytes of memory.
 const CHANGE_ROW_PART: usize = 32 * 1024;
 const CHANGE_ROWS_MIN: usize = 64;
-/// Parts of a core's memory for one command: for what it has loaded, and for its answer.
+/// The part of a core's memory for what one command has loaded.
 const PINNED_PART: usize = 64;
 const PINNED_BYTES_MIN: usize = 2 << 20;
-const QUOTA_PART: usize = 4;
 /// A parcel has about 1 / this of the largest log record: 1 MiB.
 const PARCEL_PART: usize = 17;
 
@@ -126,7 +125,7 @@ impl Shared {
 
     /// The size of a command's `Quota`, and the bound on all answers of a transaction.
     pub(crate) fn quota_bytes(&self) -> usize {
-        (self.core_bytes / QUOTA_PART).max(REDIS_ANSWER_BYTES_MAX)
+        self.common.admit.limits.reply_bytes
     }
 
     /// See `Keyspace::has_version`.

@@ -328,6 +328,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         ready: Box::new(move |address| drop(tell.send(News::Serving(address)))),
         has_census: true,
         account_bytes: None,
+        strict_memory: config.strict_memory,
     }
 }
 

@@ -186,6 +186,7 @@ pub(super) fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         ready: Box::new(move |_| ready.store(true, Ordering::Release)),
         has_census: true,
         account_bytes: None,
+        strict_memory: false,
     }
 }
 

@@ -569,7 +569,7 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     fn admit() -> Rc<Admit> {
-        Admit::new(Account::new(4 << 20, None), 1 << 20, 1 << 20)
+        Admit::new(Account::new(4 << 20, None), 1 << 20, Default::default())
     }
 
     fn holding(admit: &Rc<Admit>, bytes: usize) -> Rc<Conn> {

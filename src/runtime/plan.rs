@@ -56,6 +56,8 @@ pub struct Plan {
     pub has_census: bool,
     /// The limit of each core's memory account, if `memory_bytes` is not to decide it. Simulations use a small one.
     pub account_bytes: Option<usize>,
+    /// See `CommandLimits`.
+    pub strict_memory: bool,
 }
 
 /// What a node is told of its cluster when it starts.
@@ -229,6 +231,7 @@ impl Plan {
             ready: Box::new(|_| ()),
             has_census: false,
             account_bytes: None,
+            strict_memory: false,
         }
     }
 }

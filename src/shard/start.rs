@@ -45,7 +45,7 @@ use ringkv_runtime::Common;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::account::Account;
-use ringkv_runtime::flow::admit::Admit;
+use ringkv_runtime::flow::admit::{Admit, CommandLimits};
 use ringkv_runtime::flow::rests::{self, Rests};
 use ringkv_runtime::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
 use ringkv_runtime::namespaces::{Durability, NamespaceTable};
@@ -339,7 +339,8 @@ async fn assemble(
     let buffer_bytes = if leading.is_some() { (memory_bytes / 4).max(memory_bytes.min(LEADER_BYTES_MIN)) } else { memory_bytes };
     let account = leading.as_ref().and_then(|leading| leading.account.clone());
     let account = account.or_else(|| plan.account_bytes.map(|limit| Account::new(limit, None)));
-    let admit = Admit::new(account.unwrap_or_else(|| Account::of_core(io, memory_bytes, plan.cores)), buffer_bytes / 4, memory_bytes);
+    let limits = CommandLimits::of_core(memory_bytes, plan.strict_memory);
+    let admit = Admit::new(account.unwrap_or_else(|| Account::of_core(io, memory_bytes, plan.cores)), buffer_bytes / 4, limits);
     let common = Rc::new(Common::new(io, engine, admit, mailbox.clone(), NodeInfo::new(plan, layout), seed));
     let cluster = open_cluster(&common, plan, layout).await?;
     let (core, node) = (common.core(), common.node.clone());

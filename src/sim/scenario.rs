@@ -285,6 +285,7 @@ impl Run {
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,
             account_bytes: self.account_bytes,
+            strict_memory: false,
         }
     }
 

@@ -120,7 +120,11 @@ impl Draft<'_> {
         let shared = &self.databases.shared;
         let record_bytes = shared.common.engine.record_bytes_max();
         let may_be_large = || self.sections.iter().all(|section| shared.has_large_values(section.volume));
-        if self.bytes() > record_bytes && may_be_large() { shared.common.admit.written_max.min(CROSSING_BYTES_MAX) } else { record_bytes }
+        if self.bytes() > record_bytes && may_be_large() {
+            shared.common.admit.limits.written_bytes.min(CROSSING_BYTES_MAX)
+        } else {
+            record_bytes
+        }
     }
 
     /// Stops a command that has run into a bound.

@@ -523,7 +523,7 @@ impl Shared {
         let events = self.events.borrow();
         let mut writes = Writes::new(!events.is_empty(), seed);
         let wants = |class: Class| events.contains(class as u8 as char);
-        writes.memory_max = self.common.admit.written_max;
+        writes.memory_max = self.common.admit.limits.written_bytes;
         writes.quota_bytes = self.quota_bytes();
         writes.expect(commands);
         writes.only_removes = self.common.engine.refuses_data();

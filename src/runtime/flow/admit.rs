@@ -2,7 +2,7 @@
 
 use super::account::{Account, Stage};
 use super::budget::{Budget, Reservation};
-use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX};
+use ringkv_base::limits::{CORE_READS_MAX, CORE_REQUESTS_MAX, REDIS_ANSWER_BYTES_MAX, REDIS_REQUEST_BYTES_MAX};
 use std::cell::Cell;
 use std::rc::Rc;
 
@@ -21,8 +21,29 @@ pub struct Admit {
     pub account: Rc<Account>,
     /// How many `Conn`s there are.
     pub(crate) conns: Cell<usize>,
-    /// What one command or transaction may write.
-    pub written_max: usize,
+    pub limits: CommandLimits,
+}
+
+/// The most bytes of one command or transaction.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CommandLimits {
+    pub queued_bytes: usize,
+    pub written_bytes: usize,
+    /// Also for the elements that it gathers.
+    pub reply_bytes: usize,
+}
+
+impl CommandLimits {
+    /// A command is held whole, and in about three copies. Only the strict limits leave room for those within the core's memory.
+    pub fn of_core(memory_bytes: usize, is_strict: bool) -> CommandLimits {
+        if is_strict {
+            let bytes = (memory_bytes / 8).max(REDIS_REQUEST_BYTES_MAX);
+            CommandLimits { queued_bytes: bytes.min(memory_bytes / 2), written_bytes: memory_bytes.min(2 * bytes), reply_bytes: bytes }
+        } else {
+            let reply_bytes = (memory_bytes / 4).max(REDIS_ANSWER_BYTES_MAX);
+            CommandLimits { queued_bytes: memory_bytes / 2, written_bytes: memory_bytes, reply_bytes }
+        }
+    }
 }
 
 /// A place among the disk reads and its memory, given back when dropped.
@@ -33,9 +54,9 @@ pub struct Permit {
 
 impl Admit {
     /// `read_bytes_max` is for the disk reads under way.
-    pub fn new(account: Rc<Account>, read_bytes_max: usize, written_max: usize) -> Rc<Admit> {
+    pub fn new(account: Rc<Account>, read_bytes_max: usize, limits: CommandLimits) -> Rc<Admit> {
         let (bytes, reads) = (Budget::new(read_bytes_max), Budget::new(CORE_READS_MAX));
-        Rc::new(Admit { bytes, waiting: Cell::new(0), reads, account, conns: Cell::new(0), written_max })
+        Rc::new(Admit { bytes, waiting: Cell::new(0), reads, account, conns: Cell::new(0), limits })
     }
 
     /// What each connection could hold of replies, if all got one at once.
@@ -93,7 +114,7 @@ mod tests {
 
     #[test]
     fn bytes_and_reads_are_bounded_and_come_back() {
-        let admit = Admit::new(Account::new(100, None), 100, 100);
+        let admit = Admit::new(Account::new(100, None), 100, CommandLimits::default());
         let context = &mut Context::from_waker(Waker::noop());
         let Poll::Ready(first) = pin!(admit.read(80)).poll(context) else { panic!("fits") };
         let mut second = pin!(admit.read(500));

@@ -1,7 +1,7 @@
 //! Long strings and long values of collections on a single node.
 
 use crate::common::typed::Typed;
-use crate::common::{Folder, Node};
+use crate::common::{Folder, Node, one_core};
 use ringkv::limits::ELEMENT_VALUE_BYTES_MAX;
 
 /// Sends a command whose last word is long.
@@ -37,4 +37,18 @@ fn a_small_node_refuses_a_long_request_at_its_first_bytes() {
     client.send("*3\r\n$3\r\nset\r\n$1\r\nk\r\n$20000000");
     let refusal = client.answer();
     assert!(refusal.contains("at most 17825792 bytes") && refusal.contains("--memory"), "{refusal}");
+}
+
+#[test]
+fn strict_memory_refuses_what_cannot_run_within_the_bound() {
+    for is_strict in [true, false] {
+        let node = Node::fresh(&["--cores", &one_core(), "--memory", "128MiB", &format!("--strict-memory={is_strict}")]);
+        let (mut client, value) = (Typed::connect(node.redis), "v".repeat(1 << 20));
+        client.ask("multi");
+        let queued = Vec::from_iter((0..20).map(|at| client.ask(&format!("set key{at} {value}"))));
+        assert_eq!((queued[15] == "+QUEUED", queued[19].contains("--strict-memory")), (true, is_strict));
+        assert_eq!((client.ask("discard"), client.ask(&format!("set key {value}"))), ("+OK".to_owned(), "+OK".to_owned()));
+        assert!(client.ask(&format!("mget{}", " key".repeat(15))).starts_with('['));
+        assert_eq!(client.ask(&format!("mget{}", " key".repeat(20))).starts_with("-ERR"), is_strict);
+    }
 }
