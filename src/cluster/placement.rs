@@ -1,6 +1,6 @@
 //! Placement: which nodes hold which vnode, for every node of a cluster the same from the same arguments.
 //!
-//! A vnode belongs to the first distinct seats clockwise on the ring of tokens (`ring`), racks without it first, but nobody takes more than
+//! A vnode belongs to the first distinct seats clockwise on the ring of tokens (`ring`), racks in turn, but nobody takes more than
 //! its share (`targets`): consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam, 2016). The bound here is the share
 //! rounded up, for a seat and for each of its cores, among the first 1, 2, … `RF_MAX` replicas apart. So a namespace takes as many
 //! replicas as it wants from the front of a list, and its load is even; and first replicas are as even as all.
@@ -48,7 +48,10 @@ pub(crate) const UNOWNED: Owners = [NOBODY; RF_MAX];
 /// The owners of every vnode. `seats` in a fixed order, for ties; `previous` speaks of the same indexes, with `NOBODY` for seats that
 /// are gone, and one list a vnode (`UNOWNED` before there were any).
 ///
-/// Every list has as many distinct owners as there are seats with weight, at most `RF_MAX`, and begins with as many racks as there are.
+/// Every list has as many distinct owners as there are seats with weight, at most `RF_MAX`. In each prefix, a rack has at most one owner
+/// more than any rack with a seat left.
+///
+/// The result for a single rack must never change: founders of all releases compute it, each by itself.
 pub(crate) fn place(seats: &[Seat], previous: &[Owners]) -> Vec<Owners> {
     debug_assert!(seats.len() < usize::from(NOBODY) && seats.iter().all(|seat| seat.cores > 0));
     let targets = Targets::new(seats, previous.len() as u32);

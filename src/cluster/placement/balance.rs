@@ -6,7 +6,7 @@
 //! until one has room (or pulls, backwards, into a bin that has too little): breadth first, so that the fewest vnodes move.
 
 use crate::placement::ring::{Ring, core_of};
-use crate::placement::targets::{Share, Targets};
+use crate::placement::targets::{Round, Share, Targets};
 use crate::placement::{NOBODY, Owners, Seat, UNOWNED};
 use ringkv_base::record::Token;
 use std::collections::VecDeque;
@@ -90,6 +90,7 @@ pub(crate) struct Balance<'a> {
     /// There was no placement before.
     is_fresh: bool,
     position: usize,
+    round: Round,
     seat_loads: Vec<Load>,
     bin_loads: Vec<Load>,
     /// The first bin of each seat; its others follow.
@@ -116,6 +117,7 @@ impl<'a> Balance<'a> {
             is_fresh: lists.iter().all(|list| *list == UNOWNED),
             lists,
             position: 0,
+            round: Round::default(),
             seat_loads: vec![Load::default(); seats.len()],
             bin_loads: vec![Load::default(); bins],
             first_bin,
@@ -142,7 +144,7 @@ impl<'a> Balance<'a> {
 
     /// Goes to a position: computes its bounds, and takes the seats out of it that may not be there.
     pub(crate) fn begin(&mut self, position: usize) {
-        self.position = position;
+        (self.position, self.round) = (position, self.targets.round(position));
         let vnodes = self.lists.len() as u32;
         self.vnodes_of_bin.iter_mut().for_each(Vec::clear);
         for (index, seat) in self.seats.iter().enumerate() {
@@ -214,7 +216,7 @@ impl<'a> Balance<'a> {
             (i64::from(load.held) - i64::from(load.high), *seat)
         };
         let least = (0..self.seats.len() as u16).filter(|seat| self.may_take(vnode, *seat)).min_by_key(above);
-        // There are at least as many seats with weight as positions, and as many racks as positions that want one of their own.
+        // A round has no more positions than racks with a seat left.
         self.give(vnode, least.expect("somebody may hold it"));
     }
 
@@ -400,16 +402,14 @@ impl<'a> Balance<'a> {
             && self.is_new_rack(vnode, seat)
     }
 
-    /// Whether no owner before this position has the seat's rack, where positions want racks of their own.
+    /// Whether no earlier owner in this round has the seat's rack.
     fn is_new_rack(&self, vnode: u32, seat: u16) -> bool {
-        let before = &self.lists[vnode as usize][..self.position];
-        self.position >= self.targets.racks() || before.iter().all(|other| !self.are_rackmates(*other, seat))
+        self.lists[vnode as usize][self.round.start..self.position].iter().all(|other| !self.are_rackmates(*other, seat))
     }
 
-    /// Whether a seat at this position and `other`, further back, are rackmates where each wants a rack of its own.
+    /// Whether `other` comes later in this round, and has the rack of a seat at this position.
     fn wants_apart(&self, vnode: u32, other: u16, seat: u16) -> bool {
-        let racked = &self.lists[vnode as usize][..self.targets.racks()];
-        self.position < racked.len() && self.are_rackmates(other, seat) && racked[self.position + 1..].contains(&other)
+        self.are_rackmates(other, seat) && self.lists[vnode as usize][self.position + 1..self.round.end].contains(&other)
     }
 
     fn are_rackmates(&self, one: u16, other: u16) -> bool {
@@ -417,7 +417,7 @@ impl<'a> Balance<'a> {
     }
 
     /// Makes a seat the owner at this position, in place of who is there. Who is there takes the seat's place, if it has one further back;
-    /// else the place of the seat's rackmate among those that want racks of their own, so that the list gets one new owner and no more.
+    /// else the place of the seat's rackmate in this round, so that the list gets one new owner and no more.
     fn give(&mut self, vnode: u32, seat: u16) {
         let before = self.owner(vnode);
         let mate = || self.later(vnode).find(|other| self.wants_apart(vnode, *other, seat));

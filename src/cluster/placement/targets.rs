@@ -1,11 +1,15 @@
 //! How much of the ring each seat should hold: the fair share of every seat among the first 1, 2, … replicas of all vnodes, in integers,
 //! so that every machine computes the same.
 //!
-//! A share follows the weights, within two limits: a seat holds a vnode once, and so does a rack while there are racks without it. So a
-//! seat that would deserve more than every vnode gets every vnode, and the others share the rest by their weights (water filling).
+//! Racks take turns. In each *round* of a preference list, every rack that has a seat left gets one replica. So five replicas lie 2+2+1 in
+//! three racks.
+//!
+//! A share follows the weights, within two limits: a seat holds a vnode once, and a rack once a round. So a seat that would deserve more
+//! than every vnode gets every vnode, and the others share the rest by their weights (water filling).
 
 use crate::placement::Seat;
 use ringkv_base::limits::RF_MAX;
+use std::collections::BTreeMap;
 
 /// Shares are in vnodes, with this many bits behind the point.
 const POINT: u32 = 20;
@@ -44,37 +48,55 @@ impl Share {
     }
 }
 
+/// The round that a position of the preference lists belongs to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Round {
+    /// How many rounds come before it.
+    pub number: usize,
+    /// Its first position, and the one behind its last.
+    pub start: usize,
+    pub end: usize,
+}
+
 /// The fair shares of all seats.
 pub(crate) struct Targets {
     /// Of each seat among the first 1, 2, … replicas.
     prefixes: Vec<Vec<Share>>,
-    racks: usize,
+    rounds: Vec<Round>,
 }
 
 impl Targets {
     pub(crate) fn new(seats: &[Seat], vnodes: u32) -> Targets {
-        let (rack_weights, rack_of) = racks(seats);
-        let racks = rack_weights.iter().filter(|weight| **weight > 0).count();
-        let live = seats.iter().filter(|seat| seat.weight > 0).count();
+        let racks = racks(seats);
+        let rounds = rounds(&racks);
         let weights: Vec<u64> = seats.iter().map(|seat| u64::from(seat.weight)).collect();
+        let pick = |rack: &[usize], of: &[u64]| -> Vec<u64> { rack.iter().map(|seat| of[*seat]).collect() };
+        let rack_weights: Vec<u64> = racks.iter().map(|rack| pick(rack, &weights).iter().sum()).collect();
         let one = Share::of_vnodes(vnodes).0;
-        let (mut of_racks, mut of_seats) = (vec![0; rack_weights.len()], vec![0; seats.len()]);
+        let (mut of_racks, mut of_seats) = (vec![0; racks.len()], vec![0; seats.len()]);
         let mut prefixes = Vec::new();
-        for len in 1..=live.min(RF_MAX) {
-            let total = one * len as u64;
-            if len <= racks {
-                of_racks = fill(&rack_weights, &of_racks, one, total);
-                let share = |(seat, weight): (usize, &u64)| {
-                    let rack = rack_of[seat];
-                    Share(of_racks[rack]).part(*weight, rack_weights[rack]).0
-                };
-                of_seats = weights.iter().enumerate().map(share).collect();
+        for (len, round) in (1..).zip(&rounds) {
+            if round.number == 0 {
+                of_racks = fill(&rack_weights, &of_racks, &vec![one; racks.len()], one * len);
+                for (at, rack) in racks.iter().enumerate() {
+                    for &seat in rack {
+                        of_seats[seat] = Share(of_racks[at]).part(weights[seat], rack_weights[at]).0;
+                    }
+                }
             } else {
-                of_seats = fill(&weights, &of_seats, one, total);
+                // No seat gets more than it has when the round is complete.
+                let (mut most, of_rack) = (vec![0; seats.len()], one * (round.number as u64 + 1));
+                for rack in &racks {
+                    let shares = fill(&pick(rack, &weights), &pick(rack, &of_seats), &vec![one; rack.len()], of_rack);
+                    for (&seat, share) in rack.iter().zip(shares) {
+                        most[seat] = share;
+                    }
+                }
+                of_seats = fill(&weights, &of_seats, &most, one * len);
             }
             prefixes.push(of_seats.iter().map(|share| Share(*share)).collect());
         }
-        Targets { prefixes, racks }
+        Targets { prefixes, rounds }
     }
 
     /// How many replicas a vnode has: every live seat, at most `RF_MAX`.
@@ -82,9 +104,8 @@ impl Targets {
         self.prefixes.len()
     }
 
-    /// How many of the first replicas lie in racks of their own.
-    pub(crate) fn racks(&self) -> usize {
-        self.racks.min(self.replicas())
+    pub(crate) fn round(&self, position: usize) -> Round {
+        self.rounds[position]
     }
 
     /// What `seat` should hold among the first `len` replicas.
@@ -96,29 +117,38 @@ impl Targets {
     }
 }
 
-/// Each rack's weight, and for each seat the index of its rack.
-fn racks(seats: &[Seat]) -> (Vec<u64>, Vec<usize>) {
-    let mut names: Vec<u32> = seats.iter().map(|seat| seat.rack).collect();
-    names.sort_unstable();
-    names.dedup();
-    let rack_of: Vec<usize> = seats.iter().map(|seat| names.partition_point(|name| *name < seat.rack)).collect();
-    let mut weights = vec![0; names.len()];
-    seats.iter().zip(&rack_of).for_each(|(seat, rack)| weights[*rack] += u64::from(seat.weight));
-    (weights, rack_of)
+/// The indexes of the seats with weight, by rack.
+pub(crate) fn racks(seats: &[Seat]) -> Vec<Vec<usize>> {
+    let mut racks: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+    for (index, seat) in seats.iter().enumerate().filter(|(_, seat)| seat.weight > 0) {
+        racks.entry(seat.rack).or_default().push(index);
+    }
+    racks.into_values().collect()
+}
+
+/// The round of each position.
+pub(crate) fn rounds(racks: &[Vec<usize>]) -> Vec<Round> {
+    let mut rounds = Vec::new();
+    for number in 0..RF_MAX {
+        let start = rounds.len();
+        let end = RF_MAX.min(start + racks.iter().filter(|rack| rack.len() > number).count());
+        rounds.resize(end, Round { number, start, end });
+    }
+    rounds
 }
 
 /// Divides `total` by the weights, nobody getting less than `least` or (with any weight) more than `most`: the highest level at which the
 /// sum stays within the total.
-fn fill(weights: &[u64], least: &[u64], most: u64, total: u64) -> Vec<u64> {
+fn fill(weights: &[u64], least: &[u64], most: &[u64], total: u64) -> Vec<u64> {
     let at = |level: u128| {
-        let share = move |(weight, least): (&u64, &u64)| {
+        let share = move |((weight, least), most): ((&u64, &u64), &u64)| {
             let share = (level * u128::from(*weight)) >> LEVEL_POINT;
-            (share.min(u128::from(most)) as u64).max(*least)
+            (share.min(u128::from(*most)) as u64).max(*least)
         };
-        weights.iter().zip(least).map(share)
+        weights.iter().zip(least).zip(most).map(share)
     };
     // At the highest level whoever has any weight has the most.
-    let (mut low, mut high) = (0u128, u128::from(most + 1) << LEVEL_POINT);
+    let (mut low, mut high) = (0u128, u128::from(most.iter().max().unwrap_or(&0) + 1) << LEVEL_POINT);
     while high - low > 1 {
         let middle = low + (high - low) / 2;
         if at(middle).sum::<u64>() <= total { low = middle } else { high = middle }
@@ -142,7 +172,7 @@ mod tests {
     #[test]
     fn shares_follow_the_weights_until_a_seat_has_every_vnode() {
         let targets = Targets::new(&seats(&[(4, 0), (8, 0), (16, 0), (0, 0)]), 4096);
-        assert_eq!((targets.replicas(), targets.racks()), (3, 1));
+        assert_eq!((targets.replicas(), targets.round(0).end), (3, 1));
         assert_eq!(rounded(&targets, 1, 4), [585, 1170, 2341, 0]);
         assert_eq!(rounded(&targets, 2, 4), [1365, 2731, 4096, 0]);
         assert_eq!(rounded(&targets, 3, 4), [4096, 4096, 4096, 0]);
@@ -153,10 +183,16 @@ mod tests {
     #[test]
     fn each_rack_has_a_replica_before_one_has_two() {
         let targets = Targets::new(&seats(&[(1, 7), (1, 7), (1, 7), (1, 9)]), 1024);
-        assert_eq!((targets.replicas(), targets.racks()), (4, 2));
+        assert_eq!((targets.replicas(), targets.round(0).end), (4, 2));
         assert_eq!(rounded(&targets, 1, 4), [256, 256, 256, 256]);
         assert_eq!(rounded(&targets, 2, 4), [341, 341, 341, 1024]);
         assert_eq!(rounded(&targets, 3, 4), [683, 683, 683, 1024]);
+    }
+
+    #[test]
+    fn a_large_rack_gets_no_third_replica_while_another_can_take_a_second() {
+        let targets = Targets::new(&seats(&[(1, 0), (1, 1), (1, 1), (9, 2), (9, 2), (9, 2), (9, 2)]), 1024);
+        assert_eq!(rounded(&targets, 5, 7), [1024, 1024, 1024, 512, 512, 512, 512]);
     }
 
     #[test]

@@ -30,6 +30,10 @@ fn check_owners(seats: &[Seat], lists: &[Owners]) {
         assert!(owners.iter().all(|owner| seats[usize::from(*owner)].weight > 0), "nobody without weight");
         for len in 1..=replicas {
             assert_eq!(racks_of(seats, &owners[..len]), len.min(racks), "racks first: {owners:?} of {seats:?}");
+            let copies = |rack: u32| owners[..len].iter().filter(|owner| seats[usize::from(**owner)].rack == rack).count();
+            let most = owners.iter().map(|owner| copies(seats[usize::from(*owner)].rack)).max().unwrap();
+            let mut spare = (0u16..).zip(seats).filter(|(at, seat)| seat.weight > 0 && !owners[..len].contains(at));
+            assert!(most < 2 || spare.all(|(_, seat)| copies(seat.rack) + 1 >= most), "racks in turn: {owners:?} of {seats:?}");
         }
     }
 }
@@ -141,18 +145,27 @@ fn sequences_of_changes_keep_bounds_and_move_little() {
     }
 }
 
+/// Founders compute their first topology without racks, each by itself. One node computes each later one, and the others get it whole.
 #[test]
-fn the_same_arguments_give_the_same_placement_on_every_machine() {
-    let mut prng = Prng::new(7);
-    let mut seats = random_seats(&mut prng, 23, 3);
-    let first = place(&seats, &vec![UNOWNED; VNODES as usize]);
-    seats[4].weight = 0;
-    seats.push(seat(99, 8, 8, 1));
-    let second = place(&seats, &first);
-    let bytes = |lists: &[Owners]| lists.iter().flatten().flat_map(|owner| owner.to_le_bytes()).collect::<Vec<u8>>();
-    // Frozen: two versions of a node that place differently would disagree about a plan. A change of these numbers is a change of
-    // behaviour.
-    assert_eq!([hash64(&bytes(&first)), hash64(&bytes(&second))], [3_897_232_569_247_006_111, 11_288_372_016_840_019_117]);
+fn founders_of_all_releases_compute_the_same_placement() {
+    let mut bytes = Vec::new();
+    for (nodes, cores) in (1..=9).chain([20, 23]).flat_map(|nodes| [(nodes, 1), (nodes, 6)]) {
+        let seats: Vec<Seat> = (1..=nodes).map(|id| seat(id, cores, cores.into(), 0)).collect();
+        bytes.extend(place(&seats, &vec![UNOWNED; 256]).iter().flatten().flat_map(|owner| owner.to_le_bytes()));
+    }
+    assert_eq!(hash64(&bytes), 8_318_230_631_245_060_663, "release 0.1.11 computes this");
+}
+
+#[test]
+fn five_copies_load_the_nodes_of_each_rack_evenly() {
+    for sizes in [&[2, 2, 2][..], &[3, 3, 3], &[7, 7, 6], &[1, 2, 6], &[1, 1, 5], &[4, 3], &[2, 3, 3, 4]] {
+        let racks = (0..).zip(sizes).flat_map(|(rack, size)| std::iter::repeat_n(rack, *size));
+        let seats: Vec<Seat> = (1..).zip(racks).map(|(id, rack)| seat(id, 2, 2, rack)).collect();
+        let lists = place(&seats, &vec![UNOWNED; VNODES as usize]);
+        check_owners(&seats, &lists);
+        let (of_seats, of_cores) = worst_against_bounds(&seats, &lists, RF_MAX);
+        assert!(of_seats.max(of_cores) <= 1.0, "{sizes:?}: {of_seats} {of_cores}");
+    }
 }
 
 #[test]
