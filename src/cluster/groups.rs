@@ -13,7 +13,7 @@ pub mod stopping;
 use super::raft::message::NodeId;
 use super::topology::{NodeState, Topology};
 use crate::groups::databases::Placement;
-use ringkv_base::limits::{CORES_MAX, RF_DEFAULT, VNODES_DEFAULT};
+use ringkv_base::limits::{CORES_MAX, VNODES_DEFAULT};
 use ringkv_base::record::core_of;
 
 /// The number of a group, which is also that of its partition.
@@ -101,7 +101,7 @@ impl PlacementPlan {
                 seats[usize::from(*first)].candidates.push(group);
             }
         }
-        let owners_of = |vnode| topology.destination(vnode).iter().copied().take(RF_DEFAULT).collect();
+        let owners_of = |vnode| topology.group_replicas(vnode).owners.to_vec();
         Some(PlacementPlan { seats, owners: (0..topology.vnodes().min(vnode_of(END))).map(owners_of).collect() })
     }
 
@@ -212,6 +212,7 @@ fn in_order_of(current: &[u16], wanted: &[GroupId]) -> Vec<GroupId> {
 mod tests {
     use super::*;
     use crate::topology::NodeSpec;
+    use ringkv_base::limits::RF_DEFAULT;
 
     fn seats(nodes: u64, cores: u16) -> PlacementPlan {
         let spec = |id| NodeSpec { id, native: format!("n:{id}"), gossip: format!("g:{id}"), cores, weight: 1, rack: String::new() };

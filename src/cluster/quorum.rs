@@ -62,6 +62,12 @@ impl Replicas<'_> {
         Need { owners, pending }
     }
 
+    /// Whether the nodes that are up can take a write at `level`.
+    pub fn can_write(&self, level: Level, is_up: impl Fn(u16) -> bool) -> bool {
+        let up = |group: &[u16]| group.iter().filter(|node| is_up(**node)).count();
+        self.need(level, Access::Write).is_met(up(self.owners), up(self.pending.unwrap_or_default()))
+    }
+
     /// Everybody a write is sent to, each once.
     pub fn everybody(&self) -> impl Iterator<Item = u16> + '_ {
         let new = self.pending.unwrap_or_default().iter().filter(|node| !self.owners.contains(node));

@@ -20,9 +20,11 @@ pub mod decide;
 #[cfg(test)]
 mod decide_tests;
 pub mod founding;
+mod group_sizes;
 pub(crate) mod lost;
 pub mod majorities;
 pub mod plan;
+pub mod racks;
 pub mod takeover;
 #[cfg(test)]
 mod tests;
@@ -120,6 +122,12 @@ pub enum Change {
     Factor {
         rf: usize,
     },
+    /// The Raft groups of databases and strict namespaces get so many replicas (`group_sizes`).
+    GroupSize {
+        replicas: usize,
+    },
+    /// Places all vnodes by the present rules. A good placement stays as it is.
+    Rebalance,
     /// Every node knows this version: what needs it is written and said from now on.
     Raise {
         version: u16,
@@ -171,6 +179,9 @@ pub enum Refused {
     /// There are such namespaces already, or cannot be.
     Factor {
         rf: usize,
+    },
+    GroupSize {
+        why: &'static str,
     },
     NothingPending,
     NotMoving {
@@ -226,7 +237,7 @@ impl std::fmt::Display for Refused {
             ),
             Refused::NobodyLeft => f.write_str("no node would be left to hold the data"),
             Refused::TooManyNodes => write!(f, "a cluster has at most {NODES_MAX} nodes"),
-            Refused::Node { why } => f.write_str(why),
+            Refused::Node { why } | Refused::GroupSize { why } => f.write_str(why),
         }
     }
 }
@@ -260,6 +271,10 @@ pub struct Topology {
     pub(super) pending: Vec<(u32, Owners)>,
     /// The replication factors that namespaces may have, a bit each.
     pub(super) factors: u8,
+    /// For each vnode: how many of its owners have its Raft group.
+    group_sizes: Vec<u8>,
+    /// Set while the groups change their size. A vnode gets this one when it flips.
+    next_group_size: Option<u8>,
 }
 
 impl Topology {
@@ -269,19 +284,9 @@ impl Topology {
             return Err(Refused::Node { why: "vnodes are a power of two from 2 to 16384" });
         }
         specs.sort_by_key(|spec| spec.id);
-        let empty = vec![UNOWNED; vnodes as usize];
         // Founders of different versions begin with the same topology.
-        let (version, since) = (CLUSTER_VERSION_MIN, vec![FOUNDING_EPOCH; vnodes as usize]);
-        let mut topology = Topology {
-            version,
-            cluster,
-            epoch: FOUNDING_EPOCH,
-            nodes: Vec::new(),
-            owners: empty,
-            since,
-            pending: Vec::new(),
-            factors: FACTORS_DEFAULT,
-        };
+        let since = vec![FOUNDING_EPOCH; vnodes as usize];
+        let mut topology = Topology { epoch: FOUNDING_EPOCH, since, ..Topology::unknown(cluster, vnodes) };
         for spec in specs {
             topology.admit(&spec, None)?;
             let token_id = spec.id;
@@ -301,7 +306,18 @@ impl Topology {
     pub fn unknown(cluster: u64, vnodes: u32) -> Topology {
         let owners = vec![UNOWNED; vnodes as usize];
         let (version, since) = (CLUSTER_VERSION_MIN, vec![0; vnodes as usize]);
-        Topology { version, cluster, epoch: 0, nodes: Vec::new(), owners, since, pending: Vec::new(), factors: FACTORS_DEFAULT }
+        Topology {
+            version,
+            cluster,
+            epoch: 0,
+            nodes: Vec::new(),
+            owners,
+            since,
+            pending: Vec::new(),
+            factors: FACTORS_DEFAULT,
+            group_sizes: vec![RF_DEFAULT as u8; vnodes as usize],
+            next_group_size: None,
+        }
     }
 
     /// All founders have said yes to it: it votes. Before that there is nothing that could be lost.
@@ -348,6 +364,10 @@ impl Topology {
     pub fn factors(&self) -> impl Iterator<Item = usize> + Clone + use<> {
         let factors = self.factors;
         RFS.into_iter().filter(move |rf| factors & 1 << rf != 0)
+    }
+
+    fn largest_factor(&self) -> usize {
+        self.factors().max().unwrap_or(RF_DEFAULT)
     }
 
     pub fn has_factor(&self, rf: usize) -> bool {
@@ -409,6 +429,11 @@ impl Topology {
         Replicas { owners, pending: pending.filter(is_other) }
     }
 
+    /// The share of the vnodes for which this holds, from 0 to 1.
+    pub fn share_of_vnodes(&self, rf: usize, holds: impl Fn(Replicas<'_>) -> bool) -> f64 {
+        (0..self.vnodes()).filter(|vnode| holds(self.replicas(*vnode, rf))).count() as f64 / f64::from(self.vnodes())
+    }
+
     /// Who will own a vnode when everything has moved; its owners where it does not move.
     pub(crate) fn destination(&self, vnode: u32) -> &[u16] {
         prefix(self.pending_of(vnode).unwrap_or(&self.owners[vnode as usize]), RF_MAX)
@@ -453,7 +478,9 @@ impl Topology {
             _ if !self.pending.is_empty() => return Err(Refused::MovePending { vnodes: self.pending.len() }),
             Change::Factor { .. } if !self.is_founded() => return Err(Refused::NotFounded),
             Change::Factor { rf } if !RFS.contains(rf) || self.has_factor(*rf) => return Err(Refused::Factor { rf: *rf }),
-            Change::Factor { rf } => next.factors |= 1 << rf,
+            Change::Factor { rf } => next.add_factor(*rf)?,
+            Change::GroupSize { replicas } => next.resize_groups(*replicas)?,
+            Change::Rebalance => next.move_towards(&self.owners)?,
             Change::Join(spec) => next.join(spec)?,
             Change::Leave { node } => next.leave(*node)?,
             Change::Replace { dead, new } => next.replace(*dead, new)?,
@@ -485,6 +512,19 @@ impl Topology {
             return Err(Refused::Version { ours: self.version, asked: version });
         }
         self.version = version;
+        Ok(())
+    }
+
+    /// Owners behind the largest factor have no data. So if they lie in the wrong racks, they change without a move.
+    fn add_factor(&mut self, rf: usize) -> Result<(), Refused> {
+        let used = self.largest_factor();
+        if rf > used && self.uneven_vnodes(rf) > 0 {
+            let placed = place(&self.seats()?, &self.owners);
+            for (owners, placed) in self.owners.iter_mut().zip(placed).filter(|(owners, placed)| owners[..used] == placed[..used]) {
+                *owners = placed;
+            }
+        }
+        self.factors |= 1 << rf;
         Ok(())
     }
 
@@ -541,7 +581,8 @@ impl Topology {
         if placed.iter().zip(&self.owners).any(|(after, before)| held(after) == 1 && held(before) > 1) {
             return Err(Refused::OneLeft);
         }
-        let moves = (0u32..).zip(placed).filter(|(vnode, list)| *list != self.owners[*vnode as usize]);
+        let is_resized = |vnode: u32| self.group_size(vnode) != self.coming_group_size(vnode);
+        let moves = (0u32..).zip(placed).filter(|(vnode, list)| *list != self.owners[*vnode as usize] || is_resized(*vnode));
         self.pending = moves.collect();
         for (vnode, _) in &self.pending {
             self.since[*vnode as usize] = self.epoch;
@@ -559,6 +600,9 @@ impl Topology {
         }
         for (vnode, list) in self.pending.extract_if(.., |(vnode, _)| done.binary_search(vnode).is_ok()) {
             self.owners[vnode as usize] = list;
+            if let Some(size) = self.next_group_size {
+                self.group_sizes[vnode as usize] = size;
+            }
             self.since[vnode as usize] = self.epoch;
         }
         Ok(())
@@ -583,6 +627,7 @@ impl Topology {
         if !self.pending.is_empty() {
             return;
         }
+        self.next_group_size = None;
         let (mut renamed, mut kept) = (Vec::with_capacity(self.nodes.len()), 0);
         for node in &mut self.nodes {
             let is_gone = node.state == NodeState::Leaving;
@@ -678,6 +723,9 @@ impl Topology {
         }
         if RFS.iter().fold(self.factors, |left, rf| left & !(1 << rf)) != 0 || !self.has_factor(RF_DEFAULT) {
             return Err("not a replication factor");
+        }
+        if !self.has_sound_group_sizes() {
+            return Err("not a size of groups");
         }
         let lists = self.owners.iter().chain(self.pending.iter().map(|(_, list)| list));
         if lists.into_iter().any(|list| !is_list(list, self.nodes.len())) {

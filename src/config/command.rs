@@ -511,6 +511,8 @@ enum Verb {
     /// replace DEAD NEW    Give a dead node's share to a new node
     /// weight ID N         Change a node's share; 0 empties it
     /// rack ID NAME        Change a node's rack; - is none
+    /// replicas 3|5        Change the replicas of all databases and strict namespaces
+    /// rebalance           Move copies that lie unevenly in the racks
     /// plan CHANGE         Print what one of these changes would move
     /// cancel              Stop a change; what has not moved stays
     /// databases           Which nodes have the databases of Redis clients, and which leads
@@ -622,7 +624,7 @@ enum NsVerb {
         /// Consistency level of requests without --level [default: quorum, but see --on-conflict]
         #[arg(long = "default-level", value_name = "LEVEL")]
         levels: Option<LevelsAsked>,
-        /// Copies of each key: 1, 3 or 5. It cannot be changed later [default: 3, in a cluster]
+        /// Copies of each key: 1, 3 or 5. It is fixed, but a strict namespace follows `cluster replicas` [default: 3, in a cluster]
         #[arg(long, value_name = "N", value_parser = parse::replicas)]
         replicas: Option<u8>,
         /// What becomes of concurrent writes: newest (the default), siblings, crdt or merge:NAME. The last three use level `one`

@@ -1,4 +1,4 @@
-//! The Redis databases of a cluster, replicated by Raft groups on three nodes each (`ringkv_cluster::groups`). There is one group until a
+//! The Redis databases of a cluster, replicated by Raft groups on 3 or 5 nodes each (`ringkv_cluster::groups`). There is one group until a
 //! database is spread. Each replica has its own engine and log, and runs on its group's core. A leader serves its partition as a core of a
 //! single node would. It answers a write once a majority has it on disk, or under `interval` in memory. Commands come to it as jobs
 //! (`ringkv_redis::jobs`).

@@ -2,7 +2,7 @@
 //!
 //! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
 //! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, `disk` judges the disks, and `early` has
-//! `interval` durability. `backlog` keeps the entries that other replicas lack, and `deferral` saves one follower most of its flushes.
+//! `interval` durability. `backlog` keeps the entries that other replicas lack, and `deferral` saves spare followers most flushes.
 //! `commits` spreads the commit index of an idle group, and `reads` keeps reads at a replica from going back in time.
 
 mod apply;
@@ -72,7 +72,7 @@ struct State {
     /// When the last message from each node arrived.
     heard: BTreeMap<NodeId, Mono>,
     deferral: Deferral,
-    /// Set while a batch is proposed that one follower gets later.
+    /// Set while a batch is proposed that spare followers get later.
     deferred: Option<Deferred>,
 }
 
@@ -363,7 +363,7 @@ impl Replica {
     fn send(&self, state: &State, to: NodeId, message: Message<Payload>) {
         let follows = state.group.follows() == Some(to) && message.term == state.group.term();
         let generation = if follows { state.leases.granted_to(self.io.read_clock(), to) } else { None };
-        let due = state.deferred.filter(|deferred| deferred.node == to).map_or(Mono(0), |deferred| deferred.until);
+        let due = state.deferred.filter(|deferred| deferred.nodes.contains(&Some(to))).map_or(Mono(0), |deferred| deferred.until);
         self.lines.send_at(to, &Envelope::Raft { generation, message }, due);
     }
 

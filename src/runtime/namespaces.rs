@@ -29,7 +29,7 @@ pub struct Namespace {
     pub compression: Compression,
     /// Of requests that name none; a quorum where this names none either.
     pub levels: LevelsAsked,
-    /// How many replicas each of its keys has, where there are so many nodes; never changes.
+    /// How many replicas each of its keys has, where there are so many nodes; never changes. For a strict one the topology decides.
     pub replicas: u8,
     pub policy: Policy,
     /// The number under which the Redis port shows it; only with a conflict policy.
@@ -165,7 +165,7 @@ impl NamespaceTable {
             return Err(ALWAYS_SYNC);
         }
         if policy == Policy::Strict && usize::from(spec.replicas) != RF_DEFAULT {
-            return Err(NamespaceError::Refused("a strict namespace has 3 replicas"));
+            return Err(NamespaceError::Refused("a strict namespace has 3 replicas, or 5 after `ringkv cluster replicas 5`"));
         }
         if policy == Policy::Strict && self.is_paused() {
             return Err(NamespaceError::Refused(PAUSED));

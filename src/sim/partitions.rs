@@ -14,6 +14,8 @@ mod directed;
 #[cfg(test)]
 mod down_tests;
 #[cfg(test)]
+mod five_tests;
+#[cfg(test)]
 mod hedge_tests;
 #[cfg(test)]
 mod large_tests;
@@ -138,7 +140,9 @@ fn judge(run: &mut Run, books: &Rc<RefCell<Books>>) -> Result<(), String> {
     })?;
     let total = |run: &Run, figure| members.iter().map(|node| run.figure(*node, figure)).sum::<u64>();
     let figures = |run: &Run| ["partitions", "partitions_leading", "partitions_leaderless"].map(|name| total(run, name));
-    let is_at_rest = |[held, led, leaderless]: [u64; 3]| held == led * members.len().min(RF_DEFAULT) as u64 && leaderless == 0;
+    let known = run.operator.known();
+    let [least, most] = [known.least_group_size(), known.largest_group_size()].map(|size| size.min(members.len()) as u64);
+    let is_at_rest = |[held, led, leaderless]: [u64; 3]| (led * least..=led * most).contains(&held) && leaderless == 0;
     let until = run.world.now().plus(REST_MAX);
     while !is_at_rest(figures(run)) {
         if run.world.now() >= until {

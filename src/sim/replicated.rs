@@ -1,4 +1,4 @@
-//! The databases of a simulated cluster: five replicas, of which a placement names three, and clients whose jobs go to the leader. Nodes
+//! The databases of a simulated cluster: five replicas, of which a placement names 3 or 5, and clients whose jobs go to the leader. Nodes
 //! lose power, stand still, are cut off or firewalled, get wrong clocks and hung or full disks, and the databases move. At the end all
 //! owners but one are given up.
 //! Every third seed has `interval` durability, and in another third a joining node loses its disk.
@@ -186,6 +186,10 @@ impl Run {
             self.suffer_outages()?;
             self.look()?;
         }
+        if self.placement.owners.len() == NODES {
+            self.settle_on_three()?;
+            self.look()?;
+        }
         // The look has waited until every replica has everything. So any of them must do alone.
         let survivor = self.placement.owners[self.prng.below(3) as usize];
         self.note("lost", format!("all owners but node {survivor} are given up"));
@@ -213,6 +217,27 @@ impl Run {
         let epoch = self.placement.epoch + 1;
         self.history.note(&format!("epoch {epoch}: owners {owners:?}, destination {destination:?}"));
         self.placement = Arc::new(Placement { epoch, since: epoch, owners, destination, ..(*self.placement).clone() });
+    }
+
+    /// Moves the databases to any so many nodes, unless they move already.
+    fn begin_move(&mut self, replicas: usize) {
+        let mut destination = self.placement.nodes.clone();
+        (replicas..NODES).for_each(|_| _ = destination.remove(self.prng.below(destination.len() as u64) as usize));
+        if self.placement.owners == self.placement.destination {
+            self.note(if replicas == NODES { "move to five" } else { "move" }, "the databases move".into());
+            self.place(self.placement.owners.clone(), destination);
+        }
+    }
+
+    /// Ends the move that is under way, and leaves three owners.
+    fn settle_on_three(&mut self) -> Result<(), String> {
+        loop {
+            self.wait("the databases do not move", |run| run.placement.owners == run.placement.destination)?;
+            if self.placement.owners.len() == 3 {
+                return Ok(());
+            }
+            self.begin_move(3);
+        }
     }
 
     /// Time goes on: lives begin anew, machines learn the placement, and a move that is complete flips.
@@ -290,12 +315,8 @@ impl Run {
                 world.set_capacity(machine.id, world.disk_bytes(machine.id));
             }
             9 | 10 if faults.moves => {
-                let mut destination = self.placement.nodes.clone();
-                (3..NODES).for_each(|_| _ = destination.remove(self.prng.below(destination.len() as u64) as usize));
-                if self.placement.owners == self.placement.destination {
-                    self.note("move", "the databases move".into());
-                    self.place(self.placement.owners.clone(), destination);
-                }
+                let replicas = if self.prng.one_in(3) { NODES } else { 3 };
+                self.begin_move(replicas);
                 // The next fault meets the move.
                 return self.disturb();
             }

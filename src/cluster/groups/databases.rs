@@ -13,7 +13,6 @@ use crate::quorum::majority;
 use crate::raft::members::Members;
 use crate::raft::message::{EntryId, NodeId};
 use crate::topology::{NodeState, Topology};
-use ringkv_base::limits::RF_DEFAULT;
 use ringkv_wire::relay::Status;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,13 +37,13 @@ pub struct Placement {
 impl Placement {
     /// Of the group that the owners of a vnode have. None until the cluster is founded.
     pub fn of_vnode(topology: &Topology, vnode: u32) -> Option<Placement> {
-        let nodes = topology.nodes();
-        let ids = |places: &[u16]| places.iter().take(RF_DEFAULT).map(|at| nodes[usize::from(*at)].spec.id).collect();
+        let (nodes, replicas) = (topology.nodes(), topology.group_replicas(vnode));
+        let ids = |places: &[u16]| places.iter().map(|at| nodes[usize::from(*at)].spec.id).collect();
         topology.is_founded().then(|| Placement {
             epoch: topology.epoch(),
             since: topology.epoch_of(vnode),
-            owners: ids(topology.replicas(vnode, RF_DEFAULT).owners),
-            destination: ids(topology.destination(vnode)),
+            owners: ids(replicas.owners),
+            destination: ids(replicas.pending.unwrap_or(replicas.owners)),
             nodes: nodes.iter().map(|node| node.spec.id).collect(),
             leaving: nodes.iter().find(|node| node.state == NodeState::Leaving).map(|node| node.spec.id),
         })

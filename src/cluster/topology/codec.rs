@@ -10,6 +10,7 @@
 //! | varint, then as many | vnodes: owners, epochs since their last change (varint) |
 //! | varint, then as many | moves: vnode (varint, distance from the one before), owners |
 //! | 0 or 1 | replication factors, a bit each; nothing where there is only the usual one |
+//! | 0, or 1 and 1 a vnode | from version 4 on: the size that Raft groups are changing to (0: none), and each vnode's; nothing if all are 3 |
 //! | 8 | xxh3 of all before |
 //!
 //! Owners are a count (1) and as many varint indexes of nodes. Integers are little-endian, varints LEB128.
@@ -18,7 +19,9 @@ use crate::placement::{Owners, UNOWNED};
 use crate::topology::{FACTORS_DEFAULT, Node, NodeSpec, NodeState, Topology};
 use ringkv_base::checksum::checksum;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, NODES_MAX, RACK_BYTES_MAX, RF_MAX, VNODES_MAX, cluster_version};
+use ringkv_base::limits::{
+    ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, NODES_MAX, RACK_BYTES_MAX, RF_DEFAULT, RF_MAX, VNODES_MAX, cluster_version,
+};
 
 const MAGIC: [u8; 4] = *b"RKTP";
 const CHECKSUM_BYTES: usize = 8;
@@ -75,6 +78,10 @@ pub fn encode(topology: &Topology, out: &mut Vec<u8>) {
     if topology.factors != FACTORS_DEFAULT {
         out.push(topology.factors);
     }
+    if topology.largest_group_size() != RF_DEFAULT {
+        out.push(topology.next_group_size.unwrap_or(0));
+        out.extend_from_slice(&topology.group_sizes);
+    }
     let sum = checksum(&out[start..]);
     out.extend_from_slice(&sum.to_le_bytes());
 }
@@ -127,8 +134,13 @@ pub fn decode(bytes: &[u8]) -> Result<Topology, DecodeError> {
         pending.push((before, owners(&mut reader)?));
     }
     let factors = if reader.rest().is_empty() { FACTORS_DEFAULT } else { reader.u8()? };
+    let (mut next_group_size, mut group_sizes) = (None, vec![RF_DEFAULT as u8; vnodes]);
+    if !reader.rest().is_empty() {
+        next_group_size = Some(reader.u8()?).filter(|size| *size > 0);
+        group_sizes = (0..vnodes).map(|_| reader.u8()).collect::<Result<_, _>>()?;
+    }
     reader.end()?;
-    let topology = Topology { version, cluster, epoch, nodes, owners: lists, since, pending, factors };
+    let topology = Topology { version, cluster, epoch, nodes, owners: lists, since, pending, factors, group_sizes, next_group_size };
     topology.is_sound().map_err(Malformed)?;
     Ok(topology)
 }

@@ -57,6 +57,7 @@ impl Topology {
         let is_left: Vec<bool> = self.nodes.iter().map(|node| !lost.contains(&node.spec.id)).collect();
         let mut next = Topology { epoch: (era(self.epoch) + 1) * ERA_EPOCHS + u64::from(asked as u16), ..self.clone() };
         next.pending.clear();
+        next.next_group_size = None;
         next.nodes.retain(|node| !lost.contains(&node.spec.id));
         next.nodes.iter_mut().for_each(|node| node.state = NodeState::Member);
         if next.nodes.is_empty() {

@@ -24,6 +24,13 @@ struct Lost {
 /// # Errors
 /// A sentence for the operator: who is down, and which change was probably meant.
 pub fn check(topology: &Topology, change: &Change, is_up: impl Fn(u64) -> bool) -> Result<(), String> {
+    // Such a move would wait for that node, and keep it from being replaced.
+    if matches!(change, Change::GroupSize { replicas } if *replicas > topology.least_group_size())
+        && let Some(down) = topology.nodes().iter().find(|node| node.spec.weight > 0 && !is_up(node.spec.id))
+        && topology.apply(&proposal(topology, change)).is_ok()
+    {
+        return Err(format!("refused: node {} is down, and would get new replicas; start or replace it first", down.spec.id));
+    }
     let Some(lost) = lost(topology, change, &is_up) else { return Ok(()) };
     let ids: Vec<String> = lost.down.iter().map(u64::to_string).collect();
     let (down, which) = match &ids[..] {
@@ -65,12 +72,14 @@ fn lost(before: &Topology, change: &Change, is_up: &impl Fn(u64) -> bool) -> Opt
     let decide_then = |node: &Node| node.state != NodeState::Leaving;
     let already = !decides(before, &up_before, decide_now);
     let deciders = already || !(decides(&after, &up_after, decide_now) && decides(&after, &up_after, decide_then));
-    let had = |vnode, rf| is_live(before.replicas(vnode, rf).owners, &up_before);
-    let has = |vnode, rf| {
-        let Replicas { owners, pending } = after.replicas(vnode, rf);
-        is_live(owners, &up_after) && pending.is_none_or(|pending| is_live(pending, &up_after))
+    let takes = |old: Replicas<'_>, new: Replicas<'_>| {
+        is_live(old.owners, &up_before)
+            && !(is_live(new.owners, &up_after) && new.pending.is_none_or(|pending| is_live(pending, &up_after)))
     };
-    let loses = |vnode: &u32| before.factors().any(|rf| had(*vnode, rf) && !has(*vnode, rf));
+    let loses = |&vnode: &u32| {
+        takes(before.group_replicas(vnode), after.group_replicas(vnode))
+            || before.factors().any(|rf| takes(before.replicas(vnode, rf), after.replicas(vnode, rf)))
+    };
     let vnodes = (0..before.vnodes()).filter(loses).count();
     if !deciders && vnodes == 0 {
         return None;

@@ -1,6 +1,6 @@
 //! What a change would move, before anybody decides it.
 
-use crate::topology::{Proposal, Refused, Topology};
+use crate::topology::{Change, Proposal, Refused, Topology};
 
 /// A node's part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,14 +27,18 @@ pub struct Plan {
 }
 
 impl Topology {
-    /// What `proposal` would move, or why it would be refused.
+    /// What `proposal` would move, or why it would be refused. It counts `rf` replicas, unless the change is about others.
     pub fn plan(&self, proposal: &Proposal, rf: usize) -> Result<Plan, Refused> {
         let next = self.apply(proposal)?;
-        Ok(next.plan_from(self, rf))
+        Ok(next.plan_from(self, |topology, vnode| match proposal.change {
+            Change::GroupSize { .. } => topology.coming_group_size(vnode),
+            Change::Rebalance => topology.largest_factor(),
+            _ => rf,
+        }))
     }
 
     /// What moves from `before` to where this topology is heading.
-    fn plan_from(&self, before: &Topology, rf: usize) -> Plan {
+    fn plan_from(&self, before: &Topology, rf: impl Fn(&Topology, u32) -> usize) -> Plan {
         let mut nodes: Vec<NodePlan> =
             before.nodes().iter().chain(self.nodes()).map(|node| NodePlan { id: node.spec.id, ..NodePlan::default() }).collect();
         nodes.sort_unstable_by_key(|node| node.id);
@@ -45,9 +49,9 @@ impl Topology {
         let (mut moved, mut whole) = (0, 0);
         for vnode in 0..self.vnodes() {
             let named = |owners: &[u16], place: &[usize]| owners.iter().map(|owner| place[usize::from(*owner)]).collect::<Vec<usize>>();
-            let old = named(before.replicas(vnode, rf).owners, &old_place);
+            let old = named(before.replicas(vnode, rf(before, vnode)).owners, &old_place);
             let new = self.destination(vnode);
-            let new = named(&new[..new.len().min(rf)], &new_place);
+            let new = named(&new[..new.len().min(rf(self, vnode))], &new_place);
             old.iter().for_each(|node| nodes[*node].before += 1);
             new.iter().for_each(|node| nodes[*node].after += 1);
             old.iter().filter(|node| !new.contains(node)).for_each(|node| nodes[*node].outgoing += 1);

@@ -1,12 +1,14 @@
 //! Topologies through joins, leaves, replacements and moves: epochs, refusals, joint replicas, and the same bytes back.
 
 use crate::checks::fuzz;
+use crate::databases::Placement;
+use crate::majorities;
 use crate::placement::NOBODY;
 use crate::quorum::Replicas;
 use crate::topology::codec::{DecodeError, decode, encode};
 use crate::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Seating, Standing, Topology};
 use ringkv_base::checksum::checksum;
-use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
+use ringkv_base::limits::{ADDRESS_BYTES_MAX, CLUSTER_VERSION, GROUP_REPLICAS_VERSION, NODES_MAX, THREAD_KNOWS_NEXT_VERSION};
 use ringkv_base::prng::{Prng, seeds};
 use std::collections::BTreeSet;
 
@@ -435,4 +437,95 @@ fn the_largest_topology_is_small_enough_to_tell() {
     encode(&topology, &mut bytes);
     assert!(bytes.len() < 320 * 1024, "{}", bytes.len());
     assert_eq!(decode(&bytes), Ok(topology));
+}
+
+fn in_racks(racks: &str) -> Topology {
+    let specs = (1..).zip(racks.chars()).map(|(id, rack)| NodeSpec { rack: rack.to_string(), ..spec(id) });
+    let topology = Topology::found(CLUSTER, VNODES, specs.collect()).unwrap().founded().unwrap();
+    apply(&topology, Change::Raise { version: GROUP_REPLICAS_VERSION }).unwrap()
+}
+
+fn resized(topology: &Topology, replicas: usize) -> Topology {
+    apply(topology, Change::GroupSize { replicas }).unwrap()
+}
+
+#[test]
+fn copies_stay_even_in_racks_through_all_changes() {
+    for seed in seeds(30) {
+        let (mut prng, mut next_id) = (Prng::new(seed), 100);
+        let racks: String = (0..prng.between(3, 12)).map(|_| char::from(b'a' + prng.below(1 + seed % 4) as u8)).collect();
+        let mut topology = in_racks(&racks);
+        for _ in 0..8 {
+            let mut change = random_change(&mut prng, &topology, &mut next_id);
+            if let Change::Join(new) | Change::Replace { new, .. } = &mut change {
+                new.rack = char::from(b'a' + prng.below(3) as u8).to_string();
+            }
+            topology = apply(&topology, change).map_or(topology, |next| settled(&next));
+            assert_eq!([2, 3, 4, 5].map(|rf| topology.uneven_vnodes(rf)), [0; 4], "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_bad_placement_is_reported_once_it_has_data_and_a_move_mends_it() {
+    let mut old = in_racks("abcabcabc");
+    // Releases up to 0.1.11 may put the last two copies into one rack.
+    for list in &mut old.owners[..40] {
+        list[4] = (0..9).find(|node| node % 3 == list[3] % 3 && !list.contains(node)).unwrap();
+    }
+    assert_eq!(old.bad_placement(), None);
+    let unused = apply(&old, Change::Factor { rf: 5 }).unwrap();
+    assert_eq!((unused.moving().len(), unused.bad_placement()), (0, None));
+    assert_eq!(settled(&resized(&old, 5)).bad_placement(), None);
+
+    let used = old.with_factors([5].into_iter());
+    assert_eq!(used.bad_placement().map(|bad| bad.vnodes), Some(40));
+    assert!((40..=50).contains(&used.plan(&proposal(&used, Change::Rebalance), 3).unwrap().moved));
+    let moving = apply(&used, Change::Rebalance).unwrap();
+    assert!((0..VNODES).all(|vnode| moving.replicas(vnode, 3).pending.is_none()));
+    assert_eq!(settled(&moving).bad_placement(), None);
+    assert_eq!(apply(&settled(&moving), Change::Rebalance).unwrap().moving().len(), 0);
+}
+
+#[test]
+fn racks_that_are_too_small_for_five_copies_are_reported() {
+    for (racks, is_bad) in [("abccc", true), ("abcc", true), ("abbcc", false), ("aaabbb", false), ("abc", false)] {
+        assert_eq!(in_racks(racks).bad_placement(), None);
+        assert_eq!(in_racks(racks).with_factors([5].into_iter()).bad_placement().is_some(), is_bad, "{racks}");
+    }
+}
+
+#[test]
+fn groups_change_their_size_by_a_move_that_can_be_cancelled() {
+    let sizes = |topology: &Topology| {
+        let mut bytes = Vec::new();
+        encode(topology, &mut bytes);
+        assert_eq!(decode(&bytes).as_ref(), Ok(topology));
+        [0, 1].map(|vnode| Placement::of_vnode(topology, vnode).map(|it| (it.owners.len(), it.destination.len())).unwrap())
+    };
+    let growing = resized(&in_racks("abcabc"), 5);
+    assert_eq!((sizes(&growing), growing.epoch_of(0)), ([(3, 5); 2], growing.epoch()));
+    assert!((0..VNODES).all(|vnode| crate::takeover::all_takers(&growing, vnode).is_empty()), "no plain data moves");
+    let half = done(&growing, vec![0]);
+    assert_eq!(sizes(&half), [(5, 5), (3, 5)]);
+    let cancelled = apply(&half, Change::Cancel).unwrap();
+    assert_eq!(sizes(&cancelled), [(5, 5), (3, 3)]);
+    assert_eq!(sizes(&resized(&cancelled, 3)), [(5, 3), (3, 3)]);
+    let five = settled(&resized(&cancelled, 5));
+    assert_eq!((five.least_group_size(), resized(&five, 5).moving().len()), (5, 0));
+    assert_eq!(sizes(&apply(&five, Change::Leave { node: 1 }).unwrap()), [(5, 5); 2]);
+    assert_eq!(sizes(&settled(&resized(&five, 3))), [(3, 3); 2]);
+}
+
+#[test]
+fn a_size_of_groups_needs_upgraded_nodes_that_are_up() {
+    for (topology, replicas) in [(in_racks("abca"), 5), (in_racks("abcabc"), 4), (founded(6).founded().unwrap(), 5)] {
+        assert!(matches!(apply(&topology, Change::GroupSize { replicas }), Err(Refused::GroupSize { .. })));
+    }
+    let may =
+        |topology, replicas, down: &[u64]| majorities::check(topology, &Change::GroupSize { replicas }, |it| !down.contains(&it)).is_ok();
+    let three = in_racks("abcabc");
+    let five = settled(&resized(&three, 5));
+    assert!(may(&three, 5, &[]) && !may(&three, 5, &[1]));
+    assert!(may(&five, 3, &[1, 4]) && !may(&five, 3, &[1, 2]));
 }

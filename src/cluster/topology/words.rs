@@ -4,6 +4,7 @@
 use crate::topology::plan::Plan;
 use crate::topology::{Change, NodeSpec, NodeState, Seating, Topology};
 use ringkv_base::bar::bar;
+use ringkv_base::limits::RF_DEFAULT;
 use std::fmt::Write;
 
 /// What is asked.
@@ -36,6 +37,8 @@ pub enum Asked {
     Replace { dead: u64, new: Candidate },
     Weight { node: u64, weight: u32 },
     Rack { node: u64, rack: String },
+    Replicas(usize),
+    Rebalance,
     Cancel,
 }
 
@@ -93,13 +96,18 @@ fn change(verb: &str, rest: &[&str]) -> Result<Asked, String> {
         ("rack", [node, "-"]) => Ok(Asked::Rack { node: number(node)?, rack: String::new() }),
         ("rack", [node, rack]) => Ok(Asked::Rack { node: number(node)?, rack: (*rack).to_owned() }),
         ("rack", _) => Err("rack is followed by a node's id and the name of its rack, or - for none".to_owned()),
+        ("replicas", ["3"]) => Ok(Asked::Replicas(3)),
+        ("replicas", ["5"]) => Ok(Asked::Replicas(5)),
+        ("replicas", _) => Err("replicas is followed by 3 or 5: the replicas of all databases and strict namespaces".to_owned()),
+        ("rebalance", []) => Ok(Asked::Rebalance),
+        ("rebalance", _) => Err("rebalance stands alone".to_owned()),
         ("cancel", []) => Ok(Asked::Cancel),
         ("join", _) => Err("join which node? By its id or address, as in: join 4".to_owned()),
         ("leave", _) => Err("leave is followed by one node's id".to_owned()),
         ("replace", _) => Err("replace is followed by the dead node's id and the new one's".to_owned()),
         ("weight", _) => Err("weight is followed by a node's id and its new weight".to_owned()),
         _ => {
-            let known = "status, plan, join, leave, replace, weight, rack, cancel, lost, repair, databases, can-stop";
+            let known = "status, plan, join, leave, replace, weight, rack, replicas, rebalance, cancel, lost, repair, databases, can-stop";
             Err(format!("`{verb}` is nothing that a cluster does: {known}"))
         }
     }
@@ -175,6 +183,8 @@ impl Asked {
             Asked::Replace { dead, new } => Change::Replace { dead, new: spec(new)? },
             Asked::Weight { node, weight } => Change::Weight { node, weight },
             Asked::Rack { node, rack } => Change::Seat(vec![Seating { node, weight: None, rack: Some(rack) }]),
+            Asked::Replicas(replicas) => Change::GroupSize { replicas },
+            Asked::Rebalance => Change::Rebalance,
             Asked::Cancel => Change::Cancel,
         })
     }
@@ -317,7 +327,27 @@ pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) ->
         None if !topology.is_founded() => _ = writeln!(text, "{}", waits_for_founders(topology, me, is_there)),
         None => text.push_str("nothing moves\n"),
     }
+    if let Some(sizes) = group_sizes(topology) {
+        _ = writeln!(text, "databases and strict namespaces {sizes}");
+    }
+    if let Some(bad) = topology.bad_placement() {
+        _ = writeln!(text, "bad placement: {}; {}", bad.what, bad.remedy);
+    }
     text
+}
+
+/// The end of a sentence about the Raft groups, unless they have the usual size.
+fn group_sizes(topology: &Topology) -> Option<String> {
+    let holders = topology.nodes().iter().filter(|node| node.spec.weight > 0).count();
+    Some(match (topology.next_group_size, topology.largest_group_size()) {
+        (Some(size), _) => format!("are changing to {size} replicas"),
+        (None, RF_DEFAULT) => return None,
+        (None, size) if size > topology.least_group_size() => {
+            "have 3 or 5 replicas, since a change was cancelled; ringkv cluster replicas N gives all the same".to_owned()
+        }
+        (None, size) if holders < size => format!("have only {holders} of {size} replicas; add nodes"),
+        (None, size) => format!("have {size} replicas"),
+    })
 }
 
 /// How many replicas namespaces may have, where there is more to say than the usual.

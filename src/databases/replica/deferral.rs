@@ -1,9 +1,10 @@
-//! A busy leader sends each entry at once only to the follower that it needs for a majority. The other one gets several entries together,
-//! and stores them with one flush. Pure.
+//! A busy leader sends each entry at once only to the followers that it needs for a majority. The spare ones get several entries together,
+//! and store them with one flush. Pure.
 //!
-//! This only delays messages, so no rule of Raft changes. If a commit is late, the deferred entries leave, and the follower that answers
-//! first is the needed one from then on. A leader whose writes do not queue up defers nothing.
+//! This only delays messages, so no rule of Raft changes. If a commit is late, the deferred entries leave, and the followers that answer
+//! first are the needed ones from then on. A leader whose writes do not queue up defers nothing.
 
+use ringkv_base::limits::RF_MAX;
 use ringkv_base::time::Mono;
 use ringkv_cluster::raft::message::NodeId;
 use std::time::Duration;
@@ -17,10 +18,13 @@ const LATE_MAX: Duration = Duration::from_millis(10);
 /// Nothing is deferred for this long after a client has asked how many replicas have its write.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// An entry stays in the queue of this follower until then, or until another message follows it.
+/// The followers that a commit does not need: one of two or three, and two of four.
+type Spares = [Option<NodeId>; RF_MAX / 2];
+
+/// An entry stays in the queues of these followers until then, or until another message follows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Deferred {
-    pub node: NodeId,
+    pub nodes: Spares,
     pub until: Mono,
 }
 
@@ -32,8 +36,8 @@ pub(super) struct Deferral {
     /// The moving average of the time from one entry to the next, while writes queue up.
     usual: Duration,
     paused_until: Mono,
-    /// The follower that is not needed, and what waits for it.
-    spare: Option<NodeId>,
+    /// The followers that are not needed, and what waits for them.
+    spares: Spares,
     entries: u32,
     bytes: usize,
 }
@@ -47,8 +51,13 @@ impl Deferral {
         self.paused_until = now.plus(PAUSE);
     }
 
-    /// `followers` has their match indexes, if the leader can commit with either of them.
-    pub(super) fn on_proposal(&mut self, now: Mono, bytes: usize, followers: Option<[(NodeId, u64); 2]>) -> Option<Deferred> {
+    /// `followers` has their match indexes, if the leader can commit with any of them.
+    pub(super) fn on_proposal(
+        &mut self,
+        now: Mono,
+        bytes: usize,
+        followers: Option<impl Iterator<Item = (NodeId, u64)>>,
+    ) -> Option<Deferred> {
         let took = now.since(std::mem::replace(&mut self.proposed_at, now));
         let entries = std::mem::take(&mut self.entries) + 1;
         let bytes = std::mem::take(&mut self.bytes) + bytes;
@@ -56,13 +65,23 @@ impl Deferral {
             return None;
         }
         self.usual = (7 * self.usual + took.min(LATE_MAX)) / 8;
-        let (node, _) = followers?.into_iter().min_by_key(|(node, index)| (*index, Some(*node) != self.spare))?;
-        self.spare = Some(node);
+        self.spares = self.slowest(followers?);
         if entries >= ENTRIES_MAX || bytes >= BYTES_MAX || now < self.paused_until {
             return None;
         }
         (self.entries, self.bytes) = (entries, bytes);
-        Some(Deferred { node, until: now.plus(LATE_MAX.min(LATE_TIMES * self.usual)) })
+        Some(Deferred { nodes: self.spares, until: now.plus(LATE_MAX.min(LATE_TIMES * self.usual)) })
+    }
+
+    /// Among equals, a spare follower stays spare.
+    fn slowest(&self, followers: impl Iterator<Item = (NodeId, u64)>) -> Spares {
+        let (mut ranked, mut count) = ([(0, false, 0); RF_MAX - 1], 0);
+        for (rank, (node, index)) in ranked.iter_mut().zip(followers) {
+            *rank = (index, !self.spares.contains(&Some(node)), node);
+            count += 1;
+        }
+        ranked[..count].sort_unstable();
+        std::array::from_fn(|at| (at < count / 2).then_some(ranked[at].2))
     }
 }
 
@@ -75,7 +94,7 @@ mod tests {
     /// Proposes writes that have queued up for one step. Nodes 2 and 3 have these match indexes.
     fn propose(deferral: &mut Deferral, bytes: usize, [two, three]: [u64; 2]) -> Option<Deferred> {
         deferral.on_queued();
-        deferral.on_proposal(deferral.proposed_at.plus(STEP), bytes, Some([(2, two), (3, three)]))
+        deferral.on_proposal(deferral.proposed_at.plus(STEP), bytes, Some([(2, two), (3, three)].into_iter()))
     }
 
     #[test]
@@ -91,15 +110,24 @@ mod tests {
         let mut deferral = Deferral::default();
         for (indexes, node) in [([5, 4], 3), ([6, 6], 3), ([6, 7], 2), ([8, 8], 2)] {
             let deferred = propose(&mut deferral, 100, indexes).unwrap();
-            assert_eq!(deferred.node, node);
+            assert_eq!(deferred.nodes, [Some(node), None]);
             assert!(deferred.until.since(deferral.proposed_at) <= LATE_TIMES * STEP);
+        }
+    }
+
+    #[test]
+    fn a_majority_gets_each_entry_at_once_in_a_group_of_any_size() {
+        for (indexes, spares) in [(&[7][..], [None, None]), (&[7, 5, 6], [Some(3), None]), (&[7, 5, 8, 0], [Some(5), Some(3)])] {
+            let mut deferral = Deferral::default();
+            deferral.on_queued();
+            assert_eq!(deferral.on_proposal(Mono(0), 100, Some((2..).zip(indexes.iter().copied()))).unwrap().nodes, spares);
         }
     }
 
     #[test]
     fn nothing_waits_for_a_lone_writer_or_while_clients_count_replicas() {
         let mut deferral = Deferral::default();
-        assert_eq!(deferral.on_proposal(Mono(0), 100, Some([(2, 5), (3, 5)])), None);
+        assert_eq!(deferral.on_proposal(Mono(0), 100, Some([(2, 5), (3, 5)].into_iter())), None);
         deferral.pause(Mono(0));
         assert_eq!((1..2_000).find(|_| propose(&mut deferral, 100, [5, 5]).is_some()), Some(PAUSE.as_millis()));
     }

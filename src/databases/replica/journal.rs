@@ -3,7 +3,6 @@
 use super::{Over, Replica, State};
 use crate::Planted;
 use ringkv_cluster::raft::codec::{begin_batch, put_batch};
-use ringkv_cluster::raft::message::NodeId;
 use ringkv_engine::format::wal::RECORD_BYTES_MAX;
 use ringkv_engine::log::Journal;
 use ringkv_engine::{EngineError, Seq};
@@ -13,7 +12,7 @@ use ringkv_wire::relay::Disk;
 const PENDING_BYTES_MAX: usize = 2 << 20;
 /// How many entries may be unanswered. One is written while the next is on the network; more would only make each entry smaller.
 pub(super) const UNCOMMITTED_MAX: u64 = 2;
-/// A smaller batch waits until the entry before it is committed. Its own flush on three disks would cost more than that wait.
+/// A smaller batch waits until the entry before it is committed. Its own flush on all disks would cost more than that wait.
 const SECOND_ENTRY_BYTES_MIN: usize = 16 * 1024;
 /// What an entry takes in the log beside its records, and room for a vote behind it.
 const ENTRY_BYTES: usize = 1024;
@@ -36,13 +35,12 @@ impl Replica {
         pending > 0 && self.log.may_append(pending + ENTRY_BYTES).is_err()
     }
 
-    /// The two followers and their match indexes, if this leader's disk keeps up and either of them is enough for a commit.
-    fn equal_followers(&self, state: &State) -> Option<[(NodeId, u64); 2]> {
-        let (group, mut all) = (&state.group, state.group.followers());
-        let followers = [all.next()?, all.next()?];
+    /// Whether this leader's disk keeps up, and any majority will do for a commit.
+    fn may_defer(&self, state: &State) -> bool {
+        let group = &state.group;
         let keeps_up = self.log.last() - self.log.durable() <= group.last().index - group.commit();
-        let is_plain = all.next().is_none() && group.is_settled() && !self.is_early(state) && !self.is_resigning();
-        (keeps_up && is_plain && followers.iter().all(|(node, _)| self.disk_of(*node) == Disk::Well)).then_some(followers)
+        let is_plain = group.is_settled() && !self.is_early(state) && !self.is_resigning();
+        keeps_up && is_plain && group.followers().all(|(node, _)| self.disk_of(node) == Disk::Well)
     }
 
     pub(super) fn entry_bytes_max(&self) -> usize {
@@ -117,8 +115,9 @@ impl Journal for Replica {
         match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
             Ok(()) => {
                 let payload = state.pending[..].into();
-                let (bytes, followers) = (state.pending.len(), self.equal_followers(&state));
-                state.deferred = state.deferral.on_proposal(self.io.now(), bytes, followers);
+                let may_defer = self.may_defer(&state);
+                let State { group, deferral, deferred, pending, .. } = &mut *state;
+                *deferred = deferral.on_proposal(self.io.now(), pending.len(), may_defer.then(|| group.followers()));
                 state.pending.clear();
                 state.pending.shrink_to(PENDING_BYTES_MAX);
                 drop(state);

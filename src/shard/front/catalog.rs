@@ -4,6 +4,7 @@ use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
 use ringkv_base::drill;
+use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
 use ringkv_peers::release::CUTS;
@@ -142,13 +143,16 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             let (policy, database): (Policy, _) = (parsed(policy)?, free_database(shard, database).await?);
             let usual =
                 if matches!(policy, Policy::Newest | Policy::Strict) { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
+            let replicas: u8 = parsed(replicas)?;
+            // A strict namespace follows the size of the groups, so its row has no number of its own.
+            let follows = policy == Policy::Strict && usize::from(replicas) == shard.group_size();
             let spec = NamespaceSpec {
                 name,
                 default_ttl_ms: parsed(ttl_ms)?,
                 durability: if durability == b"sync" { Durability::Sync } else { Durability::Interval },
                 compression: if compression == b"lz4" { Compression::Lz4 } else { Compression::None },
                 levels: optional(levels)?.unwrap_or(usual),
-                replicas: parsed(replicas)?,
+                replicas: if follows { RF_DEFAULT as u8 } else { replicas },
             };
             change_catalog(shard, deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
             if policy == Policy::Strict {

@@ -10,7 +10,7 @@ use ringkv_quorum::replicate::BAD_VERSION;
 use ringkv_runtime::answers::shown_after;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::namespaces::{Compression, Durability, Namespace};
-use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply, wire_namespace};
+use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply};
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::command::{
     Command, Condition, ErrorCode, LevelsAsked, List, MultiPut, Namespace as WireNamespace, Put, Reply, Request, TTL_NEVER, WriteOptions,
@@ -64,7 +64,7 @@ pub(crate) fn execute(shard: &Shard, ticket: &Ticket, request: &Request<'_>, tok
         Command::MultiPut(put) => multi_put(shard, ticket, request, put),
         Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => {
             let table = shard.common.namespaces();
-            let rows: Vec<_> = table.rows().iter().map(wire_namespace).collect();
+            let rows: Vec<_> = table.rows().iter().map(|row| shard.shown(row)).collect();
             answer(shard, ticket, &namespaces_reply(&request.command, rows.into()))
         }
         Command::MultiGet { .. }
@@ -169,7 +169,7 @@ fn multi_put(shard: &Shard, ticket: &Ticket, request: &Request<'_>, put: &MultiP
 /// What the node tells about itself, and its namespaces.
 fn info(shard: &Shard) -> String {
     let mut text = shard.common.node.info(&shard.common.io);
-    for Namespace { id, name, default_ttl_ms, durability, compression, levels, .. } in shard.common.namespaces().rows() {
+    for row @ Namespace { id, name, default_ttl_ms, durability, compression, levels, .. } in shard.common.namespaces().rows() {
         let compression = match compression {
             Compression::None => "",
             Compression::Lz4 => " compression=lz4",
@@ -177,7 +177,7 @@ fn info(shard: &Shard) -> String {
         _ = write!(text, "namespace_{name}:id={id} ttl_ms={default_ttl_ms} durability={durability}{compression}");
         // Levels are nothing to a node that is alone.
         _ = match &shard.cluster {
-            Some(cluster) => writeln!(text, " rf={} level={levels}", cluster.rf(*id)),
+            Some(_) => writeln!(text, " rf={} level={levels}", shard.shown(row).replicas),
             None => writeln!(text),
         };
     }

@@ -22,7 +22,7 @@ use ringkv_runtime::flow::pace::InLine;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::Mail;
 use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable};
-use ringkv_runtime::replies::{remaining, ttl_reply, value_bytes, value_reply, wire_namespace};
+use ringkv_runtime::replies::{remaining, ttl_reply, value_bytes, value_reply};
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::command::{
     Access, Command, Compression, Condition, Durability, ErrorCode, LevelsAsked, MultiPut, NamespaceChange, NamespaceSpec, Page, Reply,
@@ -593,7 +593,7 @@ impl Task<'_> {
             shard.common.fail(self.ticket, ErrorCode::Failed, "the namespace was removed meanwhile");
             return Ok(());
         };
-        let rows = vec![wire_namespace(row)].into();
+        let rows = vec![shard.shown(row)].into();
         shard.common.answer(self.ticket, &execute::namespaces_reply(&self.request.command, rows));
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The figures that a core publishes, for metrics and the operator's page.
 
 use super::shard::Shard;
-use ringkv_base::limits::{DATABASES, RF_DEFAULT};
+use ringkv_base::limits::DATABASES;
 use ringkv_base::metrics::peak;
 use ringkv_base::metrics::{Kind, Meaning, Report, counter, gauge};
 use ringkv_cluster::groups::FIRST;
@@ -57,7 +57,7 @@ fn strict_keys(shard: &Shard, volume: u8) -> Option<u64> {
         return shard.redis.databases.parts_of(volume).map(|part| Some(part.estimated_size()?.keys)).sum();
     };
     let (watcher, members) = (cluster.watcher.as_ref().filter(|_| cluster.core() == 0)?, cluster.topology().members().count().max(1));
-    Some(watcher.keys_of(volume)? * members.min(RF_DEFAULT) as u64 / members as u64)
+    Some(watcher.keys_of(volume)? * members.min(shard.group_size()) as u64 / members as u64)
 }
 
 /// What the leader of a cluster's first group tells all nodes. It is empty for other groups.
@@ -143,7 +143,7 @@ pub fn report(shard: &Shard) -> Report {
         shard.common.users.known().log.counts.iter().for_each(|(reason, count)| report.count(&DENIED, &[("reason", reason)], *count));
         for row in shard.common.namespaces().rows() {
             report.number(&stats::NAMESPACES, &[("namespace", &row.name)], row.default_ttl_ms as f64 / 1000.0);
-            let (kind, replicas) = (row.policy.to_string(), row.replicas.to_string());
+            let (kind, replicas) = (row.policy.to_string(), shard.shown(row).replicas.to_string());
             let database = row.database.map(|number| number.to_string()).unwrap_or_default();
             report.count(
                 &NAMESPACE_KINDS,

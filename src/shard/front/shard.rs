@@ -2,13 +2,17 @@
 
 use super::census::Census;
 use super::leaders::queue::Lanes;
+use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::WallMs;
+use ringkv_conflict::policy::Policy;
 use ringkv_peers::Peers;
 use ringkv_quorum::cluster::Cluster;
 use ringkv_quorum::merging::Merging;
 use ringkv_redis::Redis;
 use ringkv_runtime::Common;
-use ringkv_runtime::namespaces::NamespaceTable;
+use ringkv_runtime::namespaces::{Namespace, NamespaceTable};
+use ringkv_runtime::replies::wire_namespace;
+use ringkv_wire::command::Namespace as WireNamespace;
 use ringkv_wire::routes::Routes;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -35,6 +39,17 @@ pub(crate) struct CachedRoutes {
 }
 
 impl Shard {
+    /// How many replicas databases and strict namespaces have, if there are so many nodes.
+    pub(crate) fn group_size(&self) -> usize {
+        self.cluster.as_ref().map_or(RF_DEFAULT, |cluster| cluster.topology().least_group_size())
+    }
+
+    /// A namespace as clients see it.
+    pub(crate) fn shown<'a>(&self, row: &'a Namespace) -> WireNamespace<'a> {
+        let replicas = if row.policy == Policy::Strict { self.group_size() as u8 } else { row.replicas };
+        WireNamespace { replicas, ..wire_namespace(row) }
+    }
+
     pub(crate) fn peers(&self) -> Option<&Rc<Peers>> {
         self.cluster.as_ref()?.peers.as_ref()
     }

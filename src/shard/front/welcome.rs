@@ -7,7 +7,6 @@ use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_io::{Class, Io, IpAddr};
 use ringkv_peers::announce::{Announced, Announcement};
 use ringkv_runtime::conn::Conn;
-use ringkv_runtime::replies::wire_namespace;
 use ringkv_wire::command::{
     FEATURE_CALL, FEATURE_HELLO_WANTS, FEATURE_LEVELS, FEATURE_NAMESPACE_DETAILS, FEATURE_NAMESPACE_LEVELS, FEATURE_NAMESPACE_REPLICAS,
     FEATURE_POLICIES, FEATURE_ROUTES, FEATURE_SCAN_LEVELS, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,
@@ -49,7 +48,7 @@ pub(crate) fn welcome(shard: &Shard, conn: &Conn, id: u64, wants: HelloWants, cl
     }
     encode_reply_part(&mut out, id, &reply);
     let table = shard.common.namespaces();
-    let rows: Vec<_> = table.rows().iter().map(wire_namespace).collect();
+    let rows: Vec<_> = table.rows().iter().map(|row| shard.shown(row)).collect();
     encode_reply(&mut out, id, &Reply::NamespaceTerms(rows.into()));
 }
 

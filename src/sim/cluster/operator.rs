@@ -5,7 +5,7 @@
 use crate::checks::final_look::Quiet;
 use crate::cluster::{Run, address, gossip_address};
 use crate::faults::estranged::Estranged;
-use ringkv_base::limits::RF_MAX;
+use ringkv_base::limits::{GROUP_REPLICAS_VERSION, RF_MAX};
 use ringkv_base::time::Mono;
 use ringkv_client::Answer;
 use ringkv_cluster::takeover::all_takers;
@@ -28,6 +28,8 @@ pub(crate) const REJOIN: &str = "join of a node that had left decided";
 pub(crate) const LEAVE: &str = "leave decided";
 pub(crate) const REPLACE: &str = "replacement decided";
 pub(crate) const WEIGHT: &str = "weight decided";
+pub(crate) const FIVE_REPLICAS: &str = "five replicas of groups decided";
+pub(crate) const THREE_REPLICAS: &str = "three replicas of groups decided";
 pub(crate) const CANCEL: &str = "cancel decided";
 /// What all know is known to a node that is up after this time.
 const HEARD_MAX: Duration = Duration::from_secs(10);
@@ -281,6 +283,9 @@ impl Run {
             return self.see_to(dead);
         }
         let members: Vec<usize> = known.nodes().iter().map(|node| node.spec.id as usize - 1).collect();
+        if self.order_group_size(&known) {
+            return;
+        }
         let strangers: Vec<usize> = self.strangers().collect();
         let one = *self.prng.pick(&members).expect("a cluster has members");
         let stranger = self.prng.pick(&strangers).copied();
@@ -300,6 +305,19 @@ impl Run {
             }
             _ => {}
         }
+    }
+
+    /// Perhaps changes the size of the Raft groups. They grow soon, so that other changes and faults meet five replicas.
+    fn order_group_size(&mut self, known: &Topology) -> bool {
+        if self.databases.is_none() || known.version() < GROUP_REPLICAS_VERSION {
+            return false;
+        }
+        if known.least_group_size() < RF_MAX && known.nodes().len() >= RF_MAX && self.prng.one_in(2) {
+            self.order("replicas 5".to_owned(), FIVE_REPLICAS);
+        } else if known.largest_group_size() == RF_MAX && self.prng.one_in(4) {
+            self.order("replicas 3".to_owned(), THREE_REPLICAS);
+        }
+        self.operator.order.borrow().is_some()
     }
 
     /// Who may join, or take another's place. Who lost something as a member may not: one node at a time is lost.

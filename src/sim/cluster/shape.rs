@@ -12,7 +12,7 @@ pub(crate) const RACKS: &str = "nodes in racks";
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Shape {
     pub founders: Option<usize>,
-    racks: Option<usize>,
+    pub racks: Option<usize>,
 }
 
 impl Shape {

@@ -20,6 +20,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const NAMESPACE: NamespaceId = 2;
+const NO_FAULTS: FaultSet =
+    FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
 pub(super) const UNKNOWN: &str = "unknown whether the write takes effect";
 
 pub(super) struct Directed {
@@ -68,7 +70,17 @@ impl Directed {
     }
 
     pub(super) fn with_bug<B: Copy + 'static>(seed: u64, founders: usize, cores: u16, planted: Option<B>) -> Directed {
-        let mut run = Directed::found(seed, founders, cores, planted);
+        Directed::with_namespace(Directed::found(seed, founders, cores, planted))
+    }
+
+    /// Six nodes of one core in three racks. They have gossip, so the cluster's version rises.
+    pub(super) fn in_racks() -> Directed {
+        let setup = Setup { seed: 1, cores: Some(1), planted: None, commands: 0, faults: NO_FAULTS };
+        Directed::with_namespace(Directed::start(Run::of_shape(&setup, Shape { founders: Some(6), racks: Some(3) })))
+    }
+
+    fn with_namespace(mut run: Run) -> Directed {
+        let (founders, cores) = (run.founding.nodes().len(), run.specs[0].cores);
         let first = address(run.nodes[0].machine);
         let create = move |io| async move { until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await };
         run.converse("making a namespace", create).unwrap();
@@ -84,15 +96,18 @@ impl Directed {
     }
 
     fn found<B: Copy + 'static>(seed: u64, founders: usize, cores: u16, planted: Option<B>) -> Run {
-        let faults =
-            FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
-        let mut run = Run::of_shape(&Setup { seed, cores: Some(cores), planted: None, commands: 0, faults }, Shape::of(5));
+        let mut run = Run::of_shape(&Setup { seed, cores: Some(cores), planted: None, commands: 0, faults: NO_FAULTS }, Shape::of(5));
         run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
         run.air = None;
         run.world.plant(planted);
+        Directed::start(run)
+    }
+
+    fn start(mut run: Run) -> Run {
         run.add_groups(1);
+        run.carry_gossip();
         run.late.is_over.store(true, Ordering::Relaxed);
-        (0..founders).for_each(|node| run.start(node));
+        (0..run.founding.nodes().len()).for_each(|node| run.start(node));
         run
     }
 

@@ -2,7 +2,7 @@
 
 use super::clients::History;
 use crate::scenario::small_engine;
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS};
+use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS, STREAM_INDEXES_VERSION};
 use ringkv_base::prng::Prng;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
@@ -103,7 +103,7 @@ struct Dialler {
 
 impl Network for Dialler {
     fn has_version(&self, version: u16) -> bool {
-        version < CLUSTER_VERSION || !self.machine.sees_older_node.get()
+        version < STREAM_INDEXES_VERSION || !self.machine.sees_older_node.get()
     }
 
     fn me(&self) -> u64 {

@@ -8,7 +8,7 @@ const FORGOTTEN_MS: u64 = 3_000;
 impl Run {
     /// Only the newcomer and one owner have the last writes. The newcomer comes back empty while that owner is cut off.
     pub(super) fn empty_newcomer(&mut self) -> Result<(), String> {
-        self.wait("the databases do not move", |run| run.placement.owners == run.placement.destination)?;
+        self.settle_on_three()?;
         let mut staying = self.placement.owners.clone();
         let newcomer = *self.placement.nodes.iter().find(|node| !staying.contains(node)).expect("there are more nodes than owners");
         staying.remove(self.prng.below(3) as usize);

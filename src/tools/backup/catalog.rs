@@ -49,6 +49,8 @@ pub(super) fn make_namespace(
         return if has == needs { Ok(()) } else { Err(format!("it has the policy {has}, and its backup {}", show(needs.as_bytes()))) };
     }
     change(config, client, &|node| match policy {
+        // A strict namespace has as many replicas as the databases of its new cluster.
+        Some(policy) if policy.policy == "strict" => node.namespace_create_merging(policy, NamespaceOptions { replicas: None, ..options }),
         Some(policy) => node.namespace_create_merging(policy, options),
         None => node.namespace_create_with(name, options).map(drop),
     })

@@ -22,7 +22,7 @@ pub(super) const NO_EQUAL: &[(&str, &[&str], &str)] = &[
     (
         "min-replicas-to-write",
         &["0"],
-        "a single node has no replicas, and a cluster answers when two of three nodes have a write; `WAIT` asks for more",
+        "a single node has no replicas, and a cluster answers when most replicas have a write; `WAIT` asks for more",
     ),
     ("cluster-replica-no-failover", &["no"], ANY_MAY_LEAD),
     ("cluster-require-full-coverage", &["no"], "partitions that have a leader keep answering while others are down"),
