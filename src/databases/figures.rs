@@ -14,6 +14,7 @@ use std::time::Duration;
 static PARTITIONS: Meaning = gauge("partitions", "Partitions that this node has a replica of.");
 static PARTITIONS_LED: Meaning = gauge("partitions_leading", "Partitions that this node leads.");
 static PARTITIONS_LEADERLESS: Meaning = gauge("partitions_leaderless", "Partitions of this node that have no leader that it hears.");
+static STUTTERING: Meaning = gauge("partitions_stuttering", "Partitions of this node whose core has stuttered, so that others lead them.");
 static PARTITION_TERMS: Meaning = gauge("partition_terms", "The sum of the Raft terms of this node's partitions.");
 static LEADS: Meaning = gauge("databases_leading", "1 if this node leads the databases of its cluster.");
 static LEADERLESS: Meaning = gauge("databases_leaderless", "1 if this node has a replica of the databases and hears no leader.");
@@ -60,6 +61,7 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     ] {
         names.into_iter().for_each(|name| figures.count(name, &[], count));
     }
+    figures.count(&STUTTERING, &[], u64::from(is_owner && replica.setup.host.steadiness().is_on_probation));
     figures.count(&IN_DOUBT, &[], u64::from(status.is_in_doubt));
     figures.count(&INDEX, &[], status.last.1);
     figures.count(&TABLES, &[], stats.table_bytes);

@@ -12,6 +12,7 @@
 //! | `resources`, `memory` | the node's memory, disk and turns for copies; the rule that divides memory |
 //! | `life` | a replica from opening to closing, and its incoming connections |
 //! | `replica` | drives the Raft group: log, elections, leases and clock; applies committed entries to the engine |
+//! | `stutter` | whether a core pauses so often that others should lead |
 //! | `lines`, `send_queue` | the streams to the other replicas; what waits for them |
 //! | `copy` | brings a replica up to date that is far behind: with the backlog, or with a copy |
 //! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
@@ -30,6 +31,7 @@ mod memory;
 mod replica;
 mod resources;
 mod send_queue;
+mod stutter;
 mod supervisor;
 
 pub use folder::verify;
@@ -37,6 +39,7 @@ pub use life::{Ended, live};
 pub use memory::Budget;
 pub use resources::Resources;
 pub use ringkv_peers::bridge::DATABASES_FOLDER;
+pub use stutter::Steadiness;
 pub use supervisor::{ReplicaSize, Replicas, run_core};
 
 use ringkv_base::metrics::Report;
@@ -64,6 +67,11 @@ pub trait Host {
 
     /// The leader, while this node cannot open connections to it. The replica tells it so over a link that still works.
     fn blocked_leader(&self) -> Option<u64>;
+
+    /// The recent pauses of the replica's core.
+    fn steadiness(&self) -> Steadiness {
+        Steadiness::default()
+    }
 
     /// The memory account of the replica's core.
     fn account(&self) -> Option<Rc<Account>> {

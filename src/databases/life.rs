@@ -184,7 +184,11 @@ impl Life {
             self.replica.setup.plan.registry.take_warnings().iter().for_each(|line| self.replica.setup.host.warn(line));
             self.replica.engine().set_packed(&self.replica.setup.plan.redis.strict.packed());
             start::mark_partitions(self.replica.engine()).await;
-            if self.serving().is_some() && self.replica.is_due_to_hand_back() {
+            if self.serving().is_some() && self.replica.steadier().is_some() {
+                let setup = &self.replica.setup;
+                setup.host.warn(&format!("this node no longer leads {}: it stutters; look for swapping or a starved CPU", setup.name()));
+                self.hand_over().await;
+            } else if self.serving().is_some() && self.replica.is_due_to_hand_back() {
                 self.hand_over().await;
             }
             self.replica.io.tick(self.replica.setup.plan.publish_every).await;

@@ -1,7 +1,7 @@
 //! The streams over which a replica sends messages to the others. Messages on a broken stream are lost, and Raft resends what matters.
 //!
 //! The receiver sends a *pulse* back at the start and at each change. It says how its disk is doing, whether its node fails to open new
-//! connections to the sender, and whether its clock is off.
+//! connections to the sender, whether it declines to get the leadership back, and how long its core has paused of late.
 
 use super::replica::Replica;
 use super::send_queue::SendQueue;
@@ -22,6 +22,8 @@ const RETRY: Duration = Duration::from_millis(50);
 const PULSE_EVERY: Duration = Duration::from_millis(500);
 /// The first byte of a pulse. Release 0.1.3 sends no notes without it.
 const READS_NOTES: u8 = 1;
+/// The pauses of a node whose clock is off: longer than any real ones, so no leader gives way to it.
+const CANNOT_LEAD: u16 = u16::MAX;
 
 /// The messages that are queued for one node.
 #[derive(Default)]
@@ -38,7 +40,10 @@ struct Outbox {
     disk: Cell<Disk>,
     /// The receiver's node cannot open new connections to this one.
     is_blocked: Cell<bool>,
-    is_clock_off: Cell<bool>,
+    /// The receiver's clock is off, or its core has stuttered.
+    declines: Cell<bool>,
+    /// See `Steadiness::paused`. Releases before 0.1.12 do not send it.
+    paused_ms: Cell<u16>,
 }
 
 impl Outbox {
@@ -117,7 +122,12 @@ impl Lines {
 
     /// Whether a node could lead, as of its last pulse.
     pub(crate) fn is_fit(&self, node: NodeId) -> bool {
-        self.is_up(node) && self.disk(node) == Disk::Well && self.outboxes.borrow().get(&node).is_some_and(|it| !it.is_clock_off.get())
+        self.is_up(node) && self.disk(node) == Disk::Well && self.outboxes.borrow().get(&node).is_some_and(|it| !it.declines.get())
+    }
+
+    /// How long a node's core has paused of late, if there is a connection to it.
+    pub(crate) fn paused(&self, node: NodeId) -> Option<Duration> {
+        self.outboxes.borrow().get(&node).filter(|it| it.is_up.get()).map(|it| Duration::from_millis(it.paused_ms.get().into()))
     }
 
     async fn keep_up(self: Rc<Lines>, to: NodeId, outbox: Rc<Outbox>) {
@@ -139,7 +149,12 @@ impl Lines {
                         outbox.is_up.set(true);
                         outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
                         outbox.is_blocked.set(pulse.get(2) == Some(&1));
-                        outbox.is_clock_off.set(pulse.get(3) == Some(&1));
+                        outbox.declines.set(pulse.get(3) == Some(&1));
+                        outbox.paused_ms.set(match *pulse {
+                            [_, _, _, _, low, high, ..] => u16::from_le_bytes([low, high]),
+                            _ if outbox.declines.get() => CANNOT_LEAD,
+                            _ => 0,
+                        });
                     }
                 };
                 race(sending, listening).await;
@@ -161,7 +176,11 @@ pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socke
         let (disk, mut pulse) = (replica.disk(), Vec::new());
         let is_blocked = replica.setup.host.blocked_leader() == Some(to);
         let is_clock_off = replica.setup.host.clock_trouble().is_some();
-        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), is_clock_off.into()]));
+        let steadiness = replica.setup.host.steadiness();
+        let declines = is_clock_off || steadiness.is_on_probation;
+        let paused_ms = u16::try_from(steadiness.paused.as_millis()).ok().filter(|_| !is_clock_off);
+        let [low, high] = paused_ms.unwrap_or(CANNOT_LEAD).to_le_bytes();
+        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), declines.into(), low, high]));
         let is_due = std::mem::replace(&mut last, pulse.clone()) != pulse;
         if is_due && replica.io.send(&socket, pulse).await.is_err() {
             return;

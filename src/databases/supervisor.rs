@@ -2,6 +2,7 @@
 //! sends the commands of Redis clients to the other replicas.
 
 use super::resources::{Resources, Role};
+use super::stutter::{self, Pauses, Steadiness};
 use super::{Ended, Host, Setup, folder, live};
 use ringkv_base::metrics::Report;
 use ringkv_cluster::groups::{FIRST, GroupId};
@@ -17,6 +18,7 @@ use ringkv_runtime::mailbox::MailboxEnds;
 use ringkv_runtime::plan::{Plan, StartFailure};
 use ringkv_shard::front::shard::Shard;
 use ringkv_shard::start;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -57,7 +59,9 @@ impl Replicas {
 /// One core's whole life, as `ringkv_shard::start::run`, with its replicas.
 pub fn run_core(io: Io, ends: MailboxEnds, plan: Arc<Plan>, replicas: Replicas) -> Boxed<'static, Result<(), StartFailure>> {
     let node = plan.clone();
-    let supervise = move |shard, peers| Box::pin(Rc::new(Supervisor { shard, peers, node, replicas }).run()) as Boxed<'static, ()>;
+    let supervise = move |shard, peers| {
+        Box::pin(Rc::new(Supervisor { shard, peers, node, replicas, steadiness: Cell::default() }).run()) as Boxed<'static, ()>
+    };
     start::run_with(io, ends, plan, Some(Box::new(supervise)))
 }
 
@@ -66,6 +70,7 @@ struct Supervisor {
     peers: Rc<Peers>,
     node: Arc<Plan>,
     replicas: Replicas,
+    steadiness: Cell<Steadiness>,
 }
 
 impl Supervisor {
@@ -76,6 +81,7 @@ impl Supervisor {
         while self.node.port.load(Ordering::Acquire) == 0 && !common.is_ending() {
             io.sleep(START_EVERY).await;
         }
+        drop(io.spawn(Class::Control, self.clone().keep_timing_pauses()));
         let mut running = BTreeMap::new();
         let starting = async {
             while !common.is_ending() {
@@ -91,6 +97,14 @@ impl Supervisor {
         self.peers.inboxes().values().for_each(|inbox| inbox.stop());
         for task in running.into_values() {
             task.await;
+        }
+    }
+
+    async fn keep_timing_pauses(self: Rc<Supervisor>) {
+        let (common, io, mut pauses) = (&self.shard.common, &self.shard.common.io, Pauses::default());
+        while !common.is_ending() {
+            self.steadiness.set(pauses.on_tick(io.now(), io.cpu_time()));
+            io.tick(stutter::TICK).await;
         }
     }
 
@@ -181,6 +195,10 @@ impl Host for NodeHost {
 
     fn beat(&self, io: &Io) {
         self.core.node.registry.health.beat(endpoint_of(self.group), io);
+    }
+
+    fn steadiness(&self) -> Steadiness {
+        self.core.steadiness.get()
     }
 
     fn has_observers(&self) -> bool {

@@ -225,6 +225,14 @@ impl Driver {
         }
     }
 
+    /// The CPU time of this thread. Simulated work takes none.
+    pub(crate) fn cpu_time(&self) -> Duration {
+        match self {
+            Driver::Uring(_) | Driver::Epoll(_) => host::usage::thread_time(),
+            Driver::Sim(_) => Duration::ZERO,
+        }
+    }
+
     /// The wall clock, milliseconds since 1970.
     pub(crate) fn wall_ms(&self) -> WallMs {
         match self {

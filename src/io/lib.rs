@@ -178,6 +178,10 @@ impl Io {
     pub fn read_clock(&self) -> Mono {
         self.inner.read_clock()
     }
+    /// The time that this core has spent on a CPU. It costs a system call.
+    pub fn cpu_time(&self) -> Duration {
+        self.inner.driver.borrow().cpu_time()
+    }
     /// Wall time in ms since 1970, read at most once for each reading of `now`: never before what this turn received was sent.
     #[inline]
     pub fn wall_ms(&self) -> WallMs {

@@ -44,6 +44,8 @@ mod silent_tests;
 #[cfg(test)]
 mod stream_tests;
 #[cfg(test)]
+mod stutter_tests;
+#[cfg(test)]
 mod sweep_tests;
 #[cfg(test)]
 mod turn_tests;

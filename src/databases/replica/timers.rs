@@ -34,7 +34,7 @@ const HEARTBEAT_EVERY: Duration = Duration::from_millis(400);
 /// The election timeout is random, between this and twice this. It grows with each failed term, because a slow disk needs time for a vote.
 const CAMPAIGN_MS: u64 = 100;
 const CAMPAIGN_MS_MAX: u64 = 1000;
-/// A replica whose disk is full or doubtful stands this much later, so that another one wins if it can.
+/// A replica that has stuttered, or whose disk is full or doubtful, stands this much later. So another one wins if it can.
 const SICK_CAMPAIGN_MS: u64 = 3 * CAMPAIGN_MS;
 /// A leader that hears from no majority for this long resigns. If it has no connections to a majority, it waits only for `GRANTED`.
 const ALONE_MAX: Duration = Duration::from_secs(3);
@@ -247,11 +247,28 @@ impl Replica {
     /// The first owner, if it is another node and could lead. The first group has a preferred leader only while a database is spread,
     /// because a hand-over pauses its clients and ends their watches.
     fn preferred(&self) -> Option<NodeId> {
-        let (nodes, group) = (&self.setup.nodes, &self.state.borrow().group);
+        let nodes = &self.setup.nodes;
         let first =
             if nodes.group() == FIRST { self.setup.inbox.preferred_leader.get()? } else { *nodes.placement()?.destination.first()? };
-        let is_near = group.followers().any(|(node, index)| node == first && index + NEAR_ENTRIES >= group.commit() && index > 0);
-        (is_near && group.is_settled() && self.lines.is_fit(first) && self.has_heard(first, 2 * ASK_EVERY)).then_some(first)
+        let is_settled = self.state.borrow().group.is_settled();
+        (self.is_near(first) && is_settled && self.lines.is_fit(first) && self.has_heard(first, 2 * ASK_EVERY)).then_some(first)
+    }
+
+    /// Whether a node is a follower with nearly all committed entries.
+    fn is_near(&self, node: NodeId) -> bool {
+        let group = &self.state.borrow().group;
+        group.followers().any(|(follower, index)| follower == node && index + NEAR_ENTRIES >= group.commit() && index > 0)
+    }
+
+    /// If this leader stutters: the follower that it gives way to. The order of the owners spreads a node's groups over the others.
+    pub(crate) fn steadier(&self) -> Option<NodeId> {
+        let paused_max = self.setup.host.steadiness().gives_way_below?;
+        let is_steadier = |node| self.lines.paused(node).is_some_and(|paused| paused <= paused_max);
+        // The leader's own pauses delay what it hears.
+        let can_lead = |node| self.is_near(node) && self.disk_of(node) == Disk::Well && self.has_heard(node, GRANTED);
+        let placement = self.setup.nodes.placement()?;
+        let able = placement.destination.iter().copied().filter(|node| is_steadier(*node) && can_lead(*node));
+        able.min_by_key(|node| !self.lines.is_fit(*node))
     }
 
     /// Whether this leader should hand over to the group's first owner now. The caller asks a few times a second.
@@ -261,15 +278,16 @@ impl Replica {
         self.timers.fit_since.get().is_some_and(|since| now.since(since) >= HAND_BACK_AFTER)
     }
 
-    /// The first owner, or else the live holder with the best disk, among the followers whose logs are about the longest.
+    /// A steadier follower, the first owner, or else the fittest live holder among the followers whose logs are about the longest.
     fn successor(&self) -> Option<NodeId> {
-        if let Some(first) = self.preferred() {
-            return Some(first);
+        if let Some(node) = self.steadier().or_else(|| self.preferred()) {
+            return Some(node);
         }
         let live: Vec<_> = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).collect();
         let longest = live.iter().map(|(_, index)| *index).max()?;
         let near = live.into_iter().filter(|(_, index)| index + UNCOMMITTED_MAX >= longest);
-        near.min_by_key(|(node, index)| (!self.is_holder(*node), self.disk_of(*node), Reverse(*index))).map(|(node, _)| node)
+        near.min_by_key(|(node, index)| (!self.is_holder(*node), self.disk_of(*node), !self.lines.is_fit(*node), Reverse(*index)))
+            .map(|(node, _)| node)
     }
 
     /// Hands over once all writes are answered. Writes for which the log has no room are left to the successor.
@@ -301,7 +319,7 @@ impl Replica {
         let pause_ms = CAMPAIGN_MS.saturating_mul(1 + term - led_term.get().unwrap_or(term)).min(CAMPAIGN_MS_MAX);
         let is_due = campaign_at.get().is_some_and(|at| now >= at);
         if is_due || campaign_at.get().is_none() {
-            let delay_ms = if disk == Disk::Well { 0 } else { SICK_CAMPAIGN_MS };
+            let delay_ms = if disk == Disk::Well && !self.setup.host.steadiness().is_on_probation { 0 } else { SICK_CAMPAIGN_MS };
             campaign_at.set(Some(now.plus(Duration::from_millis(delay_ms + pause_ms + self.io.random_u64() % pause_ms))));
         }
         if is_due {

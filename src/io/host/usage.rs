@@ -3,6 +3,7 @@
 
 use crate::host;
 use std::sync::OnceLock;
+use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
@@ -18,6 +19,12 @@ pub struct Usage {
 pub fn usage() -> Usage {
     let ((user_us, system_us), (thread_user_us, thread_system_us)) = (times(libc::RUSAGE_SELF), times(libc::RUSAGE_THREAD));
     Usage { user_us, system_us, thread_user_us, thread_system_us, resident_bytes: host::resident_bytes().unwrap_or(0) }
+}
+
+/// The time that the calling thread has spent on a CPU.
+pub(crate) fn thread_time() -> Duration {
+    let (user_us, system_us) = times(libc::RUSAGE_THREAD);
+    Duration::from_micros(user_us + system_us)
 }
 
 fn times(of: libc::c_int) -> (u64, u64) {
