@@ -43,6 +43,7 @@ const FREE_SHARE_MIN: f64 = 0.1;
 /// What was refused is shown for so long.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 
+static BADLY_PLACED: Meaning = gauge("vnodes_badly_placed", "Vnodes with too many copies in one rack.");
 static UPTIME: Meaning = gauge("uptime_seconds", "How long the node has run.");
 static BUILD: Meaning = Meaning { name: "build_info", help: "1, with the version as its label.", kind: Kind::Gauge };
 static UNHEALTHY: Meaning = gauge("unhealthy", "1 for each reason for which this node cannot serve, and /health says 503.");
@@ -175,6 +176,7 @@ impl Figures {
             report.count(&UNHEALTHY, &[("reason", name)], u64::from(ailments.iter().any(|ailment| ailment.cause == cause)));
         }
         partitions::report(&self.plan.registry.health.databases(), self.plan.cluster.as_ref().map(|cluster| cluster.node), &mut report);
+        report.count(&BADLY_PLACED, &[], self.plan.registry.health.bad_placement().map_or(0, |bad| bad.vnodes.into()));
         report.number(&UPTIME, &[], now.since(self.since).as_secs_f64().round());
         report.count(&BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
         report.count(&MEMORY_LIMIT, &[], self.memory_bytes);
@@ -301,6 +303,12 @@ impl Figures {
                 format!("Start it again. If it never comes back, a new node takes its place: ringkv cluster replace {name} NEW."),
             );
         }
+        for outage in registry.health.databases().namespace_outages().filter(|_| !is_minority) {
+            tell(sentence(&outage), "Start the nodes that are down.".into());
+        }
+        if let Some(bad) = registry.health.bad_placement() {
+            tell(sentence(&bad.what), sentence(bad.remedy));
+        }
         if report.total("writes_waiting") > 0.0 {
             tell("Writes wait for the disk.".into(), "It does not keep up with merging. Add a node, or write less at once.".into());
         }
@@ -326,7 +334,8 @@ impl Source for Figures {
     }
 
     fn outages(&self) -> Vec<String> {
-        self.plan.registry.health.partitions_down().into_values().collect()
+        let health = &self.plan.registry.health;
+        health.partitions_down().into_values().chain(health.databases().namespace_outages()).collect()
     }
 
     fn info(&self) -> String {

@@ -1,9 +1,10 @@
 //! What whole simulated nodes say of themselves under faults: `/health`, the page, refusals, and the map of slots. They have no gossip.
 
 use super::refusals_tests::{ALERTS, REDIS, SLOTS};
-use super::simulated::Cluster;
+use super::simulated::{Cluster, founding};
+use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_runtime::health::Cause;
-use ringkv_wire::command::Command;
+use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -30,6 +31,27 @@ fn a_node_that_is_cut_off_says_so_and_the_others_stay_healthy() {
         cluster.within(3, |it| it.causes(id).is_empty());
         assert_eq!(cluster.ask((id, REDIS), "set a 1"), "+OK\r\n");
     }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn nodes_that_serve_all_keys_are_healthy_without_half_of_the_members() {
+    let listed = founding(4, 1, 16);
+    let specs = listed.nodes().iter().zip(["a", "b", "c", "c"]).map(|(node, rack)| NodeSpec { rack: rack.into(), ..node.spec.clone() });
+    let mut cluster = Cluster::of(Topology::found(listed.cluster(), 16, specs.collect()).unwrap());
+    let down = |cluster: &Cluster, id| cluster.node(id).figures.report(cluster.world.now()).total("keys_down_ratio");
+    for key in 0..16 {
+        let put = Put { key: &[key], value: b"v", ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+        cluster.ask_native(1, 1, Command::Put(put));
+    }
+    for id in [3, 4] {
+        cluster.set_cut(id, &[1, 2], true);
+    }
+    cluster.stay_healthy(6, &[1, 2]);
+    assert_eq!(cluster.ask((1, REDIS), "set a 1"), "+OK\r\n");
+    assert!(cluster.causes(3).contains(&Cause::CutOff));
+    assert_eq!([1, 3].map(|id| down(&cluster, id)), [0.0, 1.0]);
+    assert!(cluster.ask_native(1, 3, Command::Cluster { words: "status" }).contains("100 % of the keys of namespace default"));
 }
 
 #[test]

@@ -49,6 +49,16 @@ pub struct SpreadView {
     pub moved_percent: Option<f64>,
 }
 
+/// A namespace that is not strict.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NamespaceView {
+    pub name: String,
+    /// Of the whole cluster, estimated from this node's share. None: it has no share, or has not counted it.
+    pub keys: Option<u64>,
+    /// The share of its vnodes of which this node hears too few replicas, from 0 to 1.
+    pub down_share: f64,
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DatabasesView {
     /// The first group comes first. A single node has none.
@@ -58,6 +68,8 @@ pub struct DatabasesView {
     pub keys: Option<Vec<(u8, Option<u64>)>>,
     /// `keys` come from the present leaders.
     pub is_current: bool,
+    /// Core 0's health check adds these while a node or a partition is down.
+    pub namespaces: Vec<NamespaceView>,
 }
 
 impl PartitionView {
@@ -125,18 +137,45 @@ impl DatabasesView {
         self.in_use().filter_map(move |partition| Some((partition, partition.replicas.iter().find(|replica| replica.node == node)?)))
     }
 
-    /// The share of the keys that are down, from 0 to 1. Partitions count alike unless all their keys are known.
+    /// The share of all keys that are down, from 0 to 1.
     pub fn down_share(&self) -> f64 {
-        match self.in_use().map(|partition| partition.keys).sum::<Option<u64>>() {
-            Some(all @ 1..) => self.down().filter_map(|partition| partition.keys).sum::<u64>() as f64 / all as f64,
-            _ => self.down().count() as f64 / self.in_use().count().max(1) as f64,
+        let (in_partitions, in_namespaces) = self.down_shares();
+        in_partitions + in_namespaces
+    }
+
+    /// Of all keys, the shares that are down in partitions and in namespaces. One whose keys are not known counts as an average one.
+    fn down_shares(&self) -> (f64, f64) {
+        let known = self.in_use().map(|it| it.keys).chain(self.namespaces.iter().map(|it| it.keys)).flatten();
+        let (sum, count) = known.fold((0.0, 0.0), |(sum, count), keys| (sum + keys as f64, count + 1.0));
+        // Without any keys, all count alike.
+        let weight = |keys: Option<u64>| if sum == 0.0 { 1.0 } else { keys.map_or(sum / count, |keys| keys as f64) };
+        let (mut all, mut in_partitions, mut in_namespaces) = (0.0, 0.0, 0.0);
+        for partition in self.in_use() {
+            all += weight(partition.keys);
+            in_partitions += if partition.trouble.is_some() { weight(partition.keys) } else { 0.0 };
         }
+        for namespace in &self.namespaces {
+            all += weight(namespace.keys);
+            in_namespaces += weight(namespace.keys) * namespace.down_share;
+        }
+        (in_partitions / f64::max(all, 1.0), in_namespaces / f64::max(all, 1.0))
+    }
+
+    /// A sentence for each namespace with keys that are down.
+    pub fn namespace_outages(&self) -> impl Iterator<Item = String> {
+        self.namespaces.iter().filter(|it| it.down_share > 0.0 && it.keys != Some(0)).map(|it| {
+            format!(
+                "about {:.0} % of the keys of namespace {} have too few replicas that answer",
+                (100.0 * it.down_share).max(1.0),
+                it.name
+            )
+        })
     }
 
     /// One sentence about all partitions that are down.
     pub fn outage(&self) -> Option<String> {
         let why = self.down().next()?.trouble.as_deref()?;
-        let (down, all, percent) = (self.down().count(), self.in_use().count(), 100.0 * self.down_share());
+        let (down, all, percent) = (self.down().count(), self.in_use().count(), 100.0 * self.down_shares().0);
         Some(format!("{down} of {all} partitions are down ({}), with about {percent:.0} % of the keys: {why}", named(self.down())))
     }
 
@@ -191,7 +230,21 @@ mod tests {
         view.partitions[0].keys = Some(3_210);
         let said = "32 of 320 partitions are down (288, 289, 290, 291, 292, 293, 294, 295 and 24 more), with about 5 % of the keys: why";
         assert_eq!(view.outage().as_deref(), Some(said));
-        view.partitions[300].keys = None;
+        view.partitions[0].keys = None;
         assert_eq!(view.down_share(), 0.1);
+    }
+
+    #[test]
+    fn the_share_counts_the_keys_of_namespaces() {
+        let namespace = |keys, down_share| NamespaceView { name: "n".to_owned(), keys: Some(keys), down_share };
+        let mut view = DatabasesView {
+            partitions: vec![PartitionView { is_in_use: true, keys: Some(250), ..PartitionView::default() }],
+            namespaces: vec![namespace(500, 0.25), namespace(250, 0.0), namespace(0, 1.0)],
+            ..DatabasesView::default()
+        };
+        assert_eq!((view.down_share(), view.namespace_outages().count()), (0.125, 1));
+        view.partitions[0].trouble = Some("why".to_owned());
+        assert_eq!(view.down_share(), 0.375);
+        assert!(view.outage().is_some_and(|said| said.contains("about 25 % of the keys")));
     }
 }

@@ -563,6 +563,7 @@ impl LeaderWatcher {
             is_current: partitions.iter().all(|it| !it.is_in_use || it.leader.is_some()),
             partitions,
             spread: spread.collect(),
+            namespaces: Vec::new(),
             keys: self.keys().map(|keys| keys.into_iter().filter(|(number, _)| *number < DATABASES).collect()),
         }
     }

@@ -10,6 +10,7 @@ use crate::activity::Activity;
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_cluster::topology::racks::BadPlacement;
 use ringkv_io::Io;
 use ringkv_io::tls::NodeTls;
 use ringkv_peers::bridge::{group_at, name_of};
@@ -86,6 +87,7 @@ pub struct Standing {
     pub databases: DatabasesView,
     /// A sentence for each move that is under way.
     pub moves: Vec<String>,
+    pub bad_placement: Option<BadPlacement>,
 }
 
 /// A thread's last sign of life.
@@ -137,6 +139,10 @@ impl Health {
     /// See `Standing::moves`.
     pub fn moves(&self) -> Vec<String> {
         lock(&self.standing).moves.clone()
+    }
+
+    pub fn bad_placement(&self) -> Option<BadPlacement> {
+        lock(&self.standing).bad_placement.clone()
     }
 
     pub fn publish_activity(&self, core: u16, activity: Activity) {

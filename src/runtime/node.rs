@@ -8,6 +8,7 @@ use ringkv_base::metrics::Report;
 use ringkv_engine::recover::NodeStore;
 use ringkv_io::{Io, IpAddr};
 use ringkv_peers::announce::Announcements;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -124,6 +125,11 @@ impl NodeInfo {
     /// A figure of the whole node, as it was published last.
     pub fn figure(&self, name: &str) -> f64 {
         self.plan.registry.report().total(name)
+    }
+
+    /// The keys that this node has of each namespace that it has counted.
+    pub fn namespace_keys(&self) -> BTreeMap<String, f64> {
+        self.plan.registry.namespace_keys()
     }
 
     /// The node is to ask to be let into its cluster.

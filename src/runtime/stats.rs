@@ -8,6 +8,7 @@ use ringkv_engine::live_files::LiveFiles;
 use ringkv_peers::bridge::{group_at, name_of};
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -415,6 +416,15 @@ impl StatsRegistry {
             whole.absorb(report.clone(), ("core", &if *group == FIRST { "databases".to_owned() } else { format!("partition-{group}") }));
         }
         whole
+    }
+
+    /// The keys that this node has of each namespace that it has counted.
+    pub(crate) fn namespace_keys(&self) -> BTreeMap<String, f64> {
+        let mut sums = BTreeMap::new();
+        for (name, keys) in self.rows().reports.iter().flat_map(|(_, report)| report.by_label(KEYS.name, "namespace")) {
+            *sums.entry(name.to_owned()).or_default() += keys;
+        }
+        sums
     }
 
     /// Why the node does not acknowledge everything, in words.

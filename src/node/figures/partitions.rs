@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 static PARTITIONS_DOWN: Meaning = gauge("partitions_down", "Partitions of the cluster whose keys this node cannot serve.");
 static PARTITION_DOWN: Meaning = gauge("partition_down", "1 for each partition whose keys this node cannot serve; 0 is the first group.");
-static DOWN_SHARE: Meaning = gauge("keys_down_ratio", "The share of the keys that lie in partitions which are down, from 0 to 1.");
+static DOWN_SHARE: Meaning = gauge("keys_down_ratio", "The share of the keys of databases and namespaces that are down, from 0 to 1.");
 static MOVING: Meaning = gauge("partitions_moving", "Partitions of the cluster that have still to reach their new nodes.");
 static KEYS: Meaning = gauge("partition_keys", "At the leader: the keys of a partition.");
 static BYTES: Meaning = gauge("partition_bytes", "At the leader: the size of a partition's tables and memtables.");

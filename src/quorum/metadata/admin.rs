@@ -16,6 +16,7 @@ use ringkv_io::tls::NodeTls;
 use ringkv_io::{Class, SocketAddr, within};
 use ringkv_peers::bridge::name_of;
 use ringkv_peers::links::At;
+use ringkv_peers::view::DatabasesView;
 use ringkv_runtime::mailbox::{Mail, ROOM_EVERY};
 use ringkv_runtime::ticket::Ticket;
 use ringkv_tls::node::date;
@@ -122,6 +123,12 @@ impl Cluster {
         }
     }
 
+    /// The partitions now, and the namespaces as of the last health check.
+    pub fn view(&self) -> DatabasesView {
+        let view = self.watcher.as_ref().map(|watcher| watcher.view()).unwrap_or_default();
+        DatabasesView { namespaces: self.node.health().databases().namespaces, ..view }
+    }
+
     fn status(&self, topology: &Topology) -> String {
         let status = words::status(topology, RF_DEFAULT, self.me, |node| self.is_alive(node), |node| self.release_of(node));
         let leadership = self.watcher.iter().filter(|_| topology.is_founded()).map(|watcher| match watcher.leader() {
@@ -132,12 +139,13 @@ impl Cluster {
         notes.extend(self.is_restored().then(|| format!("this is restore {} of the cluster", self.key.restores())));
         notes.extend(self.clock_troubles(self.io.now(), self.io.wall_ms()));
         notes.extend(self.node.health().minority());
-        let view = self.watcher.as_ref().map(|watcher| watcher.view()).unwrap_or_default();
+        let view = self.view();
         if let all @ 2.. = view.in_use().count() {
             let well = view.in_use().filter(|partition| partition.is_well()).count();
             notes.push(format!("{well} of {all} partitions have a leader and all replicas; `ringkv cluster partitions` shows them"));
             notes.extend(view.outage());
         }
+        notes.extend(view.namespace_outages());
         notes.extend(health::moves(self, &view));
         notes.extend(NodeTls::current().map(|tls| format!("the certificate of node {} ends on {}", self.me, date(tls.credentials.ends_s))));
         notes.iter().fold(status, |status, trouble| status + trouble + "\n")

@@ -4,7 +4,6 @@ use crate::cluster::Cluster;
 use crate::health;
 use crate::serving::replicate::{Proven, prove};
 use ringkv_base::limits::HELLO_MS_MAX;
-use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::Topology;
 use ringkv_io::Socket;
 use ringkv_peers::announce::{Contact, Contacts};
@@ -73,11 +72,11 @@ fn contacts(cluster: &Cluster, topology: &Topology, doubted: &[u64]) -> Contacts
             },
         ))
     };
-    let alive = topology.members().filter(|node| is_alive(node.spec.id)).count();
+    let alive: Vec<bool> = topology.nodes().iter().map(|node| is_alive(node.spec.id)).collect();
     Contacts {
         cluster: caller.cluster,
         epoch: topology.epoch(),
-        has_majority: alive >= majority(topology.members().count()),
+        has_majority: health::has_majority(topology, &alive),
         nodes: topology.nodes().iter().filter_map(|node| contact(node.spec.id)).collect(),
     }
 }

@@ -1,7 +1,7 @@
 //! `ringkv cluster can-stop`: whether a node can be stopped now, so that all requests go on at the others.
 //!
 //! All other members must be up, nothing may be moving, and the other replicas of each Raft group on the node must have caught up
-//! (`ringkv_cluster::stopping`). Plain values need no waiting: any two of their three replicas have every write that a quorum took.
+//! (`ringkv_cluster::stopping`). Plain values need no waiting: any majority of their replicas has every write that a quorum took.
 
 use super::shard::Shard;
 use ringkv_base::time::Mono;
@@ -44,7 +44,7 @@ pub(super) async fn can_stop(shard: &Shard, cluster: &Rc<Cluster>, node: Option<
         if reasons.is_empty() {
             reasons.extend(obstacles(watcher, node, deadline).await.iter().map(|obstacle| format!("the databases: {obstacle}")));
         } else {
-            reasons.extend(watcher.view().outage());
+            reasons.extend(cluster.view().outage());
         }
     }
     if !reasons.is_empty() {

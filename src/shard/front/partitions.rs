@@ -19,7 +19,7 @@ pub(super) async fn describe(shard: &Shard) -> String {
         }
     };
     shard.common.io.within(FIND_MAX, find).await;
-    let view = peers.watcher.view();
+    let view = cluster.view();
     let led_by = |node| view.in_use().filter(|partition| partition.leader == node).count();
     let mut text = String::new();
     for node in cluster.topology().nodes().iter().map(|node| node.spec.id) {
