@@ -28,6 +28,18 @@ groups:
         annotations:
           summary: "No node serves all keys: {{ $value }} partitions are down"
           remedy: "/health names the partitions and their missing nodes. Start those nodes again."
+      - alert: RingkvBadPlacement
+        expr: max by (job) (ringkv_vnodes_badly_placed) > 0
+        for: 30m
+        annotations:
+          summary: "{{ $value }} vnodes have too many copies in one rack"
+          remedy: "ringkv cluster status says whether to rebalance or to add nodes."
+      - alert: RingkvStutters
+        expr: max by (instance) (ringkv_partitions_stuttering) > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} stands still again and again"
+          remedy: "Look for swapping or a starved CPU. Steadier nodes lead its partitions meanwhile."
       - alert: RingkvReplicaLags
         expr: min_over_time(ringkv_databases_replica_lag_entries[5m]) > 10000
         annotations:
