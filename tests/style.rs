@@ -330,7 +330,7 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
 fn the_code_keeps_to_its_style() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
-    for folder in ["src", "client/src", "bench/src", "bench/benches", "loadgen/src", "tests"] {
+    for folder in ["src", "client/src", "client/python/src", "bench/src", "bench/clients/src", "bench/benches", "loadgen/src", "tests"] {
         sources(&root.join(folder), &mut files);
     }
     assert!(files.len() > 20, "the sources should lie around {}", root.display());
