@@ -15,6 +15,8 @@
 #                                  earlier (pipelines beside another build; its parts are earlier-lone, -cores and -nodes),
 #                                  json (JSON documents and Bloom filters, over strings and sets),
 #                                  crowds (10,000 clients, and slow ones, at three nodes; its parts are crowds-256MiB and -2GiB),
+#                                  clients (the native clients at six nodes, beside redis-rs and redis-py; its parts are
+#                                  clients-routing and -cpu),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #   scripts/bench.sh figures [ROW...]

@@ -122,11 +122,15 @@ def member(number: int, site: Site, *flags: object, program: Sequence[str] = ())
     return Node(*usual, *flags, site=site, program=program)
 
 
-def cluster(sites: int | list[Site], *flags: object, program: Sequence[str] = ()) -> list[Node]:
-    """Founds a cluster of so many nodes on loopback, or on these sites. Returns when each node reaches all replicas."""
+def cluster(sites: int | list[Site], *flags: object, program: Sequence[str] = (), racks: Sequence[str] = ()) -> list[Node]:
+    """Founds a cluster of so many nodes on loopback, or on these sites. Returns when each node reaches all replicas.
+
+    `racks` names the rack of each node.
+    """
     sites = [Site() for _ in range(sites)] if isinstance(sites, int) else sites
     founders = ",".join(f"{number}={site.host}:{site.ports[0]}" for number, site in enumerate(sites, 1))
-    nodes = [member(number, site, "--founders", founders, *flags, program=program) for number, site in enumerate(sites, 1)]
+    own = [["--rack", rack] for rack in racks] or [[] for _ in sites]
+    nodes = [member(at + 1, site, "--founders", founders, *own[at], *flags, program=program) for at, site in enumerate(sites)]
     for node in [node.ready() for node in nodes]:
         node.await_answers("all")
     return nodes
