@@ -350,6 +350,9 @@ impl Get {
                 self.ask(turn, next, full);
             }
         }
+        if !slow.is_empty() {
+            self.settle(turn);
+        }
     }
 
     fn position(&self, from: From) -> Option<usize> {
@@ -389,6 +392,9 @@ impl Get {
             }
             return;
         }
+        // A node may stall between its digest and its cell. Any R replicas will do, so the get goes on without it.
+        let prompt = answering.without(answering.and(self.owing).and(self.hedged).filter(|at| self.lacks(at)));
+        let answering = if prompt != answering && roster.is_met(need, prompt) { prompt } else { answering };
         let lacking = answering.filter(|at| self.lacks(at));
         if !lacking.is_empty() {
             // The newest first: its cell is likely to have all that the others show.

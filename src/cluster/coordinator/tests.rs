@@ -347,3 +347,16 @@ fn an_answered_put_keeps_hints_for_the_right_nodes_when_its_vnode_changes_hands(
         assert_eq!(stage.said, format!("flip\n{}", hints.collect::<String>()), "vnode {vnode}");
     }
 }
+
+#[test]
+fn a_get_goes_on_without_a_replica_that_stalls_between_its_digest_and_its_value() {
+    let mut stage = Stage::new();
+    let (old, new) = (Record::value(Version::put(HLC, 1), b"old"), Record::value(Version::put(HLC + 1, 1), b"new"));
+    let (mut get, epoch) = (stage.get("get", Level::Quorum), stage.topology.epoch());
+    stage.say("1 has the old value", |turn| get.on_full(turn, from(1, epoch), Ok(old)));
+    stage.say("2 has an unfinished put", |turn| get.on_digest(turn, from(2, epoch), digest(&new)));
+    stage.now_us = 3_000;
+    stage.say("2 is late", |turn| get.on_tick(turn));
+    stage.say("3 has the old value", |turn| get.on_digest(turn, from(3, epoch), digest(&old)));
+    assert!(stage.said.ends_with("answer Read\n") && get.version() == old.version, "{}", stage.said);
+}
