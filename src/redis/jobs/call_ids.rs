@@ -6,12 +6,12 @@
 //! A job *claims* its slots before it reads their records, and until it has written them. So two copies of a call never run side by side.
 
 use super::Job;
+use super::notes::key_of;
 use ringkv_base::limits::{CHUNK_BYTES, ROUND_NOTE_MS};
-use ringkv_base::record::{Body, Record, token_of};
+use ringkv_base::record::{Body, Record};
 use ringkv_base::time::WallMs;
-use ringkv_engine::{EngineError, KeyRef};
+use ringkv_engine::EngineError;
 use ringkv_keyspace::forwarded::Replies;
-use ringkv_keyspace::places::NOTES;
 use ringkv_keyspace::run::DISK_FULL;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -58,8 +58,11 @@ pub(super) enum Screened {
     Replay(Replies),
 }
 
-fn key_of(slot: &[u8; 16]) -> KeyRef<'_> {
-    KeyRef { namespace: NOTES, token: token_of(slot), key: slot }
+/// No key of a note has this length.
+fn name_of(id: &CallId) -> [u8; 17] {
+    let mut name = [b'c'; 17];
+    name[1..].copy_from_slice(&id.slot.to_le_bytes());
+    name
 }
 
 /// None: the call is new, and may run.
@@ -86,14 +89,14 @@ impl Claims {
     /// None: a record may be on disk.
     pub(super) fn peek(&self, common: &Common) -> Option<Verdicts> {
         let now_ms = common.io.wall_ms();
-        let peek = |id: &CallId| common.engine.peek(key_of(&id.slot.to_le_bytes()), |record, _| verdict(id, bytes_of(record), now_ms));
+        let peek = |id: &CallId| common.engine.peek(key_of(&name_of(id)), |record, _| verdict(id, bytes_of(record), now_ms));
         self.open.iter().map(|(_, id)| peek(id).ok()).collect()
     }
 
     pub(super) async fn load(&self, common: &Common) -> Result<Verdicts, EngineError> {
         let mut verdicts = Vec::new();
         for (_, id) in &self.open {
-            let record = common.engine.read_value(key_of(&id.slot.to_le_bytes()), 0).await?;
+            let record = common.engine.read_value(key_of(&name_of(id)), 0).await?;
             verdicts.push(verdict(id, record.as_ref().map(|record| &record.bytes[..]), common.io.wall_ms()));
         }
         Ok(verdicts)
@@ -153,7 +156,7 @@ impl Claims {
             value.clear();
             value.extend(id.sequence.to_le_bytes());
             value.extend_from_slice(reply.unwrap_or_default());
-            batch.put_value(key_of(&id.slot.to_le_bytes()), &value, version, now_ms + ROUND_NOTE_MS);
+            batch.put_value(key_of(&name_of(id)), &value, version, now_ms + ROUND_NOTE_MS);
         }
         engine.write_beside(&batch);
         engine.give_back(batch);

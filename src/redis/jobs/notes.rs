@@ -56,7 +56,7 @@ fn name_of((high, low): LaneId, slot: u32) -> [u8; 20] {
     name
 }
 
-fn key_of(name: &[u8]) -> KeyRef<'_> {
+pub(super) fn key_of(name: &[u8]) -> KeyRef<'_> {
     KeyRef { namespace: NOTES, token: token_of(name), key: name }
 }
 
