@@ -2,6 +2,7 @@
 """A client of ringkv written from docs/reference/protocol.md alone. What it checks is in ringkv_client_check.py.
 
 ringkv_client.py HOST PORT [CREDENTIAL]   checks itself against a live server
+ringkv_client.py --routing HOST PORT      checks routing against a new node or cluster: see ringkv_client_routes.py
 ringkv_client.py --vectors FILE           checks the test vectors, without a server
 """
 import socket
@@ -156,8 +157,14 @@ def tree(items):
     return (None, number, item["bytes"])[item["type"]]
 
 
+def transaction(*commands: list[object]) -> list[object]:
+    """The words for `Client.redis` or `Client.types` that run these commands as one step."""
+    return ["multi", *(word for command in commands for word in [len(command), *command])]
+
+
 class Client:
-    def __init__(self, host, port, credential=b"", deadline_ms=5000, namespace=1, user: str = "", tls: Optional[ssl.SSLContext] = None):
+    def __init__(self, host, port, credential=b"", deadline_ms=5000, namespace=1, user: str = "", tls: Optional[ssl.SSLContext] = None,
+                 core: int = 0xFFFF):
         """With a user, the credential is its password. For `tls`, take ssl.create_default_context(cafile=...)."""
         self.socket = socket.create_connection((host, port), timeout=30)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -166,6 +173,8 @@ class Client:
         if user:
             credential = b"\0" + user.encode() + b"\0" + credential
         self.id, self.deadline_ms, self.namespace, self.announced = 0, deadline_ms, namespace, None
+        # Requests carry these flags for their levels, and this call id. `forwarded` is the flag of the last answer.
+        self.core, self.levels, self.call_id, self.forwarded = core, 0, b"", False
         self.server = self.hello(credential)
 
     def exactly(self, count):
@@ -181,12 +190,14 @@ class Client:
         self.id += 1
         if "namespace:u32" in KINDS[name][1]:
             values["namespace"] = self.namespace
-        self.socket.sendall(encode(name, self.id, deadline_ms=self.deadline_ms, **values))
-        collected = []
+        frame = encode(name, self.id, self.levels | (4 if self.call_id else 0), deadline_ms=self.deadline_ms, **values)
+        self.socket.sendall(struct.pack("<I", len(frame) - 16 + len(self.call_id)) + frame[4:16] + self.call_id + frame[16:])
+        collected, self.forwarded = [], False
         while True:
             length, kind, flags, answered = struct.unpack("<IHHQ", self.exactly(16))
             answer, got = decode(kind, self.exactly(length))
             assert answered == self.id, "one request at a time, one answer at a time"
+            self.forwarded |= bool(flags & 2)
             if answer == "error":
                 raise Error(got["code"], got["message"].decode(), got["version"])
             if answer == "announced":
@@ -196,7 +207,7 @@ class Client:
                 return answer, {name: collected if name in ("values", "items") else value for name, value in got.items()}
 
     def hello(self, credential=b""):
-        return self.call("hello", version_min=1, version_max=1, core=0xFFFF, credential=credential, client_name=b"python")[1]
+        return self.call("hello", version_min=1, version_max=1, core=self.core, credential=credential, client_name=b"python")[1]
 
     def ping(self):
         return self.call("ping")[0] == "pong"
@@ -248,6 +259,10 @@ class Client:
         """As `redis`, in the client's namespace, which has a conflict policy."""
         return self.in_words("namespace_call", words)
 
+    def stamp(self, *keys: bytes) -> bytes:
+        """A version for one write of each key."""
+        return bytes(self.call("namespace_call", words=[b"stamp", *keys])[1]["version"])
+
     def siblings(self, key: bytes) -> tuple[bytes, list[bytes]]:
         """The context of a key, and its concurrent values, the oldest first."""
         context, *values = self.types("siblings", key)
@@ -281,10 +296,14 @@ class Client:
 
 if __name__ == "__main__":
     from ringkv_client_check import live, vectors
+    from ringkv_client_routes import check_routing
 
     try:
         if sys.argv[1] == "--vectors":
             print("ok %d vectors" % vectors(sys.argv[2]))
+        elif sys.argv[1] == "--routing":
+            check_routing(sys.argv[2], int(sys.argv[3]))
+            print("ok")
         else:
             print("ok %d checks" % live(sys.argv[1], int(sys.argv[2]), *(text.encode() for text in sys.argv[3:4])))
     except Exception as error:

@@ -21,7 +21,7 @@ fn passes(line: &str, needs: &[&str]) {
     let mut command = Command::new(words.next().unwrap());
     command.args(words).env("RINGKV", BINARY).env("PYTHONDONTWRITEBYTECODE", "1");
     // Nodes elect another leader when a disk hangs for a second.
-    let folder = ["tests.faults", "tests.python", "redis_diff"].iter().any(|name| line.contains(name)).then(Folder::in_memory);
+    let folder = ["tests.faults", "tests.python", "redis_diff", "--nodes"].iter().any(|name| line.contains(name)).then(Folder::in_memory);
     command.envs(folder.iter().map(|folder| ("TMPDIR", folder.path())));
     assert!(command.status().unwrap().success(), "{line}");
 }
@@ -39,6 +39,8 @@ scripts! {
     history_checker: "python3 -m doctest tests/faults/history_check.py", [];
     python_client: "python3 -m tests.harness python3 tests/ringkv_client.py HOST PORT", [];
     python_package: "python3 -m tests.python", ["stubtest"];
+    python_routes: "python3 -m tests.harness python3 tests/ringkv_client.py --routing HOST PORT", [];
+    python_routes_on_nodes: "python3 -m tests.harness --nodes 4 python3 tests/ringkv_client.py --routing HOST PORT", [];
     redis_clients: "python3 -m tests.compat.redis_clients", ["npm"];
     redis_replies: "python3 -m tests.compat.redis_diff --seeds 1-35 --resp both", ["redis-server"];
     redis_replies_on_cores: "python3 -m tests.compat.redis_diff --seeds 1-35 --resp both --spread cores", ["redis-server"];

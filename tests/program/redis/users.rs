@@ -35,6 +35,8 @@ fn rules_hold_in_pipelines_scripts_and_transactions_on_every_core() {
         );
         let mut native = Client::connect(node.config().with_user("app", b"pw")).unwrap();
         assert!(is_denied(native.database(database).call("get", &[&"secret"])));
+        assert!(is_denied(native.database(database).call("multi", &[&2, &"del", &"app:a", &2, &"get", &"secret"])));
+        assert!(native.database(database).call("multi", &[&2, &"get", &"app:a"]).is_ok());
         assert!(native.database(database).call("eval", &[&"return redis.call('get','secret')", &0]).is_err());
         assert!(native.database(database).call("eval", &[&"return redis.call('get','app:a')", &0]).is_ok());
     }
