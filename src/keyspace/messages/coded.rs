@@ -282,8 +282,13 @@ impl Coded for KeyMap {
 
 /// For tests: decodes every prefix of `bytes`, and seeded changes of them. Whatever is accepted must be sent as bytes that mean the same.
 pub fn try_damaged<T: Coded>(bytes: &[u8]) {
+    try_damaged_with_trailers::<T>(bytes, 0);
+}
+
+/// The same for a message that ends with optional fields. It may be cut before each of them.
+pub fn try_damaged_with_trailers<T: Coded>(bytes: &[u8], trailers: usize) {
     assert_eq!(T::decode(bytes).map(|value| value.encoded()).as_deref(), Ok(bytes));
-    assert!((0..bytes.len()).all(|len| T::decode(&bytes[..len]).is_err()));
+    assert_eq!((0..bytes.len()).filter(|len| T::decode(&bytes[..*len]).is_ok()).count(), trailers);
     let mut prng = ringkv_base::prng::Prng::new(1);
     for _ in 0..2_000 {
         let mut damaged = bytes.to_vec();

@@ -169,7 +169,7 @@ impl Coded for Job {
 mod tests {
     use super::*;
     use ringkv_command::words::row_of;
-    use ringkv_keyspace::coded::try_damaged;
+    use ringkv_keyspace::coded::{try_damaged, try_damaged_with_trailers};
 
     fn job_of(lines: &[&str]) -> Job {
         let mut job = Job { caller: Caller { id: 7, watch: Some((9, 2)), ..Caller::default() }, ..Job::default() };
@@ -183,9 +183,12 @@ mod tests {
     #[test]
     fn damaged_frames_are_refused_or_mean_something() {
         let job = Rc::new(Job { ids: vec![(4, CallId::default())], ..job_of(&["get a", "multi", "set b 1", "eval return 0", "exec"]) });
-        try_damaged::<ToLeader>(&ToLeader::Run { number: 3, acknowledged: 2, is_repeated: true, job }.encoded());
+        try_damaged_with_trailers::<ToLeader>(&ToLeader::Run { number: 3, acknowledged: 2, is_repeated: true, job }.encoded(), 2);
         let replies = Replies { bytes: b":1\r\n+OK\r\n".into(), ends: vec![4, 4, 9], times: vec![(2, 900)], ..Replies::default() };
-        try_damaged::<FromLeader>(&FromLeader::Done { number: 3, answered: Answered { replies, ..Answered::default() } }.encoded());
+        try_damaged_with_trailers::<FromLeader>(
+            &FromLeader::Done { number: 3, answered: Answered { replies, ..Answered::default() } }.encoded(),
+            1,
+        );
         try_damaged::<Hello>(&Hello { id: (1, 2), earlier: vec![(3, 4)], slots: 5 }.encoded());
     }
 

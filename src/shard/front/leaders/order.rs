@@ -21,10 +21,12 @@ pub(super) enum Use {
     WritesAll,
 }
 
+/// By what they use, and then by their arrival.
+type Entries<Q> = BTreeMap<(Use, u64), Rc<Entry<Q>>>;
+
 /// The unfinished requests of one connection to one database or namespace. `Q` names a queue.
 pub(super) struct Order<Q> {
-    /// By what they use, and then by their arrival.
-    open: RefCell<BTreeMap<(Use, u64), Rc<Entry<Q>>>>,
+    open: RefCell<Entries<Q>>,
     arrived: Cell<u64>,
     /// The client sends nothing more.
     pub has_ended: Cell<bool>,
