@@ -351,7 +351,7 @@ impl Cluster {
     }
 
     /// Reads a record, and answers once it is durable.
-    async fn read_for(&self, ticket: &Ticket, place: &Place<'_>, asked: AsAsked, deadline: Mono) {
+    async fn read_for(self: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, asked: AsAsked, deadline: Mono) {
         let permit = self.admit.read(CHUNK_BYTES).await;
         if self.io.now() >= deadline {
             return self.refuse_peer(ticket, Refusal::DeadlinePassed);
@@ -372,12 +372,12 @@ impl Cluster {
                 drop(permit);
                 self.read_large(ticket, place, (len as usize, asked), deadline).await;
             }
-            cell => self.show_peer(ticket, asked, cell, ringkv_runtime::answers::shown_after(durability, found.settled), deadline),
+            cell => self.show_read(ticket, asked, cell, ringkv_runtime::answers::shown_after(durability, found.settled), deadline).await,
         }
     }
 
     /// Reads a large string that is stored in chunks, once the connection has room for it.
-    async fn read_large(&self, ticket: &Ticket, place: &Place<'_>, (len, asked): (usize, AsAsked), deadline: Mono) {
+    async fn read_large(self: &Rc<Cluster>, ticket: &Ticket, place: &Place<'_>, (len, asked): (usize, AsAsked), deadline: Mono) {
         let room = match &ticket.origin {
             Origin::Peer(conn) => match within(&self.io, deadline, conn.promise(len)).await {
                 Some(Some(promise)) => Some(promise),
@@ -390,11 +390,27 @@ impl Cluster {
             Ok(whole) => {
                 let durability = self.namespace_durability(place.namespace).unwrap_or_default();
                 let receipt = ringkv_runtime::answers::shown_after(durability, whole.settled());
-                self.show_peer(ticket, asked, whole.cell(), receipt, deadline);
+                self.show_read(ticket, asked, whole.cell(), receipt, deadline).await;
             }
             Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
         }
         drop(room);
+    }
+
+    /// This core's own coordinator gets a value while the read's permit pays for it. Nothing would pay for a queued reply.
+    async fn show_read(self: &Rc<Cluster>, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
+        if let Origin::Local(id) = ticket.origin
+            && let Some(Ok(_)) = within(&self.io, deadline, receipt.fulfilled(&self.engine)).await
+        {
+            let (shown, mut scratch) = (Replica::shown(cell, asked.now_ms, || asked.absent), Vec::new());
+            return self.requests.on_local(
+                self,
+                id,
+                ticket.id as u32,
+                &Replica::read_answer(asked.full, shown, asked.now_ms, &mut scratch),
+            );
+        }
+        self.show_peer(ticket, asked, cell, receipt, deadline);
     }
 
     fn show_peer(&self, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
