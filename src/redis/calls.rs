@@ -79,8 +79,6 @@ pub struct Job {
     pub(crate) ran: Option<Ran>,
     /// What its answer takes while it waits.
     pub reservation: Option<Lease>,
-    /// Bytes that its answer had for which there was no room; 0: it has not run, or there was.
-    pub wanted: usize,
     pub _bytes: Option<Kept>,
 }
 
@@ -92,7 +90,7 @@ pub(crate) struct Ran {
 
 impl Job {
     pub fn new(ticket: Ticket, (database, user): (u8, UserId), args: OwnedArgs, deadline: Mono, terms: Terms, bytes: Option<Kept>) -> Job {
-        Job { ticket, user, database, args, deadline, terms, ran: None, reservation: None, wanted: 0, _bytes: bytes }
+        Job { ticket, user, database, args, deadline, terms, ran: None, reservation: None, _bytes: bytes }
     }
 
     pub(crate) fn row(&self) -> Option<&'static CommandSpec> {

@@ -73,7 +73,6 @@ use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_runtime::flow::account::Lease;
-use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::call_id::CallId;
 use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use ringkv_wire::frame::hello_id;
@@ -158,7 +157,7 @@ impl Session {
         deadline: Mono,
         id: Option<CallId>,
         args: &OwnedArgs,
-    ) -> Option<(Receipt, Vec<u8>)> {
+    ) -> Option<output::Output> {
         let number = client.about.borrow().database;
         let mut session = Session::new(redis.clone(), client, find_database(redis, number).await.ok()?);
         session.executor.deadline = Some(deadline);
@@ -177,7 +176,7 @@ impl Session {
             session.handle(again.words.args()).await;
         }
         session.deliver_published().await;
-        Some((session.executor.output.needed, session.executor.output.bytes))
+        Some(session.executor.output)
     }
 
     /// Runs the transaction of a native call. Only the reply to EXEC stays in the output.

@@ -137,6 +137,11 @@ impl Conn {
         Conn::with_stage(admit, None, Stage::JobReply)
     }
 
+    /// Stands for the connection of a native call while that runs in a session.
+    pub fn of_call(admit: &Rc<Admit>) -> Conn {
+        Conn::with_stage(admit, None, Stage::Call)
+    }
+
     fn with_stage(admit: &Rc<Admit>, outlet: Option<(Io, Socket)>, stage: Stage) -> Conn {
         let replies = admit.account.holder(stage);
         admit.conns.update(|count| count + 1);
@@ -396,6 +401,7 @@ impl Conn {
         match stage {
             _ if self.closed.get() => 0,
             Stage::Request if is_mute => weight(&self.input),
+            Stage::Call if is_deaf && self.is_client.get() && self.answers.has_waiters() => self.admit.account.cap(stage),
             Stage::Reply if is_deaf => weight(&self.output),
             Stage::Message if is_deaf => self.shared_bytes(),
             _ => 0,

@@ -88,6 +88,7 @@ pub fn verdicts(account: &Account, conns: &[&Conn], now: Mono) -> Vec<Option<Cut
     let lacks_output = account.is_contended(Stage::Reply) || account.is_contended(Stage::Message);
     for (stage, is_short, why) in [
         (Stage::Request, account.is_contended(Stage::Request), Cut::NotSending),
+        (Stage::Call, account.is_contended(Stage::Call), Cut::NotReading),
         (Stage::Reply, lacks_output, Cut::NotReading),
         (Stage::Message, lacks_output, Cut::NotReading),
     ] {

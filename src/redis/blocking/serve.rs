@@ -24,7 +24,7 @@ use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::{Portion, Step, Work};
 use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, is_nothing, storage_error};
 use ringkv_keyspace::view::Guard;
-use ringkv_runtime::flow::account::Lease;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::Cell;
@@ -400,7 +400,8 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
 
 /// Whether the client's core can take a reply. That of a reader can be dropped there.
 fn has_room(waiter: &Waiter, bytes: usize) -> bool {
-    !waiter.takes || bytes <= waiter.client.allowance()
+    let replies = &waiter.client.conn.replies;
+    !waiter.takes || bytes <= waiter.client.allowance() && !(replies.stage == Stage::Call && replies.is_stage_full())
 }
 
 /// The command needs a key of another partition or room for its reply, or its offer has lapsed. Its session runs it again.

@@ -310,7 +310,7 @@ impl Lane {
 
     /// A job that has blocked gets a long reply only while this is false.
     pub(super) fn is_congested(&self) -> bool {
-        self.account.spare(Stage::Reply) == 0
+        self.account.spare(Stage::Reply) == 0 || self.account.is_full(Stage::Call)
     }
 
     fn tell_congestion(&self) {

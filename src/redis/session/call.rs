@@ -11,6 +11,8 @@
 
 use super::Session;
 use super::forward::RETURNED;
+use super::gate::NO_ROOM_IN_TIME;
+use super::output::Output;
 use crate::Redis;
 use crate::calls::commands::{connection_error, is_transaction};
 use crate::calls::replicas::TOO_FEW_REPLICAS;
@@ -44,6 +46,7 @@ use ringkv_wire::native::{Form, encode_request};
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Answer;
 use ringkv_wire::resp::{Args, OwnedArgs};
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -203,9 +206,15 @@ fn run_at_once(redis: &Rc<Redis>, number: u8, job: &mut Job) {
     }
     let mut out = Vec::new();
     let mut answer = Answer { out: &mut out, is_resp3: true };
-    if let Ok(receipt) = database.run([Step { run, args }].into_iter(), &Attempt::new(database), &mut answer) {
+    let lease = RefCell::new(None);
+    let has_room = |bytes| {
+        lease.replace(redis.common.admit.account.holder(Stage::Call).try_reserve(bytes));
+        lease.borrow().is_some()
+    };
+    if let Ok(receipt) = database.run_if(&has_room, [Step { run, args }].into_iter(), &Attempt::new(database), &mut answer) {
         redis.figures.add(Count::Commands, 1);
         job.ran(receipt, &out);
+        job.reservation = lease.take();
     }
 }
 
@@ -239,9 +248,6 @@ async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job, has_ended: &dyn F
         job.ran(Receipt::FULFILLED, format!("-{error}\r\n").as_bytes());
         return show(redis, job).await;
     }
-    if !room_for_answer(redis, &mut job).await {
-        return;
-    }
     if has_ended() && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
         return redis.common.fail(&job.ticket, ErrorCode::Stopped, GONE);
     }
@@ -269,9 +275,16 @@ async fn run_and_answer(redis: Rc<Redis>, client: Rc<Client>, mut job: Job) {
     if let Some(watcher) = redis.first_watcher().filter(|_| !matches!(how, Some(How::Own(Server::Shutdown)))) {
         within(&common.io, job.deadline, watcher.find_any()).await;
     }
-    let Some((receipt, answer)) = Session::run_call(&redis, client.clone(), job.deadline, job.terms.id, &job.args).await else {
+    let Some(Output { needed: receipt, bytes: answer, reservations, .. }) =
+        Session::run_call(&redis, client.clone(), job.deadline, job.terms.id, &job.args).await
+    else {
         return common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
     };
+    // It will wait for `Stage::Reply`, so it may keep only a lease of an earlier stage.
+    job.reservation = reservations.into_iter().find(|lease| lease.holder().stage == Stage::Call);
+    if answer.strip_prefix(b"-").is_some_and(|error| error.starts_with(NO_ROOM_IN_TIME.as_bytes())) {
+        return common.fail(&job.ticket, ErrorCode::Overloaded, NO_ROOM);
+    }
     if let Some(lanes) = &redis.lanes {
         let error = String::from_utf8_lossy(answer.strip_prefix(b"-").unwrap_or_default().trim_ascii_end());
         match &answer[..] {
@@ -293,6 +306,7 @@ async fn run_and_answer(redis: Rc<Redis>, client: Rc<Client>, mut job: Job) {
         }
     }
     job.ran(receipt, &answer);
+    drop(answer);
     show(&redis, job).await;
 }
 
@@ -303,7 +317,10 @@ pub fn run_apart<'a>(
     until: Mono,
     args: &'a OwnedArgs,
 ) -> Boxed<'a, Option<(Receipt, Vec<u8>)>> {
-    Box::pin(async move { Session::run_call(redis, client_of_call(redis, database, user), until, None, args).await })
+    Box::pin(async move {
+        let output = Session::run_call(redis, client_of_call(redis, database, user), until, None, args).await?;
+        Some((output.needed, output.bytes))
+    })
 }
 
 /// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
@@ -315,32 +332,14 @@ fn client_of_call(redis: &Redis, database: u8, user: UserId) -> Rc<Client> {
         database,
         ..About::new(0, SocketAddr::from(([0, 0, 0, 0], 0)), redis.common.io.now())
     };
-    Rc::new(Client::new(about, Rc::new(Conn::new(&redis.common.admit, None)), &redis.clients))
+    Rc::new(Client::new(about, Rc::new(Conn::of_call(&redis.common.admit)), &redis.clients))
 }
 
-/// Counts an answer that has to wait. Where there is no room for it, a read takes none, and is done again when there is.
+/// Counts an answer that has to wait. A large one has had its room since before its commit.
 fn keep_answer(redis: &Redis, job: &mut Job) {
-    let Some(bytes) = job.ran.as_ref().map(|ran| ran.frames.len()) else { return };
-    if job.reservation.is_none() {
-        job.reservation = redis.common.admit.account.holder(Stage::Call).try_reserve(bytes);
+    if let Some(ran) = job.ran.as_ref().filter(|_| job.reservation.is_none()) {
+        job.reservation = Some(redis.common.admit.account.charge(Stage::Call, ran.frames.len()));
     }
-    if job.reservation.is_none() && job.stamp().is_none() {
-        (job.ran, job.wanted) = (None, bytes);
-    } else if job.reservation.is_none() {
-        job.reservation = Some(redis.common.admit.account.charge(Stage::Call, bytes));
-    }
-}
-
-/// Waits for the room that an answer lacked. False: there was none in time, and the client was told.
-async fn room_for_answer(redis: &Redis, job: &mut Job) -> bool {
-    if job.wanted > 0 && job.reservation.is_none() {
-        job.reservation = within(&redis.common.io, job.deadline, redis.common.admit.account.reserve(Stage::Call, job.wanted)).await;
-        if job.reservation.is_none() {
-            redis.common.fail(&job.ticket, ErrorCode::Overloaded, NO_ROOM);
-            return false;
-        }
-    }
-    true
 }
 
 /// Answers a call that has run, when the log has what the answer depends on and the client's connection has room.
@@ -349,15 +348,6 @@ async fn show(redis: &Rc<Redis>, mut job: Job) {
         return;
     }
     keep_answer(redis, &mut job);
-    if job.ran.is_none() {
-        if !room_for_answer(redis, &mut job).await {
-            return;
-        }
-        let Some((receipt, answer)) = run_apart(redis, (job.database, job.user), job.deadline, &job.args).await else {
-            return redis.common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
-        };
-        job.ran(receipt, &answer);
-    }
     let Some(Ran { receipt, frames }) = job.ran.take() else { return };
     let give_up = |code: ErrorCode, why: &str| match job.stamp() {
         Some(version) => redis.common.unknown(&job.ticket, version, why),

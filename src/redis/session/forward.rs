@@ -4,7 +4,7 @@
 use super::Session;
 use super::blocking::FOREVER;
 use super::executor::CommandRunner;
-use super::gate::{GROWTH, allowance};
+use super::gate::{GROWTH, NO_ROOM_IN_TIME, allowance};
 use super::output::End;
 use super::replica_port::reword_refusals;
 use crate::blocking::wait::can_go_back;
@@ -301,12 +301,11 @@ impl Session {
         }
         let way_back = if matches!(row.how, How::Wait(..) | How::WaitIf(_)) { WAY_BACK } else { Duration::ZERO };
         let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(way_back));
+        let no_room = || Unanswered::Refused(NO_ROOM_IN_TIME.to_owned());
         for _ in 0..RETURNS_MAX {
             let group = job.pinned_group().or(wished.take()).unwrap_or_else(|| self.redis.group_for(&job.commands));
-            if self.executor.deadline.is_none() {
-                let covered = reserved.as_ref().map(|lease| GROWTH * lease.bytes());
-                Rc::make_mut(job).commands.allowance = allowance(&self.redis.common.admit, job.may_repeat()).max(covered);
-            }
+            let covered = reserved.as_ref().map(|lease| GROWTH * lease.bytes());
+            Rc::make_mut(job).commands.allowance = allowance(&self.redis.common.admit, job.may_repeat()).max(covered);
             let sent = lanes.send(group, job.clone());
             self.client.conn.begin_request();
             let outcome = within(&io, until, self.attend(row, group, &sent, &mut reserved)).await;
@@ -314,7 +313,7 @@ impl Session {
             match outcome {
                 Some(Ok(Answered { replies: Replies { ends, wanted: wanted @ 1.., .. }, .. })) if ends.is_empty() => {
                     drop(reserved);
-                    reserved = Some(Box::pin(self.executor.output.reserve(wanted)).await.ok_or(Unanswered::Unknown)?);
+                    reserved = Some(Box::pin(self.executor.reserve(wanted)).await.ok_or_else(no_room)?);
                     wished = Some(group);
                 }
                 Some(Ok(answered)) if answered.replies.ends.is_empty() => {
@@ -323,13 +322,13 @@ impl Session {
                     }
                     io.sleep(RETURN_PAUSE).await;
                 }
-                Some(Ok(answered)) if self.executor.deadline.is_none() => {
+                Some(Ok(answered)) => {
                     let bytes = answered.replies.bytes.len();
                     if self.executor.output.settle(bytes, reserved.take(), || job.may_repeat()) {
                         return Ok(answered);
                     }
                     drop(self.executor.take_answered(answered));
-                    reserved = Some(Box::pin(self.executor.output.reserve(bytes)).await.ok_or(Unanswered::Unknown)?);
+                    reserved = Some(Box::pin(self.executor.reserve(bytes)).await.ok_or_else(no_room)?);
                     wished = Some(group);
                 }
                 Some(outcome) => return outcome,

@@ -4,9 +4,11 @@
 //! its leader and at its client's core, so it carries an *allowance*. The leader gives a command with a longer reply back, and the
 //! client's session sends it again when it has reserved the room.
 
+use super::blocking::FOREVER;
 use super::executor::{CommandRunner, SessionError};
 use crate::client::Client;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
+use ringkv_io::within;
 use ringkv_keyspace::run::free_reply_bytes;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::admit::Admit;
@@ -17,6 +19,7 @@ use std::rc::Rc;
 pub const GROWTH: usize = 2;
 /// The reply of a read can be dropped when it arrives. So it may take 1 / this of all memory for replies.
 const READ_PART: usize = 8;
+pub(super) const NO_ROOM_IN_TIME: &str = "TRYAGAIN there was no memory for the reply in time";
 
 /// The longest reply that a job may get without a reservation.
 #[inline]
@@ -69,24 +72,30 @@ impl Client {
 }
 
 impl CommandRunner {
-    /// The holder of a database's lock must not wait for other clients to free memory. A native call pays for its reply itself.
+    /// The holder of a database's lock must not wait for other clients to free memory.
     #[inline]
     pub(super) fn gate(&self, is_alone: bool) -> Gate {
-        if is_alone || self.deadline.is_some() && self.client.job.is_none() { Gate::default() } else { Gate::of(&self.client) }
+        if is_alone { Gate::default() } else { Gate::of(&self.client) }
     }
 
     /// Waits until the gate admits a reply that it has refused.
     ///
     /// # Errors
-    /// The client has gone, or the job goes back to its sender.
+    /// See `reserve`. Or the job goes back to its sender.
     pub(super) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
         gate.lease.take();
         if gate.exceeds_allowance.get() {
             return Err(SessionError::NoRoom(bytes));
         }
-        let lease = self.output.reserve(bytes).await.ok_or_else(|| SessionError::Refused("ERR the client has gone".into()))?;
+        let lease = self.reserve(bytes).await.ok_or_else(|| SessionError::Refused(NO_ROOM_IN_TIME.into()))?;
         gate.lease.replace(Some(lease));
         Ok(())
+    }
+
+    /// Waits for room for a reply. None: the client has gone, or the deadline of its native call has passed.
+    pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
+        let until = self.deadline.filter(|_| self.client.job.is_none()).unwrap_or(FOREVER);
+        within(&self.redis.common.io, until, self.output.reserve(bytes)).await?
     }
 
     /// Hands the room to the output, which has the reply of `bytes` by now.

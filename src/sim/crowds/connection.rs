@@ -10,7 +10,7 @@ use ringkv_io::sim::{MachineId, World};
 use ringkv_io::{Io, Socket, SocketAddr};
 use ringkv_wire::call::AnswerEnds;
 use ringkv_wire::command::{
-    CORE_ANY, Command, Condition, ErrorCode, Hello, HelloWants, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Put, Reply, WriteOptions,
+    CORE_ANY, Call, Command, Condition, ErrorCode, Hello, HelloWants, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Put, Reply, WriteOptions,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -39,6 +39,7 @@ pub(super) enum Port {
 /// A request at the native port, with its key and the value that it writes or must read.
 enum Native {
     Hello,
+    Call(String),
     Put(String, Value),
     Get(String, Value),
 }
@@ -97,6 +98,7 @@ impl Connection {
         let command = match &request {
             Native::Hello => Command::Hello(Hello { version_min, version_max, core: CORE_ANY, credential: b"", client_name: "", wants }),
             Native::Put(key, value) => Command::Put(Put { key: key.as_bytes(), value, ttl_ms: 0, condition, write }),
+            Native::Call(line) => Command::Call(Call { database: 0, words: Vec::from_iter(line.split(' ').map(str::as_bytes)).into() }),
             Native::Get(key, _) => Command::Get { key: key.as_bytes() },
         };
         let now = self.io.now();
@@ -116,6 +118,11 @@ impl Connection {
     /// Queues a Redis command. `value` is its last argument.
     pub(super) fn command(&mut self, line: &str, value: Option<&[u8]>, reply: &str) {
         self.queue(&encoded(&[line.split(' ').map(str::as_bytes).chain(value).collect()]), reply);
+    }
+
+    /// Queues a Redis command at the native port. Any reply will do.
+    pub(super) fn call(&mut self, line: String) {
+        self.submit(Native::Call(line));
     }
 
     pub(super) fn expect(&mut self, text: &str) {
@@ -241,6 +248,7 @@ impl Connection {
             match (event.outcome, request) {
                 (Ok(Reply::Value(got)), Native::Get(_, wanted)) if *got.value == *wanted => self.retries = 0,
                 (Ok(Reply::Done { .. }), Native::Put(..)) | (Ok(Reply::HelloOk(_)), Native::Hello) => self.retries = 0,
+                (Ok(Reply::Called(_)), Native::Call(_)) => self.retries = 0,
                 (Err(error), request) if is_refusal(&error) => self.refused.push(request),
                 (other, _) => checked = Err(format!("got {:.200}", format!("{other:?}"))),
             }

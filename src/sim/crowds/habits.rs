@@ -318,12 +318,21 @@ impl Client {
     async fn taker(&mut self, burst: Duration) -> Checked {
         let (mut connection, crowd, name) = (self.connect().await?, self.crowd.clone(), self.name.clone());
         self.io.sleep(burst).await;
-        match self.prng.below(5) {
+        let script = format!("eval redis.call('incr',KEYS[2])return(redis.call('get',KEYS[1])) 2 blob {name}");
+        match self.prng.below(7) {
+            5 | 6 => {
+                let mut native = Connection::open(&self.io, self.node, Port::Native).await?;
+                native.call(script);
+                native.send(usize::MAX).await?;
+                self.io.sleep(PROMPT).await;
+                self.exchange(&mut native, crowd.patience, "a native call with a large reply").await?;
+                return self.fetch(&mut connection, &name, &Value::from(*b"1"), PROMPT).await;
+            }
             0 => {
                 connection.command(&format!("incr {name}"), None, ":1\r\n");
                 connection.command("getex blob", None, "");
             }
-            1 => connection.command(&format!("eval redis.call('incr',KEYS[2])return(redis.call('get',KEYS[1])) 2 blob {name}"), None, ""),
+            1 => connection.command(&script, None, ""),
             2 => {
                 connection.command(&format!("incr {name}"), None, ":1\r\n");
                 connection.command(&format!("blpop {name}:jobs 0"), None, &format!("*2\r\n${}\r\n{name}:jobs\r\n", name.len() + 5));
