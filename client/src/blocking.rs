@@ -3,7 +3,7 @@
 pub(crate) mod driver;
 mod pipeline;
 mod scan;
-mod socket;
+pub(crate) mod socket;
 
 use super::answer::{Answer, ClientError, KeyInfo, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
 use super::convert::FromData;

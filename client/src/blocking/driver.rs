@@ -21,6 +21,8 @@ use std::time::{Duration, Instant, SystemTime};
 /// Sockets that were not polled for this long are read before a request. A write on a closed connection would be `Unknown`.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(10);
 const DIALED: Token = Token(0);
+/// Reads of one socket in a turn, so that a long answer does not keep the others waiting.
+const READS_MAX: usize = 4;
 const EVENTS_MAX: usize = 1024;
 
 type Dialed = (LinkId, io::Result<Socket>);
@@ -128,7 +130,7 @@ impl Driver {
                 Action::Close(link) => drop(self.sockets.remove(&link)),
                 Action::Send(link) => {
                     let is_awaited = is_single && self.router.is_only_awaited(link);
-                    if self.send(link, is_awaited) && is_awaited {
+                    if self.send(link, is_single) && is_awaited {
                         awaited = Some(link);
                     }
                 }
@@ -141,7 +143,7 @@ impl Driver {
         let (config, results, waker) = (self.config.clone(), self.dialed.0.clone(), self.waker.clone());
         let connect = move || {
             // The client may be gone by now.
-            _ = results.send((link, socket::connect(&address, &config)));
+            _ = results.send((link, socket::connect(link, &address, &config)));
             _ = waker.wake();
         };
         self.sockets.insert(link, None);
@@ -158,7 +160,8 @@ impl Driver {
     /// Returns whether all output has left.
     fn send(&mut self, link: LinkId, may_block: bool) -> bool {
         let Some(Some(socket)) = self.sockets.get_mut(&link) else { return false };
-        socket.send(&mut self.router, link, may_block).unwrap_or_else(|error| {
+        let sent = socket.send(&mut self.router, link, may_block);
+        sent.and_then(|is_all| socket.set_stuck(self.poll.registry(), link, !is_all).map(|()| is_all)).unwrap_or_else(|error| {
             self.lose(link, &error);
             false
         })
@@ -171,7 +174,8 @@ impl Driver {
             Ok(None) => return false,
             Ok(Some(bytes)) => {
                 self.router.receive(self.now(), link, &self.buffer[..bytes]);
-                if may_block && bytes == self.buffer.len() {
+                // With TLS, a full read gives fewer bytes than the buffer holds.
+                if may_block && bytes >= self.buffer.len() / 2 {
                     self.readable.push(link);
                 }
             }
@@ -192,25 +196,33 @@ impl Driver {
             return self.polled_at = self.now();
         }
         self.polled_at = self.now();
-        let mut links = std::mem::take(&mut self.readable);
-        links.extend(self.events.iter().map(|event| LinkId(event.token().0)));
+        let mut links: Vec<_> = self.readable.drain(..).map(|link| (link, false)).collect();
+        links.extend(self.events.iter().map(|event| (LinkId(event.token().0), event.is_readable() && !event.is_read_closed())));
         links.sort_unstable();
-        links.dedup();
+        links.dedup_by_key(|(link, _)| *link);
         while let Ok((link, socket)) = self.dialed.1.try_recv() {
             let Some(entry) = self.sockets.get_mut(&link) else { continue };
             match socket.and_then(|socket| socket.register(self.poll.registry(), link)) {
                 Ok(socket) => *entry = Some(socket),
                 Err(error) => self.lose(link, &error),
             }
-            links.push(link);
+            self.send(link, false);
         }
-        links.retain(|link| {
-            // A long answer does not keep the other connections waiting.
-            let has_more = (0..4).all(|_| self.read(*link, false));
-            self.send(*link, false);
-            has_more
-        });
-        self.readable = links;
+        links.into_iter().for_each(|(link, has_bytes)| self.serve(link, has_bytes));
         self.router.handle_timeout(self.polled_at);
+    }
+
+    /// `has_bytes`: a read returns at once, so the socket can stay in its mode.
+    fn serve(&mut self, link: LinkId, has_bytes: bool) {
+        let Some(Some(socket)) = self.sockets.get(&link) else { return };
+        let is_stuck = socket.is_stuck;
+        if has_bytes && socket.is_blocking {
+            self.read(link, true);
+        } else if (0..READS_MAX).all(|_| self.read(link, false)) {
+            self.readable.push(link);
+        }
+        if is_stuck {
+            self.send(link, false);
+        }
     }
 }

@@ -17,8 +17,6 @@ use std::time::Duration;
 /// The time between two requests for routes: when they seem stale, and otherwise.
 const REFRESH_MIN: Duration = Duration::from_millis(100);
 const REFRESH_MAX: Duration = Duration::from_secs(5);
-/// A slower answer says too little about the node's clock.
-const CLOCK_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// Whether an error of Redis is about the state of a node, and not a result of the command.
 fn is_refusal(text: &str) -> bool {
@@ -40,7 +38,7 @@ impl Router {
     pub(super) fn take_bytes(&mut self, id: LinkId, bytes: &[u8]) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let Some(mut reader) = link.reader.take() else { return };
-        (link.heard_at, link.pinged_at, link.is_silent) = (self.now, None, false);
+        (link.heard_at, link.owed_since, link.pinged_at, link.is_silent) = (self.now, None, None, false);
         if link.dial.is_none() {
             let node = link.seat.node;
             self.mark_up(node);
@@ -154,6 +152,7 @@ impl Router {
     fn note_route(&mut self, ticket: Ticket, seat: Seat, was_forwarded: bool) {
         let operation = &self.operations[&ticket];
         let (is_hop, is_stale) = match operation.target {
+            _ if operation.direct == Some(seat) => (false, false),
             Target::Vnode { .. } => (!self.topology.seats(operation.target).contains(&seat), false),
             Target::Leader(_) => (false, self.topology.seats(operation.target).first() != Some(&seat)),
             _ => (false, false),
@@ -210,6 +209,7 @@ impl Router {
         let is_transient = is_unknown || is_overload || error.is_harmless() || is_movable && is_local(&error);
         let is_safe = operation.is_repeatable() || !operation.is_in_doubt;
         let may_retry = is_transient && is_safe && operation.retries < retries_max && now < operation.give_up_at;
+        operation.is_spent = !may_retry;
         let operation = &self.operations[&ticket];
         let has_hope = operation.flights.iter().any(|(link, _)| !self.is_link_down(*link) || !may_retry && operation.writes());
         if has_hope || operation.wait != Wait::Answer {
@@ -308,12 +308,7 @@ impl Router {
         if owner == Owner::Commands {
             self.topology.commands = outcome.and_then(Answer::to::<Vec<u8>>).ok().and_then(|table| Commands::decode(&table).ok());
         } else if let Ok((wall_ms, table)) = outcome.and_then(Answer::to::<(u64, Option<Vec<u8>>)>) {
-            let asked_at = self.topology.refresh.asked_at.unwrap_or(self.now);
-            if self.now.since(asked_at) < CLOCK_DELAY_MAX {
-                self.call_ids.clock = Some((wall_ms, asked_at));
-            } else if self.status.is_none() {
-                self.call_ids.clock = Some((wall_ms, self.now));
-            }
+            self.call_ids.note_clock(wall_ms, self.topology.refresh.asked_at.unwrap_or(self.now), self.now);
             if let Some((Ok(routes), digest)) = table.map(|table| (Routes::decode(&table), routes::digest(&table))) {
                 event!(debug, epoch = routes.epoch, "new routes");
                 self.topology.take_routes(routes, digest);

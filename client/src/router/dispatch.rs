@@ -27,7 +27,22 @@ impl Router {
         }
     }
 
+    /// The usual case: nothing has failed, and the first seat is connected and healthy.
+    fn choose_first(&mut self, ticket: Ticket) -> Option<LinkId> {
+        let operation =
+            self.operations.get_mut(&ticket).filter(|it| it.failed_nodes.is_empty() && it.flights.is_empty() && !it.is_in_doubt)?;
+        let seat = self.topology.first_seat(operation.target)?;
+        let node = self.topology.nodes.get(&seat.node).filter(|node| !node.health.is_down && !node.is_suspect(self.now))?;
+        let id = node.links[usize::from(seat.core)]?;
+        self.links.get(&id).filter(|link| link.dial.is_none() && link.pinged_at.is_none() && !operation.needs_new_node())?;
+        operation.direct = Some(seat);
+        Some(id)
+    }
+
     pub(super) fn choose_or_park(&mut self, ticket: Ticket) -> Option<LinkId> {
+        if let Some(link) = self.choose_first(ticket) {
+            return Some(link);
+        }
         let link = if self.topology.is_cluster { self.choose_in_cluster(ticket) } else { self.choose_core(ticket) };
         if link.is_none() {
             self.set_wait(ticket, Wait::Connection);
@@ -75,7 +90,7 @@ impl Router {
         let is_suspect = |seat: &Seat| {
             let node = &self.topology.nodes[&seat.node];
             let is_pinged = node.links[usize::from(seat.core)].is_some_and(|id| self.links[&id].pinged_at.is_some());
-            node.is_reported_dead || node.health.is_avoided(self.now) || is_pinged
+            node.is_suspect(self.now) || is_pinged
         };
         let fixed = usize::from(matches!(target, Target::Leader(_)));
         if seats.get(fixed).is_some_and(is_suspect) {

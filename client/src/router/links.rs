@@ -91,6 +91,8 @@ pub(super) struct Link {
     /// Operations that wait for room.
     pub queue: VecDeque<Ticket>,
     pub heard_at: Mono,
+    /// A request from then has expired, and nothing has come since.
+    pub owed_since: Option<Mono>,
     /// A ping was sent then, and nothing has come since.
     pub pinged_at: Option<Mono>,
     /// That ping is overdue.
@@ -119,7 +121,7 @@ impl Link {
 #[derive(Default)]
 pub(super) struct Seeds {
     /// The seed that answered last, or the next one to dial.
-    current: usize,
+    pub current: usize,
     dial_at: Mono,
     /// The failures of each seed since one has answered.
     failures: Map<usize, u32>,
@@ -155,6 +157,7 @@ impl Router {
             flights: Map::default(),
             queue: VecDeque::new(),
             heard_at: now,
+            owed_since: None,
             pinged_at: None,
             is_silent: false,
             uploaded_at: now,
@@ -369,9 +372,6 @@ impl Router {
         event!(debug, node = link.seat.node, core = link.seat.core, %error, "connection closed");
         if let Some(dial) = link.dial {
             return self.dial_failed(link.seat, dial, error);
-        }
-        if error == gone(super::timers::SILENT) {
-            self.seeds.current += 1;
         }
         let mut flights: Vec<_> = link.flights.into_iter().collect();
         flights.sort_unstable_by_key(|(request, _)| *request);

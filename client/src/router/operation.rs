@@ -3,7 +3,7 @@
 //! A request that certainly did nothing can always be sent again. A write that may have arrived is sent again only with a `Guard`, which
 //! makes all its copies count as one.
 
-use super::topology::{Target, Topology, slot_of};
+use super::topology::{Seat, Target, Topology, slot_of};
 use super::{LinkId, NEVER, Options, Router, Ticket, after};
 use crate::answer::ClientError;
 use crate::core::{check_size, deadline_ms, version_of};
@@ -60,6 +60,8 @@ pub(super) enum Wait {
 pub(super) struct Operation {
     pub owner: Owner,
     pub target: Target,
+    /// The first seat of the target, if a try went there.
+    pub direct: Option<Seat>,
     pub guard: Guard,
     pub frame: Vec<u8>,
     /// The request for the write's version, until it is answered.
@@ -71,6 +73,8 @@ pub(super) struct Operation {
     pub flights: ArrayVec<(LinkId, u64), FLIGHTS_MAX>,
     pub failed_nodes: Vec<u64>,
     pub retries: u32,
+    /// It gets no further try, and only waits for the open ones.
+    pub is_spent: bool,
     pub error: Option<ClientError>,
     /// A try that has ended may have written.
     pub is_in_doubt: bool,
@@ -199,8 +203,8 @@ pub(super) struct CallIds {
     next_slot: u128,
     free_slots: Vec<u128>,
     sequence: u64,
-    /// A node's wall clock in milliseconds, and when it was asked.
-    pub clock: Option<(u64, Mono)>,
+    /// The cluster's wall clock in milliseconds, at a time of the driver.
+    clock: Option<(u64, Mono)>,
 }
 
 impl CallIds {
@@ -214,14 +218,23 @@ impl CallIds {
         }
     }
 
+    fn wall_ms(&self, now: Mono) -> Option<u64> {
+        self.clock.map(|(wall_ms, at)| wall_ms.saturating_add(ms(now.since(at))))
+    }
+
+    /// A node has read its clock between `asked_at` and `now`. That can be long, so the estimate moves only as far as it must.
+    pub(super) fn note_clock(&mut self, wall_ms: u64, asked_at: Mono, now: Mono) {
+        self.clock = Some((self.wall_ms(now).unwrap_or(0).clamp(wall_ms, wall_ms.saturating_add(ms(now.since(asked_at)))), now));
+    }
+
     pub(super) fn draw(&mut self, partition: u16, now: Mono) -> Option<CallId> {
-        let (wall_ms, at) = self.clock?;
+        let issued_ms = self.wall_ms(now)?;
         let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.next_slot = self.next_slot.wrapping_add(1);
             self.next_slot
         });
         self.sequence += 1;
-        Some(CallId { slot, sequence: self.sequence, partition, issued_ms: wall_ms.saturating_add(ms(now.since(at))) })
+        Some(CallId { slot, sequence: self.sequence, partition, issued_ms })
     }
 
     pub(super) fn release(&mut self, guard: &mut Guard) {
@@ -358,6 +371,7 @@ impl Router {
         Operation {
             owner,
             target,
+            direct: None,
             guard,
             frame: self.frame_of(&request),
             stamp: if guard == Guard::Version(None) && kind.is_some() { self.stamp_for(&request) } else { None },
@@ -367,6 +381,7 @@ impl Router {
             flights: ArrayVec::new(),
             failed_nodes: Vec::new(),
             retries: 0,
+            is_spent: false,
             error: None,
             is_in_doubt: false,
             was_sent: false,
@@ -395,6 +410,7 @@ impl Router {
         match &write.command {
             Command::Put(put) if put.condition == Condition::Always => words.push(put.key),
             Command::Delete(delete) if delete.condition == Condition::Always => words.push(delete.key),
+            Command::Expire { key, .. } | Command::Persist { key, .. } => words.push(key),
             Command::MultiPut(multi) => words.extend(multi.items.iter().map(|item| item.key)),
             _ => return None,
         }

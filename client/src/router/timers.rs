@@ -13,7 +13,6 @@ use crate::answer::ClientError;
 use crate::request::gone;
 use std::time::Duration;
 
-pub(super) const SILENT: &str = "the server is silent";
 /// The least time between sweeps, and what each open operation adds to it.
 const SWEEP_GAP: Duration = Duration::from_millis(1);
 const SWEEP_GAP_EACH: Duration = Duration::from_nanos(250);
@@ -110,7 +109,8 @@ impl Router {
             }
         }
         if is_dead {
-            self.close(id, gone(SILENT));
+            self.seeds.current += 1;
+            self.close(id, gone("the server is silent"));
         }
         self.drain_queue(id);
         self.close_if_spent(id);
@@ -135,16 +135,15 @@ impl Router {
 
     /// Gives up a try. Returns whether the connection should be closed.
     fn expire(&mut self, id: LinkId, request: u64) -> bool {
-        let Some(flight) = self.link(id).flights.remove(&request) else { return false };
-        let link = &self.links[&id];
-        let (node, is_idle) = (link.seat.node, link.flights.is_empty());
-        let is_quiet = self.now.since(link.heard_at) >= self.config.request_timeout;
-        let is_dead =
-            is_quiet && (link.is_silent || self.now.since(flight.sent_at) >= self.config.request_timeout || !self.topology.is_cluster);
-        let Some(ticket) = self.land(id, request, &flight) else { return is_dead && is_idle };
-        // Its bytes may still leave.
-        self.unanswered(ticket, node, true, ClientError::TimedOut);
-        is_dead
+        let link = self.link(id);
+        let Some(flight) = link.flights.remove(&request) else { return false };
+        let (node, owed_since) = (link.seat.node, link.owed_since.unwrap_or(NEVER).min(flight.sent_at.max(link.heard_at)));
+        link.owed_since = Some(owed_since);
+        if let Some(ticket) = self.land(id, request, &flight) {
+            // Its bytes may still leave.
+            self.unanswered(ticket, node, true, ClientError::TimedOut);
+        }
+        self.now.since(owed_since) >= self.config.request_timeout
     }
 
     fn check_late(&mut self, id: LinkId, request: u64) {
@@ -171,7 +170,7 @@ impl Router {
 
     fn hedge(&mut self, ticket: Ticket, is_quick: bool, age: Duration) {
         let operation = &self.operations[&ticket];
-        let is_allowed = operation.is_repeatable() && (self.config.retries > 0 || !operation.writes());
+        let is_allowed = !operation.is_spent && operation.is_repeatable() && (self.config.retries > 0 || !operation.writes());
         if !is_allowed || operation.wait != Wait::Answer || operation.flights.is_full() || matches!(operation.target, Target::Only(_)) {
             return;
         }

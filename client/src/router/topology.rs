@@ -52,8 +52,14 @@ pub(super) struct Node {
     pub links: Vec<Option<LinkId>>,
     pub health: Health,
     /// The other nodes consider it dead.
-    pub is_reported_dead: bool,
+    is_reported_dead: bool,
     is_near: bool,
+}
+
+impl Node {
+    pub(super) fn is_suspect(&self, now: Mono) -> bool {
+        self.is_reported_dead || self.health.is_avoided(now)
+    }
 }
 
 /// The state of the requests for routes.
@@ -242,6 +248,20 @@ impl Topology {
     fn first_owner(&self, vnode: u32) -> Option<u64> {
         let server = self.server.as_ref()?;
         Some(server.nodes.get(usize::from(*server.owners.get(vnode as usize)?))?.id)
+    }
+
+    /// The first of `seats`, if it is found without the others.
+    pub(super) fn first_seat(&self, target: Target) -> Option<Seat> {
+        match (target, &self.routes) {
+            (Target::Vnode { vnode, is_near: false, .. }, Some(routes)) => {
+                self.routed_seat(*routes.vnodes.get(vnode as usize)?.first()?, vnode)
+            }
+            (Target::Vnode { vnode, .. }, None) => self.seat(self.first_owner(vnode).unwrap_or(self.home), vnode),
+            (Target::Leader(id), Some(routes)) => {
+                routes.partition(id)?.leader.and_then(|seat| self.routed_seat(seat.node, seat.core.into()))
+            }
+            _ => None,
+        }
     }
 
     pub(super) fn seats(&self, target: Target) -> Seats {

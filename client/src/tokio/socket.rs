@@ -1,10 +1,12 @@
 //! The task of one connection: it connects, then moves bytes between its socket and the router.
 
 use super::driver::{Shared, State};
+use crate::blocking::socket::in_turn;
 use crate::request::{CLOSED, ClientConfig};
 use crate::router::LinkId;
 use ::tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use ::tokio::net::TcpStream;
+use ::tokio::net::{TcpStream, lookup_host};
+use ::tokio::time::timeout;
 use ringkv_tls::pipe::Pipe;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
@@ -51,8 +53,14 @@ struct Socket {
     output: Vec<u8>,
 }
 
-async fn connect(address: &str, config: &ClientConfig) -> io::Result<Socket> {
-    let mut stream = TcpStream::connect(address).await.map_err(|error| io::Error::other(format!("{address}: {error}")))?;
+async fn connect(link: LinkId, address: &str, config: &ClientConfig) -> io::Result<Socket> {
+    let mut connected = Err(io::Error::other("the address names no host"));
+    for (target, time) in in_turn(lookup_host(address).await?, link, config.connect_timeout) {
+        if connected.is_err() {
+            connected = timeout(time, TcpStream::connect(target)).await.unwrap_or_else(|late| Err(late.into()));
+        }
+    }
+    let mut stream = connected.map_err(|error| io::Error::other(format!("{address}: {error}")))?;
     stream.set_nodelay(true)?;
     let mut pipe = config.pipe(address)?;
     poll_fn(|context| or_pending(pipe.handshake(&mut Raw(&mut stream, context)))).await?;
@@ -66,7 +74,7 @@ fn watch(state: &mut State, link: LinkId, context: &Context<'_>) -> bool {
 
 /// Runs until the connection fails, or the router closes it.
 pub(super) async fn serve(shared: &Arc<Shared>, link: LinkId, address: &str) -> io::Result<()> {
-    let mut connecting = pin!(connect(address, &shared.config));
+    let mut connecting = pin!(connect(link, address, &shared.config));
     let connected = poll_fn(|context| {
         if shared.update(|state| watch(state, link, context)) { connecting.as_mut().poll(context).map(Some) } else { Poll::Ready(None) }
     });
