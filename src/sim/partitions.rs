@@ -36,6 +36,8 @@ mod pubsub_tests;
 #[cfg(test)]
 mod readonly_tests;
 #[cfg(test)]
+mod router_tests;
+#[cfg(test)]
 mod sharing_tests;
 #[cfg(test)]
 mod sick_tests;

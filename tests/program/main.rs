@@ -6,6 +6,7 @@ mod skip;
 mod backup;
 mod call;
 mod cli;
+mod clients;
 mod cluster;
 mod common;
 mod config;

@@ -1,5 +1,7 @@
 //! Simulated clients of the native protocol.
 
+#[cfg(test)]
+pub(crate) mod routed;
 pub(crate) mod scans;
 pub(crate) mod tellers;
 pub(crate) mod workload;

@@ -75,8 +75,15 @@ impl Directed {
 
     /// Six nodes of one core in three racks. They have gossip, so the cluster's version rises.
     pub(super) fn in_racks() -> Directed {
-        let setup = Setup { seed: 1, cores: Some(1), planted: None, commands: 0, faults: NO_FAULTS };
-        Directed::with_namespace(Directed::start(Run::of_shape(&setup, Shape { founders: Some(6), racks: Some(3) })))
+        Directed::in_racks_with(1, 0)
+    }
+
+    /// The same with more cores, and with machines that can join.
+    pub(super) fn in_racks_with(cores: u16, spares: usize) -> Directed {
+        let setup = Setup { seed: 1, cores: Some(cores), planted: None, commands: 0, faults: NO_FAULTS };
+        let mut run = Run::of_shape(&setup, Shape { founders: Some(6 + spares), racks: Some(3) });
+        run.founding = Topology::found(CLUSTER, VNODES, run.specs[..6].to_vec()).unwrap();
+        Directed::with_namespace(Directed::start(run))
     }
 
     fn with_namespace(mut run: Run) -> Directed {
