@@ -29,10 +29,21 @@ lint() {
     if_installed mypy
 }
 
+# Checks examples in a crate outside the workspace. It has only the dependencies of the Nth such block in the client's README.
+outside() (
+    crate=$(mktemp -d) && trap 'rm -r "$crate"' EXIT
+    mkdir -p "$crate/src/bin" && cp "${@:2}" "$crate/src/bin" && cp Cargo.lock "$crate" || exit
+    printf '[package]\nname = "outside"\nedition = "2021"\n[workspace]\n[profile.dev]\ndebug = false\n' >"$crate/Cargo.toml"
+    awk -v n="$1" '/^```/ { on = /toml/ && ++seen == n; next } on' client/README.md | sed "s|\.\./ringkv|$PWD|" >>"$crate/Cargo.toml"
+    cargo check --quiet --offline --manifest-path "$crate/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}"
+)
+
 api() {
     local client=(cargo check --quiet --locked -p ringkv --no-default-features --features)
     run "${client[@]}" client
     run "${client[@]}" tokio --examples --test api
+    run outside 1 client/examples/{tour,cache,queue}.rs
+    run outside 2 client/examples/*.rs
     run cargo test --quiet --locked --doc
     run cargo package --quiet --workspace --no-verify --allow-dirty
 }
