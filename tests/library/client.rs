@@ -345,7 +345,8 @@ fn a_connection_that_leads_to_another_core_serves_all_the_same() {
 fn keys_of_a_node_whose_connection_is_being_opened_are_asked_of_another() {
     ends(|| {
         let servers = serve_cluster(2);
-        servers[1].1.lock().unwrap().held_core = Some(0);
+        // The second has the odd vnodes, which lie on core 1.
+        servers[1].1.lock().unwrap().held_core = Some(1);
         let opening = ClientConfig { connect_timeout: Duration::from_secs(60), ..patient(&servers[0].0) };
         let mut client = Client::connect(opening).unwrap();
         let keys: Vec<[u8; 4]> = (0..200u32).map(u32::to_le_bytes).collect();
@@ -355,7 +356,7 @@ fn keys_of_a_node_whose_connection_is_being_opened_are_asked_of_another() {
             assert!(pipeline.run().iter().all(Result::is_ok));
         };
         (0..3).for_each(|_| run(&mut client));
-        assert!(servers.iter().any(|(_, shared)| shared.lock().unwrap().misrouted > 0), "another connection stood in");
+        assert!(servers[0].1.lock().unwrap().misrouted > 0, "the first stood in for the second");
         servers[1].1.lock().unwrap().held_core = None;
         assert!(becomes(PATIENCE, || all_arrive_at_once(&mut client, &servers)), "the second is asked as soon as it is connected");
     });
