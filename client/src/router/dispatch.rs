@@ -87,10 +87,13 @@ impl Router {
     /// The seats of a target, with the suspect ones last. A leader stays first, since every other node would ask it.
     fn ranked_seats(&self, target: Target) -> Seats {
         let mut seats = self.topology.seats(target);
+        // If most replicas are slow, the cause is load. The last one must not get it all.
+        let healths = seats.iter().map(|seat| &self.topology.nodes[&seat.node].health);
+        let is_loaded = 2 * healths.filter(|health| !health.is_down && health.is_avoided(self.now)).count() > seats.len();
         let is_suspect = |seat: &Seat| {
             let node = &self.topology.nodes[&seat.node];
             let is_pinged = node.links[usize::from(seat.core)].is_some_and(|id| self.links[&id].pinged_at.is_some());
-            node.is_suspect(self.now) || is_pinged
+            is_pinged || node.is_suspect(self.now) && !is_loaded
         };
         let fixed = usize::from(matches!(target, Target::Leader(_)));
         if seats.get(fixed).is_some_and(is_suspect) {
@@ -117,7 +120,7 @@ impl Router {
                 None => self.dial(seat),
             }
             let dial = self.topology.slot(seat).and_then(|slot| self.links.get(&(*slot)?)?.dial.as_ref());
-            if dial.is_some_and(|dial| is_pinned || dial.is_awaited && self.now.since(started_at) < self.dial_wait()) {
+            if dial.is_some_and(|dial| is_pinned || dial.is_awaited && self.now.since(started_at) < self.silence()) {
                 return None;
             }
         }

@@ -20,8 +20,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 const DIALS_MAX: usize = 64;
-/// Requests wait this long for a new connection of a cluster, and longer on a slow network.
-const DIAL_WAIT_MIN: Duration = Duration::from_millis(30);
 /// The head start of a seed over the next one.
 const SEED_STAGGER: Duration = Duration::from_millis(100);
 /// Further requests wait in the queue, from where they can still go to another node.
@@ -140,10 +138,6 @@ impl Router {
         self.links.get(&id).is_none_or(|link| self.topology.is_down(link.seat.node))
     }
 
-    pub(super) fn dial_wait(&self) -> Duration {
-        DIAL_WAIT_MIN.max(2 * self.pace.late())
-    }
-
     fn open(&mut self, seat: Seat, dial: Dial) -> LinkId {
         self.seeds.last_link += 1;
         self.seeds.open_dials += 1;
@@ -166,7 +160,7 @@ impl Router {
         };
         let hello = self.config.hello(core, self.routing.rack.is_some());
         let flight = link.ask(request, Purpose::Hello, hello, now, self.config.connect_timeout);
-        flight.check_at = now.plus(self.dial_wait()).min(flight.deadline);
+        flight.check_at = after(now, self.silence()).min(flight.deadline);
         self.wake(flight.check_at);
         self.links.insert(id, link);
         id

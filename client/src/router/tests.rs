@@ -115,6 +115,15 @@ fn hedges_stay_within_their_budget() {
 }
 
 #[test]
+fn a_slow_replica_is_avoided_unless_most_are_slow() {
+    let (mut cluster, [first, second, _]) = (warm(true), replicas_of(b"key"));
+    for (slow, chosen) in [(first, second), (second, first)] {
+        cluster.router.topology.nodes.get_mut(&(slow as u64 + 1)).unwrap().health.note_slow(cluster.now);
+        assert_eq!((cluster.ask(GET).0, cluster.log.pop().unwrap().node), (Ok(Answer::Absent), chosen));
+    }
+}
+
+#[test]
 fn a_distant_cluster_is_not_taken_for_a_silent_one() {
     let mut cluster = Cluster::new(true, Routing::default());
     cluster.round_trip = ms(150);

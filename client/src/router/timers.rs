@@ -20,7 +20,7 @@ const SWEEP_GAP_EACH: Duration = Duration::from_nanos(250);
 const LATE_MAX: Duration = Duration::from_millis(250);
 
 impl Router {
-    /// A ping is overdue after this time.
+    /// A ping or a hello is overdue after this time.
     pub(super) fn silence(&self) -> Duration {
         self.routing.failover_after.max(2 * self.pace.late())
     }

@@ -1,7 +1,7 @@
 //! A cluster of real nodes on loopback. A node's index is its id minus one.
 
 use super::{BINARY, Ended, Folder, Node, cpus, eventually, free_ports, with_defaults};
-use ringkv::client::{Client, ClientConfig};
+use ringkv::client::{Client, ClientConfig, Routing};
 use ringkv::wire::command::{Level, LevelsAsked};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -117,11 +117,12 @@ impl Cluster {
         Client::connect(config).expect("a node takes a client in")
     }
 
-    /// A client that is given one node and asks each for what it owns.
+    /// A client that is given one node and asks each for what it owns, however slow it is. A put is one request.
     pub fn client_of_all(&self, at: usize) -> Client {
         let levels = LevelsAsked::both(Level::Quorum);
         let config = ClientConfig { levels, follow_ring: true, announce: true, ..self.node(at).config() };
-        Client::connect(config).expect("the node takes a client in")
+        Client::connect_with(config, Routing::default().with_stamps(false).with_hedging(false).with_failover_after(super::PATIENCE))
+            .expect("the node takes a client in")
     }
 
     pub fn clients(&self, level: Level) -> Vec<Client> {
