@@ -1,11 +1,11 @@
 //! What a thread makes of answers: latencies, errors, and in check mode the verdict on each.
 
-use crate::connection::{Planned, Slots};
 use crate::ledger::{Ledger, Verdict, WriteEnd};
 use crate::plan::OpKind;
 use crate::progress::{Interval, Intervals, TICK_NS, tell};
-use crate::protocol::Answer;
+use crate::protocol::{Answer, WRONG_KIND};
 use crate::report::Tally;
+use crate::slots::{Planned, Slot};
 use crate::value::Values;
 
 /// The error of a request that was not answered by the end.
@@ -46,18 +46,14 @@ impl<'a> Books<'a> {
         Books { tally: Tally::default(), window, values, ledger, last_ns: 0, good_ns: 0, interval: Interval::default(), told: 0 }
     }
 
-    /// Takes the answer to the request `id`, which is in flight; Err: what makes it none. Some: the request was refused and did nothing.
+    /// Takes the answer to a request; Err: what makes it none. True: the request was refused, and trying again may help.
     #[inline]
-    pub fn answer(
-        &mut self,
-        slots: &mut Slots,
-        id: u64,
-        answer: Result<Answer<'_>, &'static str>,
-        (now_ns, ledger_ms): (u64, u32),
-    ) -> Option<Planned> {
-        let slot = slots.get(id).expect("the caller found it");
+    pub fn answer(&mut self, slot: &Slot, answer: Result<Answer<'_>, &'static str>, (now_ns, ledger_ms): (u64, u32)) -> bool {
         let planned = slot.planned;
-        slots.release(id, now_ns);
+        let answer = match (answer, planned.kind) {
+            (Ok(Answer::Done), OpKind::Get) | (Ok(Answer::Value(_) | Answer::Absent), OpKind::Put | OpKind::Del) => Err(WRONG_KIND),
+            _ => answer,
+        };
         self.last_ns = now_ns;
         self.tally.answers += 1;
         let answer = match answer {
@@ -66,13 +62,13 @@ impl<'a> Books<'a> {
                 self.finish_write(planned, slot.write, WriteEnd::Unknown, ledger_ms);
                 self.found(planned.key, Verdict::Wrong("an answer that makes no sense"), now_ns);
                 self.error(planned, now_ns, reason);
-                return None;
+                return false;
             }
         };
         if let Answer::Refused(refusal) = answer {
             self.finish_write(planned, slot.write, refusal.end, ledger_ms);
             self.error(planned, now_ns, refusal.name);
-            return refusal.is_worth_retrying.then_some(planned);
+            return refusal.is_worth_retrying;
         }
         match answer {
             Answer::Done => self.finish_write(planned, slot.write, WriteEnd::Acknowledged, ledger_ms),
@@ -90,7 +86,7 @@ impl<'a> Books<'a> {
             self.tally.ops[planned.kind as usize].latencies.record(latency_ns);
         }
         self.count_good(now_ns);
-        None
+        false
     }
 
     /// An answer came that was no error.
@@ -109,8 +105,8 @@ impl<'a> Books<'a> {
     }
 
     /// A request that will never be answered.
-    pub fn abandon(&mut self, slot: &crate::connection::Slot, why: &str, (now_ns, ledger_ms): (u64, u32)) {
-        self.finish_write(slot.planned, slot.write, WriteEnd::Unknown, ledger_ms);
+    pub fn abandon(&mut self, slot: &Slot, why: &str, end: WriteEnd, (now_ns, ledger_ms): (u64, u32)) {
+        self.finish_write(slot.planned, slot.write, end, ledger_ms);
         self.error(slot.planned, now_ns, why);
     }
 

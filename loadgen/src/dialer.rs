@@ -1,88 +1,88 @@
-//! Brings lost connections back, on a thread of its own: a server that takes a connection and then says nothing holds up no request to
-//! the others.
+//! Opens connections on short-lived threads, so that a silent server holds up no request to the others.
 
-use crate::protocol::handshake::connect_to;
+use crate::protocol::handshake::connect;
 use crate::protocol::{Greeted, Target};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// An address that did not answer is tried again only after this, unless no other one does.
-const SHUNNED: Duration = Duration::from_secs(1);
+/// Further dials wait for one of these threads to end.
+const THREADS_MAX: usize = 256;
 
-/// A connection that is to be made.
-struct Ask {
-    conn: usize,
-    core: u16,
-    /// The address to begin with.
-    first: usize,
+/// The token of a dial, and its result.
+type Dialed = (usize, io::Result<Greeted>);
+
+struct Shared {
+    target: Target,
+    credential: Vec<u8>,
+    results: Sender<Dialed>,
+    bell: UnixStream,
 }
 
-/// What became of it.
-pub struct Told {
-    pub conn: usize,
-    /// `None`: no address answered.
-    pub greeted: Option<Greeted>,
+impl Shared {
+    /// The dialer may be gone by now.
+    fn report(&self, dialed: Dialed) {
+        if self.results.send(dialed).is_ok() {
+            _ = (&self.bell).write(&[0]);
+        }
+    }
 }
 
-/// The thread; it ends when this is dropped.
+/// Its descriptor becomes readable when `take_results` has something.
 pub struct Dialer {
-    ask: SyncSender<Ask>,
-    told: Receiver<Told>,
+    shared: Arc<Shared>,
+    results: Receiver<Dialed>,
+    bell: UnixStream,
+    waiting: VecDeque<(usize, String)>,
+    threads: usize,
 }
 
 impl Dialer {
-    /// For so many connections, each of which may be asked for once at a time. An address has `timeout` to answer.
-    ///
-    /// # Errors
-    /// The system's, where it gives no thread.
-    pub fn start(target: &Target, credential: &[u8], timeout: Duration, conns: usize) -> std::io::Result<Dialer> {
-        let (ask, asked) = sync_channel::<Ask>(conns);
-        let (tell, told) = sync_channel(conns);
-        let (target, credential) = (target.clone(), credential.to_vec());
-        let body = move || {
-            let mut shunned: Vec<Option<Instant>> = vec![None; target.addresses.len()];
-            for Ask { conn, core, first } in asked {
-                let greeted = dial(&target, first, core, &credential, timeout, &mut shunned);
-                if tell.send(Told { conn, greeted }).is_err() {
-                    return;
-                }
+    pub fn new(target: &Target, credential: &[u8]) -> io::Result<Dialer> {
+        let ((sender, results), (ringer, bell)) = (channel(), UnixStream::pair()?);
+        ringer.set_nonblocking(true)?;
+        bell.set_nonblocking(true)?;
+        let shared = Arc::new(Shared { target: target.clone(), credential: credential.to_vec(), results: sender, bell: ringer });
+        Ok(Dialer { shared, results, bell, waiting: VecDeque::new(), threads: 0 })
+    }
+
+    pub fn dial(&mut self, token: usize, address: String) {
+        self.waiting.push_back((token, address));
+        self.start_threads();
+    }
+
+    /// Forgets a dial, unless it has begun.
+    pub fn cancel(&mut self, token: usize) {
+        self.waiting.retain(|(other, _)| *other != token);
+    }
+
+    pub fn take_results(&mut self) -> Vec<Dialed> {
+        _ = self.bell.read(&mut [0; THREADS_MAX]);
+        let results: Vec<Dialed> = self.results.try_iter().collect();
+        self.threads -= results.len();
+        self.start_threads();
+        results
+    }
+
+    fn start_threads(&mut self) {
+        while self.threads < THREADS_MAX
+            && let Some((token, address)) = self.waiting.pop_front()
+        {
+            self.threads += 1;
+            let shared = self.shared.clone();
+            let dial = move || shared.report((token, connect(&shared.target, &address, &shared.credential)));
+            if let Err(error) = std::thread::Builder::new().name("dialer".into()).spawn(dial) {
+                self.shared.report((token, Err(error)));
             }
-        };
-        std::thread::Builder::new().name("dialer".into()).spawn(body)?;
-        Ok(Dialer { ask, told })
-    }
-
-    /// Asks for a connection. False: the thread is gone.
-    pub fn ask(&self, conn: usize, core: u16, first: usize) -> bool {
-        self.ask.try_send(Ask { conn, core, first }).is_ok()
-    }
-
-    /// The next outcome, if there is one by now.
-    pub fn told(&self) -> Option<Told> {
-        self.told.try_recv().ok()
+        }
     }
 }
 
-/// The first address that answers, from `first` on; those that did not lately come last.
-fn dial(
-    target: &Target,
-    first: usize,
-    core: u16,
-    credential: &[u8],
-    timeout: Duration,
-    shunned: &mut [Option<Instant>],
-) -> Option<Greeted> {
-    let count = target.addresses.len();
-    let mut order: Vec<usize> = (0..count).map(|at| (first + at) % count).collect();
-    order.sort_by_key(|at| shunned[*at].is_some_and(|since| since.elapsed() < SHUNNED));
-    for at in order {
-        match connect_to(target, at, Some(core), credential, timeout) {
-            Ok(greeted) => {
-                shunned[at] = None;
-                return Some(greeted);
-            }
-            Err(_) => shunned[at] = Some(Instant::now()),
-        }
+impl AsRawFd for Dialer {
+    fn as_raw_fd(&self) -> RawFd {
+        self.bell.as_raw_fd()
     }
-    None
 }

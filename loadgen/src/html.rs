@@ -294,7 +294,7 @@ pub fn settings(options: &Options, report: &Report) -> Vec<(&'static str, String
         ("mix", mix.join(",")),
         ("keys", format!("{} of {} bytes, {:?}", options.keys, options.key_size, options.dist)),
         ("values", format!("{} bytes", options.value)),
-        ("connections", format!("{}, at most {} requests in flight each", report.conns, options.inflight_max())),
+        ("connections", format!("{}, with at most {} requests in flight in all", report.conns, options.conns * options.inflight_max())),
         ("threads", format!("{}{}", report.threads, if options.spin { ", spinning" } else { "" })),
         ("time", format!("{} s of warm-up, {} s counted", report.warmup_s, report.seconds)),
         ("seed", options.seed.to_string()),

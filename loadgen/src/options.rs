@@ -9,7 +9,7 @@ use ringkv::wire::command::LevelsAsked;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Of a connection to a cluster, in milliseconds.
+/// Of a client with several addresses that does not follow a ring, in milliseconds.
 const PATIENCE_MS: u64 = 500;
 
 /// Puts a ringkv node, or a server that speaks RESP2 or memcached, under load and prints its latencies.
@@ -22,9 +22,9 @@ const PATIENCE_MS: u64 = 500;
 /// write), memcached://HOST:PORT (get, set, delete), memcached-meta://HOST:PORT (mg, ms, md). To the latter two --ttl counts in whole
 /// seconds.
 ///
-/// A cluster: ringkv://HOST:PORT,HOST:PORT,… Connections are spread over the nodes; one that is lost, or silent for --patience, goes on at
-/// the next node, and what was in flight on it counts as an error, a write as one of unknown outcome. The JSON's `availability` has for
-/// each 100 ms what was answered, errors by kind, and the longest wait.
+/// A cluster: ringkv://HOST:PORT,HOST:PORT,… One address leads to all nodes. Native requests are routed, retried and given up as by the
+/// Rust client, so errors and latencies are those that a program sees. The JSON's `availability` has for each 100 ms what was answered,
+/// errors by kind, and the longest wait.
 ///
 /// Sizes (--value, --key-size): 100; a range 100..1k, each alike; lognormal:MEDIAN,SIGMA, within four sigmas, or with bounds
 /// lognormal:MEDIAN,SIGMA,MIN..MAX; a list with weights 64=80,1k=15,16k=5. Suffixes k and M are powers of 1024.
@@ -49,7 +49,7 @@ pub struct Options {
     /// How many replicas must answer: one, quorum, all or a number; or two of these for reading and writing, as in one,all
     #[arg(long, value_name = "R[,W]")]
     pub level: Option<LevelsAsked>,
-    /// Give a connection up on which requests wait and nothing comes for so long (with several addresses 500ms, else never)
+    /// Give a silent node up after this time (in a cluster 30ms after a ping; with --any and several addresses 500ms)
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
     pub patience: Option<u64>,
     /// Open loop: requests a second over all connections (suffixes k, M); with --find-p99-us the rate to begin with
@@ -76,7 +76,7 @@ pub struct Options {
     /// Which keys: uniform, zipf:S, latest, hotspot:SHARE,OPS
     #[arg(long, value_name = "SHAPE", default_value = "uniform", value_parser = parse_shape)]
     pub dist: Shape,
-    /// Connections, spread over the server's cores
+    /// Connections. A native client has one to each core of each node, so the number is rounded up to whole clients
     #[arg(long, value_name = "N", default_value_t = 50)]
     pub conns: usize,
     /// Requests in flight a connection: kept in closed loop (default 1), at most in open loop (default 1024)
@@ -128,7 +128,7 @@ pub struct Options {
     /// Time to live of every put: 500ms, 10s, 5m, 1h
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
     pub ttl: Option<u64>,
-    /// Deadline that requests carry
+    /// Deadline of a native request, with all its tries
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration_ms)]
     pub deadline: u64,
     /// Seed of keys, arrivals and kinds
@@ -143,7 +143,7 @@ pub struct Options {
     /// Send each request over a connection to the core that owns its key (the default)
     #[arg(long, conflicts_with = "any")]
     pub routed: bool,
-    /// Send requests over any connection, so that most hop between the server's cores
+    /// Give each client one connection, to one of the addresses, so that most requests hop between cores and nodes
     #[arg(long)]
     pub any: bool,
     /// With --check: track at most this many keys (32 bytes each); values of the others must still prove their key

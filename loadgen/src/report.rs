@@ -75,6 +75,9 @@ pub struct Tally {
     pub absent: u64,
     /// Sent to a core that does not own the key.
     pub hops: u64,
+    /// Further tries of the native client: after a failed one, and beside a late one.
+    pub retries: u64,
+    pub hedges: u64,
     pub checked: u64,
     pub wrong: u64,
     pub lost: u64,
@@ -107,6 +110,8 @@ impl Tally {
         self.unsent += other.unsent;
         self.absent += other.absent;
         self.hops += other.hops;
+        self.retries += other.retries;
+        self.hedges += other.hedges;
         self.checked += other.checked;
         self.wrong += other.wrong;
         self.lost += other.lost;
@@ -120,8 +125,16 @@ impl Tally {
     }
 
     /// What is shown where it is not 0.
-    pub fn counts(&self) -> [(&'static str, u64); 5] {
-        [("absent", self.absent), ("unsent", self.unsent), ("unknown", self.unknown), ("hops", self.hops), ("reconnects", self.reconnects)]
+    pub fn counts(&self) -> [(&'static str, u64); 7] {
+        [
+            ("absent", self.absent),
+            ("unsent", self.unsent),
+            ("unknown", self.unknown),
+            ("hops", self.hops),
+            ("retries", self.retries),
+            ("hedges", self.hedges),
+            ("reconnects", self.reconnects),
+        ]
     }
 
     /// Counts an error of a kind.
@@ -325,6 +338,8 @@ impl Report {
             ("absent", tally.absent),
             ("unsent", tally.unsent),
             ("hops", tally.hops),
+            ("retries", tally.retries),
+            ("hedges", tally.hedges),
             ("reconnects", tally.reconnects),
             ("unknown", tally.unknown),
             ("started_unix_ms", self.started_unix_ms),

@@ -2,7 +2,6 @@
 //! connections and its own threads.
 
 use crate::books::{Books, Window};
-use crate::connection::Connection;
 use crate::draw::KeyDraw;
 use crate::journal;
 use crate::keys::KeyNames;
@@ -11,18 +10,21 @@ use crate::options::Options;
 use crate::permute::Permutation;
 use crate::plan::Arrivals;
 use crate::poll::pin_to_core;
+use crate::pool::Pool;
 use crate::progress::{Intervals, Progress, tell};
-use crate::protocol::handshake::connect;
-use crate::protocol::{Common, Topology};
+use crate::protocol::connection::Connection;
+use crate::protocol::native::Native;
+use crate::protocol::{Client, Protocol};
 use crate::report::{Report, Tally};
 use crate::search::{Search, Step};
 use crate::source::{Source, Work};
 use crate::value::Values;
-use crate::worker::{Outcome, Shared, Worker};
+use crate::worker::{Outcome, Queue, Shared, Worker};
 use ringkv::base::prng::Prng;
+use ringkv::base::time::Mono;
 use ringkv::client::secure::TlsFiles;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 /// Requests in flight a connection while all keys are written or read once, at least.
@@ -84,6 +86,8 @@ struct Setup {
     run: u32,
     /// Puts of `--dist latest`.
     head: Arc<AtomicU64>,
+    /// The nodes that the first phase has found. Later ones begin there if the target has failed.
+    ring: OnceLock<Vec<String>>,
 }
 
 /// Runs what the command line asks for. Tables of the phases before the last go to `show` as they are done.
@@ -209,57 +213,67 @@ fn prepare(mut options: Options) -> Result<Setup, Failure> {
     }
     let values = Values::new(options.value.clone());
     let head = Arc::new(AtomicU64::new(options.keys));
-    Ok(Setup { options, credential, values, ledger, shape, run, head })
+    Ok(Setup { options, credential, values, ledger, shape, run, head, ring: OnceLock::new() })
+}
+
+/// The clients of one thread.
+struct Share<C> {
+    pool: Pool<C>,
+    queues: Vec<Queue>,
+    /// Its part of `--conns`.
+    conns: usize,
 }
 
 /// Connects and runs one phase.
 fn phase(setup: &Setup, phase: Phase) -> Result<Report, Failure> {
+    let Setup { options, credential, .. } = setup;
+    match options.target.protocol {
+        Protocol::Native => phase_with(setup, phase, |number, ring, now| Native::new(options, credential, number, ring, now)),
+        _ => phase_with(setup, phase, |_, _, _| Connection::new(options)),
+    }
+}
+
+/// Divides `whole` into parts that differ by at most 1.
+fn divide(whole: usize, parts: usize) -> impl Iterator<Item = usize> {
+    (0..parts).map(move |part| (whole + part) / parts)
+}
+
+fn phase_with<C: Client>(setup: &Setup, phase: Phase, new_client: impl Fn(usize, &[String], Mono) -> C) -> Result<Report, Failure> {
     let options = &setup.options;
     let unreachable = |error: std::io::Error| Failure::Unreachable(format!("{}: {error}", options.target));
-    let first = connect(&options.target, 0, None, &setup.credential).map_err(unreachable)?;
-    let (topology, server) = (first.topology, first.server);
-    drop(first.stream);
+    let new_pool = || Pool::new(&options.target, &setup.credential).map_err(unreachable);
+    let server = new_pool()?.connect(|now| new_client(0, setup.ring.get().map_or(&[], Vec::as_slice), now)).map_err(unreachable)?;
     let threads = options.cores.as_ref().map_or(1, |cores| cores.0.len()).min(options.conns);
     let inflight_max = match phase {
         Phase::Load(_) => options.inflight_max(),
         Phase::Fill | Phase::Verify => options.pipeline.unwrap_or(EXHAUSTIVE_INFLIGHT).min(4096),
     };
-    // Whole rounds over the server's cores go to one thread, so that each thread reaches each core where there are enough.
-    let mut conns: Vec<Vec<Connection>> = (0..threads).map(|_| Vec::new()).collect();
-    for number in 0..options.conns {
-        let core = (number % usize::from(topology.cores)) as u16;
-        let node = number / usize::from(topology.cores);
-        let greeted = connect(&options.target, node, Some(core), &setup.credential).map_err(unreachable)?;
-        let thread = if options.conns >= threads * usize::from(topology.cores) {
-            number / usize::from(topology.cores) % threads
-        } else {
-            number % threads
-        };
-        conns[thread].push(Connection::new(number as u32, greeted, inflight_max));
+    // A client connects to every core. So connections are rounded up to whole clients, but the requests in flight are not.
+    let (conns_of_client, ring) = if options.any { (1, &[][..]) } else { (server.cores.max(1), &server.nodes[..]) };
+    setup.ring.get_or_init(|| ring.to_vec());
+    let (mut shares, mut clients) = (Vec::new(), 0);
+    for conns in divide(options.conns, threads) {
+        let mut share = Share { pool: new_pool()?, queues: Vec::new(), conns };
+        for conns in divide(conns, conns.div_ceil(conns_of_client)) {
+            share.pool.connect(|now| new_client(clients, ring, now)).map_err(unreachable)?;
+            share.queues.push(Queue::new(clients as u32, conns * inflight_max));
+            clients += 1;
+        }
+        shares.push(share);
     }
     let shared = Shared {
         start: Instant::now(),
-        common: Common {
-            increments: options.incr,
-            protocol: options.target.protocol,
-            deadline_ms: options.deadline as u32,
-            namespace: options.namespace,
-            levels: options.level.unwrap_or_default(),
-            ttl_ms: options.ttl.unwrap_or(0),
-        },
         run: setup.run,
-        target: options.target.clone(),
-        credential: setup.credential.clone(),
-        is_routed: !options.any,
         reconnects: options.reconnects(),
-        patience: options.patience(),
+        follows_ring: !ring.is_empty(),
         spins: options.spin,
         rest: Duration::from_micros(options.rest_us),
         grace: if options.find_p99_us.is_some() { SEARCH_GRACE } else { GRACE },
         stop: AtomicBool::new(false),
     };
-    let report = run_threads(setup, phase, &shared, topology, conns)?;
-    Ok(Report { server, ..report })
+    let report = run_threads(setup, phase, &shared, shares)?;
+    let is_cluster = !server.nodes.is_empty() || options.target.is_cluster();
+    Ok(Report { server: server.name, server_cores: server.cores, conns: clients * conns_of_client, is_cluster, ..report })
 }
 
 fn window_of(options: &Options, phase: Phase) -> Window {
@@ -297,9 +311,9 @@ fn source_of(setup: &Setup, phase: Phase, thread: usize, conns: usize, threads: 
     }
 }
 
-fn run_threads(setup: &Setup, phase: Phase, shared: &Shared, topology: Topology, conns: Vec<Vec<Connection>>) -> Result<Report, Failure> {
+fn run_threads<C: Client>(setup: &Setup, phase: Phase, shared: &Shared, shares: Vec<Share<C>>) -> Result<Report, Failure> {
     let options = &setup.options;
-    let (threads, window) = (conns.len(), window_of(options, phase));
+    let (threads, window) = (shares.len(), window_of(options, phase));
     let intervals: Vec<Intervals> = (0..threads).map(|_| Intervals::default()).collect();
     let is_timed = window.until_ns != u64::MAX;
     let warmup_s = if is_timed { options.warmup } else { 0.0 };
@@ -307,10 +321,10 @@ fn run_threads(setup: &Setup, phase: Phase, shared: &Shared, topology: Topology,
     let mut progress = Progress::new(phase.name(), seconds_max, options.quiet, options.check);
     let (sender, receiver) = mpsc::channel();
     let outcomes = std::thread::scope(|scope| {
-        for (thread, conns) in conns.into_iter().enumerate() {
+        for (thread, share) in shares.into_iter().enumerate() {
             let (sender, intervals) = (sender.clone(), &intervals[thread]);
             scope.spawn(move || {
-                let outcome = run_thread(setup, phase, shared, topology, thread, threads, conns, intervals);
+                let outcome = run_thread(setup, phase, shared, thread, threads, share, intervals);
                 if outcome.as_ref().map_or(true, |outcome| outcome.died.is_some()) {
                     shared.stop.store(true, Ordering::Relaxed);
                 }
@@ -323,11 +337,8 @@ fn run_threads(setup: &Setup, phase: Phase, shared: &Shared, topology: Topology,
     let mut report = Report {
         phase: phase.name(),
         rate_wanted: if let Phase::Load(rate) = phase { rate } else { None },
-        conns: options.conns,
         threads,
-        server_cores: usize::from(topology.cores),
         target: options.target.to_string(),
-        is_cluster: options.target.is_cluster(),
         started_unix_ms: wall_ms().saturating_sub(shared.start.elapsed().as_millis() as u64),
         spun: options.spin,
         warmup_s,
@@ -349,15 +360,13 @@ fn run_threads(setup: &Setup, phase: Phase, shared: &Shared, topology: Topology,
     Ok(report)
 }
 
-#[allow(clippy::too_many_arguments)]
-fn run_thread(
+fn run_thread<C: Client>(
     setup: &Setup,
     phase: Phase,
     shared: &Shared,
-    topology: Topology,
     thread: usize,
     threads: usize,
-    conns: Vec<Connection>,
+    share: Share<C>,
     intervals: &Intervals,
 ) -> std::io::Result<Outcome> {
     let options = &setup.options;
@@ -366,9 +375,9 @@ fn run_thread(
         pin_to_core(core).map_err(|error| std::io::Error::new(error.kind(), format!("--cores: core {core}: {error}")))?;
     }
     let books = Books::new(window_of(options, phase), &setup.values, setup.ledger.as_ref());
-    let source = source_of(setup, phase, thread, conns.len(), threads);
+    let source = source_of(setup, phase, thread, share.conns, threads);
     let names = KeyNames::new(&options.key_size, options.keys).expect("the options were validated");
-    Ok(Worker::new(shared, books, source, names, topology, conns)?.run(intervals))
+    Ok(Worker::new(shared, books, source, names, share.pool, share.queues).run(intervals))
 }
 
 /// Shows progress until all threads are through.

@@ -1,25 +1,24 @@
-//! One thread of the generator: an epoll loop over its connections.
+//! One thread of the generator: an epoll loop over its clients.
 //!
-//! A turn: take what is due from the plan, fill connections that have room, hand each connection's bytes to the kernel in one write, wait
+//! A turn: take what is due from the plan, fill clients that have room, hand each connection's bytes to the kernel in one write, wait
 //! for answers or for the next planned time, read all that is there. Clocks are read a few times a turn, not once a request.
 //!
 //! Latency counts from the planned time to the reading of the answer. Lateness is what the generator itself adds: from the instant at
-//! which a request could have been sent (its planned time, or when its connection had room again) to the write that sent it.
+//! which a request could have been sent (its planned time, or when its client had room again) to the write that sent it.
 
 use crate::books::{Books, NO_ANSWER};
-use crate::connection::{Connection, Planned};
-use crate::dialer::{Dialer, Told};
 use crate::keys::KeyNames;
-use crate::ledger::{ReadTicket, WriteTicket};
+use crate::ledger::{ReadTicket, WriteEnd, WriteTicket};
 use crate::plan::OpKind;
-use crate::poll::{Poll, Ready, is_interrupted, sharpen_timers, thread_cpu_ns};
+use crate::poll::{is_interrupted, sharpen_timers, thread_cpu_ns};
+use crate::pool::{Pool, Sink};
 use crate::progress::{Intervals, tell};
-use crate::protocol::in_order::{Decoded, decode, name};
-use crate::protocol::{Common, Greeted, Reader, Target, Topology, encode, native};
+use crate::protocol::{Client, Ending};
 use crate::report::Tally;
-use crate::source::{Router, Source, Work};
+use crate::slots::{Planned, Slots};
+use crate::source::{Source, Work};
 use crate::value::Stamp;
-use std::os::fd::AsRawFd;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -29,31 +28,19 @@ const BACKLOG_MAX: usize = 1 << 20;
 const WAIT_NS_MAX: u64 = 50_000_000;
 /// To sleep for less costs more than to look again.
 const SLEEP_NS_MIN: u64 = 3000;
-/// Between two tries to reach a lost server.
-const RECONNECT_NS: u64 = 100_000_000;
-/// A server may take so long to a hello.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks for silent connections.
-const LOOK_NS: u64 = 10_000_000;
-/// No wait is longer than this while a connection is lost.
-const WAIT_TROUBLED_NS_MAX: u64 = 5_000_000;
 /// A server that is gone for longer is gone for good.
 const OUTAGE_NS_MAX: u64 = 120_000_000_000;
 /// Before a refused request of a fill is tried again.
 const RETRY_NS: u64 = 10_000_000;
-const READ_BYTES: usize = 256 * 1024;
 
 /// What all threads of a phase share.
 pub struct Shared {
     pub start: Instant,
-    pub common: Common,
     pub run: u32,
-    pub target: Target,
-    pub credential: Vec<u8>,
-    pub is_routed: bool,
+    /// The run waits for a server that has gone.
     pub reconnects: bool,
-    /// How long a connection may be silent while requests wait on it; for ever, if `None`.
-    pub patience: Option<Duration>,
+    /// Each client connects to all nodes of a cluster. The server has gone only when they all have.
+    pub follows_ring: bool,
     pub spins: bool,
     /// How long a thread sleeps after each round.
     pub rest: Duration,
@@ -63,31 +50,38 @@ pub struct Shared {
     pub stop: AtomicBool,
 }
 
+/// The requests of one client.
+pub struct Queue {
+    /// Among all clients of the run: the writer in values.
+    number: u32,
+    slots: Slots,
+    backlog: VecDeque<Planned>,
+}
+
+impl Queue {
+    pub fn new(number: u32, inflight_max: usize) -> Queue {
+        Queue { number, slots: Slots::new(inflight_max), backlog: VecDeque::new() }
+    }
+}
+
 /// A thread's part of a phase.
-pub struct Worker<'a> {
+pub struct Worker<'a, C> {
     shared: &'a Shared,
     books: Books<'a>,
     source: Source,
     names: KeyNames,
-    topology: Topology,
-    conns: Vec<Connection>,
-    /// Connections a server core, by index.
-    by_core: Vec<Vec<usize>>,
-    served: Vec<bool>,
-    /// Connections that may have something to send.
-    listed: Vec<usize>,
+    pool: Pool<C>,
+    /// One for each client of the pool.
+    queues: Vec<Queue>,
+    spare_list: Vec<usize>,
     backlog: usize,
-    poll: Poll,
-    ready: Vec<Ready>,
     /// When the requests of this turn could have been sent.
     sendable_ns: Vec<u64>,
-    chunk: Vec<u8>,
     value: Vec<u8>,
     untracked_seq: u32,
-    lost_since_ns: Option<u64>,
-    dialer: Option<Dialer>,
-    /// When silent connections are looked for again.
-    look_ns: u64,
+    /// When a connection was last open.
+    connected_ns: u64,
+    has_told_loss: bool,
     died: Option<String>,
 }
 
@@ -99,47 +93,25 @@ pub struct Outcome {
     pub died: Option<String>,
 }
 
-impl<'a> Worker<'a> {
-    /// # Errors
-    /// The system's, where it gives no epoll.
-    pub fn new(
-        shared: &'a Shared,
-        books: Books<'a>,
-        source: Source,
-        names: KeyNames,
-        topology: Topology,
-        conns: Vec<Connection>,
-    ) -> std::io::Result<Worker<'a>> {
-        let poll = Poll::new()?;
-        for (index, conn) in conns.iter().enumerate() {
-            let stream = conn.stream.as_ref().expect("a new connection has a stream");
-            poll.add(stream.as_raw_fd(), index)?;
-        }
-        let mut worker = Worker {
+impl<'a, C: Client> Worker<'a, C> {
+    pub fn new(shared: &'a Shared, books: Books<'a>, source: Source, names: KeyNames, mut pool: Pool<C>, queues: Vec<Queue>) -> Self {
+        pool.begin(shared.start);
+        Worker {
             shared,
             books,
             source,
             names,
-            topology,
-            conns,
-            by_core: Vec::new(),
-            served: Vec::new(),
-            listed: Vec::new(),
+            pool,
+            queues,
+            spare_list: Vec::new(),
             backlog: 0,
-            poll,
-            ready: Vec::new(),
             sendable_ns: Vec::new(),
-            chunk: vec![0; READ_BYTES],
             value: Vec::new(),
             untracked_seq: 0,
-            lost_since_ns: None,
-            dialer: None,
-            look_ns: 0,
+            connected_ns: 0,
+            has_told_loss: false,
             died: None,
-        };
-        worker.map_cores();
-        (0..worker.conns.len()).for_each(|at| worker.list(at));
-        Ok(worker)
+        }
     }
 
     /// Runs the phase to its end.
@@ -153,11 +125,10 @@ impl<'a> Worker<'a> {
             }
             self.plan(now_ns);
             self.fill(now_ns);
+            self.judge_connections(now_ns);
             if self.died.is_some() || self.shared.stop.load(Ordering::Relaxed) || self.is_over(now_ns) {
                 break;
             }
-            self.lose_silent(now_ns);
-            self.revive(now_ns);
             self.wait_and_read();
         }
         self.wind_up();
@@ -165,6 +136,7 @@ impl<'a> Worker<'a> {
         self.books.publish_rest(now_ns, intervals);
         let wall_ns = (self.now_ns() - began_ns).max(1);
         let tally = &mut self.books.tally;
+        self.pool.count(tally);
         (tally.cpu_ns, tally.wall_ns) = (thread_cpu_ns() - cpu_start_ns, wall_ns);
         // A thread that never sleeps is always busy; its lateness tells.
         tally.busy_max = if self.shared.spins { 0.0 } else { tally.cpu_ns as f64 / wall_ns as f64 };
@@ -172,86 +144,68 @@ impl<'a> Worker<'a> {
     }
 
     fn now_ns(&self) -> u64 {
-        self.shared.start.elapsed().as_nanos() as u64
+        self.pool.now_ns()
     }
 
     fn ledger_ms(&self) -> u32 {
         self.books.ledger.map_or(0, |ledger| ledger.now_ms())
     }
 
-    fn list(&mut self, at: usize) {
-        if !std::mem::replace(&mut self.conns[at].is_listed, true) {
-            self.listed.push(at);
-        }
-    }
-
-    /// Sorts connections by the server's cores.
-    fn map_cores(&mut self) {
-        self.by_core = vec![Vec::new(); usize::from(self.topology.cores)];
-        for (index, conn) in self.conns.iter().enumerate() {
-            if let Some(core) = self.by_core.get_mut(usize::from(conn.core)) {
-                core.push(index);
+    /// The pool, and what takes the ends of its requests.
+    fn pool_and_sink(&mut self) -> (&mut Pool<C>, impl Sink) {
+        let Worker { pool, books, source, queues, died, .. } = self;
+        let mut now = (u64::MAX, 0);
+        let sink = move |at: usize, id, ending: Ending<'_>, now_ns| {
+            if now.0 != now_ns {
+                now = (now_ns, books.ledger.map_or(0, |ledger| ledger.now_ms()));
             }
-        }
-        self.served = self.by_core.iter().map(|conns| !conns.is_empty()).collect();
+            let slots = &mut queues[at].slots;
+            let slot = slots.get(id).expect("each request ends once");
+            slots.release(id, now_ns);
+            let may_help = match ending {
+                Ending::Answered(answer) => books.answer(&slot, answer, now),
+                Ending::Unanswered(why, end) => {
+                    books.abandon(&slot, why, end, now);
+                    true
+                }
+            };
+            if may_help && source.is_exhaustive() && !source.retry(Planned { at_ns: now_ns + RETRY_NS, ..slot.planned }) {
+                *died = Some("the server refused too often".into());
+            }
+        };
+        (pool, sink)
     }
 
-    /// Takes what is due from the open plan and gives it to connections.
+    /// Takes what is due from the open plan, and gives each request to a random client.
     fn plan(&mut self, now_ns: u64) {
         let until_ns = now_ns.min(self.books.window.until_ns - 1);
         while self.backlog < BACKLOG_MAX {
             let Some(planned) = self.source.arrival(until_ns) else { break };
-            let at = self.route(planned.key);
-            self.conns[at].backlog.push_back(planned);
+            let at = self.source.random.below(self.queues.len() as u64) as usize;
+            self.queues[at].backlog.push_back(planned);
             self.backlog += 1;
-            self.list(at);
+            self.pool.list(at);
         }
     }
 
-    /// A connection for a key: a random one to the core that owns it.
-    fn route(&mut self, key: u64) -> usize {
-        let random = &mut self.source.random;
-        if self.shared.is_routed && self.topology.cores > 1 {
-            let core = self.topology.core_of(self.names.name(key));
-            let conns = &self.by_core[usize::from(core)];
-            if !conns.is_empty() {
-                let first = random.below(conns.len() as u64) as usize;
-                return self.live(first, conns.len(), |at| conns[at]);
-            }
-        }
-        let first = random.below(self.conns.len() as u64) as usize;
-        self.live(first, self.conns.len(), |at| at)
-    }
-
-    /// Out of `count` connections the first live one from `first` on; `first`, where none lives.
-    fn live(&self, first: usize, count: usize, conn: impl Fn(usize) -> usize) -> usize {
-        if self.lost_since_ns.is_none() {
-            return conn(first);
-        }
-        let mut order = (first..count).chain(0..first).map(&conn);
-        order.find(|at| self.conns[*at].stream.is_some()).unwrap_or_else(|| conn(first))
-    }
-
-    /// Fills all connections that have room and hands their bytes over. Writes take their time, so the plan is looked at again after each.
+    /// Fills all clients that have room and hands their bytes over. Writes take their time, so the plan is looked at again after each.
     fn fill(&mut self, mut now_ns: u64) {
         let ledger_ms = self.ledger_ms();
         let may_start = now_ns < self.books.window.until_ns;
-        let mut listed = std::mem::take(&mut self.listed);
+        let mut listed = self.pool.take_listed(std::mem::take(&mut self.spare_list));
         for at in listed.drain(..) {
-            self.conns[at].is_listed = false;
-            let mut hungry = false;
-            while self.conns[at].has_room() {
+            let (mut hungry, room_ns) = (false, self.queues[at].slots.freed_ns.max(self.pool.revived_ns(at)));
+            while self.queues[at].slots.has_room() && self.pool.client(at).has_room() {
                 let Some(planned) = self.next_for(at, now_ns, may_start) else {
                     hungry = may_start && self.source.is_exhaustive();
                     break;
                 };
-                let sendable_ns = planned.at_ns.max(self.conns[at].slots.freed_ns);
-                self.sendable_ns.push(sendable_ns);
+                self.sendable_ns.push(planned.at_ns.max(room_ns));
                 self.send(at, planned, (now_ns, ledger_ms));
             }
-            self.flush(at);
+            self.flush(at, now_ns);
             if hungry {
-                self.list(at);
+                self.pool.list(at);
             }
             if !self.sendable_ns.is_empty() {
                 now_ns = self.now_ns();
@@ -262,30 +216,23 @@ impl<'a> Worker<'a> {
                 self.plan(now_ns);
             }
         }
-        if self.listed.is_empty() {
-            // Keep the allocation.
-            self.listed = listed;
-        }
+        self.spare_list = listed;
     }
 
     fn next_for(&mut self, at: usize, now_ns: u64, may_start: bool) -> Option<Planned> {
-        let conn = &mut self.conns[at];
-        if let Some(planned) = conn.backlog.pop_front() {
+        if let Some(planned) = self.queues[at].backlog.pop_front() {
             self.backlog -= 1;
             return Some(planned);
         }
         if !may_start || matches!(self.source.work, Work::Open(_)) {
             return None;
         }
-        let core = (self.shared.is_routed && self.topology.cores > 1).then_some(conn.core);
-        let (topology, served) = (self.topology, &self.served);
-        let mut router = Router { names: &mut self.names, topology, served, ledger: self.books.ledger };
-        self.source.next(core, &mut router, now_ns)
+        self.source.next(self.books.ledger, now_ns)
     }
 
-    /// Encodes one request into its connection.
+    /// Gives one request to its client.
     fn send(&mut self, at: usize, mut planned: Planned, (now_ns, ledger_ms): (u64, u32)) {
-        let conn = &mut self.conns[at];
+        let queue = &mut self.queues[at];
         let (mut write, mut read) = (WriteTicket::default(), ReadTicket::default());
         if let Some(ledger) = self.books.ledger {
             if planned.kind != OpKind::Get {
@@ -302,33 +249,16 @@ impl<'a> Worker<'a> {
         if planned.kind == OpKind::Put {
             self.untracked_seq = self.untracked_seq.wrapping_add(1);
             let seq = if write.seq > 0 { write.seq } else { self.untracked_seq };
-            let stamp = Stamp { run: self.shared.run, key: planned.key, seq, writer: conn.number };
+            let stamp = Stamp { run: self.shared.run, key: planned.key, seq, writer: queue.number };
             self.books.values.write(stamp, &mut self.value);
         }
-        let name = self.names.name(planned.key);
-        if self.topology.cores > 1 && self.topology.core_of(name) != conn.core {
-            self.books.tally.hops += 1;
-        }
-        if conn.slots.inflight() == 0 {
-            conn.heard_ns = conn.heard_ns.max(now_ns);
-        }
-        let id = conn.slots.take(planned, write, read);
-        encode(&mut conn.out, id, &self.shared.common, planned.kind, name, &self.value);
+        let (id, now) = (queue.slots.take(planned, write, read), self.pool.clock(now_ns));
+        self.pool.client(at).submit(now, id, planned.kind, self.names.name(planned.key), &self.value);
     }
 
-    fn flush(&mut self, at: usize) {
-        let conn = &mut self.conns[at];
-        match conn.flush() {
-            Ok(done) if done == conn.is_blocked => {
-                conn.is_blocked = !done;
-                let fd = conn.stream.as_ref().map(|stream| stream.as_raw_fd());
-                if let Some(Err(error)) = fd.map(|fd| self.poll.watch_writes(fd, at, !done)) {
-                    self.lose(at, &error.to_string());
-                }
-            }
-            Ok(_) => {}
-            Err(error) => self.lose(at, &error.to_string()),
-        }
+    fn flush(&mut self, at: usize, now_ns: u64) {
+        let (pool, mut sink) = self.pool_and_sink();
+        pool.flush(at, now_ns, &mut sink);
     }
 
     fn wait_and_read(&mut self) {
@@ -344,190 +274,40 @@ impl<'a> Worker<'a> {
         } else {
             wait_ns = wait_ns.max(100_000);
         }
-        if self.lost_since_ns.is_some() {
-            wait_ns = wait_ns.min(WAIT_TROUBLED_NS_MAX);
-        }
         if self.shared.spins || wait_ns < SLEEP_NS_MIN {
             wait_ns = 0;
         }
-        let mut ready = std::mem::take(&mut self.ready);
-        ready.clear();
-        if let Err(error) = self.poll.wait(wait_ns, &mut ready) {
-            self.died = Some(format!("epoll: {error}"));
-        }
-        if self.shared.spins && ready.is_empty() {
-            // The kernel's workers of this CPU may be what an answer waits for: without this they wait for the next tick.
-            std::thread::yield_now();
-        }
-        for event in &ready {
-            if event.writable {
-                self.list(event.token);
-            }
-            if event.readable {
-                self.read(event.token);
-            }
-        }
-        self.ready = ready;
-    }
-
-    /// Reads all that is there.
-    fn read(&mut self, at: usize) {
-        use std::io::Read;
-        loop {
-            let Some(stream) = self.conns[at].stream.as_mut() else { return };
-            let len = match stream.read(&mut self.chunk) {
-                Ok(0) => return self.lose(at, "the server closed it"),
-                Ok(len) => len,
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return,
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
-                Err(error) => return self.lose(at, &error.to_string()),
-            };
-            let now = (self.now_ns(), self.ledger_ms());
-            self.conns[at].heard_ns = now.0;
-            if let Err(reason) = self.take_answers(at, len, now) {
-                return self.lose(at, &reason);
-            }
-            self.list(at);
-            if len < self.chunk.len() {
-                return;
-            }
-        }
-    }
-
-    /// Takes the answers in the first `len` bytes of the chunk.
-    fn take_answers(&mut self, at: usize, len: usize, now: (u64, u32)) -> Result<(), String> {
-        let Worker { books, source, died, chunk, conns, .. } = self;
-        let Connection { reader, slots, .. } = &mut conns[at];
-        let mut settle = |refused: Option<Planned>| {
-            let Some(planned) = refused.filter(|_| source.is_exhaustive()) else { return };
-            if !source.retry(Planned { at_ns: now.0 + RETRY_NS, ..planned }) {
-                *died = Some("the server refused too often".into());
-            }
+        let waited = {
+            let (pool, mut sink) = self.pool_and_sink();
+            pool.wait(now_ns, wait_ns, &mut sink)
         };
-        match reader {
-            Reader::Native(reader) => {
-                for frame in reader.feed(&chunk[..len]) {
-                    let frame = frame.map_err(|error| format!("its framing is lost: {error:?}"))?;
-                    let slot = slots.get(frame.id).ok_or_else(|| native::stray(&frame))?;
-                    settle(books.answer(slots, frame.id, native::decode(&frame, slot.planned.kind), now));
-                }
-                Ok(())
-            }
-            Reader::InOrder(reader) => {
-                let protocol = reader.protocol();
-                reader.feed(&chunk[..len], |input| {
-                    let (id, kind) = slots.oldest().ok_or_else(|| format!("an answer to no request: {:?}", name(input)))?;
-                    let (answer, used) = match decode(protocol, input, kind) {
-                        Decoded::More => return Ok(0),
-                        Decoded::Answer(answer, used) => (Ok(answer), used),
-                        Decoded::Odd(reason, used) => (Err(reason), used),
-                        Decoded::Broken(reason) => return Err(format!("{reason}: {:?}", name(input))),
-                    };
-                    settle(books.answer(slots, id, answer, now));
-                    Ok(used)
-                })
-            }
+        match waited {
+            Err(error) => self.died = Some(format!("epoll: {error}")),
+            // The kernel's workers of this CPU may be what an answer waits for: without this they wait for the next tick.
+            Ok(false) if self.shared.spins => std::thread::yield_now(),
+            Ok(_) => {}
         }
     }
 
-    /// A connection is gone; what was in flight on it has an unknown outcome.
-    fn lose(&mut self, at: usize, reason: &str) {
-        let now = (self.now_ns(), self.ledger_ms());
-        self.conns[at].stream = None;
-        for slot in self.conns[at].slots.drain() {
-            self.books.abandon(&slot, "connection lost", now);
-            // What must all be asked is asked again.
-            if self.source.is_exhaustive() {
-                self.source.retry(Planned { at_ns: now.0, ..slot.planned });
-            }
-        }
-        if !self.shared.reconnects {
-            let seconds = now.0 as f64 / 1e9;
-            self.died = Some(format!("the server went away after {seconds:.3} s: connection {}: {reason}", self.conns[at].number));
-            return;
-        }
-        if self.lost_since_ns.is_none() {
-            tell(&format!("connection {} lost ({reason}); trying to reconnect", self.conns[at].number));
-        }
-        self.lost_since_ns.get_or_insert(now.0);
-        self.conns[at].retry_ns = now.0;
-        // What was not sent yet goes to other nodes.
-        for planned in std::mem::take(&mut self.conns[at].backlog) {
-            let to = self.route(planned.key);
-            self.conns[to].backlog.push_back(planned);
-            self.list(to);
-        }
-    }
-
-    /// Loses connections on which requests wait and nothing comes.
-    fn lose_silent(&mut self, now_ns: u64) {
-        let Some(patience) = self.shared.patience.filter(|_| now_ns >= self.look_ns) else { return };
-        self.look_ns = now_ns + LOOK_NS;
-        for at in 0..self.conns.len() {
-            if self.conns[at].is_silent(now_ns, patience.as_nanos() as u64) {
-                self.lose(at, "silence");
-            }
-        }
-    }
-
-    /// Brings lost connections back: at the next address where there are several.
-    fn revive(&mut self, now_ns: u64) {
-        let Some(lost_since_ns) = self.lost_since_ns else { return };
-        while let Some(Told { conn, greeted }) = self.dialer.as_ref().and_then(Dialer::told) {
-            match greeted {
-                Some(greeted) => self.take_back(conn, greeted, now_ns),
-                None => (self.conns[conn].is_dialled, self.conns[conn].retry_ns) = (false, now_ns + RECONNECT_NS),
-            }
-        }
-        if self.conns.iter().all(|conn| conn.stream.is_some()) {
-            self.lost_since_ns = None;
-            return;
-        }
-        if now_ns.saturating_sub(lost_since_ns) > OUTAGE_NS_MAX {
+    /// Ends the run if the server has gone. The clients reconnect by themselves.
+    fn judge_connections(&mut self, now_ns: u64) {
+        let connections = &mut self.pool.connections;
+        self.has_told_loss &= connections.missing > 0;
+        if connections.open > 0 {
+            self.connected_ns = now_ns;
+        } else if now_ns - self.connected_ns > OUTAGE_NS_MAX {
             self.died = Some("the server did not come back".into());
-            return;
         }
-        if let Err(error) = self.dial_lost(now_ns) {
-            self.died = Some(format!("connections cannot be made again: {error}"));
+        let Some(why) = connections.broken.take() else { return };
+        if !(self.shared.reconnects || self.shared.follows_ring && connections.open > 0) {
+            self.died = Some(format!("the server went away after {:.3} s: {why}", now_ns as f64 / 1e9));
+        } else if !std::mem::replace(&mut self.has_told_loss, true) {
+            tell(&format!("connection lost ({why}); trying to reconnect"));
         }
-    }
-
-    fn dial_lost(&mut self, now_ns: u64) -> std::io::Result<()> {
-        let (target, count) = (&self.shared.target, self.conns.len());
-        for (at, conn) in self.conns.iter_mut().enumerate() {
-            if conn.stream.is_some() || conn.is_dialled || now_ns < conn.retry_ns {
-                continue;
-            }
-            let dialer = match &mut self.dialer {
-                Some(dialer) => dialer,
-                none => {
-                    let timeout = self.shared.patience.unwrap_or(DIAL_TIMEOUT);
-                    none.insert(Dialer::start(target, &self.shared.credential, timeout, count)?)
-                }
-            };
-            let core = (conn.number % u32::from(self.topology.cores)) as u16;
-            if !dialer.ask(at, core, (conn.address + 1) % target.addresses.len()) {
-                return Err(std::io::Error::other("their thread has ended"));
-            }
-            conn.is_dialled = true;
-        }
-        Ok(())
-    }
-
-    fn take_back(&mut self, at: usize, greeted: Greeted, now_ns: u64) {
-        if let Err(error) = self.poll.add(greeted.stream.as_raw_fd(), at) {
-            self.died = Some(format!("epoll: {error}"));
-            return;
-        }
-        self.topology = greeted.topology;
-        self.conns[at].revive(greeted, now_ns);
-        self.books.tally.reconnects += 1;
-        self.list(at);
-        self.map_cores();
     }
 
     fn inflight(&self) -> usize {
-        self.conns.iter().map(|conn| conn.slots.inflight()).sum()
+        self.queues.iter().map(|queue| queue.slots.inflight()).sum()
     }
 
     fn is_over(&self, now_ns: u64) -> bool {
@@ -546,11 +326,11 @@ impl<'a> Worker<'a> {
         let (now_ns, ledger_ms) = (self.now_ns(), self.ledger_ms());
         let until_ns = now_ns.min(self.books.window.until_ns - 1);
         let window = self.books.window;
-        for conn in &mut self.conns {
-            for slot in conn.slots.drain() {
-                self.books.abandon(&slot, NO_ANSWER, (now_ns, ledger_ms));
+        for queue in &mut self.queues {
+            for slot in queue.slots.drain() {
+                self.books.abandon(&slot, NO_ANSWER, WriteEnd::Unknown, (now_ns, ledger_ms));
             }
-            self.books.tally.unsent += conn.backlog.iter().filter(|planned| window.contains(planned.at_ns)).count() as u64;
+            self.books.tally.unsent += queue.backlog.iter().filter(|planned| window.contains(planned.at_ns)).count() as u64;
         }
         while let Some(planned) = self.source.arrival(until_ns) {
             self.books.tally.unsent += u64::from(window.contains(planned.at_ns));

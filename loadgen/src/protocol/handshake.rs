@@ -1,69 +1,40 @@
 //! Connecting: blocking, within a time limit, until the server has said what it is.
 
 use super::Stream;
-use super::in_order::{InOrder, Line, length, line, name};
-use super::{Greeted, Protocol, Reader, Target, Topology, resp};
-use ringkv::limits::FRAME_BYTES_MAX;
-use ringkv::wire::command::{CORE_ANY, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
-use ringkv::wire::command::{Command, Hello, HelloOk, HelloWants, LevelsAsked, Reply, Request};
-use ringkv::wire::frame::{Frame, FrameReader};
-use ringkv::wire::native::{decode_reply, encode_request};
+use super::in_order::{Line, length, line, name};
+use super::{Greeted, Protocol, Target, resp};
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 /// A hello must be answered within this.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Where there is another node to go to.
-const HELLO_TIMEOUT_CLUSTER: Duration = Duration::from_secs(1);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A hello's answer is shorter than this.
 const HELLO_BYTES_MAX: usize = 64 * 1024;
 
-/// Connects to the first address that answers, from the one with the number `first` on, and says hello; blocking. `core` None takes any; it
-/// means nothing to servers of other protocols.
+/// Connects to `host:port` and logs in. The native hello is left to the routing core.
 ///
 /// # Errors
-/// The system's, or `InvalidData` with what the server said; of the last address that was tried.
-pub fn connect(target: &Target, first: usize, core: Option<u16>, credential: &[u8]) -> io::Result<Greeted> {
-    let mut result = Err(io::Error::new(io::ErrorKind::NotFound, "no address"));
-    let timeout = if target.is_cluster() { HELLO_TIMEOUT_CLUSTER } else { HELLO_TIMEOUT };
-    for at in 0..target.addresses.len() {
-        result = connect_to(target, (first + at) % target.addresses.len(), core, credential, timeout);
-        if result.is_ok() {
-            break;
-        }
-    }
-    result
-}
-
-/// Connects to one of the target's addresses; connecting, and each word of the server's, may take so long.
-///
-/// # Errors
-/// As `connect`.
-pub fn connect_to(target: &Target, at: usize, core: Option<u16>, credential: &[u8], timeout: Duration) -> io::Result<Greeted> {
+/// The system's, or `InvalidData` with what the server said.
+pub fn connect(target: &Target, address: &str, credential: &[u8]) -> io::Result<Greeted> {
     let mut result = Err(io::Error::new(io::ErrorKind::NotFound, "the host has no address"));
-    for address in target.addresses[at].to_socket_addrs()? {
-        result = TcpStream::connect_timeout(&address, timeout);
+    for address in address.to_socket_addrs()? {
+        result = TcpStream::connect_timeout(&address, HELLO_TIMEOUT);
         if result.is_ok() {
             break;
         }
     }
     let stream = result?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(timeout))?;
-    let mut stream = Stream::new(stream, target.tls.as_ref().map(|tls| tls.pipe(&target.addresses[at])).transpose()?.unwrap_or_default())?;
-    let one_core = Topology { cores: 1, vnodes: 1 };
-    let (reader, core, topology, server) = match target.protocol {
-        Protocol::Native => greet_native(&mut stream, core, credential)?,
-        Protocol::Resp | Protocol::RespWait => (in_order(target), 0, one_core, greet_resp(&mut stream, credential)?),
-        Protocol::MemcachedText | Protocol::MemcachedMeta => (in_order(target), 0, one_core, greet_memcached(&mut stream)?),
+    stream.set_read_timeout(Some(HELLO_TIMEOUT))?;
+    let mut stream = Stream::new(stream, target.tls.as_ref().map(|tls| tls.pipe(address)).transpose()?.unwrap_or_default())?;
+    let server = match target.protocol {
+        Protocol::Native => None,
+        Protocol::Resp | Protocol::RespWait => Some(greet_resp(&mut stream, credential)?),
+        Protocol::MemcachedText | Protocol::MemcachedMeta => Some(greet_memcached(&mut stream)?),
     };
     stream.set_nonblocking(true)?;
-    Ok(Greeted { stream, reader, core, address: at, topology, server })
-}
-
-fn in_order(target: &Target) -> Reader {
-    Reader::InOrder(InOrder::new(target.protocol))
+    Ok(Greeted { stream, server })
 }
 
 fn invalid(text: String) -> io::Error {
@@ -74,44 +45,6 @@ fn read_some(stream: &mut Stream, chunk: &mut [u8]) -> io::Result<usize> {
     match stream.read(chunk)? {
         0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection in the hello")),
         len => Ok(len),
-    }
-}
-
-type GreetedNative = (Reader, u16, Topology, String);
-
-fn greet_native(stream: &mut Stream, core: Option<u16>, credential: &[u8]) -> io::Result<GreetedNative> {
-    let core = core.unwrap_or(CORE_ANY);
-    let hello = Hello {
-        version_min: PROTOCOL_VERSION_MIN,
-        version_max: PROTOCOL_VERSION,
-        core,
-        credential,
-        client_name: "loadgen",
-        wants: HelloWants::default(),
-    };
-    let mut out = Vec::new();
-    encode_request(&mut out, 0, &Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command: Command::Hello(hello) });
-    stream.send(&out)?;
-    let mut reader = FrameReader::new(FRAME_BYTES_MAX);
-    let mut chunk = [0; 16 * 1024];
-    loop {
-        let len = read_some(stream, &mut chunk)?;
-        if let Some(frame) = reader.feed(&chunk[..len]).next() {
-            let frame = frame.map_err(|error| invalid(format!("the answer to the hello is no frame: {error:?}")))?;
-            let (core, topology) = read_hello(&frame)?;
-            let server = format!("ringkv, {} cores", topology.cores);
-            return Ok((Reader::Native(reader), core, topology, server));
-        }
-    }
-}
-
-fn read_hello(frame: &Frame<'_>) -> io::Result<(u16, Topology)> {
-    match decode_reply(frame.kind, frame.body) {
-        Ok(Reply::HelloOk(HelloOk { core, cores, vnodes, .. })) if cores > 0 && vnodes.is_power_of_two() && vnodes > 1 => {
-            Ok((core, Topology { cores, vnodes }))
-        }
-        Ok(Reply::Error(error)) => Err(invalid(format!("the server refused the hello: {:?}: {}", error.code, error.message))),
-        other => Err(invalid(format!("the answer to the hello makes no sense: {other:?}"))),
     }
 }
 
@@ -198,7 +131,7 @@ mod tests {
                 }
             }
         });
-        let greeted = connect(&target, 0, None, credential).map(|greeted| greeted.server);
+        let greeted = connect(&target, &target.addresses[0], credential).map(|greeted| greeted.server.unwrap());
         server.join().unwrap();
         greeted
     }

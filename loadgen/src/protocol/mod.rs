@@ -1,8 +1,9 @@
 //! What the generator says and hears: one request and one answer, in four protocols.
 //!
-//! Each protocol has a file of pure functions: `encode` appends a request to a connection's bytes, `decode` takes an answer apart where it
-//! lies. The native protocol numbers its requests, and its answers come in any order; in all others they come in the order of the requests.
+//! A [`Client`] decides what goes over which connection, and does no I/O. The native one is the routing core of `ringkv-client`. The other
+//! protocols share `connection`, and each has a file of pure functions: `encode` appends a request, and `decode` reads an answer in place.
 
+pub mod connection;
 pub mod handshake;
 pub mod in_order;
 pub mod memcached_meta;
@@ -12,11 +13,9 @@ pub mod resp;
 
 use crate::ledger::WriteEnd;
 use crate::plan::OpKind;
-use in_order::InOrder;
-use ringkv::base::record::{core_of, token_of, vnode_of};
+use crate::report::Tally;
+use ringkv::client::router::{Action, LinkId, Mono};
 use ringkv::client::secure::TlsFiles;
-use ringkv::wire::command::LevelsAsked;
-use ringkv::wire::frame::FrameReader;
 use std::fmt;
 use std::net::TcpStream;
 
@@ -84,63 +83,56 @@ impl fmt::Display for Target {
     }
 }
 
-/// What a client must know to find a key's core. Servers of other protocols count as one core.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Topology {
-    pub cores: u16,
-    pub vnodes: u32,
-}
+/// The error of a request whose connection has ended.
+pub const CONNECTION_LOST: &str = "connection lost";
+pub const WRONG_KIND: &str = "an answer of another kind than its request";
 
-impl Topology {
-    /// The data core that owns a key.
-    #[inline]
-    pub fn core_of(&self, key: &[u8]) -> u16 {
-        if self.cores <= 1 { 0 } else { core_of(vnode_of(token_of(key), self.vnodes), self.cores) }
-    }
-}
-
-/// A connection that has been greeted.
+/// A new connection.
 pub struct Greeted {
     pub stream: Stream,
-    pub reader: Reader,
-    pub core: u16,
-    /// Which of the target's addresses answered.
-    pub address: usize,
-    pub topology: Topology,
-    /// What the server says it is.
-    pub server: String,
+    /// What the server says it is. None: it has said nothing yet.
+    pub server: Option<String>,
 }
 
-/// Cuts a connection's bytes into answers.
-pub enum Reader {
-    Native(FrameReader),
-    InOrder(InOrder),
+/// What a client has found at its target. Servers of other protocols count as one core.
+#[derive(Clone, Debug)]
+pub struct Server {
+    pub name: String,
+    /// The `host:port` of each node, if they form a ring.
+    pub nodes: Vec<String>,
+    /// Of all nodes.
+    pub cores: usize,
 }
 
-/// What all requests of a run share.
-#[derive(Clone, Copy, Debug)]
-pub struct Common {
-    pub protocol: Protocol,
-    pub deadline_ms: u32,
-    pub namespace: u32,
-    /// How many replicas must answer; native only.
-    pub levels: LevelsAsked,
-    /// 0: for ever.
-    pub ttl_ms: u64,
-    /// Puts are increments; native only.
-    pub increments: bool,
+/// One user of the server. The methods follow `ringkv::client::router::Router`, which describes their order.
+pub trait Client: Send {
+    /// The result of the first connect, once there is one.
+    fn server(&self) -> Option<Result<Server, String>>;
+    fn has_room(&self) -> bool;
+    /// Starts a request. `receive` or `take_ended` reports its end once, with `id`.
+    fn submit(&mut self, now: Mono, id: u64, kind: OpKind, key: &[u8], value: &[u8]);
+    fn poll_action(&mut self) -> Option<Action>;
+    /// A dial has succeeded, and the server has said what it is.
+    fn greeted(&mut self, _server: String) {}
+    fn output(&self, link: LinkId) -> &[u8];
+    fn mark_sent(&mut self, link: LinkId, bytes: usize);
+    /// An error says why the connection must end.
+    fn receive(&mut self, now: Mono, link: LinkId, bytes: &[u8], ended: impl FnMut(u64, Ending<'_>)) -> Result<(), String>;
+    fn closed(&mut self, now: Mono, link: LinkId, why: &str);
+    fn next_timeout(&self) -> Option<Mono>;
+    /// Call it only when `next_timeout` is due.
+    fn handle_timeout(&mut self, now: Mono);
+    fn take_ended(&mut self, ended: impl FnMut(u64, Ending<'_>));
+    /// Adds what only the client has counted.
+    fn count(&self, _tally: &mut Tally) {}
 }
 
-/// Appends a request. `id` finds its way back where the protocol numbers requests.
-#[inline]
-pub fn encode(out: &mut Vec<u8>, id: u64, common: &Common, kind: OpKind, key: &[u8], value: &[u8]) {
-    match common.protocol {
-        Protocol::Native => native::encode(out, id, common, kind, key, value),
-        Protocol::Resp => resp::encode(out, common.ttl_ms, kind, key, value),
-        Protocol::RespWait => resp::encode_and_wait(out, common.ttl_ms, kind, key, value),
-        Protocol::MemcachedText => memcached_text::encode(out, common.ttl_ms, kind, key, value),
-        Protocol::MemcachedMeta => memcached_meta::encode(out, common.ttl_ms, kind, key, value),
-    }
+/// How a request has ended.
+pub enum Ending<'a> {
+    /// An error says why the answer makes no sense.
+    Answered(Result<Answer<'a>, &'static str>),
+    /// The name of the error, and whether a write may be in.
+    Unanswered(&'static str, WriteEnd),
 }
 
 /// An answer, as far as the generator cares.

@@ -6,6 +6,7 @@ use loadgen::options::Options;
 use loadgen::plan::OpKind;
 use loadgen::report::Report;
 use loadgen::run::{Failure, exit_code, run};
+use ringkv::client::ErrorCode;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ fn a_right_server_is_found_right_in_every_way_of_loading_it() {
         let tally = &report.tally;
         assert_eq!((tally.wrong, tally.lost, exit_code(&report)), (0, 0, 0), "{flags}:\n{}", report.table());
         assert!(tally.errors.is_empty() && tally.answers == requests, "{flags}:\n{}", report.table());
-        let hops = flags.contains("--any") || flags.contains("--keys 1 ");
+        let hops = flags.contains("--any");
         assert_eq!(tally.hops > 0, hops, "{flags}: keys go to the core that owns them\n{}", report.table());
         let gets = tally.ops[OpKind::Get as usize].latencies.count();
         assert!(gets > 0 && tally.checked >= gets, "{flags}: every read is judged\n{}", report.table());
@@ -69,14 +70,16 @@ fn a_stall_of_the_server_is_charged_to_every_request_planned_in_it() {
 
 #[test]
 fn a_fill_writes_every_key_exactly_once_and_tries_refused_ones_again() {
-    for (fault, threads) in [(Fault::None, "0,1"), (Fault::IsOverloaded, "0")] {
+    for (fault, threads) in
+        [(Fault::None, "0,1"), (Fault::Refuses(ErrorCode::Overloaded), "0"), (Fault::Refuses(ErrorCode::Unavailable), "0")]
+    {
         let server = Server::start(fault, 3);
         let report = load(server.address, &format!("--fill --keys 20k --conns 7 --cores {threads}"));
         let store = server.store.lock().unwrap();
         assert_eq!(store.len(), 20_000);
         assert!(store.values().all(|entry| entry.puts == 1));
         assert_eq!(report.tally.ops[OpKind::Put as usize].latencies.count(), 20_000);
-        assert_eq!(report.tally.errors.contains_key("overloaded"), fault == Fault::IsOverloaded);
+        assert_eq!(report.tally.retries + report.tally.errors.values().sum::<u64>(), server.requests() - 20_000, "{fault:?}");
     }
 }
 
@@ -108,10 +111,19 @@ fn every_way_of_being_wrong_is_found() {
 }
 
 #[test]
+fn requests_name_the_levels_that_were_asked_for() {
+    let server = Server::start(Fault::None, 1);
+    for (levels, kind) in [("one", "get"), ("one,all", "put"), ("2", "del")] {
+        load(server.address, &format!("--requests 1 --conns 1 --level {levels} --mix {kind}=1"));
+        assert_eq!(server.last_levels(), levels.parse().unwrap());
+    }
+}
+
+#[test]
 fn refusals_are_counted_by_kind() {
-    let server = Server::start(Fault::IsOverloaded, 1);
+    let server = Server::start(Fault::Refuses(ErrorCode::DiskFull), 1);
     let report = load(server.address, MIXED);
-    assert!(report.tally.errors["overloaded"] > 0 && report.tally.errors.len() == 1, "{}", report.table());
+    assert!(report.tally.errors["disk full"] > 0 && report.tally.errors.len() == 1, "{}", report.table());
     assert_eq!((report.tally.wrong, report.tally.lost), (0, 0), "a refused write did nothing");
 }
 

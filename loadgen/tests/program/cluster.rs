@@ -44,13 +44,24 @@ fn connections_are_spread_over_all_nodes() {
 }
 
 #[test]
+fn one_address_leads_to_all_nodes_and_the_run_outlives_it() {
+    let servers = three(Fault::DiesAt(1000));
+    servers.iter().for_each(|server| server.join(&servers));
+    let report = load(&servers[1..2], "--closed --requests 9000 --verify");
+    check(&report);
+    assert_eq!((report.server_cores, report.conns, report.is_cluster), (6, 6, true));
+    assert!(report.tally.answers >= 9000 - 2 * 6, "{}", report.table());
+    assert!(servers.iter().all(|server| server.requests() > 0));
+}
+
+#[test]
 fn a_run_goes_on_at_the_others_when_a_node_dies() {
     for mode in ["--rate 2000 --pipeline 4", "--closed"] {
         let report = load(&three(Fault::DiesAt(2)), &format!("{mode} --requests 2000 --patience 1h"));
         check(&report);
         let tally = &report.tally;
-        assert_eq!(tally.errors.keys().collect::<Vec<_>>(), ["connection lost"], "{}", report.table());
-        // Only what was in flight on its two connections is lost.
+        assert_eq!(tally.errors.values().sum::<u64>(), tally.unknown, "{}", report.table());
+        // Reads are repeated. These servers give no versions in advance, so the writes in flight are not.
         assert!(tally.answers >= 2000 - 2 * 4, "{mode}:\n{}", report.table());
     }
 }
@@ -61,11 +72,10 @@ fn a_node_that_falls_silent_is_given_up_and_its_writes_are_unknown() {
     let report = load(&servers, "--rate 2000 --requests 4000 --patience 300ms");
     check(&report);
     let tally = &report.tally;
-    assert!(tally.errors["connection lost"] > 10 && tally.errors.len() == 1, "{}", report.table());
-    assert!(tally.unknown > 0 && tally.unknown <= tally.errors["connection lost"], "{}", report.table());
+    assert!(tally.retries > 0 && tally.unknown > 0 && tally.unknown == tally.errors["unknown outcome"], "{}", report.table());
     let troubles = tally.availability.troubles();
     let longest = tally.availability.slots.iter().map(|slot| slot.longest_ns).max().unwrap();
     assert!(!troubles.is_empty() && longest >= 250_000_000, "{}", report.table());
     assert!(report.table().contains("\ntrouble   "), "{}", report.table());
-    assert_eq!(tally.answers + tally.errors["connection lost"], 4000, "the others take the rest\n{}", report.table());
+    assert_eq!(tally.answers + tally.errors.values().sum::<u64>(), 4000, "the others take the rest\n{}", report.table());
 }

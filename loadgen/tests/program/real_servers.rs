@@ -3,10 +3,10 @@
 use clap::Parser;
 use loadgen::options::Options;
 use loadgen::plan::OpKind;
-use loadgen::protocol::{Common, Protocol, encode};
+use loadgen::protocol::Protocol;
+use loadgen::protocol::connection::encode;
 use loadgen::report::Report;
 use loadgen::run::{exit_code, run};
-use ringkv::wire::command::LevelsAsked;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -90,14 +90,7 @@ fn hold(protocol: Protocol, dialogue: &Dialogue) {
     let peer = Peer::of(protocol);
     let (mut requests, mut expected) = (Vec::new(), String::new());
     for &(kind, key, value, ttl_ms, answer) in dialogue {
-        encode(
-            &mut requests,
-            0,
-            &Common { protocol, deadline_ms: 0, namespace: 1, levels: LevelsAsked::default(), ttl_ms, increments: false },
-            kind,
-            key,
-            value,
-        );
+        encode(&mut requests, protocol, ttl_ms, kind, key, value);
         expected += answer;
     }
     assert_eq!(peer.talk(&requests, &expected), expected);

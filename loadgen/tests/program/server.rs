@@ -2,14 +2,14 @@
 
 use ringkv::base::record::Version;
 use ringkv::limits::FRAME_BYTES_MAX;
-use ringkv::wire::command::{Command, ErrorCode, ErrorReply, HelloOk, Limits, List, Reply, Value};
+use ringkv::wire::command::{Command, ErrorCode, ErrorReply, HelloOk, LevelsAsked, Limits, List, Node, Reply, Value};
 use ringkv::wire::frame::FrameReader;
-use ringkv::wire::native::{decode_request, encode_reply};
+use ringkv::wire::native::{Form, decode_request, encode_reply};
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// What the server does wrong, every so many requests.
@@ -37,7 +37,7 @@ pub enum Fault {
     /// From the request with this number on it reads and takes connections in, and answers nothing.
     FallsSilentAt(u64),
     /// Refuses requests.
-    IsOverloaded,
+    Refuses(ErrorCode),
 }
 
 #[derive(Clone, Default)]
@@ -64,6 +64,10 @@ struct State {
     requests: AtomicU64,
     stopped: AtomicBool,
     streams: Mutex<Vec<TcpStream>>,
+    /// Its own port, and those of all nodes. A node's port is its id.
+    ring: OnceLock<(u16, Vec<u16>)>,
+    /// Of the last request.
+    levels: Mutex<LevelsAsked>,
 }
 
 impl Server {
@@ -76,7 +80,16 @@ impl Server {
         let listener = TcpListener::bind(address).unwrap();
         let address = listener.local_addr().unwrap();
         let (requests, stopped, streams) = (AtomicU64::new(0), AtomicBool::new(false), Mutex::default());
-        let state = Arc::new(State { store: store.clone(), fault, cores, requests, stopped, streams });
+        let state = Arc::new(State {
+            store: store.clone(),
+            fault,
+            cores,
+            requests,
+            stopped,
+            streams,
+            ring: OnceLock::new(),
+            levels: Mutex::default(),
+        });
         let shared = state.clone();
         let listening = std::thread::spawn(move || {
             while let Ok((stream, _)) = listener.accept() {
@@ -90,6 +103,15 @@ impl Server {
             }
         });
         Server { address, store, state, listening }
+    }
+
+    /// From now on its hello names these nodes.
+    pub fn join(&self, all: &[Server]) {
+        self.state.ring.set((self.address.port(), all.iter().map(|server| server.address.port()).collect())).unwrap();
+    }
+
+    pub fn last_levels(&self) -> LevelsAsked {
+        *self.state.levels.lock().unwrap()
     }
 
     /// How many requests came, hellos not among them.
@@ -135,7 +157,8 @@ impl State {
             let mut answers = Vec::new();
             for frame in reader.feed(&chunk[..len]) {
                 let frame = frame.unwrap();
-                let request = decode_request(frame.kind, frame.body).unwrap();
+                let request = decode_request(Form::from(&frame), frame.body).unwrap();
+                *self.levels.lock().unwrap() = request.levels;
                 let start = out.len();
                 self.answer(&mut out, frame.id, &request.command);
                 answers.push((start, out.len()));
@@ -164,6 +187,9 @@ impl State {
             let core = if hello.core < self.cores { hello.core } else { 0 };
             return encode_reply(out, id, &Reply::HelloOk(self.hello(core)));
         }
+        if let Command::Ping = command {
+            return encode_reply(out, id, &Reply::Pong);
+        }
         let number = self.requests.fetch_add(1, Ordering::SeqCst) + 1;
         let strikes = number.is_multiple_of(50);
         match self.fault {
@@ -172,8 +198,8 @@ impl State {
                 std::thread::sleep(Duration::from_millis(300));
             }
             Fault::DiesAt(at) if number >= at => return self.stop(),
-            Fault::IsOverloaded if strikes => {
-                return encode_reply(out, id, &Reply::Error(ErrorReply::new(ErrorCode::Overloaded, "busy")));
+            Fault::Refuses(code) if strikes => {
+                return encode_reply(out, id, &Reply::Error(ErrorReply::new(code, "refused")));
             }
             _ => {}
         }
@@ -223,12 +249,13 @@ impl State {
     }
 
     fn hello(&self, core: u16) -> HelloOk<'static> {
+        let (own, ports) = self.ring.get().cloned().unwrap_or((1, Vec::new()));
         HelloOk {
             protocol_version: 1,
             core,
             cores: self.cores,
             vnodes: 4096,
-            node_id: 1,
+            node_id: own.into(),
             cluster_id: [0; 16],
             epoch: 1,
             features: 0,
@@ -241,8 +268,8 @@ impl State {
                 connection_bytes_max: 1 << 25,
                 deadline_ms_default: 1000,
             },
-            nodes: List::Owned(Vec::new()),
-            owners: List::Owned(Vec::new()),
+            nodes: List::Owned(ports.iter().map(|&port| Node { id: port.into(), host: "127.0.0.1", port, cores: self.cores }).collect()),
+            owners: List::Owned((0..ports.len() as u16).cycle().take(4096).collect()),
         }
     }
 }
