@@ -1,7 +1,7 @@
 //! The streams over which a replica sends messages to the others. Messages on a broken stream are lost, and Raft resends what matters.
 //!
 //! The receiver sends a *pulse* back at the start and at each change. It says how its disk is doing, whether its node fails to open new
-//! connections to the sender, whether it declines to get the leadership back, and how long its core has paused of late.
+//! connections to the sender, whether it declines to lead, and how long its core has paused of late.
 
 use super::replica::Replica;
 use super::send_queue::SendQueue;
@@ -22,8 +22,6 @@ const RETRY: Duration = Duration::from_millis(50);
 const PULSE_EVERY: Duration = Duration::from_millis(500);
 /// The first byte of a pulse. Release 0.1.3 sends no notes without it.
 const READS_NOTES: u8 = 1;
-/// The pauses of a node whose clock is off: longer than any real ones, so no leader gives way to it.
-const CANNOT_LEAD: u16 = u16::MAX;
 
 /// The messages that are queued for one node.
 #[derive(Default)]
@@ -152,7 +150,6 @@ impl Lines {
                         outbox.declines.set(pulse.get(3) == Some(&1));
                         outbox.paused_ms.set(match *pulse {
                             [_, _, _, _, low, high, ..] => u16::from_le_bytes([low, high]),
-                            _ if outbox.declines.get() => CANNOT_LEAD,
                             _ => 0,
                         });
                     }
@@ -178,8 +175,7 @@ pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socke
         let is_clock_off = replica.setup.host.clock_trouble().is_some();
         let steadiness = replica.setup.host.steadiness();
         let declines = is_clock_off || steadiness.is_on_probation;
-        let paused_ms = u16::try_from(steadiness.paused.as_millis()).ok().filter(|_| !is_clock_off);
-        let [low, high] = paused_ms.unwrap_or(CANNOT_LEAD).to_le_bytes();
+        let [low, high] = u16::try_from(steadiness.paused.as_millis()).unwrap_or(u16::MAX).to_le_bytes();
         put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), declines.into(), low, high]));
         let is_due = std::mem::replace(&mut last, pulse.clone()) != pulse;
         if is_due && replica.io.send(&socket, pulse).await.is_err() {

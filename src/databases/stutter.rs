@@ -3,7 +3,7 @@
 //! A *pause* is a timer that fires late although the core has hardly worked, as under swapping or a starved virtual CPU. Work is no pause,
 //! since it would follow the leadership to any node.
 //!
-//! A leader that stutters gives way only to a follower that has paused much less. So leadership stays where it is if all nodes are slow.
+//! A leader that stutters gives way only if most replicas have paused much less, or are away. So leaders stay if most nodes are slow.
 //! The core gets no leadership back for a while, and that time doubles with each relapse.
 
 use ringkv_base::time::Mono;

@@ -263,12 +263,11 @@ impl Replica {
     /// If this leader stutters: the follower that it gives way to. The order of the owners spreads a node's groups over the others.
     pub(crate) fn steadier(&self) -> Option<NodeId> {
         let paused_max = self.setup.host.steadiness().gives_way_below?;
-        let is_steadier = |node| self.lines.paused(node).is_some_and(|paused| paused <= paused_max);
+        let is_steadier = |node| node != self.me && self.lines.paused(node).is_none_or(|paused| paused <= paused_max);
         // The leader's own pauses delay what it hears.
-        let can_lead = |node| self.is_near(node) && self.disk_of(node) == Disk::Well && self.has_heard(node, GRANTED);
-        let placement = self.setup.nodes.placement()?;
-        let able = placement.destination.iter().copied().filter(|node| is_steadier(*node) && can_lead(*node));
-        able.min_by_key(|node| !self.lines.is_fit(*node))
+        let can_lead = |node| self.is_near(node) && self.lines.is_fit(node) && self.has_heard(node, GRANTED);
+        let placement = self.setup.nodes.placement().filter(|_| self.members().agree(is_steadier))?;
+        placement.destination.iter().copied().find(|node| is_steadier(*node) && can_lead(*node))
     }
 
     /// Whether this leader should hand over to the group's first owner now. The caller asks a few times a second.

@@ -37,12 +37,12 @@ fn a_leader_that_stutters_gives_way_until_it_is_steady() {
 
 #[test]
 #[ignore = "full tier"]
-fn leaders_stay_if_all_nodes_stutter() {
-    for turns in [&[&[0, 1, 2][..]][..], &[&[0], &[1], &[2]]] {
+fn leaders_stay_if_most_nodes_stutter() {
+    for turns in [&[&[0, 1, 2][..]][..], &[&[0], &[1], &[2]], &[&[0, 1]]] {
         let cluster = Directed::new(3, 1);
         let terms = cluster.total("partition_terms");
         turns.iter().cycle().take(45).for_each(|nodes| stutter(&cluster, nodes, (300, 500), 1));
-        assert_eq!(cluster.total("partitions_stuttering"), 9);
+        assert_eq!(cluster.total("partitions_stuttering"), 3 * turns.concat().len() as u64);
         cluster.pass(25);
         assert_eq!([cluster.total("partition_terms"), cluster.total("partitions_stuttering")], [terms, 0]);
     }
