@@ -186,7 +186,7 @@ impl Worker {
     /// Sends an answer once the client's connection has room for it.
     async fn answer(&self, job: &Job, answer: &[u8]) {
         let common = &self.shard.common;
-        let mut frames = match frames_of(job.shape, job.ticket.id, answer) {
+        let mut frames = match frames_of(job.shape, job.ticket.id, answer, || self.shard.group_size()) {
             _ if job.is_over.get() => return,
             Ok(frames) => frames,
             Err(failure) => return self.fail(job, &failure),

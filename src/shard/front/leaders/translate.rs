@@ -1,6 +1,6 @@
 //! Turns a native request into a command of `ringkv_command::native`, and that command's reply back. Pure.
 
-use ringkv_base::limits::{RF_DEFAULT, TTL_MS_MAX};
+use ringkv_base::limits::TTL_MS_MAX;
 use ringkv_base::record::Version;
 use ringkv_cluster::quorum::majority;
 use ringkv_command::db::{TOO_MUCH, WRONG_TYPE};
@@ -93,10 +93,10 @@ pub(crate) fn command_of(command: &Command<'_>, default_ttl_ms: u64) -> (Shape, 
 }
 
 /// The native error for an error reply that is about the node and not about the command. Nothing has happened then.
-fn failure_of(text: &str) -> Option<Failure> {
+fn failure_of(text: &str, replicas: impl Fn() -> usize) -> Option<Failure> {
     let is_too_large = [TOO_MUCH, ANSWER_TOO_LARGE, "ERR a command over several partitions"].iter().any(|known| text.starts_with(known));
     if let Some(why) = text.strip_prefix(CLUSTER_DOWN) {
-        let need = majority(RF_DEFAULT) as u16;
+        let need = majority(replicas()) as u16;
         Some(Failure { message: why.to_owned().into(), ..Failure::unavailable((need, need - 1)) })
     } else if text == DISK_FULL {
         Some(Failure::new(ErrorCode::DiskFull, "the disk is full"))
@@ -111,8 +111,8 @@ fn string_of<'a>(found: &[Item<'a>]) -> Option<Value<'a>> {
     Some(Value { version: version_of(clock), remaining_ms: (left_ms > 0).then_some(left_ms as u64), value })
 }
 
-/// The frames for the client.
-pub(super) fn frames_of(shape: Shape, id: u64, answer: &[u8]) -> Result<Vec<u8>, Failure> {
+/// The frames for the client. `replicas` gives the size of the group.
+pub(super) fn frames_of(shape: Shape, id: u64, answer: &[u8], replicas: impl Fn() -> usize) -> Result<Vec<u8>, Failure> {
     if answer == IN_DOUBT {
         return Err(Failure::new(ErrorCode::Unknown, NOT_RECORDED));
     }
@@ -120,7 +120,7 @@ pub(super) fn frames_of(shape: Shape, id: u64, answer: &[u8]) -> Result<Vec<u8>,
     let mut frames = Vec::with_capacity(answer.len() + 128);
     if let [Item::Error(text)] = items[..]
         && shape != Shape::Database
-        && let Some(failure) = failure_of(text).or_else(|| (shape != Shape::Call).then(|| text.to_owned().into()))
+        && let Some(failure) = failure_of(text, replicas).or_else(|| (shape != Shape::Call).then(|| text.to_owned().into()))
     {
         return Err(failure);
     }
