@@ -10,7 +10,7 @@
 //! | varint, then as many | vnodes: owners, epochs since their last change (varint) |
 //! | varint, then as many | moves: vnode (varint, distance from the one before), owners |
 //! | 0 or 1 | replication factors, a bit each; nothing where there is only the usual one |
-//! | 0, or 1 and 1 a vnode | from version 4 on: the size that Raft groups are changing to (0: none), and each vnode's; nothing if all are 3 |
+//! | 0, or 1 and 1 a vnode | from version 4 on: the next size of Raft groups (0: none), and each vnode's; nothing if all are 3 |
 //! | 8 | xxh3 of all before |
 //!
 //! Owners are a count (1) and as many varint indexes of nodes. Integers are little-endian, varints LEB128.

@@ -143,16 +143,13 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             let (policy, database): (Policy, _) = (parsed(policy)?, free_database(shard, database).await?);
             let usual =
                 if matches!(policy, Policy::Newest | Policy::Strict) { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
-            let replicas: u8 = parsed(replicas)?;
-            // A strict namespace follows the size of the groups, so its row has no number of its own.
-            let follows = policy == Policy::Strict && usize::from(replicas) == shard.group_size();
             let spec = NamespaceSpec {
                 name,
                 default_ttl_ms: parsed(ttl_ms)?,
                 durability: if durability == b"sync" { Durability::Sync } else { Durability::Interval },
                 compression: if compression == b"lz4" { Compression::Lz4 } else { Compression::None },
                 levels: optional(levels)?.unwrap_or(usual),
-                replicas: if follows { RF_DEFAULT as u8 } else { replicas },
+                replicas: stored_replicas(shard, &policy, parsed(replicas)?),
             };
             change_catalog(shard, deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
             if policy == Policy::Strict {
@@ -182,6 +179,11 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
         _ => return Err(Failure::new(ErrorCode::BadRequest, "the catalog does not know these words")),
     }
     Ok(())
+}
+
+/// A strict namespace follows the size of the groups, so its row has no number of its own.
+fn stored_replicas(shard: &Shard, policy: &Policy, asked: u8) -> u8 {
+    if *policy == Policy::Strict && usize::from(asked) == shard.group_size() { RF_DEFAULT as u8 } else { asked }
 }
 
 async fn remove_namespace(shard: &Rc<Shard>, name: &str, deadline: Mono) -> Result<(), Failure> {
