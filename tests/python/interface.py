@@ -208,5 +208,6 @@ class Setup(unittest.TestCase):
         self.assertRaises(TypeError, client.get, "key", levle="one")
         self.assertRaises(TypeError, client.pipeline().get, "key", level="one")
         self.assertRaises(TypeError, client.multi_get, "key")
+        self.assertRaises(TypeError, client.multi_put, ["k1", "v1"])
         self.assertRaises(ValueError, client.database, 16)
         self.assertRaises(ValueError, ringkv.Client, [])

@@ -17,7 +17,7 @@ _Level: TypeAlias = Literal["one", "quorum", "all"] | int
 Level: TypeAlias = _Level | tuple[_Level, _Level]
 """How many replicas must answer. A pair has one level for reads and one for writes."""
 
-Durability: TypeAlias = Literal["sync", "interval"]
+Durability: TypeAlias = Literal["sync"] | Literal["interval"]
 
 NEVER: Final = math.inf
 """The time to live of a key that does not expire."""
@@ -58,11 +58,11 @@ class NamespaceInfo(NamedTuple):
 
 
 def pairs(items: Items) -> list[tuple[Encodable, Encodable]]:
-    return [(key, value) for key, value in (items.items() if isinstance(items, Mapping) else items)]
+    return list(items.items()) if isinstance(items, Mapping) else [(key, value) for key, value in map(several, items)]
 
 
 def several(keys: Iterable[Encodable]) -> list[Encodable]:
     """Refuses a single key, whose characters would pass for keys."""
     if isinstance(keys, (str, bytes, bytearray, memoryview)):
-        raise TypeError(f"expected a list, not {type(keys).__name__}")
+        raise TypeError(f"expected a list or tuple, not {type(keys).__name__}")
     return list(keys)
