@@ -61,8 +61,8 @@ def probe(node: Node, kinds: list[Kind], seconds: int, meanwhile: Callable[[], o
     probes = [(kind, Process("probe", PROGRAM, "probe", style, address, seconds, *kind)) for kind, style in styles]
     for _, process in probes:
         process.await_line("ready")
-    if not all(process.is_running() for _, process in probes):
-        raise RuntimeError("a client ended before the others were ready")
+    if time.time() - min(process.log.stat().st_mtime for _, process in probes) > 0.75 * seconds:
+        raise RuntimeError("a client was nearly done before the others were ready")
     meanwhile()
     for kind, process in probes:
         if process.process.wait(PATIENCE_S) != 0:
@@ -90,6 +90,8 @@ def healthy(nodes: list[Node]) -> None:
     reads = [report for (_, operation), both in reports.items() if operation == "get" for report in both]
     extra = max(100 * (report["hedges"] + report["retries"]) / report["requests"] for report in reads)
     bounded("clients", "extra reads in a healthy cluster", extra, high=2, unit=" %")
+    # The machine's own pauses, which the figures of faults include.
+    bounded("clients", "healthy: longest get at quorum", max(report["longest_ms"] for report in reports[GET]), unit=" ms", digits=0)
 
 
 def failure(nodes: list[Node], node: Node, name: str, fault: str, repair: str) -> None:
