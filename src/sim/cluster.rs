@@ -349,7 +349,7 @@ fn shared_of(setup: &Setup, world: &World, nodes: &[Node], pace: Pace, wrong: &W
 
 impl Run {
     pub(super) fn new(setup: &Setup) -> Run {
-        Run::of_shape(setup, Shape::default())
+        Run::of_shape(setup, Shape::for_groups(setup.seed))
     }
 
     /// Planted bugs are looked for in the default shape, where faults meet the replicas of a key most often.

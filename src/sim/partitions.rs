@@ -102,6 +102,7 @@ impl Kind for Partitions {
         let (mut run, books) = (Run::new(&cluster::Setup { seed, cores, planted: None, commands, faults: faults.0 }), Rc::default());
         run.world.plant(planted);
         run.add_groups(seed);
+        run.perhaps_begin_with_five();
         run.go(|run| begin(run, &books), |run| judge(run, &books));
         let Books { acknowledged, failures, .. } = books.take();
         run.outcome.acknowledged += acknowledged;

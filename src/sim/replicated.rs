@@ -164,6 +164,10 @@ impl Run {
         let watchers: Vec<_> = self.sites.iter().map(|(_, watcher)| watcher.clone()).collect();
         let clients = clients::start(&watchers, &self.history, self.has_interval(), &mut self.prng);
         let mut calm_ms = self.prng.between(0, 1_500);
+        if self.setup.faults.moves && self.setup.seed % 4 == 1 {
+            self.wait("no write is answered", |run| run.history.writes.get() > 0)?;
+            self.begin_move(NODES);
+        }
         while self.history.commands.get() < self.setup.commands {
             self.pass(calm_ms)?;
             self.disturb()?;

@@ -235,6 +235,7 @@ fn on_a_cluster(&Setup { seed, cores, planted, commands, faults }: &Setup<Stress
         cluster::Run::of_any_shape(&cluster::Setup { seed, cores, planted: None, commands: commands / CLUSTER_PART, faults: faults.0 });
     run.world.plant(planted);
     run.add_groups(seed);
+    run.perhaps_begin_with_five();
     // Without gossip, a new cluster does not learn that all its nodes know all commands.
     run.air.iter().for_each(Air::clear);
     let begin = |run: &mut cluster::Run| {

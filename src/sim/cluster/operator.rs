@@ -3,6 +3,8 @@
 //! operator looks at the topology all the time, so that the run knows who is a member.
 
 use crate::checks::final_look::Quiet;
+use crate::cluster::air::Air;
+use crate::cluster::shape::wants_five_replicas;
 use crate::cluster::{Run, address, gossip_address};
 use crate::faults::estranged::Estranged;
 use ringkv_base::limits::{GROUP_REPLICAS_VERSION, RF_MAX};
@@ -170,6 +172,7 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
                     "waits until all",
                     "is not known to gossip",
                     "does not take it",
+                    "need cluster version",
                     NO_MAJORITY,
                 ]
                 .iter()
@@ -304,6 +307,14 @@ impl Run {
                 self.order(format!("weight {} {weight}", one + 1), WEIGHT);
             }
             _ => {}
+        }
+    }
+
+    /// Later orders are few, and often meet a node that is down. The cluster's version must rise first, and that needs gossip.
+    pub(crate) fn perhaps_begin_with_five(&mut self) {
+        if wants_five_replicas(self.setup.seed) && self.founding.nodes().len() >= RF_MAX {
+            self.air.iter().for_each(Air::clear);
+            self.order("replicas 5".to_owned(), FIVE_REPLICAS);
         }
     }
 

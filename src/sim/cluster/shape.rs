@@ -15,7 +15,17 @@ pub(crate) struct Shape {
     pub racks: Option<usize>,
 }
 
+/// Whether a seed's Raft groups begin with five replicas, if it has the nodes.
+pub(crate) fn wants_five_replicas(seed: u64) -> bool {
+    seed % 4 == 3
+}
+
 impl Shape {
+    /// The default, or five or six nodes in three racks for five replicas.
+    pub(crate) fn for_groups(seed: u64) -> Shape {
+        if wants_five_replicas(seed) { Shape { founders: Some(5 + (seed / 4 % 2) as usize), racks: Some(3) } } else { Shape::default() }
+    }
+
     /// It has random numbers of its own, so the seed's other choices do not depend on it.
     pub(crate) fn draw(seed: u64) -> Shape {
         let mut prng = Prng::new(seed ^ 0x5A_A9E5);

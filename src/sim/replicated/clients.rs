@@ -369,5 +369,11 @@ pub(crate) async fn look(watcher: Rc<LeaderWatcher>, history: Rc<History>) {
     }
     (talker.database, talker.connection) = (MODEL_DATABASE, None);
     talker.compare(&model).await;
-    while talker.insist("wait 2 0").await != [":2"] {}
+    loop {
+        let followers = talker.watcher.nodes.placement().map_or(2, |placement| placement.destination.len() - 1);
+        if talker.insist(&format!("wait {followers} 0")).await == [format!(":{followers}")] {
+            break;
+        }
+        talker.watcher.io.sleep(Duration::from_millis(10)).await;
+    }
 }

@@ -59,6 +59,7 @@ impl Kind for Groups {
         let mut run = Run::new(&cluster::Setup { seed, cores, planted: None, commands, faults: faults.0 });
         run.world.plant(planted);
         run.add_groups(seed);
+        run.perhaps_begin_with_five();
         let shared = Rc::new(Shared { is_in_cluster: true, has_bulk: has_bulk(seed), ..Shared::default() });
         run.go(|run| begin(run, &shared), |run| judge(run, &shared));
         if let Some(what) = shared.wrong.take() {
