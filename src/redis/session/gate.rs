@@ -4,11 +4,8 @@
 //! its leader and at its client's core, so it carries an *allowance*. The leader gives a command with a longer reply back, and the
 //! client's session sends it again when it has reserved the room.
 
-use super::blocking::FOREVER;
-use super::executor::{CommandRunner, SessionError};
 use crate::client::Client;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
-use ringkv_io::within;
 use ringkv_keyspace::run::free_reply_bytes;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::admit::Admit;
@@ -34,10 +31,10 @@ pub fn allowance(admit: &Admit, may_repeat: bool) -> Option<usize> {
 /// The room for the reply of one command or transaction. The default admits any reply.
 #[derive(Default)]
 pub(super) struct Gate {
-    client: Option<Rc<Client>>,
-    lease: RefCell<Option<Lease>>,
+    pub client: Option<Rc<Client>>,
+    pub lease: RefCell<Option<Lease>>,
     /// Why it has refused. The allowance may have risen since, by the memory that the command itself has freed.
-    exceeds_allowance: Cell<bool>,
+    pub exceeds_allowance: Cell<bool>,
 }
 
 impl Gate {
@@ -68,41 +65,5 @@ impl Client {
     /// The longest reply for which the sender of its job has room.
     pub(crate) fn allowance(&self) -> usize {
         self.job.as_ref().map_or(usize::MAX, |job| job.allowance())
-    }
-}
-
-impl CommandRunner {
-    /// The holder of a database's lock must not wait for other clients to free memory.
-    #[inline]
-    pub(super) fn gate(&self, is_alone: bool) -> Gate {
-        if is_alone { Gate::default() } else { Gate::of(&self.client) }
-    }
-
-    /// Waits until the gate admits a reply that it has refused.
-    ///
-    /// # Errors
-    /// See `reserve`. Or the job goes back to its sender.
-    pub(super) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
-        gate.lease.take();
-        if gate.exceeds_allowance.get() {
-            return Err(SessionError::NoRoom(bytes));
-        }
-        let lease = self.reserve(bytes).await.ok_or_else(|| SessionError::Refused(NO_ROOM_IN_TIME.into()))?;
-        gate.lease.replace(Some(lease));
-        Ok(())
-    }
-
-    /// Waits for room for a reply. None: the client has gone, or the deadline of its native call has passed.
-    pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
-        let until = self.deadline.filter(|_| self.client.job.is_none()).unwrap_or(FOREVER);
-        within(&self.redis.common.io, until, self.output.reserve(bytes)).await?
-    }
-
-    /// Hands the room to the output, which has the reply of `bytes` by now.
-    #[inline]
-    pub(super) fn pass(&mut self, gate: &Gate, bytes: usize) {
-        if bytes > CONNECTION_OUT_BYTES_FREE && gate.client.is_some() {
-            self.output.cover(bytes, gate.lease.take());
-        }
     }
 }

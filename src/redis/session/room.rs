@@ -4,10 +4,14 @@
 //! leader. A read whose reply finds no room then is dropped, and runs again when there is room.
 
 use super::Session;
+use super::blocking::FOREVER;
+use super::executor::{CommandRunner, SessionError};
+use super::gate::{Gate, NO_ROOM_IN_TIME};
 use super::output::Output;
 use super::plan;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
 use ringkv_io::signal::either;
+use ringkv_io::within;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_wire::resp::RequestReader;
 
@@ -123,5 +127,41 @@ impl Output {
     pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
         self.give();
         self.client.conn.reserve_reply(bytes).await
+    }
+}
+
+impl CommandRunner {
+    /// The holder of a database's lock must not wait for other clients to free memory.
+    #[inline]
+    pub(super) fn gate(&self, is_alone: bool) -> Gate {
+        if is_alone { Gate::default() } else { Gate::of(&self.client) }
+    }
+
+    /// Waits until the gate admits a reply that it has refused.
+    ///
+    /// # Errors
+    /// See `reserve`. Or the job goes back to its sender.
+    pub(super) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
+        gate.lease.take();
+        if gate.exceeds_allowance.get() {
+            return Err(SessionError::NoRoom(bytes));
+        }
+        let lease = self.reserve(bytes).await.ok_or_else(|| SessionError::Refused(NO_ROOM_IN_TIME.into()))?;
+        gate.lease.replace(Some(lease));
+        Ok(())
+    }
+
+    /// Waits for room for a reply. None: the client has gone, or the deadline of its native call has passed.
+    pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
+        let until = self.deadline.filter(|_| self.client.job.is_none()).unwrap_or(FOREVER);
+        within(&self.redis.common.io, until, self.output.reserve(bytes)).await?
+    }
+
+    /// Hands the room to the output, which has the reply of `bytes` by now.
+    #[inline]
+    pub(super) fn pass(&mut self, gate: &Gate, bytes: usize) {
+        if bytes > CONNECTION_OUT_BYTES_FREE && gate.client.is_some() {
+            self.output.cover(bytes, gate.lease.take());
+        }
     }
 }
