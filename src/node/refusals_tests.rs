@@ -120,11 +120,11 @@ impl Stage {
 
     /// Begins two large requests whose ends never come: there is room for one, whose client is told so.
     fn begin_too_much(&self) -> String {
-        let half = [&header(FRAME_BYTES_MAX, 17, 0, 2)[..], &[0; HEADER_BYTES]].concat();
-        let both = [(); 2].map(|()| {
+        let both = [FRAME_BYTES_MAX - 1, HEADER_BYTES].map(|sent| {
+            let half = [&header(FRAME_BYTES_MAX, 17, 0, 2)[..], &vec![0; sent]].concat();
             let socket = self.connect(NATIVE);
             self.say(&socket, frame(LevelsAsked::default(), 0, Command::Hello(hello())));
-            let (io, sending, half) = (self.client.clone(), socket.clone(), half.clone());
+            let (io, sending) = (self.client.clone(), socket.clone());
             self.run(async move { io.send(&sending, half).await }).expect("it is taken in");
             socket
         });
