@@ -4,7 +4,7 @@
 //! request on, so any other connection is the last resort.
 
 use super::links::{Flight, Purpose};
-use super::operation::{Cost, Guard, Wait};
+use super::operation::{Cost, Guard, Operation, Wait};
 use super::topology::{Seat, Seats, Target};
 use super::{LinkId, Router, Ticket, after};
 use std::time::Duration;
@@ -16,6 +16,8 @@ const NS_PER_BYTE: u64 = 50;
 const UPLOAD_MAX: Duration = Duration::from_secs(1);
 /// Behind more requests than this, a slow answer says little about the node.
 const SHALLOW_MAX: usize = 64;
+/// No read joins a longer send, so that a large burst still spreads over all nodes.
+const JOINED_BYTES_MAX: usize = 1024;
 
 impl Router {
     pub(super) fn dispatch(&mut self, ticket: Ticket) {
@@ -28,13 +30,23 @@ impl Router {
     }
 
     /// The usual case: nothing has failed, and the first seat is connected and healthy.
+    ///
+    /// A send costs more than all the rest of a small read. So a read that any replica can coordinate joins a send that is due anyway.
     fn choose_first(&mut self, ticket: Ticket) -> Option<LinkId> {
-        let operation =
-            self.operations.get_mut(&ticket).filter(|it| it.failed_nodes.is_empty() && it.flights.is_empty() && !it.is_in_doubt)?;
-        let seat = self.topology.first_seat(operation.target)?;
-        let node = self.topology.nodes.get(&seat.node).filter(|node| !node.health.is_down && !node.is_suspect(self.now))?;
-        let id = node.links[usize::from(seat.core)]?;
-        self.links.get(&id).filter(|link| link.dial.is_none() && link.pinged_at.is_none() && !operation.needs_new_node())?;
+        let (topology, has_others) = (&self.topology, self.operations.len() > 1);
+        let is_fresh = |it: &Operation| it.failed_nodes.is_empty() && it.flights.is_empty() && !it.is_in_doubt && !it.needs_new_node();
+        let operation = self.operations.get_mut(&ticket).filter(|operation| is_fresh(operation))?;
+        let healthy = |seat: Seat| {
+            let node = topology.nodes.get(&seat.node).filter(|node| !node.health.is_down && !node.is_suspect(self.now))?;
+            let id = node.links[usize::from(seat.core)]?;
+            let link = self.links.get(&id).filter(|link| link.dial.is_none() && link.pinged_at.is_none())?;
+            Some((seat, id, link.outbox.unsent().len()))
+        };
+        let first @ (.., unsent) = healthy(topology.first_seat(operation.target)?)?;
+        let may_join = has_others && unsent == 0 && operation.cost == Cost::Quick && operation.lane.is_none();
+        let joined =
+            || topology.equal_seats(operation.target).filter_map(healthy).find(|(.., unsent)| (1..JOINED_BYTES_MAX).contains(unsent));
+        let (seat, id, _) = may_join.then(joined).flatten().unwrap_or(first);
         operation.direct = Some(seat);
         Some(id)
     }

@@ -60,7 +60,7 @@ pub(super) enum Wait {
 pub(super) struct Operation {
     pub owner: Owner,
     pub target: Target,
-    /// The first seat of the target, if a try went there.
+    /// The seat of the target to which its first try went.
     pub direct: Option<Seat>,
     pub guard: Guard,
     pub frame: Vec<u8>,

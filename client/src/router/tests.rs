@@ -107,6 +107,22 @@ fn a_cluster_that_is_gone_is_dialed_seldom_and_found_again_through_any_node() {
 }
 
 #[test]
+fn concurrent_reads_share_a_send_unless_one_replica_answers_alone() {
+    let sends_of = |level, keys: &[String]| {
+        let mut cluster = warm(true);
+        cluster.options.levels = LevelsAsked::both(level);
+        for (key, tag) in keys.iter().zip(0..) {
+            cluster.router.submit(cluster.now, tag, &cluster.options, Command::Get { key: key.as_bytes() });
+        }
+        let sends = cluster.router.links.values().filter(|link| !link.outbox.unsent().is_empty()).count();
+        assert!(keys.iter().all(|_| cluster.until(|router| router.poll_finished()).1 == Ok(Answer::Absent)));
+        sends
+    };
+    let keys = Vec::from_iter((0..24).map(|number| format!("key {number}")));
+    assert!(sends_of(Level::Quorum, &keys) < sends_of(Level::One, &keys));
+}
+
+#[test]
 fn hedges_stay_within_their_budget() {
     let mut cluster = warm(true);
     cluster.slow_one_in = 20;

@@ -36,8 +36,8 @@ pub(super) enum Target {
     Only(u64),
     /// Any node will do, and this one comes first.
     Any(u64),
-    /// Any replica of a vnode. `is_near`: the client's rack comes first.
-    Vnode { namespace: NamespaceId, vnode: u32, is_near: bool },
+    /// Any replica of a vnode. `is_near`: the client's rack comes first. `is_one`: a read asks only that replica.
+    Vnode { namespace: NamespaceId, vnode: u32, is_near: bool, is_one: bool },
     /// The leader of a partition.
     Leader(u16),
     /// Any replica of a partition. `turn` spreads the keys over them.
@@ -201,7 +201,8 @@ impl Topology {
 
     pub(super) fn vnode_target(&self, namespace: NamespaceId, vnode: u32, read: Option<Level>) -> Target {
         // Writes go where the reads go, so that a client usually reads its own writes.
-        Target::Vnode { namespace, vnode, is_near: self.rack.is_some() && self.reads_one(namespace, read) }
+        let is_one = self.reads_one(namespace, read);
+        Target::Vnode { namespace, vnode, is_near: self.rack.is_some() && is_one, is_one }
     }
 
     fn reads_one(&self, namespace: NamespaceId, read: Option<Level>) -> bool {
@@ -233,7 +234,7 @@ impl Topology {
                 return Topology::partition_target(partition, key, suits_replica && read.is_some_and(is_one));
             }
         }
-        Target::Vnode { namespace: 0, vnode: database % self.vnodes(), is_near: false }
+        Target::Vnode { namespace: 0, vnode: database % self.vnodes(), is_near: false, is_one: true }
     }
 
     fn seat(&self, node: u64, number: u32) -> Option<Seat> {
@@ -262,6 +263,15 @@ impl Topology {
             }
             _ => None,
         }
+    }
+
+    /// The other seats that serve a read as well as the first.
+    pub(super) fn equal_seats(&self, target: Target) -> impl Iterator<Item = Seat> {
+        let (replicas, vnode) = match (target, &self.routes) {
+            (Target::Vnode { namespace, vnode, is_one: false, .. }, Some(routes)) => (routes.replicas(namespace, vnode), vnode),
+            _ => (&[][..], 0),
+        };
+        replicas.iter().skip(1).filter_map(move |index| self.routed_seat(*index, vnode))
     }
 
     pub(super) fn seats(&self, target: Target) -> Seats {
