@@ -1,4 +1,4 @@
-"""Prints the microseconds of this process's CPU for a get, as src/cpu.rs does: cpu.py ringkv|redis ADDRESS SECONDS TASKS"""
+"""Prints the microseconds of this process's CPU for a get, as src/cpu.rs does: cpu.py LEVEL|redis ADDRESS SECONDS TASKS"""
 
 import asyncio
 import sys
@@ -28,11 +28,11 @@ async def count(client: Any, seconds: float, tasks: int) -> int:
     return sum(await asyncio.gather(*map(work, range(0, len(KEYS), len(KEYS) // max(1, tasks)))))
 
 
-async def main(library: str, address: str, seconds: float, tasks: int) -> None:
+async def main(side: Any, address: str, seconds: float, tasks: int) -> None:
     """No tasks means the blocking client."""
     client: Any
-    if library == "ringkv":
-        client = ringkv.AsyncClient(address) if tasks else ringkv.Client(address)
+    if side != "redis":
+        client = (ringkv.AsyncClient if tasks else ringkv.Client)(address, level=side)
     else:
         client = (redis.asyncio.RedisCluster if tasks else redis.RedisCluster).from_url(f"redis://{address}")
     await count(client, WARM_UP_S, tasks)

@@ -16,7 +16,7 @@ from tests.harness.clients import BUILDS, build, install_wheel
 from tests.harness.faults import cause
 from tests.harness.nodes import Node, await_whole, cluster
 from tests.harness.peers import Peer
-from tests.harness.processes import CPUS, PATIENCE_S, ROOT, Process, free_ports, install, output, wait_for
+from tests.harness.processes import CPUS, PATIENCE_S, ROOT, Process, free_ports, install, new_path, output, wait_for
 from tests.harness.resp import Connection
 
 from .measure import NODE_CPU, bounded, pinned, result, say, scaled
@@ -29,6 +29,8 @@ KEYS = [f"key:{number:012}" for number in range(1000)]
 VALUE = "x" * 100
 PASSES = 3
 PAUSE_S = 0.3
+# The default, and the level at which one node answers by itself, as in Redis.
+LEVELS = ("quorum", "one")
 
 # A namespace or `database`, and `get` or `put`.
 Kind = tuple[str, str]
@@ -56,14 +58,15 @@ def six_nodes(cpus: list[int]) -> list[Node]:
 
 def probe(node: Node, kinds: list[Kind], seconds: int, meanwhile: Callable[[], object] = lambda: None) -> Reports:
     """Runs a blocking and an async client for each kind. They are given only this node's address."""
-    address, reports = f"{node.host}:{node.port}", Reports()
+    address, stop_file, reports = f"{node.host}:{node.port}", new_path("stop"), Reports()
     styles = itertools.product(kinds, ("blocking", "tokio"))
-    probes = [(kind, Process("probe", PROGRAM, "probe", style, address, seconds, *kind)) for kind, style in styles]
+    probes = [(kind, Process("probe", PROGRAM, "probe", style, address, stop_file, *kind)) for kind, style in styles]
     for _, process in probes:
         process.await_line("ready")
-    if time.time() - min(process.log.stat().st_mtime for _, process in probes) > 0.75 * seconds:
-        raise RuntimeError("a client was nearly done before the others were ready")
+    until = time.monotonic() + seconds
     meanwhile()
+    time.sleep(max(0, until - time.monotonic()))
+    stop_file.touch()
     for kind, process in probes:
         if process.process.wait(PATIENCE_S) != 0:
             raise process.failure()
@@ -96,7 +99,7 @@ def healthy(nodes: list[Node]) -> None:
 
 def failure(nodes: list[Node], node: Node, name: str, fault: str, repair: str) -> None:
     """The node that fails is the one whose address the clients were given."""
-    reports = probe(node, [*KINDS], 8, partial(cause, nodes, fault, node.number))
+    reports = probe(node, [*KINDS], 6, partial(cause, nodes, fault, node.number))
     for kind, (what, goal_ms) in KINDS.items():
         longest_ms = max(report["longest_ms"] for report in reports[kind])
         bounded("clients", f"a node is {name}: longest {what}", longest_ms, high=goal_ms, unit=" ms", digits=0)
@@ -158,13 +161,15 @@ def cpu() -> None:
     redis_rs = output("cargo", "pkgid", "--manifest-path", SOURCES / "Cargo.toml", "redis").strip().rpartition("@")[2]
     redis_py = output(python, "-c", "import redis; print(redis.__version__)").strip()
     result("clients", f"peers: redis-rs {redis_rs}, redis-py {redis_py}", "", server, None)
-    sides = {"ringkv": six_nodes([NODE_CPU])[0].port, "redis": six_masters().port}
+    ports = {**dict.fromkeys(LEVELS, six_nodes([NODE_CPU])[0].port), "redis": six_masters().port}
     for language, program, goal in (("Rust", [PROGRAM, "cpu"], 0.7), ("Python", [python, str(SOURCES / "cpu.py")], 0.5)):
         for style, tasks in (("blocking", 0), ("50 tasks", 50)):
-            lines = [(*pinned(program), library, f"127.0.0.1:{port}", scaled(15, 3) / 10, tasks) for library, port in sides.items()]
-            rounds = [[float(output(*line)) for line in lines] for _ in range(PASSES)]
-            ratio, ours, theirs = statistics.median_low((ours / theirs, ours, theirs) for ours, theirs in rounds)
-            bounded("clients", f"{language}, {style}: CPU a get ({ours:.1f} over {theirs:.1f} µs)", ratio, high=goal, unit=" ×")
+            lines = {side: (*pinned(program), side, f"127.0.0.1:{port}", scaled(15, 3) / 10, tasks) for side, port in ports.items()}
+            rounds = [{side: float(output(*line)) for side, line in lines.items()} for _ in range(PASSES)]
+            for level in LEVELS:
+                ratio, ours, theirs = statistics.median_low((us[level] / us["redis"], us[level], us["redis"]) for us in rounds)
+                what = f"{language}, {style}: CPU a get at {level} ({ours:.1f} over {theirs:.1f} µs)"
+                bounded("clients", what, ratio, high=goal, unit=" ×")
 
 
 PARTS = [routing, cpu]

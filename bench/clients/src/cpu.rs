@@ -3,6 +3,7 @@
 use crate::{Failure, KEYS, VALUE, block_on, config, keys};
 use redis::cluster::ClusterClient;
 use redis::{AsyncCommands, Commands};
+use ringkv_client::ClientConfig;
 use rustix::time::{ClockId, clock_gettime};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -50,19 +51,11 @@ async fn measure(mut getters: Vec<impl AsyncFnMut(&[u8]) -> Found + 'static>, sp
     Ok(())
 }
 
-/// No tasks means the blocking client. Its loop never yields, so the runtime costs it nothing.
-pub fn run(library: &str, address: &str, span: Duration, tasks: usize) -> Result<(), Failure> {
+/// `side` is `redis`, or a level of ringkv. No tasks means the blocking client. Its loop never yields to the runtime.
+pub fn run(side: &str, address: &str, span: Duration, tasks: usize) -> Result<(), Failure> {
     let redis = || ClusterClient::new([format!("redis://{address}")]);
     block_on(LocalSet::new().run_until(async {
-        match (library, tasks) {
-            ("ringkv", 0) => {
-                let mut client = ringkv_client::Client::connect(config(address))?;
-                measure(vec![async move |key: &[u8]| Ok(client.get(key)?.map(|found| found.value))], span).await
-            }
-            ("ringkv", _) => {
-                let client = ringkv_client::tokio::Client::connect(config(address)).await?;
-                measure(vec![async move |key: &[u8]| Ok(client.get(key).await?.map(|found| found.value)); tasks], span).await
-            }
+        match (side, tasks) {
             ("redis", 0) => {
                 let mut client = redis()?.get_connection()?;
                 measure(vec![async move |key: &[u8]| Ok(client.get(key)?)], span).await
@@ -71,7 +64,14 @@ pub fn run(library: &str, address: &str, span: Duration, tasks: usize) -> Result
                 let mut client = redis()?.get_async_connection().await?;
                 measure(vec![async move |key: &[u8]| Ok(client.get(key).await?); tasks], span).await
             }
-            _ => Err(format!("unknown library: {library}").into()),
+            (level, 0) => {
+                let mut client = ringkv_client::Client::connect(ClientConfig { levels: level.parse()?, ..config(address) })?;
+                measure(vec![async move |key: &[u8]| Ok(client.get(key)?.map(|found| found.value))], span).await
+            }
+            (level, _) => {
+                let client = ringkv_client::tokio::Client::connect(ClientConfig { levels: level.parse()?, ..config(address) }).await?;
+                measure(vec![async move |key: &[u8]| Ok(client.get(key).await?.map(|found| found.value)); tasks], span).await
+            }
         }
     }))
 }

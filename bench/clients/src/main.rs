@@ -24,10 +24,9 @@ fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Fa
 
 fn main() -> Result<(), Failure> {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let span = |seconds: &str| Ok::<_, Failure>(Duration::try_from_secs_f64(seconds.parse()?)?);
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["cpu", library, address, seconds, tasks] => cpu::run(library, address, span(seconds)?, tasks.parse()?),
-        ["probe", style, address, seconds, data, operation] => probe::run(style, address, span(seconds)?, data, operation == "put"),
-        _ => Err("usage: cpu ringkv|redis ADDRESS SECONDS TASKS, or probe blocking|tokio ADDRESS SECONDS DATA get|put".into()),
+        ["cpu", side, address, seconds, tasks] => cpu::run(side, address, Duration::try_from_secs_f64(seconds.parse()?)?, tasks.parse()?),
+        ["probe", style, address, stop, data, operation] => probe::run(style, address, stop.as_ref(), data, operation == "put"),
+        _ => Err("usage: cpu LEVEL|redis ADDRESS SECONDS TASKS, or probe blocking|tokio ADDRESS STOP_FILE DATA get|put".into()),
     }
 }

@@ -1,7 +1,8 @@
-//! Sends one kind of request at a fixed rate. Prints `ready`, and at the end its latencies, errors and counters as JSON.
+//! Sends one kind of request at a fixed rate, until a file appears. Prints `ready`, and then its latencies, errors and counters as JSON.
 
 use crate::{Failure, VALUE, block_on, config, keys};
 use ringkv_client::{ClientConfig, ClientError, Counters};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 const READ_INTERVAL: Duration = Duration::from_millis(5);
@@ -27,14 +28,14 @@ impl Report {
     }
 }
 
-async fn pace(span: Duration, interval: Duration, mut send: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>) -> Result<Report, Failure> {
+async fn pace(stop: &Path, interval: Duration, mut send: impl AsyncFnMut(&[u8]) -> Result<(), ClientError>) -> Result<Report, Failure> {
     let (keys, mut report) = (keys(), Report::default());
     for key in &keys[..WARM_UP_KEYS] {
         send(key).await?;
     }
     println!("ready");
-    let (mut due, until) = (Instant::now(), Instant::now() + span);
-    for key in keys.iter().cycle().take_while(|_| Instant::now() < until) {
+    let mut due = Instant::now();
+    for key in keys.iter().cycle().take_while(|_| !stop.exists()) {
         due += interval;
         let backlog = due.elapsed();
         if backlog.is_zero() {
@@ -52,7 +53,7 @@ async fn pace(span: Duration, interval: Duration, mut send: impl AsyncFnMut(&[u8
 }
 
 /// `data` is `database` for database 0, or the name of a namespace.
-pub fn run(style: &str, address: &str, span: Duration, data: &str, is_write: bool) -> Result<(), Failure> {
+pub fn run(style: &str, address: &str, stop: &Path, data: &str, is_write: bool) -> Result<(), Failure> {
     let (is_database, interval) = (data == "database", if is_write { WRITE_INTERVAL } else { READ_INTERVAL });
     let config = ClientConfig { namespace: if is_database { "default" } else { data }.into(), ..config(address) };
     block_on(async {
@@ -64,7 +65,7 @@ pub fn run(style: &str, address: &str, span: Duration, data: &str, is_write: boo
                 (false, true) => client.put(key, VALUE).map(drop),
                 (false, false) => client.get(key).map(drop),
             };
-            pace(span, interval, send).await?.print(&client.counters());
+            pace(stop, interval, send).await?.print(&client.counters());
         } else {
             let client = ringkv_client::tokio::Client::connect(config).await?;
             let send = async |key: &[u8]| match (is_database, is_write) {
@@ -73,7 +74,7 @@ pub fn run(style: &str, address: &str, span: Duration, data: &str, is_write: boo
                 (false, true) => client.put(key, VALUE).await.map(drop),
                 (false, false) => client.get(key).await.map(drop),
             };
-            pace(span, interval, send).await?.print(&client.counters());
+            pace(stop, interval, send).await?.print(&client.counters());
         }
         Ok(())
     })
