@@ -98,7 +98,8 @@ pub struct Router {
     pace: Pace,
     call_ids: CallIds,
     links: Map<LinkId, Link>,
-    operations: Map<Ticket, Operation>,
+    /// Boxed, so that the table stays small, and a new operation gets the cached memory of the last one.
+    operations: Map<Ticket, Box<Operation>>,
     /// The bytes of their frames.
     bytes: usize,
     lanes: Map<u64, Lane>,

@@ -314,7 +314,7 @@ impl Router {
     /// Opens an operation, and makes it runnable.
     pub(super) fn start(&mut self, owner: Owner, options: &Options, command: Command<'_>, lane: Option<u64>) -> Ticket {
         let ticket = Ticket(self.next_serial());
-        let operation = self.prepare(owner, options, command, lane);
+        let operation = Box::new(self.prepare(owner, options, command, lane));
         if let Owner::Program(tag) = owner {
             self.counters.requests += 1;
             if let Err(error) = self.admit(&operation) {
