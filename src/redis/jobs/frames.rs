@@ -134,7 +134,7 @@ impl Coded for Answered {
         let mut replies = Replies::read(reader)?;
         let ((shared_ns, (hits, misses)), (voids_cache, closes)) = Coded::read(reader)?;
         replies.wanted = trailer(reader)?.map_or(0, |wanted| wanted.min(WANTED_MAX));
-        Ok(Answered { replies, shared_ns, hits, misses, voids_cache, closes })
+        Ok(Answered { replies, shared_ns, hits, misses, voids_cache, closes, leases: Vec::new() })
     }
 }
 

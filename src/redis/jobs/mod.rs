@@ -29,6 +29,7 @@ mod together;
 mod trial;
 mod waves;
 
+use ringkv_runtime::flow::account::Lease;
 use crate::blocking::replies::Reply;
 use offers::Offer;
 use ringkv_acl::UserId;
@@ -91,6 +92,8 @@ pub struct Answered {
     pub voids_cache: bool,
     /// The client's connection ends behind the replies.
     pub closes: bool,
+    /// A leader on the same core pays for the replies until the session has taken them.
+    pub leases: Vec<Lease>,
 }
 
 /// Why a job has no replies.

@@ -485,6 +485,8 @@ impl Guest {
             if let Some(digest) = note.digest {
                 digest.shorten(&mut answered.replies);
             }
+        } else {
+            answered.leases = reservations;
         }
         self.send(FromLeader::Done { number, answered });
     }
