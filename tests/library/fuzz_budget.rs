@@ -325,6 +325,7 @@ fn every_target_is_wrapped_for_cargo_fuzz() {
         "peer_moves.rs",
         "peer_repair.rs",
         "redis_file.rs",
+        "routing.rs",
         "table.rs",
         "table_block.rs",
         "topology.rs",
