@@ -35,7 +35,7 @@ const SLICE_PART: usize = 512;
 const SLICE_BYTES_MIN: usize = 8 * 1024;
 /// An upload reserves ahead as much as has arrived, within these bounds. The smaller one also counts as progress.
 const INPUT_STEP_BYTES: (usize, usize) = (16 * 1024, 256 * 1024);
-const STALLED_MAX: Duration = Duration::from_millis(STALLED_MS_MAX);
+pub(crate) const STALLED_MAX: Duration = Duration::from_millis(STALLED_MS_MAX);
 const PAUSED_AFTER: Duration = Duration::from_millis(250);
 /// A native connection holds at most so much of replies that were made before it had room for them.
 const EARLY_BYTES_MAX: usize = 8 * CONNECTION_OUT_BYTES_MAX;
@@ -394,10 +394,10 @@ impl Conn {
     }
 
     /// The bytes of a stage that it holds, if the client has stopped sending or reading them. A debtor counts as the whole stage.
-    pub(crate) fn stalled_bytes(&self, stage: Stage, now: Mono) -> usize {
+    pub(crate) fn stalled_bytes(&self, stage: Stage, now: Mono, upload_patience: Duration) -> usize {
         let weight = |lease: &Lease| if lease.holder().is_debtor() { self.admit.account.cap(stage) } else { lease.bytes() };
         let is_deaf = self.is_deaf_for(STALLED_MAX, now);
-        let is_mute = self.awaits_input.get() && now.since(self.input_progress.get().0) >= STALLED_MAX;
+        let is_mute = self.awaits_input.get() && now.since(self.input_progress.get().0) >= upload_patience;
         match stage {
             _ if self.closed.get() => 0,
             Stage::Request if is_mute => weight(&self.input),
@@ -601,8 +601,8 @@ mod tests {
         assert!(large.as_mut().poll(context).is_pending() && conn.slowed_by() == Some(Stage::Reply));
         for conn in deaf {
             drop(conn.take_out(Mono(7)));
-            assert!(conn.stalled_bytes(Stage::Reply, Mono(7).plus(STALLED_MAX)) > 0);
-            assert_eq!(conn.stalled_bytes(Stage::Reply, Mono(6).plus(STALLED_MAX)), 0);
+            assert!(conn.stalled_bytes(Stage::Reply, Mono(7).plus(STALLED_MAX), STALLED_MAX) > 0);
+            assert_eq!(conn.stalled_bytes(Stage::Reply, Mono(6).plus(STALLED_MAX), STALLED_MAX), 0);
         }
         assert!(matches!(large.as_mut().poll(context), Poll::Ready(Some(_))) && conn.slowed_by().is_none());
         drop(debt);

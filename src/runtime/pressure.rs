@@ -1,6 +1,6 @@
 //! Which clients are disconnected while memory is short, and how the operator learns of slowed and disconnected clients.
 
-use crate::conn::Conn;
+use crate::conn::{Conn, STALLED_MAX};
 use crate::flow::account::{Account, Stage};
 use crate::node::NodeInfo;
 use ringkv_base::metrics::{Meaning, Report, counter};
@@ -15,6 +15,7 @@ const LOG_PAUSE: Duration = Duration::from_secs(10);
 const HANG_MAX: Duration = Duration::from_secs(15);
 /// Stalled clients together may keep 1 / this of a stage for which others wait.
 const STALLED_PART: usize = 8;
+const HALVINGS_MAX: u32 = 4;
 
 static CUT: Meaning = counter("connections_cut_total", "Connections ended because others waited for the bytes that they held.");
 static CUT_BY_REASON: Meaning = counter("clients_cut_total", "Clients that were disconnected for their use of memory, by reason.");
@@ -42,6 +43,8 @@ const CUTS: [(&str, &str); 5] = [
 #[derive(Default)]
 pub struct Pressure {
     cuts: [Cell<u64>; CUTS.len()],
+    /// How many checks in a row have disconnected stalled uploads, and when the last one did.
+    upload_rounds: Cell<(u32, Mono)>,
     cuts_quiet_until: [Cell<Mono>; CUTS.len()],
     slowed_quiet_until: [Cell<Mono>; Stage::ALL.len()],
 }
@@ -55,10 +58,29 @@ fn may_log(quiet_until: &Cell<Mono>, now: Mono) -> bool {
 }
 
 impl Pressure {
+    /// How long an upload may stall while others wait. A frozen one shows only in its turn, so this halves while they keep coming.
+    pub fn upload_patience(&self, now: Mono) -> Duration {
+        STALLED_MAX / (1 << self.recent_upload_rounds(now))
+    }
+
+    fn recent_upload_rounds(&self, now: Mono) -> u32 {
+        let (rounds, at) = self.upload_rounds.get();
+        if now.since(at) <= STALLED_MAX { rounds } else { 0 }
+    }
+
+    fn note_stalled_upload(&self, now: Mono) {
+        if self.upload_rounds.get().1 < now {
+            self.upload_rounds.set((HALVINGS_MAX.min(self.recent_upload_rounds(now) + 1), now));
+        }
+    }
+
     /// Call it before the connection's output is dropped.
     pub fn note_cut(&self, node: &NodeInfo, now: Mono, conn: &Conn, why: Cut) {
         let (count, (_, text)) = (&self.cuts[why as usize], CUTS[why as usize]);
         count.update(|count| count + 1);
+        if why == Cut::NotSending {
+            self.note_stalled_upload(now);
+        }
         if may_log(&self.cuts_quiet_until[why as usize], now) {
             node.warn(&format!("{} is disconnected: {text} ({} so far on this core)", conn.describe(), count.get()));
         }
@@ -80,7 +102,7 @@ impl Pressure {
 }
 
 /// Why each connection is to be disconnected now, if it is.
-pub fn verdicts(account: &Account, conns: &[&Conn], now: Mono) -> Vec<Option<Cut>> {
+pub fn verdicts(account: &Account, conns: &[&Conn], now: Mono, upload_patience: Duration) -> Vec<Option<Cut>> {
     // A client that waits for its own unread replies would hang for ever.
     let hangs = |conn: &Conn| conn.slowed_by() == Some(Stage::Reply) && conn.replies.held() > 0 && conn.is_deaf_for(HANG_MAX, now);
     let mut verdicts = Vec::from_iter(conns.iter().map(|conn| hangs(conn).then_some(Cut::NotReading)));
@@ -93,7 +115,7 @@ pub fn verdicts(account: &Account, conns: &[&Conn], now: Mono) -> Vec<Option<Cut
         (Stage::Message, lacks_output, Cut::NotReading),
     ] {
         if is_short {
-            for at in largest(conns.iter().map(|conn| conn.stalled_bytes(stage, now)), account.cap(stage) / STALLED_PART) {
+            for at in largest(conns.iter().map(|conn| conn.stalled_bytes(stage, now, upload_patience)), account.cap(stage) / STALLED_PART) {
                 verdicts[at] = Some(why);
             }
         }
@@ -120,6 +142,17 @@ mod tests {
     fn the_largest_stalled_clients_go_first_and_small_ones_stay() {
         assert_eq!(largest([5, 0, 90, 4, 30].into_iter(), 10), [2, 4]);
         assert!(largest([5, 0, 5].into_iter(), 10).is_empty());
+    }
+
+    #[test]
+    fn patience_halves_while_frozen_uploads_keep_coming() {
+        let (pressure, at) = (Pressure::default(), |second: u64| Mono(second * 1_000_000_000));
+        let after_cut = |second| {
+            pressure.note_stalled_upload(at(second));
+            pressure.upload_patience(at(second)).as_millis()
+        };
+        assert_eq!([5, 5, 8, 10, 11, 12, 30].map(after_cut), [2_500, 2_500, 1_250, 625, 312, 312, 2_500]);
+        assert_eq!(pressure.upload_patience(at(36)), STALLED_MAX);
     }
 
     #[test]

@@ -476,19 +476,13 @@ fn half_sent_requests_of_many_connections_hold_little_and_lock_nobody_out() {
     // 300 MiB were sent; small requests go on as if nothing were. Until its receive pauses, a connection may hold some 512 KiB in chunks
     // (README, known limits).
     assert_well(&mut node, before, 300 * MIB / 2 + 64 * MIB);
-    // A large one behind them all is told, and has its turn.
-    let by = Instant::now() + Duration::from_secs(120);
-    loop {
-        let mut honest = greeted(&node);
-        honest.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        honest.set_write_timeout(Some(Duration::from_secs(60))).unwrap();
-        // Where it is refused, it may be cut while it sends.
-        let _ = honest.write_all(&frame);
-        match answers(&mut honest, 1).pop().map(|said| decode_reply(said.0, &said.2).map(|reply| matches!(reply, Reply::Done { .. }))) {
-            Some(Ok(true)) => break,
-            _ => assert!(Instant::now() < by, "large requests have their turn too"),
-        }
-    }
+    // A large one behind them all stays connected, and has its turn.
+    let mut honest = greeted(&node);
+    honest.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+    honest.set_write_timeout(Some(Duration::from_secs(120))).unwrap();
+    honest.write_all(&frame).unwrap();
+    let said = answers(&mut honest, 1).pop().expect("it is answered");
+    assert!(matches!(decode_reply(said.0, &said.2), Ok(Reply::Done { .. })));
     assert_well(&mut node, before, 300 * MIB / 2 + 64 * MIB);
     // Those that held up others were told, and ended.
     assert!(becomes(PATIENCE, || node.metric("ringkv_connections_cut_total") > 0.0));

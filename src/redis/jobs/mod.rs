@@ -29,7 +29,6 @@ mod together;
 mod trial;
 mod waves;
 
-use ringkv_runtime::flow::account::Lease;
 use crate::blocking::replies::Reply;
 use offers::Offer;
 use ringkv_acl::UserId;
@@ -40,6 +39,7 @@ use ringkv_io::Boxed;
 use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::program::Program;
 use ringkv_keyspace::unattended::Forwarded;
+use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::call_id::CallId;
 use ringkv_wire::resp::Args;

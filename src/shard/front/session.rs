@@ -408,7 +408,8 @@ pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
     }
     let open = common.connections.all();
     open.iter().for_each(|(conn, _)| conn.yield_if_paused(now));
-    let verdicts = verdicts(&common.admit.account, &Vec::from_iter(open.iter().map(|(conn, _)| &**conn)), now);
+    let patience = common.pressure.upload_patience(now);
+    let verdicts = verdicts(&common.admit.account, &Vec::from_iter(open.iter().map(|(conn, _)| &**conn)), now, patience);
     for ((conn, socket), verdict) in open.into_iter().zip(verdicts) {
         let Some(why) = verdict else {
             common.pressure.note_if_slowed(&common.node, now, &conn);
