@@ -371,13 +371,14 @@ fn is_of(place: &[u8], scope: &Scope, vnodes: u32) -> bool {
     place.starts_with(&scope.namespace.to_be_bytes()) && vnode_of(token_in(place), vnodes) == scope.vnode
 }
 
-/// The parts of a cell that are to be stored.
+/// The parts of a cell that are to be stored. A value keeps its deadline even if the replica holds that deadline already. The held one may
+/// be in a tombstone of the same version, which compaction can drop without seeing the value.
 pub(crate) fn parts_of(cell: Record<'_>, (value, expiry): (Admit, Admit)) -> Option<Record<'_>> {
     let mut kept = cell;
     if value != Admit::Store {
         (kept.version, kept.body) = (Version::ZERO, Body::Silent);
     }
-    if expiry != Admit::Store {
+    if !matches!((value, expiry), (_, Admit::Store) | (Admit::Store, Admit::AckHeld)) {
         kept.expiry = Expiry::default();
     }
     (kept.newest() > Version::ZERO).then_some(kept)

@@ -353,3 +353,23 @@ fn below_the_floor_a_value_comes_back_only_to_what_it_left() {
         }
     });
 }
+
+/// Compaction may drop the tombstone of an expired value while a late copy of that value is in the memtable. The copy must expire alone.
+#[test]
+fn a_late_copy_of_an_expired_value_keeps_its_deadline() {
+    let world = World::new(6);
+    let machine = world.add_machine(Faults::default());
+    world.run_task(machine, Duration::from_secs(600), |io| async move {
+        let (ours, theirs, name) = (Side::open(&io, "/ours").await, Side::open(&io, "/theirs").await, keys().remove(0));
+        let key = KeyRef { namespace: 1, token: token_of(&name), key: &name };
+        let value = Record::value(ours.engine.stamp(io.wall_ms()), b"v").with_deadline(io.wall_ms() + 100);
+        ours.write(&io, &name, &value).await;
+        let (_, late) = read(&ours.engine, &[key.place(Kind::Head, b"")], &[], io.wall_ms()).await.unwrap();
+        io.sleep(Duration::from_millis(200)).await;
+        theirs.write(&io, &name, &value.remnant()).await;
+        theirs.engine.flush().await.unwrap();
+        theirs.engine.set_floor(1, VNODE, value.version).await.unwrap();
+        assert_eq!(theirs.take(&late).await, 0);
+        assert_eq!(theirs.engine.held(key, Kind::Head, b"", |cell, _| cell.expiry), Some(value.expiry));
+    });
+}
