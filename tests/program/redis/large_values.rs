@@ -45,9 +45,9 @@ fn strict_memory_refuses_what_cannot_run_within_the_bound() {
         let node = Node::fresh(&["--cores", &one_core(), "--memory", "128MiB", &format!("--strict-memory={is_strict}")]);
         let (mut client, value) = (Typed::connect(node.redis), "v".repeat(1 << 20));
         client.ask("multi");
-        let queued = Vec::from_iter((0..20).map(|at| client.ask(&format!("set key{at} {value}"))));
+        let queued = Vec::from_iter((0..20).map(|at| ask_with(&mut client, &format!("set key{at}"), &value)));
         assert_eq!((queued[15] == "+QUEUED", queued[19].contains("--strict-memory")), (true, is_strict));
-        assert_eq!((client.ask("discard"), client.ask(&format!("set key {value}"))), ("+OK".to_owned(), "+OK".to_owned()));
+        assert_eq!((client.ask("discard"), ask_with(&mut client, "set key", &value)), ("+OK".to_owned(), "+OK".to_owned()));
         assert!(client.ask(&format!("mget{}", " key".repeat(15))).starts_with('['));
         assert_eq!(client.ask(&format!("mget{}", " key".repeat(20))).starts_with("-ERR"), is_strict);
     }
