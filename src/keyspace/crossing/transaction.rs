@@ -9,7 +9,7 @@ use super::groups::Tenure;
 use super::messages::{Message, Read, Reply, Request, Wishes};
 use super::share::Share;
 use super::{Answered, Crossing};
-use crate::execution::long::CommandCoroutine;
+use crate::execution::long::{BUILT_BYTES_FREE, CommandCoroutine};
 use crate::execution::run::{LOADED_BYTES_FREE, TOO_SLOW, storage_error};
 use crate::execution::turns::{LOCKS_MAX, claim_of_all};
 use crate::execution::yielder::{Want, Yielder};
@@ -309,7 +309,7 @@ impl Transaction {
                 }
                 self.fetched.borrow_mut().add(round.iter().find(|wanted| wanted.part == part).expect("it was asked"), values);
             }
-            self.reserve()?;
+            self.reserve(0)?;
             if self.fetched.borrow().wants_more() {
                 crossing.common.io.yield_now().await;
             }
@@ -345,17 +345,21 @@ impl Transaction {
         })
     }
 
-    /// Covers the fetched values. A try never waits for memory, because those who hold it may wait for its locks.
-    fn reserve(&mut self) -> Result<(), Stop> {
+    /// Covers the fetched values, and what was built. A try never waits for memory, because those who hold it may wait for its locks.
+    fn reserve(&mut self, built_bytes: usize) -> Result<(), Stop> {
         let names = self.fetched.borrow().names().memory();
         if names > self.crossing.databases.shared.quota_bytes() {
             return Err(Stop::TooLarge);
         }
-        let held = self.fetched.borrow().bytes + names;
+        let held = self.fetched.borrow().bytes + names + built_bytes;
         if held <= self.reserved {
             return Ok(());
         }
         self.reserved = 2 * held;
+        if let Some(debt) = self.reservation.as_ref().filter(|lease| lease.holder().is_debtor()) {
+            debt.resize(self.reserved);
+            return Ok(());
+        }
         self.reservation = None;
         self.reservation = Some(self.crossing.common.admit.account.holder(Stage::Fetch).try_reserve(self.reserved).ok_or(Stop::Again)?);
         Ok(())
@@ -452,7 +456,8 @@ impl Transaction {
             crossing.ask_all(self.visited.iter().map(busy)).await;
         }
         loop {
-            match running.resume_within(&crossing.common.admit.account) {
+            self.reserve(running.built_bytes().saturating_sub(BUILT_BYTES_FREE))?;
+            match running.resume() {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(crossing.common.io.now())) => {
                     return Err(Stop::Refused(TOO_SLOW.to_owned()));
                 }

@@ -27,7 +27,7 @@ use ringkv_engine::EngineError;
 use ringkv_io::allocator::Growth;
 use ringkv_io::signal::race;
 use ringkv_io::{Boxed, Class};
-use ringkv_runtime::flow::account::Account;
+use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::RefCell;
@@ -39,6 +39,8 @@ const STACK_BYTES: usize = 2 * 1024 * 1024;
 /// A long command commits as one log record up to this many bytes and writes. Larger commits are written directly as tables.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECORD_ROWS_MAX: usize = 8192;
+/// A long command builds so much without the account. Each database runs one at a time.
+pub(crate) const BUILT_BYTES_FREE: usize = 1 << 20;
 
 /// A running long command, which ends with a `T`.
 pub(crate) struct CommandCoroutine<T: 'static> {
@@ -59,14 +61,12 @@ impl<T> CommandCoroutine<T> {
     }
 
     pub(crate) fn resume(&mut self) -> CoroutineResult<Want, T> {
-        self.coroutine.resume(())
+        self.growth.during(|| self.coroutine.resume(()))
     }
 
-    /// The same for a client's command. The caches make room for the reply and the writes that it has built so far.
-    pub(crate) fn resume_within(&mut self, account: &Account) -> CoroutineResult<Want, T> {
-        let result = self.growth.during(|| self.coroutine.resume(()));
-        account.make_room(self.growth.bytes());
-        result
+    /// About the memory of the reply and the writes that it has built so far.
+    pub(crate) fn built_bytes(&self) -> usize {
+        self.growth.bytes()
     }
 }
 
@@ -80,6 +80,14 @@ impl<T> Drop for CommandCoroutine<T> {
     }
 }
 
+/// Waits until the lease covers what a long command has built.
+async fn pay(lease: &Lease, built_bytes: usize) {
+    let more = built_bytes.saturating_sub(BUILT_BYTES_FREE + lease.bytes());
+    if more > 0 {
+        Box::pin(lease.grow(more, more)).await;
+    }
+}
+
 /// While this guard lives, the sweep skips the database's new nodes.
 struct Unfinished(Rc<DatabasePart>);
 
@@ -90,7 +98,7 @@ impl Unfinished {
     }
 
     /// Waits until a commit is stored, and frees its memory in slices. Other writers stay out until then.
-    async fn end(self, storing: Option<Boxed<'static, ()>>, mut writes: Writes, _quiet: Option<Held>) {
+    async fn end(self, storing: Option<Boxed<'static, ()>>, mut writes: Writes, _held: (Option<Held>, Lease)) {
         if let Some(storing) = storing {
             storing.await;
         }
@@ -187,9 +195,10 @@ impl DatabasePart {
             // Writers that wait already must learn when to answer BUSY.
             self.turns.admission.wake_all();
         }
-        let mut built_bytes = 0;
+        let (mut built_bytes, lease) = (0, self.shared.common.admit.account.charge(Stage::Build, 0));
         let (computed, answers) = loop {
-            match running.resume_within(&self.shared.common.admit.account) {
+            pay(&lease, running.built_bytes()).await;
+            match running.resume() {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
                     return Err(EngineError::Stopped(TOO_SLOW.to_owned()));
                 }
@@ -203,6 +212,7 @@ impl DatabasePart {
                 CoroutineResult::Return(finished) => break finished,
             }
         };
+        pay(&lease, computed.as_ref().map_or(0, |computed| computed.writes.memory())).await;
         drop((running, machine));
         let mut computed = match computed {
             Ok(_) if lacks_room(has_room, answers.len()) => return Ok(Err(Retry::Room(answers.len()))),
@@ -217,7 +227,7 @@ impl DatabasePart {
         let storing = committed.as_mut().ok().and_then(|committed| committed.storing.take());
         if storing.is_some() || computed.writes.dismantle() {
             let is_noted = quiet.is_some() && guard == Guard::Owner && self.engine().has_journal();
-            let ending = unfinished.end(storing, computed.writes, quiet);
+            let ending = unfinished.end(storing, computed.writes, (quiet, lease));
             if is_noted { drop(io.spawn(Class::Foreground, ending)) } else { ending.await }
         }
         Ok(Ok((committed?.receipt, answers)))

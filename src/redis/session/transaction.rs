@@ -99,7 +99,7 @@ impl Transaction {
         let queue = self.queue.as_mut().expect("the caller has seen that a transaction is open");
         // The client's node has checked the size of a job.
         if client.job.is_none() && queue.used_bytes > QUEUED_BYTES_MAX.min(redis.common.admit.limits.queued_bytes) {
-            return Err("ERR the transaction is too large: it takes more than half of a core's memory, or 1/8 with --strict-memory");
+            return Err("ERR the transaction is too large: it takes more than half of a core's memory, or 1/16 with --strict-memory");
         }
         queue.used_bytes += args.bytes() + OVERHEAD_BYTES * (1 + args.len());
         queue.checked.get_or_insert(redis.common.users.generation());

@@ -1,6 +1,6 @@
 //! The one account of a core for bytes in flight. The core's shard and the leaders on that core share it. `ledger` has the rules.
 //!
-//! While you hold a `Lease`, wait only for a later `Stage`. Never wait while you hold the lock of a database.
+//! While you hold a `Lease`, wait only for a later `Stage`. With the lock of a database, wait only for `Stage::Build`.
 
 pub use super::ledger::Stage;
 use super::ledger::{Demand, HolderId, Ledger, Ticket};
@@ -21,8 +21,6 @@ const VALUE_COPIES: usize = 7;
 const VALUE_BYTES_USUAL: usize = 3 << 20;
 /// A connection with its session, while that blocks or uses its free allowance.
 const CONNECTION_BYTES: usize = 20 * 1024;
-/// What a long command has built is copied once more, when it is stored or sent.
-const COMMAND_COPIES: usize = 2;
 /// What is reserved for a reply of unknown size while its stage is full.
 const UNKNOWN_BYTES: usize = 64 * 1024;
 
@@ -48,7 +46,7 @@ pub struct Account {
 fn copies(stage: Stage) -> usize {
     match stage {
         Stage::Request | Stage::Job => COPIES_MAX,
-        Stage::Waiting | Stage::JobReply => 2,
+        Stage::Waiting | Stage::JobReply | Stage::Build => 2,
         Stage::Call | Stage::Reply | Stage::Message | Stage::Fetch | Stage::Load => 1,
     }
 }
@@ -157,20 +155,20 @@ impl Account {
         report.count(&LIMIT, &[], self.limit() as u64);
     }
 
-    /// Makes the caches shrink for all that is held, and for the memory of a running command. That lasts ten minutes.
-    pub fn make_room(&self, command_bytes: usize) {
-        self.shrink_caches(&self.ledger.borrow(), command_bytes);
+    /// Makes the caches shrink for all that is held, and for the connections. That lasts ten minutes.
+    pub fn make_room(&self) {
+        self.shrink_caches(&self.ledger.borrow());
     }
 
     pub(crate) fn count_connections(&self, change: isize) {
         self.connections.update(|count| count.strict_add_signed(change));
         if change > 0 {
-            self.make_room(0);
+            self.make_room();
         }
     }
 
-    fn shrink_caches(&self, ledger: &Ledger, command_bytes: usize) {
-        let fixed = COMMAND_COPIES * command_bytes + CONNECTION_BYTES * self.connections.get();
+    fn shrink_caches(&self, ledger: &Ledger) {
+        let fixed = CONNECTION_BYTES * self.connections.get();
         if let Some((io, beside)) = self.caches.as_ref().filter(|(_, beside)| fixed + COPIES_MAX * ledger.held() > *beside) {
             let bytes = fixed + Stage::ALL.into_iter().map(|stage| copies(stage) * ledger.held_in(stage)).sum::<usize>();
             io.expect_value(VALUE_BYTES_USUAL + bytes.saturating_sub(*beside).next_multiple_of(SHRINK_STEP_BYTES) / VALUE_COPIES);
@@ -185,7 +183,7 @@ impl Account {
             self.wakers.borrow_mut().remove(&ticket).expect("each waiter has a waker").wake();
         }
         self.peak.update(|peak| peak.max(ledger.held()));
-        self.shrink_caches(ledger, 0);
+        self.shrink_caches(ledger);
         result
     }
 }

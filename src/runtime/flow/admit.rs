@@ -34,11 +34,11 @@ pub struct CommandLimits {
 }
 
 impl CommandLimits {
-    /// A command is held whole, and in about three copies. Only the strict limits leave room for those within the core's memory.
+    /// A command is held whole, and in several copies. Only the strict limits leave room for those within the core's memory.
     pub fn of_core(memory_bytes: usize, is_strict: bool) -> CommandLimits {
         if is_strict {
-            let bytes = (memory_bytes / 8).max(REDIS_REQUEST_BYTES_MAX);
-            CommandLimits { queued_bytes: bytes.min(memory_bytes / 2), written_bytes: memory_bytes.min(2 * bytes), reply_bytes: bytes }
+            let bytes = (memory_bytes / 16).max(REDIS_REQUEST_BYTES_MAX);
+            CommandLimits { queued_bytes: bytes.min(memory_bytes / 2), written_bytes: memory_bytes.min(2 * bytes), reply_bytes: 2 * bytes }
         } else {
             let reply_bytes = (memory_bytes / 4).max(REDIS_ANSWER_BYTES_MAX);
             CommandLimits { queued_bytes: memory_bytes / 2, written_bytes: memory_bytes, reply_bytes }

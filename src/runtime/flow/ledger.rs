@@ -24,22 +24,34 @@ pub enum Stage {
     JobReply,
     /// Push messages, and other buffers that several connections share.
     Message,
-    /// Values that a cross-partition command has fetched.
+    /// What a cross-partition command has fetched and built.
     Fetch,
+    /// The writes and the reply of a long command in one partition. It waits with its locks, since the debtor needs no further lock.
+    Build,
     /// Values that commands have loaded from disk, or from the replicas of a namespace.
     Load,
 }
 
-/// Caps and floors count in so many parts of the limit. Each floor is one part.
+/// Caps and floors count in so many parts of the limit. Each floor is one part. `Build` has only large holders, and needs none.
 const PARTS: usize = 48;
 
 impl Stage {
-    pub const ALL: [Stage; 9] =
-        [Stage::Request, Stage::Waiting, Stage::Call, Stage::Reply, Stage::Job, Stage::JobReply, Stage::Message, Stage::Fetch, Stage::Load];
+    pub const ALL: [Stage; 10] = [
+        Stage::Request,
+        Stage::Waiting,
+        Stage::Call,
+        Stage::Reply,
+        Stage::Job,
+        Stage::JobReply,
+        Stage::Message,
+        Stage::Fetch,
+        Stage::Build,
+        Stage::Load,
+    ];
 
     /// Its name in metrics, the log and CLIENT LIST.
     pub fn name(self) -> &'static str {
-        ["request", "waiting", "call", "reply", "job", "job_reply", "message", "fetch", "load"][self as usize]
+        ["request", "waiting", "call", "reply", "job", "job_reply", "message", "fetch", "build", "load"][self as usize]
     }
 
     /// Stages whose bytes are copied on their way get less.
@@ -48,13 +60,13 @@ impl Stage {
             Stage::Reply | Stage::Message => 40,
             Stage::Waiting | Stage::Call | Stage::Load => 16,
             Stage::Request | Stage::Fetch => 12,
-            Stage::Job | Stage::JobReply => 6,
+            Stage::Job | Stage::JobReply | Stage::Build => 6,
         }
     }
 
     /// Whether a holder may need more before it can release anything. In other stages its bytes drain while it waits.
     fn accumulates(self) -> bool {
-        matches!(self, Stage::Request | Stage::Job | Stage::JobReply)
+        matches!(self, Stage::Request | Stage::Job | Stage::JobReply | Stage::Build)
     }
 }
 
@@ -79,6 +91,7 @@ struct Balance {
 #[derive(Default)]
 struct Book {
     cap: usize,
+    floor: usize,
     /// The bytes of all holders but the debtor.
     pooled: usize,
     debtor: Option<HolderId>,
@@ -103,7 +116,11 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(limit: usize) -> Ledger {
-        let books = Stage::ALL.map(|stage| Book { cap: limit / PARTS * stage.cap_parts(), ..Book::default() });
+        let books = Stage::ALL.map(|stage| Book {
+            cap: limit / PARTS * stage.cap_parts(),
+            floor: if stage == Stage::Build { 0 } else { limit / PARTS },
+            ..Book::default()
+        });
         Ledger { limit, held: 0, books, balances: Vec::new(), vacant: Vec::new(), waiting: BTreeMap::new(), last_ticket: 0 }
     }
 
@@ -161,9 +178,9 @@ impl Ledger {
     }
 
     pub(super) fn free(&self, stage: Stage) -> usize {
-        let (book, floor) = (&self.books[stage as usize], self.limit / PARTS);
-        let others = self.books.iter().map(|book| book.pooled.max(floor)).sum::<usize>() - book.pooled.max(floor);
-        self.limit.saturating_sub(others).clamp(floor, book.cap).saturating_sub(book.pooled)
+        let book = &self.books[stage as usize];
+        let others = self.books.iter().map(|book| book.pooled.max(book.floor)).sum::<usize>() - book.pooled.max(book.floor);
+        self.limit.saturating_sub(others).clamp(book.floor, book.cap).saturating_sub(book.pooled)
     }
 
     #[inline]
@@ -382,7 +399,7 @@ mod tests {
                 let (holder, bytes) = (ledger.open(stage), prng.between(least, 20 * least) as usize);
                 (0..prng.between(1, 50)).for_each(|_| _ = take(&mut ledger, holder, bytes));
             }
-            for stage in Stage::ALL {
+            for stage in Stage::ALL.into_iter().filter(|stage| *stage != Stage::Build) {
                 let polite = ledger.open(stage);
                 assert!(take(&mut ledger, polite, least as usize / 3) && !ledger.is_debtor(polite), "seed {seed}");
                 ledger.adjust(polite, least as usize / 3, 0);

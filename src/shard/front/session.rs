@@ -402,7 +402,7 @@ async fn room_for_the_rest(conn: &Rc<Conn>, intake: &Intake) {
 pub(crate) fn cut_stalled(shard: &Rc<Shard>) {
     let (common, now) = (&shard.common, shard.common.io.now());
     shard.redis.keep_within_limits();
-    common.admit.account.make_room(0);
+    common.admit.account.make_room();
     if common.admit.account.held() == 0 {
         return;
     }

@@ -1,7 +1,7 @@
 //! Long strings and long values of collections on a single node.
 
 use crate::common::typed::Typed;
-use crate::common::{Folder, Node, one_core};
+use crate::common::{Folder, Node, PATIENCE, becomes, one_core};
 use ringkv::limits::ELEMENT_VALUE_BYTES_MAX;
 
 /// Sends a command whose last word is long.
@@ -49,6 +49,20 @@ fn strict_memory_refuses_what_cannot_run_within_the_bound() {
         assert_eq!((queued[15] == "+QUEUED", queued[19].contains("--strict-memory")), (true, is_strict));
         assert_eq!((client.ask("discard"), ask_with(&mut client, "set key", &value)), ("+OK".to_owned(), "+OK".to_owned()));
         assert!(client.ask(&format!("mget{}", " key".repeat(15))).starts_with('['));
-        assert_eq!(client.ask(&format!("mget{}", " key".repeat(20))).starts_with("-ERR"), is_strict);
+        assert_eq!(client.ask(&format!("mget{}", " key".repeat(40))).starts_with("-ERR"), is_strict);
     }
+}
+
+#[test]
+fn scripts_that_write_much_take_turns_even_in_different_databases() {
+    const SCRIPT: &str = "local value = string.rep('v', 100000) for key = 1, 200 do redis.call('set', key, value) end return 1";
+    let node = Node::fresh(&["--cores", &one_core(), "--memory", "128MiB"]);
+    let mut clients = Vec::from_iter((0..6).map(|_| Typed::connect(node.redis)));
+    for (database, client) in clients.iter_mut().enumerate() {
+        assert_eq!(client.ask(&format!("select {database}")), "+OK");
+    }
+    clients.iter_mut().for_each(|client| client.send_words(&["eval", SCRIPT, "0"]));
+    assert!(clients.iter_mut().all(|client| client.answer() == ":1" && client.ask("dbsize") == ":200"));
+    assert!(becomes(PATIENCE, || node.metric("ringkv_account_peak_bytes") > 18e6));
+    assert!(node.metric("ringkv_account_peak_bytes") < 36e6, "the account has held the writes of two scripts");
 }
