@@ -2,7 +2,7 @@
 
 use super::data::Called;
 use ringkv_base::record::{NamespaceId, Version};
-use ringkv_wire::command::{Compression, Durability, ErrorCode, HelloOk, LevelsAsked, Limits, Namespace, Node, Reply};
+use ringkv_wire::command::{Compression, Durability, ErrorCode, HelloOk, LevelsAsked, Limits, Namespace, Node, Reply, Value};
 use std::time::Duration;
 
 /// Why a request has no result.
@@ -86,6 +86,15 @@ pub struct OwnedValue {
     pub remaining: Option<Duration>,
     /// The stored bytes.
     pub value: Vec<u8>,
+}
+
+impl OwnedValue {
+    /// Copies a value into an empty buffer.
+    #[inline]
+    pub(crate) fn of(found: &Value<'_>, mut value: Vec<u8>) -> OwnedValue {
+        value.extend_from_slice(found.value);
+        OwnedValue { version: found.version, remaining: found.remaining_ms.map(Duration::from_millis), value }
+    }
 }
 
 /// How long a key lives.
@@ -240,9 +249,7 @@ impl Answer {
             Reply::Pong => Answer::Pong,
             Reply::Text(text) => Answer::Text((*text).to_owned()),
             Reply::Done { version } => Answer::Done(*version),
-            Reply::Value(v) => {
-                Answer::Value(OwnedValue { version: v.version, remaining: duration(v.remaining_ms), value: v.value.to_vec() })
-            }
+            Reply::Value(found) => Answer::Value(OwnedValue::of(found, Vec::new())),
             Reply::Absent => Answer::Absent,
             Reply::Values(values) => Answer::Values(values.iter().map(|item| item.map(|v| (v.version, v.value.to_vec()))).collect()),
             Reply::Ttl { remaining_ms } => Answer::Ttl(duration(*remaining_ms)),

@@ -4,7 +4,7 @@ use super::links::{Flight, Purpose};
 use super::operation::{Cost, Guard, Owner, Wait};
 use super::topology::{Seat, Target};
 use super::{LinkId, Options, Router, Ticket};
-use crate::answer::{Answer, ClientError, ServerInfo};
+use crate::answer::{Answer, ClientError, OwnedValue, ServerInfo};
 use crate::core::{NEWS, error_of, stranger};
 use crate::request::{Outcome, UNEXPECTED, gone};
 use ringkv_wire::command::{Command, ErrorCode, FEATURE_SCAN_LEVELS, Reply};
@@ -79,6 +79,7 @@ impl Router {
                 link.flights.insert(frame.id, flight);
                 return;
             }
+            Ok(Reply::Value(found)) => Ok(Answer::Value(OwnedValue::of(&found, self.spare_values.take()))),
             Ok(Reply::NotMet { present }) => Err(ClientError::NotMet { present }),
             Ok(Reply::Error(error)) => Err(error_of(&error, None)),
             Ok(reply) => Answer::of(&reply).ok_or(UNEXPECTED),
@@ -174,7 +175,7 @@ impl Router {
         let late = operation.flights.drain(..).filter_map(|(link, _)| Some(self.links.get(&link)?.seat.node));
         operation.failed_nodes.extend(late);
         if let Some(stamp) = operation.stamp.take() {
-            self.recycle(stamp);
+            self.spare_frames.put(stamp);
         }
         self.reschedule(ticket, Wait::Turn);
     }
@@ -266,13 +267,14 @@ impl Router {
 
     fn finish(&mut self, ticket: Ticket, outcome: Outcome) {
         event!(trace, parent: &self.operations[&ticket].span, error = outcome.as_ref().err().map(ClientError::kind), "finished");
+        let node = self.operations[&ticket].first_node;
         match self.remove(ticket, Some(&outcome)) {
             Some(Owner::Program(tag)) => {
                 self.counters.errors += u64::from(outcome.is_err());
                 if let Ok(Answer::Namespaces(rows)) = &outcome {
                     self.topology.take_levels(rows);
                 }
-                self.finished.push_back((tag, outcome));
+                self.finished.push_back((tag, node, outcome));
             }
             Some(owner) => self.take_table(owner, outcome),
             None => {}

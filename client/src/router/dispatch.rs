@@ -33,7 +33,7 @@ impl Router {
     ///
     /// A send costs more than all the rest of a small read. So a read that any replica can coordinate joins a send that is due anyway.
     fn choose_first(&mut self, ticket: Ticket) -> Option<LinkId> {
-        let (topology, has_others) = (&self.topology, self.operations.len() > 1);
+        let (topology, has_others) = (&self.topology, self.topology.is_cluster && self.operations.len() > 1);
         let is_fresh = |it: &Operation| it.failed_nodes.is_empty() && it.flights.is_empty() && !it.is_in_doubt && !it.needs_new_node();
         let operation = self.operations.get_mut(&ticket).filter(|operation| is_fresh(operation))?;
         let healthy = |seat: Seat| {
@@ -208,7 +208,7 @@ impl Router {
     fn send(&mut self, ticket: Ticket, id: LinkId) {
         let (now, request) = (self.now, self.next_serial());
         let (Some(operation), Some(link)) = (self.operations.get_mut(&ticket), self.links.get_mut(&id)) else { return };
-        if !operation.was_sent && !operation.has_deadline && (operation.lane.is_some() || operation.wait != Wait::Turn) {
+        if operation.first_node.is_none() && !operation.has_deadline && (operation.lane.is_some() || operation.wait != Wait::Turn) {
             operation.give_up_at = after(now, self.config.time_of_all_tries(operation.timeout));
         }
         if now >= operation.give_up_at {
@@ -221,7 +221,8 @@ impl Router {
         {
             *call_id = self.call_ids.draw(partition, now);
         }
-        (operation.wait, operation.was_sent) = (Wait::Answer, true);
+        operation.wait = Wait::Answer;
+        operation.first_node.get_or_insert(link.seat.node);
         operation.flights.push((id, request));
         if link.outbox.unsent().is_empty() {
             self.actions.push_back(super::Action::Send(id));

@@ -26,6 +26,7 @@ mod links;
 mod operation;
 mod order;
 mod pipeline;
+mod slab;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -40,11 +41,12 @@ use crate::options::{Counters, Routing};
 use crate::request::{ClientConfig, Outcome};
 use health::Pace;
 use links::{Link, Seeds};
-use operation::{CallIds, Operation, Owner, Wait};
+use operation::{CallIds, Operation, Owner, Spares, Wait};
 use order::Lane;
 use ringkv_base::map::Map;
 use ringkv_base::prng::Prng;
 use ringkv_wire::command::Command;
+use slab::Slab;
 use std::collections::VecDeque;
 use std::time::Duration;
 use topology::Topology;
@@ -62,7 +64,7 @@ pub struct LinkId(pub usize);
 
 /// Names an operation, to cancel it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Ticket(u64);
+pub struct Ticket(u64, usize);
 
 /// What a router asks of its driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,8 +100,7 @@ pub struct Router {
     pace: Pace,
     call_ids: CallIds,
     links: Map<LinkId, Link>,
-    /// Boxed, so that the table stays small, and a new operation gets the cached memory of the last one.
-    operations: Map<Ticket, Box<Operation>>,
+    operations: Slab,
     /// The bytes of their frames.
     bytes: usize,
     lanes: Map<u64, Lane>,
@@ -109,9 +110,10 @@ pub struct Router {
     parked: Vec<Ticket>,
     /// Operations to dispatch before the driver's call returns.
     runnable: VecDeque<Ticket>,
-    spare_frames: Vec<Vec<u8>>,
+    spare_frames: Spares,
+    spare_values: Spares,
     actions: VecDeque<Action>,
-    finished: VecDeque<(u64, Outcome)>,
+    finished: VecDeque<(u64, Option<u64>, Outcome)>,
     counters: Counters,
 }
 
@@ -135,13 +137,14 @@ impl Router {
             pace: Pace::default(),
             call_ids: CallIds::new(seed),
             links: Map::default(),
-            operations: Map::default(),
+            operations: Slab::default(),
             bytes: 0,
             lanes: Map::default(),
             serial: 0,
             parked: Vec::new(),
             runnable: VecDeque::new(),
-            spare_frames: Vec::new(),
+            spare_frames: Spares::default(),
+            spare_values: Spares::default(),
             actions: VecDeque::new(),
             finished: VecDeque::new(),
             counters: Counters::default(),
@@ -156,6 +159,7 @@ impl Router {
     }
 
     /// The newest hello of a node.
+    #[inline]
     pub fn server(&self) -> Option<&ServerInfo> {
         self.topology.server.as_ref()
     }
@@ -166,6 +170,7 @@ impl Router {
     }
 
     /// Whether `submit` takes another operation. Otherwise the operation ends with `Full`.
+    #[inline]
     pub fn has_room(&self) -> bool {
         self.operations.len() < OPERATIONS_MAX && self.bytes < BYTES_MAX
     }
@@ -186,13 +191,26 @@ impl Router {
     }
 
     /// The next thing to do with a socket.
+    #[inline]
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
     /// The tag and the result of an operation that has ended.
     pub fn poll_finished(&mut self) -> Option<(u64, Result<Answer, ClientError>)> {
+        self.finished.pop_front().map(|(tag, _, outcome)| (tag, outcome))
+    }
+
+    /// As `poll_finished`, with the id of the node that got the first try. It is `None` if the request never left.
+    #[inline]
+    pub fn poll_finished_with_node(&mut self) -> Option<(u64, Option<u64>, Result<Answer, ClientError>)> {
         self.finished.pop_front()
+    }
+
+    /// Takes back the buffer of a value that the program is done with. That saves a later get its allocation.
+    #[inline]
+    pub fn reuse(&mut self, value: Vec<u8>) {
+        self.spare_values.put(value);
     }
 
     /// The bytes to send on a connection.
@@ -226,6 +244,7 @@ impl Router {
     }
 
     /// When `handle_timeout` is due. Every other call can move it.
+    #[inline]
     pub fn next_timeout(&self) -> Option<Mono> {
         (self.wake_at != NEVER).then_some(self.wake_at)
     }

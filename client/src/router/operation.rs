@@ -21,9 +21,28 @@ use std::time::Duration;
 
 /// Open tries of one operation.
 const FLIGHTS_MAX: usize = 4;
-/// Bounds of the buffers that are kept for later frames.
+/// Bounds of the buffers that are kept for later use.
 const SPARE_FRAMES_MAX: usize = 1024;
 const SPARE_BYTES_MAX: usize = 4096;
+
+/// Empty buffers.
+#[derive(Default)]
+pub(super) struct Spares(Vec<Vec<u8>>);
+
+impl Spares {
+    #[inline]
+    pub(super) fn take(&mut self) -> Vec<u8> {
+        self.0.pop().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn put(&mut self, mut buffer: Vec<u8>) {
+        if buffer.capacity() <= SPARE_BYTES_MAX && self.0.len() < SPARE_FRAMES_MAX {
+            buffer.clear();
+            self.0.push(buffer);
+        }
+    }
+}
 
 /// Who gets the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +77,8 @@ pub(super) enum Wait {
 }
 
 pub(super) struct Operation {
+    /// It orders tickets, and tells this operation from earlier ones at its index.
+    pub serial: u64,
     pub owner: Owner,
     pub target: Target,
     /// The seat of the target to which its first try went.
@@ -78,7 +99,8 @@ pub(super) struct Operation {
     pub error: Option<ClientError>,
     /// A try that has ended may have written.
     pub is_in_doubt: bool,
-    pub was_sent: bool,
+    /// The node that got the first try. `None`: none was sent.
+    pub first_node: Option<u64>,
     pub started_at: Mono,
     /// The limit of one try, and the end of all.
     pub timeout: Duration,
@@ -313,37 +335,35 @@ impl<'a> Facts<'a> {
 impl Router {
     /// Opens an operation, and makes it runnable.
     pub(super) fn start(&mut self, owner: Owner, options: &Options, command: Command<'_>, lane: Option<u64>) -> Ticket {
-        let ticket = Ticket(self.next_serial());
-        let operation = Box::new(self.prepare(owner, options, command, lane));
-        if let Owner::Program(tag) = owner {
+        let has_room = self.has_room();
+        let ticket = self.prepare(owner, options, command, lane);
+        if let Owner::Program(_) = owner {
             self.counters.requests += 1;
-            if let Err(error) = self.admit(&operation) {
-                self.counters.errors += 1;
-                self.finished.push_back((tag, Err(error)));
+            if let Err(error) = self.admit(&self.operations[&ticket], has_room) {
+                self.operation(ticket).lane = None;
+                self.fail(ticket, error);
                 return ticket;
             }
             self.pace.note_request();
             self.refresh_if_due();
         }
-        self.bytes += operation.frame.len();
         if let Some(lane) = lane {
             self.lanes.entry(lane).or_default().join(ticket);
-            self.wake(operation.give_up_at);
+            self.wake(self.operations[&ticket].give_up_at);
         }
-        self.operations.insert(ticket, operation);
         self.runnable.push_back(ticket);
         ticket
     }
 
-    fn admit(&self, operation: &Operation) -> Result<(), ClientError> {
+    fn admit(&self, operation: &Operation, has_room: bool) -> Result<(), ClientError> {
         if self.topology.server.is_none() {
             return Err(gone("no node has answered yet"));
         }
         let id_bytes = if matches!(operation.guard, Guard::CallId(_)) { ringkv_wire::call_id::BYTES } else { 0 };
-        if self.has_room() { check_size(operation.frame.len() + id_bytes) } else { Err(ClientError::Full) }
+        if has_room { check_size(operation.frame.len() + id_bytes) } else { Err(ClientError::Full) }
     }
 
-    fn prepare(&mut self, owner: Owner, options: &Options, command: Command<'_>, lane: Option<u64>) -> Operation {
+    fn prepare(&mut self, owner: Owner, options: &Options, command: Command<'_>, lane: Option<u64>) -> Ticket {
         let timeout = options.deadline.or(options.timeout).unwrap_or(self.config.request_timeout);
         let (namespace, levels) = match &command {
             Command::Call(_) => (0, options.levels),
@@ -368,13 +388,17 @@ impl Router {
             _ if layout.version > 0 && kind.is_none_or(|kind| kind == NamespaceKind::Plain) => Guard::Version(version_of(&request.command)),
             _ => Guard::None,
         };
-        Operation {
+        let (serial, frame) = (self.next_serial(), self.frame_of(&request));
+        let stamp = if guard == Guard::Version(None) && kind.is_some() { self.stamp_for(&request) } else { None };
+        self.bytes += frame.len();
+        self.operations.insert(|| Operation {
+            serial,
             owner,
             target,
             direct: None,
             guard,
-            frame: self.frame_of(&request),
-            stamp: if guard == Guard::Version(None) && kind.is_some() { self.stamp_for(&request) } else { None },
+            frame,
+            stamp,
             layout,
             cost: facts.cost,
             wait: Wait::Turn,
@@ -384,7 +408,7 @@ impl Router {
             is_spent: false,
             error: None,
             is_in_doubt: false,
-            was_sent: false,
+            first_node: None,
             started_at: self.now,
             timeout,
             give_up_at: after(self.now, options.deadline.unwrap_or_else(|| self.config.time_of_all_tries(timeout))),
@@ -392,11 +416,11 @@ impl Router {
             lane,
             #[cfg(feature = "tracing")]
             span: tracing::debug_span!(target: "ringkv_client", "request", command = request.command.row().name, namespace),
-        }
+        })
     }
 
     fn frame_of(&mut self, request: &Request<'_>) -> Vec<u8> {
-        let mut frame = self.spare_frames.pop().unwrap_or_default();
+        let mut frame = self.spare_frames.take();
         encode_request(&mut frame, 0, request);
         frame
     }
@@ -417,26 +441,21 @@ impl Router {
         Some(self.frame_of(&Request { command: Command::NamespaceCall { words: words.into() }, ..*write }))
     }
 
-    pub(super) fn recycle(&mut self, mut frame: Vec<u8>) {
-        if frame.capacity() <= SPARE_BYTES_MAX && self.spare_frames.len() < SPARE_FRAMES_MAX {
-            frame.clear();
-            self.spare_frames.push(frame);
-        }
-    }
-
     /// Closes an operation. Answers to its open tries are ignored from now on.
     pub(super) fn remove(&mut self, ticket: Ticket, outcome: Option<&Outcome>) -> Option<Owner> {
-        let mut operation = self.operations.remove(&ticket)?;
+        let operation = self.operations.get_mut(&ticket)?;
         self.bytes -= operation.frame.len();
         let is_unknown = matches!(outcome, None | Some(Err(ClientError::Unknown { .. })));
         // The write may still arrive, so its slot serves no other.
         if !is_unknown {
             self.call_ids.release(&mut operation.guard);
         }
-        if let Some(lane) = operation.lane {
+        let (owner, lane) = (operation.owner, operation.lane);
+        self.spare_frames.put(std::mem::take(&mut operation.frame));
+        self.operations.remove(ticket);
+        if let Some(lane) = lane {
             self.leave_lane(lane, ticket, is_unknown || matches!(outcome, Some(Ok(_))));
         }
-        self.recycle(operation.frame);
-        Some(operation.owner)
+        Some(owner)
     }
 }

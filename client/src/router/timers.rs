@@ -43,7 +43,7 @@ impl Router {
     fn check_link(&mut self, id: LinkId, overslept: Duration) {
         let (now, silence) = (self.now, self.silence());
         let Some(link) = self.links.get_mut(&id) else { return };
-        link.queue.retain(|ticket| self.operations.contains_key(ticket));
+        link.queue.retain(|ticket| self.operations.get(ticket).is_some());
         if link.dial.is_some() && overslept > LATE_MAX {
             // The program has paused, and the handshake with it.
             for hello in link.flights.values_mut() {
@@ -68,8 +68,8 @@ impl Router {
 
     fn check_waits(&mut self) {
         let mut due = Vec::new();
-        for (ticket, operation) in &mut self.operations {
-            if operation.give_up_at <= self.now && !operation.was_sent && !operation.has_deadline {
+        for (ticket, operation) in self.operations.iter_mut() {
+            if operation.give_up_at <= self.now && operation.first_node.is_none() && !operation.has_deadline {
                 // A queue that advances is no reason to give up.
                 let advanced_at = match operation.wait {
                     Wait::Room(link) => self.links.get(&link).map(|link| link.heard_at),
@@ -78,7 +78,7 @@ impl Router {
                 operation.give_up_at = after(advanced_at.unwrap_or_default(), self.config.time_of_all_tries(operation.timeout));
             }
             if operation.due() <= self.now {
-                due.push(*ticket);
+                due.push(ticket);
             } else {
                 self.wake_at = self.wake_at.min(operation.due());
             }

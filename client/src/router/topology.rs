@@ -76,6 +76,8 @@ pub(super) struct Refresh {
 pub(super) struct Topology {
     pub server: Option<ServerInfo>,
     pub routes: Option<Routes>,
+    /// The first node of each vnode in `routes`. Every request looks here, and the lists there are scattered over the heap.
+    first_replicas: Vec<u16>,
     pub commands: Option<Commands>,
     pub refresh: Refresh,
     pub nodes: Map<u64, Node>,
@@ -162,6 +164,7 @@ impl Topology {
                 (node.is_near, node.is_reported_dead) = (self.rack.as_ref() == Some(&told.rack), !told.is_alive);
             }
         }
+        self.first_replicas = routes.vnodes.iter().map(|replicas| replicas.first().copied().unwrap_or(u16::MAX)).collect();
         (self.routes, self.refresh.digest) = (Some(routes), digest);
         self.drop_former_nodes();
     }
@@ -254,9 +257,8 @@ impl Topology {
     /// The first of `seats`, if it is found without the others.
     pub(super) fn first_seat(&self, target: Target) -> Option<Seat> {
         match (target, &self.routes) {
-            (Target::Vnode { vnode, is_near: false, .. }, Some(routes)) => {
-                self.routed_seat(*routes.vnodes.get(vnode as usize)?.first()?, vnode)
-            }
+            (Target::Vnode { vnode, .. }, _) if !self.is_cluster => self.seat(self.home, vnode),
+            (Target::Vnode { vnode, is_near: false, .. }, Some(_)) => self.routed_seat(*self.first_replicas.get(vnode as usize)?, vnode),
             (Target::Vnode { vnode, .. }, None) => self.seat(self.first_owner(vnode).unwrap_or(self.home), vnode),
             (Target::Leader(id), Some(routes)) => {
                 routes.partition(id)?.leader.and_then(|seat| self.routed_seat(seat.node, seat.core.into()))
