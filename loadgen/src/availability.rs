@@ -115,6 +115,14 @@ impl Availability {
         self.slots.iter_mut().zip(&other.slots).for_each(|(mine, theirs)| mine.merge(theirs));
     }
 
+    /// Counts all times from a start that is so much earlier.
+    pub fn delay(&mut self, by_ns: u64) {
+        for (index, mut slot) in (0..).zip(std::mem::take(&mut self.slots)) {
+            slot.bad_ns = slot.bad_ns.map(|(from, until)| (from.saturating_add(by_ns), until.saturating_add(by_ns)));
+            self.at(by_ns.saturating_add(index * SLOT_NS + SLOT_NS / 2)).merge(&slot);
+        }
+    }
+
     /// In the order of time.
     pub fn troubles(&self) -> Vec<Trouble> {
         let mut bad: Vec<(u64, u64, &Slot)> =

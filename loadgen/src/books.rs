@@ -1,10 +1,11 @@
 //! What a thread makes of answers: latencies, errors, and in check mode the verdict on each.
 
+use crate::histogram::Latencies;
 use crate::ledger::{Ledger, Verdict, WriteEnd};
-use crate::plan::OpKind;
-use crate::progress::{Interval, Intervals, TICK_NS, tell};
+use crate::plan::{KINDS, OpKind};
+use crate::progress::{Interval, Intervals, TICK_NS, TICKS_A_LINE, tell};
 use crate::protocol::{Answer, WRONG_KIND};
-use crate::report::Tally;
+use crate::report::{OpTally, Tally};
 use crate::slots::{Planned, Slot};
 use crate::value::Values;
 
@@ -27,6 +28,17 @@ impl Window {
     }
 }
 
+/// What an answer leaves to do.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Sequel {
+    Done,
+    /// The put of a read-modify-write is due.
+    Put,
+    /// The request has failed, and trying again may help.
+    Retry,
+    Failed,
+}
+
 /// A thread's counts.
 pub struct Books<'a> {
     pub tally: Tally,
@@ -36,19 +48,40 @@ pub struct Books<'a> {
     /// When the last answer came.
     pub last_ns: u64,
     /// When the last one came that was not an error.
-    good_ns: u64,
+    pub good_ns: u64,
+    /// By the numbers of `Nodes`.
+    pub nodes: Vec<OpTally>,
+    /// The latencies of each kind in the current second.
+    second: [Latencies; KINDS.len()],
     interval: Interval,
     told: u32,
 }
 
 impl<'a> Books<'a> {
     pub fn new(window: Window, values: &'a Values, ledger: Option<&'a Ledger>) -> Books<'a> {
-        Books { tally: Tally::default(), window, values, ledger, last_ns: 0, good_ns: 0, interval: Interval::default(), told: 0 }
+        Books {
+            tally: Tally::default(),
+            window,
+            values,
+            ledger,
+            last_ns: 0,
+            good_ns: 0,
+            nodes: Vec::new(),
+            second: Default::default(),
+            interval: Interval::default(),
+            told: 0,
+        }
     }
 
-    /// Takes the answer to a request; Err: what makes it none. True: the request was refused, and trying again may help.
+    /// Takes the answer to a request; Err: what makes it none.
     #[inline]
-    pub fn answer(&mut self, slot: &Slot, answer: Result<Answer<'_>, &'static str>, (now_ns, ledger_ms): (u64, u32)) -> bool {
+    pub fn answer(
+        &mut self,
+        slot: &Slot,
+        node: usize,
+        answer: Result<Answer<'_>, &'static str>,
+        (now_ns, ledger_ms): (u64, u32),
+    ) -> Sequel {
         let planned = slot.planned;
         let answer = match (answer, planned.kind) {
             (Ok(Answer::Done), OpKind::Get) | (Ok(Answer::Value(_) | Answer::Absent), OpKind::Put | OpKind::Del) => Err(WRONG_KIND),
@@ -61,32 +94,48 @@ impl<'a> Books<'a> {
             Err(reason) => {
                 self.finish_write(planned, slot.write, WriteEnd::Unknown, ledger_ms);
                 self.found(planned.key, Verdict::Wrong("an answer that makes no sense"), now_ns);
-                self.error(planned, now_ns, reason);
-                return false;
+                self.error(planned, node, now_ns, reason);
+                return Sequel::Failed;
             }
         };
         if let Answer::Refused(refusal) = answer {
             self.finish_write(planned, slot.write, refusal.end, ledger_ms);
-            self.error(planned, now_ns, refusal.name);
-            return refusal.is_worth_retrying;
+            self.error(planned, node, now_ns, refusal.name);
+            return if refusal.is_worth_retrying { Sequel::Retry } else { Sequel::Failed };
         }
         match answer {
             Answer::Done => self.finish_write(planned, slot.write, WriteEnd::Acknowledged, ledger_ms),
             Answer::Absent => self.tally.absent += u64::from(self.window.contains(planned.at_ns)),
-            Answer::Value(_) | Answer::Refused(_) => {}
+            Answer::Value(_) | Answer::Present | Answer::Refused(_) => {}
         }
         if let (Some(ledger), OpKind::Get) = (self.ledger, planned.kind) {
-            let read = if let Answer::Value(value) = answer { Some(self.values.read(value)) } else { None };
-            self.found(planned.key, ledger.judge(planned.key, slot.read, read, ledger_ms), now_ns);
+            let verdict = match answer {
+                Answer::Value(value) => ledger.judge(planned.key, slot.read, Some(self.values.read(value)), ledger_ms),
+                Answer::Present => ledger.judge_present(planned.key, slot.read),
+                _ => ledger.judge(planned.key, slot.read, None, ledger_ms),
+            };
+            self.found(planned.key, verdict, now_ns);
+        }
+        if planned.is_rmw && planned.kind == OpKind::Get {
+            return Sequel::Put;
         }
         let latency_ns = now_ns.saturating_sub(planned.at_ns);
         self.interval.record(latency_ns);
         self.tally.availability.answer(planned.at_ns, now_ns);
         if self.window.contains(planned.at_ns) {
-            self.tally.ops[planned.kind as usize].latencies.record(latency_ns);
+            self.second[planned.counted_kind()].record(latency_ns);
+            self.node(node).latencies.record(latency_ns);
         }
         self.count_good(now_ns);
-        false
+        Sequel::Done
+    }
+
+    #[inline]
+    fn node(&mut self, number: usize) -> &mut OpTally {
+        if self.nodes.len() <= number {
+            self.nodes.resize_with(number + 1, OpTally::default);
+        }
+        &mut self.nodes[number]
     }
 
     /// An answer came that was no error.
@@ -105,9 +154,9 @@ impl<'a> Books<'a> {
     }
 
     /// A request that will never be answered.
-    pub fn abandon(&mut self, slot: &Slot, why: &str, end: WriteEnd, (now_ns, ledger_ms): (u64, u32)) {
+    pub fn abandon(&mut self, slot: &Slot, node: usize, why: &str, end: WriteEnd, (now_ns, ledger_ms): (u64, u32)) {
         self.finish_write(slot.planned, slot.write, end, ledger_ms);
-        self.error(slot.planned, now_ns, why);
+        self.error(slot.planned, node, now_ns, why);
     }
 
     fn finish_write(&mut self, planned: Planned, ticket: crate::ledger::WriteTicket, end: WriteEnd, ledger_ms: u32) {
@@ -117,11 +166,12 @@ impl<'a> Books<'a> {
         self.tally.unknown += u64::from(end == WriteEnd::Unknown && planned.kind != OpKind::Get);
     }
 
-    fn error(&mut self, planned: Planned, now_ns: u64, kind: &str) {
+    fn error(&mut self, planned: Planned, node: usize, now_ns: u64, kind: &str) {
         self.interval.errors += 1;
         self.tally.availability.error(planned.at_ns, now_ns, kind);
         if self.window.contains(planned.at_ns) {
-            self.tally.ops[planned.kind as usize].errors += 1;
+            self.tally.ops[planned.counted_kind()].errors += 1;
+            self.node(node).errors += 1;
             self.tally.error(kind);
         }
     }
@@ -130,6 +180,7 @@ impl<'a> Books<'a> {
         let (count, what, reason) = match verdict {
             Verdict::Right => return self.tally.checked += 1,
             Verdict::Unchecked => return,
+            Verdict::Contested => return self.tally.contested += 1,
             Verdict::Wrong(reason) => (&mut self.tally.wrong, "wrong", reason),
             Verdict::Lost(reason) => (&mut self.tally.lost, "lost", reason),
         };
@@ -137,7 +188,7 @@ impl<'a> Books<'a> {
         self.tally.availability.fault(now_ns, what == "lost");
         self.interval.faults += 1;
         self.tally.checked += 1;
-        *self.tally.findings.entry(reason).or_default() += 1;
+        *self.tally.findings.entry(reason.to_owned()).or_default() += 1;
         if self.told < FINDINGS_TOLD_MAX {
             self.told += 1;
             tell(&format!("{what}: key {key}: {reason}"));
@@ -152,8 +203,17 @@ impl<'a> Books<'a> {
             return false;
         }
         shared.push(&self.interval);
+        if tick / TICKS_A_LINE != self.interval.tick / TICKS_A_LINE {
+            self.publish_second(shared);
+        }
         self.interval.reset(tick);
         true
+    }
+
+    fn publish_second(&mut self, shared: &Intervals) {
+        for (kind, latencies) in self.second.iter_mut().enumerate().filter(|(_, latencies)| latencies.count() > 0) {
+            shared.push_second(self.interval.tick / TICKS_A_LINE, kind, std::mem::take(latencies));
+        }
     }
 
     /// Hands over the rest. A thread that waits for answers which never come is silent until now.
@@ -162,6 +222,7 @@ impl<'a> Books<'a> {
             self.note_gap(now_ns.min(self.window.until_ns));
         }
         shared.push(&self.interval);
+        self.publish_second(shared);
         self.interval.reset(self.interval.tick + 1);
     }
 }

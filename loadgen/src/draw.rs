@@ -56,6 +56,11 @@ impl KeyDraw {
         KeyDraw { keys, kind }
     }
 
+    /// Whether gets ask for what this generator has put.
+    pub fn follows_puts(&self) -> bool {
+        matches!(self.kind, Kind::Latest(..))
+    }
+
     #[inline]
     pub fn draw(&self, op: OpKind, random: &mut Prng) -> u64 {
         match &self.kind {

@@ -2,18 +2,18 @@
 
 use crate::availability::{SLOT_NS, Slot};
 use crate::chart::{Axis, Chart, Line, escape, microseconds, short};
-use crate::options::Options;
-use crate::plan::OpKind;
-use crate::report::{Latencies, Report};
+use crate::histogram::Latencies;
+use crate::plan::KINDS;
+use crate::report::Report;
 use crate::search::{Search, Verdict};
+use crate::verdict::{self, Grade, bounded_by};
 use std::fmt::Write as _;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 const STYLE: &str = "\
 :root{color-scheme:light dark;--page:#fcfcfb;--ink:#16181d;--soft:#5d6470;--grid:#e3e5e8;--card:#f2f3f5;--shade:#e9ebee;--bad:#b3261e;
---s0:#2a6fdb;--s1:#d4620a;--s2:#0f8a5f;--s3:#8a8f98}
+--s0:#2a6fdb;--s1:#d4620a;--s2:#0f8a5f;--s3:#8a8f98;--s4:#8e44c4;--good:#0b7048;--doubt:#8a5a00}
 @media(prefers-color-scheme:dark){:root{--page:#15171b;--ink:#e8eaed;--soft:#9aa1ac;--grid:#2e323a;--card:#1f2228;--shade:#23262d;
---bad:#ff8a80;--s0:#6ea8ff;--s1:#ff9f4a;--s2:#4fd1a1;--s3:#7d848f}}
+--bad:#ff8a80;--s0:#6ea8ff;--s1:#ff9f4a;--s2:#4fd1a1;--s3:#7d848f;--s4:#c79bf2;--good:#4fd1a1;--doubt:#f0c05a}}
 body{margin:0 auto;padding:24px 16px 48px;max-width:900px;background:var(--page);color:var(--ink);font:15px/1.5 system-ui,sans-serif}
 h1{font-size:22px;margin:0}h2{font-size:17px;margin:32px 0 8px}p.sub{color:var(--soft);margin:2px 0 20px}
 .tiles{display:flex;flex-wrap:wrap;gap:10px}.tile{background:var(--card);border-radius:8px;padding:10px 14px;flex:1 1 120px}
@@ -29,22 +29,32 @@ table{border-collapse:collapse;font-variant-numeric:tabular-nums;font-size:14px;
 th,td{text-align:right;padding:4px 10px;border-bottom:1px solid var(--grid);white-space:nowrap}th{color:var(--soft);font-weight:500}
 th:first-child,td:first-child{text-align:left}table.facts td{text-align:left;white-space:normal;overflow-wrap:anywhere}
 table.facts td:first-child{color:var(--soft);width:11em;white-space:nowrap}
+.s4{color:var(--s4)}.good{color:var(--good)}.doubt{color:var(--doubt)}h1,.warn{overflow-wrap:anywhere}
+.verdict{background:var(--card);border-left:6px solid;border-radius:8px;padding:12px 16px;margin:0 0 14px}
+.verdict>b{font-size:26px}.verdict p,.verdict table{color:var(--ink);margin:4px 0}.verdict td b{white-space:nowrap}
+.verdict td,.verdict th{text-align:left;white-space:normal;padding-left:0}.verdict tr:last-child td{border:0}
+.bar{display:inline-block;width:90px;margin-left:10px}.bar i{display:block;height:9px;border-radius:2px;background:var(--s0)}
 ";
 
 /// One colour a kind of request, the same in every drawing.
-const OP_CLASSES: [&str; 3] = ["s0", "s1", "s2"];
+const OP_CLASSES: [&str; KINDS.len()] = ["s0", "s1", "s2", "s4"];
 
 /// The page.
-pub fn page(report: &Report, settings: &[(&str, String)], machine: &[(&str, String)]) -> String {
+pub fn page(report: &Report) -> String {
     let mut out = String::from("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n");
     out.push_str("<meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n");
-    let _ = write!(out, "<title>Load on {}</title>\n<style>\n{STYLE}</style></head><body>\n", escape(&report.target));
-    let _ = writeln!(out, "<h1>Load on {}</h1>", escape(&report.target));
-    let _ = writeln!(out, "<p class=\"sub\">{} · {}</p>", escape(&report.server), utc_now());
+    let title = escape(&report.title.clone().unwrap_or_else(|| format!("Load on {}", report.target)));
+    let _ = writeln!(out, "<title>{title}</title>\n<style>\n{STYLE}</style></head><body>\n<h1>{title}</h1>");
+    let (server, workload) = (escape(&report.server), escape(&report.workload));
+    let _ = writeln!(out, "<p class=\"sub\">{server} · {}<br>{workload}</p>", utc(report.started_unix_ms / 1000));
+    verdict_section(&mut out, report);
     tiles(&mut out, report);
-    let warnings = [report.generator_limit(), report.died.clone()];
-    for warning in warnings.iter().flatten() {
-        let _ = writeln!(out, "<p class=\"warn\">{}</p>", escape(warning));
+    if report.search.is_none() {
+        let _ = writeln!(out, "<p><b>What bounded the run</b> · {}.</p>", escape(&bounded_by(report)));
+    }
+    if report.is_cluster {
+        out.push_str("<h2>By node</h2>\n");
+        node_table(&mut out, report);
     }
     if let Some(search) = &report.search {
         search_section(&mut out, search);
@@ -62,11 +72,65 @@ pub fn page(report: &Report, settings: &[(&str, String)], machine: &[(&str, Stri
         }
     }
     op_table(&mut out, report);
-    counts(&mut out, report);
-    facts(&mut out, "Settings", settings);
-    facts(&mut out, "Generator's machine", machine);
+    counts(&mut out, "Counts", report);
+    if let Some(outage) = &report.outage {
+        out.push_str("<h2>With a node lost</h2>\n");
+        tiles(&mut out, outage);
+        out.push_str(&rate_over_time(outage).figure());
+        out.push_str(&waits_over_time(outage).figure());
+        node_table(&mut out, outage);
+        counts(&mut out, "Counts with a node lost", outage);
+    }
+    generator_table(&mut out, report);
+    facts(&mut out, "Settings", &settings(report));
     out.push_str("</body></html>\n");
     out
+}
+
+/// The cells are HTML.
+fn table<const COLUMNS: usize>(out: &mut String, heads: [&str; COLUMNS], rows: impl Iterator<Item = [String; COLUMNS]>) {
+    let _ = writeln!(out, "<div class=\"scroll\"><table><tr><th>{}</th></tr>", heads.join("</th><th>"));
+    for row in rows {
+        let _ = writeln!(out, "<tr><td>{}</td></tr>", row.join("</td><td>"));
+    }
+    out.push_str("</table></div>\n");
+}
+
+fn verdict_section(out: &mut String, report: &Report) {
+    let verdict = verdict::Verdict::of(report);
+    let Some(result) = verdict.result else { return };
+    let class = |grade: Grade| ["good", "doubt", "bad"][grade as usize];
+    let _ = writeln!(out, "<div class=\"verdict {}\"><b>Verdict: {}</b>", class(result), result.words());
+    let rows = verdict.checks.iter().map(|check| {
+        let grade = format!("<b class=\"{}\">{}</b>", class(check.result), check.result.words());
+        [escape(&check.name), escape(&check.bound), escape(&check.measured), grade]
+    });
+    table(out, ["figure", "bound", "measured", "result"], rows);
+    for reason in verdict.checks.iter().filter_map(|check| check.reason.as_ref()).collect::<std::collections::BTreeSet<_>>() {
+        let _ = writeln!(out, "<p>Not shown, because {}.</p>", escape(reason));
+    }
+    out.push_str("</div>\n");
+}
+
+fn node_table(out: &mut String, report: &Report) {
+    let most = report.tally.nodes.values().map(|node| node.requests()).fold(1, u64::max);
+    let rows = report.tally.nodes.iter().map(|(address, node)| {
+        let bar = format!("{}<span class=\"bar\"><i style=\"width:{}%\"></i></span>", node.requests(), node.requests() * 100 / most);
+        let errors = if node.errors > 0 { format!("<b class=\"bad\">{}</b>", node.errors) } else { "0".to_owned() };
+        let latency = |share| if node.latencies.count() > 0 { microseconds(node.latencies.quantile_us(share)) } else { "–".to_owned() };
+        [escape(address), bar, errors, latency(0.5), latency(0.99), latency(0.999), latency(1.0)]
+    });
+    table(out, ["node asked first", "requests", "errors", "p50", "p99", "p99.9", "max"], rows);
+}
+
+fn generator_table(out: &mut String, report: &Report) {
+    out.push_str("<h2>Generators</h2>\n");
+    let rows = report.generators.iter().map(|generator| {
+        let limit = if generator.limit(report.bounds.latency_us()).is_some() { "<b class=\"bad\">yes</b>" } else { "no" };
+        let (rate, busy) = (format!("{}/s", short(generator.rate_reached)), format!("{:.0} %", generator.saturation * 100.0));
+        [escape(&generator.name()), rate, microseconds(generator.p99_us), microseconds(generator.lateness_p99_us), busy, limit.to_owned()]
+    });
+    table(out, ["share", "rate", "p99", "lateness p99", "busy", "was the limit"], rows);
 }
 
 fn tiles(out: &mut String, report: &Report) {
@@ -80,7 +144,7 @@ fn tiles(out: &mut String, report: &Report) {
     let wanted = report.rate_wanted.map_or("closed loop".to_owned(), |wanted| format!("of {}/s wanted", short(wanted)));
     tile(format!("{}/s", short(report.rate_reached())), &format!("rate, {wanted}"), false);
     for (kind, op) in kinds(report) {
-        tile(microseconds(op.quantile_us(0.99)), &format!("{} p99", kind.name()), false);
+        tile(microseconds(op.quantile_us(0.99)), &format!("{} p99", KINDS[kind]), false);
     }
     tile(errors.to_string(), "errors", errors > 0);
     if tally.checked > 0 {
@@ -92,10 +156,13 @@ fn tiles(out: &mut String, report: &Report) {
     }
     tile(microseconds(tally.lateness.quantile_us(0.99)), "generator's own lateness, p99", report.generator_limit().is_some());
     out.push_str("</div>\n");
+    for warning in report.warnings().iter().chain(&report.died) {
+        let _ = writeln!(out, "<p class=\"warn\">{}</p>", escape(warning));
+    }
 }
 
-fn kinds(report: &Report) -> impl Iterator<Item = (OpKind, &Latencies)> {
-    let all = OpKind::ALL.into_iter().zip(&report.tally.ops);
+fn kinds(report: &Report) -> impl Iterator<Item = (usize, &Latencies)> {
+    let all = report.tally.ops.iter().enumerate();
     all.map(|(kind, op)| (kind, &op.latencies)).filter(|(_, latencies)| latencies.count() > 0)
 }
 
@@ -103,11 +170,14 @@ fn kinds(report: &Report) -> impl Iterator<Item = (OpKind, &Latencies)> {
 fn by_percentile(report: &Report) -> Chart {
     let most = kinds(report).map(|(_, latencies)| latencies.count()).max().unwrap_or(10);
     let nines = (most as f64).log10().clamp(1.0, 7.0);
-    let mut lines: Vec<Line> =
-        kinds(report).map(|(kind, latencies)| quantiles(latencies, OP_CLASSES[kind as usize], kind.name())).collect();
+    let mut lines: Vec<Line> = kinds(report).map(|(kind, latencies)| quantiles(latencies, OP_CLASSES[kind], KINDS[kind])).collect();
     if report.rate_wanted.is_some() && report.tally.lateness.count() > 0 {
         let lateness = Line { dots: Vec::new(), ..quantiles(&report.tally.lateness, "s3", "generator's lateness") };
         lines.push(lateness);
+    }
+    if let Some(us) = report.bounds.max_p99_us.filter(|_| nines >= 2.0) {
+        let name = format!("bound on p99: {}", microseconds(us));
+        lines.push(Line { class: "bad", points: vec![(0.0, us), (0.99, us)], dots: vec![(0.99, us, name.clone())], name });
     }
     let y = Axis::latency(lines.iter().flat_map(|line| line.points.iter().map(|point| point.1)));
     let x = Axis::percentiles(1.0 - 10f64.powf(-nines));
@@ -213,43 +283,25 @@ fn search_section(out: &mut String, search: &Search) {
     let x = Axis::from_zero(std::iter::once(highest), "rate wanted, a second");
     let chart = Chart { x, y: Axis { title: "p99", ..y }, lines, shade: None, label: "p99 of each run by its rate".into() };
     out.push_str(&chart.figure());
-    out.push_str("<div class=\"scroll\"><table><tr>");
-    ["run", "wanted/s", "reached/s", "p99 µs", "lateness p99 µs", ""].iter().for_each(|head| _ = write!(out, "<th>{head}</th>"));
-    out.push_str("</tr>\n");
-    for (at, step) in search.steps.iter().enumerate() {
-        let _ = writeln!(
-            out,
-            "<tr><td>{}</td><td>{:.0}</td><td>{:.0}</td><td>{:.1}</td><td>{:.1}</td><td>{}</td></tr>",
-            at + 1,
-            step.rate_wanted,
-            step.rate_reached,
-            step.p99_us,
-            step.lateness_p99_us,
-            step.verdict.words()
-        );
-    }
-    out.push_str("</table></div>\n");
+    let rows = search.steps.iter().enumerate().map(|(at, step)| {
+        let [wanted, reached] = [step.rate_wanted, step.rate_reached].map(|rate| format!("{rate:.0}"));
+        let [p99, lateness] = [step.p99_us, step.lateness_p99_us].map(|us| format!("{us:.1}"));
+        [(at + 1).to_string(), wanted, reached, p99, lateness, step.verdict.words().to_owned()]
+    });
+    table(out, ["run", "wanted/s", "reached/s", "p99 µs", "lateness p99 µs", ""], rows);
 }
 
 fn op_table(out: &mut String, report: &Report) {
-    out.push_str("<h2>Latency in microseconds</h2>\n<div class=\"scroll\"><table><tr>");
-    for head in ["", "count", "errors", "p50", "p90", "p99", "p99.9", "p99.99", "max"] {
-        let _ = write!(out, "<th>{head}</th>");
-    }
-    out.push_str("</tr>\n");
-    let ops = OpKind::ALL.iter().zip(&report.tally.ops).filter(|(_, op)| op.latencies.count() + op.errors > 0);
-    let rows = ops.map(|(kind, op)| (kind.name(), op.errors, &op.latencies));
-    for (name, errors, latencies) in rows.chain([("generator's lateness", 0, &report.tally.lateness)]) {
-        let _ = write!(out, "<tr><td>{name}</td><td>{}</td><td>{errors}</td>", latencies.count());
-        for share in [0.5, 0.9, 0.99, 0.999, 0.9999] {
-            let _ = write!(out, "<td>{:.1}</td>", latencies.quantile_us(share));
-        }
-        let _ = writeln!(out, "<td>{:.1}</td></tr>", latencies.max_us());
-    }
-    out.push_str("</table></div>\n");
+    out.push_str("<h2>Latency in microseconds</h2>\n");
+    let kinds = report.tally.kinds().map(|(kind, op)| (kind, op.errors, &op.latencies));
+    let rows = kinds.chain([("generator's lateness", 0, &report.tally.lateness)]).map(|(name, errors, latencies)| {
+        let us = |share| format!("{:.1}", latencies.quantile_us(share));
+        [name.to_owned(), latencies.count().to_string(), errors.to_string(), us(0.5), us(0.9), us(0.99), us(0.999), us(0.9999), us(1.0)]
+    });
+    table(out, ["", "count", "errors", "p50", "p90", "p99", "p99.9", "p99.99", "max"], rows);
 }
 
-fn counts(out: &mut String, report: &Report) {
+fn counts(out: &mut String, title: &str, report: &Report) {
     let tally = &report.tally;
     let mut rows: Vec<(String, String)> = Vec::new();
     rows.push(("rate".into(), format!("{:.0}/s reached over {:.1} s", report.rate_reached(), report.seconds)));
@@ -267,7 +319,7 @@ fn counts(out: &mut String, report: &Report) {
     rows.extend(tally.errors.iter().map(|(kind, count)| (format!("error: {kind}"), count.to_string())));
     rows.extend(tally.findings.iter().map(|(kind, count)| (format!("finding: {kind}"), count.to_string())));
     let rows: Vec<(&str, String)> = rows.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-    facts(out, "Counts", &rows);
+    facts(out, title, &rows);
 }
 
 fn facts(out: &mut String, title: &str, rows: &[(&str, String)]) {
@@ -278,60 +330,22 @@ fn facts(out: &mut String, title: &str, rows: &[(&str, String)]) {
     out.push_str("</table>\n");
 }
 
-/// What was asked for.
-pub fn settings(options: &Options, report: &Report) -> Vec<(&'static str, String)> {
-    let kinds = OpKind::ALL.iter().zip(options.mix.weights).filter(|(_, weight)| *weight > 0);
-    let mix: Vec<String> = kinds.map(|(kind, weight)| format!("{}={weight}", kind.name())).collect();
-    let load = match (options.find_p99_us, options.rate) {
-        (Some(bound), _) => format!("open loop, search for p99 ≤ {bound} µs"),
-        (None, Some(rate)) => format!("open loop, {}/s", short(rate)),
-        (None, None) if options.fill => "fill: every key once".to_owned(),
-        (None, None) => "closed loop".to_owned(),
-    };
+/// What was asked for, and on which machines.
+fn settings(report: &Report) -> Vec<(&str, String)> {
+    let inflight: u64 = report.generators.iter().map(|generator| generator.inflight_max).sum();
     let mut rows = vec![
-        ("target", options.target.to_string()),
-        ("load", load),
-        ("mix", mix.join(",")),
-        ("keys", format!("{} of {} bytes, {:?}", options.keys, options.key_size, options.dist)),
-        ("values", format!("{} bytes", options.value)),
-        ("connections", format!("{}, with at most {} requests in flight in all", report.conns, options.conns * options.inflight_max())),
-        ("threads", format!("{}{}", report.threads, if options.spin { ", spinning" } else { "" })),
-        ("time", format!("{} s of warm-up, {} s counted", report.warmup_s, report.seconds)),
-        ("seed", options.seed.to_string()),
+        ("target", report.target.clone()),
+        ("connections", format!("{}, with at most {inflight} requests in flight in all", report.conns)),
+        ("threads", format!("{}{}", report.threads, if report.spun { ", spinning" } else { "" })),
+        ("time", format!("{} s of warm-up, {:.1} s counted", report.warmup_s, report.seconds)),
     ];
-    if let Some(cores) = &options.cores {
-        rows.push(("pinned to cores", format!("{:?}", cores.0)));
-    }
-    if let Some(levels) = options.level {
-        rows.push(("levels", format!("{levels:?}")));
-    }
-    if let Some(ttl) = options.ttl {
-        rows.push(("time to live", format!("{ttl} ms")));
-    }
-    rows.push(("command line", std::env::args().skip(1).collect::<Vec<_>>().join(" ")));
+    rows.extend(report.settings.iter().map(|(name, text)| (name.as_str(), text.clone())));
+    rows.extend(report.generators.iter().map(|generator| ("generator's machine", format!("{}: {}", generator.host, generator.machine))));
+    rows.dedup();
     rows
 }
 
-/// What the generator runs on.
-pub fn machine() -> Vec<(&'static str, String)> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let field = |text: &str, name: &str| {
-        let line = text.lines().find(|line| line.starts_with(name))?;
-        Some(line.split_once(':')?.1.trim().to_owned())
-    };
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let cpu = field(&read("/proc/cpuinfo"), "model name").unwrap_or_else(|| "unknown".to_owned());
-    vec![
-        ("processor", format!("{cpu}, {cores} cores for this process")),
-        ("memory", field(&read("/proc/meminfo"), "MemTotal").unwrap_or_else(|| "unknown".to_owned())),
-        ("kernel", read("/proc/sys/kernel/osrelease").trim().to_owned()),
-        ("clock", read("/sys/devices/system/clocksource/clocksource0/current_clocksource").trim().to_owned()),
-        ("loadgen", env!("CARGO_PKG_VERSION").to_owned()),
-    ]
-}
-
-fn utc_now() -> String {
-    let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
+fn utc(seconds: u64) -> String {
     let (year, month, day) = civil(seconds / 86_400);
     format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", seconds / 3600 % 24, seconds / 60 % 60)
 }
@@ -350,6 +364,8 @@ fn civil(days: u64) -> (u64, u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::Options;
+    use crate::plan::OpKind;
     use crate::report::{Point, Tally};
     use crate::search::Step;
     use clap::Parser;
@@ -395,12 +411,20 @@ mod tests {
     fn the_page_stands_alone_and_is_well_formed() {
         let options = Options::try_parse_from(["loadgen", "--target", "redis://h:1", "--rate", "100"]).unwrap();
         let mut report = report();
-        let page_of = |report: &Report| page(report, &settings(&options, report), &machine());
+        (report.settings, report.bounds.max_p99_us) = (crate::settings::rows(&options)[..1].to_vec(), Some(1000.0));
+        let page_of = page;
         let page = page_of(&report);
         check(&page);
-        for piece in
-            ["get p99", "put p99", "redis 7 &amp; more", "99.9 %", "odd &lt;script&gt;", "prefers-color-scheme:dark", "open loop, 100/s"]
-        {
+        for piece in [
+            "Verdict: failed",
+            "get p99",
+            "put p99",
+            "redis 7 &amp; more",
+            "99.9 %",
+            "odd &lt;script&gt;",
+            "prefers-color-scheme:dark",
+            "open loop, 100/s",
+        ] {
             assert!(page.contains(piece), "{piece}");
         }
         assert_eq!(page.matches("<svg").count(), 3);
@@ -410,6 +434,8 @@ mod tests {
         check(&page_of(&report));
         check(&page_of(&Report::default()));
         report.is_cluster = true;
+        report.tally.nodes.insert("<script>:1".into(), report.tally.ops[0].clone());
+        report.outage = Some(Box::new(report.clone()));
         report.tally.availability.answer(0, 1000);
         report.tally.availability.error(0, 150_000_000, "odd <b>");
         let page = page_of(&report);

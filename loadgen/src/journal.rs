@@ -19,6 +19,8 @@ pub struct Shape {
     pub value_sizes: Sizes,
     pub namespace: u32,
     pub ttl_ms: u32,
+    /// See `settings::naming`. It stands before the checksum, unless it is empty.
+    pub naming: String,
 }
 
 /// The ledger as bytes. Nothing may be in flight.
@@ -37,7 +39,7 @@ pub fn encode(ledger: &Ledger, shape: &Shape) -> Vec<u8> {
         let stripe = stripe.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         for (index, state) in stripe.states.iter().enumerate().filter(|(_, state)| state.issued > 0) {
             assert_eq!(state.inflight, 0, "a write is still in flight");
-            put_varint(&mut records, index as u64 * ledger.stripes.len() as u64 + number as u64);
+            put_varint(&mut records, u64::from(state.lap) * ledger.tracked + index as u64 * ledger.stripes.len() as u64 + number as u64);
             let fields =
                 [state.issued, state.floor, state.quiet, state.quiet_ms, state.last_del, state.floor_ms, u32::from(state.unchecked)];
             fields.iter().for_each(|&field| put_varint(&mut records, u64::from(field)));
@@ -53,6 +55,7 @@ pub fn encode(ledger: &Ledger, shape: &Shape) -> Vec<u8> {
     put_bytes(&mut out, &records);
     put_varint(&mut out, unknown_count);
     put_bytes(&mut out, &unknowns);
+    out.extend_from_slice(shape.naming.as_bytes());
     let sum = checksum(&out);
     out.extend_from_slice(&sum.to_le_bytes());
     out
@@ -75,7 +78,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Ledger, Shape), Malformed> {
     let (tracked, base_wall_ms, keys) = (reader.varint()?, reader.varint()?, reader.varint()?);
     let (key_sizes, value_sizes) = (sizes(&mut reader)?, sizes(&mut reader)?);
     let (namespace, ttl_ms) = (small(&mut reader)?, small(&mut reader)?);
-    if tracked > keys || tracked > 1 << 32 {
+    if tracked > 1 << 32 {
         return Err(Malformed("impossible shape"));
     }
     let mut ledger = Ledger::new(run, tracked, ttl_ms);
@@ -87,26 +90,23 @@ pub fn decode(bytes: &[u8]) -> Result<(Ledger, Shape), Malformed> {
         let mut state = KeyState { issued: small(&mut records)?, floor: small(&mut records)?, ..KeyState::default() };
         (state.quiet, state.quiet_ms) = (small(&mut records)?, small(&mut records)?);
         (state.last_del, state.floor_ms) = (small(&mut records)?, small(&mut records)?);
-        state.unchecked = small(&mut records)? as u16;
-        if !ledger.is_tracked(key) || state.quiet != state.issued || state.floor > state.issued {
+        state.unchecked = small(&mut records)? as u8;
+        if state.quiet != state.issued || state.floor > state.issued {
             return Err(Malformed("impossible record"));
         }
-        ledger.restore_state(key, state);
+        ledger.restore_state(key, state).ok_or(Malformed("impossible key"))?;
     }
     let unknown_count = reader.varint()?;
     let mut unknowns = Reader::new(reader.bytes()?);
     for _ in 0..unknown_count {
         let (key, write) = (unknowns.varint()?, unknowns.varint()?);
         let seq = u32::try_from(write >> 1).map_err(|_| Malformed("number too large"))?;
-        if !ledger.is_tracked(key) {
-            return Err(Malformed("impossible key"));
-        }
-        ledger.restore_unknown(key, Unknown { seq, delete: write & 1 != 0 });
+        ledger.restore_unknown(key, Unknown { seq, delete: write & 1 != 0 }).ok_or(Malformed("impossible key"))?;
     }
     records.end()?;
     unknowns.end()?;
-    reader.end()?;
-    Ok((ledger, Shape { keys, key_sizes, value_sizes, namespace, ttl_ms }))
+    let naming = String::from_utf8_lossy(reader.rest()).into_owned();
+    Ok((ledger, Shape { keys, key_sizes, value_sizes, namespace, ttl_ms, naming }))
 }
 
 fn sizes(reader: &mut Reader<'_>) -> Result<Sizes, Malformed> {
@@ -123,15 +123,7 @@ fn small(reader: &mut Reader<'_>) -> Result<u32, Malformed> {
 /// # Errors
 /// The system's, with the file's name.
 pub fn save(path: &Path, ledger: &Ledger, shape: &Shape) -> Result<(), String> {
-    let beside = path.with_extension("new");
-    let write = || -> std::io::Result<()> {
-        use std::io::Write;
-        let mut file = std::fs::File::create(&beside)?;
-        file.write_all(&encode(ledger, shape))?;
-        file.sync_all()?;
-        std::fs::rename(&beside, path)
-    };
-    write().map_err(|error| format!("journal {}: {error}", path.display()))
+    crate::resume::replace_file(path, &encode(ledger, shape)).map_err(|error| format!("journal {}: {error}", path.display()))
 }
 
 /// Reads a journal; None if there is none.
@@ -155,8 +147,8 @@ mod tests {
     #[test]
     fn a_journal_brings_back_what_was_acknowledged_and_what_is_unknown() {
         let (key_sizes, value_sizes) = (Sizes::uniform(16, 16), Sizes::parse("lognormal:300,0.8,40..900").unwrap());
-        let shape = Shape { keys: 3000, key_sizes, value_sizes, namespace: 1, ttl_ms: 0 };
-        let ledger = Ledger::new(77, 3000, 0);
+        let shape = Shape { keys: 3000, key_sizes, value_sizes, namespace: 1, ttl_ms: 0, naming: "--key-prefix a".into() };
+        let ledger = Ledger::new(77, 2000, 0);
         for key in [0, 5, 1024, 2999] {
             for end in [WriteEnd::Acknowledged, WriteEnd::Acknowledged, WriteEnd::Unknown] {
                 let ticket = ledger.begin_write(key, false, 1).unwrap();
@@ -167,15 +159,15 @@ mod tests {
         let (back, shape_back) = decode(&bytes).unwrap();
         assert_eq!(shape_back, shape);
         for key in [0, 5, 1024, 2999] {
-            let answer = |seq| Some(Ok(Stamp { run: 77, key, seq, writer: 0 }));
+            let answer = |seq| Some(Ok(Stamp { run: 77, key, seq, wall_ms: 0 }));
             let judge = |answer| back.judge(key, back.begin_read(key, 5), answer, 5);
             assert!(matches!(judge(answer(1)), Verdict::Lost(_)));
             assert_eq!((judge(answer(2)), judge(answer(3))), (Verdict::Right, Verdict::Right));
             assert!(matches!(judge(answer(4)), Verdict::Wrong(_)));
             assert!(matches!(judge(None), Verdict::Lost(_)));
-            assert!(back.was_written(key));
+            assert_eq!(back.written_key(key % 2000), Some(key));
         }
-        assert!(!back.was_written(1));
+        assert_eq!(back.written_key(1), None);
         for at in (0..bytes.len()).step_by(7) {
             let mut bad = bytes.clone();
             bad[at] ^= 1;

@@ -1,5 +1,5 @@
-//! Key names: `key:` and a zero-padded number, so that a key's number is its name. Names of one width, unless key sizes are a distribution:
-//! then a key's width follows from its number.
+//! Key names: a prefix and a zero-padded number, so that a key's number is its name. Names of one width, unless key sizes are a
+//! distribution: then a key's width follows from its number.
 
 use crate::sizes::Sizes;
 use crate::value::mix;
@@ -13,11 +13,11 @@ pub struct KeyNames {
     /// Where the name begins, and how long its prefix is.
     start: usize,
     prefix: usize,
+    whole_prefix: Vec<u8>,
     /// None: all of one width.
     sizes: Option<Sizes>,
 }
 
-const PREFIX: &[u8] = b"key:";
 /// Two digits at a time.
 const PAIRS: [[u8; 2]; 100] = pairs();
 
@@ -36,7 +36,7 @@ impl KeyNames {
     ///
     /// # Errors
     /// A sentence, where so many keys have no names so short.
-    pub fn new(sizes: &Sizes, keys: u64) -> Result<KeyNames, String> {
+    pub fn new(prefix: &str, sizes: &Sizes, keys: u64) -> Result<KeyNames, String> {
         let digits = keys.saturating_sub(1).checked_ilog10().unwrap_or(0) as usize + 1;
         if sizes.bytes_min < digits {
             return Err(format!("--key-size {sizes} is too short: {keys} keys need {digits} digits"));
@@ -45,17 +45,23 @@ impl KeyNames {
             return Err(format!("--key-size {sizes} is over the longest key, {}", ringkv::limits::KEY_BYTES_MAX));
         }
         let name = vec![b'0'; sizes.bytes_max];
-        let mut names = KeyNames { name, digits, start: 0, prefix: 0, sizes: (!sizes.is_fixed()).then(|| sizes.clone()) };
+        let mut names =
+            KeyNames { name, digits, start: 0, prefix: 0, whole_prefix: prefix.into(), sizes: (!sizes.is_fixed()).then(|| sizes.clone()) };
         names.begin(sizes.bytes_max);
         Ok(names)
+    }
+
+    /// A shorter name has only a part of the prefix.
+    pub fn uncut_bytes(&self) -> usize {
+        self.whole_prefix.len() + self.digits
     }
 
     /// Lays the prefix of a name of `len` bytes.
     fn begin(&mut self, len: usize) {
         self.name[self.start..][..self.prefix].fill(b'0');
         self.start = self.name.len() - len;
-        self.prefix = PREFIX.len().min(len - self.digits);
-        self.name[self.start..][..self.prefix].copy_from_slice(&PREFIX[..self.prefix]);
+        self.prefix = self.whole_prefix.len().min(len - self.digits);
+        self.name[self.start..][..self.prefix].copy_from_slice(&self.whole_prefix[..self.prefix]);
     }
 
     /// The name of key number `key`; valid until the next call.
@@ -86,7 +92,7 @@ mod tests {
     use super::*;
 
     fn fixed(bytes: usize, keys: u64) -> Result<KeyNames, String> {
-        KeyNames::new(&Sizes::uniform(bytes, bytes), keys)
+        KeyNames::new("key:", &Sizes::uniform(bytes, bytes), keys)
     }
 
     #[test]
@@ -104,7 +110,7 @@ mod tests {
 
     #[test]
     fn widths_that_follow_from_the_number_give_each_key_a_name_of_its_own() {
-        let mut names = KeyNames::new(&Sizes::parse("4..30").unwrap(), 10_000).unwrap();
+        let mut names = KeyNames::new("key:", &Sizes::parse("4..30").unwrap(), 10_000).unwrap();
         let all: std::collections::BTreeSet<Vec<u8>> = (0..10_000).map(|key| names.name(key).to_vec()).collect();
         assert_eq!(all.len(), 10_000);
         for key in [0u64, 9_999, 1234] {

@@ -10,9 +10,12 @@
 //! absent only if a delete at or above the floor was issued, if that write may have expired, or if nothing was ever acknowledged. What
 //! came from another run may be seen until the first acknowledged write. A write whose outcome is unknown may show up at any later time.
 //! Threads share the ledger: a stripe of keys a lock, and every rule above is about real time, whoever issued the request.
+//!
+//! The ledger has a fixed number of entries. A key's entry is its number modulo that number, and the first key that is written keeps it.
+//! A **rival** is another run that has written since this one began. Its writes have no known order with ours, so they are not judged.
 
 use crate::value::Stamp;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -22,6 +25,11 @@ const STRIPES: usize = 1024;
 const OVERLAP_MAX: u32 = 64;
 /// So many writes of unknown outcome a stripe remembers; the keys of further ones are not checked any more.
 const UNKNOWN_MAX: usize = 1024;
+const RIVALS_MAX: usize = 4096;
+const _: () = assert!(OVERLAP_MAX <= u8::MAX as u32 && size_of::<KeyState>() == 32);
+
+/// The finding that a rival's delete causes, too.
+pub const ABSENT: &str = "an acknowledged value is absent";
 
 /// What is known of one key. Times are milliseconds of the ledger's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,9 +47,11 @@ pub(crate) struct KeyState {
     pub floor_ms: u32,
     /// When the writes in flight began to overlap.
     pub busy_ms: u32,
-    pub inflight: u16,
+    pub inflight: u8,
     /// Too much is unknown of this key.
-    pub unchecked: u16,
+    pub unchecked: u8,
+    /// The key's number divided by the number of entries.
+    pub lap: u16,
 }
 
 /// A write of unknown outcome.
@@ -93,6 +103,8 @@ pub enum Verdict {
     Right,
     /// Not tracked, or too much is unknown.
     Unchecked,
+    /// A rival has written the value.
+    Contested,
     /// Something that was never written, or must not be there any more.
     Wrong(&'static str),
     /// An acknowledged write is not there.
@@ -112,6 +124,7 @@ pub struct Ledger {
     pub(crate) base_wall_ms: u64,
     started: Instant,
     offset_ms: u64,
+    rivals: Mutex<HashSet<u32>>,
 }
 
 /// Milliseconds since 1970.
@@ -120,7 +133,7 @@ pub(crate) fn wall_ms() -> u64 {
 }
 
 impl Ledger {
-    /// Of the keys below `tracked`, for writes that live `ttl_ms` (0: for ever), on a server that holds deadlines to 5 ms.
+    /// With `tracked` entries, for writes that live `ttl_ms` (0: for ever), on a server that holds deadlines to 5 ms.
     pub fn new(run: u32, tracked: u64, ttl_ms: u32) -> Ledger {
         let stripes = (0..STRIPES as u64)
             .map(|stripe| {
@@ -138,6 +151,7 @@ impl Ledger {
             base_wall_ms: wall_ms(),
             started: Instant::now(),
             offset_ms: 0,
+            rivals: Mutex::default(),
         }
     }
 
@@ -157,21 +171,26 @@ impl Ledger {
         self.run
     }
 
-    pub fn is_tracked(&self, key: u64) -> bool {
-        key < self.tracked
+    fn stripe(&self, entry: u64) -> (MutexGuard<'_, Stripe>, usize) {
+        let stripe = self.stripes[(entry % STRIPES as u64) as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        (stripe, (entry / STRIPES as u64) as usize)
     }
 
-    fn stripe(&self, key: u64) -> (MutexGuard<'_, Stripe>, usize) {
-        let stripe = self.stripes[(key % STRIPES as u64) as usize].lock().unwrap_or_else(PoisonError::into_inner);
-        (stripe, (key / STRIPES as u64) as usize)
+    /// The stripe of a key, and its index there. None: another key has the entry.
+    #[inline]
+    fn entry(&self, key: u64) -> Option<(MutexGuard<'_, Stripe>, usize)> {
+        let lap = u16::try_from(key.checked_div(self.tracked)?).ok()?;
+        let (mut stripe, at) = self.stripe(key % self.tracked);
+        let state = &mut stripe.states[at];
+        if state.issued == 0 {
+            state.lap = lap;
+        }
+        (state.lap == lap).then_some((stripe, at))
     }
 
     /// Call right before a write is handed to its connection. None: this key must fall quiet first, take another.
     pub fn begin_write(&self, key: u64, delete: bool, now_ms: u32) -> Option<WriteTicket> {
-        if !self.is_tracked(key) {
-            return Some(WriteTicket::default());
-        }
-        let (mut stripe, at) = self.stripe(key);
+        let Some((mut stripe, at)) = self.entry(key) else { return Some(WriteTicket::default()) };
         let state = &mut stripe.states[at];
         if state.issued - state.quiet >= OVERLAP_MAX || state.issued == u32::MAX {
             return None;
@@ -190,10 +209,7 @@ impl Ledger {
 
     /// Call when the answer to a write is there, or will never be.
     pub fn end_write(&self, key: u64, ticket: WriteTicket, end: WriteEnd, now_ms: u32) {
-        if !self.is_tracked(key) {
-            return;
-        }
-        let (mut guard, at) = self.stripe(key);
+        let Some((mut guard, at)) = self.entry(key) else { return };
         let stripe = &mut *guard;
         let state = &mut stripe.states[at];
         assert!(state.inflight > 0, "key {key}: a write ended that was not in flight");
@@ -219,10 +235,7 @@ impl Ledger {
 
     /// Call right before a get is handed to its connection.
     pub fn begin_read(&self, key: u64, now_ms: u32) -> ReadTicket {
-        if !self.is_tracked(key) {
-            return ReadTicket::default();
-        }
-        let (stripe, at) = self.stripe(key);
+        let Some((stripe, at)) = self.entry(key) else { return ReadTicket::default() };
         let state = &stripe.states[at];
         let over = self.ttl_ms != 0 && now_ms > state.quiet_ms.saturating_add(self.ttl_ms).saturating_add(self.slack_ms);
         ReadTicket { floor: state.floor, gone: if over { state.quiet } else { 0 } }
@@ -236,10 +249,10 @@ impl Ledger {
             Some(Ok(stamp)) => Some(stamp),
             None => None,
         };
-        if !self.is_tracked(key) {
-            return Verdict::Unchecked;
+        if ticket.floor > 0 && stamp.is_some_and(|stamp| stamp.run != self.run && self.is_rival(stamp, now_ms)) {
+            return Verdict::Contested;
         }
-        let (stripe, at) = self.stripe(key);
+        let Some((stripe, at)) = self.entry(key) else { return Verdict::Unchecked };
         let state = &stripe.states[at];
         if state.unchecked != 0 {
             return Verdict::Unchecked;
@@ -251,6 +264,27 @@ impl Ledger {
         }
     }
 
+    /// Judges the answer that a set has a member. Only a delete that was the last write, and overlapped none, forbids it.
+    pub fn judge_present(&self, key: u64, ticket: ReadTicket) -> Verdict {
+        let Some((stripe, at)) = self.entry(key).filter(|(stripe, at)| stripe.states[*at].unchecked == 0) else {
+            return Verdict::Unchecked;
+        };
+        let state = &stripe.states[at];
+        let is_removed = ticket.floor > 0 && [state.issued, state.last_del] == [ticket.floor; 2] && !stripe.unknown.contains_key(&key);
+        if is_removed { Verdict::Lost("a removed member is back") } else { Verdict::Right }
+    }
+
+    fn is_rival(&self, stamp: Stamp, now_ms: u32) -> bool {
+        /// How far a rival's clock may be ahead.
+        const AHEAD_MS_MAX: u32 = 60_000;
+        let mut rivals = self.rivals.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_recent = (1..=now_ms.saturating_add(AHEAD_MS_MAX)).contains(&stamp.wall_ms.wrapping_sub(self.base_wall_ms as u32));
+        if is_recent && rivals.len() < RIVALS_MAX {
+            rivals.insert(stamp.run);
+        }
+        rivals.contains(&stamp.run)
+    }
+
     fn judge_absent(&self, state: &KeyState, unknown: &[Unknown], ticket: ReadTicket, now_ms: u32) -> Verdict {
         let expired = self.ttl_ms != 0
             && (now_ms.saturating_add(self.slack_ms) >= state.floor_ms.saturating_add(self.ttl_ms)
@@ -258,7 +292,7 @@ impl Ledger {
                 || state.floor > ticket.floor);
         let deleted = state.last_del >= ticket.floor || unknown.iter().any(|write| write.delete);
         let dropped = self.refusals_drop && state.inflight > 0;
-        if ticket.floor == 0 || expired || deleted || dropped { Verdict::Right } else { Verdict::Lost("an acknowledged value is absent") }
+        if ticket.floor == 0 || expired || deleted || dropped { Verdict::Right } else { Verdict::Lost(ABSENT) }
     }
 
     fn judge_value(&self, state: &KeyState, unknown: &[Unknown], ticket: ReadTicket, stamp: Stamp) -> Verdict {
@@ -277,17 +311,19 @@ impl Ledger {
         if stamp.seq <= ticket.gone { Verdict::Wrong("a value past its deadline") } else { Verdict::Right }
     }
 
-    /// Puts back what a journal says of a key.
-    pub(crate) fn restore_state(&self, key: u64, state: KeyState) {
-        let (mut stripe, at) = self.stripe(key);
-        stripe.states[at] = state;
+    /// Puts back what a journal says of a key. None: the key has no entry.
+    pub(crate) fn restore_state(&self, key: u64, state: KeyState) -> Option<()> {
+        let (mut stripe, at) = self.entry(key)?;
+        stripe.states[at] = KeyState { lap: stripe.states[at].lap, ..state };
+        Some(())
     }
 
-    /// Puts back a write of unknown outcome.
-    pub(crate) fn restore_unknown(&self, key: u64, write: Unknown) {
-        let (mut stripe, _) = self.stripe(key);
+    /// Puts back a write of unknown outcome. None: the key has no entry.
+    pub(crate) fn restore_unknown(&self, key: u64, write: Unknown) -> Option<()> {
+        let (mut stripe, _) = self.entry(key)?;
         stripe.unknown.entry(key).or_default().push(write);
         stripe.unknown_count += 1;
+        Some(())
     }
 
     /// The server that took them is dead: writes of unknown outcome are in by now, or never will be. The next acknowledged write of their
@@ -297,8 +333,8 @@ impl Ledger {
             let mut guard = stripe.lock().unwrap_or_else(PoisonError::into_inner);
             let stripe = &mut *guard;
             for (key, write) in stripe.unknown.drain().flat_map(|(key, writes)| writes.into_iter().map(move |write| (key, write))) {
-                debug_assert_eq!(key % STRIPES as u64, number as u64);
-                let state = &mut stripe.states[(key / STRIPES as u64) as usize];
+                debug_assert_eq!(key % self.tracked % STRIPES as u64, number as u64);
+                let state = &mut stripe.states[(key % self.tracked / STRIPES as u64) as usize];
                 // It may have been applied after writes that were issued after it.
                 state.floor = state.floor.min(write.seq);
             }
@@ -306,12 +342,11 @@ impl Ledger {
         }
     }
 
-    /// Whether a write of this key was ever issued.
-    pub fn was_written(&self, key: u64) -> bool {
-        self.is_tracked(key) && {
-            let (stripe, at) = self.stripe(key);
-            stripe.states[at].issued > 0
-        }
+    /// The key that has an entry, if one was written.
+    pub fn written_key(&self, entry: u64) -> Option<u64> {
+        let (stripe, at) = self.stripe(entry);
+        let state = &stripe.states[at];
+        (state.issued > 0).then(|| u64::from(state.lap) * self.tracked + entry)
     }
 }
 
@@ -320,7 +355,7 @@ mod tests {
     use super::*;
 
     fn stamp(seq: u32) -> Option<Result<Stamp, &'static str>> {
-        Some(Ok(Stamp { run: 1, key: 7, seq, writer: 0 }))
+        Some(Ok(Stamp { run: 1, key: 7, seq, wall_ms: 0 }))
     }
 
     fn write(ledger: &Ledger, delete: bool, now_ms: u32) -> u32 {
@@ -342,9 +377,9 @@ mod tests {
         assert!(matches!(ledger.judge(7, read, None, 0), Verdict::Lost(_)), "absent");
         assert!(matches!(ledger.judge(7, read, stamp(4), 0), Verdict::Wrong(_)), "never issued");
         assert!(matches!(ledger.judge(7, read, Some(Err("rot")), 0), Verdict::Wrong(_)));
-        let other = Some(Ok(Stamp { run: 1, key: 8, seq: 3, writer: 0 }));
+        let other = Some(Ok(Stamp { run: 1, key: 8, seq: 3, wall_ms: 0 }));
         assert!(matches!(ledger.judge(7, read, other, 0), Verdict::Wrong(_)), "another key's value");
-        let foreign = Some(Ok(Stamp { run: 2, key: 7, seq: 9, writer: 0 }));
+        let foreign = Some(Ok(Stamp { run: 2, key: 7, seq: 9, wall_ms: ledger.base_wall_ms as u32 }));
         assert!(matches!(ledger.judge(7, read, foreign, 0), Verdict::Lost(_)), "an earlier run's value");
     }
 
@@ -462,5 +497,36 @@ mod tests {
         write(&ledger, false, 2000);
         assert_eq!(ledger.judge(7, ledger.begin_read(7, 2500), stamp(2), 2500), Verdict::Right);
         assert!(matches!(ledger.judge(7, ledger.begin_read(7, 2500), None, 2500), Verdict::Lost(_)));
+    }
+
+    #[test]
+    fn a_rivals_value_is_no_loss_but_an_earlier_runs_is() {
+        let mut ledger = Ledger::new(1, 100, 0);
+        ledger.rebase(5000);
+        write(&ledger, false, 0);
+        let judge = |run, wall_ms| ledger.judge(7, ledger.begin_read(7, 50), Some(Ok(Stamp { run, key: 7, seq: 1, wall_ms })), 50);
+        assert_eq!([judge(2, 5020), judge(2, 4999)], [Verdict::Contested; 2]);
+        assert!(matches!(judge(3, 4999), Verdict::Lost(_)));
+    }
+
+    #[test]
+    fn the_first_key_that_is_written_keeps_a_shared_entry() {
+        let ledger = Ledger::new(1, 5, 0);
+        ledger.begin_read(2, 0);
+        write(&ledger, false, 0);
+        let other = ledger.begin_write(12, true, 0).unwrap();
+        ledger.end_write(12, other, WriteEnd::Acknowledged, 0);
+        let absent = |key| ledger.judge(key, ledger.begin_read(key, 0), None, 0);
+        assert_eq!((absent(7), absent(12), ledger.written_key(2)), (Verdict::Lost(ABSENT), Verdict::Unchecked, Some(7)));
+    }
+
+    #[test]
+    fn a_removed_member_must_not_return() {
+        let ledger = Ledger::new(1, 100, 0);
+        write(&ledger, true, 0);
+        let read = ledger.begin_read(7, 0);
+        assert!(matches!(ledger.judge_present(7, read), Verdict::Lost(_)));
+        ledger.begin_write(7, false, 0);
+        assert_eq!(ledger.judge_present(7, read), Verdict::Right);
     }
 }

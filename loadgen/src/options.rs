@@ -1,18 +1,44 @@
 //! The command line, and how its numbers, sizes, times, mixes and lists are read.
 
+use crate::data_type::DataType;
 use crate::draw::Shape;
-use crate::plan::Mix;
+use crate::keys::KeyNames;
+use crate::plan::{KINDS, Mix};
 use crate::protocol::{Protocol, Target};
+use crate::share::Share;
 use crate::sizes::Sizes;
-use clap::Parser;
+use clap::builder::PossibleValue;
+use clap::{Args, Parser, Subcommand};
+use ringkv::base::record::NAMESPACE_DEFAULT;
 use ringkv::wire::command::LevelsAsked;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Of a client with several addresses that does not follow a ring, in milliseconds.
 const PATIENCE_MS: u64 = 500;
+const ELEMENTS_DEFAULT: u64 = 10;
+const COUNT_MAX: u64 = 1_000_000_000_000_000;
+const AVAILABLE_WITHIN_MS: u64 = 1000;
 
-/// Puts a ringkv node, or a server that speaks RESP2 or memcached, under load and prints its latencies.
+/// The name of each preset, and its `--mix`, `--dist` and `--value`. A record of YCSB has ten fields of 100 bytes.
+const PRESETS: [(&str, [&str; 3]); 6] = [
+    ("owner", ["get=10,put=1", "uniform", "1024"]),
+    ("ycsb-a", ["get=50,put=50", "zipf:0.99", "1000"]),
+    ("ycsb-b", ["get=95,put=5", "zipf:0.99", "1000"]),
+    ("ycsb-c", ["get=100", "zipf:0.99", "1000"]),
+    ("ycsb-d", ["get=95,put=5", "latest", "1000"]),
+    ("ycsb-f", ["get=50,rmw=50", "zipf:0.99", "1000"]),
+];
+
+fn preset_defaults(column: usize) -> [(&'static str, &'static str, &'static str); PRESETS.len()] {
+    PRESETS.map(|(name, values)| ("preset", name, values[column]))
+}
+
+fn preset_names() -> [PossibleValue; PRESETS.len()] {
+    PRESETS.map(|(name, [mix, dist, value])| PossibleValue::new(name).help(format!("--mix {mix} --dist {dist} --value {value}")))
+}
+
+/// Puts ringkv, Redis or memcached under load, prints the latencies, and judges them by bounds.
 ///
 /// Open loop (--rate): arrivals are independent and exponential, and latency counts from the planned time, so a slow server cannot hide
 /// its stalls. Closed loop (--closed, the default): --pipeline requests are kept in flight a connection. Search (--find-p99-us): open
@@ -24,7 +50,10 @@ const PATIENCE_MS: u64 = 500;
 ///
 /// A cluster: ringkv://HOST:PORT,HOST:PORT,… One address leads to all nodes. Native requests are routed, retried and given up as by the
 /// Rust client, so errors and latencies are those that a program sees. The JSON's `availability` has for each 100 ms what was answered,
-/// errors by kind, and the longest wait.
+/// errors by kind, and the longest wait. With redis:// one address leads to a whole Redis Cluster, and MOVED and ASK are followed.
+///
+/// Several generators: give all the same flags and the same --start-at, and each its own --share and --json. Then `merge` makes one report
+/// of their files.
 ///
 /// Sizes (--value, --key-size): 100; a range 100..1k, each alike; lognormal:MEDIAN,SIGMA, within four sigmas, or with bounds
 /// lognormal:MEDIAN,SIGMA,MIN..MAX; a list with weights 64=80,1k=15,16k=5. Suffixes k and M are powers of 1024.
@@ -38,11 +67,14 @@ const PATIENCE_MS: u64 = 500;
 /// After a restart `--verify-journal FILE` reads every key back. Or `--check --reconnect`: stay through the restart and read everything
 /// back at the end.
 ///
-/// Exit codes: 0 all well; 1 wrong or lost answers; 2 bad command line; 3 the run ended early, because the server went away or a signal
-/// came; 4 the server could not be reached.
+/// Exit codes: 0 passed, or no bound was given; 1 wrong or lost answers; 2 bad command line or file; 3 the run ended early, because the
+/// server went away or a signal came; 4 the server could not be reached; 5 failed: a bound was missed, most requests of a kind failed, or a
+/// fill left keys out; 6 not shown: the generator was the limit, or the run was too small or incomplete.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "loadgen", version, about, long_about, max_term_width = 100)]
+#[command(name = "loadgen", version, about, long_about, max_term_width = 100, args_conflicts_with_subcommands = true)]
 pub struct Options {
+    #[command(subcommand)]
+    pub tool: Option<Tool>,
     /// Where the server listens, and what it speaks
     #[arg(long, value_name = "SCHEME://HOST:PORT,…", default_value = "native://127.0.0.1:7400", value_parser = parse_target)]
     pub target: Target,
@@ -61,8 +93,27 @@ pub struct Options {
     /// Closed loop (the default without --rate)
     #[arg(long)]
     pub closed: bool,
-    /// Weights of get, put and del
+    /// A named workload; other flags override it
+    #[arg(long, value_name = "NAME", value_parser = preset_names())]
+    pub preset: Option<String>,
+    /// Be generator I of N, counted from 1. --rate, --requests, --keys and --min-rate are those of all N together
+    #[arg(long, value_name = "I/N", default_value = "1/1", conflicts_with = "find_p99_us")]
+    pub share: Share,
+    /// Begin the warm-up at this time, in seconds since 1970, such as $(date +%s -d '+15 seconds')
+    #[arg(long, value_name = "SECONDS", value_parser = parse_unix_time, conflicts_with_all = ["find_p99_us", "verify_journal"])]
+    pub start_at: Option<Duration>,
+    /// What the keys hold, and so the commands for get, put and del
+    #[arg(long = "type", value_name = "TYPE", default_value = "string")]
+    pub data_type: DataType,
+    /// Elements of each list, set or hash [default: 10]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    pub elements: Option<u64>,
+    /// What each key begins with [default: key:, list:, set: or hash:]
+    #[arg(long, value_name = "TEXT")]
+    pub key_prefix: Option<String>,
+    /// Weights of get, put, del and rmw, which is a get and then a put of the same key
     #[arg(long, value_name = "KIND=WEIGHT,…", default_value = "get=91,put=9", value_parser = parse_mix)]
+    #[arg(default_value_ifs = preset_defaults(0))]
     pub mix: Mix,
     /// How many keys there are (suffixes k, M, G)
     #[arg(long, value_name = "N", default_value = "1M", value_parser = parse_count)]
@@ -71,10 +122,10 @@ pub struct Options {
     #[arg(long, value_name = "SIZES", default_value = "16", value_parser = Sizes::parse)]
     pub key_size: Sizes,
     /// Bytes of a value
-    #[arg(long, value_name = "SIZES", default_value = "100", value_parser = Sizes::parse)]
+    #[arg(long, value_name = "SIZES", default_value = "100", default_value_ifs = preset_defaults(2), value_parser = Sizes::parse)]
     pub value: Sizes,
     /// Which keys: uniform, zipf:S, latest, hotspot:SHARE,OPS
-    #[arg(long, value_name = "SHAPE", default_value = "uniform", value_parser = parse_shape)]
+    #[arg(long, value_name = "SHAPE", default_value = "uniform", default_value_ifs = preset_defaults(1), value_parser = parse_shape)]
     pub dist: Shape,
     /// Connections. A native client has one to each core of each node, so the number is rounded up to whole clients
     #[arg(long, value_name = "N", default_value_t = 50)]
@@ -98,12 +149,6 @@ pub struct Options {
     /// Judge every answer
     #[arg(long)]
     pub check: bool,
-    /// Write the result here as JSON
-    #[arg(long, value_name = "FILE")]
-    pub json: Option<PathBuf>,
-    /// Write a report here: HTML with drawings, readable without network
-    #[arg(long, value_name = "FILE")]
-    pub html: Option<PathBuf>,
     /// Credential of the hello, or of AUTH: the file's content without its last newline
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
@@ -122,13 +167,16 @@ pub struct Options {
     /// Only write every key once, in random order, and report
     #[arg(long, conflicts_with_all = ["preload", "rate"])]
     pub fill: bool,
+    /// With --fill or --preload: note the progress in this file each second, and go on from there
+    #[arg(long, value_name = "FILE")]
+    pub resume: Option<PathBuf>,
     /// Each put is an INCRBY, in a namespace with the policy crdt
     #[arg(long, requires = "namespace", conflicts_with_all = ["check", "ttl"])]
     pub incr: bool,
     /// Time to live of every put: 500ms, 10s, 5m, 1h
     #[arg(long, value_name = "DURATION", value_parser = parse_duration_ms)]
     pub ttl: Option<u64>,
-    /// Deadline of a native request, with all its tries
+    /// Deadline of a request to ringkv or a Redis Cluster, with all its tries
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration_ms)]
     pub deadline: u64,
     /// Seed of keys, arrivals and kinds
@@ -137,9 +185,9 @@ pub struct Options {
     /// Seed that chooses the hot keys, so that runs with different --seed share them [default: --seed]
     #[arg(long, value_name = "N")]
     pub hot_seed: Option<u64>,
-    /// Namespace to work in, by number (1: the default one)
-    #[arg(long, value_name = "N", default_value_t = ringkv::base::record::NAMESPACE_DEFAULT)]
-    pub namespace: u32,
+    /// Namespace to work in, by name or number
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    pub namespace: String,
     /// Send each request over a connection to the core that owns its key (the default)
     #[arg(long, conflicts_with = "any")]
     pub routed: bool,
@@ -158,7 +206,7 @@ pub struct Options {
     /// Stay when the server goes away and go on when it is back (so it is with several addresses)
     #[arg(long)]
     pub reconnect: bool,
-    /// With --check: read all tracked keys back at the end (--reconnect does so by itself)
+    /// With --check: read all tracked keys back at the end (so it is with --reconnect, --share or several addresses)
     #[arg(long, requires = "check")]
     pub verify: bool,
     /// Never sleep between arrivals: less lateness for a whole core
@@ -170,6 +218,81 @@ pub struct Options {
     /// No progress lines
     #[arg(long)]
     pub quiet: bool,
+    #[command(flatten, next_help_heading = "Bounds")]
+    pub bounds: Bounds,
+    #[command(flatten, next_help_heading = "Results")]
+    pub outputs: Outputs,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum Tool {
+    /// Make one exact report of the --json files of several generators, and judge it
+    Merge(Box<MergeOptions>),
+    /// Show the figures of two --json files side by side
+    Compare { old: PathBuf, new: PathBuf },
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct MergeOptions {
+    /// What the generators of one run have written with --json
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// The files of a second run, in which a node was lost. Only its availability and its data are judged
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    pub outage: Vec<PathBuf>,
+    #[command(flatten, next_help_heading = "Bounds")]
+    pub bounds: Bounds,
+    #[command(flatten, next_help_heading = "Results")]
+    pub outputs: Outputs,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Bounds {
+    /// So many requests a second must be answered (suffixes k, M). It may equal --rate
+    #[arg(long, value_name = "N", value_parser = parse_rate)]
+    pub min_rate: Option<f64>,
+    /// The p99 of every kind of request must stay within this many microseconds
+    #[arg(long, value_name = "N", value_parser = parse_bound)]
+    pub max_p99_us: Option<f64>,
+    /// So many percent of the planned requests must succeed, such as 99.99
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
+    pub min_availability: Option<f64>,
+    /// A later answer counts against the availability
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration_ms)]
+    pub available_within: u64,
+}
+
+impl Default for Bounds {
+    fn default() -> Bounds {
+        Bounds { min_rate: None, max_p99_us: None, min_availability: None, available_within: AVAILABLE_WITHIN_MS }
+    }
+}
+
+impl Bounds {
+    pub fn is_set(&self) -> bool {
+        self.min_rate.or(self.max_p99_us).or(self.min_availability).is_some()
+    }
+
+    /// The tightest bound on latency. None: there are no bounds at all.
+    pub fn latency_us(&self) -> Option<f64> {
+        self.is_set().then(|| self.max_p99_us.unwrap_or(f64::MAX).min(self.available_within as f64 * 1e3))
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Outputs {
+    /// Write the result here as JSON
+    #[arg(long, value_name = "FILE")]
+    pub json: Option<PathBuf>,
+    /// Write a report here: HTML with drawings, readable without network
+    #[arg(long, value_name = "FILE")]
+    pub html: Option<PathBuf>,
+    /// Write the latencies of each second here, as an interval log of HdrHistogram
+    #[arg(long, value_name = "FILE")]
+    pub hdr_log: Option<PathBuf>,
+    /// The heading of the HTML report
+    #[arg(long, value_name = "TEXT")]
+    pub title: Option<String>,
 }
 
 /// Cores to pin to, a thread each.
@@ -177,6 +300,34 @@ pub struct Options {
 pub struct CoreList(pub Vec<usize>);
 
 impl Options {
+    /// Of each key. A string has one.
+    pub fn elements(&self) -> u64 {
+        if self.data_type == DataType::String { 1 } else { self.elements.unwrap_or(ELEMENTS_DEFAULT) }
+    }
+
+    /// The elements of all keys.
+    pub fn items(&self) -> u64 {
+        self.keys.saturating_mul(self.elements())
+    }
+
+    /// None: only the server knows it.
+    pub fn namespace_id(&self) -> Option<u32> {
+        if self.namespace == "default" { Some(NAMESPACE_DEFAULT) } else { self.namespace.parse().ok() }
+    }
+
+    /// # Errors
+    /// A sentence that names the flag.
+    pub fn key_names(&self) -> Result<KeyNames, String> {
+        let names = KeyNames::new(self.key_prefix.as_deref().unwrap_or(self.data_type.key_prefix()), &self.key_size, self.keys)?;
+        match &self.key_prefix {
+            Some(prefix) if prefix.contains(|c: char| c.is_whitespace() || c.is_control()) => Err("--key-prefix must be one word".into()),
+            Some(prefix) if names.uncut_bytes() > self.key_size.bytes_min => {
+                Err(format!("--key-prefix {prefix} needs --key-size {} or more", names.uncut_bytes()))
+            }
+            _ => Ok(names),
+        }
+    }
+
     /// Requests come when they are due, not when answers do.
     pub fn is_open(&self) -> bool {
         self.rate.is_some() || self.find_p99_us.is_some()
@@ -228,7 +379,30 @@ impl Options {
             return Err("--ttl or --deadline is too long, or zero".into());
         }
         self.validate_protocol()?;
-        crate::keys::KeyNames::new(&self.key_size, self.keys).map(drop)
+        self.validate_data_type()?;
+        if self.share.count > self.items().min(self.requests.unwrap_or(u64::MAX)) {
+            return Err(format!("--share {} needs a key and a request for each generator", self.share));
+        }
+        if self.resume.is_some() && !self.fill && !self.preload {
+            return Err("--resume is for --fill or --preload".into());
+        }
+        if self.bounds.is_set() && (self.find_p99_us.is_some() || self.fill || self.verify_journal.is_some()) {
+            return Err("bounds are for a load, and not for --fill, --find-p99-us or --verify-journal".into());
+        }
+        self.key_names().map(drop)
+    }
+
+    fn validate_data_type(&self) -> Result<(), String> {
+        let problem = match self.data_type {
+            DataType::String if self.elements.is_some() => "has no --elements",
+            DataType::String => return Ok(()),
+            _ if !(1..=COUNT_MAX).contains(&self.items()) => "needs between 1 and 10^15 --elements in all",
+            _ if !matches!(self.target.protocol, Protocol::Native | Protocol::Resp) => "needs a target with ringkv:// or redis://",
+            _ if self.ttl.is_some() || self.incr => "takes neither --ttl nor --incr",
+            DataType::List if self.check => "takes no --check, since each push moves all elements",
+            _ => return Ok(()),
+        };
+        Err(format!("--type {} {problem}", self.data_type.name()))
     }
 
     fn validate_protocol(&self) -> Result<(), String> {
@@ -236,11 +410,14 @@ impl Options {
         if self.key_size.bytes_max > protocol.key_bytes_max() {
             return Err(format!("--key-size {} is over the longest key of {protocol:?}, {}", self.key_size, protocol.key_bytes_max()));
         }
-        if protocol != Protocol::Native && self.namespace != ringkv::base::record::NAMESPACE_DEFAULT {
+        if protocol != Protocol::Native && self.namespace_id() != Some(NAMESPACE_DEFAULT) {
             return Err(format!("--namespace means nothing to {}", self.target));
         }
-        if protocol != Protocol::Native && (self.level.is_some() || self.target.is_cluster()) {
-            return Err(format!("--level and several addresses mean nothing to {}", self.target));
+        if protocol != Protocol::Native && self.level.is_some() {
+            return Err(format!("--level means nothing to {}", self.target));
+        }
+        if protocol.is_memcached() && self.target.is_cluster() {
+            return Err(format!("several addresses mean nothing to {}", self.target));
         }
         if self.patience == Some(0) || (self.patience.is_some() && !self.reconnects()) {
             return Err("--patience must be above 0, and is for --reconnect or several addresses".into());
@@ -293,9 +470,22 @@ fn parse_bound(text: &str) -> Result<f64, String> {
     }
 }
 
+/// It refuses 0.9999, which is meant as a fraction and would let any run pass.
+fn parse_percent(text: &str) -> Result<f64, String> {
+    match text.trim_end_matches(['%', ' ']).parse::<f64>() {
+        Ok(percent) if percent > 1.0 && percent <= 100.0 => Ok(percent),
+        _ => Err("an availability is in percent, above 1 and up to 100, such as 99.99".into()),
+    }
+}
+
+fn parse_unix_time(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().ok().filter(|seconds| (0.0..1e10).contains(seconds));
+    seconds.map(Duration::from_secs_f64).ok_or_else(|| "a time is in seconds since 1970, as `date +%s` prints it".into())
+}
+
 fn parse_count(text: &str) -> Result<u64, String> {
     let count = scaled(text, &[("", 1.0), ("k", 1e3), ("K", 1e3), ("M", 1e6), ("G", 1e9)])?;
-    if count <= 1e15 { Ok(count.round() as u64) } else { Err(format!("{text:?} is too many")) }
+    if count <= COUNT_MAX as f64 { Ok(count.round() as u64) } else { Err(format!("{text:?} is too many")) }
 }
 
 fn parse_seconds(text: &str) -> Result<f64, String> {
@@ -328,13 +518,11 @@ fn parse_shape(text: &str) -> Result<Shape, String> {
 }
 
 fn parse_mix(text: &str) -> Result<Mix, String> {
-    let mut weights = [0u32; 3];
+    let mut weights = [0u32; KINDS.len()];
     for part in text.split(',') {
         let (kind, weight) = part.split_once('=').ok_or("a mix looks like get=91,put=9")?;
-        let kind =
-            crate::plan::OpKind::ALL.into_iter().find(|k| k.name() == kind).ok_or_else(|| format!("{kind:?} is not get, put or del"))?;
-        weights[kind as usize] =
-            weight.parse::<u32>().ok().filter(|&w| w <= 1_000_000).ok_or_else(|| format!("{weight:?} is no weight"))?;
+        let kind = KINDS.iter().position(|name| *name == kind).ok_or_else(|| format!("{kind:?} is not get, put, del or rmw"))?;
+        weights[kind] = weight.parse::<u32>().ok().filter(|&w| w <= 1_000_000).ok_or_else(|| format!("{weight:?} is no weight"))?;
     }
     if weights.iter().any(|&weight| weight > 0) { Ok(Mix { weights }) } else { Err("a mix needs a weight above 0".into()) }
 }
@@ -374,7 +562,7 @@ mod tests {
         assert_eq!((options.target.to_string().as_str(), options.rate), ("native://127.0.0.1:9", Some(50_000.0)));
         assert_eq!((&options.value, options.keys), (&Sizes::uniform(1024, 1024), 4_000_000));
         assert_eq!(options.cores, Some(CoreList(vec![0, 2, 3])));
-        assert!(options.check && options.inflight_max() == 16 && options.mix.weights == [91, 9, 0]);
+        assert!(options.check && options.inflight_max() == 16 && options.mix.weights == [91, 9, 0, 0]);
         assert_eq!(parse("--closed").unwrap().inflight_max(), 1);
         assert_eq!(parse("--rate 1").unwrap().inflight_max(), 1024);
         assert_eq!(parse("--ttl 1.5s --value 32..64").unwrap().ttl, Some(1500));
@@ -396,7 +584,7 @@ mod tests {
             assert_eq!(parse(&format!("--dist {text}")).unwrap().dist, shape);
         }
         let find = parse("--find-p99-us 1000 --rate 5k --key-size lognormal:30,0.3,16..64 --mix get=90,put=9,del=1 --html x").unwrap();
-        assert_eq!((find.find_p99_us, find.inflight_max(), find.mix.weights), (Some(1000.0), 1024, [90, 9, 1]));
+        assert_eq!((find.find_p99_us, find.inflight_max(), find.mix.weights), (Some(1000.0), 1024, [90, 9, 1, 0]));
     }
 
     #[test]
@@ -433,7 +621,17 @@ mod tests {
             "--target memcached-meta://localhost:1 --secret-file x",
             "--target redis://localhost:1 --namespace 2",
             "--target redis://localhost:1 --level quorum",
-            "--target redis://localhost:1,localhost:2",
+            "--target memcached://localhost:1,localhost:2",
+            "--target memcached://localhost:1 --type set",
+            "--type list --check",
+            "--type hash --elements 0",
+            "--elements 5",
+            "--share 1/3 --keys 2",
+            "--resume x",
+            "--key-prefix much-too-long:",
+            "--min-availability 0.9999",
+            "--fill --min-rate 5",
+            "--start-at 1800000000000",
             "--target ringkv://localhost:1,",
             "--target ringkv://localhost:1,ringkv://localhost:2",
             "--level most",
@@ -456,5 +654,13 @@ mod tests {
         for bad in ["", "a", "3-1", "0,0", "1-3,2", "-1", "0,", "9999"] {
             assert!(parse_cores(bad).is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn flags_override_a_preset() {
+        assert!(PRESETS.iter().all(|(name, _)| parse(&format!("--preset {name}")).is_ok()));
+        let options = parse("--value 64 --preset ycsb-f").unwrap();
+        assert_eq!((options.mix.weights, options.dist, options.value.bytes_max), ([50, 0, 0, 50], Shape::Zipf(0.99), 64));
+        assert_eq!(options.bounds.available_within, AVAILABLE_WITHIN_MS);
     }
 }

@@ -33,6 +33,22 @@ impl Permutation {
         }
     }
 
+    /// The index that `apply` takes to `value`.
+    pub fn invert(&self, value: u64) -> u64 {
+        let (mask_left, mask_right) = ((1u64 << self.bits_left) - 1, (1u64 << self.bits_right) - 1);
+        let (mut left, mut right) = (value >> self.bits_right, value & mask_right);
+        loop {
+            for pair in self.keys.chunks_exact(2).rev() {
+                right ^= mix(left ^ pair[1]) & mask_right;
+                left ^= mix(right ^ pair[0]) & mask_left;
+            }
+            let index = left << self.bits_right | right;
+            if index < self.domain {
+                return index;
+            }
+        }
+    }
+
     #[inline]
     fn once(&self, value: u64) -> u64 {
         let (mask_left, mask_right) = ((1u64 << self.bits_left) - 1, (1u64 << self.bits_right) - 1);

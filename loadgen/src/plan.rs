@@ -45,31 +45,25 @@ pub enum OpKind {
 
 impl OpKind {
     pub const ALL: [OpKind; 3] = [OpKind::Get, OpKind::Put, OpKind::Del];
-
-    pub fn name(self) -> &'static str {
-        ["get", "put", "del"][self as usize]
-    }
 }
 
-/// Weights of the kinds.
+/// The kinds of a mix and of a report: those of `OpKind`, and read-modify-write, which is a get and then a put of one key.
+pub const KINDS: [&str; 4] = ["get", "put", "del", "rmw"];
+pub const RMW: usize = 3;
+
+/// Weights of the `KINDS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mix {
-    pub weights: [u32; 3],
+    pub weights: [u32; KINDS.len()],
 }
 
 impl Mix {
-    /// A kind at random by its weight.
+    /// An index in `KINDS`, at random by its weight.
     #[inline]
-    pub fn draw(&self, random: &mut Prng) -> OpKind {
-        let sum: u64 = self.weights.iter().map(|&weight| u64::from(weight)).sum();
-        let at = random.below(sum) as u32;
-        if at < self.weights[0] {
-            OpKind::Get
-        } else if at < self.weights[0] + self.weights[1] {
-            OpKind::Put
-        } else {
-            OpKind::Del
-        }
+    pub fn draw(&self, random: &mut Prng) -> usize {
+        let [get, put, del, rmw] = self.weights;
+        let at = random.below(u64::from(get + put + del + rmw)) as u32;
+        usize::from(at >= get) + usize::from(at >= get + put) + usize::from(at >= get + put + del)
     }
 }
 
@@ -100,10 +94,10 @@ mod tests {
 
     #[test]
     fn the_mix_is_drawn_by_weight() {
-        let mix = Mix { weights: [91, 9, 0] };
+        let mix = Mix { weights: [91, 9, 0, 0] };
         let mut random = Prng::new(2);
         let mut counts = [0u32; 3];
-        (0..100_000).for_each(|_| counts[mix.draw(&mut random) as usize] += 1);
+        (0..100_000).for_each(|_| counts[mix.draw(&mut random)] += 1);
         assert!((90_500..91_500).contains(&counts[0]) && counts[2] == 0, "{counts:?}");
     }
 }

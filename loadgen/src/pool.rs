@@ -18,9 +18,9 @@ const DIALER: usize = usize::MAX;
 const SWEEP_GAP: Duration = Duration::from_millis(1);
 const NEVER: Mono = Mono(u64::MAX);
 
-/// Takes the end of each request: its client, its id, and the time.
-pub trait Sink: FnMut(usize, u64, Ending<'_>, u64) {}
-impl<F: FnMut(usize, u64, Ending<'_>, u64)> Sink for F {}
+/// Takes the end of each request: its client, its id, its node, and the time.
+pub trait Sink: FnMut(usize, u64, usize, Ending<'_>, u64) {}
+impl<F: FnMut(usize, u64, usize, Ending<'_>, u64)> Sink for F {}
 
 struct Socket {
     stream: Stream,
@@ -43,6 +43,8 @@ pub struct Connections {
     /// Those that have ended and were not made again.
     pub missing: usize,
     reconnects: u64,
+    /// Connections that have ended, and dials that have failed.
+    disconnects: u64,
     /// Why one has broken. The worker takes it.
     pub broken: Option<String>,
 }
@@ -104,7 +106,7 @@ impl<C: Client> Pool<C> {
 
     /// Adds a client, and waits until it has reached the server.
     pub fn connect(&mut self, new: impl FnOnce(Mono) -> C) -> io::Result<Server> {
-        let (at, sink) = (self.members.len(), &mut |_, _, _: Ending<'_>, _| ());
+        let (at, sink) = (self.members.len(), &mut |_, _, _, _: Ending<'_>, _| ());
         assert!(at >> CLIENT_BITS == 0, "the options allow no more clients");
         self.members.push(Member { client: new(self.clock(self.now_ns())), is_listed: false, revived_ns: 0 });
         self.list(at);
@@ -122,6 +124,7 @@ impl<C: Client> Pool<C> {
     /// The phase began at this instant.
     pub fn begin(&mut self, start: Instant) {
         self.offset_ns = start.duration_since(std::mem::replace(&mut self.start, start)).as_nanos() as u64;
+        self.connections.disconnects = 0;
         for at in 0..self.members.len() {
             self.members[at].revived_ns = 0;
             self.list(at);
@@ -203,6 +206,7 @@ impl<C: Client> Pool<C> {
 
     pub fn count(&self, tally: &mut Tally) {
         tally.reconnects += self.connections.reconnects;
+        tally.disconnects += self.connections.disconnects;
         self.members.iter().for_each(|member| member.client.count(tally));
     }
 
@@ -222,9 +226,9 @@ impl<C: Client> Pool<C> {
 
     fn take_ended(&mut self, at: usize, now_ns: u64, sink: &mut impl Sink) {
         let mut has_ended = false;
-        self.client(at).take_ended(|id, ending| {
+        self.client(at).take_ended(|id, node, ending| {
             has_ended = true;
-            sink(at, id, ending, now_ns);
+            sink(at, id, node, ending, now_ns);
         });
         if has_ended {
             self.list(at);
@@ -233,14 +237,17 @@ impl<C: Client> Pool<C> {
 
     fn dialed(&mut self, token: usize, result: io::Result<Greeted>) {
         let Some(entry) = self.sockets.get_mut(&token) else { return };
-        let (at, _) = split(token);
+        let (at, link) = split(token);
         match result.and_then(|greeted| self.poll.add(greeted.stream.as_raw_fd(), token).map(|()| greeted)) {
             Ok(Greeted { stream, server }) => {
                 *entry = Some(Socket { stream, is_blocked: false, has_answered: server.is_some() });
                 if let Some(server) = server {
                     self.connections.note_opened();
-                    self.members[at].revived_ns = self.now_ns();
-                    self.client(at).greeted(server);
+                    if !self.client(at).has_room() {
+                        self.members[at].revived_ns = self.now_ns();
+                    }
+                    let now = self.clock(self.now_ns());
+                    self.client(at).greeted(now, link, server);
                 }
                 self.send(token);
             }
@@ -280,7 +287,9 @@ impl<C: Client> Pool<C> {
             }
             let now_ns = self.now_ns();
             let now = self.clock(now_ns);
-            if let Err(why) = self.members[at].client.receive(now, link, &self.chunk[..len], |id, ending| sink(at, id, ending, now_ns)) {
+            if let Err(why) =
+                self.members[at].client.receive(now, link, &self.chunk[..len], |id, node, ending| sink(at, id, node, ending, now_ns))
+            {
                 return self.lose(token, &why);
             }
             if len < self.chunk.len() {
@@ -295,6 +304,7 @@ impl<C: Client> Pool<C> {
         let was_open = self.sockets.remove(&token).flatten().is_some_and(|socket| socket.has_answered);
         self.connections.open -= usize::from(was_open);
         self.connections.missing += usize::from(was_open);
+        self.connections.disconnects += u64::from(was_open);
         was_open
     }
 
@@ -302,6 +312,8 @@ impl<C: Client> Pool<C> {
         let ((at, link), now) = (split(token), self.clock(self.now_ns()));
         if self.close(token) {
             self.connections.broken = Some(why.to_owned());
+        } else {
+            self.connections.disconnects += 1;
         }
         self.client(at).closed(now, link, why);
     }

@@ -1,15 +1,18 @@
 //! The load as it goes on: ticks that threads hand over, the progress line, and the course of the run for its report.
 
+use crate::histogram::{LATENCY_NS_MAX, Latencies};
+use crate::interval_log::IntervalLog;
 use crate::report::Point;
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, PoisonError};
 
 /// Threads hand over what they measured in ticks of this length, counted from the run's start.
 pub const TICK_NS: u64 = 200_000_000;
 /// Ticks to a progress line.
-const TICKS_A_LINE: u64 = 1_000_000_000 / TICK_NS;
+pub const TICKS_A_LINE: u64 = 1_000_000_000 / TICK_NS;
 /// A tick this many behind the newest is complete: no thread is late by so much.
 const TICKS_PENDING: u64 = 20;
 /// Ticks that wait to be collected, a thread; then they are joined.
@@ -30,7 +33,7 @@ pub struct Interval {
 
 impl Default for Interval {
     fn default() -> Interval {
-        let latencies = Histogram::new_with_bounds(1, crate::report::LATENCY_NS_MAX, 2).expect("bounds are constant and right");
+        let latencies = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).expect("bounds are constant and right");
         Interval { tick: 0, errors: 0, faults: 0, latencies }
     }
 }
@@ -63,11 +66,33 @@ impl Interval {
 
 /// What a thread hands over.
 #[derive(Default)]
-pub struct Intervals(Mutex<Vec<Interval>>);
+pub struct Intervals {
+    ticks: Mutex<Vec<Interval>>,
+    /// The latencies of counted requests, each with its second and its kind.
+    seconds: Mutex<Vec<(u64, usize, Latencies)>>,
+    /// See `Source::filled`.
+    pub filled: AtomicU64,
+}
 
 impl Intervals {
+    pub fn push_second(&self, second: u64, kind: usize, latencies: Latencies) {
+        let mut waiting = self.seconds.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_full = waiting.len() >= WAITING_MAX;
+        match waiting.iter_mut().rfind(|(_, of, _)| is_full && *of == kind) {
+            Some((.., last)) => last.merge(&latencies),
+            None => waiting.push((second, kind, latencies)),
+        }
+    }
+
+    pub fn move_seconds(&self, log: &mut IntervalLog) {
+        let waiting = std::mem::take(&mut *self.seconds.lock().unwrap_or_else(PoisonError::into_inner));
+        for (second, kind, latencies) in waiting {
+            log.add(second, kind, latencies.pack());
+        }
+    }
+
     pub fn push(&self, interval: &Interval) {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.ticks.lock().unwrap_or_else(PoisonError::into_inner);
         let is_full = waiting.len() >= WAITING_MAX;
         match waiting.last_mut().filter(|_| is_full) {
             Some(last) => last.merge(interval),
@@ -76,7 +101,7 @@ impl Intervals {
     }
 
     fn take(&self) -> Vec<Interval> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.ticks.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -100,14 +125,14 @@ impl Progress {
         Progress { name, is_quiet, is_checked, ticks_a_point, seconds_max, seconds: 0, pending: BTreeMap::new(), points: Vec::new() }
     }
 
-    /// A second is over: collects, and prints a line.
-    pub fn second(&mut self, threads: &[Intervals]) {
+    /// A second is over: collects, and prints a line. `fill` has the keys that are done, and all.
+    pub fn second(&mut self, threads: &[Intervals], fill: Option<(u64, u64)>) {
         self.seconds += 1;
         let sum = self.collect(threads);
         let newest = self.pending.last_key_value().map_or(0, |(tick, _)| *tick);
         self.close(newest.saturating_sub(TICKS_PENDING));
         if !self.is_quiet {
-            self.show(&sum);
+            self.show(&sum, fill);
         }
     }
 
@@ -155,7 +180,7 @@ impl Progress {
         }
     }
 
-    fn show(&self, sum: &Interval) {
+    fn show(&self, sum: &Interval, fill: Option<(u64, u64)>) {
         let mut line = format!(
             "{} {:>4} s  {:>9}/s  p50 {:>9.1}  p99 {:>9.1}  max {:>9.1} µs  errors {}",
             self.name,
@@ -166,7 +191,12 @@ impl Progress {
             sum.max_us(),
             sum.errors
         );
-        if self.is_checked {
+        if let Some((done, keys)) = fill {
+            line += &format!("  {:.1} % of {keys}", done as f64 * 100.0 / keys as f64);
+            if let Some(left_s) = (keys - done).checked_div(sum.latencies.len()) {
+                line += &format!(", {}:{:02}:{:02} left", left_s / 3600, left_s / 60 % 60, left_s % 60);
+            }
+        } else if self.is_checked {
             line += &format!("  wrong or lost {}", sum.faults);
         }
         let mut stderr = std::io::stderr().lock();
@@ -205,7 +235,7 @@ mod tests {
         let mut progress = Progress::new("load", 0.5, true, false);
         threads[0].push(&interval(0, &[100; 10]));
         threads[0].push(&interval(1, &[200; 10]));
-        progress.second(&threads);
+        progress.second(&threads, None);
         threads[1].push(&interval(0, &[100; 30]));
         threads[1].push(&Interval { errors: 3, ..interval(1, &[]) });
         threads[1].push(&interval(2, &[300]));
@@ -222,7 +252,7 @@ mod tests {
         for tick in 0..500 {
             thread[0].push(&interval(tick, &[100]));
             if tick % 5 == 4 {
-                progress.second(&thread);
+                progress.second(&thread, None);
                 assert!(progress.pending.len() <= TICKS_PENDING as usize + 2);
             }
         }

@@ -1,56 +1,22 @@
 //! What was measured, and how it is shown: a table for people, JSON for scripts (`html` draws it).
 
-use crate::availability::{Availability, SLOT_NS};
-use crate::plan::OpKind;
-use crate::search::Search;
-use hdrhistogram::Histogram;
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
+mod json;
+mod table;
 
-/// Latencies above this many nanoseconds count as this many.
-pub const LATENCY_NS_MAX: u64 = 600_000_000_000;
+use crate::availability::Availability;
+use crate::generator::Generator;
+use crate::histogram::Latencies;
+use crate::interval_log::IntervalLog;
+use crate::options::Bounds;
+use crate::plan::{KINDS, OpKind, RMW};
+use crate::search::Search;
+use crate::verdict::gaps;
+use std::collections::BTreeMap;
 
 /// Kinds of errors that are told apart; further ones count as one kind.
 const ERROR_KINDS_MAX: usize = 64;
 
-/// Troubles that the table tells one by one.
-const TROUBLES_SHOWN_MAX: usize = 8;
-
-/// A histogram of nanoseconds, three digits exact.
-#[derive(Clone)]
-pub struct Latencies(Histogram<u64>);
-
-impl Default for Latencies {
-    fn default() -> Latencies {
-        Latencies(Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("bounds are constant and right"))
-    }
-}
-
-impl Latencies {
-    #[inline]
-    pub fn record(&mut self, ns: u64) {
-        self.0.saturating_record(ns.max(1));
-    }
-
-    pub fn merge(&mut self, other: &Latencies) {
-        self.0.add(&other.0).expect("bounds are the same");
-    }
-
-    pub fn count(&self) -> u64 {
-        self.0.len()
-    }
-
-    /// The value that `share` of all do not exceed, in microseconds; 0 where nothing was recorded.
-    pub fn quantile_us(&self, share: f64) -> f64 {
-        if self.0.is_empty() { 0.0 } else { self.0.value_at_quantile(share) as f64 / 1e3 }
-    }
-
-    pub fn max_us(&self) -> f64 {
-        self.0.max() as f64 / 1e3
-    }
-}
-
-/// One kind of request.
+/// The requests of one kind, or of one node.
 #[derive(Clone, Default)]
 pub struct OpTally {
     /// From the planned time to the answer; errors are not among them.
@@ -58,10 +24,23 @@ pub struct OpTally {
     pub errors: u64,
 }
 
+impl OpTally {
+    pub fn requests(&self) -> u64 {
+        self.latencies.count() + self.errors
+    }
+
+    fn merge(&mut self, other: &OpTally) {
+        self.latencies.merge(&other.latencies);
+        self.errors += other.errors;
+    }
+}
+
 /// What a thread counted. Only requests planned in the counted window are in `ops`.
 #[derive(Clone, Default)]
 pub struct Tally {
-    pub ops: [OpTally; 3],
+    pub ops: [OpTally; KINDS.len()],
+    /// By the address of the node that was asked first.
+    pub nodes: BTreeMap<String, OpTally>,
     pub errors: BTreeMap<String, u64>,
     /// Answers that arrived within the counted window, errors not among them.
     pub answered: u64,
@@ -84,44 +63,65 @@ pub struct Tally {
     /// Writes of which nobody knows whether they took effect.
     pub unknown: u64,
     /// What was wrong or lost, in words, and how often.
-    pub findings: BTreeMap<&'static str, u64>,
+    pub findings: BTreeMap<String, u64>,
     pub reconnects: u64,
+    /// Connections that have ended, and dials that have failed.
+    pub disconnects: u64,
+    /// Requests that waited for room among those in flight.
+    pub held_back: u64,
+    /// Answers that were not judged, because another generator writes the same keys.
+    pub contested: u64,
+    /// Keys that a fill could not write, and that a check could not read back.
+    pub unwritten: u64,
+    pub unread: u64,
     /// The warm-up included.
     pub availability: Availability,
     /// How late requests were handed to the kernel through the generator's own fault.
     pub lateness: Latencies,
     pub cpu_ns: u64,
-    pub wall_ns: u64,
     /// The highest share of a core that a thread used.
     pub busy_max: f64,
 }
 
-impl Tally {
-    pub fn merge(&mut self, other: &Tally) {
-        for (mine, theirs) in self.ops.iter_mut().zip(&other.ops) {
-            mine.latencies.merge(&theirs.latencies);
-            mine.errors += theirs.errors;
+/// Names the counts that add up. The JSON has each under the name of its field.
+macro_rules! sums {
+    ($($field:ident)*) => {
+        pub fn sums(&self) -> impl Iterator<Item = (&'static str, u64)> {
+            [$((stringify!($field), self.$field)),*].into_iter()
         }
+
+        pub fn sums_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut u64)> {
+            [$((stringify!($field), &mut self.$field)),*].into_iter()
+        }
+    };
+}
+
+impl Tally {
+    sums! {
+        wrong lost checked absent unsent hops retries hedges reconnects unknown
+        answered answers disconnects held_back contested unwritten unread cpu_ns
+    }
+
+    pub fn merge(&mut self, other: &Tally) {
+        self.ops.iter_mut().zip(&other.ops).for_each(|(mine, theirs)| mine.merge(theirs));
+        other.nodes.iter().for_each(|(address, theirs)| self.nodes.entry(address.clone()).or_default().merge(theirs));
         other.errors.iter().for_each(|(kind, count)| *self.errors.entry(kind.clone()).or_default() += count);
-        other.findings.iter().for_each(|(kind, count)| *self.findings.entry(kind).or_default() += count);
-        self.answered += other.answered;
-        self.answers += other.answers;
+        other.findings.iter().for_each(|(kind, count)| *self.findings.entry(kind.clone()).or_default() += count);
+        self.sums_mut().zip(other.sums()).for_each(|((_, mine), (_, theirs))| *mine += theirs);
         self.longest_gap_ns = self.longest_gap_ns.max(other.longest_gap_ns);
-        self.unsent += other.unsent;
-        self.absent += other.absent;
-        self.hops += other.hops;
-        self.retries += other.retries;
-        self.hedges += other.hedges;
-        self.checked += other.checked;
-        self.wrong += other.wrong;
-        self.lost += other.lost;
-        self.unknown += other.unknown;
-        self.reconnects += other.reconnects;
         self.availability.merge(&other.availability);
         self.lateness.merge(&other.lateness);
-        self.cpu_ns += other.cpu_ns;
-        self.wall_ns += other.wall_ns;
         self.busy_max = self.busy_max.max(other.busy_max);
+    }
+
+    /// The kinds of requests that have occurred.
+    pub fn kinds(&self) -> impl Iterator<Item = (&'static str, &OpTally)> {
+        KINDS.into_iter().zip(&self.ops).filter(|(_, op)| op.requests() > 0)
+    }
+
+    /// All requests of the counted window, whatever became of them.
+    pub fn planned(&self) -> u64 {
+        self.ops.iter().map(OpTally::requests).sum::<u64>() + self.unsent
     }
 
     /// What is shown where it is not 0.
@@ -190,16 +190,54 @@ pub struct Report {
     pub search: Option<Search>,
     /// Why the run ended early.
     pub died: Option<String>,
+    pub log: IntervalLog,
+    pub generators: Vec<Generator>,
+    /// `merge` has made it, so it stands for all shares.
+    pub is_merged: bool,
+    pub bounds: Bounds,
+    /// A second run, in which a node was lost.
+    pub outage: Option<Box<Report>>,
+    /// The keys that an earlier fill had written.
+    pub resumed: u64,
+    pub title: Option<String>,
+    pub workload: String,
+    pub settings: Vec<(String, String)>,
 }
 
-/// Lateness above this at p99 makes the latencies the generator's own.
-const LATENESS_US_MAX: f64 = 1000.0;
-/// So does less, from here on, where it is half of the latency or more.
-const LATENESS_US_NOTED: f64 = 100.0;
-/// A thread of a closed loop that is busier than this has no room left. In an open loop lateness is the judge.
-const BUSY_MAX: f64 = 0.9;
+/// An open loop holds a rate if this share of it is answered within the counted time.
+const RATE_SHARE_MIN: f64 = 0.99;
 
 impl Report {
+    /// Whether the generators asked for this rate. Their shares add up with a rounding error.
+    pub fn offers(&self, rate: f64) -> bool {
+        self.rate_wanted.is_none_or(|wanted| wanted + 0.001 * self.generators.len() as f64 >= rate)
+    }
+
+    /// Arrivals are random, so an open loop is judged by the share of them that was answered.
+    pub fn holds_rate(&self, rate: f64) -> bool {
+        let Some(wanted) = self.rate_wanted.filter(|_| self.rate_reached() < rate) else { return self.rate_reached() >= rate };
+        let answered = wanted * self.tally.answered as f64 / self.tally.planned().max(1) as f64;
+        // Four deviations of the number of arrivals.
+        let luck = 4.0 * (wanted / self.seconds.max(1e-3)).sqrt();
+        self.offers(rate) && answered.min(self.rate_reached() + luck) >= rate * RATE_SHARE_MIN
+    }
+
+    pub fn kept_up(&self) -> bool {
+        self.rate_wanted.is_none_or(|wanted| self.holds_rate(wanted))
+    }
+
+    /// Planned requests that failed, never left, or were answered too late.
+    pub fn unavailable(&self) -> u64 {
+        let within_ns = self.bounds.available_within.saturating_mul(1_000_000);
+        self.tally.planned() - self.tally.kinds().map(|(_, op)| op.latencies.count_within(within_ns)).sum::<u64>()
+    }
+
+    /// Rounded down to five decimals, so that 100 means all.
+    pub fn availability_percent(&self) -> f64 {
+        let planned = u128::from(self.tally.planned());
+        ((planned - u128::from(self.unavailable())) * 10_000_000 / planned.max(1)) as f64 / 1e5
+    }
+
     pub fn rate_reached(&self) -> f64 {
         if self.seconds > 0.0 { self.tally.answered as f64 / self.seconds } else { 0.0 }
     }
@@ -216,248 +254,34 @@ impl Report {
 
     /// Why the generator rather than the server may set the figures.
     pub fn generator_limit(&self) -> Option<String> {
-        let late_us = self.tally.lateness.quantile_us(0.99);
-        if self.rate_wanted.is_some() {
-            let is_late = late_us > LATENESS_US_MAX || (late_us > LATENESS_US_NOTED && late_us > self.p99_us() / 2.0);
-            return is_late.then(|| format!("the generator was late: {late_us:.0} µs at p99; give it more --cores or a lower --rate"));
-        }
-        (self.tally.busy_max > BUSY_MAX)
-            .then(|| format!("the generator was busy {:.0} % of the time; give it more --cores", self.tally.busy_max * 100.0))
+        self.generators.iter().find_map(|generator| {
+            let limit = generator.limit(self.bounds.latency_us())?;
+            Some(if self.generators.len() > 1 {
+                format!("generator {} {limit}", generator.name())
+            } else {
+                format!("the generator {limit}")
+            })
+        })
     }
 
-    /// For people.
-    pub fn table(&self) -> String {
-        let mut out = String::new();
-        let _ = writeln!(
-            out,
-            "{:<5}{:>12}{:>9}{:>11}{:>11}{:>11}{:>11}{:>11}{:>11}  µs",
-            self.phase, "count", "errors", "p50", "p90", "p99", "p99.9", "p99.99", "max"
-        );
-        for (kind, op) in OpKind::ALL.iter().zip(&self.tally.ops).filter(|(_, op)| op.latencies.count() + op.errors > 0) {
-            let _ = write!(out, "{:<5}{:>12}{:>9}", kind.name(), op.latencies.count(), op.errors);
-            for share in [0.5, 0.9, 0.99, 0.999, 0.9999] {
-                let _ = write!(out, "{:>11.1}", op.latencies.quantile_us(share));
-            }
-            let _ = writeln!(out, "{:>11.1}", op.latencies.max_us());
-        }
-        let reached = self.rate_reached();
-        let _ = match self.rate_wanted {
-            Some(wanted) => writeln!(out, "rate      wanted {wanted:.0}/s, reached {reached:.0}/s"),
-            None => writeln!(out, "rate      reached {reached:.0}/s (closed loop)"),
-        };
-        let _ = writeln!(
-            out,
-            "over      {:.1} s, {} connections, {} generator threads, {} server cores ({})",
-            self.seconds, self.conns, self.threads, self.server_cores, self.server
-        );
-        self.table_rest(&mut out);
-        self.table_search(&mut out);
-        out
-    }
-
-    fn table_search(&self, out: &mut String) {
-        let Some(search) = &self.search else { return };
-        for step in &search.steps {
-            let _ = writeln!(
-                out,
-                "step      {:>9.0}/s reached {:>9.0}/s  p99 {:>9.1} µs  lateness p99 {:>8.1} µs  {}",
-                step.rate_wanted,
-                step.rate_reached,
-                step.p99_us,
-                step.lateness_p99_us,
-                step.verdict.words()
-            );
-        }
-        let limit = search.limit().map_or(String::new(), |limit| format!("; above: {}", limit.words()));
-        let _ = match search.found() {
-            Some(rate) => writeln!(out, "found     {rate:.0}/s holds p99 <= {:.0} µs{limit}", search.bound_us),
-            None => writeln!(out, "found     no rate that holds p99 <= {:.0} µs{limit}", search.bound_us),
-        };
-    }
-
-    fn table_rest(&self, out: &mut String) {
+    /// What a reader must know before trusting the figures.
+    pub fn warnings(&self) -> Vec<String> {
         let tally = &self.tally;
-        let late = &tally.lateness;
-        let _ = writeln!(
-            out,
-            "lateness  p50 {:.1}, p99 {:.1}, max {:.1} µs; generator busy {:.0} %{}",
-            late.quantile_us(0.5),
-            late.quantile_us(0.99),
-            late.max_us(),
-            tally.busy_max * 100.0,
-            self.cpu_ns_a_request().map_or(String::new(), |ns| format!(", {ns:.0} ns a request"))
-        );
-        let _ = writeln!(out, "gap       {:.1} ms without an answer at the longest", tally.longest_gap_ns as f64 / 1e6);
-        for (kind, count) in &tally.errors {
-            let _ = writeln!(out, "error     {kind}: {count}");
+        let mut warnings: Vec<String> = self.generator_limit().into_iter().chain(gaps(self)).collect();
+        let idle: Vec<&str> = tally.nodes.iter().filter(|(_, node)| node.requests() == 0).map(|(address, _)| address.as_str()).collect();
+        if self.phase == "load" && !idle.is_empty() {
+            warnings.push(format!("these nodes got no request: {}", idle.join(", ")));
         }
-        for (name, count) in tally.counts() {
-            if count > 0 {
-                let _ = writeln!(out, "{name:<10}{count}");
-            }
+        if tally.contested > 0 {
+            let count = tally.contested;
+            warnings.push(format!("another generator writes the same keys, so {count} answers were not judged; give each a --share"));
         }
-        self.table_troubles(out);
-        if tally.checked + tally.wrong + tally.lost > 0 {
-            let _ = writeln!(out, "check     {} answers judged, {} wrong, {} lost", tally.checked, tally.wrong, tally.lost);
+        let reads = tally.ops[OpKind::Get as usize].requests() + tally.ops[RMW].requests();
+        if self.bounds.is_set() && tally.absent > reads / 2 {
+            warnings.push(format!("{} of {reads} reads found nothing, which is cheap; --fill the keys first", tally.absent));
         }
-        for (finding, count) in &tally.findings {
-            let _ = writeln!(out, "finding   {finding}: {count}");
-        }
-        if let Some(limit) = self.generator_limit() {
-            let _ = writeln!(out, "warning   {limit}");
-        }
-        if let Some(died) = &self.died {
-            let _ = writeln!(out, "ended     {died}");
-        }
+        warnings
     }
-
-    /// What a caller noticed of the servers' troubles.
-    fn table_troubles(&self, out: &mut String) {
-        let troubles = self.tally.availability.troubles();
-        for trouble in troubles.iter().take(TROUBLES_SHOWN_MAX) {
-            let (from_s, ms) = (trouble.from_ns as f64 / 1e9, (trouble.until_ns - trouble.from_ns) as f64 / 1e6);
-            let (errors, slow) = (trouble.errors, trouble.slow);
-            let _ = writeln!(out, "trouble   {ms:.0} ms from {from_s:.2} s: {errors} errors, {slow} answers over 100 ms");
-        }
-        if troubles.len() > TROUBLES_SHOWN_MAX {
-            let _ = writeln!(out, "trouble   and {} times more", troubles.len() - TROUBLES_SHOWN_MAX);
-        }
-    }
-
-    /// For scripts.
-    pub fn json(&self) -> String {
-        let tally = &self.tally;
-        let mut out = String::from("{\n");
-        let wanted = self.rate_wanted.map_or("null".to_owned(), number);
-        let _ = writeln!(out, "  \"phase\": {},\n  \"rate_wanted\": {wanted},", quoted(self.phase));
-        let _ = writeln!(out, "  \"rate_reached\": {},\n  \"seconds\": {},", number(self.rate_reached()), number(self.seconds));
-        let counts = [
-            ("wrong", tally.wrong),
-            ("lost", tally.lost),
-            ("checked", tally.checked),
-            ("absent", tally.absent),
-            ("unsent", tally.unsent),
-            ("hops", tally.hops),
-            ("retries", tally.retries),
-            ("hedges", tally.hedges),
-            ("reconnects", tally.reconnects),
-            ("unknown", tally.unknown),
-            ("started_unix_ms", self.started_unix_ms),
-            ("conns", self.conns as u64),
-            ("threads", self.threads as u64),
-            ("server_cores", self.server_cores as u64),
-        ];
-        for (name, count) in counts {
-            let _ = writeln!(out, "  \"{name}\": {count},");
-        }
-        let late = &tally.lateness;
-        let _ = writeln!(
-            out,
-            "  \"lateness\": {{\"p50_us\": {}, \"p99_us\": {}, \"max_us\": {}}},\n  \"busy\": {},",
-            number(late.quantile_us(0.5)),
-            number(late.quantile_us(0.99)),
-            number(late.max_us()),
-            number(tally.busy_max)
-        );
-        let _ = writeln!(out, "  \"longest_gap_ms\": {},", number(tally.longest_gap_ns as f64 / 1e6));
-        let _ = writeln!(out, "  \"generator_limit\": {},", self.generator_limit().map_or("null".to_owned(), |text| quoted(&text)));
-        let cpu = self.cpu_ns_a_request().map_or("null".to_owned(), number);
-        let _ = writeln!(out, "  \"cpu_ns_a_request\": {cpu},");
-        let _ = writeln!(out, "  \"target\": {},\n  \"server\": {},", quoted(&self.target), quoted(&self.server));
-        let _ = writeln!(out, "  \"find\": {},", self.search.as_ref().map_or("null".to_owned(), search_json));
-        let course: Vec<String> = self.course.iter().map(point_json).collect();
-        let _ = writeln!(out, "  \"course\": [{}],", course.join(", "));
-        let _ = writeln!(out, "  \"availability\": {},", availability_json(&tally.availability));
-        let _ = writeln!(out, "  \"died\": {},", self.died.as_ref().map_or("null".to_owned(), |text| quoted(text)));
-        let errors: Vec<String> = tally.errors.iter().map(|(kind, count)| format!("{}: {count}", quoted(kind))).collect();
-        let _ = writeln!(out, "  \"errors\": {{{}}},", errors.join(", "));
-        let findings: Vec<String> = tally.findings.iter().map(|(kind, count)| format!("{}: {count}", quoted(kind))).collect();
-        let _ = writeln!(out, "  \"findings\": {{{}}},", findings.join(", "));
-        let ops = OpKind::ALL.iter().zip(&tally.ops).filter(|(_, op)| op.latencies.count() + op.errors > 0);
-        let ops: Vec<String> = ops.map(|(kind, op)| format!("    {}: {}", quoted(kind.name()), op_json(op))).collect();
-        let _ = writeln!(out, "  \"ops\": {{\n{}\n  }}\n}}", ops.join(",\n"));
-        out
-    }
-}
-
-/// A slot has `at_s` and what is not 0 of the rest; `bad_s` is from when to when it was bad.
-fn availability_json(availability: &Availability) -> String {
-    let slots = availability.slots.iter().enumerate().map(|(at, slot)| {
-        let mut out = format!("{{\"at_s\": {:.1}, \"answered\": {}", at as f64 * SLOT_NS as f64 / 1e9, slot.answered);
-        for (name, count) in [("slow", slot.slow), ("wrong", slot.wrong), ("lost", slot.lost)] {
-            if count > 0 {
-                let _ = write!(out, ", \"{name}\": {count}");
-            }
-        }
-        let _ = write!(out, ", \"longest_ms\": {}", number(slot.longest_ns as f64 / 1e6));
-        if !slot.errors.is_empty() {
-            let errors: Vec<String> = slot.errors.iter().map(|(kind, count)| format!("{}: {count}", quoted(kind))).collect();
-            let _ = write!(out, ", \"errors\": {{{}}}", errors.join(", "));
-        }
-        if let Some((from, until)) = slot.bad_ns {
-            let _ = write!(out, ", \"bad_s\": [{}, {}]", number(from as f64 / 1e9), number(until as f64 / 1e9));
-        }
-        out.push('}');
-        out
-    });
-    let slots: Vec<String> = slots.collect();
-    format!("{{\"slot_ms\": {}, \"slots\": [{}]}}", SLOT_NS / 1_000_000, slots.join(", "))
-}
-
-fn op_json(op: &OpTally) -> String {
-    let mut out = format!("{{\"count\": {}, \"errors\": {}", op.latencies.count(), op.errors);
-    for (name, share) in [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p999", 0.999), ("p9999", 0.9999)] {
-        let _ = write!(out, ", \"{name}_us\": {}", number(op.latencies.quantile_us(share)));
-    }
-    let _ = write!(out, ", \"max_us\": {}}}", number(op.latencies.max_us()));
-    out
-}
-
-fn point_json(point: &Point) -> String {
-    format!(
-        "{{\"at_s\": {}, \"rate\": {}, \"errors\": {}, \"p50_us\": {}, \"p99_us\": {}, \"p999_us\": {}, \"max_us\": {}}}",
-        number(point.at_s),
-        number(point.rate),
-        point.errors,
-        number(point.p50_us),
-        number(point.p99_us),
-        number(point.p999_us),
-        number(point.max_us)
-    )
-}
-
-fn search_json(search: &Search) -> String {
-    let steps = search.steps.iter().map(|step| {
-        format!(
-            "{{\"rate_wanted\": {}, \"rate_reached\": {}, \"p99_us\": {}, \"lateness_p99_us\": {}, \"verdict\": {}}}",
-            number(step.rate_wanted),
-            number(step.rate_reached),
-            number(step.p99_us),
-            number(step.lateness_p99_us),
-            quoted(step.verdict.words())
-        )
-    });
-    let steps: Vec<String> = steps.collect();
-    let rate = search.found().map_or("null".to_owned(), number);
-    let limit = search.limit().map_or("null".to_owned(), |limit| quoted(limit.words()));
-    format!("{{\"p99_us\": {}, \"rate\": {rate}, \"limit\": {limit}, \"steps\": [{}]}}", number(search.bound_us), steps.join(", "))
-}
-
-fn number(value: f64) -> String {
-    if value.is_finite() { format!("{value:.3}") } else { "null".into() }
-}
-
-fn quoted(text: &str) -> String {
-    let mut out = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            c if u32::from(c) < 0x20 => drop(write!(out, "\\u{:04x}", u32::from(c))),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
 }
 
 #[cfg(test)]
@@ -518,13 +342,10 @@ mod tests {
     fn the_report_says_when_the_generator_is_the_limit() {
         let mut report = report();
         assert_eq!(report.generator_limit(), None);
-        report.tally.busy_max = 0.97;
-        assert_eq!(report.generator_limit(), None, "an open loop may be busy and on time");
-        report.rate_wanted = None;
+        report.generators.push(Generator { saturation: 0.97, host: "g1".into(), ..Generator::default() });
         assert!(report.table().contains("warning   the generator was busy 97 %"));
-        (report.tally.busy_max, report.rate_wanted) = (0.1, Some(100.0));
-        (0..100).for_each(|_| report.tally.lateness.record(2_000_000));
-        assert!(report.table().contains("warning   the generator was late"));
+        report.generators.insert(0, Generator::default());
+        assert!(report.table().contains("warning   generator 1/1 on g1 was busy"), "one among several is enough");
     }
 
     #[test]

@@ -266,10 +266,11 @@ mod tests {
         assert_eq!((verdict(&report, 120.0), verdict(&report, 80.0)), (Verdict::Holds, Verdict::Slow));
         report.tally.error(NO_ANSWER);
         assert_eq!(verdict(&report, 120.0), Verdict::Slow);
-        (0..100).for_each(|_| report.tally.lateness.record(2_000_000));
+        report.generators.push(crate::generator::Generator { is_open_loop: true, lateness_p99_us: 2000.0, ..Default::default() });
         assert_eq!(verdict(&report, 120.0), Verdict::GeneratorLagged);
         report.tally.error("OOM");
         assert_eq!(verdict(&report, 120.0), Verdict::Errors);
+        report.generators.clear();
         report.tally = crate::report::Tally { answered: 9000, ..Default::default() };
         assert_eq!(verdict(&report, 120.0), Verdict::Short);
         report.tally.lost = 1;

@@ -1,7 +1,7 @@
 //! The requests that one client has in flight.
 
 use crate::ledger::{ReadTicket, WriteTicket};
-use crate::plan::OpKind;
+use crate::plan::{OpKind, RMW};
 
 /// A request that is due, or will be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,6 +9,15 @@ pub struct Planned {
     pub at_ns: u64,
     pub key: u64,
     pub kind: OpKind,
+    /// It is the get or the put of a read-modify-write. Both have the same planned time.
+    pub is_rmw: bool,
+}
+
+impl Planned {
+    /// The index in `KINDS` under which it counts.
+    pub fn counted_kind(&self) -> usize {
+        if self.is_rmw { RMW } else { self.kind as usize }
+    }
 }
 
 /// A request in flight.
@@ -32,7 +41,7 @@ pub struct Slots {
 
 impl Slots {
     pub fn new(inflight_max: usize) -> Slots {
-        let planned = Planned { at_ns: 0, key: 0, kind: OpKind::Get };
+        let planned = Planned { at_ns: 0, key: 0, kind: OpKind::Get, is_rmw: false };
         let slot = Slot { planned, write: WriteTicket::default(), read: ReadTicket::default(), generation: 0, is_used: false };
         Slots { slots: vec![slot; inflight_max], free: (0..inflight_max as u32).rev().collect(), freed_ns: 0 }
     }
@@ -72,9 +81,13 @@ impl Slots {
         self.free.push(index);
     }
 
+    pub fn open(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter().filter(|slot| slot.is_used)
+    }
+
     /// Gives all slots back; what was in flight.
     pub fn drain(&mut self) -> Vec<Slot> {
-        let lost = self.slots.iter().filter(|slot| slot.is_used).copied().collect();
+        let lost = self.open().copied().collect();
         self.slots.iter_mut().for_each(|slot| slot.is_used = false);
         self.free = (0..self.slots.len() as u32).rev().collect();
         lost
@@ -88,7 +101,7 @@ mod tests {
     #[test]
     fn an_answer_finds_its_request_and_only_once() {
         let mut slots = Slots::new(2);
-        let planned = |key| Planned { at_ns: 0, key, kind: OpKind::Get };
+        let planned = |key| Planned { at_ns: 0, key, kind: OpKind::Get, is_rmw: false };
         let first = slots.take(planned(1), WriteTicket::default(), ReadTicket::default());
         let second = slots.take(planned(2), WriteTicket::default(), ReadTicket::default());
         assert!(!slots.has_room());

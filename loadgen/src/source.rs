@@ -3,10 +3,11 @@
 use crate::draw::KeyDraw;
 use crate::ledger::Ledger;
 use crate::permute::Permutation;
-use crate::plan::{Arrivals, Mix, OpKind};
+use crate::plan::{Arrivals, Mix, OpKind, RMW};
 use crate::slots::Planned;
 use ringkv::base::prng::Prng;
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// What is still to be asked.
 pub enum Work {
@@ -18,7 +19,7 @@ pub enum Work {
         next: u64,
         step: u64,
     },
-    /// Gets of tracked keys from `next` on, every `step`-th.
+    /// Gets of the keys in the ledger's entries from `next` on, every `step`-th.
     Verify {
         next: u64,
         step: u64,
@@ -32,7 +33,10 @@ pub struct Source {
     pub mix: Mix,
     pub draw: KeyDraw,
     pub random: Prng,
-    pub keys: u64,
+    /// The keys that this generator may write.
+    own: Range<u64>,
+    /// The lowest index of a fill whose put has failed for good.
+    first_failed: u64,
     /// Requests to be tried again, each from an instant on.
     retries: VecDeque<Planned>,
     retries_left: u64,
@@ -41,9 +45,9 @@ pub struct Source {
 }
 
 impl Source {
-    pub fn new(work: Work, mix: Mix, draw: KeyDraw, random: Prng, keys: u64) -> Source {
-        let retries_left = keys.saturating_mul(10).saturating_add(1000);
-        Source { work, mix, draw, random, keys, retries: VecDeque::new(), retries_left, requests_left: u64::MAX }
+    pub fn new(work: Work, mix: Mix, draw: KeyDraw, random: Prng, own: Range<u64>) -> Source {
+        let retries_left = (own.end - own.start).saturating_mul(10).saturating_add(1000);
+        Source { work, mix, draw, random, own, first_failed: u64::MAX, retries: VecDeque::new(), retries_left, requests_left: u64::MAX }
     }
 
     /// The same source, which hands out so many requests and no more.
@@ -79,8 +83,33 @@ impl Source {
         }
         self.requests_left = self.requests_left.checked_sub(1)?;
         arrivals.advance();
-        let kind = self.mix.draw(&mut self.random);
-        Some(Planned { at_ns, key: self.draw.draw(kind, &mut self.random), kind })
+        Some(self.draw_request(at_ns))
+    }
+
+    /// A write for another generator's key goes to one of this generator. It is always the same one, so hot keys stay hot.
+    #[inline]
+    fn draw_request(&mut self, at_ns: u64) -> Planned {
+        let drawn = self.mix.draw(&mut self.random);
+        let (kind, is_rmw) = if drawn == RMW { (OpKind::Get, true) } else { (OpKind::ALL[drawn], false) };
+        let mut key = self.draw.draw(kind, &mut self.random);
+        if !self.own.contains(&key) && (is_rmw || kind != OpKind::Get || self.draw.follows_puts()) {
+            key = self.own.start + key % (self.own.end - self.own.start);
+        }
+        Planned { at_ns, key, kind, is_rmw }
+    }
+
+    /// A request has failed, and gets no further try.
+    pub fn give_up(&mut self, planned: Planned) {
+        if let Work::Fill { permutation, .. } = &self.work {
+            self.first_failed = self.first_failed.min(permutation.invert(planned.key - self.own.start));
+        }
+    }
+
+    /// All of this thread's indexes below the result are written. `open` has the keys in flight. None: this is no fill.
+    pub fn filled(&self, open: impl Iterator<Item = u64>) -> Option<u64> {
+        let Work::Fill { permutation, next, .. } = &self.work else { return None };
+        let unwritten = open.chain(self.retries.iter().map(|retry| retry.key)).map(|key| permutation.invert(key - self.own.start));
+        unwritten.chain([*next, self.first_failed, self.own.end - self.own.start]).min()
     }
 
     /// To be tried again at `at_ns`. False: it has been tried too often.
@@ -96,7 +125,7 @@ impl Source {
     pub fn is_empty(&self) -> bool {
         let done = match &self.work {
             Work::Open(_) | Work::Closed => false,
-            Work::Fill { next, .. } => *next >= self.keys,
+            Work::Fill { next, .. } => self.own.start + next >= self.own.end,
             Work::Verify { next, end, .. } => next >= end,
         };
         done && self.retries.is_empty()
@@ -108,36 +137,22 @@ impl Source {
             return self.retries.pop_front().map(|retry| Planned { at_ns: now_ns, ..retry });
         }
         self.requests_left = self.requests_left.checked_sub(1)?;
-        let (key, kind) = self.draw_next(ledger)?;
-        Some(Planned { at_ns: now_ns, key, kind })
-    }
-
-    fn draw_next(&mut self, ledger: Option<&Ledger>) -> Option<(u64, OpKind)> {
-        match &mut self.work {
-            Work::Open(_) => None,
-            Work::Closed => {
-                let kind = self.mix.draw(&mut self.random);
-                Some((self.draw.draw(kind, &mut self.random), kind))
-            }
+        let (key, kind) = match &mut self.work {
+            Work::Open(_) => return None,
+            Work::Closed => return Some(self.draw_request(now_ns)),
             Work::Fill { permutation, next, step } => {
-                let index = *next;
-                (index < self.keys).then(|| {
-                    *next += *step;
-                    (permutation.apply(index), OpKind::Put)
-                })
+                (self.own.start + permutation.apply(advance(next, *step, self.own.end - self.own.start)?), OpKind::Put)
             }
             Work::Verify { next, step, end } => {
-                while *next < *end {
-                    let key = *next;
-                    *next += *step;
-                    if ledger.is_none_or(|ledger| ledger.was_written(key)) {
-                        return Some((key, OpKind::Get));
-                    }
-                }
-                None
+                (std::iter::from_fn(|| advance(next, *step, *end)).find_map(|entry| ledger?.written_key(entry))?, OpKind::Get)
             }
-        }
+        };
+        Some(Planned { at_ns: now_ns, key, kind, is_rmw: false })
     }
+}
+
+fn advance(next: &mut u64, step: u64, end: u64) -> Option<u64> {
+    (*next < end).then(|| std::mem::replace(next, *next + step))
 }
 
 #[cfg(test)]
@@ -149,7 +164,7 @@ mod tests {
 
     fn source(work: Work, keys: u64) -> Source {
         let draw = KeyDraw::new(Shape::Uniform, keys, 1, &Arc::new(AtomicU64::new(keys)));
-        Source::new(work, Mix { weights: [1, 1, 0] }, draw, Prng::new(1), keys)
+        Source::new(work, Mix { weights: [1, 1, 0, 1] }, draw, Prng::new(1), 0..keys)
     }
 
     #[test]
@@ -183,5 +198,23 @@ mod tests {
         assert!((900..1100).contains(&planned.len()), "{}", planned.len());
         assert!(planned.windows(2).all(|pair| pair[0].at_ns <= pair[1].at_ns));
         assert!(source.next_arrival_ns().unwrap() > 1_000_000);
+    }
+
+    #[test]
+    fn a_share_reads_all_keys_and_writes_only_its_own() {
+        let mut source = Source { own: 30..60, ..source(Work::Closed, 90) };
+        let foreign: Vec<Planned> = (0..1000).filter_map(|_| source.next(None, 0)).filter(|it| !(30..60).contains(&it.key)).collect();
+        assert!(foreign.len() > 150 && foreign.iter().all(|planned| planned.kind == OpKind::Get && !planned.is_rmw));
+    }
+
+    #[test]
+    fn a_fill_is_done_only_up_to_its_first_unwritten_key() {
+        let mut source = Source { own: 500..570, ..source(Work::Fill { permutation: Permutation::new(70, 5), next: 0, step: 1 }, 1000) };
+        let puts: Vec<Planned> = std::iter::from_fn(|| source.next(None, 0)).collect();
+        assert!((0..=70).all(|done| source.filled(puts[done..].iter().map(|put| put.key)) == Some(done as u64)));
+        source.retry(puts[9]);
+        assert_eq!(source.filled(std::iter::empty()), Some(9));
+        source.give_up(puts[4]);
+        assert_eq!(source.filled(std::iter::empty()), Some(4));
     }
 }

@@ -6,7 +6,7 @@
 //! | 4..8 | run: which run of the generator wrote it |
 //! | 8..16 | key number |
 //! | 16..20 | sequence: the how manieth write of this key in this run |
-//! | 20..24 | writer: the connection |
+//! | 20..24 | when it was issued: the low bits of the milliseconds since 1970 |
 //! | 24..32 | xxh3 of the first 24 bytes and of the length |
 //!
 //! The filler is a stretch of a fixed pool of random bytes; where it begins follows from the header. The pool's length is a prime, so
@@ -26,7 +26,7 @@ pub struct Stamp {
     pub run: u32,
     pub key: u64,
     pub seq: u32,
-    pub writer: u32,
+    pub wall_ms: u32,
 }
 
 /// Makes and judges values. One a process is enough: it does not change.
@@ -53,7 +53,7 @@ impl Values {
             out.extend_from_slice(&stamp.run.to_le_bytes());
             out.extend_from_slice(&stamp.key.to_le_bytes());
             out.extend_from_slice(&stamp.seq.to_le_bytes());
-            out.extend_from_slice(&stamp.writer.to_le_bytes());
+            out.extend_from_slice(&stamp.wall_ms.to_le_bytes());
             out.extend_from_slice(&proof_of(&out[..24], len).to_le_bytes());
         }
         let mut at = start_of(base);
@@ -78,7 +78,7 @@ impl Values {
         if long(24) != proof_of(&header[..24], value.len()) {
             return Err("header or length does not match its checksum");
         }
-        let stamp = Stamp { run: word(4), key: long(8), seq: word(16), writer: word(20) };
+        let stamp = Stamp { run: word(4), key: long(8), seq: word(16), wall_ms: word(20) };
         let mut at = start_of(mix(u64::from(stamp.run) << 32 | u64::from(stamp.seq), stamp.key));
         let mut rest = filler;
         while !rest.is_empty() {
@@ -117,7 +117,7 @@ mod tests {
             let values = Values::new(Sizes::uniform(32, bytes_max));
             let mut out = Vec::new();
             for seq in 0..4 {
-                let stamp = Stamp { run: 9, key: 123 + u64::from(seq), seq, writer: 5 };
+                let stamp = Stamp { run: 9, key: 123 + u64::from(seq), seq, wall_ms: 5 };
                 values.write(stamp, &mut out);
                 assert!((32..=bytes_max).contains(&out.len()));
                 assert_eq!(values.read(&out), Ok(stamp));
@@ -129,7 +129,7 @@ mod tests {
     fn any_changed_byte_and_any_cut_is_seen() {
         let values = Values::new(Sizes::uniform(200, 200));
         let mut out = Vec::new();
-        values.write(Stamp { run: 1, key: 2, seq: 3, writer: 4 }, &mut out);
+        values.write(Stamp { run: 1, key: 2, seq: 3, wall_ms: 4 }, &mut out);
         for at in 0..out.len() {
             out[at] ^= 0x10;
             assert!(values.read(&out).is_err(), "byte {at}");
@@ -142,7 +142,7 @@ mod tests {
     fn chunks_of_a_large_value_cannot_change_places() {
         let values = Values::new(Sizes::uniform(262_144, 262_144));
         let mut out = Vec::new();
-        values.write(Stamp { run: 1, key: 2, seq: 3, writer: 4 }, &mut out);
+        values.write(Stamp { run: 1, key: 2, seq: 3, wall_ms: 4 }, &mut out);
         let (first, second) = out.split_at_mut(131_072);
         first[65_536..].swap_with_slice(&mut second[..65_536]);
         assert!(values.read(&out).is_err());
@@ -152,7 +152,7 @@ mod tests {
     fn short_values_are_filler_only() {
         let values = Values::new(Sizes::uniform(8, 8));
         let mut out = Vec::new();
-        values.write(Stamp { run: 1, key: 2, seq: 3, writer: 4 }, &mut out);
+        values.write(Stamp { run: 1, key: 2, seq: 3, wall_ms: 4 }, &mut out);
         assert_eq!(out.len(), 8);
         assert!(values.read(&out).is_err());
     }

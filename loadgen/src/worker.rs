@@ -6,14 +6,15 @@
 //! Latency counts from the planned time to the reading of the answer. Lateness is what the generator itself adds: from the instant at
 //! which a request could have been sent (its planned time, or when its client had room again) to the write that sent it.
 
-use crate::books::{Books, NO_ANSWER};
+use crate::books::{Books, NO_ANSWER, Sequel};
 use crate::keys::KeyNames;
 use crate::ledger::{ReadTicket, WriteEnd, WriteTicket};
+use crate::nodes::{NO_NODE, Nodes};
 use crate::plan::OpKind;
-use crate::poll::{is_interrupted, sharpen_timers, thread_cpu_ns};
+use crate::poll::{is_interrupted, sharpen_timers, thread_cpu_ns, thread_run_delay_ns};
 use crate::pool::{Pool, Sink};
 use crate::progress::{Intervals, tell};
-use crate::protocol::{Client, Ending};
+use crate::protocol::{Client, Ending, Request};
 use crate::report::Tally;
 use crate::slots::{Planned, Slots};
 use crate::source::{Source, Work};
@@ -36,6 +37,10 @@ const RETRY_NS: u64 = 10_000_000;
 /// What all threads of a phase share.
 pub struct Shared {
     pub start: Instant,
+    pub start_unix_us: u64,
+    pub nodes: Nodes,
+    /// Of each key. A string has one.
+    pub elements: u64,
     pub run: u32,
     /// The run waits for a server that has gone.
     pub reconnects: bool,
@@ -52,15 +57,13 @@ pub struct Shared {
 
 /// The requests of one client.
 pub struct Queue {
-    /// Among all clients of the run: the writer in values.
-    number: u32,
     slots: Slots,
     backlog: VecDeque<Planned>,
 }
 
 impl Queue {
-    pub fn new(number: u32, inflight_max: usize) -> Queue {
-        Queue { number, slots: Slots::new(inflight_max), backlog: VecDeque::new() }
+    pub fn new(inflight_max: usize) -> Queue {
+        Queue { slots: Slots::new(inflight_max), backlog: VecDeque::new() }
     }
 }
 
@@ -79,6 +82,8 @@ pub struct Worker<'a, C> {
     sendable_ns: Vec<u64>,
     value: Vec<u8>,
     untracked_seq: u32,
+    /// How long a spinning thread has found nothing to do.
+    idle_ns: u64,
     /// When a connection was last open.
     connected_ns: u64,
     has_told_loss: bool,
@@ -90,6 +95,8 @@ pub struct Outcome {
     pub tally: Tally,
     /// When the last answer came, from the start.
     pub last_ns: u64,
+    /// See `Generator::saturation`.
+    pub saturation: f64,
     pub died: Option<String>,
 }
 
@@ -108,6 +115,7 @@ impl<'a, C: Client> Worker<'a, C> {
             sendable_ns: Vec::new(),
             value: Vec::new(),
             untracked_seq: 0,
+            idle_ns: 0,
             connected_ns: 0,
             has_told_loss: false,
             died: None,
@@ -117,30 +125,54 @@ impl<'a, C: Client> Worker<'a, C> {
     /// Runs the phase to its end.
     pub fn run(mut self, intervals: &Intervals) -> Outcome {
         sharpen_timers();
-        let (cpu_start_ns, began_ns) = (thread_cpu_ns(), self.now_ns());
+        std::thread::sleep(self.shared.start.saturating_duration_since(Instant::now()));
+        let (delay_start_ns, cpu_start_ns, began_ns) = (thread_run_delay_ns(), thread_cpu_ns(), self.now_ns());
+        let mut idle_since_ns = None;
         loop {
             let now_ns = self.now_ns();
-            if self.books.publish(now_ns, intervals) && is_interrupted() {
-                self.died = Some(format!("interrupted after {:.3} s", now_ns as f64 / 1e9));
+            self.idle_ns += idle_since_ns.map_or(0, |since_ns| now_ns - since_ns);
+            if self.books.publish(now_ns, intervals) {
+                self.tick(now_ns, intervals);
             }
             self.plan(now_ns);
-            self.fill(now_ns);
+            let has_worked = self.fill(now_ns);
             self.judge_connections(now_ns);
             if self.died.is_some() || self.shared.stop.load(Ordering::Relaxed) || self.is_over(now_ns) {
                 break;
             }
-            self.wait_and_read();
+            idle_since_ns = (!self.wait_and_read() && !has_worked).then_some(now_ns);
         }
+        let share = |ns: u64| (ns as f64 / (self.now_ns() - began_ns).max(1) as f64).min(1.0);
+        let runnable_ns = thread_cpu_ns() - cpu_start_ns + thread_run_delay_ns().saturating_sub(delay_start_ns);
+        let saturation = if self.shared.spins { 1.0 - share(self.idle_ns) } else { share(runnable_ns) };
+        self.publish_filled(intervals);
         self.wind_up();
         let now_ns = self.now_ns();
         self.books.publish_rest(now_ns, intervals);
         let wall_ns = (self.now_ns() - began_ns).max(1);
         let tally = &mut self.books.tally;
         self.pool.count(tally);
-        (tally.cpu_ns, tally.wall_ns) = (thread_cpu_ns() - cpu_start_ns, wall_ns);
+        tally.cpu_ns = thread_cpu_ns() - cpu_start_ns;
+        let asked = self.books.nodes.into_iter().enumerate().filter(|(_, node)| node.requests() > 0);
+        tally.nodes = asked.map(|(number, node)| (self.shared.nodes.address(number), node)).collect();
         // A thread that never sleeps is always busy; its lateness tells.
         tally.busy_max = if self.shared.spins { 0.0 } else { tally.cpu_ns as f64 / wall_ns as f64 };
-        Outcome { tally: self.books.tally, last_ns: self.books.last_ns, died: self.died }
+        Outcome { tally: self.books.tally, last_ns: self.books.last_ns, saturation, died: self.died }
+    }
+
+    fn tick(&mut self, now_ns: u64, intervals: &Intervals) {
+        self.publish_filled(intervals);
+        if is_interrupted() {
+            self.died = Some(format!("interrupted after {:.3} s", now_ns as f64 / 1e9));
+        } else if self.source.is_exhaustive() && now_ns.saturating_sub(self.books.good_ns) > OUTAGE_NS_MAX {
+            self.died = Some(format!("no request has succeeded for {} s", OUTAGE_NS_MAX / 1_000_000_000));
+        }
+    }
+
+    fn publish_filled(&self, intervals: &Intervals) {
+        if let Some(filled) = self.source.filled(self.queues.iter().flat_map(|queue| queue.slots.open()).map(|slot| slot.planned.key)) {
+            intervals.filled.store(filled, Ordering::Relaxed);
+        }
     }
 
     fn now_ns(&self) -> u64 {
@@ -153,24 +185,38 @@ impl<'a, C: Client> Worker<'a, C> {
 
     /// The pool, and what takes the ends of its requests.
     fn pool_and_sink(&mut self) -> (&mut Pool<C>, impl Sink) {
-        let Worker { pool, books, source, queues, died, .. } = self;
+        let Worker { pool, books, source, queues, backlog, died, .. } = self;
         let mut now = (u64::MAX, 0);
-        let sink = move |at: usize, id, ending: Ending<'_>, now_ns| {
+        let sink = move |at: usize, id, node, ending: Ending<'_>, now_ns| {
             if now.0 != now_ns {
                 now = (now_ns, books.ledger.map_or(0, |ledger| ledger.now_ms()));
             }
             let slots = &mut queues[at].slots;
             let slot = slots.get(id).expect("each request ends once");
             slots.release(id, now_ns);
-            let may_help = match ending {
-                Ending::Answered(answer) => books.answer(&slot, answer, now),
+            let sequel = match ending {
+                Ending::Answered(answer) => books.answer(&slot, node, answer, now),
                 Ending::Unanswered(why, end) => {
-                    books.abandon(&slot, why, end, now);
-                    true
+                    books.abandon(&slot, node, why, end, now);
+                    Sequel::Retry
                 }
             };
-            if may_help && source.is_exhaustive() && !source.retry(Planned { at_ns: now_ns + RETRY_NS, ..slot.planned }) {
-                *died = Some("the server refused too often".into());
+            match sequel {
+                Sequel::Put => {
+                    queues[at].backlog.push_front(Planned { kind: OpKind::Put, ..slot.planned });
+                    *backlog += 1;
+                }
+                Sequel::Retry | Sequel::Failed if source.is_exhaustive() => {
+                    if sequel == Sequel::Retry {
+                        if source.retry(Planned { at_ns: now_ns + RETRY_NS, ..slot.planned }) {
+                            return;
+                        }
+                        *died = Some("the server refused too often".into());
+                    }
+                    source.give_up(slot.planned);
+                    *if slot.planned.kind == OpKind::Get { &mut books.tally.unread } else { &mut books.tally.unwritten } += 1;
+                }
+                _ => {}
             }
         };
         (pool, sink)
@@ -189,10 +235,12 @@ impl<'a, C: Client> Worker<'a, C> {
     }
 
     /// Fills all clients that have room and hands their bytes over. Writes take their time, so the plan is looked at again after each.
-    fn fill(&mut self, mut now_ns: u64) {
+    /// Returns whether any client had something to do.
+    fn fill(&mut self, mut now_ns: u64) -> bool {
         let ledger_ms = self.ledger_ms();
         let may_start = now_ns < self.books.window.until_ns;
         let mut listed = self.pool.take_listed(std::mem::take(&mut self.spare_list));
+        let has_work = !listed.is_empty();
         for at in listed.drain(..) {
             let (mut hungry, room_ns) = (false, self.queues[at].slots.freed_ns.max(self.pool.revived_ns(at)));
             while self.queues[at].slots.has_room() && self.pool.client(at).has_room() {
@@ -200,7 +248,10 @@ impl<'a, C: Client> Worker<'a, C> {
                     hungry = may_start && self.source.is_exhaustive();
                     break;
                 };
-                self.sendable_ns.push(planned.at_ns.max(room_ns));
+                if !(planned.is_rmw && planned.kind == OpKind::Put) {
+                    self.sendable_ns.push(planned.at_ns.max(room_ns));
+                    self.books.tally.held_back += u64::from(planned.at_ns < room_ns && self.books.window.contains(planned.at_ns));
+                }
                 self.send(at, planned, (now_ns, ledger_ms));
             }
             self.flush(at, now_ns);
@@ -210,13 +261,15 @@ impl<'a, C: Client> Worker<'a, C> {
             if !self.sendable_ns.is_empty() {
                 now_ns = self.now_ns();
                 let window = self.books.window;
-                for sendable_ns in self.sendable_ns.drain(..).filter(|at_ns| window.contains(*at_ns)) {
-                    self.books.tally.lateness.record(now_ns.saturating_sub(sendable_ns));
+                for together in self.sendable_ns.chunk_by(u64::eq).filter(|together| window.contains(together[0])) {
+                    self.books.tally.lateness.record_many(now_ns.saturating_sub(together[0]), together.len() as u64);
                 }
+                self.sendable_ns.clear();
                 self.plan(now_ns);
             }
         }
         self.spare_list = listed;
+        has_work
     }
 
     fn next_for(&mut self, at: usize, now_ns: u64, may_start: bool) -> Option<Planned> {
@@ -249,11 +302,16 @@ impl<'a, C: Client> Worker<'a, C> {
         if planned.kind == OpKind::Put {
             self.untracked_seq = self.untracked_seq.wrapping_add(1);
             let seq = if write.seq > 0 { write.seq } else { self.untracked_seq };
-            let stamp = Stamp { run: self.shared.run, key: planned.key, seq, writer: queue.number };
+            let wall_ms = ((self.shared.start_unix_us + now_ns / 1000) / 1000) as u32;
+            let stamp = Stamp { run: self.shared.run, key: planned.key, seq, wall_ms };
             self.books.values.write(stamp, &mut self.value);
         }
         let (id, now) = (queue.slots.take(planned, write, read), self.pool.clock(now_ns));
-        self.pool.client(at).submit(now, id, planned.kind, self.names.name(planned.key), &self.value);
+        let (key, element) = match self.shared.elements {
+            1 => (planned.key, 0),
+            elements => (planned.key / elements, planned.key % elements),
+        };
+        self.pool.client(at).submit(now, id, Request { kind: planned.kind, key: self.names.name(key), element, value: &self.value });
     }
 
     fn flush(&mut self, at: usize, now_ns: u64) {
@@ -261,7 +319,8 @@ impl<'a, C: Client> Worker<'a, C> {
         pool.flush(at, now_ns, &mut sink);
     }
 
-    fn wait_and_read(&mut self) {
+    /// Returns whether any socket was ready.
+    fn wait_and_read(&mut self) -> bool {
         if !self.shared.rest.is_zero() {
             std::thread::sleep(self.shared.rest);
         }
@@ -281,12 +340,13 @@ impl<'a, C: Client> Worker<'a, C> {
             let (pool, mut sink) = self.pool_and_sink();
             pool.wait(now_ns, wait_ns, &mut sink)
         };
-        match waited {
+        match &waited {
             Err(error) => self.died = Some(format!("epoll: {error}")),
             // The kernel's workers of this CPU may be what an answer waits for: without this they wait for the next tick.
             Ok(false) if self.shared.spins => std::thread::yield_now(),
             Ok(_) => {}
         }
+        waited.unwrap_or(false)
     }
 
     /// Ends the run if the server has gone. The clients reconnect by themselves.
@@ -328,7 +388,7 @@ impl<'a, C: Client> Worker<'a, C> {
         let window = self.books.window;
         for queue in &mut self.queues {
             for slot in queue.slots.drain() {
-                self.books.abandon(&slot, NO_ANSWER, WriteEnd::Unknown, (now_ns, ledger_ms));
+                self.books.abandon(&slot, NO_NODE, NO_ANSWER, WriteEnd::Unknown, (now_ns, ledger_ms));
             }
             self.books.tally.unsent += queue.backlog.iter().filter(|planned| window.contains(planned.at_ns)).count() as u64;
         }

@@ -3,7 +3,7 @@
 use super::Stream;
 use super::in_order::{Line, length, line, name};
 use super::{Greeted, Protocol, Target, resp};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use std::time::Duration;
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A hello's answer is shorter than this.
 const HELLO_BYTES_MAX: usize = 64 * 1024;
+/// The name of a node of a Redis Cluster ends with this.
+pub(super) const CLUSTER_MARK: &str = " cluster";
 
 /// Connects to `host:port` and logs in. The native hello is left to the routing core.
 ///
@@ -54,8 +56,7 @@ fn greet_resp(stream: &mut Stream, credential: &[u8]) -> io::Result<String> {
     if !credential.is_empty() {
         let words =
             ringkv::base::credential::user_and_password(credential).map_or(vec![credential], |(user, password)| vec![user, password]);
-        write!(out, "*{}\r\n$4\r\nAUTH\r\n", 1 + words.len())?;
-        words.iter().for_each(|word| resp::put_bulk(&mut out, word));
+        resp::put_command(&mut out, &[&[&b"AUTH"[..]], &words[..]].concat());
         let answer = ask(stream, &out, resp_len)?;
         if answer != b"+OK\r\n" {
             return Err(invalid(format!("the server refused the credential: {}", name(&answer).trim_end())));
@@ -67,7 +68,9 @@ fn greet_resp(stream: &mut Stream, credential: &[u8]) -> io::Result<String> {
     }
     // Not everything that speaks RESP has an INFO.
     let version = info.split(|&byte| byte == b'\n').find_map(|line| line.strip_prefix(b"redis_version:"));
-    Ok(version.map_or("speaks RESP2".into(), |version| format!("redis {}", name(version).trim_end())))
+    let is_cluster = info.split(|&byte| byte == b'\n').any(|line| line.ends_with(b"_mode:cluster\r"));
+    let server = version.map_or("speaks RESP2".into(), |version| format!("redis {}", name(version).trim_end()));
+    Ok(if is_cluster { server + CLUSTER_MARK } else { server })
 }
 
 /// The length of a status, an error or a bulk string.
@@ -114,6 +117,7 @@ fn ask(stream: &mut Stream, request: &[u8], len_of: impl Fn(&[u8]) -> Result<Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Write;
     use std::net::TcpListener;
 
     /// What connecting says to a server that answers each read with the next line.

@@ -26,21 +26,13 @@ pub enum Decoded<'a> {
 }
 
 /// A connection's reading end.
+#[derive(Default)]
 pub struct InOrder {
-    protocol: Protocol,
     /// The beginning of an answer whose rest has not arrived.
     tail: Vec<u8>,
 }
 
 impl InOrder {
-    pub fn new(protocol: Protocol) -> InOrder {
-        InOrder { protocol, tail: Vec::new() }
-    }
-
-    pub fn protocol(&self) -> Protocol {
-        self.protocol
-    }
-
     /// Takes a chunk in and hands what is there to `take`, which says how many bytes the first answer has; 0: more must arrive. `take` has
     /// to say the same however much follows the answer.
     ///
@@ -155,7 +147,7 @@ pub(super) mod tests {
 
     /// What a stream of answers says, however it is cut: `None` where a stream breaks.
     pub(in crate::protocol) fn read_all(protocol: Protocol, kinds: &[OpKind], chunks: &[&[u8]]) -> Option<Vec<String>> {
-        let (mut reader, mut kinds, mut told) = (InOrder::new(protocol), kinds.iter(), Vec::new());
+        let (mut reader, mut kinds, mut told) = (InOrder::default(), kinds.iter(), Vec::new());
         let mut next = kinds.next();
         for chunk in chunks {
             let fed = reader.feed(chunk, |input| {

@@ -9,9 +9,12 @@ pub mod in_order;
 pub mod memcached_meta;
 pub mod memcached_text;
 pub mod native;
+pub mod redis_cluster;
 pub mod resp;
 
 use crate::ledger::WriteEnd;
+use crate::nodes::Nodes;
+use crate::options::Options;
 use crate::plan::OpKind;
 use crate::report::Tally;
 use ringkv::client::router::{Action, LinkId, Mono};
@@ -85,6 +88,7 @@ impl fmt::Display for Target {
 
 /// The error of a request whose connection has ended.
 pub const CONNECTION_LOST: &str = "connection lost";
+pub const TIMED_OUT: &str = "timed out";
 pub const WRONG_KIND: &str = "an answer of another kind than its request";
 
 /// A new connection.
@@ -95,34 +99,78 @@ pub struct Greeted {
 }
 
 /// What a client has found at its target. Servers of other protocols count as one core.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Server {
     pub name: String,
     /// The `host:port` of each node, if they form a ring.
     pub nodes: Vec<String>,
     /// Of all nodes.
     pub cores: usize,
+    /// Only ringkv tells it.
+    pub cluster_id: Option<u128>,
+    /// The name and the number of each, if `--namespace` is a name.
+    pub namespaces: Vec<(String, u32)>,
 }
+
+/// What a new client gets.
+#[derive(Clone, Copy)]
+pub struct Start<'a> {
+    pub options: &'a Options,
+    pub credential: &'a [u8],
+    /// None: the client is to learn the names of the namespaces.
+    pub namespace: Option<u32>,
+    /// Among the clients of the generator.
+    pub number: usize,
+    /// The nodes that the run has learned.
+    pub ring: &'a [String],
+    pub nodes: &'a Nodes,
+}
+
+impl Start<'_> {
+    /// In the order to try. Clients begin at different ones.
+    fn addresses(&self) -> Vec<String> {
+        let given = &self.options.target.addresses;
+        let mut addresses = given.clone();
+        addresses.rotate_left(((self.options.share.number as usize - 1) * self.options.conns + self.number) % given.len());
+        addresses.extend(self.ring.iter().filter(|node| !given.contains(node)).cloned());
+        addresses
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    pub kind: OpKind,
+    pub key: &'a [u8],
+    /// The index, member or field in a list, a set or a hash.
+    pub element: u64,
+    pub value: &'a [u8],
+}
+
+/// Takes the end of a request, with its id and the number of the node that was asked first.
+pub trait Ended: FnMut(u64, usize, Ending<'_>) {}
+impl<F: FnMut(u64, usize, Ending<'_>)> Ended for F {}
 
 /// One user of the server. The methods follow `ringkv::client::router::Router`, which describes their order.
 pub trait Client: Send {
+    /// Begins to connect.
+    fn new(start: &Start<'_>, now: Mono) -> Self;
     /// The result of the first connect, once there is one.
     fn server(&self) -> Option<Result<Server, String>>;
     fn has_room(&self) -> bool;
     /// Starts a request. `receive` or `take_ended` reports its end once, with `id`.
-    fn submit(&mut self, now: Mono, id: u64, kind: OpKind, key: &[u8], value: &[u8]);
+    fn submit(&mut self, now: Mono, id: u64, request: Request<'_>);
     fn poll_action(&mut self) -> Option<Action>;
     /// A dial has succeeded, and the server has said what it is.
-    fn greeted(&mut self, _server: String) {}
+    fn greeted(&mut self, _now: Mono, _link: LinkId, _server: String) {}
     fn output(&self, link: LinkId) -> &[u8];
     fn mark_sent(&mut self, link: LinkId, bytes: usize);
     /// An error says why the connection must end.
-    fn receive(&mut self, now: Mono, link: LinkId, bytes: &[u8], ended: impl FnMut(u64, Ending<'_>)) -> Result<(), String>;
+    fn receive(&mut self, now: Mono, link: LinkId, bytes: &[u8], ended: impl Ended) -> Result<(), String>;
     fn closed(&mut self, now: Mono, link: LinkId, why: &str);
     fn next_timeout(&self) -> Option<Mono>;
     /// Call it only when `next_timeout` is due.
     fn handle_timeout(&mut self, now: Mono);
-    fn take_ended(&mut self, ended: impl FnMut(u64, Ending<'_>));
+    fn take_ended(&mut self, ended: impl Ended);
     /// Adds what only the client has counted.
     fn count(&self, _tally: &mut Tally) {}
 }
@@ -139,6 +187,8 @@ pub enum Ending<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Answer<'a> {
     Value(&'a [u8]),
+    /// A set has the member.
+    Present,
     Absent,
     Done,
     Refused(Refusal<'a>),

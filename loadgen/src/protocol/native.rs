@@ -1,14 +1,16 @@
 //! A client of the native protocol. The routing core of `ringkv-client` finds the nodes, retries and gives up, as it does for a program.
 
 use super::handshake::HELLO_TIMEOUT;
-use super::{Answer, CONNECTION_LOST, Client, Ending, Refusal, Server, WRONG_KIND};
+use super::{Answer, CONNECTION_LOST, Client, Ended, Ending, Refusal, Request, Server, Start, TIMED_OUT, WRONG_KIND, resp};
+use crate::data_type::{DataType, Scalar};
 use crate::ledger::WriteEnd;
-use crate::options::Options;
+use crate::nodes::{NO_NODE, Nodes, address_of};
 use crate::plan::OpKind;
 use crate::report::Tally;
-use ringkv::base::record::{core_of, token_of, vnode_of};
+use ringkv::base::map::Map;
+use ringkv::base::record::{NAMESPACE_DEFAULT, core_of, token_of, vnode_of};
 use ringkv::client::router::{self, Action, LinkId, Mono, Router};
-use ringkv::client::{self, ClientConfig, ClientError, Command, Condition, Delete, ErrorCode, NodeInfo, Put, Routing, WriteOptions};
+use ringkv::client::{self, Call, ClientConfig, ClientError, Command, Condition, Data, Delete, ErrorCode, Put, Routing, WriteOptions};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
@@ -21,23 +23,64 @@ pub struct Native {
     increments: bool,
     /// Under `--any`: the requests for other cores than the connection's.
     strays: Option<u64>,
+    data_type: DataType,
+    /// The kind of each open command of Redis.
+    calls: Map<u64, OpKind>,
+    /// The address at which the client began.
+    seed: String,
+    nodes: Nodes,
+    /// The number of each node in `nodes`, by its id.
+    numbers: Map<u64, usize>,
 }
 
 impl Native {
-    /// The clients of a run begin at different addresses, by their `number`. `ring` has the nodes that the run has learned.
-    pub fn new(asked: &Options, credential: &[u8], number: usize, ring: &[String], now: Mono) -> Native {
+    #[inline]
+    fn number_of(&mut self, node: u64) -> usize {
+        *self.numbers.entry(node).or_insert_with(|| {
+            let ring = self.router.server().map_or(&[][..], |hello| &hello.nodes);
+            self.nodes.number(&match ring.iter().find(|member| member.id == node) {
+                _ if ring.len() < 2 => self.seed.clone(),
+                Some(member) => address_of(&member.host, member.port),
+                None => format!("node {node}"),
+            })
+        })
+    }
+
+    /// Starts a command of Redis. The default namespace has only strings, so database 0 stands in for it.
+    fn call(&mut self, now: Mono, id: u64, kind: OpKind, words: &[&[u8]]) {
+        let (words, is_database) = (words.into(), self.options.namespace == NAMESPACE_DEFAULT && !self.increments);
+        let command = if is_database { Command::Call(Call { database: 0, words }) } else { Command::NamespaceCall { words } };
+        self.calls.insert(id, kind);
+        self.router.submit(now, id, &self.options, command);
+    }
+
+    fn end_of_call<'a>(&self, kind: OpKind, reply: &'a Result<Data, ClientError>) -> Ending<'a> {
+        Ending::Answered(match reply {
+            Ok(Data::Null) => self.data_type.answer(kind, Scalar::Null),
+            Ok(Data::Number(number)) => self.data_type.answer(kind, Scalar::Number(*number)),
+            Ok(Data::Bytes(bytes)) => self.data_type.answer(kind, Scalar::Bytes(bytes)),
+            Err(ClientError::Failed { message, .. }) => Ok(Answer::Refused(resp::refusal(message.as_bytes()))),
+            _ => Err(WRONG_KIND),
+        })
+    }
+}
+
+impl Client for Native {
+    fn new(start: &Start<'_>, now: Mono) -> Native {
+        let Start { options: asked, credential, number, ring, .. } = *start;
         let mut config = ClientConfig {
-            addresses: asked.target.addresses.clone(),
+            addresses: start.addresses(),
             credential: credential.to_vec(),
             client_name: "loadgen".to_owned(),
             connect_timeout: HELLO_TIMEOUT,
             single_connection: asked.any,
             ..ClientConfig::default()
         };
-        config.addresses.rotate_left(number % asked.target.addresses.len());
-        config.addresses.extend(ring.iter().filter(|node| !asked.target.addresses.contains(node)).cloned());
+        if start.namespace.is_none() {
+            config.namespace.clone_from(&asked.namespace);
+        }
         let (mut options, mut routing) = (router::Options::default(), Routing::default());
-        (options.namespace, options.levels) = (asked.namespace, asked.level.unwrap_or_default());
+        (options.namespace, options.levels) = (start.namespace.unwrap_or(NAMESPACE_DEFAULT), asked.level.unwrap_or_default());
         options.deadline = (asked.deadline > 0).then(|| Duration::from_millis(asked.deadline));
         if let Some(ms) = asked.patience {
             routing = routing.with_failover_after(Duration::from_millis(ms));
@@ -48,22 +91,33 @@ impl Native {
             options.deadline.take_if(|deadline| *deadline > patience);
         }
         let random = || u128::from(RandomState::new().hash_one(number));
-        let router = Router::new(config, routing, random() << 64 | random(), now);
-        Native { router, options, ttl_ms: asked.ttl.unwrap_or(0), increments: asked.incr, strays: asked.any.then_some(0) }
+        Native {
+            seed: config.addresses[0].clone(),
+            router: Router::new(config, routing, random() << 64 | random(), now),
+            options,
+            ttl_ms: asked.ttl.unwrap_or(0),
+            increments: asked.incr,
+            strays: asked.any.then_some(0),
+            data_type: asked.data_type,
+            calls: Map::default(),
+            nodes: start.nodes.clone(),
+            numbers: Map::default(),
+        }
     }
-}
 
-impl Client for Native {
     fn server(&self) -> Option<Result<Server, String>> {
         if let Err(error) = self.router.status()? {
             return Some(Err(error.to_string()));
         }
         let hello = self.router.server()?;
+        let cluster_id = Some(u128::from_be_bytes(hello.cluster_id));
+        let namespaces = hello.namespaces.iter().map(|row| (row.name.clone(), row.id)).collect();
         Some(Ok(if hello.nodes.len() > 1 && hello.nodes.iter().any(|node| node.id == hello.node_id) {
             let cores = hello.nodes.iter().map(|node| usize::from(node.cores)).sum();
-            Server { name: format!("ringkv, {} nodes", hello.nodes.len()), nodes: hello.nodes.iter().map(address_of).collect(), cores }
+            let nodes = hello.nodes.iter().map(|node| address_of(&node.host, node.port)).collect();
+            Server { name: format!("ringkv, {} nodes", hello.nodes.len()), nodes, cores, cluster_id, namespaces }
         } else {
-            Server { name: format!("ringkv, {} cores", hello.cores), nodes: Vec::new(), cores: hello.cores.into() }
+            Server { name: format!("ringkv, {} cores", hello.cores), nodes: Vec::new(), cores: hello.cores.into(), cluster_id, namespaces }
         }))
     }
 
@@ -72,18 +126,21 @@ impl Client for Native {
     }
 
     #[inline]
-    fn submit(&mut self, now: Mono, id: u64, kind: OpKind, key: &[u8], value: &[u8]) {
+    fn submit(&mut self, now: Mono, id: u64, request: Request<'_>) {
+        let Request { kind, key, value, .. } = request;
+        if self.data_type != DataType::String {
+            return self.data_type.with_words(request, |words| self.call(now, id, kind, words));
+        }
+        if let (Some(strays), Some(hello)) = (&mut self.strays, self.router.server()) {
+            *strays += u64::from(core_of(vnode_of(token_of(key), hello.vnodes), hello.cores) != hello.core);
+        }
         let (condition, write) = (Condition::Always, WriteOptions::default());
-        let words = [b"incrby", key, b"1"];
         let command = match kind {
-            OpKind::Put if self.increments => Command::NamespaceCall { words: words[..].into() },
+            OpKind::Put if self.increments => return self.call(now, id, kind, &[b"incrby", key, b"1"]),
             OpKind::Get => Command::Get { key },
             OpKind::Put => Command::Put(Put { key, value, ttl_ms: self.ttl_ms, condition, write }),
             OpKind::Del => Command::Delete(Delete { key, condition, write }),
         };
-        if let (Some(strays), Some(hello)) = (&mut self.strays, self.router.server()) {
-            *strays += u64::from(core_of(vnode_of(token_of(key), hello.vnodes), hello.cores) != hello.core);
-        }
         self.router.submit(now, id, &self.options, command);
     }
 
@@ -99,7 +156,7 @@ impl Client for Native {
         self.router.mark_sent(link, bytes);
     }
 
-    fn receive(&mut self, now: Mono, link: LinkId, bytes: &[u8], ended: impl FnMut(u64, Ending<'_>)) -> Result<(), String> {
+    fn receive(&mut self, now: Mono, link: LinkId, bytes: &[u8], ended: impl Ended) -> Result<(), String> {
         self.router.receive(now, link, bytes);
         self.take_ended(ended);
         Ok(())
@@ -117,16 +174,21 @@ impl Client for Native {
         self.router.handle_timeout(now);
     }
 
-    fn take_ended(&mut self, mut ended: impl FnMut(u64, Ending<'_>)) {
+    fn take_ended(&mut self, mut ended: impl Ended) {
         let answered = |answer| Ending::Answered(Ok(answer));
-        while let Some((id, result)) = self.router.poll_finished() {
-            match result {
-                Ok(client::Answer::Value(found)) => ended(id, Ending::Answered(Ok(Answer::Value(&found.value)))),
-                Ok(client::Answer::Absent) => ended(id, answered(Answer::Absent)),
-                Ok(client::Answer::Done(_)) => ended(id, answered(Answer::Done)),
-                Ok(client::Answer::Called(called)) => ended(id, called.data().map_or_else(failure, |_| answered(Answer::Done))),
-                Ok(_) => ended(id, Ending::Answered(Err(WRONG_KIND))),
-                Err(error) => ended(id, failure(error)),
+        while let Some((id, node, result)) = self.router.poll_finished_with_node() {
+            let node = node.map_or(NO_NODE, |node| self.number_of(node));
+            let call = if self.calls.is_empty() { None } else { self.calls.remove(&id) };
+            match (result, call) {
+                (Ok(client::Answer::Value(found)), _) => {
+                    ended(id, node, Ending::Answered(Ok(Answer::Value(&found.value))));
+                    self.router.reuse(found.value);
+                }
+                (Ok(client::Answer::Absent), _) => ended(id, node, answered(Answer::Absent)),
+                (Ok(client::Answer::Done(_)), _) => ended(id, node, answered(Answer::Done)),
+                (Ok(client::Answer::Called(called)), Some(kind)) => ended(id, node, self.end_of_call(kind, &called.data())),
+                (Ok(_), _) => ended(id, node, Ending::Answered(Err(WRONG_KIND))),
+                (Err(error), _) => ended(id, node, failure(error)),
             }
         }
     }
@@ -139,17 +201,13 @@ impl Client for Native {
     }
 }
 
-fn address_of(NodeInfo { host, port, .. }: &NodeInfo) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
 fn failure(error: ClientError) -> Ending<'static> {
     let refused = |code| Ending::Answered(Ok(Answer::Refused(refusal(code))));
     match error {
         ClientError::Failed { code, .. } => refused(code),
         ClientError::Unavailable { .. } => refused(ErrorCode::Unavailable),
         ClientError::Unknown { .. } => Ending::Unanswered(error_name(ErrorCode::Unknown), WriteEnd::Unknown),
-        ClientError::TimedOut | ClientError::Full => Ending::Unanswered("timed out", WriteEnd::Failed),
+        ClientError::TimedOut | ClientError::Full => Ending::Unanswered(TIMED_OUT, WriteEnd::Failed),
         ClientError::Disconnected(_) => Ending::Unanswered(CONNECTION_LOST, WriteEnd::Failed),
         ClientError::Protocol(what) => Ending::Answered(Err(what)),
         ClientError::NotMet { .. } => Ending::Answered(Err(WRONG_KIND)),

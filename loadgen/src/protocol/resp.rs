@@ -2,6 +2,7 @@
 
 use super::in_order::{Decoded, Line, data, length, line, name, put_decimal};
 use super::{Answer, Refusal};
+use crate::data_type::{DataType, Scalar};
 use crate::ledger::WriteEnd;
 use crate::plan::OpKind;
 
@@ -36,6 +37,13 @@ pub fn encode_and_wait(out: &mut Vec<u8>, ttl_ms: u64, kind: OpKind, key: &[u8],
     if kind != OpKind::Get {
         out.extend_from_slice(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n");
     }
+}
+
+pub fn put_command(out: &mut Vec<u8>, words: &[&[u8]]) {
+    out.push(b'*');
+    put_decimal(out, words.len() as u64);
+    out.extend_from_slice(b"\r\n");
+    words.iter().for_each(|word| put_bulk(out, word));
 }
 
 /// Appends a bulk string.
@@ -73,6 +81,20 @@ pub fn decode(input: &[u8], kind: OpKind) -> Decoded<'_> {
     }
 }
 
+/// Takes the first answer apart, which is about an element of a list, a set or a hash.
+pub fn decode_element(input: &[u8], data_type: DataType, kind: OpKind) -> Decoded<'_> {
+    let (reply, used) = match decode(input, OpKind::Get) {
+        Decoded::Answer(Answer::Value(value), used) => (Scalar::Bytes(value), used),
+        Decoded::Answer(Answer::Absent, used) => (Scalar::Null, used),
+        odd @ Decoded::Odd(_, used) => match name(&input[..used]).trim_end().strip_prefix(':').map(str::parse) {
+            Some(Ok(number)) => (Scalar::Number(number), used),
+            _ => return odd,
+        },
+        other => return other,
+    };
+    data_type.answer(kind, reply).map_or_else(|why| Decoded::Odd(why, used), |answer| Decoded::Answer(answer, used))
+}
+
 /// Takes the answers to a request and to the WAIT behind it apart, as one.
 pub fn decode_and_wait(input: &[u8], kind: OpKind) -> Decoded<'_> {
     let first = decode(input, kind);
@@ -101,9 +123,10 @@ fn answer(answer: Answer<'_>, fits: bool, used: usize) -> Decoded<'_> {
 }
 
 /// An error's first word is its kind.
-fn refusal(words: &[u8]) -> Refusal<'_> {
+pub(super) fn refusal(words: &[u8]) -> Refusal<'_> {
     let name = name(words.split(|&byte| byte == b' ').next().unwrap_or(words));
-    Refusal { name, end: WriteEnd::Failed, is_worth_retrying: matches!(name, "LOADING" | "BUSY" | "TRYAGAIN" | "MASTERDOWN") }
+    let is_worth_retrying = matches!(name, "LOADING" | "BUSY" | "TRYAGAIN" | "MASTERDOWN" | "CLUSTERDOWN" | "MOVED" | "ASK");
+    Refusal { name, end: if name == "UNKNOWN" { WriteEnd::Unknown } else { WriteEnd::Failed }, is_worth_retrying }
 }
 
 #[cfg(test)]

@@ -62,6 +62,56 @@ fn a_signal_ends_a_run_with_its_report_and_its_journal() {
     std::fs::remove_file(&journal).unwrap();
 }
 
+fn tool(line: &str) -> (Option<i32>, String, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
+    finish(command.args(line.split_whitespace()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+}
+
+#[test]
+fn shares_make_one_checked_run_and_one_report() {
+    let server = Server::start(Fault::None, 2);
+    let [first, second, all, log] = ["1.json", "2.json", "all.json", "hlog"].map(|name| file(name).display().to_string());
+    let load = "--quiet --requests 3001 --keys 51 --conns 4 --dist zipf --mix get=4,put=2,del=1,rmw=1 --preload --check";
+    for child in [(1, &first), (2, &second)].map(|(share, json)| start(&server, &format!("{load} --share {share}/2 --json {json}"))) {
+        let (code, out, err) = finish(child);
+        assert!(code == Some(0) && !out.contains("another generator"), "{out}{err}");
+    }
+    assert_eq!(tool(&format!("merge {first} {second} --json {all} --hdr-log {log}")).0, Some(0));
+    assert_eq!(loadgen::saved::read(all.as_ref()).unwrap().tally.planned(), 3001);
+    assert!(std::fs::read_to_string(&log).unwrap().contains("\nTag=rmw,"));
+    let (code, out, _) = tool(&format!("merge {first} --min-rate 1"));
+    assert!(code == Some(6) && out.ends_with("verdict   not shown: the result of share 2/2 is missing\n"), "{out}");
+    assert_eq!([tool(&format!("merge {first} {all}")).0, tool(&format!("merge {log}")).0], [Some(2); 2]);
+    assert!(tool(&format!("compare {first} {all}")).1.contains("\nrmw p99 µs"));
+    assert_eq!(finish(start(&server, "--start-at 1")).0, Some(2));
+    [first, second, all, log].iter().for_each(|path| std::fs::remove_file(path).unwrap());
+}
+
+#[test]
+fn a_divided_fill_goes_on_where_it_has_ended() {
+    let (dying, path) = (Server::start(Fault::DiesAt(600), 1), file("fill"));
+    let fill = |server: &Server, share: u32| {
+        finish(start(server, &format!("--fill --keys 2001 --conns 1 --pipeline 4 --share {share}/2 --resume {}", path.display())))
+    };
+    assert_eq!(fill(&dying, 2).0, Some(3));
+    let server = Server::start_on("127.0.0.1:0".parse().unwrap(), Fault::None, 1, dying.store.clone());
+    assert_eq!(fill(&server, 2).0, Some(0));
+    assert!((402..=410).contains(&server.requests()), "{}", server.requests());
+    assert_eq!(fill(&server, 2).1, "fill      already complete: 1001 keys\n");
+    assert!(fill(&server, 1).2.contains("starting over"));
+    assert_eq!(server.store.lock().unwrap().len(), 2001);
+    std::fs::remove_file(&path).unwrap();
+}
+
+#[test]
+fn refusals_fail_a_fill_and_a_bound() {
+    let server = Server::start(Fault::Refuses(ringkv::client::ErrorCode::DiskFull), 1);
+    for (flags, verdict) in [("--fill", "failed: fill\n"), ("--requests 500 --min-availability 99", "failed: availability\n")] {
+        let (code, out, _) = finish(start(&server, &format!("--keys 500 --conns 2 {flags}")));
+        assert!(code == Some(5) && out.ends_with(verdict), "{out}");
+    }
+}
+
 #[test]
 fn a_search_prints_its_steps_and_draws_them() {
     let server = Server::start(Fault::None, 1);

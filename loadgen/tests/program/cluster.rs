@@ -52,6 +52,8 @@ fn one_address_leads_to_all_nodes_and_the_run_outlives_it() {
     assert_eq!((report.server_cores, report.conns, report.is_cluster), (6, 6, true));
     assert!(report.tally.answers >= 9000 - 2 * 6, "{}", report.table());
     assert!(servers.iter().all(|server| server.requests() > 0));
+    assert!(servers.iter().all(|server| report.tally.nodes.contains_key(&server.address.to_string())) && report.tally.disconnects > 0);
+    assert_eq!(report.tally.nodes.values().map(|node| node.requests()).sum::<u64>(), 9000);
 }
 
 #[test]

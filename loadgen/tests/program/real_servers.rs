@@ -31,9 +31,12 @@ impl Peer {
     }
 
     fn redis() -> Peer {
-        let port = free_port();
+        Peer::redis_with(free_port(), &[])
+    }
+
+    fn redis_with(port: u16, flags: &[&str]) -> Peer {
         let mut command = Command::new("redis-server");
-        command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port", &port.to_string()]);
+        command.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port", &port.to_string()]).args(flags);
         Peer::start(&mut command, port)
     }
 
@@ -63,6 +66,11 @@ impl Peer {
             }
         }
         String::from_utf8(answers).unwrap()
+    }
+
+    fn cli(&self, line: &str) -> String {
+        let output = Command::new("redis-cli").args(["-p", &self.port.to_string()]).args(line.split(' ')).output().unwrap();
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
     fn load(&self, protocol: Protocol, flags: &str) -> Report {
@@ -236,4 +244,64 @@ fn a_search_ends_with_a_rate_that_holds() {
     if let Some(found) = search.found() {
         assert!(report.rate_wanted == Some(found), "{}", report.table());
     }
+}
+
+#[test]
+fn lists_sets_and_hashes_are_filled_and_checked() {
+    needs!("redis-server");
+    let peer = Peer::redis();
+    for (data_type, length, check) in [("list", "llen", ""), ("set", "scard", "--check --verify"), ("hash", "hlen", "--check --verify")] {
+        let flags =
+            format!("--type {data_type} --keys 20 --elements 7 --conns 3 --key-prefix {data_type} --key-size {}", data_type.len() + 2);
+        peer.load(Protocol::Resp, &format!("{flags} --fill"));
+        assert_eq!(peer.cli(&format!("{length} {data_type}19")), "7");
+        let report = peer.load(Protocol::Resp, &format!("{flags} {check} --requests 2000 --mix get=3,put=1,del=2,rmw=1"));
+        assert!(exit_code(&report) == 0 && report.tally.errors.is_empty() && report.tally.absent > 0, "{}", report.table());
+    }
+}
+
+/// Two masters, each with half of the slots.
+fn redis_cluster(folder: &std::path::Path) -> [Peer; 2] {
+    let [(first, _), (second, bus)] = ["0 8191", "8192 16383"].map(|slots| {
+        let [port, bus] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap()).map(|held| held.local_addr().unwrap().port());
+        let file = folder.join(port.to_string()).display().to_string();
+        let peer =
+            Peer::redis_with(port, &["--cluster-enabled", "yes", "--cluster-port", &bus.to_string(), "--cluster-config-file", &file]);
+        assert_eq!(peer.cli(&format!("cluster addslotsrange {slots}")), "OK");
+        (peer, bus)
+    });
+    first.cli(&format!("cluster meet 127.0.0.1 {} {bus}", second.port));
+    let (peers, start) = ([first, second], Instant::now());
+    while !peers.iter().all(|peer| peer.cli("cluster info").contains("cluster_state:ok")) {
+        assert!(start.elapsed() < Duration::from_secs(120), "the cluster does not form");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    peers
+}
+
+#[test]
+fn one_address_leads_to_a_redis_cluster_and_redirections_are_followed() {
+    needs!("redis-server");
+    let folder = std::env::temp_dir().join(format!("loadgen-cluster-{}", std::process::id()));
+    std::fs::create_dir_all(&folder).unwrap();
+    let [first, second] = redis_cluster(&folder);
+    let load = |flags: &str| {
+        let flags = format!("--requests 1000 --keys 200 --conns 2 --pipeline 4 --mix get=1,put=1 --check --verify {flags}");
+        let report = first.load(Protocol::Resp, &flags);
+        assert!(exit_code(&report) == 0 && report.tally.errors.is_empty(), "{}", report.table());
+        report.tally
+    };
+    let routed = load("");
+    assert!(routed.hops == 0 && routed.nodes.values().filter(|node| node.requests() > 300).count() == 2);
+
+    // The tag `b` has slot 3300. While it migrates, its old master answers ASK for each key that it lacks.
+    assert_eq!(second.cli(&format!("cluster setslot 3300 importing {}", first.cli("cluster myid"))), "OK");
+    assert_eq!(first.cli(&format!("cluster setslot 3300 migrating {}", second.cli("cluster myid"))), "OK");
+    assert_eq!(load("--key-prefix {b}").hops, 1000);
+
+    // Without CLUSTER SLOTS, only MOVED tells the way.
+    assert_eq!([&first, &second].map(|peer| peer.cli("acl setuser default -cluster")), ["OK"; 2]);
+    assert!((50..400).contains(&load("").hops));
+    drop([first, second]);
+    std::fs::remove_dir_all(&folder).unwrap();
 }
