@@ -56,7 +56,7 @@ fn run() -> i32 {
         }
         Ok(Command::Config(ConfigRun { check: Some(file), .. })) => check_config(&file),
         Ok(Command::Config(run)) => ringkv::config_files::from_redis(&run.from_redis, &print, &complain),
-        Ok(Command::Probe(dir)) => ringkv::probe::run(dir.as_deref(), &print),
+        Ok(Command::Probe { dir, json }) => ringkv::probe::run(dir.as_deref(), json, &print),
         Ok(Command::Verify(file)) if file == Path::new("-") || file.is_file() => check_backup(&file),
         Ok(Command::Verify(dir)) => ringkv::verify::run(&dir, &print, &complain),
         Ok(Command::Salvage { from, to }) => ringkv::verify::salvage(&from, &to, &print, &complain),
@@ -295,7 +295,7 @@ fn shell(client: &config::Client) -> i32 {
     let is_terminal = std::io::stdout().is_terminal();
     let mut out = std::io::stdout().lock();
     match ringkv::shell::run(client, credential, &mut ringkv::shell::Screen { out: &mut out, is_terminal, warn: &complain }) {
-        Ok(()) => exit::CLEAN,
+        Ok(code) => code,
         Err(why) => {
             complain(&why);
             exit::FAILED

@@ -2,7 +2,7 @@
 
 use super::CertsRun;
 use super::conflicts::{Conflicts, MergeTest, MergeVerb};
-use super::target::{NodeFlags, TargetFlags, behind_word};
+use super::target::{NodeFlags, StatusFlags, TargetFlags, behind_word};
 use super::{Durability, PORT_DEFAULT, Refusal, Settings, guess, parse};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -58,7 +58,10 @@ pub enum Command {
     },
     Inspect(Inspect),
     /// Say what this host, and the file system of a data folder, give a node.
-    Probe(Option<PathBuf>),
+    Probe {
+        dir: Option<PathBuf>,
+        json: bool,
+    },
     /// Draw the placement of a cluster that need not exist.
     Ring(RingRun),
     Sim(SimRun),
@@ -112,6 +115,8 @@ pub struct Client {
     pub word: Word,
     /// A database of Redis clients, in place of the target's namespace.
     pub database: Option<u8>,
+    /// Print one JSON object instead of text.
+    pub json: bool,
 }
 
 /// A request of the shell client. Keys and values are the argument's bytes as they are.
@@ -339,7 +344,7 @@ struct Line {
 }
 
 const EXIT_CODES: &str = "Exit codes: 0 clean, 1 failed, 2 configuration (also io uring where there is none), 3 port in use, \
-                          4 data folder in use, 5 data damaged, 6 a shard stopped";
+                          4 data folder in use, 5 data damaged, 6 a shard stopped, 7 old snapshots stay";
 
 #[derive(Subcommand)]
 enum Verb {
@@ -442,7 +447,7 @@ enum Verb {
         target: TargetFlags,
     },
     /// Print the node's metrics
-    Info(TargetFlags),
+    Info(StatusFlags),
     /// List, create, alter or remove namespaces (alias: namespace)
     #[command(visible_alias = "namespace")]
     Ns {
@@ -501,7 +506,7 @@ enum Verb {
         #[command(flatten)]
         flags: SnapshotFlags,
         #[command(flatten)]
-        target: TargetFlags,
+        target: StatusFlags,
     },
     /// Show or change the cluster's nodes
     ///
@@ -517,7 +522,7 @@ enum Verb {
     /// cancel              Stop a change; what has not moved stays
     /// databases           Which nodes have the databases of Redis clients, and which leads
     /// partitions          Print each partition with its leader, replicas, lag, size and load
-    /// can-stop [ID]       Exit code 0 if the others can go on without this node now
+    /// can-stop [ID...]    Exit code 0 if the others can go on without these nodes, or without --rack NAME
     /// repair              Compare this node's replicas with the others'
     /// lost ID...          Go on without nodes that never come back
     #[command(verbatim_doc_comment)]
@@ -525,8 +530,11 @@ enum Verb {
         /// As in `status`, `plan leave 3`, `replace 2 5`
         #[arg(required = true)]
         words: Vec<String>,
+        /// For can-stop: all nodes of this rack
+        #[arg(long, value_name = "NAME")]
+        rack: Option<String>,
         #[command(flatten)]
-        target: TargetFlags,
+        target: StatusFlags,
     },
     /// Check the data folder of a stopped node, a snapshot, or a backup file
     Verify {
@@ -543,6 +551,9 @@ enum Verb {
     Probe {
         #[arg(value_parser = path())]
         dir: Option<PathBuf>,
+        /// Print one JSON object
+        #[arg(long)]
+        json: bool,
     },
     /// Print a cluster's balance, and what a join or leave moves; exit code 1 if it is poor
     Ring(RingRun),
@@ -608,7 +619,7 @@ impl OneKey {
 #[derive(Subcommand)]
 enum NsVerb {
     /// Print all namespaces
-    List(TargetFlags),
+    List(StatusFlags),
     /// Make a namespace
     Create {
         name: String,
@@ -695,12 +706,12 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
     let Some(verb) = line.verb else {
         return Ok(Parsed::Serve { file: line.config, settings: Box::new(line.settings) });
     };
-    let mut database = None;
+    let (mut database, mut json) = (None, false);
     let (target, word) = match verb {
         Verb::Verify { dir, salvage: None } => return Ok(Parsed::Done(Command::Verify(dir))),
         Verb::Verify { dir, salvage: Some(to) } => return Ok(Parsed::Done(Command::Salvage { from: dir, to })),
         Verb::Inspect(inspect) => return Ok(Parsed::Done(Command::Inspect(inspect))),
-        Verb::Probe { dir } => return Ok(Parsed::Done(Command::Probe(dir))),
+        Verb::Probe { dir, json } => return Ok(Parsed::Done(Command::Probe { dir, json })),
         Verb::Ring(run) => {
             super::check_vnodes(run.vnodes)?;
             return Ok(Parsed::Done(Command::Ring(run)));
@@ -722,19 +733,27 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Sim(run) => return Ok(Parsed::Done(Command::Sim(run))),
         Verb::Local(run) => return Ok(Parsed::Done(Command::Local(run))),
         Verb::Merge { verb: MergeVerb::Test(test) } => return Ok(Parsed::Done(Command::MergeTest(test))),
-        Verb::Merge { verb: MergeVerb::List(target) } => (target, Word::Conflicts(Conflicts::Functions)),
+        Verb::Merge { verb: MergeVerb::List(target) } => (target.split(&mut json), Word::Conflicts(Conflicts::Functions)),
         Verb::Merge { verb: MergeVerb::Store { name, file, target } } => {
             (target, Word::Conflicts(Conflicts::Function { name, file: Some(file) }))
         }
         Verb::Merge { verb: MergeVerb::Delete { name, target } } => (target, Word::Conflicts(Conflicts::Function { name, file: None })),
-        Verb::Info(target) => (target, Word::Info),
-        Verb::Ns { verb } => namespaces(verb)?,
-        Verb::Database { verb } => verb.word(),
-        Verb::Snapshot { name, flags, target } => (target, Word::Snapshot { name, flags }),
-        Verb::Cluster { words, target } => (target, Word::Cluster { words: words.join(" ") }),
+        Verb::Info(target) => (target.split(&mut json), Word::Info),
+        Verb::Ns { verb } => namespaces(verb, &mut json)?,
+        Verb::Database { verb } => verb.word(&mut json),
+        Verb::Snapshot { name, flags, target } => (target.split(&mut json), Word::Snapshot { name, flags }),
+        Verb::Cluster { words, rack, target } => (target.split(&mut json), cluster_word(&words, rack)?),
         about_keys => word_about_keys(about_keys, &mut database)?,
     };
-    Ok(Parsed::Done(Command::Client(Client { target: target.resolve()?, word, database })))
+    Ok(Parsed::Done(Command::Client(Client { target: target.resolve()?, word, database, json })))
+}
+
+fn cluster_word(words: &[String], rack: Option<String>) -> Result<Word, Refusal> {
+    match rack {
+        None => Ok(Word::Cluster { words: words.join(" ") }),
+        Some(rack) if words == ["can-stop"] => Ok(Word::Cluster { words: format!("can-stop rack {rack}") }),
+        Some(_) => Err(Refusal::config("--rack goes only with can-stop, in place of the ids of nodes")),
+    }
 }
 
 fn word_about_keys(verb: Verb, database: &mut Option<u8>) -> Result<(TargetFlags, Word), Refusal> {
@@ -825,13 +844,13 @@ fn manual(command: Option<&str>) -> Refusal {
     }
 }
 
-fn namespaces(verb: NsVerb) -> Result<(TargetFlags, Word), Refusal> {
+fn namespaces(verb: NsVerb, json: &mut bool) -> Result<(TargetFlags, Word), Refusal> {
     let (target, word) = match verb {
         NsVerb::Remove { yes: false, .. } => {
             return Err(Refusal::config("ns remove deletes all keys of the namespace for good; add --yes"));
         }
         NsVerb::Remove { name, target, .. } => (target, Namespaces::Remove { name }),
-        NsVerb::List(target) => (target, Namespaces::List),
+        NsVerb::List(target) => (target.split(json), Namespaces::List),
         NsVerb::Create { name, ttl, durability, compression, levels, replicas, on_conflict, strict, redis_database, target } => {
             let namespace = Namespaces::Create { name, ttl, durability, compression, levels: levels.unwrap_or_default(), replicas };
             let Some(policy) = on_conflict.or(strict.then(|| "strict".to_owned())) else {

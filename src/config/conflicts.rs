@@ -1,7 +1,7 @@
 //! What the command line says about siblings, conflict policies and merge functions.
 
 use super::command::{Input, Namespaces, path};
-use super::target::TargetFlags;
+use super::target::{StatusFlags, TargetFlags};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -66,5 +66,5 @@ pub(super) enum MergeVerb {
         target: TargetFlags,
     },
     /// Print the names of all functions
-    List(TargetFlags),
+    List(StatusFlags),
 }

@@ -59,6 +59,8 @@ pub mod exit {
     pub const DATA_DAMAGED: i32 = 5;
     /// A shard stopped acknowledging, because a sync failed.
     pub const SHARD_STOPPED: i32 = 6;
+    /// A snapshot was taken, but older ones could not be removed. A retry would only add another.
+    pub const OLD_SNAPSHOTS_STAY: i32 = 7;
 }
 
 /// The native port unless another is named.

@@ -112,6 +112,24 @@ pub fn flag_among(words: &[Vec<u8>]) -> Option<&'static str> {
     words.iter().find_map(name_of)
 }
 
+// The flags of a command that scripts read. A doc comment here would replace that of the command.
+#[derive(Args)]
+pub(super) struct StatusFlags {
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: TargetFlags,
+}
+
+impl StatusFlags {
+    /// Stores `--json`, and returns the other flags.
+    pub(super) fn split(self, json: &mut bool) -> TargetFlags {
+        *json = self.json;
+        self.target
+    }
+}
+
 /// A host, and a port where one is named. Colons of an IPv6 address without brackets name none.
 fn split(text: &str) -> Option<(String, Option<u16>)> {
     let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0);
@@ -135,7 +153,7 @@ pub(super) fn behind_word(mut args: Vec<OsString>) -> Vec<OsString> {
     while let Some(arg) = flag_at(at) {
         at += match arg.split_once('=') {
             _ if FLAGS.contains(&arg) => 2,
-            _ if arg == "--tls" => 1,
+            _ if arg == "--tls" || arg == "--json" => 1,
             Some((flag, _)) if FLAGS.contains(&flag) => 1,
             _ => break,
         };

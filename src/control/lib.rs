@@ -22,6 +22,7 @@ mod secured;
 mod signal;
 
 pub use admin::{CONNECTIONS_MAX, HEAD_BYTES_MAX, IDLE_MAX};
+pub use page::json as info_as_json;
 
 use glommio::{LocalExecutorBuilder, Placement};
 use gossip::GossipSetup;

@@ -1,5 +1,5 @@
-//! The page that an operator looks at first: what is wrong and what to do about it, the nodes, the last minutes as lines. It is one
-//! document without scripts, which loads itself anew.
+//! The page that an operator looks at first: the whole cluster, what is wrong and what to do about it, the nodes, and this node's last
+//! minutes. It is one document without scripts, which loads itself anew.
 
 use super::page::{escape, pairs};
 use std::fmt::Write;
@@ -11,6 +11,8 @@ pub struct Overview {
     pub title: String,
     /// Its version and age.
     pub about: String,
+    /// None: the node is alone.
+    pub cluster: Option<Summary>,
     pub troubles: Vec<Trouble>,
     /// It stands above the cards.
     pub nodes: Table,
@@ -19,6 +21,43 @@ pub struct Overview {
     pub cards: Vec<Card>,
     /// They stand below the cards.
     pub tables: Vec<Table>,
+}
+
+/// Green, amber or red.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Grade {
+    Good,
+    /// It works, with less redundancy.
+    Degraded,
+    Bad,
+}
+
+impl Grade {
+    fn class(self) -> &'static str {
+        match self {
+            Grade::Good => "good",
+            Grade::Degraded => "degraded",
+            Grade::Bad => "bad",
+        }
+    }
+}
+
+/// The whole cluster.
+#[derive(Clone, Debug)]
+pub struct Summary {
+    /// Whether every key is served.
+    pub verdict: String,
+    pub grade: Grade,
+    pub detail: String,
+    pub tiles: Vec<Tile>,
+}
+
+/// One figure of the whole cluster.
+#[derive(Clone, Debug)]
+pub struct Tile {
+    pub name: &'static str,
+    pub value: String,
+    pub note: String,
 }
 
 /// Something that an operator should look after.
@@ -61,7 +100,11 @@ impl Cell {
 
     /// Green or red.
     pub fn judged(text: impl Into<String>, is_well: bool) -> Cell {
-        Cell { text: text.into(), class: Some(if is_well { "good" } else { "bad" }) }
+        Cell::graded(text, if is_well { Grade::Good } else { Grade::Bad })
+    }
+
+    pub fn graded(text: impl Into<String>, grade: Grade) -> Cell {
+        Cell { text: text.into(), class: Some(grade.class()) }
     }
 }
 
@@ -102,10 +145,13 @@ const HEAD: &str = concat!(
 pub const ROWS_SHOWN: usize = 24;
 
 pub(super) fn html(overview: &Overview, shows_all: bool) -> String {
-    let Overview { title, about, troubles, nodes, moves, cards, tables } = overview;
+    let Overview { title, about, cluster, troubles, nodes, moves, cards, tables } = overview;
     let mut out = String::from(HEAD);
     let _ = write!(out, "<h1>ringkv {}</h1><p class=\"dim\">{}</p>", escape(title), escape(about));
-    if troubles.is_empty() {
+    if let Some(summary) = cluster {
+        put_summary(&mut out, summary);
+    }
+    if troubles.is_empty() && cluster.as_ref().is_none_or(|summary| summary.grade == Grade::Good) {
         out.push_str("<p class=\"good\">Healthy. Nothing to do</p>");
     }
     for Trouble { what, remedy } in troubles {
@@ -116,7 +162,7 @@ pub(super) fn html(overview: &Overview, shows_all: bool) -> String {
     }
     put_table(&mut out, nodes, true);
     if !cards.is_empty() {
-        out.push_str("<h2>The last 15 minutes</h2><div class=\"cards\">");
+        out.push_str("<h2>This node in the last 15 minutes</h2><div class=\"cards\">");
         cards.iter().for_each(|card| put_card(&mut out, card));
         out.push_str("</div>");
     }
@@ -126,6 +172,15 @@ pub(super) fn html(overview: &Overview, shows_all: bool) -> String {
          <a href=\"/metrics\">for Prometheus</a>; <a href=\"/health\">health</a></html>\n",
     );
     out
+}
+
+fn put_summary(out: &mut String, Summary { verdict, grade, detail, tiles }: &Summary) {
+    let _ = write!(out, "<div class=\"verdict {}\"><b>{}</b><p>{}</p></div>", grade.class(), escape(verdict), escape(detail));
+    out.push_str("<div class=\"cards tiles\">");
+    for Tile { name, value, note } in tiles {
+        let _ = write!(out, "<div class=\"card\">{name}<b>{}</b><span class=\"dim\">{}</span></div>", escape(value), escape(note));
+    }
+    out.push_str("</div>");
 }
 
 fn put_table(out: &mut String, table: &Table, shows_all: bool) {

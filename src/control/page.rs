@@ -7,10 +7,10 @@ pub(super) const HTML: &str = "text/html; charset=utf-8";
 pub(super) const JSON: &str = "application/json";
 pub(super) const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// One flat object; values that are numbers are numbers.
-pub(super) fn json(info: &str) -> String {
-    let fields: Vec<String> =
-        pairs(info).map(|(name, value)| format!("{}:{}", quote(name), number(value).unwrap_or_else(|| quote(value)))).collect();
+/// One flat object; values that are numbers are numbers. A node's id is hexadecimal, so it stays a string.
+pub fn json(info: &str) -> String {
+    let spelled = |name, value| number(value).filter(|_| name != "node_id").unwrap_or_else(|| quote(value));
+    let fields: Vec<String> = pairs(info).map(|(name, value)| format!("{}:{}", quote(name), spelled(name, value))).collect();
     format!("{{{}}}\n", fields.join(","))
 }
 

@@ -338,6 +338,11 @@ pub fn inode(path: &Path) -> io::Result<u64> {
     std::fs::metadata(path).map(|found| std::os::unix::fs::MetadataExt::ino(&found))
 }
 
+/// When a file was last written, in seconds since 1970.
+pub fn modified_s(path: &Path) -> io::Result<u64> {
+    std::fs::metadata(path).map(|found| std::os::unix::fs::MetadataExt::mtime(&found).try_into().unwrap_or(0))
+}
+
 /// A path that holds wherever the process is, without `.` and `..`. It need not exist.
 pub fn absolute(path: &Path) -> PathBuf {
     std::fs::canonicalize(path).or_else(|_| std::path::absolute(path)).unwrap_or_else(|_| path.to_owned())

@@ -2,17 +2,18 @@
 
 mod activity;
 mod cards;
+mod cluster;
 mod cores;
 mod partitions;
 mod ports;
 mod tables;
 
 use cards::cards;
+use cluster::NodeRow;
 pub(crate) use ports::Bound;
 use ringkv_base::metrics::{Buckets, Kind, Meaning, Report, gauge};
 use ringkv_base::time::Mono;
 use ringkv_base::units::{bytes, whole};
-use ringkv_cluster::gossip::member::State;
 use ringkv_config::AdminLogin;
 use ringkv_config::Config;
 use ringkv_control::Source;
@@ -25,12 +26,12 @@ use ringkv_peers::view::DatabasesView;
 use ringkv_runtime::health::{self, Ailment, Cause};
 use ringkv_runtime::plan::Plan;
 use ringkv_runtime::refusals::{REASONS, Reason, Row};
+use ringkv_runtime::vitals::Load;
 use ringkv_tls::node::date;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
-use tables::NodeRow;
 
 /// The page warns so long before the certificate ends.
 const CERTIFICATE_WARNING_S: i64 = 14 * 24 * 3600;
@@ -44,6 +45,8 @@ const FREE_SHARE_MIN: f64 = 0.1;
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 
 static BADLY_PLACED: Meaning = gauge("vnodes_badly_placed", "Vnodes with too many copies in one rack.");
+static LAST_SNAPSHOT: Meaning =
+    gauge("last_snapshot_timestamp_seconds", "When this node's newest snapshot was taken, in seconds since 1970; 0 without one.");
 static UPTIME: Meaning = gauge("uptime_seconds", "How long the node has run.");
 static BUILD: Meaning = Meaning { name: "build_info", help: "1, with the version as its label.", kind: Kind::Gauge };
 static UNHEALTHY: Meaning = gauge("unhealthy", "1 for each reason for which this node cannot serve, and /health says 503.");
@@ -75,6 +78,26 @@ struct Sample {
     refused: [f64; REASONS.len()],
 }
 
+impl Sample {
+    /// The share of the time since an earlier sample that each core has worked.
+    fn busy_since(&self, before: &Sample) -> Vec<f64> {
+        let seconds = self.at.since(before.at).as_secs_f64();
+        self.busy.iter().zip(&before.busy).map(|(last, before)| ((last - before) / seconds).clamp(0.0, 1.0)).collect()
+    }
+
+    fn load_since(&self, before: &Sample) -> Load {
+        let (seconds, busy) = (self.at.since(before.at).as_secs_f64(), self.busy_since(before));
+        Load {
+            requests_per_s: (self.requests - before.requests).max(0.0) / seconds,
+            errors_per_s: (self.errors - before.errors).max(0.0) / seconds,
+            busy: busy.iter().fold(0.0, |mean, share| mean + share / busy.len() as f64),
+            busiest_core: busy.into_iter().fold(0.0, f64::max),
+            latencies: self.times.since(&before.times),
+            longest_s: self.longest,
+        }
+    }
+}
+
 /// The last minutes.
 #[derive(Default)]
 pub(crate) struct History {
@@ -82,16 +105,19 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Takes a sample if it is time.
-    fn turn(&self, now: Mono, measure: impl FnOnce() -> Sample) {
+    /// Takes a sample if it is time, and returns the load since the one before.
+    fn turn(&self, now: Mono, measure: impl FnOnce() -> Sample) -> Option<Load> {
         let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         if samples.back().is_some_and(|last| now.since(last.at) < EVERY) {
-            return;
+            return None;
         }
-        samples.push_back(Sample { at: now, ..measure() });
+        let sample = Sample { at: now, ..measure() };
+        let load = samples.back().map(|before| sample.load_since(before));
+        samples.push_back(sample);
         if samples.len() > SAMPLES + 1 {
             samples.pop_front();
         }
+        load
     }
 
     fn all(&self) -> Vec<Sample> {
@@ -177,6 +203,10 @@ impl Figures {
         }
         partitions::report(&self.plan.registry.health.databases(), self.plan.cluster.as_ref().map(|cluster| cluster.node), &mut report);
         report.count(&BADLY_PLACED, &[], self.plan.registry.health.bad_placement().map_or(0, |bad| bad.vnodes.into()));
+        if let Some(members) = self.plan.registry.health.members() {
+            cluster::report(&members, &mut report);
+        }
+        report.count(&LAST_SNAPSHOT, &[], self.plan.registry.last_snapshot_s().unwrap_or(0));
         report.number(&UPTIME, &[], now.since(self.since).as_secs_f64().round());
         report.count(&BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
         report.count(&MEMORY_LIMIT, &[], self.memory_bytes);
@@ -193,11 +223,14 @@ impl Figures {
     /// Looks at everything now and then, for the lines of the page.
     pub(crate) fn turn(&self, now: Mono) {
         let registry = &self.plan.registry;
-        self.history.turn(now, || {
+        let load = self.history.turn(now, || {
             let report = self.report(now);
             let keys = self.keys(&report, &self.databases(&report));
             Sample { keys, ..sample(&report, registry.vnodes(), registry.take_longest()) }
         });
+        if let Some(load) = load {
+            registry.health.publish_load(load);
+        }
     }
 
     /// A node that is alone counts its databases itself. In a cluster the leader does.
@@ -234,21 +267,6 @@ impl Figures {
     /// What `/health` says. `ignored` is a cause that does not count.
     pub(crate) fn health_at(&self, now: Mono, ignored: Option<Cause>) -> Result<(), String> {
         self.ailments(now).into_iter().find(|ailment| Some(ailment.cause) != ignored).map_or(Ok(()), |ailment| Err(ailment.why))
-    }
-
-    /// A node in the minority cannot tell whether the others are dead.
-    fn nodes(&self, is_minority: bool) -> Vec<NodeRow> {
-        let Some(registry) = self.plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_ref()) else { return Vec::new() };
-        let members = registry.get();
-        let shown = members.list().iter().filter(|member| member.state != State::Left);
-        let row = |member: &ringkv_cluster::registry::Member| NodeRow {
-            node: member.node,
-            is_me: member.node == members.me(),
-            address: member.profile.native.to_string(),
-            state: if is_minority && member.state != State::Alive { "not heard".to_owned() } else { member.state.to_string() },
-            is_well: member.state == State::Alive,
-        };
-        shown.map(row).collect()
     }
 
     /// What this node refuses, or has refused within the last minute.
@@ -297,11 +315,8 @@ impl Figures {
                 tell(trouble, "Set the clock, as with chrony or systemd-timesyncd.".into());
             }
         }
-        for NodeRow { node: name, address, state, .. } in nodes.iter().filter(|node| !node.is_well && !is_minority) {
-            tell(
-                format!("Node {name} at {address} does not answer ({state})."),
-                format!("Start it again. If it never comes back, a new node takes its place: ringkv cluster replace {name} NEW."),
-            );
+        for Trouble { what, remedy } in cluster::troubles(nodes).into_iter().filter(|_| !is_minority) {
+            tell(what, remedy);
         }
         for outage in registry.health.databases().namespace_outages().filter(|_| !is_minority) {
             tell(sentence(&outage), "Start the nodes that are down.".into());
@@ -345,6 +360,10 @@ impl Source for Figures {
 
     fn overview(&self) -> Overview {
         let mut overview = self.overview_at(host::mono());
+        if let Some(taken_s) = self.plan.registry.last_snapshot_s() {
+            overview.about +=
+                &format!(", last snapshot {} ago", age(Duration::from_secs((host::wall_ms() / 1000).saturating_sub(taken_s))));
+        }
         if let Some(ends_s) = NodeTls::current().map(|tls| tls.credentials.ends_s) {
             overview.about += &format!(", certificate until {}", date(ends_s));
             // One that has ended is among the troubles already.
@@ -369,7 +388,7 @@ impl Figures {
     /// The page as it is at that time.
     pub(crate) fn overview_at(&self, now: Mono) -> Overview {
         let minority = self.plan.registry.health.minority();
-        let (report, nodes) = (self.report(now), self.nodes(minority.is_some()));
+        let (report, nodes) = (self.report(now), cluster::nodes(&self.plan, now, minority.is_some()));
         let databases = self.databases(&report);
         let activity = self.plan.registry.health.activity();
         let uptime = age(now.since(self.since));
@@ -381,6 +400,12 @@ impl Figures {
                 self.plan.cores,
                 if self.plan.cores == 1 { "" } else { "s" }
             ),
+            cluster: self
+                .plan
+                .registry
+                .health
+                .members()
+                .map(|members| cluster::summary(&nodes, &databases, members.topology.is_founded(), minority.is_some())),
             troubles: self.troubles(now, &report, &nodes, minority),
             nodes: tables::nodes(&nodes, &databases),
             moves: self.plan.registry.health.moves().iter().map(|words| sentence(words)).collect(),
@@ -412,6 +437,10 @@ fn count(value: f64) -> String {
         ..10_000_000.0 => format!("{:.0}k", value / 1e3),
         _ => format!("{:.0}M", value / 1e6),
     }
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.0}\u{a0}%", 100.0 * share)
 }
 
 fn time(seconds: f64) -> String {

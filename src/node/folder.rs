@@ -8,6 +8,7 @@ use ringkv_engine::live_files::LiveFiles;
 use ringkv_engine::recover::lasting_parts;
 use ringkv_io::folder::{HeldFolder, Purpose, Watch, hold};
 use ringkv_io::{host, trouble};
+use ringkv_runtime::node::{PARTIAL_SNAPSHOT, SNAPSHOTS_FOLDER};
 use ringkv_runtime::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -73,6 +74,7 @@ pub(super) fn look_after(held: HeldFolder, plan: Arc<Plan>, tell: mpsc::Sender<N
             is_known = true;
             note_redis_dump(&plan);
             if host::mono() >= measure_at {
+                note_last_snapshot(&plan);
                 measure_at = measure(&plan);
             }
             let lost = found.err().or_else(|| missing.look_at_all(&plan));
@@ -95,6 +97,15 @@ fn measure(plan: &Plan) -> Mono {
     host::used_bytes(&plan.data).iter().for_each(|bytes| plan.registry.set_used_bytes(*bytes));
     let now = host::mono();
     now.plus(MEASURE_EVERY.max(now.since(began) * MEASURE_REST))
+}
+
+/// A snapshot is complete once it has its layout and its real name. The time stays when an operator moves all snapshots away.
+fn note_last_snapshot(plan: &Plan) {
+    let folder = plan.data.join(SNAPSHOTS_FOLDER);
+    let complete = names(&folder).into_iter().flatten().filter(|name| !name.starts_with(PARTIAL_SNAPSHOT));
+    if let Some(time_s) = complete.filter_map(|name| host::modified_s(&folder.join(name).join("LAYOUT")).ok()).max() {
+        plan.registry.set_last_snapshot_s(time_s);
+    }
 }
 
 /// Begins to look after the parts of the folder.

@@ -3,6 +3,7 @@
 use super::refusals_tests::{ALERTS, REDIS, SLOTS};
 use super::simulated::{Cluster, founding};
 use ringkv_cluster::topology::{NodeSpec, Topology};
+use ringkv_control::overview::Grade;
 use ringkv_runtime::health::Cause;
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
 use std::sync::atomic::Ordering;
@@ -52,6 +53,28 @@ fn nodes_that_serve_all_keys_are_healthy_without_half_of_the_members() {
     assert!(cluster.causes(3).contains(&Cause::CutOff));
     assert_eq!([1, 3].map(|id| down(&cluster, id)), [0.0, 1.0]);
     assert!(cluster.ask_native(1, 3, Command::Cluster { words: "status" }).contains("100 % of the keys of namespace default"));
+}
+
+#[test]
+fn the_page_of_any_node_begins_with_the_whole_cluster() {
+    let mut cluster = Cluster::with_strict_namespace();
+    let summary = |cluster: &Cluster, id| cluster.node(id).figures.overview_at(cluster.world.now()).cluster.unwrap();
+    let sample = |cluster: &Cluster| (1..=3).for_each(|id| cluster.node(id).figures.turn(cluster.world.now()));
+    let next_sample = cluster.world.now().plus(Duration::from_secs(5));
+    sample(&cluster);
+    for id in [2, 3] {
+        cluster.talk(2, (id, REDIS), vec![b"get a\r\n".to_vec(); 60]);
+    }
+    cluster.within(5, |it| it.world.now() >= next_sample);
+    sample(&cluster);
+    cluster.within(1, |it| summary(it, 1).tiles[0].value == "24");
+    assert_eq!(summary(&cluster, 1).grade, Grade::Good);
+
+    cluster.set_cut(3, &[1, 2], true);
+    cluster.stay_healthy(4, &[1, 2]);
+    let degraded = summary(&cluster, 1);
+    assert_eq!((degraded.grade, degraded.tiles[0].value.as_str(), summary(&cluster, 3).grade), (Grade::Degraded, "12", Grade::Bad));
+    assert!(degraded.detail.starts_with("2 of 3 nodes answer. 3 of 3 partitions are served"), "{degraded:?}");
 }
 
 #[test]

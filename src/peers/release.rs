@@ -19,6 +19,8 @@ const VERSIONS: [(u16, Release); 3] =
 pub const REPLICA_SHARES: Release = [0, 1, 10];
 /// The first release whose leaders deduplicate native calls by their ids.
 pub const CALL_IDS: Release = [0, 1, 12];
+/// The first release that reports its load and health to other nodes.
+pub const VITALS: Release = [0, 1, 12];
 
 /// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +47,7 @@ impl Oldest {
 }
 
 /// None: the release is not known.
-fn numbers_of(release: &str) -> Option<Release> {
+pub fn numbers_of(release: &str) -> Option<Release> {
     release.split(['.', '-', '+']).take(3).map(|number| number.parse().ok()).collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
 

@@ -47,6 +47,8 @@ pub struct SpreadView {
     pub partitions: usize,
     /// Set while its keys move.
     pub moved_percent: Option<f64>,
+    /// Its partitions do not fit the nodes, so the leader will begin a move. Only status commands compute this.
+    pub is_move_due: bool,
 }
 
 /// A namespace that is not strict.
@@ -84,12 +86,13 @@ impl PartitionView {
         self.replicas.iter().filter_map(|replica| replica.lag_entries).max()
     }
 
-    fn state(&self) -> String {
+    pub fn state(&self) -> String {
         let own = match self {
             PartitionView { is_in_use: false, .. } => Some("not in use"),
             PartitionView { trouble: Some(_), .. } => Some("down"),
             PartitionView { leader: None, .. } => Some("elects a leader"),
             PartitionView { is_moving: true, .. } => Some("moves to other nodes"),
+            _ if !self.is_well() => Some("served"),
             _ => None,
         };
         let of_replicas = self.replicas.iter().filter(|it| !it.is_well).map(|it| format!("node {} {}", it.node, it.state));
@@ -179,17 +182,44 @@ impl DatabasesView {
         Some(format!("{down} of {all} partitions are down ({}), with about {percent:.0} % of the keys: {why}", named(self.down())))
     }
 
-    /// A sentence for each move that is under way. `name_of` gives the name of a strict namespace.
-    pub fn moves(&self, name_of: impl Fn(u8) -> Option<String>) -> Vec<String> {
+    /// Whether this node can serve all keys. An election does not count.
+    pub fn serves_all(&self) -> bool {
+        self.down().next().is_none() && self.namespace_outages().next().is_none()
+    }
+
+    /// How many partitions are served, and how many of these lack a replica.
+    pub fn summary(&self) -> String {
+        let (all, well) = (self.in_use().count(), self.in_use().filter(|partition| partition.is_well()).count());
+        let served = all - self.down().count();
+        match served - well {
+            0 if served == all => format!("{all} of {all} partitions have a leader and all replicas"),
+            0 => format!("{served} of {all} partitions are served"),
+            weak => format!("{served} of {all} partitions are served, {weak} of them with less redundancy"),
+        }
+    }
+
+    /// A sentence for each database whose keys move between partitions, or are about to. `name_of` gives the name of a strict namespace.
+    pub fn key_moves(&self, name_of: impl Fn(u8) -> Option<String>) -> Vec<String> {
         let mut all = Vec::new();
-        for (number, percent) in self.spread.iter().filter_map(|spread| Some((spread.number, spread.moved_percent?))) {
+        for &SpreadView { number, moved_percent, is_move_due, .. } in &self.spread {
+            let state = match moved_percent {
+                Some(percent) => format!("are moving: {percent:.0} % done"),
+                None if is_move_due => "wait to move, since the nodes have changed".to_owned(),
+                None => continue,
+            };
             let name = if number < DATABASES {
                 format!("database {number}")
             } else {
                 format!("namespace {}", name_of(number).unwrap_or_default())
             };
-            all.push(format!("the keys of {name} are moving: {percent:.0} % done"));
+            all.push(format!("the keys of {name} {state}"));
         }
+        all
+    }
+
+    /// The same, and a sentence for each move or copy of a replica.
+    pub fn moves(&self, name_of: impl Fn(u8) -> Option<String>) -> Vec<String> {
+        let mut all = self.key_moves(name_of);
         let moving = || self.in_use().filter(|partition| partition.is_moving);
         if moving().next().is_some() {
             all.push(format!("{} partitions have still to reach their new nodes: {}", moving().count(), named(moving())));

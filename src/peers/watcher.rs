@@ -558,6 +558,7 @@ impl LeaderWatcher {
             number: *number,
             partitions: map.partitions().len(),
             moved_percent: map.is_moving().then(|| map.progress_percent()),
+            is_move_due: false,
         });
         DatabasesView {
             is_current: partitions.iter().all(|it| !it.is_in_use || it.leader.is_some()),

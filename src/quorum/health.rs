@@ -4,6 +4,7 @@
 //! An unhealthy one, as every node is at its start, turns healthy only when it hears a majority and knows a leader.
 
 use super::cluster::Cluster;
+use crate::metadata::vitals::Poller;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::Mono;
 use ringkv_cluster::gossip::member::State;
@@ -14,7 +15,7 @@ use ringkv_conflict::policy::Policy;
 use ringkv_peers::links::{At, LinkState};
 use ringkv_peers::view::{DatabasesView, NamespaceView};
 use ringkv_peers::watcher::{LeaderWatcher, listed};
-use ringkv_runtime::health::{Ailment, Cause, Standing};
+use ringkv_runtime::health::{Ailment, Cause, Members, Standing};
 use ringkv_wire::command::{Level, LevelsAsked};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -28,6 +29,7 @@ const MINORITY_MAX: Duration = Duration::from_secs(1);
 pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatcher>) {
     let mut majority_at = None::<Mono>;
     let (mut judged_epoch, mut bad_placement) = (0, None);
+    let mut poller = Poller::default();
     watcher.begin_probing();
     while !cluster.is_ending() {
         let (now, topology) = (cluster.io.now(), cluster.topology());
@@ -56,7 +58,10 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatche
             vec![(Cause::Unfounded, Some(words::waits_for_founders(&topology, cluster.me, |node| cluster.is_alive(node))))]
         };
         let ailments = found.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).collect();
+        let members = Members { topology, heard };
+        poller.turn(&cluster, &members);
         cluster.node.health().publish(Standing {
+            members: Some(members),
             ailments,
             minority,
             moves: moves(&cluster, &databases),

@@ -11,9 +11,10 @@ mod metadata;
 pub(crate) mod moves;
 pub(crate) mod repair;
 mod serving;
+pub mod status;
 pub mod upkeep;
 
 // Other crates name these modules without their folder.
-pub use metadata::{announce, bridge, decisions, namespace_changes, past, users, visit};
+pub use metadata::{announce, bridge, decisions, namespace_changes, past, users, visit, vitals};
 pub use repair::hints;
 pub use serving::{quorum, replicate, requests};

@@ -35,6 +35,8 @@ pub enum Errand<'a> {
     HandOver,
     /// List a page of a vnode's keys for a scan (`ringkv_quorum::scan`). An older program refuses.
     List { question: &'a [u8] },
+    /// Report the node's load and health (`vitals`). An older program refuses.
+    Vitals,
 }
 
 impl Errand<'_> {
@@ -48,6 +50,7 @@ impl Errand<'_> {
             Errand::Progress => vec![6],
             Errand::Announcement => vec![8],
             Errand::HandOver => vec![9],
+            Errand::Vitals => vec![11],
             Errand::List { question } => [&[10], question].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
@@ -73,6 +76,7 @@ impl Errand<'_> {
             8 => Errand::Announcement,
             9 => Errand::HandOver,
             10 => Errand::List { question: reader.rest() },
+            11 => Errand::Vitals,
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

@@ -7,9 +7,11 @@
 
 use super::plan::Plan;
 use crate::activity::Activity;
+use crate::vitals::{Load, Vitals};
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::racks::BadPlacement;
 use ringkv_io::Io;
 use ringkv_io::tls::NodeTls;
@@ -17,8 +19,8 @@ use ringkv_peers::bridge::{group_at, name_of};
 use ringkv_peers::view::DatabasesView;
 use ringkv_tls::node::date;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A write or a thread that takes longer makes the node unhealthy. A leader resigns sooner: that costs less than losing all clients.
@@ -88,6 +90,22 @@ pub struct Standing {
     /// A sentence for each move that is under way.
     pub moves: Vec<String>,
     pub bad_placement: Option<BadPlacement>,
+    /// None: the node is alone, or has just started.
+    pub members: Option<Members>,
+}
+
+/// The nodes of the cluster.
+#[derive(Clone, Debug)]
+pub struct Members {
+    pub topology: Arc<Topology>,
+    /// Whether this node hears each of them.
+    pub heard: Vec<bool>,
+}
+
+impl Members {
+    pub fn is_heard(&self, node: u64) -> bool {
+        self.topology.index_of(node).is_some_and(|index| self.heard[usize::from(index)])
+    }
 }
 
 /// A thread's last sign of life.
@@ -104,6 +122,10 @@ pub struct Health {
     heartbeats: Mutex<BTreeMap<u16, Heartbeat>>,
     standing: Mutex<Standing>,
     activity: Mutex<BTreeMap<u16, Activity>>,
+    load: Mutex<Option<Load>>,
+    has_new_load: AtomicBool,
+    /// Of the other nodes that have replied in the last round.
+    vitals: Mutex<BTreeMap<u64, Vitals>>,
 }
 
 impl Health {
@@ -143,6 +165,28 @@ impl Health {
 
     pub fn bad_placement(&self) -> Option<BadPlacement> {
         lock(&self.standing).bad_placement.clone()
+    }
+
+    pub fn members(&self) -> Option<Members> {
+        lock(&self.standing).members.clone()
+    }
+
+    pub fn publish_load(&self, load: Load) {
+        *lock(&self.load) = Some(load);
+        self.has_new_load.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this node has measured its load since the last call.
+    pub fn take_new_load(&self) -> bool {
+        self.has_new_load.swap(false, Ordering::Relaxed)
+    }
+
+    pub fn publish_vitals_of_others(&self, vitals: BTreeMap<u64, Vitals>) {
+        *lock(&self.vitals) = vitals;
+    }
+
+    pub fn vitals_of_others(&self) -> BTreeMap<u64, Vitals> {
+        lock(&self.vitals).clone()
     }
 
     pub fn publish_activity(&self, core: u16, activity: Activity) {
@@ -202,4 +246,11 @@ pub fn ailments(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vec<Ailment> {
     ];
     let in_cluster = lock(&registry.health.standing).ailments.clone();
     own.into_iter().filter_map(|(cause, why)| Some(Ailment { cause, why: why? })).chain(in_cluster).collect()
+}
+
+/// What this node reports to the others. They see for themselves what is wrong with the cluster.
+pub fn vitals(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vitals {
+    let is_own = |ailment: &Ailment| !matches!(ailment.cause, Cause::Unfounded | Cause::NoMember | Cause::Databases);
+    let ailment = ailments(plan, now, wall_ms).into_iter().find(is_own).map(|ailment| ailment.why);
+    Vitals { ailment, load: lock(&plan.registry.health.load).clone() }
 }

@@ -23,6 +23,7 @@ pub mod strict;
 pub mod ticket;
 pub mod tls_acceptor;
 pub mod users;
+pub mod vitals;
 
 use crate::flow::admit::Admit;
 use crate::flow::locks::KeyLocks;

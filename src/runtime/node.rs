@@ -1,8 +1,9 @@
 //! What a shard knows of its node.
 
-use super::health::{Health, ailments};
+use super::health::{Health, ailments, vitals};
 use super::namespaces::Durability;
 use super::plan::{Plan, RedisPlan};
+use super::vitals::Vitals;
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, REQUEST_PART, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::metrics::Report;
 use ringkv_engine::recover::NodeStore;
@@ -49,6 +50,10 @@ impl NodeInfo {
         let ailments = ailments(&self.plan, io.read_clock(), io.host_wall_ms());
         let state = ailments.first().map_or("ok", |ailment| &ailment.why);
         format!("node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\n{}", self.node_id, self.vnodes, self.cores, self.report().info())
+    }
+
+    pub fn vitals(&self, io: &Io) -> Vitals {
+        vitals(&self.plan, io.read_clock(), io.host_wall_ms())
     }
 
     /// The longest value in a request of the Redis port.

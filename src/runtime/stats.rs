@@ -23,6 +23,8 @@ const WARNINGS_MAX: usize = 100;
 const WARNING_CHARS_MAX: usize = 1024;
 /// Where times of requests are counted that came to the Redis port.
 pub const REDIS: u16 = 0;
+/// The kinds `snapshot` and `cluster`. They wait on purpose, so a script that polls them must not raise the p99.
+const UNTIMED: std::ops::RangeInclusive<u16> = 40..=41;
 /// Bounds of the times of requests, in microseconds.
 const TIMES_US: [u64; 13] = [100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000];
 
@@ -109,6 +111,9 @@ impl Stats {
     /// A request was answered so long after it came.
     #[inline]
     pub fn took(&self, kind: u16, time: Duration) {
+        if UNTIMED.contains(&kind) {
+            return;
+        }
         let (times, us) = (&self.times[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }], time.as_micros() as u64);
         bump(&times.counts[TIMES_US.iter().position(|bound| us <= *bound).unwrap_or(TIMES_US.len())]);
         times.sum_us.set(times.sum_us.get() + us);
@@ -268,6 +273,7 @@ struct Rows {
     longest: Duration,
     /// Bytes of the data folder; none: nobody has looked yet.
     used_bytes: Option<u64>,
+    last_snapshot_s: Option<u64>,
     vnodes: u32,
     memory_limit_bytes: u64,
 }
@@ -323,6 +329,15 @@ impl StatsRegistry {
 
     pub fn used_bytes(&self) -> Option<u64> {
         self.rows().used_bytes
+    }
+
+    /// When the newest snapshot was taken, in seconds since 1970.
+    pub fn set_last_snapshot_s(&self, time_s: u64) {
+        self.rows().last_snapshot_s = Some(time_s);
+    }
+
+    pub fn last_snapshot_s(&self) -> Option<u64> {
+        self.rows().last_snapshot_s
     }
 
     /// `--memory` of the whole node.

@@ -44,6 +44,8 @@ mod sick_tests;
 #[cfg(test)]
 mod silent_tests;
 #[cfg(test)]
+mod status_tests;
+#[cfg(test)]
 mod stream_tests;
 #[cfg(test)]
 mod stutter_tests;

@@ -4,8 +4,10 @@
 //! `--if-version` takes back), a time to live as `duration` is written. What went wrong comes back as one sentence.
 
 mod certs;
+mod cluster;
 mod conflicts;
 mod database;
+mod json;
 mod mend;
 mod snapshot;
 mod spread;
@@ -17,7 +19,7 @@ use ringkv_base::json::quote;
 use ringkv_base::limits::{RF_DEFAULT, VALUE_BYTES_MAX};
 use ringkv_base::record::Version;
 use ringkv_client::{Client, ClientConfig, ClientError, NamespaceChanges, NamespaceInfo, NamespaceOptions, PutOptions, TimeToLive};
-use ringkv_config::{self as config, Input, KeyForm, Namespaces, Target, Word};
+use ringkv_config::{self as config, Input, KeyForm, Namespaces, Target, Word, exit};
 use ringkv_io::draft::read_through;
 use ringkv_io::trouble::explain_at;
 use ringkv_wire::command::{Compression, ErrorCode, LevelsAsked};
@@ -30,10 +32,20 @@ const PAGE_KEYS: u32 = 512;
 /// Why a word failed, for standard error; the exit code is `exit::FAILED`.
 type Failure = String;
 
-/// Carries out one request. `credential` is the content of the target's secret file, without its last newline.
+/// Carries out one request. `credential` is the content of the target's secret file, without its last newline. Returns the exit code.
 ///
 /// Errors: the sentence to show; also where the key is absent or a condition is not met.
-pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) -> Result<(), Failure> {
+pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) -> Result<i32, Failure> {
+    let mut code = exit::CLEAN;
+    let done = carry_out(request, &credential, out, &mut code);
+    if let (Err(why), true) = (&done, request.json) {
+        write(out.out, format!("{}\n", serde_json::json!({ "error": why })).as_bytes())?;
+    }
+    done.map(|()| code)
+}
+
+/// A command that prints its result and still fails sets the exit `code`.
+fn carry_out(request: &config::Client, credential: &[u8], out: &mut Screen<'_>, code: &mut i32) -> Result<(), Failure> {
     // Before the node is asked: it does not wait for who types a value.
     let input = if let Word::Put { value, .. } = &request.word { value_of(value)? } else { Vec::new() };
     if let Word::Call { words } = &request.word
@@ -46,7 +58,7 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
     }
     // For a single request, a hop costs less than a second connection.
     let single_connection = !matches!(request.word, Word::Scan { .. });
-    let mut client = connect_with(&request.target, &credential, ClientConfig { single_connection, ..ClientConfig::default() })?;
+    let mut client = connect_with(&request.target, credential, ClientConfig { single_connection, ..ClientConfig::default() })?;
     if let Some(number) = request.database {
         return database::run(&mut client.with_levels(request.target.level.unwrap_or_default()), number, &request.word, &input, out);
     }
@@ -73,15 +85,24 @@ pub fn run(request: &config::Client, credential: Vec<u8>, out: &mut Screen<'_>) 
             TimeToLive::Remaining(left) => duration(left),
         },
         Word::Call { words } => return database::call(&mut client.types(), words, out),
+        Word::Info if request.json => ringkv_control::info_as_json(&client.info().map_err(say)?),
+        Word::Namespaces(Namespaces::List) if request.json => json::namespaces(&mut client).map_err(say)?.to_string(),
+        Word::Conflicts(config::Conflicts::Functions) if request.json => json::merge_functions(&mut client).map_err(say)?.to_string(),
         Word::Conflicts(word) => conflicts::run(&mut client, word)?,
         Word::Expire { key, after } => version(client.expire(key, *after).map_err(say)?.ok_or_else(absent)?),
         Word::Persist { key } => version(client.persist(key).map_err(say)?.ok_or_else(absent)?),
         Word::Info => client.info().map_err(say)?,
         Word::Namespaces(word) => namespaces(&mut client, word)?,
-        Word::Database { change, number, waits } => spread::run(&mut client, change, *number, *waits, out)?,
+        Word::Database { change, number, waits } => {
+            let text = spread::run(&mut client, change, *number, *waits, out)?;
+            if request.json { json::databases(&text).to_string() } else { text }
+        }
         Word::Mend { number } => mend::run(&mut client, *number, out)?,
-        Word::Snapshot { name, flags } => snapshot::run(&request.target, &credential, name, *flags, out.warn)?,
-        Word::Cluster { words } => client.cluster(words).map_err(say)?,
+        Word::Snapshot { name, flags } => {
+            let text = snapshot::run(&request.target, credential, name, *flags, out.warn, code)?;
+            if request.json { json::snapshot(&text).to_string() } else { text }
+        }
+        Word::Cluster { words } => cluster::run(&mut client, words, request.json, code)?,
     };
     write(out.out, format!("{}\n", text.trim_end()).as_bytes())
 }
@@ -385,7 +406,7 @@ mod tests {
             namespace: "default".into(),
             level: None,
         };
-        let request = config::Client { target, word: Word::Info, database: None };
+        let request = config::Client { target, word: Word::Info, database: None, json: false };
         let mut screen = Screen { out: &mut Vec::new(), is_terminal: false, warn: &|_| () };
         let said = run(&request, Vec::new(), &mut screen).expect_err("nobody is there");
         assert!(said.contains("127.0.0.1:1") && said.contains("--port"), "{said}");

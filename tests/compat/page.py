@@ -84,7 +84,7 @@ def main(given: argparse.Namespace) -> None:
     need("chromium", "chromedriver")
     if shots := given.shots:
         shots.mkdir(parents=True, exist_ok=True)
-    nodes = cluster(3, "--memory", "512MiB", "--redis-cluster-port", 0, "--sentinel-port", 0)
+    nodes = cluster(3, "--memory", "512MiB", "--redis-cluster-port", 0, "--sentinel-port", 0, racks="abc")
     leader = leader_of(nodes)
     follower = nodes[leader.number % 3]
     follower.redis().pipeline([f"set key{at} v" for at in range(1500)])
@@ -100,17 +100,18 @@ def main(given: argparse.Namespace) -> None:
     for node in sorted(nodes, key=lambda node: node is follower):
         browser.ask("POST", "/url", {"url": f"http://{node.host}:{node.admin_port}/"})
         browser.shows("Healthy", "Database 0 is spread", r"database 0\s+1,501", r"carts\s+crdt.*database 5", r"locks\s+strict")
+        browser.shows("Every key is served\n", r"Cluster requests\s+[1-9]\d", "3 of 3 up", r"Busiest node\s+node \d")
         browser.shows(r"of its 3 partitions\s+(none|\d+ entr)")
         browser.shows(*(re.escape(f"{node.host}:{port}") for port in (node.port, node.admin_port, node.redis_port)))
         browser.shows(*([r"Clients\s+1\s", r"Requests a second\s+[1-9]"] if node is follower else [r"Clients\s+0\s"]))
-    browser.shows("3 of 3 have a leader", *(re.escape(f"{command}{KEY}") + ".*" + re.escape(NAME) for command in ("\n", "EVAL ")))
+    browser.shows("3 of 3 partitions have", *(re.escape(f"{command}{KEY}") + ".*" + re.escape(NAME) for command in ("\n", "EVAL ")))
     if browser.evaluate("document.querySelector('img, script')"):
         sys.exit("FAILED: a user's text has become HTML")
     browser.shoot(shots and shots / "follower.png", 1100)
     browser.shoot(shots and shots / "phone.png", 380)
 
     leader.kill()
-    browser.shows("0 of 3 have a leader and all replicas", r"does not answer", r"database 0\s+1,501")
+    browser.shows("Every key is served, with less", "3 of 3 partitions are served", "2 of 3 up", "does not answer", r"database 0\s+1,501")
     browser.shoot(shots and shots / "failover.png", 1100, "dark")
     messages = [entry["message"] for entry in browser.ask("POST", "/se/log", {"type": "browser"})]
     if complaints := [message for message in messages if message.startswith("http") and "favicon" not in message]:

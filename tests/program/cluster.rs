@@ -16,6 +16,7 @@ mod scans;
 mod sentinel;
 mod slots;
 mod spread;
+mod status;
 mod users;
 
 use crate::common::cluster::{Cluster, NODES};

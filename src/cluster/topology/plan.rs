@@ -4,7 +4,7 @@ use crate::topology::{Change, Proposal, Refused, Topology};
 
 /// A node's part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodePlan {
+pub struct NodePlan {
     pub id: u64,
     /// Replicas it has before and after; 0 before it joined and after it left.
     pub before: u32,
@@ -18,12 +18,12 @@ pub(crate) struct NodePlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The epoch that the change would make.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// In the order of their ids.
-    pub(crate) nodes: Vec<NodePlan>,
+    pub nodes: Vec<NodePlan>,
     /// Replicas of vnodes that come to a node which lacks them, and replicas of all vnodes.
-    pub(crate) moved: u32,
-    pub(crate) whole: u32,
+    pub moved: u32,
+    pub whole: u32,
 }
 
 impl Topology {

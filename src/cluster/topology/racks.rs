@@ -4,6 +4,7 @@ use crate::placement::Seat;
 use crate::placement::targets::{racks, rounds};
 use crate::quorum::majority;
 use crate::topology::Topology;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// With fewer racks, no placement survives the loss of each.
 const RACKS_MIN: usize = 3;
@@ -22,6 +23,15 @@ fn copies_in(rack: u32, seats: &[Seat], owners: &[u16]) -> usize {
 }
 
 impl Topology {
+    /// The ids of the nodes in each rack. Nodes without a rack are left out.
+    pub fn racks(&self) -> BTreeMap<&str, BTreeSet<u64>> {
+        let mut racks = BTreeMap::<_, BTreeSet<_>>::new();
+        for node in self.nodes().iter().filter(|node| !node.spec.rack.is_empty()) {
+            racks.entry(node.spec.rack.as_str()).or_default().insert(node.spec.id);
+        }
+        racks
+    }
+
     /// The vnodes of which one rack has two copies more than another rack that has a spare node.
     pub(super) fn uneven_vnodes(&self, rf: usize) -> u32 {
         let seats = self.seats().unwrap_or_default();

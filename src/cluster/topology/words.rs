@@ -1,6 +1,7 @@
 //! What an operator says to a cluster, and what is said back: `status`, `plan`, `join`, `leave`, `replace`, `weight`, `cancel`, `repair`.
-//! The words come as they stand on the command line; the answer is text for people.
+//! The words come as they stand on the command line; the answer is text for people, or JSON.
 
+use crate::groups::stopping::Stopping;
 use crate::topology::plan::Plan;
 use crate::topology::{Change, NodeSpec, NodeState, Seating, Topology};
 use ringkv_base::bar::bar;
@@ -13,8 +14,9 @@ pub enum Words {
     Status,
     /// Which nodes have the databases, and which of them leads.
     Databases,
-    /// Whether this node, or else the one that is asked, can be stopped now.
-    CanStop(Option<u64>),
+    Partitions,
+    /// Whether these nodes can be stopped together now.
+    CanStop(Stopping),
     /// The topology itself, encoded, in hexadecimal digits: for tools.
     Topology,
     /// What a change would move.
@@ -28,6 +30,16 @@ pub enum Words {
     /// Compare this node's replicas anew.
     Repair,
 }
+
+impl Words {
+    /// Whether the reply is a report, which a node can also give as JSON. Other replies are one message.
+    pub fn is_report(&self) -> bool {
+        matches!(self, Words::Status | Words::Databases | Words::Partitions | Words::CanStop(_) | Words::Plan(_))
+    }
+}
+
+/// This prefix asks for a report as JSON. Releases before 0.1.12 refuse it as an unknown word.
+pub const AS_JSON: &str = "--json ";
 
 /// A change as it is asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,23 +68,32 @@ pub enum Candidate {
 /// # Errors
 /// What is wrong with them, in a sentence.
 pub fn parse(words: &str) -> Result<Words, String> {
-    let mut words = words.split_ascii_whitespace();
+    let mut words = words.strip_prefix(AS_JSON).unwrap_or(words).split_ascii_whitespace();
     let verb = words.next().unwrap_or("");
     let rest: Vec<&str> = words.collect();
     match (verb, &rest[..]) {
         ("status", []) => Ok(Words::Status),
         ("databases", []) => Ok(Words::Databases),
-        ("can-stop", []) => Ok(Words::CanStop(None)),
-        ("can-stop", [node]) => Ok(Words::CanStop(Some(number(node)?))),
-        ("can-stop", _) => Err("can-stop is followed by at most one node's id".to_owned()),
+        ("partitions", []) => Ok(Words::Partitions),
+        ("can-stop", rest) => stopping(rest).map(Words::CanStop),
         ("topology", []) => Ok(Words::Topology),
         ("repair", []) => Ok(Words::Repair),
         ("lost", nodes) => lost(nodes, false),
         ("plan", ["lost", nodes @ ..]) => lost(nodes, true),
         ("plan", [verb, rest @ ..]) => change(verb, rest).map(Words::Plan),
         ("plan", []) => Err("plan of what? As in: plan leave 3".to_owned()),
-        ("status" | "databases" | "topology" | "repair", _) => Err(format!("{verb} stands alone")),
+        ("status" | "databases" | "partitions" | "topology" | "repair", _) => Err(format!("{verb} stands alone")),
         (verb, rest) => change(verb, rest).map(Words::Change),
+    }
+}
+
+fn stopping(words: &[&str]) -> Result<Stopping, String> {
+    match *words {
+        [] => Ok(Stopping::Asked),
+        ["rack", name] => Ok(Stopping::Rack(name.to_owned())),
+        ["rack", ..] => Err("can-stop takes the name of one rack, or the ids of nodes".to_owned()),
+        [name] if !name.bytes().all(|byte| byte.is_ascii_digit()) => Ok(Stopping::Rack(name.to_owned())),
+        _ => words.iter().map(|node| number(node)).collect::<Result<_, _>>().map(Stopping::Nodes),
     }
 }
 
@@ -269,34 +290,52 @@ pub fn waits_for_founders(topology: &Topology, me: u64, is_there: impl Fn(u64) -
     format!("the cluster waits until all its founders are there at once{who}")
 }
 
-/// A table of the nodes, and a bar while something moves.
-pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) -> bool, release: impl Fn(u64) -> Option<String>) -> String {
-    let nodes = topology.nodes();
-    let (mut replicas, mut first, mut coming) = (vec![0u32; nodes.len()], vec![0u32; nodes.len()], vec![0u32; nodes.len()]);
-    for vnode in 0..topology.vnodes() {
-        let of = topology.replicas(vnode, rf);
-        of.owners.iter().for_each(|index| replicas[usize::from(*index)] += 1);
-        of.owners.iter().take(1).for_each(|index| first[usize::from(*index)] += 1);
-        let new = of.pending.unwrap_or_default().iter().filter(|index| !of.owners.contains(index));
-        new.for_each(|index| coming[usize::from(*index)] += 1);
-    }
-    let mut rows =
-        vec![["node", "address", "cores", "weight", "rack", "state", "seen", "replicas", "first", "coming", "release"].map(str::to_owned)];
-    let mut order: Vec<usize> = (0..nodes.len()).collect();
-    order.sort_by_key(|at| nodes[*at].spec.id);
-    for at in order {
-        let (spec, state) = (&nodes[at].spec, nodes[at].state);
-        let state = match state {
+/// One node in `cluster status`.
+pub struct NodeRow {
+    pub spec: NodeSpec,
+    pub state: &'static str,
+    pub is_up: bool,
+    /// The vnodes that it has, that it is the first owner of, and that move to it.
+    pub replicas: u32,
+    pub first: u32,
+    pub coming: u32,
+    pub release: Option<String>,
+}
+
+/// The nodes in the order of their ids.
+pub fn node_rows(topology: &Topology, is_up: impl Fn(u64) -> bool, release: impl Fn(u64) -> Option<String>) -> Vec<NodeRow> {
+    let mut rows = Vec::new();
+    for node in topology.nodes() {
+        let state = match node.state {
             NodeState::Joining => "joining",
             NodeState::Member => "member",
             NodeState::Leaving => "leaving",
         };
-        let seen = if spec.id == me {
-            "asked"
-        } else if is_there(spec.id) {
-            "yes"
-        } else {
-            "no"
+        let id = node.spec.id;
+        rows.push(NodeRow { spec: node.spec.clone(), state, is_up: is_up(id), replicas: 0, first: 0, coming: 0, release: release(id) });
+    }
+    for vnode in 0..topology.vnodes() {
+        let replicas = topology.replicas(vnode, RF_DEFAULT);
+        for (position, index) in replicas.everybody().enumerate() {
+            let (row, is_owner) = (&mut rows[usize::from(index)], position < replicas.owners.len());
+            row.replicas += u32::from(is_owner);
+            row.first += u32::from(is_owner && position == 0);
+            row.coming += u32::from(!is_owner);
+        }
+    }
+    rows.sort_by_key(|row| row.spec.id);
+    rows
+}
+
+/// A table of the nodes, and a bar while vnodes move. The topology does not show whether `keys_move` between partitions or replicas.
+pub fn status(topology: &Topology, nodes: &[NodeRow], me: u64, keys_move: bool) -> String {
+    let mut rows =
+        vec![["node", "address", "cores", "weight", "rack", "state", "seen", "replicas", "first", "coming", "release"].map(str::to_owned)];
+    for NodeRow { spec, state, is_up, replicas, first, coming, release } in nodes {
+        let seen = match is_up {
+            _ if spec.id == me => "asked",
+            true => "yes",
+            false => "no",
         };
         let rack = if spec.rack.is_empty() { "-" } else { &spec.rack };
         rows.push([
@@ -305,14 +344,15 @@ pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) ->
             spec.cores.to_string(),
             spec.weight.to_string(),
             rack.to_owned(),
-            state.to_owned(),
+            (*state).to_owned(),
             seen.to_owned(),
-            replicas[at].to_string(),
-            first[at].to_string(),
-            coming[at].to_string(),
-            release(spec.id).unwrap_or_else(|| "-".to_owned()),
+            replicas.to_string(),
+            first.to_string(),
+            coming.to_string(),
+            release.clone().unwrap_or_else(|| "-".to_owned()),
         ]);
     }
+    let is_up = |node| nodes.iter().any(|row| row.spec.id == node && row.is_up);
     let mut text = format!(
         "cluster {:016x}, epoch {}, {} vnodes, version {}{}\n",
         topology.cluster(),
@@ -324,7 +364,8 @@ pub fn status(topology: &Topology, rf: usize, me: u64, is_there: impl Fn(u64) ->
     text.push_str(&table(&rows));
     match progress(topology) {
         Some((done, all)) => _ = writeln!(text, "moving: {done} of {all} vnodes {}", bar(done, all)),
-        None if !topology.is_founded() => _ = writeln!(text, "{}", waits_for_founders(topology, me, is_there)),
+        None if !topology.is_founded() => _ = writeln!(text, "{}", waits_for_founders(topology, me, is_up)),
+        None if keys_move => text.push_str("moving: keys of the databases\n"),
         None => text.push_str("nothing moves\n"),
     }
     if let Some(sizes) = group_sizes(topology) {
@@ -410,6 +451,11 @@ mod tests {
         assert_eq!(parse("replace 2 5"), Ok(Words::Change(Asked::Replace { dead: 2, new: Candidate::Id(5) })));
         assert_eq!(parse("join 10.0.0.4:7400"), Ok(Words::Change(Asked::Join(Candidate::At("10.0.0.4:7400".to_owned())))));
         assert_eq!(parse(&join_words(&spec(4))), Ok(Words::Change(Asked::Join(Candidate::Whole(spec(4))))));
+        assert_eq!(parse("--json can-stop 4 1 4"), Ok(Words::CanStop(Stopping::Nodes([1, 4].into()))));
+        for (words, rack) in [("can-stop rack 7", "7"), ("can-stop 1a", "1a"), ("can-stop rack rack", "rack")] {
+            assert_eq!(parse(words), Ok(Words::CanStop(Stopping::Rack(rack.to_owned()))));
+        }
+        assert!(["can-stop 0", "can-stop rack", "can-stop a b", "can-stop 1 rack a"].iter().all(|bad| parse(bad).is_err()));
         for bad in
             ["", "leave", "leave 0", "leave 1 2", "status now", "plan", "plan status", "join x", "join 4 cores=x", "join 4 rack=r", "eat 3"]
         {
@@ -426,17 +472,20 @@ mod tests {
 
     #[test]
     fn status_and_plan_are_tables_and_a_move_has_a_bar() {
+        let release = |node| (node != 3).then(|| format!("0.1.{node}"));
+        let shown = |topology: &Topology, keys_move| status(topology, &node_rows(topology, |node| node != 3, release), 1, keys_move);
         let list = Topology::found(0xC1, 16, (1..=3).map(spec).collect()).unwrap();
-        let waits = status(&list, 3, 1, |node| node != 3, |node| (node != 3).then(|| format!("0.1.{node}")));
+        let waits = shown(&list, false);
         assert!(waits.ends_with("waits until all its founders are there at once; not seen: 3\n"), "{waits}");
         let founded = list.founded().unwrap();
         let proposal = |topology: &Topology, change| Proposal { cluster: 0xC1, vnodes: 16, epoch: topology.epoch(), change };
-        let still = status(&founded, 3, 1, |node| node != 3, |node| (node != 3).then(|| format!("0.1.{node}")));
+        let still = shown(&founded, false);
+        assert!(!shown(&founded, true).contains("nothing moves"));
         assert!(still.ends_with("nothing moves\n") && still.contains("cluster 00000000000000c1, epoch 2, 16 vnodes, version 1"), "{still}");
         assert!(still.lines().any(|line| line.starts_with("3 ") && line.contains(" no ") && line.ends_with(" -")), "{still}");
         assert!(still.lines().any(|line| line.starts_with("2 ") && line.ends_with(" 0.1.2")), "{still}");
         let of_one = founded.apply(&proposal(&founded, Change::Factor { rf: 1 })).unwrap();
-        assert!(status(&of_one, 3, 1, |_| true, |_| None).contains(", version 1, namespaces of 1, 3 replicas\n"));
+        assert!(shown(&of_one, false).contains(", version 1, namespaces of 1, 3 replicas\n"));
         let replace = Change::Replace { dead: 2, new: spec(4) };
         assert!(loses(&founded, &replace).is_empty() && loses(&of_one, &replace).contains("on node 2 is lost"));
         let join = proposal(&founded, Change::Join(spec(4)));
@@ -448,7 +497,7 @@ mod tests {
         let some = joining.moving().take(all / 2).collect();
         let half = joining.apply(&proposal(&joining, Change::MoveDone { vnodes: some })).unwrap();
         assert_eq!(progress(&half), Some((all / 2, all)));
-        let moving = status(&half, 3, 4, |_| true, |_| None);
+        let moving = shown(&half, false);
         assert!(moving.contains("####") && moving.contains(&format!("moving: {} of {all} vnodes", all / 2)), "{moving}");
     }
 }

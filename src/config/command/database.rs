@@ -1,7 +1,7 @@
 //! `ringkv database`: where the keys of a Redis database lie.
 
 use super::Word;
-use crate::target::TargetFlags;
+use crate::target::{StatusFlags, TargetFlags};
 use clap::{Args, Subcommand};
 use ringkv_base::limits::DATABASES;
 use std::ffi::OsString;
@@ -42,7 +42,7 @@ pub(super) enum DatabaseVerb {
         #[arg(value_name = "N", value_parser = number())]
         number: Option<u8>,
         #[command(flatten)]
-        target: TargetFlags,
+        target: StatusFlags,
     },
 }
 
@@ -63,13 +63,15 @@ fn number() -> clap::builder::RangedI64ValueParser<u8> {
 }
 
 impl DatabaseVerb {
-    pub(super) fn word(self) -> (TargetFlags, Word) {
+    pub(super) fn word(self, json: &mut bool) -> (TargetFlags, Word) {
         let (action, Change { number, no_wait, target }, prefix, is_only) = match self {
             DatabaseVerb::Spread { change, prefix, queues_too } => ("spread", change, prefix, queues_too),
             DatabaseVerb::Together { change, prefix } => ("together", change, Some(prefix), false),
             DatabaseVerb::Gather { change, prefix } => ("gather", change, prefix, false),
             DatabaseVerb::Mend { number, target } => return (target, Word::Mend { number }),
-            DatabaseVerb::Show { number, target } => return (target, Word::Database { change: Vec::new(), number, waits: false }),
+            DatabaseVerb::Show { number, target } => {
+                return (target.split(json), Word::Database { change: Vec::new(), number, waits: false });
+            }
         };
         let mut change = vec![action.into(), number.to_string().into(), prefix.unwrap_or_default().into_vec()];
         change.extend(is_only.then(|| "only".into()));

@@ -17,8 +17,7 @@ pub(super) fn busy_seconds(report: &Report) -> Vec<f64> {
 /// `can_spread`: the node is no member of a cluster.
 pub(super) fn table(samples: &[Sample], report: &Report, can_spread: bool) -> Table {
     let [.., before, last] = samples else { return Table::default() };
-    let seconds = last.at.since(before.at).as_secs_f64();
-    let shares: Vec<f64> = last.busy.iter().zip(&before.busy).map(|(last, before)| ((last - before) / seconds).clamp(0.0, 1.0)).collect();
+    let shares = last.busy_since(before);
     let on = |core: usize| {
         let databases = report.by_label("redis_keys", "core").zip(report.by_label("redis_keys", "database"));
         databases.filter(move |((of, keys), _)| of.parse() == Ok(core) && *keys > 0.0).map(|(_, database)| database)

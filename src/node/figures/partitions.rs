@@ -1,7 +1,7 @@
 //! The page's table of a cluster's partitions, and their metrics.
 
 use ringkv_base::metrics::{Meaning, Report, gauge};
-use ringkv_control::overview::{Cell, ROWS_SHOWN, Table};
+use ringkv_control::overview::{Cell, Grade, ROWS_SHOWN, Table};
 use ringkv_peers::view::{DatabasesView, PartitionView};
 use std::cmp::Reverse;
 
@@ -40,14 +40,19 @@ pub(super) fn table(view: &DatabasesView) -> Table {
     if all.is_empty() {
         return Table::default();
     }
-    let mut note = format!("{} of {} have a leader and all replicas.", all.iter().filter(|it| it.is_well()).count(), all.len());
+    let mut note = view.summary() + ".";
     if all.len() > ROWS_SHOWN {
         all.sort_by_key(|partition| (partition.trouble.is_none(), partition.is_well(), Reverse(partition.load)));
         note += " Those in trouble come first, then the busiest.";
     }
     let row = |partition: &PartitionView| {
         let [cells @ .., state] = partition.cells();
-        cells.into_iter().map(Cell::plain).chain([Cell::judged(state, partition.is_well())]).collect()
+        let grade = match partition.trouble {
+            Some(_) => Grade::Bad,
+            None if partition.is_well() => Grade::Good,
+            None => Grade::Degraded,
+        };
+        cells.into_iter().map(Cell::plain).chain([Cell::graded(state, grade)]).collect()
     };
     Table { title: "Partitions", note, heads: PartitionView::HEADS, rows: all.into_iter().map(row).collect() }
 }

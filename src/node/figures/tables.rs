@@ -1,22 +1,14 @@
 //! The page's tables of nodes, databases and namespaces.
 
-use super::whole;
+use super::cluster::NodeRow;
+use super::{count, percent, slowest, time, whole};
 use ringkv_base::metrics::Report;
 use ringkv_control::overview::{Cell, Table};
 use ringkv_peers::view::DatabasesView;
 
-/// A node as gossip knows it.
-pub(super) struct NodeRow {
-    pub node: u64,
-    pub is_me: bool,
-    pub address: String,
-    pub state: String,
-    pub is_well: bool,
-}
-
 /// A node that is alone has no such table.
 pub(super) fn nodes(nodes: &[NodeRow], databases: &DatabasesView) -> Table {
-    let row = |NodeRow { node, is_me, address, state, is_well }: &NodeRow| {
+    let row = |NodeRow { node, is_me, address, rack, state, is_up, vitals, .. }: &NodeRow| {
         let replicas: Vec<_> = databases.replicas_on(*node).collect();
         let led = replicas.iter().filter(|(partition, _)| partition.leader == Some(*node)).count();
         let role = match (&replicas[..], replicas.iter().find(|(_, replica)| !replica.is_well)) {
@@ -32,10 +24,15 @@ pub(super) fn nodes(nodes: &[NodeRow], databases: &DatabasesView) -> Table {
             Some(1) => Cell::plain("1 entry"),
             Some(entries) => Cell::plain(format!("{} entries", whole(entries as f64))),
         };
+        let (load, known) = (vitals.load.as_ref(), |text: Option<String>| text.map_or_else(|| Cell::dim("–"), Cell::plain));
         vec![
             Cell::plain(if *is_me { format!("{node} (this one)") } else { node.to_string() }),
+            known((!rack.is_empty()).then(|| rack.clone())),
             Cell::plain(address),
-            Cell::judged(state, *is_well),
+            Cell::judged(state, *is_up && vitals.ailment.is_none()),
+            known(load.map(|load| count(load.requests_per_s))),
+            known(load.and_then(|load| slowest(&load.latencies, load.longest_s)).map(time)),
+            known(load.map(|load| percent(load.busy))),
             role,
             lag,
         ]
@@ -45,7 +42,8 @@ pub(super) fn nodes(nodes: &[NodeRow], databases: &DatabasesView) -> Table {
         Some(leader) => format!("Node {leader} leads the Redis databases. The other nodes pass their clients' commands on to it."),
         None => "This node knows no leader of the Redis databases.".to_owned(),
     };
-    Table { title: "Nodes", note, heads: &["node", "address", "state", "Redis databases", "lag"], rows: nodes.iter().map(row).collect() }
+    let heads = &["node", "rack", "address", "state", "requests/s", "p99", "busy", "Redis databases", "lag"];
+    Table { title: "Nodes", note, heads, rows: nodes.iter().map(row).collect() }
 }
 
 pub(super) fn databases(databases: &DatabasesView) -> Table {

@@ -2,8 +2,8 @@
 //! changes to one that is, since its own word would reach nobody.
 
 use crate::cluster::Cluster;
-use crate::health;
 use crate::moves::is_under_way;
+use crate::status::{self, can_stop, json};
 use ringkv_base::limits::{LINK_CONNECT_MS_MAX, RF_DEFAULT, WORDS_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
@@ -12,14 +12,11 @@ use ringkv_cluster::topology::{Change, NodeSpec, NodeState, Proposal, Refused, T
 use ringkv_cluster::words::{Asked, Candidate, Words};
 use ringkv_cluster::{majorities, takeover, topology_codec, words};
 use ringkv_io::signal::all;
-use ringkv_io::tls::NodeTls;
-use ringkv_io::{Class, SocketAddr, within};
+use ringkv_io::{Class, SocketAddr};
 use ringkv_peers::bridge::name_of;
 use ringkv_peers::links::At;
-use ringkv_peers::view::DatabasesView;
 use ringkv_runtime::mailbox::{Mail, ROOM_EVERY};
 use ringkv_runtime::ticket::Ticket;
-use ringkv_tls::node::date;
 use ringkv_wire::command::{ErrorCode, Reply};
 use ringkv_wire::peer::Refusal;
 use ringkv_wire::peer_moves::MoveMessage;
@@ -71,17 +68,15 @@ impl Cluster {
     }
 
     async fn say_words(self: &Rc<Cluster>, text: &str, deadline: Mono) -> Result<String, String> {
-        let topology = self.topology();
+        let (topology, is_json) = (self.topology(), text.starts_with(words::AS_JSON));
         match words::parse(text)? {
-            Words::Status => Ok(self.status(&topology)),
-            Words::Databases => {
-                let watcher = self.watcher.as_ref().ok_or("this node has no databases")?;
-                within(&self.io, deadline, watcher.hear_all()).await;
-                let others = watcher.others();
-                within(&self.io, deadline, ringkv_io::signal::all(others.iter().map(|other| other.hear_all()).collect())).await;
-                watcher.describe()
+            Words::Status => Ok(status::nodes(self, is_json, deadline).await),
+            Words::Databases => status::databases(self, is_json, deadline).await,
+            Words::Partitions => Ok(status::partitions(self, is_json).await),
+            Words::CanStop(stopping) => {
+                self.try_all(&topology).await;
+                can_stop::judge(self, &stopping, deadline).await?.show(is_json)
             }
-            Words::CanStop(_) => Err("only a client can ask this".to_owned()),
             Words::Topology => {
                 let mut bytes = Vec::new();
                 topology_codec::encode(&topology, &mut bytes);
@@ -116,46 +111,11 @@ impl Cluster {
                 let proposal = Proposal { cluster: topology.cluster(), vnodes: topology.vnodes(), epoch: topology.epoch(), change };
                 let plan = topology.plan(&proposal, RF_DEFAULT).map_err(|refused| refused.to_string())?;
                 self.check_majorities(&topology, &proposal.change)?;
-                Ok(words::plan(&plan).trim_end().to_owned() + &loses + "\n")
+                Ok(if is_json { json::plan(&plan, &loses) } else { words::plan(&plan).trim_end().to_owned() + &loses + "\n" })
             }
             Words::Change(_) if topology.index_of(self.me).is_none() => self.hand_on(text, deadline).await,
             Words::Change(asked) => self.make_change(&topology, asked, deadline).await,
         }
-    }
-
-    /// The partitions now, and the namespaces as of the last health check.
-    pub fn view(&self) -> DatabasesView {
-        let view = self.watcher.as_ref().map(|watcher| watcher.view()).unwrap_or_default();
-        DatabasesView { namespaces: self.node.health().databases().namespaces, ..view }
-    }
-
-    fn status(&self, topology: &Topology) -> String {
-        let status = words::status(topology, RF_DEFAULT, self.me, |node| self.is_alive(node), |node| self.release_of(node));
-        let leadership = self.watcher.iter().filter(|_| topology.is_founded()).map(|watcher| match watcher.leader() {
-            Some(leader) => format!("node {} leads the databases, in term {}", leader.node, leader.term),
-            None => format!("no leader: {}", watcher.trouble()),
-        });
-        let mut notes: Vec<String> = leadership.collect();
-        notes.extend(self.is_restored().then(|| format!("this is restore {} of the cluster", self.key.restores())));
-        notes.extend(self.clock_troubles(self.io.now(), self.io.wall_ms()));
-        notes.extend(self.node.health().minority());
-        let view = self.view();
-        if let all @ 2.. = view.in_use().count() {
-            let well = view.in_use().filter(|partition| partition.is_well()).count();
-            notes.push(format!("{well} of {all} partitions have a leader and all replicas; `ringkv cluster partitions` shows them"));
-            notes.extend(view.outage());
-        }
-        notes.extend(view.namespace_outages());
-        notes.extend(health::moves(self, &view));
-        notes.extend(NodeTls::current().map(|tls| format!("the certificate of node {} ends on {}", self.me, date(tls.credentials.ends_s))));
-        notes.iter().fold(status, |status, trouble| status + trouble + "\n")
-    }
-
-    /// The release that a node has last announced.
-    fn release_of(&self, node: u64) -> Option<String> {
-        let (own, others) = (self.node.announcements().own(), self.node.announcements().others());
-        let announced = if node == self.me { own } else { others.get(&node) };
-        announced.map(|it| it.release.clone()).filter(|release| !release.is_empty())
     }
 
     async fn make_change(self: &Rc<Cluster>, topology: &Topology, asked: Asked, deadline: Mono) -> Result<String, String> {
@@ -215,7 +175,7 @@ impl Cluster {
     }
 
     /// Finds out which nodes answer. Who has just started takes the others for alive, and the dead among them, too.
-    pub async fn try_all(self: &Rc<Cluster>, topology: &Topology) {
+    async fn try_all(self: &Rc<Cluster>, topology: &Topology) {
         let others: Vec<u64> = topology.nodes().iter().map(|node| node.spec.id).filter(|node| *node != self.me).collect();
         for &node in &others {
             // One that is down is known to be.

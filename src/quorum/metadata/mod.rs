@@ -11,3 +11,4 @@ pub(crate) mod reach;
 pub(crate) mod stored_routing;
 pub mod users;
 pub mod visit;
+pub mod vitals;

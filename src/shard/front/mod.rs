@@ -1,6 +1,5 @@
 //! The top layer of a core: connections, and the requests of their clients. It imports all other layers, and none of them imports it.
 
-mod can_stop;
 mod catalog;
 pub(crate) mod census;
 pub(crate) mod clustered;
@@ -22,6 +21,5 @@ pub(crate) mod strict;
 pub(crate) mod welcome;
 
 pub use ringkv_redis as redis;
-mod partitions;
 pub(crate) mod removed;
 mod snapshots;

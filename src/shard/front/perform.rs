@@ -1,6 +1,5 @@
 //! What has to wait: for a disk, a key's lock, the clock's ceiling. One task a request, over its own copy of the frame's body.
 
-use super::can_stop::can_stop;
 use super::catalog::{answer_catalog, change_catalog};
 use super::execute;
 use super::execute::Write;
@@ -168,10 +167,6 @@ impl Task<'_> {
             }
             Command::Catalog { words } => {
                 answer_catalog(self.shard, self.ticket, words, self.deadline).await;
-                Ok(())
-            }
-            Command::Cluster { words: "partitions" } => {
-                self.shard.common.answer(self.ticket, &Reply::Text(&super::partitions::describe(self.shard).await));
                 Ok(())
             }
             Command::Cluster { words } => {
@@ -562,14 +557,15 @@ impl Task<'_> {
 
     /// Answers an operator's words to the cluster.
     async fn answer_words(&self, text: &str) {
-        let said = match (&self.shard.cluster, words::parse(text)) {
-            (None, _) => Err("this node is in no cluster".to_owned()),
-            (Some(cluster), Ok(Words::CanStop(node))) => can_stop(self.shard, cluster, node, self.deadline).await,
-            (Some(cluster), _) => return cluster.answer_words(self.ticket, text, self.deadline).await,
-        };
-        match said {
-            Ok(text) => self.shard.common.answer(self.ticket, &Reply::Text(&text)),
-            Err(why) => self.shard.common.fail(self.ticket, ErrorCode::Failed, &why),
+        let shard = self.shard;
+        match &shard.cluster {
+            Some(cluster) => Box::pin(cluster.answer_words(self.ticket, text, self.deadline)).await,
+            None if words::parse(text) == Ok(Words::Partitions) => {
+                let partitions = shard.redis.databases.changed_maps().iter().flat_map(|(_, map)| map.partitions()).collect();
+                let report = ringkv_quorum::status::partitions_alone(&partitions, text.starts_with(words::AS_JSON));
+                shard.common.answer(self.ticket, &Reply::Text(&report));
+            }
+            None => shard.common.fail(self.ticket, ErrorCode::Failed, "this node is in no cluster"),
         }
     }
 

@@ -4,6 +4,7 @@ use super::routes::is_for_routing;
 use super::shard::Shard;
 use super::stamp::keys_to_stamp;
 use ringkv_acl::selector::AclRequest;
+use ringkv_cluster::words::AS_JSON;
 use ringkv_redis::rights::row_for_rules;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
@@ -35,8 +36,8 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
         Command::Call(call) => &call.words,
         Command::NamespaceCall { words } => words,
         Command::Snapshot { .. } => &[b"save"],
-        Command::Info | Command::Cluster { words: "status" | "databases" | "partitions" } => &[b"info"],
-        Command::Cluster { words } if words.split_ascii_whitespace().next() == Some("can-stop") => &[b"info"],
+        Command::Info => &[b"info"],
+        Command::Cluster { words } if is_for_monitors(words) => &[b"info"],
         // Only an administrator may remove a finished snapshot.
         Command::Catalog { words }
             if words[0] == b"snapshots" && words.get(2).is_none_or(|name| name.starts_with(PARTIAL_SNAPSHOT.as_bytes())) =>
@@ -53,6 +54,11 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
         | Command::NamespaceChange(_) => &[b"config", b"set"],
     };
     Some(words.iter().copied().collect())
+}
+
+fn is_for_monitors(words: &str) -> bool {
+    let verb = words.strip_prefix(AS_JSON).unwrap_or(words).split_ascii_whitespace().next();
+    matches!(verb, Some("status" | "databases" | "partitions" | "can-stop"))
 }
 
 /// # Errors

@@ -7,6 +7,7 @@
 use super::{Failure, connect_with, say};
 use ringkv_client::{Answer, Client, ClientConfig, ClientError, Data};
 use ringkv_config::command::{SnapshotFlags, Target};
+use ringkv_config::exit;
 use ringkv_io::host;
 use ringkv_runtime::node::{PARTIAL_SNAPSHOT, SNAPSHOT_NAMES, is_snapshot_name};
 use ringkv_wire::command::{Command, ErrorCode};
@@ -77,6 +78,15 @@ impl Nodes {
         self.each(|node| manage(node, &[]))
     }
 
+    /// Removes all but the last `keep` snapshots of a name, and adds a line to `text` for each.
+    fn prune(&mut self, name: &str, keep: u16, text: &mut String) -> Result<(), Failure> {
+        for old in outdated(&self.names()?, name, keep.into()) {
+            self.remove(&old)?;
+            *text += &format!("removed:{old}\n");
+        }
+        Ok(())
+    }
+
     /// Steps 1 and 2.
     fn take(&mut self, target: &Target, credential: &[u8], partial: &str) -> Result<(), Failure> {
         self.each(|node| node.snapshot(partial).map_err(say))?;
@@ -107,7 +117,14 @@ fn is_abandoned(name: &str, now_ms: u64) -> bool {
     began().is_some_and(|began_ms| now_ms.saturating_sub(began_ms) > PARTIAL_MS_MAX)
 }
 
-pub(super) fn run(target: &Target, credential: &[u8], name: &str, flags: SnapshotFlags, warn: &dyn Fn(&str)) -> Result<String, Failure> {
+pub(super) fn run(
+    target: &Target,
+    credential: &[u8],
+    name: &str,
+    flags: SnapshotFlags,
+    warn: &dyn Fn(&str),
+    code: &mut i32,
+) -> Result<String, Failure> {
     if flags == SnapshotFlags::default() {
         return connect(target, credential)?.snapshot(name).map_err(say);
     }
@@ -138,11 +155,11 @@ pub(super) fn run(target: &Target, credential: &[u8], name: &str, flags: Snapsho
     let folders = folders.map_err(|why| format!("the snapshot is incomplete, so remove it with --remove: {why}"))?;
     let mut text = format!("snapshot:{full}\n");
     text.extend(nodes.0.iter().zip(folders).map(|((id, _), folder)| format!("node {id}:{}\n", folder.concat())));
-    if let Some(keep) = flags.keep {
-        for old in outdated(&nodes.names()?, name, keep.into()) {
-            nodes.remove(&old).map_err(|why| format!("{full} was taken, but {old} stays: {why}"))?;
-            text += &format!("removed:{old}\n");
-        }
+    if let Some(keep) = flags.keep
+        && let Err(why) = nodes.prune(name, keep, &mut text)
+    {
+        warn(&format!("{full} was taken, but older snapshots stay: {why}"));
+        *code = exit::OLD_SNAPSHOTS_STAY;
     }
     Ok(text)
 }
