@@ -162,7 +162,8 @@ impl Router {
         if is_stale || was_forwarded {
             self.topology.refresh.wanted_from = Some(seat.node);
         }
-        for failed in operation.failed_nodes.iter().filter(|failed| **failed != seat.node) {
+        // A stamp that was only overtaken is judged by the timers, as a read is. Under load that happens to every node.
+        for failed in operation.failed_nodes.iter().filter(|failed| **failed != seat.node && operation.error.is_some()) {
             if let Some(node) = self.topology.nodes.get_mut(failed) {
                 node.health.note_slow(self.now);
             }
@@ -202,7 +203,7 @@ impl Router {
         let has_one_seat = matches!(operation.target, Target::Leader(_) | Target::Only(_));
         let is_new_failure = !(operation.failed_nodes.contains(&node) || is_overload && has_one_seat);
         operation.failed_nodes.extend(is_new_failure.then_some(node));
-        operation.error = Some(error.clone());
+        operation.error = Some(Box::new(error.clone()));
         if matches!(operation.target, Target::Leader(_)) {
             self.topology.refresh.wanted_from.get_or_insert(self.topology.home);
         }
@@ -252,7 +253,7 @@ impl Router {
     /// Ends an operation that gets no further try.
     pub(super) fn give_up(&mut self, ticket: Ticket) {
         let operation = &self.operations[&ticket];
-        let error = operation.error.clone().unwrap_or_else(|| match (operation.wait, &self.seeds.error) {
+        let error = operation.error.as_deref().cloned().unwrap_or_else(|| match (operation.wait, &self.seeds.error) {
             (Wait::Room(_), _) if !operation.has_deadline => ClientError::Full,
             (wait, _) if wait != Wait::Connection && self.is_connected() => ClientError::TimedOut,
             (_, Some(ClientError::Disconnected(why))) => gone(format!("no connection in time: {why}")),

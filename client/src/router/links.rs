@@ -374,7 +374,7 @@ impl Router {
             let has_left = flight.end <= link.outbox.sent();
             if !has_left && self.operations[&ticket].error.is_none() {
                 // The connection had ended while it was idle. The first such try is free.
-                self.operation(ticket).error = Some(error.clone());
+                self.operation(ticket).error = Some(Box::new(error.clone()));
                 self.reschedule(ticket, Wait::Turn);
             } else {
                 self.unanswered(ticket, link.seat.node, has_left, error.clone());

@@ -77,8 +77,6 @@ pub(super) enum Wait {
 }
 
 pub(super) struct Operation {
-    /// It orders tickets, and tells this operation from earlier ones at its index.
-    pub serial: u64,
     pub owner: Owner,
     pub target: Target,
     /// The seat of the target to which its first try went.
@@ -96,7 +94,7 @@ pub(super) struct Operation {
     pub retries: u32,
     /// It gets no further try, and only waits for the open ones.
     pub is_spent: bool,
-    pub error: Option<ClientError>,
+    pub error: Option<Box<ClientError>>,
     /// A try that has ended may have written.
     pub is_in_doubt: bool,
     /// The node that got the first try. `None`: none was sent.
@@ -391,8 +389,7 @@ impl Router {
         let (serial, frame) = (self.next_serial(), self.frame_of(&request));
         let stamp = if guard == Guard::Version(None) && kind.is_some() { self.stamp_for(&request) } else { None };
         self.bytes += frame.len();
-        self.operations.insert(|| Operation {
-            serial,
+        self.operations.insert(serial, || Operation {
             owner,
             target,
             direct: None,

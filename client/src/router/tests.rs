@@ -289,3 +289,27 @@ fn under_random_faults_each_operation_ends_once_and_no_write_gets_two_guards() {
         get_many(&mut cluster, 50);
     }
 }
+
+#[test]
+fn a_node_is_not_avoided_because_its_stamp_came_second() {
+    let mut cluster = warm(true);
+    cluster.slow_one_in = 1;
+    assert!(cluster.ask(put()).0.is_ok());
+    assert_eq!(cluster.router.counters().hedges, 1);
+    assert!(cluster.router.topology.nodes.values().all(|node| !node.is_suspect(cluster.now)));
+}
+
+#[test]
+fn the_tickets_of_a_past_burst_cancel_no_later_operation() {
+    let mut cluster = warm(true);
+    let (router, now) = (&mut cluster.router, cluster.now);
+    let mut burst: Vec<_> = (0..5000).map(|tag| router.submit(now, tag, &cluster.options, GET)).collect();
+    burst.remove(7);
+    router.cancel(now, burst.clone());
+    router.operations.trim();
+    router.submit(now, 5000, &cluster.options, GET);
+    router.cancel(now, burst);
+    assert_eq!(router.operations.iter_mut().map(|(ticket, _)| ticket.1).collect::<Vec<_>>(), [0, 7]);
+    let (tag, node, outcome) = cluster.until(|router| router.poll_finished_with_node());
+    assert_eq!((tag, node, outcome), (7, Some(owner() as u64 + 1), Ok(Answer::Absent)));
+}

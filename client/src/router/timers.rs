@@ -67,6 +67,7 @@ impl Router {
     }
 
     fn check_waits(&mut self) {
+        self.operations.trim();
         let mut due = Vec::new();
         for (ticket, operation) in self.operations.iter_mut() {
             if operation.give_up_at <= self.now && operation.first_node.is_none() && !operation.has_deadline {

@@ -16,6 +16,7 @@ use ringkv_wire::commands::Commands;
 use ringkv_wire::routes::{NamespaceKind, Partition, Routes};
 
 const SEATS_MAX: usize = 8;
+const HEAD_LEN: usize = 4;
 /// The slots of Redis Cluster. A token begins with its key's slot.
 const SLOTS: u32 = 16_384;
 
@@ -76,8 +77,8 @@ pub(super) struct Refresh {
 pub(super) struct Topology {
     pub server: Option<ServerInfo>,
     pub routes: Option<Routes>,
-    /// The first node of each vnode in `routes`. Every request looks here, and the lists there are scattered over the heap.
-    first_replicas: Vec<u16>,
+    /// The head of each preference list in `routes`, padded with `u16::MAX`. Each list there would cost a request two cache misses.
+    heads: Vec<[u16; HEAD_LEN]>,
     pub commands: Option<Commands>,
     pub refresh: Refresh,
     pub nodes: Map<u64, Node>,
@@ -89,6 +90,7 @@ pub(super) struct Topology {
     pub offers_routes: bool,
     pub follows_ring: bool,
     is_single: bool,
+    has_one_seat: bool,
     rack: Option<String>,
     /// Namespaces whose own read level is `one`.
     read_at_one: Set<NamespaceId>,
@@ -137,6 +139,7 @@ impl Topology {
         if self.routes.as_ref().is_none_or(|routes| routes.epoch < told.epoch) {
             self.refresh.wanted_from = Some(self.home);
         }
+        self.has_one_seat = !self.is_cluster && (self.is_single || told.cores == 1);
         self.server = Some(told);
         self.drop_former_nodes();
     }
@@ -164,7 +167,7 @@ impl Topology {
                 (node.is_near, node.is_reported_dead) = (self.rack.as_ref() == Some(&told.rack), !told.is_alive);
             }
         }
-        self.first_replicas = routes.vnodes.iter().map(|replicas| replicas.first().copied().unwrap_or(u16::MAX)).collect();
+        self.heads = routes.vnodes.iter().map(|list| std::array::from_fn(|at| list.get(at).copied().unwrap_or(u16::MAX))).collect();
         (self.routes, self.refresh.digest) = (Some(routes), digest);
         self.drop_former_nodes();
     }
@@ -220,9 +223,12 @@ impl Topology {
     }
 
     /// `suits_replica`: a follower answers the command at level `one`.
+    #[inline]
     pub(super) fn in_namespace(&self, namespace: NamespaceId, key: Option<&[u8]>, read: Option<Level>, suits_replica: bool) -> Target {
         match (self.routes.as_ref().and_then(|routes| routes.partition_in_namespace(namespace, key)), key) {
             (Some(partition), _) => Topology::partition_target(partition, key, suits_replica && self.reads_one(namespace, read)),
+            // One connection takes all keys, so none is hashed.
+            (None, Some(_)) if self.has_one_seat => self.vnode_target(namespace, 0, read),
             (None, Some(key)) => self.vnode_target(namespace, vnode_of(token_of(key), self.vnodes()), read),
             (None, None) => Target::Any(self.home),
         }
@@ -240,11 +246,13 @@ impl Topology {
         Target::Vnode { namespace: 0, vnode: database % self.vnodes(), is_near: false, is_one: true }
     }
 
+    #[inline]
     fn seat(&self, node: u64, number: u32) -> Option<Seat> {
         let node = if self.is_cluster { node } else { self.home };
         Some(Seat { node, core: core_of(number, self.nodes.get(&node)?.links.len() as u16) })
     }
 
+    #[inline]
     fn routed_seat(&self, index: u16, number: u32) -> Option<Seat> {
         self.seat(self.routes.as_ref()?.nodes.get(usize::from(index))?.id, number)
     }
@@ -255,10 +263,11 @@ impl Topology {
     }
 
     /// The first of `seats`, if it is found without the others.
+    #[inline]
     pub(super) fn first_seat(&self, target: Target) -> Option<Seat> {
         match (target, &self.routes) {
             (Target::Vnode { vnode, .. }, _) if !self.is_cluster => self.seat(self.home, vnode),
-            (Target::Vnode { vnode, is_near: false, .. }, Some(_)) => self.routed_seat(*self.first_replicas.get(vnode as usize)?, vnode),
+            (Target::Vnode { vnode, is_near: false, .. }, Some(_)) => self.routed_seat(self.heads.get(vnode as usize)?[0], vnode),
             (Target::Vnode { vnode, .. }, None) => self.seat(self.first_owner(vnode).unwrap_or(self.home), vnode),
             (Target::Leader(id), Some(routes)) => {
                 routes.partition(id)?.leader.and_then(|seat| self.routed_seat(seat.node, seat.core.into()))
@@ -270,10 +279,13 @@ impl Topology {
     /// The other seats that serve a read as well as the first.
     pub(super) fn equal_seats(&self, target: Target) -> impl Iterator<Item = Seat> {
         let (replicas, vnode) = match (target, &self.routes) {
-            (Target::Vnode { namespace, vnode, is_one: false, .. }, Some(routes)) => (routes.replicas(namespace, vnode), vnode),
-            _ => (&[][..], 0),
+            (Target::Vnode { namespace, vnode, is_one: false, .. }, Some(routes)) => {
+                (routes.namespace(namespace).map_or(0, |namespace| namespace.replicas.into()), vnode)
+            }
+            _ => (0, 0),
         };
-        replicas.iter().skip(1).filter_map(move |index| self.routed_seat(*index, vnode))
+        let head = self.heads.get(vnode as usize).map_or(&[][..], |head| &head[..HEAD_LEN.min(replicas)]);
+        head.iter().skip(1).filter_map(move |index| self.routed_seat(*index, vnode))
     }
 
     pub(super) fn seats(&self, target: Target) -> Seats {
