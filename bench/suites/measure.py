@@ -83,7 +83,8 @@ def start_load(server: Target, *flags: str) -> Load:
 
 
 def load(server: Target, *flags: str, seconds_max: int = 600) -> Report:
-    return start_load(server, *flags).report(seconds_max)
+    """A server that refuses most of an overload is a result, too."""
+    return start_load(server, *flags).report(seconds_max, codes=(0, 5))
 
 
 def requests(report: Report) -> int:

@@ -13,6 +13,8 @@ const LATENESS_US_NOTED: f64 = 100.0;
 const BOUND_SHARE_NOTED: f64 = 0.1;
 /// A thread that is busier than this has no room left.
 const SATURATION_MAX: f64 = 0.9;
+/// One that is also late takes turns with the server, and both wait for each other.
+const LATE_SATURATION_MAX: f64 = 0.5;
 /// A server that lets so many requests queue up is the limit itself.
 const INFLIGHT_AMPLE: u64 = 1024;
 
@@ -43,9 +45,10 @@ impl Generator {
         let late_us = self.lateness_p99_us;
         let (noted_us, max_us) = bound_us.map_or((0.0, LATENESS_US_MAX), |bound| (bound * BOUND_SHARE_NOTED, BOUNDED_LATENESS_US_MAX));
         let is_behind = self.fell_behind || self.held_back > 0.5;
+        let saturation_max = if self.is_open_loop && late_us > LATENESS_US_MAX { LATE_SATURATION_MAX } else { SATURATION_MAX };
         if self.is_open_loop && late_us > noted_us.max(LATENESS_US_NOTED).max(self.p99_us / 2.0).min(max_us) {
             Some(format!("was late: {late_us:.0} µs at p99; give it more --cores or a lower --rate"))
-        } else if self.saturation > SATURATION_MAX && (is_behind || !self.is_open_loop) {
+        } else if self.saturation > saturation_max && (is_behind || !self.is_open_loop) {
             Some(format!("was busy {:.0} % of the time; give it more --cores", self.saturation * 100.0))
         } else if self.is_open_loop && is_behind && self.held_back > 0.01 && self.inflight_max < INFLIGHT_AMPLE {
             Some(format!("held {:.0} % of the requests back; raise --conns or --pipeline", self.held_back * 100.0))

@@ -167,4 +167,11 @@ mod tests {
         assert_eq!(Packed::decode(&Packed([0xFF, 0xFF, 0x7F, 2].into()).encode()), None, "a bucket beyond the last");
         assert_eq!(Packed::decode(&Packed::default().encode()), Some(Packed::default()));
     }
+
+    #[test]
+    fn the_encoding_is_that_of_hdrhistogram_for_python() {
+        let mut latencies = Latencies::default();
+        [1, 2047, 2048, 1_000_000, 1_000_000, 5_000_000_000].into_iter().for_each(|ns| latencies.record(ns));
+        assert!(Packed::decode("HISTFAAAAC54nJNpmSzMwMDAxwABzFCaEYi7N50sYLD/ABVg+inPxLS/j5Gl+wgjEwC59AjB").unwrap().unpack() == latencies);
+    }
 }

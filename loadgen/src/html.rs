@@ -16,7 +16,7 @@ const STYLE: &str = "\
 --bad:#ff8a80;--s0:#6ea8ff;--s1:#ff9f4a;--s2:#4fd1a1;--s3:#7d848f;--s4:#c79bf2;--good:#4fd1a1;--doubt:#f0c05a}}
 body{margin:0 auto;padding:24px 16px 48px;max-width:900px;background:var(--page);color:var(--ink);font:15px/1.5 system-ui,sans-serif}
 h1{font-size:22px;margin:0}h2{font-size:17px;margin:32px 0 8px}p.sub{color:var(--soft);margin:2px 0 20px}
-.tiles{display:flex;flex-wrap:wrap;gap:10px}.tile{background:var(--card);border-radius:8px;padding:10px 14px;flex:1 1 120px}
+.tiles{display:flex;flex-wrap:wrap;gap:10px}.tile{background:var(--card);border-radius:8px;padding:10px 14px;flex:1 1 100px}
 .tile b{display:block;font-size:20px;font-weight:600}.tile span{color:var(--soft);font-size:13px}
 .warn{border-left:4px solid var(--bad);background:var(--card);padding:8px 12px;margin:14px 0}.bad{color:var(--bad)}
 figure{margin:0;overflow-x:auto}figcaption{font-size:13px;margin:4px 0}.key{margin-right:18px}

@@ -59,21 +59,15 @@ impl IntervalLog {
         sum(self.entries.range((second, 0)..(second, KINDS.len())).map(|(_, packed)| packed))
     }
 
-    /// Each interval has a line without a tag for all requests, which tools read by default, and a tagged line for each kind.
+    /// Each interval has a line for each kind, which is its tag.
     pub fn text(&self, started_unix_ms: u64) -> String {
         let start = started_unix_ms as f64 / 1e3;
         let mut out = String::from("#[Histogram log format version 1.3]\n#[Values are nanoseconds, and Interval_Max is milliseconds]\n");
         let _ = writeln!(out, "#[StartTime: {start:.3} (seconds since epoch)]\n#[BaseTime: {start:.3} (seconds since epoch)]");
         out.push_str("\"StartTimestamp\",\"Interval_Length\",\"Interval_Max\",\"Interval_Compressed_Histogram\"\n");
-        let line = |second: u64, packed: &Packed| {
-            format!("{second}.000,{}.000,{:.3},{}", self.interval_s(), packed.unpack().max_us() / 1e3, packed.encode())
-        };
-        let mut last = None;
         for (&(second, kind), packed) in &self.entries {
-            if last.replace(second) != Some(second) {
-                let _ = writeln!(out, "{}", line(second, &self.interval(second).pack()));
-            }
-            let _ = writeln!(out, "Tag={},{}", KINDS[kind], line(second, packed));
+            let (length_s, max_ms) = (self.interval_s(), packed.unpack().max_us() / 1e3);
+            let _ = writeln!(out, "Tag={},{second}.000,{length_s}.000,{max_ms:.3},{}", KINDS[kind], packed.encode());
         }
         out
     }

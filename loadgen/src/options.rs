@@ -179,7 +179,7 @@ pub struct Options {
     /// Deadline of a request to ringkv or a Redis Cluster, with all its tries
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration_ms)]
     pub deadline: u64,
-    /// Seed of keys, arrivals and kinds
+    /// Seed of keys, arrivals and kinds; --start-at is mixed in
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
     /// Seed that chooses the hot keys, so that runs with different --seed share them [default: --seed]

@@ -16,6 +16,8 @@ const CLIENT_BITS: u32 = 16;
 const DIALER: usize = usize::MAX;
 /// The least time between two looks at the timers of all clients.
 const SWEEP_GAP: Duration = Duration::from_millis(1);
+/// A connection that owes an answer for this long has fallen silent.
+const SILENCE: Duration = Duration::from_secs(1);
 const NEVER: Mono = Mono(u64::MAX);
 
 /// Takes the end of each request: its client, its id, its node, and the time.
@@ -27,6 +29,14 @@ struct Socket {
     /// The kernel did not take all output, so the poll watches for room.
     is_blocked: bool,
     has_answered: bool,
+    /// When it was first written to since bytes last came.
+    asked_at: Mono,
+}
+
+impl Socket {
+    fn is_silent(&self, now: Mono) -> bool {
+        now >= self.asked_at.plus(SILENCE)
+    }
 }
 
 struct Member<C> {
@@ -43,7 +53,7 @@ pub struct Connections {
     /// Those that have ended and were not made again.
     pub missing: usize,
     reconnects: u64,
-    /// Connections that have ended, and dials that have failed.
+    /// Connections that have ended or fallen silent, and dials that have failed.
     disconnects: u64,
     /// Why one has broken. The worker takes it.
     pub broken: Option<String>,
@@ -165,7 +175,7 @@ impl<C: Client> Pool<C> {
         self.members[at].is_listed = false;
         while let Some(action) = self.client(at).poll_action() {
             match action {
-                Action::Send(link) => self.send(token_of(at, link)),
+                Action::Send(link) => self.send(token_of(at, link), now_ns),
                 Action::Close(link) => _ = self.close(token_of(at, link)),
                 Action::Dial(link, address) => {
                     self.sockets.insert(token_of(at, link), None);
@@ -192,7 +202,7 @@ impl<C: Client> Pool<C> {
                 self.read(token, sink);
             }
             if writable {
-                self.send(token);
+                self.send(token, self.now_ns());
             }
             self.list(split(token).0);
         }
@@ -206,7 +216,8 @@ impl<C: Client> Pool<C> {
 
     pub fn count(&self, tally: &mut Tally) {
         tally.reconnects += self.connections.reconnects;
-        tally.disconnects += self.connections.disconnects;
+        let now = self.clock(self.now_ns());
+        tally.disconnects += self.connections.disconnects + self.sockets.values().flatten().filter(|it| it.is_silent(now)).count() as u64;
         self.members.iter().for_each(|member| member.client.count(tally));
     }
 
@@ -240,7 +251,7 @@ impl<C: Client> Pool<C> {
         let (at, link) = split(token);
         match result.and_then(|greeted| self.poll.add(greeted.stream.as_raw_fd(), token).map(|()| greeted)) {
             Ok(Greeted { stream, server }) => {
-                *entry = Some(Socket { stream, is_blocked: false, has_answered: server.is_some() });
+                *entry = Some(Socket { stream, is_blocked: false, has_answered: server.is_some(), asked_at: NEVER });
                 if let Some(server) = server {
                     self.connections.note_opened();
                     if !self.client(at).has_room() {
@@ -249,16 +260,20 @@ impl<C: Client> Pool<C> {
                     let now = self.clock(self.now_ns());
                     self.client(at).greeted(now, link, server);
                 }
-                self.send(token);
+                self.send(token, self.now_ns());
             }
             Err(error) => self.lose(token, &error.to_string()),
         }
         self.list(at);
     }
 
-    fn send(&mut self, token: usize) {
+    fn send(&mut self, token: usize, now_ns: u64) {
+        let now = self.clock(now_ns);
         let Some(Some(socket)) = self.sockets.get_mut(&token) else { return };
         let (at, link) = split(token);
+        if !self.members[at].client.output(link).is_empty() {
+            socket.asked_at = socket.asked_at.min(now);
+        }
         let is_blocked = match write_all(&mut socket.stream, &mut self.members[at].client, link) {
             Ok(()) => false,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => true,
@@ -285,8 +300,10 @@ impl<C: Client> Pool<C> {
             if !std::mem::replace(&mut socket.has_answered, true) {
                 self.connections.note_opened();
             }
-            let now_ns = self.now_ns();
-            let now = self.clock(now_ns);
+            let now_ns = self.start.elapsed().as_nanos() as u64;
+            let now = Mono(self.offset_ns + now_ns);
+            self.connections.disconnects += u64::from(socket.is_silent(now));
+            socket.asked_at = NEVER;
             if let Err(why) =
                 self.members[at].client.receive(now, link, &self.chunk[..len], |id, node, ending| sink(at, id, node, ending, now_ns))
             {
@@ -301,10 +318,12 @@ impl<C: Client> Pool<C> {
     /// Returns whether the server had answered on it.
     fn close(&mut self, token: usize) -> bool {
         self.dialer.cancel(token);
-        let was_open = self.sockets.remove(&token).flatten().is_some_and(|socket| socket.has_answered);
+        let socket = self.sockets.remove(&token).flatten();
+        let was_silent = socket.as_ref().is_some_and(|socket| socket.is_silent(self.clock(self.now_ns())));
+        let was_open = socket.is_some_and(|socket| socket.has_answered);
         self.connections.open -= usize::from(was_open);
         self.connections.missing += usize::from(was_open);
-        self.connections.disconnects += u64::from(was_open);
+        self.connections.disconnects += u64::from(was_open || was_silent);
         was_open
     }
 

@@ -65,7 +65,7 @@ pub struct Tally {
     /// What was wrong or lost, in words, and how often.
     pub findings: BTreeMap<String, u64>,
     pub reconnects: u64,
-    /// Connections that have ended, and dials that have failed.
+    /// Connections that have ended or fallen silent, and dials that have failed.
     pub disconnects: u64,
     /// Requests that waited for room among those in flight.
     pub held_back: u64,

@@ -414,7 +414,9 @@ fn window_of(options: &Options, phase: Phase) -> Window {
 fn source_of(setup: &Setup, phase: Phase, thread: usize, conns: usize, threads: usize) -> Source {
     let options = &setup.options;
     let (share, items) = (options.share, options.items());
-    let mut random = Prng::new(options.seed ^ ((share.number - 1) << 16 | (thread as u64 + 1)).wrapping_mul(0x9E37_79B9_7F4A_7C15));
+    // A later run must not read just the keys that an earlier one has brought into the caches.
+    let seed = options.seed ^ options.start_at.map_or(0, |at| at.as_millis() as u64);
+    let mut random = Prng::new(seed ^ ((share.number - 1) << 16 | (thread as u64 + 1)).wrapping_mul(0x9E37_79B9_7F4A_7C15));
     let work = match phase {
         Phase::Fill => {
             let permutation = Permutation::new(share.part(items), options.seed ^ 0xF111);

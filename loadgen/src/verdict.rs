@@ -81,7 +81,7 @@ impl Verdict {
         }
         checks.extend(service(report));
         if let Some(outage) = &report.outage {
-            let no_outage = (outage.tally.disconnects == 0).then(|| "no generator lost a connection in the outage run".to_owned());
+            let no_outage = (outage.tally.disconnects == 0).then(|| "no connection broke or fell silent in the outage run".to_owned());
             let named = service(outage).map(|check| Check { name: format!("{} with a node lost", check.name), ..check });
             checks.extend(named.map(|check| check.doubt_pass(no_outage.clone())));
         }
@@ -216,7 +216,7 @@ pub fn bounded_by(report: &Report) -> String {
 }
 
 fn outlier(report: &Report, name: &str, figure: impl Fn(&OpTally) -> f64) -> Option<String> {
-    let answering = report.tally.nodes.iter().filter(|(_, node)| node.latencies.count() > 0);
+    let answering = report.tally.nodes.iter().filter(|(_, node)| node.latencies.count() >= P99_REQUESTS_MIN);
     let mut nodes: Vec<(f64, &String)> = answering.map(|(address, node)| (figure(node), address)).collect();
     nodes.sort_by(|a, b| a.0.total_cmp(&b.0));
     let (highest, address) = nodes.last()?;
@@ -291,7 +291,7 @@ mod tests {
         assert!(bounded_by(&report(200)).starts_with("errors: 200 "));
         let mut report = report(0);
         for (address, ns) in [("a:1", 100), ("b:1", 900), ("c:1", 100)] {
-            report.tally.nodes.entry(address.into()).or_default().latencies.record(ns);
+            report.tally.nodes.entry(address.into()).or_default().latencies.record_many(ns, 100);
         }
         assert_eq!(bounded_by(&report), "the offered rate: the server kept up; b:1 has 9.0 times the median node's p99");
         report.tally.answered /= 2;

@@ -46,7 +46,7 @@ def memcached_server(*flags: object, cpu: int | None = None) -> Peer:
 
 
 class Load(Process):
-    """The load generator. Its exit code is 1 for lost or wrong values, 3 if the server went away, and 4 if it never connected."""
+    """The load generator. docs/reference/loadgen.md lists its exit codes."""
 
     def __init__(self, target: str, *flags: object, cpu: int | None = None) -> None:
         self.json = new_path("load").with_suffix(".json")

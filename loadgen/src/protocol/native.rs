@@ -6,12 +6,14 @@ use crate::data_type::{DataType, Scalar};
 use crate::ledger::WriteEnd;
 use crate::nodes::{NO_NODE, Nodes, address_of};
 use crate::plan::OpKind;
+use crate::progress::tell;
 use crate::report::Tally;
 use ringkv::base::map::Map;
 use ringkv::base::record::{NAMESPACE_DEFAULT, core_of, token_of, vnode_of};
 use ringkv::client::router::{self, Action, LinkId, Mono, Router};
 use ringkv::client::{self, Call, ClientConfig, ClientError, Command, Condition, Data, Delete, ErrorCode, Put, Routing, WriteOptions};
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Once;
 use std::time::Duration;
 
 pub struct Native {
@@ -204,7 +206,11 @@ impl Client for Native {
 fn failure(error: ClientError) -> Ending<'static> {
     let refused = |code| Ending::Answered(Ok(Answer::Refused(refusal(code))));
     match error {
-        ClientError::Failed { code, .. } => refused(code),
+        ClientError::Failed { code, message } => {
+            static TOLD: Once = Once::new();
+            TOLD.call_once(|| tell(&format!("first refusal: {message}")));
+            refused(code)
+        }
         ClientError::Unavailable { .. } => refused(ErrorCode::Unavailable),
         ClientError::Unknown { .. } => Ending::Unanswered(error_name(ErrorCode::Unknown), WriteEnd::Unknown),
         ClientError::TimedOut | ClientError::Full => Ending::Unanswered(TIMED_OUT, WriteEnd::Failed),

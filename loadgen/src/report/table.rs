@@ -115,7 +115,7 @@ impl Report {
         }
         for (name, count) in tally.counts() {
             if count > 0 {
-                let _ = writeln!(out, "{name:<10}{count}");
+                let _ = writeln!(out, "{name:<9} {count}");
             }
         }
         self.table_nodes(out);
