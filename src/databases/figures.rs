@@ -1,7 +1,7 @@
 //! What a replica adds to its node's metrics, and what a leader tells the other nodes for theirs.
 
 use super::replica::Replica;
-use ringkv_base::metrics::{Meaning, Report, gauge};
+use ringkv_base::metrics::{Meaning, Report, counter, gauge};
 use ringkv_base::time::Mono;
 use ringkv_keyspace::figures::Count;
 use ringkv_peers::routing::RoutingTable;
@@ -24,6 +24,7 @@ static INDEX: Meaning = gauge("databases_log_index", "The last entry in this nod
 static LAG: Meaning = gauge("databases_replica_lag_entries", "At the leader: entries of the log that a replica does not have on disk.");
 static TABLES: Meaning = gauge("databases_table_bytes", "Bytes of the tables of this node's replica of the databases.");
 static BACKLOG: Meaning = gauge("databases_backlog_bytes", "Entries that this node keeps on disk for replicas that are away.");
+static LOGGED: Meaning = counter("databases_logged_bytes_total", "Bytes of the log entries that this node's replicas have applied.");
 static MEMORY: Meaning = gauge("databases_memory_bytes", "Memory that this node's replica of the databases uses.");
 
 /// `shard` is set if this node leads.
@@ -44,6 +45,7 @@ pub(crate) fn publish(replica: &Replica, shard: Option<&Shard>) {
     figures.append(of_engine);
     figures.count(&MEMORY_HITS, &[], stats.peeks - stats.peek_misses);
     figures.count(&MEMORY_MISSES, &[], stats.peek_misses);
+    figures.count(&LOGGED, &[], replica.applied_bytes());
     figures.count(&BACKLOG, &[], replica.backlog.file_bytes());
     for (node, entries) in replica.lags() {
         figures.count(&LAG, &[("replica", &node.to_string())], entries);

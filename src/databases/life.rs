@@ -107,6 +107,7 @@ async fn run(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Ended, Star
     let noting = io.spawn(Class::Replication, replica.clone().keep_noting_start());
     drop(io.spawn(Class::Control, replica.clone().keep_time()));
     drop(io.spawn(Class::Control, replica.clone().keep_announcing_commits()));
+    drop(io.spawn(Class::Foreground, replica.clone().keep_loading_bases()));
     drop(io.spawn(Class::Foreground, life.clone().keep_sharing()));
     drop(io.spawn(Class::Foreground, replica.clone().keep_writing_backlog()));
     drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));

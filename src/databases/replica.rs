@@ -92,6 +92,7 @@ pub(crate) struct Replica {
     engine: OnceCell<Engine>,
     state: RefCell<State>,
     applied: Applied,
+    proposals: journal::Proposals,
     pub backlog: backlog::Backlog,
     timers: Timers,
     early: Early,
@@ -152,6 +153,7 @@ impl Replica {
             engine: OnceCell::new(),
             state: RefCell::new(State { group, out, interval, leases, lease_acks, promises, places, pending, heard, deferral, deferred }),
             applied: Applied::new(&begun),
+            proposals: journal::Proposals::default(),
             backlog: backlog::Backlog::default(),
             timers: Timers::default(),
             early: Early::default(),
@@ -179,7 +181,7 @@ impl Replica {
         }));
         let engine = replica.engine().clone();
         replica.log.on_full(Box::new(move || engine.note_disk_full()));
-        while replica.apply() {
+        while replica.apply() || replica.load_bases().await? {
             io.yield_now().await;
         }
         Ok(replica)

@@ -41,6 +41,8 @@ static CELL_CACHE_MISSES: Meaning = counter("cell_cache_misses_total", "Lookups 
 static WAL_GROUPS: Meaning = counter("wal_groups_total", "Groups written to the log, one durable write each.");
 static WAL_HELD: Meaning = counter("wal_held_groups_total", "Groups that waited for more records, because the disk stalls.");
 static WAL_RECORDS: Meaning = counter("wal_records_total", "Records written to the log.");
+static DELTAS: Meaning = counter("deltas_logged_total", "Changed values of which only the difference was logged.");
+static DELTA_READS: Meaning = counter("delta_reads_total", "Values that followers read from disk to apply such a difference.");
 static WAL_BYTES: Meaning = counter("wal_written_bytes_total", "Bytes of groups written to the log.");
 static WAL_PREPARED_BYTES: Meaning = counter("wal_prepared_bytes_total", "Zeros written to prepare the log's segments.");
 static WAL_SEGMENTS: Meaning = gauge("wal_segments", "Segments of the log.");
@@ -89,6 +91,8 @@ impl Engine {
             (&WAL_GROUPS, wal.groups),
             (&WAL_HELD, wal.held_groups),
             (&WAL_RECORDS, wal.records),
+            (&DELTAS, self.deltas_logged()),
+            (&DELTA_READS, self.core.deltas.bases_read.get()),
             (&WAL_BYTES, wal.written_bytes),
             (&WAL_PREPARED_BYTES, wal.prepared_bytes),
             (&WAL_SEGMENTS, wal.segments as u64),

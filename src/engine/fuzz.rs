@@ -7,7 +7,9 @@ pub use super::format::manifest::fuzz as manifest;
 pub use table::{block as table_block, table};
 
 use super::format::Identity;
+use super::format::delta::Delta;
 use super::format::wal::{LogRecord, SegmentSeed, check_segment_header, parse_block, parse_payload, parse_record};
+use ringkv_base::record::Record;
 
 /// A block of the log, its segment's header, and the payload of a group.
 pub fn wal_block(bytes: &[u8]) {
@@ -24,6 +26,10 @@ pub fn wal_block(bytes: &[u8]) {
 /// A record of the log.
 pub fn wal_record(bytes: &[u8]) {
     if let Ok(LogRecord::Batch(mut batch)) = parse_record(bytes) {
+        let mut deltas = batch.deltas();
+        while let Ok(Some(logged)) = deltas.next_cell() {
+            let _ = Delta::parse(logged.bytes).and_then(|delta| delta.expand(Some(Record::value(delta.base, bytes)), &mut Vec::new()));
+        }
         while let Ok(Some(cell)) = batch.next_cell() {
             assert!(cell.bytes.len() < bytes.len());
         }

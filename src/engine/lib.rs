@@ -47,6 +47,7 @@ pub use table::{block, filter};
 pub use wal::{log, replay as wal_replay, segments as wal_segments};
 
 pub use store::batch::{Admission, Batch, KeyRef};
+pub use store::deltas::MissingBases;
 pub use store::frozen::Frozen;
 pub use store::read::{PREFETCH_MAX, Value, Wanted, Whole};
 pub use store::{Engine, EngineConfig};

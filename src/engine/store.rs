@@ -12,6 +12,9 @@ mod bulk_tests;
 pub(crate) mod busy;
 #[cfg(test)]
 mod busy_tests;
+pub(crate) mod deltas;
+#[cfg(test)]
+mod deltas_tests;
 pub mod fields;
 pub(crate) mod frozen;
 pub(crate) mod journal;
@@ -200,6 +203,7 @@ pub(super) struct Core {
     pub(super) tables: Tables,
     pub(super) mems: RefCell<Mems>,
     pub(super) busy: Busy,
+    pub(super) deltas: deltas::Deltas,
     /// Caches heads, joined over all tables, of places that are in no memtable except the one being flushed. A write removes its place, so
     /// a hit is complete. Flushes and compactions do not invalidate entries.
     pub(super) cells: CellCache,
@@ -299,6 +303,7 @@ impl Core {
         let table = Rc::new(std::mem::replace(&mut mems.active, next));
         mems.sealed.push_back(Sealed { table, last: self.wal.last(), void });
         self.busy.clear();
+        self.deltas.expanded_bytes.set(0);
         drop(mems);
         self.flush_work.raise();
     }
@@ -339,7 +344,8 @@ impl Core {
     /// Whether the memtable should be flushed, because it or the log is full.
     pub(super) fn is_due(&self) -> bool {
         let mems = self.mems.borrow();
-        mems.active.bytes() >= self.budget.memtable_bytes.get() || (self.wal.fullness() > LOG_FULL && mems.sealed.is_empty())
+        let is_log_full = || self.wal.fullness() > LOG_FULL || self.deltas.expanded_bytes.get() > deltas::EXPANDED_BYTES_MAX;
+        mems.active.bytes() >= self.budget.memtable_bytes.get() || (is_log_full() && mems.sealed.is_empty())
     }
 
     /// Whether the engine runs, and its disk has space.
@@ -504,7 +510,9 @@ impl Engine {
         assert!(core.store.is_committed(), "writes begin when the order of cores is in force");
         assert!(!batch.is_empty());
         self.may_write(batch)?;
-        let seq = core.noted(core.wal.append(batch.record(), batch.is_urgent()))?;
+        let appended =
+            if batch.changed.is_empty() { core.wal.append(batch.record(), batch.is_urgent()) } else { core.append_with_deltas(batch) };
+        let seq = core.noted(appended)?;
         core.clock.borrow_mut().observe(batch.newest().hlc());
         core.wal.raise_clock(batch.newest().hlc());
         {

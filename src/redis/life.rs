@@ -17,6 +17,7 @@ use crate::stats::count::core_memory;
 use crate::swap::load_volumes;
 use crate::{Redis, sentinel};
 use ringkv_engine::EngineError;
+use ringkv_engine::Seq;
 use ringkv_io::{Boxed, Class, Listener};
 use ringkv_keyspace::figures::Count;
 use ringkv_peers::Peers;
@@ -126,10 +127,12 @@ impl Redis {
         self.settings.shared(term)
     }
 
-    /// Adds what the next leader needs to the writes of this turn. `room_bytes` says how much more they can take.
-    pub fn store_notes(&self, room_bytes: &dyn Fn() -> usize) {
+    /// Adds what the next leader needs to the writes of this turn. `room_bytes` says how much more they can take. Returns the last
+    /// record that may be proposed.
+    pub fn store_notes(&self, room_bytes: &dyn Fn() -> usize) -> Seq {
         store_scripts(self);
         self.guests.store_notes(&self.common, room_bytes());
+        self.guests.settle_shortened(&self.common, room_bytes)
     }
 
     /// Whether the writes so far may be committed now.

@@ -784,7 +784,7 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
         cluster.settle();
     }
     if let Some(journal) = shard.common.engine.journal() {
-        shard.redis.store_notes(&|| journal.room_bytes());
+        journal.hold_after(shard.redis.store_notes(&|| journal.room_bytes()));
         if shard.redis.may_commit() {
             journal.end_turn(shard.redis.take_has_shared());
         }

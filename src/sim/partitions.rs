@@ -10,6 +10,8 @@ mod blocked_tests;
 #[cfg(test)]
 pub(super) mod deadly_tests;
 #[cfg(test)]
+mod delta_tests;
+#[cfg(test)]
 mod directed;
 #[cfg(test)]
 mod down_tests;

@@ -73,6 +73,8 @@ pub struct Writes {
     pub(crate) edits: usize,
     /// Whether an existing hash or JSON document was saved with a changed head.
     pub has_changed_hash: bool,
+    /// Whether a string may be mostly its old value. Only then does the commit compare strings with the stored ones.
+    pub has_changed_string: bool,
     /// Maps the hash of a key to its position in `rows`.
     index: HashTable<u32>,
     /// The `bit_of` each key in `rows`. It spares most searches for other keys.
@@ -129,6 +131,7 @@ impl Writes {
             nodes: NodeWrites::default(),
             edits: 0,
             has_changed_hash: false,
+            has_changed_string: false,
             index,
             key_bits: 0,
             seed,
@@ -244,7 +247,7 @@ impl Writes {
     pub fn clear(&mut self) {
         self.rows.clear();
         self.nodes.clear();
-        (self.edits, self.has_changed_hash) = (0, false);
+        (self.edits, self.has_changed_hash, self.has_changed_string) = (0, false, false);
         self.index.clear();
         self.key_bits = 0;
         (self.bytes, self.keys, self.memory) = (0, 0, 0);

@@ -200,6 +200,7 @@ impl Store<'_> {
             Some(compare) if self.mode != Mode::Add => compare.cmp(&token(db, key)?),
             _ => std::cmp::Ordering::Equal,
         };
+        db.writes.has_changed_string |= matches!(self.mode, Mode::Append | Mode::Prepend);
         match self.mode {
             Mode::Add => Ok(Outcome::NotStored),
             Mode::Set | Mode::Replace if order.is_lt() && self.invalidates => {

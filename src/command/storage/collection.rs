@@ -166,8 +166,7 @@ impl List {
     /// # Errors
     /// `Retry`, or the key holds another type.
     pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(List, WallMs)>, CommandError> {
-        let found = db.collection(key, CollectionType::List)?;
-        found.map(|(bytes, deadline_ms)| Ok((List::decode(&bytes)?, deadline_ms))).transpose()
+        db.see_collection(key, CollectionType::List, |bytes, deadline_ms| Ok((List::decode(bytes)?, deadline_ms)))?.transpose()
     }
 
     pub(crate) fn len(&self) -> u64 {

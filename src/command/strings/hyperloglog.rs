@@ -11,7 +11,10 @@
 //! | `01xxxxxx yyyyyyyy` | xy + 1 zeros |
 //! | `1vvvvvxx` | x + 1 times v + 1 |
 
+mod union;
+
 use crate::db::{CommandError, Done};
+pub(crate) use union::Union;
 
 const REGISTERS: usize = 1 << INDEX_BITS;
 const INDEX_BITS: u32 = 14;
@@ -77,17 +80,6 @@ pub(crate) fn has_counted(bytes: &[u8], element: &[u8]) -> bool {
 fn word_of(bytes: &[u8; WORD_BYTES]) -> u64 {
     let [a, b, c, d, e, f] = *bytes;
     u64::from(u32::from_le_bytes([a, b, c, d])) | u64::from(u16::from_le_bytes([e, f])) << 32
-}
-
-/// The higher of each pair of registers in two words. It compares every other register at once, so that each has a spare bit above it.
-fn higher_registers(one: u64, other: u64) -> u64 {
-    const EVEN: u64 = 0x03F_03F_03F_03F;
-    const SPARE: u64 = 0x040_040_040_040;
-    let higher = |one: u64, other: u64| {
-        let is_at_least = ((one | SPARE) - other) & SPARE;
-        other ^ (one ^ other) & (is_at_least - (is_at_least >> 6))
-    };
-    higher(one & EVEN, other & EVEN) | higher(one >> 6 & EVEN, other >> 6 & EVEN) << 6
 }
 
 /// Equal registers, as they stand in the sparse form.
@@ -273,13 +265,6 @@ impl HyperLogLog {
     /// # Errors
     /// One of them is damaged.
     pub(crate) fn merge(&mut self, other: &HyperLogLog) -> Done {
-        if self.is_dense() && other.is_dense() {
-            for (own, other) in self.0[HEADER_BYTES..].as_chunks_mut().0.iter_mut().zip(other.0[HEADER_BYTES..].as_chunks().0) {
-                let higher = higher_registers(word_of(own), word_of(other));
-                own.copy_from_slice(&higher.to_le_bytes()[..WORD_BYTES]);
-            }
-            return Ok(());
-        }
         let mut place = START;
         other.each_raised(|index, value| self.raise_behind(&mut place, index, value).map(drop))
     }
@@ -367,16 +352,23 @@ impl HyperLogLog {
         if kept >> 63 == 0 {
             return Ok((kept, false));
         }
-        let count = estimate(&self.registers()?);
+        let mut union = Union::new();
+        union.add(self)?;
+        let count = union.estimate();
         self.0[HEADER_BYTES - 8..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
         Ok((count, true))
     }
 }
 
-/// How many elements make registers like these: Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", algorithm 6.
+/// How many elements make registers like these.
 pub(crate) fn estimate(registers: &[u8]) -> u64 {
     let mut counts = [0_u32; 64];
     registers.iter().for_each(|value| counts[usize::from(value & 63)] += 1);
+    estimate_of(&counts)
+}
+
+/// The same from their histogram: Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", algorithm 6.
+fn estimate_of(counts: &[u32; 64]) -> u64 {
     let all = REGISTERS as f64;
     let mut sum = all * tau((all - f64::from(counts[RUN_BITS + 1])) / all);
     for value in (1..=RUN_BITS).rev() {
@@ -445,13 +437,16 @@ mod tests {
         registers.iter().enumerate().for_each(|(index, value)| drop(one_by_one.raise(index, *value)));
         at_once.merge(&merged).unwrap();
         assert_eq!(at_once, one_by_one);
+        let mut union = Union::new();
+        union.add(&merged).unwrap();
+        assert_eq!((union.estimate(), union.to_dense().registers()), (estimate(&registers), Ok(registers)));
         sparse.outdate();
         assert_eq!(sparse.count(), Ok((estimate(&dense.registers().unwrap()), true)));
         assert!(!sparse.count().unwrap().1);
     }
 
     #[test]
-    fn a_merge_by_words_gives_the_higher_of_each_register() {
+    fn a_union_gives_the_higher_of_each_register() {
         let (mut one, mut other) = (HyperLogLog::new_dense(), HyperLogLog::new_dense());
         // Every pair of values, at four places in a word.
         let values = |index: usize| ((index / 4 % 64) as u8, (index / 256) as u8);
@@ -459,8 +454,9 @@ mod tests {
             one.raise(index, values(index).0).unwrap();
             other.raise(index, values(index).1).unwrap();
         }
-        one.merge(&other).unwrap();
-        assert!(one.registers().unwrap().into_iter().eq((0..REGISTERS).map(|index| values(index).0.max(values(index).1))));
+        let mut union = Union::new();
+        [one, other].iter().try_for_each(|counter| union.add(counter)).unwrap();
+        assert!(union.to_dense().registers().unwrap().into_iter().eq((0..REGISTERS).map(|index| values(index).0.max(values(index).1))));
     }
 
     #[test]

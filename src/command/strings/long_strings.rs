@@ -121,7 +121,7 @@ impl Text {
                 if len <= PIECE_BYTES || !db.keys.has_large_values() {
                     value.resize(len, 0);
                     parts.into_iter().for_each(|(offset, bytes)| value[offset..offset + bytes.len()].copy_from_slice(bytes));
-                    return db.set_string(key, value, self.deadline_ms);
+                    return db.change_string(key, value, self.deadline_ms);
                 }
                 db.split(key, &value)?
             }
@@ -192,6 +192,12 @@ impl Db<'_> {
             builder.push(db, value)?;
             builder.finish(db)
         })
+    }
+
+    /// Like `set_string`, for a value that is mostly the old one.
+    pub(crate) fn change_string(&mut self, key: &[u8], value: Vec<u8>, deadline_ms: WallMs) -> Done {
+        self.writes.has_changed_string = true;
+        self.set_string(key, value, deadline_ms)
     }
 
     /// Like `set_string`, but does not copy a long value whole.

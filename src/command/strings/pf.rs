@@ -1,7 +1,7 @@
 //! Counting different elements: PFADD and its kin. See `hyperloglog` for what is counted with.
 
 use crate::db::{Class, CommandError, Content, Db, Done, Stored};
-use crate::strings::hyperloglog::{HyperLogLog, estimate, has_counted};
+use crate::strings::hyperloglog::{HyperLogLog, Union, estimate, has_counted};
 use ringkv_base::time::WallMs;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -24,7 +24,7 @@ fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(HyperLogLog, WallMs)>, Co
 
 fn save(db: &mut Db<'_>, key: &[u8], mut counter: HyperLogLog, deadline_ms: WallMs) -> Done {
     counter.outdate();
-    db.set_string(key, counter.into_bytes(), deadline_ms)?;
+    db.change_string(key, counter.into_bytes(), deadline_ms)?;
     db.event(Class::String, "pfadd", key);
     Ok(())
 }
@@ -52,25 +52,22 @@ pub(crate) fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     Ok(())
 }
 
-/// The union of some keys, in the dense form, and whether one of them is dense.
-fn union(db: &mut Db<'_>, keys: Args<'_>) -> Result<(HyperLogLog, bool), CommandError> {
+/// The union of some keys, and whether one of them is dense.
+fn union(db: &mut Db<'_>, keys: Args<'_>) -> Result<(Union, bool), CommandError> {
     db.want(keys.iter())?;
-    let (mut union, mut is_dense) = (None::<HyperLogLog>, false);
+    let (mut union, mut is_dense) = (Union::new(), false);
     for key in keys.iter() {
-        let Some((mut counter, _)) = open(db, key)? else { continue };
+        let Some((counter, _)) = open(db, key)? else { continue };
         db.work(REGISTERS_COST)?;
         is_dense |= counter.is_dense();
-        match &mut union {
-            Some(union) => union.merge(&counter)?,
-            None => union = Some(counter.make_dense().map(|_| counter)?),
-        }
+        union.add(&counter)?;
     }
-    Ok((union.unwrap_or_else(HyperLogLog::new_dense), is_dense))
+    Ok((union, is_dense))
 }
 
 pub(crate) fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     if args.len() > 2 {
-        out.int(estimate(&union(db, args.from(1))?.0.registers()?) as i64);
+        out.int(union(db, args.from(1))?.0.estimate() as i64);
         return Ok(());
     }
     let Some((mut counter, deadline_ms)) = open(db, &args[1])? else {
@@ -80,7 +77,7 @@ pub(crate) fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
     let (count, is_new) = counter.count()?;
     if is_new {
         // The next one need not count.
-        db.set_string(&args[1], counter.into_bytes(), deadline_ms)?;
+        db.change_string(&args[1], counter.into_bytes(), deadline_ms)?;
     }
     out.int(count as i64);
     Ok(())
@@ -90,9 +87,9 @@ pub(crate) fn pfmerge(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
     let (union, is_dense) = union(db, args.from(1))?;
     let (mut counter, deadline_ms) = open(db, &args[1])?.unwrap_or_else(|| (HyperLogLog::default(), 0));
     if is_dense {
-        counter.replace_registers(union);
+        counter.replace_registers(union.to_dense());
     } else {
-        counter.merge(&union)?;
+        counter.merge(&union.to_dense())?;
     }
     save(db, &args[1], counter, deadline_ms)?;
     out.ok();

@@ -7,8 +7,8 @@ use ringkv_cluster::raft::codec::{Payload, read_batch};
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Data, Entry, EntryId};
 use ringkv_engine::Frozen;
-use ringkv_engine::{EngineError, Seq};
-use ringkv_io::signal::race;
+use ringkv_engine::{EngineError, MissingBases, Seq};
+use ringkv_io::signal::{Signal, race};
 use ringkv_keyspace::row_index::RowIndexes;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// After entries of this size, other tasks run.
 const SLICE_BYTES: usize = 128 * 1024;
+/// A follower that lacks a base also reads those of the next entries, up to this size.
+const AHEAD_BYTES: usize = 32 * 1024;
 const LOOK_EVERY: Duration = Duration::from_millis(IDLE_TICK_MS);
 
 /// An entry that has been applied to the engine.
@@ -36,12 +38,18 @@ pub(super) struct Applied {
     /// Tables have the engine's records up to here.
     pub flushed: Cell<Seq>,
     rows: Rc<RowIndexes>,
+    /// The next entry has deltas whose bases are only on disk.
+    lacks_bases: Cell<bool>,
+    stalled: Signal,
+    /// The size of all entries that this life has applied.
+    bytes: Cell<u64>,
 }
 
 impl Applied {
     pub(crate) fn new(start: &Start) -> Applied {
         let first = Covered { id: start.applied, last: 0, members: Rc::new(start.members.clone()) };
-        Applied { covered: RefCell::new([first].into()), flushed: Cell::new(0), rows: Rc::default() }
+        let (flushed, rows, lacks_bases, stalled, bytes) = Default::default();
+        Applied { covered: RefCell::new([first].into()), flushed, rows, lacks_bases, stalled, bytes }
     }
 
     /// The index of the last applied entry.
@@ -76,7 +84,7 @@ impl Replica {
         let engine = self.engine();
         let (mut upto, mut bytes) = (None, 0);
         // A leader's engine has the records already.
-        while !self.is_over() && (self.is_serving.get() || bytes < SLICE_BYTES && engine.has_memory()) {
+        while !self.is_over() && (self.is_serving.get() || bytes < SLICE_BYTES && engine.has_memory() && self.has_bases()) {
             let next = self.state.borrow_mut().group.next_committed().map(|(id, data)| (id, data.clone()));
             let Some((id, data)) = next else { break };
             let previous = self.applied.newest();
@@ -105,6 +113,58 @@ impl Replica {
         bytes >= SLICE_BYTES
     }
 
+    /// Whether the next committed entry needs no disk read. An entry is applied within one turn, so that no reader sees a part of it.
+    fn has_bases(&self) -> bool {
+        if !self.applied.lacks_bases.get() && !self.missing_bases(0).is_empty() {
+            self.applied.lacks_bases.set(true);
+            self.applied.stalled.raise();
+        }
+        !self.applied.lacks_bases.get()
+    }
+
+    /// What the next committed entry lacks, and those that begin within `ahead_bytes` of it.
+    fn missing_bases(&self, ahead_bytes: usize) -> MissingBases {
+        let (group, mut missing, mut bytes) = (&self.state.borrow().group, MissingBases::default(), 0);
+        for data in group.unapplied().take(group.commit().saturating_sub(self.applied.index()) as usize) {
+            if let Data::Batch(payload) = data {
+                self.find_bases(payload, &mut missing);
+                bytes += payload.len();
+            }
+            if bytes >= ahead_bytes {
+                break;
+            }
+        }
+        missing
+    }
+
+    fn find_bases(&self, payload: &Payload, missing: &mut MissingBases) {
+        // `take_batch` reports a damaged entry.
+        _ = read_batch(payload, |seq, record| self.engine().find_bases(seq, record, missing));
+    }
+
+    /// Reads the bases for which `apply` has stopped. Returns false if it has not.
+    pub(super) async fn load_bases(&self) -> Result<bool, EngineError> {
+        if self.applied.lacks_bases.get() {
+            self.engine().load_bases(self.missing_bases(AHEAD_BYTES)).await?;
+        }
+        Ok(self.applied.lacks_bases.take())
+    }
+
+    pub(crate) async fn keep_loading_bases(self: Rc<Replica>) {
+        while !self.is_over() {
+            self.applied.stalled.until(|| self.applied.lacks_bases.get()).await;
+            match self.load_bases().await {
+                Ok(_) => self.drive(|_, _| ()),
+                Err(error) => self.end(Over::Failed(error)),
+            }
+            self.io.yield_now().await;
+        }
+    }
+
+    pub(crate) fn applied_bytes(&self) -> u64 {
+        self.applied.bytes.get()
+    }
+
     pub(crate) fn row_indexes(&self) -> Rc<RowIndexes> {
         self.applied.rows.clone()
     }
@@ -114,6 +174,7 @@ impl Replica {
         let engine = self.engine();
         let mut taken = Ok(0);
         let has = engine.last();
+        self.applied.bytes.update(|bytes| bytes + payload.len() as u64);
         let read = read_batch(payload, |seq, record| {
             if taken.is_ok() {
                 taken = if seq > has {
@@ -188,6 +249,14 @@ impl Replica {
         let (engine, entries): (_, Vec<_>) = (self.engine(), self.state.borrow().group.unapplied().cloned().collect());
         for data in entries {
             if let Data::Batch(payload) = data {
+                loop {
+                    let mut missing = MissingBases::default();
+                    self.find_bases(&payload, &mut missing);
+                    if missing.is_empty() {
+                        break;
+                    }
+                    engine.load_bases(missing).await?;
+                }
                 engine.commit(self.take_batch(&payload)?);
             }
             if !engine.has_memory() {

@@ -78,8 +78,8 @@ impl Replica {
     }
 
     /// Notes that the entry at `index` ends with the engine's newest record.
-    pub(super) fn note_proposed(&self, index: u64) {
-        self.early.uncommitted.borrow_mut().push_back(Uncommitted { index, last: self.engine().last(), since: self.io.now() });
+    pub(super) fn note_proposed(&self, index: u64, last: Seq) {
+        self.early.uncommitted.borrow_mut().push_back(Uncommitted { index, last, since: self.io.now() });
     }
 
     /// After each event of the group: sends a receipt, or lets the engine answer what a majority has in memory.

@@ -2,11 +2,13 @@
 
 use super::{Over, Replica, State};
 use crate::Planted;
-use ringkv_cluster::raft::codec::{begin_batch, put_batch};
+use ringkv_cluster::raft::codec::{Payload, begin_batch, put_batch, read_batch};
 use ringkv_engine::format::wal::RECORD_BYTES_MAX;
 use ringkv_engine::log::Journal;
 use ringkv_engine::{EngineError, Seq};
+use ringkv_io::signal::Signal;
 use ringkv_wire::relay::Disk;
+use std::cell::Cell;
 
 /// Writers wait while this many bytes have not been proposed yet.
 const PENDING_BYTES_MAX: usize = 2 << 20;
@@ -19,7 +21,51 @@ const ENTRY_BYTES: usize = 1024;
 /// The log refuses entries when it is this full.
 const FULL: f64 = 0.95;
 
+/// Which of the pending records may be proposed.
+#[derive(Default)]
+pub(super) struct Proposals {
+    /// The first pending record.
+    first: Cell<Seq>,
+    /// See `Journal::hold_after`.
+    held_after: Cell<Seq>,
+    made: Signal,
+}
+
+/// Removes the records up to `last` from a batch that has later ones, too.
+fn take_front(batch: &mut Vec<u8>, last: Seq) -> Payload {
+    let mut front = Vec::new();
+    let read = read_batch(&std::mem::take(batch), |seq, record| {
+        let part = if seq <= last { &mut front } else { &mut *batch };
+        if part.is_empty() {
+            begin_batch(part, seq);
+        }
+        put_batch(part, record);
+    });
+    read.expect("a batch that was encoded here");
+    front[..].into()
+}
+
 impl Replica {
+    /// Waits until the log has all writes so far.
+    pub(super) async fn until_proposed(&self) {
+        let last = self.engine().last();
+        self.proposals.made.until(|| self.state.borrow().pending.is_empty() || self.proposals.first.get() > last).await;
+    }
+
+    /// Removes the pending records that are not held. Returns them, and the sequence of the last one.
+    fn take_pending(&self, pending: &mut Vec<u8>) -> (Payload, Seq) {
+        let last = self.proposals.held_after.get().min(self.engine().last());
+        self.proposals.first.set(last + 1);
+        self.proposals.made.raise();
+        if last < self.engine().last() {
+            return (take_front(pending, last), last);
+        }
+        let payload = pending[..].into();
+        pending.clear();
+        pending.shrink_to(PENDING_BYTES_MAX);
+        (payload, last)
+    }
+
     /// Whether the log has room for an entry of this size.
     pub(super) fn log_takes(&self, bytes: usize) -> Result<(), EngineError> {
         match self.log.fullness() > FULL {
@@ -66,8 +112,13 @@ impl Journal for Replica {
         let pending = &mut self.state.borrow_mut().pending;
         if pending.is_empty() {
             begin_batch(pending, seq);
+            self.proposals.first.set(seq);
         }
         put_batch(pending, record);
+    }
+
+    fn hold_after(&self, seq: Seq) {
+        self.proposals.held_after.set(seq);
     }
 
     fn room_bytes(&self) -> usize {
@@ -98,7 +149,7 @@ impl Journal for Replica {
 
     fn end_turn(&self, is_busy: bool) {
         let mut state = self.state.borrow_mut();
-        if state.pending.is_empty() {
+        if state.pending.is_empty() || self.proposals.first.get() > self.proposals.held_after.get() {
             return;
         }
         if is_busy {
@@ -114,14 +165,12 @@ impl Journal for Replica {
         }
         match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
             Ok(()) => {
-                let payload = state.pending[..].into();
+                let (payload, last_record) = self.take_pending(&mut state.pending);
                 let may_defer = self.may_defer(&state);
-                let State { group, deferral, deferred, pending, .. } = &mut *state;
-                *deferred = deferral.on_proposal(self.io.now(), pending.len(), may_defer.then(|| group.followers()));
-                state.pending.clear();
-                state.pending.shrink_to(PENDING_BYTES_MAX);
+                let State { group, deferral, deferred, .. } = &mut *state;
+                *deferred = deferral.on_proposal(self.io.now(), payload.len(), may_defer.then(|| group.followers()));
                 drop(state);
-                self.note_proposed(last + 1);
+                self.note_proposed(last + 1, last_record);
                 self.drive(|group, out| {
                     let id = group.propose_ahead(payload, out).expect("the group has room");
                     assert_eq!(id.index, last + 1, "the batch got another index than was noted for it");

@@ -177,12 +177,15 @@ impl Replica {
         let Some(crossing) = self.reads.crossing.get().and_then(Weak::upgrade) else { return };
         let replica = self.clone();
         drop(self.io.spawn(Class::Control, async move {
-            if replica.io.within(GRANTED, crossing.await_deliveries()).await.is_none() || !replica.has_lease() {
+            let logged = async {
+                crossing.await_deliveries().await;
+                // An invalidation may leave before its write is proposed.
+                replica.until_proposed().await;
+            };
+            if replica.io.within(GRANTED, logged).await.is_none() || !replica.has_lease() {
                 return;
             }
-            // An invalidation may leave before its write is proposed.
             let last = replica.state.borrow().group.last();
-            let last = EntryId { index: last.index + u64::from(!replica.state.borrow().pending.is_empty()), ..last };
             if from == replica.me {
                 return replica.on_probe_answer(round, last);
             }

@@ -12,19 +12,25 @@
 use crate::folder::recover::NodeStore;
 use crate::format::manifest::{Edit, Level, Part, TableId, TableRecord, VnodeRecord};
 use crate::format::wal::VnodesRecord;
-use crate::lsm::manifest::State;
-use crate::lsm::tables::{KEEPS_NONE, Output, TablesConfig, Workshop, or_full};
+use crate::lsm::levels::TableFile;
+use crate::lsm::manifest::{Manifest, State};
+use crate::lsm::tables::{KEEPS_NONE, Output, Tables, TablesConfig, Workshop, or_full};
 use crate::lsm::vnode_set::VnodeSet;
 use crate::memory::memtable::Memtable;
 use crate::store::EngineConfig;
 use crate::store::open::{OpenReport, Replayed, tables_config};
+use crate::table::block::BlockCache;
 use crate::wal::replay::WalReader;
 use crate::{EngineError, Seq};
 use ringkv_io::Io;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Mutex;
+
+/// The block cache for the bases of deltas.
+const BASES_CACHE_BYTES: usize = 1 << 20;
 
 /// A move that is under way, shared by the shards of the new order.
 pub(crate) struct Moving {
@@ -100,7 +106,10 @@ impl Moving {
         for share in shares(config.core, dirs.len() as u16, store.cores()) {
             let log = usize::from(share.log);
             let reader = WalReader::open_old(io, &dirs[log], store.identity(), self.states[log].released).await?;
-            reading.read(reader, share, &mut report).await?;
+            let unexpanded = reading.read(reader, share, &mut report).await?;
+            if !unexpanded.places.is_empty() {
+                reading.read_again(&dirs[log], &unexpanded).await?;
+            }
         }
         let found = Found { next_table: reading.numbers.get(), ..reading.found };
         self.found.lock().expect("nobody panics with it").insert(config.core, found);
@@ -141,6 +150,14 @@ impl Moving {
     }
 }
 
+/// The places of deltas whose bases lay before a part of a log, or were flushed already.
+struct Unexpanded {
+    places: BTreeSet<Vec<u8>>,
+    /// The last record of that part, and the `Written::order` of its next flush.
+    last: Seq,
+    order: (u32, u32),
+}
+
 /// One shard at its reading.
 struct Reading<'a> {
     io: &'a Io,
@@ -153,11 +170,13 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    async fn read(&mut self, mut reader: WalReader, share: Share, report: &mut OpenReport) -> Result<(), EngineError> {
+    async fn read(&mut self, mut reader: WalReader, share: Share, report: &mut OpenReport) -> Result<Unexpanded, EngineError> {
         reader.keep_part(share.part, share.parts);
         let (vnodes, mut flush) = (self.store.vnodes(), 0);
         let mut replayed = Replayed::new(self.config, vnodes);
+        let mut places = BTreeSet::new();
         while reader.next_group(&mut |seq, record| replayed.take(seq, record)).await? {
+            places.extend(replayed.deltas.waiting.drain(..).map(|delta| delta.place));
             if let Some(full) = replayed.full(self.config, vnodes) {
                 self.flush(&full, (share.part, flush)).await?;
                 flush += 1;
@@ -179,7 +198,23 @@ impl Reading<'_> {
         found.clock = found.clock.max(reader.ceiling).max(replayed.newest.hlc());
         found.last = found.last.max(reader.plan.last);
         found.vnodes.extend(replayed.vnodes.into_iter().map(|record| (share.log, record)));
-        Ok(())
+        Ok(Unexpanded { places, last: replayed.last, order: (share.part, flush) })
+    }
+
+    /// Replays some places from the start of an old log, on top of the old tables. They all fitted into the old shard's memtables.
+    async fn read_again(&mut self, dir: &Path, wanted: &Unexpanded) -> Result<(), EngineError> {
+        let (io, identity, config) = (self.io, self.store.identity(), tables_config(self.store, self.config));
+        let manifest = Manifest::open_to_read(io, dir, identity).await?;
+        let released = manifest.state().released;
+        let cache = Rc::new(BlockCache::new(BASES_CACHE_BYTES, self.config.hash_seed));
+        let tables = Tables::open(io, config, manifest, cache, Rc::default(), |id| TableFile::new(&self.tables.dir, id)).await?;
+        let mut reader = WalReader::open_old(io, dir, identity, released).await?;
+        let mut replayed = Replayed::new(self.config, self.store.vnodes());
+        let is_wanted = |place: &[u8]| wanted.places.contains(place);
+        while replayed.last < wanted.last && reader.next_group(&mut |seq, record| replayed.take_some(seq, record, is_wanted)).await? {
+            replayed.settle(&[], &tables).await?;
+        }
+        self.flush(&replayed.active, wanted.order).await
     }
 
     /// Writes a memtable as tables of level 0, a run for each owner.

@@ -2,6 +2,7 @@
 //! `docs/internals/format.md` is this folder in prose.
 
 pub mod block;
+pub mod delta;
 pub(crate) mod hints;
 pub mod layout;
 pub mod lz4;
@@ -204,6 +205,17 @@ pub fn put_cell(out: &mut Vec<u8>, cell: &Record<'_>) {
             out.extend_from_slice(context);
         }
     }
+}
+
+/// Overwrites the expiry of an encoded value. Returns false if its expiry has no version of its own, so that a new one does not fit.
+pub(crate) fn overwrite_expiry(cell: &mut [u8], expiry: Expiry) -> bool {
+    let fits = cell[0] >> 4 == 3 && cell[0] & 7 != BODY_SILENT;
+    if fits {
+        let (deadline, version) = cell[1 + size_of::<Version>()..].split_at_mut(size_of::<u64>());
+        deadline.copy_from_slice(&expiry.deadline_ms.to_le_bytes());
+        version[..size_of::<Version>()].copy_from_slice(&expiry.version.to_bytes());
+    }
+    fits
 }
 
 /// Whether an encoded cell is the head of a string in chunks.

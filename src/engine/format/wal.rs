@@ -5,6 +5,7 @@
 //! durable write carries: whole blocks, each with a header of its own that names the group, so that any subset of them may be missing and
 //! be noticed. The group's payload runs through the blocks behind their headers: a clock ceiling, then records.
 
+use super::delta::Delta;
 use super::manifest::VnodeRecord;
 use super::{Identity, cell_len, parse_cell, parse_place, put_cell};
 use ringkv_base::checksum::hash64_seeded;
@@ -268,10 +269,12 @@ impl<'a> Framed<'a> {
 //   vnodes:   2 | namespace u32 | first vnode u32 | last vnode u32 | incarnation u64 | drop sequence u64 | fence 16 BE | floor 16 BE
 //               | promised term u32 | lease granted until u64 (ms since 1970)
 //   ceiling:  3 | hlc u64
+//   deltas:   4 | varint length, cells that are deltas (`delta`) | whole cells
 
 const RECORD_BATCH: u8 = 1;
 const RECORD_VNODES: u8 = 2;
 const RECORD_CEILING: u8 = 3;
+const RECORD_DELTAS: u8 = 4;
 
 /// What must be remembered of the vnodes `first..=last` of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -303,6 +306,56 @@ pub fn put_batch_cell(out: &mut Vec<u8>, shared: usize, rest: &[u8], cell: &Reco
     let start = out.len();
     put_cell(out, cell);
     assert!(out.len() - start == len, "a cell has the length that stands before it");
+}
+
+/// Encoded cells, as a batch lists them.
+#[derive(Default)]
+struct CellList {
+    bytes: Vec<u8>,
+    last_place: Vec<u8>,
+}
+
+impl CellList {
+    fn push(&mut self, place: &[u8], cell: &[u8]) {
+        let shared = self.last_place.iter().zip(place).take_while(|(a, b)| a == b).count();
+        put_varint(&mut self.bytes, shared as u64);
+        put_bytes(&mut self.bytes, &place[shared..]);
+        put_bytes(&mut self.bytes, cell);
+        place.clone_into(&mut self.last_place);
+    }
+}
+
+/// Builds the record of a batch with deltas: `clear`, `push_*` for each cell, then `finish`.
+#[derive(Default)]
+pub(crate) struct DeltaBatch {
+    deltas: CellList,
+    whole: CellList,
+    record: Vec<u8>,
+}
+
+impl DeltaBatch {
+    pub(crate) fn clear(&mut self) {
+        for list in [&mut self.deltas, &mut self.whole] {
+            list.bytes.clear();
+            list.last_place.clear();
+        }
+        self.record.clear();
+    }
+
+    pub(crate) fn push_delta(&mut self, place: &[u8], delta: &[u8]) {
+        self.deltas.push(place, delta);
+    }
+
+    pub(crate) fn push_whole(&mut self, place: &[u8], cell: &[u8]) {
+        self.whole.push(place, cell);
+    }
+
+    pub(crate) fn finish(&mut self) -> &[u8] {
+        self.record.push(RECORD_DELTAS);
+        put_bytes(&mut self.record, &self.deltas.bytes);
+        self.record.extend_from_slice(&self.whole.bytes);
+        &self.record
+    }
 }
 
 /// Appends a vnodes record.
@@ -352,7 +405,11 @@ impl VoidRecord {
 pub fn parse_record(record: &[u8]) -> Result<LogRecord<'_>, Malformed> {
     let mut reader = Reader::new(record);
     match reader.u8()? {
-        RECORD_BATCH => Ok(LogRecord::Batch(BatchReader { reader, place: Cow::Borrowed(&[]) })),
+        RECORD_BATCH => Ok(LogRecord::Batch(BatchReader::new(reader.rest(), &[]))),
+        RECORD_DELTAS => {
+            let deltas = reader.bytes()?;
+            Ok(LogRecord::Batch(BatchReader::new(reader.rest(), deltas)))
+        }
         RECORD_VNODES => {
             let (namespace, first, last) = (reader.u32()?, reader.u32()?, reader.u32()?);
             let (incarnation, drop_seq) = (reader.u64()?, reader.u64()?);
@@ -374,8 +431,14 @@ pub fn parse_record(record: &[u8]) -> Result<LogRecord<'_>, Malformed> {
     }
 }
 
-/// The cells of a batch.
+/// The deltas of a record, if it has any.
+pub(crate) fn deltas_in(record: &[u8]) -> Option<BatchReader<'_>> {
+    Some(BatchReader::new(Reader::new(record.strip_prefix(&[RECORD_DELTAS])?).bytes().ok()?, &[]))
+}
+
+/// The whole cells of a batch. Whoever restores data must take its `deltas` first.
 pub struct BatchReader<'a> {
+    deltas: &'a [u8],
     reader: Reader<'a>,
     /// The place before; most batches have one cell, whose place need not be copied.
     place: Cow<'a, [u8]>,
@@ -393,7 +456,27 @@ pub struct BatchCell<'a> {
 /// The bytes of a place and of its cell.
 type RawCell<'a> = (&'a [u8], &'a [u8]);
 
-impl BatchReader<'_> {
+impl<'a> BatchReader<'a> {
+    #[inline]
+    fn new(cells: &'a [u8], deltas: &'a [u8]) -> BatchReader<'a> {
+        BatchReader { deltas, reader: Reader::new(cells), place: Cow::Borrowed(&[]) }
+    }
+
+    /// The batch's other cells. Each is a `Delta`.
+    pub(crate) fn deltas(&self) -> BatchReader<'a> {
+        BatchReader::new(self.deltas, &[])
+    }
+
+    /// Parses all cells and deltas.
+    pub(crate) fn check(mut self) -> Result<(), Malformed> {
+        let mut deltas = self.deltas();
+        while let Some(delta) = deltas.next_cell()? {
+            Delta::parse(delta.bytes)?;
+        }
+        while self.next_cell()?.is_some() {}
+        Ok(())
+    }
+
     /// The next cell, if there is one. What it borrows lives until the next call.
     pub fn next_cell(&mut self) -> Result<Option<BatchCell<'_>>, Malformed> {
         let Some((place, bytes)) = self.next_unchecked()? else { return Ok(None) };

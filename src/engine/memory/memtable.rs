@@ -11,7 +11,7 @@
 //! is ordered by time, so expiry takes time in proportion to the expired entries.
 
 use crate::format::wal::BatchCell;
-use crate::format::{PLACE_HEADER_BYTES, parse_cell, place_namespace_token, put_cell, put_place};
+use crate::format::{PLACE_HEADER_BYTES, overwrite_expiry, parse_cell, place_namespace_token, put_cell, put_place};
 use crate::memory::chains::{ChainKey, Chains};
 use crate::memory::place_index::{Addr, PlaceIndex};
 use crate::{KeyRef, Seq};
@@ -410,7 +410,8 @@ impl Memtable {
         let outdated = Outdated { addr, tag, deadline_ms: indexed_deadline(&old), lasting: is_lasting(&old).then_some(old.version) };
         if cell.version > old.version && cell.expiry >= old.expiry {
             self.replace(&outdated, new, seq);
-        } else {
+        } else if !self.renew_deadline(&outdated, cell, seq) {
+            let old = self.arena.cell(addr);
             let joined = join(old, *cell);
             if joined == old {
                 self.arena.set_seq(addr, seq);
@@ -424,6 +425,19 @@ impl Memtable {
             self.scratch = bytes;
         }
         self.chains.touch(self.chain_key(place), versions(cell), None);
+        true
+    }
+
+    /// Stores a cell that only has a newer deadline, without copying the value. Returns false if the two must be joined.
+    fn renew_deadline(&mut self, old: &Outdated, new: &Record<'_>, seq: Seq) -> bool {
+        let is_newer = new.body == Body::Silent && new.expiry.version > self.arena.cell(old.addr).newest();
+        let start = HEADER_BYTES + self.arena.place_len(old.addr);
+        if !is_newer || !overwrite_expiry(&mut self.arena.at_mut(old.addr)[start..], new.expiry) {
+            return false;
+        }
+        self.arena.set_seq(old.addr, seq);
+        self.deadlines.remove(&(old.deadline_ms, old.addr));
+        self.index_deadline(old.addr, indexed_deadline(&self.arena.cell(old.addr)));
         true
     }
 

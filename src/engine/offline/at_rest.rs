@@ -4,6 +4,7 @@ use crate::folder::moving::vnode_edits;
 use crate::folder::recover::NodeStore;
 use crate::folder::snapshot::Image;
 use crate::format::manifest::{Edit, VnodeRecord};
+use crate::format::place_namespace_token;
 use crate::format::wal::VoidRecord;
 use crate::lsm::manifest::{self, Manifest};
 use crate::lsm::tables::Tables;
@@ -13,7 +14,7 @@ use crate::store::{Engine, EngineConfig};
 use crate::wal::log::{Log, ReplicatedLog};
 use crate::wal::replay::WalReader;
 use crate::{EngineError, Frozen, Seq};
-use ringkv_base::record::NamespaceId;
+use ringkv_base::record::{NamespaceId, vnode_of};
 use ringkv_io::{Boxed, Io};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -47,7 +48,9 @@ impl AtRest {
             let (image, replayed) = (tables.image(), Replayed::new(&config, store.vnodes()));
             let mut reader = WalReader::open_to_read(io, &dir, store.identity(), image.state.released).await?;
             let mut shard = AtRest { store: store.clone(), config, tables, image, full: Vec::new(), replayed };
-            while reader.next_group(&mut |seq, record| shard.take(seq, record)).await? {}
+            while reader.next_group(&mut |seq, record| shard.take(seq, record)).await? {
+                shard.replayed.settle(&shard.full, &shard.tables).await?;
+            }
             Ok(Some(shard))
         })
     }
@@ -62,6 +65,10 @@ impl AtRest {
         }
         let (vnodes, mut edits) = (self.store.vnodes(), Vec::new());
         if let Some(VoidRecord { vnode, namespaces }) = VoidRecord::decode(record).filter(|void| void.vnode < vnodes) {
+            self.replayed.deltas.waiting.retain(|delta| {
+                let (namespace, token) = place_namespace_token(&delta.place);
+                !namespaces.contains(&namespace) || vnode_of(token, vnodes) != vnode
+            });
             for namespace in namespaces {
                 self.full.iter_mut().chain([&mut self.replayed.active]).for_each(|table| table.void_below(namespace, vnode, seq));
                 let record = VnodeRecord { drop_seq: seq, ..self.image.state.vnodes.get(namespace, vnode) };
@@ -79,7 +86,11 @@ impl AtRest {
     }
 
     /// The data, and the namespaces and vnodes that may have some.
-    pub async fn freeze(mut self, io: &Io) -> (Frozen, BTreeSet<(NamespaceId, u32)>) {
+    ///
+    /// # Errors
+    /// Damage; of the disk.
+    pub async fn freeze(mut self, io: &Io) -> Result<(Frozen, BTreeSet<(NamespaceId, u32)>), EngineError> {
+        self.replayed.settle(&self.full, &self.tables).await?;
         let empty = self.replayed.active.successor();
         self.full.push(std::mem::replace(&mut self.replayed.active, empty));
         let log = Log::Replicated(Box::new(ReplicatedLog::new(None, 0)));
@@ -90,6 +101,6 @@ impl AtRest {
             used.extend(table.vnodes().filter(|vnode| table.version_bounds(namespace, *vnode).is_some()).map(|vnode| (namespace, vnode)));
         }
         let memtables = self.full.into_iter().map(|table| (Rc::new(table), 0)).collect();
-        (Frozen { engine, image: Image { memtables, ..self.image } }, used)
+        Ok((Frozen { engine, image: Image { memtables, ..self.image } }, used))
     }
 }

@@ -369,8 +369,8 @@ fn file_name(path: &Path) -> String {
 }
 
 fn check_record(record: &[u8]) -> Result<(), Malformed> {
-    if let LogRecord::Batch(mut batch) = parse_record(record)? {
-        while batch.next_cell()?.is_some() {}
+    if let LogRecord::Batch(batch) = parse_record(record)? {
+        batch.check()?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use crate::format::{key_prefix_len, parse_place, put_place, unescape};
 use ringkv_base::limits::{CHUNK_BYTES, NODE_BYTES_MAX};
 use ringkv_base::record::{Body, Expiry, Kind, NamespaceId, Record, Token, Version};
 use ringkv_base::time::WallMs;
+use std::collections::BTreeMap;
 
 /// A key, with its token as `base::record::token_of` gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,15 +50,17 @@ pub struct Batch {
     /// Some cell is of `Kind::Field`.
     pub(crate) has_fields: bool,
     newest: Version,
+    /// The indexes of the cells that may be logged as deltas, in rising order.
+    pub(crate) changed: Vec<usize>,
 }
 
 impl Batch {
     /// An empty batch. An urgent one is durable as soon as the disk allows, another one within `INTERVAL_MS_MAX`.
     pub fn new(urgent: bool) -> Batch {
-        let (last, place) = (Vec::new(), Vec::new());
+        let (last, place, changed) = Default::default();
         let mut record = Vec::new();
         start_batch(&mut record);
-        Batch { record, last, place, cells: 0, urgent, admission: Admission::Always, has_fields: false, newest: Version::ZERO }
+        Batch { record, last, place, cells: 0, urgent, admission: Admission::Always, has_fields: false, newest: Version::ZERO, changed }
     }
 
     /// Adds a cell.
@@ -98,6 +101,21 @@ impl Batch {
             self.admission = Admission::Data;
         }
         self.newest = self.newest.max(cell.newest());
+    }
+
+    /// Says that the last cell probably differs little from the stored one, so the log may get a delta. It must be a head of a database,
+    /// and the batch's only cell at its place. All readers of the log must know `DELTAS_VERSION`.
+    pub fn mark_changed(&mut self) {
+        self.changed.push(self.cells - 1);
+    }
+
+    pub(crate) fn has_changed_places_once(&self) -> bool {
+        let (mut cells, mut seen) = (self.cells(), BTreeMap::new());
+        (0..self.cells).all(|index| {
+            let (place, _) = cells.next_unchecked().ok().flatten().expect("a batch that was encoded here");
+            let is_changed = self.changed.binary_search(&index).is_ok();
+            seen.insert(place.to_vec(), is_changed).is_none_or(|was_changed| !was_changed && !is_changed)
+        })
     }
 
     /// Lets the batch through like one that only deletes: on a full disk, and while compactions are behind. Call it after the last cell.
@@ -177,6 +195,7 @@ impl Batch {
     pub fn clear(&mut self) {
         self.record.truncate(1);
         self.last.clear();
+        self.changed.clear();
         (self.cells, self.admission, self.has_fields, self.newest) = (0, Admission::Always, false, Version::ZERO);
     }
 

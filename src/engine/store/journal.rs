@@ -1,7 +1,7 @@
 //! An engine whose records somebody else keeps (`log::Journal`): opening it, and bringing it records that others have written.
 
 use crate::folder::recover::NodeStore;
-use crate::format::wal::{LogRecord, VoidRecord, parse_record};
+use crate::format::wal::{LogRecord, VoidRecord, deltas_in, parse_record};
 use crate::lsm::manifest::{self, Manifest, State};
 use crate::space::room;
 use crate::store::batch::Batch;
@@ -47,7 +47,7 @@ impl Engine {
         })
     }
 
-    /// Takes the next record, which is committed. Only while it `has_memory`.
+    /// Takes the next record, which is committed. Only while it `has_memory`, and after `find_bases`.
     ///
     /// # Errors
     /// It makes no sense.
@@ -109,6 +109,9 @@ impl Engine {
         if let Some(void) = VoidRecord::decode(record).filter(|void| void.vnode < core.store.vnodes()) {
             core.seal_with(Some(void));
             return Ok(());
+        }
+        if let Some(deltas) = deltas_in(record) {
+            core.join_deltas(deltas, seq).map_err(damaged)?;
         }
         if let LogRecord::Batch(mut cells) = parse_record(record).map_err(damaged)? {
             while let Some(cell) = cells.next_cell().map_err(damaged)? {

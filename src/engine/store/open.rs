@@ -13,6 +13,7 @@ use crate::memory::cell_cache::CellCache;
 use crate::memory::memtable::Memtable;
 use crate::space::room::{self, Room, room_loop};
 use crate::store::busy::Busy;
+use crate::store::deltas::Expander;
 use crate::store::marks::RemnantFloors;
 use crate::store::{Core, Counters, Engine, EngineConfig, Mems, Sealed, add, memtable_config};
 use crate::wal::log::Log;
@@ -44,26 +45,41 @@ pub struct OpenReport {
 /// What replaying fills.
 pub(crate) struct Replayed {
     pub(crate) active: Memtable,
+    pub(crate) deltas: Expander,
     pub(crate) newest: Version,
     namespaces: BTreeSet<NamespaceId>,
     pub(crate) vnodes: Vec<VnodesRecord>,
-    last: Seq,
+    pub(crate) last: Seq,
 }
 
 impl Replayed {
     pub(crate) fn new(config: &EngineConfig, vnodes: u32) -> Replayed {
         let active = Memtable::new(memtable_config(config, vnodes));
-        Replayed { active, newest: Version::ZERO, namespaces: BTreeSet::new(), vnodes: Vec::new(), last: 0 }
+        Replayed { active, deltas: Expander::default(), newest: Version::ZERO, namespaces: BTreeSet::new(), vnodes: Vec::new(), last: 0 }
     }
 
-    /// Joins a record in.
+    /// Joins a record in. Some of its deltas may wait for `settle`.
     pub(crate) fn take(&mut self, seq: Seq, record: &[u8]) -> Result<(), EngineError> {
+        self.take_some(seq, record, |_| true)
+    }
+
+    /// The same for the cells of some places.
+    pub(crate) fn take_some(&mut self, seq: Seq, record: &[u8], is_wanted: impl Fn(&[u8]) -> bool) -> Result<(), EngineError> {
         let damaged = |what| EngineError::corrupt("a record of the log", seq, what);
         match parse_record(record).map_err(damaged)? {
             LogRecord::Batch(mut batch) => {
+                let mut deltas = batch.deltas();
+                while let Some(delta) = deltas.next_cell().map_err(damaged)? {
+                    self.newest = self.newest.max(delta.cell.newest());
+                    if is_wanted(delta.place) {
+                        self.deltas.take(&mut self.active, &delta, seq).map_err(damaged)?;
+                    }
+                }
                 while let Some(cell) = batch.next_cell().map_err(damaged)? {
                     self.newest = self.newest.max(cell.cell.newest());
-                    self.active.insert_encoded(&cell, seq);
+                    if is_wanted(cell.place) {
+                        self.active.insert_encoded(&cell, seq);
+                    }
                     self.namespaces.insert(crate::format::place_namespace_token(cell.place).0);
                 }
             }
@@ -75,6 +91,11 @@ impl Replayed {
         }
         self.last = self.last.max(seq);
         Ok(())
+    }
+
+    /// See `Expander::settle`.
+    pub(crate) async fn settle(&mut self, older: &[Memtable], tables: &Tables) -> Result<(), EngineError> {
+        self.deltas.settle(&mut self.active, older, tables).await
     }
 
     /// The memtable, if it is so full that it must be flushed before more is taken.
@@ -127,6 +148,7 @@ impl Engine {
             let mut replayed = Replayed::new(&config, store.vnodes());
             let vnodes = store.vnodes();
             while reader.next_group(&mut |seq, record| replayed.take(seq, record)).await? {
+                replayed.settle(&[], &tables).await?;
                 if let Some(full) = replayed.full(&config, vnodes) {
                     tables.flush(&full, replayed.last).await?;
                     report.flushes += 1;
@@ -274,6 +296,7 @@ pub(crate) fn assemble(
         wal,
         tables,
         busy: Busy::new(config.hash_seed),
+        deltas: Default::default(),
         on_field: Default::default(),
         mems: RefCell::new(Mems { active: replayed.active, sealed: VecDeque::<Sealed>::new() }),
         cells: CellCache::new(config.cache_bytes / 2, config.hash_seed),

@@ -106,7 +106,7 @@ fn join_bufs(a: Option<CellBuf>, b: CellBuf) -> CellBuf {
     copied(&joined)
 }
 
-fn copied(cell: &Record<'_>) -> CellBuf {
+pub(super) fn copied(cell: &Record<'_>) -> CellBuf {
     let mut bytes = Vec::new();
     put_cell(&mut bytes, cell);
     CellBuf::copied(&bytes).expect("a cell that was encoded here")
@@ -185,7 +185,7 @@ impl Core {
         flushed.and_then(|sealed| sealed.table.get(place)).map_or(0, |(_, seq)| self.settled(seq))
     }
 
-    fn peek_place<R>(
+    pub(super) fn peek_place<R>(
         &self,
         place: &[u8],
         durable: Option<&Cell<bool>>,
@@ -292,9 +292,18 @@ impl<'a> Lookup<'a> {
         Lookup::of(core, tree, &core.tables.manifest().state().vnodes, place)
     }
 
+    /// For tables that no engine has opened yet.
+    pub(crate) fn in_tables(tables: &Tables, tree: &'a Tree<Table>, place: &'a [u8]) -> Lookup<'a> {
+        Lookup::in_ring(tables.config().vnodes, tree, &tables.manifest().state().vnodes, place)
+    }
+
     pub(crate) fn of(core: &Core, tree: &'a Tree<Table>, vnodes: &VnodeRecords, place: &'a [u8]) -> Lookup<'a> {
+        Lookup::in_ring(core.store.vnodes(), tree, vnodes, place)
+    }
+
+    fn in_ring(ring_vnodes: u32, tree: &'a Tree<Table>, vnodes: &VnodeRecords, place: &'a [u8]) -> Lookup<'a> {
         let (namespace, token) = place_namespace_token(place);
-        let vnode = vnode_of(token, core.store.vnodes());
+        let vnode = vnode_of(token, ring_vnodes);
         let drop_seq = vnodes.get(namespace, vnode).drop_seq;
         Lookup { tree, place, namespace, vnode, drop_seq }
     }

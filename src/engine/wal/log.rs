@@ -36,6 +36,9 @@ pub trait Journal {
 
     /// A turn of the core ends: what was queued in it goes out. `is_busy`: several clients have written together.
     fn end_turn(&self, is_busy: bool);
+
+    /// Keeps the records after `seq` from going out, until the next call. `seq` is the last record of a turn, or `Seq::MAX`.
+    fn hold_after(&self, seq: Seq);
 }
 
 type SharedHook = Rc<dyn Fn(Result<Seq, String>)>;

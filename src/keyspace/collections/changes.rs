@@ -92,7 +92,10 @@ impl DatabasePart {
     pub(crate) fn put_node(&self, batch: &mut Batch, id: u64, bytes: Option<&[u8]>, version: Version) {
         let key = &id.to_be_bytes();
         match bytes {
-            Some(bytes) => batch.put_value(self.key(Space::Nodes, key), bytes, version, 0),
+            Some(bytes) => {
+                batch.put_value(self.key(Space::Nodes, key), bytes, version, 0);
+                self.allow_delta(batch, bytes.len());
+            }
             None => batch.push(self.key(Space::Nodes, key), Kind::Head, b"", &Record::tombstone(version)),
         }
     }
@@ -111,6 +114,7 @@ impl DatabasePart {
         let body = Body::Collection { of: head.of, floor: Version::ZERO, context: head.bytes };
         let expiry = Expiry { version, deadline_ms: head.deadline_ms };
         batch.push(self.key(Space::Keys, head.key), Kind::Head, b"", &Record { version, body, expiry });
+        self.allow_delta(batch, head.bytes.len());
     }
 
     /// Changes a key's deadline. If the engine lacks the last edits of the key's head, the head is stored too.

@@ -10,8 +10,9 @@ use ringkv_base::record::{Body, Expiry, Kind, Record, Version};
 use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_command::db::{New, Space, Write, Writes};
 use ringkv_command::nodes::{Subtrees, remains_key};
-use ringkv_command::stress::{self, Path};
+use ringkv_command::stress::{self, Path, Size};
 use ringkv_engine::bulk::Bulk;
+use ringkv_engine::format::delta::{DELTAS_VERSION, PAYLOAD_BYTES_MAX};
 use ringkv_engine::{Admission, Batch, EngineError, Seq};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::command::Durability;
@@ -20,6 +21,8 @@ use std::rc::Rc;
 
 /// What a cell takes in a log record beside its key and value, at most.
 pub(crate) const CELL_BYTES: usize = 80;
+/// A shorter value is logged whole. Its delta would take half as much.
+const DELTA_BYTES_MIN: usize = 192;
 /// How many writes are encoded between two checks of the time slice.
 const ROWS_AT_ONCE: usize = 64;
 /// How many nodes are dropped from memory between two checks of the time slice.
@@ -70,14 +73,18 @@ impl DatabasePart {
         }
         self.observe_clocks(writes);
         let version = writes.stamp.unwrap_or_else(|| engine.stamp(now_ms));
-        writes.rows().iter().for_each(|write| self.put(&mut batch, write, writes.version_of(write, version)));
+        self.put_rows(&mut batch, writes, version, writes.has_changed_string);
         if writes.has_changes() {
             self.put_parts(&mut batch, writes, version, now_ms);
         }
         if writes.only_removes {
             batch.admit_as(admission_of(writes));
         }
+        let deltas = stress::is_on().then(|| engine.deltas_logged());
         let stored = if batch.is_empty() { Ok(None) } else { engine.write_stamped(&batch).map(Some) };
+        if deltas.is_some_and(|before| engine.deltas_logged() > before) {
+            stress::took(Path::DeltaLogged);
+        }
         engine.give_back(batch);
         let stored = stored?;
         if writes.has_changes() || self.shared.kept.borrow().has_heads() {
@@ -182,7 +189,8 @@ impl DatabasePart {
 
     /// Adds this part's writes of a crossing command to a batch. They have no edits in place.
     pub(crate) fn put_share(&self, batch: &mut Batch, writes: &Writes, version: Version) {
-        writes.rows().iter().for_each(|write| self.put(batch, write, writes.version_of(write, version)));
+        // A share does not say which commands wrote its strings.
+        self.put_rows(batch, writes, version, true);
         writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
     }
 
@@ -290,6 +298,24 @@ impl DatabasePart {
         times.for_each(|write| self.due(write.space).at(time_of(&write.key)));
     }
 
+    /// Lets the log take a delta for the batch's last cell, which has a payload of this size.
+    #[inline]
+    pub(crate) fn allow_delta(&self, batch: &mut Batch, bytes: usize) {
+        if (stress::size(Size::Leaf, DELTA_BYTES_MIN)..=PAYLOAD_BYTES_MAX).contains(&bytes) && self.shared.has_version(DELTAS_VERSION) {
+            batch.mark_changed();
+        }
+    }
+
+    #[inline]
+    fn put_rows(&self, batch: &mut Batch, writes: &Writes, version: Version, compares_strings: bool) {
+        for write in writes.rows() {
+            self.put(batch, write, writes.version_of(write, version));
+            if compares_strings && let (Space::Keys, New::String(value)) = (write.space, &write.new) {
+                self.allow_delta(batch, value.len());
+            }
+        }
+    }
+
     fn put(&self, batch: &mut Batch, write: &Write, version: Version) {
         let key = self.key(write.space, &write.key);
         let deadline_ms = write.deadline_ms;
@@ -303,6 +329,7 @@ impl DatabasePart {
                 let body = Body::Collection { of: *of, floor: Version::ZERO, context };
                 let expiry = Expiry { version, deadline_ms };
                 batch.push(key, Kind::Head, b"", &Record { version, body, expiry });
+                self.allow_delta(batch, context.len());
             }
             New::Parts => {}
             New::Deadline => self.put_deadline(batch, &write.key, version, deadline_ms),

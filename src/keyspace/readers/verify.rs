@@ -35,7 +35,7 @@ pub fn verify_collections<'a>(
         for core in 0..store.cores() {
             let Some(mut shard) = AtRest::open(io, &store, core).await? else { continue };
             journal(&mut shard)?;
-            let (frozen, used) = shard.freeze(io).await;
+            let (frozen, used) = shard.freeze(io).await?;
             for (namespace, vnode) in used {
                 let Some(volume) = volume_of(namespace) else { continue };
                 let part = Part { partition: vnode as PartitionId, volume };

@@ -5,6 +5,7 @@
 //! 3. The leader commits. It, or a later leader, answers with the digest, and the sender puts the replies in its place.
 //!
 //! A sender that does not confirm in time holds up one commit. If it then lacks the replies after a failover, its job is in doubt.
+//! That cannot happen to replies that fit into a note: see `shortened`.
 
 use ringkv_base::checksum::hash64;
 use ringkv_command::stress::{self, Path};
@@ -57,6 +58,15 @@ impl Digest {
             replace_first(replies, &self.ends, self.bytes.into());
         }
     }
+}
+
+/// Replaces the first replies with their digest, if they are the `noted` ones.
+pub(super) fn leave_out(noted: &Replies, replies: &mut Replies) -> Option<Digest> {
+    (!noted.ends.is_empty() && replies.ends.starts_with(&noted.ends) && replies.bytes.starts_with(&noted.bytes)).then(|| {
+        let digest = Digest::of(noted.ends.len(), &noted.bytes);
+        replace_first(replies, &digest.ends, digest.bytes.into());
+        digest
+    })
 }
 
 /// Puts the kept replies in the place of a digest, if there is one. None: they have not arrived, or are those of a run that was lost.

@@ -25,6 +25,7 @@ pub(crate) mod offers;
 pub(crate) mod running;
 pub mod serve;
 pub(crate) mod sharing;
+mod shortened;
 mod together;
 mod trial;
 mod waves;

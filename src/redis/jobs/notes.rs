@@ -8,6 +8,7 @@
 //! So most notes are overwritten before they reach a table.
 
 use super::frames::{Hello, LaneId};
+use super::kept::Digest;
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::ROUND_ANSWER_BYTES_MAX;
 use ringkv_base::record::token_of;
@@ -18,7 +19,7 @@ use ringkv_keyspace::places::NOTES;
 use ringkv_runtime::Common;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 /// What a lane's earlier leaders have done, by the numbers of the jobs. `None` means that a job is in doubt.
 pub(super) type Noted = BTreeMap<u64, Option<Replies>>;
@@ -46,6 +47,20 @@ pub(super) struct Notes {
     slot: Option<Rc<Slot>>,
     bytes: Vec<u8>,
     jobs: Vec<(u64, usize)>,
+}
+
+/// A note as it was before `Notes::shorten`.
+pub(super) struct WholeNote {
+    pub name: [u8; 20],
+    pub bytes: Vec<u8>,
+    slot: Weak<Slot>,
+}
+
+impl WholeNote {
+    /// Whether its slot still has the shortened note.
+    pub(super) fn is_current(&self) -> bool {
+        self.slot.strong_count() > 0
+    }
 }
 
 fn name_of((high, low): LaneId, slot: u32) -> [u8; 20] {
@@ -92,6 +107,26 @@ impl Notes {
             Rc::new(Slot { number, free: self.free.clone() })
         };
         self.slot.get_or_insert_with(new).clone()
+    }
+
+    /// The size of this turn's note.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Replaces those replies in this turn's note for which `digest_of` returns a digest. It may take them then.
+    pub(super) fn shorten(&mut self, mut digest_of: impl FnMut(u64, &mut Replies) -> Option<Digest>) -> Option<WholeNote> {
+        let (slot, bytes) = (self.slot.clone()?, std::mem::take(&mut self.bytes));
+        let (number, noted) = read_note(&bytes).expect("a note that was encoded here");
+        self.jobs.clear();
+        number.put(&mut self.bytes);
+        for (job, mut replies) in noted {
+            match replies.as_mut().and_then(|replies| digest_of(job, replies)) {
+                Some(digest) => self.add(job, Some((&digest.ends, &digest.bytes))),
+                None => self.add(job, replies.as_ref().map(|replies| (&replies.ends[..], &replies.bytes[..]))),
+            };
+        }
+        Some(WholeNote { name: name_of(self.id, slot.number), bytes, slot: Rc::downgrade(&slot) })
     }
 
     /// Gives the note of this turn to `put`. If it is longer than `room_bytes`, all its jobs are in doubt.

@@ -3,11 +3,12 @@
 
 use super::call_ids::{Claimed, Claims, Screened};
 use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, LARGE_JOBS, RELIEVED, TAKES_SHARED, ToLeader};
-use super::kept::{CONFIRMED_WITHIN, Digest, time_to_send};
+use super::kept::{CONFIRMED_WITHIN, Digest, leave_out, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
 use super::notes::{self, Noted, Notes, Slot};
 use super::offers::{Offer, Unconfirmed};
 use super::running::Running;
+use super::shortened::{Backoff, LOGGED_BYTES_MAX, REPLY_BYTES_MIN, Shortened, WAIT_MAX};
 use super::together::Together;
 use super::{Answered, Cancel, Job};
 use crate::Redis;
@@ -16,7 +17,7 @@ use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_ANSWER_BYTES_MAX, ROU
 use ringkv_base::time::Mono;
 use ringkv_command::stress::{self, Size};
 use ringkv_command::table::{CommandSpec, Flag};
-use ringkv_engine::Engine;
+use ringkv_engine::{Engine, Seq};
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Boxed, Class};
 use ringkv_keyspace::figures::Count;
@@ -97,6 +98,14 @@ pub(crate) struct Guests {
     /// Those for whose `Kept` the next commit waits, and for how long.
     awaited: RefCell<Vec<Rc<Guest>>>,
     awaited_until: Cell<Mono>,
+    /// Oldest first.
+    shortened: RefCell<Vec<(Rc<Guest>, Shortened)>>,
+    /// When a timer begins a turn, to look for late senders.
+    wakes_at: Cell<Mono>,
+    /// The size of the notes since the last commit.
+    logged_bytes: Cell<usize>,
+    /// The last record of the last turn.
+    turn_end: Cell<Seq>,
     is_closed: Cell<bool>,
     pub(super) together: Together,
     claimed: Claimed,
@@ -116,10 +125,60 @@ impl Guests {
         let (mut batch, version) = (engine.batch(true), engine.stamp(now_ms));
         for guest in self.noting.borrow_mut().drain(..) {
             let room_bytes = (room_bytes / 2).saturating_sub(batch.bytes());
+            self.shorten_if_due(&guest, room_bytes, common.io.now());
+            self.logged_bytes.update(|bytes| bytes + guest.notes.borrow().bytes());
             guest.notes.borrow_mut().store(room_bytes, |key, note| batch.put_value(key, note, version, now_ms + ROUND_NOTE_MS));
         }
         engine.write_beside(&batch);
         engine.give_back(batch);
+    }
+
+    fn shorten_if_due(&self, guest: &Rc<Guest>, room_bytes: usize, now: Mono) {
+        let (bytes, shortened) = (guest.notes.borrow().bytes(), &mut *self.shortened.borrow_mut());
+        if bytes > stress::size(Size::Reply, NEAR_NOTE_BYTES_MAX)
+            && self.logged_bytes.get() + bytes > stress::size(Size::Reply, LOGGED_BYTES_MAX)
+            && bytes + shortened.iter().map(|(_, note)| note.whole.bytes.len()).sum::<usize>() <= room_bytes
+        {
+            shortened.extend(guest.shorten_note(self.turn_end.get(), now).map(|note| (guest.clone(), note)));
+        }
+    }
+
+    /// Ends a turn. If a sender is late, it stores all unconfirmed notes whole. Returns the last record that may be proposed.
+    pub(crate) fn settle_shortened(&self, common: &Common, room_bytes: &dyn Fn() -> usize) -> Seq {
+        let (io, engine, shortened) = (&common.io, &common.engine, &mut *self.shortened.borrow_mut());
+        for (guest, _) in shortened.extract_if(.., |(_, note)| note.offer.is_accepted()) {
+            guest.backoff.on_confirmed();
+        }
+        if shortened.iter().any(|(guest, note)| guest.is_closed() || io.now() >= note.until) {
+            let (mut batch, version) = (engine.batch(true), engine.stamp(io.wall_ms()));
+            for (guest, Shortened { whole, until, .. }) in shortened.drain(..) {
+                if io.now() >= until {
+                    guest.backoff.on_late(io.now());
+                }
+                // As in `store_notes`, a failover may leave the jobs in doubt if their replies find no room.
+                if whole.is_current() && batch.bytes() + whole.bytes.len() <= room_bytes() / 2 {
+                    batch.put_value(notes::key_of(&whole.name), &whole.bytes, version, io.wall_ms() + ROUND_NOTE_MS);
+                }
+            }
+            if !batch.is_empty() {
+                engine.write_beside(&batch);
+            }
+            engine.give_back(batch);
+        }
+        self.turn_end.set(engine.last());
+        let Some(&(_, Shortened { until, after, .. })) = shortened.first() else { return Seq::MAX };
+        if self.wakes_at.get() <= io.now() {
+            self.wakes_at.set(until);
+            let timer = io.clone();
+            drop(io.spawn(Class::Foreground, async move { timer.sleep_until(until).await }));
+        }
+        after
+    }
+
+    /// Whether a connection may still store a note.
+    fn is_at_work(&self, guest: &Rc<Guest>) -> bool {
+        let has_shortened = || self.shortened.borrow().iter().any(|(other, _)| Rc::ptr_eq(other, guest));
+        !guest.running.borrow().is_empty() || guest.notes.borrow().is_due() || has_shortened()
     }
 
     /// False while a sender lacks replies that it is to keep.
@@ -131,6 +190,7 @@ impl Guests {
 
     /// Called when more receipts are fulfilled.
     pub(crate) fn on_fulfilled(&self, engine: &Engine) {
+        self.logged_bytes.set(0);
         self.holding.borrow_mut().retain(|guest| {
             let mut held = guest.held.borrow_mut();
             for (number, progress) in held.extract_if(.., |(_, progress)| progress.answered.replies.receipt.is_fulfilled(engine)) {
@@ -167,6 +227,7 @@ pub(crate) struct Guest {
     /// The sender knows `Keep`.
     keeps_replies: Cell<bool>,
     unconfirmed: Unconfirmed,
+    backoff: Backoff,
     /// The room for the job that has just arrived.
     next_lease: Cell<Option<Lease>>,
     pub(super) takes_shared: Cell<bool>,
@@ -284,12 +345,12 @@ impl Guest {
         let earlier: Vec<_> =
             redis.guests.all.borrow().iter().filter(|guest| hello.earlier.contains(&guest.notes.borrow().id)).cloned().collect();
         earlier.iter().for_each(|guest| guest.close());
-        redis.guests.all.borrow_mut().retain(|guest| !guest.is_closed() || guest.is_at_work());
+        redis.guests.all.borrow_mut().retain(|guest| !guest.is_closed() || redis.guests.is_at_work(guest));
         redis.guests.all.borrow_mut().push(guest.clone());
         let (common, loading) = (redis.common.clone(), guest.clone());
         drop(redis.common.io.spawn(Class::Foreground, async move {
             // The notes of this leader's own connections are complete once their jobs have ended.
-            while earlier.iter().any(|guest| guest.is_at_work()) {
+            while earlier.iter().any(|guest| guest.redis.upgrade().is_some_and(|redis| redis.guests.is_at_work(guest))) {
                 common.io.sleep(AT_WORK_PAUSE).await;
             }
             match notes::load(&common, &hello).await {
@@ -299,10 +360,6 @@ impl Guest {
             loading.changed.raise();
         }));
         Some(guest)
-    }
-
-    fn is_at_work(&self) -> bool {
-        !self.running.borrow().is_empty() || self.notes.borrow().is_due()
     }
 
     fn begin(self: &Rc<Guest>, redis: Rc<Redis>, number: u64, job: Rc<Job>, is_repeated: bool) {
@@ -424,6 +481,21 @@ impl Guest {
             replies = Some((&digest.ends, &digest.bytes));
         }
         last.slot = Some(self.notes.borrow_mut().add(number, replies));
+    }
+
+    /// Sends the long replies of this turn's finished jobs to their sender, and leaves their digests in the note.
+    fn shorten_note(&self, after: Seq, now: Mono) -> Option<Shortened> {
+        (self.lane.is_none() && self.keeps_replies.get() && !self.is_closed() && self.backoff.is_over(now)).then_some(())?;
+        let (mut held, mut offer) = (self.held.borrow_mut(), None);
+        let whole = self.notes.borrow_mut().shorten(|number, noted| {
+            (noted.bytes.len() > noted.ends.len() * stress::size(Size::Reply, REPLY_BYTES_MIN)).then_some(())?;
+            let (_, progress) = held.iter_mut().rfind(|(job, progress)| *job == number && progress.note.digest.is_none())?;
+            let digest = leave_out(noted, &mut progress.answered.replies)?;
+            offer = Some(self.unconfirmed.add_offer(now));
+            self.send(FromLeader::Keep { number, replies: std::mem::take(noted) });
+            Some(digest)
+        })?;
+        Some(Shortened { whole, offer: offer?, until: now.plus(WAIT_MAX), after })
     }
 
     /// Holds the next commit back until the sender has these replies, unless it is late with earlier ones.

@@ -226,6 +226,11 @@ impl Directed {
         })
     }
 
+    /// Takes a snapshot of one node.
+    pub(super) fn snapshot(&self, node: usize) {
+        self.talk(node, async |quiet| quiet.ask(0, Command::Snapshot { name: "test" }).await).unwrap().unwrap();
+    }
+
     /// Starts a client at a node. It pauses between two writes.
     pub(super) fn count(&self, node: usize, key: String, pause: Duration) -> Rc<Counter> {
         let counter = Rc::new(Counter { key, answered_at: self.run.world.now().into(), ..Counter::default() });

@@ -1,12 +1,16 @@
 //! A segment of the log: its groups where they lie, newest lap or stale, and what their records are.
 
-use super::{Line, Telling, identity_facts, layout_near, version_text};
+use super::{Line, Telling, identity_facts, layout_near, place_text, version_text};
 use crate::EngineError;
-use crate::format::wal::{LogRecord, SegmentSeed, WAL_BLOCK_HEADER_BYTES, WAL_BLOCK_PAYLOAD_BYTES, parse_payload, parse_record};
+use crate::format::delta::Delta;
+use crate::format::wal::{
+    BatchReader, LogRecord, SegmentSeed, WAL_BLOCK_HEADER_BYTES, WAL_BLOCK_PAYLOAD_BYTES, parse_payload, parse_record,
+};
 use crate::format::wal::{peek_segment, segment_bytes};
 use crate::offline::pieces::{FoundGroup, group_payload, segment_blocks, whole_groups};
 use crate::wal::plan::Seen;
 use crate::wal::segments::segment_number;
+use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_io::op::OpenHow;
@@ -102,6 +106,9 @@ fn tell_record(record: &[u8], offset: u64, telling: &mut Telling) {
                 }
             }
             telling.one(|| Line::new("  batch").with("cells", cells).with("of the system's namespace", system));
+            if let Err(what) = tell_deltas(batch.deltas(), telling) {
+                telling.damaged(offset, what.0);
+            }
         }
         Ok(LogRecord::Vnodes(vnodes)) => telling.one(|| {
             let line = Line::new("  vnodes").with("namespace", vnodes.namespace).with("first", vnodes.first).with("last", vnodes.last);
@@ -110,6 +117,18 @@ fn tell_record(record: &[u8], offset: u64, telling: &mut Telling) {
         Ok(LogRecord::Ceiling(hlc)) => telling.one(|| Line::new("  clock ceiling").with("hlc", hlc)),
         Err(what) => telling.damaged(offset, what.0),
     }
+}
+
+fn tell_deltas(mut deltas: BatchReader<'_>, telling: &mut Telling) -> Result<(), Malformed> {
+    while let Some(logged) = deltas.next_cell()? {
+        let delta = Delta::parse(logged.bytes)?;
+        let mut line = Line::new("  delta").with("version", version_text(delta.version)).with("base", version_text(delta.base));
+        if telling.options.cells {
+            line = line.with("place", place_text(logged.place));
+        }
+        telling.one(|| line);
+    }
+    Ok(())
 }
 
 /// What lies between and behind the whole groups, and the sums.

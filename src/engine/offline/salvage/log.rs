@@ -3,6 +3,7 @@
 use super::*;
 use crate::format::wal::{LogRecord, SegmentSeed, VnodesRecord, parse_payload, parse_record};
 use crate::offline::pieces::{FoundGroup, group_payload, segment_blocks, whole_groups};
+use crate::store::deltas::Expander;
 use crate::wal::plan::Seen;
 use ringkv_io::File;
 
@@ -83,7 +84,7 @@ impl Salvage<'_> {
 
     /// Writes the found groups as tables of level 0. Gives the greatest clock that they name.
     pub(super) async fn write_log(&mut self, log: &FoundLog, name: &str, tables: &Tables) -> Result<u64, EngineError> {
-        let mut memtable = self.memtable();
+        let (mut memtable, mut expander, mut lacks_bases) = (self.memtable(), Expander::default(), false);
         let (mut newest, mut records, mut last, mut vnodes) = (0, 0u64, log.released, Vec::new());
         for (segment, group) in &log.groups {
             let (file, open, seed) = &log.segments[*segment];
@@ -91,12 +92,21 @@ impl Salvage<'_> {
                 self.log_group_lost(file, group);
                 continue;
             };
-            match take_group(&payload, group, last, &mut memtable, self.layout.vnodes, &mut vnodes) {
+            match take_group(&payload, group, last, (&mut memtable, &mut expander), self.layout.vnodes, &mut vnodes) {
                 Ok(ceiling) => newest = newest.max(ceiling),
                 Err(what) => {
                     self.log_group_lost(file, group);
                     self.say(format!("{file} at {}: {}", group.offset(), what.0));
                 }
+            }
+            match expander.settle(&mut memtable, &[], tables).await {
+                Err(EngineError::Corrupt { .. }) if lacks_bases => {}
+                Err(EngineError::Corrupt { offset: seq, .. }) => {
+                    lacks_bases = true;
+                    let why = format!("record {seq}, and perhaps later ones, changed a value that is lost");
+                    self.report.lost.push(self.log_lost(file, (group.offset(), 0), why, tables.config().shard));
+                }
+                other => other?,
             }
             (records, last) = (records + u64::from(group.head.records), last.max(group.head.last()));
             if memtable.bytes() >= MEMTABLE_BYTES {
@@ -149,15 +159,15 @@ fn take_group(
     payload: &[u8],
     group: &FoundGroup,
     after: u64,
-    memtable: &mut Memtable,
+    (memtable, expander): (&mut Memtable, &mut Expander),
     vnodes_of_ring: u32,
     vnodes: &mut Vec<VnodesRecord>,
 ) -> Result<u64, Malformed> {
     let mut records = Vec::new();
     let (mut newest, mut framed) = parse_payload(payload)?;
     while let Some(record) = framed.next_record()? {
-        if let LogRecord::Batch(mut batch) = parse_record(record)? {
-            while batch.next_cell()?.is_some() {}
+        if let LogRecord::Batch(batch) = parse_record(record)? {
+            batch.check()?;
         }
         records.push(record);
     }
@@ -167,6 +177,11 @@ fn take_group(
     for (seq, record) in (group.head.first..).zip(records).filter(|(seq, _)| *seq > after) {
         match parse_record(record)? {
             LogRecord::Batch(mut batch) => {
+                let mut deltas = batch.deltas();
+                while let Some(delta) = deltas.next_cell()? {
+                    newest = newest.max(delta.cell.newest().hlc());
+                    expander.take(memtable, &delta, seq)?;
+                }
                 while let Some(cell) = batch.next_cell()? {
                     newest = newest.max(cell.cell.newest().hlc());
                     memtable.insert_encoded(&cell, seq);
