@@ -219,10 +219,9 @@ fn streams_that_drip_lie_or_crowd_end_and_gossip_goes_on(backend: Backend) {
     };
     // A reset is an end as well.
     let is_ended = |stream: &mut TcpStream| {
-        let ended = stream.read(&mut [0; 16]);
-        assert!(
-            ended.as_ref().is_ok_and(|count| *count == 0) || ended.is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset)
-        );
+        // Unlike `read`, this goes on when the end of an io_uring interrupts the thread.
+        let ended = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+        assert!(matches!(ended, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{ended:?}");
     };
     let mut crowd: Vec<TcpStream> = (0..12).map(|_| connect()).collect();
     let second = Plan::new(2, backend, vec![first.address()]).start();

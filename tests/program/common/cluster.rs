@@ -1,6 +1,6 @@
 //! A cluster of real nodes on loopback. A node's index is its id minus one.
 
-use super::{BINARY, Ended, Folder, Node, cpus, eventually, free_ports, with_defaults};
+use super::{BINARY, Ended, Folder, Node, PATIENCE, becomes, cpus, eventually, free_ports, with_defaults};
 use ringkv::client::{Client, ClientConfig, Routing};
 use ringkv::wire::command::{Level, LevelsAsked};
 use std::path::PathBuf;
@@ -37,10 +37,12 @@ impl Cluster {
         Cluster { nodes: Default::default(), ports, founders, folder, flags, cpus: cpus(), killed_logs: String::new() }
     }
 
-    /// Starts all founders, and waits until they have found each other.
+    /// Starts all founders, and waits until they have found each other and begun the databases. From then on any one may stop.
     pub fn found(mut self) -> Cluster {
         (0..self.founders).for_each(|at| self.restart(at));
         self.is_whole_again();
+        let has_log = |at| self.node(at).metric("ringkv_databases_log_index") > 0.0;
+        assert!(becomes(PATIENCE, || (0..self.founders).all(has_log)), "the databases begin: {}", self.said());
         self
     }
 
@@ -121,7 +123,7 @@ impl Cluster {
     pub fn client_of_all(&self, at: usize) -> Client {
         let levels = LevelsAsked::both(Level::Quorum);
         let config = ClientConfig { levels, follow_ring: true, announce: true, ..self.node(at).config() };
-        Client::connect_with(config, Routing::default().with_stamps(false).with_hedging(false).with_failover_after(super::PATIENCE))
+        Client::connect_with(config, Routing::default().with_stamps(false).with_hedging(false).with_failover_after(PATIENCE))
             .expect("the node takes a client in")
     }
 
