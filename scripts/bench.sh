@@ -13,6 +13,7 @@
 #                                  overview (the first table of docs/reference/performance.md; writes target/figures/overview.md),
 #                                  commands (every data command at three sizes; RINGKV_COMMANDS may name some),
 #                                  earlier (pipelines beside another build; its parts are earlier-lone, -cores and -nodes),
+#                                  apps (twenty ordinary uses beside Redis 8; its parts are apps-spread and -unspread),
 #                                  json (JSON documents and Bloom filters, over strings and sets),
 #                                  crowds (10,000 clients, and slow ones, at three nodes; its parts are crowds-256MiB and -2GiB),
 #                                  clients (the native clients at six nodes, beside redis-rs and redis-py; its parts are

@@ -247,8 +247,8 @@ def figures_of_redis(scenario: Scenario) -> dict[str, Figure]:
     return figures_of("crowds-redis", scenario, lambda: Side([start_redis("--maxclients", CROWD + 100, "--tcp-backlog", 4096)]))
 
 
-def spread_nodes(memory_mib: int) -> Side:
-    nodes = founded(3, "--memory", f"{memory_mib}MiB")
+def spread_nodes(memory_mib: int, *flags: str) -> Side:
+    nodes = founded(3, "--memory", f"{memory_mib}MiB", *flags)
     wait_for("the database is spread", lambda: nodes[0].tool("database", "spread", 0))
     side = Side(nodes)
     keys_at_rest(side.control, len(nodes))

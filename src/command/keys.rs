@@ -36,7 +36,7 @@ const NO_IDLE_TIME: &str = "ERR An LFU maxmemory policy is selected, idle time n
                             policies at runtime LRU and LFU data will take some time to adjust.";
 
 pub fn del(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    db.want_heads(args.from(1).iter())?;
+    db.without_bytes(|db| db.want_named(args.from(1).iter()))?;
     let mut gone = 0;
     for key in args.from(1).iter() {
         if db.remove(key)? {
@@ -59,7 +59,7 @@ pub fn evict_expiring(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
 }
 
 fn evict_keys(db: &mut Db<'_>, args: Args<'_>, needs_deadline: bool, out: &mut Answer<'_>) -> Done {
-    db.want_heads(args.from(1).iter())?;
+    db.without_bytes(|db| db.want_named(args.from(1).iter()))?;
     let mut removed = 0;
     for key in args.from(1).iter() {
         if (!needs_deadline || db.deadline(key)? != Some(0)) && db.remove(key)? {
@@ -78,7 +78,7 @@ pub fn exists(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
 
 /// Counts the keys that are there, as EXISTS does, and each counts as used.
 pub(crate) fn touch(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    db.want_heads(args.from(1).iter())?;
+    db.without_bytes(|db| db.want_named(args.from(1).iter()))?;
     let mut found = 0;
     for key in args.from(1).iter() {
         found += i64::from(db.exists(key)?);

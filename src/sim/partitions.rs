@@ -16,6 +16,8 @@ mod directed;
 #[cfg(test)]
 mod down_tests;
 #[cfg(test)]
+mod fetch_tests;
+#[cfg(test)]
 mod five_tests;
 #[cfg(test)]
 mod hedge_tests;

@@ -6,13 +6,16 @@
 use crate::db::{CommandError, Db, Done};
 use crate::keys::scan::PAGE_ELEMENTS;
 use crate::sorted_sets::scored::Show;
+use crate::storage::ahead::descend;
 use crate::storage::collection::{Members, SortedSet, score_of};
-use crate::storage::tree::{PLACES, Tree};
+use crate::storage::tree::{Descent, PLACES, Tree};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A walk passes so many members in the time that it takes to look one up.
 const WALKED_A_LOOKUP: u64 = 16;
+/// `Db::known_leaf` remembers so many leaves.
+const LOOKUPS_AT_ONCE: usize = 16;
 /// Pages begin small, because a command with a `LIMIT` may need only one. They double up to this many members.
 const PAGE_MEMBERS_MAX: u64 = 1024;
 /// The index of a page has at least so many slots for each member, so most probes end at their first slot.
@@ -123,11 +126,28 @@ impl Sieve {
         self.page.iter().map(|member| (member.name_in(&self.names), member.score))
     }
 
+    /// The lookups wait together: for memory, for the disk, and for another partition.
+    fn look_up(&self, db: &mut Db<'_>, tree: &Tree) -> Result<Vec<Option<f64>>, CommandError> {
+        let mut scores = Vec::with_capacity(self.page.len());
+        for some in self.page.chunks(LOOKUPS_AT_ONCE) {
+            let members = some.iter().map(|member| member.name_in(&self.names));
+            db.writes.nodes.forget_leaves();
+            descend(db, members.clone().filter_map(|member| Descent::begin(tree, member)).collect());
+            for member in members {
+                match tree.see(db, member, |found| found.map(score_in)) {
+                    Err(CommandError::Retry) => {}
+                    score => scores.push(score?),
+                }
+            }
+        }
+        if scores.len() == self.page.len() { Ok(scores) } else { Err(CommandError::Retry) }
+    }
+
     fn scores_in(&self, db: &mut Db<'_>, other: &Input) -> Result<Vec<Option<f64>>, CommandError> {
         let Range { start: mut from, end } = self.places;
         let expected = |from: u64| (u128::from(end - from) * u128::from(other.len()) / u128::from(PLACES)) as u64;
         if let Some(tree) = other.by_member().filter(|_| expected(from) >= WALKED_A_LOOKUP * self.page.len() as u64) {
-            return self.members().map(|(member, _)| tree.see(db, member, |found| found.map(score_in))).collect();
+            return self.look_up(db, tree);
         }
         let (index, mut scores) = (Index::of(self, db.writes.seed), vec![None; self.page.len()]);
         let Some(tree) = other.by_member() else {

@@ -3,7 +3,7 @@
 //! A lookup waits for memory at each node on its way down. Here all lookups go down together, one level at a time, so they wait together.
 //! Each command then knows its leaf (`Db::known_leaf`).
 
-use crate::db::Db;
+use crate::db::{Db, Keyspace};
 use crate::storage::collection::{HASH, LAYOUT, SET, SortedSet};
 use crate::storage::tree::{Descent, Tree, is_same};
 use ringkv_base::record::CollectionType;
@@ -28,6 +28,19 @@ pub fn find_leaves<'a>(db: &mut Db<'_>, wanted: impl Iterator<Item = (&'a [u8], 
         }
         descents.extend(tree.as_ref().and_then(|tree| Descent::begin(tree, element)));
     }
+    descend(db, descents);
+}
+
+/// Shows the nodes that lead to an element of a collection, as far as memory has them.
+pub fn visit_path(keys: &mut dyn Keyspace, (of, head): (CollectionType, &[u8]), element: &[u8], show: &mut dyn FnMut(u64, &[u8])) {
+    let mut next = tree_of(of, head).and_then(|tree| Descent::begin(&tree, element));
+    while let Some(descent) = next.take() {
+        let _ = keys
+            .node(descent.node(), &mut |node| next = node.inspect(|node| show(descent.node(), node)).and_then(|node| descent.below(node)));
+    }
+}
+
+pub(crate) fn descend(db: &mut Db<'_>, mut descents: Vec<Descent>) {
     let mut ids = Vec::with_capacity(descents.len());
     while !descents.is_empty() {
         ids.clear();

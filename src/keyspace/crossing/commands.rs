@@ -2,6 +2,7 @@
 
 use super::Crossing;
 use super::draft::Draft;
+use super::hints::Extent;
 use super::messages::Wishes;
 use super::transaction::{Outcome, Stop, Transaction};
 use crate::execution::program::{Portion, Step, Work};
@@ -13,7 +14,8 @@ use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{Class, CommandError, Done, NOT_INTEGER, SYNTAX};
 use ringkv_command::keys::{put_copy, take};
 use ringkv_command::server::in_script;
-use ringkv_command::table::{How, Server};
+use ringkv_command::table::{CommandSpec, How, Server};
+use ringkv_command::words::row_of;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::Mode;
 use ringkv_wire::number::parse_i64;
@@ -104,6 +106,12 @@ impl Crossing {
 }
 
 impl Transaction {
+    fn want_keys(&self, volume: u8, row: &CommandSpec, step: Step<'_>) {
+        let (mut extent, later) = Extent::of(row, step.args);
+        let element = step.args.get(row.element.into()).filter(|_| row.element > 0);
+        step.for_each_key_as(row, |key| self.want(volume, key, std::mem::replace(&mut extent, later), element));
+    }
+
     /// Locks the keys of commands and runs them, but does not commit.
     pub async fn run(&mut self, commands: &Commands<'_>) -> Result<Option<(Ran, Outcome)>, Stop> {
         let volumes = self.crossing.databases.volumes();
@@ -112,11 +120,15 @@ impl Transaction {
             fetched.expect(commands.portion.steps().map(|step| step.args.len() - 1).sum::<usize>().min(KEYS_EXPECTED_MAX));
             fetched.has_named_keys = commands.portion.steps().all(|step| matches!(step.run, Work::Pure(_)));
         }
-        commands.watched.iter().for_each(|(volume, key)| self.want(*volume, key));
-        let mut number = commands.number;
+        self.fetched.borrow_mut().in_place = Some(self.mode);
+        commands.watched.iter().for_each(|(volume, key)| self.want(*volume, key, Extent::Metadata, None));
+        let (mut number, mut row) = (commands.number, None::<&CommandSpec>);
         for (step, count) in commands.portion.steps().zip(1_usize..) {
             let volume = volume_of(&volumes, number);
-            step.for_each_key(|key| self.want(volume, key));
+            row = row.filter(|row| row.is_named(step.args)).or_else(|| row_of(step.args));
+            if let Some(row) = row {
+                self.want_keys(volume, row, step);
+            }
             match step.run {
                 Work::Own(row) if matches!(row.how, How::Own(Server::Select)) => number = number_of(&step.args[1]).unwrap_or(number),
                 Work::Script(_) if commands.units.is_empty() && self.script.is_none() => {
@@ -139,6 +151,9 @@ impl Transaction {
             Box::pin(self.run_batch(commands, volume_of(&volumes, number))).await?
         };
         self.fetched.borrow().note_used(&mut self.crossing.hot_nodes.borrow_mut());
+        if self.crossing.groups.is_some() {
+            self.fetched.borrow().record_heavy(&mut self.crossing.heavy_keys.borrow_mut(), done.0.replies.len() / done.0.units.max(1));
+        }
         // SWAPDB cannot begin while the locks are held, and it has told every core before it frees its own.
         if self.crossing.databases.volumes() == volumes { Ok(Some(done)) } else { Err(Stop::Again) }
     }

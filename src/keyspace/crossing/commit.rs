@@ -26,7 +26,6 @@ impl Transaction {
         self.check_locks()?;
         shares.retain_mut(|share| {
             share.is_emptied &= self.visit(share.part).has_data;
-            // A command that only reads may have removed an expired key.
             self.mode == Mode::Exclusive && (share.is_emptied || share.has_writes())
         });
         let receipt = if !shares.is_empty() {

@@ -1,6 +1,7 @@
 //! One run of a crossing command at its coordinator. It reads fetched values, and buffers its writes for each database.
 
 use super::fetched::{Fetched, Need};
+use super::hints::Extent;
 use crate::collections::ids::new_id;
 use crate::databases::Databases;
 use crate::execution::yielder::Yielder;
@@ -12,9 +13,11 @@ use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Compact, Db, Done, Keyspace, NOT_FOR_SCRIPTS, Page, Space, Stored, Use, Writes};
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::table::Server;
+use ringkv_command::window::Window;
 use ringkv_spread::map::Layout;
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// The most that a crossing command writes. An outbox row is one message to its host.
@@ -72,6 +75,7 @@ impl Draft<'_> {
             is_emptied: own.is_emptied,
             arrives_by,
             others,
+            window: None,
             looks: Looks::default(),
         };
         let given = run(&mut Db::new(&mut view, &mut own.writes, &mut self.random, self.now_ms));
@@ -158,6 +162,7 @@ struct View<'a> {
     arrives_by: Option<&'a Rc<Layout>>,
     /// A collection that is copied from another database may have nodes among its writes.
     others: &'a [Section],
+    window: Option<Window>,
     looks: Looks,
 }
 
@@ -186,12 +191,12 @@ impl Keyspace for View<'_> {
     fn look(&mut self, space: Space, key: &[u8], show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
         debug_assert_eq!(space, Space::Keys, "only upkeep reads other rows");
         let mut fetched = self.fetched.borrow_mut();
-        let guess = fetched.guesses.then_some(None);
-        let stored = if self.is_blank() {
-            None
-        } else {
-            fetched.key(self.volume, key).map(|(_, stored)| stored).or(guess).ok_or(CommandError::Retry)?
-        };
+        let extent = if self.window.as_ref().is_some_and(|window| window.bytes.is_empty()) { Extent::Metadata } else { Extent::Value };
+        let (stored, omitted) =
+            if self.is_blank() { (None, None) } else { fetched.lookup(self.volume, key, extent).ok_or(CommandError::Retry)? };
+        if let Some(window) = &mut self.window {
+            window.whole_len = omitted.map(|len| len as usize);
+        }
         self.looks.all += 1;
         self.looks.found += u64::from(stored.is_some_and(|stored| stored.deadline_ms == 0 || stored.deadline_ms > self.now_ms));
         show(stored);
@@ -201,9 +206,17 @@ impl Keyspace for View<'_> {
     fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
         match self.others.iter().find_map(|section| section.writes.node(id)) {
             Some(written) => show(written.bytes.as_deref()),
-            None => show(self.fetched.borrow_mut().node(id).ok_or(CommandError::Retry)?),
+            None => self.fetched.borrow_mut().node(id, show)?,
         }
         Ok(())
+    }
+
+    fn prefetch_nodes(&self, ids: &[u64]) {
+        self.fetched.borrow().prefetch_nodes(ids);
+    }
+
+    fn set_window(&mut self, bytes: Option<Range<usize>>) -> Option<usize> {
+        std::mem::replace(&mut self.window, bytes.map(|bytes| Window { bytes, whole_len: None }))?.whole_len
     }
 
     fn has_wide_hashes(&self) -> bool {

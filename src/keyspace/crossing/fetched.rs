@@ -1,19 +1,26 @@
 //! What one try of a crossing command knows: the values that hosts have returned, and those that it still wants.
 //!
 //! A node does not name its key. So each fetched head and branch tells in which part its children lie. Ids are unique: see `ids`.
+//! The nodes of the coordinator's own partition are read in place.
 
+use super::heavy_keys::{HEAVY_BYTES_MIN, HeavyKeys};
+use super::hints::{ELEMENT_BYTES_MAX, ELEMENTS_MAX, Extent, Hints};
 use super::hot_nodes::{HOT_BYTES_MAX, HotNodes, USED_MAX};
 use super::messages::{Value, Values};
+use crate::database::DatabasePart;
 use crate::databases::Databases;
+use crate::execution::run::Attempt;
 use crate::places::{Part, VolumeSet};
 use hashbrown::HashTable;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::record::CollectionType;
-use ringkv_command::db::{Content, Page, Stored};
+use ringkv_command::db::{CommandError, Content, Done, Keyspace, Page, Stored};
 use ringkv_command::lift::index_of;
 use ringkv_command::roots_of;
 use ringkv_command::tree::child_ids;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_spread::locks::Mode;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::OwnedArgs;
 use std::collections::{BTreeSet, VecDeque};
@@ -33,12 +40,26 @@ enum State {
     Wanted,
     /// The index of its reply in `Fetched::replies`, and the value.
     Here(u32, Value),
+    /// A node of the own partition, whose children are listed.
+    InPlace,
 }
 
 struct Key {
     hash: u64,
     part: Part,
     state: State,
+    extent: Extent,
+    /// The length of its string, if the host has left that out.
+    omitted: Option<u32>,
+    /// How many commands name it, and how many bytes of its nodes have come.
+    uses: u32,
+    node_bytes: u32,
+}
+
+/// The part of this core whose nodes are read in place. Its locks keep them from changing.
+struct OwnPart {
+    database: Rc<DatabasePart>,
+    attempt: Attempt,
 }
 
 struct Node {
@@ -54,6 +75,7 @@ pub(super) struct Wanted {
     pub part: Part,
     pub keys: Vec<u32>,
     pub nodes: Vec<u64>,
+    pub hints: Hints,
 }
 
 /// Why a command cannot go on in this try.
@@ -80,6 +102,14 @@ pub(super) struct Fetched {
     indexed: Vec<(u64, u32)>,
     wanted_keys: VecDeque<u32>,
     wanted_nodes: VecDeque<u64>,
+    /// The elements that commands name, and the index of each one's key.
+    elements: OwnedArgs,
+    element_keys: Vec<u32>,
+    /// The mode of the locks, if nodes may be read in place.
+    pub in_place: Option<Mode>,
+    own: Option<Box<OwnPart>>,
+    /// The receipt of the nodes that were read in place.
+    pub seen: Receipt,
     replies: Vec<Vec<u8>>,
     /// The bytes of `replies`.
     pub bytes: usize,
@@ -115,6 +145,11 @@ impl Fetched {
             indexed: Vec::new(),
             wanted_keys: VecDeque::with_capacity(USUAL_KEYS),
             wanted_nodes: VecDeque::new(),
+            elements: OwnedArgs::default(),
+            element_keys: Vec::new(),
+            in_place: None,
+            own: None,
+            seen: Receipt::FULFILLED,
             replies: Vec::new(),
             bytes: 0,
             with_versions,
@@ -157,6 +192,9 @@ impl Fetched {
             self.next += 1;
             return self.next as usize - 1;
         }
+        if let Some(last) = self.next.checked_sub(1).filter(is_it) {
+            return last as usize;
+        }
         let hash = hash64_seeded(name, self.databases.shared.seed);
         if let Some(at) = self.index.find(hash, is_it) {
             self.next = at + 1;
@@ -164,7 +202,8 @@ impl Fetched {
         }
         let (at, part) = (self.keys.len(), Part { partition: self.map(volume).owner(name), volume });
         self.names.push(name);
-        self.keys.push(Key { hash, part, state: State::Unknown });
+        self.next = at as u32 + 1;
+        self.keys.push(Key { hash, part, state: State::Unknown, extent: Extent::Metadata, omitted: None, uses: 0, node_bytes: 0 });
         self.index.insert_unique(hash, at as u32, |at| self.keys[*at as usize].hash);
         at
     }
@@ -177,36 +216,114 @@ impl Fetched {
         self.keys[at].part
     }
 
-    /// The value of a key. If that is not here, it is wanted from now on.
-    pub(super) fn key(&mut self, volume: u8, name: &[u8]) -> Option<(&Value, Option<Stored<'_>>)> {
+    /// The next round fetches so much of a key, and the nodes that lead to an element of it.
+    pub(super) fn want(&mut self, volume: u8, name: &[u8], extent: Extent, element: Option<&[u8]>) {
         let at = self.find(volume, name);
-        if matches!(self.keys[at].state, State::Unknown) {
+        self.request(at, extent);
+        self.keys[at].uses += 1;
+        if let Some(element) = element.filter(|element| element.len() <= ELEMENT_BYTES_MAX && self.element_keys.len() < ELEMENTS_MAX)
+            && !self.databases.is_here(self.keys[at].part.partition)
+        {
+            self.elements.push(element);
+            self.element_keys.push(at as u32);
+        }
+    }
+
+    #[inline]
+    fn request(&mut self, at: usize, extent: Extent) {
+        let key = &mut self.keys[at];
+        key.extent = key.extent.max(extent);
+        if key.omitted.is_some() && extent > Extent::Metadata && matches!(key.state, State::Here(..)) {
+            key.state = State::Unknown;
+        }
+        if matches!(key.state, State::Unknown) {
             let behind = self.keys[at..].iter_mut().zip(at as u32..).take(READ_AHEAD);
             for (key, at) in behind.take_while(|(key, _)| matches!(key.state, State::Unknown)) {
                 key.state = State::Wanted;
                 self.wanted_keys.push_back(at);
             }
         }
+    }
+
+    #[inline]
+    fn value_at(&self, at: usize) -> Option<(&Value, Option<Stored<'_>>)> {
         let State::Here(reply, value) = &self.keys[at].state else { return None };
-        let stored = bytes_of(&self.replies[*reply as usize], value).map(|bytes| Stored {
+        let stored = value.bytes_in(&self.replies[*reply as usize]).map(|bytes| Stored {
             content: value.collection.map_or(Content::String(bytes), |of| Content::Collection { of, bytes }),
             deadline_ms: value.deadline_ms,
         });
         Some((value, stored))
     }
 
-    /// The same for a node. One that no fetched parent names does not exist.
-    pub(super) fn node(&mut self, id: u64) -> Option<Option<&[u8]>> {
-        let Some(node) = self.nodes.get_mut(&id) else { return Some(None) };
-        if self.used_nodes.len() < USED_MAX && !self.used_nodes.contains(&id) {
+    /// The value of a key. If that is not here, it is wanted from now on.
+    pub(super) fn key(&mut self, volume: u8, name: &[u8]) -> Option<(&Value, Option<Stored<'_>>)> {
+        let at = self.find(volume, name);
+        self.request(at, Extent::Value);
+        self.value_at(at)
+    }
+
+    /// The same for a command, which may get a guess. With `Extent::Metadata`, a string may come empty, with its length beside it.
+    #[inline]
+    pub(super) fn lookup(&mut self, volume: u8, name: &[u8], extent: Extent) -> Option<(Option<Stored<'_>>, Option<u32>)> {
+        let at = self.find(volume, name);
+        // A script that tests a key often reads it next.
+        self.request(at, if self.keys[at].uses == 0 { Extent::Value } else { extent });
+        let omitted = self.keys[at].omitted;
+        let guess = (self.guesses && omitted.is_none()).then_some(None);
+        Some((self.value_at(at).map(|(_, stored)| stored).or(guess)?, omitted))
+    }
+
+    /// Shows a node, or wants it. One that no fetched parent names does not exist.
+    pub(super) fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
+        if self.own.is_some() && self.show_in_place(id, show).is_some() {
+            return Ok(());
+        }
+        let Some(node) = self.nodes.get_mut(&id) else {
+            show(None);
+            return Ok(());
+        };
+        let is_guessed = node.key.is_some_and(|at| self.keys[at as usize].extent == Extent::Value);
+        if is_guessed && self.used_nodes.len() < USED_MAX && !self.used_nodes.contains(&id) {
             self.used_nodes.push(id);
         }
-        if matches!(node.state, State::Unknown) {
+        if matches!(node.state, State::Unknown | State::InPlace) {
             node.state = State::Wanted;
             self.wanted_nodes.push_back(id);
         }
-        let State::Here(reply, value) = &node.state else { return None };
-        Some(bytes_of(&self.replies[*reply as usize], value))
+        let State::Here(reply, value) = &node.state else { return Err(CommandError::Retry) };
+        show(value.bytes_in(&self.replies[*reply as usize]));
+        Ok(())
+    }
+
+    /// None: the node lies in another part, or on disk.
+    fn show_in_place(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Option<()> {
+        let (is_reader, own) = (self.in_place == Some(Mode::Shared), self.own.as_ref()?);
+        let (part, node, mut children) = (own.database.part(), self.nodes.get_mut(&id), Vec::new());
+        node.as_ref().map_or(is_reader, |node| node.part == part && matches!(node.state, State::Unknown | State::InPlace)).then_some(())?;
+        let branch = node.filter(|node| node.height > 1 && matches!(node.state, State::Unknown));
+        let mut view = own.attempt.view(&own.database, None);
+        let shown = view.node(id, &mut |bytes| {
+            if let Some(bytes) = bytes.filter(|_| branch.is_some()) {
+                children = child_ids(bytes).unwrap_or_default();
+            }
+            show(bytes);
+        });
+        self.seen = self.seen.and(view.seen);
+        if shown.is_err() {
+            self.add_nodes(part, None, [(id, 1)]);
+        } else if let Some(branch) = branch {
+            branch.state = State::InPlace;
+            let (key, height) = (branch.key, branch.height);
+            self.nodes.reserve(children.len());
+            self.add_nodes(part, key, children.into_iter().map(|child| (child, height - 1)));
+        }
+        shown.ok()
+    }
+
+    pub(super) fn prefetch_nodes(&self, ids: &[u64]) {
+        if let Some(own) = &self.own {
+            own.attempt.view(&own.database, None).prefetch_nodes(ids);
+        }
     }
 
     /// The part and the height of a stored node.
@@ -219,6 +336,21 @@ impl Fetched {
             let node = self.nodes.entry(id).or_insert(Node { part, height, key, state: State::Unknown });
             debug_assert_eq!(node.part.partition, part.partition, "no two partitions give the same id");
         }
+    }
+
+    /// Only writes need to know where each node lies. For a reader, all nodes that are not listed lie in the own part.
+    fn add_roots(&mut self, part: Part, key: u32, roots: Vec<(u64, u8)>) {
+        if !roots.is_empty() && self.own.is_none() && self.in_place.is_some() && self.databases.is_here(part.partition) {
+            let database = self.databases.part(part).clone();
+            self.own = Some(Box::new(OwnPart { attempt: Attempt::new(&database), database }));
+        }
+        if self.unlisted_part() != Some(part) {
+            self.add_nodes(part, Some(key), roots);
+        }
+    }
+
+    fn unlisted_part(&self) -> Option<Part> {
+        self.own.as_ref().filter(|_| self.in_place == Some(Mode::Shared)).map(|own| own.database.part())
     }
 
     /// The part and the key of the sorted set that has a rank index.
@@ -240,7 +372,7 @@ impl Fetched {
     pub(super) fn next_round(&mut self, hot: &HotNodes) -> Vec<Wanted> {
         fn of(round: &mut Vec<Wanted>, part: Part, keys: usize) -> &mut Wanted {
             let at = round.iter().position(|wanted| wanted.part == part).unwrap_or_else(|| {
-                round.push(Wanted { part, keys: Vec::with_capacity(keys), nodes: Vec::new() });
+                round.push(Wanted { part, keys: Vec::with_capacity(keys), nodes: Vec::new(), hints: Hints::default() });
                 round.len() - 1
             });
             &mut round[at]
@@ -254,9 +386,19 @@ impl Fetched {
             let key = &self.keys[at as usize];
             let wanted = of(&mut round, key.part, count / 2);
             wanted.keys.push(at);
-            if !hot.of(key.hash).is_empty() && self.guessed_keys.len() < USED_MAX {
+            let is_here = self.in_place.is_some() && self.databases.is_here(key.part.partition);
+            wanted.hints.extents.push(if is_here { key.extent.min(Extent::Value) } else { key.extent });
+            if key.extent == Extent::Value && !hot.of(key.hash).is_empty() && self.guessed_keys.len() < USED_MAX {
                 wanted.nodes.extend(hot.of(key.hash).iter().filter(|id| !self.nodes.contains_key(*id)));
                 self.guessed_keys.push(at);
+            }
+        }
+        for (at, element) in self.element_keys.drain(..).zip(std::mem::take(&mut self.elements).args().iter()) {
+            if let Some(wanted) = round.iter_mut().find(|wanted| wanted.part == self.keys[at as usize].part)
+                && let Ok(position) = wanted.keys.binary_search(&at)
+            {
+                wanted.hints.elements.push(element);
+                wanted.hints.element_keys.push(position as u32);
             }
         }
         round
@@ -274,27 +416,46 @@ impl Fetched {
         }
     }
 
+    /// Records the keys of other cores whose nodes were much longer than the replies.
+    pub(super) fn record_heavy(&self, heavy: &mut HeavyKeys, reply_bytes: usize) {
+        for (at, key) in self.keys.iter().enumerate().take_while(|_| !self.nodes.is_empty()) {
+            let Some(bytes) = key.node_bytes.checked_div(key.uses).map(|bytes| bytes as usize) else { continue };
+            if bytes >= HEAVY_BYTES_MIN + 2 * reply_bytes && !self.databases.is_here(key.part.partition) {
+                heavy.record(&self.names.args()[at], bytes);
+            }
+        }
+    }
+
     /// Takes a reply. What it lacks is wanted again when a command looks at it.
-    pub(super) fn add(&mut self, wanted: &Wanted, Values { rows, bytes, .. }: Values) {
+    pub(super) fn add(&mut self, wanted: &Wanted, Values { rows, bytes, hinted, .. }: Values) {
         let (reply, mut rows) = (self.replies.len() as u32, rows.into_iter());
         for at in &wanted.keys {
             let value = rows.next();
             self.has_named_keys &= value.is_some();
             // A damaged head or branch gets its error from the command that decodes it.
-            if let Some((of, head)) = value.as_ref().and_then(|value| value.collection.zip(bytes_of(&bytes, value))) {
-                self.add_nodes(wanted.part, Some(*at), roots_of(of, head).unwrap_or_default());
+            if let Some((of, head)) = value.as_ref().and_then(|value| value.collection.zip(value.bytes_in(&bytes))) {
+                self.add_roots(wanted.part, *at, roots_of(of, head).unwrap_or_default());
                 if of == CollectionType::SortedSet {
                     self.indexed.extend(index_of(head).map(|index_id| (index_id, *at)));
                 }
             }
             self.keys[*at as usize].state = value.map_or(State::Unknown, |value| State::Here(reply, value));
+            self.keys[*at as usize].omitted = None;
         }
-        for id in &wanted.nodes {
-            let value = rows.next();
+        for (at, len) in hinted.omitted.into_iter().filter_map(|(position, len)| Some((wanted.keys.get(position as usize)?, len))) {
+            self.keys[*at as usize].omitted = Some(len);
+        }
+        let more = hinted.nodes.iter().map(|(id, place)| (id, Some(Value { bytes: Some(place.clone()), ..Value::default() })));
+        self.nodes.reserve(more.len());
+        for (id, value) in wanted.nodes.iter().map(|id| (id, rows.next())).chain(more) {
             // A guessed node that no locked key has may have changed since.
             let Some(&Node { height, key, .. }) = self.nodes.get(id).filter(|node| node.part == wanted.part) else { continue };
-            if let Some(branch) = value.as_ref().filter(|_| height > 1).and_then(|value| bytes_of(&bytes, value)) {
+            if let Some(branch) = value.as_ref().filter(|_| height > 1).and_then(|value| value.bytes_in(&bytes)) {
                 self.add_nodes(wanted.part, key, child_ids(branch).unwrap_or_default().into_iter().map(|child| (child, height - 1)));
+            }
+            if let Some((at, place)) = key.zip(value.as_ref().and_then(|value| value.bytes.as_ref())) {
+                let sum = &mut self.keys[at as usize].node_bytes;
+                *sum = sum.saturating_add(place.len() as u32);
             }
             self.nodes.get_mut(id).expect("it was wanted").state = value.map_or(State::Unknown, |value| State::Here(reply, value));
         }
@@ -310,8 +471,4 @@ impl Fetched {
         self.replies.clear();
         self.bytes = 0;
     }
-}
-
-fn bytes_of<'a>(reply: &'a [u8], value: &Value) -> Option<&'a [u8]> {
-    value.bytes.as_ref().map(|place| &reply[place.start as usize..place.end as usize])
 }

@@ -4,6 +4,7 @@
 //! reply to any later read. So once EXEC has locked a watched key, its flag is right.
 
 use super::Crossing;
+use super::hints::Hints;
 use super::messages::{Message, Read, Reply, Request, Wishes};
 use super::transaction::{Stop, Transaction};
 use crate::database::DatabasePart;
@@ -73,7 +74,16 @@ impl Watch {
                 return Ok(false);
             }
             let (owner, keys, wishes) = (transaction.owner, [key].into_iter().collect(), Wishes::default());
-            let read = Read { owner, mode: Mode::Shared, is_patient: true, keys, nodes: Vec::new(), bytes_max: 0, wishes };
+            let read = Read {
+                owner,
+                mode: Mode::Shared,
+                is_patient: true,
+                keys,
+                nodes: Vec::new(),
+                bytes_max: 0,
+                wishes,
+                hints: Hints::default(),
+            };
             transaction.visit(part);
             Ok(matches!(crossing.ask(part, Request::Read(read)).await?, Reply::Values(_)) && !self.touched.get())
         };

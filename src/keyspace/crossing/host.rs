@@ -1,5 +1,6 @@
 //! A host's answers: it locks and reads keys (rules X1 to X3), and does what a coordinator asks of a whole part.
 
+use super::hints::{Extent, add_hinted_nodes, short_bytes_max};
 use super::messages::{Read, Reply, Request, Value, Values};
 use super::{Answered, Crossing};
 use crate::collections::ids::GROUP_IDS_FROM;
@@ -12,7 +13,7 @@ use crate::places::Part;
 use crate::upkeep;
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_command::current::committed;
-use ringkv_command::db::{CommandError, Content, Done, Keyspace, Space};
+use ringkv_command::db::{CommandError, Content, Keyspace, Space};
 use ringkv_engine::{EngineError, PREFETCH_MAX};
 use ringkv_io::Boxed;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -25,6 +26,7 @@ use std::rc::Rc;
 
 /// A reply has room for values of this length from the start.
 const USUAL_BYTES: usize = 128;
+const RESERVED_BYTES_MAX: usize = 256 * 1024;
 
 /// What one try of a crossing command holds in one part.
 pub(super) struct Visit {
@@ -174,6 +176,9 @@ impl Crossing {
             }
             Box::pin(database.fetch_some(missing, &attempt.pins)).await?;
         }
+        if !read.hints.element_keys.is_empty() || read.hints.extents.contains(&Extent::Tree) {
+            add_hinted_nodes(attempt.view(database, None), read, &mut values);
+        }
         if let Some(flag) = read.wishes.flag {
             for (at, key) in keys.iter().enumerate() {
                 self.watch_for(from, flag, database, key, values.rows.get(at).is_some_and(|value| value.bytes.is_none()));
@@ -289,11 +294,19 @@ fn read_from_memory(mut view: View<'_>, read: &Read, values: &mut Values) -> Vec
         let mut value = Value::default();
         let mut keep = |bytes: &[u8]| {
             let start = values.bytes.len() as u32;
+            if at == PREFETCH_MAX / 2 {
+                // The first values tell how long the others are.
+                values.bytes.reserve((values.bytes.len() * keys.len() / at).min(RESERVED_BYTES_MAX));
+            }
             values.bytes.extend_from_slice(if is_next { bytes } else { &[] });
             start..values.bytes.len() as u32
         };
         let found = match keys.get(at) {
-            Some(key) => read_key(&mut view, key, read.wishes.with_versions, &mut value, &mut keep),
+            Some(key) => {
+                let may_omit = read.hints.extents.get(at) == Some(&Extent::Metadata);
+                let omitted = read_key(&mut view, key, (read.wishes.with_versions, may_omit), &mut value, &mut keep);
+                omitted.map(|len| values.hinted.omitted.extend(len.filter(|_| is_next).map(|len| (at as u32, len as u32))))
+            }
             None => view.node(read.nodes[at - keys.len()], &mut |node| value.bytes = node.map(&mut keep)),
         };
         debug_assert!(found.is_ok() || found == Err(CommandError::Retry) && !view.missing.is_empty(), "only the disk stops a read");
@@ -305,21 +318,27 @@ fn read_from_memory(mut view: View<'_>, read: &Read, values: &mut Values) -> Vec
     view.missing
 }
 
+/// Returns the length of a string that it has left out.
 fn read_key(
     view: &mut View<'_>,
     key: &[u8],
-    with_version: bool,
+    (with_version, may_omit): (bool, bool),
     value: &mut Value,
     keep: &mut impl FnMut(&[u8]) -> std::ops::Range<u32>,
-) -> Done {
+) -> Result<Option<usize>, CommandError> {
     value.used = view.use_of(key);
     if with_version {
         value.version = view.version_of(key)?;
     }
-    let (database, now_ms) = (view.database, view.now_ms);
-    committed(view, key, &mut |stored| {
+    let (database, now_ms, mut omitted) = (view.database, view.now_ms, None);
+    view.set_window(may_omit.then_some(0..0));
+    let found = committed(view, key, &mut |stored| {
         let Some(stored) = stored else { return };
         let (bytes, collection) = match stored.content {
+            Content::String(bytes) if may_omit && bytes.len() > short_bytes_max() => {
+                omitted = Some(bytes.len());
+                (&bytes[..0], None)
+            }
             Content::String(bytes) => (bytes, None),
             Content::Collection { of, bytes } => (bytes, Some(of)),
         };
@@ -331,5 +350,7 @@ fn read_key(
         {
             database.shared.rank_indexes.borrow_mut().keep_stored(database.index, key, now_ms);
         }
-    })
+    });
+    let omitted = view.set_window(None).or(omitted);
+    found.map(|()| omitted)
 }

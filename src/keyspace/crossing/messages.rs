@@ -1,5 +1,6 @@
 //! What coordinators and hosts send each other.
 
+use super::hints::{Hinted, Hints};
 use crate::capacity::counts::Size;
 use crate::execution::unattended::{Forwarded, Replies};
 use crate::parts::Evicted;
@@ -157,6 +158,7 @@ pub struct Read {
     /// The reply ends once it has this many bytes. All keys are locked anyway.
     pub bytes_max: usize,
     pub wishes: Wishes,
+    pub hints: Hints,
 }
 
 /// What else a host does when it reads keys.
@@ -218,6 +220,7 @@ pub struct Values {
     pub clock: u64,
     /// What the reply depends on in the coordinator's own log.
     pub seen: Receipt,
+    pub hinted: Hinted,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -228,4 +231,11 @@ pub struct Value {
     pub deadline_ms: WallMs,
     pub version: Version,
     pub used: Option<Use>,
+}
+
+impl Value {
+    #[inline]
+    pub(super) fn bytes_in<'a>(&self, reply: &'a [u8]) -> Option<&'a [u8]> {
+        self.bytes.as_ref().map(|place| &reply[place.start as usize..place.end as usize])
+    }
 }

@@ -13,7 +13,8 @@
 //! | --- | --- |
 //! | `messages`, `host` | what cores send each other; how a host answers |
 //! | `transaction`, `fetched`, `draft` | the coordinator's locks; the values that it has; the keyspace that its commands see |
-//! | `hot_nodes` | the nodes that come with a key, because the last command has used them |
+//! | `hints`, `hot_nodes` | what comes with a key: because the command will read it, or the last one has used it |
+//! | `heavy_keys` | the keys whose commands should run at their hosts |
 //! | `commands`, `batch`, `whole`, `flags` | the commands of one client, and of several; looks at all keys; watched keys |
 //! | `share`, `commit`, `delivery` | the writes for each host; logging them; outboxes and inboxes |
 //! | `parcels` | commits that are too large for one log record |
@@ -30,6 +31,8 @@ mod draft;
 mod fetched;
 pub mod flags;
 mod groups;
+mod heavy_keys;
+mod hints;
 mod host;
 mod hot_nodes;
 pub mod messages;
@@ -75,6 +78,7 @@ pub struct Crossing {
     moves: mover::Moves,
     moments: Rc<Moments>,
     hot_nodes: RefCell<hot_nodes::HotNodes>,
+    pub heavy_keys: RefCell<heavy_keys::HeavyKeys>,
     pub tally: RefCell<tally::Tally>,
     /// The folder had partitions at the start, so background work waits for their recovery.
     pub needs_recovery: bool,
@@ -118,6 +122,7 @@ impl Crossing {
             moves: mover::Moves::default(),
             moments: Rc::default(),
             hot_nodes: RefCell::default(),
+            heavy_keys: RefCell::default(),
             tally: RefCell::default(),
             needs_recovery: if leading.is_some() { engine.has_namespace(PARTITIONS) } else { engine.has_partitions() },
             groups: leading.map(groups::Groups::new),

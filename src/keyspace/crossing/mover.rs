@@ -9,6 +9,7 @@
 
 use super::Crossing;
 use super::draft::Draft;
+use super::hints::Extent;
 use super::messages::{Reply, Request, Wishes};
 use super::share::{Share, share_of};
 use super::transaction::{Stop, Transaction};
@@ -312,7 +313,7 @@ impl Transaction {
         for head in &step.heads {
             bytes += head.bytes;
             if bytes <= step.bytes_max {
-                self.want(volume, &head.key);
+                self.want(volume, &head.key, Extent::Value, None);
             }
         }
         self.fetch().await?;

@@ -9,6 +9,8 @@ use std::ops::Range;
 /// Further prefixes count as none.
 const PREFIXES_MAX: usize = 32;
 const PREFIX_BYTES_MAX: usize = 64;
+/// In a batch, so many keys of a command decide its prefix.
+const NAMED_MAX: usize = 16;
 /// A rule is suggested after so many scripts and transactions.
 const SUGGESTED_FROM: u64 = 100;
 
@@ -17,6 +19,9 @@ pub struct Tally {
     pub prefixes: Vec<Counted>,
     /// Tries that gave way to an older command.
     pub conflicts: u64,
+    /// The replies of other cores and nodes with values, and their bytes. Only this core's metrics show them.
+    pub fetches: u64,
+    pub fetched_bytes: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,7 +49,9 @@ fn prefix_of<'a>(keys: impl Iterator<Item = &'a [u8]>) -> &'a [u8] {
         let (short, long) = if one.len() <= other.len() { (one, other) } else { (other, one) };
         if short == long || long.strip_suffix(b":") == Some(short) { short } else { &[] }
     };
-    keys.map(start).reduce(shared).unwrap_or_default()
+    let mut starts = keys.map(start);
+    let first = starts.next().unwrap_or_default();
+    starts.try_fold(first, |one, other| Some(shared(one, other)).filter(|prefix| !prefix.is_empty())).unwrap_or_default()
 }
 
 impl Tally {
@@ -55,7 +62,9 @@ impl Tally {
             let (mut steps, mut named) = (portion.program().steps(unit.clone()), Vec::new());
             // In a batch, only the keys that a command names can be told from those of the others.
             if shared.is_empty() && units.len() > 1 {
-                steps.clone().for_each(|step| step.for_each_key(|key| named.push(key)));
+                for step in steps.clone().take(NAMED_MAX) {
+                    step.for_each_key(|key| named.extend((named.len() < NAMED_MAX).then_some(key)));
+                }
             }
             let is_program = mode == Mode::Exclusive && unit.len() > 1 || steps.any(|step| matches!(step.run, Work::Script(_)));
             self.count_one(number, if named.is_empty() { shared } else { prefix_of(named.into_iter()) }, is_program);

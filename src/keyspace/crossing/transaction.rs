@@ -6,6 +6,7 @@
 use super::draft::{CROSSING_BYTES_MAX, Draft, Section, Whole};
 use super::fetched::{Fetched, Need, Wanted};
 use super::groups::Tenure;
+use super::hints::Extent;
 use super::messages::{Message, Read, Reply, Request, Wishes};
 use super::share::Share;
 use super::{Answered, Crossing};
@@ -281,9 +282,9 @@ impl Transaction {
     }
 
     /// The next `fetch` locks this key.
-    pub(super) fn want(&self, volume: u8, key: &[u8]) {
+    pub(super) fn want(&self, volume: u8, key: &[u8], extent: Extent, element: Option<&[u8]>) {
         if key.len() <= KEY_BYTES_MAX {
-            self.fetched.borrow_mut().key(volume, key);
+            self.fetched.borrow_mut().want(volume, key, extent, element);
         }
     }
 
@@ -295,15 +296,20 @@ impl Transaction {
     pub(super) async fn fetch(&mut self) -> Result<(), Stop> {
         let crossing = self.crossing.clone();
         while self.fetched.borrow().wants_more() {
-            let round = self.fetched.borrow_mut().next_round(&crossing.hot_nodes.borrow());
+            let mut round = self.fetched.borrow_mut().next_round(&crossing.hot_nodes.borrow());
             let is_patient = self.visited.is_empty() && round.len() == 1;
             round.iter().for_each(|wanted| _ = self.visit(wanted.part));
-            let answers = crossing.ask_all(round.iter().map(|wanted| (wanted.part, self.read_of(wanted, is_patient)))).await;
+            let answers = crossing.ask_all(round.iter_mut().map(|wanted| (wanted.part, self.read_of(wanted, is_patient)))).await;
             for (part, answer) in answers {
                 let Reply::Values(values) = self.granted(part, answer)? else { unreachable!("the reply to `Read`") };
                 self.visit(part).is_disk_full = values.is_disk_full;
                 self.seen = self.seen.and(values.seen);
                 self.observe(values.clock);
+                if !crossing.databases.is_here(part.partition) {
+                    let tally = &mut *crossing.tally.borrow_mut();
+                    tally.fetches += 1;
+                    tally.fetched_bytes += values.bytes.len() as u64;
+                }
                 if crossing.groups.is_some() {
                     values.rows.iter().for_each(|value| self.agree_on(value.deadline_ms, values.now_ms));
                 }
@@ -327,7 +333,7 @@ impl Transaction {
         }
     }
 
-    fn read_of(&self, wanted: &Wanted, is_patient: bool) -> Request {
+    fn read_of(&self, wanted: &mut Wanted, is_patient: bool) -> Request {
         if let Some(flag) = self.wishes.flag {
             self.crossing.flags.note_host(flag, self.crossing.databases.core_of_partition(wanted.part.partition));
         }
@@ -342,6 +348,7 @@ impl Transaction {
             nodes: wanted.nodes.clone(),
             bytes_max: if self.is_full() { 0 } else { stress::size(Size::Reply, REPLY_BYTES) },
             wishes: Wishes { with_versions: fetched.with_versions, ..self.wishes },
+            hints: std::mem::take(&mut wanted.hints),
         })
     }
 
@@ -392,6 +399,7 @@ impl Transaction {
             Stop::TooLarge | Stop::Refused(_) => self.check_locks().err().unwrap_or(stop),
             other => other,
         })?;
+        self.seen = self.seen.and(self.fetched.borrow().seen);
         self.waits_for_clock = !self.agreed_ms.contains(&now_ms);
         if self.waits_for_clock { Err(Stop::Again) } else { Ok(done) }
     }
@@ -403,12 +411,16 @@ impl Transaction {
     ) -> Result<(T, Outcome), Stop> {
         let (databases, fetched, whole) = (self.crossing.databases.clone(), self.fetched.clone(), self.whole);
         // Time and seed stay, so that each run asks for the same keys.
-        let seed = self.crossing.common.io.random_u64();
+        let (seed, mode) = (self.crossing.common.io.random_u64(), self.mode);
         let run = move |yielder: Option<&Yielder<'_>>| {
             let (random, looks, ran) = (Prng::new(seed), Looks::default(), RunCounts::default());
             let mut draft =
                 Draft { databases: &databases, fetched: &fetched, yielder, whole, now_ms, random, sections: Vec::new(), looks, ran };
             let given = job(&mut draft)?;
+            // A command that only reads may have removed an expired key.
+            for section in draft.sections.iter_mut().filter(|_| mode == Mode::Shared) {
+                section.writes.take_rows();
+            }
             Ok((given, Outcome { shares: draft.split()?, sections: draft.sections, ran: draft.ran }))
         };
         for _ in 0..ROUNDS_MAX {

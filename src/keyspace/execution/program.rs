@@ -47,14 +47,20 @@ pub struct Step<'a> {
 impl<'a> Step<'a> {
     /// Calls `each` with the keys that the command names.
     pub fn for_each_key(&self, each: impl FnMut(&'a [u8])) {
-        match row_of(self.args) {
+        if let Some(row) = row_of(self.args) {
+            self.for_each_key_as(row, each);
+        }
+    }
+
+    /// The same for a caller that knows its command.
+    pub fn for_each_key_as(&self, row: &CommandSpec, each: impl FnMut(&'a [u8])) {
+        match row.how {
             // The form that does not wait has no timeout before the number of its keys.
-            Some(CommandSpec { how: How::Wait(_, 1..), .. }) => {
+            How::Wait(_, 1..) => {
                 let count = self.args.get(1).and_then(parse_i64).and_then(|count| usize::try_from(count).ok());
                 self.args.iter().skip(2).take(count.unwrap_or(0)).for_each(each);
             }
-            Some(row) => row.for_each_key(self.args, each),
-            None => {}
+            _ => row.for_each_key(self.args, each),
         }
     }
 }

@@ -114,9 +114,9 @@ impl DatabasePart {
         let mut is_own = true;
         for step in steps.filter(|_| !is_simple && self.is_spread()) {
             step.for_each_key(|key| is_own = is_own && self.owns(key));
-        }
-        if !is_own {
-            return Err(Halt::Crosses);
+            if !is_own {
+                return Err(Halt::Crosses);
+            }
         }
         if may_bundle && bundle.len() > 1 && self.run_bundle(job, bundle.clone(), replies) {
             return Ok(());

@@ -26,6 +26,8 @@ use std::ops::Range;
 
 /// A string in chunks is joined at once up to this size. A longer one is loaded, with a reservation of memory.
 const JOINED_BYTES_MAX: usize = 1 << 20;
+/// Lookups that go down a tree together miss the same nodes. A node is listed once among so many misses.
+const RECENT_MISSES: usize = 64;
 
 /// Which value a command reads when a key has writes that are not durable yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -257,7 +259,9 @@ impl Keyspace for View<'_> {
         let pins = self.pins;
         let pins = pins.borrow();
         let Some(Owned { new, receipt, .. }) = pins.find(Space::Nodes, &key) else {
-            self.missing.push((Space::Nodes, key.to_vec()));
+            if !self.missing.iter().rev().take(RECENT_MISSES).any(|(space, name)| *space == Space::Nodes && *name == key) {
+                self.missing.push((Space::Nodes, key.to_vec()));
+            }
             return Err(CommandError::Retry);
         };
         show(if let New::String(bytes) = new { Some(bytes) } else { None });

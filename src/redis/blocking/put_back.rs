@@ -3,7 +3,6 @@
 //! An answer waits until the log has what it shows. Redis has no such moment between taking and sending, so nothing may be lost in it.
 
 use crate::Redis;
-use crate::blocking::wait::Waiter;
 use ringkv_command::table::{Action, Command};
 use ringkv_command::{lists, sorted_sets};
 use ringkv_engine::EngineError;
@@ -21,8 +20,13 @@ use std::rc::Rc;
 ///
 /// # Errors
 /// Of the disk.
-pub(crate) async fn put_back(redis: &Redis, database: &Rc<DatabasePart>, waiter: &Waiter, answer: &[u8]) -> Result<(), EngineError> {
-    let Some((run, words)) = undo(waiter.action, waiter.args.args(), answer) else { return Ok(()) };
+pub(crate) async fn put_back(
+    redis: &Redis,
+    database: &Rc<DatabasePart>,
+    (action, args): (Action, Args<'_>),
+    answer: &[u8],
+) -> Result<(), EngineError> {
+    let Some((run, words)) = undo(action, args, answer) else { return Ok(()) };
     let mut job = Forwarded { number: database.number.get(), writes: true, ..Forwarded::default() };
     job.program.push(Work::Pure(run), words.args().iter());
     if database.run_forwarded(&job).await?.ends.is_empty() {

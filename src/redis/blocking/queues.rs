@@ -213,6 +213,23 @@ impl Queues {
         ticket
     }
 
+    fn backlog_slot<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> (&Cell<u64>, u64) {
+        let hash = keys.fold(0, |hash, key| hash ^ hash64(key));
+        (&self.backlogged[hash as usize % BACKLOGGED_MAX], hash)
+    }
+
+    /// Whether the last client of these keys did not have to block, and nobody is blocked at one of them.
+    pub(crate) fn has_backlog<'k>(&self, database: u8, mut keys: impl Iterator<Item = &'k [u8]> + Clone) -> bool {
+        let (slot, hash) = self.backlog_slot(keys.clone());
+        let has_blocked =
+            |queue: &Rc<Queue>| queue.lines.borrow().values().any(|line| line.first().is_some_and(|first| first.is_checked()));
+        slot.get() == hash && !keys.any(|key| self.all.borrow().get(&(database, key.into())).is_some_and(has_blocked))
+    }
+
+    pub(crate) fn end_backlog<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.backlog_slot(keys).0.set(0);
+    }
+
     /// The key was written, or its watch was lost.
     pub(super) fn key_changed(&self, queue: &Rc<Queue>) {
         queue.needs_probe.set(true);
@@ -323,8 +340,7 @@ impl Ticket {
     }
 
     fn backlog_slot(&self) -> (&Cell<u64>, u64) {
-        let hash = self.queues().fold(0, |hash, queue| hash ^ hash64(&queue.name.1));
-        (&self.queues.backlogged[hash as usize % BACKLOGGED_MAX], hash)
+        self.queues.backlog_slot(self.queues().map(|queue| &queue.name.1[..]))
     }
 
     pub(crate) fn begin_try(&self) -> Tick {

@@ -389,7 +389,7 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
     };
     match done.filter(|(_, answer)| !is_nothing(answer)) {
         Some(reply) if waiter.is_in_line.get() => round.give(redis, database, waiter, changes.get().unwrap_or(0), reply),
-        Some((_, answer)) => put_back(redis, database, waiter, &answer).await?,
+        Some((_, answer)) => put_back(redis, database, (waiter.action, waiter.args.args()), &answer).await?,
         None => {
             waiter.empty_at.set(changes.get());
             return Ok(false);

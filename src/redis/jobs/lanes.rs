@@ -182,7 +182,9 @@ pub struct Watching {
 impl Drop for Watching {
     fn drop(&mut self) {
         self.lane.watches.update(|watches| watches - 1);
-        self.lane.tell(ToLeader::Unwatch { name: self.name });
+        if self.keys > 0 {
+            self.lane.tell(ToLeader::Unwatch { name: self.name });
+        }
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `waves`, `backlog`, `trial` | how long such a job waits for more writes, or reads |
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
+//! | `watches`, `ready_pops` | WATCH, and blocking commands that need not block, without a session |
 //! | `notes` | what the log keeps, so that each job runs once |
 //! | `call_ids` | the same for a native client that repeats a write at another node |
 //! | `kept` | long replies, which the sender keeps in the place of the log |
@@ -22,12 +23,14 @@ mod kept;
 pub mod lanes;
 mod notes;
 pub(crate) mod offers;
+mod ready_pops;
 pub(crate) mod running;
 pub mod serve;
 pub(crate) mod sharing;
 mod shortened;
 mod together;
 mod trial;
+mod watches;
 mod waves;
 
 use crate::blocking::replies::Reply;

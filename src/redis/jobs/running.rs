@@ -6,7 +6,7 @@ use super::frames::FromLeader;
 use super::lanes::LocalGuest;
 use super::offers::Offer;
 use super::serve::{Guest, Progress};
-use super::{Caller, Cancel, Job, JobOutput, fan_out, together};
+use super::{Caller, Cancel, Job, JobOutput, fan_out, ready_pops, together};
 use crate::Redis;
 use crate::blocking::replies::Reply;
 use crate::client::Client;
@@ -103,6 +103,7 @@ impl Running {
                 Halt::Yields => self.redis.common.io.yield_now().await,
                 Halt::Crosses if self.job.caller.id != Caller::SEVERAL && together::run(self).await => {}
                 Halt::Crosses | Halt::Waits if self.job.is_shared() => return,
+                Halt::Waits if ready_pops::run(self).await => {}
                 Halt::Crosses | Halt::Waits => Box::pin(self.run_in_session(&mut session)).await,
             }
             halt = self.guest.run_from_memory(&self.redis, self.number, &self.job, &mut self.progress.borrow_mut());
@@ -124,6 +125,17 @@ impl Running {
         if let Some((name, _)) = self.job.caller.watch.filter(|_| !watched.is_empty() && !self.guest.is_closed()) {
             self.guest.watches.borrow_mut().insert(name, watched);
         }
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        self.cancel.get() == Some(Cancel::Gone)
+    }
+
+    /// Returns the only reply of the job. The client gets none, and its connection ends.
+    pub(super) fn take_back_reply(&self) -> Vec<u8> {
+        let answered = &mut self.progress.borrow_mut().answered;
+        (answered.closes, answered.replies.ends) = (true, vec![0]);
+        std::mem::take(&mut answered.replies.bytes)
     }
 
     pub(super) fn cancel(&self, why: Cancel) {

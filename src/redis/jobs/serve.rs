@@ -423,14 +423,16 @@ impl Guest {
         if progress.is_over(job, self.lane.is_some()) {
             return Ok(());
         }
-        let is_plain = job.caller.tracking.is_none() && job.caller.watch.is_none();
-        let database = redis.databases.get(job.commands.number).filter(|_| is_plain).ok_or(Halt::Waits)?;
+        let database = redis.databases.get(job.commands.number).filter(|_| job.caller.tracking.is_none()).ok_or(Halt::Waits)?;
         let (looks, began, timed) = (looks_of(redis), io.read_clock(), progress.answered.replies.times.len());
         let (account, mut written) = (&redis.common.admit.account, None);
         let begun = progress.answered.replies.bytes.len();
         let halt = loop {
             let (last, replies) = (engine.last(), &mut progress.answered.replies);
-            let ran = database.run_next(&job.commands, replies, !redis.profiler.wants_each_time() && !redis.monitors.is_on());
+            let ran = match job.caller.watch {
+                Some(watch) => self.run_watching(database, job, watch, replies).ok_or(Halt::Waits),
+                None => database.run_next(&job.commands, replies, !redis.profiler.wants_each_time() && !redis.monitors.is_on()),
+            };
             if engine.last() != last {
                 written = Some(replies.ends.len());
             }

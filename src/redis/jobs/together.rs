@@ -7,6 +7,7 @@ use super::JobOutput;
 use super::running::Running;
 use super::serve::{add_looks, looks_of};
 use crate::Redis;
+use ringkv_command::table::{CommandSpec, How};
 use ringkv_io::Class;
 use ringkv_io::signal::Signal;
 use ringkv_keyspace::crossing::commands::Commands;
@@ -15,7 +16,7 @@ use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::forwarded::steps_of;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Portion, Program, Work};
-use ringkv_keyspace::run::free_reply_bytes;
+use ringkv_keyspace::run::{free_reply_bytes, is_nothing};
 use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::Mode;
@@ -34,6 +35,9 @@ const BYTES_MAX: usize = 256 * 1024;
 const TURN_MAX: Duration = Duration::from_millis(50);
 /// A batch is taken apart after this long, so a lock that one command waits for does not hold up the others.
 const BATCH_MAX: Duration = Duration::from_millis(250);
+
+/// A batch begins anew at most so often to take in more commands.
+const RESTARTS_MAX: u32 = 2;
 
 /// Jobs share a batch if they agree in all of this.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +95,11 @@ fn member_of(running: &Rc<Running>) -> Member {
         let steps = commands.program.steps(steps_of(&unit));
         let bytes = member.bytes + steps.clone().map(|step| step.args.span_bytes()).sum::<usize>();
         let fits = bytes <= BYTES_MAX && unit.end - first <= if member.rows.is_empty() { ROWS_MAX } else { rows_max };
-        if !fits || steps.into_iter().any(|step| matches!(step.run, Work::Own(_)) || !redis.crossing.has_hosts(commands.number, step)) {
+        if !fits
+            || steps.into_iter().any(|step| {
+                matches!(work_of(step.run, commands.rows.len()), Work::Own(_)) || !redis.crossing.has_hosts(commands.number, step)
+            })
+        {
             break;
         }
         (member.rows.end, member.bytes) = (unit.end, bytes);
@@ -99,13 +107,22 @@ fn member_of(running: &Rc<Running>) -> Member {
     member
 }
 
+/// A blocking command that is the only one of its job runs without waiting: see `ready_pops`.
+fn work_of(work: Work, commands: usize) -> Work {
+    match work {
+        Work::Own(CommandSpec { how: How::Wait(run, 0), .. }) if commands == 1 => Work::Pure(*run),
+        other => other,
+    }
+}
+
 async fn keep_running(redis: Rc<Redis>, sort: Sort) {
-    let (io, together) = (&redis.common.io, &redis.guests.together);
+    let (io, together, restarts) = (&redis.common.io, &redis.guests.together, Rc::new(Cell::new(0)));
     while let Some(members) = together.next_batch(sort) {
         let (redis, ended) = (redis.clone(), Rc::new(Signal::new()));
-        let (end, raised) = (ended.wait(), ended.clone());
+        let (end, raised, restarts) = (ended.wait(), ended.clone(), restarts.clone());
         drop(io.spawn(Class::Foreground, async move {
-            let outcome = run_batch(&redis, sort, &members).await;
+            let outcome = run_batch(&redis, sort, &members, restarts.get() < RESTARTS_MAX).await;
+            restarts.update(|count| if matches!(outcome, Ended::Outgrown) { count + 1 } else { 0 });
             redis.guests.together.settle(&redis, sort, members, outcome);
             // Until then, the next batch would only meet the locks of this one.
             if let Ended::Ran { receipt, .. } = outcome
@@ -131,6 +148,8 @@ enum Ended {
     },
     /// Its first command cannot be in a batch.
     Refused,
+    /// It has not run, and begins anew with the commands that have come meanwhile.
+    Outgrown,
     Failed,
 }
 
@@ -141,6 +160,7 @@ impl Together {
         let (reached, next_max) = match outcome {
             Ended::Ran { rows, .. } if rows == all => (all, rows_max + rows_max.div_ceil(8)),
             Ended::Ran { rows, .. } => (rows, rows),
+            Ended::Outgrown => (0, rows_max),
             Ended::Refused => (1, rows_max / 2),
             Ended::Failed => (all, rows_max / 2),
         };
@@ -161,6 +181,16 @@ impl Together {
         }
     }
 
+    /// Whether more rows wait than a batch has that has just got its locks. Another fetch then costs less than another commit.
+    fn would_double(&self, sort: Sort, (rows, bytes): (usize, usize)) -> bool {
+        let (all, mut sum) = (self.waiting.borrow(), (rows, bytes));
+        let doubles = all.get(&sort).into_iter().flatten().any(|member| {
+            sum = (sum.0 + member.rows.len(), sum.1 + member.bytes);
+            sum.0 > 2 * rows
+        });
+        doubles && sum.0 + self.shortened.get() <= ROWS_MAX && sum.1 <= BYTES_MAX
+    }
+
     /// None: no job waits, and the sort's task ends.
     fn next_batch(&self, sort: Sort) -> Option<Members> {
         let mut all = self.waiting.borrow_mut();
@@ -175,7 +205,7 @@ impl Together {
     }
 }
 
-async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, members: &Members) -> Ended {
+async fn run_batch(redis: &Redis, sort @ Sort { number, is_resp3, writes }: Sort, members: &Members, may_grow: bool) -> Ended {
     let steps = members.iter().flat_map(|(running, rows)| running.job.commands.program.steps(rows.clone()));
     let (count, words, bytes) = steps.fold((0, 0, 0), |sum, step| (sum.0 + 1, sum.1 + step.args.len(), sum.2 + step.args.span_bytes()));
     let (io, mut program, mut units) = (&redis.common.io, Program::with_capacity(count, words, bytes), Vec::with_capacity(count));
@@ -183,7 +213,7 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
         for unit in running.job.commands.units(rows.clone()) {
             let start = program.len();
             for step in running.job.commands.program.steps(steps_of(&unit)) {
-                program.push(step.run, step.args.iter());
+                program.push(work_of(step.run, running.job.commands.rows.len()), step.args.iter());
             }
             units.push(start..program.len());
         }
@@ -192,7 +222,8 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
     let (account, allowances) = (&redis.common.admit.account, members.iter().map(|(running, _)| running.job.commands.reply_bytes_max()));
     let allowance = allowances.fold(units.len().saturating_sub(members.len()) * free_reply_bytes(), usize::saturating_add);
     let has_room = &|bytes| bytes <= allowance && account.fits(Stage::JobReply, bytes);
-    let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost: &|| false, has_room, units: &units };
+    let is_lost = &|| may_grow && writes && redis.guests.together.would_double(sort, (count, bytes));
+    let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost, has_room, units: &units };
     let mut crossing = pin!(redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, Wishes::default()));
     let mut ns = 0;
     // Nothing is awaited behind the commit, so the time limit cannot hide one.
@@ -207,6 +238,7 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
     });
     let ran = match io.within(BATCH_MAX, timed).await {
         Some(Ok(Some(ran))) => ran,
+        Some(Ok(None)) => return Ended::Outgrown,
         Some(Err(Stop::Refused(_))) => return Ended::Refused,
         _ => return Ended::Failed,
     };
@@ -223,12 +255,16 @@ async fn run_batch(redis: &Redis, Sort { number, is_resp3, writes }: Sort, membe
         for (unit, steps) in running.job.commands.units(rows.clone()).zip(&mut units_left) {
             let replies = &mut running.progress.borrow_mut().answered.replies;
             done += unit.len();
+            let reply = &ran.replies[start_of(steps.start)..start_of(steps.end)];
+            if matches!(running.job.commands.rows[unit.start].how, How::Wait(..)) && is_nothing(reply) {
+                continue;
+            }
             replies.begin_unit(&unit);
-            replies.bytes.extend_from_slice(&ran.replies[start_of(steps.start)..start_of(steps.end)]);
+            replies.bytes.extend_from_slice(reply);
             replies.end_unit(&unit, ns / units.len() as u64);
             replies.receipt = replies.receipt.and(ran.receipt);
         }
-        if writes {
+        if writes && !running.progress.borrow().answered.replies.ends.is_empty() {
             running.note_replies();
         }
     }

@@ -45,7 +45,7 @@ const SECONDS_MAX: f64 = 1e9;
 pub(super) const FOREVER: Mono = Mono(u64::MAX);
 
 /// Parses the timeout of a blocking command.
-pub(super) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
+pub(crate) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
     match parse_f64(text).ok_or("ERR timeout is not a float or out of range")? {
         seconds if seconds < 0.0 => Err("ERR timeout is negative"),
         seconds if seconds > streams::WAIT_SECONDS_MAX => Err("ERR timeout is out of range"),
@@ -410,7 +410,7 @@ async fn end_wait(executor: &mut CommandRunner, waiter: &Waiter, end: WaitEnd) -
             executor.output.end = Some(End::Done);
             if let Some((_, Given::Own(taken, _))) = waiter.take() {
                 executor.client.note_doubt();
-                Box::pin(put_back(&executor.redis, &executor.database, waiter, &taken)).await?;
+                Box::pin(put_back(&executor.redis, &executor.database, (waiter.action, waiter.args.args()), &taken)).await?;
             }
         }
     }

@@ -105,9 +105,8 @@ impl Session {
 
     async fn run_queue(&mut self, queue: &Queued, program: &mut Rc<Program>, watched: &[Watched]) -> Carried {
         let redis = self.redis.clone();
-        let has_expired = |watched: &Watched| watched.deadline_ms != 0 && watched.deadline_ms <= redis.common.io.wall_ms();
         // Others may change a watched key until the moment in which the commands run.
-        let is_changed = || watched.iter().any(|watched| watched.touched.get() || has_expired(watched));
+        let is_changed = || watched.iter().any(|watched| watched.is_changed(redis.common.io.wall_ms()));
         let is_lost = self.client.about.borrow().has_lost_watch || is_changed();
         let watching = self.transaction.watching.take();
         self.forget_transaction();

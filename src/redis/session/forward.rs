@@ -217,6 +217,10 @@ impl Session {
         push_words(&mut job, &[b"exec"]);
         let Some(Replies { bytes, .. }) = self.run_job(job, group).await else { return };
         let has_run = bytes.starts_with(b"*") && !is_nothing(&bytes);
+        if let Some(mut watching) = watching.filter(|_| has_run) {
+            // The leader has ended the watch.
+            watching.keys = 0;
+        }
         if let Some(number) = selected.filter(|_| has_run) {
             self.go_to(number);
         }

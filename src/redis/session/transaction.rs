@@ -13,6 +13,7 @@ use ringkv_command::server::publish;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_keyspace::crossing::commands::{number_of, target_of};
 use ringkv_keyspace::crossing::flags::Watch;
+use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_keyspace::watchers::Touched;
 use ringkv_wire::resp::{Args, OwnedArgs};
@@ -32,7 +33,33 @@ pub(crate) struct Watched {
     pub volume: u8,
     pub key: Vec<u8>,
     /// Keeps the flag at the key's host, if the database is spread.
-    _watch: Option<Watch>,
+    watch: Option<Watch>,
+}
+
+impl Watched {
+    /// The arguments for `pexpiretime`.
+    pub(crate) fn expiry_request(key: &[u8]) -> OwnedArgs {
+        [b"watch", key].into_iter().collect()
+    }
+
+    /// `expiry` is the reply to that request.
+    pub(crate) fn new(database: &DatabasePart, key: &[u8], expiry: &[u8], touched: Touched, watch: Option<Watch>) -> Watched {
+        let deadline_ms = std::str::from_utf8(expiry.get(1..).unwrap_or_default()).ok().and_then(|text| text.trim_end().parse().ok());
+        if expiry == b":-2\r\n" {
+            database.watchers.note_absent(&touched);
+        }
+        Watched { touched, deadline_ms: deadline_ms.unwrap_or(0), volume: database.volume, key: key.to_vec(), watch }
+    }
+
+    pub(super) fn is_changed(&self, now_ms: WallMs) -> bool {
+        self.touched.get() || self.deadline_ms != 0 && self.deadline_ms <= now_ms
+    }
+
+    /// Whether this part knows without a lock that the key has not changed.
+    pub(crate) fn is_unchanged_in(&self, database: &DatabasePart, now_ms: WallMs) -> bool {
+        let is_here = self.watch.is_none() && self.volume == database.volume && database.owns(&self.key);
+        is_here && !self.is_changed(now_ms) && !database.turns.blocks(database.place(&self.key), false)
+    }
 }
 
 /// The part of a session that holds its transaction. The methods also keep the figures that CLIENT LIST shows up to date.
@@ -122,20 +149,15 @@ impl Transaction {
         for key in args.from(1).iter() {
             let watch = executor.database.is_spread().then(|| executor.redis.crossing.new_watch());
             let touched = watch.as_ref().map_or_else(|| executor.database.watchers.watch(Space::Keys, key), |watch| watch.touched.clone());
-            let asked: OwnedArgs = [b"watch", key].into_iter().collect();
+            let asked = Watched::expiry_request(key);
             let steps = [Step { run: Work::Pure(pexpiretime), args: asked.args() }];
             let at = match &watch {
                 Some(watch) => Box::pin(executor.run_watching(watch, &steps, false)).await?,
                 None => executor.run(&steps, None).await?,
             };
             let said = executor.output.bytes.split_off(at);
-            let deadline_ms =
-                std::str::from_utf8(said.get(1..).unwrap_or_default()).ok().and_then(|text| text.trim_end().parse().ok()).unwrap_or(0);
-            if said == b":-2\r\n" {
-                executor.database.watchers.note_absent(&touched);
-            }
             executor.client.tally.watched.borrow_mut().push(touched.clone());
-            self.watched.push(Watched { touched, deadline_ms, volume: executor.database.volume, key: key.to_vec(), _watch: watch });
+            self.watched.push(Watched::new(&executor.database, key, &said, touched, watch));
             yield_within(&executor.redis, args).await;
         }
         executor.output.answer().ok();

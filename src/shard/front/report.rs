@@ -30,6 +30,8 @@ static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a data
 static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions, by the common prefix of their keys.");
 static SUGGESTED: Meaning = gauge("together_suggested", "1 for a prefix whose scripts or transactions often cross partitions.");
 static CONFLICTS: Meaning = counter("crossing_conflicts_total", "Tries of crossing commands that gave way to an older command.");
+static FETCHES: Meaning = counter("crossing_fetches_total", "Round trips of crossing commands for values of other cores or nodes.");
+static FETCHED: Meaning = counter("crossing_fetched_bytes_total", "Bytes of the values that those round trips have brought.");
 static OUTBOX_ROWS: Meaning = gauge("crossing_outbox_rows", "Committed writes for other partitions that these have not acknowledged.");
 static BUSY: Meaning = counter("busy_seconds_total", "Time that the core has worked, without spinning and sleeping.");
 static RESTS: Meaning = counter("rests_total", "Short sleeps that no request ended, to keep a throttled node within its CPU quota.");
@@ -92,6 +94,8 @@ fn report_spread(shard: &Shard, report: &mut Report) {
         }
     }
     report.count(&CONFLICTS, &[], crossing.tally.borrow().conflicts);
+    report.count(&FETCHES, &[], crossing.tally.borrow().fetches);
+    report.count(&FETCHED, &[], crossing.tally.borrow().fetched_bytes);
     report.count(&OUTBOX_ROWS, &[], crossing.outbox_rows() as u64);
 }
 

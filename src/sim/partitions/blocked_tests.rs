@@ -11,21 +11,21 @@ use std::time::Duration;
 type Client = Task<Option<String>>;
 
 /// Sends commands, with `; ` between them. The task gives the last reply.
-fn send(cluster: &Directed, node: usize, commands: &str) -> Client {
+pub(super) fn send(cluster: &Directed, node: usize, commands: &str) -> Client {
     let (port, commands) = (cluster.redis_port(node), lines(&Vec::from_iter(commands.split("; "))));
     cluster.spawn(async move |io| Some(Talk::open(&io, port).await?.ask(&commands).await?.pop()?.join(" ")))
 }
 
-fn reply(cluster: &Directed, client: &Client) -> String {
+pub(super) fn reply(cluster: &Directed, client: &Client) -> String {
     cluster.await_that("a client has its reply", |_| client.is_done());
     client.take_result().flatten().expect("the connection stays")
 }
 
-fn ask(cluster: &Directed, commands: &str) -> String {
+pub(super) fn ask(cluster: &Directed, commands: &str) -> String {
     reply(cluster, &send(cluster, 0, commands))
 }
 
-fn pass_ms(cluster: &Directed, ms: u64) {
+pub(super) fn pass_ms(cluster: &Directed, ms: u64) {
     cluster.run.world.run_for(Duration::from_millis(ms));
 }
 
@@ -36,7 +36,7 @@ fn info(cluster: &Directed, name: &str) -> usize {
 }
 
 /// These lie in all partitions.
-const KEYS: &str = "k0 k1 k2 k3 k4 k5";
+pub(super) const KEYS: &str = "k0 k1 k2 k3 k4 k5";
 
 fn create_group(cluster: &Directed, group: &str) {
     ask(cluster, &Vec::from_iter(KEYS.split(' ').map(|key| format!("xgroup create {key} {group} $ mkstream"))).join("; "));

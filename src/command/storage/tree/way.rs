@@ -150,6 +150,13 @@ impl Descent {
         self.node
     }
 
+    /// The next level, given the bytes of its node. None: that is a leaf, or damaged.
+    #[inline]
+    pub(crate) fn below(&self, branch: &[u8]) -> Option<Descent> {
+        let start = (self.height > 1).then(|| hashed_child(branch, &self.spot.1.to_be_bytes()))??;
+        Some(Descent { spot: self.spot, node: head_of(&branch[start..])?, height: self.height - 1 })
+    }
+
     /// Takes each one level down, and removes those that have ended. A leaf that was reached is remembered.
     pub(crate) fn step_all(descents: &mut Vec<Descent>, db: &mut Db<'_>) {
         // Neighbours at one node, such as the root, share its lookup.
@@ -161,8 +168,7 @@ impl Descent {
             } else {
                 let seen = db.keys.node(node, &mut |branch| {
                     for descent in group.iter_mut() {
-                        let child = branch.and_then(|branch| head_of(&branch[hashed_child(branch, &descent.spot.1.to_be_bytes())?..]));
-                        (descent.node, descent.height) = child.map_or((node, 0), |child| (child, height - 1));
+                        *descent = branch.and_then(|branch| descent.below(branch)).unwrap_or(Descent { height: 0, ..*descent });
                     }
                     has_moved = true;
                 });

@@ -1,13 +1,15 @@
 //! What the leaders of two groups send each other, and its bytes. A connection leads from a coordinator to a host.
 
+use super::super::hints::{Extent, Hinted, Hints};
 use super::super::messages::{Read, Reply, Request, Value, Values, Wishes};
 use crate::capacity::counts::Size;
 use crate::crossing::tally::{Counted, Tally};
-use crate::messages::coded::{coded_as, coded_enum, coded_struct};
+use crate::messages::coded::{Coded, Decoded, coded_as, coded_enum, coded_struct};
 use crate::messages::outgoing::{put_message, receive_message};
 use crate::parts::Evicted;
 use crate::places::Part;
 use crate::volumes::Volumes;
+use ringkv_base::codec::Reader;
 use ringkv_base::eviction::Policy;
 use ringkv_base::limits::VOLUMES;
 use ringkv_base::record::{CollectionType, Version};
@@ -110,21 +112,22 @@ coded_enum!(Reply {
     13 => Moved(map, trouble),
     14 => Cut(outcome),
 });
+coded_enum!(Extent { 0 => Metadata, 1 => Value, 2 => Tree });
 coded_enum!(Mode { 0 => Shared, 1 => Exclusive });
 coded_enum!(Use { 0 => IdleMs(ms), 1 => Frequency(count) });
 coded_struct!(LineId { term, number });
 coded_struct!(Fence { line, host_term });
 coded_struct!(Owner { age, coordinator, number });
 coded_struct!(Claim { mode, places, range, stops_local });
-coded_struct!(Read { owner, mode, is_patient, keys, nodes, bytes_max, wishes });
+coded_struct!(Read { owner, mode, is_patient, keys, nodes, bytes_max, wishes, hints });
 coded_struct!(Wishes { is_silent, with_versions, reader, flag });
-coded_struct!(Values { rows, bytes, is_disk_full, now_ms, clock, seen });
+coded_struct!(Values { rows, bytes, is_disk_full, now_ms, clock, seen, hinted });
 coded_struct!(Value { bytes, collection, deadline_ms, version, used });
 coded_struct!(Subtrees { nodes, listed, unlisted });
 coded_struct!(Head { token, key, collection, version, deadline_ms, bytes });
 coded_struct!(Size { database, keys, expires, ttl_ms });
 coded_struct!(Evicted { freed, has_nodes });
-coded_struct!(Tally { prefixes, conflicts });
+coded_struct!(Tally { prefixes, conflicts, ..Tally::default() });
 coded_struct!(Counted { database, prefix, commands, programs });
 coded_as!(Volumes, Vec<u8>, |volumes| volumes.encode(), |bytes| Volumes::decode(&bytes).ok());
 coded_as!(Part, (u16, u8), |part| (part.partition, part.volume), |(partition, volume)| {
@@ -150,6 +153,38 @@ coded_as!(
         .nth(kind.into())
 );
 
+/// Hints end their message. Releases before 0.1.12 send none, and ignore them.
+impl Coded for Hints {
+    fn put(&self, out: &mut Vec<u8>) {
+        if !self.extents.is_empty() || !self.element_keys.is_empty() {
+            self.extents.put(out);
+            self.element_keys.put(out);
+            self.elements.put(out);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Hints> {
+        if reader.is_empty() {
+            return Ok(Hints::default());
+        }
+        Ok(Hints { extents: Coded::read(reader)?, element_keys: Coded::read(reader)?, elements: Coded::read(reader)? })
+    }
+}
+
+/// It ends its message, too. Only a coordinator that has sent hints gets it.
+impl Coded for Hinted {
+    fn put(&self, out: &mut Vec<u8>) {
+        if !self.omitted.is_empty() || !self.nodes.is_empty() {
+            self.omitted.put(out);
+            self.nodes.put(out);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Hinted> {
+        Ok(if reader.is_empty() { Hinted::default() } else { Hinted { omitted: Coded::read(reader)?, nodes: Coded::read(reader)? } })
+    }
+}
+
 /// Whether a reply is one that a coordinator can take for its request.
 pub(super) type Expected = fn(&Reply) -> bool;
 
@@ -159,7 +194,10 @@ pub(super) fn expected(request: &Request) -> Expected {
     }
     match request {
         Request::Read(_) => |reply| match reply {
-            Reply::Values(Values { rows, bytes, .. }) => rows.iter().flat_map(|row| &row.bytes).all(|at| at.end as usize <= bytes.len()),
+            Reply::Values(Values { rows, bytes, hinted, .. }) => {
+                let mut places = rows.iter().flat_map(|row| &row.bytes).chain(hinted.nodes.iter().map(|(_, place)| place));
+                places.all(|place| place.end as usize <= bytes.len())
+            }
             other => is_refusal(other),
         },
         Request::Lock { .. } => |reply| matches!(reply, Reply::Locked { seen: Receipt::FULFILLED, .. }) || is_refusal(reply),
@@ -189,7 +227,7 @@ impl Frame {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::coded::{Coded, try_damaged};
+    use crate::messages::coded::{try_damaged, try_damaged_with_trailers};
 
     const PART: Part = Part { partition: 300, volume: 2 };
     const OWNER: Owner = Owner { age: 5, coordinator: 0, number: 9 };
@@ -197,10 +235,22 @@ mod tests {
     #[test]
     fn the_bytes_of_a_request_stay_readable() {
         let (keys, wishes) = ([&b"k"[..]].into_iter().collect(), Wishes { flag: Some(4), ..Wishes::default() });
-        let read = Read { owner: OWNER, mode: Mode::Exclusive, is_patient: true, keys, nodes: vec![7], bytes_max: 8, wishes };
+        let read = Read {
+            owner: OWNER,
+            mode: Mode::Exclusive,
+            is_patient: true,
+            keys,
+            nodes: vec![7],
+            bytes_max: 8,
+            wishes,
+            hints: Hints::default(),
+        };
         let bytes = Frame::Request { ticket: 3, part: PART, swaps: 1, request: Request::Read(read) }.encoded();
         assert_eq!(bytes, b"\x08\x03\xac\x02\x02\x01\x00\x05\x00\x09\x01\x01\x01\x01k\x01\x07\x08\x00\x00\x00\x01\x04");
         try_damaged::<Frame>(&bytes);
+        let hints = Hints { extents: vec![Extent::Tree], elements: [&b"e"[..]].into_iter().collect(), element_keys: vec![0] };
+        assert_eq!(hints.encoded(), b"\x01\x02\x01\x00\x01\x01e");
+        try_damaged_with_trailers::<Frame>(&[bytes, hints.encoded()].concat(), 1);
     }
 
     #[test]
@@ -232,6 +282,7 @@ mod tests {
             nodes: Vec::new(),
             bytes_max: 0,
             wishes: Wishes::default(),
+            hints: Hints::default(),
         };
         let values = |end| Values { rows: vec![Value { bytes: Some(0..end), ..Value::default() }], bytes: vec![0; 2], ..Values::default() };
         let takes = expected(&Request::Read(read));
