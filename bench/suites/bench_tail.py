@@ -113,7 +113,7 @@ def judge(points: dict[str, dict[int, Point]]) -> None:
 
 
 def bare_bound(title: str, tables: str, read_percent: int) -> dict[str, dict[int, Point]]:
-    """A bare server that rests, reads its disk as often as the node did, and makes the 400 durable writes a second of a stalled log."""
+    """A bare server that rests, reads its disk as often as the node did, and makes 400 durable writes a second."""
     reads = ["--read", tables, "--read-percent", str(read_percent)] if read_percent else []
     target = bare_server(VALUE_BYTES, *reads, "--rest-us", "200", "--log", "wal", "--groups", "400").target
     return sweep(f"{title}, {read_percent} % disk reads", [Side(BARE, target, mix="get=100")], MANY_KEYS)

@@ -5,7 +5,6 @@
 
 use super::replica::Replica;
 use super::send_queue::SendQueue;
-use ringkv_base::time::Mono;
 use ringkv_cluster::raft::codec::Envelope;
 use ringkv_cluster::raft::interval::Note;
 use ringkv_cluster::raft::message::NodeId;
@@ -27,8 +26,6 @@ const READS_NOTES: u8 = 1;
 #[derive(Default)]
 struct Outbox {
     frames: RefCell<SendQueue>,
-    /// They wait until then.
-    due: Cell<Mono>,
     work: Signal,
     /// A note was to be sent, so a connection is wanted.
     is_wanted: Cell<bool>,
@@ -42,15 +39,6 @@ struct Outbox {
     declines: Cell<bool>,
     /// See `Steadiness::paused`. Releases before 0.1.12 do not send it.
     paused_ms: Cell<u16>,
-}
-
-impl Outbox {
-    async fn until_due(&self, io: &Io) {
-        self.work.until(|| !self.frames.borrow().is_empty()).await;
-        while io.now() < self.due.get() && !io.is_shutting_down() {
-            race(self.work.wait(), io.sleep_until(self.due.get())).await;
-        }
-    }
 }
 
 /// The connections to all other replicas.
@@ -79,15 +67,7 @@ impl Lines {
 
     /// Sends an envelope as soon as there is a connection.
     pub(crate) fn send(self: &Rc<Lines>, to: NodeId, envelope: &Envelope) {
-        self.send_at(to, envelope, Mono(0));
-    }
-
-    /// The same, but it waits until `due`. The envelopes that wait already go with it. One that is due takes it along.
-    pub(crate) fn send_at(self: &Rc<Lines>, to: NodeId, envelope: &Envelope, due: Mono) {
         let outbox = self.outbox(to);
-        if outbox.frames.borrow().is_empty() || self.io.now() < outbox.due.get() {
-            outbox.due.set(due);
-        }
         outbox.frames.borrow_mut().push(envelope);
         outbox.work.raise();
     }
@@ -97,7 +77,6 @@ impl Lines {
         let outbox = self.outbox(to);
         if outbox.is_up.get() {
             outbox.frames.borrow_mut().push_note(note);
-            outbox.due.take();
         }
         outbox.is_wanted.set(true);
         outbox.work.raise();
@@ -129,7 +108,7 @@ impl Lines {
     }
 
     async fn keep_up(self: Rc<Lines>, to: NodeId, outbox: Rc<Outbox>) {
-        let (io, has_work) = (&self.io, || outbox.until_due(&self.io));
+        let (io, has_work) = (&self.io, || outbox.work.until(|| !outbox.frames.borrow().is_empty()));
         loop {
             outbox.work.until(|| outbox.is_wanted.get() || !outbox.frames.borrow().is_empty()).await;
             if let Ok(mut line) = self.nodes.open(to, &Purpose::Letters).await {

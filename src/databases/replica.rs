@@ -2,13 +2,12 @@
 //!
 //! Every event goes through `drive`, which logs records, sends messages and applies committed entries. `journal` turns the leader's writes
 //! into entries, `apply` passes entries to the engine, `timers` has all that depends on time, `disk` judges the disks, and `early` has
-//! `interval` durability. `backlog` keeps the entries that other replicas lack, and `deferral` saves spare followers most flushes.
+//! `interval` durability. `backlog` keeps the entries that other replicas lack.
 //! `commits` spreads the commit index of an idle group, and `reads` keeps reads at a replica from going back in time.
 
 mod apply;
 pub(crate) mod backlog;
 mod commits;
-mod deferral;
 mod disk;
 mod early;
 mod journal;
@@ -19,7 +18,6 @@ use super::folder::{self, LAYOUT, LOG, Recovered, Start};
 use super::lines::Lines;
 use super::{Ended, Planted, Setup};
 use apply::Applied;
-use deferral::{Deferral, Deferred};
 use disk::DiskWatch;
 use early::Early;
 use reads::{ReadFloor, Reads};
@@ -71,9 +69,6 @@ struct State {
     pending: Vec<u8>,
     /// When the last message from each node arrived.
     heard: BTreeMap<NodeId, Mono>,
-    deferral: Deferral,
-    /// Set while a batch is proposed that spare followers get later.
-    deferred: Option<Deferred>,
 }
 
 /// See the module.
@@ -134,14 +129,13 @@ impl Replica {
             segment_bytes: config.wal_segment_bytes,
             segments_max: config.wal_segments_max,
             pending_bytes_max: config.wal_pending_bytes_max,
-            gap_max: config.wal_gap_max,
             begins_short: config.is_shared,
             released: begun.released,
         };
         let (log, _) = Wal::start(io, &root.join(LOG), log_config, reader).await?;
         let leases = Leases::new(io.read_clock(), begun.lives, setup.last_life != Ended::Founded && begun.lives > 1);
         let interval = Interval::new(&group, begun.lives, begun.is_marked);
-        let (out, lease_acks, promises, pending, heard, deferral, deferred) = Default::default();
+        let (out, lease_acks, promises, pending, heard) = Default::default();
         let replica = Rc::new(Replica {
             io: io.clone(),
             me,
@@ -151,7 +145,7 @@ impl Replica {
             log,
             lines: Lines::new(io, setup.nodes.clone()),
             engine: OnceCell::new(),
-            state: RefCell::new(State { group, out, interval, leases, lease_acks, promises, places, pending, heard, deferral, deferred }),
+            state: RefCell::new(State { group, out, interval, leases, lease_acks, promises, places, pending, heard }),
             applied: Applied::new(&begun),
             proposals: journal::Proposals::default(),
             backlog: backlog::Backlog::default(),
@@ -348,7 +342,6 @@ impl Replica {
             for (to, message) in std::mem::take(&mut state.out.messages) {
                 self.send(state, to, message);
             }
-            state.deferred = None;
             let durable = Durable::up_to(if is_early { self.log.last() } else { self.log.durable() });
             match state.promises.pop_front().map(|sealed| sealed.open(durable)) {
                 None => return Ok(()),
@@ -365,8 +358,7 @@ impl Replica {
     fn send(&self, state: &State, to: NodeId, message: Message<Payload>) {
         let follows = state.group.follows() == Some(to) && message.term == state.group.term();
         let generation = if follows { state.leases.granted_to(self.io.read_clock(), to) } else { None };
-        let due = state.deferred.filter(|deferred| deferred.nodes.contains(&Some(to))).map_or(Mono(0), |deferred| deferred.until);
-        self.lines.send_at(to, &Envelope::Raft { generation, message }, due);
+        self.lines.send(to, &Envelope::Raft { generation, message });
     }
 
     /// Handles a message from another replica.

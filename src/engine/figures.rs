@@ -39,7 +39,6 @@ static CELL_CACHE_ENTRIES: Meaning = gauge("cell_cache_entries", "Cells in that 
 static CELL_CACHE_HITS: Meaning = counter("cell_cache_hits_total", "Lookups that the cache of cells answered.");
 static CELL_CACHE_MISSES: Meaning = counter("cell_cache_misses_total", "Lookups that it did not.");
 static WAL_GROUPS: Meaning = counter("wal_groups_total", "Groups written to the log, one durable write each.");
-static WAL_HELD: Meaning = counter("wal_held_groups_total", "Groups that waited for more records, because the disk stalls.");
 static WAL_RECORDS: Meaning = counter("wal_records_total", "Records written to the log.");
 static DELTAS: Meaning = counter("deltas_logged_total", "Changed values of which only the difference was logged.");
 static DELTA_READS: Meaning = counter("delta_reads_total", "Values that followers read from disk to apply such a difference.");
@@ -89,7 +88,6 @@ impl Engine {
             (&CELL_CACHE_HITS, stats.cells.hits),
             (&CELL_CACHE_MISSES, stats.cells.misses),
             (&WAL_GROUPS, wal.groups),
-            (&WAL_HELD, wal.held_groups),
             (&WAL_RECORDS, wal.records),
             (&DELTAS, self.deltas_logged()),
             (&DELTA_READS, self.core.deltas.bases_read.get()),

@@ -92,8 +92,6 @@ pub struct EngineConfig {
     pub wal_segment_bytes: usize,
     pub wal_segments_max: usize,
     pub wal_pending_bytes_max: usize,
-    /// The longest time that the log keeps between two groups while its disk stalls. Zero: it never holds a group.
-    pub wal_gap_max: Duration,
     /// The least part of the time in which a flush or a merge works: see `duty`. With 1 they never pause.
     pub duty_min: f64,
     pub table_bytes_max: u64,
@@ -126,7 +124,6 @@ impl EngineConfig {
             wal_segment_bytes: WAL_SEGMENT_BYTES,
             wal_segments_max: WAL_SEGMENTS,
             wal_pending_bytes_max: WAL_SEGMENT_BYTES,
-            wal_gap_max: crate::wal::spacing::GAP_MAX,
             duty_min: DUTY_MIN,
             table_bytes_max: (memory_bytes as u64 / 4).clamp(4 << 20, TABLE_BYTES_MAX / 4),
             block_bytes: BLOCK_BYTES,

@@ -2,9 +2,8 @@
 //!
 //! Group commit: all records that arrive during one durable write go out together with the next. Only one group is in flight, so only the
 //! last one can be torn. A group starts at a fresh block, so an acknowledged block is never rewritten. Records of `interval` durability
-//! wait at most 50 ms for the next group. A disk that stalls gets fewer and larger groups (`wal::spacing`). A failed write stops the log
-//! for good and is not retried, because the state of the disk is then unknown (Rebello et al., "Can Applications Recover from fsync
-//! Failures?", 2020).
+//! wait at most 50 ms for the next group. A failed write stops the log for good and is not retried, because the state of the disk is then
+//! unknown (Rebello et al., "Can Applications Recover from fsync Failures?", 2020).
 //!
 //! One failure is different: a copy-on-write file system can run out of space even in a preallocated segment. The whole group is then
 //! rewritten at the same offset until that succeeds. No later group is written before, so a failed write leaves at most a torn tail.
@@ -13,7 +12,6 @@ pub mod log;
 pub(crate) mod plan;
 pub mod replay;
 pub mod segments;
-pub(crate) mod spacing;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +23,6 @@ use super::format::wal::{
 use super::{EngineError, Planted, Seq, is_disk_full};
 use crate::wal::replay::WalReader;
 use crate::wal::segments::{Ring, Segment, prepare};
-use crate::wal::spacing::Spacing;
 use ringkv_base::limits::{BLOCK_BYTES, INTERVAL_MS_MAX, POOL_BUFFER_BYTES_MAX};
 use ringkv_base::time::Mono;
 use ringkv_io::signal::{Signal, race};
@@ -70,8 +67,6 @@ pub struct WalConfig {
     pub segments_max: usize,
     /// The most bytes of records that may wait to be written.
     pub pending_bytes_max: usize,
-    /// See `EngineConfig::wal_gap_max`.
-    pub gap_max: Duration,
     /// A new log takes little disk: its first segment ends in a hole, and the second one comes when the log is in use.
     pub begins_short: bool,
     /// Everything up to here is in tables.
@@ -97,8 +92,6 @@ pub struct WalReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
     pub(crate) groups: u64,
-    /// Groups that were held back to gather more records.
-    pub(crate) held_groups: u64,
     pub(crate) records: u64,
     /// The bytes of records, without framing.
     pub(crate) record_bytes: u64,
@@ -152,7 +145,6 @@ struct State {
     pending: VecDeque<Pending>,
     pending_bytes: usize,
     spare_payloads: Vec<Vec<u8>>,
-    spacing: Spacing,
     ceiling: u64,
     ceiling_durable: u64,
     preparing: bool,
@@ -246,7 +238,6 @@ impl Wal {
         let seq = state.push(record, self.inner.io.now());
         if urgent {
             state.urgent = seq;
-            state.spacing.on_record(self.inner.io.now());
         }
         drop(state);
         self.inner.work.raise();
@@ -388,8 +379,8 @@ impl Wal {
     pub(crate) fn stats(&self) -> WalStats {
         let state = self.inner.state.borrow();
         let segments = state.ring.segments.len();
-        let (live_bytes, held_groups) = (state.ring.live_bytes(), state.spacing.held);
-        WalStats { segments, live_bytes, held_groups, pending_bytes: state.pending_bytes, disk_full: state.disk_full, ..state.stats }
+        let live_bytes = state.ring.live_bytes();
+        WalStats { segments, live_bytes, pending_bytes: state.pending_bytes, disk_full: state.disk_full, ..state.stats }
     }
 
     /// Writes out everything that is queued, then ends the writer.
@@ -440,7 +431,6 @@ impl State {
             pending: VecDeque::new(),
             pending_bytes: 0,
             spare_payloads: Vec::new(),
-            spacing: Spacing::new(config.gap_max),
             ceiling: found.ceiling,
             ceiling_durable: found.ceiling,
             preparing: false,
@@ -549,17 +539,14 @@ impl State {
     }
 
     /// When the first pending group must be written, or `None` if none is pending.
-    fn due(&mut self, now: Mono) -> Option<Mono> {
+    fn due(&self) -> Option<Mono> {
         let front = self.pending.front()?;
-        Some(match () {
-            () if self.closing || self.pending.len() > 1 => Mono(0),
-            () if self.urgent >= front.first => self.spacing.held_until(now, front.payload.len()).unwrap_or_default(),
-            () => front.since.plus(INTERVAL),
-        })
+        let is_urgent = self.closing || self.pending.len() > 1 || self.urgent >= front.first;
+        Some(if is_urgent { Mono(0) } else { front.since.plus(INTERVAL) })
     }
 
     /// Dequeues the first pending group, if a segment has space for it.
-    fn launch(&mut self, now: Mono) -> Option<Launch> {
+    fn launch(&mut self) -> Option<Launch> {
         let blocks = blocks_of(self.pending.front()?.payload.len()) as u32;
         let (index, start, new_lap) = self.ring.place(blocks, self.lap_next)?;
         self.lap_next += u64::from(new_lap);
@@ -567,7 +554,6 @@ impl State {
         self.pending_bytes -= payload.len() - GROUP_HEADER_BYTES;
         debug_assert_eq!(first, self.durable + 1, "a group starts right after the last durable record");
         debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "the pending bytes add up");
-        self.spacing.on_launch(now, payload.len());
         set_ceiling(&mut payload, self.ceiling);
         let segment = &mut self.ring.segments[index];
         let head = GroupHead { lap: segment.lap, incarnation: self.incarnation, first, blocks, records };
@@ -632,7 +618,6 @@ impl Inner {
             debug_assert!(state.durable < last && last < state.next, "the durable sequence rises, and stays within the appended records");
             state.durable = last;
             state.ceiling_durable = state.ceiling_durable.max(ceiling);
-            state.spacing.on_durable(self.io.now());
             state.stats.groups += 1;
             state.stats.written_bytes += bytes;
             state.hook.clone()
@@ -667,9 +652,9 @@ impl Inner {
                 if state.stopped.is_some() {
                     return None;
                 }
-                let due = state.due(self.io.now());
+                let due = state.due();
                 if due.is_some_and(|at| at <= self.io.now())
-                    && let Some(launch) = state.launch(self.io.now())
+                    && let Some(launch) = state.launch()
                 {
                     return Some(launch);
                 }

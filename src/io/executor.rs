@@ -561,11 +561,10 @@ impl Executor {
                 continue;
             }
             let now = inner.now.get();
-            let rest_end = until.filter(|until| *until <= inner.rest.until.get());
-            if inner.rest.is_on() || rest_end.is_some() {
+            if inner.rest.is_on() {
                 // Only the next round hands the operations of this one to the kernel.
                 if !inner.has_worked.get() {
-                    std::thread::sleep(rest_end.map_or_else(|| inner.rest.begin(), |end| end.since(now)));
+                    std::thread::sleep(inner.rest.begin());
                 }
                 continue;
             }

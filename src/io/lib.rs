@@ -229,11 +229,6 @@ impl Io {
     pub fn set_rest(&self, rest: Duration) {
         self.inner.rest.length.set(rest);
     }
-    /// Like `sleep_until`, for a moment. If a real core runs out of work meanwhile, only timers wake it.
-    pub async fn rest_until(&self, at: Mono) {
-        self.inner.rest.until.set(at);
-        self.sleep_until(at).await;
-    }
     /// How often the core has rested.
     pub fn rests(&self) -> u64 {
         self.inner.rest.count.get()

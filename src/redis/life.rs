@@ -3,7 +3,7 @@
 //! 1. `attach` follows `Redis::new`. One that has databases then calls `load` and `begin_expiring`.
 //! 2. `listen` takes clients.
 //! 3. The core calls `open_letter` for mail, `on_durable` when its log has grown, and `tick` a hundred times a second.
-//! 4. A leader also calls `store_notes`, `may_commit` and `take_has_shared` at the end of each turn, and `stop_leading` at last.
+//! 4. A leader also calls `store_notes` and `may_commit` at the end of each turn, and `stop_leading` at last.
 //! 5. A node that stops calls `say_bye`, and then `await_visitors`.
 
 use crate::client::Port;
@@ -138,11 +138,6 @@ impl Redis {
     /// Whether the writes so far may be committed now.
     pub fn may_commit(&self) -> bool {
         self.guests.may_commit(self.common.io.now())
-    }
-
-    /// Whether a job with the writes of several clients has come since the last call.
-    pub fn take_has_shared(&self) -> bool {
-        self.guests.has_shared.take()
     }
 
     /// Ends all lanes that lead here.

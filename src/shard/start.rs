@@ -550,7 +550,7 @@ async fn tick(shard: Rc<Shard>) {
     }
 }
 
-/// Lets the core rest while its host throttles it. The requests of the groups that it leads count too. Held reads wait as long.
+/// Lets the core rest while its host throttles it. The requests of the groups that it leads count too.
 async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
     let (mut rests, mut counted) = (Rests::default(), 0);
     while !shard.common.is_closing() {
@@ -558,7 +558,6 @@ async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
         let ports = [vec![shard.redis.clone()], shard.redis.leaders()].concat();
         let all: u64 = ports.iter().map(|it| it.common.stats.requests() + it.commands()).sum();
         let (rest, is_throttled) = registry.rest();
-        shard.redis.lanes.iter().for_each(|lanes| lanes.set_read_hold(rest));
         let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), is_throttled);
         // Rests slow flushes and merges down.
         let has_headroom = ports.iter().fold(true, |all, it| all & it.common.pace.has_headroom(rests::WINDOW, &it.common.engine));
@@ -786,7 +785,7 @@ fn settle(shard: &Shard, has_worked: bool) -> bool {
     if let Some(journal) = shard.common.engine.journal() {
         journal.hold_after(shard.redis.store_notes(&|| journal.room_bytes()));
         if shard.redis.may_commit() {
-            journal.end_turn(shard.redis.take_has_shared());
+            journal.end_turn();
         }
     }
     let any_left = shard.common.answers.flush(shard.common.io.now(), has_worked);

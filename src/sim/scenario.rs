@@ -560,8 +560,6 @@ pub(super) fn small_engine(prng: &mut Prng, hash_seed: u64) -> EngineConfig {
         wal_segment_bytes: 512 * 1024,
         wal_segments_max: prng.between(4, 10) as usize,
         wal_pending_bytes_max: 512 * 1024,
-        // Many small groups give a crash more places to fall.
-        wal_gap_max: Duration::ZERO,
         duty_min: 1.0,
         table_bytes_max: prng.between(32, 256) * 1024,
         forget_after_ms: prng.one_in(2).then(|| prng.between(100, 2_000)),

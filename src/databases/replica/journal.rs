@@ -1,13 +1,12 @@
 //! The leader's side of the log. Its engine applies writes at once, and the writes of one or more turns become one entry.
 
-use super::{Over, Replica, State};
+use super::{Over, Replica};
 use crate::Planted;
 use ringkv_cluster::raft::codec::{Payload, begin_batch, put_batch, read_batch};
 use ringkv_engine::format::wal::RECORD_BYTES_MAX;
 use ringkv_engine::log::Journal;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::signal::Signal;
-use ringkv_wire::relay::Disk;
 use std::cell::Cell;
 
 /// Writers wait while this many bytes have not been proposed yet.
@@ -81,14 +80,6 @@ impl Replica {
         pending > 0 && self.log.may_append(pending + ENTRY_BYTES).is_err()
     }
 
-    /// Whether this leader's disk keeps up, and any majority will do for a commit.
-    fn may_defer(&self, state: &State) -> bool {
-        let group = &state.group;
-        let keeps_up = self.log.last() - self.log.durable() <= group.last().index - group.commit();
-        let is_plain = group.is_settled() && !self.is_early(state) && !self.is_resigning();
-        keeps_up && is_plain && group.followers().all(|(node, _)| self.disk_of(node) == Disk::Well)
-    }
-
     pub(super) fn entry_bytes_max(&self) -> usize {
         RECORD_BYTES_MAX.min(self.setup.plan.engine.wal_segment_bytes / 8 * 7) - ENTRY_BYTES
     }
@@ -138,22 +129,18 @@ impl Journal for Replica {
     }
 
     fn copies(&self, seq: Seq) -> (usize, usize) {
-        let (mut state, index) = (self.state.borrow_mut(), self.applied.index_of(seq));
+        let (state, index) = (self.state.borrow(), self.applied.index_of(seq));
         if seq > 0 {
-            state.deferral.pause(self.io.now());
             self.hurry_announcement(index.unwrap_or(state.group.last().index));
         }
         // A follower shows an entry only if it knows of the commit.
         (index.map_or(0, |index| state.group.informed_followers(index)), state.group.followers().count())
     }
 
-    fn end_turn(&self, is_busy: bool) {
+    fn end_turn(&self) {
         let mut state = self.state.borrow_mut();
         if state.pending.is_empty() || self.proposals.first.get() > self.proposals.held_after.get() {
             return;
-        }
-        if is_busy {
-            state.deferral.on_queued();
         }
         let group = &state.group;
         let is_early = self.is_early(&state);
@@ -161,14 +148,11 @@ impl Journal for Replica {
         let answered = group.commit().max(self.early.answered.get());
         let unanswered_max = if is_early || state.pending.len() >= SECOND_ENTRY_BYTES_MIN { UNCOMMITTED_MAX } else { 1 };
         if last - answered >= unanswered_max || !if is_early { group.has_room_ahead() } else { group.has_room() } {
-            return state.deferral.on_queued();
+            return;
         }
         match self.log.may_append(state.pending.len() + ENTRY_BYTES) {
             Ok(()) => {
                 let (payload, last_record) = self.take_pending(&mut state.pending);
-                let may_defer = self.may_defer(&state);
-                let State { group, deferral, deferred, .. } = &mut *state;
-                *deferred = deferral.on_proposal(self.io.now(), payload.len(), may_defer.then(|| group.followers()));
                 drop(state);
                 self.note_proposed(last + 1, last_record);
                 self.drive(|group, out| {

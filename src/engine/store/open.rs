@@ -165,7 +165,6 @@ impl Engine {
                 segment_bytes: config.wal_segment_bytes,
                 segments_max: config.wal_segments_max,
                 pending_bytes_max: config.wal_pending_bytes_max,
-                gap_max: config.wal_gap_max,
                 begins_short: config.is_shared,
                 released,
             };

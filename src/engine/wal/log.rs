@@ -34,8 +34,8 @@ pub trait Journal {
     /// How many other replicas have the committed record `seq` on disk, and how many others there are.
     fn copies(&self, seq: Seq) -> (usize, usize);
 
-    /// A turn of the core ends: what was queued in it goes out. `is_busy`: several clients have written together.
-    fn end_turn(&self, is_busy: bool);
+    /// A turn of the core ends: what was queued in it goes out.
+    fn end_turn(&self);
 
     /// Keeps the records after `seq` from going out, until the next call. `seq` is the last record of a turn, or `Seq::MAX`.
     fn hold_after(&self, seq: Seq);

@@ -3,7 +3,6 @@
 use crate::format::Identity;
 use crate::format::wal::WAL_BLOCK_PAYLOAD_BYTES;
 use crate::test_core::{lives_with_failing_syncs, on};
-use crate::wal::spacing::GAP_MAX;
 use crate::wal::{Wal, WalConfig, WalReport};
 use crate::{EngineError, Seq};
 use ringkv_base::limits::INTERVAL_MS_MAX;
@@ -30,7 +29,6 @@ fn config(released: Seq) -> WalConfig {
         segment_bytes: SEGMENT_BYTES,
         segments_max: 8,
         pending_bytes_max: 256 * 1024,
-        gap_max: GAP_MAX,
         released,
     }
 }

@@ -14,8 +14,6 @@ pub(crate) struct Rest {
     /// Zero while the core does not rest.
     pub length: Cell<Duration>,
     pub count: Cell<u64>,
-    /// See `Io::rest_until`.
-    pub until: Cell<Mono>,
     /// When a background task last ran.
     background_at: Cell<Mono>,
     /// The time of background tasks that no rest has made up for.

@@ -5,7 +5,7 @@
 //! | `frames` | what goes over a lane, and its bytes |
 //! | `lanes` | the sender: it finds the leader, and sends open jobs again after a failover |
 //! | `sharing` | single commands of several clients go in one job |
-//! | `waves`, `backlog`, `trial` | how long such a job waits for more writes, or reads |
+//! | `waves`, `trial` | how long such a job waits for more writes |
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
 //! | `watches`, `ready_pops` | WATCH, and blocking commands that need not block, without a session |
@@ -15,7 +15,6 @@
 //! | `offers` | nothing is popped for a blocked client before its node has answered |
 //! | `fan_out` | a large reply for many blocked readers crosses a lane once |
 
-mod backlog;
 pub mod call_ids;
 mod fan_out;
 mod frames;

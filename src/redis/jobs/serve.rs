@@ -111,8 +111,6 @@ pub(crate) struct Guests {
     claimed: Claimed,
     /// How many have come from other cores and nodes.
     pub commands: Cell<u64>,
-    /// See `Redis::take_has_shared`.
-    pub has_shared: Cell<bool>,
 }
 
 impl Guests {
@@ -307,7 +305,6 @@ impl LocalGuest for Guest {
                 }
                 drop(slots);
                 redis.guests.commands.update(|all| all + if self.lane.is_none() { job.commands.rows.len() as u64 } else { 0 });
-                redis.guests.has_shared.update(|has| has || job.is_shared() && job.commands.writes);
                 self.begin(redis, number, job, is_repeated);
             }
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),

@@ -1,17 +1,15 @@
 //! Single commands of several clients share a job. The leader runs it as it runs a pipeline: with one message, one note and one record.
 //!
-//! The commands were concurrent, so any order of them is right. A job takes those of a turn, or waits for more (`waves`, `backlog`).
+//! The commands were concurrent, so any order of them is right. A job takes those of a turn, or waits for more writes (`waves`).
 //!
 //! No client waits for the disk or for a lock because of another. The leader ends a shared job at the first command that would wait, and
 //! the clients without a reply send jobs of their own. That costs them a round trip, so the core then shares nothing for a while.
 
-use super::backlog::Backlog;
 use super::lanes::{Lanes, Sent};
 use super::waves::{Trip, Waves};
 use super::{Caller, Job};
 use crate::routing::coordinator::Choice;
 use ringkv_acl::UserId;
-use ringkv_base::time::Mono;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_io::signal::Signal;
@@ -22,7 +20,6 @@ use ringkv_keyspace::program::Program;
 use ringkv_wire::resp::Args;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 
 /// The limits of a shared job: its commands, and the bytes of each.
 const COMMANDS_MAX: usize = 64;
@@ -58,7 +55,6 @@ struct Gathered {
 #[derive(Default)]
 pub(super) struct Sharing {
     waves: RefCell<Waves>,
-    backlog: RefCell<Backlog>,
     of_turn: Gathered,
     of_wave: Gathered,
     /// So many more reads, and writes, get jobs of their own.
@@ -66,11 +62,10 @@ pub(super) struct Sharing {
     joined: Cell<u64>,
 }
 
-/// What a session keeps of its last write and its last read.
+/// What a session keeps of its last write.
 #[derive(Default)]
 pub(crate) struct Sharer {
     trip: Option<Trip>,
-    read_at: Mono,
 }
 
 /// A command in a shared job.
@@ -79,14 +74,6 @@ pub(crate) struct Seat {
     pub position: usize,
     /// Set if it writes.
     trip: Option<Trip>,
-}
-
-impl Gathered {
-    /// How many commands there are, if each only reads one partition. Crossing reads gather at their leader.
-    fn reads(&self) -> Option<usize> {
-        let reads = |(sort, sent): &(Sort, Rc<Sent>)| (!sort.writes && !sort.is_crossing).then(|| sent.edit(|job| job.commands.rows.len()));
-        self.jobs.borrow().iter().map(reads).sum()
-    }
 }
 
 impl Sharing {
@@ -112,16 +99,6 @@ impl Lanes {
         self.sharing.waves.borrow().number
     }
 
-    /// How often reads have waited for more.
-    pub fn read_holds(&self) -> u64 {
-        self.sharing.backlog.borrow().holds
-    }
-
-    /// Sets how long they wait then.
-    pub fn set_read_hold(&self, hold: Duration) {
-        self.sharing.backlog.borrow_mut().hold = hold;
-    }
-
     /// Adds a command to a shared job. `empty` is a job of its client without commands. None: it needs a job of its own.
     pub(crate) fn share(
         self: &Rc<Lanes>,
@@ -144,11 +121,7 @@ impl Lanes {
         if !is_plain || is_paused || args.span_bytes() > COMMAND_BYTES_MAX || !matches!(row.how, How::Run(_) | How::Eval) {
             return None;
         }
-        let now = self.watcher.io.now();
-        if !writes {
-            sharing.backlog.borrow_mut().on_read(now, std::mem::replace(&mut sharer.read_at, now));
-        }
-        let trip = writes.then(|| sharing.waves.borrow_mut().on_write(now, last));
+        let trip = writes.then(|| sharing.waves.borrow_mut().on_write(self.watcher.io.now(), last));
         let sort = Sort { group, number, user, slots_node, is_resp3, writes, is_crossing, is_script: matches!(row.how, How::Eval) };
         let sent = self.job_with_room(sort, trip.is_some_and(|trip| trip.wave.is_some()), empty.caller, args);
         let position = sent.edit(|job| {
@@ -194,8 +167,6 @@ impl Lanes {
                 let until = waves.borrow().held_until();
                 within(io, until, gathered.changed.until(|| waves.borrow().is_whole())).await;
                 waves.borrow_mut().on_launch();
-            } else if let Some(until) = gathered.reads().and_then(|reads| self.sharing.backlog.borrow_mut().on_turn(io.now(), reads)) {
-                io.rest_until(until).await;
             }
             std::mem::swap(&mut jobs, &mut gathered.jobs.borrow_mut());
             for (_, sent) in jobs.drain(..) {

@@ -10,14 +10,9 @@ use std::time::Duration;
 const WINDOW: u32 = 512;
 /// The worse way gets at least one of 2 ^ this windows.
 const LEAD_MAX: i32 = 8;
-
-/// When holds count as better.
-#[derive(Clone, Copy)]
-pub(super) struct Terms {
-    pub clients_min: u32,
-    /// The time with holds, in percent of the time without them.
-    pub percent_max: u32,
-}
+/// Holds need so many clients, and may take at most this much of the time without them.
+const CLIENTS_MIN: u32 = 8;
+const PERCENT_MAX: u32 = 97;
 
 #[derive(Default)]
 pub(super) struct Trial {
@@ -35,23 +30,23 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    pub(super) fn add(&mut self, now: Mono, took: Duration, terms: Terms) {
+    pub(super) fn add(&mut self, now: Mono, took: Duration) {
         (self.commands, self.sum) = (self.commands + 1, self.sum + took);
         if self.commands == WINDOW {
-            self.end_window(now, terms);
+            self.end_window(now);
         }
     }
 
-    fn end_window(&mut self, now: Mono, terms: Terms) {
+    fn end_window(&mut self, now: Mono) {
         let (sum, length) = (std::mem::take(&mut self.sum), now.since(std::mem::replace(&mut self.since, now)));
         (self.commands, self.windows) = (0, self.windows.saturating_add(1));
         // By Little's law, the sum over the length is the number of clients.
-        if sum < terms.clients_min * length {
+        if sum < CLIENTS_MIN * length {
             return (self.holds, self.other, self.windows) = (false, None, 0);
         }
         if let Some(other) = self.other.take() {
             let (with, without) = if self.holds { (sum, other) } else { (other, sum) };
-            let step = if 100 * with < terms.percent_max * without { 1 } else { -1 };
+            let step = if 100 * with < PERCENT_MAX * without { 1 } else { -1 };
             self.lead = (self.lead + step).clamp(-LEAD_MAX, LEAD_MAX);
         }
         if self.holds != (self.lead > 0) || self.windows >= 1 << self.lead.abs() {
@@ -64,14 +59,12 @@ impl Trial {
 mod tests {
     use super::*;
 
-    const TERMS: Terms = Terms { clients_min: 8, percent_max: 97 };
-
     /// In how many of 1,000 windows there are holds. A client sends every so many µs with holds, and without them.
     fn windows_with_holds(trial: &mut Trial, clients: u32, (with, without): (u64, u64)) -> usize {
         let mut window = || {
             let (holds, took) = (trial.holds, Duration::from_micros(if trial.holds { with } else { without }));
             let end = trial.since.plus(WINDOW * took / clients);
-            (0..WINDOW).for_each(|_| trial.add(end, took, TERMS));
+            (0..WINDOW).for_each(|_| trial.add(end, took));
             holds
         };
         (0..1_000).filter(|_| window()).count()
@@ -88,6 +81,6 @@ mod tests {
 
     #[test]
     fn few_clients_get_no_holds() {
-        assert_eq!(windows_with_holds(&mut Trial::default(), TERMS.clients_min - 1, (500, 1_000)), 0);
+        assert_eq!(windows_with_holds(&mut Trial::default(), CLIENTS_MIN - 1, (500, 1_000)), 0);
     }
 }

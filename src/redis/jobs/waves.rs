@@ -4,8 +4,9 @@
 //! messages and flushes. In a *wave* their writes leave together, once the clients of the last wave are back.
 //!
 //! That pays if flushes or CPUs are scarce, and otherwise it only delays. So a `Trial` decides. No other client waits for a wave.
+//! On fast machines the trial itself would raise the p99, so it runs only while most jobs are slow.
 
-use super::trial::{Terms, Trial};
+use super::trial::Trial;
 use ringkv_base::time::Mono;
 use std::time::Duration;
 
@@ -16,8 +17,10 @@ const PATIENCE_MAX: Duration = Duration::from_millis(10);
 const LATE_PART: usize = 16;
 /// It leaves once it has so many commands.
 const COMMANDS_MAX: usize = 256;
-/// Waves need eight eager clients, and must save 3 % of the time.
-const TERMS: Terms = Terms { clients_min: 8, percent_max: 97 };
+/// A job with a longer round trip is slow. A write that just misses one such job takes more than a millisecond.
+const SLOW_TRIP: Duration = Duration::from_micros(500);
+/// Slow writes must outnumber quick ones by so many. One pause of a disk delays fewer.
+const SLOW_WRITES: u32 = 512;
 
 /// A write of a client.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +37,8 @@ pub(super) struct Trip {
 pub(super) struct Waves {
     /// The moving average of a job's round trip.
     usual: Duration,
+    /// Rises with each slow write, and falls with each quick one.
+    slowness: u32,
     /// The next wave: its number, its commands, and when the first came.
     pub number: u64,
     commands: usize,
@@ -55,9 +60,9 @@ impl Waves {
     }
 
     pub(super) fn on_write(&mut self, now: Mono, last: Option<Trip>) -> Trip {
-        let eager = last.filter(|last| now.since(last.answered_at) <= self.patience());
+        let eager = last.filter(|last| self.slowness >= SLOW_WRITES && now.since(last.answered_at) <= self.patience());
         if let Some(last) = eager.filter(|last| last.wave.is_some() == self.trial.holds) {
-            self.trial.add(now, now.since(last.came_at), TERMS);
+            self.trial.add(now, now.since(last.came_at));
         }
         let wave = (eager.is_some() && self.trial.holds).then_some(self.number);
         if self.commands == 0 {
@@ -68,7 +73,9 @@ impl Waves {
     }
 
     pub(super) fn on_reply(&mut self, now: Mono, sent_at: Mono, trip: Trip) -> Trip {
-        self.usual = (63 * self.usual + now.since(sent_at).min(PATIENCE_MAX)) / 64;
+        let took = now.since(sent_at);
+        self.usual = (63 * self.usual + took.min(PATIENCE_MAX)) / 64;
+        self.slowness = if took > SLOW_TRIP { (self.slowness + 1).min(2 * SLOW_WRITES) } else { self.slowness.saturating_sub(1) };
         Trip { answered_at: now, ..trip }
     }
 
@@ -95,9 +102,21 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn with_waves() -> Waves {
-        let mut waves = Waves { usual: MS, ..Waves::default() };
+        let mut waves = Waves { usual: MS, slowness: SLOW_WRITES, ..Waves::default() };
         waves.trial.holds = true;
         waves
+    }
+
+    #[test]
+    fn waves_need_most_jobs_to_be_slow() {
+        let mut waves = with_waves();
+        let first = waves.on_write(Mono(0), None);
+        for (slow_percent, has_waves) in [(30, false), (70, true), (0, false)] {
+            for write in 0..5_000 {
+                waves.on_reply(Mono(0).plus(if write % 100 < slow_percent { 5 * MS } else { SLOW_TRIP }), Mono(0), first);
+            }
+            assert_eq!(waves.on_write(Mono(0), Some(first)).wave.is_some(), has_waves, "{slow_percent}");
+        }
     }
 
     #[test]

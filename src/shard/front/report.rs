@@ -24,7 +24,6 @@ static REDIS_REFUSED: Meaning =
 static REPEATED: Meaning = counter("redis_jobs_repeated_total", "Commands or pipelines that were sent again, as after a failover.");
 static SHARED: Meaning = counter("redis_commands_shared_total", "Commands that went to their leader in the job of another client.");
 static WAVES: Meaning = counter("redis_waves_total", "Times that the writes of busy clients were held back, to share one flush.");
-static HOLDS: Meaning = counter("redis_read_holds_total", "Times that a busy core let reads gather before it sent them to their leaders.");
 static PARTITIONS: Meaning = gauge("database_partitions", "Partitions of a spread database.");
 static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a database have moved, from 0 to 1, while they do.");
 static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions, by the common prefix of their keys.");
@@ -109,7 +108,6 @@ fn report_clients(shard: &Shard, report: &mut Report) {
         report.count(&REPEATED, &[], lanes.repeated());
         report.count(&SHARED, &[], lanes.shared_commands());
         report.count(&WAVES, &[], lanes.waves());
-        report.count(&HOLDS, &[], lanes.read_holds());
     }
     report.count(&REDIS_REFUSED, &[], figures.total(Count::Refused));
     let served = shard.common.connections.all().iter().filter(|(conn, _)| conn.is_client.get() && !conn.closed.get()).count();

@@ -130,29 +130,3 @@ fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
     }
     assert!(cluster.run.figure(0, "redis_jobs_repeated_total") >= 2);
 }
-
-#[test]
-#[ignore = "full tier"]
-fn reads_that_were_held_get_their_own_values() {
-    let cluster = Directed::steady();
-    send_together(&cluster, &for_each_key(&["set @ @"]));
-    cluster.run.nodes[0].life.as_ref().unwrap().plan.registry.set_rest(Duration::from_micros(200), false);
-    cluster.pass(1);
-    let node = cluster.redis_port(0);
-    // Two sets of clients take turns, so a turn has a backlog and room for more.
-    let start = |(at, key): (usize, String)| {
-        cluster.spawn(async move |io| {
-            let talk = Talk::open(&io, node).await?;
-            for _ in 0..100 {
-                io.tick(Duration::from_millis(8)).await;
-                io.sleep(Duration::from_millis(at as u64 % 2)).await;
-                assert_eq!(talk.ask(&lines(&[&format!("get {key}")])).await?.concat(), [key.as_str()]);
-            }
-            Some(())
-        })
-    };
-    let clients = Vec::from_iter(for_each_key(&["@", "@"]).into_iter().enumerate().map(start));
-    cluster.await_that("all have read", |_| clients.iter().all(Task::is_done));
-    assert!(clients.iter().all(|client| client.take_result() == Some(Some(()))), "a client was disconnected");
-    cluster.await_that("holds are counted", |it| it.run.figure(0, "redis_read_holds_total") > 0);
-}
