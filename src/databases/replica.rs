@@ -25,7 +25,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::lease::{Generation, LeaseAcks, Leases};
 use ringkv_cluster::raft::Group;
-use ringkv_cluster::raft::codec::{Envelope, Payload, put_record};
+use ringkv_cluster::raft::codec::{Envelope, Payload, put_record_head};
 use ringkv_cluster::raft::interval::Interval;
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
@@ -330,9 +330,9 @@ impl Replica {
         let is_early = self.planted == Some(Planted::AcknowledgesEarly);
         loop {
             state.promises.extend(state.group.persist(&mut state.out, |record| {
-                let mut bytes = Vec::new();
-                put_record(&mut bytes, &record);
-                let seq = state.interval.log(&record, |is_urgent| self.log.append(&bytes, is_urgent))?;
+                let mut head = Vec::new();
+                let payload = put_record_head(&mut head, &record);
+                let seq = state.interval.log(&record, |is_urgent| self.log.append_parts(&head, payload, is_urgent))?;
                 self.commits.logged.set(record.commit);
                 if let Change::Entry { index, .. } = record.change {
                     state.places.push_back((index, seq));

@@ -17,7 +17,7 @@ mod tests;
 
 use super::format::Identity;
 use super::format::wal::{
-    GROUP_HEADER_BYTES, GroupHead, RECORD_BYTES_MAX, WAL_BLOCK_PAYLOAD_BYTES, blocks_of, fill_blocks, put_framed, set_ceiling,
+    GROUP_HEADER_BYTES, GroupHead, RECORD_BYTES_MAX, WAL_BLOCK_PAYLOAD_BYTES, blocks_of, fill_blocks, put_framed_parts, set_ceiling,
     start_payload,
 };
 use super::{EngineError, Planted, Seq, is_disk_full};
@@ -233,9 +233,17 @@ impl Wal {
     /// # Errors
     /// `TooLarge`, `Overloaded` (pending bytes or segments at their bound), `DiskFull` (no room for another segment), `Stopped`.
     pub fn append(&self, record: &[u8], urgent: bool) -> Result<Seq, EngineError> {
+        self.append_parts(record, &[], urgent)
+    }
+
+    /// `append` for a record that is `head` and then `tail`.
+    ///
+    /// # Errors
+    /// As `append`.
+    pub fn append_parts(&self, head: &[u8], tail: &[u8], urgent: bool) -> Result<Seq, EngineError> {
         let mut state = self.inner.state.borrow_mut();
-        state.may_append(record.len(), &self.inner.config)?;
-        let seq = state.push(record, self.inner.io.now());
+        state.may_append(head.len() + tail.len(), &self.inner.config)?;
+        let seq = state.push(head, tail, self.inner.io.now());
         if urgent {
             state.urgent = seq;
         }
@@ -494,10 +502,10 @@ impl State {
         })
     }
 
-    fn push(&mut self, record: &[u8], now: Mono) -> Seq {
-        let seq = self.next;
+    fn push(&mut self, head: &[u8], tail: &[u8], now: Mono) -> Seq {
+        let (seq, len) = (self.next, head.len() + tail.len());
         self.next += 1;
-        let joins = self.pending.back().is_some_and(|last| last.payload.len() + record.len() + FRAME_BYTES <= self.group_bytes_max);
+        let joins = self.pending.back().is_some_and(|last| last.payload.len() + len + FRAME_BYTES <= self.group_bytes_max);
         if !joins {
             let mut payload = self.spare_payloads.pop().unwrap_or_default();
             start_payload(&mut payload);
@@ -505,11 +513,11 @@ impl State {
         }
         let last = self.pending.back_mut().expect("just made");
         let before = last.payload.len();
-        put_framed(&mut last.payload, record);
+        put_framed_parts(&mut last.payload, head, tail);
         last.records += 1;
         self.pending_bytes += last.payload.len() - before;
         self.stats.records += 1;
-        self.stats.record_bytes += record.len() as u64;
+        self.stats.record_bytes += len as u64;
         seq
     }
 

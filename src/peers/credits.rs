@@ -3,7 +3,7 @@
 
 use ringkv_io::OnSent;
 use ringkv_io::carried::{Carrier, Inlet};
-use ringkv_wire::peer_stream::{PIECE_BYTES_MAX, StreamMessage};
+use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -87,13 +87,16 @@ impl End {
     fn send_first(&self) -> Option<Unsent> {
         let mut unsent = self.unsent.borrow_mut();
         let Unsent { bytes, from, .. } = unsent.front_mut()?;
-        let count = self.credit.get().min(bytes.len() - *from);
-        for piece in bytes[*from..][..count].chunks(PIECE_BYTES_MAX) {
-            (self.emit)(StreamMessage::Data(piece.to_vec()));
+        let len = bytes.len();
+        let count = self.credit.get().min(len - *from);
+        if count > 0 {
+            // The credit must bound the memory, so a buffer that is mostly empty stays here.
+            let is_whole = count == len && 2 * len >= bytes.capacity();
+            (self.emit)(StreamMessage::Data(if is_whole { std::mem::take(bytes) } else { bytes[*from..][..count].to_vec() }));
         }
         self.credit.update(|credit| credit - count);
         *from += count;
-        if *from == bytes.len() { unsent.pop_front() } else { None }
+        if *from == len { unsent.pop_front() } else { None }
     }
 }
 

@@ -22,6 +22,7 @@ mod credits;
 pub mod dial;
 pub mod dialler;
 mod dispatch;
+mod frames;
 mod heard;
 pub mod inbox;
 pub mod links;

@@ -9,7 +9,7 @@ use super::stats::Timed;
 use crate::flow::account::{Holder, Lease, Stage};
 use crate::flow::admit::Admit;
 use crate::flow::backlog::{Backlog, PIECE_BYTES, WHOLE_BYTES_MAX};
-pub use crate::flow::backlog::{Piece, SharedBytes, WeakBytes, move_behind};
+pub use crate::flow::backlog::{MOVED_BYTES_MIN, Piece, SharedBytes, WeakBytes, move_behind};
 use crate::flow::budget::{Budget, Reservation};
 use ringkv_acl::UserId;
 use ringkv_base::limits::{

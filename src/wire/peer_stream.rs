@@ -47,7 +47,7 @@ pub enum StreamMessage {
 }
 
 impl StreamMessage {
-    /// Appends its frame.
+    /// Appends its frame. Long data takes several frames.
     pub fn encode(&self, out: &mut Vec<u8>, stream: u64) {
         let mut writer = Writer::new(out);
         let kind = match self {
@@ -56,7 +56,14 @@ impl StreamMessage {
                 OPEN
             }
             StreamMessage::Data(bytes) => {
-                let span = writer.bytes(bytes);
+                let mut rest = &bytes[..];
+                while rest.len() > PIECE_BYTES_MAX {
+                    let span = writer.bytes(&rest[..PIECE_BYTES_MAX]);
+                    writer.span(span);
+                    writer.finish(DATA, 0, stream);
+                    (writer, rest) = (Writer::new(out), &rest[PIECE_BYTES_MAX..]);
+                }
+                let span = writer.bytes(rest);
                 writer.span(span);
                 DATA
             }

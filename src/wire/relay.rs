@@ -14,7 +14,7 @@ use ringkv_base::time::WallMs;
 
 pub const HEADER_BYTES: usize = 12;
 /// The largest entry of the log fits, and so does the largest call.
-const FRAME_BYTES_MAX: usize = 32 << 20;
+pub const FRAME_BYTES_MAX: usize = 32 << 20;
 /// A buffer that grew for one large frame is not kept for small ones.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
@@ -36,9 +36,14 @@ pub fn seal_frame(frame: &mut [u8]) {
 
 /// Appends the beginning of a frame whose body is `head` and then `tail`. The caller sends `tail` behind it.
 pub fn put_frame_head(out: &mut Vec<u8>, head: &[u8], tail: &[u8]) {
+    put_header(out, head, tail);
+    out.extend_from_slice(head);
+}
+
+/// Appends only the header of such a frame.
+pub fn put_header(out: &mut Vec<u8>, head: &[u8], tail: &[u8]) {
     out.extend(((head.len() + tail.len()) as u32).to_le_bytes());
     out.extend(hash64_of_parts(&[head, tail]).to_le_bytes());
-    out.extend_from_slice(head);
 }
 
 /// Whether these bytes are exactly one undamaged frame.

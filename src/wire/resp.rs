@@ -75,6 +75,12 @@ impl<'a> Args<'a> {
         self.spans.iter().map(move |span| &bytes[span.start as usize..span.end as usize])
     }
 
+    /// The bytes of each argument.
+    #[inline]
+    pub fn lengths(&self) -> impl Iterator<Item = u32> + 'a {
+        self.spans.iter().map(|span| span.end - span.start)
+    }
+
     /// Whether an argument equals this word, ignoring case.
     #[inline]
     pub fn is(&self, at: usize, word: &str) -> bool {
@@ -147,6 +153,12 @@ impl OwnedArgs {
         self.spans.is_empty()
     }
 
+    /// All arguments, one behind the other.
+    #[inline]
+    pub fn joined(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// The memory that it has allocated.
     pub fn memory(&self) -> usize {
         self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
@@ -165,6 +177,42 @@ impl OwnedArgs {
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.spans.clear();
+    }
+}
+
+/// Where arguments lie in `OwnedArgs::joined`.
+#[derive(Debug)]
+pub struct Spans(Vec<Span>);
+
+impl Spans {
+    /// None: the lengths add up to 4 GiB or more.
+    #[inline]
+    pub fn of_lengths(lengths: impl Iterator<Item = u32>) -> Option<Spans> {
+        let mut end = 0;
+        let spans = Vec::from_iter(lengths.map(|len| {
+            let start = end as u32;
+            end += u64::from(len);
+            Span { start, end: end as u32 }
+        }));
+        u32::try_from(end).is_ok().then_some(Spans(spans))
+    }
+
+    /// The bytes of all arguments.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.0.last().map_or(0, |last| last.end as usize)
+    }
+
+    /// The arguments at the start of a buffer. None: it is too short.
+    #[inline]
+    pub fn args<'a>(&'a self, bytes: &'a [u8]) -> Option<Args<'a>> {
+        Some(Args { bytes: bytes.get(..self.bytes())?, spans: &self.0 })
+    }
+
+    /// Takes the buffer of the arguments over. None: it has another length.
+    #[inline]
+    pub fn with_bytes(self, bytes: Vec<u8>) -> Option<OwnedArgs> {
+        (bytes.len() == self.bytes()).then_some(OwnedArgs { bytes, spans: self.0 })
     }
 }
 
@@ -616,17 +664,19 @@ impl Answer<'_> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        self.head(b'$', bytes.len() as i64);
+        self.begin_bulk(bytes.len());
         self.out.extend_from_slice(bytes);
-        self.out.extend_from_slice(b"\r\n");
+        self.end_bulk();
     }
 
     /// Begins a bulk string. The caller appends exactly `len` bytes to `out`, and calls `end_bulk`.
+    #[inline]
     pub fn begin_bulk(&mut self, len: usize) {
         self.head(b'$', len as i64);
         self.out.reserve(len + 2);
     }
 
+    #[inline]
     pub fn end_bulk(&mut self) {
         self.out.extend_from_slice(b"\r\n");
     }

@@ -128,18 +128,26 @@ pub fn read_members(reader: &mut Reader<'_>) -> Result<Members, Malformed> {
 }
 
 pub fn put_entry(out: &mut Vec<u8>, entry: &Entry<Payload>) {
+    let payload = put_entry_head(out, entry);
+    out.extend_from_slice(payload);
+}
+
+/// Appends an entry up to its payload, and returns that.
+fn put_entry_head<'e>(out: &mut Vec<u8>, entry: &'e Entry<Payload>) -> &'e [u8] {
     put_varint(out, entry.term);
     match &entry.data {
         Data::Empty => out.push(0),
         Data::Batch(payload) => {
             out.push(1);
-            put_bytes(out, payload);
+            put_varint(out, payload.len() as u64);
+            return payload;
         }
         Data::Members(members) => {
             out.push(2);
             put_members(out, members);
         }
     }
+    &[]
 }
 
 pub fn read_entry(reader: &mut Reader<'_>) -> Result<Entry<Payload>, Malformed> {
@@ -155,6 +163,12 @@ pub fn read_entry(reader: &mut Reader<'_>) -> Result<Entry<Payload>, Malformed> 
 
 /// Appends a record for the log.
 pub fn put_record(out: &mut Vec<u8>, record: &Record<Payload>) {
+    let payload = put_record_head(out, record);
+    out.extend_from_slice(payload);
+}
+
+/// Appends a record up to the payload of its entry, and returns that.
+pub fn put_record_head<'r>(out: &mut Vec<u8>, record: &'r Record<Payload>) -> &'r [u8] {
     out.push(FORMAT);
     put_varint(out, record.term);
     put_some(out, record.vote);
@@ -165,7 +179,7 @@ pub fn put_record(out: &mut Vec<u8>, record: &Record<Payload>) {
         Change::Entry { index, entry } => {
             out.push(1);
             put_varint(out, *index);
-            put_entry(out, entry);
+            return put_entry_head(out, entry);
         }
         Change::Base { base, members } => {
             out.push(2);
@@ -173,6 +187,7 @@ pub fn put_record(out: &mut Vec<u8>, record: &Record<Payload>) {
             put_members(out, members);
         }
     }
+    &[]
 }
 
 /// Reads a record of the log.

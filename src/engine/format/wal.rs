@@ -236,7 +236,17 @@ pub(crate) fn set_ceiling(payload: &mut [u8], ceiling: u64) {
 
 /// Appends a record to a group's payload.
 pub fn put_framed(payload: &mut Vec<u8>, record: &[u8]) {
-    put_bytes(payload, record);
+    put_framed_parts(payload, record, &[]);
+}
+
+/// The same for a record that is `head` and then `tail`.
+#[inline]
+pub(crate) fn put_framed_parts(payload: &mut Vec<u8>, head: &[u8], tail: &[u8]) {
+    put_varint(payload, (head.len() + tail.len()) as u64);
+    payload.extend_from_slice(head);
+    if !tail.is_empty() {
+        payload.extend_from_slice(tail);
+    }
 }
 
 /// A group's payload: the clock ceiling, and the records in order.

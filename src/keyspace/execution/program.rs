@@ -1,6 +1,5 @@
 //! Commands that run as one: a single one, a script, or all of a transaction.
 
-use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::shorten::shorten;
 use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_command::words::row_of;
@@ -92,18 +91,32 @@ impl Program {
         words.for_each(|word| self.words.push(word));
     }
 
-    /// Reads the words of a command. `work_of` may refuse them.
-    pub(crate) fn push_read(&mut self, reader: &mut Reader<'_>, work_of: impl FnOnce(Args<'_>) -> Option<Work>) -> Result<(), Malformed> {
-        let first = self.words.len();
-        for _ in 0..reader.varint()? {
-            self.words.push(reader.bytes()?);
-        }
-        self.add_step(work_of(self.words.args().from(first)).ok_or(Malformed("an impossible command"))?, first);
-        Ok(())
+    /// The words of all steps.
+    #[inline]
+    pub fn words(&self) -> Args<'_> {
+        self.words.args()
     }
 
     #[inline]
-    fn add_step(&mut self, work: Work, first: usize) {
+    pub fn joined_words(&self) -> &[u8] {
+        self.words.joined()
+    }
+
+    /// How many words each step has.
+    #[inline]
+    pub fn word_counts(&self) -> impl Iterator<Item = u32> {
+        (0..self.len()).map(|at| self.steps.get(at + 1).map_or(self.words.len() as u32, |(next, _)| *next) - self.steps[at].0)
+    }
+
+    /// Completes `Forwarded::read_commands`.
+    #[inline]
+    pub fn set_words(&mut self, words: OwnedArgs) {
+        self.words = words;
+    }
+
+    /// `first` is the position of its first word.
+    #[inline]
+    pub(crate) fn add_step(&mut self, work: Work, first: usize) {
         let known = match self.first_work {
             Some(known) if !known.is(work) => 1 + self.number_of_other(work),
             _ => {

@@ -8,8 +8,9 @@ use ringkv_base::limits::VOLUMES;
 use ringkv_command::server::publish;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
+use ringkv_runtime::conn::MOVED_BYTES_MIN;
 use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_wire::resp::{Answer, Args};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::ops::Range;
 
 /// Commands of a client whose keys seem to lie in one partition.
@@ -32,6 +33,7 @@ pub struct Forwarded {
     pub allowance: Option<usize>,
 }
 
+#[inline]
 pub(crate) fn may_write(row: &CommandSpec) -> bool {
     row.is_write || matches!(row.how, How::Eval)
 }
@@ -41,6 +43,7 @@ pub fn steps_of(unit: &Range<usize>) -> Range<usize> {
     if unit.len() > 1 { unit.start + 1..unit.end - 1 } else { unit.clone() }
 }
 
+#[inline]
 fn work_of(row: &'static CommandSpec, user: UserId) -> Work {
     match row.how {
         How::Run(run) => Work::Pure(run),
@@ -87,29 +90,40 @@ impl Forwarded {
         }
     }
 
-    /// Takes only known commands with a right number of words, and whole transactions.
     pub fn read(reader: &mut Reader<'_>, user: UserId) -> Decoded<Forwarded> {
         let ((number, is_resp3), (is_untouched, sees_newest)) = Coded::read(reader)?;
-        let (count, bytes) = (usize::read(reader)?, reader.rest().len());
-        if !(0..VOLUMES).contains(&number) || !(1..=bytes).contains(&count) {
-            return Err(Malformed("an impossible job"));
+        let (mut words, mut word_counts) = (OwnedArgs::with_capacity(0, reader.rest().len()), Vec::new());
+        for _ in 0..usize::read(reader)? {
+            let count = u32::read(reader)?;
+            word_counts.push(count);
+            for _ in 0..count {
+                words.push(reader.bytes()?);
+            }
         }
-        let (program, rows) = (Program::with_capacity(count, 4 * count, bytes), Vec::with_capacity(count));
-        let mut all = Forwarded { number, is_resp3, is_untouched, sees_newest, program, rows, ..Forwarded::default() };
-        let mut is_in_multi = false;
-        for _ in 0..count {
-            let last = all.rows.last().copied();
-            all.program.push_read(reader, |args| {
-                let row = args.get(0).and_then(|_| last.filter(|row| row.is_named(args)).or_else(|| row_of(args)))?;
-                if let How::Own(what @ (Server::Multi | Server::Exec)) = row.how {
-                    is_in_multi = Some(what == Server::Multi).filter(|begins| *begins != is_in_multi)?;
-                }
-                all.rows.push(row);
-                all.writes |= may_write(row);
-                row.takes(args.len()).then(|| work_of(row, user))
-            })?;
+        let mut all = Forwarded { number, is_resp3, is_untouched, sees_newest, ..Forwarded::default() };
+        all.read_commands(words.args(), word_counts.into_iter(), user).ok_or(Malformed("an impossible job"))?;
+        all.program.set_words(words);
+        Ok(all)
+    }
+
+    /// Finds the commands of a job that has arrived. `Program::set_words` must follow, with the same words.
+    ///
+    /// It takes only known commands with a right number of words, and whole transactions.
+    pub fn read_commands(&mut self, words: Args<'_>, word_counts: impl ExactSizeIterator<Item = u32>, user: UserId) -> Option<()> {
+        (self.program, self.rows) = (Program::with_capacity(word_counts.len(), 0, 0), Vec::with_capacity(word_counts.len()));
+        let (mut first, mut is_in_multi) = (0, false);
+        for count in word_counts {
+            let args = Some(words.from(first).first(count as usize)).filter(|args| !args.is_empty())?;
+            let row = self.rows.last().copied().filter(|row| row.is_named(args)).or_else(|| row_of(args))?;
+            if let How::Own(what @ (Server::Multi | Server::Exec)) = row.how {
+                is_in_multi = Some(what == Server::Multi).filter(|begins| *begins != is_in_multi)?;
+            }
+            self.rows.push(row);
+            self.writes |= may_write(row);
+            self.program.add_step(row.takes(args.len()).then(|| work_of(row, user))?, first);
+            first += count as usize;
         }
-        if is_in_multi { Err(Malformed("a transaction without EXEC")) } else { Ok(all) }
+        (self.number < VOLUMES && first > 0 && first == words.len() && !is_in_multi).then_some(())
     }
 }
 
@@ -146,6 +160,18 @@ impl Replies {
     pub fn get(&self, at: usize) -> Option<&[u8]> {
         let end = *self.ends.get(at)?;
         Some(&self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..end])
+    }
+
+    /// Appends a reply to `out`. A large one that is alone takes its buffer along, so no reply may be read twice.
+    #[inline]
+    pub fn pass_on(&mut self, at: usize, out: &mut Vec<u8>) -> Option<()> {
+        let reply = self.get(at)?;
+        if reply.len() >= MOVED_BYTES_MIN && reply.len() == self.bytes.len() && self.ends.len() == 1 && out.is_empty() {
+            *out = std::mem::take(&mut self.bytes);
+        } else {
+            out.extend_from_slice(reply);
+        }
+        Some(())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {

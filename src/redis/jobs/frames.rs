@@ -1,9 +1,10 @@
-//! What goes over a lane, and its bytes.
+//! What goes over a lane, and its bytes for releases before 0.1.12. Later ones greet in that encoding, and then use `archived`.
 
 use super::{Answered, Caller, Cancel, Job};
 use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::time::WallMs;
 use ringkv_keyspace::coded::{Coded, Decoded, coded_enum, coded_struct};
+use ringkv_keyspace::outgoing::Encoding;
 use ringkv_keyspace::unattended::{Forwarded, Replies};
 use ringkv_wire::call_id::CallId;
 use ringkv_wire::resp::OwnedArgs;
@@ -21,6 +22,9 @@ pub(crate) struct Hello {
     /// Each of those has at most so many notes.
     pub slots: u32,
 }
+
+/// A `Hello` with the newest encoding that the sender knows, or a term with the one that the leader has chosen.
+pub(crate) struct Greeting<T>(pub T, pub Encoding);
 
 pub(crate) enum ToLeader {
     /// The sender has got `acknowledged` of `FromLeader::Done` over this connection.
@@ -55,7 +59,7 @@ pub(crate) const RELIEVED: u64 = u64::MAX - 2;
 /// A lane that carries only large jobs begins with this. Those leaders ignore it, too.
 pub(crate) const LARGE_JOBS: u64 = u64::MAX - 3;
 /// No reply is longer, and the account can count that much.
-const WANTED_MAX: usize = 1 << 40;
+pub(super) const WANTED_MAX: usize = 1 << 40;
 
 pub(crate) enum FromLeader {
     Done {
@@ -123,6 +127,17 @@ fn trailer(reader: &mut Reader<'_>) -> Decoded<Option<usize>> {
     (!reader.is_empty()).then(|| usize::read(reader)).transpose()
 }
 
+impl<T: Coded> Coded for Greeting<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        usize::from(self.1 == Encoding::Archived).put(out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Decoded<Greeting<T>> {
+        Ok(Greeting(T::read(reader)?, if trailer(reader)? >= Some(1) { Encoding::Archived } else { Encoding::Coded }))
+    }
+}
+
 impl Coded for Answered {
     fn put(&self, out: &mut Vec<u8>) {
         self.replies.put(out);
@@ -157,27 +172,31 @@ impl Coded for Job {
         while !reader.is_empty() {
             job.ids.push((usize::read(reader)?, CallId::read(reader)?));
         }
-        let are_placed = job.ids.is_empty() || {
-            let mut units = job.commands.units(0..job.commands.rows.len());
-            job.ids.iter().all(|(position, _)| units.any(|unit| unit.end - 1 == *position))
-        };
-        if are_placed { Ok(job) } else { Err(Malformed("a call id without a command")) }
+        if job.are_ids_placed() { Ok(job) } else { Err(Malformed("a call id without a command")) }
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use ringkv_command::words::row_of;
     use ringkv_keyspace::coded::{try_damaged, try_damaged_with_trailers};
 
-    fn job_of(lines: &[&str]) -> Job {
+    pub(in crate::jobs) fn job_of(lines: &[&str]) -> Job {
         let mut job = Job { caller: Caller { id: 7, watch: Some((9, 2)), ..Caller::default() }, ..Job::default() };
         for line in lines {
             let words: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
             job.commands.push(row_of(words.args()).unwrap(), words.args(), 0);
         }
         job
+    }
+
+    #[test]
+    fn a_lane_has_archives_only_if_both_ends_know_them() {
+        let ours = Greeting(7u64, Encoding::Archived).encoded();
+        assert_eq!(u64::decode(&ours), Ok(7));
+        let chosen = [vec![7], ours, vec![7, 2]].map(|bytes| Greeting::<u64>::decode(&bytes).unwrap().1);
+        assert_eq!(chosen, [Encoding::Coded, Encoding::Archived, Encoding::Archived]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A *lane* leads to one group. It calls a leader on this core, and has a stream to any other. The leader answers jobs in any order, so one
 //! that waits holds up no other. A new leader gets the open jobs again, and `notes` makes each run once.
 
-use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, LARGE_JOBS, LaneId, RELIEVED, TAKES_SHARED, ToLeader};
+use super::frames::{CONGESTED, FromLeader, Greeting, Hello, KEEPS_REPLIES, LARGE_JOBS, LaneId, RELIEVED, TAKES_SHARED, ToLeader};
 use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_BYTES_MAX, ROUND_NOTE_MS};
@@ -14,12 +14,12 @@ use ringkv_io::signal::{Signal, either, race};
 use ringkv_io::{Class, Io};
 use ringkv_keyspace::follower::Follower;
 use ringkv_keyspace::forwarded::Replies;
-use ringkv_keyspace::outgoing::{Outgoing, put_message, receive_message};
+use ringkv_keyspace::outgoing::{Encoding, Outgoing, put_message, receive_as, receive_message};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
 use ringkv_runtime::flow::account::{Account, Stage};
 use ringkv_spread::map::KeyMap;
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -103,8 +103,8 @@ impl Sent {
     }
 
     /// The outcome of a job that is over. It stays for the other clients.
-    pub(crate) fn shared_outcome(&self) -> Ref<'_, Outcome> {
-        Ref::map(self.state.borrow(), |state| state.outcome.as_ref().expect("it is over"))
+    pub(crate) fn shared_outcome(&self) -> RefMut<'_, Outcome> {
+        RefMut::map(self.state.borrow_mut(), |state| state.outcome.as_mut().expect("it is over"))
     }
 
     pub async fn outcome(&self) -> Outcome {
@@ -194,6 +194,7 @@ struct Connection {
     term: u64,
     /// Set if this core leads.
     guest: Option<Weak<dyn LocalGuest>>,
+    encoding: Encoding,
 }
 
 pub(crate) struct Lane {
@@ -330,9 +331,9 @@ impl Lane {
     /// Without a connection the message is lost.
     fn tell(&self, message: ToLeader) {
         let connection = self.connection.borrow().clone();
-        match connection.map(|connection| connection.guest) {
-            Some(Some(guest)) => drop(guest.upgrade().map(|guest| guest.hear(message))),
-            Some(None) => self.out.send(&message),
+        match connection {
+            Some(Connection { guest: Some(guest), .. }) => drop(guest.upgrade().map(|guest| guest.hear(message))),
+            Some(Connection { encoding, .. }) => self.out.send_as(encoding, message),
             None => {}
         }
     }
@@ -475,20 +476,22 @@ impl Lane {
         {
             let guest = guest?;
             let closed = self.work.until(|| guest.upgrade().is_none_or(|guest| guest.is_closed()));
-            race(closed, self.keep_transmitting(Connection { id, term: leader.term, guest: Some(guest.clone()) })).await;
+            let connection = Connection { id, term: leader.term, guest: Some(guest.clone()), encoding: Encoding::default() };
+            race(closed, self.keep_transmitting(connection)).await;
             return Some(());
         }
         let greeting = async {
             let mut stream = self.watcher.nodes.open_lane(leader.node).await.ok()?;
             let mut first = Vec::new();
-            put_message(&hello, &mut first);
+            put_message(&Greeting(hello, Encoding::Archived), &mut first);
             io.send(&stream.socket, first).await.ok()?;
-            (receive_message::<u64>(&mut stream).await? == leader.term).then_some(stream)
+            let Greeting::<u64>(term, encoding) = receive_message(&mut stream).await?;
+            (term == leader.term).then_some((stream, encoding))
         };
-        let mut stream = io.within(CONNECT_MAX, greeting).await??;
+        let (mut stream, encoding) = io.within(CONNECT_MAX, greeting).await??;
         let socket = stream.socket.clone();
-        let receiving = async { while receive_message(&mut stream).await.and_then(|message| self.hear(message)).is_some() {} };
-        let transmitting = self.keep_transmitting(Connection { id, term: leader.term, guest: None });
+        let receiving = async { while receive_as(&mut stream, encoding, None).await.and_then(|message| self.hear(message)).is_some() {} };
+        let transmitting = self.keep_transmitting(Connection { id, term: leader.term, guest: None, encoding });
         race(transmitting, race(receiving, self.out.keep_sending(io, &socket))).await;
         Some(())
     }

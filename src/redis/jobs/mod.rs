@@ -2,7 +2,8 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `frames` | what goes over a lane, and its bytes |
+//! | `frames` | what goes over a lane, and its bytes for older releases |
+//! | `archived` | its bytes in rkyv |
 //! | `lanes` | the sender: it finds the leader, and sends open jobs again after a failover |
 //! | `sharing` | single commands of several clients go in one job |
 //! | `waves`, `trial` | how long such a job waits for more writes |
@@ -15,6 +16,7 @@
 //! | `offers` | nothing is popped for a blocked client before its node has answered |
 //! | `fan_out` | a large reply for many blocked readers crosses a lane once |
 
+mod archived;
 pub mod call_ids;
 mod fan_out;
 mod frames;
@@ -58,7 +60,7 @@ pub struct Job {
 }
 
 /// What a partition must know of the client.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 pub struct Caller {
     pub id: u64,
     pub user: UserId,
@@ -111,7 +113,7 @@ pub enum Unanswered {
 pub type Outcome = Result<Answered, Unanswered>;
 
 /// Why a blocking job is to end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, rkyv::Archive, rkyv::Serialize, rkyv::Deserialize)]
 pub enum Cancel {
     Gone,
     /// CLIENT UNBLOCK.
@@ -128,6 +130,14 @@ impl Job {
     /// The group that has the records of its call ids. No other may run it.
     pub fn pinned_group(&self) -> Option<GroupId> {
         self.ids.first().map(|(_, id)| group_of(id.partition))
+    }
+
+    /// Whether each call id names the last reply of a unit, in order.
+    fn are_ids_placed(&self) -> bool {
+        self.ids.is_empty() || {
+            let mut units = self.commands.units(0..self.commands.rows.len());
+            self.ids.iter().all(|(position, _)| units.any(|unit| unit.end - 1 == *position))
+        }
     }
 
     /// See `sharing`.

@@ -2,7 +2,7 @@
 //! receipts, and so for the leader's lease.
 
 use super::call_ids::{Claimed, Claims, Screened};
-use super::frames::{CONGESTED, FromLeader, Hello, KEEPS_REPLIES, LARGE_JOBS, RELIEVED, TAKES_SHARED, ToLeader};
+use super::frames::{CONGESTED, FromLeader, Greeting, Hello, KEEPS_REPLIES, LARGE_JOBS, RELIEVED, TAKES_SHARED, ToLeader};
 use super::kept::{CONFIRMED_WITHIN, Digest, leave_out, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
 use super::notes::{self, Noted, Notes, Slot};
@@ -21,7 +21,7 @@ use ringkv_engine::{Engine, Seq};
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Boxed, Class};
 use ringkv_keyspace::figures::Count;
-use ringkv_keyspace::outgoing::{Outgoing, receive_message, receive_paying};
+use ringkv_keyspace::outgoing::{Encoding, Outgoing, receive_as, receive_message};
 use ringkv_keyspace::unattended::{Halt, Replies};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::Common;
@@ -214,6 +214,7 @@ pub(crate) struct Guest {
     /// Set if the sender is on this core.
     lane: Option<Weak<Lane>>,
     out: Outgoing,
+    encoding: Cell<Encoding>,
     notes: RefCell<Notes>,
     /// None until the notes of earlier leaders are read.
     pub(super) noted: RefCell<Option<Noted>>,
@@ -241,14 +242,15 @@ pub(crate) struct Guest {
 pub fn serve_lane(redis: Rc<Redis>, mut stream: Stream, is_remote: bool, term: u64, ignores_notes: bool) -> Boxed<'static, Option<()>> {
     Box::pin(async move {
         let (io, socket) = (&redis.common.io, stream.socket.clone());
-        let mut hello: Hello = receive_message(&mut stream).await?;
+        let Greeting::<Hello>(mut hello, encoding) = receive_message(&mut stream).await?;
         hello.earlier.retain(|_| !ignores_notes);
         let guest = Guest::open(&redis, hello, None)?;
         guest.is_remote.set(is_remote);
-        guest.out.send(&term);
+        guest.encoding.set(encoding);
+        guest.out.send(&Greeting(term, encoding));
         let receiving = async {
             let (mut arriving, empty) = (None, || redis.common.admit.account.charge(Stage::Job, 0));
-            while let Some(message) = receive_paying(&mut stream, arriving.as_ref()).await {
+            while let Some(message) = receive_as(&mut stream, encoding, arriving.as_ref()).await {
                 stream.release();
                 match &message {
                     ToLeader::More { number: LARGE_JOBS } => arriving = Some(empty()),
@@ -566,7 +568,7 @@ impl Guest {
         match &self.lane {
             _ if self.is_closed() => {}
             Some(lane) => _ = lane.upgrade().map(|lane| lane.hear(message)),
-            None => self.out.send(&message),
+            None => self.out.send_as(self.encoding.get(), message),
         }
     }
 }

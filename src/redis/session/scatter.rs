@@ -149,18 +149,20 @@ impl Session {
         self.redis.profiler.settle(&self.client.meter);
         seat.sent.changed.until(|| seat.sent.is_over()).await;
         self.client.meter.begin(lanes.watcher.io.now());
-        let (outcome, begun) = (seat.sent.shared_outcome(), self.executor.output.bytes.len());
-        lanes.leave(&mut round.sharer, &seat, outcome.as_ref().is_ok_and(|answered| answered.replies.ends.len() <= seat.position));
-        let ns = match &*outcome {
-            Ok(answered @ Answered { replies, shared_ns, .. }) => {
+        let is_left = seat.sent.shared_outcome().as_ref().is_ok_and(|answered| answered.replies.ends.len() <= seat.position);
+        lanes.leave(&mut round.sharer, &seat, is_left);
+        let begun = self.executor.output.bytes.len();
+        let ns = match &mut *seat.sent.shared_outcome() {
+            Ok(answered) => {
                 if seat.position == 0 {
                     self.executor.note_answered(answered);
                 }
+                let Answered { replies, shared_ns, .. } = answered;
                 let reply = replies.get(seat.position)?;
                 self.executor.output.settle(reply.len(), None, || row.has_flag(Flag::ReadOnly)).then_some(())?;
                 self.note_leader_reply(row, || args);
-                self.executor.add_replies(reply);
-                replies.time_of(seat.position).unwrap_or(shared_ns / replies.ends.len() as u64)
+                replies.pass_on(seat.position, &mut self.executor.output.bytes);
+                replies.time_of(seat.position).unwrap_or(*shared_ns / replies.ends.len() as u64)
             }
             Err(why) => {
                 self.executor.say_unanswered(why);
@@ -198,7 +200,7 @@ impl Session {
                 None => self.answer().error(redirections.next().expect("a command without a job is redirected")),
                 Some(Share { replies: Ok(replies), next, .. }) => {
                     self.note_leader_reply(row, args);
-                    self.executor.add_replies(replies.get(*next).expect("the rest was sent again"));
+                    replies.pass_on(*next, &mut self.executor.output.bytes).expect("the rest was sent again");
                     self.executor.output.depend_on(replies.receipt);
                     ns = replies.time_of(*next);
                     *next += 1;

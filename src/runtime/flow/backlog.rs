@@ -11,6 +11,8 @@ pub(crate) const PIECE_BYTES: usize = 256 * 1024;
 pub(crate) const WHOLE_BYTES_MAX: usize = 5 * PIECE_BYTES;
 /// Each of those slices is 1 / this of the piece. Smaller ones would take many turns of a busy core.
 const LARGE_SLICES: usize = 8;
+/// From this size on, a buffer changes hands instead of being copied.
+pub const MOVED_BYTES_MIN: usize = 16 * 1024;
 /// The memory of a shared buffer beside its bytes.
 const SHARED_OVERHEAD_BYTES: usize = 160;
 
@@ -154,6 +156,9 @@ impl Backlog {
 pub fn move_behind(out: &mut Vec<u8>, answers: &mut Vec<u8>) {
     if out.is_empty() && answers.capacity() > PIECE_BYTES / 2 {
         *out = std::mem::take(answers);
+    } else if answers.len() >= MOVED_BYTES_MIN && out.is_empty() && answers.capacity() - answers.len() <= answers.len() / 8 {
+        // The account counts lengths, so the buffer must be almost full.
+        std::mem::swap(out, answers);
     } else {
         out.extend_from_slice(answers);
         answers.clear();
