@@ -1,6 +1,6 @@
 //! Single commands of several clients share a job. The leader runs it as it runs a pipeline: with one message, one note and one record.
 //!
-//! The commands were concurrent, so any order of them is right. A job takes those of a turn, or waits for more writes (`waves`).
+//! The commands were concurrent, so any order of them is right. A job takes those that have arrived, or waits for more writes (`waves`).
 //!
 //! No client waits for the disk or for a lock because of another. The leader ends a shared job at the first command that would wait, and
 //! the clients without a reply send jobs of their own. That costs them a round trip, so the core then shares nothing for a while.
@@ -10,16 +10,18 @@ use super::waves::{Trip, Waves};
 use super::{Caller, Job};
 use crate::routing::coordinator::Choice;
 use ringkv_acl::UserId;
+use ringkv_base::limits::SLICE_US;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::table::{CommandSpec, Flag, How};
 use ringkv_io::signal::Signal;
-use ringkv_io::{Class, within};
+use ringkv_io::{Class, Io, within};
 use ringkv_keyspace::forwarded::Forwarded;
 use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::Program;
 use ringkv_wire::resp::Args;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The limits of a shared job: its commands, and the bytes of each.
 const COMMANDS_MAX: usize = 64;
@@ -74,6 +76,22 @@ pub(crate) struct Seat {
     pub position: usize,
     /// Set if it writes.
     trip: Option<Trip>,
+}
+
+impl Gathered {
+    fn commands(&self) -> usize {
+        self.jobs.borrow().iter().map(|(_, sent)| sent.edit(|job| job.commands.rows.len())).sum()
+    }
+
+    /// Returns when a poll of the driver has brought no new command, or after one slice. The core does not sleep meanwhile.
+    async fn drain_input(&self, io: &Io) {
+        let (until, mut seen) = (io.now().plus(Duration::from_micros(SLICE_US)), 0);
+        while (seen + 1..COMMANDS_MAX).contains(&self.commands()) && io.now() < until {
+            seen = self.commands();
+            // This is due at once, and wakes the task behind the sessions of the next turn.
+            io.sleep(Duration::from_nanos(1)).await;
+        }
+    }
 }
 
 impl Sharing {
@@ -161,12 +179,19 @@ impl Lanes {
     /// Tasks run in the order of their wakes, so this one comes after the sessions that have input.
     async fn keep_launching(self: Rc<Lanes>, is_wave: bool) {
         let (io, waves, gathered, mut jobs) = (&self.watcher.io, &self.sharing.waves, self.sharing.gathered(is_wave), Vec::new());
+        let mut had_company = false;
         loop {
             gathered.changed.until(|| !gathered.jobs.borrow().is_empty()).await;
             if is_wave {
                 let until = waves.borrow().held_until();
                 within(io, until, gathered.changed.until(|| waves.borrow().is_whole())).await;
                 waves.borrow_mut().on_launch();
+            } else {
+                // A lone client does not pay for another poll.
+                if had_company || gathered.commands() > 1 {
+                    gathered.drain_input(io).await;
+                }
+                had_company = gathered.commands() > 1;
             }
             std::mem::swap(&mut jobs, &mut gathered.jobs.borrow_mut());
             for (_, sent) in jobs.drain(..) {
