@@ -119,6 +119,8 @@ pub struct Redis {
     leaders: RefCell<BTreeMap<GroupId, Weak<Redis>>>,
     /// At the leader of a group: the lanes that lead here.
     guests: Guests,
+    /// How many rounds of this core were one read: see `session::round_size`.
+    single_reads: Cell<u64>,
     node: OnceCell<Weak<dyn node::Node>>,
     host: OnceCell<Weak<Redis>>,
     contended: Contended,
@@ -166,6 +168,7 @@ impl Redis {
             leaders: RefCell::default(),
             host: OnceCell::new(),
             guests: Guests::default(),
+            single_reads: Cell::new(0),
             node: OnceCell::new(),
             contended: Contended::default(),
             sampler: stats::sampler::Sampler::default(),

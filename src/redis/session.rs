@@ -32,6 +32,7 @@ mod publishing;
 mod queueing;
 mod replica_port;
 mod room;
+mod round_size;
 mod routing;
 mod scatter;
 mod scripting;

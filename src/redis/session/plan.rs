@@ -6,6 +6,7 @@
 use super::Session;
 use super::access::Access;
 use super::bundle::may_bundle;
+use super::round_size::RoundSize;
 use crate::client::Wants;
 use crate::jobs::sharing::Sharer;
 use crate::routing::coordinator::{Choice, only_key};
@@ -55,9 +56,15 @@ pub(super) struct Round {
     /// In a cluster: the first request names keys of several groups.
     pub begins_crossing: bool,
     pub sharer: Sharer,
+    size: RoundSize,
 }
 
 impl Round {
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.planned.len() > 1 && self.size.is_full(self.planned.len(), self.ahead.range(self.planned.len() - 1).end)
+    }
+
     /// The request at `at`, if it is whole and the client may run it.
     #[inline(always)]
     fn request<'a>(
@@ -113,7 +120,9 @@ impl Session {
         }
         round.planned.clear();
         round.begins_crossing = false;
-        while let Some((row, args)) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)
+        round.size.begin(self.redis.single_reads.get());
+        while !round.is_full()
+            && let Some((row, args)) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)
             && let Some(key) = only_key(row, args)
         {
             let owner = map.map_or(FIRST, |map| map.owner(key));
@@ -124,11 +133,14 @@ impl Session {
             self.plan_reads(reader);
         } else if is_far && !self.plan_redirections(reader) {
             let simple = self.round.planned.len();
-            while self.plan_unit(reader, map) {}
+            while !self.round.is_full() && self.plan_unit(reader, map) {}
             if let Some(map) = map.filter(|map| simple > READS_APART_MIN && simple == self.round.planned.len() && !map.is_moving()) {
                 self.round.set_reads_apart(reader, map.target());
             }
         }
+        let is_single_read = is_far && matches!(self.round.planned[..], [(row, _)] if row.has_flag(Flag::ReadOnly));
+        self.redis.single_reads.update(|reads| reads + u64::from(is_single_read));
+        self.round.size.end(self.redis.single_reads.get());
         self.round.planned.len() > usize::from(!is_far)
     }
 
