@@ -3,6 +3,7 @@
 pub(crate) mod commit;
 pub(crate) mod computed;
 pub mod cut_gate;
+mod load_ahead;
 pub(crate) mod long;
 pub(crate) mod pins;
 pub mod program;

@@ -7,6 +7,7 @@ use crate::execution::run::{Attempt, Barred, Bundle, Retry, RunError, free_reply
 use crate::execution::view::Guard;
 pub use crate::messages::forwarded::{Forwarded, Replies};
 use crate::messages::forwarded::{may_write, steps_of};
+use ringkv_command::db::Space;
 use ringkv_command::db::{CommandError, FIRST_SLICE};
 use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_command::words::row_of;
@@ -31,6 +32,8 @@ pub enum Halt {
     Yields,
     /// It needs a key of another partition, or one that a crossing command has locked.
     Crosses,
+    /// Only the disk has one of its keys: see `DatabasePart::load_ahead`.
+    Loads,
     Waits,
 }
 
@@ -132,6 +135,9 @@ impl DatabasePart {
                 && bytes > job.reply_bytes_max()
             {
                 replies.wanted = bytes;
+            }
+            if matches!(&error, RunError::Retry(Retry::Load(missing)) if matches!(missing[..], [(Space::Keys, _)])) {
+                return Err(Halt::Loads);
             }
             let crosses = matches!(error, RunError::Retry(Retry::Barred(barred)) if barred == Barred::Foreign || !is_simple);
             return Err(if crosses && self.is_spread() { Halt::Crosses } else { Halt::Waits });

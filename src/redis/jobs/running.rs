@@ -95,16 +95,27 @@ impl Running {
     }
 
     async fn run(self: &Rc<Running>, mut halt: Result<(), Halt>) {
-        let mut session = None;
+        let (mut session, mut loaded_at) = (None, None);
+        // Writes wait for the disk anyway. A read of a hot key must not wait for another client's cold one.
+        let may_load = !self.job.is_shared() || self.job.commands.writes;
         while let Err(why) = halt
             && !self.guest.is_closed()
         {
             match why {
                 Halt::Yields => self.redis.common.io.yield_now().await,
                 Halt::Crosses if self.job.caller.id != Caller::SEVERAL && together::run(self).await => {}
-                Halt::Crosses | Halt::Waits if self.job.is_shared() => return,
+                Halt::Loads if may_load && loaded_at != Some(self.next_unit().start) => {
+                    let at = *loaded_at.insert(self.next_unit().start);
+                    if let Some(database) = self.redis.databases.get(self.job.commands.number) {
+                        database.load_ahead(&self.job.commands, at).await;
+                    }
+                    if self.guest.is_closed() {
+                        return;
+                    }
+                }
+                Halt::Crosses | Halt::Loads | Halt::Waits if self.job.is_shared() => return,
                 Halt::Waits if ready_pops::run(self).await => {}
-                Halt::Crosses | Halt::Waits => Box::pin(self.run_in_session(&mut session)).await,
+                Halt::Crosses | Halt::Loads | Halt::Waits => Box::pin(self.run_in_session(&mut session)).await,
             }
             halt = self.guest.run_from_memory(&self.redis, self.number, &self.job, &mut self.progress.borrow_mut());
         }

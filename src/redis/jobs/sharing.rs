@@ -2,7 +2,7 @@
 //!
 //! The commands were concurrent, so any order of them is right. A job takes those that have arrived, or waits for more writes (`waves`).
 //!
-//! No client waits for the disk or for a lock because of another. The leader ends a shared job at the first command that would wait, and
+//! No client waits for a lock because of another, and no reader for the disk. The leader ends a shared job at such a command, and
 //! the clients without a reply send jobs of their own. That costs them a round trip, so the core then shares nothing for a while.
 
 use super::lanes::{Lanes, Sent};
