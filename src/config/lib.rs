@@ -130,6 +130,8 @@ pub struct Config {
     pub memory_bytes: u64,
     /// The part of it that is set aside for a cluster's databases.
     pub redis_memory_bytes: Option<u64>,
+    /// Whether the tables of the databases are compressed.
+    pub compresses_databases: bool,
     /// Where Redis clients connect; `None`: nowhere.
     pub redis: Option<SocketAddr>,
     /// Nobody has named that port: where it is taken, the node serves without it.
@@ -259,6 +261,9 @@ struct Settings {
     /// When a write of the Redis port is acknowledged: sync (on disk) or interval (on disk within 100 ms) [default: sync]
     #[arg(long, value_name = "WHEN", help_heading = REDIS)]
     pub redis_durability: Option<String>,
+    /// Compression of the databases on disk: lz4 or none [default: lz4]
+    #[arg(long, value_name = "HOW", help_heading = REDIS)]
+    pub redis_compression: Option<String>,
     /// In a cluster: the most memory that the databases get, as in 6GiB or 75% [default: no cap]
     #[arg(long, value_name = "SIZE", help_heading = REDIS)]
     pub redis_memory: Option<String>,
@@ -401,6 +406,7 @@ impl Settings {
             redis_password_file: self.redis_password_file.or(under.redis_password_file),
             redis_durability: self.redis_durability.or(under.redis_durability),
             redis_memory: self.redis_memory.or(under.redis_memory),
+            redis_compression: self.redis_compression.or(under.redis_compression),
             redis_maxmemory: self.redis_maxmemory.or(under.redis_maxmemory),
             redis_maxmemory_policy: self.redis_maxmemory_policy.or(under.redis_maxmemory_policy),
             redis_notify_keyspace_events: self.redis_notify_keyspace_events.or(under.redis_notify_keyspace_events),
@@ -489,6 +495,7 @@ impl Settings {
             address_note: own_address.note,
             memory_bytes,
             redis_memory_bytes,
+            compresses_databases: redis::compresses(self.redis_compression.as_deref())?,
             durability: durability.map_err(|why| Refusal::config(format!("durability: {why}")))?,
             redis,
             is_redis_optional: self.redis_port.is_none() && sentinel.listen.is_none(),

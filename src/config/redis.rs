@@ -7,6 +7,7 @@ use ringkv_base::eviction::Policy;
 use ringkv_base::limits::DATABASES;
 use ringkv_io::unix::UnixSocket;
 use ringkv_io::{IpAddr, SocketAddr};
+use ringkv_wire::command::Compression;
 
 const SENTINEL_NAME_DEFAULT: &str = "mymaster";
 const SENTINEL_NAME_BYTES_MAX: usize = 256;
@@ -81,6 +82,11 @@ pub(super) fn settings(said: &Settings) -> Result<Vec<(String, String)>, Refusal
         add("notify-keyspace-events", events::letters_of(text).ok_or_else(refused)?);
     }
     Ok(found)
+}
+
+pub(super) fn compresses(word: Option<&str>) -> Result<bool, Refusal> {
+    let compression = word.map(parse::compression).transpose().map_err(|why| Refusal::config(format!("redis-compression: {why}")))?;
+    Ok(compression != Some(Compression::None))
 }
 
 /// What `redis-memory` lets the databases have of a node's memory.

@@ -85,6 +85,8 @@ fn settings_of_the_redis_port_come_from_flags_and_the_file() {
 #[test]
 fn databases_of_a_cluster_get_a_part_of_memory_that_leaves_the_cores_enough() {
     let founder = "--cores 0 --memory 1GiB --node-id 1 --founders 1=127.0.0.1:7400";
+    assert!(config(founder, &[]).compresses_databases && !config("--redis-compression none", &[]).compresses_databases);
+    assert!(refused("--redis-compression zip", "").starts_with("redis-compression"));
     assert_eq!(config(founder, &[]).redis_memory_bytes, None);
     assert_eq!(config(&format!("{founder} --redis-memory 75%"), &[]).redis_memory_bytes, Some(768 << 20));
     for size in ["1GiB", "1KiB", "much"] {

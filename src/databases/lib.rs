@@ -15,6 +15,7 @@
 //! | `stutter` | whether a core pauses so often that others should lead |
 //! | `lines`, `send_queue` | the streams to the other replicas; what waits for them |
 //! | `copy` | brings a replica up to date that is far behind: with the backlog, or with a copy |
+//! | `warm_up` | fills the next leader's caches before a planned hand-over |
 //! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
 //! | `folder` | the files of a replica, its snapshots, and their verification |
 //! | `figures` | metrics, and the leader's summary for other nodes |
@@ -33,6 +34,7 @@ mod resources;
 mod send_queue;
 mod stutter;
 mod supervisor;
+mod warm_up;
 
 pub use folder::verify;
 pub use life::{Ended, live};

@@ -9,7 +9,7 @@ use super::lines::keep_pulsing;
 use super::replica::reads::ReadFloor;
 use super::replica::{Over, Replica};
 use super::resources::Role;
-use super::{Planted, Setup, copy, figures, folder, founding};
+use super::{Planted, Setup, copy, figures, folder, founding, warm_up};
 use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_base::metrics::Report;
 use ringkv_cluster::raft::codec::read_envelope;
@@ -21,7 +21,7 @@ use ringkv_keyspace::leading::Leading;
 use ringkv_peers::Order;
 use ringkv_peers::bridge::endpoint_of;
 use ringkv_peers::inbox::Delivery;
-use ringkv_peers::nodes::LANE;
+use ringkv_peers::nodes::{LANE, WARM_UP, WARM_UP_MAX};
 use ringkv_peers::stream::Stream;
 use ringkv_peers::summary::put_status;
 use ringkv_peers::watcher::STATUS_EVERY;
@@ -190,7 +190,10 @@ impl Life {
                 setup.host.warn(&format!("this node no longer leads {}: it stutters; look for swapping or a starved CPU", setup.name()));
                 self.hand_over().await;
             } else if self.serving().is_some() && self.replica.is_due_to_hand_back() {
-                self.hand_over().await;
+                self.warm_successor().await;
+                if self.replica.is_due_to_hand_back() {
+                    self.hand_over().await;
+                }
             }
             self.replica.io.tick(self.replica.setup.plan.publish_every).await;
         }
@@ -215,6 +218,14 @@ impl Life {
         self.hand_over().await;
     }
 
+    async fn warm_successor(&self) {
+        let replica = &self.replica;
+        if let Some(shard) = self.serving() {
+            let resigns = replica.changed.until(|| replica.is_resigning());
+            replica.io.within(WARM_UP_MAX, either(resigns, Box::pin(warm_up::send(replica, &shard.redis.databases)))).await;
+        }
+    }
+
     /// Resigns as planned. A leader first stores what its successor would have to rebuild.
     async fn hand_over(&self) {
         let replica = &self.replica;
@@ -227,7 +238,11 @@ impl Life {
     async fn take_in(self: Rc<Life>, delivery: Delivery) {
         match delivery {
             Delivery::Stream { from, line } => _ = self.serve_line(from, line).await,
-            Delivery::Order(Order::HandOver) if self.serving().is_some() => self.hand_over().await,
+            Delivery::Order(Order::HandOver) if self.serving().is_some() => {
+                self.warm_successor().await;
+                self.hand_over().await;
+            }
+            Delivery::Order(Order::WarmUp(_until_done)) => self.warm_successor().await,
             Delivery::Order(Order::HandOver) => {}
             Delivery::Order(Order::Snapshot { to, done }) => drop(done.send(folder::snapshot(&self.replica, None, &to).await)),
         }
@@ -258,6 +273,9 @@ impl Life {
         if first == LANE {
             let ignores_notes = replica.planted == Some(Planted::NoteIgnored);
             return serve_lane(self.serving()?.redis.clone(), line, from != replica.me, replica.status().term, ignores_notes).await;
+        }
+        if first == WARM_UP {
+            return io.within(WARM_UP_MAX, Box::pin(warm_up::receive(replica, line))).await?;
         }
         match Purpose::read(first).ok()? {
             Purpose::Letters => {

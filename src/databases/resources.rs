@@ -36,6 +36,13 @@ struct Ledger {
     excess: BTreeMap<usize, usize>,
 }
 
+impl Ledger {
+    fn divide(&mut self, budget: Budget) {
+        let budget = budget.beside(self.excess.values().sum());
+        self.shares = self.demands.keys().copied().zip(divide(budget, &Vec::from_iter(self.demands.values()))).collect();
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Sending,
@@ -94,10 +101,24 @@ impl Resources {
         ledger.demands.insert(id, demand);
         // One engine follows the gradual changes for all.
         if has_changed || ledger.demands.keys().next() == Some(&id) {
-            let budget = self.budget.beside(ledger.excess.values().sum());
-            ledger.shares = ledger.demands.keys().copied().zip(divide(budget, &Vec::from_iter(ledger.demands.values()))).collect();
+            ledger.divide(self.budget);
         }
         ledger.shares[&id]
+    }
+
+    /// The recent lookups of an engine.
+    pub(crate) fn reads_of(&self, id: u16) -> f64 {
+        self.ledger().demands.get(&id).map_or(0.0, |demand| demand.reads)
+    }
+
+    /// Credits an engine with the lookups of the leader that it will replace. Returns the new size of its caches.
+    pub(crate) fn expect_reads(&self, id: u16, reads: f64, cache_bytes_max: usize) -> Option<usize> {
+        let ledger = &mut *self.ledger();
+        let demand = ledger.demands.get_mut(&id)?;
+        demand.reads = demand.reads.max(reads).max(2.0 * READS_MIN);
+        demand.cache_bytes_max = cache_bytes_max;
+        ledger.divide(self.budget);
+        Some(ledger.shares[&id].cache_bytes)
     }
 
     /// Gives an engine its share of the memory, until this is dropped.
@@ -107,10 +128,10 @@ impl Resources {
             ledger.demands.remove(&id);
             ledger.full.remove(&id);
         });
-        let (mut lookups, mut written_bytes, mut reads, mut written) = (0, 0, 0.0, 0.0);
+        let (mut lookups, mut written_bytes, mut written) = (0, 0, 0.0);
         loop {
             let (load, Role { is_replica, has_clients, is_disk_full }) = (engine.load(), role());
-            reads = reads * DECAY + (load.lookups - std::mem::replace(&mut lookups, load.lookups)) as f64;
+            let reads = self.reads_of(id) * DECAY + (load.lookups - std::mem::replace(&mut lookups, load.lookups)) as f64;
             written = written * DECAY + (load.written_bytes - std::mem::replace(&mut written_bytes, load.written_bytes)) as f64;
             let demand = Demand {
                 is_replica,

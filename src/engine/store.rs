@@ -33,6 +33,7 @@ mod scan_tests;
 #[cfg(test)]
 mod tests;
 pub(crate) mod void;
+pub mod warm;
 pub(crate) mod work;
 
 use super::format::wal::BatchCell;
@@ -96,6 +97,8 @@ pub struct EngineConfig {
     pub duty_min: f64,
     pub table_bytes_max: u64,
     pub block_bytes: usize,
+    /// Whether the tables of the numbered databases are compressed. Namespaces have their own setting: see `Engine::set_packed`.
+    pub packs_databases: bool,
     /// On a single node, a tombstone may be dropped after this long. With `None`, only a raised floor allows that.
     pub forget_after_ms: Option<u64>,
     /// In a cluster: this long after all nodes know that a value has expired, every operation that began while it was live is over, by
@@ -127,6 +130,7 @@ impl EngineConfig {
             duty_min: DUTY_MIN,
             table_bytes_max: (memory_bytes as u64 / 4).clamp(4 << 20, TABLE_BYTES_MAX / 4),
             block_bytes: BLOCK_BYTES,
+            packs_databases: true,
             forget_after_ms: None,
             begun_is_over_ms: None,
             reclaim_after_ms: 0,
@@ -220,6 +224,8 @@ pub(super) struct Core {
     pub(super) is_flush_awaited: Cell<bool>,
     /// Memtables up to this log record are flushed for `Engine::flush_gently`.
     pub(super) gentle_upto: Cell<Option<Seq>>,
+    /// `Wal::logged_bytes` when the last memtable was sealed.
+    pub(super) logged_at_seal: Cell<u64>,
     pub(super) traffic: Traffic,
     pub(super) counters: Counters,
     /// Called for each expired key of a database.
@@ -301,6 +307,7 @@ impl Core {
         mems.sealed.push_back(Sealed { table, last: self.wal.last(), void });
         self.busy.clear();
         self.deltas.expanded_bytes.set(0);
+        self.wal.with_wal(|wal| self.logged_at_seal.set(wal.logged_bytes()));
         drop(mems);
         self.flush_work.raise();
     }

@@ -7,6 +7,7 @@ pub mod block;
 pub mod filter;
 pub(crate) mod front;
 pub(crate) mod iter;
+mod keys;
 #[cfg(test)]
 mod tests;
 pub(crate) mod verify;
@@ -15,6 +16,7 @@ pub(crate) mod writer;
 use super::EngineError;
 use super::format::Identity;
 use super::format::block::{BlockCursor, BlockView};
+use super::format::key_blocks::parse_key_index;
 use super::format::lz4;
 use super::format::table::{Bad, FOOTER_BYTES, Footer, HEADER_BYTES, Header, Properties, Stored, unseal, unseal_block};
 use super::format::table_index::{BlockRef, TableIndex};
@@ -30,6 +32,7 @@ use ringkv_io::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -91,6 +94,8 @@ pub(crate) struct Table {
     pub(super) footer: Footer,
     pub(super) filter: Filter,
     pub(super) index: TableIndex,
+    /// The index of its key blocks, if it has any.
+    pub(super) key_index: Option<TableIndex>,
     pub(super) properties: Properties,
     pub(super) stats: Rc<TableStats>,
     info: TableInfo,
@@ -161,11 +166,37 @@ impl Table {
         breathe(io).await;
         let properties = section(footer.properties, footer.end)?;
         let properties = Properties::parse(properties, footer.filter - footer.volatile).map_err(at(footer.properties))?;
+        let key_index = match footer.key_index() {
+            range if range.is_empty() => None,
+            Range { start, end } => {
+                let sealed = match start.checked_sub(tail_at) {
+                    Some(within) => tail_bytes[within as usize..(end - tail_at) as usize].to_vec(),
+                    None => read_range(io, &file, start, end).await?.ok_or_else(|| short(start))?,
+                };
+                let content = unseal(&sealed, header.salt, start).map_err(|bad| bad.at(&name, start))?;
+                Some(parse_key_index(content, &footer).map_err(at(start))?)
+            }
+        };
         let (stats, flights) = (stats.clone(), RefCell::default());
         let (first, last) = (properties.first.clone(), properties.last.clone());
         let info = TableInfo::new(footer.bytes, properties.counts, first, last, properties.bounds.iter());
         let (io, path, front) = (io.clone(), name.clone(), Rc::default());
-        Ok(Rc::new(Table { io, file, path, id: table_id, header, footer, filter, index, properties, stats, info, front, flights }))
+        Ok(Rc::new(Table {
+            io,
+            file,
+            path,
+            id: table_id,
+            header,
+            footer,
+            filter,
+            index,
+            key_index,
+            properties,
+            stats,
+            info,
+            front,
+            flights,
+        }))
     }
 
     pub(super) fn corrupt(&self, offset: u64, what: Malformed) -> EngineError {
@@ -205,7 +236,7 @@ impl Table {
 
     /// Bytes of filter, index, bounds and directory in memory.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.filter.memory_bytes() + self.index.memory_bytes() + self.properties.memory_bytes()
+        self.filter_and_index_bytes() + self.key_index.as_ref().map_or(0, TableIndex::memory_bytes) + self.properties.memory_bytes()
     }
 
     /// Bytes of filter and index in memory.
@@ -363,7 +394,7 @@ impl Table {
         let sealed = buf.get((at.offset - start) as usize..(at.end() - start) as usize);
         let sealed = sealed.ok_or_else(|| self.corrupt(at.offset, Malformed("the table ends too early")))?;
         let stored = unseal_block(sealed, self.header.salt, at.offset).map_err(|bad| self.bad(at.offset, bad))?;
-        if matches!(stored, Stored::Packed(_)) && !self.header.has_packed {
+        if matches!(stored, Stored::Packed(_)) && !self.header.has_packed && at.offset < self.footer.volatile {
             return Err(self.corrupt(at.offset, Malformed("a packed block in a table whose header knows of none")));
         }
         Ok(stored)

@@ -14,6 +14,7 @@ pub mod replay;
 pub mod segments;
 #[cfg(test)]
 mod tests;
+mod trim;
 
 use super::format::Identity;
 use super::format::wal::{
@@ -148,6 +149,10 @@ struct State {
     ceiling: u64,
     ceiling_durable: u64,
     preparing: bool,
+    /// The bytes of the groups that were replayed at the start.
+    replayed_bytes: u64,
+    /// The log needs no spare segment until `stats.written_bytes` has reached this: see `Wal::trim`.
+    quiet_until_bytes: u64,
     disk_full: bool,
     /// Whether creating segments is suspended: see `Wal::hold`.
     held: bool,
@@ -442,6 +447,8 @@ impl State {
             ceiling: found.ceiling,
             ceiling_durable: found.ceiling,
             preparing: false,
+            replayed_bytes: found.bytes,
+            quiet_until_bytes: 0,
             disk_full: false,
             held: false,
             closing: false,
@@ -531,7 +538,10 @@ impl State {
 
     /// Whether too few segments are free, and the log may still grow.
     fn is_short(&self, config: &WalConfig) -> bool {
-        self.ring.free.len() < SEGMENTS_AHEAD && self.ring.segments.len() < config.segments_max && !self.is_unused(config)
+        self.ring.free.len() < SEGMENTS_AHEAD
+            && self.ring.segments.len() < config.segments_max
+            && !self.is_unused(config)
+            && !self.is_quiet(config)
     }
 
     fn is_unused(&self, config: &WalConfig) -> bool {

@@ -26,6 +26,7 @@ pub mod database;
 pub mod databases;
 mod execution;
 pub mod figures;
+pub mod hot;
 pub mod leading;
 mod messages;
 pub mod observer;

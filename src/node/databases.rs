@@ -22,17 +22,18 @@ pub(super) fn replicas(config: &Config) -> Replicas {
     let cap = config.redis_memory_bytes.map(|bytes| bytes as usize);
     Replicas {
         resources: Arc::new(Resources::new(Budget { all_bytes, replicas_bytes: cap.map_or(all_bytes, |cap| cap.min(all_bytes)) })),
-        first: size(cap.unwrap_or(core_bytes.max(node_bytes / FIRST_PART)), core_bytes),
-        other: size(core_bytes.min(cap.unwrap_or(core_bytes)), core_bytes),
+        first: size(config, cap.unwrap_or(core_bytes.max(node_bytes / FIRST_PART)), core_bytes),
+        other: size(config, core_bytes.min(cap.unwrap_or(core_bytes)), core_bytes),
     }
 }
 
-fn size(memory_bytes: usize, core_bytes: usize) -> ReplicaSize {
+fn size(config: &Config, memory_bytes: usize, core_bytes: usize) -> ReplicaSize {
     let engine = EngineConfig {
         forget_after_ms: Some(FORGET_AFTER_MS),
         reclaim_after_ms: RECLAIM_AFTER_MS,
         // The caches grow beyond this when they are given more.
         cache_bytes: memory_bytes.min(core_bytes) / 4 * 3,
+        packs_databases: config.compresses_databases,
         wal_segment_bytes: SEGMENT_BYTES,
         wal_segments_max: (memory_bytes / 2 / SEGMENT_BYTES).clamp(SEGMENTS.0, SEGMENTS.1),
         wal_pending_bytes_max: 2 * SEGMENT_BYTES,

@@ -277,6 +277,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| cluster.is_none()),
         begun_is_over_ms: cluster.as_ref().map(|_| BEGUN_IS_OVER_MS),
         writer: cluster.as_ref().map_or(0, |cluster| cluster.node as u16),
+        packs_databases: config.compresses_databases,
         ..EngineConfig::new(0, memory_bytes, host::random_u64())
     };
     let registry = Arc::new(StatsRegistry::default());
@@ -324,6 +325,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         publish_every: Duration::from_millis(500),
         port: 0.into(),
         stop: false.into(),
+        warmed: 0.into(),
         drained: 0.into(),
         ready: Box::new(move |address| drop(tell.send(News::Serving(address)))),
         has_census: true,

@@ -162,6 +162,8 @@ pub(super) fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         wal_segments_max: 8,
         wal_pending_bytes_max: 512 * 1024,
         table_bytes_max: 256 * 1024,
+        // These tests fill disks with values of one repeated byte.
+        packs_databases: false,
         ..EngineConfig::new(0, 1 << 20, 7)
     };
     let slots = SlotsPlan { listen: Some(SocketAddr::new(ip, SLOTS)), ..SlotsPlan::default() };
@@ -182,6 +184,7 @@ pub(super) fn plan(ip: ringkv_io::IpAddr, ready: Arc<AtomicBool>) -> Plan {
         publish_every: Duration::from_millis(8),
         port: 0.into(),
         stop: false.into(),
+        warmed: 0.into(),
         drained: 0.into(),
         ready: Box::new(move |_| ready.store(true, Ordering::Release)),
         has_census: true,

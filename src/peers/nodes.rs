@@ -11,9 +11,14 @@ use ringkv_io::Boxed;
 use ringkv_wire::relay::Purpose;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The first frame of a lane, in the place of a `Purpose`.
 pub const LANE: &[u8] = &[6];
+/// The same for a stream that warms the caches of the next leader.
+pub const WARM_UP: &[u8] = &[16];
+/// A warm-up delays a hand-over by at most this long.
+pub const WARM_UP_MAX: Duration = Duration::from_secs(2);
 /// In the place of a group: the stream ends at the core that has its link.
 pub(crate) const CLIENT_SIDE: GroupId = GroupId::MAX - 1;
 
@@ -71,6 +76,15 @@ impl Nodes {
             let stream = self.switch.open(node, self.group, TrafficClass::Requests, false).await?;
             stream.send(|out| out.extend_from_slice(LANE)).await.ok_or(Unreached::Silent)?;
             Ok(stream)
+        })
+    }
+
+    /// Opens a stream for hot places to a node's replica.
+    pub fn open_warm_up(&self, node: u64) -> Boxed<'_, Option<Stream>> {
+        Box::pin(async move {
+            let stream = self.switch.open(node, self.group, TrafficClass::Requests, false).await.ok()?;
+            stream.send(|out| out.extend_from_slice(WARM_UP)).await?;
+            Some(stream)
         })
     }
 

@@ -28,6 +28,8 @@ pub enum Notice {
 pub enum Order {
     /// If this node leads, it is to hand over to another.
     HandOver,
+    /// The node will stop. If it leads, it warms its successor. Then it drops the sender.
+    WarmUp(mpsc::Sender<()>),
     /// The replica's part of a snapshot is to be put into this data folder.
     Snapshot { to: PathBuf, done: mpsc::Sender<Result<(), EngineError>> },
 }

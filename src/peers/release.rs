@@ -22,6 +22,9 @@ pub const CALL_IDS: Release = [0, 1, 12];
 /// The first release that reports its load and health to other nodes.
 pub const VITALS: Release = [0, 1, 12];
 
+/// The first release whose followers load their caches before a hand-over.
+pub const WARM_UPS: Release = [0, 1, 12];
+
 /// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Oldest {

@@ -48,6 +48,8 @@ pub struct Plan {
     pub port: AtomicU16,
     /// Set, and every core woken, to end the node.
     pub stop: AtomicBool,
+    /// After `stop`: the cores whose leaders have warmed their successors.
+    pub warmed: AtomicUsize,
     /// Cores whose requests are all answered.
     pub drained: AtomicUsize,
     /// Told once, by core 0, when the node serves.
@@ -227,6 +229,7 @@ impl Plan {
             publish_every: Duration::from_millis(500),
             port: 0.into(),
             stop: false.into(),
+            warmed: 0.into(),
             drained: 0.into(),
             ready: Box::new(|_| ()),
             has_census: false,

@@ -30,6 +30,7 @@
 mod adopt;
 pub mod front;
 pub mod start;
+mod warm_ups;
 
 pub use ringkv_keyspace::follower::Follower;
 pub use ringkv_quorum as replica;

@@ -11,6 +11,7 @@ use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::strict::{convert, opening};
 use crate::front::{for_redis, session, welcome};
+use crate::warm_ups::WarmUps;
 use ringkv_base::limits::{IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
 use ringkv_base::time::hlc_ms;
@@ -691,16 +692,22 @@ async fn open_ports(shard: &Rc<Shard>, plan: &Plan) -> Result<SocketAddr, StartF
 async fn read_mail(shard: &Rc<Shard>, plan: &Plan, told: &Cell<bool>, seen: &Cell<Option<u64>>) {
     let registry = plan.cluster.as_ref().and_then(|cluster| cluster.registry.clone());
     seen.set(Some(0));
+    let (io, mut warm_ups) = (&shard.common.io, None);
     loop {
-        shard.common.io.inbox().await;
+        match warm_ups {
+            Some(_) => _ = io.within(Duration::from_millis(1), io.inbox()).await,
+            None => io.inbox().await,
+        }
         if let Some(registry) = &registry {
             seen.set(Some(registry.news()));
             shard.cluster.iter().for_each(|cluster| cluster.look_at_members());
         }
         if plan.stop.load(Ordering::Acquire) {
             told.set(true);
-            shard.common.close();
-            return;
+            if warm_ups.get_or_insert_with(|| WarmUps::begin(shard)).are_over(io, plan) {
+                shard.common.close();
+                return;
+            }
         }
         if take_mail(shard) == MailEnd::Failed {
             shard.common.close();

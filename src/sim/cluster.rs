@@ -557,6 +557,7 @@ impl Run {
             publish_every: Duration::from_millis(200),
             port: 0.into(),
             stop: false.into(),
+            warmed: 0.into(),
             drained: 0.into(),
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,

@@ -8,6 +8,8 @@ mod account_tests;
 #[cfg(test)]
 mod blocked_tests;
 #[cfg(test)]
+mod cold_tests;
+#[cfg(test)]
 pub(super) mod deadly_tests;
 #[cfg(test)]
 mod delta_tests;

@@ -281,6 +281,7 @@ impl Run {
             publish_every: Duration::from_millis(8),
             port: 0.into(),
             stop: false.into(),
+            warmed: 0.into(),
             drained: 0.into(),
             ready: Box::new(move |_| ready.store(true, Ordering::Release)),
             has_census: false,
@@ -561,6 +562,7 @@ pub(super) fn small_engine(prng: &mut Prng, hash_seed: u64) -> EngineConfig {
         wal_segments_max: prng.between(4, 10) as usize,
         wal_pending_bytes_max: 512 * 1024,
         duty_min: 1.0,
+        packs_databases: !memtable_bytes.is_multiple_of(3),
         table_bytes_max: prng.between(32, 256) * 1024,
         forget_after_ms: prng.one_in(2).then(|| prng.between(100, 2_000)),
         policy: Policy {

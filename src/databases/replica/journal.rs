@@ -5,6 +5,7 @@ use crate::Planted;
 use ringkv_cluster::raft::codec::{Payload, begin_batch, put_batch, read_batch};
 use ringkv_engine::format::wal::RECORD_BYTES_MAX;
 use ringkv_engine::log::Journal;
+use ringkv_engine::wal::Wal;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_io::signal::Signal;
 use std::cell::Cell;
@@ -120,8 +121,8 @@ impl Journal for Replica {
         self.applied.flushed.set(upto);
     }
 
-    fn fullness(&self) -> f64 {
-        self.log.fullness()
+    fn wal(&self) -> &Wal {
+        &self.log
     }
 
     fn has_lease(&self) -> bool {

@@ -62,6 +62,8 @@ pub(super) struct Timers {
     is_alone: Cell<bool>,
     /// Since when the node that should lead has been fit to.
     fit_since: Cell<Option<Mono>>,
+    /// The follower that has loaded its caches for a hand-over.
+    warmed: Cell<Option<NodeId>>,
     /// When the last leader's lease request arrived, and the wall clock that it carried.
     pub leader_clock: Cell<Option<(Mono, WallMs)>>,
 }
@@ -285,8 +287,17 @@ impl Replica {
         let live: Vec<_> = self.state.borrow().group.followers().filter(|(node, _)| self.has_heard(*node, 2 * ASK_EVERY)).collect();
         let longest = live.iter().map(|(_, index)| *index).max()?;
         let near = live.into_iter().filter(|(_, index)| index + UNCOMMITTED_MAX >= longest);
-        near.min_by_key(|(node, index)| (!self.is_holder(*node), self.disk_of(*node), !self.lines.is_fit(*node), Reverse(*index)))
-            .map(|(node, _)| node)
+        let is_cold = |node| self.timers.warmed.get() != Some(node);
+        near.min_by_key(|(node, index)| {
+            (!self.is_holder(*node), self.disk_of(*node), !self.lines.is_fit(*node), is_cold(*node), Reverse(*index))
+        })
+        .map(|(node, _)| node)
+    }
+
+    /// The follower whose caches are to be warmed. It stays the successor unless another one becomes fitter.
+    pub(crate) fn choose_successor(&self) -> Option<NodeId> {
+        self.timers.warmed.set(self.successor());
+        self.timers.warmed.get()
     }
 
     /// Hands over once all writes are answered. Writes for which the log has no room are left to the successor.

@@ -14,7 +14,7 @@ use crate::format::manifest::VnodeRecord;
 use crate::format::manifest::{Edit, Level, MergeRecord, TableId, TableRecord};
 use crate::format::place_namespace_token;
 use crate::lsm::levels::TableRef;
-use crate::lsm::tables::{Memory, Output, Tables, Underway, or_full, prefix_of, share, sizes};
+use crate::lsm::tables::{Memory, Output, Tables, Underway, or_full, prefix_of, saved_bytes, share, sizes};
 use crate::table::Table;
 use crate::table::iter::TableIter;
 use ringkv_base::record::{NamespaceId, Version, vnode_of};
@@ -234,7 +234,7 @@ impl Tables {
         let into_last = state.merges.iter().find(|merge| merge.level == Level::Last);
         for run in &tree.runs {
             let is_input = into_last.is_some_and(|merge| merge.inputs.contains(&run.id));
-            let bytes = || run.tables.iter().map(|table| table.record.bytes).sum::<u64>();
+            let bytes = || run.tables.iter().map(|table| table.record.bytes + saved_bytes(&table.table)).sum::<u64>();
             match run.level {
                 Level::One if !is_input => underway.above += bytes(),
                 Level::Last => underway.last += bytes(),

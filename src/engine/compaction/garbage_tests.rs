@@ -37,7 +37,11 @@ async fn write(engine: &Engine, fill: impl FnOnce(&mut Batch)) {
 
 async fn play(io: Io, fate: Fate, (count, bytes): (u32, usize), nest_bytes: u64) {
     let policy = Policy { nest_bytes, surveyed_bytes_min: 64 << 10, level0_runs: 2, ..Policy::default() };
-    let engine = open_alone(&io, EngineConfig { forget_after_ms: Some(3_600_000), policy, ..EngineConfig::new(0, 8 << 20, 7) }).await;
+    let engine = open_alone(
+        &io,
+        EngineConfig { forget_after_ms: Some(3_600_000), policy, packs_databases: false, ..EngineConfig::new(0, 8 << 20, 7) },
+    )
+    .await;
     let (stamp, soon_ms) = (|| engine.stamp(io.wall_ms()), io.wall_ms() + 60_000);
     for number in 0..KEPT + count {
         let (bytes, deadline_ms) = if number < KEPT { (20, 0) } else { (bytes, if fate == Fate::Expires { soon_ms } else { 0 }) };
@@ -87,7 +91,9 @@ fn dead_data_of_any_size_leaves_the_disk_without_further_writes() {
 fn the_last_table_goes_although_its_keys_would_have_expired_much_later() {
     let world = World::new(1);
     let files = on(&world, world.add_machine(Faults::default()), |io| async move {
-        let engine = open_alone(&io, EngineConfig { forget_after_ms: Some(3_600_000), ..EngineConfig::new(0, 8 << 20, 7) }).await;
+        let engine =
+            open_alone(&io, EngineConfig { forget_after_ms: Some(3_600_000), packs_databases: false, ..EngineConfig::new(0, 8 << 20, 7) })
+                .await;
         let stamp = || engine.stamp(io.wall_ms());
         write(&engine, |batch| batch.put_value(key(b"only"), &[7; 400_000], stamp(), io.wall_ms() + 86_400_000)).await;
         engine.flush().await.unwrap();

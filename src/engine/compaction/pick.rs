@@ -32,6 +32,8 @@ pub(crate) struct TreeShape {
     pub left: u64,
     /// Of the bytes that merges into the last level took from above, the share that replaced something. 0 until one is measured.
     pub overwritten_share: f64,
+    /// What compression saves of the last level. A merge goes through these bytes, too.
+    pub saved_bytes: u64,
 }
 
 /// What the picker strives for.
@@ -125,7 +127,7 @@ pub(crate) fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
     let bytes = |level| of(level).map(|run| run.bytes).sum::<u64>();
     let (above0, above1, last) = (bytes(Level::Zero), bytes(Level::One), bytes(Level::Last));
     // A long merge leaves level 0 alone, and gives way to it.
-    let is_long = above1 > 0 && last > policy.nest_bytes;
+    let is_long = above1 > 0 && last + shape.saved_bytes > policy.nest_bytes;
     let whole = || into_last(shape, |run| !(is_long && run.level == Level::Zero));
     if of(Level::Last).count() > 1 && full || is_worn(shape, policy, above0 + above1, last) {
         return whole();
@@ -157,7 +159,7 @@ pub(crate) fn choose_major(shape: &TreeShape, policy: &Policy, major: Major) -> 
         return None;
     }
     let of = |level| shape.runs.iter().filter(move |run| run.level == level);
-    let is_long = of(Level::Last).map(|run| run.bytes).sum::<u64>() > policy.nest_bytes;
+    let is_long = of(Level::Last).map(|run| run.bytes).sum::<u64>() + shape.saved_bytes > policy.nest_bytes;
     if major == Major::InSteps && is_long && of(Level::Zero).next().is_some() {
         return Some((into_level1(&Vec::from_iter(&shape.runs), policy), Some(Major::BelowLevel0)));
     }
@@ -350,6 +352,7 @@ mod tests {
         let outer = MergeRecord { inputs: vec![1], level: Level::Last, run: 1, done: Vec::new() };
         let with_level0 = MergeRecord { inputs: vec![2, 1], ..outer.clone() };
         let shape = |runs: &[u64], merges: &[&MergeRecord], left| TreeShape {
+            saved_bytes: 0,
             runs: runs.iter().map(|id| zero(*id)).collect(),
             merges: merges.iter().map(|merge| (*merge).clone()).collect(),
             left,

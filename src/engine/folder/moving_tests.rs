@@ -28,7 +28,8 @@ fn config(core: u16, memtable_bytes: usize) -> EngineConfig {
         memtable_bytes,
         memtable_chunk_bytes: 4096,
         cache_bytes: 64 << 10,
-        wal_segment_bytes: 512 << 10,
+        // A log of more than two segments may be flushed early.
+        wal_segment_bytes: if memtable_bytes == LARGE { 3 << 20 } else { 512 << 10 },
         wal_segments_max: 16,
         wal_pending_bytes_max: 512 << 10,
         table_bytes_max: 64 << 10,

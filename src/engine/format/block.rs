@@ -102,7 +102,7 @@ impl BlockBuilder {
     pub(crate) fn finish_packed(&mut self, packer: &mut Packer, salt: u64, offset: u64, out: &mut Vec<u8>) -> bool {
         let start = out.len();
         self.put_content(out);
-        let Some(packed) = packer.pack(&out[start..]) else {
+        let Some(packed) = packer.pack_if_likely(&out[start..]) else {
             seal(out, start, salt, offset);
             return false;
         };
@@ -112,7 +112,7 @@ impl BlockBuilder {
         true
     }
 
-    fn put_content(&mut self, out: &mut Vec<u8>) {
+    pub(crate) fn put_content(&mut self, out: &mut Vec<u8>) {
         assert!(!self.is_empty());
         self.copy_content(out);
         self.bytes.clear();

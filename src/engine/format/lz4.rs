@@ -14,6 +14,8 @@ const EXPANSION_MAX: usize = 255;
 /// Packed bytes are kept only if they are this share (of 8) of the content at most: less is not worth unpacking it at every read.
 const WORTH_OF_8: usize = 7;
 const LENGTH_BYTES: usize = 4;
+/// After blocks that did not compress, at most so many are stored without a try.
+const SKIPPED_MAX: usize = 31;
 
 const _: () = assert!(PACK_BYTES_MAX <= RAW_BYTES_MAX);
 
@@ -21,15 +23,30 @@ const _: () = assert!(PACK_BYTES_MAX <= RAW_BYTES_MAX);
 pub struct Packer {
     table: CompressTable,
     out: Vec<u8>,
+    /// The failed tries in a row, and the blocks that were skipped since the last one.
+    failures: usize,
+    skipped: usize,
 }
 
 impl Default for Packer {
     fn default() -> Packer {
-        Packer { table: CompressTable::small(), out: Vec::new() }
+        Packer { table: CompressTable::small(), out: Vec::new(), failures: 0, skipped: 0 }
     }
 }
 
 impl Packer {
+    /// Like `pack`, but tries ever fewer blocks while none compresses. So such data costs hardly any CPU.
+    pub(crate) fn pack_if_likely(&mut self, content: &[u8]) -> Option<&[u8]> {
+        if self.skipped < (self.failures / 2).min(SKIPPED_MAX) {
+            self.skipped += 1;
+            return None;
+        }
+        let stored = self.pack(content).map(<[u8]>::len);
+        self.skipped = 0;
+        self.failures = if stored.is_some() { 0 } else { self.failures + 1 };
+        Some(&self.out[..stored?])
+    }
+
     /// The content as it is stored; None where it had better stay raw.
     pub fn pack(&mut self, content: &[u8]) -> Option<&[u8]> {
         if content.is_empty() || content.len() > PACK_BYTES_MAX {
@@ -42,6 +59,11 @@ impl Packer {
         let stored = LENGTH_BYTES + packed;
         (stored * 8 <= content.len() * WORTH_OF_8).then(|| &self.out[..stored])
     }
+}
+
+/// The length that packed bytes claim for their content.
+pub(crate) fn raw_bytes(stored: &[u8]) -> u32 {
+    Reader::new(stored).u32().unwrap_or(0)
 }
 
 /// Puts the content of packed bytes into `out`, in place of what is there.
@@ -86,6 +108,16 @@ mod tests {
         Prng::new(1).fill(&mut noise);
         assert!(packer.pack(&noise).is_none() && packer.pack(b"").is_none() && packer.pack(b"tiny").is_none());
         assert!(packer.pack(&text(PACK_BYTES_MAX + 1)).is_none());
+    }
+
+    #[test]
+    fn few_blocks_of_noise_are_tried_and_text_after_them_is_noticed() {
+        let (mut packer, mut noise, text) = (Packer::default(), vec![0; 4096], text(4096));
+        Prng::new(1).fill(&mut noise);
+        assert!((0..2_000).all(|_| packer.pack_if_likely(&noise).is_none()));
+        assert!(packer.failures < 100, "{}", packer.failures);
+        assert!((0..=SKIPPED_MAX).any(|_| packer.pack_if_likely(&text).is_some()));
+        assert!((0..10).all(|_| packer.pack_if_likely(&noise).is_none() && packer.pack_if_likely(&text).is_some()));
     }
 
     #[test]

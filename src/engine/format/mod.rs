@@ -4,6 +4,7 @@
 pub mod block;
 pub mod delta;
 pub(crate) mod hints;
+pub(crate) mod key_blocks;
 pub mod layout;
 pub mod lz4;
 pub mod manifest;

@@ -2,7 +2,7 @@
 //! `docs/internals/format.md`, section Tables, is this file in prose.
 //!
 //! ```text
-//! header | block … | volatile page … | filter | index | properties | zeros | footer
+//! header | block … | volatile page … | filter | index | properties | key block … | zeros | key index | footer
 //! ```
 //!
 //! Blocks, pages and sections follow each other without padding and each ends with a trailer: codec, length of the encryption tag, key id,
@@ -183,7 +183,7 @@ impl Header {
 // Footer: the last bytes of the file.
 //
 //   offset of the volatile pages u64 | of the filter u64 | of the index u64 | of the properties u64 | their end u64 | file bytes u64
-//   | salt u64 | version u32 | zero u32 | magic 8 | checksum u64
+//   | salt u64 | version u32 | bytes of the key index u32 | magic 8 | checksum u64
 
 /// Where everything is. Each section ends where the next begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -196,16 +196,24 @@ pub struct Footer {
     /// Length of the file.
     pub bytes: u64,
     pub salt: u64,
+    /// 0: the table has no key blocks.
+    pub key_index_bytes: u32,
 }
 
 impl Footer {
+    /// Where the key index lies.
+    pub(crate) fn key_index(&self) -> std::ops::Range<u64> {
+        let end = self.bytes - FOOTER_BYTES as u64;
+        end - u64::from(self.key_index_bytes)..end
+    }
+
     pub fn put(&self, out: &mut Vec<u8>) {
         let start = out.len();
         for word in [self.volatile, self.filter, self.index, self.properties, self.end, self.bytes, self.salt] {
             out.extend_from_slice(&word.to_le_bytes());
         }
         out.extend_from_slice(&VERSION.to_le_bytes());
-        out.extend_from_slice(&0u32.to_le_bytes());
+        out.extend_from_slice(&self.key_index_bytes.to_le_bytes());
         out.extend_from_slice(&END_MAGIC);
         let checksum = hash64(&out[start..]);
         out.extend_from_slice(&checksum.to_le_bytes());
@@ -223,12 +231,13 @@ impl Footer {
         }
         let mut r = Reader::new(checked);
         let (volatile, filter, index, properties) = (r.u64()?, r.u64()?, r.u64()?, r.u64()?);
-        let footer = Footer { volatile, filter, index, properties, end: r.u64()?, bytes: r.u64()?, salt: r.u64()? };
+        let (end, file_bytes, salt) = (r.u64()?, r.u64()?, r.u64()?);
         if r.u32()? != VERSION {
             return Err(Bad::Unsupported("a version of the table format"));
         }
+        let footer = Footer { volatile, filter, index, properties, end, bytes: file_bytes, salt, key_index_bytes: r.u32()? };
         let rising = [HEADER_BYTES as u64, volatile, filter, index, properties, footer.end].is_sorted();
-        let fits = footer.end.checked_add(FOOTER_BYTES as u64).is_some_and(|end| end <= bytes);
+        let fits = footer.end.checked_add(FOOTER_BYTES as u64 + u64::from(footer.key_index_bytes)).is_some_and(|end| end <= bytes);
         if !rising || !fits || footer.bytes != bytes || !bytes.is_multiple_of(BLOCK_BYTES as u64) {
             return Err(Malformed("sections of the table do not fit").into());
         }

@@ -64,6 +64,8 @@ pub(crate) struct TablesConfig {
     pub policy: Policy,
     /// A block of a table is closed when it reaches this.
     pub block_bytes: usize,
+    /// As in `EngineConfig`.
+    pub packs_databases: bool,
     /// A sync of the folder of tables failed, whichever shard asked for it: names that were waiting are lost, and no later sync says so.
     pub is_folder_lost: Arc<AtomicBool>,
 }
@@ -458,7 +460,10 @@ impl Tables {
         let now_ms = self.reclaim_ms();
         let state = self.manifest.state();
         let left = state.merges.first().map_or(0, |merge| self.bytes_of(merge).left());
-        self.tree().shape(&state, (self.overwritten_share.get(), left), |table| sizes(table, now_ms))
+        let tree = self.tree();
+        let last = tree.tables().filter(|table| table.record.level == Level::Last);
+        let saved_bytes = last.map(|table| (saved_bytes(&table.table) as f64 * share(table)) as u64).sum();
+        TreeShape { saved_bytes, ..tree.shape(&state, (self.overwritten_share.get(), left), |table| sizes(table, now_ms)) }
     }
 
     /// May any table but those of `inputs` hold a cell of the key with a version that `matters` (given the bounds of its vnode)?
@@ -491,6 +496,11 @@ pub(crate) fn or_full(error: EngineError) -> EngineError {
         EngineError::Io(error) if is_disk_full(&error) => EngineError::DiskFull,
         other => other,
     }
+}
+
+/// About the bytes that compression saves of a table.
+pub(crate) fn saved_bytes(table: &Table) -> u64 {
+    if table.header.has_packed { table.info().counts.raw_bytes.saturating_sub(table.info().bytes) } else { 0 }
 }
 
 /// The share of a table that is valid here.
@@ -576,7 +586,7 @@ impl<'a> Output<'a> {
 
     /// The table under way has so many bytes.
     pub(crate) fn is_above(&self, bytes: u64) -> bool {
-        self.writer.as_ref().is_some_and(|(writer, ..)| writer.bytes() >= bytes)
+        self.writer.as_ref().is_some_and(|(writer, ..)| writer.is_above(bytes))
     }
 
     /// Ends a step that has gone through so many bytes, and pauses as `duty` asks. Work that pauses makes smaller writes.
@@ -601,6 +611,7 @@ impl<'a> Output<'a> {
                 filter_bits_per_key: self.filter_bits_per_key,
                 block_bytes: config.block_bytes,
                 packed: packed.borrow().clone(),
+                packs_databases: config.packs_databases,
             };
             let writer = TableWriter::create(io, &file.path, options).await?;
             let (level, run, first) = (self.level, self.run, place.to_vec());

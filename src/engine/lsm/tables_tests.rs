@@ -43,6 +43,7 @@ fn config(dir: &str, table_bytes: u64) -> TablesConfig {
         table_bytes,
         policy,
         block_bytes: 1024,
+        packs_databases: true,
         is_folder_lost: Default::default(),
     }
 }

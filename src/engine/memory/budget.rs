@@ -66,10 +66,13 @@ impl Engine {
         let data_bytes = in_tables as usize + self.unflushed_bytes() + core.budget.lent_bytes.get();
         // A little data does without the index of the cell cache.
         let index_bytes = if data_bytes > SHRINK_BYTES { core.cells.overhead_bytes() } else { 0 };
+        // A larger memtable would only take a larger reserve of the disk.
+        let in_memory: usize = core.mems.borrow().all().map(|table| table.bytes()).sum();
+        let (least, useful) = (core.config.memtable_bytes_min(), (2 * (in_tables as usize + in_memory)).next_power_of_two());
         Load {
             lookups: core.counters.peeks.get() + core.counters.reads.get(),
             written_bytes: core.counters.written_bytes.get(),
-            memtable_bytes: core.config.memtable_bytes_min()..=core.config.memtable_bytes,
+            memtable_bytes: least..=useful.max(self.memtable_bytes()).clamp(least, core.config.memtable_bytes),
             cache_bytes_max: CACHE_FACTOR * data_bytes + 2 * index_bytes,
         }
     }
@@ -95,6 +98,8 @@ impl Engine {
         } else if bytes < self.memtable_bytes() && core.mems.borrow().sealed.is_empty() && core.takes_writes() && core.showing.get() == 0 {
             core.budget.memtable_bytes.set(bytes);
             self.flush_if_due();
+        } else if bytes == self.memtable_bytes() && core.mems.borrow().sealed.is_empty() && core.takes_writes() {
+            core.room.uncover(bytes);
         }
     }
 

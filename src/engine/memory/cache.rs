@@ -137,6 +137,16 @@ impl<K: CacheKey, V: CacheValue> Cache<K, V> {
         state.slots[slot as usize].node.as_ref().map(|node| node.value.clone())
     }
 
+    /// Shows the value in a slot if it was used more than once. False: there is no such slot.
+    pub(crate) fn show_hot(&self, slot: usize, show: impl FnOnce(&V)) -> bool {
+        let state = self.state.borrow();
+        let Some(slot) = state.slots.get(slot) else { return false };
+        if let Some(node) = slot.node.as_ref().filter(|node| node.uses > 1) {
+            show(&node.value);
+        }
+        true
+    }
+
     /// Puts a value in, in place of an older one. What is larger than the small queue's share is not taken.
     pub fn insert(&self, key: K, value: V) {
         let hash = self.hasher.hash_one(&key);

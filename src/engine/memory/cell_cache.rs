@@ -267,6 +267,25 @@ impl CellCache {
         state.stats.hits > 0 && state.ghosts[state.ghost_at(hash)] == hash.ghost()
     }
 
+    /// Shows the hash, namespace and escaped key of the entries in one bucket of the index that were used more than once. False: there is
+    /// no such bucket.
+    pub(crate) fn show_hot(&self, bucket: usize, mut show: impl FnMut(CellHash, NamespaceId, &[u8])) -> bool {
+        let state = self.state.borrow();
+        if state.entries == 0 || bucket >= state.buckets as usize {
+            return false;
+        }
+        let bucket = state.bucket(bucket as u32);
+        let entries = (0..SLOTS).filter(|slot| bucket[slot / 4].to_le_bytes()[slot % 4] != 0).map(|slot| state.entry(bucket[ADDRS + slot]));
+        for entry in entries.filter(|entry| u16_at(entry, 4) >> USES_SHIFT > USES_TO_STAY) {
+            match *parts(entry).0 {
+                [NAMESPACE_LONG, a, b, c, d, ref key @ ..] => show(hash_at(entry), u32::from_be_bytes([a, b, c, d]), key),
+                [namespace, ref key @ ..] => show(hash_at(entry), namespace.into(), key),
+                [] => {}
+            }
+        }
+        true
+    }
+
     /// Hides all entries of one of `vnodes` vnodes. Newcomers push them out.
     pub(crate) fn forget_vnode(&self, vnode: u32, vnodes: u32) {
         let mut generations = self.generations.borrow_mut();

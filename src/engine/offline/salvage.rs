@@ -233,6 +233,7 @@ impl Salvage<'_> {
             table_bytes: TABLE_BYTES_MAX / 4,
             policy: Policy::default(),
             block_bytes: BLOCK_BYTES,
+            packs_databases: true,
             is_folder_lost: Default::default(),
         };
         let cache = Rc::new(BlockCache::new(1 << 20, 0));

@@ -1,5 +1,6 @@
 //! Disk space: how much the live data takes, and what happens on a full disk.
 
+pub(crate) mod log_size;
 pub(crate) mod room;
 pub(crate) mod size_sample;
 pub mod usage;

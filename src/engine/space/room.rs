@@ -58,7 +58,7 @@ pub(crate) struct Room {
     pub are_replicas_full: Cell<bool>,
     /// The last flush found no room, and nothing was given up since.
     is_stuck: Cell<bool>,
-    /// `is_lacking` or `wanted` has changed.
+    /// `is_lacking`, `covered` or `wanted` has changed.
     changed: Signal,
     hook: RefCell<Option<RoomHook>>,
     /// When the last merge of everything ended, and until when the next one rests.
@@ -96,6 +96,14 @@ impl Room {
             self.changed.raise();
         }
         memtable_bytes.min(self.covered.get())
+    }
+
+    /// Lets the reserve shrink if it is clearly too large for memtables of this size.
+    pub(crate) fn uncover(&self, memtable_bytes: usize) {
+        if memtable_bytes + memtable_bytes / 4 < self.covered.get() {
+            self.covered.set(memtable_bytes);
+            self.changed.raise();
+        }
     }
 
     /// Somebody found the disk full, and nobody has found room since.
@@ -212,12 +220,20 @@ pub(crate) async fn room_loop(core: Rc<Core>) {
     let path = core.store.shard_dir(core.config.core).join(RESERVE);
     // What has room at the start need not have more than the reserve.
     let (mut is_held, mut beyond_bytes) = (false, 0);
+    // The size of the memtables that the file is for.
+    let mut held_for = 0;
     while !core.closing.get() && core.stopped.borrow().is_none() {
         let wait = room.changed.wait();
         if is_held && !room.is_lacking() {
+            if room.covered.get() < held_for {
+                held_for = room.covered.get();
+                // A reserve that stays too large does no harm.
+                drop(shrink(io, &path, reserve_for(held_for)).await);
+            }
             let wanted = room.wanted.take();
             if wanted > room.covered.get() && grow(io, &path, reserve_for(wanted)).await.is_ok() {
                 room.covered.set(wanted);
+                held_for = wanted;
             }
             race(wait, core.progress.wait()).await;
             continue;
@@ -236,7 +252,8 @@ pub(crate) async fn room_loop(core: Rc<Core>) {
             core.seal();
         }
         let began = io.now();
-        match hold(io, &path, reserve_for(room.covered.get()), beyond_bytes).await {
+        held_for = room.covered.get();
+        match hold(io, &path, reserve_for(held_for), beyond_bytes).await {
             Ok(()) => {
                 is_held = true;
                 core.wal.hold(false);
@@ -302,6 +319,10 @@ async fn grow(io: &Io, path: &Path, bytes: u64) -> std::io::Result<()> {
         Err(error) if !is_disk_full(&error) => fill(io, &file, bytes).await,
         taken => taken,
     }
+}
+
+async fn shrink(io: &Io, path: &Path, bytes: u64) -> std::io::Result<()> {
+    io.resize(&io.open(path, OpenHow::ReadWrite).await?, bytes).await
 }
 
 async fn fill(io: &Io, file: &File, bytes: u64) -> std::io::Result<()> {

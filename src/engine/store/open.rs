@@ -310,6 +310,7 @@ pub(crate) fn assemble(
         progress: Signal::new(),
         is_flush_awaited: Cell::new(false),
         gentle_upto: Cell::new(None),
+        logged_at_seal: Cell::new(0),
         traffic: Default::default(),
         counters: Counters::default(),
         expired_hook: Default::default(),
@@ -335,6 +336,7 @@ pub(crate) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
         reclaim_after_ms: config.reclaim_after_ms,
         policy: config.policy,
         block_bytes: config.block_bytes,
+        packs_databases: config.packs_databases,
         is_folder_lost: store.is_folder_lost(),
     }
 }

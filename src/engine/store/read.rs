@@ -40,6 +40,10 @@ pub struct ReadCell {
 }
 
 impl ReadCell {
+    pub(crate) fn bytes(&self) -> usize {
+        self.cell.as_ref().map_or(0, |cell| cell.bytes().len())
+    }
+
     /// The cell; `None` where nothing was ever stored, or nothing is left of it.
     pub fn cell(&self) -> Option<Record<'_>> {
         self.cell.as_ref().map(CellBuf::cell)

@@ -250,7 +250,10 @@ impl HeadScan {
     ) -> Result<(Vec<T>, Option<Token>), EngineError> {
         let HeadScan { vnode, from, to, limit, need, now_ms, memory: InMemory { mut sources, bound, .. } } = self;
         let keys_max = limit * KEYS_PER_ENTRY;
-        let reading = |iter: TableIter| if need == Need::Heads { iter.through(core.tables.cache.clone()) } else { iter }.without_chunks();
+        let reading = |iter: TableIter| match need {
+            Need::Heads => iter.through(core.tables.cache.clone()).without_values(),
+            Need::Values => iter.without_chunks(),
+        };
         scan_tree((&tree, drop_seq), vnode, (&from, &to), (None, reading), &mut sources).await?;
         drop(tree);
         let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::new(), 0, None);

@@ -2,10 +2,11 @@
 
 use crate::store::batch::{Batch, KeyRef};
 use crate::store::{Engine, EngineConfig};
+use crate::table::verify::verify_table;
 use crate::test_core::{on, open_alone};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::prng::Prng;
-use ringkv_base::record::{Kind, Record, Token};
+use ringkv_base::record::{Body, CollectionType, Kind, Record, Token, Version};
 use ringkv_io::sim::{Faults, World};
 use std::collections::BTreeMap;
 
@@ -52,7 +53,8 @@ fn pages_of_any_size_show_what_memtables_and_tables_hold_together() {
         let (mut prng, mut model) = (Prng::new(3), BTreeMap::new());
         for round in 0..24 {
             for _ in 0..prng.below(300) {
-                let (number, len) = (prng.below(500), (!prng.one_in(3)).then(|| prng.below(200) as usize));
+                let (number, len) =
+                    (prng.below(500), (!prng.one_in(3)).then(|| prng.below(if round % 12 < 6 { 200 } else { 2000 }) as usize));
                 write(&engine, number, len);
                 model.insert((token_of(&engine, number), number), len);
             }
@@ -90,5 +92,65 @@ fn short_pages_read_each_block_of_a_table_once() {
         // Reads are aligned, so neighbours overlap.
         assert!((1..2 * engine.stats().table_bytes).contains(&read_bytes()));
         assert_eq!((scan(&engine, 4).await.len(), read_bytes()), (3000, 0));
+    });
+}
+
+#[test]
+fn pages_of_keys_read_no_values_and_verify_checks_their_blocks() {
+    with_engine(async |engine| {
+        let (mut prng, mut batch, mut model) = (Prng::new(5), Batch::new(true), BTreeMap::new());
+        for number in 0..2000_u64 {
+            let (name, mut noise) = (number.to_be_bytes(), vec![0; if number % 500 == 0 { 100_000 } else { prng.below(2000) as usize }]);
+            prng.fill(&mut noise);
+            let key = KeyRef { namespace: DATABASE_NAMESPACE_FIRST, token: token_of(&engine, number), key: &name };
+            if number % 2 == 0 {
+                batch.put_value(key, &noise, engine.next_version(), 0);
+            } else {
+                let body = Body::Collection { of: CollectionType::Hash, floor: Version::ZERO, context: &noise };
+                batch.push(key, Kind::Head, b"", &Record { body, ..Record::tombstone(engine.next_version()) });
+            }
+            model.insert((key.token, number), noise.len());
+        }
+        batch.put_value(KeyRef { namespace: 1, token: 0, key: b"plain" }, b"", engine.next_version(), 0);
+        engine.write(&batch).unwrap();
+        engine.flush().await.unwrap();
+        engine.drop_caches();
+        assert_eq!(scan(&engine, 100).await, Vec::from_iter(model));
+        assert!((1..engine.stats().table_bytes / 20).contains(&engine.core.tables.stats().scan_bytes.get()));
+        assert_eq!(engine.scan_heads(1, 0, 0, 9, 0).await.unwrap().0.len(), 1);
+
+        let (io, table) = (&engine.core.io, engine.core.tables.tree().tables().next().unwrap().table.clone());
+        for at in [table.footer.end, table.footer.key_index().start] {
+            for is_sound in [false, true] {
+                let mut block = io.read(&table.file, at / 4096 * 4096, 4096).await.unwrap();
+                block[at as usize % 4096] ^= 1;
+                io.write(&table.file, at / 4096 * 4096, block, true).await.unwrap();
+                assert_eq!(verify_table(io, table.path.as_ref()).await.is_ok(), is_sound);
+            }
+        }
+    });
+}
+
+#[test]
+fn hot_places_fill_an_empty_cache_and_a_bad_list_is_refused() {
+    with_engine(async |engine| {
+        (0..300).for_each(|number| write(&engine, number, Some(if number == 0 { 100_000 } else { 1000 })));
+        engine.flush().await.unwrap();
+        assert!(engine.stats().table_bytes < engine.stats().table_raw_bytes / 4, "databases are compressed");
+        let disk_reads_for = async |count: u64| {
+            let before = engine.stats().disk_reads;
+            for number in (0..count).cycle().take(3 * count as usize) {
+                let key = KeyRef { namespace: DATABASE_NAMESPACE_FIRST, token: token_of(&engine, number), key: &number.to_be_bytes() };
+                engine.read_value(key, 0).await.unwrap().unwrap();
+            }
+            engine.stats().disk_reads - before
+        };
+        disk_reads_for(30).await;
+        let (mut cursor, mut list) = Default::default();
+        while engine.list_hot(&mut cursor, &|_, key| vec![1, token_of(&engine, u64::from_be_bytes(key.try_into().unwrap()))], &mut list) {}
+        engine.drop_caches();
+        assert!((129_000..131_000).contains(&engine.warm(&list).await.unwrap()));
+        assert!(disk_reads_for(30).await == 0 && disk_reads_for(300).await > 0);
+        assert_eq!([engine.warm(&list[..9]).await, engine.warm(b"\x02no").await], [None; 2]);
     });
 }

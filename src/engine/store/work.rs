@@ -8,6 +8,7 @@ use crate::format::manifest::{Edit, VnodeRecord};
 use crate::lsm::manifest::State;
 use crate::lsm::tables::Memory;
 use crate::memory::cache::CacheStats;
+use crate::space::log_size::LogSizer;
 use crate::space::room::{is_merge_due, merge_everything};
 use crate::store::{Core, Engine, Mems, add};
 use crate::table::{Table, breathe};
@@ -176,10 +177,11 @@ pub(crate) async fn merge_loop(core: Rc<Core>) {
     }
 }
 
-/// Reclaims what has expired, and lets tombstones be forgotten where this node alone decides that.
+/// Reclaims what has expired, and lets tombstones be forgotten where this node alone decides that. It also keeps the log short.
 pub(crate) async fn expiry_loop(core: Rc<Core>) {
     let mut forget_at = core.io.now();
     let mut last = core.wal.last();
+    let mut log_sizer = LogSizer::new(&core);
     loop {
         let due_ms = core.mems.borrow().active.next_deadline_ms().unwrap_or(WallMs::MAX).min(core.tables.expiry().due_ms.get());
         let is_idle = std::mem::replace(&mut last, core.wal.last()) == last && due_ms > core.tables.reclaim_ms() + IDLE_TICK_MS;
@@ -187,6 +189,7 @@ pub(crate) async fn expiry_loop(core: Rc<Core>) {
         if core.closing.get() || core.stopped.borrow().is_some() {
             return;
         }
+        log_sizer.look(&core);
         while expire_in_memory(&core) {
             breathe(&core.io).await;
         }

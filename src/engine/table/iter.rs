@@ -3,9 +3,10 @@
 
 use crate::EngineError;
 use crate::format::block::{BlockCursor, BlockView};
+use crate::format::key_blocks::{PaddedCell, is_covered};
 use crate::format::lz4;
 use crate::format::table::{Stored, VolatileAt, VolatileEntry, next_volatile, unseal};
-use crate::format::table_index::BlockRef;
+use crate::format::table_index::{BlockRef, TableIndex};
 use crate::format::{behind_key, is_chunked, lead_of};
 use crate::table::block::{Block, BlockCache};
 use crate::table::front::Hold;
@@ -29,7 +30,7 @@ const READ_BYTES_MAX: u64 = 128 * 1024;
 /// when it was needed there is one more, so that the run that gives a merge most of its entries is read as fast as they are taken, and the
 /// others hold little memory.
 const READS_AHEAD_MAX: usize = 6;
-/// Blocks that are known ahead for each read under way, at least.
+/// Blocks that are known ahead for each read under way, at least. No read takes more, however well they are compressed.
 const BLOCKS_AHEAD: usize = 40;
 /// Blocks after the first that are known from the start. They are enough for most pages of keys.
 const FIRST_BLOCKS_AHEAD: u32 = 4;
@@ -76,12 +77,18 @@ pub(crate) struct TableIter {
     is_over: bool,
     /// It passes the chunks of large strings by.
     is_without_chunks: bool,
+    /// Set if it reads the key blocks: the current cell.
+    padded: Option<PaddedCell>,
     cache: Option<Rc<BlockCache>>,
     /// The current block, if it is from the cache.
     cached: Option<Rc<Block>>,
 }
 
 impl Table {
+    fn index_of(&self, are_key_blocks: bool) -> &TableIndex {
+        self.key_index.as_ref().filter(|_| are_key_blocks).unwrap_or(&self.index)
+    }
+
     /// Entries from place `from` on, up to `to` (excluded) if given.
     pub(crate) fn iter(self: &Rc<Self>, from: &[u8], to: Option<&[u8]>) -> TableIter {
         TableIter {
@@ -107,6 +114,7 @@ impl Table {
             cell: 0..0,
             is_over: false,
             is_without_chunks: false,
+            padded: None,
             cache: None,
             cached: None,
         }
@@ -131,6 +139,15 @@ impl TableIter {
     /// For a reader of keys: of large strings it mostly reads the first chunk and the last one, and not those between.
     pub(crate) fn without_chunks(self) -> TableIter {
         TableIter { is_without_chunks: true, ..self }
+    }
+
+    /// For a reader of heads who needs only the lengths of values. Their bytes may be arbitrary, and other cells may be left out.
+    pub(crate) fn without_values(self) -> TableIter {
+        if self.table.key_index.is_some() && self.from.as_deref().is_some_and(is_covered) {
+            TableIter { padded: Some(PaddedCell::default()), ..self }
+        } else {
+            self.without_chunks()
+        }
     }
 
     /// For a reader of short pages. The blocks that one page has read beyond its end are in the cache for the next page.
@@ -201,7 +218,10 @@ impl TableIter {
     /// The encoded cell it stands on.
     #[inline]
     pub(crate) fn cell(&self) -> &[u8] {
-        self.content().map_or(&[], |content| &content[self.cell.clone()])
+        match &self.padded {
+            Some(padded) => padded.bytes(),
+            None => self.content().map_or(&[], |content| &content[self.cell.clone()]),
+        }
     }
 
     /// The block's content.
@@ -280,6 +300,9 @@ impl TableIter {
             self.cursor.advance(&view)
         });
         let Some(cell) = advanced.map_err(|what| self.table.corrupt(block.offset, what))? else { return Ok(false) };
+        if let Some(padded) = &mut self.padded {
+            padded.set(&content[cell.clone()]).map_err(|what| self.table.corrupt(block.offset, what))?;
+        }
         self.cell = cell;
         Ok(true)
     }
@@ -290,18 +313,20 @@ impl TableIter {
         if properties.counts.entries == 0 || *from > *properties.last || self.to.as_ref().is_some_and(|to| *to <= properties.first) {
             return Ok(false);
         }
-        let found = self.table.index.find_from(from, FIRST_BLOCKS_AHEAD, &mut self.refs);
+        let index = self.table.index_of(self.padded.is_some());
+        let found = index.find_from(from, FIRST_BLOCKS_AHEAD, &mut self.refs);
         found.map_err(|what| self.table.corrupt(self.table.footer.index, what))?;
         let (Some(first), Some(last)) = (self.refs.front(), self.refs.back()) else { return Ok(false) };
         self.hold.raise(first.offset);
-        (self.next_number, self.last_number) = (last.number + 1, self.table.index.blocks().saturating_sub(1));
+        (self.next_number, self.last_number) = (last.number + 1, index.blocks().saturating_sub(1));
         self.next_block().await
     }
 
     /// Finds enough blocks for whole reads, so that no short one follows each group of the index.
     fn fill_refs(&mut self) -> Result<(), EngineError> {
         if let Some(to) = self.to.as_ref().filter(|to| !self.has_last && **to <= self.table.properties.last) {
-            let last = self.table.locate(to)?.map_or(0, |block| block.number);
+            let found = self.table.index_of(self.padded.is_some()).find(to);
+            let last = found.map_err(|what| self.table.corrupt(self.table.footer.index, what))?.map_or(0, |block| block.number);
             self.refs.retain(|block| block.number <= last);
             (self.last_number, self.has_last) = (last, true);
         }
@@ -310,7 +335,7 @@ impl TableIter {
 
     fn find_blocks(&mut self, wanted: usize) -> Result<(), EngineError> {
         while self.refs.len() < wanted && self.next_number <= self.last_number {
-            let filled = self.table.index.blocks_from(self.next_number, &mut self.refs);
+            let filled = self.table.index_of(self.padded.is_some()).blocks_from(self.next_number, &mut self.refs);
             filled.map_err(|what| self.table.corrupt(self.table.footer.index, what))?;
             let last = self.last_number;
             self.refs.retain(|block| block.number <= last);
@@ -356,7 +381,7 @@ impl TableIter {
             let mut content = Vec::new();
             match self.table.unseal_in(buf, *start, block) {
                 Ok(Stored::Raw(raw)) => content = raw.to_vec(),
-                Ok(Stored::Packed(packed)) if lz4::unpack(packed, &mut content).is_ok() => {}
+                Ok(Stored::Packed(packed)) if lz4::raw_bytes(packed) <= CACHED_BYTES_MAX && lz4::unpack(packed, &mut content).is_ok() => {}
                 _ => continue,
             }
             cache.insert(self.table.key_of(block), Block::of(content));
@@ -366,7 +391,7 @@ impl TableIter {
     /// The bytes from a block on, as far as one read goes. Other reads begin behind it.
     async fn read_chunk(&mut self, first: &BlockRef) -> Result<(), EngineError> {
         let mut used = self.chunk.take().map(|(_, buf)| buf);
-        let begun = self.ahead.pop_front().filter(|read| read.start == start_of(first));
+        let begun = self.ahead.pop_front().filter(|read| read.start == start_of(first) && first.end() <= read.end);
         let was_ahead = begun.is_some();
         let mut read = begun.unwrap_or_else(|| {
             self.ahead.clear();
@@ -404,7 +429,7 @@ impl TableIter {
     fn begin_read(&mut self, first: &BlockRef, rest: usize, used: Option<Buf>) -> Read {
         let start = start_of(first);
         let fits = |block: &&BlockRef| block.end() <= start + self.read_bytes;
-        let end = self.refs.iter().skip(rest).take_while(fits).last().map_or(first.end(), BlockRef::end);
+        let end = self.refs.iter().skip(rest).take(BLOCKS_AHEAD - 1).take_while(fits).last().map_or(first.end(), BlockRef::end);
         let bytes = end.next_multiple_of(BLOCK_BYTES as u64) - start;
         bump(&self.table.stats.scan_reads, 1);
         bump(&self.table.stats.scan_bytes, bytes);

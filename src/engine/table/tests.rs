@@ -36,7 +36,7 @@ fn run<T: 'static, F: Future<Output = T> + 'static>(main: impl FnOnce(Io) -> F) 
 }
 
 fn options() -> TableOptions {
-    TableOptions { identity: IDENTITY, table_id: 3, vnodes: 64, filter_bits_per_key: 10.0, block_bytes: 4096, packed: Rc::from([]) }
+    TableOptions { identity: IDENTITY, table_id: 3, vnodes: 64, filter_bits_per_key: 10.0, ..TableOptions::default() }
 }
 
 async fn write(io: &Io, options: TableOptions, model: &Model) -> TableInfo {

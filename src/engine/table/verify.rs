@@ -4,6 +4,7 @@
 
 use crate::EngineError;
 use crate::format::Identity;
+use crate::format::key_blocks::{is_covered, is_head, put_stripped};
 use crate::format::table::{Bounds, Counts};
 use crate::format::{key_prefix_len, parse_cell, parse_place};
 use crate::table::filter::prefix_hash;
@@ -12,6 +13,7 @@ use crate::table::writer::{TableInfo, cell_versions, is_volatile};
 use crate::table::{Table, TableStats};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::Malformed;
+use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{Body, Version, vnode_of};
 use ringkv_io::Io;
 use std::path::Path;
@@ -56,6 +58,9 @@ pub(crate) async fn verify_table_from(io: &Io, path: &Path, from: &[u8]) -> Resu
     if listed != seen.volatile {
         return Err(table.corrupt(table.footer.volatile, Malformed("the list of cells that will expire is not theirs")));
     }
+    if table.key_index.is_some() && hash_key_blocks(io, &table, from).await? != seen.heads {
+        return Err(table.corrupt(table.footer.end, Malformed("the key blocks do not match the entries")));
+    }
     seen.compare(&table, from).map_err(|what| table.corrupt(table.footer.properties, what))?;
     Ok(TableReport { identity: table.identity(), salt: table.header.salt, info: table.info().clone(), entries: seen.counts.entries })
 }
@@ -87,6 +92,22 @@ async fn list_volatile(io: &Io, table: &Rc<Table>, from: &[u8]) -> Result<Volati
     Ok(sum)
 }
 
+/// Adds a head without its value to the hash of those before it.
+fn hash_head(hash: u64, iter: &TableIter) -> Result<u64, Malformed> {
+    let mut bytes = iter.place().to_vec();
+    put_stripped(&mut bytes, iter.cell(), &parse_cell(iter.cell())?);
+    Ok(hash64_seeded(&bytes, hash))
+}
+
+async fn hash_key_blocks(io: &Io, table: &Rc<Table>, from: &[u8]) -> Result<u64, EngineError> {
+    let (mut iter, mut hash) = (table.iter(from.max(&DATABASE_NAMESPACE_FIRST.to_be_bytes()), None).without_values(), 0);
+    while iter.advance().await? {
+        hash = hash_head(hash, &iter).map_err(|what| table.corrupt(iter.position().1, what))?;
+        super::breathe(io).await;
+    }
+    Ok(hash)
+}
+
 /// What the entries themselves say.
 #[derive(Default)]
 struct Seen {
@@ -98,6 +119,8 @@ struct Seen {
     has_packed: bool,
     bounds: Vec<Bounds>,
     volatile: VolatileSum,
+    /// See `hash_head`.
+    heads: u64,
 }
 
 impl Seen {
@@ -119,6 +142,9 @@ impl Seen {
             self.has_packed |= iter.is_packed();
         }
         let prefix = &place[..key_prefix_len(place)?];
+        if table.key_index.is_some() && is_covered(place) && is_head(place, prefix.len()) {
+            self.heads = hash_head(self.heads, iter)?;
+        }
         if self.prefix != prefix {
             self.prefix = prefix.to_vec();
             self.counts.keys += 1;

@@ -4,18 +4,20 @@ use crate::EngineError;
 use crate::compaction::duty::STEP_BYTES;
 use crate::format::Identity;
 use crate::format::block::{BLOCK_TARGET_MAX, BlockBuilder};
+use crate::format::key_blocks::put_key_index;
 use crate::format::lz4::Packer;
 use crate::format::table::{
-    Bounds, Counts, FOOTER_BYTES, Footer, Header, PropertiesDraft, VOLATILE_PAGE_BYTES, VolatileAt, VolatileEntry, VolatilePage,
-    put_volatile, seal,
+    Bounds, Counts, FOOTER_BYTES, Footer, Header, PropertiesDraft, TRAILER_BYTES, VOLATILE_PAGE_BYTES, VolatileAt, VolatileEntry,
+    VolatilePage, put_volatile, seal, seal_packed,
 };
 use crate::format::table_index::{IndexBuilder, separator};
 use crate::format::{key_prefix_len, parse_cell, place_namespace_token};
 use crate::table::block::{Block, BlockCache, BlockKey};
 use crate::table::breathe;
 use crate::table::filter::{FilterDraft, prefix_hash};
+use crate::table::keys::KeyBlocks;
 use ringkv_base::codec::Malformed;
-use ringkv_base::limits::{BLOCK_BYTES, VNODES_DEFAULT};
+use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST, VNODES_DEFAULT};
 use ringkv_base::record::{Body, NamespaceId, Record, Version, vnode_of};
 use ringkv_base::time::WallMs;
 use ringkv_io::buffer::Buf;
@@ -36,6 +38,10 @@ const _: () = assert!(WRITE_BYTES.is_multiple_of(STEP_BYTES) && STEP_BYTES.is_mu
 /// Deadlines that are sorted at once, and keys that the filter takes at once: a tenth of a millisecond each.
 const SORTED_TOGETHER: usize = 4096;
 const HASHED_TOGETHER: usize = 4096;
+/// The namespaces of the numbered databases. Those of strict namespaces follow.
+const DATABASES: std::ops::Range<NamespaceId> = DATABASE_NAMESPACE_FIRST..2 * DATABASE_NAMESPACE_FIRST;
+/// Key blocks stay in memory until the table ends. They may take 1 / this of its size limit.
+const KEY_BLOCKS_PART: u64 = 8;
 
 /// How a table is written.
 #[derive(Clone, Debug)]
@@ -51,13 +57,23 @@ pub(crate) struct TableOptions {
     pub block_bytes: usize,
     /// Namespaces whose blocks are packed, where that is worth it.
     pub packed: Rc<[NamespaceId]>,
+    /// The same for all numbered databases.
+    pub packs_databases: bool,
 }
 
 impl Default for TableOptions {
     fn default() -> TableOptions {
         let identity = Identity::default();
         let packed = Rc::from([]);
-        TableOptions { identity, table_id: 0, vnodes: VNODES_DEFAULT, filter_bits_per_key: 10.0, block_bytes: 4096, packed }
+        TableOptions {
+            identity,
+            table_id: 0,
+            vnodes: VNODES_DEFAULT,
+            filter_bits_per_key: 10.0,
+            block_bytes: 4096,
+            packed,
+            packs_databases: false,
+        }
     }
 }
 
@@ -231,8 +247,8 @@ pub(crate) struct TableWriter {
     options: TableOptions,
     header: Header,
     block: BlockBuilder,
-    /// There if some namespace's blocks are packed.
-    packer: Option<Packer>,
+    packer: Packer,
+    keys: KeyBlocks,
     /// The block under construction is to be packed: all of its keys' namespaces are.
     is_packing: bool,
     index: IndexBuilder,
@@ -277,7 +293,8 @@ impl TableWriter {
             sink,
             header,
             block: BlockBuilder::default(),
-            packer: (!options.packed.is_empty()).then(Packer::default),
+            packer: Packer::default(),
+            keys: KeyBlocks::new(options.block_bytes),
             is_packing: false,
             index,
             separator: Vec::new(),
@@ -301,7 +318,13 @@ impl TableWriter {
         self.sink.write_bytes = if are_small { STEP_BYTES } else { WRITE_BYTES };
     }
 
-    /// About what the finished file will take.
+    /// Whether the table should end, if it may have so many bytes.
+    pub(crate) fn is_above(&self, bytes: u64) -> bool {
+        let keys = self.keys.stored_bytes as u64;
+        (self.bytes() + keys).max(KEY_BLOCKS_PART * keys) >= bytes
+    }
+
+    /// About what the finished file will take, without key blocks.
     pub(crate) fn bytes(&self) -> u64 {
         let filter = (self.hashes.len() as f32 * self.options.filter_bits_per_key / 8.0) as u64;
         let volatile = self.volatile.arena.len();
@@ -323,7 +346,9 @@ impl TableWriter {
             self.hashes.push(prefix_hash(&place[..self.prefix_len]));
             self.properties.counts.keys += 1;
         }
-        let is_packing = self.packer.is_some() && self.options.packed.contains(&place_namespace_token(place).0);
+        self.keys.add(&self.properties.last, (place, self.prefix_len), cell, &parsed);
+        let namespace = place_namespace_token(place).0;
+        let is_packing = self.options.packs_databases && DATABASES.contains(&namespace) || self.options.packed.contains(&namespace);
         if self.must_close(place, cell) || is_packing != self.is_packing && !self.block.is_empty() {
             self.close_block().await?;
         }
@@ -362,11 +387,10 @@ impl TableWriter {
         if let Some(cache) = self.cache.take() {
             cache.insert(BlockKey { table: self.options.table_id, offset }, Block::of(self.block.content()));
         }
-        match &mut self.packer {
-            Some(packer) if self.is_packing => {
-                self.header.has_packed |= self.block.finish_packed(packer, salt, offset, &mut self.scratch);
-            }
-            _ => self.block.finish(salt, offset, &mut self.scratch),
+        if self.is_packing {
+            self.header.has_packed |= self.block.finish_packed(&mut self.packer, salt, offset, &mut self.scratch);
+        } else {
+            self.block.finish(salt, offset, &mut self.scratch);
         }
         let bytes = u32::try_from(self.scratch.len()).expect("a block is below 4 GiB");
         self.index.add(&self.separator, bytes);
@@ -424,6 +448,22 @@ impl TableWriter {
         Ok(())
     }
 
+    /// Returns the content of the key index, or nothing if the table gets no key blocks.
+    async fn push_key_blocks(&mut self) -> Result<Vec<u8>, EngineError> {
+        let (start, mut content) = (self.sink.position(), Vec::new());
+        let mut index = IndexBuilder::new(start);
+        for mut block in self.keys.finish() {
+            let seal = if block.is_packed { seal_packed } else { seal };
+            seal(&mut block.stored, 0, self.header.salt, self.sink.position());
+            index.add(&block.separator, block.stored.len() as u32);
+            self.sink.push(&block.stored).await?;
+        }
+        if self.sink.position() > start {
+            put_key_index(&mut content, index, self.sink.position());
+        }
+        Ok(content)
+    }
+
     /// Puts the filter into `scratch`.
     async fn make_filter(&mut self) {
         let hashes = std::mem::take(&mut self.hashes);
@@ -452,8 +492,15 @@ impl TableWriter {
         self.properties.put(&mut self.scratch);
         footer.properties = self.push_section().await?;
         footer.end = self.sink.position();
-        footer.bytes = (footer.end + FOOTER_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64);
-        self.scratch.resize((footer.bytes - footer.end) as usize - FOOTER_BYTES, 0);
+        let mut key_index = self.push_key_blocks().await?;
+        footer.key_index_bytes = if key_index.is_empty() { 0 } else { (key_index.len() + TRAILER_BYTES) as u32 };
+        footer.bytes =
+            (self.sink.position() + u64::from(footer.key_index_bytes) + FOOTER_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64);
+        self.scratch.resize((footer.key_index().start - self.sink.position()) as usize, 0);
+        if !key_index.is_empty() {
+            seal(&mut key_index, 0, self.header.salt, footer.key_index().start);
+            self.scratch.append(&mut key_index);
+        }
         footer.put(&mut self.scratch);
         self.sink.push(&self.scratch).await?;
         self.sink.flush().await?;

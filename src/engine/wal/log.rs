@@ -25,8 +25,8 @@ pub trait Journal {
     /// Everything up to `upto` is in tables, durably.
     fn release(&self, upto: Seq);
 
-    /// The share of its room that records take which are not in tables, 0 to 1.
-    fn fullness(&self) -> f64;
+    /// This replica's log.
+    fn wal(&self) -> &Wal;
 
     /// No other node can have changed the data by now, so what is read here is the newest.
     fn has_lease(&self) -> bool;
@@ -259,11 +259,17 @@ impl Log {
         }
     }
 
-    pub(crate) fn fullness(&self) -> f64 {
+    /// Calls `f` with the log that has the records on this disk. `None`: the journal is gone.
+    #[inline]
+    pub(crate) fn with_wal<R>(&self, f: impl FnOnce(&Wal) -> R) -> Option<R> {
         match self {
-            Log::Own(wal) => wal.fullness(),
-            Log::Replicated(kept) => kept.journal.as_ref().and_then(Weak::upgrade).map_or(0.0, |journal| journal.fullness()),
+            Log::Own(wal) => Some(f(wal)),
+            Log::Replicated(_) => self.journal().map(|journal| f(journal.wal())),
         }
+    }
+
+    pub(crate) fn fullness(&self) -> f64 {
+        self.with_wal(Wal::fullness).unwrap_or(0.0)
     }
 
     pub(crate) fn segment_numbers(&self) -> Vec<u64> {

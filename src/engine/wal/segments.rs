@@ -114,6 +114,15 @@ impl Ring {
         freed
     }
 
+    /// Takes a free segment out of the ring.
+    pub(crate) fn take_free(&mut self) -> Option<Segment> {
+        let taken = self.free.pop_front()?;
+        for index in self.free.iter_mut().chain(self.current.as_mut().map(|(index, _)| index)) {
+            *index -= usize::from(*index > taken);
+        }
+        Some(self.segments.remove(taken))
+    }
+
     /// Bytes of the segments that hold something that is not released.
     pub(crate) fn live_bytes(&self) -> u64 {
         let all: u64 = self.segments.iter().map(Segment::bytes).sum();

@@ -363,6 +363,11 @@ impl CollectionCache {
         self.bytes + bytes <= self.bytes_max
     }
 
+    /// The parts of one table that were used lately, each with its database.
+    pub(crate) fn used_parts(&self, table: usize) -> impl Iterator<Item = (u16, Whole<'_>)> {
+        self.tables[table].iter().filter(|part| part.is_used.get()).filter_map(|part| Some((part.name.database, part.whole()?)))
+    }
+
     /// Evicts all that may be evicted.
     pub(crate) fn drop_closed(&mut self) {
         for table in 0..self.tables.len() {

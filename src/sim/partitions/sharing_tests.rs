@@ -8,7 +8,7 @@ use std::time::Duration;
 const SHARED: &str = "redis_commands_shared_total";
 
 /// Sends each command over a connection of its own, all at one moment.
-fn send_together(cluster: &Directed, commands: &[String]) -> Vec<Task<Option<String>>> {
+pub(super) fn send_together(cluster: &Directed, commands: &[String]) -> Vec<Task<Option<String>>> {
     let (node, at) = (cluster.redis_port(0), cluster.run.world.now().plus(Duration::from_millis(20)));
     let start = |command: String| {
         cluster.spawn(async move |io| {
@@ -23,7 +23,7 @@ fn send_together(cluster: &Directed, commands: &[String]) -> Vec<Task<Option<Str
 }
 
 /// An empty reply is one that has not come.
-fn replies(clients: &[Task<Option<String>>]) -> Vec<String> {
+pub(super) fn replies(clients: &[Task<Option<String>>]) -> Vec<String> {
     clients.iter().map(|client| client.take_result().flatten().unwrap_or_default()).collect()
 }
 

@@ -197,7 +197,7 @@ fn bytes_of_tables(path: &Path) -> u64 {
 
 #[test]
 fn deleted_and_expired_keys_leave_the_disks_of_all_replicas_without_further_writes() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::plan(3, &["--redis-compression", "none"]).found();
     for key in ["deleted", "expired", "expired-too"] {
         answers(cluster.node(0), &[(&set_long(key, "v", 3_000_000), ":1")]);
     }
