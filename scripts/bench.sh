@@ -15,6 +15,7 @@
 #                                  earlier (pipelines beside another build; its parts are earlier-lone, -cores and -nodes),
 #                                  apps (twenty ordinary uses beside Redis 8; its parts are apps-spread and -unspread),
 #                                  json (JSON documents and Bloom filters, over strings and sets),
+#                                  cold (nine times as much data as memory; its parts are cold-nodes, -compression and -logs),
 #                                  crowds (10,000 clients, and slow ones, at three nodes; its parts are crowds-256MiB and -2GiB),
 #                                  clients (the native clients at six nodes, beside redis-rs and redis-py; its parts are
 #                                  clients-routing and -cpu),

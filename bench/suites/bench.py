@@ -21,10 +21,9 @@ from tests.harness.peers import Peer, redis_tls
 from tests.harness.processes import Missing, built, folder, output, scope
 
 from . import (
-    bench_apps,
-    bench_backup, bench_clients, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_groups, bench_growing, bench_import,
-    bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis, bench_route, bench_spread, bench_tail,
-    figures, measure,
+    bench_apps, bench_backup, bench_clients, bench_cold, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_groups,
+    bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis, bench_route,
+    bench_spread, bench_tail, figures, measure,
 )
 from .measure import (
     KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, bounded, disk_usage, load, requests, result, run_rows, say, scaled,
@@ -719,7 +718,7 @@ def main(words: list[str]) -> int:
     rows = {row.__name__: row for row in USUAL + BY_NAME}
     rows |= {"redis": redis_port, "memcached": memcached_port, "import": partial(bench_import.run, sizes), "json": bench_json.row}
     rows |= {"overwrite": bench_overwrite.run, "spread": bench_spread.run, "tail": bench_tail.run, **bench_crowds.ROWS}
-    rows |= bench_apps.ROWS
+    rows |= bench_apps.ROWS | bench_cold.ROWS
     rows |= {f"{name}-{part.__name__}": part for name, parts in PARTS.items() for part in parts}
     wanted = [name for word in words if word not in sizes for name in [row for row in rows if row.startswith(f"{word}-")] or [word]]
     return run_rows(rows, wanted or [row.__name__ for row in USUAL], "bench.json")
