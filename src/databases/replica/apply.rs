@@ -40,6 +40,7 @@ pub(super) struct Applied {
     rows: Rc<RowIndexes>,
     /// The next entry has deltas whose bases are only on disk.
     lacks_bases: Cell<bool>,
+    /// Raised when that changes.
     stalled: Signal,
     /// The size of all entries that this life has applied.
     bytes: Cell<u64>,
@@ -147,7 +148,13 @@ impl Replica {
         if self.applied.lacks_bases.get() {
             self.engine().load_bases(self.missing_bases(AHEAD_BYTES)).await?;
         }
+        self.applied.stalled.raise();
         Ok(self.applied.lacks_bases.take())
+    }
+
+    /// Waits while bases are read.
+    pub(super) async fn await_bases(&self) {
+        self.applied.stalled.until(|| !self.applied.lacks_bases.get()).await;
     }
 
     pub(crate) async fn keep_loading_bases(self: Rc<Replica>) {

@@ -254,6 +254,7 @@ impl Replica {
     /// Waits while more entries would only pile up in memory.
     async fn await_room_for(&self, bytes: usize) {
         let is_busy = || !self.state.borrow().group.has_applied_all() || self.log.pending_bytes() > self.recent_bytes_max();
+        self.await_bases().await;
         while self.log_takes(bytes).is_err() || is_busy() {
             self.io.sleep(if self.lacks_room() { ROOM_EVERY * 100 } else { ROOM_EVERY }).await;
             self.apply();
