@@ -5,16 +5,19 @@
 use super::frames::FromLeader;
 use super::lanes::LocalGuest;
 use super::offers::Offer;
+use super::ready_pops::ReadyPop;
 use super::serve::{Guest, Progress};
-use super::{Caller, Cancel, Job, JobOutput, fan_out, ready_pops, together};
+use super::{Caller, Cancel, Job, JobOutput, fan_out, together};
 use crate::Redis;
+use crate::blocking::put_back::put_back;
 use crate::blocking::replies::Reply;
+use crate::blocking::wait::can_go_back;
 use crate::client::Client;
 use crate::session::transaction::Watched;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_NOTE_MS};
 use ringkv_base::time::Mono;
 use ringkv_command::table::How;
-use ringkv_io::signal::Signal;
+use ringkv_io::signal::{Signal, either};
 use ringkv_io::{Boxed, Class};
 use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::unattended::Halt;
@@ -114,11 +117,32 @@ impl Running {
                     }
                 }
                 Halt::Crosses | Halt::Loads | Halt::Waits if self.job.is_shared() => return,
-                Halt::Waits if ready_pops::run(self).await => {}
+                Halt::Waits if self.run_ready_pop().await => {}
                 Halt::Crosses | Halt::Loads | Halt::Waits => Box::pin(self.run_in_session(&mut session)).await,
             }
             halt = self.guest.run_from_memory(&self.redis, self.number, &self.job, &mut self.progress.borrow_mut());
         }
+    }
+
+    /// False: the job needs a session.
+    async fn run_ready_pop(self: &Rc<Running>) -> bool {
+        let (redis, commands) = (&self.redis, &self.job.commands);
+        let Some(ReadyPop { database, keys }) = ReadyPop::of(redis, &self.job).filter(|_| !self.is_gone()) else { return false };
+        if !together::run(self).await || self.progress.borrow().answered.replies.ends.is_empty() {
+            redis.queues.end_backlog(keys.iter().map(Vec::as_slice));
+            return self.guest.is_closed();
+        }
+        let (action, receipt) = (commands.rows[0].action, self.progress.borrow().answered.replies.receipt);
+        if can_go_back(action) {
+            either(receipt.fulfilled(&redis.common.engine), self.changed.until(|| self.is_gone())).await;
+            if self.is_gone() {
+                let taken = self.take_back_reply();
+                self.note_doubt();
+                // The client has gone, so nobody can get an error.
+                let _ = Box::pin(put_back(redis, database, (action, commands.program.step(0).args), &taken)).await;
+            }
+        }
+        true
     }
 
     /// The rows of the next command or transaction.
@@ -138,12 +162,12 @@ impl Running {
         }
     }
 
-    pub(super) fn is_gone(&self) -> bool {
+    fn is_gone(&self) -> bool {
         self.cancel.get() == Some(Cancel::Gone)
     }
 
     /// Returns the only reply of the job. The client gets none, and its connection ends.
-    pub(super) fn take_back_reply(&self) -> Vec<u8> {
+    fn take_back_reply(&self) -> Vec<u8> {
         let answered = &mut self.progress.borrow_mut().answered;
         (answered.closes, answered.replies.ends) = (true, vec![0]);
         std::mem::take(&mut answered.replies.bytes)
