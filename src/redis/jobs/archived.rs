@@ -352,6 +352,6 @@ mod tests {
             FromLeader::Unshare { first: 1 },
         ];
         let all = Vec::from_iter(requests.iter().flat_map(check).chain(responses.iter().flat_map(check)));
-        assert_eq!(hash64(&all), 12345, "released nodes read this layout");
+        assert_eq!(hash64(&all), 17_804_991_796_935_290_671, "released nodes read this layout");
     }
 }

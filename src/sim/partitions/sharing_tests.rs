@@ -3,6 +3,8 @@
 use super::directed::{Directed, keys};
 use crate::databases::{Talk, lines};
 use ringkv_io::Task;
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 const SHARED: &str = "redis_commands_shared_total";
@@ -109,12 +111,18 @@ fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
     let mut cluster = Directed::steady();
     let node = cluster.redis_port(0);
     for victim in [1, 2] {
+        let is_killed = Rc::new(Cell::new(false));
         let start = |key: String| {
+            let (is_killed, mut rounds_after) = (is_killed.clone(), 0);
             cluster.spawn(async move |io| {
                 let talk = Talk::open(&io, node).await?;
-                for round in 0..200 {
+                for round in 0.. {
                     let replies = talk.ask(&lines(&[&format!("incr {key}.{victim}.{}", round % 5)])).await?;
                     assert_eq!(replies.concat(), [format!(":{}", round / 5 + 1)]);
+                    rounds_after += u32::from(is_killed.get());
+                    if rounds_after == 30 {
+                        break;
+                    }
                 }
                 Some(())
             })
@@ -123,6 +131,7 @@ fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
         cluster.await_that("writes leave in waves", |it| it.run.figure(0, "redis_waves_total") > before);
         assert!(!clients.iter().any(Task::is_done));
         cluster.kill(victim);
+        is_killed.set(true);
         cluster.await_that("all have written", |_| clients.iter().all(Task::is_done));
         assert!(clients.iter().all(|client| client.take_result() == Some(Some(()))), "a client was disconnected");
         cluster.run.start(victim);
