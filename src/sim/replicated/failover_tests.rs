@@ -426,8 +426,11 @@ fn a_request_behind_a_wait_ends_at_most_two_leaders() {
 fn a_new_leader_with_a_slow_disk_tells_no_wrong_count_and_serves_others_meanwhile() {
     let mut cluster = Cluster::new(7);
     cluster.start("k", false, async |client| {
-        for hundred in 0..20 {
-            let pairs: String = (0..100).map(|at| format!(" @{hundred}.{at} {}", "v".repeat(200))).collect();
+        // A count reads no values, so the keys are long, and do not compress.
+        let mut prng = ringkv_base::prng::Prng::new(1);
+        let mut name = || String::from_iter((0..200).map(|_| char::from(b'a' + prng.below(26) as u8)));
+        for _ in 0..20 {
+            let pairs: String = (0..100).map(|_| format!(" @{} v", name())).collect();
             client.expect(&format!("mset{pairs}"), "OK").await?;
         }
         client.expect("dbsize", "2000").await
