@@ -116,3 +116,13 @@ fn a_job_of_a_backlog_goes_back_if_its_worker_leaves_before_the_commit() {
     cluster.pass(2);
     assert_eq!(ask(&cluster, "lrange k3 0 -1"), "a b");
 }
+
+#[test]
+#[ignore = "full tier"]
+fn an_intersection_finds_members_in_leaves_that_its_transaction_has_split() {
+    let cluster = Directed::steady();
+    ask(&cluster, &format!("{}; sadd few {}", for_all(&format!("sadd @ {}", members(0..300))), members(0..20)));
+    for key in KEYS.split(' ') {
+        assert_eq!(ask(&cluster, &format!("multi; sadd {key} {}; sintercard 2 few {key}; exec", members(300..900))), ":600 :20");
+    }
+}

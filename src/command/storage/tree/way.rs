@@ -157,7 +157,8 @@ impl Descent {
         Some(Descent { spot: self.spot, node: head_of(&branch[start..])?, height: self.height - 1 })
     }
 
-    /// Takes each one level down, and removes those that have ended. A leaf that was reached is remembered.
+    /// Takes each one level down, and removes those that have ended. A leaf that was reached is remembered. A branch that the
+    /// transaction has written ends a descent.
     pub(crate) fn step_all(descents: &mut Vec<Descent>, db: &mut Db<'_>) {
         // Neighbours at one node, such as the root, share its lookup.
         for group in descents.chunk_by_mut(|one, other| (one.node, one.height) == (other.node, other.height)) {
@@ -165,7 +166,7 @@ impl Descent {
             let mut has_moved = false;
             if height <= 1 {
                 group.iter().for_each(|descent| db.remember_leaf(descent.spot, node));
-            } else {
+            } else if db.writes.node(node).is_none() {
                 let seen = db.keys.node(node, &mut |branch| {
                     for descent in group.iter_mut() {
                         *descent = branch.and_then(|branch| descent.below(branch)).unwrap_or(Descent { height: 0, ..*descent });
