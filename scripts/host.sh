@@ -6,6 +6,8 @@ sysroot=${RINGKV_SYSROOT:-}
 sysroot=${sysroot%/}
 # A CPU may sleep so deep that it needs this long to wake, in microseconds; deeper costs more than the rest of a request.
 wake_us_max=20
+# Interrupts that the kernel has refused to move since the machine started, one number on each line.
+fixed_irqs_file=$sysroot/run/ringkv-tune/fixed-irqs
 
 # first_line FILE: its first line in $REPLY; fails where there is none to read.
 first_line() {
@@ -32,11 +34,22 @@ numbers() {
     numbers=()
     for part in ${1//,/ }; do
         case $part in
-            *[!0-9-]* | '' | -* | *-) return 1 ;;
-            *-*) for ((part_at = 10#${part%-*}; part_at <= 10#${part#*-}; part_at++)); do numbers+=("$part_at"); done ;;
+            *[!0-9-]* | '' | -* | *- | *-*-* | *[0-9][0-9][0-9][0-9][0-9]*) return 1 ;;
+            *-*)
+                ((10#${part%-*} <= 10#${part#*-})) || return 1
+                for ((part_at = 10#${part%-*}; part_at <= 10#${part#*-}; part_at++)); do numbers+=("$part_at"); done
+                ;;
             *) numbers+=("$((10#$part))") ;;
         esac
     done
+}
+
+# configured NAME [DEFAULT]: that setting of the installed node, without quotes and brackets, in $REPLY.
+configured() {
+    local line pattern="^[^#[:alnum:]]*$1[\"'[:space:]]*="
+    REPLY=${2:-}
+    line=$(LC_ALL=C grep -sim1 "$pattern" "$sysroot/etc/ringkv/node.toml") || return 0
+    REPLY=$(sed -E "s/[[:space:]]#.*//; s/[][\"']//g; s/^[[:space:]]+|[[:space:],;]+\$//g" <<<"${line#*=}")
 }
 
 # allowed_cpus: the CPUs that this process may use, as a list in $REPLY.
@@ -115,11 +128,13 @@ whole_disks() {
     case " ${disks[*]} " in *" $name "*) ;; *) disks+=("$name") ;; esac
 }
 
-# settings: calls `setting NAME FILE FOUND WANTED` for each file of the run-time settings that this host has. Needs $disks.
+# settings: calls `setting NAME FILE FOUND WANTED` for each file of the run-time settings that this host has.
+# Needs $disks and divide_cpus.
 settings() {
     settings_of_cpus
     settings_of_memory
     settings_of_disks
+    settings_of_interrupts
 }
 
 settings_of_cpus() {
@@ -179,5 +194,176 @@ settings_of_disks() {
         first_line "$sysroot/sys/class/block/$disk/queue/rotational" && [ "$REPLY" = 1 ] && wanted=mq-deadline
         offers "$file" "$wanted" || wanted=$found
         setting scheduler "$file" "$found" "$wanted"
+    done
+}
+
+# ----------------------------------------------------------------------------------------------------------------------------------
+# Interrupts and network queues. A set of CPUs is a sparse array with the CPUs as its indexes, so it is always sorted.
+
+# cpus_in FILE: the CPU list in that file, as the array $numbers.
+cpus_in() {
+    numbers=()
+    first_line "$1" && numbers "$REPLY"
+}
+
+# list_of CPU...: ascending CPUs in the kernel's form, such as 0,2-4, in $REPLY.
+list_of() {
+    local cpu last=-2
+    REPLY=""
+    for cpu; do
+        if [ "$cpu" -eq $((last + 1)) ]; then REPLY=${REPLY%-"$last"}-$cpu; else REPLY+=${REPLY:+,}$cpu; fi
+        last=$cpu
+    done
+}
+
+# mask_setting NAME FILE CPU...: a setting whose value is a hexadecimal CPU mask, with a comma between words of 32 bits.
+mask_setting() {
+    local cpu at top=0 wanted
+    local -a words=()
+    first_line "$2" || return 0
+    for cpu in "${@:3}"; do
+        at=$((cpu / 32)) top=$((at > top ? at : top))
+        words[at]=$((${words[at]:-0} | 1 << cpu % 32))
+    done
+    printf -v wanted %x "${words[top]:-0}"
+    for ((at = top - 1; at >= 0; at--)); do printf -v wanted %s,%08x "$wanted" "${words[at]:-0}"; done
+    # The kernel pads a mask with zeros.
+    if [[ $REPLY =~ ^[0,]*$wanted$ ]]; then wanted=$REPLY; fi
+    setting "$1" "$2" "$REPLY" "$wanted"
+}
+
+# threads_of CPU: the hyperthreads of its physical core, as the array $numbers.
+threads_of() {
+    cpus_in "$sysroot/sys/devices/system/cpu/cpu$1/topology/thread_siblings_list" || numbers=("$1")
+}
+
+# divide_cpus LIST: for these data cores, the sets $data_cpus and $irq_cpus, and the array $online_cpus. An empty list means all CPUs.
+# Interrupts get whole physical cores if any are free, and otherwise the free hyperthreads.
+divide_cpus() {
+    local cpu thread
+    local -a free=()
+    data_cpus=() irq_cpus=()
+    cpus_in "$sysroot/sys/devices/system/cpu/online" || true
+    online_cpus=("${numbers[@]}")
+    [ -z "$1" ] || numbers "$1" || return 1
+    for cpu in "${numbers[@]}"; do data_cpus[cpu]=1; done
+    for cpu in "${online_cpus[@]}"; do
+        [ -z "${data_cpus[cpu]:-}" ] || continue
+        free+=("$cpu")
+        threads_of "$cpu"
+        for thread in "${numbers[@]}"; do [ -z "${data_cpus[thread]:-}" ] || continue 2; done
+        irq_cpus[cpu]=1
+    done
+    [ ${#irq_cpus[@]} -gt 0 ] || for cpu in "${free[@]}"; do irq_cpus[cpu]=1; done
+}
+
+# suggest_cores: data cores that leave one in eight physical cores of each NUMA node to interrupts, as a list in $REPLY.
+# A machine with fewer than four physical cores cannot spare one. Needs $online_cpus.
+suggest_cores() {
+    local cpu node core
+    local -a is_spare=() suggested=()
+    local -A cores_of_node=()
+    for cpu in "${online_cpus[@]}"; do
+        threads_of "$cpu"
+        core=${numbers[0]}
+        if [ -z "${is_spare[core]:-}" ]; then
+            for node in "$sysroot/sys/devices/system/cpu/cpu$cpu"/node[0-9]*; do node=${node##*/}; done
+            is_spare[core]=$((${cores_of_node[$node]:-0} % 8 == 0))
+            cores_of_node[$node]=$((${cores_of_node[$node]:-0} + 1))
+        fi
+        [ "${is_spare[core]}" = 1 ] || suggested+=("$cpu")
+    done
+    if [ ${#is_spare[@]} -lt 4 ] || [ ${#suggested[@]} -eq 0 ]; then suggested=("${online_cpus[@]}"); fi
+    list_of "${suggested[@]}"
+}
+
+# is_card FOLDER: whether this network interface is hardware, or looks like it, and is in use.
+is_card() {
+    [ -e "$1/device" ] && [ -d "$1/queues/rx-0" ] && ! { first_line "$1/operstate" && [ "$REPLY" = down ]; }
+}
+
+irqbalance_runs() {
+    grep -qsx irqbalance "$sysroot"/proc/[0-9]*/comm
+}
+
+settings_of_interrupts() {
+    [ ${#irq_cpus[@]} -gt 0 ] || return 0
+    local irq card next_cpu=0
+    local -a movable=()
+    # The kernel itself places some interrupts, such as those of NVMe queues. A new kernel shows them as read-only.
+    while read -r irq; do
+        movable[${irq%/*}]=1
+    done < <(find "$sysroot/proc/irq/" -mindepth 2 -maxdepth 2 -name smp_affinity_list -perm -u+w -printf '%P\n' 2>/dev/null)
+    if [ -r "$fixed_irqs_file" ]; then
+        while read -r irq; do unset 'movable[irq]'; done <"$fixed_irqs_file"
+    fi
+    for card in "$sysroot"/sys/class/net/*; do
+        if is_card "$card"; then settings_of_card "$card"; fi
+    done
+    settings_of_other_interrupts "${!movable[@]}"
+    mask_setting new-irqs "$sysroot/proc/irq/default_smp_affinity" "${!irq_cpus[@]}"
+}
+
+# settings_of_card FOLDER: its interrupts take turns on the nearest of $irq_cpus. Takes them out of $movable, and advances $next_cpu.
+settings_of_card() {
+    local device=$1/device cpu irq file
+    local -a near=() irqs=()
+    # The interrupts of a virtio card belong to its parent.
+    [ -d "$device/msi_irqs" ] || [ -e "$device/irq" ] || device+=/..
+    cpus_in "$device/local_cpulist" || true
+    for cpu in "${numbers[@]}"; do [ -z "${irq_cpus[cpu]:-}" ] || near+=("$cpu"); done
+    [ ${#near[@]} -gt 0 ] || near=("${!irq_cpus[@]}")
+    for file in "$device"/msi_irqs/[0-9]*; do [ ! -e "$file" ] || irqs[${file##*/}]=1; done
+    # Transmit interrupts go last. Many cards alternate both kinds, which would leave half of the CPUs without a receive queue.
+    local -a receive=() transmit=()
+    for irq in "${!irqs[@]}"; do
+        [ -n "${movable[irq]:-}" ] || continue
+        for file in "$sysroot/proc/irq/$irq"/*-{output.,tx-}[0-9]*; do
+            if [ -e "$file" ]; then transmit+=("$irq") && continue 2; fi
+        done
+        receive+=("$irq")
+    done
+    for irq in "${receive[@]}" "${transmit[@]}"; do
+        file=$sysroot/proc/irq/$irq/smp_affinity_list
+        if first_line "$file"; then setting network-irqs "$file" "$REPLY" "${near[next_cpu++ % ${#near[@]}]}"; fi
+        unset 'movable[irq]'
+    done
+    settings_of_queues "$1" "${near[@]}"
+}
+
+# settings_of_queues FOLDER CPU...: these CPUs process what the card receives. All CPUs divide its transmit queues among them.
+settings_of_queues() {
+    local queue at
+    local -a receive=("$1"/queues/rx-*) transmit=("$1"/queues/tx-*) steered=("${@:2}") order=() senders
+    [ ${#receive[@]} -lt ${#steered[@]} ] || steered=()
+    for queue in "${receive[@]}"; do
+        mask_setting rps "$queue/rps_cpus" "${steered[@]}"
+        if first_line "$queue/rps_flow_cnt"; then setting rfs "$queue/rps_flow_cnt" "$REPLY" 0; fi
+    done
+    [ ${#transmit[@]} -gt 1 ] || return 0
+    # The data cores come first, so each has its own queue if there are enough.
+    for at in "${online_cpus[@]}"; do [ -z "${data_cpus[at]:-}" ] || order+=("$at"); done
+    for at in "${online_cpus[@]}"; do [ -n "${data_cpus[at]:-}" ] || order+=("$at"); done
+    for queue in "${transmit[@]}"; do
+        senders=()
+        for ((at = ${queue##*-}; at < ${#order[@]}; at += ${#transmit[@]})); do senders+=("${order[at]}"); done
+        mask_setting xps "$queue/xps_cpus" "${senders[@]}"
+    done
+}
+
+# settings_of_other_interrupts IRQ...: one that may run on a data core gets all of $irq_cpus.
+settings_of_other_interrupts() {
+    local irq file cpu spare wanted
+    list_of "${!irq_cpus[@]}"
+    spare=$REPLY
+    for irq; do
+        file=$sysroot/proc/irq/$irq/smp_affinity_list
+        first_line "$file" || continue
+        wanted=$REPLY
+        numbers "$REPLY" || wanted=$spare
+        for cpu in "${numbers[@]}"; do
+            if [ -n "${data_cpus[cpu]:-}" ]; then wanted=$spare && break; fi
+        done
+        setting other-irqs "$file" "$REPLY" "$wanted"
     done
 }

@@ -3,8 +3,8 @@
 #
 #   scripts/preflight.sh [--data DIR] [--cores LIST] [--binary FILE] [--strict] [--json]
 #
-#   --data DIR      the node's data folder, made or not (/var/lib/ringkv)
-#   --cores LIST    the CPUs of its data cores, as in 0,2-5 (every CPU allowed)
+#   --data DIR      the node's data folder, made or not (as in /etc/ringkv/node.toml, else /var/lib/ringkv)
+#   --cores LIST    the CPUs of its data cores, as in 0,2-5 (as in that file, else every CPU allowed)
 #   --binary FILE   the node, which looks by `ringkv probe` where a script cannot (the one that cargo built, else the one in PATH)
 #   --strict        a warning fails too
 #   --json          one JSON object instead of lines
@@ -23,7 +23,9 @@ usage() {
     sed -n '2,/^set -/ { s/^# \{0,1\}//; /^set -/d; p }' "$0"
 }
 
-data=/var/lib/ringkv cpus="" binary="" strict="" json=""
+binary="" strict="" json=""
+configured data /var/lib/ringkv && data=$REPLY
+configured cores && cpus=$REPLY
 while [ $# -gt 0 ]; do
     case $1 in
         --data | --cores | --binary)
@@ -42,6 +44,7 @@ if [ -z "$cpus" ]; then allowed_cpus || true; cpus=$REPLY; fi
 numbers "$cpus" || { echo "preflight.sh: $cpus is no list of CPUs" >&2; exit 2; }
 cores=${#numbers[@]}
 core_numbers=" ${numbers[*]} "
+divide_cpus "$cpus"
 
 # ----------------------------------------------------------------------------------------------------------------------------------
 # Rows: status (ok, warn, fail, unseen), name, found, wanted, why, the command that mends it.
@@ -190,7 +193,7 @@ tuned() {
     else
         found=${found// /, }
         [ "$all" -eq 1 ] || found="$found ($off of $all are not)"
-        row warn "$1" "$found" "$2" "$3" "sudo $here/tune.sh --apply --data $data"
+        row warn "$1" "$found" "$2" "$3" "sudo $here/tune.sh --apply --data $data --cores ${cpus// /}"
     fi
 }
 
@@ -204,6 +207,30 @@ tunables() {
     tuned scheduler "none; mq-deadline on a spinning disk" "the node queues and orders by itself; a scheduler only adds a lock"
     tuned swappiness "0 or 1" "memory of a node that went to swap answers as late as a disk, and not in the order that the cache chose"
     tuned huge-pages "madvise or never" "huge pages unasked for take memory beyond --memory, and stall while memory is compacted"
+}
+
+interrupts() {
+    local why="an interrupt on a data core delays the requests that wait there" wanted="off the data cores" name off=0
+    for name in network-irqs other-irqs new-irqs rps rfs xps; do off=$((off + ${tune_off[$name]:-0})); done
+    if [ ${#online_cpus[@]} -eq 0 ] || [ ! -d "$sysroot/proc/irq" ]; then
+        unseen interrupts "$wanted" "$why"
+    elif [ ${#irq_cpus[@]} -eq 0 ]; then
+        suggest_cores
+        numbers "$REPLY"
+        if [ ${#numbers[@]} -eq ${#online_cpus[@]} ]; then
+            row ok interrupts "on the data cores: too few CPUs to spare one" "$wanted" "$why" ""
+        else
+            row warn interrupts "all CPUs are data cores" "$wanted" "$why" "give the node --cores $REPLY, and tune the machine again"
+        fi
+    elif irqbalance_runs; then
+        row warn interrupts "irqbalance moves them" "$wanted" "$why" \
+            "sudo systemctl mask --now irqbalance && sudo $here/tune.sh --apply --data $data --cores ${cpus// /}"
+    elif [ $off -gt 0 ]; then
+        row warn interrupts "$off interrupts and queues are not set" "$wanted" "$why" "sudo $here/tune.sh --apply --data $data --cores ${cpus// /}"
+    else
+        list_of "${!irq_cpus[@]}"
+        row ok interrupts "on CPUs $REPLY" "$wanted" "$why" ""
+    fi
 }
 
 swap() {
@@ -273,25 +300,25 @@ numa() {
 
 network() {
     local why="a queue's interrupts run on one CPU, which then carries all of its traffic" folder name queues queue spread seen=""
+    local count=$((${#irq_cpus[@]} > 0 ? ${#irq_cpus[@]} : cores))
+    local wanted="one for each of $count CPUs that take interrupts"
     for folder in "$sysroot"/sys/class/net/*; do
-        # Only what is hardware, or looks like it, and is in use.
-        if ! [ -e "$folder/device" ] || ! [ -d "$folder/queues/rx-0" ]; then continue; fi
-        if first_line "$folder/operstate" && [ "$REPLY" = down ]; then continue; fi
+        is_card "$folder" || continue
         name=${folder##*/} queues=0 spread="" seen=1
         for queue in "$folder"/queues/rx-*; do
             queues=$((queues + 1))
             if first_line "$queue/rps_cpus" && [ -n "${REPLY//[0,]/}" ]; then spread=1; fi
         done
-        if [ "$queues" -ge "$cores" ]; then
-            row ok "network queues" "$name: $queues" "one for each of $cores data cores" "$why" ""
+        if [ "$queues" -ge "$count" ]; then
+            row ok "network queues" "$name: $queues" "$wanted" "$why" ""
         elif [ -n "$spread" ]; then
-            row ok "network queues" "$name: $queues, spread by software (RPS)" "one for each of $cores data cores" "$why" ""
+            row ok "network queues" "$name: $queues, spread by software (RPS)" "$wanted" "$why" ""
         else
-            row warn "network queues" "$name: $queues" "one for each of $cores data cores" "$why" \
-                "sudo ethtool -L $name combined $cores, or as many as ethtool -l $name allows; then RPS: rps_cpus in $folder/queues/rx-*"
+            row warn "network queues" "$name: $queues" "$wanted" "$why" \
+                "sudo ethtool -L $name combined $count, or as many as ethtool -l $name allows; then RPS: rps_cpus in $folder/queues/rx-*"
         fi
     done
-    [ -n "$seen" ] || unseen "network queues" "one for each of $cores data cores" "$why"
+    [ -n "$seen" ] || unseen "network queues" "$wanted" "$why"
 }
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -425,6 +452,7 @@ rings
 limits
 clocks
 tunables
+interrupts
 swap
 quota
 numa

@@ -27,6 +27,8 @@ const MACHINE: &[(&str, &str)] = &[
     ("sys/kernel/mm/transparent_hugepage/enabled", "[always] madvise never"),
     ("sys/devices/system/clocksource/clocksource0/current_clocksource", "hpet"),
     ("sys/devices/system/clocksource/clocksource0/available_clocksource", "hpet tsc acpi_pm"),
+    ("proc/irq/default_smp_affinity", "3"),
+    ("sys/devices/system/cpu/online", "0-1"),
     ("sys/devices/system/node/node0/cpulist", "0-1"),
     ("sys/devices/system/node/node1/cpulist", "2-3"),
     ("sys/devices/system/cpu/cpu0/cpufreq/scaling_governor", "powersave"),
@@ -219,11 +221,88 @@ fn a_fit_machine_passes_every_check_and_stays_as_it_is() {
     let fit = machine.preflight(&["--strict", "--json"]);
     assert_is_json(&fit.out);
     assert_eq!(fit.code, 0, "{fit:?}");
-    assert!(fit.out.contains("{\"fit\":true,\"ok\":26,\"warn\":0,\"fail\":0,\"unseen\":0,"), "{fit:?}");
+    assert!(fit.out.contains("{\"fit\":true,\"ok\":27,\"warn\":0,\"fail\":0,\"unseen\":0,"), "{fit:?}");
     assert!(fit.out.contains("2 nodes, data cores on 0, nvme0n1 on 0, eth0 on 0"), "{fit:?}");
     assert_eq!(machine.state(), before);
     let lines = machine.preflight(&[]);
-    assert!(lines.code == 0 && lines.out.ends_with("26 ok, 0 warnings, 0 failed, 0 not visible here\n"), "{lines:?}");
+    assert!(lines.code == 0 && lines.out.ends_with("27 ok, 0 warnings, 0 failed, 0 not visible here\n"), "{lines:?}");
+}
+
+/// Two sockets of ten cores, where CPU n + 20 is the second thread of CPU n. The card eth0 is on the second socket, and has the
+/// interrupts 99 to 102. The virtio card eth1 has one queue and the interrupt 50. The kernel manages interrupt 60.
+fn server() -> Machine {
+    let machine = Machine::new();
+    machine.write("sys/devices/system/cpu/online", "0-39");
+    for cpu in 0..40 {
+        let core = cpu % 20;
+        machine.write(&format!("sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list"), &format!("{core},{}", core + 20));
+        machine.write(&format!("sys/devices/system/cpu/cpu{cpu}/node{}", core / 10), "");
+    }
+    for (queue, irq) in (99..103).enumerate() {
+        machine.write(&format!("sys/class/net/eth0/device/msi_irqs/{irq}"), "msix");
+        machine.write(&format!("sys/class/net/eth0/queues/rx-{queue}/rps_cpus"), "00,00000000");
+        machine.write(&format!("sys/class/net/eth0/queues/tx-{queue}/xps_cpus"), "00,00000000");
+    }
+    machine.write("sys/class/net/eth0/device/local_cpulist", "10-19,30-39");
+    machine.write("sys/devices/pci1/msi_irqs/50", "msix");
+    machine.write("sys/devices/pci1/virtio0/vendor", "0x1af4");
+    STEERED.iter().for_each(|(path, before, _)| machine.write(path, before));
+    symlink("../../../devices/pci1/virtio0", machine.root().join("sys/class/net/eth1/device")).unwrap();
+    std::fs::set_permissions(machine.root().join("proc/irq/60/smp_affinity_list"), std::fs::Permissions::from_mode(0o444)).unwrap();
+    machine
+}
+
+const SERVER_CORES: &str = "1-7,9,11-17,19,21-27,29,31-37,39";
+
+/// Files of the server, with their values before and after tuning.
+const STEERED: &[(&str, &str, &str)] = &[
+    ("proc/irq/99/smp_affinity_list", "0-39", "10"),
+    ("proc/irq/100/smp_affinity_list", "1", "18"),
+    ("proc/irq/101/smp_affinity_list", "2", "30"),
+    ("proc/irq/102/smp_affinity_list", "3", "38"),
+    ("proc/irq/50/smp_affinity_list", "0-39", "20"),
+    ("proc/irq/8/smp_affinity_list", "0-39", "0,8,10,18,20,28,30,38"),
+    ("proc/irq/9/smp_affinity_list", "0", "0"),
+    ("proc/irq/60/smp_affinity_list", "5", "5"),
+    ("proc/irq/default_smp_affinity", "ff,ffffffff", "40,50140501"),
+    ("sys/class/net/eth0/queues/rx-0/rps_cpus", "ff,ffffffff", "0"),
+    ("sys/class/net/eth0/queues/rx-1/rps_cpus", "00,00000000", "00,00000000"),
+    ("sys/class/net/eth0/queues/rx-0/rps_flow_cnt", "4096", "0"),
+    ("sys/class/net/eth0/queues/tx-0/xps_cpus", "00,00000000", "8,82308823"),
+    ("sys/class/net/eth1/queues/rx-0/rps_cpus", "00,00000000", "40,50140501"),
+];
+
+#[test]
+fn interrupts_and_queues_leave_the_configured_data_cores() {
+    let machine = server();
+    let interrupts = |words: &[&str]| status_of(&machine.preflight(&[&["--json"], words].concat()).out, "interrupts").to_owned();
+    assert_eq!(machine.script("tune.sh", &["--suggest-cores"]).out.trim(), SERVER_CORES);
+    assert_eq!(machine.script("tune.sh", &["--apply"]).code, 0);
+    STEERED.iter().for_each(|(path, before, _)| assert_eq!(machine.read(path), *before, "all CPUs are data cores: {path}"));
+    assert_eq!(interrupts(&["--cores", "0-39"]), "warn");
+
+    machine.write("etc/ringkv/node.toml", &format!("\u{feff}# cores = \"0\"\r\n Cores = \"{SERVER_CORES}\" # the rest is spare\r"));
+    assert_eq!(interrupts(&[]), "warn");
+    let applied = machine.script("tune.sh", &["--apply"]);
+    assert_eq!(applied.code, 0, "{applied:?}");
+    STEERED.iter().for_each(|(path, _, after)| assert_eq!(machine.read(path), *after, "{path}"));
+    assert_eq!(interrupts(&[]), "ok");
+    assert_eq!(machine.script("tune.sh", &["--apply"]).out, "0 set, 0 failed\n");
+
+    machine.write("proc/812/comm", "irqbalance");
+    assert_eq!((interrupts(&[]).as_str(), machine.script("tune.sh", &["--check"]).code), ("warn", 1));
+    assert_eq!(machine.script("tune.sh", &["--undo"]).code, 0);
+    STEERED.iter().for_each(|(path, before, _)| assert_eq!(machine.read(path), *before, "{path}"));
+}
+
+#[test]
+fn interrupts_share_a_physical_core_with_data_only_if_no_other_is_free() {
+    for (cores, spare) in [("2-19", "0-1,20-21"), ("0-19", "20-39")] {
+        let machine = server();
+        assert_eq!(machine.script("tune.sh", &["--apply", "--cores", cores]).code, 0);
+        assert_eq!(machine.read("proc/irq/8/smp_affinity_list"), spare);
+    }
+    assert_eq!(Machine::new().script("tune.sh", &["--suggest-cores"]).out, "0-1\n", "a small machine spares no CPU");
 }
 
 /// What goes wrong with a machine: a file with another text, the check that finds it, and how bad it is.
@@ -329,6 +408,8 @@ fn words_that_no_script_knows_are_refused() {
         ("preflight.sh", vec!["--cores", "0-x"]),
         ("preflight.sh", vec!["--binary", "/nowhere"]),
         ("tune.sh", vec!["--faster"]),
+        ("tune.sh", vec!["--cores", "7-2"]),
+        ("tune.sh", vec!["--cores", "0-99999999999"]),
         ("install.sh", vec!["--purge"]),
         ("install.sh", vec!["--root", ""]),
         ("install.sh", vec!["--prefix", "a b"]),
