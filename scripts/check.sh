@@ -2,7 +2,7 @@
 # The full tier of tests, for people and for CI. `cargo test` is the quick tier. CONTRIBUTING.md names the packages that this needs.
 #
 #   scripts/check.sh                  the next three steps
-#   scripts/check.sh lint             rustfmt, shellcheck, ruff and mypy
+#   scripts/check.sh lint             rustfmt, shellcheck, ruff, mypy and ansible-lint
 #   scripts/check.sh api              the client without the server, the released API, the examples in rustdoc, and `cargo package`
 #   scripts/check.sh tests [NAME...]  clippy, and all tests with all their seeds; or the tests whose names contain a NAME
 #   scripts/check.sh search [SECONDS] fresh seeds of each kind of simulation, for this time in all (600)
@@ -24,9 +24,11 @@ if_installed() {
 lint() {
     run cargo fmt --all --check
     run rustfmt --edition 2024 --check client/python/src/lib.rs bench/clients/src/main.rs tests/faults/shop/shop.rs
-    if_installed shellcheck -x .ci/* scripts/*.sh scripts/debian/* tests/packaging/*.sh
+    if_installed shellcheck -x .ci/* scripts/*.sh scripts/debian/* scripts/ansible/roles/*/files/*.sh tests/packaging/*.sh
     if_installed ruff check
     if_installed mypy
+    cd scripts/ansible && if_installed ansible-lint -q
+    cd ../.. || exit 1
 }
 
 # Checks examples in a crate outside the workspace. It has only the dependencies of the Nth such block in the client's README.

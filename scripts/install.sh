@@ -14,7 +14,7 @@
 #
 # Installs /usr/local/bin/ringkv, /usr/local/lib/ringkv/{preflight,tune,host}.sh, /etc/systemd/system/ringkv.service and
 # ringkv-tune.service, manual pages, completions for bash, zsh and fish, and /etc/ringkv/node.toml unless there is one: an operator's is
-# never overwritten. The data are in /var/lib/ringkv.
+# never overwritten. The data are in /var/lib/ringkv. A load generator beside the node is installed as ringkv-loadgen.
 # Run again it installs a newer node over the old one and restarts it. Exit codes: 0 done, 1 failed, 2 the command line.
 set -euo pipefail
 umask 022
@@ -111,6 +111,13 @@ install_all() {
     "$(realpath -- "$binary")" --version >/dev/null || { echo "install.sh: $binary does not run on this machine" >&2; exit 1; }
     make_user
     install -D -m 0755 -- "$binary" "$bin"
+    # A tarball has the first name, and cargo builds the second.
+    for generator in "$(dirname -- "$binary")"/{ringkv-loadgen,loadgen}; do
+        if [ -f "$generator" ] && [ -x "$generator" ]; then
+            install -m 0755 -- "$generator" "$bin-loadgen"
+            break
+        fi
+    done
     for script in preflight.sh tune.sh; do install -D -m 0755 -- "$here/$script" "$lib/$script"; done
     install -D -m 0644 -- "$here/host.sh" "$lib/host.sh"
     for unit in ringkv.service ringkv-tune.service ringkv-snapshot.{service,timer}; do
@@ -140,7 +147,7 @@ uninstall_all() {
     if [ -e "$units/ringkv.service" ]; then manager disable --now ringkv.service; fi
     if [ -e "$units/ringkv-tune.service" ]; then manager disable --now ringkv-tune.service; fi
     if [ -e "$units/ringkv-snapshot.timer" ]; then manager disable --now ringkv-snapshot.timer; fi
-    rm -f -- "$units"/ringkv{,-tune,-snapshot}.service "$units/ringkv-snapshot.timer" "$bin" "$lib"/{preflight,tune,host}.sh
+    rm -f -- "$units"/ringkv{,-tune,-snapshot}.service "$units/ringkv-snapshot.timer" "$bin"{,-loadgen} "$lib"/{preflight,tune,host}.sh
     rm -f -- "$pages/ringkv.1.gz" "$pages"/ringkv-*.1.gz "${completions[@]}"
     if [ -d "$lib" ]; then rmdir --ignore-fail-on-non-empty -- "$lib"; fi
     manager daemon-reload
@@ -148,7 +155,7 @@ uninstall_all() {
         echo "removed; data ($data) and configuration ($config) are kept: --uninstall --purge removes them too"
         return
     fi
-    rm -rf -- "$data" "$config"
+    rm -rf -- "$data" "$config" "$units"/ringkv{,-tune,-snapshot}.service.d
     if [ -z "$root" ] && getent passwd "$user" >/dev/null; then userdel "$user"; fi
     echo "removed, with data, configuration and user"
 }

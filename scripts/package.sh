@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds a tarball and a Debian package of a node, with the service, manual pages, completions and the manual.
+# Builds a tarball and a Debian package of a node, with the service, the load generator, the playbooks, manual pages, completions and the manual.
 #
 #   scripts/package.sh [--binary FILE] [--out DIR] [--no-deb] [--quick]
 #
-#   --binary FILE   the node to pack; it must run on this machine. Without it, cargo builds a release
+#   --binary FILE   the node to pack, with loadgen beside it; it must run on this machine. Without it, cargo builds a release
 #   --out DIR       where the files go (target/dist)
 #   --no-deb        only the tarball, on a machine without dpkg-deb
 #   --quick         hardly compress, for tests
@@ -37,7 +37,7 @@ while [ $# -gt 0 ]; do
 done
 [ -z "$deb" ] || command -v dpkg-deb >/dev/null || fail 1 "there is no dpkg-deb; install dpkg, or say --no-deb"
 if [ -z "$binary" ]; then
-    cargo build --locked --release --manifest-path "$top/Cargo.toml" --package ringkv --bin ringkv
+    cargo build --locked --release --manifest-path "$top/Cargo.toml" --package ringkv --bin ringkv --package loadgen --bin loadgen
     binary=$target/release/ringkv
 fi
 [ -f "$binary" ] || fail 1 "there is no file $binary"
@@ -51,12 +51,13 @@ out=$(realpath -- "$out")
 stage=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-package.XXXXXX")
 trap 'rm -rf "$stage"' EXIT
 
-# copy_manual DIR: in the layout of the source, so that its links work. Files of scripts/deploy are named: a .env may lie beside them.
+# copy_manual DIR: in the layout of the source, so that its links work. Files of scripts/ are named: secrets may lie beside them.
 copy_manual() {
     local file
     while IFS= read -r file; do
         install -D -m 0644 "$top/$file" "$1/$file"
-    done < <(cd "$top" && find ./*.md LICENSE-* Dockerfile docs {client,fuzz}/README.md client/examples tests/ringkv_client*.py -type f)
+    done < <(cd "$top" && find ./*.md LICENSE-* Dockerfile docs {client,fuzz}/README.md client/examples tests/ringkv_client*.py -type f &&
+        find scripts/ansible/{ansible.cfg,roles,{add,check,clean,deploy,survey,prove,replace,restart,upgrade}.yml} -type f ! -name '*.pyc')
     install -D -m 0644 -t "$1/scripts" "$top/scripts/alerts.yml"
     install -D -m 0644 -t "$1/scripts/deploy" "$top"/scripts/deploy/{compose.yaml,statefulset.yaml,haproxy.cfg,grafana.json}
 }
@@ -67,6 +68,7 @@ make_tarball() {
     name=ringkv-$version-linux-$(uname -m)
     local tree=$stage/$name
     "$top/scripts/install.sh" --binary "$binary" --root "$stage/installed" >/dev/null
+    [ -e "$stage/installed/usr/local/bin/ringkv-loadgen" ] || echo "package.sh: there is no loadgen beside $binary, so none is packed" >&2
     copy_manual "$tree"
     mv "$stage"/installed/usr/local/{bin,share} "$tree"
     mv "$stage"/installed/usr/local/lib/ringkv/* "$tree/scripts"
@@ -82,9 +84,9 @@ make_deb() {
     # Debian sorts 1.0~rc1 before 1.0.
     local tree=$stage/deb deb_version=${version//-/\~} architecture glibc
     architecture=$(dpkg --print-architecture)
-    # The newest version of the C library that the program names. A static program names none.
-    glibc=$({ LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$binary" || true; } | sort -V | tail -n 1)
     "$top/scripts/install.sh" --binary "$binary" --root "$tree" --prefix /usr >/dev/null
+    # The newest version of the C library that the programs name. A static program names none.
+    glibc=$({ LC_ALL=C grep -haoE 'GLIBC_2\.[0-9]+' "$tree"/usr/bin/* || true; } | sort -V | tail -n 1)
     copy_manual "$tree/usr/share/doc/ringkv"
     {
         printf 'ringkv is under the MIT license, or at your option under /usr/share/common-licenses/Apache-2.0.\n\n'

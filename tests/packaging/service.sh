@@ -3,7 +3,7 @@
 # process that is killed are started again with their data, and what was installed goes away. The node comes from the tarball of
 # package.sh. Then its .deb is installed, upgraded and purged.
 #
-# RINGKV names the program; without it, cargo builds a release.
+# RINGKV names the program, with loadgen beside it; without it, cargo builds a release.
 # Needs root, dpkg and systemd-nspawn (Debian: systemd-container, dbus). Nothing of this machine is changed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -19,6 +19,7 @@ inside() {
     /opt/ringkv/scripts/install.sh
     [ "$(systemctl show -P StatusText $unit | cut -d, -f1)" = serving ]
     ringkv put hello world
+    ringkv-loadgen --version
 
     # A core that hangs, then a process that is gone: both times the node is back, with what was acknowledged.
     local signal restarts=0 pid said
@@ -49,6 +50,7 @@ inside() {
     [ "$(systemctl is-active $unit)" = inactive ]
     [ ! -e /var/lib/ringkv ]
     [ ! -e /usr/local/bin/ringkv ]
+    [ ! -e /usr/local/bin/ringkv-loadgen ]
 }
 
 package_inside() {
@@ -63,6 +65,7 @@ package_inside() {
     echo 'quiet = true' >>/etc/ringkv/node.toml
     systemctl enable --now $unit
     ringkv put hello package
+    /usr/bin/ringkv-loadgen --version
 
     # An upgrade restarts the node, and keeps data and settings.
     pid=$(systemctl show -P MainPID $unit)
@@ -86,17 +89,11 @@ if [ "${1:-}" = --inside ]; then
     exit
 fi
 
-# The mounts below are of a namespace of its own, and end with it.
-[ "${1:-}" = --apart ] || exec unshare --mount tests/packaging/service.sh --apart
-
-# This machine's own files, with an overlay in memory that takes what is written.
 share=$(mktemp -d)
-trap 'umount -l "$share/root" "$share" 2>/dev/null || true; rmdir "$share"' EXIT
-mount -t tmpfs tmpfs "$share"
-mkdir "$share"/{upper,work,root,check}
-mount -t overlay overlay -o "lowerdir=/,upperdir=$share/upper,workdir=$share/work" "$share/root"
+trap 'rm -rf "$share"' EXIT
+mkdir -p "$share"/{check,files/etc/systemd/system}
 scripts/package.sh --quick ${RINGKV:+--binary "$RINGKV"} --out "$share/check"
-cat >"$share/root/etc/systemd/system/check.service" <<END
+cat >"$share/files/etc/systemd/system/check.service" <<END
 [Unit]
 Requires=dbus.service
 After=basic.target dbus.service
@@ -108,10 +105,8 @@ ExecStart=/mnt/tests/packaging/service.sh --inside
 ExecStopPost=/bin/systemctl --no-block poweroff
 TimeoutStartSec=200
 END
-# The filter of system calls that counts is the service's own, not the container's.
-SYSTEMD_SECCOMP=0 timeout 250 systemd-nspawn --quiet --directory="$share/root" --register=no --keep-unit --boot --machine=ringkv-check \
-    --console=pipe --private-network --link-journal=no --bind-ro="$PWD:/mnt" --bind="$share/check:/run/check" -- --unit=check.service \
-    </dev/null || true
+timeout 250 tests/packaging/boot.sh check "$share/files" check.service --private-network --bind-ro="$PWD:/mnt" \
+    --bind="$share/check:/run/check" || true
 cat "$share/check/log"
 code=0
 grep -qx passed "$share/check/verdict" || code=1

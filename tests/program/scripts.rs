@@ -52,6 +52,8 @@ scripts! {
     memcached_clients: "python3 -m tests.compat.memcached_clients", ["memccapable"];
     systemd_units: "tests/packaging/units.sh", ["systemd-analyze"];
     packages_under_systemd: "tests/packaging/service.sh", [ROOT, "systemd-nspawn", "dpkg-deb"];
+    fleet_rules: "python3 -m unittest tests.packaging.fleet_rules", [];
+    fleet_playbooks: "python3 -m tests.packaging.fleet quick", [ROOT, "systemd-nspawn", "ip", "sshd", "sudo", "ansible-playbook"];
     move_to_tls: "python3 -m tests.faults.secured", [ROOT, "ip", "redis-server"];
     late_names: "python3 -m tests.faults.names", [ROOT, "ip", "nsenter"];
 }

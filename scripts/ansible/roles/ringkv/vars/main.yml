@@ -1,0 +1,32 @@
+---
+# The playbooks' folder on each host. module_utils/ringkv.py names it, too.
+ringkv_home: /opt/ringkv-ansible
+ringkv_proof_home: "{{ ringkv_home }}/proof"
+
+# Paths on the control machine.
+ringkv_package_path: "{{ [inventory_dir, ringkv_package | expanduser] | path_join }}"
+ringkv_keys_path: "{{ [inventory_dir, ringkv_keys | expanduser] | path_join }}"
+ringkv_reports_path: "{{ [inventory_dir, ringkv_reports | expanduser] | path_join }}"
+ringkv_local_home: "{{ inventory_dir }}/.ringkv"
+
+# Ansible blanks a secret wherever a result has it. Unencoded, the password `ringkv` would damage paths.
+ringkv_login: {user: "{{ ringkv_user }}", password: "{{ ('password:' ~ ringkv_password) | b64encode }}"}
+# The results of the survey. --limit leaves nodes out.
+ringkv_surveyed: "{{ groups.nodes | map('extract', hostvars) | selectattr('ringkv_node', 'defined') | map(attribute='ringkv_node') | list }}"
+ringkv_serving: "{{ ringkv_surveyed | selectattr('is_serving') | list }}"
+ringkv_proof_prefix: proof-{{ ringkv_serving[0].cluster.id }}-
+ringkv_proof_namespace: "{{ ringkv_proof_prefix }}{{ ringkv_proof_keys | ringkv_number }}"
+ringkv_proof_command: >-
+  {{ ringkv_home }}/package/bin/ringkv-loadgen
+  --target ringkv://{{ ringkv_serving | map(attribute='endpoint') | join(',') }}
+  --secret-file secret {{ '--tls-ca ca.crt' if ringkv_serving[0].has_tls else '' }}
+  {{ '--user ' ~ ringkv_user | quote if ringkv_user else '' }}
+  --namespace {{ ringkv_proof_namespace }} --preset {{ ringkv_proof_preset | quote }} --keys {{ ringkv_proof_keys | ringkv_number }}
+  --share {{ ansible_play_hosts_all.index(inventory_hostname) + 1 }}/{{ ansible_play_hosts_all | length }}
+  --cores {{ (ringkv_proof_cores | ringkv_text or ringkv_online.stdout) | quote }} {{ ringkv_proof_flags }}
+
+# A running node restarts only when the others can do without it. Before the founding it has nothing to serve.
+ringkv_takes_turns: "{{ ringkv_node.is_active and ringkv_node.cluster.is_founded | default(true) }}"
+# A deployment may change the port.
+ringkv_endpoint: "{{ ringkv_plan.hosts[inventory_hostname].endpoint if ringkv_plan is defined else ringkv_node.endpoint }}"
+ringkv_is_new_round: "{{ ringkv_action == 'restart' and 'restart' not in ringkv_surveyed | map(attribute='due') | flatten }}"

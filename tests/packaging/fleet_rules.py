@@ -1,0 +1,77 @@
+"""The decisions of the playbooks, without hosts. Run it with `python3 -m unittest tests.packaging.fleet_rules`."""
+
+import unittest
+from typing import Any
+
+from scripts.ansible.roles.ringkv.filter_plugins.ringkv_rules import number, plan
+from scripts.ansible.roles.ringkv.module_utils.ringkv import parse_settings, parse_status
+
+FOUNDERS = "1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400"
+HEALTHY = """cluster 00000000000000c1, epoch 3, 16 vnodes, version 2
+node  address        cores  weight  rack  state   seen   replicas  first  coming  release
+1     10.0.0.1:7400  2      2       a     member  asked  16        6      0       0.1.9
+2     10.0.0.2:7400  2      2       a     member  yes    16        5      0       0.1.9
+3     10.0.0.3:7400  2      2       a     member  yes    16        5      0       -
+nothing moves
+"""
+SECOND_DOWN = HEALTHY.replace("yes", "no", 1)
+
+
+def new(node: int, **changes: object) -> dict[str, Any]:
+    found = {"name": f"db{node}", "id": None, "data": None, "founders": "", "cluster": None, "is_active": False, "is_managed": False}
+    wish = {"id": node, "rack": "a", "address": f"10.0.0.{node}", "replaces": "", "data": "/data", "memory": "75%", "cores": "1-2"}
+    return {**wish, "found": found, "settings": {}, **changes}
+
+
+def member(node: int, status: str = HEALTHY, **changes: object) -> dict[str, Any]:
+    host = new(node, **changes)
+    host["found"].update(id=str(node), data="/data", founders=FOUNDERS, cluster=parse_status(status), error=status)
+    host["found"].update(is_managed=True, is_active=bool(status), is_serving=bool(status))
+    return host
+
+
+def steps(action: str, *hosts: dict[str, Any]) -> str:
+    made = plan(list(hosts), action, len(hosts))
+    return " ".join(made["errors"] or [host["step"] for host in made["hosts"].values()])
+
+
+class Rules(unittest.TestCase):
+    def test_hosts_of_the_usual_size_found_the_cluster(self) -> None:
+        self.assertEqual(steps("deploy", new(1, cores=0), new(2), new(3, cores=(0, 2))), "join start start")
+
+    def test_an_interrupted_founding_keeps_its_list(self) -> None:
+        hosts = plan([member(1, ""), new(2), new(3), new(4)], "deploy", 4)["hosts"]
+        self.assertEqual([host["settings"].get("founders") for host in hosts.values()], [FOUNDERS] * 3 + [None])
+
+    def test_part_of_an_inventory_founds_nothing(self) -> None:
+        self.assertIn("without --limit", plan([new(1), new(2), new(3)], "deploy", 6)["errors"][0])
+
+    def test_add_and_replace_leave_members_alone(self) -> None:
+        self.assertEqual(steps("add", member(1), member(2), member(3), new(4)), "keep keep keep join")
+        self.assertEqual(steps("replace", member(1, SECOND_DOWN), new(4, replaces=2), new(5)), "keep join keep")
+
+    def test_contradictions_are_refused(self) -> None:
+        for words, action, hosts in [
+            ("from 1 to 65535", "deploy", [new(1, id="")]),
+            ("ringkv_rack must", "deploy", [new(1, rack="row 1")]),
+            ("another host has ringkv_id=1", "deploy", [new(1), new(2, id="1")]),
+            ("must not have `node-id`", "deploy", [new(1, settings={"node_id": 5})]),
+            ("node 2 has lost its data", "deploy", [member(1), new(2)]),
+            ("has the data of node 1", "deploy", [member(1, id=9)]),
+            ("its data is in /data", "deploy", [member(1, data="/other")]),
+            ("ringkv cluster rack 1 b", "deploy", [member(1, rack="b")]),
+            ("different clusters", "deploy", [member(1), member(2, HEALTHY.replace("c1", "c2"))]),
+            ("db1 says: wrong password", "deploy", [member(1, "wrong password"), new(2), new(3)]),
+            ("run deploy.yml", "add", [new(1), new(2), new(3)]),
+            ("node 2 is down", "add", [member(1, SECOND_DOWN), new(4)]),
+            ("so run replace.yml", "deploy", [member(1, SECOND_DOWN), new(4, replaces=2)]),
+            ("node 2 is still up", "replace", [member(1), new(4, replaces=2)]),
+            ("no node 9 to replace", "replace", [member(1), new(4, replaces=9)]),
+            ("still in the inventory", "replace", [member(1), member(2), new(4, replaces=2)]),
+        ]:
+            self.assertIn(words, steps(action, *hosts))
+
+    def test_values_are_read_as_people_write_them(self) -> None:
+        self.assertEqual([number(it) for it in ("1.1M", "20K", 1e9, "1_000", "many")], [1_100_000, 20_000, 10**9, 1000, 0])
+        settings = parse_settings('# port = 1\r\nSecret_File = "/a #b" # c\r\nport = 7500, # d')
+        self.assertEqual(settings, {"secret-file": "/a #b", "port": "7500"})
