@@ -11,6 +11,11 @@ pub struct Issued {
     pub key: String,
 }
 
+/// The default of rcgen is P-384, whose handshakes take far more CPU.
+fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// `valid`: seconds since 1970.
 fn params(subject: &str, names: Vec<String>, valid: &Range<u64>) -> Result<CertificateParams, Error> {
     let (mut params, at) = (CertificateParams::new(names)?, |seconds| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds));
@@ -28,13 +33,13 @@ fn authority_params(key: &KeyPair, valid: &Range<u64>) -> Result<CertificatePara
 }
 
 pub fn authority(valid: &Range<u64>) -> Result<Issued, Error> {
-    let key = KeyPair::generate()?;
+    let key = new_key()?;
     Ok(Issued { cert: authority_params(&key, valid)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
 
 /// For a node that has these names and addresses.
 pub fn node(authority_key: &str, names: Vec<String>, valid: &Range<u64>) -> Result<Issued, Error> {
-    let (signer, key) = (KeyPair::from_pem(authority_key)?, KeyPair::generate()?);
+    let (signer, key) = (KeyPair::from_pem(authority_key)?, new_key()?);
     let issuer = Issuer::new(authority_params(&signer, valid)?, signer);
     let mut params = params("ringkv node", names, valid)?;
     (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);

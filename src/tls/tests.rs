@@ -132,3 +132,11 @@ fn an_endless_handshake_is_ended() {
     server.open(&[0x16, 3, 1, 0, 4, 1, 0, 0xF0, 0], &mut Vec::new()).unwrap();
     assert!((0..11_000).any(|_| server.open(&[0x16, 3, 1, 0, 1, 0], &mut Vec::new()).is_err()));
 }
+
+#[test]
+fn new_keys_are_p256_even_below_an_older_authority() {
+    let old = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap().serialize_pem();
+    for issued in [issue::authority(&VALID), issue::node(&old, vec!["db1".into()], &VALID)] {
+        assert!(rcgen::KeyPair::from_pem(&issued.unwrap().key).unwrap().is_compatible(&rcgen::PKCS_ECDSA_P256_SHA256));
+    }
+}
