@@ -165,7 +165,7 @@ impl Router {
         // A stamp that was only overtaken is judged by the timers, as a read is. Under load that happens to every node.
         for failed in operation.failed_nodes.iter().filter(|failed| **failed != seat.node && operation.error.is_some()) {
             if let Some(node) = self.topology.nodes.get_mut(failed) {
-                node.health.note_slow(self.now);
+                node.health.avoid(self.now);
             }
         }
     }

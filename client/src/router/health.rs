@@ -2,6 +2,7 @@
 //!
 //! A node is *down* from a missed ping or a failed connect until its next sign of life. It is *avoided* for a while after it was slow, and
 //! for twice as long each time. So a node that stutters gets hardly any request that another replica can serve.
+//! If many nodes are slow, the cause is load. Avoiding them would only make the load uneven.
 //! Hedging follows Dean and Barroso, "The Tail at Scale" (2013). The estimate of latency follows RFC 6298.
 
 use ringkv_base::time::Mono;
@@ -23,6 +24,8 @@ pub(super) struct Health {
     pub failures: u32,
     /// The end of the backoff after the last of them.
     pub dial_at: Mono,
+    /// Until then it counts as recently slow, whether it is avoided or not.
+    recovered_at: Mono,
     avoided_until: Mono,
     doublings: u32,
 }
@@ -32,8 +35,20 @@ impl Health {
         now < self.avoided_until
     }
 
+    pub(super) fn was_slow(&self, now: Mono) -> bool {
+        now < self.recovered_at && !self.is_down
+    }
+
+    /// `slow_others` of the cluster's `nodes` were slow recently, too. One fault explains a rack of three, or two nodes.
+    pub(super) fn note_slow(&mut self, now: Mono, slow_others: usize, nodes: usize) {
+        self.recovered_at = now.plus(RECOVERED_AFTER);
+        if slow_others < nodes.div_ceil(3).max(2) {
+            self.avoid(now);
+        }
+    }
+
     /// Requests that are slow together count once.
-    pub(super) fn note_slow(&mut self, now: Mono) {
+    pub(super) fn avoid(&mut self, now: Mono) {
         if !self.is_avoided(now) {
             let is_relapse = self.avoided_until > Mono(0) && now.since(self.avoided_until) < RECOVERED_AFTER;
             self.doublings = if is_relapse { (self.doublings + 1).min(AVOID_DOUBLINGS_MAX) } else { 0 };

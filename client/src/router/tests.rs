@@ -134,9 +134,22 @@ fn hedges_stay_within_their_budget() {
 fn a_slow_replica_is_avoided_unless_most_are_slow() {
     let (mut cluster, [first, second, _]) = (warm(true), replicas_of(b"key"));
     for (slow, chosen) in [(first, second), (second, first)] {
-        cluster.router.topology.nodes.get_mut(&(slow as u64 + 1)).unwrap().health.note_slow(cluster.now);
+        cluster.router.topology.note_slow(slow as u64 + 1, cluster.now);
         assert_eq!((cluster.ask(GET).0, cluster.log.pop().unwrap().node), (Ok(Answer::Absent), chosen));
     }
+}
+
+#[test]
+fn slowness_of_more_than_a_rack_is_load_and_leaves_the_routes_even() {
+    let mut cluster = warm(true);
+    let mut avoided_after = |pause, slow: &[u64]| {
+        cluster.pass(pause);
+        slow.iter().for_each(|node| cluster.router.topology.note_slow(*node, cluster.now));
+        cluster.router.topology.nodes.values().filter(|node| node.health.is_avoided(cluster.now)).count()
+    };
+    assert_eq!(avoided_after(ms(0), &[1, 4, 2, 3]), 2);
+    assert_eq!(avoided_after(ms(600), &[1, 4]), 0);
+    assert_eq!(avoided_after(ms(2600), &[1, 4]), 2, "the others have recovered");
 }
 
 #[test]

@@ -56,14 +56,8 @@ impl Router {
         }
         link.is_silent = true;
         let node = link.seat.node;
-        self.note_slow(node);
+        self.topology.note_slow(node, now);
         self.mark_down(node);
-    }
-
-    fn note_slow(&mut self, node: u64) {
-        if let Some(node) = self.topology.nodes.get_mut(&node) {
-            node.health.note_slow(self.now);
-        }
     }
 
     fn check_waits(&mut self) {
@@ -159,7 +153,7 @@ impl Router {
         self.wake(check_at);
         let Purpose::Try(ticket) = purpose else { return };
         if is_slow {
-            self.note_slow(node);
+            self.topology.note_slow(node, now);
         }
         if is_quiet {
             self.ping(id);

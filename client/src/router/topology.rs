@@ -276,6 +276,14 @@ impl Topology {
         }
     }
 
+    pub(super) fn note_slow(&mut self, id: u64, now: Mono) {
+        let slow_others = self.nodes.iter().filter(|(other, node)| **other != id && node.health.was_slow(now)).count();
+        let nodes = self.nodes.len();
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.health.note_slow(now, slow_others, nodes);
+        }
+    }
+
     /// The other seats that serve a read as well as the first.
     pub(super) fn equal_seats(&self, target: Target) -> impl Iterator<Item = Seat> {
         let (replicas, vnode) = match (target, &self.routes) {
