@@ -28,6 +28,13 @@ groups:
         annotations:
           summary: "No node serves all keys: {{ $value }} partitions are down"
           remedy: "/health names the partitions and their missing nodes. Start those nodes again."
+      - alert: RingkvKeysDown
+        # This also counts the keys of namespaces.
+        expr: min by (job) (ringkv_keys_down_ratio) > 0 unless on (job) min by (job) (ringkv_partitions_down) > 0
+        for: 1m
+        annotations:
+          summary: "No node serves all keys: {{ $value | humanizePercentage }} of them are down"
+          remedy: "ringkv cluster status names the nodes that are down. Start them again."
       - alert: RingkvBadPlacement
         expr: max by (job) (ringkv_vnodes_badly_placed) > 0
         for: 30m
@@ -183,7 +190,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has kept writes for another node for an hour"
           remedy: "Look which node is away or cannot be reached."
-
+      - alert: RingkvSnapshotOld
+        # A restore needs the snapshots of all nodes, so the oldest counts. A new node has none yet.
+        expr: time() - min by (job) (ringkv_last_snapshot_timestamp_seconds > 0) > 26 * 3600
+        for: 10m
+        annotations:
+          summary: "The last snapshot of the cluster is {{ $value | humanizeDuration }} old"
+          remedy: "journalctl -u ringkv-snapshot says why, on the node that has the timer. A snapshot needs all nodes."
+      - alert: RingkvNoSnapshot
+        expr: max by (job) (ringkv_last_snapshot_timestamp_seconds) == 0
+        for: 26h
+        annotations:
+          summary: "The cluster has had no snapshot for over a day"
+          remedy: "Enable ringkv-snapshot.timer on one node, and read its journal. Remove this rule if you take no snapshots."
       - alert: RingkvCertificateEnds
         expr: (ringkv_tls_certificate_end_seconds > 0) - time() < 14 * 86400
         for: 10m

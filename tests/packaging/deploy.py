@@ -163,6 +163,7 @@ def check(folder: Path) -> None:
         (folder / name).write_text(SECRET)
     output("haproxy", "-c", "-f", DEPLOY / "haproxy.cfg")
     output("promtool", "check", "rules", DEPLOY.parent / "alerts.yml")
+    output("promtool", "test", "rules", Path(__file__).with_name("alerts.yml"))
     with scope():
         check_pods(Pods(folder))
     print("statefulset.yaml is valid; its flags found a cluster, replace lost volumes, and add and remove a node")

@@ -44,6 +44,17 @@ inside() {
     said=$(journalctl -u $unit --no-pager)
     [[ $said = *ready* && $said != *epoll* ]]
 
+    # A snapshot that fails is retried until the node is back.
+    mkdir -p /run/systemd/system/ringkv-snapshot.service.d
+    printf '[Service]\nRestartSec=100ms\n' >/run/systemd/system/ringkv-snapshot.service.d/soon.conf
+    systemctl daemon-reload
+    systemctl stop $unit
+    systemctl start --no-block ringkv-snapshot.service
+    until [ "$(systemctl show -P NRestarts ringkv-snapshot.service)" -gt 5 ]; do sleep 0.2; done
+    systemctl start $unit
+    until [ "$(systemctl is-active ringkv-snapshot.service)" = inactive ]; do sleep 0.2; done
+    ls /var/lib/ringkv/snapshots/timer-*/LAYOUT
+
     systemctl restart $unit
     [ "$(ringkv get hello)" = world ]
     /opt/ringkv/scripts/install.sh --uninstall --purge
