@@ -19,6 +19,8 @@
 #                                  crowds (10,000 clients, and slow ones, at three nodes; its parts are crowds-256MiB and -2GiB),
 #                                  clients (the native clients at six nodes, beside redis-rs and redis-py; its parts are
 #                                  clients-routing and -cpu),
+#                                  fleet (20 nodes, the p99 at half load, and the costs of docs/operations/sizing.md; its parts
+#                                  are fleet-balance, -latency and -costs),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #   scripts/bench.sh figures [ROW...]

@@ -21,15 +21,15 @@ from tests.harness.peers import Peer, redis_tls
 from tests.harness.processes import Missing, built, folder, output, scope
 
 from . import (
-    bench_apps, bench_backup, bench_clients, bench_cold, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_groups,
-    bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis, bench_route,
-    bench_spread, bench_tail, figures, measure,
+    bench_apps, bench_backup, bench_clients, bench_cold, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_fleet,
+    bench_groups, bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis,
+    bench_route, bench_spread, bench_tail, figures, measure,
 )
 from .measure import (
     KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, bounded, disk_usage, load, requests, result, run_rows, say, scaled,
     start_load,
 )
-from .servers import Several, bare_server, founded, merged, start_memcached, start_node, start_redis, three_redis, version_of
+from .servers import Several, bare_server, founded, merged, start_memcached, start_node, start_redis, three_bare, three_redis, version_of
 
 PASSES = 3
 # By the depth of the pipeline: CPU, rate and p99 of strict writes over Redis's.
@@ -529,13 +529,6 @@ def three_nodes(*more: str):
     return Several(founded(3, *more))
 
 
-def three_bare() -> Several:
-    """Bare servers that do the messages and the durable writes of a quorum."""
-    replicas = [bare_server(100, "--log", "wal") for _ in range(2)]
-    flags = [word for replica in replicas for word in ("--replica", str(replica.port))]
-    return Several([bare_server(100, "--log", "wal", *flags), *replicas])
-
-
 def put_pass(server: Several, *flags: str) -> tuple[float, float, float]:
     """One pass of puts: µs of all servers' CPU a put, puts a second, and their p99 in µs."""
     before = server.cpu_seconds()
@@ -708,7 +701,7 @@ USUAL = [machine, cpu, hop, million, durable, memory, disk]
 BY_NAME = [cluster, share, knobs, larger, strict, conflicts, partitions, tls, bench_growing.growing, bench_instructions.instructions]
 BY_NAME += [bench_overview.overview, bench_commands.commands]
 PARTS = {"groups": bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS, "earlier": bench_earlier.PARTS}
-PARTS |= {"clients": bench_clients.PARTS}
+PARTS |= {"clients": bench_clients.PARTS, "fleet": bench_fleet.PARTS}
 
 
 def main(words: list[str]) -> int:

@@ -75,3 +75,10 @@ def start_memcached() -> Peer:
 def bare_server(value_bytes: int, *flags: object) -> Peer:
     """Does only the I/O of gets and puts: see bench/src/bin/bare/main.rs."""
     return Peer(built("bare"), "PORT", value_bytes, *flags, cpu=NODE_CPU)
+
+
+def three_bare(value_bytes: int = 100) -> Several:
+    """Bare servers that do the messages and the durable writes of a quorum."""
+    replicas = [bare_server(value_bytes, "--log", "wal") for _ in range(2)]
+    flags = [word for replica in replicas for word in ("--replica", str(replica.port))]
+    return Several([bare_server(value_bytes, "--log", "wal", *flags), *replicas])
