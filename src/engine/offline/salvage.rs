@@ -110,7 +110,7 @@ pub async fn salvage(io: &Io, from: &Path, to: &Path) -> Result<SalvageReport, E
         BadLayout::Damaged(what) => EngineError::corrupt(LAYOUT, 0, what),
         BadLayout::TooNew => EngineError::Unsupported { file: LAYOUT.to_owned(), what: LATER_LAYOUT.to_owned() },
     })?;
-    io.make_dir(to).await?;
+    io.make_durable_dir(to).await?;
     if io.list(to).await?.iter().any(|entry| entry.name != "lock") {
         return Err(refused("the new folder is not empty"));
     }
