@@ -71,6 +71,10 @@ class Rules(unittest.TestCase):
         ]:
             self.assertIn(words, steps(action, *hosts))
 
+    def test_a_deployment_waits_for_the_databases(self) -> None:
+        views = [parse_status(HEALTHY + line) for line in ("", "no leader: the databases begin when all nodes run")]
+        self.assertEqual([view and view["is_still"] for view in views], [True, False])
+
     def test_values_are_read_as_people_write_them(self) -> None:
         self.assertEqual([number(it) for it in ("1.1M", "20K", 1e9, "1_000", "many")], [1_100_000, 20_000, 10**9, 1000, 0])
         settings = parse_settings('# port = 1\r\nSecret_File = "/a #b" # c\r\nport = 7500, # d')

@@ -81,6 +81,6 @@ def parse_status(text: str) -> dict[str, Any] | None:
         "epoch": int(head[2]),
         "asked": next((node for node, _, _, seen in rows if seen == "asked"), None),
         "is_founded": "waits until all its founders" not in text,
-        "is_still": "nothing moves" in text.splitlines(),
+        "is_still": "nothing moves" in text.splitlines() and "the databases begin when" not in text,
         "nodes": {node: {"rack": rack, "state": state, "is_up": seen != "no"} for node, rack, state, seen in rows},
     }
