@@ -100,6 +100,7 @@ impl Slot {
 }
 
 /// A request that is under way. One for this core runs in the caller's task, once it is awaited.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
 enum Sent {
     Here(Part, Request),
     There(Rc<Slot>),

@@ -26,6 +26,7 @@ use std::rc::Rc;
 
 /// See `ToLeader`.
 #[derive(Archive, Serialize)]
+#[allow(clippy::large_enum_variant, reason = "it lives only on the stack, and nearly all are jobs")]
 enum Request<'a> {
     Run { number: u64, acknowledged: u64, is_repeated: bool, job: JobHead<'a> },
     Cancel { number: u64, why: Cancel },
