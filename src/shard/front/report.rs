@@ -24,6 +24,11 @@ static REDIS_REFUSED: Meaning =
 static REPEATED: Meaning = counter("redis_jobs_repeated_total", "Commands or pipelines that were sent again, as after a failover.");
 static SHARED: Meaning = counter("redis_commands_shared_total", "Commands that went to their leader in the job of another client.");
 static WAVES: Meaning = counter("redis_waves_total", "Times that the writes of busy clients were held back, to share one flush.");
+/// Dashboards of earlier releases read these.
+static RETIRED: [Meaning; 2] = [
+    counter("wal_held_groups_total", "Always 0: the log never delays a flush."),
+    counter("redis_read_holds_total", "Always 0: reads never wait for each other."),
+];
 static PARTITIONS: Meaning = gauge("database_partitions", "Partitions of a spread database.");
 static MOVED: Meaning = gauge("database_move_ratio", "How far the keys of a database have moved, from 0 to 1, while they do.");
 static CROSSINGS: Meaning = counter("crossing_commands_total", "Commands over several partitions, by the common prefix of their keys.");
@@ -101,6 +106,7 @@ fn report_spread(shard: &Shard, report: &mut Report) {
 /// A client and its commands count at the node that has its connection, so the figures of all nodes add up.
 fn report_clients(shard: &Shard, report: &mut Report) {
     let figures = &shard.redis.figures;
+    RETIRED.iter().for_each(|meaning| report.count(meaning, &[], 0));
     report.count(&REDIS_COMMANDS, &[], figures.total(Count::Commands));
     report.count(&REDIS_ERRORS, &[], figures.total(Count::Errors));
     report.count(&REDIS_EVICTED, &[], figures.total(Count::Evicted));
