@@ -39,11 +39,17 @@ impl Health {
         now < self.recovered_at && !self.is_down
     }
 
-    /// `slow_others` of the cluster's `nodes` were slow recently, too. One fault explains a rack of three, or two nodes.
-    pub(super) fn note_slow(&mut self, now: Mono, slow_others: usize, nodes: usize) {
+    pub(super) fn note_slow(&mut self, now: Mono, is_load: bool) {
         self.recovered_at = now.plus(RECOVERED_AFTER);
-        if slow_others < nodes.div_ceil(3).max(2) {
+        if !is_load {
             self.avoid(now);
+        }
+    }
+
+    /// Load explains a first slowness. A node that was slow again and again stays avoided.
+    pub(super) fn excuse(&mut self) {
+        if self.doublings == 0 {
+            self.avoided_until = Mono(0);
         }
     }
 

@@ -147,7 +147,8 @@ fn slowness_of_more_than_a_rack_is_load_and_leaves_the_routes_even() {
         slow.iter().for_each(|node| cluster.router.topology.note_slow(*node, cluster.now));
         cluster.router.topology.nodes.values().filter(|node| node.health.is_avoided(cluster.now)).count()
     };
-    assert_eq!(avoided_after(ms(0), &[1, 4, 2, 3]), 2);
+    assert_eq!(avoided_after(ms(0), &[1, 4]), 2);
+    assert_eq!(avoided_after(ms(0), &[2, 3]), 0);
     assert_eq!(avoided_after(ms(600), &[1, 4]), 0);
     assert_eq!(avoided_after(ms(2600), &[1, 4]), 2, "the others have recovered");
 }

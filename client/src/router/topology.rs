@@ -278,9 +278,13 @@ impl Topology {
 
     pub(super) fn note_slow(&mut self, id: u64, now: Mono) {
         let slow_others = self.nodes.iter().filter(|(other, node)| **other != id && node.health.was_slow(now)).count();
-        let nodes = self.nodes.len();
+        // One fault explains a rack of three, or two nodes.
+        let is_load = slow_others >= self.nodes.len().div_ceil(3).max(2);
         if let Some(node) = self.nodes.get_mut(&id) {
-            node.health.note_slow(now, slow_others, nodes);
+            node.health.note_slow(now, is_load);
+        }
+        for node in self.nodes.values_mut().filter(|node| is_load && node.health.was_slow(now)) {
+            node.health.excuse();
         }
     }
 
