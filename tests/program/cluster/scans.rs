@@ -13,6 +13,10 @@ fn key(number: u32) -> String {
 /// The keys 50 to 199 exist. The third node has the keys 0 to 99, and the node with its hints is down.
 fn with_stale_node() -> Cluster {
     let mut cluster = Cluster::start();
+    // A backup needs the databases, whose three replicas must all be voters by now.
+    for id in [1, 3] {
+        tool(cluster.node(0), &format!("cluster can-stop {id}"));
+    }
     let mut client = cluster.client(0, Level::All);
     (0..100).for_each(|number| _ = client.put(key(number).as_bytes(), b"v").expect("a put"));
     cluster.kill(2);

@@ -37,12 +37,12 @@ impl Cluster {
         Cluster { nodes: Default::default(), ports, founders, folder, flags, cpus: cpus(), killed_logs: String::new() }
     }
 
-    /// Starts all founders, and waits until they have found each other and begun the databases. From then on any one may stop.
+    /// Starts all founders, and waits until they have found each other and begun the databases.
     pub fn found(mut self) -> Cluster {
         (0..self.founders).for_each(|at| self.restart(at));
         self.is_whole_again();
-        let has_log = |at| self.node(at).metric("ringkv_databases_log_index") > 0.0;
-        assert!(becomes(PATIENCE, || (0..self.founders).all(has_log)), "the databases begin: {}", self.said());
+        let replicas = || self.nodes.iter().flatten().filter(|node| node.metric("ringkv_databases_log_index") > 0.0).count();
+        assert!(becomes(PATIENCE, || replicas() >= self.founders.min(NODES)), "the databases begin: {}", self.said());
         self
     }
 
