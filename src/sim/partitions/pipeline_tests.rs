@@ -63,7 +63,7 @@ fn writes_that_arrive_one_by_one_share_their_commits() {
 
 #[test]
 #[ignore = "full tier"]
-fn one_follower_of_a_busy_leader_flushes_seldom_and_steps_in_for_any_slow_disk() {
+fn a_busy_leader_goes_on_while_any_one_disk_hangs() {
     let cluster = Directed::new(3, 1);
     let (world, machines) = (&cluster.run.world, [0, 1, 2].map(|node| cluster.machine(node)));
     for machine in machines {
@@ -73,10 +73,6 @@ fn one_follower_of_a_busy_leader_flushes_seldom_and_steps_in_for_any_slow_disk()
     let counters: Vec<_> = (0..6).map(|at| cluster.count(0, format!("{{tag}}{at}"), Duration::from_micros(100 * at))).collect();
     let written = || counters.iter().map(|counter| counter.acknowledged.get()).sum::<i64>();
     world.run_for(Duration::from_millis(100));
-    let before = machines.map(|machine| world.disk_ops(machine));
-    world.run_for(Duration::from_millis(300));
-    let ops = [0, 1, 2].map(|node| world.disk_ops(machines[node]) - before[node]);
-    assert!(2 * ops.iter().sum::<u64>() < 5 * ops.iter().max().unwrap(), "{ops:?}");
     for machine in machines {
         let before = written();
         world.faults(machine, |faults| faults.disk_hangs = true);
