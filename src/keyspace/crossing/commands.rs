@@ -152,7 +152,7 @@ impl Transaction {
         };
         self.fetched.borrow().note_used(&mut self.crossing.hot_nodes.borrow_mut());
         if self.crossing.groups.is_some() {
-            self.fetched.borrow().record_heavy(&mut self.crossing.heavy_keys.borrow_mut(), done.0.replies.len() / done.0.units.max(1));
+            self.fetched.borrow().record_heavy(&mut self.crossing.heavy_keys.borrow_mut(), done.0.units.max(1), done.0.replies.len());
         }
         // SWAPDB cannot begin while the locks are held, and it has told every core before it frees its own.
         if self.crossing.databases.volumes() == volumes { Ok(Some(done)) } else { Err(Stop::Again) }

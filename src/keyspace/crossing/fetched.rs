@@ -3,7 +3,7 @@
 //! A node does not name its key. So each fetched head and branch tells in which part its children lie. Ids are unique: see `ids`.
 //! The nodes of the coordinator's own partition are read in place.
 
-use super::heavy_keys::{HEAVY_BYTES_MIN, HeavyKeys};
+use super::heavy_keys::{COMMAND_KEYS_MAX, HEAVY_BYTES_MIN, HeavyKeys};
 use super::hints::{ELEMENT_BYTES_MAX, ELEMENTS_MAX, Extent, Hints};
 use super::hot_nodes::{HOT_BYTES_MAX, HotNodes, USED_MAX};
 use super::messages::{Value, Values};
@@ -416,11 +416,14 @@ impl Fetched {
         }
     }
 
-    /// Records the keys of other cores whose nodes were much longer than the replies.
-    pub(super) fn record_heavy(&self, heavy: &mut HeavyKeys, reply_bytes: usize) {
-        for (at, key) in self.keys.iter().enumerate().take_while(|_| !self.nodes.is_empty()) {
+    /// Records remote keys whose nodes were most of what one of the commands has fetched, and much longer than its reply.
+    pub(super) fn record_heavy(&self, heavy: &mut HeavyKeys, commands: usize, reply_bytes: usize) {
+        let bytes_min = (HEAVY_BYTES_MIN + 2 * reply_bytes / commands).max(self.bytes / commands / 2);
+        for (at, key) in
+            self.keys.iter().enumerate().take_while(|_| !self.nodes.is_empty() && self.keys.len() <= COMMAND_KEYS_MAX * commands)
+        {
             let Some(bytes) = key.node_bytes.checked_div(key.uses).map(|bytes| bytes as usize) else { continue };
-            if bytes >= HEAVY_BYTES_MIN + 2 * reply_bytes && !self.databases.is_here(key.part.partition) {
+            if bytes > bytes_min && !self.databases.is_here(key.part.partition) {
                 heavy.record(&self.names.args()[at], bytes);
             }
         }

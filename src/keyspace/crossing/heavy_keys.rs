@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 /// So many bytes of nodes cost about as much as sending a command to another node.
 pub(super) const HEAVY_BYTES_MIN: usize = 6 * 1024;
+/// A command with more keys needs several hosts wherever it runs.
+pub(super) const COMMAND_KEYS_MAX: usize = 4;
 /// All entries end after so many lookups, and the keys are measured again.
 const LOOKUPS_MAX: u64 = 1 << 16;
 const KEYS_MAX: usize = 1024;
