@@ -275,6 +275,10 @@ impl Fetched {
 
     /// Shows a node, or wants it. One that no fetched parent names does not exist.
     pub(super) fn node(&mut self, id: u64, show: &mut dyn FnMut(Option<&[u8]>)) -> Done {
+        let is_guessed = |node: &Node| node.key.is_some_and(|at| self.keys[at as usize].extent == Extent::Value);
+        if self.used_nodes.len() < USED_MAX && self.nodes.get(&id).is_some_and(is_guessed) && !self.used_nodes.contains(&id) {
+            self.used_nodes.push(id);
+        }
         if self.own.is_some() && self.show_in_place(id, show).is_some() {
             return Ok(());
         }
@@ -282,10 +286,6 @@ impl Fetched {
             show(None);
             return Ok(());
         };
-        let is_guessed = node.key.is_some_and(|at| self.keys[at as usize].extent == Extent::Value);
-        if is_guessed && self.used_nodes.len() < USED_MAX && !self.used_nodes.contains(&id) {
-            self.used_nodes.push(id);
-        }
         if matches!(node.state, State::Unknown | State::InPlace) {
             node.state = State::Wanted;
             self.wanted_nodes.push_back(id);
@@ -408,6 +408,8 @@ impl Fetched {
     pub(super) fn note_used(&self, hot: &mut HotNodes) {
         let key_of = |id: &u64| match &self.nodes[id] {
             Node { key, state: State::Here(_, Value { bytes: Some(bytes), .. }), .. } if bytes.len() <= HOT_BYTES_MAX => *key,
+            // A guessed leaf is taken only behind its parent.
+            Node { key, state: State::InPlace, .. } => *key,
             _ => None,
         };
         let keys: BTreeSet<u32> = self.used_nodes.iter().filter_map(key_of).chain(self.guessed_keys.iter().copied()).collect();
