@@ -73,7 +73,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ringkv}
       containers:
         - name: ringkv
-          image: registry.example.com/ringkv:0.1.12
+          image: registry.example.com/ringkv:0.1.13
           env:
             - name: POD
               valueFrom:

@@ -7,13 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub const BLOCK_BYTES: usize = 4096;
 /// What nodes keep on disk and say to each other, as one number, the newest that this program knows. A cluster is at the newest version
 /// that all its nodes know; what an older program could not read is written and said from then on only.
-pub const CLUSTER_VERSION: u16 = 4;
+pub const CLUSTER_VERSION: u16 = 5;
 /// From this version on, databases may have strings in pieces, JSON documents, Bloom filters and commits of several log records.
 pub const NEW_TYPES_VERSION: u16 = 2;
 /// From this version on, streams may have idempotent producers, and an index of pending entries by time.
 pub const STREAM_INDEXES_VERSION: u16 = 3;
 /// From this version on, the Raft groups of databases and strict namespaces may have five replicas.
 pub const GROUP_REPLICAS_VERSION: u16 = 4;
+/// From this version on, the databases may have a change feed, and may be a mirror.
+pub const FEED_VERSION: u16 = 5;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.
