@@ -408,7 +408,14 @@ impl SortedSet {
     /// All members, if Redis would keep them in one piece.
     fn few_and_short(&self, db: &mut Db<'_>) -> Result<Option<Vec<Scored>>, CommandError> {
         let mut all = Vec::new();
-        if self.len() <= ORDERED_LEN_MAX {
+        if let Some(tree) = self.by_member.as_ref().filter(|_| self.len() <= ORDERED_LEN_MAX && !self.stores_order()) {
+            // A cut has no rank indexes.
+            tree.walk(db, 0, false, &mut |item| {
+                all.extend(is_short(item.first, b"").then(|| (item.first.to_vec(), score_of(item.second))));
+                Ok(is_short(item.first, b""))
+            })?;
+            all.sort_by_cached_key(|(member, score)| scored(*score, member));
+        } else if self.len() <= ORDERED_LEN_MAX {
             self.walk(db, 0, false, &mut |member, score| {
                 all.extend(is_short(member, b"").then(|| (member.to_vec(), score)));
                 Ok(is_short(member, b""))
