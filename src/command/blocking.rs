@@ -1,6 +1,7 @@
 //! What the server needs to block a client without running its command: a summary of each key, a syntax check, and a record of consumers.
 
 use crate::db::{CommandError, Content, Db, Done, Keyspace, Space, Stored, Writes};
+use crate::effects::words_of;
 use crate::streams::groups::join;
 use crate::streams::stream::{Id, Stream};
 use crate::strings::integer;
@@ -9,6 +10,7 @@ use crate::{lists, sorted_sets};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::CollectionType;
+use ringkv_feed::change::Found;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,21 +124,46 @@ pub fn group_lags(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
 /// time creates the consumer. Groups and consumers that were deleted meanwhile stay deleted. There is no reply.
 pub fn record_consumers(db: &mut Db<'_>, args: Args<'_>, _: &mut Answer<'_>) -> Done {
     let Some((mut stream, deadline_ms)) = Stream::open(db, &args[1])? else { return Ok(()) };
-    let mut times = BTreeMap::new();
+    let (mut times, mut has_changed) = (BTreeMap::new(), false);
+    // This command also sets the time of a consumer that exists.
+    let mut record = |db: &mut Db<'_>, group: &[u8], consumer: &[u8], at_ms| {
+        db.record_timed(at_ms, (&args[1], Found::Present), [&b"XGROUP"[..], b"CREATECONSUMER", &args[1], group, consumer].into_iter());
+        has_changed = true;
+    };
     for at in (2..args.len()).step_by(3) {
         db.work(1)?;
         if !args[at + 2].is_empty() {
             times.insert((&args[at], &args[at + 1]), integer(&args[at + 2])? as u64);
         } else if let Some(group) = stream.group(&args[at]) {
             join(db, group, &args[1], &args[at + 1])?;
+            record(db, &args[at], &args[at + 1], db.now_ms);
         }
     }
     for group in &mut stream.groups {
         for consumer in &mut group.consumers {
-            consumer.seen_ms = consumer.seen_ms.max(times.get(&(&group.name[..], &consumer.name[..])).copied().unwrap_or(0));
+            let polled_ms = times.get(&(&group.name[..], &consumer.name[..])).map_or(0, |polled_ms| db.now_ms.min(*polled_ms));
+            if polled_ms > consumer.seen_ms {
+                consumer.seen_ms = polled_ms;
+                record(db, &group.name, &consumer.name, polled_ms);
+            }
         }
     }
-    stream.save(db, &args[1], deadline_ms)
+    if has_changed { stream.save(db, &args[1], deadline_ms) } else { Ok(()) }
+}
+
+/// LPUSH under any name, for elements whose client has gone away.
+pub fn return_to_front(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    lists::lpush(db, args, out).map(|()| db.record(b"LPUSH", words_of(args.from(1))))
+}
+
+/// The same with RPUSH.
+pub fn return_to_back(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    lists::rpush(db, args, out).map(|()| db.record(b"RPUSH", words_of(args.from(1))))
+}
+
+/// The same with ZADD.
+pub fn return_members(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    sorted_sets::zadd(db, args, out).map(|()| db.record(b"ZADD", words_of(args.from(1))))
 }
 
 /// Whether a command fails even if none of its keys exists.

@@ -199,6 +199,10 @@ pub trait Keyspace {
         true
     }
 
+    fn feed_role(&self) -> ringkv_feed::state::Role {
+        ringkv_feed::state::Role::Off
+    }
+
     /// Whether long strings are stored in pieces, and nodes and commits may be larger than a log record.
     fn has_large_values(&self) -> bool {
         self.has_version(NEW_TYPES_VERSION)
@@ -436,6 +440,11 @@ impl<'a> Db<'a> {
     /// The command's error, or its reply has another length than its header says.
     #[inline]
     pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+        if self.writes.recorder.is_some() { self.run_recorded(command, args, out) } else { self.run_unrecorded(command, args, out) }
+    }
+
+    #[inline(always)]
+    pub(crate) fn run_unrecorded(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
         if self.writes.only_removes {
             self.writes.only_removes = !crate::table::words::adds_data(args);
         }
@@ -457,6 +466,12 @@ impl<'a> Db<'a> {
         let built = build(self);
         self.keys.build_for(None);
         built
+    }
+
+    /// Whether a missing key stands for the change feed. A base that is loaded may have an ordinary key of that name.
+    pub(crate) fn is_feed(&self, key: &[u8]) -> bool {
+        use ringkv_feed::state::Role;
+        key == ringkv_feed::entry::STREAM && !matches!(self.keys.feed_role(), Role::Off | Role::Loading)
     }
 
     /// Whether every node can read what `NEW_TYPES_VERSION` has added.
@@ -563,7 +578,7 @@ impl<'a> Db<'a> {
     /// `Retry`: the command must start again as a long command. `Reply`: it was killed, or it writes too much.
     #[inline]
     pub fn work(&mut self, cost: u32) -> Done {
-        if self.writes.memory > self.writes.memory_max {
+        if self.writes.is_too_large() {
             return Err(TOO_MUCH.into());
         }
         match self.writes.left.checked_sub(cost) {
@@ -649,12 +664,18 @@ impl<'a> Db<'a> {
         match self.look_at_all(key, show)? {
             Ok(found) => Ok(found),
             Err(false) => Err(WRONG_TYPE.into()),
-            Err(true) => {
-                self.let_go(key)?;
-                self.forget(key);
-                Ok(None)
-            }
+            Err(true) => self.remove_expired_hash(key).map(|()| None),
         }
+    }
+
+    /// Removes a hash whose fields have all expired.
+    #[cold]
+    pub(crate) fn remove_expired_hash(&mut self, key: &[u8]) -> Done {
+        if self.may_remove_expired() {
+            self.let_go(key)?;
+            self.recording_values(|db| db.forget(key));
+        }
+        Ok(())
     }
 
     /// Calls `show` with a head that is cached or was just written. Returns its result and the key's deadline.
@@ -754,7 +775,11 @@ impl<'a> Db<'a> {
     pub(super) fn edit_head(&mut self, key: &[u8], changes: &[(Range<usize>, &[u8])], deadline_ms: WallMs) -> bool {
         debug_assert!(changes.is_sorted_by(|(one, _), (next, _)| next.end <= one.start), "changes run backwards and do not overlap");
         if !self.writes.leaves_value(key) {
-            return self.writes.edit_collection(key, changes);
+            let is_done = self.writes.edit_collection(key, changes);
+            if is_done && self.writes.recorder.is_some() {
+                self.note_write(Space::Keys, key, &New::Parts, deadline_ms);
+            }
+            return is_done;
         }
         let is_done = self.keys.edit_head_at(key, changes);
         if is_done {
@@ -857,6 +882,9 @@ impl<'a> Db<'a> {
         let is_value = space == Space::Keys && matches!(new, New::String(_) | New::Collection(..));
         if self.writes.wants_new && is_value && self.exists(key) == Ok(false) {
             self.event(Class::New, "new", key);
+        }
+        if self.writes.recorder.is_some() {
+            self.note_write(space, key, &new, deadline_ms);
         }
         self.writes.put(Write { space, key: key.to_vec(), new, deadline_ms });
     }

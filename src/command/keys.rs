@@ -63,6 +63,7 @@ fn evict_keys(db: &mut Db<'_>, args: Args<'_>, needs_deadline: bool, out: &mut A
     let mut removed = 0;
     for key in args.from(1).iter() {
         if (!needs_deadline || db.deadline(key)? != Some(0)) && db.remove(key)? {
+            db.record_removal(key);
             db.event(Class::Evicted, "evicted", key);
             removed += 1;
         }
@@ -94,7 +95,8 @@ fn type_name(content: &Content<'_>) -> &'static str {
 
 pub fn type_of(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     db.set_silent(true);
-    out.status(db.without_bytes(|db| db.look(&args[1], |stored| stored.map_or("none", |stored| type_name(&stored.content))))?);
+    let missing = if db.is_feed(&args[1]) { "stream" } else { "none" };
+    out.status(db.without_bytes(|db| db.look(&args[1], |stored| stored.map_or(missing, |stored| type_name(&stored.content))))?);
     Ok(())
 }
 

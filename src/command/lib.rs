@@ -23,6 +23,7 @@
 pub mod blocking;
 mod bloom;
 pub mod db;
+pub mod effects;
 mod hashes;
 mod json;
 pub mod keys;

@@ -6,6 +6,7 @@ use super::db::{Class, CommandError, Db, Done, NO_SUCH_KEY, SYNTAX};
 use super::hashes::check_value;
 use super::sets::numkeys;
 use super::strings::{integer, part};
+use crate::effects::words_of;
 use crate::storage::collection::List;
 use crate::storage::tree::is_same;
 use ringkv_wire::resp::{Answer, Args};
@@ -334,11 +335,15 @@ fn move_one(db: &mut Db<'_>, from: (&[u8], bool), to: (&[u8], bool), out: &mut A
 
 pub(crate) fn lmove(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let (from, to) = (is_front(args, 3)?, is_front(args, 4)?);
-    move_one(db, (&args[1], from), (&args[2], to), out)
+    move_one(db, (&args[1], from), (&args[2], to), out)?;
+    db.record(b"LMOVE", words_of(args.first(5).from(1)));
+    Ok(())
 }
 
 pub(crate) fn rpoplpush(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    move_one(db, (&args[1], false), (&args[2], true), out)
+    move_one(db, (&args[1], false), (&args[2], true), out)?;
+    db.record(b"RPOPLPUSH", [&args[1], &args[2]]);
+    Ok(())
 }
 
 /// LMPOP, and BLMPOP from its second argument on.
@@ -352,6 +357,7 @@ pub(crate) fn lmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     let count = count_option(args, at + 1)?;
     for key in args.from(2).first(keys).iter() {
         if let Some(values) = take(db, key, is_front, count)? {
+            db.record_pop(if is_front { b"LPOP" } else { b"RPOP" }, key, values.len());
             out.array(2);
             out.bulk(key);
             put_all(out, &values);
@@ -388,6 +394,7 @@ pub(crate) fn brpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 fn pop_any(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_front: bool) -> Done {
     for key in args.from(1).first(args.len() - 2).iter() {
         if let Some(value) = take(db, key, is_front, 1)?.and_then(|mut taken| taken.pop()) {
+            db.record_pop(if is_front { b"LPOP" } else { b"RPOP" }, key, 1);
             out.array(2);
             out.bulk(key);
             out.bulk(&value);

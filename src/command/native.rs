@@ -86,6 +86,7 @@ pub(crate) fn put(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done
     }
     for at in (1..args.len()).step_by(4) {
         unsigned(&args[at + 2])?;
+        db.check_string_len(args[at + 1].len())?;
         if !is_met(db, &args[at], &args[at + 3], out)? {
             return Ok(());
         }

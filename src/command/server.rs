@@ -38,7 +38,7 @@ pub fn in_script(db: &mut Db<'_>, what: Server, args: Args<'_>, out: &mut Answer
         Server::Scan => return whole::scan(db, args, out),
         Server::Dbsize => return whole::dbsize(db, args, out),
         Server::Randomkey => return whole::randomkey(db, args, out),
-        Server::Flushdb => return whole::flushdb(db, args, out),
+        Server::Flushdb => return db.run(whole::flushdb, args, out),
         Server::Flushall => return Err("ERR FLUSHALL is not supported inside a script: databases lie on several cores".into()),
         _ => return db.ask(what, args, out),
     }

@@ -16,6 +16,7 @@ use crate::storage::collection::Members;
 use crate::storage::draw;
 use crate::storage::small;
 use ringkv_base::record::CollectionType;
+use ringkv_feed::change::Found;
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::HashSet;
 
@@ -144,6 +145,7 @@ pub(crate) fn spop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     }
     if !drawn.is_empty() {
         save_smaller(db, &set, &args[1], "spop")?;
+        db.record_at(b"SREM", (&args[1], Found::Present), drawn.iter().map(|(member, _)| &member[..]));
     }
     if count.is_some() {
         out.set(drawn.len());

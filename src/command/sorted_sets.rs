@@ -393,6 +393,7 @@ pub(crate) fn zmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     let count = count_option(args, at + 1)?;
     for key in args.from(2).first(keys).iter() {
         if let Some(taken) = take(db, key, is_back, count)? {
+            db.record_pop(if is_back { b"ZPOPMAX" } else { b"ZPOPMIN" }, key, taken.len());
             out.array(2);
             out.bulk(key);
             out.array(taken.len());
@@ -411,6 +412,7 @@ pub(crate) fn zmpop(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 fn pop_any(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) -> Done {
     for key in args.from(1).first(args.len() - 2).iter() {
         if let Some((member, score)) = take(db, key, is_back, 1)?.and_then(|mut taken| taken.pop()) {
+            db.record_pop(if is_back { b"ZPOPMAX" } else { b"ZPOPMIN" }, key, 1);
             out.array(3);
             out.bulk(key);
             out.bulk(&member);

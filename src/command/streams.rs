@@ -8,12 +8,17 @@ pub mod stream;
 use super::db::{Class, CommandError, Db, Done, SYNTAX};
 use super::strings::integer;
 use crate::db::quota::Quota;
+use crate::effects::words_of;
 use crate::streams::deletes::References;
 use crate::streams::idempotent::{Sender, record};
 use crate::streams::stream::{BAD_ID, Id, Stream, entry_of, fields_of};
 use ringkv_wire::resp::{Answer, Args};
+use std::iter::once;
 
-pub(crate) fn id(text: &[u8], seq: u64) -> Result<Id, CommandError> {
+pub const FEED_IS_READ_ONLY: &str = "ERR __feed__ is the change feed. It takes only XREAD, XRANGE and XINFO STREAM, outside transactions \
+                                     and scripts. For consumer groups, see `ringkv feed copy`";
+
+pub fn id(text: &[u8], seq: u64) -> Result<Id, CommandError> {
     Id::parse(text, seq).ok_or_else(|| BAD_ID.into())
 }
 
@@ -101,6 +106,16 @@ impl Trim {
         }
         Ok(gone)
     }
+
+    /// The options of an exact trim that removes the same entries. `len` is the number of those that are left.
+    fn exact<'w>(&self, len: &'w str) -> impl Iterator<Item = &'w [u8]> + Clone + use<'w> {
+        let references = match self.references {
+            Some(References::Delete) => Some("DELREF"),
+            Some(References::Acked) => Some("ACKED"),
+            Some(References::Keep) | None => None,
+        };
+        ["MAXLEN", "=", len].into_iter().chain(references).map(str::as_bytes)
+    }
 }
 
 const ZERO_ID: &str = "ERR The ID specified in XADD must be greater than 0-0";
@@ -172,7 +187,9 @@ pub(crate) fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
         if wanted == Wanted::Any && (known.is_some() || sender.is_replayed) {
             producers.about.duplicates = producers.about.duplicates.saturating_add(1);
             out.bulk_or_null(known.map(Id::text).as_ref().map(String::as_bytes));
-            return stream.save(db, &args[1], deadline_ms);
+            stream.save(db, &args[1], deadline_ms)?;
+            db.record(b"XADD", once(&args[1]).chain(sender.as_replayed()).chain(words_of(args.from(at))));
+            return Ok(());
         }
     }
     let new = wanted.behind(stream.last, db.now_ms)?;
@@ -190,7 +207,13 @@ pub(crate) fn xadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     if trimmed > 0 {
         db.event(Class::Stream, "xtrim", &args[1]);
     }
-    out.bulk(new.text().as_bytes());
+    let id = new.text();
+    if db.is_recording() {
+        let len = (trimmed > 0).then(|| stream.entries.len().to_string());
+        let options = sender.as_replayed().chain(len.iter().flat_map(|len| trim.exact(len)));
+        db.record(b"XADD", once(&args[1]).chain(options).chain([id.as_bytes()]).chain(words_of(fields)));
+    }
+    out.bulk(id.as_bytes());
     Ok(())
 }
 
@@ -215,7 +238,7 @@ pub(crate) fn put_entry_with(out: &mut Answer<'_>, quota: &mut Quota, id: Id, en
 }
 
 /// An end of a range: `-`, `+`, an id, or `(` before one that is left out.
-pub(crate) fn border(text: &[u8], is_low: bool) -> Result<Id, CommandError> {
+pub fn border(text: &[u8], is_low: bool) -> Result<Id, CommandError> {
     match text {
         b"-" => Ok(Id::default()),
         b"+" => Ok(Id::MAX),
@@ -297,6 +320,7 @@ pub(crate) fn xtrim(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
     let gone = trim.apply(db, &mut stream)?;
     if gone > 0 {
         stream.save(db, &args[1], deadline_ms)?;
+        db.record(b"XTRIM", once(&args[1]).chain(trim.exact(&stream.entries.len().to_string())));
         db.event(Class::Stream, "xtrim", &args[1]);
     }
     out.int(gone as i64);
@@ -352,6 +376,8 @@ pub struct Reading<'a> {
     pub(crate) keeps_none: bool,
     /// CLAIM: pending entries that are idle for so long come before new ones.
     pub claim_ms: Option<u64>,
+    /// The place of BLOCK.
+    pub(crate) block_at: Option<usize>,
     pub keys: Args<'a>,
     pub ids: Args<'a>,
 }
@@ -359,12 +385,13 @@ pub struct Reading<'a> {
 impl<'a> Reading<'a> {
     pub fn parse(args: Args<'a>) -> Result<Reading<'a>, CommandError> {
         let none = args.first(0);
-        let mut reading = Reading { count: u64::MAX, group: None, keeps_none: false, claim_ms: None, keys: none, ids: none };
+        let mut reading =
+            Reading { count: u64::MAX, group: None, keeps_none: false, claim_ms: None, block_at: None, keys: none, ids: none };
         let mut at = 1;
         while at < args.len() {
             let has_more = at + 1 < args.len();
             match () {
-                () if args.is(at, "block") && has_more => at += 1,
+                () if args.is(at, "block") && has_more => (reading.block_at, at) = (Some(at), at + 1),
                 () if args.is(at, "count") && has_more => {
                     let count = integer(&args[at + 1])?;
                     reading.count = u64::try_from(count).ok().filter(|count| *count > 0).unwrap_or(u64::MAX);
@@ -449,7 +476,7 @@ pub(crate) fn xread(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 }
 
 /// Puts a stream's key before what was written of it: as a pair in RESP2, as a key of a map in RESP3.
-pub(crate) fn name_stream(out: &mut Answer<'_>, at: usize, key: &[u8]) {
+pub fn name_stream(out: &mut Answer<'_>, at: usize, key: &[u8]) {
     let mut head = Vec::new();
     let mut before = Answer { out: &mut head, is_resp3: out.is_resp3 };
     if !before.is_resp3 {
@@ -459,7 +486,7 @@ pub(crate) fn name_stream(out: &mut Answer<'_>, at: usize, key: &[u8]) {
     out.out.splice(at..at, head);
 }
 
-pub(crate) fn finish(out: &mut Answer<'_>, at: usize, streams: usize) {
+pub fn finish(out: &mut Answer<'_>, at: usize, streams: usize) {
     match (streams, out.is_resp3) {
         (0, _) => out.null_array(),
         (_, true) => out.map_from(at, streams),

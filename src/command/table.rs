@@ -10,6 +10,7 @@ pub use facts::{Action, Flag};
 use super::db::{Db, Done};
 use super::migrate::dump_piece::dump_piece;
 use super::migrate::restore_piece::{restore_keys, restore_piece, restore_staged};
+use crate::effects::Form;
 use crate::hashes::{field_expiry, field_values};
 use crate::keys::audit::{mend_key, verify_key};
 use crate::keys::sort;
@@ -45,6 +46,7 @@ pub enum Server {
     Discard,
     Echo,
     Exec,
+    Feed,
     Flushall,
     Flushdb,
     Function,
@@ -124,6 +126,8 @@ pub struct CommandSpec {
     pub(crate) since: &'static str,
     pub how: How,
     pub action: Action,
+    /// How the change feed records it.
+    pub form: Form,
     pub is_write: bool,
     /// It may add data to a database.
     pub may_add: bool,
@@ -192,6 +196,10 @@ impl CommandSpec {
         CommandSpec { is_quick: true, ..self }
     }
 
+    const fn recorded_as(self, form: Form) -> CommandSpec {
+        CommandSpec { form, ..self }
+    }
+
     const fn element_at(self, element: u8) -> CommandSpec {
         CommandSpec { element, ..self }
     }
@@ -242,6 +250,7 @@ pub(super) const fn row(
         since,
         how,
         action: Action::Other,
+        form: if has_word(group, "string") || !flag_set.has(Flag::Write) && !keeps_count { Form::Values } else { Form::Words },
         is_write: flag_set.has(Flag::Write) || keeps_count,
         may_add: has_word(flags, "denyoom") || matches!(how, Eval),
         is_open: has_word(flags, "no_auth"),
@@ -286,7 +295,8 @@ const fn has_word(text: &str, word: &str) -> bool {
 pub static TABLE: &[CommandSpec] = &[
     row("acl", -2, "", (0, 0, 0), "", "", ("server", "6.0.0"), Own(Server::Acl))
         .with_words().with(Flag::AboutNode).with(Flag::OnClusterPort),
-    row("append", 3, "write denyoom fast", (1, 1, 1), "string", "RW insert 1 0 1", ("string", "2.0.0"), Run(strings::append)),
+    row("append", 3, "write denyoom fast", (1, 1, 1), "string", "RW insert 1 0 1", ("string", "2.0.0"), Run(strings::append))
+        .recorded_as(Form::Words),
     row("asking", 1, "fast", (0, 0, 0), "connection", "", ("cluster", "3.0.0"), Own(Server::Cluster)).does(Action::Asking),
     row("auth", -2, "noscript loading stale fast no_auth allow_busy", (0, 0, 0), "connection",
         "", ("connection", "1.0.0"), Own(Server::Auth)).with(Flag::Handshake),
@@ -312,20 +322,20 @@ pub static TABLE: &[CommandSpec] = &[
     row("blmove", 6, "write denyoom blocking", (1, 2, 1), "list", "RW access delete 1 0 1;RW insert 2 0 1", ("list", "6.2.0"),
         Wait(lists::lmove, 0)).does(Action::Blmove).with(Flag::MovesElement),
     row("blmpop", -5, "write blocking movablekeys", (0, 0, 0), "list", "RW access delete 2 n", ("list", "7.0.0"), Wait(lists::lmpop, 1))
-        .does(Action::Blmpop),
+        .does(Action::Blmpop).recorded_as(Form::Custom),
     row("blpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::blpop, 0))
-        .does(Action::Blpop),
+        .does(Action::Blpop).recorded_as(Form::Custom),
     row("brpop", -3, "write blocking", (1, -2, 1), "list", "RW access delete 1 -2 1", ("list", "2.0.0"), Wait(lists::brpop, 0))
-        .does(Action::Brpop),
+        .does(Action::Brpop).recorded_as(Form::Custom),
     row("brpoplpush", 4, "write denyoom blocking", (1, 2, 1), "list",
         "RW access delete 1 0 1;RW insert 2 0 1", ("list", "2.2.0"), Wait(lists::rpoplpush, 0)).does(Action::Blmove)
         .with(Flag::MovesElement),
     row("bzmpop", -5, "write blocking movablekeys", (0, 0, 0), "sortedset",
-        "RW access delete 2 n", ("sorted-set", "7.0.0"), Wait(sorted_sets::zmpop, 1)).does(Action::Bzpop),
+        "RW access delete 2 n", ("sorted-set", "7.0.0"), Wait(sorted_sets::zmpop, 1)).does(Action::Bzpop).recorded_as(Form::Custom),
     row("bzpopmax", -3, "write blocking fast", (1, -2, 1), "sortedset", "RW access delete 1 -2 1", ("sorted-set", "5.0.0"),
-        Wait(sorted_sets::bzpopmax, 0)).does(Action::Bzpop),
+        Wait(sorted_sets::bzpopmax, 0)).does(Action::Bzpop).recorded_as(Form::Custom),
     row("bzpopmin", -3, "write blocking fast", (1, -2, 1), "sortedset", "RW access delete 1 -2 1", ("sorted-set", "5.0.0"),
-        Wait(sorted_sets::bzpopmin, 0)).does(Action::Bzpop),
+        Wait(sorted_sets::bzpopmin, 0)).does(Action::Bzpop).recorded_as(Form::Custom),
     row("client", -2, "", (0, 0, 0), "", "", ("connection", "2.4.0"), Own(Server::Client)).with_words(),
     row("cluster", -2, "", (0, 0, 0), "", "", ("cluster", "3.0.0"), Own(Server::Cluster)).with_words(),
     row("command", -1, "loading stale", (0, 0, 0), "connection", "", ("server", "2.8.13"), Own(Server::Command))
@@ -339,7 +349,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("debug", -2, "admin noscript loading stale", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Debug)),
     row("decr", 2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::decr)),
     row("decrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::decrby)),
-    row("del", -2, "write", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "1.0.0"), Run(keys::del)).quick(),
+    row("del", -2, "write", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "1.0.0"), Run(keys::del)).quick()
+        .recorded_as(Form::Values),
     row("delex", -2, "write fast", (1, 1, 1), "string", "RW delete 1 0 1", ("string", "8.4.0"), Run(compare::delex)),
     row("delifeq", 3, "write fast", (1, 1, 1), "string", "RM delete 1 0 1", ("string", "9.0.0"), Run(compare::delifeq)),
     row("digest", 2, "readonly fast", (1, 1, 1), "string", "RO access 1 0 1", ("string", "8.4.0"), Run(compare::digest)),
@@ -358,33 +369,38 @@ pub static TABLE: &[CommandSpec] = &[
         "RO access 2 n", ("scripting", "7.0.0"), Eval).does(Action::Evalsha),
     row("exec", 1, "noscript loading stale skip_slowlog", (0, 0, 0), "transaction", "", ("transactions", "1.2.0"), Own(Server::Exec)),
     row("exists", -2, "readonly fast", (1, -1, 1), "keyspace", "RO 1 -1 1", ("generic", "1.0.0"), Run(keys::exists)),
-    row("expire", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "1.0.0"), Run(expiry::expire)),
-    row("expireat", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "1.2.0"), Run(expiry::expireat)),
+    row("expire", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "1.0.0"), Run(expiry::expire))
+        .recorded_as(Form::Values),
+    row("expireat", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "1.2.0"), Run(expiry::expireat))
+        .recorded_as(Form::Values),
     row("expiretime", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.0.0"), Run(expiry::expiretime)),
     row("failover", -1, "admin noscript stale", (0, 0, 0), "", "", ("server", "6.2.0"), Own(Server::Replication)).does(Action::Failover),
     row("fcall", -3, "noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
         "RW access update 2 n", ("scripting", "7.0.0"), Eval).with(Flag::MayWrite).does(Action::Fcall),
     row("fcall_ro", -3, "readonly noscript stale skip_monitor no_mandatory_keys movablekeys", (0, 0, 0), "scripting",
         "RO access 2 n", ("scripting", "7.0.0"), Eval).does(Action::Fcall),
+    row("feed", -2, "readonly admin noscript no_multi", (0, 0, 0), "", "", ("server", "7.4.0"), Own(Server::Feed))
+        .with(Flag::AboutNode).with(Flag::OnClusterPort),
     row("flushall", -1, "write", (0, 0, 0), "keyspace dangerous", "", ("server", "1.0.0"), Own(Server::Flushall)),
-    row("flushdb", -1, "write", (0, 0, 0), "keyspace dangerous", "", ("server", "1.0.0"), Own(Server::Flushdb)),
+    row("flushdb", -1, "write", (0, 0, 0), "keyspace dangerous", "", ("server", "1.0.0"), Own(Server::Flushdb)).recorded_as(Form::Values),
     row("function", -2, "", (0, 0, 0), "", "", ("scripting", "7.0.0"), Own(Server::Function)).with_words(),
     row("geoadd", -5, "write denyoom", (1, 1, 1), "geo", "RW update 1 0 1", ("geo", "3.2.0"), Run(geo::geoadd)),
     row("geodist", -4, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.0"), Run(geo::geodist)),
     row("geohash", -2, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.0"), Run(geo::geohash)),
     row("geopos", -2, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.0"), Run(geo::geopos)),
     row("georadius", -6, "write denyoom movablekeys", (1, 1, 1), "geo",
-        "RO access 1 0 1;OW update STORE@6 0 1;OW update STOREDIST@6 0 1", ("geo", "3.2.0"), Run(geo::georadius)).with(Flag::StoreOption),
+        "RO access 1 0 1;OW update STORE@6 0 1;OW update STOREDIST@6 0 1", ("geo", "3.2.0"), Run(geo::georadius)).with(Flag::StoreOption)
+        .recorded_as(Form::Custom),
     row("georadius_ro", -6, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "3.2.10"), Run(geo::georadius_ro))
         .with(Flag::StoreOption),
     row("georadiusbymember", -5, "write denyoom movablekeys", (1, 1, 1), "geo",
         "RO access 1 0 1;OW update STORE@5 0 1;OW update STOREDIST@5 0 1", ("geo", "3.2.0"), Run(geo::georadiusbymember))
-        .with(Flag::StoreOption),
+        .with(Flag::StoreOption).recorded_as(Form::Custom),
     row("georadiusbymember_ro", -5, "readonly", (1, 1, 1), "geo",
         "RO access 1 0 1", ("geo", "3.2.10"), Run(geo::georadiusbymember_ro)).with(Flag::StoreOption),
     row("geosearch", -7, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "6.2.0"), Run(geo::geosearch)),
     row("geosearchstore", -8, "write denyoom", (1, 2, 1), "geo",
-        "OW update 1 0 1;RO access 2 0 1", ("geo", "6.2.0"), Run(geo::geosearchstore)),
+        "OW update 1 0 1;RO access 2 0 1", ("geo", "6.2.0"), Run(geo::geosearchstore)).recorded_as(Form::Custom),
     row("get", 2, "readonly fast", (1, 1, 1), "string", "RO access 1 0 1", ("string", "1.0.0"), Run(strings::get)).with(Flag::SmallRead),
     row("getbit", 3, "readonly fast", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "2.2.0"), Run(bits::getbit)),
     row("getdel", 2, "write fast", (1, 1, 1), "string", "RW access delete 1 0 1", ("string", "6.2.0"), Run(strings::getdel))
@@ -473,7 +489,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("llen", 2, "readonly fast", (1, 1, 1), "list", "RO 1 0 1", ("list", "1.0.0"), Run(lists::llen)),
     row("lmove", 5, "write denyoom", (1, 2, 1), "list", "RW access delete 1 0 1;RW insert 2 0 1", ("list", "6.2.0"), Run(lists::lmove))
         .with(Flag::MovesElement),
-    row("lmpop", -4, "write movablekeys", (0, 0, 0), "list", "RW access delete 1 n", ("list", "7.0.0"), Run(lists::lmpop)),
+    row("lmpop", -4, "write movablekeys", (0, 0, 0), "list", "RW access delete 1 n", ("list", "7.0.0"), Run(lists::lmpop))
+        .recorded_as(Form::Custom),
     row("lolwut", -1, "readonly fast", (0, 0, 0), "", "", ("server", "5.0.0"), Own(Server::Lolwut)).with(Flag::OnClusterPort),
     row("lpop", -2, "write fast", (1, 1, 1), "list", "RW access delete 1 0 1", ("list", "1.0.0"), Run(lists::lpop)),
     row("lpos", -3, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "6.0.6"), Run(lists::lpos)),
@@ -490,7 +507,7 @@ pub static TABLE: &[CommandSpec] = &[
         "RW access update 1 -2 1", ("string", "7.4.0"), Run(memcached::update)),
     row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),
     row("mend-key", 2, "write", (1, 1, 1), "keyspace dangerous", "RW update 1 0 1", ("generic", "7.4.0"), Run(mend_key))
-        .with(Flag::NeedsVersion3),
+        .with(Flag::NeedsVersion3).recorded_as(Form::Custom),
     row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)),
     row("migrate", -6, "write movablekeys", (3, 3, 1), "keyspace dangerous",
         "RW access delete 3 0 1;RW access delete incomplete KEYS@-2 -1 1", ("generic", "2.6.0"), Own(Server::Migrate)),
@@ -503,15 +520,19 @@ pub static TABLE: &[CommandSpec] = &[
     row("msetnx", -3, "write denyoom", (1, -1, 2), "string", "OW insert 1 -1 2", ("string", "1.0.1"), Run(strings::msetnx)),
     row("multi", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction", "", ("transactions", "1.2.0"), Own(Server::Multi)),
     row("native-adopt", -3, "write admin noscript fast", (1, 1, 1), "keyspace",
-        "OW update 1 0 1", ("generic", "7.4.0"), Run(native::adopt)),
+        "OW update 1 0 1", ("generic", "7.4.0"), Run(native::adopt)).recorded_as(Form::Values),
     row("native-get", -2, "readonly noscript fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "7.4.0"), Run(native::get)),
     row("native-put", -5, "write denyoom noscript fast", (1, -1, 4), "string", "OW update 1 -1 4", ("string", "7.4.0"), Run(native::put)),
     row("native-scan", 4, "readonly admin noscript no_multi", (0, 0, 0), "keyspace", "", ("generic", "7.4.0"), Own(Server::NativeScan)),
-    row("native-update", 4, "write noscript fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "7.4.0"), Run(native::update)),
+    row("native-update", 4, "write noscript fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "7.4.0"), Run(native::update))
+        .recorded_as(Form::Values),
     row("object", -2, "", (0, 0, 0), "", "", ("generic", "2.2.3"), Run(keys::object)).with_words(),
-    row("persist", 2, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.2.0"), Run(expiry::persist)),
-    row("pexpire", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.6.0"), Run(expiry::pexpire)),
-    row("pexpireat", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.6.0"), Run(expiry::pexpireat)),
+    row("persist", 2, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.2.0"), Run(expiry::persist))
+        .recorded_as(Form::Values),
+    row("pexpire", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.6.0"), Run(expiry::pexpire))
+        .recorded_as(Form::Values),
+    row("pexpireat", -3, "write fast", (1, 1, 1), "keyspace", "RW update 1 0 1", ("generic", "2.6.0"), Run(expiry::pexpireat))
+        .recorded_as(Form::Values),
     row("pexpiretime", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "7.0.0"), Run(expiry::pexpiretime)),
     row("pfadd", -2, "write denyoom fast", (1, 1, 1), "hyperloglog", "RW insert 1 0 1", ("hyperloglog", "2.8.9"), Run(pf::pfadd)),
     row("pfcount", -2, "readonly may_replicate", (1, -1, 1), "hyperloglog",
@@ -572,7 +593,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("setbit", 4, "write denyoom", (1, 1, 1), "bitmap", "RW access update 1 0 1", ("bitmap", "2.2.0"), Run(bits::setbit)).quick(),
     row("setex", 4, "write denyoom", (1, 1, 1), "string", "OW update 1 0 1", ("string", "2.0.0"), Run(strings::setex)).quick(),
     row("setnx", 3, "write denyoom fast", (1, 1, 1), "string", "OW insert 1 0 1", ("string", "1.0.0"), Run(strings::setnx)),
-    row("setrange", 4, "write denyoom", (1, 1, 1), "string", "RW update 1 0 1", ("string", "2.2.0"), Run(strings::setrange)),
+    row("setrange", 4, "write denyoom", (1, 1, 1), "string", "RW update 1 0 1", ("string", "2.2.0"), Run(strings::setrange))
+        .recorded_as(Form::Words),
     row("shutdown", -1, "admin noscript loading stale no_multi allow_busy", (0, 0, 0), "", "", ("server", "1.0.0"),
         Own(Server::Shutdown)),
     row("sinter", -2, "readonly", (1, -1, 1), "set", "RO access 1 -1 1", ("set", "1.0.0"), Run(sets::sinter)),
@@ -589,10 +611,10 @@ pub static TABLE: &[CommandSpec] = &[
     row("smove", 4, "write fast", (1, 2, 1), "set", "RW access delete 1 0 1;RW insert 2 0 1", ("set", "1.0.0"), Run(sets::smove)),
     row("sort", -2, "write denyoom movablekeys", (1, 1, 1), "set sortedset list dangerous",
         "RO access 1 0 1;RO access ?;OW update STORE?", ("generic", "1.0.0"), Run(sort::sort))
-        .with(Flag::ReadsByPattern).with(Flag::StoreOption),
+        .with(Flag::ReadsByPattern).with(Flag::StoreOption).recorded_as(Form::Custom),
     row("sort_ro", -2, "readonly movablekeys", (1, 1, 1), "set sortedset list dangerous", "RO access 1 0 1;RO access ?",
         ("generic", "7.0.0"), Run(sort::sort_ro)).with(Flag::ReadsByPattern),
-    row("spop", -2, "write fast", (1, 1, 1), "set", "RW access delete 1 0 1", ("set", "1.0.0"), Run(sets::spop)),
+    row("spop", -2, "write fast", (1, 1, 1), "set", "RW access delete 1 0 1", ("set", "1.0.0"), Run(sets::spop)).recorded_as(Form::Custom),
     row("spublish", 3, "pubsub loading stale fast", (1, 1, 1), "", "not_key 1 0 1", ("pubsub", "7.0.0"), Own(Server::Spublish))
         .with(Flag::MayWrite),
     row("srandmember", -2, "readonly", (1, 1, 1), "set", "RO access 1 0 1", ("set", "1.0.0"), Run(sets::srandmember)),
@@ -616,7 +638,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("touch", -2, "readonly fast", (1, -1, 1), "keyspace", "RO 1 -1 1", ("generic", "3.2.1"), Run(keys::touch)),
     row("ttl", 2, "readonly fast", (1, 1, 1), "keyspace", "RO access 1 0 1", ("generic", "1.0.0"), Run(expiry::ttl)).with(Flag::SmallRead),
     row("type", 2, "readonly fast", (1, 1, 1), "keyspace", "RO 1 0 1", ("generic", "1.0.0"), Run(keys::type_of)).with(Flag::SmallRead),
-    row("unlink", -2, "write fast", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "4.0.0"), Run(keys::del)),
+    row("unlink", -2, "write fast", (1, -1, 1), "keyspace", "RM delete 1 -1 1", ("generic", "4.0.0"), Run(keys::del))
+        .recorded_as(Form::Values),
     row("unsubscribe", -1, "pubsub noscript loading stale", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Unsubscribe)),
     row("unwatch", 1, "noscript loading stale fast allow_busy", (0, 0, 0), "transaction",
         "", ("transactions", "2.2.0"), Own(Server::Unwatch)),
@@ -638,13 +661,13 @@ pub static TABLE: &[CommandSpec] = &[
     row("xgroup", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xgroup)).with_words(),
     row("xidmprecord", 5, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.6.2"), Run(idempotent::xidmprecord))
         .with(Flag::NeedsVersion3),
-    row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words(),
+    row("xinfo", -2, "", (0, 0, 0), "", "", ("stream", "5.0.0"), Run(groups::xinfo)).with_words().with(Flag::ReadsFeed),
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),
     row("xnack", -7, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.8.0"), Run(groups::xnack)),
     row("xpending", -3, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(groups::xpending)),
-    row("xrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrange)),
+    row("xrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrange)).with(Flag::ReadsFeed),
     row("xread", -4, "readonly blocking movablekeys", (0, 0, 0), "stream",
-        "RO access STREAMS@1 -1 1 2", ("stream", "5.0.0"), WaitIf(streams::xread)),
+        "RO access STREAMS@1 -1 1 2", ("stream", "5.0.0"), WaitIf(streams::xread)).with(Flag::ReadsFeed),
     row("xreadgroup", -7, "write blocking movablekeys", (0, 0, 0), "stream",
         "RO access STREAMS@4 -1 1 2", ("stream", "5.0.0"), WaitIf(groups::xreadgroup)),
     row("xrevrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrevrange)),
@@ -665,7 +688,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("zinterstore", -4, "write denyoom movablekeys", (1, 1, 1), "sortedset",
         "OW update 1 0 1;RO access 2 n", ("sorted-set", "2.0.0"), Run(set_algebra::zinterstore)),
     row("zlexcount", 4, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zlexcount)),
-    row("zmpop", -4, "write movablekeys", (0, 0, 0), "sortedset", "RW access delete 1 n", ("sorted-set", "7.0.0"), Run(sorted_sets::zmpop)),
+    row("zmpop", -4, "write movablekeys", (0, 0, 0), "sortedset", "RW access delete 1 n", ("sorted-set", "7.0.0"), Run(sorted_sets::zmpop))
+        .recorded_as(Form::Custom),
     row("zmscore", -3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "6.2.0"), Run(sorted_sets::zmscore)),
     row("zpopmax", -2, "write fast", (1, 1, 1), "sortedset", "RW access delete 1 0 1", ("sorted-set", "5.0.0"), Run(sorted_sets::zpopmax)),
     row("zpopmin", -2, "write fast", (1, 1, 1), "sortedset", "RW access delete 1 0 1", ("sorted-set", "5.0.0"), Run(sorted_sets::zpopmin)),
@@ -737,7 +761,7 @@ const fn slot_of(name: &[u8]) -> usize {
 }
 
 /// No command has a longer name.
-const NAME_BYTES_MAX: usize = 24;
+pub(crate) const NAME_BYTES_MAX: usize = 24;
 
 const fn index() -> [u16; SLOTS] {
     let (mut index, mut at) = ([NO_ROW; SLOTS], 0);
@@ -797,7 +821,7 @@ mod tests {
     fn subcommands_inherit_the_flags_that_their_command_adds() {
         for row in all() {
             let command = row.name.split('|').next().expect("a name");
-            assert_eq!(row.has_flag(Flag::AboutNode), ["acl", "command", "info", "time"].contains(&command), "{}", row.name);
+            assert_eq!(row.has_flag(Flag::AboutNode), ["acl", "command", "feed", "info", "time"].contains(&command), "{}", row.name);
         }
     }
 

@@ -2,12 +2,13 @@
 
 use super::db::{CommandError, Content, Db, Done, Keyspace, New, Space, Stored, Writes};
 use super::table::{How, find};
+use crate::effects::Mode;
 use crate::sorted_sets::rank_indexes::RankIndexes;
 use crate::storage::collection::{List, Members, SortedSet, roots_of};
 use crate::storage::nodes::{Subtrees, remains_key};
 use crate::storage::tree::child_ids;
 use ringkv_base::prng::Prng;
-use ringkv_base::record::CollectionType;
+use ringkv_base::record::{CollectionType, Version};
 use ringkv_wire::resp::{Answer, OwnedArgs};
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -19,11 +20,13 @@ mod bounds;
 mod carried;
 mod claims;
 mod coverage;
+mod effects;
 mod ends;
 mod extremes;
 mod fields;
 mod json;
 mod long_strings;
+mod mirror;
 mod newer;
 mod pending;
 mod producers;
@@ -66,6 +69,7 @@ struct Memory {
     stores_left: Option<usize>,
     /// Orders of sorted sets in memory, where there are some.
     rank_indexes: Option<RefCell<RankIndexes>>,
+    mirror: mirror::Mirror,
 }
 
 impl Keyspace for Memory {
@@ -76,17 +80,21 @@ impl Keyspace for Memory {
             self.wanted.push(place);
             return Err(CommandError::Retry);
         }
-        show(self.rows.get(&place).map(|(new, deadline_ms)| match new {
-            New::String(bytes) => Stored { content: Content::String(bytes), deadline_ms: *deadline_ms },
-            New::Collection(of, bytes) => Stored { content: Content::Collection { of: *of, bytes }, deadline_ms: *deadline_ms },
-            New::Absent | New::Deadline | New::Parts => unreachable!("never stored"),
-        }));
+        show(self.rows.get(&place).map(mirror::stored));
         Ok(())
     }
 
     fn new_id(&mut self) -> u64 {
         self.ids += 1;
         self.ids
+    }
+
+    fn version_of(&mut self, _key: &[u8]) -> Result<Version, CommandError> {
+        Ok(Version::put(1, 0))
+    }
+
+    fn stamp(&mut self) -> Result<Version, CommandError> {
+        Ok(Version::put(2, 0))
     }
 
     /// Every other node can be changed in place.
@@ -189,10 +197,23 @@ impl Memory {
     }
 
     /// Runs something to its end, loading what it misses.
-    fn run<T>(&mut self, seed: u64, mut what: impl FnMut(&mut Db<'_>) -> Result<T, CommandError>) -> Result<T, CommandError> {
+    fn run<T>(&mut self, seed: u64, what: impl FnMut(&mut Db<'_>) -> Result<T, CommandError>) -> Result<T, CommandError> {
+        self.run_as(None, seed, what)
+    }
+
+    /// The same with the change feed on, if there is a mode.
+    fn run_as<T>(
+        &mut self,
+        mode: Option<Mode>,
+        seed: u64,
+        mut what: impl FnMut(&mut Db<'_>) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
         self.loaded.clear();
         loop {
             let (mut writes, mut random, now_ms) = (Writes::new(false, seed), Prng::new(seed), 1_000 + self.passed_ms);
+            if let Some(mode) = mode {
+                writes.recorder.get_or_insert_default().mode = mode;
+            }
             let done = what(&mut Db::new(self, &mut writes, &mut random, now_ms));
             if done.is_err() {
                 self.undo();
@@ -212,6 +233,7 @@ impl Memory {
                 }
                 Ok(given) => {
                     self.store(&writes);
+                    self.replay(&writes);
                     self.rank_indexes.iter().for_each(|rank_indexes| _ = rank_indexes.borrow_mut().store(1));
                     return Ok(given);
                 }
@@ -226,14 +248,14 @@ impl Memory {
     /// Runs commands as one: all of their answers, or the first error.
     fn ask_together(&mut self, lines: &[String]) -> String {
         let mut out = Vec::new();
-        let done = self.run(1, |db| {
+        let done = self.run_as(Some(Mode::Source), 1, |db| {
             out.clear();
             lines.iter().try_for_each(|line| {
                 let mut args = OwnedArgs::default();
                 line.split(' ').for_each(|word| args.push(word.as_bytes()));
                 let how = find(&args.args()[0]).expect("a command").how;
                 let (How::Run(run) | How::Between(run) | How::Wait(run, _) | How::WaitIf(run)) = how else { panic!("{line} is not pure") };
-                run(db, args.args(), &mut Answer { out: &mut out, is_resp3: false })
+                db.run(run, args.args(), &mut Answer { out: &mut out, is_resp3: false })
             })
         });
         match done {
@@ -251,6 +273,7 @@ impl Memory {
     /// Every node is reached from a key, from one that has expired, or from what is to be removed, and from one place only.
     fn check_nodes(&mut self) {
         self.check_nodes_with(Vec::new());
+        self.check_mirror();
     }
 
     /// The same with trees that belong to no key.

@@ -3,6 +3,7 @@
 use super::namespaces::NamespaceTable;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::record::NamespaceId;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
@@ -10,6 +11,8 @@ use std::sync::{Arc, RwLock};
 #[derive(Debug, Default)]
 pub struct StrictNamespaces {
     table: RwLock<Option<Arc<NamespaceTable>>>,
+    /// The names that volumes have had since the start. The table keeps none for a removed namespace.
+    names: RwLock<BTreeMap<u8, String>>,
     /// While they pause: all nodes run a program that has them as databases.
     pub are_nodes_upgraded: AtomicBool,
     /// While they pause: the cores whose vnodes are all converted.
@@ -18,6 +21,7 @@ pub struct StrictNamespaces {
 
 impl StrictNamespaces {
     pub(super) fn set_table(&self, table: &Arc<NamespaceTable>) {
+        self.names.write().expect("nobody panics with it").extend(table.volumes().map(|(volume, row)| (volume, row.name.clone())));
         *self.table.write().expect("nobody panics with it") = Some(table.clone());
     }
 
@@ -30,6 +34,12 @@ impl StrictNamespaces {
     pub fn name_of(&self, volume: u8) -> Option<String> {
         let named = || self.table()?.volumes().find(|(known, _)| *known == volume).map(|(_, row)| row.name.clone());
         (volume >= DATABASES).then(|| named().unwrap_or_default())
+    }
+
+    /// The name of a removed namespace, if this node still knows it and no later one has taken it.
+    pub fn former_name_of(&self, volume: u8) -> Option<String> {
+        let names = self.names.read().expect("nobody panics with it");
+        names.get(&volume).filter(|name| !names.range(volume..).skip(1).any(|(_, later)| later == *name)).cloned()
     }
 
     /// The volumes that may get a map now. That makes older programs refuse the folder.

@@ -6,7 +6,8 @@
 //! 2. the kept head, which the transaction and earlier ones may have edited in place;
 //! 3. the stored cell, from the engine's memory or from a pin. Those two are equal.
 
-use crate::db::{Db, Done, Keyspace, New, Space, Stored, Write, live};
+use crate::db::{Db, Done, Keyspace, New, Space, Stored, Write, has_gone, live};
+use ringkv_feed::change::Found;
 
 /// How far a read searches.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,7 +38,29 @@ impl Db<'_> {
     /// # Errors
     /// `Retry`.
     #[inline]
-    pub(crate) fn current(&mut self, (space, key): (Space, &[u8]), search: Search, mut show: impl FnMut(Option<Stored<'_>>)) -> Done {
+    pub(crate) fn current(&mut self, place: (Space, &[u8]), search: Search, mut show: impl FnMut(Option<Stored<'_>>)) -> Done {
+        if self.writes.recorder.as_ref().is_some_and(|recorder| recorder.tracks_keys()) {
+            return self.show_and_note(place, search, &mut show);
+        }
+        self.show_current(place, search, show)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn show_and_note(&mut self, (space, key): (Space, &[u8]), search: Search, show: &mut dyn FnMut(Option<Stored<'_>>)) -> Done {
+        let (now_ms, mut found) = (self.now_ms, None);
+        self.show_current((space, key), search, |stored| {
+            found = Some(if stored.is_some_and(|stored| !has_gone(&stored, now_ms)) { Found::Present } else { Found::Missing });
+            show(stored);
+        })?;
+        if let (Space::Keys, Some(found)) = (space, found) {
+            self.note_read(key, found);
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn show_current(&mut self, (space, key): (Space, &[u8]), search: Search, mut show: impl FnMut(Option<Stored<'_>>)) -> Done {
         let now_ms = self.now_ms;
         let deadline_ms = match self.writes.find(space, key) {
             None | Some(Write { new: New::Parts, .. }) => None,

@@ -74,11 +74,15 @@ impl Db<'_> {
 
     /// Writes a key with the value and the deadline that it has.
     pub(crate) fn write_again(&mut self, key: &[u8]) -> Done {
-        let (new, deadline_ms) = self.look_in(Space::Keys, key, |stored| match stored {
+        // The command has seen the key, but a replayed one ran at an earlier time.
+        let now_ms = std::mem::take(&mut self.now_ms);
+        let found = self.look_in(Space::Keys, key, |stored| match stored {
             Some(Stored { content: Content::String(bytes), deadline_ms }) => (New::String(bytes.to_vec()), deadline_ms),
             Some(Stored { content: Content::Collection { of, bytes }, deadline_ms }) => (New::Collection(of, bytes.to_vec()), deadline_ms),
             None => (New::Absent, 0),
-        })?;
+        });
+        self.now_ms = now_ms;
+        let (new, deadline_ms) = found?;
         self.writes.put(Write { space: Space::Keys, key: key.to_vec(), new, deadline_ms });
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use crate::db::stress::{self, Path};
 use crate::db::{Content, Event, FIRST_SLICE, Space, Stored};
+use crate::effects::Recorder;
 use crate::storage::nodes::{NodeWrite, NodeWrites};
 use crate::storage::tree::is_same;
 use hashbrown::HashTable;
@@ -113,6 +114,8 @@ pub struct Writes {
     pub only_removes: bool,
     /// The commands that scripts ran, for MONITOR. It is `None` if no client monitors.
     pub shown: Option<Vec<OwnedArgs>>,
+    /// It is `None` while the change feed is off.
+    pub recorder: Option<Box<Recorder>>,
 }
 
 /// One of 64 bits, chosen by the end of a key, where most keys differ.
@@ -153,6 +156,7 @@ impl Writes {
             wants_new: false,
             only_removes: false,
             shown: None,
+            recorder: None,
         }
     }
 
@@ -254,6 +258,9 @@ impl Writes {
         self.clocks.clear();
         self.events.clear();
         self.messages.clear();
+        if let Some(recorder) = &mut self.recorder {
+            recorder.clear();
+        }
     }
 
     #[inline]
@@ -277,9 +284,15 @@ impl Writes {
         if self.rows.is_empty() { None } else { self.place(space, key).map(|at| &self.rows[at]) }
     }
 
-    /// The approximate memory of the writes, in bytes.
+    /// The approximate memory of the writes and of their row for the feed, in bytes.
     pub fn memory(&self) -> usize {
-        self.memory
+        self.memory + self.recorded().map_or(0, |recorded| recorded.row.len())
+    }
+
+    /// Whether the writes or their row have passed a bound. They must not be committed then.
+    #[inline]
+    pub fn is_too_large(&self) -> bool {
+        self.memory > self.memory_max
     }
 
     /// Gives the next command a first slice of its own. Returns how much of the last one was used.

@@ -1,11 +1,13 @@
 //! When fields of a hash expire, as commands say it: HEXPIRE, HTTL, HPERSIST and their kin.
 
 use crate::db::{Class, CommandError, Db, Done, NOT_INTEGER};
+use crate::effects::{time_word, words_of};
 use crate::keys::expiry::{Unit, invalid};
 use crate::storage::members::Members;
 use crate::strings::integer;
 use ringkv_base::limits::FIELD_DEADLINE_MS_MAX;
 use ringkv_base::time::WallMs;
+use ringkv_feed::change::Found;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args};
 
@@ -77,6 +79,9 @@ fn expire_by(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, unit: Unit, 
     }
     if set + deleted > 0 {
         let is_gone = hash.save(db, &args[1])?;
+        if db.is_recording() {
+            db.record(b"HPEXPIREAT", [&args[1], &time_word(at_ms)].into_iter().chain(words_of(args.from(3))));
+        }
         db.event(Class::Hash, if deleted > 0 { "hdel" } else { "hexpire" }, &args[1]);
         if is_gone {
             db.event(Class::Generic, "del", &args[1]);
@@ -160,22 +165,25 @@ pub fn remove_expired(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
     let (key, listed_ms) = (&args[1], integer(&args[2])? as WallMs);
     let found = match Members::hash(db, key) {
         Ok(mut hash) if hash.is_listed(listed_ms) => {
-            Some(hash.remove_expired(db, REMOVED_AT_ONCE)?).filter(|count| *count > 0).map(|count| (hash, count))
+            Some(hash.remove_expired(db, REMOVED_AT_ONCE)?).filter(|fields| !fields.is_empty()).map(|fields| (hash, fields))
         }
         Ok(_) | Err(CommandError::Reply(_)) => None,
         Err(CommandError::Retry) => return Err(CommandError::Retry),
     };
-    let Some((hash, count)) = found else {
+    let Some((hash, fields)) = found else {
         // The key has something else since.
         db.list_times(key, listed_ms, 0);
         out.int(0);
         return Ok(());
     };
     let is_gone = hash.save(db, key)?;
+    // HDEL sees these fields only before the first one expires.
+    db.record_timed(listed_ms - 1, (key, Found::Unread), [&b"HDEL"[..], key].into_iter().chain(fields.iter().map(Vec::as_slice)));
     db.event(Class::Hash, "hexpired", key);
     if is_gone {
+        db.record_removal(key);
         db.event(Class::Generic, "del", key);
     }
-    out.count(count);
+    out.count(fields.len());
     Ok(())
 }

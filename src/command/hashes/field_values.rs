@@ -1,6 +1,7 @@
 //! Fields of a hash together with their deadlines, as Redis 8 has them: HGETEX, HSETEX and HGETDEL.
 
 use crate::db::{Class, CommandError, Db, Done, SYNTAX};
+use crate::effects::{time_word, words_of};
 use crate::hashes::check_pairs;
 use crate::hashes::field_expiry::{TOO_FEW, deadline_of, fields};
 use crate::keys::expiry::Unit;
@@ -67,6 +68,14 @@ impl<'a> Asked<'a> {
         }
         Ok(Asked { time, are_there, has_key, fields: found.ok_or("ERR missing FIELDS argument")? })
     }
+
+    /// Records the command with an absolute time and without its conditions, which were met. `step` is as in `parse`.
+    fn record(&self, db: &mut Db<'_>, name: &[u8], key: &[u8], step: usize) {
+        if let (Time::At(at_ms), true) = (self.time, db.is_recording()) {
+            let (time, count) = (time_word(at_ms), (self.fields.len() / step).to_string());
+            db.record(name, [key, b"PXAT", &time, b"FIELDS", count.as_bytes()].into_iter().chain(words_of(self.fields)));
+        }
+    }
 }
 
 /// Stores a hash of which fields got this deadline, or went with it, and tells of that.
@@ -105,7 +114,9 @@ pub(crate) fn hgetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
             Time::Word | Time::Usual => {}
         }
     }
-    event.map_or(Ok(()), |event| save(db, &args[1], &hash, event))
+    event.map_or(Ok(()), |event| save(db, &args[1], &hash, event))?;
+    asked.record(db, b"HGETEX", &args[1], 1);
+    Ok(())
 }
 
 pub(crate) fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
@@ -142,6 +153,7 @@ pub(crate) fn hsetex(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         }
     }
     let is_gone = hash.save(db, &args[1])?;
+    asked.record(db, b"HSETEX", &args[1], 2);
     db.event(Class::Hash, "hset", &args[1]);
     event.inspect(|event| db.event(Class::Hash, event, &args[1]));
     if is_gone {

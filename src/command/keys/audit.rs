@@ -8,6 +8,7 @@ use crate::streams::stream::Stream;
 use crate::strings::long_strings::{head_of, pieces_of};
 use crate::{bloom, json};
 use ringkv_base::record::CollectionType;
+use ringkv_feed::change::Found;
 use ringkv_wire::resp::{Answer, Args};
 
 /// One pass over a collection. Each type's `audit` corrects its open value. It writes nodes only if `mends` is set.
@@ -95,6 +96,8 @@ pub(crate) fn mend_key(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) ->
     let fault = pass(db, &args[1], false)?;
     if fault.is_some() {
         pass(db, &args[1], true)?;
+        let name: &[u8] = if db.exists(&args[1])? { b"MEND-KEY" } else { b"DEL" };
+        db.record_at(name, (&args[1], Found::Unread), []);
     }
     out.bulk_or_null(fault.as_ref().map(String::as_bytes));
     Ok(())

@@ -3,6 +3,7 @@
 use crate::db::quota::{Quota, needs_too_much};
 use crate::db::slices::{each, in_slices, mapped, sorted};
 use crate::db::{Class, CommandError, Db, Done, NOT_INTEGER, SYNTAX};
+use crate::effects::time_word;
 use crate::hashes::{check_element, check_value};
 use crate::migrate::restore_piece;
 use crate::rdb::write::{Sink, payload};
@@ -222,13 +223,15 @@ pub(crate) fn restore(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
     db.work((args[3].len() / BYTES_OF_LOOKUP) as u32)?;
     let value = decoded(db, &args[3])?;
     check(db, &value)?;
-    let deadline_ms = if is_absolute || ttl == 0 { ttl } else { db.now_ms.saturating_add(ttl) };
+    let deadline_ms = if is_absolute || ttl == 0 { ttl } else { db.now_ms.saturating_add(ttl).min(i64::MAX as u64) };
     if deadline_ms != 0 && deadline_ms <= db.now_ms {
         if db.remove(&args[1])? {
+            db.record_removal(&args[1]);
             db.event(Class::Generic, "del", &args[1]);
         }
     } else {
         db.building(&args[1], |db| spread(db, &args[1], value, deadline_ms))?;
+        db.record(b"RESTORE", [&args[1], &time_word(deadline_ms), &args[3], b"REPLACE", b"ABSTTL"]);
         db.event(Class::Generic, "restore", &args[1]);
     }
     out.ok();

@@ -2,11 +2,13 @@
 
 use crate::db::slices::{each, mapped, sorted};
 use crate::db::{Class, CommandError, Content, Db, Done, SYNTAX, Stored, WRONG_TYPE};
+use crate::effects::ELEMENTS_OF_EFFECT;
 use crate::hashes::check_value;
 use crate::storage::collection::{List, Members, SortedSet, score_bytes};
 use crate::strings::integer;
 use ringkv_base::limits::KEY_BYTES_MAX;
 use ringkv_base::record::CollectionType;
+use ringkv_feed::change::Found;
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::resp::{Answer, Args};
 use std::borrow::Cow;
@@ -214,6 +216,13 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, only_reads: bool) 
     };
     found.iter().flatten().try_for_each(|value| check_value(value))?;
     let (had, len) = (db.exists(target)?, found.len());
+    if db.is_recording() && (had || len > 0) {
+        db.record_removal(target);
+        for some in found.chunks(ELEMENTS_OF_EFFECT) {
+            db.work(some.len() as u32 / 16)?;
+            db.record_at(b"RPUSH", (target, Found::Unread), some.iter().map(|value| value.as_deref().unwrap_or_default()));
+        }
+    }
     db.building(target, |db| List::build(db, found.into_iter().map(Option::unwrap_or_default).collect()))?.replace(db, target)?;
     match (len == 0, had) {
         (false, _) => db.event(Class::List, "sortstore", target),

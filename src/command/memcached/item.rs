@@ -14,6 +14,7 @@ use super::{NOT_A_COUNTER, Stop, VALUE_BYTES_MAX, number};
 use crate::db::{Class, CommandError, Content, Db, Done, Stored, WRONG_TYPE};
 use ringkv_base::codec::Reader;
 use ringkv_base::time::WallMs;
+use ringkv_feed::change::Found;
 
 /// No text in UTF-8 begins like this. A value that does gets a header, too.
 const MAGIC: &[u8; 8] = b"\xffmemc\xfe\x00\x01";
@@ -209,10 +210,25 @@ impl Store<'_> {
             _ if order.is_ne() => Ok(Outcome::Exists),
             Mode::Set | Mode::Replace => save(db, self.head, self.value),
             _ if old_value.len() + self.value.len() > VALUE_BYTES_MAX => Ok(Outcome::NotStored),
-            Mode::Append => save(db, Head::new(old.flags, old.deadline_ms), &[&old_value, self.value].concat()),
+            Mode::Append => {
+                let (head, value) = (Head::new(old.flags, old.deadline_ms), [&old_value, self.value].concat());
+                if db.is_recording() && self.new_token.is_none() {
+                    db.keep_clocks_apart(key)?;
+                    record_append(db, key, &head.with_value(&value))?;
+                }
+                save(db, head, &value)
+            }
             Mode::Prepend => save(db, Head::new(old.flags, old.deadline_ms), &[self.value, &old_value].concat()),
         }
     }
+}
+
+/// Records APPEND instead of the whole `new` string, unless the header changes.
+fn record_append(db: &mut Db<'_>, key: &[u8], new: &[u8]) -> Done {
+    if let Some(added) = db.string(key)?.and_then(|(old, _)| new.strip_prefix(&old[..])) {
+        db.record_at(b"APPEND", (key, Found::Present), [added]);
+    }
+    Ok(())
 }
 
 /// A counter after a step. It wraps at 2^64 on the way up, and stops at 0 on the way down.

@@ -183,6 +183,7 @@ pub(super) fn get(db: &mut Db<'_>, key: &[u8], mut words: Words<'_>, access: Acc
         (head, had.deadline_ms, wins.then(|| value.to_vec()))
     })?;
     match found {
+        Some(_) if db.is_read_only() => {}
         Some((head, had_ms, None)) => item::touch(db, key, had_ms, head.deadline_ms)?,
         Some((head, _, Some(value))) => {
             if access == Access::Read {

@@ -2,10 +2,12 @@
 
 use crate::db::slices::{each, mapped, sorted};
 use crate::db::{CommandError, Db, Done, SYNTAX};
+use crate::effects::ELEMENTS_OF_EFFECT;
 use crate::sorted_sets::geohash::{Area, LATITUDE_MAX, LONGITUDE_MAX, Place, Shape, centroid, distance_m, place_of, score_of, text_of};
 use crate::sorted_sets::{Rules, add_scored, float, store};
 use crate::storage::collection::SortedSet;
 use crate::strings::integer;
+use ringkv_feed::change::Found::Unread;
 use ringkv_wire::number::{parse_f64, parse_i64};
 use ringkv_wire::resp::{Answer, Args};
 
@@ -336,6 +338,19 @@ fn search(db: &mut Db<'_>, set: &SortedSet, area: &Area, most: u64) -> Result<Ve
     Ok(found)
 }
 
+/// The feed gets the result of a search, because sines and cosines differ between machines in their last bit.
+fn record_stored(db: &mut Db<'_>, key: &[u8], members: &[(Vec<u8>, f64)]) -> Done {
+    if !db.is_recording() || !db.exists(key)? && members.is_empty() {
+        return Ok(());
+    }
+    db.record_removal(key);
+    for some in members.chunks(ELEMENTS_OF_EFFECT) {
+        let scores = mapped(db, some.iter().collect::<Vec<_>>(), |(_, score)| score.to_string())?;
+        db.record_at(b"ZADD", (key, Unread), some.iter().zip(&scores).flat_map(|((member, _), score)| [score.as_bytes(), member]));
+    }
+    Ok(())
+}
+
 fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, form: Form, only_reads: bool) -> Done {
     let set = SortedSet::open(db, &args[if form == Form::SearchStore { 2 } else { 1 }])?.map(|(set, _)| set);
     let asked = Question::parse(db, set.as_ref(), args, form, only_reads)?;
@@ -357,6 +372,7 @@ fn run(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, form: Form, only_r
     if let Some(target) = asked.store {
         out.count(found.len());
         let members = mapped(db, found, |one| (one.member, if asked.stores_distance { one.distance_m / unit_m } else { one.score }))?;
+        record_stored(db, target, &members)?;
         return store(db, target, members, if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" });
     }
     let parts = usize::from(asked.with_distance) + usize::from(asked.with_hash) + usize::from(asked.with_place);

@@ -320,7 +320,7 @@ impl RankIndexes {
 impl Db<'_> {
     /// Updates the index of a set after a member was added, removed or given a new score.
     pub(crate) fn change_rank_index(&mut self, (index_id, key): (u64, &[u8]), member: &[u8], had: Option<f64>, new: Option<f64>) {
-        let now_ms = self.now_ms;
+        let now_ms = self.own_ms();
         if let Some((mut rank_indexes, database)) = self.keys.rank_indexes() {
             if rank_indexes.covered(index_id).is_none() {
                 // The index was lost in a restart. Rebuild it now, since reads will need it.
@@ -347,7 +347,7 @@ impl Db<'_> {
         self.keys.need_index(index_id)?;
         for _ in 0..LOADS_MAX {
             let Some((rank_indexes, _)) = self.keys.rank_indexes() else { return Err(damaged()) };
-            let seen = rank_indexes.whole(index_id, self.now_ms).map(|(ranks, changed)| {
+            let seen = rank_indexes.whole(index_id, self.own_ms()).map(|(ranks, changed)| {
                 show(ranks);
                 changed
             });
@@ -364,7 +364,7 @@ impl Db<'_> {
     /// Counts a use of the stored order of a large set.
     pub(crate) fn use_order(&mut self, key: &[u8], members: u64) {
         if let Some((mut rank_indexes, database)) = self.keys.rank_indexes() {
-            rank_indexes.used(database, key, members, self.now_ms);
+            rank_indexes.used(database, key, members, self.own_ms());
         }
     }
 }

@@ -384,13 +384,13 @@ impl Members {
         self.is_there && self.listed_ms == at_ms
     }
 
-    /// Removes up to `count` expired fields, and returns how many it removed.
-    pub(crate) fn remove_expired(&mut self, db: &mut Db<'_>, count: u64) -> Result<usize, CommandError> {
+    /// Removes up to `count` expired fields, and returns their names.
+    pub(crate) fn remove_expired(&mut self, db: &mut Db<'_>, count: u64) -> Result<Vec<Vec<u8>>, CommandError> {
         let expired = self.times.expired(db, count)?;
         for field in &expired {
             self.take(db, field)?;
         }
-        Ok(expired.len())
+        Ok(expired)
     }
 
     /// See `Audit`.

@@ -2,6 +2,7 @@
 
 use crate::db::quota::Quota;
 use crate::db::{Class, CommandError, Db, Done, SYNTAX, damaged};
+use crate::effects::words_of;
 use crate::storage::tree::Tree;
 use crate::streams::stream::{Consumer, Group, Id, Pending, Stream, TOO_MANY_NAMES, number};
 use crate::streams::{Reading, border, finish, id, name_stream, put_entry, put_entry_with};
@@ -186,6 +187,9 @@ pub(crate) fn xreadgroup(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) 
             name_stream(out, here, key);
             streams += 1;
         }
+    }
+    if let Some(block_at) = reading.block_at {
+        db.record(b"XREADGROUP", words_of(args.first(block_at).from(1)).chain(words_of(args.from(block_at + 2))));
     }
     finish(out, at, streams);
     Ok(())

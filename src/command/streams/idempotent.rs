@@ -63,6 +63,11 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
+    /// The options with which XADD repeats this decision.
+    pub(crate) fn as_replayed(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        self.message().into_iter().flat_map(|Message { producer, name }| [&b"IDMP"[..], producer, name, b"REPLAYED"])
+    }
+
     pub(crate) fn message(&self) -> Option<Message<'_>> {
         self.producer.map(|producer| Message { producer, name: &self.name })
     }

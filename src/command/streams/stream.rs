@@ -86,7 +86,7 @@ impl Id {
         }
     }
 
-    pub(crate) fn before(self) -> Option<Id> {
+    pub fn before(self) -> Option<Id> {
         match self.seq.checked_sub(1) {
             Some(seq) => Some(Id { seq, ..self }),
             None => self.ms.checked_sub(1).map(|ms| Id { ms, seq: u64::MAX }),
@@ -330,7 +330,9 @@ impl Stream {
 
     pub(crate) fn open(db: &mut Db<'_>, key: &[u8]) -> Result<Option<(Stream, WallMs)>, CommandError> {
         let found = db.collection(key, CollectionType::Stream)?;
-        let Some((bytes, deadline_ms)) = found else { return Ok(None) };
+        let Some((bytes, deadline_ms)) = found else {
+            return if db.is_feed(key) { Err(super::FEED_IS_READ_ONLY.into()) } else { Ok(None) };
+        };
         db.work((bytes.len() / BYTES_OF_LOOKUP) as u32)?;
         Ok(Some((Stream::decode(&bytes)?, deadline_ms)))
     }

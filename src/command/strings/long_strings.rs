@@ -218,7 +218,9 @@ impl Db<'_> {
     #[cold]
     pub(crate) fn set_in_pieces(&mut self, key: &[u8], value: &[u8], deadline_ms: WallMs) -> Done {
         let pieces = self.split(key, value)?;
-        self.set_collection(key, CollectionType::String, head_of(&pieces), deadline_ms)
+        self.set_collection(key, CollectionType::String, head_of(&pieces), deadline_ms)?;
+        self.note_long_string(key, value, deadline_ms);
+        Ok(())
     }
 
     /// Like `look`, but shows a string in pieces as a whole one.

@@ -75,7 +75,7 @@ pub(crate) fn pfcount(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> 
         return Ok(());
     };
     let (count, is_new) = counter.count()?;
-    if is_new {
+    if is_new && !db.is_read_only() {
         // The next one need not count.
         db.change_string(&args[1], counter.into_bytes(), deadline_ms)?;
     }

@@ -46,6 +46,8 @@ pub enum Flag {
     OnClusterPort,
     /// Its options BY and GET read keys that the request does not name.
     ReadsByPattern,
+    /// A session answers it from the change feed, if its key is `__feed__`.
+    ReadsFeed,
     /// It is a read with a small answer, so many of them may be in flight to a namespace with a conflict policy.
     SmallRead,
     /// ACL rules treat the word after STORE or STOREDIST as a key that it writes.

@@ -1,6 +1,7 @@
 //! Large collections that expire: whatever happens to them before, the background finds what they leave.
 
 use super::*;
+use crate::effects::Mode;
 use crate::storage::ends::{Roots, list_ended, remove_ended};
 use crate::table::Command;
 
@@ -21,7 +22,7 @@ pub(crate) fn listed(memory: &Memory) -> Vec<Listed> {
 fn run(memory: &mut Memory, command: Command, words: &[&[u8]]) {
     let mut args = OwnedArgs::default();
     words.iter().for_each(|word| args.push(word));
-    memory.run(1, |db| command(db, args.args(), &mut Answer { out: &mut Vec::new(), is_resp3: false })).unwrap();
+    memory.run_as(Some(Mode::Upkeep), 1, |db| db.run(command, args.args(), &mut Answer { out: &mut Vec::new(), is_resp3: false })).unwrap();
 }
 
 /// What the background does, and the sweeper behind it.

@@ -3,6 +3,7 @@
 
 use super::{Memory, New};
 use crate::db::{CommandError, Db, Writes};
+use crate::effects::Mode;
 use crate::table::words::row_of;
 use crate::table::{CommandSpec, How, TABLE, find};
 use ringkv_base::limits::VALUE_BYTES_MAX;
@@ -10,7 +11,8 @@ use ringkv_base::prng::Prng;
 use ringkv_wire::resp::{Answer, OwnedArgs};
 
 /// A line for each form, and lines that make the keys behind `=`.
-const FORMS: &str = concat!(include_str!("../../../tests/vectors/redis.txt"), include_str!("../../../tests/vectors/modules.txt"));
+pub(super) const FORMS: &str =
+    concat!(include_str!("../../../tests/vectors/redis.txt"), include_str!("../../../tests/vectors/modules.txt"));
 /// What Redis 7.4.1 answers to them: behind two spaces, and where RESP3 differs, behind `3 `.
 const ANSWERS: &str = include_str!("../../../tests/vectors/redis_answers.txt");
 const NUMBERS: &str = "0 -0 +0 1 -1 +1 01 2 -2 100 127 128 255 256 -2147483649 -2147483648 2147483647 2147483648 4294967295 4294967296 \
@@ -65,7 +67,7 @@ fn shown(line: &[Vec<u8>]) -> String {
 }
 
 /// The commands that need no node, as they are called: some without their time limit.
-fn pure(row: &CommandSpec) -> Option<(super::super::table::Command, Option<usize>)> {
+pub(super) fn pure(row: &CommandSpec) -> Option<(super::super::table::Command, Option<usize>)> {
     match row.how {
         How::Run(run) | How::Between(run) | How::WaitIf(run) | How::Wait(run, 0) => Some((run, None)),
         How::Wait(run, at) => Some((run, Some(at))),
@@ -87,7 +89,8 @@ fn try_out(memory: &mut Memory, line: &[Vec<u8>], is_resp3: bool, keeps: bool) {
     row.key_places(args.args());
     let (mut out, mut writes, mut random) = (Vec::new(), Writes::new(true, 1), Prng::new(1));
     memory.looks = 0;
-    let done = run(&mut Db::new(memory, &mut writes, &mut random, 1_000_000), args.args(), &mut Answer { out: &mut out, is_resp3 });
+    writes.recorder.get_or_insert_default().mode = Mode::Source;
+    let done = Db::new(memory, &mut writes, &mut random, 1_000_000).run(run, args.args(), &mut Answer { out: &mut out, is_resp3 });
     match done {
         Ok(()) => assert_eq!(end_of(&out, is_resp3), Some(out.len()), "{}: {}", shown(line), out[..out.len().min(200)].escape_ascii()),
         Err(CommandError::Reply(text)) => {
@@ -97,6 +100,8 @@ fn try_out(memory: &mut Memory, line: &[Vec<u8>], is_resp3: bool, keeps: bool) {
             // It may repeat words of the request.
             let said: usize = line.iter().map(Vec::len).sum();
             assert!(is_code && text.len() <= 4 * said + 1000, "{}: {text}", shown(line));
+            assert!(!text.contains("change feed") && !text.contains("database mend"), "{}: {text}", shown(line));
+            memory.undo();
             return;
         }
         Err(CommandError::Retry) => unreachable!("all is in memory"),
@@ -106,11 +111,14 @@ fn try_out(memory: &mut Memory, line: &[Vec<u8>], is_resp3: bool, keeps: bool) {
     assert!(writes.bytes() <= VALUE_BYTES_MAX + (4 << 20), "{} writes {} bytes", shown(line), writes.bytes());
     assert!(row.is_write || writes.is_empty(), "{} writes", shown(line));
     if keeps && writes.bytes() < 1 << 20 {
+        memory.edited.clear();
         memory.store(&writes);
+        memory.replay(&writes);
     }
+    memory.undo();
 }
 
-fn forms() -> Vec<Vec<Vec<u8>>> {
+pub(super) fn forms() -> Vec<Vec<Vec<u8>>> {
     let forms = FORMS.lines().filter(|line| !line.starts_with(['#', '=']));
     forms.map(|line| line.split(' ').map(|word| word.as_bytes().to_vec()).collect()).collect()
 }

@@ -285,6 +285,7 @@ fn the_bytes_of_hashes_of_earlier_programs_are_read() {
     let mut memory = Memory { is_warm: true, ..Memory::default() };
     // The layout, the height, how many there are, and each field and value behind its length.
     let hash = |bytes: &[u8]| (New::Collection(CollectionType::Hash, bytes.to_vec()), 0);
+    memory.mirror.is_off = true;
     memory.rows.insert((0, b"small".to_vec()), hash(b"\x01\x00\x02\x01b\x012\x01a\x011"));
     // The number of the highest node, and nothing behind it.
     memory.rows.insert((0, b"large".to_vec()), hash(b"\x01\x01\x02\0\0\0\0\0\0\0\x09"));

@@ -1,6 +1,7 @@
 //! Strings in pieces, against the same commands on strings that are stored whole.
 
 use super::*;
+use crate::effects::Mode;
 use crate::storage::pieces::PIECE_BYTES;
 use crate::strings::long_strings::WHOLE_BYTES_MAX;
 
@@ -10,9 +11,9 @@ impl Memory {
         let (mut args, mut out) = (OwnedArgs::default(), Vec::new());
         words.iter().for_each(|word| args.push(word));
         let (How::Run(run) | How::Between(run)) = find(words[0]).expect("a command").how else { panic!("it is not pure") };
-        let done = self.run(1, |db| {
+        let done = self.run_as(Some(Mode::Source), 1, |db| {
             out.clear();
-            run(db, args.args(), &mut Answer { out: &mut out, is_resp3: false })
+            db.run(run, args.args(), &mut Answer { out: &mut out, is_resp3: false })
         });
         if let Err(CommandError::Reply(text)) = done { text.as_bytes().to_vec() } else { out }
     }

@@ -2,6 +2,7 @@
 
 use super::Memory;
 use crate::db::{Db, Done};
+use crate::effects::Mode;
 use crate::sorted_sets::lift::{fill, has_rank_index, lift, settle};
 use crate::sorted_sets::rank_indexes::{MEMBERS_MIN, RankIndexes, Work};
 use crate::sorted_sets::scored::SortedSet;
@@ -25,9 +26,9 @@ fn step_with(memory: &mut Memory, run: Run, key: &str, index_id: u64) -> bool {
     let (mut args, mut said) = (OwnedArgs::default(), Vec::new());
     [b"ranks", key.as_bytes(), &index_id.to_be_bytes()].into_iter().for_each(|word| args.push(word));
     memory
-        .run(1, |db| {
+        .run_as(Some(Mode::Upkeep), 1, |db| {
             said.clear();
-            run(db, args.args(), &mut Answer { out: &mut said, is_resp3: false })
+            db.run(run, args.args(), &mut Answer { out: &mut said, is_resp3: false })
         })
         .unwrap();
     said == b":1\r\n"

@@ -61,6 +61,9 @@ impl Batch {
                 break;
             }
             let has_run = self.run_unit(draft, unit.clone(), &mut ran);
+            if let Some(recorder) = &mut draft.recorder {
+                recorder.end_change();
+            }
             let fetched = &mut *draft.fetched.borrow_mut();
             let is_over = fetched.need.take().is_some() | std::mem::take(&mut fetched.is_long) || ran.replies.len() > REPLIES_BYTES_MAX;
             // After a missing value, a failure says nothing about the unit.

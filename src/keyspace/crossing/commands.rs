@@ -16,6 +16,7 @@ use ringkv_command::keys::{put_copy, take};
 use ringkv_command::server::in_script;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
+use ringkv_feed::change::Found;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::Mode;
 use ringkv_wire::number::parse_i64;
@@ -79,7 +80,7 @@ impl Crossing {
             if lacks_room(commands.has_room, ran.replies.len()) {
                 return Err(Stop::NoRoom(ran.replies.len()));
             }
-            if transaction.visited.len() > 1 && ran.emptied.is_empty() {
+            if transaction.visited.len() > 1 && ran.emptied.is_empty() && !transaction.is_replay {
                 self.tally.borrow_mut().count(
                     commands.number,
                     &commands.portion,
@@ -134,6 +135,7 @@ impl Transaction {
                 Work::Script(_) if commands.units.is_empty() && self.script.is_none() => {
                     self.script = Some((volume, step.args.to_owned(), commands.portion.range.len() == 1));
                 }
+                Work::Replay => self.want_keys_of_effect(&volumes, step.args),
                 _ => {}
             }
             if count.is_multiple_of(STEPS_AT_ONCE) {
@@ -145,7 +147,9 @@ impl Transaction {
             return Ok(None);
         }
         let (portion, number, is_resp3) = (commands.portion.clone(), commands.number, commands.is_resp3);
-        let done = if commands.units.is_empty() {
+        let done = if self.is_replay {
+            Box::pin(self.compute(move |draft| draft.replay_all(&portion, &volumes))).await?
+        } else if commands.units.is_empty() {
             self.compute(move |draft| draft.run_all(&portion, &volumes, number, is_resp3)).await?
         } else {
             Box::pin(self.run_batch(commands, volume_of(&volumes, number))).await?
@@ -159,7 +163,7 @@ impl Transaction {
     }
 }
 
-fn volume_of(volumes: &Volumes, number: u8) -> u8 {
+pub(super) fn volume_of(volumes: &Volumes, number: u8) -> u8 {
     volumes.of(number).expect("numbers are checked where they come in")
 }
 
@@ -221,12 +225,12 @@ impl Draft<'_> {
                 _ => self.with(volume, |db| shared.run_step(db, volume, Step { run, args }, answer)),
             };
             match done {
-                Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => self.sections.clear(),
-                Ok(()) if matches!(run, Work::Trial(_)) => self.sections.clear(),
+                Ok(()) if matches!(run, Work::Waiting(_)) && is_nothing(&answer.out[at..]) => self.clear(),
+                Ok(()) if matches!(run, Work::Trial(_)) => self.clear(),
                 Ok(()) => self.ran.looked(args, self.looks),
                 Err(CommandError::Reply(text)) => {
                     if portion.range.len() == 1 && (!matches!(run, Work::Script(_)) || self.yielder.is_some_and(Yielder::is_ended)) {
-                        self.sections.clear();
+                        self.clear();
                     }
                     answer.out.truncate(at);
                     answer.error(&text);
@@ -245,18 +249,21 @@ impl Draft<'_> {
         Ok(Ran { replies, ..ran })
     }
 
-    fn run_own(&mut self, how: How, args: Args<'_>, volumes: &Volumes, ran: &mut Ran, answer: &mut Answer<'_>) -> Done {
+    pub(super) fn run_own(&mut self, how: How, args: Args<'_>, volumes: &Volumes, ran: &mut Ran, answer: &mut Answer<'_>) -> Done {
         let volume = volume_of(volumes, ran.number);
-        self.with(volume, |db| db.work(1))?;
+        let writes = matches!(how, How::Between(_) | How::Own(Server::Flushdb | Server::Flushall));
+        self.with(volume, |db| if writes { db.check_writable(args).and_then(|()| db.work(1)) } else { db.work(1) })?;
         match how {
             How::Own(Server::Select) => ran.number = number_of(&args[1])?,
             How::Own(what @ (Server::Flushdb | Server::Flushall)) => {
                 if args.len() > 2 || args.len() == 2 && !args.is(1, "sync") && !args.is(1, "async") {
                     return Err(SYNTAX.into());
                 }
-                let emptied = if what == Server::Flushall && !is_strict(volume) { VolumeSet::NUMBERED } else { VolumeSet::of(volume) };
+                let is_all = what == Server::Flushall && !is_strict(volume);
+                let (emptied, name) = if is_all { (VolumeSet::NUMBERED, "FLUSHALL") } else { (VolumeSet::of(volume), "FLUSHDB") };
                 self.need_whole(emptied, true)?;
                 emptied.iter().for_each(|volume| self.empty(volume));
+                self.with(volume, |db| db.record_own(&[], &[name.as_bytes()]));
                 ran.emptied = ran.emptied.and(emptied);
             }
             How::Own(what) => return self.with(volume, |db| in_script(db, what, args, answer)),
@@ -286,6 +293,14 @@ impl Draft<'_> {
         })?;
         if is_move {
             self.with(source, |db| db.remove(from).map(|_| db.event(Class::Generic, "move_from", from)))?;
+        }
+        if self.recorder.is_some() {
+            let (number, keys) = (self.databases.volumes().number_of(target).to_string(), [(from, Found::Present), (to, Found::Unread)]);
+            self.with(source, |db| match (is_move, source == target) {
+                (true, _) => db.record_own(&keys[..1], &[b"MOVE", from, number.as_bytes()]),
+                (false, false) => db.record_own(&keys[..1], &[b"COPY", from, to, b"DB", number.as_bytes(), b"REPLACE"]),
+                (false, true) => db.record_own(&keys, &[b"COPY", from, to, b"REPLACE"]),
+            });
         }
         Ok(true)
     }

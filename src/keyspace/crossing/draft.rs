@@ -11,9 +11,11 @@ use ringkv_base::prng::Prng;
 use ringkv_base::record::Version;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Compact, Db, Done, Keyspace, NOT_FOR_SCRIPTS, Page, Space, Stored, Use, Writes};
+use ringkv_command::effects::Recorder;
 use ringkv_command::nodes::Subtrees;
 use ringkv_command::table::Server;
 use ringkv_command::window::Window;
+use ringkv_feed::state::Role;
 use ringkv_spread::map::Layout;
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::RefCell;
@@ -53,6 +55,13 @@ pub(super) struct Draft<'a> {
     /// The hit and miss counts of the last call of `with`.
     pub looks: Looks,
     pub ran: RunCounts,
+    /// The sections take turns with it, so that their effects keep their order. It is `None` while the feed is off.
+    pub recorder: Option<Box<Recorder>>,
+    /// The role when the run began, and the volume for which the recorder is set up.
+    pub role: Role,
+    pub recorded_volume: Option<u8>,
+    /// The source's time, while effects are replayed.
+    pub replay_ms: Option<WallMs>,
 }
 
 impl Draft<'_> {
@@ -63,6 +72,11 @@ impl Draft<'_> {
 
     /// The same, or with a layout: for keys that arrive where that layout wants them.
     pub(super) fn with_section<R>(&mut self, volume: u8, arrives_by: Option<&Rc<Layout>>, run: impl FnOnce(&mut Db<'_>) -> R) -> R {
+        if let Some(recorder) = self.recorder.as_mut().filter(|_| self.replay_ms.is_none())
+            && self.recorded_volume.replace(volume) != Some(volume)
+        {
+            self.databases.shared.aim(recorder, self.role, self.databases.volumes().number_of(volume));
+        }
         self.section(volume, arrives_by);
         let (own, others) = self.sections.split_first_mut().expect("there is one");
         let mut view = View {
@@ -78,9 +92,19 @@ impl Draft<'_> {
             window: None,
             looks: Looks::default(),
         };
-        let given = run(&mut Db::new(&mut view, &mut own.writes, &mut self.random, self.now_ms));
+        std::mem::swap(&mut own.writes.recorder, &mut self.recorder);
+        let given = run(&mut Db::new(&mut view, &mut own.writes, &mut self.random, self.replay_ms.unwrap_or(self.now_ms)));
+        std::mem::swap(&mut own.writes.recorder, &mut self.recorder);
         self.looks = view.looks;
         given
+    }
+
+    /// Drops all writes and their effects.
+    pub(super) fn clear(&mut self) {
+        self.sections.clear();
+        if let Some(recorder) = &mut self.recorder {
+            recorder.clear();
+        }
     }
 
     /// Finds or adds a section, and makes it the first.
@@ -133,7 +157,7 @@ impl Draft<'_> {
 
     /// Stops a command that has run into a bound.
     pub(super) fn check_bounds(&self, reply_bytes: usize) -> Done {
-        let is_over = |Section { writes, .. }: &Section| writes.memory() > writes.memory_max || reply_bytes > writes.quota_bytes;
+        let is_over = |Section { writes, .. }: &Section| writes.is_too_large() || reply_bytes > writes.quota_bytes;
         if self.sections.iter().any(is_over) || self.bytes() > self.bytes_max() {
             return stop(self.fetched, Need::Less);
         }
@@ -221,6 +245,10 @@ impl Keyspace for View<'_> {
 
     fn has_wide_hashes(&self) -> bool {
         !self.databases.shared.common.engine.has_journal() && !is_strict(self.volume)
+    }
+
+    fn feed_role(&self) -> ringkv_feed::state::Role {
+        self.databases.shared.feed.role()
     }
 
     fn has_version(&self, version: u16) -> bool {

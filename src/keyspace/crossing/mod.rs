@@ -20,6 +20,7 @@
 //! | `parcels` | commits that are too large for one log record |
 //! | `stored` | the rows on disk, and recovery |
 //! | `mover`, `cut`, `tally` | moving keys; one moment of all partitions; counts for operators |
+//! | `feed`, `replay` | the change feed of all hosts; replaying one on a mirror |
 //! | `groups` | the connections between the groups of a cluster, and recovery when one fails |
 
 mod batch;
@@ -28,6 +29,8 @@ mod commit;
 pub mod cut;
 mod delivery;
 mod draft;
+mod effects;
+mod feed;
 mod fetched;
 pub mod flags;
 mod groups;
@@ -38,6 +41,7 @@ mod hot_nodes;
 pub mod messages;
 pub(crate) mod mover;
 mod parcels;
+mod replay;
 mod share;
 pub(super) mod stored;
 pub mod tally;
@@ -77,6 +81,8 @@ pub struct Crossing {
     lines: delivery::Lines,
     moves: mover::Moves,
     moments: Rc<Moments>,
+    feeding: feed::Feeding,
+    replay: replay::Replay,
     hot_nodes: RefCell<hot_nodes::HotNodes>,
     pub heavy_keys: RefCell<heavy_keys::HeavyKeys>,
     pub tally: RefCell<tally::Tally>,
@@ -122,6 +128,8 @@ impl Crossing {
             lines: delivery::Lines::default(),
             moves: mover::Moves::default(),
             moments: Rc::default(),
+            feeding: feed::Feeding::default(),
+            replay: replay::Replay::default(),
             hot_nodes: RefCell::default(),
             heavy_keys: RefCell::default(),
             tally: RefCell::default(),

@@ -25,6 +25,8 @@ use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Listed, Page};
 use ringkv_command::stress::{self, Size};
 use ringkv_engine::EngineError;
+use ringkv_feed::change::Recorded;
+use ringkv_feed::state::Role;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Claim, Mode, Owner};
@@ -85,6 +87,8 @@ pub struct Outcome {
     /// They have the events and messages.
     pub(super) sections: Vec<Section>,
     pub(super) ran: RunCounts,
+    /// `None`: the feed was off when the job began.
+    pub(super) recorded: Option<Recorded>,
 }
 
 /// A part at which the try may hold locks.
@@ -119,6 +123,8 @@ pub struct Transaction {
     /// The last try has turned out to be long while a cut was waiting.
     waits_for_cut: bool,
     pub(super) ignores_cuts: bool,
+    /// It replays effects, so the clocks of its hosts do not count.
+    pub(super) is_replay: bool,
     reserved: usize,
     reservation: Option<Lease>,
 }
@@ -149,6 +155,7 @@ impl Transaction {
             waits_for_clock: false,
             waits_for_cut: false,
             ignores_cuts: false,
+            is_replay: false,
             reserved: LOADED_BYTES_FREE,
             reservation: None,
         }
@@ -400,7 +407,7 @@ impl Transaction {
             other => other,
         })?;
         self.seen = self.seen.and(self.fetched.borrow().seen);
-        self.waits_for_clock = !self.agreed_ms.contains(&now_ms);
+        self.waits_for_clock = !self.is_replay && !self.agreed_ms.contains(&now_ms);
         if self.waits_for_clock { Err(Stop::Again) } else { Ok(done) }
     }
 
@@ -414,14 +421,29 @@ impl Transaction {
         let (seed, mode) = (self.crossing.common.io.random_u64(), self.mode);
         let run = move |yielder: Option<&Yielder<'_>>| {
             let (random, looks, ran) = (Prng::new(seed), Looks::default(), RunCounts::default());
-            let mut draft =
-                Draft { databases: &databases, fetched: &fetched, yielder, whole, now_ms, random, sections: Vec::new(), looks, ran };
+            let role = databases.shared.feed.role();
+            let mut draft = Draft {
+                databases: &databases,
+                fetched: &fetched,
+                yielder,
+                whole,
+                now_ms,
+                random,
+                sections: Vec::new(),
+                looks,
+                ran,
+                recorder: (role != Role::Off).then(Box::default),
+                role,
+                recorded_volume: None,
+                replay_ms: None,
+            };
             let given = job(&mut draft)?;
             // A command that only reads may have removed an expired key.
             for section in draft.sections.iter_mut().filter(|_| mode == Mode::Shared) {
                 section.writes.take_rows();
             }
-            Ok((given, Outcome { shares: draft.split()?, sections: draft.sections, ran: draft.ran }))
+            let recorded = draft.recorder.take().map(|it| if mode == Mode::Shared { Recorded::default() } else { it.recorded });
+            Ok((given, Outcome { shares: draft.split()?, sections: draft.sections, ran: draft.ran, recorded }))
         };
         for _ in 0..ROUNDS_MAX {
             if let Some(done) = self.ended(run(None))? {

@@ -9,6 +9,8 @@ pub(crate) mod pins;
 pub mod program;
 pub(crate) mod queue;
 pub(crate) mod random;
+mod recording;
+pub(crate) mod replay;
 pub mod run;
 pub(crate) mod scripting;
 pub(crate) mod stress;

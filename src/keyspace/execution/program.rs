@@ -22,6 +22,8 @@ pub enum Work {
     Script(ringkv_acl::UserId),
     /// The session, by itself: a command about the connection, the server or a whole database.
     Own(&'static CommandSpec),
+    /// An effect of another cluster, or the mark behind the last one: see `replay`.
+    Replay,
 }
 
 impl Work {
@@ -31,6 +33,7 @@ impl Work {
             (Work::Pure(one), Work::Pure(other)) => std::ptr::fn_addr_eq(one, other),
             (Work::Script(one), Work::Script(other)) => one == other,
             (Work::Own(one), Work::Own(other)) => std::ptr::eq(one, other),
+            (Work::Replay, Work::Replay) => true,
             _ => false,
         }
     }

@@ -5,6 +5,7 @@ use crate::database::DatabasePart;
 use crate::execution::computed::{Computed, Edits};
 use crate::execution::pins::Pins;
 use crate::execution::program::{Step, Work};
+use crate::execution::replay::{self, DIVERGED};
 use crate::execution::scripting::Scripting;
 use crate::execution::scripting::gate_of;
 use crate::execution::view::{Guard, View, Visibility};
@@ -16,6 +17,7 @@ use ringkv_base::prng::Prng;
 use ringkv_base::time::WallMs;
 use ringkv_command::ahead::find_leaves;
 use ringkv_command::db::{Class, CommandError, Db, Done, FIRST_SLICE, Space, TOO_MUCH, Writes};
+use ringkv_command::effects::READONLY;
 use ringkv_command::stress::{self, Path, Size};
 use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
@@ -102,6 +104,14 @@ impl Attempt {
     pub fn of_bundle(database: &DatabasePart, bundle: Bundle, rows: &[&CommandSpec]) -> Attempt {
         let has_elements = rows.iter().any(|row| row.element > 0);
         Attempt { bundle: Some(bundle), has_elements, ..Attempt::new(database) }
+    }
+
+    /// Only upkeep has another guard than `Owner`. It also works on the expired data that the horizon keeps.
+    pub(crate) fn set_guard(&mut self, guard: Guard, shared: &Shared) {
+        self.guard = guard;
+        if guard != Guard::Owner {
+            self.now_ms = shared.within_horizon(self.now_ms);
+        }
     }
 
     /// The view through which its commands read.
@@ -255,7 +265,9 @@ pub fn storage_error(error: &EngineError) -> String {
     match error {
         EngineError::DiskFull => DISK_FULL.to_owned(),
         EngineError::TooLarge => format!("{TOO_MUCH} (see --memory), or has run into another bound. Nothing of it has happened"),
-        EngineError::Stopped(why) if why.starts_with(CLUSTER_DOWN) || why.starts_with("BUSY ") || why == TOO_SLOW => why.clone(),
+        EngineError::Stopped(why) if [CLUSTER_DOWN, "BUSY ", READONLY, DIVERGED, TOO_SLOW].iter().any(|start| why.starts_with(start)) => {
+            why.clone()
+        }
         other => format!("MISCONF {other}"),
     }
 }
@@ -361,7 +373,7 @@ impl DatabasePart {
             // A blocked client must be served right after the write that it waits for, before the next command runs.
             _ if attempt.bundle == Some(Bundle::Writes) && self.is_awaited(&computed.writes) => Err(RunError::Retry(Retry::Yield)),
             _ if lacks_room(has_room, answer.out.len() - begun) => Err(RunError::Retry(Retry::Room(answer.out.len() - begun))),
-            0..=WRITTEN_AT_ONCE if !self.needs_several_records(&computed.writes) => Ok(self.commit(&computed, attempt.now_ms)?),
+            0..=WRITTEN_AT_ONCE if self.fits_one_record(&computed.writes) => Ok(self.commit(&computed, attempt.now_ms)?),
             _ => Err(RunError::Retry(Retry::Yield)),
         });
         if done.is_err() {
@@ -388,6 +400,7 @@ impl DatabasePart {
         answer: &mut Answer<'_>,
     ) -> Result<Computed, RunError> {
         let (mut writes, wants_misses) = self.shared.empty_writes(steps.len(), attempt.random);
+        self.begin_recording(&mut writes, attempt.guard);
         let (mut random, mut ran) = (Prng::new(attempt.random), RunCounts::default());
         writes.perhaps_cut_slice((attempt.guard == Guard::Owner).then_some(attempt.random));
         let (edits, mut view) = (self.begin_edits(), attempt.view(self, yielder));
@@ -400,7 +413,7 @@ impl DatabasePart {
             }
             view.looks = Looks::default();
             let mut db = Db::new(&mut view, &mut writes, &mut random, attempt.now_ms);
-            let done = self.shared.run_step(&mut db, self.volume, Step { run, args }, answer);
+            let done = self.run_step(&mut db, Step { run, args }, answer);
             if wants_misses {
                 note_misses(&mut db, args);
             }
@@ -415,6 +428,7 @@ impl DatabasePart {
                     break;
                 }
                 Err(CommandError::Reply(_)) if attempt.bundle.is_some() => return Err(RunError::Retry(Retry::Yield)),
+                Err(CommandError::Reply(text)) if matches!(run, Work::Replay) => return Err(replay::failure(&text)),
                 Err(CommandError::Reply(text)) => {
                     // Discard the partial writes of a single command. A script keeps the writes before its error, as in Redis, unless it
                     // was killed.
@@ -427,7 +441,7 @@ impl DatabasePart {
                 }
                 Err(CommandError::Retry) => return Err(RunError::Retry(retry_of(view, matches!(run, Work::Script(_))))),
             }
-            if writes.memory() > writes.memory_max || at - begun > writes.quota_bytes {
+            if writes.is_too_large() || at - begun > writes.quota_bytes {
                 return Err(RunError::Failed(EngineError::TooLarge));
             }
             let is_slow = scripts_began.is_some_and(|began| self.io().read_clock().since(began) > BUNDLE_SCRIPTS_MAX);
@@ -435,20 +449,31 @@ impl DatabasePart {
                 return Err(RunError::Retry(Retry::Yield));
             }
             attempt.count_step(answer.out.len());
-            if attempt.bundle.is_some() && answer.out.len() >= BUNDLE_ANSWERS_BYTES {
-                break;
+            if attempt.bundle.is_some() {
+                if answer.out.len() >= BUNDLE_ANSWERS_BYTES {
+                    break;
+                }
+                writes.end_change();
             }
             if yielder.is_some() {
                 // The next command loads its own pins.
                 attempt.pins.borrow_mut().clear();
             }
         }
-        let has_parcels = yielder.is_some() && self.engine().has_journal() && self.needs_several_records(&writes);
+        let has_parcels = yielder.is_some() && self.needs_record(&writes) && self.needs_several_records(&writes);
         if (has_parcels || self.is_strict()) && add_values(Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), has_parcels)? {
             return Err(RunError::Retry(retry_of(view, false)));
         }
         check_outcome(&mut view, &writes).map_err(RunError::Retry)?;
         Ok(Computed { writes, seen: view.seen, ran, edits })
+    }
+
+    #[inline(always)]
+    fn run_step(&self, db: &mut Db<'_>, step: Step<'_>, answer: &mut Answer<'_>) -> Done {
+        match step.run {
+            Work::Replay => self.replay_step(db, step.args, answer.out),
+            _ => self.shared.run_step(db, self.volume, step, answer),
+        }
     }
 
     /// The guard that undoes edits in place unless they are committed. No other command runs within this turn, so none sees them.
@@ -559,6 +584,7 @@ impl Shared {
                 }
                 Ok(())
             }
+            Work::Replay => unreachable!("effects have programs of their own"),
             Work::Own(row) => Err(format!("ERR {} is carried out by its session", row.name).into()),
         }
     }

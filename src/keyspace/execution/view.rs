@@ -300,6 +300,10 @@ impl Keyspace for View<'_> {
         self.database.has_wide_hashes()
     }
 
+    fn feed_role(&self) -> ringkv_feed::state::Role {
+        self.database.shared.feed.role()
+    }
+
     fn has_version(&self, version: u16) -> bool {
         self.database.shared.has_version(version)
     }

@@ -3,8 +3,8 @@
 //! An answer waits until the log has what it shows. Redis has no such moment between taking and sending, so nothing may be lost in it.
 
 use crate::Redis;
+use ringkv_command::blocking::{return_members, return_to_back, return_to_front};
 use ringkv_command::table::{Action, Command};
-use ringkv_command::{lists, sorted_sets};
 use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::commands::Commands;
 use ringkv_keyspace::crossing::messages::Wishes;
@@ -54,7 +54,7 @@ fn undo(action: Action, args: Args<'_>, answer: &[u8]) -> Option<(Command, Owned
             begin(&[b"push", key]);
             // The last one that was taken goes back first.
             taken.iter().rev().for_each(|value| words.push(value));
-            if is_front { lists::lpush } else { lists::rpush }
+            if is_front { return_to_front } else { return_to_back }
         }
         Action::Bzpop => {
             begin(&[b"add", key, b"nx"]);
@@ -62,7 +62,7 @@ fn undo(action: Action, args: Args<'_>, answer: &[u8]) -> Option<(Command, Owned
                 words.push(pair[1]);
                 words.push(pair[0]);
             }
-            sorted_sets::zadd
+            return_members
         }
         _ => return None,
     };
