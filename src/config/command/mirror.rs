@@ -1,0 +1,126 @@
+//! The arguments of `ringkv mirror`.
+
+use super::path;
+use crate::target::{NodeFlags, Whole};
+use crate::{Access, Refusal, parse};
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorRun {
+    pub task: MirrorTask,
+    /// A node of the mirror.
+    pub target: Whole,
+    /// Nodes of the source. A promotion has none.
+    pub sources: Vec<Whole>,
+}
+
+#[derive(Subcommand, Clone, Debug, PartialEq, Eq)]
+pub enum MirrorTask {
+    /// Make the cluster at --host a read-only copy of SOURCE, until Ctrl-C or SIGTERM
+    ///
+    /// It keeps no state, and resumes where the mirror stands. While its own cluster is the source of the other one, it waits.
+    Follow {
+        #[command(flatten)]
+        flags: FollowFlags,
+        #[command(flatten)]
+        source: SourceFlags,
+    },
+    /// Swap the roles of SOURCE and of its mirror at --host; no write is lost
+    ///
+    /// It catches up, fences the source, replays the rest, and promotes the mirror. After a failure, run it again.
+    Switch {
+        /// Give up if the mirror has not caught up by then
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse::duration)]
+        timeout: Duration,
+        #[command(flatten)]
+        source: SourceFlags,
+    },
+    /// Let the mirror at --host take writes, because its source is lost
+    Promote {
+        /// Also promote a mirror that cannot finish its last changes, or a fenced source
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args, Clone, Debug, PartialEq, Eq)]
+pub struct FollowFlags {
+    /// If the mirror needs a base now, delete its databases, strict keys and functions first
+    #[arg(long)]
+    pub replace: bool,
+    /// End once the mirror has caught up
+    #[arg(long)]
+    pub once: bool,
+    /// The mirror's name in the status and the metrics [default: the address of its first node]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// The folder in which a lost source saves the changes that its mirror never got
+    #[arg(long, value_name = "D", default_value = ".", value_parser = path())]
+    pub unreplayed_dir: PathBuf,
+}
+
+#[derive(Args, Clone, Debug, PartialEq, Eq)]
+pub struct SourceFlags {
+    /// Nodes of the other cluster, as in 10.1.0.5:7400,10.1.0.6:7400
+    source: String,
+    /// Do not copy users
+    #[arg(long)]
+    pub no_users: bool,
+    /// Do not copy the settings that CONFIG GET shows
+    #[arg(long)]
+    pub no_settings: bool,
+    /// Log in at SOURCE as this user [default: as at the mirror]
+    #[arg(long, value_name = "NAME")]
+    source_user: Option<String>,
+    /// File with the secret or password for SOURCE [default: as at the mirror]
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    source_secret_file: Option<PathBuf>,
+    /// Connect to SOURCE with TLS, and trust the CAs of this system
+    #[arg(long)]
+    source_tls: bool,
+    /// Connect to SOURCE with TLS, and trust this CA [default: as at the mirror]
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    source_tls_ca: Option<PathBuf>,
+    /// Connect to SOURCE without TLS
+    #[arg(long, conflicts_with_all = ["source_tls", "source_tls_ca"])]
+    source_plain: bool,
+}
+
+impl SourceFlags {
+    /// What is not set for the source is as for the mirror.
+    fn resolve(&self, mirror: &Whole) -> Result<Vec<Whole>, Refusal> {
+        let mut access = Access { user: self.source_user.clone().or_else(|| mirror.access.user.clone()), ..mirror.access.clone() };
+        if self.source_tls || self.source_plain || self.source_tls_ca.is_some() {
+            (access.tls, access.tls_ca) = (!self.source_plain, self.source_tls_ca.clone());
+        }
+        let secret_file = self.source_secret_file.as_ref().or(mirror.secret_file.as_ref());
+        let node = |address: &str| {
+            let flags = NodeFlags { host: Some(address.to_owned()), port: None, secret_file: secret_file.cloned(), access: access.clone() };
+            let node = flags.resolve(|_| None).ok().filter(|_| !address.contains('/'));
+            node.ok_or_else(|| Refusal::config(format!("the source `{address}` is no address; write 10.1.0.5 or db1:7400")))
+        };
+        self.source.split(',').map(str::trim).map(node).collect()
+    }
+}
+
+#[derive(Args)]
+#[command(mut_args(|arg| arg.global(true).help_heading("Mirror")))]
+pub(super) struct MirrorFlags {
+    #[command(subcommand)]
+    task: MirrorTask,
+    #[command(flatten)]
+    target: NodeFlags,
+}
+
+impl MirrorFlags {
+    pub(super) fn resolve(self) -> Result<MirrorRun, Refusal> {
+        let target = super::whole(self.target)?;
+        let sources = match &self.task {
+            MirrorTask::Follow { source, .. } | MirrorTask::Switch { source, .. } => source.resolve(&target)?,
+            MirrorTask::Promote { .. } => Vec::new(),
+        };
+        Ok(MirrorRun { task: self.task, target, sources })
+    }
+}

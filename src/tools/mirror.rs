@@ -1,0 +1,42 @@
+//! `ringkv mirror`: keeps a cluster a copy of another one, and changes their roles. `ringkv_feed::switch` decides each step.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `pair` | the links to both clusters; reading and applying pages |
+//! | `follow`, `switch` | the commands; `switch` also has the promotion |
+//! | `base` | the first copy |
+//! | `catalog` | users, settings and namespaces, which the feed does not carry |
+//! | `reports` | lag and progress, for both clusters |
+//! | `unreplayed` | the file with the last changes of a lost source |
+
+mod base;
+mod catalog;
+mod follow;
+mod pair;
+mod reports;
+mod switch;
+mod unreplayed;
+
+use crate::backup::Extras;
+use crate::feed::service::{exit_code, until_signal};
+use crate::local::Screen;
+use pair::Clusters;
+use ringkv_client::ClientConfig;
+use ringkv_config::command::{MirrorTask, SourceFlags};
+
+/// `own` leads to the mirror, and each of `sources` to a node of the other cluster. Returns the exit code.
+pub fn run(task: MirrorTask, own: &ClientConfig, sources: &[ClientConfig], screen: Screen, is_terminal: bool) -> i32 {
+    let clusters = |flags: SourceFlags| {
+        let addresses = sources.iter().flat_map(|source| source.addresses.clone()).collect();
+        let other = ClientConfig { addresses, ..sources.first().cloned().unwrap_or_default() };
+        Clusters { own: own.clone(), other, extras: Extras { users: !flags.no_users, settings: !flags.no_settings }, screen, is_terminal }
+    };
+    match task {
+        MirrorTask::Follow { flags, source } => {
+            let clusters = clusters(source);
+            until_signal(screen, flags.once, move || follow::run(&clusters, flags))
+        }
+        MirrorTask::Switch { timeout, source } => exit_code(screen, switch::run(&clusters(source), timeout)),
+        MirrorTask::Promote { force } => exit_code(screen, switch::promote(own, force, screen)),
+    }
+}
