@@ -58,6 +58,9 @@ use ringkv_io::trouble::explain;
 /// A sequence of the write-ahead log: dense, from 1; 0 is nothing.
 pub type Seq = u64;
 
+/// The namespaces with the rows of the change feed. They are read once, so no cache keeps them, and voiding them empties no cache.
+pub const FEED_NAMESPACES: std::ops::Range<ringkv_base::record::NamespaceId> = 8000..8008;
+
 /// Bugs that the simulator must find. They come only from `Io::planted`, so a serving node has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {

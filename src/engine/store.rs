@@ -17,6 +17,7 @@ pub(crate) mod deltas;
 mod deltas_tests;
 pub mod fields;
 pub(crate) mod frozen;
+pub(crate) mod horizon;
 pub(crate) mod journal;
 pub(crate) mod keep;
 pub mod marks;
@@ -106,6 +107,8 @@ pub struct EngineConfig {
     pub begun_is_over_ms: Option<u64>,
     /// Expired values are reclaimed this much later. Until then, a node whose clock is behind may give them a new deadline.
     pub reclaim_after_ms: u64,
+    /// The size of the file system at the start, if the host tells it.
+    pub disk_bytes: Option<u64>,
     /// Seeds the hash tables. It is drawn at random at the start.
     pub hash_seed: u64,
     /// The compaction policy.
@@ -134,6 +137,7 @@ impl EngineConfig {
             forget_after_ms: None,
             begun_is_over_ms: None,
             reclaim_after_ms: 0,
+            disk_bytes: None,
             hash_seed,
             policy: Policy::new(memtable_bytes as u64),
             is_shared: false,
@@ -329,15 +333,18 @@ impl Core {
         {
             self.busy.wrote(place, &joined, (seq, group), self.wal.durable());
         }
-        self.note_namespace(place);
+        if self.note_namespace(place) == horizon::NAMESPACE {
+            self.tables.expiry().horizon.note(cell, seq);
+        }
     }
 
     #[inline]
-    pub(super) fn note_namespace(&self, place: &[u8]) {
+    pub(super) fn note_namespace(&self, place: &[u8]) -> NamespaceId {
         let (namespace, mut all) = (super::format::place_namespace_token(place).0, self.namespaces.borrow_mut());
         if let Err(at) = all.binary_search(&namespace) {
             all.insert(at, namespace);
         }
+        namespace
     }
 
     /// Joins a cell into the memtable, for a log record that `write` did not append.

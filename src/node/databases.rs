@@ -34,6 +34,7 @@ fn size(config: &Config, memory_bytes: usize, core_bytes: usize) -> ReplicaSize 
         // The caches grow beyond this when they are given more.
         cache_bytes: memory_bytes.min(core_bytes) / 4 * 3,
         packs_databases: config.compresses_databases,
+        disk_bytes: host::disk_room(&config.data).ok().map(|(_, bytes)| bytes),
         wal_segment_bytes: SEGMENT_BYTES,
         wal_segments_max: (memory_bytes / 2 / SEGMENT_BYTES).clamp(SEGMENTS.0, SEGMENTS.1),
         wal_pending_bytes_max: 2 * SEGMENT_BYTES,

@@ -156,6 +156,9 @@ impl<M: Memory> World for Around<'_, M> {
         self.memory.newest(place).is_some_and(|newest| newest > version)
             || self.tables.may_hold_elsewhere(prefix_of(place), vnode, &self.inputs, |(_, greatest)| greatest > version)
     }
+    fn horizon_ms(&self, namespace: NamespaceId) -> WallMs {
+        self.tables.expiry.horizon.of(namespace)
+    }
 }
 
 impl Tables {

@@ -16,6 +16,7 @@ use crate::format::table::VolatileEntry;
 use crate::lsm::levels::{TableRef, Tree};
 use crate::lsm::tables::{Memory, Tables, prefix_of};
 use crate::memory::memtable::{Expired, Memtable};
+use crate::store::horizon::Horizon;
 use crate::table::Table;
 use crate::table::filter::prefix_hash;
 use crate::table::iter::Expiring;
@@ -97,6 +98,7 @@ pub(crate) struct DiskExpiry {
     pub(crate) opened_ms: Cell<WallMs>,
     /// Nothing that expires later is reclaimed, whatever the wall clock shows.
     pub(crate) bound_ms: Cell<WallMs>,
+    pub(crate) horizon: Horizon,
     /// No deadline on disk that is still to be counted lies below.
     pub(crate) due_ms: Cell<WallMs>,
     lags: RefCell<Lags>,
@@ -113,6 +115,7 @@ impl DiskExpiry {
             counts: RefCell::default(),
             opened_ms: Cell::new(opened_ms),
             bound_ms: Cell::new(WallMs::MAX),
+            horizon: Horizon::default(),
             due_ms: Cell::new(0),
             lags: RefCell::default(),
             superseded: Cell::new(0),
@@ -172,7 +175,12 @@ impl Tables {
         self.io.wall_ms().saturating_sub(self.config().reclaim_after_ms).min(self.expiry.bound_ms.get())
     }
 
-    /// The same for one who has the turn. Gives the instant up to which all tables are counted.
+    /// The same for the value at a place, which the horizon may keep longer.
+    pub(crate) fn reclaim_ms_at(&self, place: &[u8]) -> WallMs {
+        self.reclaim_ms().min(self.expiry.horizon.of(place_namespace_token(place).0))
+    }
+
+    /// Like `expire`, for one who has the turn. Gives the instant up to which all tables are counted.
     pub(crate) async fn count_expired(&self, memory: &impl Memory) -> Result<WallMs, EngineError> {
         let tree = self.tree();
         let now_ms = self.reclaim_ms();

@@ -111,7 +111,7 @@ impl Core {
         let record = self.tables.manifest().state().vnodes.get(namespace, vnode);
         let is_remnant = |cell: &Record<'_>| matches!(cell.body, Body::Tombstone | Body::Silent);
         let Some(newest) = self.newest_cell(&place).await?.filter(|_| !table.is_void(record.drop_seq)) else { return Ok(Some(true)) };
-        let (newest, now_ms) = (newest.cell(), self.tables.reclaim_ms());
+        let (newest, now_ms) = (newest.cell(), self.tables.reclaim_ms_at(&place));
         if newest.version > cell.version {
             return Ok(Some(true));
         }

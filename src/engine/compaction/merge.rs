@@ -37,6 +37,10 @@ pub(crate) trait World {
     fn may_exist_elsewhere(&self, prefix: &[u8], vnode: u32, version: Version) -> bool;
     /// A cell of the place with any part above `version` may lie in a memtable or in a table that is not an input of this merge.
     fn may_be_newer_elsewhere(&self, place: &[u8], vnode: u32, version: Version) -> bool;
+    /// Values of the namespace with later deadlines stay: see `horizon`.
+    fn horizon_ms(&self, _namespace: NamespaceId) -> WallMs {
+        WallMs::MAX
+    }
 }
 
 /// A sorted source, standing on an entry or at its end.
@@ -126,7 +130,7 @@ impl Judge {
         world: &impl World,
         tally: &mut Tally,
     ) -> Result<Option<Record<'a>>, Malformed> {
-        let is_due = cell.is_expired(self.rules.expired_ms);
+        let is_due = cell.is_expired(self.rules.expired_ms) && cell.is_expired(world.horizon_ms(place_namespace_token(place).0));
         let is_expired = is_due && !world.may_be_newer_elsewhere(place, self.key.vnode, cell.expiry.version);
         let kept = if is_expired { expired_form(cell) } else { cell };
         tally.expired += u64::from(kept.body != cell.body);

@@ -457,13 +457,14 @@ impl Tables {
 
     /// The tree as the picker sees it.
     pub(crate) fn shape(&self) -> TreeShape {
-        let now_ms = self.reclaim_ms();
         let state = self.manifest.state();
         let left = state.merges.first().map_or(0, |merge| self.bytes_of(merge).left());
         let tree = self.tree();
         let last = tree.tables().filter(|table| table.record.level == Level::Last);
         let saved_bytes = last.map(|table| (saved_bytes(&table.table) as f64 * share(table)) as u64).sum();
-        TreeShape { saved_bytes, ..tree.shape(&state, (self.overwritten_share.get(), left), |table| sizes(table, now_ms)) }
+        // Databases lie last in a table. Values that the horizon keeps must not count as dead, or merges would follow each other in vain.
+        let sizes = |table: &TableRef<Table>| sizes(table, self.reclaim_ms_at(&table.record.last));
+        TreeShape { saved_bytes, ..tree.shape(&state, (self.overwritten_share.get(), left), sizes) }
     }
 
     /// May any table but those of `inputs` hold a cell of the key with a version that `matters` (given the bounds of its vnode)?

@@ -282,10 +282,23 @@ impl Engine {
     /// # Errors
     /// `DiskFull`; of the disk.
     pub fn check_room_for(&self, bytes: u64) -> Boxed<'_, Result<(), EngineError>> {
+        Box::pin(async move { if self.free_bytes().await? < bytes { Err(EngineError::DiskFull) } else { Ok(()) } })
+    }
+
+    /// The size of the disk. If the host does not tell it, or the disk has grown, it is the free space and the tables of this engine.
+    ///
+    /// # Errors
+    /// Of the disk.
+    pub fn disk_bytes(&self) -> Boxed<'_, Result<u64, EngineError>> {
         Box::pin(async move {
-            let (io, path) = (&self.core.io, self.core.store.shard_dir(self.core.config.core).join(CURRENT));
-            if io.free_bytes(&io.open(&path, OpenHow::Read).await?).await? < bytes { Err(EngineError::DiskFull) } else { Ok(()) }
+            let in_tables: u64 = self.core.tables.tree().tables().map(|table| table.record.bytes).sum();
+            Ok(self.free_bytes().await?.saturating_add(in_tables).max(self.core.config.disk_bytes.unwrap_or(0)))
         })
+    }
+
+    async fn free_bytes(&self) -> std::io::Result<u64> {
+        let (io, path) = (&self.core.io, self.core.store.shard_dir(self.core.config.core).join(CURRENT));
+        io.free_bytes(&io.open(&path, OpenHow::Read).await?).await
     }
 }
 

@@ -42,6 +42,7 @@ impl Engine {
             tables.expiry().opened_ms.set(hlc_ms(above).min(io.host_wall_ms()).saturating_sub(config.reclaim_after_ms));
             let log = Log::Replicated(Box::new(ReplicatedLog::new(Some(journal), released)));
             let engine = Engine { core: Rc::new(assemble(io, store, config, log, tables, replayed, above)) };
+            engine.load_horizon().await?;
             engine.start();
             Ok(engine)
         })

@@ -2,11 +2,11 @@
 //! while it has room. It always takes back keys that were being read when they were overwritten. Whatever it does not take stays
 //! in the cache of blocks, if that has room.
 
-use crate::Seq;
 use crate::format::{parse_cell, place_namespace_token};
 use crate::lsm::levels::is_settled;
 use crate::lsm::tables::{Entry, Kept, Tables};
 use crate::store::{Core, Engine};
+use crate::{FEED_NAMESPACES, Seq};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{NamespaceId, vnode_of};
 use std::ops::Range;
@@ -28,10 +28,11 @@ impl Core {
         let (mems, unread) = (self.mems.borrow(), self.unread.borrow());
         let newer = || mems.sealed.iter().skip(1).map(|sealed| &*sealed.table).chain([&mems.active]);
         let (has_room, is_read) = (self.cells.has_room(), self.counters.peeks.get() >= PEEKS_MIN);
+        let is_unread = |namespace| unread.contains(&namespace) || FEED_NAMESPACES.contains(&namespace);
         let is_wanted = |namespace, token| {
             let fits = has_room && (is_read || namespace >= DATABASE_NAMESPACE_FIRST);
             let is_likely = fits || self.cells.has_ghost(self.cells.hash(namespace, token));
-            is_likely && self.showing.get() == 0 && !unread.contains(&namespace)
+            is_likely && self.showing.get() == 0 && !is_unread(namespace)
         };
         for (place, _) in entries {
             let (namespace, token) = place_namespace_token(place);
@@ -45,9 +46,10 @@ impl Core {
         let take = |place: &[u8], bytes: &[u8]| {
             let (namespace, token) = place_namespace_token(place);
             if !is_wanted(namespace, token) {
-                return unread.contains(&namespace);
+                return is_unread(namespace);
             }
             let drop_seq = self.tables.manifest().state().vnodes.get(namespace, vnode_of(token, self.store.vnodes())).drop_seq;
+            let now_ms = now_ms.min(self.tables.expiry().horizon.of(namespace));
             let is_whole = parse_cell(bytes).is_ok_and(|cell| is_settled(&cell, in_tables) && !cell.is_expired(now_ms));
             is_whole && first >= drop_seq && (newer().any(|memtable| memtable.get(place).is_some()) || self.cells.insert(place, bytes))
         };

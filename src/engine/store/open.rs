@@ -172,6 +172,7 @@ impl Engine {
             report.wal = wal_report;
             let engine = Engine { core: Rc::new(assemble(io, store, config, Log::Own(wal), tables, replayed, ceiling)) };
             engine.count_flushes(report.flushes);
+            engine.load_horizon().await?;
             engine.start();
             Ok((engine, report))
         })

@@ -10,7 +10,7 @@ use crate::store::{Core, Engine, NeedsDisk, add};
 use crate::table::block::{BlockCache, CellBuf};
 use crate::table::filter::prefix_hash;
 use crate::table::{Peeked, Table};
-use crate::{EngineError, Planted, Seq};
+use crate::{EngineError, FEED_NAMESPACES, Planted, Seq};
 use arrayvec::ArrayVec;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::Malformed;
@@ -273,6 +273,7 @@ impl Core {
     fn remember(&self, place: &[u8], cell: &CellBuf, tree: &Rc<Tree<Table>>) {
         let is_head = place.len() == key_prefix(place).len() + 1 && place.last() == Some(&(Kind::Head as u8));
         if is_head
+            && !FEED_NAMESPACES.contains(&place_namespace_token(place).0)
             && self.showing.get() == 0
             && Rc::ptr_eq(tree, &self.tables.tree())
             && self.in_memory(place, None, |cell, _| cell.is_none())

@@ -8,7 +8,7 @@ use crate::lsm::manifest::State;
 use crate::store::Engine;
 use crate::store::repair::TokenRange;
 use crate::table::{Table, breathe};
-use crate::{EngineError, Seq};
+use crate::{EngineError, FEED_NAMESPACES, Seq};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
 use ringkv_io::Boxed;
@@ -94,7 +94,7 @@ impl Engine {
         core.remnant_floors.forget(ours);
         core.recount_usage(ours);
         crate::store::add(&core.counters.voids, 1);
-        let gone = || had_data.iter().filter(|(namespace, vnode)| ours(*namespace, *vnode));
+        let gone = || had_data.iter().filter(|(namespace, vnode)| ours(*namespace, *vnode) && !FEED_NAMESPACES.contains(namespace));
         if gone().any(|(namespace, _)| *namespace >= DATABASE_NAMESPACE_FIRST) {
             // A database may be all that the cache holds.
             core.cells.clear();

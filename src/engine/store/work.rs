@@ -190,6 +190,7 @@ pub(crate) async fn expiry_loop(core: Rc<Core>) {
             return;
         }
         log_sizer.look(&core);
+        core.tables.expiry().horizon.settle(core.wal.synced());
         while expire_in_memory(&core) {
             breathe(&core.io).await;
         }
@@ -217,7 +218,8 @@ fn expire_in_memory(core: &Core) -> bool {
     let Mems { active, sealed } = &mut *mems;
     let newest = |place: &[u8], version: Version| {
         let above = sealed.iter().all(|one| one.table.get(place).is_none_or(|(cell, _)| cell.expiry.version <= version));
-        above && core.tables.is_newest_in_memory(place, version)
+        // A value that the horizon may need is only counted. A merge reclaims it later.
+        above && core.tables.reclaim_ms_at(place) >= now_ms && core.tables.is_newest_in_memory(place, version)
     };
     let mut lags = core.counters.lags.borrow_mut();
     expire_memory(active, now_ms, EXPIRY_BATCH, &mut lags, newest, |expired| {

@@ -40,6 +40,8 @@ const SORTED_TOGETHER: usize = 4096;
 const HASHED_TOGETHER: usize = 4096;
 /// The namespaces of the numbered databases. Those of strict namespaces follow.
 const DATABASES: std::ops::Range<NamespaceId> = DATABASE_NAMESPACE_FIRST..2 * DATABASE_NAMESPACE_FIRST;
+const _: () =
+    assert!(DATABASES.start <= crate::FEED_NAMESPACES.start && crate::FEED_NAMESPACES.end <= DATABASES.end, "rows are compressed");
 /// Key blocks stay in memory until the table ends. They may take 1 / this of its size limit.
 const KEY_BLOCKS_PART: u64 = 8;
 
