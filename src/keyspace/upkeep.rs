@@ -2,6 +2,7 @@
 
 pub(crate) mod due;
 pub(crate) mod expiry;
+pub(crate) mod horizon;
 
 use super::database::DatabasePart;
 use super::databases::Databases;

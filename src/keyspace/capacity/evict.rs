@@ -74,7 +74,7 @@ impl DatabasePart {
     pub async fn make_room(self: &Rc<DatabasePart>) -> Result<bool, EngineError> {
         let room = &self.room;
         loop {
-            if room.is_enough(self.shared.limit.get()) {
+            if room.is_enough(self.shared.limit.get()) || self.is_limit_suspended() {
                 return Ok(true);
             }
             if room.is_making.get() {
@@ -88,11 +88,22 @@ impl DatabasePart {
         }
     }
 
+    /// F8: a mirror must have all keys of its source. Its size counts as unknown, so it is measured after a promotion.
+    fn is_limit_suspended(&self) -> bool {
+        if self.shared.has_horizon() {
+            self.room.forget();
+        }
+        self.shared.has_horizon()
+    }
+
     /// Makes room in the background: after writes that no session of this part has checked, after a start, and under a new limit.
     pub(crate) fn keep_room(self: &Rc<DatabasePart>) {
         let room = &self.room;
+        if room.is_enough(self.shared.limit.get()) || self.is_limit_suspended() {
+            return;
+        }
         let has_changed = !room.is_known.get() || room.written.get() > 0;
-        if !room.is_enough(self.shared.limit.get()) && has_changed && !room.is_making.get() && self.shared.counts.is_kept.get() {
+        if has_changed && !room.is_making.get() && self.shared.counts.is_kept.get() {
             let database = self.clone();
             drop(self.io().spawn(Class::Foreground, async move { drop(database.make_room().await) }));
         }
@@ -175,7 +186,7 @@ impl DatabasePart {
             if limit != self.shared.limit.get() {
                 continue;
             }
-            if taken <= limit.bytes_max || limit.bytes_max == 0 {
+            if taken <= limit.bytes_max || limit.bytes_max == 0 || self.is_limit_suspended() {
                 room.refused.set(None);
                 return Ok(true);
             }
@@ -255,7 +266,8 @@ impl DatabasePart {
                 }
             }
             let command = if is_volatile(policy) { evict_expiring } else { evict };
-            let reply = if bytes > 0 { self.run_for_node(command, &words).await? } else { Vec::new() };
+            let may_go = bytes > 0 && !self.is_limit_suspended();
+            let reply = if may_go { self.run_for_node(command, &words).await? } else { Vec::new() };
             let Some(count) = reply.strip_prefix(b":").and_then(|count| parse_i64(count.trim_ascii_end())) else { break };
             self.shared.figures.add(Count::Evicted, count as u64);
             // A key that a client has deleted meanwhile has made room, too.

@@ -74,7 +74,7 @@ impl DatabasePart {
 
     /// Adds the rest to the batch: nodes written whole, parts whose oldest change row is about to be reused, and tombstones of spare rows.
     pub(crate) fn put_parts(&self, batch: &mut Batch, writes: &Writes, version: Version, now_ms: WallMs) {
-        let kept = self.shared.kept.borrow();
+        let (kept, now_ms) = (self.shared.kept.borrow(), self.shared.within_horizon(now_ms));
         writes.nodes().iter().for_each(|node| self.put_node(batch, node.id, node.bytes.as_deref(), version));
         let ring = self.ring.borrow();
         ring.deleted().for_each(|slot| batch.push(self.key(Space::Changes, &key_of(slot)), Kind::Head, b"", &Record::tombstone(version)));

@@ -30,7 +30,7 @@ impl DatabasePart {
             said.clear();
             // A page of members is bounded by itself.
             attempt.bytes_max = usize::MAX;
-            attempt.guard = Guard::None;
+            attempt.set_guard(Guard::None, &self.shared);
             let steps = [Step { run: Run::Pure(fill), args: words.args() }];
             match self.run(steps.into_iter(), &attempt, &mut Answer { out: &mut said, is_resp3: false }) {
                 Ok(_) if said == MORE => attempt = attempt.lightened(self),

@@ -228,7 +228,7 @@ impl DatabasePart {
             Err(EngineError::Corrupt { .. }) => return Ok(None),
             found => found?,
         };
-        let now_ms = self.io().wall_ms();
+        let now_ms = self.shared.reclaim_ms();
         let Some(cell) = found.cell().filter(|cell| cell.expiry.deadline_ms == 0 || cell.expiry.deadline_ms > now_ms) else {
             return Ok(None);
         };

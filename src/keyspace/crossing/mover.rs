@@ -345,6 +345,7 @@ struct Step {
 impl Step {
     /// Returns the new cursor, and whether it stands before a large collection.
     fn run(&self, draft: &mut Draft<'_>) -> Result<(u64, bool), CommandError> {
+        draft.now_ms = draft.databases.shared.within_horizon(draft.now_ms);
         let mut last = None;
         for Head { key, bytes, .. } in &self.heads {
             let place = order_of(self.volume).place(key);

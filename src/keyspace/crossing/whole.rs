@@ -26,7 +26,9 @@ fn error_of(stop: Stop) -> EngineError {
 impl Transaction {
     /// See `Parts::page`.
     pub(super) async fn list(&self, volume: u8, places: Range<u64>, limit: usize) -> Result<(Vec<Head>, Option<u64>), Stop> {
-        self.list_in(self.parts_at(volume, &places), places.start, limit).await
+        let (mut heads, next) = self.list_in(self.parts_at(volume, &places), places.start, limit).await?;
+        self.crossing.databases.shared.hide_expired(&mut heads);
+        Ok((heads, next))
     }
 
     pub(super) async fn list_in(&self, parts: Vec<Part>, from: u64, limit: usize) -> Result<(Vec<Head>, Option<u64>), Stop> {

@@ -68,10 +68,9 @@ impl DatabasePart {
     /// # Errors
     /// A transaction could not be stored. Independent commands get error replies instead.
     pub async fn run_forwarded(self: &Rc<DatabasePart>, job: &Forwarded) -> Result<Replies, EngineError> {
-        let (common, count) = (&self.shared.common, job.program.len());
-        let cost = pace::cost(job.program.word_bytes(), count);
-        if job.writes && !common.may_write(cost) {
-            common.pace.join(cost, common.io.now(), &common.engine).come().await;
+        let count = job.program.len();
+        if job.writes {
+            self.shared.wait_for_pace(pace::cost(job.program.word_bytes(), count)).await;
         }
         let mut replies = Replies::with_room_for(job);
         if job.rows.is_empty() {
@@ -248,7 +247,7 @@ impl DatabasePart {
             }
             let began = self.io().read_clock();
             let running = attempt.get_or_insert_with(|| Attempt::new(self));
-            running.guard = guard;
+            running.set_guard(guard, &self.shared);
             let tried =
                 if loads > LOADS_MAX { Err(RunError::Retry(Retry::Yield)) } else { self.try_range(job, range.clone(), running, replies) };
             match tried {

@@ -5,6 +5,7 @@ use crate::capacity::counts::Size;
 use crate::database::DatabasePart;
 use crate::places::PLACES;
 use ringkv_base::record::{Kind, Record, Token};
+use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Listed, Page, Space};
 use ringkv_command::glob::{self, fits};
 use ringkv_command::quota::Quota;
@@ -36,10 +37,15 @@ impl DatabasePart {
     /// # Errors
     /// Of the disk.
     pub async fn page(&self, space: Space, from: Token, limit: usize) -> Result<(Vec<Head>, Option<Token>), EngineError> {
+        self.page_at(space, from, limit, self.io().wall_ms()).await
+    }
+
+    /// The same for the keys that have not expired at this time.
+    async fn page_at(&self, space: Space, from: Token, limit: usize, now_ms: WallMs) -> Result<(Vec<Head>, Option<Token>), EngineError> {
         if !self.has_storage() {
             return Ok((Vec::new(), None));
         }
-        self.engine().scan_heads(self.namespace(space), self.vnode, from, limit, self.io().wall_ms()).await
+        self.engine().scan_heads(self.namespace(space), self.vnode, from, limit, now_ms).await
     }
 
     /// Whether a look at all keys needs locks: other partitions have some, or writes that were acknowledged may be on their way here.
@@ -48,9 +54,10 @@ impl DatabasePart {
         self.is_spread() || self.visits.get() > 0 && self.turns.admits(true)
     }
 
-    /// The keys of this part from a place on, and the place where the next ones begin.
+    /// The keys of this part from a place on, and the place where the next ones begin. Moves need the expired keys that the horizon keeps,
+    /// so those are among them: see `Shared::hide_expired`.
     pub(crate) async fn own_keys_from(&self, from: u64, limit: usize) -> Result<(Vec<Head>, Option<u64>), EngineError> {
-        let (heads, next) = self.page(Space::Keys, self.token_at(from), limit).await?;
+        let (heads, next) = self.page_at(Space::Keys, self.token_at(from), limit, self.shared.reclaim_ms()).await?;
         Ok((heads, next.map(|token| self.place_at(token))))
     }
 
@@ -65,7 +72,8 @@ impl DatabasePart {
         let (mut heads, next) = if self.needs_locks() {
             self.shared.parts()?.page(self.volume, places, limit).await?
         } else {
-            self.own_keys_from(from, limit).await?
+            let (heads, next) = self.page(Space::Keys, self.token_at(from), limit).await?;
+            (heads, next.map(|token| self.place_at(token)))
         };
         if end < PLACES {
             heads.retain(|head| self.place(&head.key) < end);
@@ -225,7 +233,7 @@ impl DatabasePart {
     async fn remove_all(&self) -> Result<Receipt, EngineError> {
         let (mut heads, mut from) = (Vec::new(), Some(self.token_at(0)));
         while let (Some(token), 0..=EMPTIED_KEYS_MAX) = (from, heads.len()) {
-            let (some, next) = self.page(Space::Keys, token, PAGE_KEYS).await?;
+            let (some, next) = self.page_at(Space::Keys, token, PAGE_KEYS, self.shared.reclaim_ms()).await?;
             heads.extend(some);
             from = next;
         }

@@ -44,17 +44,23 @@ const LISTS: [List; 2] = [
 ];
 
 impl List {
+    /// Rows up to this time are due. A mirror removes no field by itself: the source's removal comes with the feed.
+    fn due_until_ms(&self, database: &DatabasePart) -> Option<WallMs> {
+        let shared = &database.shared;
+        (self.space == Space::Ends || !shared.has_horizon()).then(|| shared.reclaim_ms().saturating_sub(self.stay_ms))
+    }
+
     /// Removes what is due in a database.
     async fn go_through(&self, database: &Rc<DatabasePart>) -> Result<(), EngineError> {
         let due = database.due(self.space);
         loop {
-            let (from_ms, now_ms) = (due.from_ms.get(), database.io().wall_ms().saturating_sub(self.stay_ms));
-            if from_ms > now_ms {
+            let from_ms = due.from_ms.get();
+            if Some(from_ms) > self.due_until_ms(database) {
                 return Ok(());
             }
             // What is written from here on says anew from where to look.
             due.from_ms.set(WallMs::MAX);
-            let looked = self.look(database, from_ms, now_ms).await;
+            let looked = self.look(database, from_ms).await;
             if looked.is_err() {
                 due.at(from_ms);
                 return looked;
@@ -63,17 +69,21 @@ impl List {
     }
 
     /// Goes through a page of it.
-    async fn look(&self, database: &Rc<DatabasePart>, from_ms: WallMs, now_ms: WallMs) -> Result<(), EngineError> {
+    async fn look(&self, database: &Rc<DatabasePart>, from_ms: WallMs) -> Result<(), EngineError> {
         let due = database.due(self.space);
         let (rows, next) = database.page(self.space, database.token_at(from_ms), PAGE).await?;
         for row in rows {
             let at_ms = time_of(&row.key);
-            if at_ms > now_ms {
+            if Some(at_ms) > self.due_until_ms(database) {
                 due.at(at_ms);
                 return Ok(());
             }
             let key = row.key.get(8..).unwrap_or_default();
             run(database, self.remove, &[b"expired", key, at_ms.to_string().as_bytes()]).await?;
+            if self.due_until_ms(database).is_none() {
+                // A fence may have refused the command.
+                due.at(at_ms);
+            }
             database.io().sleep(PAUSE).await;
         }
         next.inspect(|token| due.at(database.place_at(*token)));
@@ -86,7 +96,7 @@ impl List {
         while !database.shared.common.is_ending() {
             let outcome = self.go_through(&database).await;
             // A disk that fails is told by those who ask for data.
-            let least = if outcome.is_err() { AGAIN } else { Duration::ZERO };
+            let least = if outcome.is_err() || database.shared.has_horizon() { AGAIN } else { Duration::ZERO };
             let left_ms = due.from_ms.get().saturating_add(self.stay_ms).saturating_sub(io.wall_ms());
             let left = Duration::from_millis(left_ms).clamp(least, LOOK_EVERY);
             race(io.sleep(left), due.sooner.wait()).await;
