@@ -209,3 +209,34 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends within two weeks"
           remedy: "Replace its files. The node takes them without a restart."
+      # Every node shows the figures of the change feed. A node that is cut off shows older ones, so the lowest counts.
+      - alert: RingkvFeedStalled
+        expr: min by (job) (ringkv_feed_stalled_seconds) > 10
+        for: 1m
+        annotations:
+          summary: "The change feed has been stalled for {{ $value | humanizeDuration }}"
+          remedy: "It needs a leader in every partition. Start the nodes that are down."
+      - alert: RingkvArchiveOld
+        expr: min by (job, name) (ringkv_feed_archive_age_seconds) > 60
+        for: 2m
+        annotations:
+          summary: "The archive {{ $labels.name }} lacks the last {{ $value | humanizeDuration }}"
+          remedy: "Read the log of ringkv archive, or start it. If the archive is retired, run ringkv feed forget archive with its name."
+      - alert: RingkvMirrorLags
+        expr: min by (job, name) (ringkv_feed_mirror_lag_seconds) > 60
+        for: 2m
+        annotations:
+          summary: "The mirror ({{ $labels.name }}) is {{ $value | humanizeDuration }} behind"
+          remedy: "Read the log of ringkv mirror follow, or start it. If the mirror is retired, run ringkv feed forget mirror with its name."
+      - alert: RingkvMirrorStopped
+        expr: max by (job, why) (ringkv_feed_mirror_stopped) > 0
+        for: 1m
+        annotations:
+          summary: "The mirror has stopped: {{ $labels.why }}"
+          remedy: "Remove the cause, or give the mirror a new base."
+      - alert: RingkvFenced
+        expr: max by (job) (ringkv_feed_role{role="fenced"}) > 0
+        for: 2m
+        annotations:
+          summary: "The cluster is fenced, and takes no writes"
+          remedy: "A switch has not finished. Run ringkv mirror switch again."

@@ -1,1 +1,47 @@
-//! The rules of the change feed.
+//! The rules of the change feed, without I/O. `docs/internals/feed.md` has them as F1 to F10.
+//!
+//! Each commit stores its effects as a *row*, under a *stamp* of the hybrid clock. All rows in stamp order are the feed. An archive stores
+//! its pages, and a mirror replays them. A *host* is a core of a lone node, or a group of a cluster.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `id` | positions in the feed |
+//! | `change` | the bytes of a row: changes and their effects |
+//! | `entry` | a change as an entry of a Redis stream |
+//! | `page` | a part of the feed without gaps; merging the rows of hosts |
+//! | `state` | histories, and the roles of source and mirror |
+//! | `retention` | which rows a host keeps |
+//! | `window` | how a mirror divides a page into batches |
+//! | `switch` | the steps of following and of a planned switch |
+//! | `archive` | the objects of an archive, and which ones a restore needs |
+//!
+//! This crate is internal to ringkv and has no stable API.
+
+pub mod archive;
+pub mod change;
+pub mod entry;
+pub mod id;
+pub mod page;
+pub mod retention;
+pub mod state;
+pub mod switch;
+pub mod window;
+
+/// Bugs that the simulator plants, to check its checker. They come only from `Io::planted`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Planted {
+    ReleaseWithoutClock,
+    SettleWithoutClock,
+    StampAfterNumbers,
+    JobWithoutClock,
+    SealInMemory,
+    RosterReadFirst,
+    EndsUnread,
+    CutWithoutSeal,
+    /// A mirror does not remove a key that was missing at the source.
+    TrustsDeadlines,
+    /// A batch commits without its mark.
+    ReplaysTwice,
+    /// A fenced host takes writes.
+    IgnoresFence,
+}

@@ -4,6 +4,7 @@ mod activity;
 mod cards;
 mod cluster;
 mod cores;
+mod feed;
 mod partitions;
 mod ports;
 mod tables;
@@ -327,6 +328,7 @@ impl Figures {
         if report.total("writes_waiting") > 0.0 {
             tell("Writes wait for the disk.".into(), "It does not keep up with merging. Add a node, or write less at once.".into());
         }
+        all.extend(feed::troubles(report).into_iter().filter(|_| !is_minority));
         all
     }
 }
@@ -412,6 +414,7 @@ impl Figures {
             cards: cards(&self.history.all(), &report, self.memory_bytes, self.keys(&report, &databases)),
             tables: vec![
                 partitions::table(&databases),
+                feed::table(&report),
                 activity::hot_keys(&activity),
                 activity::slow_commands(&activity, host::wall_ms() / 1000),
                 cores::table(&self.history.all(), &report, self.plan.cluster.is_none()),

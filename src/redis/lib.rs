@@ -14,6 +14,7 @@
 //! | `jobs`, `routing` | in a cluster: how commands reach the leader of a partition, and which leader or replica serves them |
 //! | `cores` | messages between cores, and between groups |
 //! | `server`, `settings`, `stats` | INFO, CONFIG, CLIENT, SLOWLOG and the like |
+//! | `feed` | the command FEED, the stream `__feed__`, and their metrics |
 //! | `functions` | the scripts and functions of a node |
 //! | `spread`, `swap`, `target` | DATABASE; SWAPDB; the server to which MIGRATE sends keys |
 //! | `calls`, `sentinel` | Redis commands of native clients; the Sentinel port |
@@ -22,6 +23,7 @@ mod blocking;
 pub mod calls;
 mod client;
 mod cores;
+mod feed;
 mod functions;
 pub mod jobs;
 mod life;
@@ -70,6 +72,7 @@ use ringkv_peers::masters::RecentScans;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::Common;
 use ringkv_script::Scripts;
+use ringkv_wire::resp::Args;
 use routing::coordinator::Contended;
 use settings::Source;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -129,6 +132,7 @@ pub struct Redis {
     consumers: blocking::consumers::Consumers,
     recent_replies: blocking::replies::Recent,
     scans: RefCell<RecentScans>,
+    feed: feed::Feed,
 }
 
 impl Redis {
@@ -176,6 +180,7 @@ impl Redis {
             consumers: Default::default(),
             recent_replies: Default::default(),
             scans: RefCell::default(),
+            feed: feed::Feed::default(),
             databases,
             shared,
         };
@@ -241,6 +246,12 @@ impl Redis {
             && self.lanes.as_ref().is_some_and(|lanes| !lanes.watcher.nodes.has_version(STREAM_INDEXES_VERSION))
     }
 
+    /// Whether a command on keys must pass its client's session before any partition gets it. Most fail one test of their flags.
+    #[inline(always)]
+    pub fn needs_session(&self, row: &CommandSpec, args: Args<'_>) -> bool {
+        row.has_flag(Flag::NeedsVersion3) | row.has_flag(Flag::ReadsFeed) && (self.is_too_new(row) || feed::reads_feed(row, args))
+    }
+
     pub fn leaders(&self) -> Vec<Rc<Redis>> {
         self.leaders.borrow().values().filter_map(Weak::upgrade).collect()
     }
@@ -286,7 +297,10 @@ impl Redis {
         let owner = volume_of(namespace).and_then(|volume| self.databases.parts_of(volume).find(|part| part.owns(key)));
         let Some(index) = owner.or_else(|| self.databases.parts_of(volume_of(namespace)?).next()).map(|part| part.index) else { return };
         self.figures.add(Count::Expired, 1);
-        self.shared.kept.borrow_mut().expire_head(index, key, self.common.io.wall_ms());
+        if let Some(owner) = owner {
+            owner.record_expiry(key);
+        }
+        self.shared.kept.borrow_mut().expire_head(index, key, self.shared.reclaim_ms());
         let is_tracked = || self.tracking.is_on();
         if self.shared.events.borrow().contains('x') || self.waiters.of(index).has_group_at(key) || is_tracked() {
             self.expired.borrow_mut().push((index, key.to_vec()));

@@ -10,11 +10,12 @@ mod bundle;
 mod caching;
 pub mod call;
 mod cluster_view;
-mod cut;
+pub(crate) mod cut;
 mod exec;
 mod executor;
 mod export;
 mod far;
+mod feed;
 mod forward;
 pub mod gate;
 mod headless;
@@ -505,10 +506,6 @@ impl Session {
             self.refuse_for_rights(row, args);
             return false;
         }
-        if self.access.is_too_new(row) {
-            self.refuse(ringkv_command::db::TOO_NEW);
-            return false;
-        }
         if is_strict(self.client.about.borrow().database) && leaves_namespace(row, args) {
             self.refuse(&format!("ERR {} is about the numbered databases, and not allowed in cluster mode", row.name.to_ascii_uppercase()));
             return false;
@@ -545,7 +542,10 @@ impl Session {
 
     async fn carry_out(&mut self, row: &'static CommandSpec, args: Args<'_>) {
         self.client.tally.argument_bytes.set(args.span_bytes());
-        if !self.is_allowed(row, args) || self.access.may_be_elsewhere() && Box::pin(self.went_elsewhere(row, args)).await {
+        if !self.is_allowed(row, args)
+            || self.redis.needs_session(row, args) && Box::pin(self.answer_in_session(row, args)).await
+            || self.access.may_be_elsewhere() && Box::pin(self.went_elsewhere(row, args)).await
+        {
             return;
         }
         if self.redis.pause.is_on() {
@@ -610,6 +610,10 @@ impl Session {
     }
 
     async fn run_blocking(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+        // A pop over several partitions would be refused only once it finds data.
+        if row.is_write && !self.redis.shared.feed.role().takes_writes() {
+            return Err(SessionError::Refused(ringkv_command::effects::READONLY.into()));
+        }
         let (run, seconds, asked) = match row.how {
             How::Wait(run, 0) => (run, wait_seconds(&args[args.len() - 1]).map(Some), args.to_owned()),
             // The non-blocking form has no timeout in front of its keys.
@@ -687,6 +691,7 @@ impl Session {
                     self.answer().error(&text);
                 }
             }
+            Server::Feed => Box::pin(self.feed(args)).await,
             Server::Database => return far::database(&mut self.executor, args).await,
             Server::Flushdb | Server::Flushall => return far::across(&mut self.executor, row, args).await,
             Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey | Server::Info => {

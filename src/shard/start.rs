@@ -351,7 +351,7 @@ async fn assemble(
     }
     let group = leading.as_ref().map(|leading| leading.nodes.group());
     let databases = Rc::new(Databases::new(&shared, (core, node.cores), group, node.vnodes));
-    let lanes = cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()).or(watcher).map(|it| Lanes::new(it, &common.admit.account));
+    let lanes = cluster.as_ref().and_then(|cluster| cluster.watcher.as_ref()).or(watcher).map(|it| Lanes::new(it, &common));
     let redis = Rc::new(Redis::new(databases, leading, lanes, common.io.wall_ms(), &plan.redis.settings));
     let merging = Rc::new(Merging::new(&common, cluster.as_ref(), seed, memory_bytes));
     let shard = Rc::new(Shard {
@@ -492,6 +492,7 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
     if shard.cluster.is_none() {
         if !shard.redis.crossing.needs_recovery {
             upkeep::begin(&shard.redis.databases);
+            shard.redis.crossing.begin_feed();
         }
         shard.redis.begin_expiring();
     }

@@ -18,3 +18,14 @@ tests:
         exp_samples:
           - {labels: '{alertname="RingkvSnapshotOld", job="failing"}', value: 1}
           - {labels: '{alertname="RingkvNoSnapshot", job="never"}', value: 1}
+  - interval: 5m
+    input_series:
+      - {series: 'ringkv_feed_archive_age_seconds{job="one node cut off", instance="1", name="a"}', values: 1x4}
+      - {series: 'ringkv_feed_archive_age_seconds{job="one node cut off", instance="2", name="a"}', values: 1+300x4}
+      - {series: 'ringkv_feed_archive_age_seconds{job="one archiver dead", instance="1", name="a"}', values: 1x4}
+      - {series: 'ringkv_feed_archive_age_seconds{job="one archiver dead", instance="1", name="b"}', values: 1+300x4}
+    promql_expr_test:
+      - expr: count by (alertname, job, name) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RingkvArchiveOld", job="one archiver dead", name="b"}', value: 1}

@@ -140,6 +140,8 @@ def check_dashboard(folder: Path) -> None:
     Process("prometheus", "prometheus", *flags)
     for panel in json.loads((DEPLOY / "grafana.json").read_text())["panels"]:
         for target in panel["targets"]:
+            if re.search("feed_(archive|mirror)_", target["expr"]):
+                continue  # This cluster has neither.
             expression = target["expr"].replace("$job", "ringkv").replace("$instance", ".*").replace("$__rate_interval", "1m")
             # Some panels are empty while all is well.
             wait_for(f"the panel {panel['title']} has data", partial(query, re.sub(r" (> 0|== 1)$", "", expression)))

@@ -54,6 +54,17 @@ scripts! {
     packages_under_systemd: "tests/packaging/service.sh", [ROOT, "systemd-nspawn", "dpkg-deb"];
     fleet_rules: "python3 -m unittest tests.packaging.fleet_rules", [];
     fleet_playbooks: "python3 -m tests.packaging.fleet quick", [ROOT, "systemd-nspawn", "ip", "sshd", "sudo", "ansible-playbook"];
+    feed_consumer: "python3 -m tests.faults.feed_consumer", [];
+    archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines switch runbook", [];
+    archive_in_s3: "python3 -m tests.faults.archive s3", ["weed"];
+    archive_of_transfers: "python3 -m tests.faults.archive_transfers --moments 4 --kills 1", [];
     move_to_tls: "python3 -m tests.faults.secured", [ROOT, "ip", "redis-server"];
+    mirror_data: "python3 -m tests.faults.mirrors data", [];
+    mirror_refusals: "python3 -m tests.faults.mirrors refusals", [];
+    mirror_users: "python3 -m tests.faults.mirrors users", [];
+    mirror_of_an_import: "python3 -m tests.faults.mirrors imported", ["redis-server"];
+    feed_copies: "python3 -m tests.faults.mirrors copies", [];
+    region_switches: "python3 -m tests.faults.regions switches --count 2 --nodes 3 3", [ROOT, "ip", "nsenter"];
+    lose_a_region: "python3 -m tests.faults.regions runbook", [ROOT, "ip", "nsenter", "redis-cli"];
     late_names: "python3 -m tests.faults.names", [ROOT, "ip", "nsenter"];
 }

@@ -126,8 +126,8 @@ impl CallCommands {
 pub fn table_for_clients() -> Commands {
     let info = |row: &CommandSpec| {
         let mut info = CommandInfo::new(row.name, row.key_specs());
-        // A cut keeps its reader's position, which a late copy of a request would set back.
-        info.only_reads = only_reads(row) && !matches!(row.how, How::Own(Server::Cut));
+        // A cut keeps its reader's position, which a late copy of a request would set back. FEED also gives orders.
+        info.only_reads = only_reads(row) && !matches!(row.how, How::Own(Server::Cut | Server::Feed));
         info.may_block = row.has_flag(Flag::Blocking);
         info.reads_replica = row.has_flag(Flag::ReadOnly) && (matches!(row.how, How::Run(_)) || row.name == "eval_ro");
         info.takes_call_id = takes_call_id(row) || matches!(row.how, How::Own(Server::Multi));

@@ -121,15 +121,20 @@ impl Redis {
             Question::Unblock { id, is_error } => told.count = self.clients.unblock(id, is_error),
             Question::Operator(question) => return answer_operator(self, question).await,
             Question::Swap(question) => return Box::pin(answer_swap(self, question)).await,
+            Question::Base => match Box::pin(crate::session::cut::begin_base(self)).await {
+                Err(ringkv_command::db::CommandError::Reply(text)) => told.text = format!("-{text}\r\n").into_bytes(),
+                reply => told.text = reply.unwrap_or_default(),
+            },
             Question::Functions => return tell_functions(self).await,
             Question::EndScript(is_function) => {
                 let (count, why) = self.shared.scripting.end(is_function);
                 (told.count, told.text) = (count, why.into());
             }
-            Question::ChangeFunctions(words) => told.text = change_functions(self, &words).await?,
+            Question::ChangeFunctions(words) => told.text = change_functions(self, &words, None).await?,
             Question::AdoptFunctions(codes) => {
                 let _ = self.scripts().map(|scripts| scripts.adopt(&codes));
             }
+            Question::Feed(words) => told.feed = Some(crate::feed::serve::serve(self, words.args()).await),
             Question::Database(words) => told.text = Box::pin(database_command(self, words.args())).await,
         }
         Ok(told)

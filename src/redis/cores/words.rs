@@ -166,6 +166,10 @@ pub(crate) enum Question {
     Target(u64),
     /// Answer these words of DATABASE. Only core 0 is asked.
     Database(Arc<OwnedArgs>),
+    /// For core 0: `CUT BEGIN FEED`.
+    Base,
+    /// The same for FEED.
+    Feed(Arc<OwnedArgs>),
     Swap(SwapQuestion),
     /// The code of all libraries.
     Functions,
@@ -194,13 +198,14 @@ impl Question {
             | Question::Target(_)
             | Question::Unblock { .. }
             | Question::Swap(_)
+            | Question::Base
             | Question::Functions
             | Question::EndScript(_) => 0,
             Question::Operator(OperatorQuestion::Log(words, _)) => words.args().bytes(),
             Question::Operator(_) => 0,
             Question::Configure(pairs) => pairs.iter().map(|(name, text)| name.len() + text.len()).sum(),
             Question::Clients(words) | Question::Kill(words, _) | Question::Database(words) => words.args().bytes(),
-            Question::ChangeFunctions(words) => words.args().bytes(),
+            Question::ChangeFunctions(words) | Question::Feed(words) => words.args().bytes(),
             Question::AdoptFunctions(codes) => codes.iter().map(|code| code.len()).sum(),
         }
     }
@@ -218,6 +223,8 @@ pub(crate) struct Told {
     pub times: Vec<(&'static str, Figure)>,
     /// Of libraries of functions.
     pub codes: Vec<Arc<[u8]>>,
+    /// The reply to FEED, or its error.
+    pub feed: Option<Result<Arc<Vec<u8>>, String>>,
 }
 
 impl Told {
@@ -227,6 +234,7 @@ impl Told {
         self.count += other.count;
         self.times.extend(other.times);
         self.codes.extend(other.codes);
+        self.feed = self.feed.take().or(other.feed);
     }
 }
 

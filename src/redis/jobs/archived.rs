@@ -33,6 +33,7 @@ enum Request<'a> {
     More { number: u64 },
     Unwatch { name: u64 },
     Kept,
+    Clock(u64),
 }
 
 /// A `Job` without its payload.
@@ -75,6 +76,7 @@ enum Kind<'a> {
     Share { len: usize },
     Same { first: u64 },
     Unshare,
+    Clock,
 }
 
 /// `Replies` without their payload.
@@ -187,6 +189,7 @@ impl Archivable for ToLeader {
             ToLeader::More { number } => Request::More { number },
             ToLeader::Unwatch { name } => Request::Unwatch { name },
             ToLeader::Kept => Request::Kept,
+            ToLeader::Clock(stamp) => Request::Clock(stamp),
         };
         put(&request, out);
     }
@@ -206,6 +209,7 @@ impl Archivable for ToLeader {
             ArchivedRequest::More { number } => ToLeader::More { number: number.into() },
             ArchivedRequest::Unwatch { name } => ToLeader::Unwatch { name: name.into() },
             ArchivedRequest::Kept => ToLeader::Kept,
+            ArchivedRequest::Clock(stamp) => ToLeader::Clock(stamp.into()),
         })
     }
 }
@@ -246,7 +250,7 @@ impl Archivable for FromLeader {
             }
             FromLeader::Piece { bytes, .. } | FromLeader::Share { bytes, .. } => bytes,
             FromLeader::Waits { words, .. } => words.joined(),
-            FromLeader::InDoubt { .. } | FromLeader::Same { .. } | FromLeader::Unshare { .. } => &[],
+            FromLeader::InDoubt { .. } | FromLeader::Same { .. } | FromLeader::Unshare { .. } | FromLeader::Clock(_) => &[],
         }
     }
 
@@ -272,6 +276,7 @@ impl Archivable for FromLeader {
             FromLeader::Share { number, ref bytes } => (number, Kind::Share { len: bytes.len() }),
             FromLeader::Same { number, first } => (number, Kind::Same { first }),
             FromLeader::Unshare { first } => (first, Kind::Unshare),
+            FromLeader::Clock(stamp) => (stamp, Kind::Clock),
         };
         put(&Response { number, kind }, out);
     }
@@ -298,6 +303,7 @@ impl Archivable for FromLeader {
             ArchivedKind::Share { len } => FromLeader::Share { number, bytes: payload_of(message, len.to_native() as usize)? },
             ArchivedKind::Same { first } => FromLeader::Same { number, first: first.into() },
             ArchivedKind::Unshare => FromLeader::Unshare { first: number },
+            ArchivedKind::Clock => FromLeader::Clock(number),
         })
     }
 }

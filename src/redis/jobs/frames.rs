@@ -47,6 +47,8 @@ pub(crate) enum ToLeader {
     },
     /// The answer to `Keep`.
     Kept,
+    /// See `clock`.
+    Clock(u64),
 }
 
 /// A sender that knows `Keep` first sends `More` with this number. No job has it, so leaders before release 0.1.7 ignore it.
@@ -99,6 +101,8 @@ pub(crate) enum FromLeader {
     Unshare {
         first: u64,
     },
+    /// See `clock`.
+    Clock(u64),
 }
 
 coded_struct!(Hello { id, earlier, slots });
@@ -108,6 +112,7 @@ coded_enum!(ToLeader {
     2 => More { number },
     3 => Unwatch { name },
     4 => Kept,
+    5 => Clock(stamp),
 });
 coded_enum!(FromLeader {
     0 => Done { number, answered },
@@ -118,6 +123,7 @@ coded_enum!(FromLeader {
     5 => Share { number, bytes },
     6 => Same { number, first },
     7 => Unshare { first },
+    8 => Clock(stamp),
 });
 coded_enum!(Cancel { 0 => Gone, 1 => Timeout, 2 => Error });
 coded_struct!(Caller { id, user, tracking, watch, slots_node, left_ms, patience_ms });

@@ -3,6 +3,7 @@
 //! A *lane* leads to one group. It calls a leader on this core, and has a stream to any other. The leader answers jobs in any order, so one
 //! that waits holds up no other. A new leader gets the open jobs again, and `notes` makes each run once.
 
+use super::clock::LaneClock;
 use super::frames::{CONGESTED, FromLeader, Greeting, Hello, KEEPS_REPLIES, LARGE_JOBS, LaneId, RELIEVED, TAKES_SHARED, ToLeader};
 use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
@@ -17,6 +18,7 @@ use ringkv_keyspace::forwarded::Replies;
 use ringkv_keyspace::outgoing::{Encoding, Outgoing, put_message, receive_as, receive_message};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_peers::watcher::{Leader, LeaderWatcher};
+use ringkv_runtime::Common;
 use ringkv_runtime::flow::account::{Account, Stage};
 use ringkv_spread::map::KeyMap;
 use std::cell::{Cell, RefCell, RefMut};
@@ -200,6 +202,7 @@ struct Connection {
 pub(crate) struct Lane {
     watcher: Rc<LeaderWatcher>,
     account: Rc<Account>,
+    clock: LaneClock,
     is_large: bool,
     told_congested: Cell<bool>,
     open: RefCell<BTreeMap<u64, Rc<Sent>>>,
@@ -223,6 +226,7 @@ pub struct Lanes {
     /// That of the first group, which has the others.
     pub watcher: Rc<LeaderWatcher>,
     account: Rc<Account>,
+    clock: LaneClock,
     /// Large jobs have lanes of their own.
     lanes: RefCell<BTreeMap<(GroupId, bool), Rc<Lane>>>,
     pub(crate) leaders: RefCell<BTreeMap<GroupId, Weak<dyn LocalLeader>>>,
@@ -231,9 +235,10 @@ pub struct Lanes {
 }
 
 impl Lanes {
-    pub fn new(watcher: &Rc<LeaderWatcher>, account: &Rc<Account>) -> Rc<Lanes> {
+    pub fn new(watcher: &Rc<LeaderWatcher>, common: &Common) -> Rc<Lanes> {
+        let (account, clock) = (common.admit.account.clone(), LaneClock::new(common));
         let (lanes, leaders, followers, sharing) = Default::default();
-        Rc::new(Lanes { watcher: watcher.clone(), account: account.clone(), lanes, leaders, followers, sharing })
+        Rc::new(Lanes { watcher: watcher.clone(), account, clock, lanes, leaders, followers, sharing })
     }
 
     fn leader_of(&self, group: GroupId) -> Option<Rc<dyn LocalLeader>> {
@@ -253,7 +258,7 @@ impl Lanes {
 
     fn lane(self: &Rc<Lanes>, group: GroupId, is_large: bool) -> Rc<Lane> {
         let new = || {
-            let lane = Rc::new(Lane::new(self.watcher.of(group), self.account.clone(), is_large));
+            let lane = Rc::new(Lane::new(self.watcher.of(group), self.account.clone(), self.clock.clone(), is_large));
             drop(self.watcher.io.spawn(Class::Foreground, lane.clone().keep_connected(self.clone())));
             lane
         };
@@ -290,11 +295,12 @@ impl Lanes {
 }
 
 impl Lane {
-    fn new(watcher: Rc<LeaderWatcher>, account: Rc<Account>, is_large: bool) -> Lane {
+    fn new(watcher: Rc<LeaderWatcher>, account: Rc<Account>, clock: LaneClock, is_large: bool) -> Lane {
         let (open, last_number, open_max, watches, connection, has_unsent, acknowledged, repeated, out, shared, work) = Default::default();
         Lane {
             watcher,
             account,
+            clock,
             is_large,
             told_congested: Cell::new(false),
             open,
@@ -349,6 +355,9 @@ impl Lane {
             (!state.earlier.is_empty(), state.cancel)
         };
         self.tell_congestion();
+        if let Some(stamp) = self.clock.news() {
+            self.tell(ToLeader::Clock(stamp));
+        }
         self.tell(ToLeader::Run { number, acknowledged: self.acknowledged.get(), is_repeated, job });
         if let Some(why) = cancel {
             self.tell(ToLeader::Cancel { number, why });
@@ -389,6 +398,7 @@ impl Lane {
             }
             FromLeader::Same { number, first } => sent(number)?.state.borrow_mut().shared = Some(self.shared.borrow().get(&first)?.clone()),
             FromLeader::Unshare { first } => drop(self.shared.borrow_mut().remove(&first)),
+            FromLeader::Clock(stamp) => self.clock.hear(stamp),
             FromLeader::InDoubt { number } => self.end(number, Err(Unanswered::Unknown))?,
             FromLeader::Waits { number, at_ms, left_ms, words } => {
                 let sent = sent(number)?;
@@ -506,6 +516,7 @@ impl Lane {
             self.tell(ToLeader::More { number: LARGE_JOBS });
         }
         self.acknowledged.set(0);
+        self.clock.reset();
         self.told_congested.set(false);
         self.has_unsent.set(true);
         loop {

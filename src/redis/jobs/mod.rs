@@ -12,12 +12,14 @@
 //! | `watches`, `ready_pops` | WATCH, and blocking commands that need not block, without a session |
 //! | `notes` | what the log keeps, so that each job runs once |
 //! | `call_ids` | the same for a native client that repeats a write at another node |
+//! | `clock` | the clock of the change feed travels with jobs and replies |
 //! | `kept` | long replies, which the sender keeps in the place of the log |
 //! | `offers` | nothing is popped for a blocked client before its node has answered |
 //! | `fan_out` | a large reply for many blocked readers crosses a lane once |
 
 mod archived;
 pub mod call_ids;
+mod clock;
 mod fan_out;
 mod frames;
 mod kept;

@@ -2,6 +2,7 @@
 //! receipts, and so for the leader's lease.
 
 use super::call_ids::{Claimed, Claims, Screened};
+use super::clock::LaneClock;
 use super::frames::{CONGESTED, FromLeader, Greeting, Hello, KEEPS_REPLIES, LARGE_JOBS, RELIEVED, TAKES_SHARED, ToLeader};
 use super::kept::{CONFIRMED_WITHIN, Digest, leave_out, time_to_send};
 use super::lanes::{Lane, LocalGuest, LocalLeader};
@@ -215,6 +216,7 @@ pub(crate) struct Guest {
     lane: Option<Weak<Lane>>,
     out: Outgoing,
     encoding: Cell<Encoding>,
+    clock: LaneClock,
     notes: RefCell<Notes>,
     /// None until the notes of earlier leaders are read.
     pub(super) noted: RefCell<Option<Noted>>,
@@ -314,6 +316,7 @@ impl LocalGuest for Guest {
             ToLeader::More { number: TAKES_SHARED } => self.takes_shared.set(true),
             ToLeader::More { number: state @ (CONGESTED | RELIEVED) } => self.is_congested.set(state == CONGESTED),
             ToLeader::Kept => self.unconfirmed.confirm(),
+            ToLeader::Clock(stamp) => self.clock.hear(stamp),
             ToLeader::More { number } => running(number)?.allow_piece(),
             ToLeader::Unwatch { name } => drop(self.watches.borrow_mut().remove(&name)),
         }
@@ -340,7 +343,8 @@ impl LocalGuest for Guest {
 impl Guest {
     fn open(redis: &Rc<Redis>, hello: Hello, lane: Option<Weak<Lane>>) -> Option<Rc<Guest>> {
         (!redis.guests.is_closed.get()).then_some(())?;
-        let guest = Rc::new(Guest { redis: Rc::downgrade(redis), lane, notes: RefCell::new(Notes::new(hello.id)), ..Guest::default() });
+        let (notes, clock) = (RefCell::new(Notes::new(hello.id)), LaneClock::at_leader(&redis.shared));
+        let guest = Rc::new(Guest { redis: Rc::downgrade(redis), lane, notes, clock, ..Guest::default() });
         let earlier: Vec<_> =
             redis.guests.all.borrow().iter().filter(|guest| hello.earlier.contains(&guest.notes.borrow().id)).cloned().collect();
         earlier.iter().for_each(|guest| guest.close());
@@ -560,6 +564,9 @@ impl Guest {
             }
         } else {
             answered.leases = reservations;
+        }
+        if let Some(stamp) = self.clock.news() {
+            self.send(FromLeader::Clock(stamp));
         }
         self.send(FromLeader::Done { number, answered });
     }

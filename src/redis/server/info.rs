@@ -25,7 +25,7 @@ use std::rc::Rc;
 
 type Section = fn(&Redis, &Facts, &mut String);
 
-const SECTIONS: [(&str, Section); 15] = [
+const SECTIONS: [(&str, Section); 16] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -45,6 +45,7 @@ const SECTIONS: [(&str, Section); 15] = [
     ("Latencystats", latency_stats),
     ("Cluster", |_, _, text| text.push_str("cluster_enabled:0\r\n")),
     ("Spread", crate::spread::info),
+    ("Feed", |redis, _, text| text.extend(redis.feed_overview().map(|overview| overview.text("\r\n")))),
     ("Memcached", |_, facts, text| facts.counted.memcached().for_each(|(name, count)| _ = write!(text, "memcached_{name}:{count}\r\n"))),
     ("Keyspace", |redis, facts, text| {
         let volumes = redis.databases.volumes();
@@ -85,7 +86,10 @@ pub(crate) fn info_text(redis: &Redis, sections: Args<'_>, others: &[Facts]) -> 
 }
 
 /// The same once all have answered.
-pub(crate) async fn ask_info(redis: &Redis, sections: Args<'_>) -> String {
+pub(crate) async fn ask_info(redis: &Rc<Redis>, sections: Args<'_>) -> String {
+    if is_wanted(sections, "Feed") {
+        redis.fetch_feed_overview().await;
+    }
     let needs_sizes = is_wanted(sections, "Keyspace") || is_wanted(sections, "Memory") && redis.shared.limit.get().bytes_max > 0;
     let told = redis.ask_others(Question::Facts { needs_sizes }).await;
     if needs_sizes {
@@ -96,7 +100,7 @@ pub(crate) async fn ask_info(redis: &Redis, sections: Args<'_>) -> String {
 
 /// Those of the wanted sections that are about the databases. In a cluster, the first group has them.
 pub(crate) fn sections_of_data(sections: Args<'_>) -> impl Iterator<Item = &'static [u8]> {
-    ["Memory", "Persistence", "Replication", "Spread", "Keyspace"]
+    ["Memory", "Persistence", "Replication", "Spread", "Feed", "Keyspace"]
         .into_iter()
         .filter(move |name| is_wanted(sections, name))
         .map(str::as_bytes)

@@ -71,10 +71,10 @@ impl Access {
         self.client.about.borrow().is_known || self.is_sentinel && self.redis.common.node.redis().sentinel.is_open
     }
 
-    /// Whether a leader may not know this command.
+    /// See `Redis::needs_session`.
     #[inline(always)]
-    pub(super) fn is_too_new(&self, row: &CommandSpec) -> bool {
-        self.redis.is_too_new(row)
+    pub(super) fn needs_session(&self, row: &CommandSpec, args: Args<'_>) -> bool {
+        self.redis.needs_session(row, args)
     }
 
     pub(super) fn user(&self) -> UserId {

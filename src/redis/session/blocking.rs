@@ -210,7 +210,7 @@ impl Blocking {
     }
 
     /// When a command that blocks from now on times out. 0 seconds mean never. A restarted command keeps its first timeout.
-    fn end_of_wait(&self, now: Mono, seconds: f64) -> Mono {
+    pub(super) fn end_of_wait(&self, now: Mono, seconds: f64) -> Mono {
         let until = if seconds > 0.0 { now.plus(Duration::from_secs_f64(seconds.min(SECONDS_MAX))) } else { FOREVER };
         until.min(self.resumed.unwrap_or(FOREVER))
     }

@@ -188,6 +188,7 @@ fn run_at_once(redis: &Rc<Redis>, number: u8, job: &mut Job) {
         !row.has_words
             && row.takes(args.len())
             && !redis.has_databases_elsewhere()
+            && !redis.needs_session(row, args)
             && database.turns.admits(row.is_write || matches!(row.how, How::Eval))
     }) else {
         return;

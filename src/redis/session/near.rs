@@ -2,6 +2,7 @@
 
 use super::Session;
 use crate::client::{About, Wants};
+use crate::feed::reads_feed;
 use crate::jobs::serve::looks_of;
 use crate::routing::coordinator::only_key;
 use crate::routing::nearest;
@@ -28,7 +29,7 @@ impl Session {
         self.round.ahead.clear();
         let args = reader.look_ahead(&mut self.round.ahead, BYTES_MAX).then(|| reader.args_ahead(&self.round.ahead, 0))?;
         self.pipeline.last_row = self.pipeline.last_row.filter(|row| row.is_named(args)).or_else(|| row_of(args));
-        let row = self.pipeline.last_row.filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len()))?;
+        let row = self.pipeline.last_row.filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len()) && !reads_feed(row, args))?;
         let routing = self.redis.lanes.as_ref()?.watcher.routing();
         let map = routing.as_ref().and_then(|routing| routing.map(self.client.about.borrow().database));
         let group = match only_key(row, args) {
@@ -139,7 +140,7 @@ impl Session {
                 redis.choose(routing.as_ref().and_then(|routing| routing.map(database)), row_of(args).map(|row| (row, args)).into_iter())
             };
             // Scripts run at the leader, which keeps them for EVALSHA_RO.
-            nearest::may_read(row, args, false) && choice().group == group
+            nearest::may_read(row, args, false) && !reads_feed(row, args) && choice().group == group
         });
         let requests = Vec::from_iter((0..rows.len()).map(|at| reader.args_ahead(&self.round.ahead, at)));
         redis.profiler.settle(&self.client.meter);

@@ -78,7 +78,7 @@ impl Round {
         let args = reader.args_ahead(&self.ahead, at);
         let row = self.planned.last().map(|(row, _)| *row).or(last).filter(|row| row.is_named(args)).or_else(|| row_of(args))?;
         let is_for_master = access.is_at_replica_port && !row.has_flag(Flag::ReadOnly);
-        (row.takes(args.len()) && !row.has_words && !is_for_master && !access.is_too_new(row) && access.has_rights(row, args))
+        (row.takes(args.len()) && !row.has_words && !is_for_master && !access.needs_session(row, args) && access.has_rights(row, args))
             .then_some((row, args))
     }
 

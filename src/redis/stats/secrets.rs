@@ -20,6 +20,7 @@ fn secrets(row: &CommandSpec, args: Args<'_>) -> Vec<usize> {
     match (row.how, row.action) {
         (How::Own(Server::Auth), _) => (1..args.len()).collect(),
         (_, Action::AclSetuser | Action::AclGetuser | Action::AclDeluser) => (2..args.len()).collect(),
+        (How::Own(Server::Feed), _) if args.is(1, "apply") => vec![5],
         (How::Own(Server::Hello), _) => behind("auth", 2).collect(),
         (How::Own(Server::Migrate), _) => behind("auth", 1).chain(behind("auth2", 2)).collect(),
         (_, Action::ConfigSet) => (3..args.len()).step_by(2).filter(|at| is_secret(&args[at - 1])).collect(),

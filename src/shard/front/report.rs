@@ -74,7 +74,7 @@ pub fn routing_of(shard: &Shard) -> RoutingTable {
     let groups = shard.redis.crossing.routing_of_groups();
     let Some(first) = shard.redis.crossing.groups.as_ref().filter(|groups| groups.me == FIRST) else { return RoutingTable::default() };
     let settings = shard.redis.shared_settings(first.leading.term);
-    RoutingTable { maps, settings, idle_seconds: shard.redis.idle_seconds(), ..groups }
+    RoutingTable { maps, settings, idle_seconds: shard.redis.idle_seconds(), has_feed: shard.redis.has_feed(), ..groups }
 }
 
 fn report_spread(shard: &Shard, report: &mut Report) {
@@ -132,6 +132,9 @@ pub fn report(shard: &Shard) -> Report {
     report.count(&stats::WAITING, &[], shard.common.admit.waiting() as u64);
     report_clients(shard, &mut report);
     report_spread(shard, &mut report);
+    if shard.common.core() == 0 && shard.redis.crossing.groups.is_none() {
+        shard.redis.report_feed(&mut report);
+    }
     let turns = shard.common.io.turn_times();
     report.number(&BUSY, &[], turns.sum);
     report.buckets(&TURNS, &[], turns);

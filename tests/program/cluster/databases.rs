@@ -170,6 +170,8 @@ fn every_node_shows_its_own_clients_the_databases_and_the_leader() {
     let names: Vec<&str> =
         dashboard.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| word.starts_with("ringkv_")).collect();
     let mut missing = names.clone();
+    // These need a report of a tool. tests/faults/feed_consumer.py looks for them.
+    missing.retain(|name| !name.starts_with("ringkv_feed_archive_") && !name.starts_with("ringkv_feed_mirror_"));
     becomes(PATIENCE, || {
         let metrics: String = (0..NODES).map(|at| cluster.node(at).ask("/metrics").1).collect();
         missing.retain(|name| !metrics.lines().any(|line| line.split(['{', ' ']).next() == Some(name)));

@@ -164,7 +164,7 @@ impl Intake<'_> {
         let (common, login, is_database) = (&shard.common, self.login(), shape == Shape::Database);
         let Footprint { first, partition, others, mut uses, is_spread } = map_of(shard, volume, |map| Footprint::of(&commands, map));
         let mut terms = self.terms(volume, &commands)?;
-        let is_plain = commands.are_plain() && !commands.iter().any(|(row, _)| shard.redis.is_too_new(row));
+        let is_plain = commands.are_plain() && !commands.iter().any(|(row, args)| shard.redis.needs_session(row, args));
         let is_nearest = shard.cluster.is_some()
             && is_plain
             && others == 0

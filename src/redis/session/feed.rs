@@ -1,0 +1,154 @@
+//! The command `FEED` and the stream `__feed__` in a session: rights, and watching the client while it waits. See `crate::feed`.
+
+use super::Session;
+use super::blocking::FOREVER;
+use super::output::End;
+use crate::feed::NO_ANSWER;
+use crate::feed::serve::{check_size, is_for_readers};
+use crate::feed::stream::{FeedReader, Query, Start, is_transient};
+use crate::stats::monitor::Giver;
+use ringkv_acl::selector::AclRequest;
+use ringkv_base::time::Mono;
+use ringkv_command::db::{CommandError, Done, TOO_NEW};
+use ringkv_command::table::CommandSpec;
+use ringkv_command::words::row_of;
+use ringkv_io::signal::{Either, either, race};
+use ringkv_io::within;
+use ringkv_wire::resp::{Args, OwnedArgs};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A native call stops blocking at its deadline. The last reply of the first host may take this long on top.
+const WAY_BACK: Duration = Duration::from_secs(1);
+
+impl Session {
+    fn feed_reader(&self) -> FeedReader {
+        FeedReader::new(&self.redis, &self.client.conn, self.client.about.borrow().is_resp3)
+    }
+
+    /// The feed shows all keys, as a backup does.
+    fn check_feed_reader(&self) -> Done {
+        super::cut::check_rights(&self.redis, self.access.user(), OwnedArgs::default().args())
+            .map_err(|_| "NOPERM the change feed shows all keys, so it needs role:backup".into())
+    }
+
+    /// A user who may change users can get any right.
+    fn check_administrator(&self) -> Done {
+        let words: OwnedArgs = [&b"acl"[..], b"setuser", b"name"].into_iter().collect();
+        let request = AclRequest { row: row_of(words.args()).expect("the command exists"), args: words.args(), namespace: None };
+        self.redis.common.users.check(self.access.user(), request).map_err(|_| "NOPERM this form of FEED needs role:admin".into())
+    }
+
+    /// FEED.
+    pub(super) async fn feed(&mut self, args: Args<'_>) {
+        if let Err(CommandError::Reply(text)) = self.run_feed(args).await {
+            self.answer().error(&text);
+        }
+        if self.client.job.is_some() {
+            self.executor.wait_for_all();
+        }
+    }
+
+    async fn run_feed(&mut self, args: Args<'_>) -> Done {
+        if !is_for_readers(args) {
+            self.check_administrator()?;
+        }
+        self.check_feed_reader()?;
+        check_size(args)?;
+        self.executor.output.give();
+        let (mut reader, until) = (self.feed_reader(), self.executor.deadline.unwrap_or(FOREVER));
+        self.client.conn.begin_request();
+        let reply = within(&self.redis.common.io, until, reader.fetch(Arc::new(args.to_owned()))).await;
+        self.client.conn.end_request();
+        match &reply.ok_or(NO_ANSWER)??[..] {
+            [] => self.answer().ok(),
+            bytes => {
+                self.answer().bulk(bytes);
+                self.executor.output.cover(bytes.len(), reader.lease);
+            }
+        }
+        Ok(())
+    }
+
+    /// For a command of which `Redis::needs_session` holds. False: it runs as usual.
+    pub(super) async fn answer_in_session(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
+        if self.redis.is_too_new(row) {
+            self.refuse(TOO_NEW);
+            return true;
+        }
+        // In a transaction, the partition decides whether the key is an ordinary one.
+        if self.transaction.is_open() || self.client.job.is_some() || !self.access.has_databases_elsewhere && !self.redis.has_feed() {
+            return false;
+        }
+        self.executor.output.give();
+        let mut reader = self.feed_reader();
+        match self.read_feed(&mut reader, args).await.and_then(|()| self.check_feed_reader()) {
+            Ok(()) => {
+                self.executor.output.cover(reader.out.len(), reader.lease);
+                self.executor.take_replies(reader.out);
+            }
+            Err(CommandError::Reply(text)) => {
+                if !reader.has_feed && (text.starts_with("NOFEED") || is_transient(&text) && !self.redis.has_feed()) {
+                    return false;
+                }
+                self.answer().error(&text);
+            }
+            Err(_) => unreachable!("it uses no partition"),
+        }
+        if self.redis.monitors.is_on() {
+            self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
+        }
+        true
+    }
+
+    /// Leaves the reply in `reader`.
+    async fn read_feed(&mut self, reader: &mut FeedReader, args: Args<'_>) -> Done {
+        let (io, client, deadline) = (self.redis.common.io.clone(), self.client.clone(), self.executor.deadline);
+        let query = self.check_feed_reader().and_then(|()| Query::parse(args));
+        let reading = async {
+            match query {
+                // The request may be right for an ordinary key.
+                Err(error) => return reader.status().await.map_err(CommandError::from).and(Err(error)),
+                Ok(Query::Info) => reader.info().await?,
+                Ok(Query::Range { start, end, count }) => reader.range(start, end, count).await?,
+                Ok(Query::Read { start, count, block }) => {
+                    let until = block.map(|seconds| self.blocking.end_of_wait(io.now(), seconds).min(deadline.unwrap_or(FOREVER)));
+                    let start = reader.pin(start).await?;
+                    let Some(until) = until else { return Ok(reader.read(start, count, io.now()).await?) };
+                    self.block_on_feed(reader, start, count, until).await?;
+                }
+            }
+            Ok(())
+        };
+        client.conn.begin_request();
+        let done = within(&io, deadline.map_or(FOREVER, |deadline| deadline.plus(WAY_BACK)), reading).await;
+        client.conn.end_request();
+        if client.is_waiting.take() {
+            client.asked.set(io.now());
+            client.begin_answer();
+        }
+        done.ok_or(NO_ANSWER)?
+    }
+
+    /// Waits as a blocked client, which may leave or be unblocked.
+    async fn block_on_feed(&mut self, reader: &mut FeedReader, start: Start, count: usize, until: Mono) -> Done {
+        let (client, common) = (self.client.clone(), self.redis.common.clone());
+        let _counted = self.redis.feed.blocked.clone();
+        client.unblocked.set(None);
+        client.is_waiting.set(true);
+        self.executor.output.end_answer(false);
+        self.executor.output.give();
+        let gone = race(self.blocking.behind.take_in(&common, &client.conn), client.conn.drained.until(|| client.conn.closed.get()));
+        let interrupted = race(gone, client.woken.until(|| client.unblocked.get().is_some()));
+        if let Either::One(done) = either(reader.read(start, count, until), interrupted).await {
+            return Ok(done?);
+        }
+        reader.out.clear();
+        match client.unblocked.take() {
+            Some(true) => return Err("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()),
+            Some(false) => reader.answer().null_array(),
+            None => self.executor.output.end = Some(End::Done),
+        }
+        Ok(())
+    }
+}
