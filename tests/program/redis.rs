@@ -6,6 +6,7 @@ mod cache;
 mod conflicts;
 mod connections;
 mod earlier;
+mod effects;
 mod facts;
 mod fields;
 mod growing;
