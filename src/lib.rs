@@ -57,5 +57,5 @@ pub use {
     ringkv_acl as acl, ringkv_cluster as cluster, ringkv_command as command, ringkv_config as config, ringkv_conflict as conflict,
     ringkv_control as control, ringkv_databases as databases, ringkv_databases as strict, ringkv_engine as engine, ringkv_io as io,
     ringkv_json as json, ringkv_node as node, ringkv_script as script, ringkv_shard as shard, ringkv_sim as sim,
-    ringkv_tools::{backup, config as config_files, export, import, local, probe, shell, verify},
+    ringkv_tools::{archive, backup, config as config_files, export, import, local, probe, shell, verify},
 };

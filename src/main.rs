@@ -1,5 +1,6 @@
 //! The process: reads the command line and goes where it says.
 
+use ringkv::archive::{self, is_archive};
 use ringkv::backup::{self, Extras};
 use ringkv::base::credential;
 use ringkv::base::drill;
@@ -47,18 +48,25 @@ fn run() -> i32 {
         Ok(Command::Backup { file, no_users, no_settings, target }) => {
             backup(&file, Extras { users: !no_users, settings: !no_settings }, &target)
         }
-        Ok(Command::Restore { file, users, settings, selection, target }) => {
-            restore(&file, (Extras { users, settings }, &selection), &target)
+        Ok(Command::Restore { file, users, settings, selection, recovery, target }) => {
+            restore(&file, (Extras { users, settings }, &selection), &recovery, &target)
+        }
+        Ok(Command::Archive(run, target)) => {
+            whole(&target).map_or_else(|code| code, |config| tell(archive::run(&run, &config, print, Screen { say, show, warn: complain })))
         }
         Ok(Command::Import(run)) => import(&run),
         Ok(Command::Export(run)) => {
             secret_of(run.target.secret_file.as_deref()).map_or_else(|code| code, |password| tell(ringkv::export::run(&run, password)))
         }
+        Ok(Command::Feed(run)) => whole(&run.target)
+            .map_or_else(|code| code, |config| ringkv_tools::feed::run(run.task, config, Screen { say, show, warn: complain })),
+        Ok(Command::Mirror(run)) => mirror(run).unwrap_or_else(|code| code),
         Ok(Command::Config(ConfigRun { check: Some(file), .. })) => check_config(&file),
         Ok(Command::Config(run)) => ringkv::config_files::from_redis(&run.from_redis, &print, &complain),
         Ok(Command::Probe { dir, json }) => ringkv::probe::run(dir.as_deref(), json, &print),
-        Ok(Command::Verify(file)) if file == Path::new("-") || file.is_file() => check_backup(&file),
-        Ok(Command::Verify(dir)) => ringkv::verify::run(&dir, &print, &complain),
+        Ok(Command::Verify(place, endpoint)) if is_archive(&place) => tell(archive::verify(&place, &endpoint, print, complain)),
+        Ok(Command::Verify(file, _)) if file == Path::new("-") || file.is_file() => check_backup(&file),
+        Ok(Command::Verify(dir, _)) => ringkv::verify::run(&dir, &print, &complain),
         Ok(Command::Salvage { from, to }) => ringkv::verify::salvage(&from, &to, &print, &complain),
         Ok(Command::Inspect(what)) => ringkv::verify::inspect(&what, &mut std::io::stdout().lock(), &complain),
         Ok(Command::Ring(run)) => ring(run),
@@ -217,11 +225,18 @@ fn backup(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
     }))
 }
 
-fn restore(file: &Path, wanted: (Extras, &config::command::Selection), target: &config::Whole) -> i32 {
+fn restore(file: &Path, wanted: (Extras, &config::command::Selection), recovery: &config::command::Recovery, target: &config::Whole) -> i32 {
     let config = match whole(target) {
         Ok(config) => config,
         Err(code) => return code,
     };
+    if let Err(why) = archive::check_flags(file, wanted.1, recovery) {
+        complain(&why);
+        return exit::CONFIG;
+    }
+    if is_archive(file) {
+        return tell(archive::restore(file, recovery, wanted.0, &config, complain));
+    }
     let mut missed = 0_u64;
     let mut fail = |why: String| {
         missed += 1;
@@ -269,6 +284,11 @@ fn beside_keys(tally: &backup::Tally) -> String {
 fn places(tally: &backup::Tally) -> String {
     let databases = if tally.databases == 0 { String::new() } else { format!(" and {} databases", tally.databases) };
     format!("{} namespaces{databases}", tally.namespaces)
+}
+
+fn mirror(run: config::command::MirrorRun) -> Result<i32, i32> {
+    let (own, sources) = (whole(&run.target)?, run.sources.iter().map(whole).collect::<Result<Vec<_>, _>>()?);
+    Ok(ringkv_tools::mirror::run(run.task, &own, &sources, Screen { say, show, warn: complain }, std::io::stdout().is_terminal()))
 }
 
 fn import(run: &config::ImportRun) -> i32 {

@@ -16,12 +16,16 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+mod archive;
 mod backup;
 mod check;
 mod database;
 mod export;
+mod feed;
 mod from_redis;
 pub(crate) mod help;
+mod mirror;
+pub mod moment;
 
 /// What the process is to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,16 +45,21 @@ pub enum Command {
         users: bool,
         settings: bool,
         selection: Selection,
+        recovery: Recovery,
         target: Whole,
     },
+    /// Copy the change feed into a folder or into S3, or look into such an archive.
+    Archive(ArchiveRun, Whole),
     /// Copy a Redis server's databases into a node.
     Import(ImportRun),
     /// Write the Redis databases to an RDB file.
     Export(ExportRun),
+    Feed(FeedRun),
+    Mirror(MirrorRun),
     /// Check a configuration file, or make one of those of Redis.
     Config(ConfigRun),
     /// Read every byte of a data folder that no node holds, and check it.
-    Verify(PathBuf),
+    Verify(PathBuf, Endpoint),
     /// Copy what is sound of a damaged data folder into a new one.
     Salvage {
         from: PathBuf,
@@ -103,10 +112,13 @@ pub struct LocalRun {
 
 pub use super::import::ImportRun;
 pub use super::target::{Target, Whole, flag_among};
+pub use archive::{ArchiveRun, Endpoint, Recovery};
 pub use backup::{Selection, SnapshotFlags};
 pub use check::{ConfigRun, check};
 pub use export::ExportRun;
+pub use feed::{CopyFlags, FeedRun, FeedTask};
 pub use from_redis::{Converted, Files, convert};
+pub use mirror::{FollowFlags, MirrorRun, MirrorTask, SourceFlags};
 
 /// One request of the shell client and the node it goes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -303,6 +315,9 @@ pub struct SimRun {
     /// Hundreds of slow, frozen, blocked and large clients, which must not harm each other
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress"])]
     pub crowds: bool,
+    /// Turn the change feed on in every seed, and replay it into a cluster of another shape [default: the seed decides]
+    #[arg(long, conflicts_with_all = ["cluster", "conflicts", "crowds", "planted"])]
+    pub feed: bool,
     /// Programs of two versions in the cluster, upgraded under way
     #[arg(long, requires = "cluster")]
     pub upgrades: bool,
@@ -471,11 +486,21 @@ enum Verb {
         #[command(flatten)]
         target: NodeFlags,
     },
-    /// Put all keys and functions of a backup into the cluster; other keys stay
+    /// Copy all changes into a folder or into S3, so that any moment can be restored
     ///
-    /// Anything that fails is named, the rest is restored, and the exit code is then 1.
+    /// It needs `ringkv feed on`, and runs until it is stopped. Quorum namespaces are only in its daily backups.
+    Archive {
+        #[command(flatten)]
+        run: ArchiveRun,
+        #[command(flatten)]
+        target: NodeFlags,
+    },
+    /// Put a backup file, or any moment of an archive, into the cluster
+    ///
+    /// A file goes over the keys that are there. Anything that fails is named, the rest is restored, and the exit code is then 1.
+    /// An archive needs empty databases, or --replace. If that restore is interrupted, run it again.
     Restore {
-        /// `-` is standard input
+        /// A backup file, `-` for standard input, or the folder or s3://BUCKET/PREFIX of an archive
         #[arg(value_parser = path())]
         file: PathBuf,
         /// Also restore the users with their passwords, `default` too; other users stay
@@ -487,12 +512,18 @@ enum Verb {
         #[command(flatten)]
         selection: Selection,
         #[command(flatten)]
+        recovery: Recovery,
+        #[command(flatten)]
         target: NodeFlags,
     },
     /// Copy a Redis server, or its dump.rdb or append-only files, into a running node
     Import(ImportRun),
     /// Write the Redis databases and functions to an RDB file while the cluster serves
     Export(ExportFlags),
+    /// Turn the change feed on or off, show it, or copy it into a stream
+    Feed(feed::FeedFlags),
+    /// Keep a copy in another region, and switch or fail over to it
+    Mirror(mirror::MirrorFlags),
     /// Check a node's configuration file, or make one of a redis.conf
     Config(ConfigRun),
     /// Spread a Redis database over all cores, gather it again, or mend its collections
@@ -536,7 +567,7 @@ enum Verb {
         #[command(flatten)]
         target: StatusFlags,
     },
-    /// Check the data folder of a stopped node, a snapshot, or a backup file
+    /// Check the data folder of a stopped node, a snapshot, a backup file, or an archive
     Verify {
         /// `-` reads a backup from standard input
         #[arg(value_parser = path())]
@@ -544,6 +575,8 @@ enum Verb {
         /// Copy all that is provably sound into this new folder, and list what was lost; DIR is only read
         #[arg(long, value_name = "TO", value_parser = path())]
         salvage: Option<PathBuf>,
+        #[command(flatten)]
+        endpoint: Endpoint,
     },
     /// Describe a file of a data folder, damaged or not
     Inspect(Inspect),
@@ -708,8 +741,8 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
     };
     let (mut database, mut json) = (None, false);
     let (target, word) = match verb {
-        Verb::Verify { dir, salvage: None } => return Ok(Parsed::Done(Command::Verify(dir))),
-        Verb::Verify { dir, salvage: Some(to) } => return Ok(Parsed::Done(Command::Salvage { from: dir, to })),
+        Verb::Verify { dir, salvage: None, endpoint } => return Ok(Parsed::Done(Command::Verify(dir, endpoint))),
+        Verb::Verify { dir, salvage: Some(to), .. } => return Ok(Parsed::Done(Command::Salvage { from: dir, to })),
         Verb::Inspect(inspect) => return Ok(Parsed::Done(Command::Inspect(inspect))),
         Verb::Probe { dir, json } => return Ok(Parsed::Done(Command::Probe { dir, json })),
         Verb::Ring(run) => {
@@ -719,15 +752,18 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
         Verb::Backup { file, no_users, no_settings, target } => {
             return Ok(Parsed::Done(Command::Backup { file, no_users, no_settings, target: whole(target)? }));
         }
-        Verb::Restore { file, users, settings, selection, target } => {
-            return Ok(Parsed::Done(Command::Restore { file, users, settings, selection, target: whole(target)? }));
+        Verb::Restore { file, users, settings, selection, recovery, target } => {
+            return Ok(Parsed::Done(Command::Restore { file, users, settings, selection, recovery, target: whole(target)? }));
         }
+        Verb::Archive { run, target } => return Ok(Parsed::Done(Command::Archive(run, whole(target)?))),
         Verb::Completion { shell } => return Err(completion(shell)),
         Verb::Man { command } => return Err(manual(command.as_deref())),
         Verb::Import(run) => {
             return Ok(Parsed::Done(Command::Import(ImportRun { access: run.access.or(|name| std::env::var_os(name)), ..run })));
         }
         Verb::Export(flags) => return Ok(Parsed::Done(Command::Export(flags.resolve()?))),
+        Verb::Feed(flags) => return Ok(Parsed::Done(Command::Feed(flags.resolve()?))),
+        Verb::Mirror(flags) => return Ok(Parsed::Done(Command::Mirror(flags.resolve()?))),
         Verb::Config(run) => return Ok(Parsed::Done(Command::Config(run))),
         Verb::Certs(run) => return Ok(Parsed::Done(Command::Certs(run))),
         Verb::Sim(run) => return Ok(Parsed::Done(Command::Sim(run))),

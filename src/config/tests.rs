@@ -324,7 +324,7 @@ fn the_shell_clients_words_are_understood() {
     assert_eq!(word("ns alter x --default-level one,2").word, Word::Namespaces(fast));
     let (mine, other) = (word("get k --level one"), word("ns alter x --default-level all --level one"));
     assert_eq!((mine.target.level, other.target.level), (Some(LevelsAsked::both(Level::One)), Some(LevelsAsked::both(Level::One))));
-    assert_eq!(run("verify d", &[]), Ok(Command::Verify("d".into())));
+    assert_eq!(run("verify d", &[]), Ok(Command::Verify("d".into(), Default::default())));
     let salvage = Command::Salvage { from: "d".into(), to: "n".into() };
     assert_eq!(run("verify d --salvage n", &[]), Ok(salvage));
     let inspect = Inspect { file: "f".into(), limit: 7, cells: false, json: true };
@@ -496,7 +496,7 @@ fn a_tilde_is_the_home_folder_in_flags_and_in_the_file() {
     let expected = std::path::PathBuf::from(home).join("kv");
     assert_eq!(config("--data=~/kv", &[]).data, expected);
     assert_eq!(config("--config node.toml", &[("node.toml", "data = \"~/kv\"")]).data, expected);
-    assert_eq!(run("verify ~/kv", &[]), Ok(Command::Verify(expected)));
+    assert_eq!(run("verify ~/kv", &[]), Ok(Command::Verify(expected, Default::default())));
     assert_eq!(config("--data=./~", &[]).data, std::path::PathBuf::from("./~"));
     assert!(refused("--data=~somebody/kv", "").contains("write the whole path"));
 }

@@ -323,6 +323,20 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     std::fs::read(path)
 }
 
+/// As `create_dirs`, but only the owner may enter the new folders, and they outlast a power loss.
+pub fn create_private_dirs(path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::DirBuilderExt;
+    let path = absolute(path);
+    let missing = path.ancestors().take_while(|folder| !folder.exists()).count();
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+    path.ancestors().skip(1).take(missing).try_for_each(|parent| std::fs::File::open(parent)?.sync_all())
+}
+
+/// Removes a folder with its contents, if it exists.
+pub fn remove_folder(path: &Path) -> io::Result<()> {
+    std::fs::remove_dir_all(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
 /// Makes a folder and those above it. An error names the folder.
 pub fn create_dirs(path: &Path) -> io::Result<()> {
     std::fs::create_dir_all(path).map_err(|error| crate::disk::trouble::at(path, error))

@@ -12,7 +12,9 @@
 //! | `cut`, `databases`, `loader` | the keys of databases and strict namespaces: into the file, and out of it |
 //! | `rules` | how databases are spread |
 //! | `server` | function libraries, users and settings |
+//! | `base` | the same for archives and mirrors, at a point of the feed |
 
+mod base;
 mod calls;
 mod catalog;
 mod check;
@@ -25,14 +27,15 @@ mod merging;
 mod plain;
 mod restore;
 mod rules;
-mod server;
+pub(crate) mod server;
 
+pub use base::{Base, Contents, empty, load_base, load_catalog, quorum_namespace_in_use, save_catalog};
 use calls::Home;
-pub(crate) use calls::free_databases;
-pub use check::check;
+pub(crate) use calls::{free_databases, is_transient};
+pub use check::{check, quorum_namespaces_of};
 use file::Writer;
 pub use restore::{restore, restore_some};
-use ringkv_client::{Client, ClientConfig, ClientError, PolicyInfo};
+use ringkv_client::{Client, ClientConfig, ClientError, NamespaceInfo, PolicyInfo};
 use ringkv_wire::command::{Level, LevelsAsked};
 use std::io::Write;
 
@@ -87,7 +90,11 @@ struct Job<'a> {
     restored: evictions::Restored,
 }
 
-impl Job<'_> {
+impl<'a> Job<'a> {
+    fn new(config: &'a ClientConfig, now_ms: &'a dyn Fn() -> u64, miss: &'a mut dyn FnMut(String)) -> Job<'a> {
+        Job { config, now_ms, miss, tally: Tally::default(), restored: Default::default() }
+    }
+
     /// Counts a key of a database or a strict namespace.
     fn count_restored(&mut self, home: &Home, row: &file::Row<'_>) {
         self.tally.keys += 1;
@@ -100,6 +107,33 @@ impl Job<'_> {
 
     fn fail(&mut self, what: &str, why: impl std::fmt::Display) {
         (self.miss)(format!("{what} is not restored: {why}"));
+    }
+}
+
+struct Namespace {
+    row: NamespaceInfo,
+    policy: Option<PolicyInfo>,
+}
+
+impl Namespace {
+    /// The strict namespaces, and the others.
+    fn list(client: &mut Client) -> Result<(Vec<Namespace>, Vec<Namespace>), String> {
+        let (rows, policies) = (client.namespaces().map_err(say)?, client.policies().map_err(say)?);
+        let all = rows.into_iter().map(|row| Namespace { policy: policies.iter().find(|it| it.namespace == row.name).cloned(), row });
+        Ok(all.partition(|namespace| namespace.policy.as_ref().is_some_and(PolicyInfo::is_strict)))
+    }
+
+    /// Writes the records that precede its keys.
+    fn begin(&self, job: &mut Job<'_>, writer: &mut Writer<'_>) -> Result<(), String> {
+        job.tally.namespaces += 1;
+        self.policy.iter().try_for_each(|policy| writer.policy(policy)).and_then(|()| writer.namespace(&self.row)).map_err(cannot_write)
+    }
+
+    fn save_at_quorum(&self, job: &mut Job<'_>, writer: &mut Writer<'_>) -> Result<(), String> {
+        match self.policy {
+            Some(_) => plain::each_key(job.config, &self.row, &mut |client, keys| merging::save(job, client, &self.row.name, keys, writer)),
+            None => plain::save(job, &self.row, writer),
+        }
     }
 }
 
@@ -124,39 +158,28 @@ pub fn save_with(
     out: &mut dyn Write,
     leave_out: &mut dyn FnMut(String),
 ) -> Result<Tally, String> {
-    let job = &mut Job { config, now_ms, miss: leave_out, tally: Tally::default(), restored: Default::default() };
-    let mut client = connect(config, "default")?;
-    let (namespaces, policies) = (client.namespaces().map_err(say)?, client.policies().map_err(say)?);
+    let (job, mut client) = (&mut Job::new(config, now_ms, leave_out), connect(config, "default")?);
+    let (strict, others) = Namespace::list(&mut client)?;
     let mut writer = Writer::begin(out).map_err(cannot_write)?;
     catalog::save_functions(job, &mut client, &mut writer)?;
-    server::save(job, &mut client, extras, &mut writer)?;
-    let with_policies = namespaces.iter().map(|row| (row, policies.iter().find(|policy| policy.namespace == row.name)));
-    let (strict, others): (Vec<_>, Vec<_>) = with_policies.partition(|(_, policy)| policy.is_some_and(PolicyInfo::is_strict));
-    let begin = |writer: &mut Writer<'_>, row, policy: Option<&PolicyInfo>| {
-        policy.map_or(Ok(()), |policy| writer.policy(policy)).and_then(|()| writer.namespace(row)).map_err(cannot_write)
-    };
-    for (row, policy) in others {
-        begin(&mut writer, row, policy)?;
-        match policy {
-            Some(_) => plain::each_key(config, row, &mut |client, keys| merging::save(job, client, &row.name, keys, &mut writer))?,
-            None => plain::save(job, row, &mut writer)?,
-        }
+    server::save_libraries(job, &mut client, &mut writer)?;
+    server::save_extras(job, &mut client, extras, &mut writer)?;
+    for namespace in &others {
+        namespace.begin(job, &mut writer)?;
+        namespace.save_at_quorum(job, &mut writer)?;
     }
     let mut cut = cut::Cut::take(job)?;
-    for (row, policy) in strict {
-        begin(&mut writer, row, policy)?;
-        let home = Home::Namespace(row.name.clone());
-        match &mut cut {
-            Some(cut) => cut.save(job, &home, &mut writer)?,
-            None => databases::save(job, &mut connect(config, &row.name)?, &home, &mut writer)?,
+    if let Some(cut) = &mut cut {
+        cut.save_all(job, &strict, &mut writer)?;
+    } else {
+        for namespace @ Namespace { row, .. } in &strict {
+            namespace.begin(job, &mut writer)?;
+            databases::save(job, &mut connect(config, &row.name)?, &Home::Namespace(row.name.clone()), &mut writer)?;
         }
-    }
-    match &mut cut {
-        Some(cut) => cut.save_databases(job, &mut writer)?,
-        None => databases::save_all(job, &mut client, &mut writer)?,
+        databases::save_all(job, &mut client, &mut writer)?;
     }
     let bytes = writer.end().map_err(cannot_write)?;
-    Ok(Tally { namespaces: namespaces.len() as u64, bytes, is_scanned: cut.is_none(), ..job.tally })
+    Ok(Tally { bytes, is_scanned: cut.is_none(), ..job.tally })
 }
 
 /// Whether a backup has failed because a leader has changed. Another try may succeed.
@@ -186,13 +209,22 @@ fn nodes<'a>(config: &'a ClientConfig, client: &Client, namespace: &'a str) -> i
     })
 }
 
+/// Adds the addresses of all nodes, so that later connections do not depend on the one that the user has named.
+pub(crate) fn with_all_nodes(config: &ClientConfig, client: &Client) -> ClientConfig {
+    let (mut all, nodes) = (config.clone(), &client.server().nodes);
+    for node in nodes.iter().filter(|_| nodes.len() > 1) {
+        all.addresses.extend(config.clone().with_address(&format!("{}:{}", node.host, node.port)).addresses);
+    }
+    all
+}
+
 /// An error as one line. A node's message may repeat a user's bytes.
-fn say(error: ClientError) -> String {
+pub(crate) fn say(error: ClientError) -> String {
     error.to_string().chars().flat_map(|sign| if sign.is_control() { sign.escape_default().collect() } else { vec![sign] }).collect()
 }
 
 /// A user's bytes for a message: escaped, and not too many.
-fn show(bytes: &[u8]) -> String {
+pub(crate) fn show(bytes: &[u8]) -> String {
     match bytes.get(..SHOWN_BYTES) {
         Some(head) if bytes.len() > SHOWN_BYTES => format!("{}... ({} bytes)", head.escape_ascii(), bytes.len()),
         _ => bytes.escape_ascii().to_string(),

@@ -6,6 +6,8 @@
 //! | --- | --- | --- |
 //! | [`shell`] | `run`, for `put`, `get`, `cluster` and the like | a node, through the client |
 //! | [`backup`] | `save_with`, `restore` | a node, through the client |
+//! | [`archive`] | `run`, `restore`, `verify` | a node, through the client; S3 or a folder |
+//! | [`feed`], [`mirror`] | `run` | one cluster or two, through the client |
 //! | [`import`] | `run` | a Redis server or its files, and a node, over RESP |
 //! | [`local`] | `run` | the node processes that it starts |
 //! | [`verify`] | `run`, `salvage`, `inspect` | a data folder, through the engine |
@@ -13,11 +15,14 @@
 //! | [`config`] | `from_redis`, `read` | configuration files |
 //! | [`probe`] | `run` | the kernel |
 
+pub mod archive;
 pub mod backup;
 pub mod config;
 pub mod export;
+pub mod feed;
 pub mod import;
 pub mod local;
+pub mod mirror;
 pub mod probe;
 pub mod shell;
 pub mod verify;

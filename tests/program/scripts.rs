@@ -55,7 +55,7 @@ scripts! {
     fleet_rules: "python3 -m unittest tests.packaging.fleet_rules", [];
     fleet_playbooks: "python3 -m tests.packaging.fleet quick", [ROOT, "systemd-nspawn", "ip", "sshd", "sudo", "ansible-playbook"];
     feed_consumer: "python3 -m tests.faults.feed_consumer", [];
-    archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines switch runbook", [];
+    archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines gap switch runbook", [];
     archive_in_s3: "python3 -m tests.faults.archive s3", ["weed"];
     archive_of_transfers: "python3 -m tests.faults.archive_transfers --moments 4 --kills 1", [];
     move_to_tls: "python3 -m tests.faults.secured", [ROOT, "ip", "redis-server"];

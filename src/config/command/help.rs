@@ -4,10 +4,11 @@ use clap::{Command, CommandFactory};
 
 const COLUMNS_MAX: usize = 100;
 
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Keys", &["put", "get", "del", "expire", "ttl", "persist", "scan", "siblings", "call"]),
     ("Administration", &["info", "cluster", "database", "ns", "merge"]),
-    ("Backup and migration", &["backup", "restore", "snapshot", "import", "export"]),
+    ("Backup and migration", &["backup", "archive", "restore", "snapshot", "import", "export"]),
+    ("Change feed and regions", &["feed", "mirror"]),
     ("Setup", &["config", "certs", "probe", "completion", "man"]),
     ("Data files", &["verify", "inspect"]),
     ("Experiments", &["local", "ring", "sim"]),

@@ -46,7 +46,7 @@ pub(crate) fn free_databases(client: &mut Client) -> Result<Vec<u8>, String> {
 }
 
 /// Whether an error is about the state of the cluster and may pass. Other errors refuse the request itself.
-pub(super) fn is_transient(error: &ClientError) -> bool {
+pub(crate) fn is_transient(error: &ClientError) -> bool {
     use ErrorCode::{DeadlinePassed, Failed, Overloaded, ShuttingDown, Unavailable, Unknown};
     match error {
         ClientError::Failed { code: Failed, message } => {

@@ -8,6 +8,19 @@ use ringkv_command::migrate::piece::Item;
 use ringkv_conflict::export::FIRST_PIECE;
 use std::io::Read;
 
+/// The names of the quorum namespaces in a backup.
+pub fn quorum_namespaces_of(from: &mut dyn Read) -> Result<Vec<String>, String> {
+    let (mut file, mut names, mut strict) = (Opened::new(from)?, Vec::new(), None);
+    loop {
+        match file.read()? {
+            Record::Policy { policy, .. } => strict = policy.is_strict().then_some(policy.namespace),
+            Record::Namespace { name, .. } if strict.as_ref() != Some(&name) => names.push(name),
+            Record::End { .. } => return Ok(names),
+            _ => {}
+        }
+    }
+}
+
 /// Returns a line for each namespace and database.
 ///
 /// # Errors

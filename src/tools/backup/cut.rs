@@ -2,12 +2,16 @@
 
 use super::calls::{Home, ask, says};
 use super::file::{Part, ROW_BYTES_MAX, Writer};
-use super::{Job, cannot_write, connect, databases, say, server};
+use super::{Job, Namespace, cannot_write, connect, databases, say, server};
 use ringkv_base::codec::Reader;
 use ringkv_base::limits::DATABASES;
-use ringkv_client::{Client, Data};
+use ringkv_client::{Client, ClientConfig, Data};
 use ringkv_command::migrate::rows::read_row;
+use ringkv_feed::id::Id;
+use ringkv_feed::state::Point;
 use ringkv_spread::map::{KeyMap, Rule};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const KEEP_EVERY_MS: u64 = 10_000;
 const NO_SENSE: &str = "the node's answer to CUT makes no sense";
@@ -23,6 +27,9 @@ pub(super) struct Cut {
     /// By database.
     rules: Vec<Vec<Rule>>,
     kept_ms: u64,
+    parts_at_first: usize,
+    /// Of the parts that have been read.
+    pub(super) percent: Arc<AtomicU64>,
 }
 
 fn part_of(part: &Data) -> Option<(Home, [String; 2])> {
@@ -55,13 +62,38 @@ impl Cut {
             }
             Err(error) => return Err(format!("the databases: {}", say(error))),
         };
-        let [Data::Number(id), Data::Array(parts), Data::Array(maps)] = &answer[..] else { return Err(NO_SENSE.to_owned()) };
-        let (parts, rules) = Option::zip(parts.iter().map(part_of).collect(), maps.iter().map(rules_of).collect()).ok_or(NO_SENSE)?;
-        Ok(Some(Cut { client, home, id: id.to_string(), parts, rules, kept_ms: (job.now_ms)() }))
+        Cut::new(client, home, &answer, (job.now_ms)()).map(Some)
     }
 
-    /// Writes the databases that have keys or rules.
-    pub(super) fn save_databases(&mut self, job: &mut Job<'_>, writer: &mut Writer<'_>) -> Result<(), String> {
+    /// Also returns the cut's point of the feed, and the `FUNCTION DUMP` of that moment.
+    pub(super) fn take_for_feed(config: &ClientConfig, now_ms: u64) -> Result<(Cut, Point, Vec<u8>), String> {
+        let mut client = connect(config, "default")?;
+        let home = server::home(&mut client)?;
+        let Data::Array(answer) = ask(&mut client, &home, &[b"cut", b"begin", b"feed"])?.map_err(say)? else { return Err(NO_SENSE.into()) };
+        let cut = Cut::new(client, home, &answer, now_ms)?;
+        let [_, _, _, Data::Bytes(history), Data::Bytes(id), Data::Bytes(libraries), ..] = &answer[..] else { return Err(NO_SENSE.into()) };
+        let (history, id) = u64::from_str_radix(&String::from_utf8_lossy(history), 16).ok().zip(Id::parse(id)).ok_or(NO_SENSE)?;
+        Ok((cut, Point { history, id }, libraries.clone()))
+    }
+
+    fn new(client: Client, home: Home, answer: &[Data], kept_ms: u64) -> Result<Cut, String> {
+        let [Data::Number(id), Data::Array(parts), Data::Array(maps), ..] = answer else { return Err(NO_SENSE.to_owned()) };
+        let parts_at_first = parts.len();
+        let (parts, rules) = Option::zip(parts.iter().map(part_of).collect(), maps.iter().map(rules_of).collect()).ok_or(NO_SENSE)?;
+        Ok(Cut { client, home, id: id.to_string(), parts, rules, kept_ms, parts_at_first, percent: Arc::default() })
+    }
+
+    /// A namespace that `save_all` was not given. One that was removed before the cut has no name, and does not count.
+    pub(super) fn unread_namespace(&self) -> Option<&Home> {
+        self.parts.iter().map(|(home, _)| home).find(|home| matches!(home, Home::Namespace(name) if !name.is_empty()))
+    }
+
+    /// Writes these strict namespaces, and the databases that have keys or rules.
+    pub(super) fn save_all(&mut self, job: &mut Job<'_>, strict: &[Namespace], writer: &mut Writer<'_>) -> Result<(), String> {
+        for namespace in strict {
+            namespace.begin(job, writer)?;
+            self.save(job, &Home::Namespace(namespace.row.name.clone()), writer)?;
+        }
         for (number, rules) in (0..DATABASES).zip(std::mem::take(&mut self.rules)) {
             let before = job.tally.keys;
             if rules.is_empty() && self.parts.iter().all(|(home, _)| *home != Home::Database(number)) {
@@ -77,9 +109,10 @@ impl Cut {
         Ok(())
     }
 
-    pub(super) fn save(&mut self, job: &mut Job<'_>, home: &Home, writer: &mut Writer<'_>) -> Result<(), String> {
-        for (_, part) in self.parts.extract_if(.., |(of, _)| of == home).collect::<Vec<_>>() {
-            let mut unread = Vec::new();
+    fn save(&mut self, job: &mut Job<'_>, home: &Home, writer: &mut Writer<'_>) -> Result<(), String> {
+        while let Some(at) = self.parts.iter().position(|(of, _)| of == home) {
+            self.percent.store((100 * (self.parts_at_first - self.parts.len()) / self.parts_at_first) as u64, Ordering::Relaxed);
+            let ((_, part), mut unread) = (self.parts.remove(at), Vec::new());
             for number in 0_u64.. {
                 let piece = self.read(job, &part, number).map_err(|why| format!("{home}: {why}"))?;
                 if piece.is_empty() || unread.len() > 2 * ROW_BYTES_MAX {

@@ -13,6 +13,7 @@ use ringkv_base::codec::Reader;
 use ringkv_base::limits::GOSSIP_CLOCK_MS_MAX;
 use ringkv_base::record::slot_of;
 use ringkv_client::{Client, Data};
+use ringkv_command::effects::LOADED_BY_SET_BYTES_MIN;
 use ringkv_command::migrate::piece::{self, Cut, ITEMS_MAX, Item, Progress, RESTORE_PREFIX};
 use ringkv_command::rdb::decode;
 use ringkv_spread::map::Rule;
@@ -42,11 +43,13 @@ pub(super) struct Loader {
     home: Home,
     growing: Option<Growing>,
     has_keys: bool,
+    /// The role of the cluster is `loading`: only the node decides what has expired, and it refuses an ordinary `SET`.
+    is_base: bool,
 }
 
 impl Loader {
-    pub(super) fn new(client: Client, home: Home) -> Loader {
-        Loader { client, home, growing: None, has_keys: false }
+    pub(super) fn new(client: Client, home: Home, is_base: bool) -> Loader {
+        Loader { client, home, growing: None, has_keys: false, is_base }
     }
 
     /// Takes rows of an earlier program's backup, whose values are as `DUMP` gives them.
@@ -72,7 +75,7 @@ impl Loader {
                 return Err("the backup is damaged: the pieces of a key do not follow each other".to_owned());
             }
             match part {
-                Part::Whole if row.has_expired((job.now_ms)()) => job.tally.expired += 1,
+                Part::Whole if !self.is_base && row.has_expired((job.now_ms)()) => job.tally.expired += 1,
                 Part::Whole if Cut::of(row.value, ITEMS_MAX).is_ok_and(|cut| is_small(&cut, row.value)) => small.push(row),
                 Part::Dropped => self.abandon(),
                 _ => {
@@ -152,9 +155,10 @@ impl Loader {
 
     /// The command that writes a whole key. A string goes by `SET`, since the piece of the longest one is too long for an argument.
     fn put<'a>(&self, row: &Row<'a>, deadline: &'a [u8]) -> Command<'a> {
-        match Item::read(&mut Reader::new(row.value)) {
-            Ok(Item::String(text)) if row.deadline_ms == 0 => self.home.call(&[b"set", row.key, text]),
-            Ok(Item::String(text)) => self.home.call(&[b"set", row.key, text, b"pxat", deadline]),
+        let may_set = |item: &Item<'_>| !self.is_base || matches!(item, Item::String(text) if text.len() >= LOADED_BY_SET_BYTES_MIN);
+        match Item::read(&mut Reader::new(row.value)).ok().filter(may_set) {
+            Some(Item::String(text)) if row.deadline_ms == 0 => self.home.call(&[b"set", row.key, text]),
+            Some(Item::String(text)) => self.home.call(&[b"set", row.key, text, b"pxat", deadline]),
             _ => self.home.call(&[b"restore-piece", row.key, deadline, row.value, b"absttl"]),
         }
     }

@@ -29,6 +29,16 @@ pub(super) fn each_key(config: &ClientConfig, row: &NamespaceInfo, show: &mut Sh
     Ok(())
 }
 
+pub(super) fn has_keys(config: &ClientConfig, row: &NamespaceInfo) -> Result<bool, String> {
+    let mut is_found = false;
+    let scanned = each_key(config, row, &mut |_, keys| {
+        is_found = !keys.is_empty();
+        // An error ends the scan.
+        if is_found { Err(String::new()) } else { Ok(()) }
+    });
+    if is_found { Ok(true) } else { scanned.map(|()| false) }
+}
+
 pub(super) fn save(job: &mut Job<'_>, row: &NamespaceInfo, writer: &mut Writer<'_>) -> Result<(), String> {
     let (home, mut pace) = (Home::Namespace(row.name.clone()), Pace::default());
     each_key(job.config, row, &mut |client, mut keys| {

@@ -23,8 +23,18 @@ enum Target {
     Types(Loader),
 }
 
-struct Restore<'a> {
-    job: Job<'a>,
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Backup,
+    /// The cluster lives in the time of the file, and evicts nothing.
+    Base {
+        quorum_keys: bool,
+    },
+}
+
+struct Restore<'a, 'j> {
+    job: Job<'j>,
+    mode: Mode,
     extras: Extras,
     selection: &'a Selection,
     /// Whether the file has named the selected database.
@@ -56,18 +66,36 @@ pub fn restore(
 /// As `restore`. A selection leaves out the functions, too.
 pub fn restore_some(
     config: &ClientConfig,
-    (extras, selection): (Extras, &Selection),
+    wanted: (Extras, &Selection),
     now_ms: &dyn Fn() -> u64,
     from: &mut dyn Read,
     fail: &mut dyn FnMut(String),
 ) -> Result<Tally, String> {
+    restore_as(Job::new(config, now_ms, fail), Mode::Backup, wanted, from)
+}
+
+pub(super) fn restore_as(
+    job: Job<'_>,
+    mode: Mode,
+    (extras, selection): (Extras, &Selection),
+    from: &mut dyn Read,
+) -> Result<Tally, String> {
     selection.pattern.iter().try_for_each(|pattern| glob::check(pattern.as_encoded_bytes()))?;
     let mut file = Opened::new(from)?;
-    let job = Job { config, now_ms, miss: fail, tally: Tally::default(), restored: Default::default() };
-    let mut client = connect(config, "default")?;
+    let mut client = connect(job.config, "default")?;
     let before = Info::ask(&mut client)?;
-    let mut restore =
-        Restore { job, extras, selection, has_selected: false, client, target: Target::None, policy: None, settings: None, users: None };
+    let mut restore = Restore {
+        job,
+        mode,
+        extras,
+        selection,
+        has_selected: false,
+        client,
+        target: Target::None,
+        policy: None,
+        settings: None,
+        users: None,
+    };
     let read = restore.read(&mut file);
     if let Target::Types(loader) = &mut restore.target {
         loader.abandon();
@@ -80,7 +108,7 @@ pub(super) fn damaged(Malformed(what): Malformed) -> String {
     format!("the backup is damaged: {what}")
 }
 
-impl Restore<'_> {
+impl Restore<'_, '_> {
     fn read(&mut self, file: &mut Opened<'_>) -> Result<(), String> {
         let mut rows_read = 0;
         loop {
@@ -145,28 +173,34 @@ impl Restore<'_> {
             return Ok(Target::Skipped);
         }
         self.has_selected = true;
-        Ok(Target::Types(Loader::new(connect(self.job.config, "default")?, Home::Database(self.selection.into.unwrap_or(number)))))
+        let home = Home::Database(self.selection.into.unwrap_or(number));
+        Ok(Target::Types(Loader::new(connect(self.job.config, "default")?, home, self.mode != Mode::Backup)))
     }
 
     fn namespace(&mut self, name: String, options: NamespaceOptions) -> Result<Target, String> {
         let (config, home) = (self.job.config, Home::Namespace(name.clone()));
         let policy = self.policy.take().filter(|policy| policy.namespace == name);
+        let is_strict = policy.as_ref().is_some_and(PolicyInfo::is_strict);
+        let has_keys = is_strict || self.mode != Mode::Base { quorum_keys: false };
         let made = catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref());
         let client = match made.and_then(|()| connect(config, &name)) {
             Ok(client) => client,
             Err(why) => {
                 self.client.ping().map_err(say)?;
-                self.job.fail(&format!("{home}, with all its keys,"), why);
+                if has_keys {
+                    self.job.fail(&format!("{home}, with all its keys,"), why);
+                }
                 return Ok(Target::Skipped);
             }
         };
         self.job.tally.namespaces += 1;
-        if self.extras.settings {
+        if self.extras.settings || is_strict && self.mode != Mode::Backup {
             catalog::restore_options(&mut self.job, &mut self.client, &name, options);
         }
         Ok(match policy {
+            _ if is_strict => Target::Types(Loader::new(client, home, self.mode != Mode::Backup)),
+            _ if !has_keys => Target::Skipped,
             None => Target::Plain(client, home),
-            Some(policy) if policy.is_strict() => Target::Types(Loader::new(client, home)),
             Some(_) => Target::Merging(Importer::new(client, home)),
         })
     }
@@ -180,7 +214,9 @@ impl Restore<'_> {
             (true, None) => (self.job.miss)("the backup has no settings".to_owned()),
             (false, _) => {}
         }
-        evictions::check(&mut self.job, &mut self.client, before)?;
+        if self.mode == Mode::Backup {
+            evictions::check(&mut self.job, &mut self.client, before)?;
+        }
         match (self.extras.users, &self.users) {
             (true, Some(lines)) => server::restore_users(&mut self.job, &mut self.client, lines)?,
             (true, None) => (self.job.miss)("the backup has no users".to_owned()),

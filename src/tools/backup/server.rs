@@ -15,9 +15,10 @@ pub(super) fn home(client: &mut Client) -> Result<Home, String> {
     Ok(Home::Database(free_databases(client)?.first().copied().unwrap_or(0)))
 }
 
-pub(super) fn save(job: &mut Job<'_>, client: &mut Client, extras: Extras, writer: &mut Writer<'_>) -> Result<(), String> {
+/// None: there is nothing to save, or it is left out.
+fn read(job: &mut Job<'_>, client: &mut Client, what: &str, words: &[&[u8]], advice: &str) -> Result<Option<Data>, String> {
     let home = home(client)?;
-    let mut read = |job: &mut Job<'_>, what: &str, words: &[&[u8]], advice: &str| match ask(client, &home, words)? {
+    match ask(client, &home, words)? {
         Ok(answer) => Ok(Some(answer)),
         // An earlier program that does not know the command has nothing of the kind.
         Err(error) if are_absent(&error) || says(&error, "ERR unknown command") => Ok(None),
@@ -26,23 +27,29 @@ pub(super) fn save(job: &mut Job<'_>, client: &mut Client, extras: Extras, write
             job.leave_out(what, format!("{}{advice}", say(error)));
             Ok(None)
         }
-    };
-    if let Some(answer) = read(job, "every function library", &[b"function", b"dump"], "")? {
-        let Data::Bytes(dump) = answer else { return Err("the node's answer to FUNCTION DUMP makes no sense".to_owned()) };
-        job.tally.libraries = decode_libraries(&dump).map_err(|_| "the node's function libraries are damaged")?.len() as u64;
-        if job.tally.libraries > 0 {
-            writer.libraries(&dump).map_err(cannot_write)?;
-        }
     }
+}
+
+pub(super) fn save_libraries(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
+    let Some(answer) = read(job, client, "every function library", &[b"function", b"dump"], "")? else { return Ok(()) };
+    write_libraries(job, &text(answer).ok_or("the node's answer to FUNCTION DUMP makes no sense")?, writer)
+}
+
+pub(super) fn write_libraries(job: &mut Job<'_>, dump: &[u8], writer: &mut Writer<'_>) -> Result<(), String> {
+    job.tally.libraries = decode_libraries(dump).map_err(|_| "the node's function libraries are damaged")?.len() as u64;
+    if job.tally.libraries > 0 { writer.libraries(dump).map_err(cannot_write) } else { Ok(()) }
+}
+
+pub(super) fn save_extras(job: &mut Job<'_>, client: &mut Client, extras: Extras, writer: &mut Writer<'_>) -> Result<(), String> {
     if extras.users
-        && let Some(answer) = read(job, "every user", &[b"acl", b"list"], "; allow +acl|list, or use --no-users")?
+        && let Some(answer) = read(job, client, "every user", &[b"acl", b"list"], "; allow +acl|list, or use --no-users")?
     {
         let lines = texts(answer).ok_or("the node's answer to ACL LIST makes no sense")?;
         job.tally.users = lines.len() as u64;
         writer.users(&lines).map_err(cannot_write)?;
     }
     if extras.settings
-        && let Some(answer) = read(job, "every setting", &[b"config", b"get", b"*"], "; allow +config|get, or use --no-settings")?
+        && let Some(answer) = read(job, client, "every setting", &[b"config", b"get", b"*"], "; allow +config|get, or use --no-settings")?
     {
         let mut settings = pairs(answer).ok_or("the node's answer to CONFIG GET makes no sense")?;
         settings.retain(|(name, _)| name != PASSWORD_SETTING);
@@ -56,11 +63,11 @@ fn text(data: Data) -> Option<Vec<u8>> {
     if let Data::Bytes(bytes) = data { Some(bytes) } else { None }
 }
 
-fn texts(answer: Data) -> Option<Vec<Vec<u8>>> {
+pub(crate) fn texts(answer: Data) -> Option<Vec<Vec<u8>>> {
     if let Data::Array(all) = answer { all.into_iter().map(text).collect() } else { None }
 }
 
-fn pairs(answer: Data) -> Option<Vec<Field>> {
+pub(crate) fn pairs(answer: Data) -> Option<Vec<Field>> {
     if let Data::Map(all) = answer { all.into_iter().map(|(name, value)| text(name).zip(text(value))).collect() } else { None }
 }
 
@@ -103,7 +110,7 @@ pub(super) fn restore_settings(job: &mut Job<'_>, client: &mut Client, settings:
 }
 
 /// The words of a line of `ACL LIST`: the user's name, then its rules.
-fn words_of(line: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn words_of(line: &[u8]) -> Vec<&[u8]> {
     line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).skip(1).collect()
 }
 

@@ -1,0 +1,274 @@
+//! Appends the feed to an archive's log, one segment a second.
+//!
+//! The last segment is all its state, so it may be killed at any time. Several archivers may run: the store gives each number to one of
+//! them, and the others go on from that one's segment.
+
+use super::storage::{Archive, Tail};
+use super::upkeep::{Notes, Upkeep};
+use crate::backup::with_all_nodes;
+use crate::feed::link::{Failure, Link};
+use crate::feed::service::News;
+use crate::local::Screen;
+use ringkv_base::time::Mono;
+use ringkv_client::ClientConfig;
+use ringkv_config::command::{ArchiveRun, moment};
+use ringkv_feed::archive::{Header, IDLE_MS, Step, next_step};
+use ringkv_feed::page::Page;
+use ringkv_feed::state::{Point, Role, Status};
+use ringkv_io::host;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ROUND: Duration = Duration::from_secs(1);
+/// A segment takes no further page once it has this size.
+const SEGMENT_BYTES: usize = 16 << 20;
+const TASK_EVERY: Duration = Duration::from_secs(60);
+/// A report's name has at most 200 bytes.
+const NAME_BYTES_MAX: usize = 200;
+const FOREIGN: &str = "this archive belongs to another cluster; choose another place, or go on with it by --take-over";
+const OFF: &str = "the change feed is off; see `ringkv feed on`";
+
+/// Work that is repeated in a thread.
+#[derive(Default)]
+struct Task<T> {
+    thread: Option<host::Thread<Result<T, String>>>,
+    due: Mono,
+    failures: u32,
+}
+
+impl<T: Send + 'static> Task<T> {
+    fn start_if_due(&mut self, every: Duration, work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<(), String> {
+        if self.thread.is_none() && host::mono() >= self.due {
+            self.thread = Some(host::spawn_thread("archive", work).map_err(|error| format!("a thread cannot start: {error}"))?);
+            self.due = host::mono().plus(every);
+        }
+        Ok(())
+    }
+
+    /// The result, once it is there. After a failure the work is due again, with a pause that grows to a minute.
+    fn poll(&mut self, warn: fn(&str)) -> Option<T> {
+        let outcome = self.thread.take_if(|thread| thread.is_finished())?.join().expect("it does not panic");
+        if let Err(why) = &outcome {
+            warn(&format!("{why}; trying again"));
+            self.due = host::mono().plus(TASK_EVERY.min(ROUND.saturating_mul(self.failures.saturating_pow(2))));
+        }
+        self.failures = if outcome.is_ok() { 0 } else { self.failures + 1 };
+        outcome.ok()
+    }
+}
+
+enum Outcome {
+    UpToDate,
+    /// The next round begins at once.
+    Behind,
+    Waiting(String),
+    Foreign,
+}
+
+struct Archiver {
+    shared: Arc<Upkeep>,
+    config: ClientConfig,
+    link: Link,
+    /// In reports.
+    name: String,
+    /// None: it must be read from the store.
+    tail: Option<Tail>,
+    stored_at: Mono,
+    /// Whether this process wrote the last segment. Only then does it take bases, prune and report.
+    is_leading: bool,
+    may_take_over: bool,
+    /// The log has all changes up to this time.
+    newest_ms: u64,
+    catalog: Vec<u8>,
+    is_catalog_stored: bool,
+    reading_catalog: Task<Vec<u8>>,
+    upkeep: Task<()>,
+}
+
+/// Runs until a signal comes. Failures at the start end it; later ones are waited out.
+pub(super) fn run(flags: &ArchiveRun, config: &ClientConfig, screen: Screen) -> Result<String, String> {
+    host::block_signals().map_err(|error| format!("signals: {error}"))?;
+    let (mut archiver, mut news) = (Archiver::new(flags, config, screen)?, News::default());
+    loop {
+        let (next, outcome) = (host::mono().plus(ROUND), archiver.round());
+        archiver.report();
+        let (say, line) = match &outcome {
+            Ok(Outcome::Foreign) => return Err(FOREIGN.to_owned()),
+            Ok(Outcome::Waiting(why)) => (screen.say, format!("waiting: {why}")),
+            Ok(_) => (screen.say, format!("archiving to {}", archiver.name)),
+            Err(why) => (screen.warn, format!("{why}; trying again")),
+        };
+        news.print(say, &line);
+        let pause = if matches!(outcome, Ok(Outcome::Behind)) { Duration::ZERO } else { next.since(host::mono()) };
+        if host::wait_for_signal(Some(pause)).is_some() {
+            return outcome.and_then(|_| archiver.end()).map_err(|why| format!("stopped without the last changes: {why}"));
+        }
+    }
+}
+
+impl Archiver {
+    fn new(flags: &ArchiveRun, config: &ClientConfig, screen: Screen) -> Result<Archiver, String> {
+        let mut link = Link::connect(config)?;
+        if link.status()?.state.role == Role::Off {
+            return Err(OFF.to_owned());
+        }
+        let archive = Archive::open_for_writing(&flags.archive, &flags.endpoint)?;
+        if let Some(left_out) = link.left_out()? {
+            (screen.warn)(&format!("{left_out}; the archive has them in its bases only"));
+        }
+        let place = if ringkv_objects::is_url(&flags.archive) { flags.archive.clone() } else { host::absolute(&flags.archive) };
+        let name = place.to_string_lossy().trim_end_matches('/').replace(char::is_control, "?");
+        let shared = Arc::new(Upkeep { archive, flags: flags.clone(), screen, notes: Default::default() });
+        Ok(Archiver {
+            config: config.clone(),
+            link,
+            name: name[name.ceil_char_boundary(name.len().saturating_sub(NAME_BYTES_MAX))..].to_owned(),
+            tail: Some(shared.archive.tail()?),
+            stored_at: host::mono(),
+            is_leading: false,
+            may_take_over: flags.take_over,
+            newest_ms: 0,
+            catalog: shared.read_catalog(config)?,
+            is_catalog_stored: false,
+            reading_catalog: Task { due: host::mono().plus(TASK_EVERY), ..Task::default() },
+            upkeep: Task::default(),
+            shared,
+        })
+    }
+
+    fn round(&mut self) -> Result<Outcome, String> {
+        let tail = self.tail.take().map_or_else(|| self.shared.archive.tail(), Ok)?;
+        let (status, warn) = (self.link.status()?, self.shared.screen.warn);
+        self.upkeep.poll(warn);
+        if let Some(catalog) = self.reading_catalog.poll(warn).filter(|catalog| *catalog != self.catalog) {
+            (self.catalog, self.is_catalog_stored) = (catalog, false);
+        }
+        let (shared, config) = self.for_thread();
+        self.reading_catalog.start_if_due(TASK_EVERY, move || shared.read_catalog(&config))?;
+        let now = Point { history: status.state.history, id: status.last };
+        let (last, after) = match next_step(&tail.header, self.cluster(), &status) {
+            Step::Continue(after) if tail.damage.is_none() => (tail.header, after),
+            Step::AwaitSource => return self.await_source(&status),
+            Step::AwaitFormer if !self.may_take_over => return Ok(Outcome::Waiting("the former source may still write".to_owned())),
+            Step::Refuse if !self.may_take_over => return Ok(Outcome::Foreign),
+            _ => (Header { number: tail.number, ..tail.header }.with_new_chain(host::random_u64(), now), now),
+        };
+        let page = match self.read(after) {
+            // A history without any change.
+            Err(failure) if failure.is("FEEDENDED") && after.history != last.end.history => {
+                Page { history: after.history, after: after.id, end: after.id, ..Page::default() }
+            }
+            Err(failure) if failure.is_outdated() => return Ok(Outcome::Waiting("the state of the feed is changing".to_owned())),
+            page => page?,
+        };
+        let outcome = if page.complete_ms == 0 { Outcome::Behind } else { Outcome::UpToDate };
+        let Some(header) = self.store(&tail, last, page, &status)? else {
+            // The other archiver writes again before the next round, so it stays the leader.
+            self.is_leading = false;
+            self.tail = Some(self.shared.archive.tail()?);
+            return Ok(Outcome::UpToDate);
+        };
+        self.tail = Some(Tail { number: header.number, header, damage: None });
+        self.may_take_over = false;
+        self.start_upkeep(header, &status)?;
+        Ok(outcome)
+    }
+
+    fn for_thread(&self) -> (Arc<Upkeep>, ClientConfig) {
+        (self.shared.clone(), with_all_nodes(&self.config, &self.link.client))
+    }
+
+    /// The upper half of a cluster's id counts its restores from snapshots.
+    fn cluster(&self) -> u64 {
+        u128::from_be_bytes(self.link.client.server().cluster_id) as u64
+    }
+
+    fn await_source(&mut self, status: &Status) -> Result<Outcome, String> {
+        // A mirror must not raise an alert about the age of the archive.
+        if self.is_leading && status.state.role == Role::Mirror {
+            self.link.forget("archive", &self.name)?;
+            self.is_leading = false;
+        }
+        Ok(Outcome::Waiting(match status.state.role {
+            Role::Off => OFF.to_owned(),
+            role => format!("the role of this cluster is {}", role.name()),
+        }))
+    }
+
+    fn read(&mut self, after: Point) -> Result<Page, Failure> {
+        // Without any wait, the node would resolve the feed once more.
+        let (wait, began) = (Duration::from_millis(1), host::mono());
+        let mut page = self.link.read(after, wait)?;
+        while page.complete_ms == 0 && page.rows.len() < SEGMENT_BYTES && host::mono().since(began) < ROUND / 2 {
+            // The next round meets the failure again, after these changes are safe.
+            let Ok(next) = self.link.read(Point { id: page.end, ..after }, wait) else { break };
+            page.append(&next)?;
+        }
+        Ok(page)
+    }
+
+    /// Writes a segment if there is a reason. Returns the log's last header, or None if the log does not end at `tail` any more.
+    fn store(&mut self, tail: &Tail, last: Header, page: Page, status: &Status) -> Result<Option<Header>, String> {
+        let catalog = if self.is_catalog_stored { Vec::new() } else { self.catalog.clone() };
+        let (segment, archive) = (last.next(self.cluster(), status.now_ms, page, catalog), &self.shared.archive);
+        let (header, is_new_chain) = (segment.header, last.chain != tail.header.chain);
+        let is_idle = !is_new_chain && header.end == last.end && self.is_catalog_stored;
+        if is_idle && status.now_ms.abs_diff(last.written_ms) < IDLE_MS && !self.shared.notes().is_ending {
+            self.newest_ms = header.time_ms;
+            return Ok(Some(last));
+        }
+        // During a long pause, another archiver may have written this number and pruned it again.
+        let has_paused = host::mono().since(std::mem::replace(&mut self.stored_at, host::mono())) > 3 * ROUND;
+        if has_paused && tail.damage.is_none() && tail.number > 0 && archive.segment(tail.number).is_err() || !archive.append(&segment)? {
+            return Ok(None);
+        }
+        if is_new_chain && tail.number > 0 {
+            let is_trimmed = header.end.history == tail.header.end.history;
+            let why = if is_trimmed { "the feed was trimmed before it was archived" } else { "the cluster has a new history" };
+            let (why, since) = (tail.damage.as_deref().unwrap_or(why), moment::show(tail.header.time_ms));
+            (self.shared.screen.warn)(&format!("{why}: the time from {since} until the next base cannot be restored"));
+        }
+        if is_new_chain {
+            self.upkeep.due = host::mono();
+        }
+        (self.is_leading, self.is_catalog_stored, self.newest_ms) = (true, true, header.time_ms);
+        Ok(Some(header))
+    }
+
+    fn start_upkeep(&mut self, last: Header, &Status { state, now_ms, .. }: &Status) -> Result<(), String> {
+        if !self.is_leading || state.role != Role::Source || self.shared.notes().is_ending {
+            return Ok(());
+        }
+        let (shared, config) = self.for_thread();
+        self.upkeep.start_if_due(TASK_EVERY.min(shared.flags.base_every / 4), move || shared.run(&config, last, now_ms))
+    }
+
+    /// A chain without a base cannot be restored, so it reports no times. The cluster then keeps the last ones, and its alert fires.
+    fn report(&mut self) {
+        let Notes { oldest, percent, .. } = *self.shared.notes();
+        let oldest = oldest.filter(|base| self.tail.as_ref().is_some_and(|tail| tail.header.chain == base.chain));
+        let (oldest_ms, newest_ms) = oldest.map_or((0, 0), |base| (base.point.id.ms(), self.newest_ms.max(base.point.id.ms())));
+        let fields = [("oldest_ms", oldest_ms), ("newest_ms", newest_ms), ("progress_percent", percent.unwrap_or(100))];
+        if self.is_leading {
+            // The next report comes in a second.
+            let _ = self.link.report("archive", &self.name, &fields);
+        }
+    }
+
+    /// Stores the last changes, and gives a base a moment to end its cut.
+    fn end(mut self) -> Result<String, String> {
+        self.shared.notes().is_ending = true;
+        let began = host::mono();
+        while host::mono().since(began) < 10 * ROUND {
+            match self.round()? {
+                Outcome::Behind => {}
+                Outcome::UpToDate if !self.is_leading => {}
+                _ => break,
+            }
+        }
+        while self.upkeep.thread.as_ref().is_some_and(|thread| !thread.is_finished()) && host::mono().since(began) < 3 * ROUND {
+            host::sleep(ROUND / 50);
+        }
+        Ok(self.tail.map_or("stopped".to_owned(), |tail| format!("stopped; the log ends at {}", moment::show(tail.header.time_ms))))
+    }
+}

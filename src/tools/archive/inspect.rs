@@ -1,0 +1,174 @@
+//! Reads an archive without a cluster: what can be restored, where a change is, and whether all objects are sound.
+
+use super::progress::Progress;
+use super::storage::{Archive, Unreadable, base_name, damaged, segment_name};
+use crate::backup;
+use ringkv_base::units;
+use ringkv_command::glob;
+use ringkv_config::command::{Endpoint, moment::show};
+use ringkv_feed::archive::{Cursor, Goal, Manifest};
+use ringkv_feed::change::{Effect, Target};
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+const NO_BASE: &str = "this place has no archive with a complete base, so nothing can be restored";
+/// Of a command that `find` prints.
+const SHOWN_WORDS: usize = 6;
+
+fn range(base: &Manifest, end_ms: u64) -> String {
+    format!("restorable from {} to {}", show(base.point.id.ms()), show(end_ms.max(base.point.id.ms())))
+}
+
+/// A line for each chain. It reads only their ends.
+pub(super) fn ranges(archive: &Archive, bases: &[Manifest]) -> Result<Vec<String>, String> {
+    bases.first().ok_or(NO_BASE)?;
+    let chains = bases.chunk_by(|one, next| one.chain == next.chain);
+    chains.map(|bases| Ok(range(&bases[0], archive.tail_of(&bases[0])?.header.time_ms))).collect()
+}
+
+/// The names of a catalog's quorum namespaces, for a message.
+pub(super) fn quorum_namespaces(mut catalog: &[u8]) -> Result<String, String> {
+    Ok(backup::quorum_namespaces_of(&mut catalog)?.join(", "))
+}
+
+fn left_out(archive: &Archive, bases: &[Manifest]) -> Result<String, String> {
+    let names = quorum_namespaces(&archive.catalog(bases.last().ok_or(NO_BASE)?)?)?;
+    Ok(format!("only the bases have these quorum namespaces: {names}"))
+}
+
+fn describe(base: &Manifest) -> String {
+    format!("base {} of {}, {}", base_name(base), show(base.point.id.ms()), units::bytes(base.bytes as f64))
+}
+
+pub(super) fn list(archive: &Archive, print: fn(&str)) -> Result<String, String> {
+    let bases = archive.bases()?;
+    bases.complete.iter().for_each(|base| print(&describe(base)));
+    bases.incomplete.iter().for_each(|name| print(&format!("base {name} is incomplete")));
+    ranges(archive, &bases.complete)?.iter().for_each(|line| print(line));
+    left_out(archive, &bases.complete)
+}
+
+fn show_effect(effect: &Effect<'_>) -> String {
+    let mut words = Vec::from_iter(effect.words().take(SHOWN_WORDS).map(backup::show));
+    words[0].make_ascii_uppercase();
+    words.extend(effect.words().nth(SHOWN_WORDS).map(|_| "...".to_owned()));
+    match effect.target {
+        Target::Database(number) => format!("database {number}: {}", words.join(" ")),
+        Target::Namespace(name) => format!("namespace {}: {}", backup::show(name), words.join(" ")),
+    }
+}
+
+/// Prints each change that has a matching command or key, with the first such command.
+pub(super) fn find(
+    archive: &Archive,
+    pattern: &[u8],
+    times: RangeInclusive<u64>,
+    print: fn(&str),
+    warn: fn(&str),
+) -> Result<String, String> {
+    glob::check(pattern)?;
+    let matches = |effect: &Effect<'_>| {
+        effect.words().next().is_some_and(|name| pattern == b"*" || name.eq_ignore_ascii_case(pattern))
+            || effect.keys().any(|(key, _)| glob::fits(pattern, key))
+    };
+    let (bases, last) = (archive.bases()?.complete, archive.tail()?.number);
+    let (mut first, mut above) = (bases.first().ok_or(NO_BASE)?.segment, last);
+    while first < above && *times.start() > 0 {
+        let middle = first.midpoint(above);
+        let is_earlier = archive.segment(middle).is_ok_and(|segment| segment.header.time_ms < *times.start());
+        (first, above) = if is_earlier { (middle + 1, above) } else { (first, middle) };
+    }
+    let (mut found, mut is_complete, mut progress) = (0, true, Progress::new(warn));
+    for (number, segment) in archive.segments(first..=last)? {
+        progress.show(number - first, last - first, || "searching the log".to_owned());
+        let Some(segment) = unless_lost(segment, &mut is_complete, warn)? else { continue };
+        for (id, change) in segment.page.changes().filter(|(id, _)| times.contains(&id.ms())) {
+            if let Some(effect) = change.effects().find(matches) {
+                print(&format!("{id} {} {}", show(id.ms()), show_effect(&effect)));
+                found += 1;
+            }
+        }
+        if segment.page.end.ms() > *times.end() {
+            break;
+        }
+    }
+    match (found, is_complete) {
+        (_, false) => Err(format!("found {found} changes, but a part of the log cannot be read")),
+        (0, _) => Err(format!("no change matches; {}", left_out(archive, &bases)?)),
+        _ => Ok(format!("found {found} changes; {}", left_out(archive, &bases)?)),
+    }
+}
+
+/// Names a lost object, and goes on.
+fn unless_lost<T>(outcome: Result<T, Unreadable>, is_sound: &mut bool, warn: fn(&str)) -> Result<Option<T>, String> {
+    let Err(Unreadable::Lost(why)) = &outcome else { return Ok(Some(outcome?)) };
+    warn(why);
+    *is_sound = false;
+    Ok(None)
+}
+
+/// Returns a line for each namespace and database.
+pub(super) fn check_base(archive: &Archive, base: &Manifest, warn: fn(&str)) -> Result<Vec<String>, Unreadable> {
+    archive.catalog(base)?;
+    archive.read_base(base, Progress::new(warn), backup::check)?.map_err(|why| Unreadable::Lost(format!("base {}: {why}", base_name(base))))
+}
+
+/// Reads every object that a restore may need, and prints the times that can be restored.
+pub fn verify(place: &Path, endpoint: &Endpoint, print: fn(&str), warn: fn(&str)) -> Result<String, String> {
+    let archive = Archive::open(place, endpoint)?;
+    let (bases, mut sound) = (archive.bases()?, Vec::new());
+    let mut is_sound = bases.damaged.is_empty();
+    bases.damaged.iter().for_each(|why| warn(why));
+    bases.incomplete.iter().for_each(|name| print(&format!("base {name} is incomplete")));
+    for base in &bases.complete {
+        if let Some(places) = unless_lost(check_base(&archive, base, warn), &mut is_sound, warn)? {
+            print(&format!("{}; {}", describe(base), places.join("; ")));
+            sound.push(*base);
+        }
+        if base.left_out > 0 {
+            warn(&format!("base {} lacks {} things, which its archiver has named", base_name(base), base.left_out));
+            is_sound = false;
+        }
+    }
+    is_sound &= verify_log(&archive, &sound, print, warn)?;
+    match is_sound {
+        true => Ok(format!("the archive is sound; {}", left_out(&archive, &sound)?)),
+        false if archive.bases()?.complete.first() != bases.complete.first() => {
+            Err("the archive was pruned meanwhile; verify again".into())
+        }
+        false => Err("the archive is not sound; only the times above can be restored".to_owned()),
+    }
+}
+
+fn verify_log(archive: &Archive, bases: &[Manifest], print: fn(&str), warn: fn(&str)) -> Result<bool, String> {
+    let (oldest, newest) = bases.first().zip(bases.last()).ok_or(NO_BASE)?;
+    let (first, last) = (oldest.segment, archive.tail()?.number.max(newest.segment));
+    let (mut is_sound, mut progress, mut bases) = (true, Progress::new(warn), bases.iter().peekable());
+    let mut open: Option<(&Manifest, Cursor)> = None;
+    for (number, segment) in archive.segments(first..=last)? {
+        progress.show(number - first, last - first, || "reading the log".to_owned());
+        let goes_on = segment.and_then(|segment| match &mut open {
+            Some((_, cursor)) if segment.header.chain_start < number => {
+                cursor.advance(&segment.header, segment.page).map(|_| true).map_err(|why| damaged(&segment_name(number), why))
+            }
+            _ => Ok(false),
+        });
+        if unless_lost(goes_on, &mut is_sound, warn)? != Some(true)
+            && let Some((base, cursor)) = open.take()
+        {
+            print(&range(base, cursor.time_ms));
+        }
+        while let Some(base) = bases.next_if(|base| base.segment <= number) {
+            if base.segment < number {
+                print(&range(base, 0));
+            } else {
+                open.get_or_insert((base, Cursor::new(base, Goal::Newest)));
+            }
+        }
+    }
+    match open {
+        Some((base, cursor)) => print(&range(base, cursor.time_ms)),
+        None => warn("no base leads to the newest changes"),
+    }
+    Ok(is_sound && open.is_some())
+}
