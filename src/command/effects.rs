@@ -185,9 +185,9 @@ impl Db<'_> {
         }
     }
 
-    /// Whether a read must not store what it would like to.
+    /// Whether a read must not store what it would like to. A replayed PFCOUNT does store its estimate.
     pub(crate) fn is_read_only(&self) -> bool {
-        matches!(self.mode(), Mode::Refuses(_) | Mode::Loading(_))
+        self.writes.recorder.as_ref().is_some_and(|it| it.running.only_reads && matches!(it.mode, Mode::Refuses(_) | Mode::Loading(_)))
     }
 
     /// Whether effects are wanted. Ask before building words.

@@ -2,7 +2,7 @@
 
 use super::{Memory, Place};
 use crate::db::{CommandError, Content, Db, Done, Keyspace, New, Space, Stored, Writes};
-use crate::effects::Mode;
+use crate::effects::{Mode, READONLY};
 use crate::migrate::dump_piece::dump_piece;
 use crate::migrate::piece::Item;
 use crate::strings::long_strings::Text;
@@ -45,7 +45,7 @@ impl Memory {
             Box::new(Memory { is_warm: true, ids: 1, passed_ms: LATER_MS, keeps_heads: !self.keeps_heads, mirror, ..Memory::default() })
         });
         memory.has_old_types = self.has_old_types;
-        let written = memory.run_as(Some(Mode::Silent), 77, |db| replay_row(db, &mirror.row).map(|()| keys_of(db.writes)));
+        let written = memory.run_as(Some(Mode::Refuses(READONLY)), 77, |db| replay_row(db, &mirror.row).map(|()| keys_of(db.writes)));
         let written = written.unwrap_or_else(|error| panic!("{error:?}: {:.500}", shown(&mirror.row)));
         mirror.written.extend(written.into_iter().chain(keys_of(writes)));
         mirror.commits += 1;
