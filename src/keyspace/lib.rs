@@ -10,6 +10,7 @@
 //! | `database`, `shared` | the state of one database; the state that the databases of a core share |
 //! | `execution` | running a command: its locks, its reads and its commit; long commands and scripts |
 //! | `crossing`, `parts` | commands over several partitions; moving keys between partitions |
+//! | `feed` | a host's rows of the change feed |
 //! | `collections` | the parts of large collections: their cache, their change rows and their cleanup |
 //! | `readers` | reads on a follower, from a snapshot, or from a closed folder |
 //! | `capacity` | the size of a database and its limit; eviction |
@@ -25,6 +26,7 @@ pub mod crossing;
 pub mod database;
 pub mod databases;
 mod execution;
+pub mod feed;
 pub mod figures;
 pub mod hot;
 pub mod leading;

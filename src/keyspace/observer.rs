@@ -1,5 +1,6 @@
 //! The interface from databases to the client side: commit notifications, and the questions of scripts about the server.
 
+use ringkv_feed::change::Mark;
 use super::database::DatabasePart;
 use ringkv_base::codec::Malformed;
 use ringkv_command::db::{Done, Writes};
@@ -7,7 +8,7 @@ use ringkv_command::table::Server;
 use ringkv_engine::EngineError;
 use ringkv_io::Boxed;
 use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_wire::resp::{Answer, Args};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -56,6 +57,9 @@ pub trait Observer {
 
     /// Fetches the function libraries, if this core does not have them.
     fn fetch_functions(self: Rc<Self>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>>;
+
+    /// At the first host of a mirror: replays SWAPDB or FUNCTION, with the mark in its record. The error is its reply.
+    fn replay_own(self: Rc<Self>, words: OwnedArgs, mark: Mark) -> Boxed<'static, Result<(), String>>;
 
     /// In a cluster: the words with which a connection between the first group and another begins.
     fn greeting(&self) -> Vec<Vec<u8>>;

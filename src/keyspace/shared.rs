@@ -1,5 +1,6 @@
 //! What the databases of a core share.
 
+use crate::feed::Feed;
 use super::figures::Figures;
 use super::observer::Observer;
 use super::parts::Parts;
@@ -67,6 +68,7 @@ pub struct Shared {
     /// A start has memory for so many rows of changes of a database.
     pub(crate) change_rows: u64,
     pub scripting: Scripting,
+    pub feed: Feed,
     pub cut_gate: Rc<CutGate>,
     /// There is a part of a strict namespace. A group that has one answers nothing before the disk.
     pub has_named: Rc<Cell<bool>>,
@@ -86,7 +88,8 @@ impl Shared {
     pub fn new(common: Rc<Common>, seed: u64, core_bytes: usize) -> Shared {
         common.engine.set_unread(ALL_CHANGES);
         Shared {
-            common,
+ feed: Feed::new(common.clone()),
+ common,
             values: Rc::default(),
             limit: Cell::default(),
             events: RefCell::default(),
@@ -149,6 +152,14 @@ impl Shared {
     /// The size of each of those records.
     pub(crate) fn parcel_bytes(&self) -> usize {
         (self.common.engine.record_bytes_max() / PARCEL_PART).next_multiple_of(CHUNK_BYTES)
+    }
+
+    /// Waits until a write of this `pace::cost` has its turn.
+    pub(crate) async fn wait_for_pace(&self, cost: usize) {
+        let common = &self.common;
+        if !common.may_write(cost) {
+            common.pace.join(cost, common.io.now(), &common.engine).come().await;
+        }
     }
 
     /// Calls `write` again while flushes, compactions or the log are behind.

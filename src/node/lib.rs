@@ -278,6 +278,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         begun_is_over_ms: cluster.as_ref().map(|_| BEGUN_IS_OVER_MS),
         writer: cluster.as_ref().map_or(0, |cluster| cluster.node as u16),
         packs_databases: config.compresses_databases,
+        disk_bytes: host::disk_room(&config.data).ok().map(|(_, bytes)| bytes),
         ..EngineConfig::new(0, memory_bytes, host::random_u64())
     };
     let registry = Arc::new(StatsRegistry::default());
@@ -320,6 +321,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             },
             unixsocket: config.unixsocket.clone(),
             has_redis_dump: Arc::default(),
+            feed_clock: Arc::default(),
         },
         redis_port: 0.into(),
         publish_every: Duration::from_millis(500),

@@ -5,6 +5,8 @@
 
 pub(crate) mod stored_scripts;
 
+use ringkv_feed::state::Role;
+use ringkv_feed::change::{Mark, Recorded, row_of_command};
 use crate::Redis;
 use crate::cores::words::{Question, Told, Word};
 use crate::server;
@@ -183,7 +185,8 @@ pub(crate) async fn tell_functions(redis: &Rc<Redis>) -> Result<Told, EngineErro
 }
 
 /// Carries out FUNCTION LOAD and the like, where the functions are: the answer.
-pub(crate) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs) -> Result<Vec<u8>, EngineError> {
+/// With a mark, a mirror replays the command.
+pub(crate) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs, mark: Option<Mark>) -> Result<Vec<u8>, EngineError> {
     let _turn = redis.function_changes.turn().await;
     know_functions(redis).await?;
     let (mut out, args) = (Vec::new(), words.args());
@@ -197,7 +200,9 @@ pub(crate) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs) -> Re
         Err(CommandError::Retry) => {}
         Ok((scripts, (libraries, name))) => {
             if let Some(database) = redis.databases.at(HOME.into()).cloned() {
-                store_functions(redis, &database, &scripts.libraries().unwrap_or_default(), &libraries).await?;
+                let is_copied = mark.is_some() || redis.shared.feed.role() == Role::Loading;
+ let row = if is_copied { Vec::new() } else { row_of_command(redis.common.io.wall_ms(), &Vec::from_iter(args.iter())) };
+ store_functions(&database, &scripts.libraries().unwrap_or_default(), &libraries, &Recorded { row, mark }).await?;
             }
             let codes: Arc<[Arc<[u8]>]> = libraries.codes().cloned().collect();
             scripts.set_libraries(libraries);
@@ -214,9 +219,9 @@ pub(crate) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs) -> Re
 }
 
 /// Stores what differs, as one record, and waits until it is durable: functions are never less so than that.
-async fn store_functions(redis: &Redis, database: &DatabasePart, old: &Libraries, new: &Libraries) -> Result<(), EngineError> {
+async fn store_functions(database: &DatabasePart, old: &Libraries, new: &Libraries, recorded: &Recorded) -> Result<(), EngineError> {
     let is_new = |library: &&Rc<Library>| old.by_name.get(&library.name).is_none_or(|known| known.code != library.code);
-    let stored = database.commit_rows(true, |batch, version| {
+    let stored = database.shared.commit_beside_keys(recorded, |batch, version| {
         for name in old.by_name.keys().filter(|name| !new.by_name.contains_key(*name)) {
             batch.push(database.key(Space::Functions, name.as_bytes()), Kind::Head, b"", &Record::tombstone(version));
         }
@@ -224,7 +229,7 @@ async fn store_functions(redis: &Redis, database: &DatabasePart, old: &Libraries
             batch.put_value(database.key(Space::Functions, library.name.as_bytes()), &library.code, version, 0);
         }
     });
-    stored?.fulfilled(&redis.common.engine).await
+    Receipt::of(stored.await?).fulfilled(&database.shared.common.engine).await
 }
 
 /// FUNCTION STATS. A function that runs is shown to the clients of its core.

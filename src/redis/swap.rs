@@ -12,7 +12,8 @@
 
 use crate::Redis;
 use crate::cores::words::{Question, SwapQuestion, Told, Word};
-use ringkv_engine::EngineError;
+use ringkv_engine::{Batch, EngineError};
+use ringkv_feed::change::{Mark, Recorded, row_of_command};
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::volumes::{VOLUMES_KEY, Volumes};
 use std::rc::Rc;
@@ -29,7 +30,7 @@ pub(crate) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<Databa
 pub(crate) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Result<Told, EngineError> {
     let swaps = &redis.swaps;
     match question {
-        SwapQuestion::Swap(one, other) => return Ok(Told { text: swap(redis, one, other).await?, ..Told::default() }),
+        SwapQuestion::Swap(one, other) => return Ok(Told { text: swap(redis, one, other, None).await?, ..Told::default() }),
         SwapQuestion::Hold(volume) => {
             for database in redis.databases.parts_of(volume) {
                 let held = database.turns.take().await?;
@@ -44,8 +45,8 @@ pub(crate) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Re
     Ok(Told::default())
 }
 
-/// Returns the error reply, if there is one.
-async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<Vec<u8>, EngineError> {
+/// Returns the error reply, if there is one. With a mark, a mirror replays the command.
+pub(crate) async fn swap(redis: &Rc<Redis>, one: u8, other: u8, mark: Option<Mark>) -> Result<Vec<u8>, EngineError> {
     let swaps = &redis.swaps;
     let _turn = swaps.turns.turn().await;
     let before = redis.databases.volumes();
@@ -60,7 +61,7 @@ async fn swap(redis: &Rc<Redis>, one: u8, other: u8) -> Result<Vec<u8>, EngineEr
             redis.ask_cores(Question::Swap(SwapQuestion::LetGo)).await?;
             return Ok(format!("-{IS_SPREAD}\r\n").into_bytes());
         }
-        Ok(()) => store_volumes(redis, &after).await,
+        Ok(()) => store_volumes(redis, &after, [one, other], mark).await,
         failed => failed,
     };
     if stored.is_ok() {
@@ -88,12 +89,11 @@ async fn hold(redis: &Rc<Redis>, volumes: &[u8]) -> Result<(), EngineError> {
     Ok(())
 }
 
-async fn store_volumes(redis: &Redis, volumes: &Volumes) -> Result<(), EngineError> {
-    let mut batch = redis.common.engine.batch(true);
-    batch.put_value(VOLUMES_KEY, &volumes.encode(), redis.common.engine.stamp(redis.common.io.wall_ms()), 0);
-    let stored = redis.shared.write_when_possible(|| redis.common.engine.write(&batch)).await;
-    redis.common.engine.give_back(batch);
-    redis.common.engine.wait_synced(stored?).await
+async fn store_volumes(redis: &Redis, volumes: &Volumes, numbers: [u8; 2], mark: Option<Mark>) -> Result<(), EngineError> {
+    let [one, other] = numbers.map(|number| number.to_string().into_bytes());
+    let row = if mark.is_some() { Vec::new() } else { row_of_command(redis.common.io.wall_ms(), &[b"SWAPDB", &one, &other]) };
+    let put = |batch: &mut Batch, version| batch.put_value(VOLUMES_KEY, &volumes.encode(), version, 0);
+    redis.common.engine.wait_synced(redis.shared.commit_beside_keys(&Recorded { row, mark }, put).await?).await
 }
 
 /// Another group keeps the table of the first, with the records of this turn.

@@ -147,6 +147,8 @@ pub struct RedisPlan {
     pub unixsocket: Option<UnixSocket>,
     /// The data folder has a `dump.rdb`, which this program does not write.
     pub has_redis_dump: Arc<AtomicBool>,
+    /// The highest stamp of the change feed that any thread of the node has given or heard of. 0: the feed has not been on.
+    pub feed_clock: Arc<std::sync::atomic::AtomicU64>,
 }
 
 /// How the port for Redis Sentinel clients is to be.
@@ -276,6 +278,7 @@ impl RedisPlan {
             sentinel: SentinelPlan::default(),
             unixsocket: None,
             has_redis_dump: Arc::default(),
+            feed_clock: Arc::default(),
         }
     }
 }

@@ -17,7 +17,7 @@ use ringkv_wire::relay::Status;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A new group begins so many terms and entries beyond the newest that any node has.
-const LEAP: u64 = 1 << 10;
+pub const LEAP: u64 = 1 << 10;
 
 /// What the topology says about the databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

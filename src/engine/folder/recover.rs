@@ -288,6 +288,11 @@ impl NodeStore {
         self.layout.identity
     }
 
+    /// For a lone node: see `Lineage::site`.
+    pub fn copies(&self) -> u16 {
+        self.layout.lineage.site
+    }
+
     pub fn vnodes(&self) -> u32 {
         self.layout.vnodes
     }
@@ -321,7 +326,7 @@ impl NodeStore {
     /// # Errors
     /// Of the disk.
     pub fn snapshot_layout<'a>(&'a self, io: &'a Io, to: &'a Path) -> Boxed<'a, Result<(), EngineError>> {
-        Box::pin(async move { write_layout(io, to, &Layout { is_copy: true, ..self.layout() }).await })
+        Box::pin(async move { write_layout(io, to, &self.layout().of_copy()).await })
     }
 
     /// The same for a copy of a cluster's databases. It is not marked as a copy, since its replica knows how far it goes.

@@ -31,12 +31,20 @@ pub struct Layout {
     pub lineage: Lineage,
 }
 
+impl Layout {
+    /// The layout of a snapshot, or of a salvaged folder.
+    pub(crate) fn of_copy(self) -> Layout {
+        Layout { is_copy: true, lineage: Lineage { site: self.lineage.site.wrapping_add(1), ..self.lineage }, ..self }
+    }
+}
+
 /// Tells a restored cluster from the one that its files came from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// How often the cluster was restored. Above 0 it is a required feature: a program without it would talk to the original.
     pub restores: u16,
     /// A hash of where the node last started, if that was with `--restored`; else 0.
+    /// A lone node counts here how many snapshots and salvages lie between its folder and the original.
     pub site: u16,
 }
 

@@ -1,5 +1,9 @@
 //! Rule X4: a crossing command commits with one record in its coordinator's log.
 
+use ringkv_feed::state::Role;
+use ringkv_feed::change::Recorded;
+use ringkv_feed::Planted;
+use crate::feed::append::Entry;
 use super::Crossing;
 use super::delivery::Slot;
 use super::draft::CROSSING_BYTES_MAX;
@@ -19,18 +23,28 @@ use ringkv_wire::command::Durability;
 use std::ops::Range;
 use std::rc::Rc;
 
+/// How a commit is logged.
+pub(super) struct Terms<'a> {
+    pub admission: Admission,
+    durability: Durability,
+    entry: Option<Entry<'a>>,
+}
+
+/// A row for the feed, or a mirror's mark, needs a commit record. Emptying then goes through the outbox.
+fn needs_record(recorded: Option<&Recorded>) -> bool { recorded.is_some_and(|recorded| !Entry::of(recorded).is_empty()) }
+
 impl Transaction {
     /// Stores the writes of a job. `by` is the id of its client. The reply may be sent once the receipt is fulfilled.
-    pub async fn commit(&mut self, Outcome { mut shares, sections, ran }: Outcome, by: u64) -> Result<Receipt, Stop> {
+    pub async fn commit(&mut self, Outcome { mut shares, sections, ran, recorded }: Outcome, by: u64) -> Result<Receipt, Stop> {
         let shared = self.crossing.databases.shared.clone();
         self.check_locks()?;
         shares.retain_mut(|share| {
             share.is_emptied &= self.visit(share.part).has_data;
             self.mode == Mode::Exclusive && (share.is_emptied || share.has_writes())
         });
-        let receipt = if !shares.is_empty() {
+        let receipt = if !shares.is_empty() || self.mode == Mode::Exclusive && needs_record(recorded.as_ref()) {
             let only_removes = sections.iter().all(|section| section.writes.only_removes);
-            Box::pin(self.store(shares, by, only_removes)).await?
+            Box::pin(self.store_recorded(shares, by, only_removes, recorded.as_ref())).await?
         } else if self.durability() == Durability::Sync {
             self.seen
         } else {
@@ -45,7 +59,18 @@ impl Transaction {
         Ok(receipt)
     }
 
-    pub(super) async fn store(&mut self, mut shares: Vec<Share>, by: u64, only_removes: bool) -> Result<Receipt, Stop> {
+    /// For writes that change nothing for clients, such as a move.
+    pub(super) async fn store(&mut self, shares: Vec<Share>, by: u64, only_removes: bool) -> Result<Receipt, Stop> {
+        self.store_recorded(shares, by, only_removes, Some(&Recorded::default())).await
+    }
+
+    /// A command that began while the feed was off has recorded nothing, and starts again.
+    fn check_commit(&self, is_recorded: bool) -> Result<(), Stop> {
+        if is_recorded || self.crossing.feed().role() == Role::Off { self.check_locks() } else { Err(Stop::Again) }
+    }
+
+    async fn store_recorded(&mut self, mut shares: Vec<Share>, by: u64, only_removes: bool, recorded: Option<&Recorded>) -> Result<Receipt, Stop> {
+        self.check_commit(recorded.is_some())?;
         let (crossing, durability) = (self.crossing.clone(), self.durability());
         let engine = &crossing.common.engine;
         let (shared, bytes) = (&crossing.databases.shared, shares.iter().map(Share::record_bytes).sum::<usize>());
@@ -64,7 +89,9 @@ impl Transaction {
         // spread, because its other nodes may run an older program.
         let only_empties = !shares.iter().any(Share::has_writes);
         let is_near = crossing.groups.is_none() || shares.iter().all(|share| crossing.databases.is_here(share.part.partition));
-        if engine.has_journal() && !engine.has_partitions() || is_near && only_empties && (shares.len() == 1 || is_disk_full) {
+        let has_no_outbox = engine.has_journal() && !engine.has_partitions();
+        
+        if !needs_record(recorded) && (has_no_outbox || is_near && only_empties && (shares.len() == 1 || is_disk_full)) {
             for share in shares.iter_mut().filter(|share| share.is_emptied) {
                 Box::pin(crossing.ask(share.part, Request::Empty)).await?;
                 share.is_emptied = false;
@@ -81,14 +108,14 @@ impl Transaction {
         }
         posted.sort_by_key(|share| share.part);
         let sizes: Vec<(Part, usize)> = posted.iter().map(|share| (share.part, share.record_bytes())).collect();
-        let (own, flags) = (crossing.prepare(own), (admission, durability));
+        let (own, terms) = (crossing.prepare(own), crossing.terms_of(recorded, bytes, admission, durability).await?);
         let (seq, version) = if is_large {
-            Box::pin(self.log_in_parcels(posted, by, flags)).await?
+            Box::pin(self.log_in_parcels(posted, by, &terms)).await?
         } else {
             let rows = posted.chunk_by(|one, next| one.part.partition == next.part.partition);
             let rows: Vec<Delivery> = rows.map(|shares| row_of(self.owner, by, shares)).collect();
             drop(posted);
-            crossing.log_when_possible(&own, (&rows, &mut []), flags, &|| self.check_locks()).await?
+            crossing.log_when_possible(&own, (&rows, &mut []), &terms, &|| self.check_commit(recorded.is_some())).await?
         };
         // A session checks `maxmemory` at its own part, which must ask again even if all of its writes go elsewhere.
         for (to, bytes) in sizes.iter().filter(|_| shared.limit.get().bytes_max > 0) {
@@ -103,15 +130,15 @@ impl Transaction {
     }
 
     /// Commits shares that one record cannot hold.
-    async fn log_in_parcels(&self, mut shares: Vec<Share>, by: u64, flags: (Admission, Durability)) -> Result<(Seq, Version), Stop> {
+    async fn log_in_parcels(&self, mut shares: Vec<Share>, by: u64, terms: &Terms<'_>) -> Result<(Seq, Version), Stop> {
         let (crossing, mut rows) = (&self.crossing, Vec::new());
         while let Some(host) = shares.first().map(|share| share.part.partition) {
             let (line, some) =
                 (Pair { coordinator: self.owner.coordinator, host }, shares.extract_if(.., |share| share.part.partition == host));
             rows.push(crossing.row_in_parcels(line, (Some(self.owner), by), some.collect()).await);
         }
-        let mut ahead = crossing.log_ahead(&rows, flags.0).await?;
-        crossing.log_when_possible(&[], (&rows, &mut ahead.slots), flags, &|| self.check_locks()).await
+        let mut ahead = crossing.log_ahead(&rows, terms.admission).await?;
+        crossing.log_when_possible(&[], (&rows, &mut ahead.slots), terms, &|| self.check_commit(terms.entry.is_some())).await
     }
 }
 
@@ -141,12 +168,21 @@ impl Crossing {
         shares.into_iter().map(prepared).collect()
     }
 
+    /// A row for the feed is logged ahead, unless it fits beside so many bytes.
+    pub(super) async fn terms_of<'a>(&self, recorded: Option<&'a Recorded>, bytes: usize, admission: Admission, durability: Durability) -> Result<Terms<'a>, EngineError> {
+        let entry = match recorded {
+            Some(recorded) => Some(self.databases.shared.entry_of(recorded, bytes, admission).await?),
+            None => None,
+        };
+        Ok(Terms { admission, durability, entry })
+    }
+
     /// Logs a commit, and posts its rows. `ahead` has the pieces of each row that is in parcels. `check` runs right before the commit.
     pub(super) async fn log_when_possible(
         self: &Rc<Crossing>,
         own: &[Prepared],
         (rows, ahead): (&[Delivery], &mut [Vec<Slot>]),
-        flags: (Admission, Durability),
+        terms: &Terms<'_>,
         check: &dyn Fn() -> Result<(), Stop>,
     ) -> Result<(Seq, Version), Stop> {
         loop {
@@ -154,7 +190,7 @@ impl Crossing {
                 Box::pin(self.wait_for_lines()).await.map_err(Stop::Refused)?;
             }
             check()?;
-            match self.log(own, (rows, ahead), flags) {
+            match self.log(own, (rows, ahead), terms) {
                 Err(EngineError::Overloaded) if !self.common.is_ending() => self.common.io.sleep(BEHIND_PAUSE).await,
                 logged => return Ok(logged?),
             }
@@ -165,20 +201,26 @@ impl Crossing {
         self: &Rc<Crossing>,
         own: &[Prepared],
         (rows, ahead): (&[Delivery], &mut [Vec<Slot>]),
-        (admission, durability): (Admission, Durability),
+        &Terms { admission, durability, ref entry }: &Terms<'_>,
     ) -> Result<(Seq, Version), EngineError> {
         let is_urgent = !rows.is_empty() || durability == Durability::Sync;
+        // F2: the stamp lies below the numbers of the rows, which raise the clocks of their hosts.
+        let stamp = || entry.as_ref().map(|entry| self.feed().stamp(entry).map(|stamp| (entry, stamp))).transpose();
+        let mut stamped = stamp()?;
         // Rows for two partitions of one group share an outbox, so each has a number of its own.
         let numbered = |row: &Delivery| Delivery { number: self.common.engine.stamp(self.common.io.wall_ms()).hlc(), ..row.clone() };
         let (rows, mut slots) = (rows.iter().map(numbered).collect::<Vec<_>>(), Vec::with_capacity(rows.len()));
+        if stamped.is_some() && self.feed().is_planted(Planted::StampAfterNumbers) { stamped = stamp()?; }
         let logged = self.write(own, is_urgent, |batch, version| {
+        if let Some((entry, stamp)) = stamped { self.feed().put(batch, entry, stamp); }
             slots.extend(rows.iter().enumerate().map(|(at, row)| match ahead.get(at) {
                 Some(pieces) => self.put_list_of_pieces(batch, row, pieces, version),
                 None => self.put_row(batch, row, version),
             }));
             batch.admit_as(admission);
         });
-        for (at, (row, mut slots)) in rows.into_iter().zip(slots).enumerate() {
+        if let Some((entry, stamp)) = stamped.filter(|_| logged.is_ok()) { self.feed().stored(entry, stamp); }
+ for (at, (row, mut slots)) in rows.into_iter().zip(slots).enumerate() {
             match logged {
                 Ok((seq, _)) => {
                     slots.extend(ahead.get_mut(at).map(std::mem::take).unwrap_or_default());
@@ -207,7 +249,8 @@ impl Crossing {
             }
         }
         add(&mut batch, version);
-        let written = engine.write_stamped(&batch);
+        // It is empty if the feed was turned off under a command that has only a row.
+ let written = if batch.is_empty() { Ok(engine.last()) } else { engine.write_stamped(&batch) };
         engine.give_back(batch);
         Ok((written?, version))
     }

@@ -8,6 +8,8 @@
 //!
 //! A hold ends by itself, so a lost coordinator stops no writer for long. That fails the try, and the next one has a new id.
 
+use ringkv_feed::state::{Point, Refusal, Role};
+use ringkv_feed::id::{Id, Stamp};
 use super::Crossing;
 use super::messages::{Reply, Request};
 use crate::execution::run::storage_error;
@@ -80,6 +82,8 @@ pub struct Cut {
     hosts: BTreeSet<u16>,
     /// Sorted.
     pub parts: Vec<CutPart>,
+ /// Set for a base of the feed: it has exactly the changes up to this stamp.
+ stamp: Option<Stamp>,
 }
 
 impl Crossing {
@@ -97,12 +101,30 @@ impl Crossing {
         patience: Duration,
         meanwhile: Option<&'a dyn Fn() -> Boxed<'a, Done>>,
     ) -> Boxed<'a, Result<Cut, CommandError>> {
+ self.try_cuts(patience, meanwhile, false) }
+
+ /// F6: a cut, and the point of the feed that has the same data.
+ pub async fn base(self: &Rc<Crossing>, patience: Duration) -> Result<(Cut, Point), CommandError> {
+ let before = self.feed_status().await?.state;
+ match before.role {
+   Role::Source | Role::Fenced => {}
+   Role::Off => return Err(Refusal::Off.to_string().into()),
+   role => return Err(Refusal::Role(role).to_string().into()),
+ }
+ let cut = self.try_cuts(patience, None, true).await?;
+ let after = self.feed_status().await?.state;
+ if (after.history, after.role) != (before.history, before.role) { return Err("TRYAGAIN the role of the feed has changed".into()); }
+ let stamp = cut.stamp.filter(|_| before.role == Role::Source).unwrap_or(before.until);
+ Ok((cut, Point { history: before.history, id: Id::end_of(stamp) }))
+ }
+
+ fn try_cuts<'a>(self: &'a Rc<Crossing>, patience: Duration, meanwhile: Option<&'a dyn Fn() -> Boxed<'a, Done>>, is_base: bool,) -> Boxed<'a, Result<Cut, CommandError>> {
         Box::pin(async move {
             let (io, mut limit) = (&self.common.io, HoldLimit::default());
             let mut until = io.now().plus(patience);
             let latest = until.plus(QUEUED_MAX);
             loop {
-                let mut cut = Cut { crossing: self.clone(), id: io.random_u64() >> 1, hosts: self.hosts_of_cut(), parts: Vec::new() };
+                let mut cut = Cut { crossing: self.clone(), id: io.random_u64() >> 1, hosts: self.hosts_of_cut(), parts: Vec::new(), stamp: is_base.then_some(0) };
                 if cut.hosts.len() > 1 && self.groups.as_ref().is_some_and(|groups| groups.leading.nodes.oldest().is_before(CUTS)) {
                     cut.leave_open();
                     return Err(NOT_UPGRADED.into());
@@ -176,16 +198,17 @@ impl Cut {
     async fn take<'a>(&mut self, hold_ms: u64, meanwhile: Option<&dyn Fn() -> Boxed<'a, Done>>) -> Done {
         let io = &self.crossing.common.io;
         let freeze = async {
-            self.ask_all(Step::Hold(hold_ms)).await?;
+            let clocks = self.ask_all(Step::Hold(hold_ms)).await?;
             if self.hosts != self.crossing.hosts_of_cut() {
                 return Err(NOT_HELD.into());
             }
             if let Some(meanwhile) = meanwhile {
                 meanwhile().await?;
             }
-            self.ask_all(Step::Freeze).await
+            let stamp = self.stamp.and_then(|_| clocks.iter().flat_map(|clock| Stamp::decode(clock)).max());
+ self.ask_all(stamp.map_or(Step::Freeze, Step::Seal)).await.map(|_| stamp)
         };
-        io.within(Duration::from_millis(hold_ms), freeze).await.ok_or(NOT_HELD)??;
+        self.stamp = io.within(Duration::from_millis(hold_ms), freeze).await.ok_or(NOT_HELD)??;
         let confirmed = io.within(CONFIRM_MAX, self.ask_all(Step::Confirm)).await.ok_or(NOT_HELD)??;
         for (host, parts) in self.hosts.iter().zip(confirmed) {
             let parts = Vec::<(u16, u8)>::decode(&parts).map_err(|_| LOST)?;

@@ -1,17 +1,44 @@
-//! Runs a program of effects (`execution::replay`) over several partitions and databases.
+//! Runs a program of effects (`execution::replay`) over several partitions and databases, and records the one effect that has no
+//! command.
 
+use super::Crossing;
 use super::commands::{Ran, target_of, volume_of};
 use super::draft::Draft;
 use super::hints::Extent;
-use super::transaction::Transaction;
+use super::messages::Wishes;
+use super::transaction::{Stop, Transaction};
 use crate::execution::program::Portion;
 use crate::execution::replay::{ReplayStep, Replayed};
-use crate::places::is_strict;
+use crate::places::{VolumeSet, is_strict};
 use crate::volumes::Volumes;
-use ringkv_command::db::{CommandError, Done, TOO_MUCH};
+use ringkv_command::db::{CommandError, Done, Page, TOO_MUCH};
 use ringkv_command::table::{Action, How, Server};
 use ringkv_command::words::row_of;
+use ringkv_feed::state::Role;
+use ringkv_spread::locks::Mode;
 use ringkv_wire::resp::{Answer, Args};
+use std::rc::Rc;
+
+impl Crossing {
+    /// Records FLUSHDB for a new strict namespace, if it is still empty. It may have the name of a removed one, whose keys a mirror has.
+    pub async fn record_new_namespace(self: &Rc<Crossing>, volume: u8) -> Result<(), Stop> {
+        if self.databases.shared.feed.role() != Role::Source || self.common.node.redis().strict.removed_volumes().is_empty() {
+            return Ok(());
+        }
+        let record = move |draft: &mut Draft<'_>| {
+            draft.need_whole(VolumeSet::of(volume), true)?;
+            if draft.with(volume, |db| db.page(0, 1))? == Page::default() {
+                draft.with(volume, |db| db.record_own(&[], &[b"FLUSHDB"]));
+            }
+            Ok(())
+        };
+        let each_try = async |transaction: &mut Transaction| {
+            let ((), outcome) = transaction.compute(record).await?;
+            transaction.commit(outcome, 0).await.map(drop)
+        };
+        Transaction::new(self, Mode::Exclusive, Wishes::default()).repeat(each_try).await
+    }
+}
 
 impl Transaction {
     pub(super) fn want_keys_of_effect(&mut self, volumes: &Volumes, words: Args<'_>) {

@@ -1,5 +1,6 @@
 //! What coordinators and hosts send each other.
 
+use super::feed::FeedRequest;
 use super::hints::{Hinted, Hints};
 use crate::capacity::counts::Size;
 use crate::execution::unattended::{Forwarded, Replies};
@@ -128,6 +129,9 @@ pub enum Request {
     DeliverAll,
     /// Take a step of the cut with this id.
     Cut(u64, Step),
+    /// From the first host. Both are answered with `Reply::Told`.
+ Feed(FeedRequest),
+ Replay(Vec<u8>),
     /// From the first group to one that no map uses: see `groups/ending.rs`.
     Retire,
     /// Recovery is over, and these are the maps.

@@ -50,12 +50,13 @@ impl Crossing {
     /// See `Parts::commit_in_parcels`.
     pub(super) async fn commit_in_parcels(self: &Rc<Crossing>, part: Part, writes: &mut Writes) -> Result<Committed, Stop> {
         let share = Share::of_writes(part, writes);
-        let flags = (Share::admission(std::slice::from_ref(&share), writes.only_removes), Durability::Sync);
+        let admission = Share::admission(std::slice::from_ref(&share), writes.only_removes);
+ let terms = self.terms_of(writes.recorded(), 0, admission, Durability::Sync).await?;
         self.allow_partitions().await?;
         let line = Pair { coordinator: self.databases.here(), host: part.partition };
         let rows = [self.row_in_parcels(line, (None, 0), vec![share]).await];
-        let mut ahead = self.log_ahead(&rows, flags.0).await?;
-        let (seq, _) = self.log_when_possible(&[], (&rows, &mut ahead.slots), flags, &|| Ok(())).await?;
+        let mut ahead = self.log_ahead(&rows, admission).await?;
+        let (seq, _) = self.log_when_possible(&[], (&rows, &mut ahead.slots), &terms, &|| Ok(())).await?;
         drop(rows);
         // No reader may see the old values from here on, or a part of the new ones.
         let (alone, crossing) = (self.databases.part(part).turns.interrupt(), self.clone());

@@ -4,7 +4,7 @@
 //! reads instead of starting again. Other writes to its database wait until it ends. Reads go on, and see the state before the command.
 
 use crate::database::DatabasePart;
-use crate::execution::commit::CELL_BYTES;
+use crate::execution::commit::{CELL_BYTES, admission_of};
 use crate::execution::computed::Computed;
 use crate::execution::pins::Pins;
 use crate::execution::program::{Portion, Work};
@@ -79,6 +79,9 @@ impl<T> Drop for CommandCoroutine<T> {
         }
     }
 }
+
+#[inline]
+fn record_bytes(writes: &Writes) -> usize { writes.bytes() + CELL_BYTES * writes.len() }
 
 /// Waits until the lease covers what a long command has built.
 async fn pay(lease: &Lease, built_bytes: usize) {
@@ -177,7 +180,7 @@ impl DatabasePart {
     ) -> Result<Result<(Receipt, Vec<u8>), Retry>, EngineError> {
         let io = self.io();
         let mut attempt = Attempt::new(self);
-        attempt.guard = guard;
+        attempt.set_guard(guard, &self.shared);
         let attempt = Rc::new(attempt);
         let now_ms = attempt.now_ms;
         let unfinished = Unfinished::begin(self);
@@ -266,25 +269,39 @@ impl DatabasePart {
     /// Whether one log record cannot hold these writes, and they may take several.
     #[inline]
     pub(crate) fn needs_several_records(&self, writes: &Writes) -> bool {
-        let bytes = writes.bytes() + CELL_BYTES * writes.len();
+        let bytes = record_bytes(writes);
         bytes > CHUNK_BYTES && bytes > self.shared.commit_bytes_max() && self.shared.has_large_values(self.volume)
+    }
+
+    /// Whether these writes and their row for the feed can be committed within this turn.
+    #[inline]
+    pub(crate) fn fits_one_record(&self, writes: &Writes) -> bool {
+        !self.needs_several_records(writes) && writes.recorded().is_none_or(|it| self.shared.has_room_for_row(it, record_bytes(writes)))
+    }
+
+    /// Replicas and the feed need a record for each commit. Otherwise a large one is written directly as tables.
+    pub(crate) fn needs_record(&self, writes: &Writes) -> bool {
+        self.engine().has_journal() || writes.recorded().is_some()
     }
 
     async fn commit_when_possible(self: &Rc<DatabasePart>, computed: &mut Computed, now_ms: WallMs) -> Result<Committed, EngineError> {
         let writes = &computed.writes;
-        // In a cluster, every write must go through the replicated log.
-        let (is_replicated, needs_several) = (self.engine().has_journal(), self.needs_several_records(writes));
-        if is_replicated && needs_several {
+        let (needs_record, needs_several) = (self.needs_record(writes), self.needs_several_records(writes));
+        if needs_record && needs_several {
             stress::took(Path::Parcels);
             let committed = self.shared.parts()?.commit_in_parcels(self.part(), &mut computed.writes).await?;
             self.shared.figures.ran(&computed.ran, &computed.writes);
             self.shared.observer().inspect(|observer| observer.announced(self.volume, &computed.writes, committed.receipt));
             return Ok(committed);
         }
-        let is_large = !is_replicated
+        let entry = match writes.recorded() {
+            Some(recorded) => Some(self.shared.entry_of(recorded, record_bytes(writes), admission_of(writes)).await?),
+            None => None,
+        };
+        let is_large = !needs_record
             && (needs_several || writes.len() > stress::size(Size::Commit, RECORD_ROWS_MAX) || writes.bytes() > RECORD_BYTES_MAX);
         loop {
-            let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit(computed, now_ms) };
+            let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit_with(computed, entry.as_ref(), now_ms) };
             match committed {
                 Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
                 other => return other.map(|receipt| Committed { receipt, storing: None }),

@@ -6,9 +6,8 @@ use crate::shared::Shared;
 use ringkv_command::db::Writes;
 use ringkv_command::effects::{Mode, READONLY, Recorder};
 use ringkv_feed::state::Role;
+use ringkv_feed::window::RECLAIM_LAG_MS;
 
-/// A base is loaded at a time so long before its own. Later changes may still find keys that have expired by then.
-const LOADED_BEFORE_MS: u64 = 600_000;
 const UNKNOWN_NAME: &str = "TRYAGAIN this node does not know the namespace yet";
 
 impl Shared {
@@ -21,11 +20,11 @@ impl Shared {
             Role::Off | Role::Source => Mode::Source,
             Role::Fenced if self.feed.is_planted(ringkv_feed::Planted::IgnoresFence) => Mode::Source,
             Role::Fenced | Role::Mirror => Mode::Refuses(READONLY),
-            Role::Loading => Mode::Loading(self.feed.state().base.id.ms().saturating_sub(LOADED_BEFORE_MS)),
+            Role::Loading => Mode::Loading(self.feed.state().base.id.ms().saturating_sub(RECLAIM_LAG_MS)),
         };
         if recorder.namespace.as_ref().is_some_and(String::is_empty) {
             recorder.namespace = strict.former_name_of(number);
-            // A removed namespace is emptied in any role. If its name has a new owner, an effect would empty that one.
+            // A removed namespace is emptied in any role. If its name has a new owner, `record_new_namespace` has the effect.
             if role != Role::Source || recorder.namespace.is_none() {
                 recorder.mode = if strict.removed_volumes().contains(&number) { Mode::Silent } else { Mode::Refuses(UNKNOWN_NAME) };
             }

@@ -328,6 +328,13 @@ fn check_outcome(view: &mut View<'_>, writes: &Writes) -> Result<(), Retry> {
     if is_too_old { Err(Retry::Load(Vec::new())) } else { Ok(()) }
 }
 
+/// Call it after each command of a bundle. Each one is a change of its own in the feed.
+#[inline(always)]
+fn bundle_goes_on(writes: &mut Writes, answer: &Answer<'_>) -> bool {
+    writes.end_change();
+    answer.out.len() < BUNDLE_ANSWERS_BYTES
+}
+
 /// Emits a `keymiss` event for each missing key of a read-only command.
 pub(crate) fn note_misses(db: &mut Db<'_>, args: Args<'_>) {
     let Some(row) = row_of(args).filter(|row| row.has_flag(Flag::ReadOnly) && row.takes(args.len())) else { return };
@@ -407,12 +414,11 @@ impl DatabasePart {
         let (mut scripts_began, begun, is_only) = (None, answer.out.len(), steps.len() == 1);
         self.look_ahead(attempt, &mut Db::new(&mut view, &mut writes, &mut random, attempt.now_ms), steps.clone());
         for Step { run, args } in steps {
-            let at = answer.out.len();
             if attempt.bundle.is_some() && matches!(run, Work::Script(_)) && scripts_began.is_none() {
                 scripts_began = Some(self.io().read_clock());
             }
             view.looks = Looks::default();
-            let mut db = Db::new(&mut view, &mut writes, &mut random, attempt.now_ms);
+            let (at, mut db) = (answer.out.len(), Db::new(&mut view, &mut writes, &mut random, attempt.now_ms));
             let done = self.run_step(&mut db, Step { run, args }, answer);
             if wants_misses {
                 note_misses(&mut db, args);
@@ -430,8 +436,7 @@ impl DatabasePart {
                 Err(CommandError::Reply(_)) if attempt.bundle.is_some() => return Err(RunError::Retry(Retry::Yield)),
                 Err(CommandError::Reply(text)) if matches!(run, Work::Replay) => return Err(replay::failure(&text)),
                 Err(CommandError::Reply(text)) => {
-                    // Discard the partial writes of a single command. A script keeps the writes before its error, as in Redis, unless it
-                    // was killed.
+                    // A single command loses its partial writes. A script keeps those before its error, as in Redis, unless it was killed.
                     if is_only && (!matches!(run, Work::Script(_)) || yielder.is_some_and(Yielder::is_ended)) {
                         edits.forget(&mut writes);
                     }
@@ -449,11 +454,8 @@ impl DatabasePart {
                 return Err(RunError::Retry(Retry::Yield));
             }
             attempt.count_step(answer.out.len());
-            if attempt.bundle.is_some() {
-                if answer.out.len() >= BUNDLE_ANSWERS_BYTES {
-                    break;
-                }
-                writes.end_change();
+            if attempt.bundle.is_some() && !bundle_goes_on(&mut writes, answer) {
+                break;
             }
             if yielder.is_some() {
                 // The next command loads its own pins.

@@ -16,6 +16,7 @@ use ringkv_command::db::{CommandError, Content, Db, Done, Keyspace, Listed, Page
 use ringkv_engine::store_scan::Head;
 use ringkv_engine::{EngineError, Frozen};
 use ringkv_io::signal::all;
+use ringkv_spread::map::KeyMap;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -115,10 +116,29 @@ impl Keyspace for FrozenView<'_> {
     }
 }
 
+/// A base of the feed also has keys that have just expired. This says which of them are still sound.
+pub(crate) struct Grace {
+    /// No host has seen a later deadline pass.
+    pub now_ms: WallMs,
+    /// Collections that had expired by then may have lost their nodes.
+    pub reclaimed_ms: WallMs,
+    /// Set if the database is spread. A move leaves expired keys behind, and their new owner may have another value.
+    pub map: Option<Rc<KeyMap>>,
+    pub partition: u32,
+}
+
+impl Grace {
+    fn keeps(&self, head: &Head) -> bool {
+        let is_owned = || self.map.as_ref().is_none_or(|map| u32::from(map.owner(&head.key)) == self.partition);
+        !(1..=self.now_ms).contains(&head.deadline_ms) || is_owned() && (head.collection.is_none() || head.deadline_ms > self.reclaimed_ms)
+    }
+}
+
 /// One database at one moment.
 pub(crate) struct FrozenDatabase<'a> {
     pub database: StoredPart<'a>,
     pub frozen: &'a Frozen,
+    pub grace: Option<&'a Grace>,
     pub now_ms: WallMs,
 }
 
@@ -197,7 +217,8 @@ impl FrozenDatabase<'_> {
         };
         loaded.borrow_mut().listed.clear();
         let (from, limit) = database.page_named(name);
-        let (found, next) = self.frozen.scan_cells(database.range(Space::Keys), from, limit, self.now_ms, take).await?;
+        let (mut found, next) = self.frozen.scan_cells(database.range(Space::Keys), from, limit, self.now_ms, take).await?;
+        found.retain(|(head, _)| self.grace.is_none_or(|grace| grace.keeps(head)));
         let (mut loaded, mut keys) = (loaded.borrow_mut(), Vec::with_capacity(found.len()));
         for (Head { key, collection, deadline_ms, .. }, value) in found {
             if let Some(value) = value {

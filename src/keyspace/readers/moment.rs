@@ -10,7 +10,8 @@ use crate::execution::turns::{Held, OLDEST, Turns};
 use crate::execution::yielder::Yielder;
 use crate::leading::{Leading, Planted};
 use crate::messages::coded::{Coded, coded_enum};
-use crate::readers::frozen::FrozenDatabase;
+use crate::readers::frozen::{FrozenDatabase, Grace};
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::db::{CommandError, Db, Done, Space};
 use ringkv_command::migrate::rows::put_rows;
@@ -39,6 +40,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const QUEUE_ROUND: Duration = Duration::from_millis(500);
 const CLOSED_IDLE_MAX: Duration = QUEUE_ROUND.saturating_mul(3);
 
+/// A base has the keys that expired this long ago. A later change may have run by a clock that is behind.
+const BASE_GRACE_MS: u64 = 60_000;
 pub const LOST: &str = "NOCUT the data of that moment is gone: a leader has changed, or it was not read for five minutes";
 pub(crate) const NOT_HELD: &str = "BUSY a long command or script keeps running, or a partition answers too slowly";
 
@@ -48,7 +51,8 @@ pub enum Step {
     /// Flush the memtables, so that the cut holds little memory. Answer with the oldest holder of a lock, or with nothing.
     Begin,
     /// Wait for all crossing locks, and keep writers out. Whatever happens, they go on so many milliseconds from now.
-    Hold(u64),
+    /// Answer with the host's clock.
+ Hold(u64),
     /// Keep the data of this moment.
     Freeze,
     /// Let the writers go on, and fail if they have already. Answer with the index and database of each part, once the data is decided.
@@ -65,9 +69,9 @@ pub enum Step {
     Snapshot(String),
     /// The cut is still in use. Before `Hold`, also keep new long commands out, and wait a while for the commands that hold locks. Answer
     /// with nothing once they have ended. Releases before 0.1.11 answer so at once.
-    Keep,
-    End,
-}
+    Keep, End,
+ /// `Freeze` for a base of the feed, which has the changes up to this stamp (F6).
+ Seal(u64), }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -87,6 +91,7 @@ coded_enum!(Step {
     6 => Snapshot(name),
     7 => Keep,
     8 => End,
+    9 => Seal(stamp),
 });
 coded_enum!(Form { 0 => Rows, 1 => Rdb(deadlines) });
 coded_enum!(FieldDeadlines { 0 => Redis, 1 => Valkey, 2 => Drop });
@@ -104,12 +109,13 @@ struct FrozenPart {
     /// The number that its database had then.
     number: u8,
     contents: Cell<Contents>,
+    grace: Option<Grace>,
 }
 
 impl Moment {
     fn of(&self, index: u16) -> Result<(&FrozenPart, FrozenDatabase<'_>), CommandError> {
         let part = self.parts.get(&index).ok_or("ERR the cut has no such part")?;
-        Ok((part, FrozenDatabase { database: part.database.stored(), frozen: &self.frozen, now_ms: self.now_ms }))
+        Ok((part, FrozenDatabase { database: part.database.stored(), frozen: &self.frozen, grace: part.grace.as_ref(), now_ms: self.now_ms }))
     }
 }
 
@@ -154,8 +160,10 @@ impl Moments {
                 let oldest = databases.all().filter_map(|database| database.turns.oldest_holder()).min();
                 return Ok(oldest.map_or(Vec::new(), |owner| vec![owner.age, owner.coordinator.into(), owner.number].encoded()));
             }
-            Step::Hold(ms) => kept.hold(databases, Duration::from_millis(ms).min(LOOK_EVERY)).await?,
-            Step::Freeze => kept.freeze(databases)?,
+            Step::Hold(ms) => { kept.hold(databases, Duration::from_millis(ms).min(LOOK_EVERY)).await?;
+ return Ok(databases.shared.feed.summary().clock.encoded()); }
+ Step::Seal(stamp) => kept.seal(databases, stamp)?,
+            Step::Freeze => kept.freeze(databases, 0)?,
             Step::Confirm => {
                 kept.gate.take();
                 kept.held.take().ok_or(NOT_HELD)?;
@@ -268,18 +276,27 @@ impl Kept {
         Ok(())
     }
 
-    fn freeze(&self, databases: &Databases) -> Done {
+    fn seal(&self, databases: &Databases, stamp: u64) -> Done {
+ let feed = &databases.shared.feed;
+ if !feed.is_planted(ringkv_feed::Planted::CutWithoutSeal) { feed.log_seal(stamp).map_err(|_| NOT_HELD)?; }
+ self.freeze(databases, BASE_GRACE_MS) }
+
+ fn freeze(&self, databases: &Databases, grace_ms: u64) -> Done {
         let common = &databases.shared.common;
         // A part that is new since the hold may have writers.
         let is_held = self.held.borrow().as_ref().is_some_and(|held| held.len() == databases.all().count());
         if !is_held && common.io.planted() != Some(Planted::CutsWithoutHold) {
             return Err(NOT_HELD.into());
         }
+        // A group reclaims keys twice the skew after their deadline, and a lone node at once.
+        let (now_ms, skew_ms) = (common.io.wall_ms(), if common.engine.has_journal() { CLOCK_SKEW_MS_MAX } else { 0 });
+        let reclaimed_ms = now_ms.saturating_sub(skew_ms);
+        let grace = |it: &DatabasePart| Grace { now_ms: now_ms + skew_ms, reclaimed_ms, map: it.is_spread().then(|| it.map()), partition: it.vnode };
         let part =
-            |it: &Rc<DatabasePart>| (it.index, FrozenPart { database: it.clone(), number: it.number.get(), contents: Cell::default() });
+            |it: &Rc<DatabasePart>| (it.index, FrozenPart { database: it.clone(), number: it.number.get(), contents: Cell::default(), grace: (grace_ms > 0).then(|| grace(it)) });
         self.moment.replace(Some(Rc::new(Moment {
             frozen: common.engine.freeze().ok_or("BUSY the disk does not keep up with the writes, or is full")?,
-            now_ms: common.io.wall_ms(),
+            now_ms: common.io.wall_ms().saturating_sub(grace_ms),
             receipt: Receipt::of_all(&common.engine),
             parts: databases.all().filter(|it| it.has_storage() && it.has(Space::Keys)).map(part).collect(),
         })));

@@ -41,7 +41,7 @@ pub fn verify_collections<'a>(
                 let part = Part { partition: vnode as PartitionId, volume };
                 let database = StoredPart { io, engine: frozen.engine(), part, vnodes: store.vnodes() };
                 let name = if is_strict(volume) { "a strict namespace".to_owned() } else { format!("database {volume}") };
-                let reader = FrozenDatabase { database, frozen: &frozen, now_ms: io.wall_ms() };
+                let reader = FrozenDatabase { database, frozen: &frozen, grace: None, now_ms: io.wall_ms() };
                 match reader.read(|db, _| faults_in(db), async || true).await {
                     Ok((checked, faults)) => {
                         report.lines.push(format!("{name}, partition {vnode}: {checked} collections"));

@@ -136,7 +136,8 @@ impl FeedReader {
     pub(crate) async fn fetch(&mut self, words: Arc<OwnedArgs>) -> FeedReply {
         loop {
             let reply = self.redis.ask_feed(words.clone()).await?;
-            let bytes = reply.len();
+            // It exists side by side with what the client gets.
+            let bytes = 2 * reply.len();
             if self.try_pay(bytes) {
                 return Ok(reply);
             }
@@ -211,8 +212,6 @@ impl FeedReader {
             }
             self.fetch_long(page, long).await?;
         }
-        // The page and its entries exist side by side.
-        self.try_pay(2 * page.rows.len());
         for (id, change) in page.changes().take_while(|(id, _)| *id <= end).take(count - self.entries) {
             if self.out.len() >= bytes_max {
                 return Ok(false);

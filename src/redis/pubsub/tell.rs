@@ -1,6 +1,10 @@
 //! Notifies clients of commits: Pub/Sub messages of scripts, keyspace notifications, invalidations for client-side caching, and the
 //! commands of scripts for MONITOR. It also serves blocked clients. Messages and answers wait for the commit's receipt.
 
+use ringkv_keyspace::run::storage_error;
+use ringkv_keyspace::crossing::commands::number_of;
+use ringkv_wire::resp::OwnedArgs;
+use ringkv_feed::change::Mark;
 use crate::Redis;
 use crate::blocking::serve::{serve_all_waiters, serve_ready, serve_waiters};
 use crate::client::Topic;
@@ -85,6 +89,19 @@ impl Observer for Redis {
 
     fn fetch_functions(self: Rc<Redis>) -> Pin<Box<dyn Future<Output = Result<(), EngineError>>>> {
         Box::pin(async move { know_functions(&self).await })
+    }
+
+    fn replay_own(self: Rc<Redis>, words: OwnedArgs, mark: Mark) -> Boxed<'static, Result<(), String>> {
+        Box::pin(async move {
+            let args = words.args();
+            let reply = match [1, 2].map(|at| args.get(at).and_then(|word| number_of(word).ok())) {
+                [Some(one), Some(other)] if args.is(0, "swapdb") => crate::swap::swap(&self, one, other, Some(mark)).await,
+                _ if args.is(0, "function") && row_of(args).is_some_and(|row| row.takes(args.len())) => crate::functions::change_functions(&self, &words, Some(mark)).await,
+                _ => return Err("ERR that command cannot be replayed".to_owned()),
+            };
+            let reply = reply.map_err(|error| storage_error(&error))?;
+            reply.strip_prefix(b"-").map_or(Ok(()), |error| Err(String::from_utf8_lossy(error).trim_end().to_owned()))
+        })
     }
 
     fn greeting(&self) -> Vec<Vec<u8>> {

@@ -2,6 +2,11 @@
 //!
 //! The client keeps all state, so each request may go through another node, and may be repeated.
 
+use crate::cores::words::Question;
+use crate::functions::know_functions;
+use ringkv_keyspace::run::storage_error;
+use ringkv_feed::state::Point;
+use std::rc::Rc;
 use super::Session;
 use crate::Redis;
 use ringkv_acl::{UserId, selector::AclRequest};
@@ -10,7 +15,7 @@ use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
 use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
-use ringkv_keyspace::crossing::cut::NOT_UPGRADED;
+use ringkv_keyspace::crossing::cut::{Cut, NOT_UPGRADED};
 use ringkv_keyspace::moment::{Form, Step};
 use ringkv_peers::release::CUTS;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
@@ -20,14 +25,14 @@ use std::time::Duration;
 
 /// The client repeats the request after this.
 const PATIENCE: Duration = Duration::from_secs(8);
-const USAGE: &str = "ERR try CUT BEGIN, READ id host part piece, KEEP id, END id, or SNAPSHOT name";
+const USAGE: &str = "ERR try CUT BEGIN [FEED], READ id host part piece, KEEP id, END id, or SNAPSHOT name";
 
 fn number<T: TryFrom<i64>>(word: &[u8]) -> Result<T, CommandError> {
     parse_i64(word).and_then(|number| number.try_into().ok()).ok_or_else(|| NOT_INTEGER.into())
 }
 
 /// A snapshot counts as SAVE. All other words need the right to read every key.
-fn check_rights(redis: &Redis, user: UserId, args: Args<'_>) -> Done {
+pub(super) fn check_rights(redis: &Redis, user: UserId, args: Args<'_>) -> Done {
     let may = |line: &str, namespace: Option<&str>| {
         let words: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
         let row = row_of(words.args()).expect("the command exists");
@@ -42,10 +47,20 @@ fn check_rights(redis: &Redis, user: UserId, args: Args<'_>) -> Done {
     }
 }
 
-async fn begin(redis: &Redis, out: &mut Vec<u8>) -> Done {
-    let (cut, databases) = (redis.crossing.cut(PATIENCE, None).await?, &redis.databases);
+/// At the first host: `CUT BEGIN FEED`. The functions do not change meanwhile.
+pub(crate) async fn begin_base(redis: &Rc<Redis>) -> Result<Vec<u8>, CommandError> {
+    let (_turn, mut out) = (redis.function_changes.turn().await, Vec::new());
+    know_functions(redis).await.map_err(|error| storage_error(&error))?;
+    let functions = redis.scripts()?.libraries().unwrap_or_default().dump();
+    let (cut, Point { history, id }) = redis.crossing.base(PATIENCE).await?;
+    put_cut(redis, cut, &[format!("{history:016x}").as_bytes(), id.to_string().as_bytes(), &functions], &mut out);
+    Ok(out)
+}
+
+fn put_cut(redis: &Redis, cut: Cut, more: &[&[u8]], out: &mut Vec<u8>) {
+    let databases = &redis.databases;
     let mut answer = Answer { out, is_resp3: false };
-    answer.array(3);
+    answer.array(3 + more.len());
     answer.int(cut.id as i64);
     answer.array(cut.parts.len());
     for part in &cut.parts {
@@ -61,15 +76,16 @@ async fn begin(redis: &Redis, out: &mut Vec<u8>) -> Done {
         databases.map(volume).encode(&mut map);
         answer.bulk(&map);
     }
-    cut.leave_open();
-    Ok(())
+    more.iter().for_each(|bytes| answer.bulk(bytes));
+ cut.leave_open();
 }
 
 /// The replies are the same in both versions of RESP.
-async fn run(redis: &Redis, args: Args<'_>) -> Result<Vec<u8>, CommandError> {
+async fn run(redis: &Rc<Redis>, args: Args<'_>) -> Result<Vec<u8>, CommandError> {
     let (crossing, mut out) = (&redis.crossing, Vec::new());
     match (&args[1].to_ascii_lowercase()[..], args.len()) {
-        (b"begin", 2) => begin(redis, &mut out).await?,
+        (b"begin", 2) => put_cut(redis, crossing.cut(PATIENCE, None).await?, &[], &mut out),
+ (b"begin", 3) if args.is(2, "feed") => out = redis.ask_core(0, Question::Base).await.map_err(|error| storage_error(&error))?.text,
         (b"read", 6) => {
             let step = Step::Read { index: number(&args[4])?, form: Form::Rows, piece: number(&args[5])? };
             Answer { out: &mut out, is_resp3: false }.bulk(&crossing.step_of_cut(number(&args[2])?, number(&args[3])?, step).await?);

@@ -1,6 +1,7 @@
 //! EXEC. The commands of a transaction run as one commit: in one partition, or as a crossing command. With commands about the server they
 //! run in turn instead, and hold the locks of their databases until all are done.
 
+use ringkv_feed::state::Role;
 use super::Session;
 use super::executor::{Carried, SessionError, Steps};
 use super::scripting::yield_between_scripts;
@@ -143,7 +144,8 @@ impl Session {
         }
         let hows = || queue.own.iter().filter_map(|at| if let Work::Own(row) = program.step(*at).run { Some(row.how) } else { None });
         let is_plain = |number: &u8| redis.databases.get(*number).is_some_and(|database| !database.is_spread());
-        let can_run_in_turn = !self.executor.database.is_spread()
+        // The feed has a transaction as one change, so it needs one commit.
+ let can_run_in_turn = (!queue.is_write || redis.shared.feed.role() == Role::Off) && !self.executor.database.is_spread()
             && queue.databases.iter().all(is_plain)
             && self.executor.are_watched_at_hand()
             && !hows().any(|how| matches!(how, How::Between(_) | How::Own(Server::Flushall)));
@@ -221,7 +223,8 @@ impl Session {
             self.answer().null_array();
             return Ok(());
         }
-        let alone = alone?.ok_or(SessionError::Swapped)?;
+        // The feed may have been turned on meanwhile. EXEC then restarts, too.
+ let alone = alone?.filter(|_| !queue.is_write || self.redis.shared.feed.role() == Role::Off).ok_or(SessionError::Swapped)?;
         self.answer().array(program.len());
         let mut at = 0;
         for end in queue.own.iter().copied().chain([program.len()]) {

@@ -59,7 +59,7 @@ impl Crossing {
         }
         for group in unused {
             let is_ending = groups.roster.borrow().ending.contains(&group);
-            let has_retired = is_ending && self.ask_to_retire(group).await;
+            let has_retired = is_ending && self.ask_to_retire(group).await && self.may_end(group).await;
             let roster = &mut *groups.roster.borrow_mut();
             if has_retired && self.is_unused(group) {
                 roster.groups.retain(|other| *other != group);
@@ -90,18 +90,22 @@ impl Crossing {
         if !is_idle() || self.may_have_keys().await? || !is_idle() {
             return Ok(Reply::Again);
         }
-        groups.roster.borrow_mut().ending = vec![groups.me];
-        self.store_roster(&groups.roster.borrow());
+        // With rows of the feed, it is asked until they are trimmed.
+ if std::mem::replace(&mut groups.roster.borrow_mut().ending, vec![groups.me]).is_empty() { self.store_roster(&groups.roster.borrow()); }
         Receipt::of_all(engine).synced(engine).await?;
         Ok(if is_idle() && self.outbox_rows() == 0 { Reply::Done } else { Reply::Again })
     }
 
     async fn may_have_keys(&self) -> Result<bool, EngineError> {
+ Ok(self.has_keys().await? || self.databases.all().any(|database| database.map().partitions().contains(&self.groups().me)))
+ }
+
+ pub(in crate::crossing) async fn has_keys(&self) -> Result<bool, EngineError> {
         for database in self.databases.all() {
             let mut from = Some(database.token_at(0));
             while let Some(token) = from {
                 let (heads, next) = database.page(Space::Keys, token, PAGE_KEYS).await?;
-                if !heads.is_empty() || database.map().partitions().contains(&self.groups().me) {
+                if !heads.is_empty() {
                     return Ok(true);
                 }
                 from = next;

@@ -1,5 +1,6 @@
 //! What the leaders of two groups send each other, and its bytes. A connection leads from a coordinator to a host.
 
+use ringkv_feed::state::State;
 use super::super::hints::{Extent, Hinted, Hints};
 use super::super::messages::{Read, Reply, Request, Value, Values, Wishes};
 use crate::capacity::counts::Size;
@@ -55,7 +56,10 @@ pub(super) enum Frame {
         part: Part,
     },
     Unwatch(u64),
-    /// The others come from the host.
+    /// Only once the change feed was used: the sender's clock, and the state with which each end begins.
+ Clock(u64),
+ Feed(State),
+ /// The others come from the host.
     Reply {
         ticket: u64,
         answer: Result<Reply, EngineError>,
@@ -78,6 +82,8 @@ coded_enum!(Frame {
     11 => Reply { ticket, answer },
     12 => Acknowledge(number),
     13 => Raise(flag),
+    14 => Clock(clock),
+    15 => Feed(state),
 });
 coded_enum!(Request {
     0 => Read(read),
@@ -94,6 +100,8 @@ coded_enum!(Request {
     11 => Retire,
     12 => Move,
     13 => Cut(id, step),
+    14 => Feed(request),
+    15 => Replay(bytes),
 });
 coded_enum!(Reply {
     0 => Done,
@@ -209,7 +217,7 @@ pub(super) fn expected(request: &Request) -> Expected {
         Request::MakeRoom { .. } => |reply| matches!(reply, Reply::Room { .. }),
         Request::Measure => |reply| matches!(reply, Reply::Bytes(_)),
         Request::Evict { .. } => |reply| matches!(reply, Reply::Evicted(_)),
-        Request::Ask(_) => |reply| matches!(reply, Reply::Told(_)),
+        Request::Ask(_) | Request::Feed(_) | Request::Replay(_) => |reply| matches!(reply, Reply::Told(_)),
         _ => |reply| matches!(reply, Reply::Done),
     }
 }

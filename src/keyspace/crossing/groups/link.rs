@@ -55,6 +55,8 @@ pub(in crate::crossing) struct Link {
     pub line: RefCell<LockEpochs<Posted>>,
     tenure: RefCell<Rc<Tenure>>,
     is_up: Cell<bool>,
+    /// It has been up, or an earlier leader has logged a line to the group.
+    was_up: Cell<bool>,
     /// What is sent next. Without a connection it has only words for the first group.
     out: RefCell<Vec<u8>>,
     /// `send` has put only releases into it.
@@ -96,7 +98,7 @@ impl Link {
     pub(super) fn send(&self, frame: &Frame) {
         if self.is_up() {
             let out = &mut *self.out.borrow_mut();
-            self.may_linger.update(|may| matches!(frame, Frame::Release { .. }) && (may || out.is_empty()));
+            self.may_linger.update(|may| matches!(frame, Frame::Release { .. } | Frame::Clock(_)) && (may || out.is_empty()));
             frame.send(out);
             self.work.raise();
         }
@@ -176,11 +178,19 @@ impl Crossing {
         let groups = self.groups();
         debug_assert_ne!(group, groups.me);
         let (tenure, is_up, out, may_linger, has_missed, held, asked, maps, idle_looks, work) = Default::default();
+        let was_up = Cell::new(fence.is_some());
         let (watcher, line) = (groups.watcher.of(group), RefCell::new(LockEpochs::new(groups.leading.term, fence, outbox)));
-        let link = Rc::new(Link { group, watcher, line, tenure, is_up, out, may_linger, has_missed, held, asked, maps, idle_looks, work });
+        let link =
+            Rc::new(Link { group, watcher, line, tenure, is_up, was_up, out, may_linger, has_missed, held, asked, maps, idle_looks, work });
         groups.links.borrow_mut().insert(group, link.clone());
         drop(self.common.io.spawn(Class::Foreground, self.clone().keep_linked(link.clone())));
         link
+    }
+
+    /// At the first group: whether a group may ever have run a command. It gets its first map over a line, and commands follow the maps.
+    pub(in crate::crossing) fn has_begun(&self, group: GroupId) -> bool {
+        self.groups().links.borrow().get(&group).is_some_and(|link| link.was_up.get())
+            || self.databases.changed_maps().iter().any(|(_, map)| map.partitions().contains(&group))
     }
 
     async fn keep_linked(self: Rc<Crossing>, link: Rc<Link>) {
@@ -232,7 +242,8 @@ impl Crossing {
         Frame::Hello(groups.leading.term).send(&mut first);
         first = io.send(&socket, first).await.ok()?;
         let Frame::Hello(host_term) = Frame::receive(&mut connection).await? else { return None };
-        if groups.me == FIRST || link.group == FIRST {
+        if let Some(state) = self.feed_greeting() { Frame::Feed(state).send(&mut first); }
+ if groups.me == FIRST || link.group == FIRST {
             let words = self.databases.shared.observer()?.greeting();
             link.has_missed.set(false);
             words.into_iter().for_each(|word| Frame::Word(word).send(&mut first));
@@ -241,6 +252,7 @@ impl Crossing {
         first.extend(link.asked.borrow().values().flat_map(|asked| asked.frame.iter().flatten()));
         link.out.replace(first);
         link.is_up.set(true);
+        link.was_up.set(true);
         if groups.me == FIRST {
             // A group that has lost all its data gets its maps from this line.
             link.want_line();
@@ -291,7 +303,7 @@ impl Crossing {
                 Due::Row(number, Posted { delivery: Delivery { line, owner, by, bytes, .. }, .. }) => {
                     Frame::Row { host: line.host, number, owner: *owner, by: *by, bytes: bytes.clone() }.send(out);
                 }
-                Due::Settle => {
+                Due::Settle => { if let Some(clock) = self.clock_for_host(ringkv_feed::Planted::SettleWithoutClock) { Frame::Clock(clock).send(out); }
                     Frame::Settle(link.maps.take()).send(out);
                     out.append(&mut link.held.borrow_mut());
                     link.idle_looks.set(0);
@@ -321,6 +333,7 @@ impl Crossing {
                 self.wake_lines();
             }
             Frame::Raise(flag) => self.flags.raise(flag),
+ Frame::Feed(state) => self.hear_feed_greeting(state).ok()?,
             _ => return None,
         }
         Some(())

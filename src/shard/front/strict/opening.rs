@@ -21,8 +21,14 @@ pub(crate) async fn keep_opening(redis: Rc<Redis>) {
         for volume in common.node.redis().strict.volumes() {
             let map = redis.databases.map(volume);
             let has_other_cores = || redis.crossing.groups.is_none() && map.target().partitions() != redis.databases.partitions_for(volume);
+            let open = async || {
+                if map.epoch == 0 {
+                    Box::pin(redis.crossing.record_new_namespace(volume)).await?;
+                }
+                redis.crossing.change(volume, Some(&by_slot), false).await
+            };
             if (map.epoch == 0 || !map.is_moving() && has_other_cores())
-                && let Err(stop) = redis.crossing.change(volume, Some(&by_slot), false).await
+                && let Err(stop) = open().await
             {
                 if std::mem::replace(&mut warned, stop.text()) != warned && !common.is_ending() {
                     common.node.warn(&format!("a strict namespace cannot be spread yet: {warned}"));
