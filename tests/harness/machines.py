@@ -31,6 +31,7 @@ class Machine:
     def __init__(self, number: int, hosts: Path | None = None) -> None:
         holder = Process("machine", "unshare", "--net", "--mount", "sh", "-c", "echo made && exec sleep 86400")
         holder.await_line("made")
+        self.pid = holder.pid
         self.host, self.cable, self.enter = f"{SUBNET}.{number}", f"to{number}", ["nsenter", f"--target={holder.pid}", "--net", "--mount"]
         output("ip", "link", "add", self.cable, "up", "master", "lan", "type", "veth", "peer", "name", "eth0", "netns", holder.pid)
         output(*self.enter, "sh", "-ec", f"ip link set lo up; ip address add {self.host}/24 dev eth0; ip link set eth0 up")
