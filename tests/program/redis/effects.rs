@@ -121,4 +121,7 @@ fn a_strict_namespace_is_recorded_by_name_until_it_is_removed() {
     consumer.expect(&mut Typed::connect(node.slots), "hset ann cents 5", "accounts HSET ann cents 5");
     tool(&node, "namespace remove accounts --yes");
     assert_eq!(consumer.next(1), "accounts FLUSHDB");
+    // The name could have been taken again before the old keys were removed.
+    tool(&node, "namespace create accounts --strict");
+    consumer.expect(&mut Typed::connect(node.slots), "set bob 1", "accounts FLUSHDB | accounts SET bob 1");
 }
