@@ -126,15 +126,21 @@ impl CallCommands {
 pub fn table_for_clients() -> Commands {
     let info = |row: &CommandSpec| {
         let mut info = CommandInfo::new(row.name, row.key_specs());
-        // A cut keeps its reader's position, which a late copy of a request would set back. FEED also gives orders.
+        // A cut keeps its reader's position, which a late copy of a request would set back.
         info.only_reads = only_reads(row) && !matches!(row.how, How::Own(Server::Cut | Server::Feed));
         info.may_block = row.has_flag(Flag::Blocking);
         info.reads_replica = row.has_flag(Flag::ReadOnly) && (matches!(row.how, How::Run(_)) || row.name == "eval_ro");
         info.takes_call_id = takes_call_id(row) || matches!(row.how, How::Own(Server::Multi));
-        info.has_subcommands = row.has_words;
+        info.has_subcommands = row.has_words || matches!(row.how, How::Own(Server::Feed));
         info
     };
-    Commands::new(TABLE.iter().chain(WORDS).map(info).collect())
+    // A late copy of these is refused or harmless, so a client may repeat them at another node. That is not so for ON, OFF and LOAD.
+    let of_feed = "status state read piece report apply fence loaded follow promote".split(' ').map(|word| {
+        let mut info = CommandInfo::new(&format!("feed|{word}"), Vec::new());
+        info.only_reads = true;
+        info
+    });
+    Commands::new(TABLE.iter().chain(WORDS).map(info).chain(of_feed).collect())
 }
 
 #[cfg(test)]
@@ -156,6 +162,13 @@ mod tests {
             }
             assert_eq!(has_matched, !row.key_groups.is_empty(), "{}", row.name);
         }
+    }
+
+    #[test]
+    fn clients_repeat_only_the_harmless_forms_of_feed() {
+        let table = Commands::decode(&table_for_clients().encode()).unwrap();
+        let may_repeat = |word: &str| table.find(&[b"FEED", word.as_bytes()]).unwrap().only_reads;
+        assert_eq!(["READ", "apply", "off", "load"].map(may_repeat), [true, true, false, false]);
     }
 
     #[test]
