@@ -19,6 +19,8 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A base begins again at each failover. After so many in a row, something else is wrong.
 const BASES_MAX: u32 = 5;
+/// A refusal that comes so often in a row is not due to a change of roles.
+const OUTDATED_MAX: u32 = 40;
 const REPLACE: &str = "--replace deletes its databases, strict keys and functions, and takes a new base";
 
 /// Why a step does not lead to the next one.
@@ -47,15 +49,17 @@ struct Follower<'a> {
 
 pub(super) fn run(clusters: &Clusters, flags: FollowFlags) -> i32 {
     let (screen, mut follower, mut news) = (clusters.screen, None, News::default());
+    let mut outdated = 0;
     loop {
         let stepped = match &mut follower {
             None => Follower::start(clusters, flags.clone()).map(|started| follower = Some(started)),
             Some(follower) => follower.step(&mut news),
         };
+        outdated = if matches!(&stepped, Err(Stop::Failed(failure)) if failure.is_outdated()) { outdated + 1 } else { 0 };
         match stepped {
             Ok(()) => {}
             Err(Stop::CaughtUp) => return exit::CLEAN,
-            Err(Stop::Failed(failure)) if failure.is_outdated() => host::sleep(LOOK_EVERY),
+            Err(_) if (1..OUTDATED_MAX).contains(&outdated) => host::sleep(LOOK_EVERY),
             Err(Stop::Failed(Failure::Unavailable(why))) if !flags.once => {
                 news.print(screen.warn, &format!("{why}; trying again"));
                 host::sleep(RETRY_AFTER);
