@@ -400,6 +400,8 @@ fn giving_the_defaults_that_the_help_shows_changes_nothing() {
             "" => "--sentinel-port 1 --memcached-port 2 --tls-dir d --node-id 1 --founders 1=localhost:7400".to_owned(),
             "ns remove" => "name --yes".to_owned(),
             "ns alter" => "name --ttl 1s".to_owned(),
+            "feed" => "status".to_owned(),
+            "mirror" => "promote".to_owned(),
             _ => "1 ".repeat(command.get_positionals().count()),
         };
         let mut expected = run(&format!("{words} {needed}"), &[]).expect(&words);

@@ -18,10 +18,10 @@ pub struct FeedRun {
 pub enum FeedTask {
     /// Record all changes of databases and strict namespaces, or change the limits
     On {
-        /// How long changes are kept, as in 6h or 7d [default: 24h]
+        /// How long changes are kept, as in 6h or 7d [default: as it is; 24h at first]
         #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
         keep: Option<Duration>,
-        /// The most disk space for them, as in 20GiB; 0 is a tenth of the disk [default: 0]
+        /// The most disk space for them, as in 20GiB; 0 is a tenth of the disk [default: as it is; 0 at first]
         #[arg(long, value_name = "SIZE", value_parser = bytes)]
         bytes: Option<u64>,
     },
