@@ -47,6 +47,7 @@ use crate::clients::workload::{FIRST_NAMESPACE, Keyspace, REQUEST_PATIENCE, Shar
 use crate::cluster::air::Air;
 use crate::cluster::operator::Operator;
 use crate::cluster::shape::Shape;
+use crate::databases::{Nodes, REDIS_PORT};
 use crate::faults::estranged::Estranged;
 use crate::faults::fates::{Fates, any_of, draw_latencies};
 use crate::faults::folders::{Asking, Folders};
@@ -361,12 +362,16 @@ impl Run {
     }
 
     pub(super) fn of_shape(setup: &Setup, shape: Shape) -> Run {
+        Run::in_world(None, setup, shape)
+    }
+
+    /// `None` makes a new world, with the setup's planted bug.
+    pub(super) fn in_world(world: Option<&World>, setup: &Setup, shape: Shape) -> Run {
         let mut prng = Prng::new(setup.seed ^ 0x00C1_0573);
         // Where vnodes move much else happens more rarely.
         let mut setup = setup.clone();
         setup.faults.moves &= prng.one_in(2);
-        let world = World::new(prng.next_u64());
-        world.plant(setup.planted);
+        let world = world.cloned().unwrap_or_else(|| setup.new_world(&mut prng));
         let pace = Pace::draw(&mut prng);
         let count = shape.founders.unwrap_or(prng.between(3, 5) as usize);
         let strangers = if setup.faults.moves { prng.between(1, 3) as usize } else { 0 };
@@ -450,15 +455,15 @@ impl Run {
         !self.outcome.failures.is_empty() || self.shared.checkers.iter().any(|checker| !checker.borrow().failures.is_empty())
     }
 
-    /// `begin` starts the clients, and `judge` looks at the cluster when the faults are over.
-    pub(super) fn go(&mut self, begin: impl FnOnce(&mut Run) -> Result<(), String>, judge: impl FnOnce(&mut Run) -> Result<(), String>) {
+    /// Starts the nodes and the operator.
+    pub(super) fn boot(&mut self) -> Result<(), String> {
         self.carry_gossip();
         self.draw_programs();
         for node in 0..self.founding.nodes().len() {
             self.start(node);
         }
         if !self.await_ready() {
-            return self.fail("the cluster does not start");
+            return Err("the cluster does not start".to_owned());
         }
         self.start_operator();
         // Nodes that are no members serve clients as well as any.
@@ -469,7 +474,25 @@ impl Run {
         for node in &self.nodes {
             self.world.faults(node.machine, |faults| *faults = drawn.clone());
         }
-        if let Err(why) = begin(self) {
+        Ok(())
+    }
+
+    /// Starts nodes again and ends faults whose time is over. Unless faults are paused, it may begin a new one.
+    pub(super) fn turn(&mut self, is_paused: bool) {
+        self.look_after_nodes();
+        self.look_at_operator();
+        self.disturb(is_paused);
+    }
+
+    /// Of the nodes that were started, as the operator knows them.
+    pub(super) fn redis_ports(&self) -> Nodes {
+        let operator = self.operator.clone();
+        Rc::new(move || operator.servers.borrow().iter().map(|native| SocketAddr::new(native.ip(), REDIS_PORT)).collect())
+    }
+
+    /// `begin` starts the clients, and `judge` looks at the cluster when the faults are over.
+    pub(super) fn go(&mut self, begin: impl FnOnce(&mut Run) -> Result<(), String>, judge: impl FnOnce(&mut Run) -> Result<(), String>) {
+        if let Err(why) = self.boot().and_then(|()| begin(self)) {
             return self.fail(why);
         }
         self.draw_off_clock();
@@ -479,9 +502,7 @@ impl Run {
         while (self.shared.answered.get() < self.setup.commands || self.awaits_copy()) && !self.has_failed() {
             let step = Duration::from_millis(self.prng.between(2, 40));
             self.world.run_for(step);
-            self.look_after_nodes();
-            self.look_at_operator();
-            self.disturb(self.databases.is_some() && self.world.now().since(quiet_since) > RESPITE_AFTER);
+            self.turn(self.databases.is_some() && self.world.now().since(quiet_since) > RESPITE_AFTER);
             if self.shared.answered.get() > seen {
                 (seen, quiet_since) = (self.shared.answered.get(), self.world.now());
             } else if self.world.now().since(quiet_since) > STUCK {

@@ -51,8 +51,8 @@ impl Kind for Conflicts {
         planted.name()
     }
 
-    fn run(&Setup { seed, cores, planted, commands, faults }: &Setup<Conflicts>) -> Outcome {
-        let (mut run, ledger) = (Run::of_any_shape(&cluster::Setup { seed, cores, planted, commands, faults: faults.0 }), Rc::default());
+    fn run(setup @ &Setup { planted, faults, .. }: &Setup<Conflicts>) -> Outcome {
+        let (mut run, ledger) = (Run::of_any_shape(&cluster::Setup { planted, ..setup.with_faults(faults.0) }), Rc::default());
         run.go(|run| begin(run, &ledger), |run| judge(run, &ledger));
         let Ledger { acknowledged, failures, .. } = ledger.take();
         run.outcome.acknowledged += acknowledged;

@@ -107,7 +107,7 @@ fn on_one_node(setup: &Setup<Crowds>, account_bytes: Option<usize>, prng: &mut P
 }
 
 fn on_a_cluster(setup: &Setup<Crowds>, account_bytes: Option<usize>, prng: &mut Prng) -> Outcome {
-    let calm = cluster::Setup { seed: setup.seed, cores: setup.cores, planted: None, commands: 0, faults: FaultSet::NONE };
+    let calm = cluster::Setup { commands: 0, ..setup.with_faults(FaultSet::NONE) };
     // With four nodes, each group has a node that holds no replica of it.
     let mut run = cluster::Run::of_shape(&calm, Shape::of(if prng.one_in(4) { 4 } else { 3 }));
     (run.account_bytes, run.pace.lag_ms) = (account_bytes, FORGET_LAG_MS);

@@ -6,6 +6,7 @@
 use super::scenario::{Run, Setup};
 use super::seeds::Outcome;
 use crate::checks::final_look::converse;
+use crate::feed::Recorder;
 use ringkv_base::prng::Prng;
 use ringkv_io::sim::{CrashSite, World};
 use ringkv_io::wakers::Wakers;
@@ -201,6 +202,9 @@ pub(super) fn encoded(commands: &[Vec<impl AsRef<[u8]>>]) -> Vec<u8> {
     }
     out
 }
+
+/// The Redis ports of the nodes. A node may come back at another address.
+pub(crate) type Nodes = Rc<dyn Fn() -> Vec<SocketAddr>>;
 
 pub(super) struct Talk {
     /// What came after the last answer: a node says why it ends a connection.
@@ -442,14 +446,14 @@ async fn expire_large(io: Io, address: SocketAddr) -> Result<(), String> {
 
 /// Runs the seed's databases; what went wrong is among the outcome's failures.
 pub(crate) fn run(setup: &Setup) -> Outcome {
-    let mut run = Run::with_databases(setup);
-    if let Err(why) = live(&mut run, Shape::of(setup.seed), 1 + setup.scaled(LIVES - 1)) {
+    let (mut run, feed) = (Run::with_databases(setup), Recorder::of(setup));
+    if let Err(why) = live(&mut run, Shape::of(setup.seed), 1 + setup.scaled(LIVES - 1), &feed) {
         run.fail(format!("databases: {why}"));
     }
-    run.finish()
+    feed.replay(run.finish())
 }
 
-fn live(run: &mut Run, shape: Shape, lives: u64) -> Result<(), String> {
+fn live(run: &mut Run, shape: Shape, lives: u64, feed: &Rc<Recorder>) -> Result<(), String> {
     let (shared, address) = (Rc::new(Shared::default()), SocketAddr::new(World::ip(run.node), REDIS_PORT));
     for life in 0..lives {
         run.draw_cores();
@@ -473,7 +477,11 @@ fn live(run: &mut Run, shape: Shape, lives: u64) -> Result<(), String> {
             return Err(format!("life {life}: {key} is {:?}, and was {:?}", found.get(&key), before.get(&key)));
         }
         *shared.model.borrow_mut() = found;
+        if life == 0 {
+            feed.start_at_node(run);
+        }
         if life + 1 == lives {
+            feed.finish(&run.world)?;
             converse(run, move |io, _| expire_large(io, address))?;
             run.shut_down(current);
             break;

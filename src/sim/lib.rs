@@ -15,6 +15,7 @@
 //! | `databases` | Redis clients, and runs of a cluster with spread databases |
 //! | `stress` | the nodes and clusters above in stress mode, with all Redis commands |
 //! | `crowds` | those nodes and clusters with hundreds of slow, frozen, blocked and large clients |
+//! | `feed` | the change feed of those runs: a reader, and a mirror that replays it |
 //! | `gossip` | membership alone, for clusters of any size |
 //! | `faults`, `clients`, `checks` | the parts that these runs share |
 //!
@@ -27,6 +28,7 @@ pub mod conflicts;
 pub mod crowds;
 mod databases;
 mod faults;
+mod feed;
 pub mod gossip;
 pub mod partitions;
 pub mod replicated;

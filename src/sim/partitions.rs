@@ -24,6 +24,8 @@ mod five_tests;
 #[cfg(test)]
 mod hedge_tests;
 #[cfg(test)]
+mod horizon_tests;
+#[cfg(test)]
 mod large_tests;
 #[cfg(test)]
 mod lock_tests;
@@ -66,6 +68,7 @@ use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use crate::checks::final_look::Quiet;
 use crate::clients::tellers::{Books, Teller, judge_all, same_everywhere};
 use crate::cluster::run::few_switches;
+use crate::feed::{REPLAYED, Recorder};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_config::SimRun;
 use ringkv_databases::Planted;
@@ -96,7 +99,7 @@ impl Kind for Partitions {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 2_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[];
+    const COUNTS: &'static [(&'static str, u64)] = &[(REPLAYED, 0)];
     const PLANTED: &'static [Planted] = &[Planted::LeaseIgnored, Planted::NoteIgnored];
     const FAULTS: Partitions = Partitions(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Partitions>] = &few_switches();
@@ -105,17 +108,18 @@ impl Kind for Partitions {
         super::replicated::FaultSet::name(planted)
     }
 
-    fn run(&Setup { seed, cores, planted, commands, faults }: &Setup<Partitions>) -> Outcome {
+    fn run(setup @ &Setup { seed, cores, planted, faults, .. }: &Setup<Partitions>) -> Outcome {
         let cores = cores.or(Some(1 + u16::from(seed.is_multiple_of(4))));
-        let (mut run, books) = (Run::new(&cluster::Setup { seed, cores, planted: None, commands, faults: faults.0 }), Rc::default());
+        let (mut run, books) = (Run::new(&cluster::Setup { cores, ..setup.with_faults(faults.0) }), Rc::default());
         run.world.plant(planted);
         run.add_groups(seed);
         run.perhaps_begin_with_five();
-        run.go(|run| begin(run, &books), |run| judge(run, &books));
+        let feed = Recorder::of(setup);
+        run.go(|run| begin(run, &books, &feed), |run| feed.finish(&run.world).and_then(|()| judge(run, &books)));
         let Books { acknowledged, failures, .. } = books.take();
         run.outcome.acknowledged += acknowledged;
         failures.into_iter().take(5).for_each(|failure| run.fail(failure));
-        run.finish()
+        feed.replay(run.finish())
     }
 
     fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
@@ -123,7 +127,7 @@ impl Kind for Partitions {
     }
 }
 
-fn begin(run: &mut Run, books: &Rc<RefCell<Books>>) -> Result<(), String> {
+fn begin(run: &mut Run, books: &Rc<RefCell<Books>>, feed: &Rc<Recorder>) -> Result<(), String> {
     let nodes: Vec<_> = run.nodes.iter().map(|node| address(node.machine)).collect();
     let first = nodes[0];
     run.converse(
@@ -131,6 +135,7 @@ fn begin(run: &mut Run, books: &Rc<RefCell<Books>>) -> Result<(), String> {
         move |io| async move { until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await },
     )?;
     run.world.run_for(COMPARED);
+    feed.start_in_cluster(run)?;
     let machine = run.world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() });
     let io = run.world.spawn_core(machine, 0, &Wakers::new(1));
     for _ in 0..run.prng.between(6, 12) {

@@ -18,6 +18,7 @@ mod refusal_tests;
 mod sick_tests;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
+use crate::feed::{DISK_FULL, Ports, REPLAYED, Recorder};
 use clients::History;
 use machines::{Machine, Node};
 use ringkv_base::limits::INTERVAL_MS_MAX;
@@ -64,7 +65,7 @@ impl Kind for FaultSet {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 8_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0), (interval::LOST, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0), (interval::LOST, 0), (REPLAYED, 0)];
     const PLANTED: &'static [Planted] = &[
         Planted::LeaseIgnored,
         Planted::AcknowledgesEarly,
@@ -96,22 +97,22 @@ impl Kind for FaultSet {
     }
 
     fn run(setup: &Setup) -> Outcome {
-        let mut run = Run::new(setup);
-        if let Err(why) = run.go() {
+        let (mut run, feed) = (Run::new(setup), Recorder::of(setup));
+        if let Err(why) = run.go(&feed) {
             run.history.fail(why);
         }
         let Run { world, history, mut outcome, .. } = run;
         outcome.counts.extend([(REPEATED, history.repeated.get()), (UNKNOWN, history.unknown.get())]);
         let fingerprint = world.fingerprint();
         world.end();
-        Outcome {
+        feed.replay(Outcome {
             commands: history.commands.get(),
             acknowledged: history.writes.get(),
             failures: history.failures.take(),
             timeline: history.timeline.take(),
             fingerprint,
             ..outcome
-        }
+        })
     }
 
     fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
@@ -136,8 +137,7 @@ struct Run {
 impl Run {
     fn new(setup: &Setup) -> Run {
         let mut prng = Prng::new(setup.seed);
-        let world = World::new(prng.next_u64());
-        world.plant(setup.planted);
+        let world = setup.new_world(&mut prng);
         let history = Rc::new(History::new(&world, setup.seed));
         let nodes: Vec<Node> = (1..=NODES as u64).map(|me| Node::new(Machine::new(&world, me, &history), &mut prng)).collect();
         let sites = (0..SITES).map(|_| Machine::new(&world, 0, &history)).map(|machine| (machine.clone(), machine.watcher())).collect();
@@ -160,9 +160,10 @@ impl Run {
         self.setup.faults.interval && self.setup.seed.is_multiple_of(3)
     }
 
-    fn go(&mut self) -> Result<(), String> {
+    fn go(&mut self, feed: &Rc<Recorder>) -> Result<(), String> {
         let watchers: Vec<_> = self.sites.iter().map(|(_, watcher)| watcher.clone()).collect();
         let clients = clients::start(&watchers, &self.history, self.has_interval(), &mut self.prng);
+        feed.start(Ports::new(watchers[1].io.clone(), Rc::new(|| vec![port::address()]), true), self.placement.owners.len());
         let mut calm_ms = self.prng.between(0, 1_500);
         if self.setup.faults.moves && self.setup.seed % 4 == 1 {
             self.wait("no write is answered", |run| run.history.writes.get() > 0)?;
@@ -183,11 +184,16 @@ impl Run {
             self.empty_newcomer()?;
         }
         self.history.is_over.set(true);
+        feed.stops_writing.set(true);
         self.wait("clients still wait", |_| clients.iter().all(Task::is_done))?;
         self.wait("the databases do not move", |run| run.placement.owners == run.placement.destination)?;
         self.look()?;
         if self.has_interval() && self.setup.faults.crash {
             self.suffer_outages()?;
+            self.look()?;
+        }
+        if self.setup.has_feed() {
+            self.wait("the feed is not read to its end", |_| feed.try_finish())?;
             self.look()?;
         }
         if self.placement.owners.len() == NODES {
@@ -203,6 +209,9 @@ impl Run {
         self.placement = Arc::new(Placement { nodes: nodes.clone(), ..(*self.placement).clone() });
         self.place(vec![survivor], nodes);
         self.wait("the survivor gets no replicas", |run| run.placement.owners.len() == 3)?;
+        if let Some(checked) = feed.expect_new_history() {
+            self.wait("the feed does not begin anew", |_| checked.is_done())?;
+        }
         self.look()
     }
 
@@ -315,7 +324,7 @@ impl Run {
                 machine.set_clock_off(if self.prng.one_in(4) { -3_600_000 } else { 3_600_000 });
             }
             8 if faults.full => {
-                self.note("full", format!("the disk of node {me} is full"));
+                self.note(DISK_FULL, format!("the disk of node {me} is full"));
                 world.set_capacity(machine.id, world.disk_bytes(machine.id));
             }
             9 | 10 if faults.moves => {

@@ -115,7 +115,9 @@ pub fn run(setup: &Setup) -> Outcome {
             break;
         }
         let of_databases = run_databases(setup);
-        *outcome.counts.entry(databases::ANSWERED).or_default() += of_databases.counts.get(databases::ANSWERED).unwrap_or(&0);
+        for name in [databases::ANSWERED, crate::feed::REPLAYED] {
+            *outcome.counts.entry(name).or_default() += of_databases.counts.get(name).unwrap_or(&0);
+        }
         if !of_databases.failures.is_empty() {
             (outcome.failures, outcome.timeline) = (of_databases.failures, of_databases.timeline);
         }
@@ -125,9 +127,12 @@ pub fn run(setup: &Setup) -> Outcome {
 
 impl Run {
     fn new(setup: &Setup) -> Run {
+        Run::in_world(None, setup)
+    }
+
+    fn in_world(world: Option<&World>, setup: &Setup) -> Run {
         let mut prng = Prng::new(setup.seed);
-        let world = World::new(prng.next_u64());
-        world.plant(setup.planted);
+        let world = world.cloned().unwrap_or_else(|| setup.new_world(&mut prng));
         let drawn = faults(&mut prng, setup.faults);
         // Quiet until the first node is up and its namespaces are made.
         let node = world.add_machine(Faults::default());
@@ -161,7 +166,17 @@ impl Run {
 
     /// A run of `databases`: only the power fails.
     pub(super) fn with_databases(setup: &Setup) -> Run {
-        Run { has_databases: true, drawn: Faults::default(), ..Run::new(setup) }
+        Run::with_databases_in(None, setup)
+    }
+
+    /// `None` makes a new world, with the setup's planted bug.
+    pub(super) fn with_databases_in(world: Option<&World>, setup: &Setup) -> Run {
+        Run { has_databases: true, drawn: Faults::default(), ..Run::in_world(world, setup) }
+    }
+
+    pub(super) fn redis_ports(&self) -> databases::Nodes {
+        let port = SocketAddr::new(World::ip(self.node), databases::REDIS_PORT);
+        Rc::new(move || vec![port])
     }
 
     pub(super) fn note(&mut self, what: impl Into<String>) {

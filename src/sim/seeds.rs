@@ -2,9 +2,11 @@
 //! made smaller: fewer kinds of faults, fewer commands, as long as it still fails.
 
 use ringkv_base::limits::{CLUSTER_VERSION, cluster_version};
+use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
 use ringkv_config::{SimRun, exit};
 use ringkv_io::host;
+use ringkv_io::sim::World;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -98,12 +100,30 @@ pub struct Setup<K: Kind> {
     pub commands: u64,
     /// Which groups of faults are on: the minimizer switches them off one by one.
     pub faults: K,
+    /// The change feed is on, whatever the seed.
+    pub forces_feed: bool,
 }
 
 impl<K: Kind> Setup<K> {
     /// Everything of a kind.
     pub fn of(seed: u64, planted: Option<K::Planted>) -> Setup<K> {
-        Setup { seed, cores: None, planted, commands: K::COMMANDS, faults: K::FAULTS }
+        Setup { seed, cores: None, planted, commands: K::COMMANDS, faults: K::FAULTS, forces_feed: false }
+    }
+
+    /// The same run as one of another kind, without the planted bug.
+    pub(crate) fn with_faults<O: Kind>(&self, faults: O) -> Setup<O> {
+        Setup { seed: self.seed, cores: self.cores, planted: None, commands: self.commands, faults, forces_feed: self.forces_feed }
+    }
+
+    pub(crate) fn new_world(&self, prng: &mut Prng) -> World {
+        let world = World::new(prng.next_u64());
+        world.plant(self.planted);
+        world
+    }
+
+    /// One seed in five has the feed. The others cover the paths that run only without it.
+    pub(crate) fn has_feed(&self) -> bool {
+        self.forces_feed || self.planted.is_none() && self.seed % 5 == 4
     }
 
     /// `usual`, or fewer in a run with fewer commands than usual.
@@ -120,7 +140,7 @@ impl<K: Kind> Setup<K> {
             found.ok_or_else(|| strange("planted bug", name, K::PLANTED.iter().map(|planted| K::name(*planted)).collect()))
         });
         let commands = asked.commands.unwrap_or(K::COMMANDS);
-        let mut setup = Setup { cores: asked.cores, commands, ..Setup::of(seed, planted.transpose()?) };
+        let mut setup = Setup { cores: asked.cores, commands, forces_feed: asked.feed, ..Setup::of(seed, planted.transpose()?) };
         for name in &asked.without {
             let found = K::SWITCHES.iter().find(|(known, _)| known == name);
             let (_, off) = found.ok_or_else(|| strange("group of faults", name, K::SWITCHES.iter().map(|(known, _)| *known).collect()))?;
@@ -133,6 +153,9 @@ impl<K: Kind> Setup<K> {
     fn words(&self) -> String {
         let upgrades = if cluster_version() > CLUSTER_VERSION { " --upgrades" } else { "" };
         let mut words = format!("ringkv sim{}{upgrades} --seed {}", K::FLAGS, self.seed);
+        if self.forces_feed {
+            words.push_str(" --feed");
+        }
         if self.commands != K::COMMANDS {
             words.push_str(&format!(" --commands {}", self.commands));
         }

@@ -2,25 +2,26 @@
 //!
 //! The seed draws a lone node of `scenario` or a cluster of `cluster`, with their faults, and whether the database is spread. Each `client`
 //! gets its commands from a `writer`, and compares each reply with its `oracle`. All data is compared at the end, and again after the
-//! power of all nodes has failed.
+//! power of all nodes has failed. If the feed is on, a cluster of another shape then replays it (`feed`).
 
 mod client;
 #[cfg(test)]
 mod damage_tests;
 mod oracle;
-mod reply;
+pub(crate) mod reply;
 #[cfg(test)]
 mod tests;
-mod writer;
+pub(crate) mod writer;
 
 use crate::clients::workload;
 use crate::cluster::air::Air;
 use crate::cluster::run::few_switches;
 use crate::cluster::{self, COMPARED, FaultSet, STUCK};
-use crate::databases::{REDIS_PORT, Talk, lines};
+use crate::databases::{Nodes, Talk, lines};
+use crate::feed::{REPLAYED, Recorder};
 use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
-use client::{Client, Nodes};
+use client::Client;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::prng::Prng;
 use ringkv_command::stress::{self, PATHS, Stress};
@@ -28,7 +29,7 @@ use ringkv_config::SimRun;
 use ringkv_engine::verify_folder::FolderReport;
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, Io, SocketAddr};
+use ringkv_io::{Class, Io};
 use ringkv_keyspace::leading::Planted;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -60,7 +61,7 @@ impl Kind for Stressed {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 10_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(DOUBTS, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(DOUBTS, 0), (REPLAYED, 0)];
     const PLANTED: &'static [Planted] = &[Planted::PinHidesHead];
     const FAULTS: Stressed = Stressed(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Stressed>] = &few_switches();
@@ -71,7 +72,7 @@ impl Kind for Stressed {
 
     fn run(setup: &Setup<Stressed>) -> Outcome {
         Stress::during(Some(Stress::new(setup.seed)), || {
-            let crowd = Rc::new(Crowd::default());
+            let crowd = Rc::new(Crowd { feed: Recorder::of(setup), ..Crowd::default() });
             let mut outcome =
                 if setup.seed.is_multiple_of(CLUSTER_PART) { on_a_cluster(setup, &crowd) } else { on_one_node(setup, &crowd) };
             if let Some((why, recent)) = crowd.wrong.take() {
@@ -81,13 +82,15 @@ impl Kind for Stressed {
             outcome.acknowledged = crowd.acknowledged.get();
             outcome.counts.insert(DOUBTS, crowd.doubts.get());
             outcome.faults.extend(stress::counts().into_iter().flatten().map(|(path, count)| (path.to_owned(), count)));
-            outcome
+            crowd.feed.replay(outcome)
         })
     }
 
-    fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
+    fn lacks(asked: &SimRun, all: &Summary) -> Vec<String> {
         // Only a few of the seeds with a spread cluster have parcels.
         let paths = PATHS.iter().filter(|path| all.is_long() || **path != PATHS[stress::Path::Parcels as usize]);
+        // Only a node without the feed commits past its memtable.
+        let paths = paths.filter(|path| !asked.feed || **path != PATHS[stress::Path::BulkCommit as usize]);
         all.missing(paths.chain(&["crash", MERGED]))
     }
 }
@@ -103,6 +106,7 @@ struct Crowd {
     checks_done: Cell<u64>,
     acknowledged: Cell<u64>,
     doubts: Cell<u64>,
+    feed: Rc<Recorder>,
 }
 
 impl Crowd {
@@ -129,6 +133,9 @@ impl Crowd {
     }
 
     async fn work(&self, io: &Io, client: &mut Client, shared: &workload::Shared) -> Result<std::convert::Infallible, String> {
+        while !self.feed.is_ready() {
+            io.sleep(Duration::from_millis(20)).await;
+        }
         while !shared.stop.get() {
             let commands = client.step().await?;
             shared.answered.update(|count| count + commands);
@@ -186,8 +193,8 @@ fn verify_folder(world: &World, machine: MachineId, data: PathBuf) -> Result<(),
 fn on_one_node(setup: &Setup<Stressed>, crowd: &Rc<Crowd>) -> Outcome {
     let mut run = scenario::Run::with_databases(&scenario::Setup { cores: setup.cores, ..scenario::Setup::of(setup.seed, None) });
     run.world.plant(setup.planted);
-    let port = SocketAddr::new(World::ip(run.node), REDIS_PORT);
-    crowd.begin(&run.world, Rc::new(move || vec![port]), &run.shared, &mut run.prng);
+    crowd.feed.start_at_node(&run);
+    crowd.begin(&run.world, run.redis_ports(), &run.shared, &mut run.prng);
     if let Err(why) = live(&mut run, setup, crowd) {
         run.fail(why);
     }
@@ -219,6 +226,9 @@ fn live(run: &mut scenario::Run, setup: &Setup<Stressed>, crowd: &Crowd) -> Resu
         if crowd.has_failed() {
             break;
         }
+        if number > lives {
+            crowd.feed.finish(&world)?;
+        }
         *run.outcome.faults.entry(MERGED.to_owned()).or_default() += life.plan.registry.report().total("compactions_total") as u64;
         run.note("the power fails");
         world.crash(node);
@@ -230,9 +240,8 @@ fn live(run: &mut scenario::Run, setup: &Setup<Stressed>, crowd: &Crowd) -> Resu
     Ok(())
 }
 
-fn on_a_cluster(&Setup { seed, cores, planted, commands, faults }: &Setup<Stressed>, crowd: &Rc<Crowd>) -> Outcome {
-    let mut run =
-        cluster::Run::of_any_shape(&cluster::Setup { seed, cores, planted: None, commands: commands / CLUSTER_PART, faults: faults.0 });
+fn on_a_cluster(setup @ &Setup { seed, planted, commands, faults, .. }: &Setup<Stressed>, crowd: &Rc<Crowd>) -> Outcome {
+    let mut run = cluster::Run::of_any_shape(&cluster::Setup { commands: commands / CLUSTER_PART, ..setup.with_faults(faults.0) });
     run.world.plant(planted);
     run.add_groups(seed);
     run.perhaps_begin_with_five();
@@ -241,9 +250,8 @@ fn on_a_cluster(&Setup { seed, cores, planted, commands, faults }: &Setup<Stress
     let begin = |run: &mut cluster::Run| {
         run.await_version()?;
         run.world.run_for(COMPARED);
-        let operator = run.operator.clone();
-        let nodes = Rc::new(move || operator.servers.borrow().iter().map(|native| SocketAddr::new(native.ip(), REDIS_PORT)).collect());
-        let is_spread = crowd.begin(&run.world, nodes, &run.shared, &mut run.prng);
+        crowd.feed.start_in_cluster(run)?;
+        let is_spread = crowd.begin(&run.world, run.redis_ports(), &run.shared, &mut run.prng);
         // A group that is new or still growing may have only two voters. It waits for `cluster lost` if one of them never returns.
         run.keeps_disks = is_spread || run.founding.nodes().len() < RF_DEFAULT;
         Ok(())
@@ -256,7 +264,8 @@ fn on_a_cluster(&Setup { seed, cores, planted, commands, faults }: &Setup<Stress
         folders.into_iter().try_for_each(|(machine, data)| verify_folder(&run.world, machine, data.into()))?;
         run.calm();
         run.look_at_operator();
-        crowd.compare_all(&run.world)
+        crowd.compare_all(&run.world)?;
+        crowd.feed.finish(&run.world)
     });
     run.finish()
 }

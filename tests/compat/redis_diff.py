@@ -578,15 +578,41 @@ class Run:
         """The command line that repeats this up to the difference."""
         what = f"--seeds {self.seed} --commands {difference.number or self.options.commands} --resp {self.pair.redis.resp}"
         what += "".join(f" --{name} {value}" for name in ("stress", "spread", "redis", "ringkv") if (value := vars(self.options)[name]))
+        what += " --feed" if self.options.feed else ""
         groups = "" if self.options.groups == [*COMMANDS] else f" --groups {','.join(self.options.groups)}"
         return f"python3 -m tests.compat.redis_diff {what}{groups}{' --go-on' if self.options.go_on else ''}"
 
 
-def stop_at_first(runs: list[Run]) -> int:
+class Mirror:
+    """Nodes of another shape that replay the change feed of a source."""
+
+    def __init__(self, source: Node, spread: str | None) -> None:
+        self.source, self.nodes = source, start_nodes("nodes" if spread == "cores" else "cores")
+        wait_for("the feed is on", partial(source.tool, "feed", "on"))
+        self.catch_up()
+
+    def catch_up(self) -> None:
+        self.nodes[0].tool("mirror", "follow", f"{self.source.host}:{self.source.port}", "--once")
+
+    def differs(self, run: Run) -> bool:
+        """Compares the keys that a run has left."""
+        self.catch_up()
+        mirror = Server("mirror", f"127.0.0.1:{self.nodes[0].redis_port}", run.pair.ringkv.resp)
+        differences = list(Pair(run.pair.ringkv, mirror, keeps_keys=True).compare_keys())
+        mirror.close()
+        for difference in differences:
+            print(f"seed {run.seed}: the source (shown as redis) and its mirror differ")
+            show([], difference)
+        return bool(differences)
+
+
+def stop_at_first(runs: list[Run], mirror: Mirror | None) -> int:
     """Prints the first difference, if there is one, then as few commands as still show it."""
     for run in runs:
         difference = next(run.pair.run(run.steps()), None)
         if difference is None:
+            if mirror and mirror.differs(run):
+                return 1
             continue
         print(f"{run.place(difference)}: the answers to {name_of(difference.command).decode()} differ. The last commands:\n")
         show(run.steps(difference), difference)
@@ -694,6 +720,7 @@ def command_line() -> argparse.ArgumentParser:
     parser.add_argument("--resp", choices=["2", "3", "both"], default="2", help="version of the protocol (%(default)s)")
     parser.add_argument("--stress", metavar="SEED", help="commands meet on few keys in stress mode; keys are compared again after kill -9")
     parser.add_argument("--spread", choices=["cores", "nodes"], help="spread the databases over two cores, or over three nodes")
+    parser.add_argument("--feed", action="store_true", help="after each seed, a mirror of another shape must have the same keys")
     parser.add_argument("--go-on", action="store_true", help="count all differences by command")
     return parser
 
@@ -711,15 +738,19 @@ def start_nodes(spread: str | None) -> list[Node]:
 
 
 def main(options: argparse.Namespace) -> int:
+    if options.feed and (options.ringkv or options.go_on):
+        print("--feed goes with neither --ringkv nor --go-on")
+        return 2
     if options.stress:
         os.environ["RINGKV_STRESS"] = options.stress
     nodes = [] if options.ringkv else start_nodes(options.spread)
+    mirror = Mirror(nodes[0], options.spread) if options.feed else None
     redis, ringkv = options.redis or f"127.0.0.1:{redis_server().port}", options.ringkv or f"127.0.0.1:{nodes[0].redis_port}"
     versions = [2, 3] if options.resp == "both" else [int(options.resp)]
     pairs = [Pair(Server("redis", redis, resp), Server("ringkv", ringkv, resp), bool(options.stress)) for resp in versions]
     runs = [Run(options, seed, pair) for seed in options.seeds for pair in pairs]
     try:
-        code = go_on(runs) if options.go_on else stop_at_first(runs)
+        code = go_on(runs) if options.go_on else stop_at_first(runs, mirror)
         code = code or (check_paths(pairs[0].ringkv) if options.stress else 0)
         if options.stress and nodes and not code:
             for act in (Node.kill, Node.spawn, Node.ready):
@@ -729,7 +760,7 @@ def main(options: argparse.Namespace) -> int:
     except UnusableError as why:
         print(why)
         return 2
-    for node in nodes:
+    for node in nodes + (mirror.nodes if mirror else []):
         node.stop()
     return code
 

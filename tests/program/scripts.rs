@@ -47,6 +47,7 @@ scripts! {
     redis_replies_on_nodes: "python3 -m tests.compat.redis_diff --seeds 1-10 --resp both --spread nodes", ["redis-server"];
     stress_replies: "python3 -m tests.compat.redis_diff --seeds 1-11 --commands 1500 --stress 1", ["redis-server"];
     stress_replies_on_cores: "python3 -m tests.compat.redis_diff --seeds 1-11 --commands 1500 --stress 2 --spread cores", ["redis-server"];
+    stress_feed: "python3 -m tests.compat.redis_diff --seeds 1-11 --commands 500 --stress 3 --feed", ["redis-server"];
     lua_libraries: "python3 -m tests.compat.lua_diff --seeds 4", ["redis-server"];
     memcached_replies: "python3 -m tests.compat.memcached_diff", ["memcached"];
     memcached_clients: "python3 -m tests.compat.memcached_clients", ["memccapable"];

@@ -10,6 +10,7 @@ pub(crate) mod groups;
 use super::appends::{History, Seen};
 use super::{ANSWERED, REDIS_PORT, Talk, lines};
 use crate::checks::final_look::converse;
+use crate::feed::Recorder;
 use crate::scenario::{Run, Setup};
 use crate::seeds::Outcome;
 use ringkv_base::prng::Prng;
@@ -275,16 +276,16 @@ fn alone(run: &mut Run, shared: &Rc<Shared>, talk: impl AsyncFnOnce(&mut Client)
 
 /// Runs the seed; what went wrong is among the outcome's failures.
 pub(crate) fn run(setup: &Setup) -> Outcome {
-    let mut run = Run::with_databases(setup);
+    let (mut run, feed) = (Run::with_databases(setup), Recorder::of(setup));
     let cuts: Vec<_> = (0..setup.scaled(LIVES)).map(|_| (run.prng.between(5, 600), SITES[run.prng.below(3) as usize])).collect();
-    if let Err(why) = live(&mut run, &cuts, Duration::from_millis(50), has_bulk(setup.seed)) {
+    if let Err(why) = live(&mut run, &cuts, Duration::from_millis(50), has_bulk(setup.seed), &feed) {
         run.fail(format!("spread databases: {why}"));
     }
-    run.finish()
+    feed.replay(run.finish())
 }
 
 /// Each life ends with a power cut, after so many operations of the disk. The last one runs for a while, and then comes to rest.
-fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration, has_bulk: bool) -> Result<(), String> {
+fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration, has_bulk: bool, feed: &Rc<Recorder>) -> Result<(), String> {
     let (shared, address) = (Rc::new(Shared { has_bulk, ..Shared::default() }), SocketAddr::new(World::ip(run.node), REDIS_PORT));
     let (world, node) = (run.world.clone(), run.node);
     for life in 0..=cuts.len() {
@@ -298,12 +299,14 @@ fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration, has_bulk: bool
         let current = run.boot_surely().ok_or("the node does not start")?;
         if life == 0 {
             alone(run, &shared, async |client| client.fill().await)?;
+            feed.start_at_node(run);
         }
         let io = world.spawn_core(world.add_machine(Faults::default()), 0, &Wakers::new(1));
         (0..ROLES).for_each(|role| drop(io.spawn(Class::Foreground, play(io.clone(), address, shared.clone(), run.prng.fork(), role))));
         let Some((operations, site)) = cuts.get(life) else {
             world.run_for(last);
             shared.is_ending.set(true);
+            feed.finish(&world)?;
             world.run_for(Duration::from_secs(2));
             // A worker may wait for a job that no other passes on any more. One has had a job, though.
             if shared.running.get() >= JOBS {
@@ -336,7 +339,7 @@ mod tests {
         for operation in 1..=60 {
             let mut run = Run::with_databases(&Setup { cores: Some(3), ..Setup::of(1, None) });
             let site = SITES[operation as usize % SITES.len()];
-            assert_eq!(live(&mut run, &[(operation, site)], Duration::ZERO, false), Ok(()), "operation {operation}");
+            assert_eq!(live(&mut run, &[(operation, site)], Duration::ZERO, false, &Rc::default()), Ok(()), "operation {operation}");
             assert_eq!(run.finish().failures, Vec::<String>::new(), "operation {operation}");
         }
     }

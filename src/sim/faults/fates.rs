@@ -6,6 +6,7 @@
 use crate::cluster::operator;
 use crate::cluster::{Cut, FaultSet, Run};
 use crate::faults::estranged::Estranged;
+use crate::feed::DISK_FULL;
 use ringkv_base::prng::Prng;
 use ringkv_io::sim::{CrashSite, Faults};
 use std::sync::atomic::Ordering;
@@ -222,6 +223,7 @@ impl Run {
     fn fill_disk(&mut self, node: usize) {
         let (machine, room) = (self.nodes[node].machine, self.prng.between(0, 200) * 1024);
         self.note(format!("the disk of node {} has room for {room} bytes more", node + 1));
+        self.happened(DISK_FULL);
         self.world.set_capacity(machine, self.world.disk_bytes(machine) + room);
     }
 

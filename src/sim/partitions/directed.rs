@@ -80,7 +80,7 @@ impl Directed {
 
     /// The same with more cores, and with machines that can join.
     pub(super) fn in_racks_with(cores: u16, spares: usize) -> Directed {
-        let setup = Setup { seed: 1, cores: Some(cores), planted: None, commands: 0, faults: NO_FAULTS };
+        let setup = Setup { cores: Some(cores), faults: NO_FAULTS, ..Setup::of(1, None) };
         let mut run = Run::of_shape(&setup, Shape { founders: Some(6 + spares), racks: Some(3) });
         run.founding = Topology::found(CLUSTER, VNODES, run.specs[..6].to_vec()).unwrap();
         Directed::with_namespace(Directed::start(run))
@@ -103,7 +103,7 @@ impl Directed {
     }
 
     fn found<B: Copy + 'static>(seed: u64, founders: usize, cores: u16, planted: Option<B>) -> Run {
-        let mut run = Run::of_shape(&Setup { seed, cores: Some(cores), planted: None, commands: 0, faults: NO_FAULTS }, Shape::of(5));
+        let mut run = Run::of_shape(&Setup { cores: Some(cores), faults: NO_FAULTS, ..Setup::of(seed, None) }, Shape::of(5));
         run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
         run.air = None;
         run.world.plant(planted);

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// Shorter than any timeout of a client.
 const CONNECT_PAUSE: Duration = Duration::from_millis(5);
 
-fn address() -> SocketAddr {
+pub(super) fn address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 6379))
 }
 

@@ -1,6 +1,7 @@
 //! Many seeds of `scenario`: what `ringkv sim` does, and what they have to show.
 
 use crate::databases;
+use crate::feed::REPLAYED;
 use crate::scenario::{self, FaultSet, GAVE_WAY, Setup, run};
 use crate::seeds::{Kind, Outcome, Summary, Switch};
 use ringkv_config::SimRun;
@@ -61,7 +62,8 @@ impl Kind for FaultSet {
     const SEEDS: u64 = 200;
     const COMMANDS: u64 = 12_000;
     const CRASHES_MIN: u64 = 3;
-    const COUNTS: &'static [(&'static str, u64)] = &[("flushes", 3), ("compactions", 1), (GAVE_WAY, 0), (databases::ANSWERED, 100)];
+    const COUNTS: &'static [(&'static str, u64)] =
+        &[("flushes", 3), ("compactions", 1), (GAVE_WAY, 0), (databases::ANSWERED, 100), (REPLAYED, 0)];
     const PLANTED: &'static [Planted] = &Planted::ALL;
     const FAULTS: FaultSet = FaultSet { slow: true, errors: true, full: true, network: true, clock: true, rot: true };
     const SWITCHES: &'static [Switch<FaultSet>] = &[

@@ -6,14 +6,13 @@
 use super::oracle::{Oracle, spec_of};
 use super::reply::{Reply, shown};
 use super::writer::{Command, SOON_MS, Step, Writer, command};
-use crate::databases::Talk;
 use crate::databases::spread::TROUBLES;
+use crate::databases::{Nodes, Talk};
 use ringkv_base::prng::Prng;
 use ringkv_command::db::TOO_NEW;
 use ringkv_command::table::Flag;
-use ringkv_io::{Io, SocketAddr};
+use ringkv_io::Io;
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// Runs the commands in its arguments, each behind its number of words. It declares no keys.
@@ -28,9 +27,6 @@ const READ_MAX: Duration = Duration::from_secs(300);
 const CLOCKS_AGREE: Duration = Duration::from_millis(700);
 /// A report shows so many steps.
 const RECENT_MAX: usize = 12;
-
-/// The Redis ports of the nodes. A node may come back at another address.
-pub(super) type Nodes = Rc<dyn Fn() -> Vec<SocketAddr>>;
 
 /// How the commands of a step are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

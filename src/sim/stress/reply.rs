@@ -12,7 +12,7 @@ const TIME_MS_MIN: i64 = 1 << 36;
 const SHOWN_BYTES: usize = 160;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Null,
     Number(i64),
     Bytes(Word),
@@ -21,7 +21,7 @@ pub(super) enum Reply {
     Array(Vec<Reply>),
 }
 
-pub(super) fn shown(word: &[u8]) -> String {
+pub(crate) fn shown(word: &[u8]) -> String {
     let start = word[..word.len().min(SHOWN_BYTES)].escape_ascii();
     if word.len() > SHOWN_BYTES { format!("{start}…({} bytes)", word.len()) } else { start.to_string() }
 }
@@ -42,7 +42,7 @@ impl fmt::Debug for Reply {
 
 impl Reply {
     /// Bytes that are not exactly one reply give an error that no command has.
-    pub(super) fn of(bytes: &[u8]) -> Reply {
+    pub(crate) fn of(bytes: &[u8]) -> Reply {
         let mut rest = bytes;
         Reply::read(&mut rest).filter(|_| rest.is_empty()).unwrap_or_else(|| Reply::Error([b"MALFORMED ", bytes].concat()))
     }
@@ -62,12 +62,12 @@ impl Reply {
     }
 
     /// The items of an array, or else the reply itself.
-    pub(super) fn items(&self) -> &[Reply] {
+    pub(crate) fn items(&self) -> &[Reply] {
         if let Reply::Array(items) = self { items } else { std::slice::from_ref(self) }
     }
 
     /// Whether it is or contains an error that begins with one of these codes.
-    pub(super) fn has_error(&self, codes: &[&str]) -> bool {
+    pub(crate) fn has_error(&self, codes: &[&str]) -> bool {
         let is_it = |text: &Word| codes.iter().any(|code| text.starts_with(code.trim_start_matches('-').as_bytes()));
         self.items().iter().any(|item| matches!(item, Reply::Error(text) if is_it(text)))
     }

@@ -5,8 +5,8 @@ use super::reply::{DEADLINE_STEP_MS, Reply};
 use ringkv_base::prng::Prng;
 use std::sync::LazyLock;
 
-pub(super) type Word = Vec<u8>;
-pub(super) type Command = Vec<Word>;
+pub(crate) type Word = Vec<u8>;
+pub(crate) type Command = Vec<Word>;
 
 /// The time to live of what a client lets expire.
 pub(super) const SOON_MS: u64 = 20;
@@ -39,7 +39,7 @@ static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
     sections
 });
 
-pub(super) fn command(line: &str) -> Command {
+pub(crate) fn command(line: &str) -> Command {
     line.split(' ').map(Word::from).collect()
 }
 

@@ -7,6 +7,7 @@ use super::super::{ANSWERED, REDIS_PORT, Talk, lines};
 use super::{Client, LARGE, ROLES, Shared, has_bulk};
 use crate::cluster::run::few_switches;
 use crate::cluster::{self, FaultSet, Run};
+use crate::feed::{REPLAYED, Recorder};
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use ringkv_base::prng::Prng;
 use ringkv_config::SimRun;
@@ -40,7 +41,7 @@ impl Kind for Groups {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 2_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(ANSWERED, 0), (CUTS, 0), (LARGE, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(ANSWERED, 0), (CUTS, 0), (LARGE, 0), (REPLAYED, 0)];
     const PLANTED: &'static [Planted] = &[Planted::ServesUnsettled, Planted::KeepsLostLocks, Planted::CutsWithoutHold];
     const FAULTS: Groups = Groups(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Groups>] = &few_switches();
@@ -54,14 +55,15 @@ impl Kind for Groups {
         }
     }
 
-    fn run(&Setup { seed, cores, planted, commands, faults }: &Setup<Groups>) -> Outcome {
+    fn run(setup @ &Setup { seed, cores, planted, faults, .. }: &Setup<Groups>) -> Outcome {
         let cores = cores.or(Some(1 + u16::from(seed.is_multiple_of(4))));
-        let mut run = Run::new(&cluster::Setup { seed, cores, planted: None, commands, faults: faults.0 });
+        let mut run = Run::new(&cluster::Setup { cores, ..setup.with_faults(faults.0) });
         run.world.plant(planted);
         run.add_groups(seed);
         run.perhaps_begin_with_five();
         let shared = Rc::new(Shared { is_in_cluster: true, has_bulk: has_bulk(seed), ..Shared::default() });
-        run.go(|run| begin(run, &shared), |run| judge(run, &shared));
+        let feed = Recorder::of(setup);
+        run.go(|run| begin(run, &shared, &feed), |run| feed.finish(&run.world).and_then(|()| judge(run, &shared)));
         if let Some(what) = shared.wrong.take() {
             run.fail(what);
         }
@@ -70,7 +72,7 @@ impl Kind for Groups {
         run.outcome.counts.insert(ANSWERED, answered);
         run.outcome.counts.insert(CUTS, shared.cuts.get());
         run.outcome.counts.insert(LARGE, shared.bulk_writes.iter().map(|last| last.get()).sum());
-        run.finish()
+        feed.replay(run.finish())
     }
 
     fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
@@ -101,13 +103,14 @@ async fn connect(io: &Io, nodes: &[SocketAddr], shared: &Rc<Shared>, prng: &mut 
     Some(Client { talk, shared: shared.clone(), prng: prng.fork() })
 }
 
-fn begin(run: &mut Run, shared: &Rc<Shared>) -> Result<(), String> {
+fn begin(run: &mut Run, shared: &Rc<Shared>, feed: &Rc<Recorder>) -> Result<(), String> {
     let (founders, its) = (addresses(run, 0..run.founding.nodes().len()), shared.clone());
     let fill = async |client: &mut Client| {
         client.ask(&lines(&["flushall"])).await?;
         client.fill().await
     };
     run.converse("filling the databases", move |io| insist(io, founders, its, fill))?;
+    feed.start_in_cluster(run)?;
     let machine = run.world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() });
     let io = run.world.spawn_core(machine, 0, &Wakers::new(1));
     for role in 0..ROLES {

@@ -1,0 +1,152 @@
+//! A lone node or a cluster, with the faults that its own runs have. Several regions can share a world.
+
+use super::link::{Link, Ports};
+use crate::cluster::air::Air;
+use crate::cluster::shape::Shape;
+use crate::cluster::{self, FaultSet};
+use crate::databases::Nodes;
+use crate::faults::fates::any_of;
+use crate::scenario;
+use crate::seeds::{Outcome, Setup};
+use ringkv_cluster::forget::FORGET_LAG_MS;
+use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, Task};
+use std::rc::Rc;
+use std::time::Duration;
+
+pub(super) const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::After];
+const TURN: Duration = Duration::from_millis(5);
+/// Work must advance within this time.
+const STUCK: Duration = Duration::from_secs(100);
+/// Something fails after one in so many advances.
+const FAILS_ONE_IN: u64 = 4;
+
+/// A world, and the core on which all clients of its regions run.
+pub(super) struct Stage {
+    pub world: World,
+    machine: MachineId,
+    pub io: Io,
+}
+
+pub(super) enum Servers {
+    Lone(Box<scenario::Run>),
+    Cluster(Box<cluster::Run>),
+}
+
+pub(super) struct Region {
+    pub servers: Servers,
+    pub ports: Rc<Ports>,
+    pub has_faults: bool,
+}
+
+impl Stage {
+    pub(super) fn new(seed: u64) -> Stage {
+        let world = World::new(seed);
+        let machine = world.add_machine(Faults::default());
+        Stage { io: world.spawn_core(machine, 0, &Wakers::new(1)), world, machine }
+    }
+
+    /// Starts a lone node. Without `cores`, it may get others at each start.
+    pub(super) fn lone(&self, cores: Option<u16>) -> Result<Region, String> {
+        let setup = Setup { cores, ..Setup::of(self.world.random_u64(), None) };
+        let mut run = scenario::Run::with_databases_in(Some(&self.world), &setup);
+        run.boot_surely().ok_or("the node does not start")?;
+        Ok(self.region(run.redis_ports(), Servers::Lone(Box::new(run))))
+    }
+
+    /// A cluster that does not run yet. No node loses its disk.
+    pub(super) fn plan(&self, founders: usize, cores: Option<u16>, faults: FaultSet) -> cluster::Run {
+        let setup = Setup { cores, faults, ..Setup::of(self.world.random_u64(), None) };
+        let mut run = cluster::Run::in_world(Some(&self.world), &setup, Shape::of(founders));
+        run.add_groups(setup.seed);
+        run.air.iter().for_each(Air::clear);
+        // Nobody uses quorum namespaces here.
+        run.pace.lag_ms = FORGET_LAG_MS;
+        (run.keeps_disks, run.pace.fails_one_in) = (true, FAILS_ONE_IN);
+        run
+    }
+
+    pub(super) fn cluster(&self, mut run: cluster::Run) -> Result<Region, String> {
+        run.boot()?;
+        run.await_version()?;
+        self.world.run_for(cluster::COMPARED);
+        Ok(self.region(run.redis_ports(), Servers::Cluster(Box::new(run))))
+    }
+
+    fn region(&self, nodes: Nodes, servers: Servers) -> Region {
+        Region { ports: Ports::new(self.io.clone(), nodes, matches!(servers, Servers::Cluster(_))), servers, has_faults: false }
+    }
+
+    pub(super) fn spawn<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> Task<T> {
+        let task = self.io.spawn(Class::Foreground, work);
+        self.world.wake(self.machine, 0);
+        task
+    }
+
+    /// Runs the world until the work is done. Nodes that have fallen start again meanwhile.
+    pub(super) fn run<T: 'static>(
+        &self,
+        regions: &mut [&mut Region],
+        work: impl Future<Output = Result<T, String>> + 'static,
+    ) -> Result<T, String> {
+        let (task, mut until) = (self.spawn(work), self.world.now().plus(STUCK));
+        while self.world.now() < until {
+            self.world.run_for(TURN);
+            for region in regions.iter_mut() {
+                let has_advanced = region.ports.has_advanced.take();
+                region.turn(has_advanced && region.has_faults)?;
+                if has_advanced {
+                    until = self.world.now().plus(STUCK);
+                }
+            }
+            if task.is_done() {
+                return task.take_result().expect("it is done");
+            }
+        }
+        Err(format!("nothing advances: {:?}", Vec::from_iter(regions.iter().map(|region| region.ports.trouble.take()))))
+    }
+
+    /// Runs a conversation with one region to its end.
+    pub(super) fn talk<T: 'static>(
+        &self,
+        region: &mut Region,
+        talk: impl AsyncFnOnce(&mut Link) -> Result<T, String> + 'static,
+    ) -> Result<T, String> {
+        let mut link = region.ports.link();
+        self.run(&mut [region], async move { talk(&mut link).await })
+    }
+}
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        self.world.end();
+    }
+}
+
+impl Region {
+    fn turn(&mut self, may_fail: bool) -> Result<(), String> {
+        match &mut self.servers {
+            Servers::Cluster(run) => run.turn(!may_fail),
+            Servers::Lone(run) if !run.world.is_up(run.node) => {
+                run.outcome.crashes += 1;
+                run.draw_cores();
+                run.boot_surely();
+            }
+            Servers::Lone(run) => {
+                if may_fail && run.prng.one_in(FAILS_ONE_IN) {
+                    let (at, site) = (run.prng.between(1, 30), any_of(&mut run.prng, &SITES));
+                    run.world.crash_at_op(run.node, run.world.disk_ops(run.node) + at, site);
+                }
+            }
+        }
+        self.outcome().failures.pop().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn outcome(&mut self) -> &mut Outcome {
+        match &mut self.servers {
+            Servers::Lone(run) => &mut run.outcome,
+            Servers::Cluster(run) => &mut run.outcome,
+        }
+    }
+}
