@@ -225,7 +225,12 @@ fn backup(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
     }))
 }
 
-fn restore(file: &Path, wanted: (Extras, &config::command::Selection), recovery: &config::command::Recovery, target: &config::Whole) -> i32 {
+fn restore(
+    file: &Path,
+    wanted: (Extras, &config::command::Selection),
+    recovery: &config::command::Recovery,
+    target: &config::Whole,
+) -> i32 {
     let config = match whole(target) {
         Ok(config) => config,
         Err(code) => return code,
