@@ -21,6 +21,8 @@
 #                                  clients-routing and -cpu),
 #                                  fleet (20 nodes, the p99 at half load, and the costs of docs/operations/sizing.md; its parts
 #                                  are fleet-balance, -latency and -costs),
+#                                  feed (the change feed, archives and mirrors; its parts are feed-instructions, -build, -costs,
+#                                  -lag, -loss, -replay, -restore and -regions),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #   scripts/bench.sh figures [ROW...]
@@ -33,7 +35,8 @@
 #   RINGKV           the program, with loadgen, bare, gaps and dsync beside it; without it, cargo builds a release
 #   RINGKV_SCALE     shrinks keys and times for a quick look: 0.02 is enough to see every row run (1)
 #   RINGKV_PEERS     no leaves the peers out
-#   RINGKV_EARLIER   another ringkv program, with which `earlier` and `instructions` compare
+#   RINGKV_EARLIER   another ringkv program, with which `earlier`, `instructions` and `feed-instructions` compare
+#   RINGKV_EARLIER_TREE   a checkout of another release; `feed-build` then builds both from nothing
 #   RINGKV_FIGURES   folder for the data (target/figures); it must lie on the disk that is to be measured, with some 40 GiB free
 set -euo pipefail
 case ${1:-} in --help | -h) sed -n '2,/^set -/s/^# \{0,1\}//p' "$0"; exit ;; esac

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from tests.harness.nodes import Node
@@ -58,7 +58,7 @@ LOADS = {
 
 
 @scope()
-def count(name: str, program: str, has_worker: bool = True) -> dict[str, float]:
+def count(name: str, program: str, has_worker: bool = True, loads: Iterable[str] = LOADS) -> dict[str, float]:
     """Instructions for each request of each load, in all threads of the node, after a pass that makes the keys."""
     profile = Path(WORK, f"callgrind-{name}")
     callgrind = ["valgrind", "--tool=callgrind", "--quiet", f"--callgrind-out-file={profile}", program]
@@ -66,7 +66,8 @@ def count(name: str, program: str, has_worker: bool = True) -> dict[str, float]:
     flags = ["--io", "epoll", "--memory", "2GiB", "--spin-us", "0"]
     node = start_node(*flags, program=callgrind)
     counts = {}
-    for number, (what, send) in enumerate(LOADS.items(), 1):
+    for number, what in enumerate(loads, 1):
+        send = LOADS[what]
         send(node, 3 * KEYS, has_worker)
         subprocess.run(["callgrind_control", "--zero", str(node.pid)], check=True, capture_output=True)
         send(node, REQUESTS, has_worker)
