@@ -112,10 +112,6 @@ impl Writes {
         self.recorder.as_ref().map(|recorder| &recorder.recorded)
     }
 
-    pub fn take_recorded(&mut self) -> Option<Recorded> {
-        self.recorder.take().map(|recorder| recorder.recorded)
-    }
-
     /// See `Recorder::end_change`.
     #[inline]
     pub fn end_change(&mut self) {

@@ -188,7 +188,7 @@ mod tests {
             let mut damaged = bytes.clone();
             damaged[prng.below(bytes.len() as u64) as usize] = prng.next_u64() as u8;
             assert_eq!(Page::decode(&damaged).is_ok(), damaged == bytes);
- if let Ok(page) = Page::read(&damaged[..bytes.len() - 8]) {
+            if let Ok(page) = Page::read(&damaged[..bytes.len() - 8]) {
                 assert!(page.changes().flat_map(|(_, change)| change.effects()).all(|effect| effect.words().count() > 0));
                 assert_eq!(Page::decode(&page.encode()), Ok(page));
             }

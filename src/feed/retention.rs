@@ -12,8 +12,8 @@ pub struct Segment {
     /// The stamps of its rows lie between these. Both are 0 if it has none.
     pub first: Stamp,
     pub last: Stamp,
- /// Of the last change in the last row.
- pub last_index: u16,
+    /// Of the last change in the last row.
+    pub last_index: u16,
     pub bytes: u64,
 }
 
@@ -22,8 +22,8 @@ pub struct Segment {
 pub struct Ring {
     /// Rows up to this stamp may be gone.
     pub floor: Stamp,
- /// A reader that has this change of that row has missed nothing.
- pub floor_index: u16,
+    /// A reader that has this change of that row has missed nothing.
+    pub floor_index: u16,
     /// The segments below this number are erased.
     pub erased: u64,
     /// The number of the oldest segment that is kept.
@@ -86,7 +86,8 @@ impl Ring {
             return Some(Step::Erase(self.erased));
         }
         let (open, is_over) = (&self.open, limits.is_disk_full || self.bytes() > limits.bytes_max);
-        let is_old = hlc_ms(open.first).saturating_add(limits.keep_ms / FULL_SEGMENTS) <= limits.now_ms || open.last <= limits.outdated_upto;
+        let is_old =
+            hlc_ms(open.first).saturating_add(limits.keep_ms / FULL_SEGMENTS) <= limits.now_ms || open.last <= limits.outdated_upto;
         // A full disk takes only deletes. Their few rows are worth more to a mirror than their room.
         let bytes_max = limits.bytes_max / if limits.is_disk_full { SEGMENTS * SEGMENTS } else { SEGMENTS };
         let must_close = open.bytes > 0 && (is_old || open.bytes >= bytes_max);
@@ -102,7 +103,7 @@ impl Ring {
             Step::Close => self.closed.push(std::mem::take(&mut self.open)),
             Step::Trim => {
                 let Segment { last, last_index, .. } = self.closed.remove(0);
- (self.floor, self.floor_index) = (self.floor, self.floor_index).max((last, last_index));
+                (self.floor, self.floor_index) = (self.floor, self.floor_index).max((last, last_index));
                 self.oldest += 1;
             }
             Step::Erase(number) => self.erased = number + 1,

@@ -1,11 +1,11 @@
 //! The interface from databases to the client side: commit notifications, and the questions of scripts about the server.
 
-use ringkv_feed::change::Mark;
 use super::database::DatabasePart;
 use ringkv_base::codec::Malformed;
 use ringkv_command::db::{Done, Writes};
 use ringkv_command::table::Server;
 use ringkv_engine::EngineError;
+use ringkv_feed::change::Mark;
 use ringkv_io::Boxed;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};

@@ -1,6 +1,5 @@
 //! What the databases of a core share.
 
-use crate::feed::Feed;
 use super::figures::Figures;
 use super::observer::Observer;
 use super::parts::Parts;
@@ -10,6 +9,7 @@ use crate::capacity::counts::Counts;
 use crate::collections::kept::CollectionCache;
 use crate::execution::cut_gate::CutGate;
 use crate::execution::scripting::Scripting;
+use crate::feed::Feed;
 use ringkv_base::eviction::Limit;
 use ringkv_base::limits::{CHUNK_BYTES, NEW_TYPES_VERSION};
 use ringkv_command::rank_indexes::RankIndexes;
@@ -88,8 +88,8 @@ impl Shared {
     pub fn new(common: Rc<Common>, seed: u64, core_bytes: usize) -> Shared {
         common.engine.set_unread(ALL_CHANGES);
         Shared {
- feed: Feed::new(common.clone()),
- common,
+            feed: Feed::new(common.clone()),
+            common,
             values: Rc::default(),
             limit: Cell::default(),
             events: RefCell::default(),

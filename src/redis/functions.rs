@@ -5,8 +5,6 @@
 
 pub(crate) mod stored_scripts;
 
-use ringkv_feed::state::Role;
-use ringkv_feed::change::{Mark, Recorded, row_of_command};
 use crate::Redis;
 use crate::cores::words::{Question, Told, Word};
 use crate::server;
@@ -19,6 +17,8 @@ use ringkv_command::glob::{self, fits};
 use ringkv_command::strings::integer;
 use ringkv_command::table::{Action, Server};
 use ringkv_engine::EngineError;
+use ringkv_feed::change::{Mark, Recorded, row_of_command};
+use ringkv_feed::state::Role;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_script::library::{Change, Libraries, Library};
@@ -201,8 +201,8 @@ pub(crate) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs, mark:
         Ok((scripts, (libraries, name))) => {
             if let Some(database) = redis.databases.at(HOME.into()).cloned() {
                 let is_copied = mark.is_some() || redis.shared.feed.role() == Role::Loading;
- let row = if is_copied { Vec::new() } else { row_of_command(redis.common.io.wall_ms(), &Vec::from_iter(args.iter())) };
- store_functions(&database, &scripts.libraries().unwrap_or_default(), &libraries, &Recorded { row, mark }).await?;
+                let row = if is_copied { Vec::new() } else { row_of_command(redis.common.io.wall_ms(), &Vec::from_iter(args.iter())) };
+                store_functions(&database, &scripts.libraries().unwrap_or_default(), &libraries, &Recorded { row, mark }).await?;
             }
             let codes: Arc<[Arc<[u8]>]> = libraries.codes().cloned().collect();
             scripts.set_libraries(libraries);

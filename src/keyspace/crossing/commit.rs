@@ -1,21 +1,21 @@
 //! Rule X4: a crossing command commits with one record in its coordinator's log.
 
-use ringkv_feed::state::Role;
-use ringkv_feed::change::Recorded;
-use ringkv_feed::Planted;
-use crate::feed::append::Entry;
 use super::Crossing;
 use super::delivery::Slot;
 use super::draft::CROSSING_BYTES_MAX;
 use super::messages::{Delivery, Pair, Request};
 use super::share::{Prepared, Share};
 use super::transaction::{Outcome, Stop, Transaction};
+use crate::feed::append::Entry;
 use crate::figures::Count;
 use crate::places::PLACES;
 use crate::places::Part;
 use crate::shared::BEHIND_PAUSE;
 use ringkv_base::record::Version;
 use ringkv_engine::{Admission, Batch, EngineError, Seq};
+use ringkv_feed::Planted;
+use ringkv_feed::change::Recorded;
+use ringkv_feed::state::Role;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Mode, Owner};
 use ringkv_spread::map::{KeyMap, Order};
@@ -31,7 +31,9 @@ pub(super) struct Terms<'a> {
 }
 
 /// A row for the feed, or a mirror's mark, needs a commit record. Emptying then goes through the outbox.
-fn needs_record(recorded: Option<&Recorded>) -> bool { recorded.is_some_and(|recorded| !Entry::of(recorded).is_empty()) }
+fn needs_record(recorded: Option<&Recorded>) -> bool {
+    recorded.is_some_and(|recorded| !Entry::of(recorded).is_empty())
+}
 
 impl Transaction {
     /// Stores the writes of a job. `by` is the id of its client. The reply may be sent once the receipt is fulfilled.
@@ -69,7 +71,13 @@ impl Transaction {
         if is_recorded || self.crossing.feed().role() == Role::Off { self.check_locks() } else { Err(Stop::Again) }
     }
 
-    async fn store_recorded(&mut self, mut shares: Vec<Share>, by: u64, only_removes: bool, recorded: Option<&Recorded>) -> Result<Receipt, Stop> {
+    async fn store_recorded(
+        &mut self,
+        mut shares: Vec<Share>,
+        by: u64,
+        only_removes: bool,
+        recorded: Option<&Recorded>,
+    ) -> Result<Receipt, Stop> {
         self.check_commit(recorded.is_some())?;
         let (crossing, durability) = (self.crossing.clone(), self.durability());
         let engine = &crossing.common.engine;
@@ -90,7 +98,7 @@ impl Transaction {
         let only_empties = !shares.iter().any(Share::has_writes);
         let is_near = crossing.groups.is_none() || shares.iter().all(|share| crossing.databases.is_here(share.part.partition));
         let has_no_outbox = engine.has_journal() && !engine.has_partitions();
-        
+
         if !needs_record(recorded) && (has_no_outbox || is_near && only_empties && (shares.len() == 1 || is_disk_full)) {
             for share in shares.iter_mut().filter(|share| share.is_emptied) {
                 Box::pin(crossing.ask(share.part, Request::Empty)).await?;
@@ -169,7 +177,13 @@ impl Crossing {
     }
 
     /// A row for the feed is logged ahead, unless it fits beside so many bytes.
-    pub(super) async fn terms_of<'a>(&self, recorded: Option<&'a Recorded>, bytes: usize, admission: Admission, durability: Durability) -> Result<Terms<'a>, EngineError> {
+    pub(super) async fn terms_of<'a>(
+        &self,
+        recorded: Option<&'a Recorded>,
+        bytes: usize,
+        admission: Admission,
+        durability: Durability,
+    ) -> Result<Terms<'a>, EngineError> {
         let entry = match recorded {
             Some(recorded) => Some(self.databases.shared.entry_of(recorded, bytes, admission).await?),
             None => None,
@@ -210,17 +224,23 @@ impl Crossing {
         // Rows for two partitions of one group share an outbox, so each has a number of its own.
         let numbered = |row: &Delivery| Delivery { number: self.common.engine.stamp(self.common.io.wall_ms()).hlc(), ..row.clone() };
         let (rows, mut slots) = (rows.iter().map(numbered).collect::<Vec<_>>(), Vec::with_capacity(rows.len()));
-        if stamped.is_some() && self.feed().is_planted(Planted::StampAfterNumbers) { stamped = stamp()?; }
+        if stamped.is_some() && self.feed().is_planted(Planted::StampAfterNumbers) {
+            stamped = stamp()?;
+        }
         let logged = self.write(own, is_urgent, |batch, version| {
-        if let Some((entry, stamp)) = stamped { self.feed().put(batch, entry, stamp); }
+            if let Some((entry, stamp)) = stamped {
+                self.feed().put(batch, entry, stamp);
+            }
             slots.extend(rows.iter().enumerate().map(|(at, row)| match ahead.get(at) {
                 Some(pieces) => self.put_list_of_pieces(batch, row, pieces, version),
                 None => self.put_row(batch, row, version),
             }));
             batch.admit_as(admission);
         });
-        if let Some((entry, stamp)) = stamped.filter(|_| logged.is_ok()) { self.feed().stored(entry, stamp); }
- for (at, (row, mut slots)) in rows.into_iter().zip(slots).enumerate() {
+        if let Some((entry, stamp)) = stamped.filter(|_| logged.is_ok()) {
+            self.feed().stored(entry, stamp);
+        }
+        for (at, (row, mut slots)) in rows.into_iter().zip(slots).enumerate() {
             match logged {
                 Ok((seq, _)) => {
                     slots.extend(ahead.get_mut(at).map(std::mem::take).unwrap_or_default());
@@ -250,7 +270,7 @@ impl Crossing {
         }
         add(&mut batch, version);
         // It is empty if the feed was turned off under a command that has only a row.
- let written = if batch.is_empty() { Ok(engine.last()) } else { engine.write_stamped(&batch) };
+        let written = if batch.is_empty() { Ok(engine.last()) } else { engine.write_stamped(&batch) };
         engine.give_back(batch);
         Ok((written?, version))
     }

@@ -8,8 +8,6 @@
 //!
 //! A hold ends by itself, so a lost coordinator stops no writer for long. That fails the try, and the next one has a new id.
 
-use ringkv_feed::state::{Point, Refusal, Role};
-use ringkv_feed::id::{Id, Stamp};
 use super::Crossing;
 use super::messages::{Reply, Request};
 use crate::execution::run::storage_error;
@@ -19,6 +17,8 @@ use crate::readers::moment::{LOST, NOT_HELD, Step};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, group_of};
 use ringkv_command::db::{CommandError, Done};
+use ringkv_feed::id::{Id, Stamp};
+use ringkv_feed::state::{Point, Refusal, Role};
 use ringkv_io::Boxed;
 use ringkv_io::signal::all;
 use ringkv_peers::release::CUTS;
@@ -82,8 +82,8 @@ pub struct Cut {
     hosts: BTreeSet<u16>,
     /// Sorted.
     pub parts: Vec<CutPart>,
- /// Set for a base of the feed: it has exactly the changes up to this stamp.
- stamp: Option<Stamp>,
+    /// Set for a base of the feed: it has exactly the changes up to this stamp.
+    stamp: Option<Stamp>,
 }
 
 impl Crossing {
@@ -101,30 +101,44 @@ impl Crossing {
         patience: Duration,
         meanwhile: Option<&'a dyn Fn() -> Boxed<'a, Done>>,
     ) -> Boxed<'a, Result<Cut, CommandError>> {
- self.try_cuts(patience, meanwhile, false) }
+        self.try_cuts(patience, meanwhile, false)
+    }
 
- /// F6: a cut, and the point of the feed that has the same data.
- pub async fn base(self: &Rc<Crossing>, patience: Duration) -> Result<(Cut, Point), CommandError> {
- let before = self.feed_status().await?.state;
- match before.role {
-   Role::Source | Role::Fenced => {}
-   Role::Off => return Err(Refusal::Off.to_string().into()),
-   role => return Err(Refusal::Role(role).to_string().into()),
- }
- let cut = self.try_cuts(patience, None, true).await?;
- let after = self.feed_status().await?.state;
- if (after.history, after.role) != (before.history, before.role) { return Err("TRYAGAIN the role of the feed has changed".into()); }
- let stamp = cut.stamp.filter(|_| before.role == Role::Source).unwrap_or(before.until);
- Ok((cut, Point { history: before.history, id: Id::end_of(stamp) }))
- }
+    /// F6: a cut, and the point of the feed that has the same data.
+    pub async fn base(self: &Rc<Crossing>, patience: Duration) -> Result<(Cut, Point), CommandError> {
+        let before = self.feed_status().await?.state;
+        match before.role {
+            Role::Source | Role::Fenced => {}
+            Role::Off => return Err(Refusal::Off.to_string().into()),
+            role => return Err(Refusal::Role(role).to_string().into()),
+        }
+        let cut = self.try_cuts(patience, None, true).await?;
+        let after = self.feed_status().await?.state;
+        if (after.history, after.role) != (before.history, before.role) {
+            return Err("TRYAGAIN the role of the feed has changed".into());
+        }
+        let stamp = cut.stamp.filter(|_| before.role == Role::Source).unwrap_or(before.until);
+        Ok((cut, Point { history: before.history, id: Id::end_of(stamp) }))
+    }
 
- fn try_cuts<'a>(self: &'a Rc<Crossing>, patience: Duration, meanwhile: Option<&'a dyn Fn() -> Boxed<'a, Done>>, is_base: bool,) -> Boxed<'a, Result<Cut, CommandError>> {
+    fn try_cuts<'a>(
+        self: &'a Rc<Crossing>,
+        patience: Duration,
+        meanwhile: Option<&'a dyn Fn() -> Boxed<'a, Done>>,
+        is_base: bool,
+    ) -> Boxed<'a, Result<Cut, CommandError>> {
         Box::pin(async move {
             let (io, mut limit) = (&self.common.io, HoldLimit::default());
             let mut until = io.now().plus(patience);
             let latest = until.plus(QUEUED_MAX);
             loop {
-                let mut cut = Cut { crossing: self.clone(), id: io.random_u64() >> 1, hosts: self.hosts_of_cut(), parts: Vec::new(), stamp: is_base.then_some(0) };
+                let mut cut = Cut {
+                    crossing: self.clone(),
+                    id: io.random_u64() >> 1,
+                    hosts: self.hosts_of_cut(),
+                    parts: Vec::new(),
+                    stamp: is_base.then_some(0),
+                };
                 if cut.hosts.len() > 1 && self.groups.as_ref().is_some_and(|groups| groups.leading.nodes.oldest().is_before(CUTS)) {
                     cut.leave_open();
                     return Err(NOT_UPGRADED.into());
@@ -206,7 +220,7 @@ impl Cut {
                 meanwhile().await?;
             }
             let stamp = self.stamp.and_then(|_| clocks.iter().flat_map(|clock| Stamp::decode(clock)).max());
- self.ask_all(stamp.map_or(Step::Freeze, Step::Seal)).await.map(|_| stamp)
+            self.ask_all(stamp.map_or(Step::Freeze, Step::Seal)).await.map(|_| stamp)
         };
         self.stamp = io.within(Duration::from_millis(hold_ms), freeze).await.ok_or(NOT_HELD)??;
         let confirmed = io.within(CONFIRM_MAX, self.ask_all(Step::Confirm)).await.ok_or(NOT_HELD)??;

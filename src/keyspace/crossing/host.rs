@@ -256,15 +256,15 @@ impl Crossing {
                     return Ok(Reply::Moved(map, trouble));
                 }
                 Request::Feed(request) => return self.serve_feed(request).await.map(Reply::Told),
- Request::Replay(bytes) => return self.serve_replay(part, bytes).await.map(Reply::Told),
- Request::Retire => return self.retire().await,
+                Request::Replay(bytes) => return self.serve_replay(part, bytes).await.map(Reply::Told),
+                Request::Retire => return self.retire().await,
                 Request::DeliverAll => self.deliver_all().await?,
                 Request::Cut(id, step) => return Ok(self.serve_cut(id, step).await),
                 Request::Learn(maps) => maps.iter().for_each(|(volume, map)| self.databases.learn_map(*volume, map)),
                 Request::Serve(maps) => {
                     self.adopt_maps(maps);
                     upkeep::begin(&self.databases);
- self.begin_feed();
+                    self.begin_feed();
                 }
                 _ => unreachable!("`serve` answers the others"),
             }

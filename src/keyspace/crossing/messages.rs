@@ -130,8 +130,8 @@ pub enum Request {
     /// Take a step of the cut with this id.
     Cut(u64, Step),
     /// From the first host. Both are answered with `Reply::Told`.
- Feed(FeedRequest),
- Replay(Vec<u8>),
+    Feed(FeedRequest),
+    Replay(Vec<u8>),
     /// From the first group to one that no map uses: see `groups/ending.rs`.
     Retire,
     /// Recovery is over, and these are the maps.

@@ -51,7 +51,7 @@ impl Crossing {
     pub(super) async fn commit_in_parcels(self: &Rc<Crossing>, part: Part, writes: &mut Writes) -> Result<Committed, Stop> {
         let share = Share::of_writes(part, writes);
         let admission = Share::admission(std::slice::from_ref(&share), writes.only_removes);
- let terms = self.terms_of(writes.recorded(), 0, admission, Durability::Sync).await?;
+        let terms = self.terms_of(writes.recorded(), 0, admission, Durability::Sync).await?;
         self.allow_partitions().await?;
         let line = Pair { coordinator: self.databases.here(), host: part.partition };
         let rows = [self.row_in_parcels(line, (None, 0), vec![share]).await];

@@ -121,7 +121,7 @@ impl Crossing {
             let mut bytes = Vec::new();
             map.encode(&mut bytes);
             self.store_beside(&map_key(part.volume), Some(&bytes));
- self.feed().record_loss().expect("a group's log takes it");
+            self.feed().record_loss().expect("a group's log takes it");
             self.set_map(part, map);
         }
     }
@@ -169,13 +169,15 @@ impl Crossing {
     /// Reads the rows of this core's partitions, and creates their parts.
     pub async fn load(self: &Rc<Crossing>) -> Result<(), EngineError> {
         let (engine, vnodes) = (&self.common.engine, self.common.node.vnodes);
-        
+
         let partitions =
             (0..vnodes.min(CORES_MAX as u32) as PartitionId).chain(Some(self.databases.here()).filter(|here| group_of(*here) != FIRST));
         let partitions: Vec<_> = partitions.filter(|partition| self.databases.is_here(*partition)).collect();
         self.feed().load(self.databases.here(), &partitions, self.groups.as_ref().map(|groups| groups.leading.term)).await?;
         self.load_replay().await?;
-        if !self.needs_recovery { return Ok(()); }
+        if !self.needs_recovery {
+            return Ok(());
+        }
         let mut loaded = Loaded::default();
         for partition in partitions {
             let mut from = Some(token_at(partition.into(), vnodes, 0));
@@ -265,7 +267,7 @@ impl Crossing {
         // Every core has loaded its rows once it answers.
         self.ask_cores(|| Request::Maps).await?;
         self.recover_feed().await?;
- self.ask_cores(|| Request::DeliverAll).await?;
+        self.ask_cores(|| Request::DeliverAll).await?;
         for reply in self.ask_cores(|| Request::Maps).await? {
             let Reply::Maps(maps) = reply else { unreachable!("the reply to `Maps`") };
             maps.iter().for_each(|(volume, map)| self.databases.learn_map(*volume, map));

@@ -1,10 +1,10 @@
 //! Commits writes; nothing else changes a database's data. The writes of a command or transaction are stored atomically, normally as one
 //! log record.
 
-use crate::feed::append::Entry;
 use crate::database::DatabasePart;
 use crate::execution::computed::Computed;
 use crate::execution::watchers::{number_of, number_of_node};
+use crate::feed::append::Entry;
 use crate::places::{order_of, time_of};
 use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::record::{Body, Expiry, Kind, Record, Version};
@@ -49,11 +49,20 @@ impl DatabasePart {
     }
 
     /// The same with their entry for the feed.
-    pub(crate) fn commit_with(self: &Rc<DatabasePart>, computed: &Computed, entry: Option<&Entry<'_>>, now_ms: WallMs) -> Result<Receipt, EngineError> {
+    pub(crate) fn commit_with(
+        self: &Rc<DatabasePart>,
+        computed: &Computed,
+        entry: Option<&Entry<'_>>,
+        now_ms: WallMs,
+    ) -> Result<Receipt, EngineError> {
         computed.writes.check_invariants();
         assert!(computed.writes.has_changes() || !self.has_pending_edits(), "the writes count every edit in place");
         let durability = self.durability();
-        let stored = if computed.writes.is_empty() && entry.is_none_or(Entry::is_empty) { None } else { self.store(&computed.writes, entry, now_ms, durability)? };
+        let stored = if computed.writes.is_empty() && entry.is_none_or(Entry::is_empty) {
+            None
+        } else {
+            self.store(&computed.writes, entry, now_ms, durability)?
+        };
         let receipt = if let Some(seq) = stored {
             self.shared.common.receipt(seq, durability)
         } else if durability == Durability::Sync {
@@ -68,7 +77,13 @@ impl DatabasePart {
     }
 
     /// Stores the writes as one log record and returns its sequence. Returns `None` if there was nothing to store.
-    fn store(&self, writes: &Writes, entry: Option<&Entry<'_>>, now_ms: WallMs, durability: Durability) -> Result<Option<Seq>, EngineError> {
+    fn store(
+        &self,
+        writes: &Writes,
+        entry: Option<&Entry<'_>>,
+        now_ms: WallMs,
+        durability: Durability,
+    ) -> Result<Option<Seq>, EngineError> {
         if stress::happens(Path::CommitRefused) {
             return Err(EngineError::Overloaded);
         }
@@ -97,7 +112,9 @@ impl DatabasePart {
         }
         engine.give_back(batch);
         let stored = stored?;
- if let Some((entry, stamp)) = stamped { self.shared.feed.stored(entry, stamp); }
+        if let Some((entry, stamp)) = stamped {
+            self.shared.feed.stored(entry, stamp);
+        }
         if writes.has_changes() || self.shared.kept.borrow().has_heads() {
             self.stored_parts(writes, stored.unwrap_or(0));
         }

@@ -81,7 +81,9 @@ impl<T> Drop for CommandCoroutine<T> {
 }
 
 #[inline]
-fn record_bytes(writes: &Writes) -> usize { writes.bytes() + CELL_BYTES * writes.len() }
+fn record_bytes(writes: &Writes) -> usize {
+    writes.bytes() + CELL_BYTES * writes.len()
+}
 
 /// Waits until the lease covers what a long command has built.
 async fn pay(lease: &Lease, built_bytes: usize) {
@@ -301,7 +303,8 @@ impl DatabasePart {
         let is_large = !needs_record
             && (needs_several || writes.len() > stress::size(Size::Commit, RECORD_ROWS_MAX) || writes.bytes() > RECORD_BYTES_MAX);
         loop {
-            let committed = if is_large { self.commit_large(computed, now_ms).await } else { self.commit_with(computed, entry.as_ref(), now_ms) };
+            let committed =
+                if is_large { self.commit_large(computed, now_ms).await } else { self.commit_with(computed, entry.as_ref(), now_ms) };
             match committed {
                 Err(EngineError::Overloaded) => self.io().sleep(BEHIND_PAUSE).await,
                 other => return other.map(|receipt| Committed { receipt, storing: None }),

@@ -47,6 +47,12 @@ impl DatabasePart {
         if guard != Guard::Owner {
             let is_named = !self.is_strict() || recorder.namespace.is_some();
             recorder.mode = if is_named && matches!(role, Role::Source | Role::Fenced) { Mode::Upkeep } else { Mode::Silent };
+        } else if role == Role::Source && self.is_strict() && self.map().epoch == 0 {
+            // Its first writes must follow the effect of `record_new_namespace`.
+            let removed = self.shared.common.node.redis().strict.removed_volumes();
+            if !removed.is_empty() && !removed.contains(&self.volume) {
+                recorder.mode = Mode::Refuses(UNKNOWN_NAME);
+            }
         }
     }
 }

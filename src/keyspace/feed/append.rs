@@ -1,11 +1,11 @@
 //! Rule F2: the record of a commit has its row. A row that does not fit is logged ahead in pieces, and the record then names them.
 
-use ringkv_command::effects::READONLY;
 use super::Feed;
 use super::stored::{Pieces, SegmentPlace};
 use crate::messages::coded::Coded;
 use crate::shared::Shared;
 use ringkv_base::record::Version;
+use ringkv_command::effects::READONLY;
 use ringkv_engine::{Admission, Batch, EngineError, Seq};
 use ringkv_feed::Planted;
 use ringkv_feed::change::{Recorded, changes_of};
@@ -15,13 +15,14 @@ use ringkv_feed::state::{Refusal, Role};
 use std::cell::RefMut;
 use std::rc::Rc;
 
-
 /// About what a row takes on disk beside its bytes.
 pub(super) const ROW_BYTES: usize = 32;
 /// Every record has room for a row of 1 / this of its limit.
 const SPARE_PART: usize = 64;
 
-pub(super) fn last_index(row: &[u8]) -> u16 { changes_of(row).skip(1).count() as u16 }
+pub(super) fn last_index(row: &[u8]) -> u16 {
+    changes_of(row).skip(1).count() as u16
+}
 
 /// What a commit adds to its record.
 pub(crate) struct Entry<'a> {
@@ -35,7 +36,9 @@ impl Entry<'_> {
         Entry { recorded, ahead: None }
     }
 
- pub(crate) fn is_empty(&self) -> bool { self.recorded.row.is_empty() && self.recorded.mark.is_none() }
+    pub(crate) fn is_empty(&self) -> bool {
+        self.recorded.row.is_empty() && self.recorded.mark.is_none()
+    }
 }
 
 impl Shared {
@@ -89,8 +92,10 @@ impl Feed {
 
     /// The stamp of a commit that is appended in this turn. This is the fence (F10).
     pub(crate) fn stamp(&self, entry: &Entry<'_>) -> Result<Version, EngineError> {
-        if entry.recorded.mark.is_some() && self.role() != Role::Mirror { return Err(EngineError::Stopped(Refusal::Role(self.role()).to_string())); }
- if !self.has_row(entry) {
+        if entry.recorded.mark.is_some() && self.role() != Role::Mirror {
+            return Err(EngineError::Stopped(Refusal::Role(self.role()).to_string()));
+        }
+        if !self.has_row(entry) {
             return Ok(self.common.engine.stamp(self.common.io.wall_ms()));
         }
         if !self.role().takes_writes() && !self.is_planted(Planted::IgnoresFence) {
@@ -123,7 +128,11 @@ impl Feed {
     /// The log has taken the record.
     pub(crate) fn stored(&self, entry: &Entry<'_>, stamp: Version) {
         if self.has_row(entry) {
-            self.own_ring().add(stamp.hlc(), last_index(&entry.recorded.row), ROW_BYTES + if entry.ahead.is_some() { 0 } else { entry.recorded.row.len() });
+            self.own_ring().add(
+                stamp.hlc(),
+                last_index(&entry.recorded.row),
+                ROW_BYTES + if entry.ahead.is_some() { 0 } else { entry.recorded.row.len() },
+            );
             self.logged.set(stamp.hlc());
             self.has_grown.set(true);
         }

@@ -83,9 +83,16 @@ impl Feed {
     }
 
     /// The last change that is trimmed.
- pub(crate) fn floor(&self) -> Id { self.rings.borrow().iter().map(|(host, ring)| Id { stamp: ring.floor, host: *host, index: ring.floor_index }).max().unwrap_or_default() }
+    pub(crate) fn floor(&self) -> Id {
+        self.rings
+            .borrow()
+            .iter()
+            .map(|(host, ring)| Id { stamp: ring.floor, host: *host, index: ring.floor_index })
+            .max()
+            .unwrap_or_default()
+    }
 
-/// The segments of a partition that have rows above a stamp.
+    /// The segments of a partition that have rows above a stamp.
     fn segments_above(&self, partition: PartitionId, stamp: Stamp) -> Vec<SegmentPlace> {
         let rings = self.rings.borrow();
         let segments = rings.get(&partition).into_iter().flat_map(Ring::segments).filter(|(_, segment)| segment.last > stamp);

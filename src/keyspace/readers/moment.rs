@@ -52,7 +52,7 @@ pub enum Step {
     Begin,
     /// Wait for all crossing locks, and keep writers out. Whatever happens, they go on so many milliseconds from now.
     /// Answer with the host's clock.
- Hold(u64),
+    Hold(u64),
     /// Keep the data of this moment.
     Freeze,
     /// Let the writers go on, and fail if they have already. Answer with the index and database of each part, once the data is decided.
@@ -69,9 +69,11 @@ pub enum Step {
     Snapshot(String),
     /// The cut is still in use. Before `Hold`, also keep new long commands out, and wait a while for the commands that hold locks. Answer
     /// with nothing once they have ended. Releases before 0.1.11 answer so at once.
-    Keep, End,
- /// `Freeze` for a base of the feed, which has the changes up to this stamp (F6).
- Seal(u64), }
+    Keep,
+    End,
+    /// `Freeze` for a base of the feed, which has the changes up to this stamp (F6).
+    Seal(u64),
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -115,7 +117,10 @@ struct FrozenPart {
 impl Moment {
     fn of(&self, index: u16) -> Result<(&FrozenPart, FrozenDatabase<'_>), CommandError> {
         let part = self.parts.get(&index).ok_or("ERR the cut has no such part")?;
-        Ok((part, FrozenDatabase { database: part.database.stored(), frozen: &self.frozen, grace: part.grace.as_ref(), now_ms: self.now_ms }))
+        Ok((
+            part,
+            FrozenDatabase { database: part.database.stored(), frozen: &self.frozen, grace: part.grace.as_ref(), now_ms: self.now_ms },
+        ))
     }
 }
 
@@ -160,9 +165,11 @@ impl Moments {
                 let oldest = databases.all().filter_map(|database| database.turns.oldest_holder()).min();
                 return Ok(oldest.map_or(Vec::new(), |owner| vec![owner.age, owner.coordinator.into(), owner.number].encoded()));
             }
-            Step::Hold(ms) => { kept.hold(databases, Duration::from_millis(ms).min(LOOK_EVERY)).await?;
- return Ok(databases.shared.feed.summary().clock.encoded()); }
- Step::Seal(stamp) => kept.seal(databases, stamp)?,
+            Step::Hold(ms) => {
+                kept.hold(databases, Duration::from_millis(ms).min(LOOK_EVERY)).await?;
+                return Ok(databases.shared.feed.summary().clock.encoded());
+            }
+            Step::Seal(stamp) => kept.seal(databases, stamp)?,
             Step::Freeze => kept.freeze(databases, 0)?,
             Step::Confirm => {
                 kept.gate.take();
@@ -277,11 +284,14 @@ impl Kept {
     }
 
     fn seal(&self, databases: &Databases, stamp: u64) -> Done {
- let feed = &databases.shared.feed;
- if !feed.is_planted(ringkv_feed::Planted::CutWithoutSeal) { feed.log_seal(stamp).map_err(|_| NOT_HELD)?; }
- self.freeze(databases, BASE_GRACE_MS) }
+        let feed = &databases.shared.feed;
+        if !feed.is_planted(ringkv_feed::Planted::CutWithoutSeal) {
+            feed.log_seal(stamp).map_err(|_| NOT_HELD)?;
+        }
+        self.freeze(databases, BASE_GRACE_MS)
+    }
 
- fn freeze(&self, databases: &Databases, grace_ms: u64) -> Done {
+    fn freeze(&self, databases: &Databases, grace_ms: u64) -> Done {
         let common = &databases.shared.common;
         // A part that is new since the hold may have writers.
         let is_held = self.held.borrow().as_ref().is_some_and(|held| held.len() == databases.all().count());
@@ -291,9 +301,23 @@ impl Kept {
         // A group reclaims keys twice the skew after their deadline, and a lone node at once.
         let (now_ms, skew_ms) = (common.io.wall_ms(), if common.engine.has_journal() { CLOCK_SKEW_MS_MAX } else { 0 });
         let reclaimed_ms = now_ms.saturating_sub(skew_ms);
-        let grace = |it: &DatabasePart| Grace { now_ms: now_ms + skew_ms, reclaimed_ms, map: it.is_spread().then(|| it.map()), partition: it.vnode };
-        let part =
-            |it: &Rc<DatabasePart>| (it.index, FrozenPart { database: it.clone(), number: it.number.get(), contents: Cell::default(), grace: (grace_ms > 0).then(|| grace(it)) });
+        let grace = |it: &DatabasePart| Grace {
+            now_ms: now_ms + skew_ms,
+            reclaimed_ms,
+            map: it.is_spread().then(|| it.map()),
+            partition: it.vnode,
+        };
+        let part = |it: &Rc<DatabasePart>| {
+            (
+                it.index,
+                FrozenPart {
+                    database: it.clone(),
+                    number: it.number.get(),
+                    contents: Cell::default(),
+                    grace: (grace_ms > 0).then(|| grace(it)),
+                },
+            )
+        };
         self.moment.replace(Some(Rc::new(Moment {
             frozen: common.engine.freeze().ok_or("BUSY the disk does not keep up with the writes, or is full")?,
             now_ms: common.io.wall_ms().saturating_sub(grace_ms),

@@ -1,10 +1,6 @@
 //! Notifies clients of commits: Pub/Sub messages of scripts, keyspace notifications, invalidations for client-side caching, and the
 //! commands of scripts for MONITOR. It also serves blocked clients. Messages and answers wait for the commit's receipt.
 
-use ringkv_keyspace::run::storage_error;
-use ringkv_keyspace::crossing::commands::number_of;
-use ringkv_wire::resp::OwnedArgs;
-use ringkv_feed::change::Mark;
 use crate::Redis;
 use crate::blocking::serve::{serve_all_waiters, serve_ready, serve_waiters};
 use crate::client::Topic;
@@ -17,11 +13,15 @@ use ringkv_command::db::{Class, Done, Event, Space, Writes};
 use ringkv_command::table::Server;
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
+use ringkv_feed::change::Mark;
 use ringkv_io::Boxed;
 use ringkv_io::signal::race;
+use ringkv_keyspace::crossing::commands::number_of;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::observer::Observer;
+use ringkv_keyspace::run::storage_error;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_wire::resp::OwnedArgs;
 use ringkv_wire::resp::{Answer, Args};
 use std::ops::Range;
 use std::pin::Pin;
@@ -96,7 +96,9 @@ impl Observer for Redis {
             let args = words.args();
             let reply = match [1, 2].map(|at| args.get(at).and_then(|word| number_of(word).ok())) {
                 [Some(one), Some(other)] if args.is(0, "swapdb") => crate::swap::swap(&self, one, other, Some(mark)).await,
-                _ if args.is(0, "function") && row_of(args).is_some_and(|row| row.takes(args.len())) => crate::functions::change_functions(&self, &words, Some(mark)).await,
+                _ if args.is(0, "function") && row_of(args).is_some_and(|row| row.takes(args.len())) => {
+                    crate::functions::change_functions(&self, &words, Some(mark)).await
+                }
                 _ => return Err("ERR that command cannot be replayed".to_owned()),
             };
             let reply = reply.map_err(|error| storage_error(&error))?;

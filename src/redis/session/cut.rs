@@ -2,25 +2,25 @@
 //!
 //! The client keeps all state, so each request may go through another node, and may be repeated.
 
-use crate::cores::words::Question;
-use crate::functions::know_functions;
-use ringkv_keyspace::run::storage_error;
-use ringkv_feed::state::Point;
-use std::rc::Rc;
 use super::Session;
 use crate::Redis;
+use crate::cores::words::Question;
+use crate::functions::know_functions;
 use ringkv_acl::{UserId, selector::AclRequest};
 use ringkv_base::limits::DATABASES;
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
 use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
+use ringkv_feed::state::Point;
 use ringkv_keyspace::crossing::cut::{Cut, NOT_UPGRADED};
 use ringkv_keyspace::moment::{Form, Step};
+use ringkv_keyspace::run::storage_error;
 use ringkv_peers::release::CUTS;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The client repeats the request after this.
@@ -77,7 +77,7 @@ fn put_cut(redis: &Redis, cut: Cut, more: &[&[u8]], out: &mut Vec<u8>) {
         answer.bulk(&map);
     }
     more.iter().for_each(|bytes| answer.bulk(bytes));
- cut.leave_open();
+    cut.leave_open();
 }
 
 /// The replies are the same in both versions of RESP.
@@ -85,7 +85,7 @@ async fn run(redis: &Rc<Redis>, args: Args<'_>) -> Result<Vec<u8>, CommandError>
     let (crossing, mut out) = (&redis.crossing, Vec::new());
     match (&args[1].to_ascii_lowercase()[..], args.len()) {
         (b"begin", 2) => put_cut(redis, crossing.cut(PATIENCE, None).await?, &[], &mut out),
- (b"begin", 3) if args.is(2, "feed") => out = redis.ask_core(0, Question::Base).await.map_err(|error| storage_error(&error))?.text,
+        (b"begin", 3) if args.is(2, "feed") => out = redis.ask_core(0, Question::Base).await.map_err(|error| storage_error(&error))?.text,
         (b"read", 6) => {
             let step = Step::Read { index: number(&args[4])?, form: Form::Rows, piece: number(&args[5])? };
             Answer { out: &mut out, is_resp3: false }.bulk(&crossing.step_of_cut(number(&args[2])?, number(&args[3])?, step).await?);

@@ -1,7 +1,6 @@
 //! EXEC. The commands of a transaction run as one commit: in one partition, or as a crossing command. With commands about the server they
 //! run in turn instead, and hold the locks of their databases until all are done.
 
-use ringkv_feed::state::Role;
 use super::Session;
 use super::executor::{Carried, SessionError, Steps};
 use super::scripting::yield_between_scripts;
@@ -12,6 +11,7 @@ use crate::stats::monitor::Giver;
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
+use ringkv_feed::state::Role;
 use ringkv_io::Class;
 use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::program::{Portion, Program, Step, Work};
@@ -145,7 +145,8 @@ impl Session {
         let hows = || queue.own.iter().filter_map(|at| if let Work::Own(row) = program.step(*at).run { Some(row.how) } else { None });
         let is_plain = |number: &u8| redis.databases.get(*number).is_some_and(|database| !database.is_spread());
         // The feed has a transaction as one change, so it needs one commit.
- let can_run_in_turn = (!queue.is_write || redis.shared.feed.role() == Role::Off) && !self.executor.database.is_spread()
+        let can_run_in_turn = (!queue.is_write || redis.shared.feed.role() == Role::Off)
+            && !self.executor.database.is_spread()
             && queue.databases.iter().all(is_plain)
             && self.executor.are_watched_at_hand()
             && !hows().any(|how| matches!(how, How::Between(_) | How::Own(Server::Flushall)));
@@ -224,7 +225,7 @@ impl Session {
             return Ok(());
         }
         // The feed may have been turned on meanwhile. EXEC then restarts, too.
- let alone = alone?.filter(|_| !queue.is_write || self.redis.shared.feed.role() == Role::Off).ok_or(SessionError::Swapped)?;
+        let alone = alone?.filter(|_| !queue.is_write || self.redis.shared.feed.role() == Role::Off).ok_or(SessionError::Swapped)?;
         self.answer().array(program.len());
         let mut at = 0;
         for end in queue.own.iter().copied().chain([program.len()]) {

@@ -5,7 +5,7 @@ use super::link::Link;
 use crate::stress::reply::shown;
 use ringkv_feed::change::Change;
 use ringkv_feed::id::Id;
-use ringkv_feed::page::Page;
+use ringkv_feed::page::{PIECE_BYTES, Page};
 use ringkv_feed::state::Point;
 
 pub(super) struct Stretch {
@@ -52,11 +52,14 @@ impl Stretch {
         self.pages.iter().flat_map(Page::changes)
     }
 
-    /// Joins up to so many pages behind a position. The result ends at `goal` or earlier.
+    /// Joins up to so many small pages behind a position. The result ends at `goal` or earlier.
     pub(super) fn page(&self, after: Id, goal: Id, count: usize) -> Page {
         let mut joined = Page { history: self.begin.history, after, end: after, ..Page::default() };
         for page in self.pages.iter().filter(|page| after < goal && after < page.end && page.after < goal).take(count) {
             joined.append(&Page { after: joined.end, end: page.end.min(goal), ..page.clone() }).expect("it has no gap");
+            if joined.rows.len() > PIECE_BYTES {
+                break;
+            }
         }
         joined
     }

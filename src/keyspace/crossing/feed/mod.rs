@@ -213,7 +213,9 @@ impl Crossing {
     /// The next leader of a group can answer what a stopped one cannot.
     pub(super) fn feed_error(&self, error: &EngineError) -> String {
         match (storage_error(error), error) {
-            (text, EngineError::Stopped(_) | EngineError::Overloaded) if self.groups.is_some() || self.common.is_ending() => text.replacen("MISCONF", "TRYAGAIN", 1),
+            (text, EngineError::Stopped(_) | EngineError::Overloaded) if self.groups.is_some() || self.common.is_ending() => {
+                text.replacen("MISCONF", "TRYAGAIN", 1)
+            }
             (text, _) => text,
         }
     }

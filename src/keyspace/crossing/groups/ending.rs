@@ -91,16 +91,18 @@ impl Crossing {
             return Ok(Reply::Again);
         }
         // With rows of the feed, it is asked until they are trimmed.
- if std::mem::replace(&mut groups.roster.borrow_mut().ending, vec![groups.me]).is_empty() { self.store_roster(&groups.roster.borrow()); }
+        if std::mem::replace(&mut groups.roster.borrow_mut().ending, vec![groups.me]).is_empty() {
+            self.store_roster(&groups.roster.borrow());
+        }
         Receipt::of_all(engine).synced(engine).await?;
         Ok(if is_idle() && self.outbox_rows() == 0 { Reply::Done } else { Reply::Again })
     }
 
     async fn may_have_keys(&self) -> Result<bool, EngineError> {
- Ok(self.has_keys().await? || self.databases.all().any(|database| database.map().partitions().contains(&self.groups().me)))
- }
+        Ok(self.has_keys().await? || self.databases.all().any(|database| database.map().partitions().contains(&self.groups().me)))
+    }
 
- pub(in crate::crossing) async fn has_keys(&self) -> Result<bool, EngineError> {
+    pub(in crate::crossing) async fn has_keys(&self) -> Result<bool, EngineError> {
         for database in self.databases.all() {
             let mut from = Some(database.token_at(0));
             while let Some(token) = from {

@@ -1,6 +1,5 @@
 //! What the leaders of two groups send each other, and its bytes. A connection leads from a coordinator to a host.
 
-use ringkv_feed::state::State;
 use super::super::hints::{Extent, Hinted, Hints};
 use super::super::messages::{Read, Reply, Request, Value, Values, Wishes};
 use crate::capacity::counts::Size;
@@ -18,6 +17,7 @@ use ringkv_command::db::Use;
 use ringkv_command::nodes::Subtrees;
 use ringkv_engine::EngineError;
 use ringkv_engine::store_scan::Head;
+use ringkv_feed::state::State;
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
@@ -57,9 +57,9 @@ pub(super) enum Frame {
     },
     Unwatch(u64),
     /// Only once the change feed was used: the sender's clock, and the state with which each end begins.
- Clock(u64),
- Feed(State),
- /// The others come from the host.
+    Clock(u64),
+    Feed(State),
+    /// The others come from the host.
     Reply {
         ticket: u64,
         answer: Result<Reply, EngineError>,

@@ -77,7 +77,7 @@ impl Crossing {
             parts.into_iter().for_each(|part| crossing.end_visit(owner, part));
             if crossing.needs_recovery {
                 upkeep::begin(&crossing.databases);
- crossing.begin_feed();
+                crossing.begin_feed();
             }
             if groups.me == FIRST {
                 (0..VOLUMES).for_each(|volume| crossing.resume_move(volume));
@@ -131,7 +131,9 @@ impl Crossing {
         let visitor = Rc::new(Visitor { term, out, has_settled, is_over, ended });
         groups.visitors.borrow_mut().insert(from, visitor.clone());
         visitor.send(&Frame::Hello(groups.leading.term));
- if let Some(state) = self.feed_greeting() { visitor.send(&Frame::Feed(state)); }
+        if let Some(state) = self.feed_greeting() {
+            visitor.send(&Frame::Feed(state));
+        }
         let socket = connection.socket.clone();
         let receiving = async {
             while let Some(frame) = Frame::receive(&mut connection).await
@@ -165,8 +167,8 @@ impl Crossing {
         match frame {
             Frame::Word(word) => self.databases.shared.observer()?.hear_group(&word).ok()?,
             Frame::Clock(clock) => self.feed().observe(clock),
- Frame::Feed(state) => self.hear_feed_greeting(state).ok()?,
- Frame::Call => self.link(from).want_line(),
+            Frame::Feed(state) => self.hear_feed_greeting(state).ok()?,
+            Frame::Call => self.link(from).want_line(),
             Frame::Unwatch(flag) => self.flags.unwatch(from, flag),
             Frame::Open(fence) => {
                 // The rows of an earlier line come first, and so the queue stays within the bound of one outbox.
@@ -204,7 +206,7 @@ impl Crossing {
     pub(super) fn settle(&self, from: GroupId, maps: Vec<(u8, KeyMap)>) {
         let groups = self.groups();
         self.end_visits_of(from);
- self.feeding.has_met_first.update(|has_met| has_met || from == FIRST);
+        self.feeding.has_met_first.update(|has_met| has_met || from == FIRST);
         if groups.guests.borrow_mut().settle(from, self.common.engine.last() + 1, []) {
             self.store_guest(from, true);
         }

@@ -242,8 +242,10 @@ impl Crossing {
         Frame::Hello(groups.leading.term).send(&mut first);
         first = io.send(&socket, first).await.ok()?;
         let Frame::Hello(host_term) = Frame::receive(&mut connection).await? else { return None };
-        if let Some(state) = self.feed_greeting() { Frame::Feed(state).send(&mut first); }
- if groups.me == FIRST || link.group == FIRST {
+        if let Some(state) = self.feed_greeting() {
+            Frame::Feed(state).send(&mut first);
+        }
+        if groups.me == FIRST || link.group == FIRST {
             let words = self.databases.shared.observer()?.greeting();
             link.has_missed.set(false);
             words.into_iter().for_each(|word| Frame::Word(word).send(&mut first));
@@ -303,7 +305,10 @@ impl Crossing {
                 Due::Row(number, Posted { delivery: Delivery { line, owner, by, bytes, .. }, .. }) => {
                     Frame::Row { host: line.host, number, owner: *owner, by: *by, bytes: bytes.clone() }.send(out);
                 }
-                Due::Settle => { if let Some(clock) = self.clock_for_host(ringkv_feed::Planted::SettleWithoutClock) { Frame::Clock(clock).send(out); }
+                Due::Settle => {
+                    if let Some(clock) = self.clock_for_host(ringkv_feed::Planted::SettleWithoutClock) {
+                        Frame::Clock(clock).send(out);
+                    }
                     Frame::Settle(link.maps.take()).send(out);
                     out.append(&mut link.held.borrow_mut());
                     link.idle_looks.set(0);
@@ -333,7 +338,7 @@ impl Crossing {
                 self.wake_lines();
             }
             Frame::Raise(flag) => self.flags.raise(flag),
- Frame::Feed(state) => self.hear_feed_greeting(state).ok()?,
+            Frame::Feed(state) => self.hear_feed_greeting(state).ok()?,
             _ => return None,
         }
         Some(())

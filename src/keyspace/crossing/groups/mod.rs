@@ -150,9 +150,12 @@ impl Crossing {
     pub(super) fn tell_group(self: &Rc<Crossing>, group: GroupId, message: Message) {
         match message {
             Message::Release { owner, part } => {
- let link = self.link(group);
- if let Some(clock) = self.clock_for_host(ringkv_feed::Planted::ReleaseWithoutClock) { link.send_in_line(&Frame::Clock(clock)); }
- link.send_in_line(&Frame::Release { owner, part }); }
+                let link = self.link(group);
+                if let Some(clock) = self.clock_for_host(ringkv_feed::Planted::ReleaseWithoutClock) {
+                    link.send_in_line(&Frame::Clock(clock));
+                }
+                link.send_in_line(&Frame::Release { owner, part });
+            }
             Message::Unwatch { flag } => self.link(group).send_in_line(&Frame::Unwatch(flag)),
             Message::Acknowledge { number, .. } => self.answer_guest(group, &Frame::Acknowledge(number)),
             Message::Raise { flag } => self.answer_guest(group, &Frame::Raise(flag)),
