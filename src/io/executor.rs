@@ -361,14 +361,15 @@ impl Inner {
     }
 
     /// True if any was ready.
-    fn run_tasks(&self) -> bool {
+    fn run_tasks(&self, without_background: bool) -> bool {
         let begin = self.now.get();
         for polls in 0..POLLS_A_ROUND_MAX {
             if self.stopping.get() && !self.stopped.get() {
                 // `shutdown` was called in this round: the next one begins with it.
                 return true;
             }
-            let Some(class) = self.tasks.next_class(self.rest.background_waits(self.now.get())) else { return polls > 0 };
+            let background_waits = without_background || self.rest.background_waits(self.now.get());
+            let Some(class) = self.tasks.next_class(background_waits) else { return polls > 0 };
             if class == Class::Background && polls > 0 {
                 return true;
             }
@@ -387,6 +388,23 @@ impl Inner {
         true
     }
 
+    /// Calls the hooks of the scopes, and returns whether one wants another turn.
+    ///
+    /// A replica's hook wakes the tasks that log and send its entry. They run at once if no others wait, so that all writes and sends
+    /// of the turn share one system call.
+    fn end_scopes(&self, has_worked: bool) -> bool {
+        let call_hooks = |has_worked| self.scopes.borrow().iter().fold(false, |goes_on, scope| goes_on | scope.end_turn(has_worked));
+        let was_drained = !self.tasks.any_ready(true);
+        let goes_on = call_hooks(has_worked);
+        if !was_drained || !self.tasks.any_ready(true) {
+            return goes_on;
+        }
+        self.read_clock();
+        self.run_tasks(true);
+        self.has_worked.set(true);
+        call_hooks(true)
+    }
+
     fn round(&self) -> Turn {
         if self.asleep.replace(false) {
             self.wakers.get_up(self.core);
@@ -403,16 +421,14 @@ impl Inner {
         self.stop();
         self.fire_timers();
         self.look_at_inbox();
-        let has_worked = self.run_tasks() || any_completed;
+        let has_worked = self.run_tasks(false) || any_completed;
         self.has_worked.set(has_worked);
         if has_worked {
             self.turn_times.has_worked(began);
+            self.rest.empty.set(0);
         }
         // What the scopes leave to send goes out with the root's hook.
-        let mut goes_on = false;
-        for scope in self.scopes.borrow().iter() {
-            goes_on |= scope.end_turn(has_worked);
-        }
+        let mut goes_on = !self.scopes.borrow().is_empty() && self.end_scopes(has_worked);
         goes_on |= self.root.end_turn(has_worked);
         if goes_on || self.tasks.any_ready(self.rest.background_waits(self.now.get())) || (self.stopping.get() && !self.stopped.get()) {
             return Turn::Busy;
@@ -561,14 +577,14 @@ impl Executor {
                 continue;
             }
             let now = inner.now.get();
-            if inner.rest.is_on() {
+            if inner.rest.is_due(|| inner.tasks.any_ready(false)) {
                 // Only the next round hands the operations of this one to the kernel.
                 if !inner.has_worked.get() {
                     std::thread::sleep(inner.rest.begin());
                 }
                 continue;
             }
-            if now.since(*idle_since.get_or_insert(now)) < self.spin {
+            if !inner.rest.is_on() && now.since(*idle_since.get_or_insert(now)) < self.spin {
                 std::hint::spin_loop();
                 continue;
             }

@@ -225,7 +225,7 @@ impl Io {
     pub fn set_class(&self, class: Class) {
         self.inner.tasks.new_class.set(Some(class));
     }
-    /// Unless `rest` is zero, a real core sleeps that long whenever it has no work, and nothing wakes it sooner.
+    /// Unless `rest` is zero, a real core sleeps that long when it runs out of work, and nothing wakes it sooner.
     pub fn set_rest(&self, rest: Duration) {
         self.inner.rest.length.set(rest);
     }

@@ -8,12 +8,16 @@ use std::time::Duration;
 
 /// Background tasks wait at most so long. A core that is too busy to rest then gives them about their usual share.
 const WAIT_MAX: Duration = Duration::from_millis(3);
+/// After so many rests that have gathered no work, the core sleeps until work comes. Further rests would only wake it in vain.
+const EMPTY_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(crate) struct Rest {
     /// Zero while the core does not rest.
     pub length: Cell<Duration>,
     pub count: Cell<u64>,
+    /// The rests since the core last worked.
+    pub empty: Cell<u32>,
     /// When a background task last ran.
     background_at: Cell<Mono>,
     /// The time of background tasks that no rest has made up for.
@@ -26,9 +30,15 @@ impl Rest {
         !self.length.get().is_zero()
     }
 
+    /// Whether a core without work rests now. Waiting background tasks need rests to earn their share.
+    pub(crate) fn is_due(&self, has_background: impl FnOnce() -> bool) -> bool {
+        self.is_on() && (self.empty.get() < EMPTY_MAX || has_background())
+    }
+
     /// Counts a rest, and returns its length.
     pub(crate) fn begin(&self) -> Duration {
         self.count.update(|count| count + 1);
+        self.empty.update(|empty| empty.saturating_add(1));
         self.debt.update(|debt| debt.saturating_sub(self.length.get() / 2));
         self.length.get()
     }
@@ -63,6 +73,16 @@ mod tests {
             }
         }
         steps
+    }
+
+    #[test]
+    fn empty_rests_end_unless_background_tasks_wait() {
+        let rest = Rest { length: STEP.into(), ..Rest::default() };
+        for _ in 0..EMPTY_MAX {
+            assert!(rest.is_due(|| false));
+            rest.begin();
+        }
+        assert!(!rest.is_due(|| false) && rest.is_due(|| true));
     }
 
     #[test]

@@ -111,6 +111,28 @@ mod tests {
     }
 
     #[test]
+    fn a_task_that_a_hook_wakes_runs_before_the_turn_of_the_core_ends() {
+        run(async |io, _| {
+            let (order, hooked) = (Rc::new(RefCell::new(String::new())), Rc::new(crate::signal::Signal::new()));
+            let main = async |scope: Io| {
+                for (io, name, order, hooked) in [(&io, 'c', order.clone(), Rc::default()), (&scope, 's', order.clone(), hooked.clone())] {
+                    io.set_turn_end(Box::new(move |_| {
+                        order.borrow_mut().push(name);
+                        hooked.raise();
+                        false
+                    }));
+                }
+                for _ in 0..2 {
+                    hooked.wait().await;
+                    order.borrow_mut().push('t');
+                }
+            };
+            io.scoped(main).await;
+            assert_eq!(*order.borrow(), "stsct");
+        });
+    }
+
+    #[test]
     fn a_scope_has_its_own_clock_and_ends_its_turn_before_the_core() {
         run(async |io, _| {
             let order = Rc::new(RefCell::new(String::new()));
