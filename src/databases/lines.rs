@@ -1,7 +1,7 @@
 //! The streams over which a replica sends messages to the others. Messages on a broken stream are lost, and Raft resends what matters.
 //!
 //! The receiver sends a *pulse* back at the start and at each change. It says how its disk is doing, whether its node fails to open new
-//! connections to the sender, whether it declines to lead, and how long its core has paused of late.
+//! connections to the sender, whether it declines to lead, how long its core has paused of late, and whether it serves reads.
 
 use super::replica::Replica;
 use super::send_queue::SendQueue;
@@ -39,6 +39,8 @@ struct Outbox {
     declines: Cell<bool>,
     /// See `Steadiness::paused`. Releases before 0.1.12 do not send it.
     paused_ms: Cell<u16>,
+    /// See `Replica::is_read`. Releases before 0.1.13 do not send it, and count as read.
+    is_read: Cell<bool>,
 }
 
 /// The connections to all other replicas.
@@ -107,6 +109,11 @@ impl Lines {
         self.outboxes.borrow().get(&node).filter(|it| it.is_up.get()).map(|it| Duration::from_millis(it.paused_ms.get().into()))
     }
 
+    /// Whether any connected replica serves reads.
+    pub(crate) fn has_readers(&self) -> bool {
+        self.outboxes.borrow().values().any(|outbox| outbox.is_up.get() && outbox.is_read.get())
+    }
+
     async fn keep_up(self: Rc<Lines>, to: NodeId, outbox: Rc<Outbox>) {
         let (io, has_work) = (&self.io, || outbox.work.until(|| !outbox.frames.borrow().is_empty()));
         loop {
@@ -127,6 +134,7 @@ impl Lines {
                         outbox.disk.set(Disk::of_byte(pulse.get(1).copied()));
                         outbox.is_blocked.set(pulse.get(2) == Some(&1));
                         outbox.declines.set(pulse.get(3) == Some(&1));
+                        outbox.is_read.set(pulse.get(6) != Some(&0));
                         outbox.paused_ms.set(match *pulse {
                             [_, _, _, _, low, high, ..] => u16::from_le_bytes([low, high]),
                             _ => 0,
@@ -149,17 +157,17 @@ impl Lines {
 pub(crate) async fn keep_pulsing(replica: Rc<Replica>, to: NodeId, socket: Socket) {
     let mut last = Vec::new();
     while !replica.io.has_ended(&socket) {
-        let (disk, mut pulse) = (replica.disk(), Vec::new());
+        let (disk, is_read, mut pulse) = (replica.disk(), replica.is_read(), Vec::new());
         let is_blocked = replica.setup.host.blocked_leader() == Some(to);
         let is_clock_off = replica.setup.host.clock_trouble().is_some();
         let steadiness = replica.setup.host.steadiness();
         let declines = is_clock_off || steadiness.is_on_probation;
         let [low, high] = u16::try_from(steadiness.paused.as_millis()).unwrap_or(u16::MAX).to_le_bytes();
-        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), declines.into(), low, high]));
+        put_frame(&mut pulse, |out| out.extend([READS_NOTES, disk as u8, is_blocked.into(), declines.into(), low, high, is_read.into()]));
         let is_due = std::mem::replace(&mut last, pulse.clone()) != pulse;
         if is_due && replica.io.send(&socket, pulse).await.is_err() {
             return;
         }
-        race(replica.io.tick(PULSE_EVERY), replica.changed.until(|| replica.disk() != disk)).await;
+        race(replica.io.tick(PULSE_EVERY), replica.changed.until(|| replica.disk() != disk || replica.is_read() != is_read)).await;
     }
 }

@@ -314,7 +314,7 @@ impl Replica {
         self.apply();
         self.advance_interval();
         if leads && self.commit() > commit {
-            self.commits.changed.raise();
+            self.commits.on_commit(self.io.now(), commit);
         }
         if leader != before || leads && !self.is_serving.get() {
             self.changed.raise();

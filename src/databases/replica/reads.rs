@@ -47,6 +47,8 @@ pub(crate) struct ReadFloor {
     index: Cell<u64>,
     /// When the last probe began that has ended.
     probed: Cell<Option<Moment>>,
+    /// A client has read at this replica.
+    is_read: Cell<bool>,
 }
 
 #[derive(Clone, Copy)]
@@ -96,6 +98,9 @@ impl ReadSource for Replica {
     }
 
     fn is_fresh(&self, freshness: Freshness) -> bool {
+        if !self.reads.floor.is_read.replace(true) {
+            self.changed.raise();
+        }
         match freshness {
             // Without a leader, old data is better than none at this level.
             Freshness::Any => self.leader().is_none() || self.has_probed(Moment { exposures: 0, at: Mono(0) }, freshness),
@@ -129,13 +134,18 @@ impl ReadSource for Replica {
 }
 
 impl Replica {
+    /// Whether this replica has served a read since its process began.
+    pub(crate) fn is_read(&self) -> bool {
+        self.reads.floor.is_read.get()
+    }
+
     fn moment(&self) -> Moment {
         Moment { exposures: self.reads.exposures.load(Ordering::Acquire), at: self.io.now() }
     }
 
     /// Whether a read needs no further probe.
     fn has_probed(&self, arrival: Moment, freshness: Freshness) -> bool {
-        let ReadFloor { index, probed } = &*self.reads.floor;
+        let ReadFloor { index, probed, .. } = &*self.reads.floor;
         let is_recent = |probed: Moment| freshness != Freshness::Recent || arrival.at <= probed.at.plus(RECENT);
         self.applied.index() >= index.get() && probed.get().is_some_and(|probed| probed.exposures >= arrival.exposures && is_recent(probed))
     }

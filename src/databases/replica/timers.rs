@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 use std::rc::Rc;
 use std::time::Duration;
 
-const TICK: Duration = Duration::from_millis(20);
+pub(super) const TICK: Duration = Duration::from_millis(20);
 /// The tick during a hand-over, or while committed entries wait for the engine.
 const QUICK_TICK: Duration = Duration::from_millis(1);
 /// How often a leader asks for leases.
