@@ -21,8 +21,11 @@ use std::time::Duration;
 /// Clocks may be set.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_secs(1);
-/// After each key, so that others get on.
+/// After a slice or so many keys, so that others get on. The keys in between share a flush.
 const PAUSE: Duration = Duration::from_millis(1);
+const KEYS_AT_ONCE: usize = 16;
+/// The least time between two passes. Otherwise a hash whose fields expire one by one would cost a flush for each.
+const PASS_EVERY: Duration = Duration::from_millis(50);
 /// Keys that are looked up together.
 const PAGE: usize = 64;
 /// Nodes stay so long after their deadline: whoever began to read them goes on, and a clock may be set back a little.
@@ -50,31 +53,32 @@ impl List {
         (self.space == Space::Ends || !shared.has_horizon()).then(|| shared.reclaim_ms().saturating_sub(self.stay_ms))
     }
 
-    /// Removes what is due in a database.
-    async fn go_through(&self, database: &Rc<DatabasePart>) -> Result<(), EngineError> {
+    /// Removes what is due in a database by `now_ms`.
+    async fn go_through(&self, database: &Rc<DatabasePart>, now_ms: WallMs) -> Result<(), EngineError> {
         let due = database.due(self.space);
         loop {
             let from_ms = due.from_ms.get();
-            if Some(from_ms) > self.due_until_ms(database) {
-                return Ok(());
-            }
             // What is written from here on says anew from where to look.
             due.from_ms.set(WallMs::MAX);
-            let looked = self.look(database, from_ms).await;
+            let looked = self.look(database, from_ms, now_ms).await;
             if looked.is_err() {
                 due.at(from_ms);
                 return looked;
             }
+            if due.from_ms.get() > now_ms || Some(due.from_ms.get()) > self.due_until_ms(database) {
+                return Ok(());
+            }
+            database.io().sleep(PAUSE).await;
         }
     }
 
     /// Goes through a page of it.
-    async fn look(&self, database: &Rc<DatabasePart>, from_ms: WallMs) -> Result<(), EngineError> {
+    async fn look(&self, database: &Rc<DatabasePart>, from_ms: WallMs, now_ms: WallMs) -> Result<(), EngineError> {
         let due = database.due(self.space);
         let (rows, next) = database.page(self.space, database.token_at(from_ms), PAGE).await?;
-        for row in rows {
+        for (row, count) in rows.into_iter().zip(1_usize..) {
             let at_ms = time_of(&row.key);
-            if Some(at_ms) > self.due_until_ms(database) {
+            if at_ms > now_ms || Some(at_ms) > self.due_until_ms(database) {
                 due.at(at_ms);
                 return Ok(());
             }
@@ -84,7 +88,9 @@ impl List {
                 // A fence may have refused the command.
                 due.at(at_ms);
             }
-            database.io().sleep(PAUSE).await;
+            if count.is_multiple_of(KEYS_AT_ONCE) || database.io().slice_is_over() {
+                database.io().sleep(PAUSE).await;
+            }
         }
         next.inspect(|token| due.at(database.place_at(*token)));
         Ok(())
@@ -94,12 +100,17 @@ impl List {
     async fn keep_going(self, database: Rc<DatabasePart>) {
         let (due, io) = (database.due(self.space), database.io());
         while !database.shared.common.is_ending() {
-            let outcome = self.go_through(&database).await;
-            // A disk that fails is told by those who ask for data.
-            let least = if outcome.is_err() || database.shared.has_horizon() { AGAIN } else { Duration::ZERO };
-            let left_ms = due.from_ms.get().saturating_add(self.stay_ms).saturating_sub(io.wall_ms());
-            let left = Duration::from_millis(left_ms).clamp(least, LOOK_EVERY);
-            race(io.sleep(left), due.sooner.wait()).await;
+            let now_ms = io.wall_ms().saturating_sub(self.stay_ms);
+            let left = Duration::from_millis(due.from_ms.get().saturating_sub(now_ms));
+            if left.is_zero() && Some(due.from_ms.get()) > self.due_until_ms(&database) {
+                io.sleep(AGAIN).await;
+            } else if left.is_zero() {
+                // A disk that fails is told by those who ask for data.
+                let outcome = self.go_through(&database, now_ms).await;
+                io.sleep(if outcome.is_err() { AGAIN } else { PASS_EVERY }).await;
+            } else {
+                race(io.sleep(left.min(LOOK_EVERY)), due.sooner.wait()).await;
+            }
         }
     }
 }
