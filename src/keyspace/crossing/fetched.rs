@@ -32,6 +32,8 @@ const WANTED_AT_ONCE: usize = 1024;
 const READ_AHEAD: usize = 256;
 /// There is room for so many keys from the start.
 const USUAL_KEYS: usize = 14;
+/// The list of nodes grows by the children of at most so many branches at once.
+const BRANCHES_EXPECTED_MAX: usize = 32;
 
 #[derive(Default)]
 enum State {
@@ -314,7 +316,11 @@ impl Fetched {
         } else if let Some(branch) = branch {
             branch.state = State::InPlace;
             let (key, height) = (branch.key, branch.height);
-            self.nodes.reserve(children.len());
+            if self.nodes.capacity() < self.nodes.len() + children.len() {
+                // Each command on this key may list another branch.
+                let commands = key.map_or(1, |at| self.keys[at as usize].uses as usize);
+                self.nodes.reserve(children.len() * commands.clamp(1, BRANCHES_EXPECTED_MAX));
+            }
             self.add_nodes(part, key, children.into_iter().map(|child| (child, height - 1)));
         }
         shown.ok()

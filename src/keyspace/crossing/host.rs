@@ -26,7 +26,7 @@ use std::rc::Rc;
 
 /// A reply has room for values of this length from the start.
 const USUAL_BYTES: usize = 128;
-const RESERVED_BYTES_MAX: usize = 256 * 1024;
+const RESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// What one try of a crossing command holds in one part.
 pub(super) struct Visit {

@@ -126,6 +126,8 @@ impl Coded for u8 {
     }
 
     fn put_list(list: &[u8], out: &mut Vec<u8>) {
+        // With an exact fit, the next field would move a long list to a new buffer.
+        out.reserve(list.len() + list.len() / 16);
         put_bytes(out, list);
     }
 

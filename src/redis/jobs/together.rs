@@ -29,8 +29,10 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// The limits of a batch: its commands, and the bytes of their words.
-const ROWS_MAX: usize = 256;
+const ROWS_MAX: usize = 1024;
 const BYTES_MAX: usize = 256 * 1024;
+/// A longer transaction runs by itself, because a batch can end only between two.
+const UNIT_ROWS_MAX: usize = 256;
 /// The next batch begins after this long, even if the last one still waits.
 const TURN_MAX: Duration = Duration::from_millis(50);
 /// A batch is taken apart after this long, so a lock that one command waits for does not hold up the others.
@@ -94,7 +96,7 @@ fn member_of(running: &Rc<Running>) -> Member {
         let unit = commands.unit_at(member.rows.end);
         let steps = commands.program.steps(steps_of(&unit));
         let bytes = member.bytes + steps.clone().map(|step| step.args.span_bytes()).sum::<usize>();
-        let fits = bytes <= BYTES_MAX && unit.end - first <= if member.rows.is_empty() { ROWS_MAX } else { rows_max };
+        let fits = bytes <= BYTES_MAX && unit.len() <= UNIT_ROWS_MAX && (member.rows.is_empty() || unit.end - first <= rows_max);
         if !fits
             || steps.into_iter().any(|step| {
                 matches!(work_of(step.run, commands.rows.len()), Work::Own(_)) || !redis.crossing.has_hosts(commands.number, step)
@@ -225,11 +227,12 @@ async fn run_batch(redis: &Redis, sort @ Sort { number, is_resp3, writes }: Sort
     let is_lost = &|| may_grow && writes && redis.guests.together.would_double(sort, (count, bytes));
     let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost, has_room, units: &units };
     let mut crossing = pin!(redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, Wishes::default()));
-    let mut ns = 0;
+    let (mut ns, mut has_effect) = (0, false);
     // Nothing is awaited behind the commit, so the time limit cannot hide one.
     let timed = poll_fn(|context| {
-        let (began, looks) = (io.read_clock(), looks_of(redis));
+        let (began, looks, before) = (io.read_clock(), looks_of(redis), (redis.common.engine.last(), redis.told()));
         let polled = crossing.as_mut().poll(context);
+        has_effect |= before != (redis.common.engine.last(), redis.told());
         ns += io.read_clock().since(began).as_nanos() as u64;
         if let Some((first, _)) = members.first() {
             add_looks(redis, looks, &mut first.progress.borrow_mut().answered);
@@ -264,7 +267,8 @@ async fn run_batch(redis: &Redis, sort @ Sort { number, is_resp3, writes }: Sort
             replies.end_unit(&unit, ns / units.len() as u64);
             replies.receipt = replies.receipt.and(ran.receipt);
         }
-        if writes && !running.progress.borrow().answered.replies.ends.is_empty() {
+        // A batch that has changed nothing may run again, so it needs no note and no flush.
+        if writes && has_effect && !running.progress.borrow().answered.replies.ends.is_empty() {
             running.note_replies();
         }
     }
