@@ -48,6 +48,7 @@ use crate::client::{Client, Topic, Wants};
 use crate::cores::words::Question;
 use crate::functions::script_word;
 use crate::functions::stored_scripts::store_scripts;
+use crate::jobs::waves::Writer;
 use crate::routing::slot_map::NO_SELECT;
 use crate::server::clients::client_word;
 use crate::server::config::config_command;
@@ -121,6 +122,7 @@ struct Session {
     transaction: Transaction,
     pipeline: Pipeline,
     round: plan::Round,
+    writer: Writer,
     moved: moved::MovedSlots,
     blocking: Blocking,
     export: export::Wish,
@@ -143,6 +145,7 @@ impl Session {
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
             round: plan::Round::default(),
+            writer: Writer::default(),
             moved: moved::MovedSlots::default(),
             blocking: Blocking::default(),
             read_ahead: None,
@@ -307,6 +310,9 @@ impl Session {
     async fn run_ahead(&mut self, reader: &mut RequestReader) -> Option<usize> {
         if reader.rest()[0].is_ascii_alphabetic() && self.client.about.borrow().is_known {
             plan::spell_out(reader);
+        }
+        if let Some(lanes) = &self.redis.lanes {
+            lanes.on_request(&mut self.writer);
         }
         let group = self.group_of_read(reader);
         let mut count = group.and_then(|group| self.read_here(reader, group));

@@ -10,6 +10,8 @@ mod blocked_tests;
 #[cfg(test)]
 mod cold_tests;
 #[cfg(test)]
+mod cost_tests;
+#[cfg(test)]
 pub(super) mod deadly_tests;
 #[cfg(test)]
 mod delta_tests;

@@ -5,8 +5,10 @@
 
 use super::clock::LaneClock;
 use super::frames::{CONGESTED, FromLeader, Greeting, Hello, KEEPS_REPLIES, LARGE_JOBS, LaneId, RELIEVED, TAKES_SHARED, ToLeader};
+use super::gathering::Gathering;
 use super::sharing::Sharing;
 use super::{Answered, Caller, Cancel, Job, Outcome, Unanswered, kept};
+use crate::blocking::wait::can_go_back;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_BYTES_MAX, ROUND_NOTE_MS};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::{GroupId, group_of};
@@ -85,7 +87,15 @@ impl Sent {
         edit(Rc::get_mut(&mut self.state.borrow_mut().job).expect("it has not left"))
     }
 
+    /// Whether its lane leads to this core.
+    pub(super) fn is_local(&self) -> bool {
+        self.lane.upgrade().is_some_and(|lane| lane.connection.borrow().as_ref().is_some_and(|it| it.guest.is_some()))
+    }
+
     pub(super) fn launch(self: &Rc<Sent>) {
+        if self.state.borrow().pops_for_nobody() {
+            return self.end(Err(Unanswered::Unknown));
+        }
         let lane = self.lane.upgrade().expect("a core keeps its lanes");
         self.state.borrow_mut().since = lane.watcher.io.now();
         lane.open.borrow_mut().insert(self.number, self.clone());
@@ -161,6 +171,11 @@ impl Sent {
 }
 
 impl State {
+    /// Whether the client of a blocking pop has gone. The element would be lost.
+    fn pops_for_nobody(&self) -> bool {
+        self.cancel == Some(Cancel::Gone) && self.job.commands.rows.iter().any(|row| can_go_back(row.action))
+    }
+
     /// Whether the leader of `term` may get the job.
     fn may_go_to(&self, term: u64, io: &Io) -> bool {
         let Some((_, last_term)) = self.last else { return self.cancel != Some(Cancel::Gone) };
@@ -232,13 +247,14 @@ pub struct Lanes {
     pub(crate) leaders: RefCell<BTreeMap<GroupId, Weak<dyn LocalLeader>>>,
     pub(crate) followers: RefCell<BTreeMap<GroupId, Weak<Follower>>>,
     pub(super) sharing: Sharing,
+    pub(super) gathering: Gathering,
 }
 
 impl Lanes {
     pub fn new(watcher: &Rc<LeaderWatcher>, common: &Common) -> Rc<Lanes> {
         let (account, clock) = (common.admit.account.clone(), LaneClock::new(common));
-        let (lanes, leaders, followers, sharing) = Default::default();
-        Rc::new(Lanes { watcher: watcher.clone(), account, clock, lanes, leaders, followers, sharing })
+        let (lanes, leaders, followers, sharing, gathering) = Default::default();
+        Rc::new(Lanes { watcher: watcher.clone(), account, clock, lanes, leaders, followers, sharing, gathering })
     }
 
     fn leader_of(&self, group: GroupId) -> Option<Rc<dyn LocalLeader>> {

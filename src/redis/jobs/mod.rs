@@ -6,6 +6,7 @@
 //! | `archived` | its bytes in rkyv |
 //! | `lanes` | the sender: it finds the leader, and sends open jobs again after a failover |
 //! | `sharing` | single commands of several clients go in one job |
+//! | `gathering` | small jobs of several clients leave together |
 //! | `waves`, `trial` | how long such a job waits for more writes |
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
@@ -22,6 +23,7 @@ pub mod call_ids;
 mod clock;
 mod fan_out;
 mod frames;
+pub(crate) mod gathering;
 mod kept;
 pub mod lanes;
 mod notes;
@@ -34,7 +36,7 @@ mod shortened;
 mod together;
 mod trial;
 mod watches;
-mod waves;
+pub(crate) mod waves;
 
 use crate::blocking::replies::Reply;
 use offers::Offer;

@@ -13,6 +13,8 @@ const LEAD_MAX: i32 = 8;
 /// Holds need so many clients, and may take at most this much of the time without them.
 const CLIENTS_MIN: u32 = 8;
 const PERCENT_MAX: u32 = 97;
+/// A time counts as at most so many means of the last window. Otherwise one pause of a disk would decide a comparison.
+const MEANS_MAX: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct Trial {
@@ -21,6 +23,9 @@ pub(super) struct Trial {
     since: Mono,
     commands: u32,
     sum: Duration,
+    /// The part of that sum that lies above `took_max`.
+    excess: Duration,
+    took_max: Option<Duration>,
     /// The sum of the last window, if that went the other way.
     other: Option<Duration>,
     /// By how many comparisons holds are ahead.
@@ -32,6 +37,7 @@ pub(super) struct Trial {
 impl Trial {
     pub(super) fn add(&mut self, now: Mono, took: Duration) {
         (self.commands, self.sum) = (self.commands + 1, self.sum + took);
+        self.excess += self.took_max.map_or(Duration::ZERO, |max| took.saturating_sub(max));
         if self.commands == WINDOW {
             self.end_window(now);
         }
@@ -40,17 +46,19 @@ impl Trial {
     fn end_window(&mut self, now: Mono) {
         let (sum, length) = (std::mem::take(&mut self.sum), now.since(std::mem::replace(&mut self.since, now)));
         (self.commands, self.windows) = (0, self.windows.saturating_add(1));
+        let counted = sum - std::mem::take(&mut self.excess);
+        self.took_max = Some(MEANS_MAX * sum / WINDOW);
         // By Little's law, the sum over the length is the number of clients.
         if sum < CLIENTS_MIN * length {
             return (self.holds, self.other, self.windows) = (false, None, 0);
         }
         if let Some(other) = self.other.take() {
-            let (with, without) = if self.holds { (sum, other) } else { (other, sum) };
+            let (with, without) = if self.holds { (counted, other) } else { (other, counted) };
             let step = if 100 * with < PERCENT_MAX * without { 1 } else { -1 };
             self.lead = (self.lead + step).clamp(-LEAD_MAX, LEAD_MAX);
         }
         if self.holds != (self.lead > 0) || self.windows >= 1 << self.lead.abs() {
-            (self.holds, self.other, self.windows) = (!self.holds, Some(sum), 0);
+            (self.holds, self.other, self.windows) = (!self.holds, Some(counted), 0);
         }
     }
 }
@@ -77,6 +85,17 @@ mod tests {
         assert!(windows_with_holds(&mut trial, 50, (1_100, 1_000)) < 400);
         assert!(windows_with_holds(&mut trial, 50, (1_000, 1_000)) < 10);
         assert!(windows_with_holds(&mut trial, 50, (900, 1_000)) > 600);
+    }
+
+    #[test]
+    fn a_pause_of_the_disk_decides_nothing() {
+        let (mut trial, mut now) = (Trial::default(), Mono(0));
+        for command in 0..2 * WINDOW {
+            let took = Duration::from_micros(if trial.holds { 700 } else { 1_000 } * if command >= 2 * WINDOW - 20 { 30 } else { 1 });
+            now = now.plus(took / 20);
+            trial.add(now, took);
+        }
+        assert!(trial.holds && trial.lead == 1);
     }
 
     #[test]

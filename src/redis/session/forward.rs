@@ -10,6 +10,7 @@ use super::replica_port::reword_refusals;
 use crate::blocking::wait::can_go_back;
 use crate::client::rights::as_it_came;
 use crate::client::{ALL_NODES, About};
+use crate::jobs::gathering::Departure;
 use crate::jobs::lanes::{Lanes, Sent, Watching};
 use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
@@ -306,14 +307,18 @@ impl Session {
         let way_back = if matches!(row.how, How::Wait(..) | How::WaitIf(_)) { WAY_BACK } else { Duration::ZERO };
         let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(way_back));
         let no_room = || Unanswered::Refused(NO_ROOM_IN_TIME.to_owned());
+        let is_about_keys = !matches!(row.how, How::Own(what) if !matches!(what, Server::Watch | Server::Exec));
         for _ in 0..RETURNS_MAX {
             let group = job.pinned_group().or(wished.take()).unwrap_or_else(|| self.redis.group_for(&job.commands));
             let covered = reserved.as_ref().map(|lease| GROWTH * lease.bytes());
             Rc::make_mut(job).commands.allowance = allowance(&self.redis.common.admit, job.may_repeat()).max(covered);
-            let sent = lanes.send(group, job.clone());
+            let may_wait = is_about_keys && until == FOREVER && reserved.is_none();
+            let departure = if may_wait { lanes.departure_of(&mut self.writer, [&job.commands]) } else { Departure::AtOnce };
+            let sent = lanes.send_at(departure, group, job.clone());
             self.client.conn.begin_request();
             let outcome = within(&io, until, self.attend(row, group, &sent, &mut reserved)).await;
             self.client.conn.end_request();
+            lanes.on_reply(&mut self.writer, departure, &sent);
             match outcome {
                 Some(Ok(Answered { replies: Replies { ends, wanted: wanted @ 1.., .. }, .. })) if ends.is_empty() => {
                     drop(reserved);

@@ -8,7 +8,6 @@ use super::access::Access;
 use super::bundle::may_bundle;
 use super::round_size::RoundSize;
 use crate::client::Wants;
-use crate::jobs::sharing::Sharer;
 use crate::routing::coordinator::{Choice, only_key};
 use ringkv_base::limits::VNODES_MAX;
 use ringkv_base::record::{SLOT_BITS, slot_of};
@@ -55,7 +54,6 @@ pub(super) struct Round {
     pub redirections: Vec<String>,
     /// In a cluster: the first request names keys of several groups.
     pub begins_crossing: bool,
-    pub sharer: Sharer,
     size: RoundSize,
 }
 

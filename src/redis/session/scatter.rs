@@ -98,7 +98,7 @@ impl Session {
         self.client.begin_answer();
         if round.is_crossing {
             Box::pin(self.read_together(&round, reader)).await
-        } else if self.run_shared(&mut round, reader).await.is_none() {
+        } else if self.run_shared(&round, reader).await.is_none() {
             Box::pin(self.run_in_parts(&round, reader)).await
         }
         self.executor.output.end_answer(false);
@@ -139,18 +139,18 @@ impl Session {
     }
 
     /// Runs a round of one command in a job with those of other clients. None: it has had no effect, and needs a job of its own.
-    async fn run_shared(&mut self, round: &mut Round, reader: &RequestReader) -> Option<()> {
+    async fn run_shared(&mut self, round: &Round, reader: &RequestReader) -> Option<()> {
         let [(row, group @ ..APART)] = round.planned[..] else { return None };
         let (lanes, args) = (self.redis.lanes.clone()?, reader.args_ahead(&round.ahead, 0));
         let choice = Choice { group, is_crossing: round.begins_crossing };
         let mut empty = self.executor.job_of(&[]);
         empty.commands.allowance = allowance(&self.redis.common.admit, row.has_flag(Flag::ReadOnly));
-        let seat = lanes.share(&mut round.sharer, choice, empty, (row, args))?;
+        let seat = lanes.share(&mut self.writer, choice, empty, (row, args))?;
         self.redis.profiler.settle(&self.client.meter);
         seat.sent.changed.until(|| seat.sent.is_over()).await;
         self.client.meter.begin(lanes.watcher.io.now());
         let is_left = seat.sent.shared_outcome().as_ref().is_ok_and(|answered| answered.replies.ends.len() <= seat.position);
-        lanes.leave(&mut round.sharer, &seat, is_left);
+        lanes.leave(&mut self.writer, &seat, is_left);
         let begun = self.executor.output.bytes.len();
         let ns = match &mut *seat.sent.shared_outcome() {
             Ok(answered) => {
@@ -270,9 +270,10 @@ impl Session {
         redis.profiler.settle(&self.client.meter);
         if let Some(lanes) = &redis.lanes {
             let caller = self.executor.caller();
+            let departure = lanes.departure_of(&mut self.writer, jobs.iter().map(|(_, commands)| commands));
             let send = |(part, commands): (Part, Forwarded)| {
                 let job = Job::new(commands, caller);
-                (part.partition, job.may_repeat(), lanes.send(part.partition & !APART, Rc::new(job)))
+                (part.partition, job.may_repeat(), lanes.send_at(departure, part.partition & !APART, Rc::new(job)))
             };
             let mut open: Vec<_> = jobs.into_iter().map(send).collect();
             while !open.is_empty() {
@@ -282,6 +283,9 @@ impl Session {
                 }
                 // Replies are paid for as they arrive.
                 let (partition, may_repeat, sent) = open.swap_remove(first_over(&open).await);
+                if open.is_empty() {
+                    lanes.on_reply(&mut self.writer, departure, &sent);
+                }
                 let outcome = sent.outcome().await.inspect(|answered| ns += answered.shared_ns);
                 let replies = outcome.map(|answered| self.executor.take_answered(answered));
                 shares.push(self.new_share(partition, replies, may_repeat));

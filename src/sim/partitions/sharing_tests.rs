@@ -112,13 +112,14 @@ fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
     let node = cluster.redis_port(0);
     for victim in [1, 2] {
         let is_killed = Rc::new(Cell::new(false));
-        let start = |key: String| {
+        let start = |(key, form): (String, &'static str)| {
             let (is_killed, mut rounds_after) = (is_killed.clone(), 0);
             cluster.spawn(async move |io| {
                 let talk = Talk::open(&io, node).await?;
                 for round in 0.. {
-                    let replies = talk.ask(&lines(&[&format!("incr {key}.{victim}.{}", round % 5)])).await?;
-                    assert_eq!(replies.concat(), [format!(":{}", round / 5 + 1)]);
+                    let commands = form.replace('@', &format!("{key}.{victim}.{}", round % 5));
+                    let replies = talk.ask(&lines(&Vec::from_iter(commands.split("; ")))).await?;
+                    assert_eq!(replies.concat().pop(), Some(format!(":{}", round / 5 + 1)));
                     rounds_after += u32::from(is_killed.get());
                     if rounds_after == 30 {
                         break;
@@ -127,7 +128,9 @@ fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
                 Some(())
             })
         };
-        let (clients, before) = (Vec::from_iter(keys().into_iter().map(start)), cluster.run.figure(0, "redis_waves_total"));
+        let forms = ["incr @", "multi; incr @; exec", "incr @", "incr other@; incr @", "multi; incr other@; incr @; exec"];
+        let clients = Vec::from_iter(keys().into_iter().zip(forms.into_iter().cycle()).map(start));
+        let before = cluster.run.figure(0, "redis_waves_total");
         cluster.await_that("writes leave in waves", |it| it.run.figure(0, "redis_waves_total") > before);
         assert!(!clients.iter().any(Task::is_done));
         cluster.kill(victim);
