@@ -4,7 +4,7 @@ use super::announce::Contacts;
 use crate::release;
 use crate::release::Oldest;
 use ringkv_base::drill;
-use ringkv_base::limits::HELLO_BYTES_MAX;
+use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX};
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
@@ -14,8 +14,11 @@ use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
 use ringkv_wire::native::decode_reply;
 use ringkv_wire::peer_hello::{self, PEER_VERSION_MIN, PeerHello, peer_version, transcript};
 use ringkv_wire::peer_stream::set_frame_id;
+use std::future::poll_fn;
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
 
 /// What a node says of itself when it calls another.
 #[derive(Clone)]
@@ -98,7 +101,7 @@ pub trait Network {
 
     fn address(&self, node: u64) -> Option<SocketAddr>;
 
-    /// Connects to a node's databases.
+    /// Connects to a node's databases, with `connect_soon`.
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt>;
 
     /// Where groups can be led. None while vnodes move.
@@ -134,13 +137,27 @@ pub trait Network {
     }
 }
 
+/// Opens a TCP connection. TCP repeats a lost SYN only after a second, so further attempts begin beside a slow one. The first one counts.
+pub async fn connect_soon(io: &Io, address: SocketAddr) -> Option<Socket> {
+    let mut attempts = Vec::new();
+    for _ in 0..LINK_CONNECT_MS_MAX / LINK_ATTEMPT_MS {
+        attempts.push(Box::pin(io.connect(address)));
+        let first =
+            poll_fn(|context| attempts.iter_mut().map(|it| it.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending));
+        if let Some(connected) = io.within(Duration::from_millis(LINK_ATTEMPT_MS), first).await {
+            return connected.ok();
+        }
+    }
+    None
+}
+
 /// Connects and says hello. The error is a sentence where the other refuses, or is not whom it should be.
 pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16), wish: Option<LinkWish>) -> Attempt {
     if drill::is_cut_off() {
         return Err(None);
     }
     let of_tls = |why: std::io::Error| matches!(why.kind(), ErrorKind::Unsupported | ErrorKind::InvalidData).then(|| why.to_string());
-    let socket = io.connect_node(address).await.map_err(of_tls)?;
+    let socket = io.secure_to_node(connect_soon(io, address).await.ok_or(None)?, address).await.map_err(of_tls)?;
     let (one, two) = (io.random_u64().to_le_bytes(), io.random_u64().to_le_bytes());
     let mut nonce = [0; 16];
     nonce[..8].copy_from_slice(&one);

@@ -52,6 +52,8 @@ pub struct Link {
     pub(crate) pulse: Cell<Pulse>,
     /// A task is checking why the link is silent.
     pub(crate) doubted: Cell<bool>,
+    /// How often the time for a handshake has been doubled.
+    pub(crate) doublings: Cell<u32>,
     /// Raised when the node is reported alive, to end the pause before the next attempt.
     pub(crate) redial: Signal,
 }
@@ -76,6 +78,7 @@ impl Link {
             dirty: Cell::new(false),
             pulse: Cell::default(),
             doubted: Cell::new(false),
+            doublings: Cell::new(0),
             redial: Signal::default(),
         })
     }

@@ -1,7 +1,7 @@
 //! Streams between simulated nodes with different numbers of cores.
 
 use crate::credits::WINDOW_BYTES;
-use crate::dial::{Attempt, Called, LinkWish, Network};
+use crate::dial::{Attempt, Called, LinkWish, Network, connect_soon};
 use crate::dispatch::SNAPSHOT_TRIES;
 use crate::inbox::Delivery;
 use crate::stream::Stream;
@@ -39,7 +39,7 @@ impl Network for Pair {
 
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {
         Box::pin(async move {
-            let socket = self.0.connect(self.address(node).unwrap()).await.map_err(|_| None)?;
+            let socket = connect_soon(&self.0, self.address(node).unwrap()).await.ok_or(None)?;
             self.0.send(&socket, wish.id().to_le_bytes().to_vec()).await.map_err(|_| None)?;
             Ok(Called { socket, rest: Vec::new() })
         })

@@ -106,7 +106,11 @@ impl Io {
     /// # Errors
     /// Those of TLS are `Unsupported` or `InvalidData`.
     pub async fn connect_node(&self, address: SocketAddr) -> io::Result<Socket> {
-        let socket = self.connect(address).await?;
+        self.secure_to_node(self.connect(address).await?, address).await
+    }
+
+    /// The rest of `connect_node`, for a new TCP connection to this address.
+    pub async fn secure_to_node(&self, socket: Socket, address: SocketAddr) -> io::Result<Socket> {
         let Some(tls) = NodeTls::current() else { return Ok(socket) };
         match Box::pin(self.secure(&socket, tls.credentials.dial(&address.ip().to_string())?, Vec::new())).await {
             Err(error) if error.kind() == ErrorKind::Unsupported && tls.allows_plain(address.ip()) => self.connect(address).await,

@@ -12,7 +12,7 @@ use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Boxed, Class, Io, Socket, SocketAddr, Task};
 use ringkv_peers::Peers;
-use ringkv_peers::dial::{Attempt, Called, LinkWish, Network};
+use ringkv_peers::dial::{Attempt, Called, LinkWish, Network, connect_soon};
 use ringkv_peers::inbox::ReplicaInbox;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::plan::{Plan, StartFailure};
@@ -124,7 +124,7 @@ impl Network for Dialler {
 
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {
         let greeted = async move {
-            let socket = self.io.connect(address_of(node)).await.ok()?;
+            let socket = connect_soon(&self.io, address_of(node)).await?;
             self.io.send(&socket, vec![(self.me() << 4 | wish.id()) as u8]).await.ok()?;
             let answer = self.io.receive_chunk(&socket).await.ok()??;
             Some(Called { socket, rest: answer[1..].to_vec() })
