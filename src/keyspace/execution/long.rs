@@ -85,12 +85,24 @@ fn record_bytes(writes: &Writes) -> usize {
     writes.bytes() + CELL_BYTES * writes.len()
 }
 
-/// Waits until the lease covers what a long command has built.
-async fn pay(lease: &Lease, built_bytes: usize) {
+/// Makes the lease cover what a long command has built. False: there is no room, and the command must start again.
+fn pay(lease: &Lease, built_bytes: usize, may_restart: bool) -> bool {
     let more = built_bytes.saturating_sub(BUILT_BYTES_FREE + lease.bytes());
-    if more > 0 {
-        Box::pin(lease.grow(more, more)).await;
+    if more > 0 && !lease.try_grow(more, more) {
+        if may_restart {
+            return false;
+        }
+        lease.resize(lease.bytes() + more);
     }
+    true
+}
+
+/// How one run of a long command has ended.
+enum Outcome {
+    Committed(Receipt, Vec<u8>),
+    Retry(Retry),
+    /// The account has no room for the bytes that it has built.
+    Unpaid(usize),
 }
 
 /// While this guard lives, the sweep skips the database's new nodes.
@@ -144,12 +156,23 @@ impl DatabasePart {
         (is_lost, has_room): (&dyn Fn() -> bool, HasRoom<'_>),
     ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
         let has_script = program.steps().any(|step| matches!(step.run, Work::Script(_)));
-        let locks = Box::pin(self.lock_for_long(is_alone, has_script)).await.map_err(RunError::Failed)?;
-        if is_lost() {
-            return Ok(None);
+        let account = &self.shared.common.admit.account;
+        let mut lease = account.charge(Stage::Build, 0);
+        loop {
+            let locks = Box::pin(self.lock_for_long(is_alone, has_script)).await.map_err(RunError::Failed)?;
+            if is_lost() {
+                return Ok(None);
+            }
+            match self.run_in_slices(program.clone(), is_resp3, guard, has_room, locks, lease).await.map_err(RunError::Failed)? {
+                Outcome::Committed(receipt, answers) => return Ok(Some((receipt, answers))),
+                Outcome::Retry(retry) => return Err(RunError::Retry(retry)),
+                // It has no lock now. With twice as much, it starts again only a few times.
+                Outcome::Unpaid(bytes) => {
+                    account.count_slowed(Stage::Build);
+                    lease = Box::pin(account.reserve(Stage::Build, 2 * bytes)).await;
+                }
+            }
         }
-        let done = self.run_in_slices(program, is_resp3, guard, has_room, locks).await.map_err(RunError::Failed)?;
-        done.map(Some).map_err(RunError::Retry)
     }
 
     /// A script queues for the Lua machine first, so the writers of its database go on meanwhile. If the database is locked when its turn
@@ -179,13 +202,12 @@ impl DatabasePart {
         guard: Guard,
         has_room: HasRoom<'_>,
         LongLocks { quiet, machine }: LongLocks,
-    ) -> Result<Result<(Receipt, Vec<u8>), Retry>, EngineError> {
+        lease: Lease,
+    ) -> Result<Outcome, EngineError> {
         let io = self.io();
         let mut attempt = Attempt::new(self);
         attempt.set_guard(guard, &self.shared);
-        let attempt = Rc::new(attempt);
-        let now_ms = attempt.now_ms;
-        let unfinished = Unfinished::begin(self);
+        let (attempt, unfinished) = (Rc::new(attempt), Unfinished::begin(self));
         let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
         let is_only = program.range.len() == 1;
         let words = script.map(|step| step.args.to_owned());
@@ -200,9 +222,12 @@ impl DatabasePart {
             // Writers that wait already must learn when to answer BUSY.
             self.turns.admission.wake_all();
         }
-        let (mut built_bytes, lease) = (0, self.shared.common.admit.account.charge(Stage::Build, 0));
+        // Its caller's lock cannot be given up here, and a killed script must stay killed.
+        let (mut built_bytes, may_restart) = (0, |ended: &Ended| quiet.is_some() && ended.get().is_none());
         let (computed, answers) = loop {
-            pay(&lease, running.built_bytes()).await;
+            if !pay(&lease, running.built_bytes(), may_restart(&running.ended)) {
+                return Ok(Outcome::Unpaid(running.built_bytes()));
+            }
             match running.resume() {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
                     return Err(EngineError::Stopped(TOO_SLOW.to_owned()));
@@ -217,16 +242,19 @@ impl DatabasePart {
                 CoroutineResult::Return(finished) => break finished,
             }
         };
-        pay(&lease, computed.as_ref().map_or(0, |computed| computed.writes.memory())).await;
+        let written_bytes = computed.as_ref().map_or(0, |computed| computed.writes.memory());
+        if !pay(&lease, written_bytes, may_restart(&running.ended)) {
+            return Ok(Outcome::Unpaid(written_bytes));
+        }
         drop((running, machine));
         let mut computed = match computed {
-            Ok(_) if lacks_room(has_room, answers.len()) => return Ok(Err(Retry::Room(answers.len()))),
+            Ok(_) if lacks_room(has_room, answers.len()) => return Ok(Outcome::Retry(Retry::Room(answers.len()))),
             Ok(computed) => computed,
             Err(RunError::Failed(error)) => return Err(error),
-            Err(RunError::Retry(foreign @ Retry::Barred(Barred::Foreign))) => return Ok(Err(foreign)),
+            Err(RunError::Retry(foreign @ Retry::Barred(Barred::Foreign))) => return Ok(Outcome::Retry(foreign)),
             Err(_) => return Err(EngineError::Overloaded),
         };
-        let mut committed = self.commit_when_possible(&mut computed, now_ms).await;
+        let mut committed = self.commit_when_possible(&mut computed, attempt.now_ms).await;
         // A measurement before the commit has left these nodes out.
         self.room.add_written(built_bytes);
         let storing = committed.as_mut().ok().and_then(|committed| committed.storing.take());
@@ -235,7 +263,7 @@ impl DatabasePart {
             let ending = unfinished.end(storing, computed.writes, (quiet, lease));
             if is_noted { drop(io.spawn(Class::Foreground, ending)) } else { ending.await }
         }
-        Ok(Ok((committed?.receipt, answers)))
+        Ok(Outcome::Committed(committed?.receipt, answers))
     }
 
     /// Loads the first missing key, and more while memory allows. The command asks again for the rest. No other writer runs, so a released

@@ -1,6 +1,6 @@
 //! The one account of a core for bytes in flight. The core's shard and the leaders on that core share it. `ledger` has the rules.
 //!
-//! While you hold a `Lease`, wait only for a later `Stage`. With the lock of a database, wait only for `Stage::Build`.
+//! While you hold a `Lease`, wait only for a later `Stage`. With the lock of a database, wait for none.
 
 pub use super::ledger::Stage;
 use super::ledger::{Demand, HolderId, Ledger, Ticket};
@@ -282,11 +282,20 @@ impl Lease {
         self.holder.account.change(|ledger| ledger.adjust(self.holder.id, self.bytes.replace(bytes), bytes));
     }
 
+    /// Like `grow`, but changes nothing if it would have to wait.
+    pub fn try_grow(&self, bytes: usize, claim: usize) -> bool {
+        let is_granted = self.holder.account.change(|ledger| ledger.try_grant(Demand { holder: self.holder.id, bytes, claim }));
+        if is_granted {
+            self.bytes.update(|held| held + bytes);
+        }
+        is_granted
+    }
+
     /// Waits until `claim` more bytes would fit, and takes `bytes` of them. It is safe to cancel.
     pub async fn grow(&self, bytes: usize, claim: usize) {
         let (account, demand) = (&self.holder.account, Demand { holder: self.holder.id, bytes, claim });
-        if account.change(|ledger| ledger.try_grant(demand)) {
-            return self.bytes.update(|held| held + bytes);
+        if self.try_grow(bytes, claim) {
+            return;
         }
         let wait = Wait { lease: self, ticket: account.ledger.borrow_mut().enqueue(demand), bytes };
         account.wakers.borrow_mut().insert(wait.ticket, Waker::noop().clone());

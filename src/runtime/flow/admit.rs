@@ -11,7 +11,8 @@ const ELEMENTS_AT_ONCE_MAX: usize = 32;
 
 /// The limits of one shard.
 pub struct Admit {
-    /// Bytes of values that are being read.
+    /// The most bytes that the disk reads under way may return. These are estimates, often a hundred times too high, so they are not in
+    /// the account: they would shrink the caches, and reads would wait for the memory of slow clients. Loaded values are in `Stage::Load`.
     bytes: Rc<Budget>,
     /// Requests that wait for something: a disk, a lock, another core, the log.
     waiting: Cell<usize>,

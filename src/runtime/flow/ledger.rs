@@ -26,7 +26,7 @@ pub enum Stage {
     Message,
     /// What a cross-partition command has fetched and built.
     Fetch,
-    /// The writes and the reply of a long command in one partition. It waits with its locks, since the debtor needs no further lock.
+    /// The writes and the reply of a long command in one partition. Without room it gives up its locks, waits, and starts again.
     Build,
     /// Values that commands have loaded from disk, or from the replicas of a namespace.
     Load,

@@ -66,3 +66,25 @@ fn scripts_that_write_much_take_turns_even_in_different_databases() {
     assert!(becomes(PATIENCE, || node.metric("ringkv_account_peak_bytes") > 18e6));
     assert!(node.metric("ringkv_account_peak_bytes") < 36e6, "the account has held the writes of two scripts");
 }
+
+#[test]
+#[ignore = "full tier"]
+fn a_command_that_waits_for_memory_holds_no_lock_and_counts_once() {
+    const HOG: &str = "local value = string.rep('v', 100000) for key = 1, 200 do redis.call('set', key, value) end while true do end";
+    let node = Node::fresh(&["--memory", "128MiB"]);
+    let of_build = |name: &str| -> f64 {
+        let (_, text) = node.ask("/metrics");
+        let lines = text.lines().filter(|line| line.starts_with(name) && line.contains("\"build\""));
+        lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    };
+    let [mut hog, mut waiter, mut polite] = [(); 3].map(|()| Typed::connect(node.redis));
+    waiter.dialogue("select 1 -> +OK; multi -> +OK; incr runs -> +QUEUED");
+    (0..200).for_each(|key| assert_eq!(ask_with(&mut waiter, &format!("set {key}"), &"v".repeat(100_000)), "+QUEUED"));
+    hog.send_words(&["eval", HOG, "0"]);
+    assert!(becomes(PATIENCE, || of_build("ringkv_account_held_bytes") > 18e6));
+    waiter.send("exec");
+    assert!(becomes(PATIENCE, || of_build("ringkv_clients_slowed_total") > 0.0));
+    polite.dialogue("select 1 -> +OK; incr runs -> :1; select 0 -> +OK; script kill -> +OK");
+    assert!(hog.answer().starts_with('-') && waiter.answer().starts_with("[:2 +OK"));
+    waiter.dialogue("get runs -> 2; dbsize -> :201");
+}
