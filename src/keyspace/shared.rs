@@ -26,6 +26,11 @@ use std::time::Duration;
 
 /// The pause before a retry while flushes and compactions are behind.
 pub(super) const BEHIND_PAUSE: Duration = Duration::from_millis(5);
+/// The most that a crossing command writes. An outbox row is one message to its host.
+pub(crate) const CROSSING_BYTES_MAX: usize = 3_584 << 20;
+/// The same before the cluster version with which all nodes read messages above 1 GiB.
+pub(crate) const OLDER_CROSSING_BYTES_MAX: usize = 768 << 20;
+const LONG_MESSAGES_VERSION: u16 = 5;
 /// What parts of collections and orders of sorted sets may take together, in percent of a core's memory. The engine's cache of blocks has
 /// so much to lend.
 const LENT_PERCENT: usize = 28;
@@ -134,6 +139,11 @@ impl Shared {
     /// See `Keyspace::has_version`.
     pub(crate) fn has_version(&self, version: u16) -> bool {
         self.nodes.get().map_or_else(|| self.common.engine.format() >= version, |nodes| nodes.has_version(version))
+    }
+
+    pub(crate) fn crossing_bytes_max(&self) -> usize {
+        let has_older = self.nodes.get().is_some_and(|nodes| !nodes.has_version(LONG_MESSAGES_VERSION));
+        if has_older { OLDER_CROSSING_BYTES_MAX } else { CROSSING_BYTES_MAX }
     }
 
     /// See `Keyspace::has_large_values`. A strict namespace serves native clients, which get and put whole values.

@@ -2,7 +2,6 @@
 
 use super::Crossing;
 use super::delivery::Slot;
-use super::draft::CROSSING_BYTES_MAX;
 use super::messages::{Delivery, Pair, Request};
 use super::share::{Prepared, Share};
 use super::transaction::{Outcome, Stop, Transaction};
@@ -84,7 +83,7 @@ impl Transaction {
         let (shared, bytes) = (&crossing.databases.shared, shares.iter().map(Share::record_bytes).sum::<usize>());
         let may_be_large = |share: &Share| share.map.is_none() && shared.has_large_values(share.part.volume);
         let is_large = bytes > shared.commit_bytes_max() && shares.iter().all(may_be_large);
-        if bytes > if is_large { CROSSING_BYTES_MAX } else { engine.record_bytes_max() } {
+        if bytes > if is_large { shared.crossing_bytes_max() } else { engine.record_bytes_max() } {
             return Err(Stop::TooLarge);
         }
         // A delivery cannot be refused, so a full host refuses now.

@@ -100,7 +100,7 @@ impl Lines {
 
     /// Has pieces deleted that were logged ahead, and that no row lists.
     pub(super) fn discard(&self, coordinator: PartitionId, slots: Vec<Slot>) {
-        let delivery = Delivery { line: Pair { coordinator, host: coordinator }, number: 0, owner: None, by: 0, bytes: [].into() };
+        let delivery = Delivery { line: Pair { coordinator, host: coordinator }, number: 0, owner: None, by: 0, bytes: Vec::new().into() };
         self.rows.update(|rows| rows + 1);
         self.acknowledged.borrow_mut().push(Posted { delivery, slots });
     }

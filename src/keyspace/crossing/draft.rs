@@ -22,9 +22,6 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 
-/// The most that a crossing command writes. An outbox row is one message to its host.
-pub(super) const CROSSING_BYTES_MAX: usize = 768 << 20;
-
 /// The writes to one volume.
 pub(super) struct Section {
     pub volume: u8,
@@ -149,7 +146,7 @@ impl Draft<'_> {
         let record_bytes = shared.common.engine.record_bytes_max();
         let may_be_large = || self.sections.iter().all(|section| shared.has_large_values(section.volume));
         if self.bytes() > record_bytes && may_be_large() {
-            shared.common.admit.limits.written_bytes.min(CROSSING_BYTES_MAX)
+            shared.common.admit.limits.written_bytes.min(shared.crossing_bytes_max())
         } else {
             record_bytes
         }

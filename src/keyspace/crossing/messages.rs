@@ -75,7 +75,7 @@ pub struct Delivery {
     /// The id of the client, or 0.
     pub by: u64,
     /// Encoded shares.
-    pub bytes: Arc<[u8]>,
+    pub bytes: Arc<Vec<u8>>,
 }
 
 pub enum Request {

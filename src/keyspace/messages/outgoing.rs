@@ -17,8 +17,8 @@ const HEAD_BYTES: usize = HEADER_BYTES + 1;
 const READY_BYTES_MAX: usize = 16 << 10;
 /// Room for the archive behind a large payload.
 const ARCHIVE_BYTES_USUAL: usize = 256;
-/// No request of a client, and no answer to one, is longer.
-const MESSAGE_BYTES_MAX: usize = 1 << 30;
+/// The largest transaction fits: 3 GiB, and its last request. Offsets have 32 bits. Releases up to 0.1.12 read only 1 GiB.
+const MESSAGE_BYTES_MAX: usize = 3_840 << 20;
 
 /// How the messages of a stream are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub enum Encoding {
 }
 
 /// A message that can also be sent as a payload of plain bytes, followed by an rkyv archive.
-pub trait Archivable: Coded {
+pub trait Archivable: Coded + 'static {
     fn payload(&self) -> &[u8];
 
     /// A buffer that begins with the payload.
@@ -122,11 +122,39 @@ async fn receive_with<T>(
     None
 }
 
+enum Buffer {
+    Framed(Vec<u8>),
+    /// The frames of a long payload. Each is made when the one before it has left, so the payload is never copied whole.
+    Pieces(Box<dyn Iterator<Item = Vec<u8>>>),
+}
+
+impl Buffer {
+    /// The archive must follow as further pieces.
+    fn pieces_of(message: impl Archivable) -> Buffer {
+        Buffer::Pieces(Box::new((0..).map_while(move |index| {
+            let mut frame = [&[0; HEADER_BYTES], message.payload().chunks(PIECE_BYTES).nth(index)?, &[1]].concat();
+            seal_frame(&mut frame);
+            Some(frame)
+        })))
+    }
+}
+
+impl Iterator for Buffer {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        match self {
+            Buffer::Framed(bytes) => Some(std::mem::take(bytes)).filter(|bytes| !bytes.is_empty()),
+            Buffer::Pieces(frames) => frames.next(),
+        }
+    }
+}
+
 /// The messages that wait for a stream. Anybody calls `send` or `send_as`, and one task runs `keep_sending`.
 #[derive(Default)]
 pub struct Outgoing {
     /// Large payloads and what lies before each of them, and the length of all that.
-    buffers: RefCell<Vec<Vec<u8>>>,
+    buffers: RefCell<Vec<Buffer>>,
     buffered_bytes: Cell<usize>,
     /// What follows them. It is empty only if nothing waits.
     bytes: RefCell<Vec<u8>>,
@@ -144,7 +172,7 @@ impl Outgoing {
         put_message(message, bytes);
     }
 
-    /// An archived message hands a large payload over, if that fits into one piece.
+    /// An archived message hands a large payload over.
     pub fn send_as(&self, encoding: Encoding, message: impl Archivable) {
         if encoding == Encoding::Coded {
             return self.send(&message);
@@ -153,7 +181,13 @@ impl Outgoing {
         if bytes.is_empty() {
             self.filled.raise();
         }
-        if (MOVED_BYTES_MIN..PIECE_BYTES).contains(&len) {
+        if len >= PIECE_BYTES {
+            let before = std::mem::take(bytes);
+            put_pieces(encoding, bytes, |out| message.put_archive(out));
+            self.buffered_bytes.update(|buffered| buffered + before.len() + len + len.div_ceil(PIECE_BYTES) * HEAD_BYTES);
+            return self.buffers.borrow_mut().extend([Buffer::Framed(before), Buffer::pieces_of(message)]);
+        }
+        if len >= MOVED_BYTES_MIN {
             let mut tail = Vec::with_capacity(ARCHIVE_BYTES_USUAL);
             message.put_archive(&mut tail);
             tail.push(0);
@@ -163,11 +197,10 @@ impl Outgoing {
                 payload.shrink_to_fit();
                 put_header(bytes, &payload, &tail);
                 self.buffered_bytes.update(|buffered| buffered + bytes.len() + len);
-                return self.buffers.borrow_mut().extend([std::mem::replace(bytes, tail), payload]);
+                return self.buffers.borrow_mut().extend([std::mem::replace(bytes, tail), payload].map(Buffer::Framed));
             }
         }
         put_pieces(encoding, bytes, |out| {
-            out.reserve(if len < PIECE_BYTES { 0 } else { len + len / PIECE_BYTES * HEAD_BYTES + ARCHIVE_BYTES_USUAL });
             out.extend_from_slice(message.payload());
             message.put_archive(out);
         });
@@ -201,7 +234,7 @@ impl Outgoing {
             let (buffers, last, _reservations) = (self.buffers.take(), self.bytes.replace(next), self.reservations.take());
             self.buffered_bytes.set(0);
             self.emptied.raise();
-            for bytes in buffers.into_iter().chain([last]) {
+            for bytes in buffers.into_iter().flatten().chain([last]) {
                 if io.send(socket, bytes).await.is_err() {
                     return;
                 }
@@ -235,7 +268,7 @@ mod tests {
 
     #[test]
     fn large_payloads_keep_their_buffers_and_their_order() {
-        let lens = [5, MOVED_BYTES_MIN, PIECE_BYTES - 4, 0, PIECE_BYTES - 3, PIECE_BYTES - 2, 2 * PIECE_BYTES];
+        let lens = [5, MOVED_BYTES_MIN, PIECE_BYTES - 4, 0, PIECE_BYTES - 3, PIECE_BYTES - 2, 2 * PIECE_BYTES, PIECE_BYTES + 1, 5];
         let (out, mut frames, pattern) = (Outgoing::default(), Frames::default(), Vec::from_iter(0..251).repeat(PIECE_BYTES / 100));
         let addresses = lens.map(|len| {
             let message = pattern[..len].to_vec();
@@ -243,8 +276,9 @@ mod tests {
             out.send_as(Encoding::Archived, message);
             address
         });
-        assert_eq!([1, 3].map(|at| out.buffers.borrow()[at].as_ptr()), addresses[1..3]);
-        let sent = [out.buffers.borrow().concat(), out.bytes.borrow().clone()].concat();
+        let buffers = Vec::from_iter(out.buffers.take().into_iter().flatten());
+        assert_eq!([1, 3].map(|at| buffers[at].as_ptr()), addresses[1..3]);
+        let sent = [buffers.concat(), out.bytes.borrow().clone()].concat();
         assert_eq!(out.waiting_bytes(), sent.len());
         frames.feed(&sent);
         for len in lens {

@@ -40,7 +40,7 @@ pub(super) enum Frame {
         number: u64,
         owner: Option<Owner>,
         by: u64,
-        bytes: Arc<[u8]>,
+        bytes: Arc<Vec<u8>>,
     },
     Settle(Vec<(u8, KeyMap)>),
     Close,
