@@ -161,7 +161,7 @@ fn may_lock_all(status: &str, uid_map: &str) -> bool {
     effective >> CAP_IPC_LOCK & 1 == 1 && uid_map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-fn limits(of: libc::__rlimit_resource_t) -> io::Result<libc::rlimit> {
+pub(crate) fn limits(of: libc::__rlimit_resource_t) -> io::Result<libc::rlimit> {
     let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: a writable rlimit.
     unsafe { checked(libc::getrlimit(of, &raw mut limits))? };

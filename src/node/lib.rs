@@ -165,6 +165,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let password = config.redis_password_file.as_deref().filter(|_| has_clients);
     let password = password.map(|path| read_credential("redis-password-file", path)).transpose()?;
     let backend = choose_backend(config, warn)?;
+    let resident = Resident::start(config);
     let (tell, news) = mpsc::channel();
     let wakers = Wakers::new(config.cores.len());
     let membership = Membership::prepare(config, backend, &wakers, warn)?;
@@ -187,7 +188,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
         warn("the data folder has a cluster's databases, which a node by itself does not show: start it with the cluster's flags");
     }
     let watched = Watched { config, is_new, plan: &plan, wakers: &wakers, backend, membership, tell, figures: OnceCell::new() };
-    let outcome = watch(&watched, guard, &news, say, warn);
+    let outcome = watch(&watched, guard, resident, &news, say, warn);
     for thread in threads {
         let _ = thread.join();
     }
@@ -368,6 +369,7 @@ fn run_core(
     let mut executor = Executor::new(driver, core, wakers);
     executor.set_spin(how.spin);
     let io = executor.handle();
+    ringkv_io::spill::allow_on_this_thread().map_err(|error| Failure::new(exit::FAILED, format!("a thread: {error}")))?;
     executor.run(ringkv_databases::run_core(io, ends, plan, how.replicas)).map_err(Failure::from)
 }
 
@@ -398,6 +400,7 @@ struct Watched<'a> {
 fn watch(
     node: &Watched<'_>,
     mut guard: security::Guard<'_>,
+    mut resident: Resident,
     news: &mpsc::Receiver<News>,
     say: &dyn Fn(&str),
     warn: &dyn Fn(&str),
@@ -420,13 +423,13 @@ fn watch(
             (0..cores).for_each(|core| node.wakers.wake_from_outside(core));
         }
     };
-    let (mut is_full, mut resident, mut health_log) = (false, Resident::new(node.config.memory_bytes), HealthLog::default());
+    let (mut is_full, mut health_log) = (false, HealthLog::default());
     let mut throttle = throttle::Throttle::default();
     while ended < cores {
         plan.registry.set_rest(node.config.rest, throttle.is_on(host::mono(), host::throttled_time));
         guard.turn(host::mono(), warn);
         plan.registry.take_warnings().iter().for_each(|line| warn(line));
-        resident.turn(host::mono());
+        resident.turn(host::mono(), warn);
         service.turn(host::mono(), || plan.registry.beats(cores));
         node.figures.get().iter().for_each(|figures| figures.turn(host::mono()));
         node.figures.get().iter().for_each(|figures| health_log.look(figures, host::mono(), warn));

@@ -22,6 +22,7 @@ mod scripts;
 mod sentinel;
 mod shapes;
 mod slots;
+mod spill;
 mod spread;
 mod swap;
 mod tracking;

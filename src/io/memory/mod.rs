@@ -6,3 +6,4 @@ pub mod large;
 pub mod ledger;
 pub mod pages;
 pub(crate) mod pool;
+pub mod spill;

@@ -3,6 +3,7 @@
 //! A random access into a few hundred MiB of 4 KiB pages misses the translation cache nearly always, and on a virtual machine such a miss
 //! walks two page tables. With 2 MiB pages it hits. The memory is reserved at once and taken from the host only where it is touched.
 
+use super::spill;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
@@ -37,15 +38,26 @@ impl Pages {
     pub(crate) fn aligned(bytes: usize, align: usize) -> Pages {
         assert!((LINE_BYTES..=HUGE_PAGE_BYTES).contains(&align));
         let mapped = if bytes >= HUGE_PAGE_BYTES && !cfg!(miri) { Pages::map(bytes) } else { None };
-        mapped.unwrap_or_else(|| {
-            let layout = Layout::from_size_align(bytes.max(1), align).expect("less than the address space");
-            // SAFETY: the layout is not of size 0.
-            let start = unsafe { alloc_zeroed(layout) };
-            if start.is_null() {
-                handle_alloc_error(layout);
-            }
-            Pages { start, bytes, home: Home::Heap(layout) }
-        })
+        mapped.unwrap_or_else(|| Pages::on_heap(bytes, align))
+    }
+
+    /// Like `new`, for bytes that will all be written soon. They spill if RAM has no room.
+    pub fn to_fill(bytes: usize) -> Pages {
+        if spill::fits_ram(bytes, bytes) { Pages::new(bytes) } else { Pages::on_heap(bytes, LINE_BYTES) }
+    }
+
+    pub fn is_spilled(&self) -> bool {
+        spill::contains(self.start)
+    }
+
+    fn on_heap(bytes: usize, align: usize) -> Pages {
+        let layout = Layout::from_size_align(bytes.max(1), align).expect("less than the address space");
+        // SAFETY: the layout is not of size 0.
+        let start = unsafe { alloc_zeroed(layout) };
+        if start.is_null() {
+            handle_alloc_error(layout);
+        }
+        Pages { start, bytes, home: Home::Heap(layout) }
     }
 
     fn map(bytes: usize) -> Option<Pages> {

@@ -269,7 +269,7 @@ mod tests {
         let request = |request| Frame::Request { ticket: 1, part: PART, swaps: 0, request };
         for frame in [
             Frame::Open(Fence { line: LineId { term: 1, number: 2 }, host_term: 3 }),
-            Frame::Row { host: 300, number: 4, owner: Some(OWNER), by: 0, bytes: b"row"[..].into() },
+            Frame::Row { host: 300, number: 4, owner: Some(OWNER), by: 0, bytes: b"row".to_vec().into() },
             Frame::Settle(vec![(0, KeyMap::plain(0))]),
             request(Request::Lock { owner: OWNER, is_patient: false, claim }),
             request(Request::Evict { policy: Policy::AllkeysLru, wanted: 1, taken: 2 }),
