@@ -6,7 +6,6 @@ use crate::shared::Shared;
 use ringkv_command::db::Writes;
 use ringkv_command::effects::{Mode, READONLY, Recorder};
 use ringkv_feed::state::Role;
-use ringkv_feed::window::RECLAIM_LAG_MS;
 
 const UNKNOWN_NAME: &str = "TRYAGAIN this node does not know the namespace yet";
 
@@ -20,7 +19,7 @@ impl Shared {
             Role::Off | Role::Source => Mode::Source,
             Role::Fenced if self.feed.is_planted(ringkv_feed::Planted::IgnoresFence) => Mode::Source,
             Role::Fenced | Role::Mirror => Mode::Refuses(READONLY),
-            Role::Loading => Mode::Loading(self.feed.state().base.id.ms().saturating_sub(RECLAIM_LAG_MS)),
+            Role::Loading => Mode::Loading(self.reclaim_ms()),
         };
         if recorder.namespace.as_ref().is_some_and(String::is_empty) {
             recorder.namespace = strict.former_name_of(number);

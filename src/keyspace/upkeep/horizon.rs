@@ -21,7 +21,8 @@ pub(crate) fn put_for_state(feed: &Feed, state: &State, batch: &mut Batch, versi
 
 /// The horizon falls only for a new base, which replaces all data. Otherwise keys would come back whose nodes are gone.
 fn horizon_for(state: &State, had_ms: Option<WallMs>, now_ms: WallMs) -> Option<WallMs> {
-    let behind_base_ms = state.base.id.ms().saturating_sub(RECLAIM_LAG_MS);
+    // Stamps stay ahead for as long as a clock of the source once was.
+    let behind_base_ms = state.base.id.ms().min(now_ms).saturating_sub(RECLAIM_LAG_MS);
     match state.role {
         Role::Off | Role::Source => None,
         // The heir takes writes only once its clocks have passed the fence.
@@ -63,7 +64,8 @@ mod tests {
     fn only_a_new_base_lowers_the_horizon() {
         let base = Point { history: 1, id: Id::of_stream(RECLAIM_LAG_MS + 5, 0) };
         let states = [Role::Source, Role::Fenced, Role::Loading, Role::Mirror].map(|role| State { role, base, ..State::default() });
-        assert_eq!(states.map(|state| horizon_for(&state, None, 90)), [None, Some(90), Some(5), Some(5)]);
-        assert_eq!(states.map(|state| horizon_for(&state, Some(70), 90)), [None, Some(70), Some(5), Some(70)]);
+        let now_ms = RECLAIM_LAG_MS + 90;
+        assert_eq!(states.map(|state| horizon_for(&state, None, now_ms)), [None, Some(now_ms), Some(5), Some(5)]);
+        assert_eq!(states.map(|state| horizon_for(&state, Some(70), now_ms)), [None, Some(70), Some(5), Some(70)]);
     }
 }

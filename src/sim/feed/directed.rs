@@ -51,7 +51,7 @@ pub(super) struct Source {
     pub stage: Stage,
     pub region: Region,
     pub begin: Point,
-    bases: Vec<Image>,
+    pub bases: Vec<Image>,
 }
 
 impl Source {

@@ -198,6 +198,23 @@ fn a_spread_that_fails_does_not_stall_the_feed() -> Verdict {
     stage.talk(&mut region, count).map(|rounds| assert_eq!(rounds, 4))
 }
 
+/// Stamps stay ahead after a clock was set right. They must not make a mirror drop the keys that expire before them.
+#[test]
+#[ignore = "full tier"]
+fn a_base_whose_stamp_is_hours_ahead_keeps_its_keys() -> Verdict {
+    let mut source = Source::new(1, 0, None)?;
+    let (world, node) = (source.stage.world.clone(), source.region.machines()[0]);
+    world.set_wall_offset_ms(node, 7_200_000);
+    source.say("set early 1")?;
+    world.crash(node);
+    world.set_wall_offset_ms(node, 0);
+    source.say_for_keys("set # 1 ex 600")?;
+    source.bases.clear();
+    source.take_base()?;
+    source.say("persist k0")?;
+    source.replay_into(3)
+}
+
 /// A base also has keys that have just expired. But the sweeper takes the nodes of such keys, and a move leaves them behind.
 #[test]
 #[ignore = "full tier"]
@@ -249,7 +266,7 @@ fn flushall_and_its_row_survive_together() -> Verdict {
     on_both(|source| {
         for operations in [1, 2, 3, 4, 5, 7, 10, 15, 22, 100_000] {
             source.say_for_keys("rpush # x").and(source.say("copy k0 k0 db 1 replace"))?;
-            let lines = if operations % 2 == 0 { &["flushall"][..] } else { &["rpush k1 y", "flushall", "rpush k2 z"] };
+            let lines = if u64::is_multiple_of(operations, 2) { &["flushall"][..] } else { &["rpush k1 y", "flushall", "rpush k2 z"] };
             kill_during(source, operations, lines.iter().map(|line| (*line).to_owned()).collect())?;
         }
         source.replay_into(0)
