@@ -477,9 +477,7 @@ fn live(run: &mut Run, shape: Shape, lives: u64, feed: &Rc<Recorder>) -> Result<
             return Err(format!("life {life}: {key} is {:?}, and was {:?}", found.get(&key), before.get(&key)));
         }
         *shared.model.borrow_mut() = found;
-        if life == 0 {
-            feed.start_at_node(run);
-        }
+        feed.start_at_node(run);
         if life + 1 == lives {
             feed.finish(&run.world)?;
             converse(run, move |io, _| expire_large(io, address))?;

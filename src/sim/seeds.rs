@@ -74,6 +74,8 @@ pub trait Kind: Copy + PartialEq + fmt::Debug + Send + 'static {
     /// Seeds when nothing is said, and client commands of each.
     const SEEDS: u64;
     const COMMANDS: u64;
+    /// One of so many seeds has the change feed, if the kind has databases or strict namespaces.
+    const FEED_ONE_IN: u64 = 5;
     /// Crashes that every seed has at least.
     const CRASHES_MIN: u64;
     /// Counted in every run (`Outcome::counts`), and how often at least in each seed.
@@ -121,9 +123,9 @@ impl<K: Kind> Setup<K> {
         world
     }
 
-    /// One seed in five has the feed. The others cover the paths that run only without it.
+    /// The other seeds cover the paths that run only without the feed.
     pub(crate) fn has_feed(&self) -> bool {
-        self.forces_feed || self.planted.is_none() && self.seed % 5 == 4
+        self.forces_feed || self.planted.is_none() && self.seed % K::FEED_ONE_IN == 4
     }
 
     /// `usual`, or fewer in a run with fewer commands than usual.

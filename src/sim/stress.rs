@@ -193,7 +193,6 @@ fn verify_folder(world: &World, machine: MachineId, data: PathBuf) -> Result<(),
 fn on_one_node(setup: &Setup<Stressed>, crowd: &Rc<Crowd>) -> Outcome {
     let mut run = scenario::Run::with_databases(&scenario::Setup { cores: setup.cores, ..scenario::Setup::of(setup.seed, None) });
     run.world.plant(setup.planted);
-    crowd.feed.start_at_node(&run);
     crowd.begin(&run.world, run.redis_ports(), &run.shared, &mut run.prng);
     if let Err(why) = live(&mut run, setup, crowd) {
         run.fail(why);
@@ -208,6 +207,7 @@ fn live(run: &mut scenario::Run, setup: &Setup<Stressed>, crowd: &Crowd) -> Resu
     for number in 1..=lives + 1 {
         run.draw_cores();
         let life = run.boot_surely().ok_or("the node does not start")?;
+        crowd.feed.start_at_node(run);
         while shared.answered.get() < setup.commands * number.min(lives) / lives {
             let before = shared.answered.get();
             world.run_until(STUCK, || shared.answered.get() > before);

@@ -299,8 +299,8 @@ fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration, has_bulk: bool
         let current = run.boot_surely().ok_or("the node does not start")?;
         if life == 0 {
             alone(run, &shared, async |client| client.fill().await)?;
-            feed.start_at_node(run);
         }
+        feed.start_at_node(run);
         let io = world.spawn_core(world.add_machine(Faults::default()), 0, &Wakers::new(1));
         (0..ROLES).for_each(|role| drop(io.spawn(Class::Foreground, play(io.clone(), address, shared.clone(), run.prng.fork(), role))));
         let Some((operations, site)) = cuts.get(life) else {

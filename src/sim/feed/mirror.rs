@@ -11,6 +11,7 @@ use super::stretch::{Stretch, line_of};
 use crate::cluster::FaultSet;
 use crate::faults::fates::any_of;
 use crate::seeds::{Kind, Outcome};
+use crate::stress::writer::command;
 use ringkv_base::prng::Prng;
 use ringkv_command::stress::{self, Stress};
 use ringkv_feed::id::Id;
@@ -110,12 +111,9 @@ pub(super) async fn follow(ports: &Rc<Ports>, stretch: &Stretch, successor: u64,
         let cut = page.changes().nth(ports.below(2 * page.changes().count() as u64 + 1) as usize).map(|(id, _)| id);
         page.end = cut.unwrap_or(page.end);
         if moves_keys && ports.below(6) == 0 {
-            link.say(&format!(
-                "database {} {}",
-                if ports.below(3) == 0 { "gather" } else { "spread" },
-                ports.below(4) / 2 * ports.below(5)
-            ))
-            .await?;
+            let (rule, number) = (if ports.below(3) == 0 { "gather" } else { "spread" }, ports.below(2) * ports.below(5));
+            // It is refused while nodes or keys move.
+            let _ = link.attempt(&[command(&format!("database {rule} {number}"))]).await;
         }
         position = link.apply(successor, &page).await?;
         if position.is_none() {

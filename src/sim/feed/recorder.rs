@@ -52,11 +52,17 @@ impl Recorder {
         Rc::new(Recorder { seed: setup.seed, is_on: setup.has_feed(), ..Recorder::default() })
     }
 
+    /// Call it in each life. Few lives of a busy node last long enough for a base, so it waits for the first one. Every third seed waits
+    /// only in its second life, and turns the feed on under load.
     pub(crate) fn start_at_node(self: &Rc<Recorder>, run: &scenario::Run) {
-        if self.is_on {
+        if self.is_on && self.ports.get().is_none() {
             self.start(Ports::in_world(&run.world, run.redis_ports(), false), 0);
-            // Few lives of a busy node last long enough for a base. So most seeds take the first one before the load.
-            run.world.run_until(END_MAX, || self.is_ready() || self.seed.is_multiple_of(3) || run.world.cores(run.node) == 0);
+            if self.seed.is_multiple_of(3) {
+                return;
+            }
+        }
+        if !self.is_ready() {
+            run.world.run_until(END_MAX, || self.is_ready());
         }
     }
 

@@ -7,13 +7,15 @@
 use super::directed::Verdict;
 use super::image::Image;
 use super::link::{Link, Ports, bytes_of, number_of, transaction};
-use super::mirror::load;
+use super::mirror::{follow, load};
 use super::region::{Region, Stage};
+use super::stretch::Stretch;
 use crate::cluster::FaultSet;
 use crate::seeds::Kind;
 use crate::stress::writer::command;
 use ringkv_base::prng::seeds;
-use ringkv_feed::switch::{Step, follow_step, switch_step};
+use ringkv_feed::state::{Order, Point};
+use ringkv_feed::switch::{Obstacle, Step, follow_step, switch_step};
 use ringkv_io::Class;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -138,13 +140,14 @@ async fn switch_under_load(both: [Rc<Ports>; 2], ledger: Rc<Ledger>) -> Verdict 
         switch(&both[round % 2], &both[1 - round % 2]).await?;
     }
     ledger.is_over.set(true);
-    // This drains the feed.
-    both[0].io.sleep(Duration::from_secs(1)).await;
     switch(&both[0], &both[1]).await?;
+    // The fence keeps late writes out of the comparison.
+    let (history, successor) = (east.status().await?.state.history, west.status().await?.state.successor);
+    east.order(Order::Fence { history, successor }).await?;
+    while take_step(&mut west, &mut east, false).await? != Step::Wait(Obstacle::Drained) {}
+    let id = west.status().await?.position;
+    follow(&both[1], &Stretch::at(Point { history, id }), successor, id, false).await?;
     ledger.check(&mut east).await?;
-    while west.status().await?.position < east.status().await?.last {
-        take_step(&mut west, &mut east, false).await?;
-    }
     Image::of(&mut east).await?.compare(&Image::of(&mut west).await?)
 }
 

@@ -61,6 +61,8 @@ impl Kind for FaultSet {
     const WHAT: &'static str = "";
     const SEEDS: u64 = 200;
     const COMMANDS: u64 = 12_000;
+    // Such a seed replays two runs.
+    const FEED_ONE_IN: u64 = 13;
     const CRASHES_MIN: u64 = 3;
     const COUNTS: &'static [(&'static str, u64)] =
         &[("flushes", 3), ("compactions", 1), (GAVE_WAY, 0), (databases::ANSWERED, 100), (REPLAYED, 0)];
