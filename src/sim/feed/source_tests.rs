@@ -58,16 +58,17 @@ fn trim_through_restarts(source: &mut Source, limit: &str, holds: impl Fn(&Statu
             doom(source, round - 3);
         }
         source.pass(1_200)?;
+        doom(source, u32::MAX.into());
+        // Each leader gets time to close its segment. Else one segment outgrows the limit, and the newest rows go with it.
+        source.status().and(source.pass(1_200))?;
         for (at, round) in rounds.iter().enumerate() {
             match source.read(round.begin) {
                 Ok(again) => rounds[at..].iter().try_for_each(|round| round.compare(&again))?,
                 Err(why) if why.starts_with("FEEDGAP") && round.begin.id < source.status()?.first => {}
-                Err(why) => return Err(why),
+                Err(why) => return Err(format!("{why}, but the state says {}", source.status()?.first)),
             }
         }
-        doom(source, u32::MAX.into());
     }
-    source.pass(2_000)?;
     let status = source.status()?;
     assert!(holds(&status) && status.state.history == source.begin.history, "{status:?}");
     expect_gap(source)
