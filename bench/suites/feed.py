@@ -3,6 +3,7 @@
 The nodes of a cluster share one CPU, and its database is spread. The load and the tools have the other CPU.
 """
 
+import itertools
 import os
 import random
 import re
@@ -44,8 +45,8 @@ def start_sets(node: Node, *flags: object, value_bytes: int = 100) -> Load:
     return Load(f"redis://{node.host}:{node.redis_port}", *usual.split(), *flags, cpu=LOAD_CPU)
 
 
-def sets(nodes: list[Node], count: int, value_bytes: int = 100) -> None:
-    report = start_sets(nodes[0], "--closed", "--pipeline", 16, "--requests", count, value_bytes=value_bytes).report(600)
+def sets(nodes: list[Node], count: int, value_bytes: int = 100, pipeline: int = 16) -> None:
+    report = start_sets(nodes[0], "--closed", "--pipeline", pipeline, "--requests", count, value_bytes=value_bytes).report(600)
     assert requests(report) >= count and not report["errors"], report["errors"]
 
 
@@ -85,21 +86,21 @@ def build() -> None:
 
 def costs() -> None:
     """Both sides run in turn. The figures include flushes and compactions."""
-    for size, shape in SHAPES.items():
+    for (size, shape), pipeline in itertools.product(SHAPES.items(), (1, 16)):
         with scope():
             sides, count = [start(size, has_feed) for has_feed in (False, True)], scaled(150_000 // size, 1000)
             cpu, disk = [0.0, 0.0], [0.0, 0.0]
             for number in range(1 + PASSES):
                 for side, nodes in enumerate(sides):
                     written, spent = sum(node.written_bytes() for node in nodes), cpu_of(nodes)()
-                    sets(nodes, count, 1024)
+                    sets(nodes, count, 1024, pipeline)
                     written = settle(nodes) - written
                     # The first pass makes the files of the WAL.
                     if number > 0:
                         disk[side] += written
                         cpu[side] += 1e6 * (cpu_of(nodes)() - spent)
             for what, unit, (off, on), goal in [("CPU", "µs", cpu, 1.3), ("disk", "B", disk, 2.2)]:
-                figure = f"{shape}, SET of 1 KiB: {what}, on over off ({off / count / PASSES:.1f} {unit})"
+                figure = f"{shape}, SET of 1 KiB, P={pipeline}: {what}, on over off ({off / count / PASSES:.1f} {unit})"
                 bounded(ROW, figure, on / off, high=goal, unit=" ×")
 
 
