@@ -7,29 +7,26 @@ use super::reports::{Progress, Reports};
 use crate::backup::{self, Base, Contents, Extras, Tally};
 use crate::feed::link::Failure;
 use ringkv_config::command::moment;
-use ringkv_feed::state::{Order, Refusal, Role};
+use ringkv_feed::state::{Order, Refusal};
 use ringkv_io::host;
 use std::io::{self, Read};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const RENEW_EVERY: Duration = Duration::from_millis(100);
-/// A loader that takes over waits this long for the last writes of the previous one.
+/// A loader first waits this long for the last writes of any previous one.
 const LEASE: Duration = Duration::from_secs(3);
 const CONTENTS: Contents = Contents { extras: Extras { users: false, settings: false }, quorum_keys: false };
 
 /// Sets `loading` to the successor of this base, once the mirror has begun it.
 pub(super) fn take(pair: &mut Pair, replaces: bool, loading: &mut Option<u64>, reports: &Reports) -> Result<(), Failure> {
-    let (clusters, before) = (pair.clusters(), pair.own.status()?.state);
+    let clusters = pair.clusters();
     let base = Base::begin(&clusters.other).map_err(Failure::Unavailable)?;
     *loading = None;
     let state = pair.own.order(Order::Load { base: base.point, replaces })?.state;
     let (successor, percent, complete_ms) = (*loading.insert(state.successor), base.progress(), base.point.id.ms());
     (clusters.screen.say)(&format!("taking a base of {}", moment::show(complete_ms)));
-    // One order takes two epochs.
-    if before.role == Role::Loading || state.epoch > before.epoch + 2 {
-        host::sleep(LEASE);
-    }
+    host::sleep(LEASE);
     let (mut renewed_at, mut shown_at) = (None, host::mono());
     let mut renew = |bytes: u64| {
         if renewed_at.is_none_or(|at| host::mono().since(at) >= RENEW_EVERY) {
