@@ -217,6 +217,12 @@ impl Inner {
         }
     }
 
+    /// When the scope's oldest write began that the disk has not finished. A busy core may take long to poll the task of a finished one.
+    pub(super) fn oldest_write(&self, scope: &Scope) -> Option<Mono> {
+        let mut operations = self.operations.borrow_mut();
+        scope.writing.borrow().iter().find(|(_, id)| matches!(operations.get(*id), Some(Some(Waiting::Future(_))))).map(|(began, _)| *began)
+    }
+
     pub(super) fn is_stopping(&self) -> bool {
         self.stopping.get() || self.dead.get()
     }
@@ -643,9 +649,10 @@ impl OpFuture {
         let cancel_on_drop = matches!(op, Op::Connect { .. });
         // Freeing the blocks of a large file takes long on a healthy disk, too.
         let writing_since = (op.changes_disk() && !matches!(op, Op::Unlink { .. } | Op::Punch { .. })).then(|| inner.now.get());
-        scope.writing.borrow_mut().extend(writing_since);
-        let writing_since = writing_since.map(|since| (scope.clone(), since));
+
         let id = inner.submit(scope, op, Waiting::Future(None), false);
+        scope.writing.borrow_mut().extend(writing_since.map(|since| (since, id)));
+        let writing_since = writing_since.map(|since| (scope.clone(), since));
         OpFuture { inner: inner.clone(), id, file: file.cloned(), cancel_on_drop, writing_since, taken: false }
     }
 }
@@ -678,7 +685,7 @@ impl Drop for OpFuture {
     fn drop(&mut self) {
         if let Some((scope, since)) = self.writing_since.take() {
             let mut writing = scope.writing.borrow_mut();
-            let at = writing.partition_point(|began| *began < since);
+            let at = writing.iter().position(|write| *write == (since, self.id)).expect("the write is listed");
             writing.remove(at);
         }
         if self.taken {

@@ -309,7 +309,7 @@ impl Io {
 
     /// How long this scope's oldest unfinished write to the disk has been waiting; zero if there is none.
     pub fn disk_wait(&self) -> Duration {
-        self.scope.writing.borrow().first().map_or(Duration::ZERO, |began| self.now().since(*began))
+        self.inner.oldest_write(&self.scope).map_or(Duration::ZERO, |began| self.now().since(began))
     }
 
     async fn perform(&self, op: Op) -> io::Result<Done> {

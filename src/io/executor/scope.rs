@@ -23,7 +23,7 @@ pub(crate) struct Scope {
     pub wall_bounds: Cell<(WallMs, WallMs)>,
     pub turn_end: RefCell<Option<TurnEnd>>,
     /// When each awaited write to the disk began, oldest first.
-    pub writing: RefCell<Vec<Mono>>,
+    pub writing: RefCell<Vec<(Mono, super::OpId)>>,
     pub has_ended: Cell<bool>,
 }
 
