@@ -88,7 +88,14 @@ fn is_a_replica(replica: &Listed, masters: &[Listed]) -> Scene {
     same([format!("eval_ro \"return 1\" 1 {key}"), by_hash].map(|line| client.try_ask(&line)), [":1", ":1"])?;
     for other in masters.iter().filter(|other| other.id != master.id) {
         let mut other = Typed::connect(other.address);
-        same(["readonly", &get].map(|line| other.try_ask(line)), ["+OK", &moved])?;
+        same(other.try_ask("readonly"), "+OK")?;
+        // A node forwards the command instead, as long as it has not heard the leader lately.
+        let mut reply = String::new();
+        becomes(PATIENCE, || {
+            reply = other.try_ask(&get);
+            reply != "new"
+        });
+        same(&reply, &moved)?;
     }
     Ok(())
 }
