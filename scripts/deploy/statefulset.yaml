@@ -73,7 +73,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ringkv}
       containers:
         - name: ringkv
-          image: registry.example.com/ringkv:0.1.13
+          image: registry.example.com/ringkv:0.1.14
           env:
             - name: POD
               valueFrom:
