@@ -208,9 +208,10 @@ impl Driver {
     }
 
     /// Waits until something completes, another core wakes this one, or `until` has come. May return early.
-    pub(crate) fn park(&mut self, until: Option<Mono>) {
+    /// It may sleep through the ends of sends that nobody awaits.
+    pub(crate) fn park(&mut self, until: Option<Mono>, is_awaited: impl Fn(OpId) -> bool) {
         match self {
-            Driver::Uring(driver) => driver.park(until),
+            Driver::Uring(driver) => driver.park(until, is_awaited),
             Driver::Epoll(driver) => driver.park(until),
             Driver::Sim(_) => panic!("the world turns a simulated core; it never parks"),
         }

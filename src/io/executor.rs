@@ -223,6 +223,10 @@ impl Inner {
         scope.writing.borrow().iter().find(|(_, id)| matches!(operations.get(*id), Some(Some(Waiting::Future(_))))).map(|(began, _)| *began)
     }
 
+    fn is_awaited(&self, send: OpId) -> bool {
+        self.is_stopping() || !matches!(self.operations.borrow_mut().get(send), Some(Some(Waiting::Sent(sink))) if !sink.is_awaited())
+    }
+
     pub(super) fn is_stopping(&self) -> bool {
         self.stopping.get() || self.dead.get()
     }
@@ -595,7 +599,7 @@ impl Executor {
                 continue;
             }
             if inner.lie_down() {
-                inner.driver.borrow_mut().park(until);
+                inner.driver.borrow_mut().park(until, |send| inner.is_awaited(send));
             }
             (idle_since, woke_at) = (None, None);
         }
@@ -714,12 +718,13 @@ impl Drop for OpFuture {
 pub(super) struct Sleep {
     inner: Rc<Inner>,
     at: Mono,
-    key: Option<(Mono, u64)>,
+    /// Its number among the timers, and the waker that they have.
+    set: Option<(u64, Waker)>,
 }
 
 impl Sleep {
     pub(super) fn new(inner: &Rc<Inner>, at: Mono) -> Sleep {
-        Sleep { inner: inner.clone(), at, key: None }
+        Sleep { inner: inner.clone(), at, set: None }
     }
 }
 
@@ -730,23 +735,23 @@ impl Future for Sleep {
         if self.inner.now.get() >= self.at || self.inner.is_stopping() {
             return Poll::Ready(());
         }
-        let inner = self.inner.clone();
-        let mut timers = inner.timers.borrow_mut();
-        if self.key.is_none() {
-            timers.sequence += 1;
-            self.key = Some((self.at, timers.sequence));
+        if self.set.as_ref().is_some_and(|(_, waker)| waker.will_wake(context.waker())) {
+            return Poll::Pending;
         }
-        let key = self.key.expect("set above");
-        let old = timers.by_time.insert(key, context.waker().clone());
+        let mut timers = self.inner.timers.borrow_mut();
+        timers.sequence += 1;
+        let number = self.set.as_ref().map_or(timers.sequence, |(number, _)| *number);
+        let old = timers.by_time.insert((self.at, number), context.waker().clone());
         drop(timers);
         drop(old);
+        self.set = Some((number, context.waker().clone()));
         Poll::Pending
     }
 }
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        let waker = self.key.and_then(|key| self.inner.timers.borrow_mut().by_time.remove(&key));
+        let waker = self.set.as_ref().and_then(|(number, _)| self.inner.timers.borrow_mut().by_time.remove(&(self.at, *number)));
         drop(waker);
     }
 }

@@ -128,6 +128,11 @@ impl std::fmt::Debug for Listener {
 /// Is told how a send ended (`Io::send_to`): the vector comes back, emptied.
 pub trait OnSent {
     fn sent(self: Rc<Self>, outcome: io::Result<Vec<u8>>);
+
+    /// Whether any work waits for the end of the send. If not, a core that goes to sleep may tell of it only when it wakes.
+    fn is_awaited(&self) -> bool {
+        true
+    }
 }
 
 impl Drop for FileHandle {

@@ -1,8 +1,8 @@
 //! The flow control of one end of a stream. An end sends only bytes for which it has credit, and gives credit back as its owner reads. So a
 //! stream that nobody reads holds up no other one, and links and mail never have to refuse a message.
 
-use ringkv_io::OnSent;
 use ringkv_io::carried::{Carrier, Inlet};
+use ringkv_io::{Chunk, OnSent};
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -50,10 +50,7 @@ impl End {
     /// Takes a message of the other end. One that breaks the rules closes the stream.
     pub(crate) fn hear(&self, message: StreamMessage) {
         match message {
-            StreamMessage::Data(bytes) if self.arrived.get() + bytes.len() <= WINDOW_BYTES => {
-                self.arrived.update(|arrived| arrived + bytes.len());
-                self.inlet.push(bytes);
-            }
+            StreamMessage::Data(bytes) => self.hear_data(bytes.into()),
             StreamMessage::Credit(bytes) if self.credit.get() + bytes as usize <= WINDOW_BYTES => {
                 self.credit.update(|credit| credit + bytes as usize);
                 self.send_due();
@@ -61,6 +58,14 @@ impl End {
             StreamMessage::Close => self.end(),
             _ => self.close(),
         }
+    }
+
+    pub(crate) fn hear_data(&self, bytes: Chunk) {
+        if self.arrived.get() + bytes.len() > WINDOW_BYTES {
+            return self.close();
+        }
+        self.arrived.update(|arrived| arrived + bytes.len());
+        self.inlet.push(bytes);
     }
 
     fn end(&self) {

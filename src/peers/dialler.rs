@@ -3,11 +3,10 @@
 
 use super::dial::{Attempt, Called};
 use super::links::{At, Link, LinkState, Links};
-use ringkv_base::limits::{HELLO_MS_MAX, LINK_CONNECT_MS_MAX, LINK_RETRY_MS, LINK_RETRY_MS_MAX, PEER_FRAME_BYTES_MAX};
+use ringkv_base::limits::{HELLO_MS_MAX, LINK_CONNECT_MS_MAX, LINK_RETRY_MS, LINK_RETRY_MS_MAX};
 use ringkv_cluster::pulse::{CONNECTED_WITHIN, Pulse};
 use ringkv_io::signal::race;
-use ringkv_io::{Class, Io, Socket, SocketAddr, within};
-use ringkv_wire::frame::{Frame, FrameReader};
+use ringkv_io::{Chunk, Class, Io, Socket, SocketAddr, within};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,8 +29,8 @@ pub trait Dialler: 'static {
 
     fn on_up(self: &Rc<Self>, link: &Rc<Link>);
 
-    /// None: the frame is malformed, and the link ends.
-    fn on_frame(self: &Rc<Self>, link: &Rc<Link>, frame: &Frame<'_>) -> Option<()>;
+    /// Takes the chunks of one connection. None: a frame is malformed, and the link ends.
+    fn reader(self: &Rc<Self>, link: &Rc<Link>) -> impl FnMut(Chunk) -> Option<()>;
 
     fn on_malformed(&self, node: u64);
 
@@ -114,16 +113,14 @@ async fn greet_in_time(dialler: &Rc<impl Dialler>, link: &Link) -> Option<Attemp
 
 /// Handles frames until the connection ends. `rest` has come already.
 pub(crate) async fn listen(dialler: &Rc<impl Dialler>, link: &Rc<Link>, socket: &Socket, rest: &[u8]) {
-    let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
-    let mut take_in = |chunk: &[u8]| {
+    let mut read = dialler.reader(link);
+    let mut take_in = |chunk: Chunk| {
         link.feel(Pulse::heard);
-        let is_sound = reader.feed(chunk).all(|frame| frame.is_ok_and(|frame| dialler.on_frame(link, &frame).is_some()));
-        reader.release();
-        is_sound
+        read(chunk).is_some()
     };
-    let mut is_sound = take_in(rest);
+    let mut is_sound = take_in(rest.to_vec().into());
     while is_sound && let Ok(Some(chunk)) = dialler.io().receive_chunk(socket).await {
-        is_sound = take_in(&chunk);
+        is_sound = take_in(chunk);
     }
     if !is_sound {
         dialler.on_malformed(link.at.node);
@@ -173,8 +170,8 @@ mod tests {
 
         fn on_up(self: &Rc<Self>, _: &Rc<Link>) {}
 
-        fn on_frame(self: &Rc<Self>, _: &Rc<Link>, _: &Frame<'_>) -> Option<()> {
-            None
+        fn reader(self: &Rc<Self>, _: &Rc<Link>) -> impl FnMut(Chunk) -> Option<()> {
+            |chunk| chunk.is_empty().then_some(())
         }
 
         fn on_malformed(&self, _: u64) {}

@@ -18,7 +18,7 @@ const NOTICES_MAX: usize = 256;
 const SPARE_BYTES_MAX: usize = 1024 * 1024;
 
 /// A core of another node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct At {
     pub node: u64,
     /// For a link with streams, its `TrafficClass`. The other node chooses the core.
@@ -129,6 +129,10 @@ impl Link {
 }
 
 impl OnSent for Sending {
+    fn is_awaited(&self) -> bool {
+        !self.link.out.borrow().is_empty()
+    }
+
     fn sent(self: Rc<Sending>, outcome: std::io::Result<Vec<u8>>) {
         let link = &self.link;
         if link.life.get() != self.life {

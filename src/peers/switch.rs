@@ -2,22 +2,24 @@
 //!
 //! A stream to this node goes by mail to the group's core. A stream to another node goes over this core's link to it, which ends at the
 //! core with the same number. If that is not the group's core, it passes the messages on by mail. So the number of sockets depends neither
-//! on groups nor on clients. `switch/links.rs` opens and watches the links.
+//! on groups nor on clients. `switch/links.rs` opens and watches the links, and `switch/twins.rs` uses one of two for both directions.
 
 mod links;
+mod reader;
+mod twins;
 
 use super::credits::End;
 use super::dial::Network;
-use super::links::{Link, Links};
+use super::links::{At, Link, Links};
 use super::notice::{Notice, Packet};
 use super::stream::Stream;
 use crate::nodes::CLIENT_SIDE;
 use ringkv_cluster::groups::{GroupId, core_of_group};
 use ringkv_io::signal::Signal;
-use ringkv_io::{Io, Socket};
+use ringkv_io::{Chunk, Io, Socket};
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// The most streams of one link. The clients of a core have far fewer.
@@ -64,6 +66,8 @@ pub(crate) struct Switch {
     links: Links,
     /// By `Link::index`.
     carrying: RefCell<BTreeMap<u32, Carrying>>,
+    /// The incoming links over which this core may open streams, with their indexes.
+    twins: RefCell<BTreeSet<(At, u32)>>,
     dials: links::Dials,
     /// Raised when an outgoing link goes up or down.
     changed: Signal,
@@ -91,6 +95,7 @@ impl Switch {
             has_packets: Cell::new(false),
             links: Links::new(io.random_u64()),
             carrying: RefCell::default(),
+            twins: RefCell::default(),
             dials: links::Dials::default(),
             changed: Signal::new(),
             malformed: Cell::new(0),
@@ -126,7 +131,8 @@ impl Switch {
     /// `core` counts only without a link.
     pub(crate) fn open_socket(self: &Rc<Switch>, link: Option<u32>, (group, core): (GroupId, u16), is_watched: bool) -> Socket {
         self.last_stream.update(|last| last + 1);
-        let (stream, from) = (self.last_stream.get(), Some(self.network.me()));
+        let is_reversed = link.is_some_and(|link| self.carrying.borrow().get(&link).is_some_and(|it| it.is_incoming));
+        let (stream, from) = (self.last_stream.get() | if is_reversed { twins::REVERSED } else { 0 }, Some(self.network.me()));
         let send = move |switch: &Switch, message| match link {
             Some(link) => switch.say(link, stream, &message),
             None => switch.mail(core, Packet { link, stream, from, message }),
@@ -152,22 +158,33 @@ impl Switch {
 
     /// Takes a message that came over a link. None: it breaks the rules.
     fn hear(self: &Rc<Switch>, link: &Link, stream: u64, message: StreamMessage) -> Option<()> {
-        let (is_incoming, carried) = {
+        let (is_own, carried) = {
             let mut all = self.carrying.borrow_mut();
             let carrying = all.get_mut(&link.index)?;
-            let may_open = || carrying.is_incoming && carrying.streams.len() < STREAMS_MAX && !carrying.streams.contains_key(&stream);
+            let may_open = || !carrying.is_own(stream) && carrying.streams.len() < STREAMS_MAX && !carrying.streams.contains_key(&stream);
             (!matches!(message, StreamMessage::Open { .. }) || may_open()).then_some(())?;
-            (carrying.is_incoming, carrying.follow(stream, &message))
+            (carrying.is_own(stream), carrying.follow(stream, &message))
         };
         match carried.map(|carried| self.core_of(carried.group)) {
             // This side has closed the stream meanwhile.
             None => {}
-            Some(_) if !is_incoming => self.give(EndId::Opened(stream), message),
+            Some(_) if is_own => self.give(EndId::Opened(stream), message),
             Some(core) => {
                 let packet = Packet { link: Some(link.index), stream, from: Some(link.at.node), message };
                 if core == self.core() { self.take(core, packet) } else { self.mail(core, packet) }
             }
         }
+        Some(())
+    }
+
+    /// The same for bytes of a stream. An end on this core gets them without a copy.
+    fn hear_data(self: &Rc<Switch>, link: &Link, stream: u64, bytes: Chunk) -> Option<()> {
+        let is_own = self.carrying.borrow().get(&link.index).filter(|it| it.streams.contains_key(&stream)).map(|it| it.is_own(stream));
+        let id =
+            |is_own| if is_own { EndId::Opened(stream) } else { EndId::Accepted { core: self.core(), link: Some(link.index), stream } };
+        let end = is_own.and_then(|is_own| self.ends.borrow().get(&id(is_own)).cloned());
+        let Some(end) = end else { return self.hear(link, stream, StreamMessage::Data(bytes.to_vec())) };
+        end.hear_data(bytes);
         Some(())
     }
 
@@ -193,9 +210,9 @@ impl Switch {
     }
 
     /// Ends some streams of a link at both ends.
-    fn reset(self: &Rc<Switch>, link: &Rc<Link>, ends: impl Fn(&Carried) -> bool) {
+    fn reset(self: &Rc<Switch>, link: &Rc<Link>, ends: impl Fn(u64, &Carried) -> bool) {
         let streams = self.carrying.borrow().get(&link.index).map(|carrying| carrying.streams.clone()).unwrap_or_default();
-        for (stream, _) in streams.into_iter().filter(|(_, carried)| ends(carried)) {
+        for (stream, _) in streams.into_iter().filter(|(stream, carried)| ends(*stream, carried)) {
             if link.socket.borrow().is_some() {
                 StreamMessage::Close.encode(&mut link.out.borrow_mut(), stream);
                 self.links.mark_dirty(link);
@@ -222,6 +239,11 @@ impl Switch {
     /// The links that are up, in both directions, and the ends of streams on this core.
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.carrying.borrow().len(), self.ends.borrow().len())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn most_streams_of_a_link(&self) -> usize {
+        self.carrying.borrow().values().map(|it| it.streams.len()).max().unwrap_or(0)
     }
 }
 

@@ -11,7 +11,7 @@ use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Boxed, Class, Io, SocketAddr};
+use ringkv_io::{Boxed, Class, Io, SocketAddr, Task};
 use ringkv_wire::relay::Purpose;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use std::time::Duration;
 const GROUPS: [GroupId; 3] = [300, 301, 302];
 const STEP: Duration = Duration::from_millis(1);
 
-/// Node 1 dials node 2. The hello is the wish.
+/// Nodes 1 and 2. The hello is the wish.
 struct Pair(Io, u64);
 
 impl Network for Pair {
@@ -52,7 +52,7 @@ async fn listen(io: Io, peers: Rc<Peers>) {
     while let Ok((socket, _)) = io.accept(&listener).await {
         if let Ok(Some(chunk)) = io.receive_chunk(&socket).await {
             let (id, rest) = chunk.split_first_chunk().unwrap();
-            peers.take_connection(1, LinkWish::of_id(u64::from_le_bytes(*id)).unwrap(), socket, rest.to_vec());
+            peers.take_connection(3 - network.me(), LinkWish::of_id(u64::from_le_bytes(*id)).unwrap(), socket, rest.to_vec());
         }
     }
 }
@@ -95,10 +95,15 @@ fn start(world: &World, me: u64, cores: u16) -> (MachineId, Vec<Rc<Peers>>) {
 
 /// Runs a test on a core of node 1. Afterwards no link and no end of a stream may be left.
 fn run(seed: u64, test: impl AsyncFnOnce(Rc<Peers>, World, [MachineId; 2]) + 'static) {
+    run_both(seed, async |world, machines, [ours, _]| test(ours[2].clone(), world, machines).await);
+}
+
+/// The same for a test that gets the cores of both nodes.
+fn run_both(seed: u64, test: impl AsyncFnOnce(World, [MachineId; 2], [Vec<Rc<Peers>>; 2]) + 'static) {
     let world = World::new(seed);
     let [(here, ours), (there, theirs)] = [(1, 3), (2, 2)].map(|(me, cores)| start(&world, me, cores));
     world.run_for(10 * STEP);
-    let task = ours[2].switch.io.spawn(Class::Foreground, test(ours[2].clone(), world.clone(), [here, there]));
+    let task = ours[2].switch.io.spawn(Class::Foreground, test(world.clone(), [here, there], [ours.clone(), theirs.clone()]));
     world.run_until(Duration::from_secs(60), || task.is_done());
     assert!(task.is_done(), "seed {seed}");
     world.run_for(Duration::from_secs(15));
@@ -146,6 +151,63 @@ fn a_lost_path_ends_streams_and_a_short_loss_does_not() {
         }
         io.sleep(1_000 * STEP).await;
         assert!(echoes(&mut nodes.open(2, &Purpose::Reads).await.unwrap(), b"x").await);
+    });
+}
+
+/// Echoes a byte at the other node every 10 ms, 800 times. Returns whether the stream has lasted.
+fn chat(peers: &Rc<Peers>) -> Task<bool> {
+    let (peers, io) = (peers.clone(), peers.switch.io.clone());
+    io.clone().spawn(Class::Foreground, async move {
+        let mut line = peers.watcher.nodes.of_group(301).open(3 - peers.switch.network.me(), &Purpose::Reads).await.unwrap();
+        for _ in 0..800 {
+            io.sleep(10 * STEP).await;
+            if !echoes(&mut line, b"x").await {
+                return false;
+            }
+        }
+        true
+    })
+}
+
+#[test]
+fn both_directions_share_a_link_whoever_begins_and_both_notice_its_loss() {
+    for first in 0..2 {
+        run_both(1, async move |world, [here, there], nodes| {
+            let (io, cores) = (&nodes[0][2].switch.io, [&nodes[first][0], &nodes[1 - first][0]]);
+            for is_cut in [false, true, false] {
+                let mut chats = Vec::new();
+                for core in cores {
+                    chats.push(chat(core));
+                    io.sleep(200 * STEP).await;
+                }
+                assert_eq!(cores.map(|core| core.switch.most_streams_of_a_link()), [2, 2]);
+                if is_cut {
+                    world.cut(here, there);
+                }
+                while !chats.iter().all(Task::is_done) {
+                    io.sleep(100 * STEP).await;
+                }
+                assert!(chats.iter().all(|chat| chat.take_result() == Some(!is_cut)));
+                world.heal(here, there);
+                io.sleep(3_000 * STEP).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_stream_on_a_twin_ends_when_its_node_cannot_be_dialled() {
+    run_both(1, async |world, [here, _], [ours, theirs]| {
+        let (io, outward) = (&ours[2].switch.io, chat(&ours[0]));
+        io.sleep(200 * STEP).await;
+        let inward = chat(&theirs[0]);
+        io.sleep(200 * STEP).await;
+        world.firewall(here, true);
+        while !outward.is_done() || !inward.is_done() {
+            io.sleep(100 * STEP).await;
+        }
+        assert_eq!([outward, inward].map(|chat| chat.take_result()), [Some(true), Some(false)]);
+        world.firewall(here, false);
     });
 }
 

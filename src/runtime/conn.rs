@@ -493,6 +493,11 @@ impl Conn {
 }
 
 impl OnSent for Conn {
+    fn is_awaited(&self) -> bool {
+        let has_more = self.out_bytes() > self.sending.get().min(CONNECTION_OUT_BYTES_FREE);
+        has_more || self.drained.has_waiters() || self.answers.has_waiters()
+    }
+
     fn sent(self: Rc<Conn>, outcome: std::io::Result<Vec<u8>>) {
         self.sending.set(0);
         match outcome {

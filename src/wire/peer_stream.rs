@@ -22,7 +22,8 @@ pub mod body {
 }
 
 const OPEN: u16 = 0x0200;
-const DATA: u16 = 0x0201;
+/// The kind of a frame with bytes of a stream.
+pub const DATA: u16 = 0x0201;
 const CREDIT: u16 = 0x0202;
 const CLOSE: u16 = 0x0203;
 const PING: u16 = 0x0204;
@@ -31,7 +32,7 @@ const PONG: u16 = 0x0205;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StreamMessage {
-    /// From the dialler: a new stream to the replica of a group. A watched stream ends when its link falls silent.
+    /// A new stream to the replica of a group. A watched stream ends when its link falls silent.
     Open {
         group: u16,
         is_watched: bool,

@@ -54,6 +54,10 @@ impl BufferRing {
         self.count
     }
 
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        self.buffer_bytes as usize
+    }
+
     pub(crate) fn has_free(&self) -> bool {
         self.free.get() > 0
     }

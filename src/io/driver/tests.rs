@@ -7,8 +7,10 @@ use crate::driver::{Backend, Driver};
 use crate::executor::Executor;
 use crate::executor::wakers::Wakers;
 use crate::sim::{Faults, World};
-use crate::{Class, Io};
+use crate::{Class, Io, OnSent};
+use std::cell::Cell;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -159,6 +161,35 @@ fn short_sends_go_on() {
             let sending = io.spawn(Class::Foreground, async move { sender.send(&near, bytes).await.map(|_| near) });
             assert!(receive_up_to(&io, &far, sent.len()).await == sent);
             sending.await.unwrap();
+        })
+    });
+}
+
+#[test]
+fn sends_that_nobody_awaits_go_on_when_their_socket_is_full() {
+    struct Count(Cell<usize>);
+    impl OnSent for Count {
+        fn sent(self: Rc<Count>, outcome: std::io::Result<Vec<u8>>) {
+            outcome.unwrap();
+            self.0.update(|count| count + 1);
+        }
+
+        fn is_awaited(&self) -> bool {
+            false
+        }
+    }
+    run("unawaited sends", UringConfig { send_buffer_bytes: Some(4096), ..small() }, |io, _| {
+        Box::pin(async move {
+            let ((near, far), count) = (pair(&io).await, Rc::new(Count(Cell::new(0))));
+            let sent: Vec<u8> = (0..1_000_000u32).map(|number| (number % 251) as u8).collect();
+            for piece in sent.chunks(10_000) {
+                io.send_to(&near, piece.to_vec(), count.clone());
+                // The core sleeps with the send in its queue.
+                io.sleep(Duration::from_millis(1)).await;
+            }
+            assert!(receive_up_to(&io, &far, sent.len()).await == sent);
+            io.send(&near, vec![0]).await.unwrap();
+            assert_eq!(count.0.get(), 100);
         })
     });
 }

@@ -36,6 +36,8 @@ const OWN_WAKE_SENT: u64 = OWN | 3;
 const OWN_CORE_SHIFT: u32 = 8;
 /// Enters of one `poll`.
 const ENTERS_MAX: usize = 8;
+/// A core sleeps through the ends of sends only if it wakes within this time. One that has found its socket full goes on then.
+const UNSEEN_MAX: Duration = Duration::from_millis(10);
 /// How long a dropped driver waits for what is in flight.
 const DRAIN_WAIT: Duration = Duration::from_millis(10);
 const DRAIN_ROUNDS_MAX: usize = 500;
@@ -166,6 +168,8 @@ pub struct UringDriver {
     pub(crate) buffers: Rc<BufferRing>,
     /// Receives that must be submitted again, and whether each got a buffer last time.
     pub(crate) starved: Vec<(OpId, bool)>,
+    /// The sends in the submission queue that do not wait for room. Each completes within the next enter.
+    pub(crate) prompt_sends: Vec<OpId>,
     ready: Vec<Completion>,
     backlog: VecDeque<squeue::Entry>,
     taken: Vec<(u64, i32, u32)>,
@@ -227,6 +231,7 @@ impl UringDriver {
             fixed_buffers,
             buffers,
             starved: Vec::new(),
+            prompt_sends: Vec::new(),
             ready: Vec::new(),
             backlog: VecDeque::new(),
             taken: Vec::new(),
@@ -320,7 +325,8 @@ impl UringDriver {
         out.append(&mut self.ready);
     }
 
-    pub(crate) fn park(&mut self, until: Option<Mono>) {
+    /// The last sends of a turn and the sleep share one system call, if nothing waits for those sends.
+    pub(crate) fn park(&mut self, until: Option<Mono>, is_awaited: impl Fn(OpId) -> bool) {
         self.feed_starved();
         self.flush_backlog();
         if !self.ready.is_empty() || !self.ring.completion().is_empty() {
@@ -335,7 +341,13 @@ impl UringDriver {
         if let Some(timespec) = &timespec {
             args = args.timespec(timespec);
         }
-        self.judge_enter(self.ring.submitter().submit_with_args(1, &args));
+        let is_last = |id| self.flights.get(id).and_then(|flight| flight.on).is_some_and(|fd| self.descriptor(fd).sends.len() == 1);
+        let may_skip = pause.is_some_and(|pause| pause <= UNSEEN_MAX)
+            && self.backlog.is_empty()
+            && self.prompt_sends.iter().all(|id| is_last(*id) && !is_awaited(*id));
+        let skipped = if may_skip { self.prompt_sends.len() } else { 0 };
+        self.prompt_sends.clear();
+        self.judge_enter(self.ring.submitter().submit_with_args(skipped + 1, &args));
     }
 
     pub(crate) fn now(&self) -> Mono {
@@ -483,6 +495,7 @@ impl UringDriver {
     }
 
     fn enter(&mut self) {
+        self.prompt_sends.clear();
         self.judge_enter(self.ring.submit());
     }
 
@@ -569,7 +582,7 @@ impl Drop for UringDriver {
             if self.flights.is_empty() {
                 break;
             }
-            self.park(Some(self.now().plus(DRAIN_WAIT)));
+            self.park(Some(self.now().plus(DRAIN_WAIT)), |_| true);
         }
         let unregistered = self.ring.submitter().unregister_buf_ring(BUFFER_GROUP).is_ok();
         if !self.flights.is_empty() || !unregistered {

@@ -95,7 +95,7 @@ enum Job {
     Accept,
     Connect { address: Box<RawAddress> },
     Receive,
-    Send { bytes: Vec<u8>, done: usize },
+    Send { bytes: Vec<u8>, done: usize, is_prompt: bool },
     CloseFile { raw: RawFd },
 }
 
@@ -109,6 +109,8 @@ enum Removal {
     Unlinking,
 }
 
+/// A send up to this size nearly always fits into its socket, so its first try does not wait for room.
+const PROMPT_BYTES_MAX: usize = 16 * 1024;
 const HERE: types::Fd = types::Fd(libc::AT_FDCWD);
 
 impl UringDriver {
@@ -136,7 +138,7 @@ impl UringDriver {
             }
             Op::Accept { listener } => Ok((Some(listener), Job::Accept)),
             Op::Receive { socket } => Ok((Some(socket), Job::Receive)),
-            Op::Send { socket, bytes } => Ok((Some(socket), Job::Send { bytes, done: 0 })),
+            Op::Send { socket, bytes } => Ok((Some(socket), Job::Send { is_prompt: bytes.len() <= PROMPT_BYTES_MAX, bytes, done: 0 })),
             Op::Close { fd } => return self.begin_close(id, fd),
             at_once => return self.do_at_once(id, at_once),
         };
@@ -192,6 +194,11 @@ impl UringDriver {
     /// Submits the flight's next step.
     fn launch(&mut self, id: OpId, mut flight: Flight) {
         let entry = self.entry(&mut flight).user_data(id);
+        if let Job::Send { is_prompt, .. } = &mut flight.job
+            && std::mem::take(is_prompt)
+        {
+            self.prompt_sends.push(id);
+        }
         self.flights.insert(id, flight);
         self.push(entry);
     }
@@ -269,6 +276,7 @@ impl UringDriver {
         if again && !flight.cancelled {
             return self.launch(id, flight);
         }
+        let outcome = if again && matches!(flight.job, Job::Send { .. }) { Err(cancelled()) } else { outcome };
         if let Some(done) = self.advance(&mut flight, outcome) {
             let on = flight.on;
             self.answer(id, done);
@@ -322,7 +330,7 @@ impl UringDriver {
                     Some(Ok(Done::Wrote(buf)))
                 }
             },
-            Job::Send { bytes, done } => match outcome {
+            Job::Send { bytes, done, .. } => match outcome {
                 Err(error) => Some(Err(error)),
                 Ok(0) if !bytes.is_empty() => Some(Err(io::ErrorKind::WriteZero.into())),
                 Ok(sent) => {
@@ -546,9 +554,9 @@ fn job_entry(job: &mut Job, target: types::Fd) -> squeue::Entry {
         Job::Accept => opcode::AcceptMulti::new(target).flags(libc::SOCK_CLOEXEC).build(),
         Job::Connect { address } => opcode::Connect::new(target, (&raw const address.storage).cast(), address.len).build(),
         Job::Receive => opcode::RecvMulti::new(target, BUFFER_GROUP).build(),
-        Job::Send { bytes, done } => {
-            let rest = &bytes[*done..];
-            opcode::Send::new(target, rest.as_ptr(), length(rest.len())).flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL).build()
+        Job::Send { bytes, done, is_prompt } => {
+            let (rest, waiting) = (&bytes[*done..], if *is_prompt { libc::MSG_DONTWAIT } else { libc::MSG_WAITALL });
+            opcode::Send::new(target, rest.as_ptr(), length(rest.len())).flags(waiting | libc::MSG_NOSIGNAL).build()
         }
         _ => panic!("not a job on a descriptor"),
     }

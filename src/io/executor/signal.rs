@@ -39,6 +39,11 @@ impl Signal {
         }
     }
 
+    /// Whether anybody has begun to wait since the last `raise`.
+    pub fn has_waiters(&self) -> bool {
+        !self.waiting.borrow().is_empty()
+    }
+
     /// Completes at the first `raise` after this call (not after the first poll).
     pub fn wait(&self) -> Wait<'_> {
         Wait { seen: self.round.get(), signal: self }

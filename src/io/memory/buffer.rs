@@ -3,6 +3,7 @@
 use crate::driver::buffer_ring::BufferRing;
 use crate::memory::pool::{Blocks, Pool};
 use ringkv_base::limits::BLOCK_BYTES;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// A buffer whose address and length are multiples of `BLOCK_BYTES`. One of a pool goes back to it when dropped.
@@ -76,10 +77,21 @@ pub struct Chunk {
 
 enum Place {
     Own(Vec<u8>),
+    Part(Rc<Chunk>, Range<usize>),
     Ring { ring: Rc<BufferRing>, buffer: u16, len: u32 },
 }
 
 impl Chunk {
+    /// Some of its bytes. They keep the whole buffer, unless they fill less than half of it or the ring needs its buffers back.
+    pub fn part(self: &Rc<Chunk>, range: Range<usize>) -> Chunk {
+        let is_shared = match &self.place {
+            Place::Own(bytes) => 2 * range.len() >= bytes.capacity(),
+            Place::Ring { ring, .. } => 2 * range.len() >= ring.buffer_bytes() && !ring.is_half_taken(),
+            Place::Part(..) => false,
+        };
+        if is_shared { Chunk { place: Place::Part(self.clone(), range) } } else { Chunk::from(self[range].to_vec()) }
+    }
+
     /// The first `len` bytes of a buffer that the kernel has filled.
     pub(crate) fn of_ring(ring: &Rc<BufferRing>, buffer: u16, len: u32) -> Chunk {
         ring.taken(buffer);
@@ -99,6 +111,7 @@ impl std::ops::Deref for Chunk {
     fn deref(&self) -> &[u8] {
         match &self.place {
             Place::Own(bytes) => bytes,
+            Place::Part(whole, range) => &whole[range.clone()],
             Place::Ring { ring, buffer, len } => ring.bytes(*buffer, *len),
         }
     }

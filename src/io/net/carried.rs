@@ -34,8 +34,8 @@ impl Default for Inlet {
 }
 
 impl Inlet {
-    pub fn push(&self, bytes: Vec<u8>) {
-        self.0.put(Some(bytes.into()));
+    pub fn push(&self, bytes: Chunk) {
+        self.0.put(Some(bytes));
     }
 
     /// The stream ends behind what was pushed.

@@ -3,18 +3,20 @@
 //! Streams have no keepalive of their own. If their link falls silent, the *watched* ones end: those of Raft, of status, and between
 //! leaders. The streams of clients stay until the link itself ends, so clients outlast a short freeze.
 
+use super::reader::{Arrival, LinkReader};
+use super::twins::TAKES_STREAMS;
 use super::{Carrying, Switch};
 use crate::dial::{Attempt, LinkWish, TrafficClass, Unreached};
 use crate::dialler::{self, Dialler};
 use crate::links::{At, Link, LinkState, Links};
+use crate::nodes::CLIENT_SIDE;
 use crate::stream::Stream;
 use ringkv_base::drill;
 use ringkv_base::limits::{LINK_CONNECT_MS_MAX, LINKS_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_cluster::pulse::{Beat, LOOK_EVERY, Patience, stretch};
-use ringkv_io::{Class, Io, Socket, SocketAddr};
-use ringkv_wire::frame::Frame;
+use ringkv_io::{Chunk, Class, Io, Socket, SocketAddr};
 use ringkv_wire::peer_stream::StreamMessage;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,7 +26,7 @@ use std::time::Duration;
 const CONNECT_MAX: Duration = Duration::from_millis(LINK_CONNECT_MS_MAX);
 /// A link without streams ends this long after it was last asked for.
 const WANTED: Duration = Duration::from_secs(5);
-/// The side that was dialled asks so many looks later, so that only one side does.
+/// The side that was dialled asks so many looks later, so that only one side does, unless it has streams of its own on the link.
 const INCOMING_LOOKS: u32 = 3;
 /// It gives up a link that has been silent for ten minutes.
 const ABANDONED_LOOKS: u32 = 6_000;
@@ -71,7 +73,9 @@ impl Switch {
             return Ok(self.open_over(None, group, is_watched));
         }
         if let Some(link) = self.await_link(At { node, core: traffic as u16 }).await {
-            return Ok(self.open_over(Some(link.index), group, is_watched));
+            // A twin may end at another core than the link itself.
+            let index = if group == CLIENT_SIDE || traffic != TrafficClass::Requests { link.index } else { self.shared_link(&link) };
+            return Ok(self.open_over(Some(index), group, is_watched));
         }
         Err(self.dials.failures.borrow().get(&node).copied().unwrap_or(Unreached::Blocked))
     }
@@ -120,8 +124,9 @@ impl Switch {
     }
 
     fn forget(self: &Rc<Switch>, link: &Rc<Link>) {
-        self.reset(link, |_| true);
+        self.reset(link, |_, _| true);
         self.carrying.borrow_mut().remove(&link.index);
+        self.twins.borrow_mut().remove(&(link.at, link.index));
     }
 
     pub(crate) async fn keep_watching(self: Rc<Switch>) {
@@ -130,8 +135,11 @@ impl Switch {
             let stretch = stretch(self.network.placement(FIRST).map_or(0, |placement| placement.nodes.len()));
             let links: Vec<_> = self.carrying.borrow().values().map(|it| (it.link.clone(), it.is_incoming, it.streams.len())).collect();
             for (link, is_incoming, streams) in links {
-                let is_over =
-                    if is_incoming { link.pulse.get().is_unanswered_for(ABANDONED_LOOKS) } else { streams == 0 && !self.wants(link.at) };
+                let is_over = if is_incoming {
+                    link.pulse.get().is_unanswered_for(ABANDONED_LOOKS)
+                } else {
+                    streams == 0 && !self.wants(link.at) && !self.uses_twin(link.at)
+                };
                 if is_over || drill::is_cut_off() || self.network.is_outdated(link.at.node) {
                     link.close();
                 } else {
@@ -144,18 +152,29 @@ impl Switch {
     }
 
     fn look(self: &Rc<Switch>, link: &Rc<Link>, is_incoming: bool, stretch: u32) {
+        let is_needed = !is_incoming || self.carrying.borrow().get(&link.index).is_some_and(Carrying::has_own_streams);
         let mut patience = patience_of(traffic_of(link.at));
-        patience.asked_after += if is_incoming { INCOMING_LOOKS } else { 0 };
+        patience.asked_after += if is_needed { 0 } else { INCOMING_LOOKS };
         match link.feel(|pulse| pulse.look(patience, stretch)) {
             Beat::Well => {}
             Beat::Ask => self.keep_alive(link, &StreamMessage::Ping),
             Beat::Silent => {
-                self.reset(link, |stream| stream.is_watched);
+                self.reset(link, |_, stream| stream.is_watched);
                 if !is_incoming {
+                    self.reset_on_twins(link.at, |stream| stream.is_watched);
+                }
+                if is_needed {
                     dialler::check(self, link.clone());
                 }
             }
         }
+    }
+
+    fn on_ping(&self, link: &Rc<Link>, id: u64) {
+        if id == TAKES_STREAMS && self.carrying.borrow().get(&link.index).is_some_and(|it| it.is_incoming) {
+            self.twins.borrow_mut().insert((link.at, link.index));
+        }
+        self.keep_alive(link, &StreamMessage::Pong);
     }
 
     fn keep_alive(&self, link: &Rc<Link>, message: &StreamMessage) {
@@ -190,17 +209,25 @@ impl Dialler for Switch {
 
     fn on_up(self: &Rc<Switch>, link: &Rc<Link>) {
         self.dials.failures.borrow_mut().remove(&link.at.node);
+        StreamMessage::Ping.encode(&mut link.out.borrow_mut(), TAKES_STREAMS);
         self.carrying.borrow_mut().insert(link.index, Carrying { link: link.clone(), is_incoming: false, streams: BTreeMap::new() });
         self.changed.raise();
     }
 
-    fn on_frame(self: &Rc<Switch>, link: &Rc<Link>, frame: &Frame<'_>) -> Option<()> {
-        match StreamMessage::decode(frame).ok()? {
-            StreamMessage::Ping => self.keep_alive(link, &StreamMessage::Pong),
-            StreamMessage::Pong => {}
-            message => self.hear(link, frame.id, message)?,
+    fn reader(self: &Rc<Switch>, link: &Rc<Link>) -> impl FnMut(Chunk) -> Option<()> {
+        let mut reader = LinkReader::default();
+        move |chunk| {
+            let (chunk, mut at) = (Rc::new(chunk), 0);
+            while let Some((id, arrival)) = reader.next(&chunk, &mut at).ok()? {
+                match arrival {
+                    Arrival::Data(range) => self.hear_data(link, id, chunk.part(range))?,
+                    Arrival::Message(StreamMessage::Ping) => self.on_ping(link, id),
+                    Arrival::Message(StreamMessage::Pong) => {}
+                    Arrival::Message(message) => self.hear(link, id, message)?,
+                }
+            }
+            Some(())
         }
-        Some(())
     }
 
     fn on_malformed(&self, _: u64) {
@@ -210,6 +237,7 @@ impl Dialler for Switch {
     fn on_down(self: &Rc<Switch>, link: &Rc<Link>, refusal: Option<String>) {
         self.dials.failures.borrow_mut().insert(link.at.node, Unreached::of(refusal.as_deref()));
         self.forget(link);
+        self.reset_on_twins(link.at, |_| true);
         self.changed.raise();
     }
 }

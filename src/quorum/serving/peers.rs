@@ -10,13 +10,14 @@
 use crate::cluster::Cluster;
 use crate::serving::requests::NOBODY;
 use ringkv_base::limits::LINK_BYTES_MAX;
+use ringkv_base::limits::PEER_FRAME_BYTES_MAX;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::pulse::{Beat, LOOK_EVERY, QUORUM, stretch};
-use ringkv_io::{Class, Io, SocketAddr};
+use ringkv_io::{Chunk, Class, Io, SocketAddr};
 use ringkv_peers::dial::{Attempt, Called, Caller, call};
 use ringkv_peers::dialler::{self, Dialler};
 use ringkv_peers::links::{At, Link, LinkState, Links, Unreachable};
-use ringkv_wire::frame::Frame;
+use ringkv_wire::frame::{Frame, FrameReader};
 use ringkv_wire::peer::{AnyMessage, Head, Message, decode_any, encode, encode_move, encode_repair};
 use ringkv_wire::peer_moves::MoveMessage;
 use ringkv_wire::peer_repair::RepairMessage;
@@ -90,6 +91,17 @@ impl Cluster {
     }
 }
 
+impl Cluster {
+    fn on_link_frame(self: &Rc<Cluster>, link: &Rc<Link>, frame: &Frame<'_>) -> Option<()> {
+        match decode_any(frame).ok()? {
+            (head, AnyMessage::Plain(message)) => self.requests.on_answer(self, link, frame.id, head, &message),
+            (head, AnyMessage::Move(message)) => self.requests.on_move_answer(self, link, frame.id, head, message),
+            (head, AnyMessage::Repair(message)) => self.requests.on_repair_answer(frame.id, head, message),
+        }
+        Some(())
+    }
+}
+
 impl Dialler for Cluster {
     fn io(&self) -> &Io {
         &self.io
@@ -120,13 +132,13 @@ impl Dialler for Cluster {
         self.catch_up_around(link.at.node);
     }
 
-    fn on_frame(self: &Rc<Cluster>, link: &Rc<Link>, frame: &Frame<'_>) -> Option<()> {
-        match decode_any(frame).ok()? {
-            (head, AnyMessage::Plain(message)) => self.requests.on_answer(self, link, frame.id, head, &message),
-            (head, AnyMessage::Move(message)) => self.requests.on_move_answer(self, link, frame.id, head, message),
-            (head, AnyMessage::Repair(message)) => self.requests.on_repair_answer(frame.id, head, message),
+    fn reader(self: &Rc<Cluster>, link: &Rc<Link>) -> impl FnMut(Chunk) -> Option<()> {
+        let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
+        move |chunk| {
+            reader.feed(&chunk).try_for_each(|frame| self.on_link_frame(link, &frame.ok()?))?;
+            reader.release();
+            Some(())
         }
-        Some(())
     }
 
     fn on_malformed(&self, node: u64) {
