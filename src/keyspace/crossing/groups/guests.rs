@@ -15,8 +15,8 @@ use crate::upkeep;
 use ringkv_base::limits::VOLUMES;
 use ringkv_cluster::groups::{FIRST, GroupId, is_group};
 use ringkv_engine::EngineError;
-use ringkv_io::Class;
 use ringkv_io::signal::{Signal, race};
+use ringkv_io::{Class, Io};
 use ringkv_peers::stream::Stream;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
@@ -30,6 +30,9 @@ use std::time::Duration;
 /// How often a guest without a line is called. A command that waits for its locks fails after two of these, if it has no majority.
 const CALL_EVERY: Duration = Duration::from_millis(500);
 
+/// An acknowledgement only lets the coordinator delete rows. So it leaves with the next frame, or else at a tick of this period.
+const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(20);
+
 /// The connection from one coordinator.
 pub(super) struct Visitor {
     term: u64,
@@ -38,12 +41,30 @@ pub(super) struct Visitor {
     has_settled: Cell<bool>,
     is_over: Cell<bool>,
     ended: Signal,
+    /// The last row that is stored, and not yet acknowledged.
+    stored: Cell<Option<u64>>,
+    has_stored: Signal,
 }
 
 impl Visitor {
     fn send(&self, frame: &Frame) {
         if !self.is_over.get() {
+            self.acknowledge();
             self.out.send(frame);
+        }
+    }
+
+    fn acknowledge(&self) {
+        if let Some(number) = self.stored.take() {
+            self.out.send(&Frame::Acknowledge(number));
+        }
+    }
+
+    async fn keep_acknowledging(&self, io: &Io) {
+        loop {
+            self.has_stored.until(|| self.stored.get().is_some()).await;
+            io.tick(ACKNOWLEDGE_EVERY).await;
+            self.acknowledge();
         }
     }
 }
@@ -118,6 +139,14 @@ impl Crossing {
         self.groups().visitors.borrow().get(&guest).inspect(|visitor| visitor.send(frame));
     }
 
+    /// Like `answer_guest`, for the rows up to this number.
+    pub(super) fn acknowledge_guest(&self, guest: GroupId, number: u64) {
+        if let Some(visitor) = self.groups().visitors.borrow().get(&guest) {
+            visitor.stored.update(|stored| stored.max(Some(number)));
+            visitor.has_stored.raise();
+        }
+    }
+
     /// Serves the connection from another group's leader, until it ends or the next one comes.
     pub async fn take_link(self: Rc<Crossing>, from: GroupId, mut connection: Stream) {
         let groups = self.groups();
@@ -127,8 +156,8 @@ impl Crossing {
             return;
         }
         last.inspect(|last| self.end_link(from, last));
-        let (out, has_settled, is_over, ended) = Default::default();
-        let visitor = Rc::new(Visitor { term, out, has_settled, is_over, ended });
+        let (out, has_settled, is_over, ended, stored, has_stored) = Default::default();
+        let visitor = Rc::new(Visitor { term, out, has_settled, is_over, ended, stored, has_stored });
         groups.visitors.borrow_mut().insert(from, visitor.clone());
         visitor.send(&Frame::Hello(groups.leading.term));
         if let Some(state) = self.feed_greeting() {
@@ -142,7 +171,7 @@ impl Crossing {
             {}
         };
         let answering = race(visitor.ended.until(|| visitor.is_over.get()), visitor.out.keep_sending(&self.common.io, &socket));
-        race(answering, receiving).await;
+        race(race(answering, receiving), visitor.keep_acknowledging(&self.common.io)).await;
         self.end_link(from, &visitor);
     }
 

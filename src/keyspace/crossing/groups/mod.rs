@@ -157,7 +157,7 @@ impl Crossing {
                 link.send_in_line(&Frame::Release { owner, part });
             }
             Message::Unwatch { flag } => self.link(group).send_in_line(&Frame::Unwatch(flag)),
-            Message::Acknowledge { number, .. } => self.answer_guest(group, &Frame::Acknowledge(number)),
+            Message::Acknowledge { number, .. } => self.acknowledge_guest(group, number),
             Message::Raise { flag } => self.answer_guest(group, &Frame::Raise(flag)),
             _ => unreachable!("only cores send each other this"),
         }
