@@ -9,10 +9,16 @@ const LINE_CHARS_MAX: usize = 140;
 const FILE_LINES_MAX: usize = 1000;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// Where unsafe may stand: the seam, the load generator's own poller, the prefetch instruction and the interface to Lua,
+/// Where unsafe may stand: the seam, the load generator's own poller, prefetch and vector instructions and the interface to Lua,
 /// which measurements earn, and a host for tests that forbids system calls.
-const UNSAFE_HOMES: &[&str] =
-    &["src/io/", "src/base/prefetch.rs", "src/script/vm/", "loadgen/src/poll.rs", "tests/program/common/seccomp.rs"];
+const UNSAFE_HOMES: &[&str] = &[
+    "src/io/",
+    "src/base/prefetch.rs",
+    "src/command/strings/hyperloglog/union.rs",
+    "src/script/vm/",
+    "loadgen/src/poll.rs",
+    "tests/program/common/seccomp.rs",
+];
 
 /// The faces of the client, which link no seam: they name net, thread and the clock themselves.
 const CLIENT_FACES: &[&str] = &["client/src/blocking.rs", "client/src/blocking/", "client/src/tokio/"];

@@ -74,7 +74,11 @@ fn dense_register(bytes: &[u8], index: usize) -> u8 {
 /// Whether these bytes are a dense HyperLogLog that the element would not change.
 pub(crate) fn has_counted(bytes: &[u8], element: &[u8]) -> bool {
     let (index, value) = place_of(element);
-    bytes.len() == DENSE_BYTES && bytes.starts_with(b"HYLL") && bytes[4] == DENSE && dense_register(bytes, index) >= value
+    is_dense(bytes) && dense_register(bytes, index) >= value
+}
+
+fn is_dense(bytes: &[u8]) -> bool {
+    bytes.len() == DENSE_BYTES && bytes.starts_with(b"HYLL") && bytes[4] == DENSE
 }
 
 fn word_of(bytes: &[u8; WORD_BYTES]) -> u64 {

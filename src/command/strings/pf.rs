@@ -54,13 +54,18 @@ pub(crate) fn pfadd(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
 
 /// The union of some keys, and whether one of them is dense.
 fn union(db: &mut Db<'_>, keys: Args<'_>) -> Result<(Union, bool), CommandError> {
-    db.want(keys.iter())?;
+    db.want_named(keys.iter())?;
     let (mut union, mut is_dense) = (Union::new(), false);
     for key in keys.iter() {
-        let Some((counter, _)) = open(db, key)? else { continue };
+        let add = |stored: Stored<'_>| matches!(stored.content, Content::String(bytes) if union.add_dense(bytes));
+        let Some(is_added) = db.look(key, |stored| stored.map(add))? else { continue };
         db.work(REGISTERS_COST)?;
-        is_dense |= counter.is_dense();
-        union.add(&counter)?;
+        if is_added {
+            is_dense = true;
+        } else if let Some((counter, _)) = open(db, key)? {
+            is_dense |= counter.is_dense();
+            union.add(&counter)?;
+        }
     }
     Ok((union, is_dense))
 }

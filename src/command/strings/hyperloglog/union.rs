@@ -1,81 +1,113 @@
-//! The union of HyperLogLogs, in a form that the compiler's vector instructions can merge.
+//! The union of HyperLogLogs, in a form that the compiler's vector instructions can merge and count.
 //!
-//! Three bytes of the dense form have four registers. The first and the last lie within a byte. The other two do if all is shifted by half
-//! a byte. So a union has two planes of masked bytes, and a merge takes the maximum byte by byte.
+//! Three bytes of the dense form have four registers. A union has a plane for each of the four, with a byte for each register.
 
-use super::{DENSE_BYTES, HEADER_BYTES, HyperLogLog, estimate_of};
+use super::{HEADER_BYTES, HyperLogLog, REGISTERS, estimate_of};
 use crate::db::Done;
 
-const PLANE_BYTES: usize = DENSE_BYTES - HEADER_BYTES;
-/// The bits of a register at each end of a byte.
-const LOW: u8 = 0x3F;
-const HIGH: u8 = 0xFC;
+const PLANE_BYTES: usize = REGISTERS / 4;
+const REGISTER_MASK: u8 = 0x3F;
+/// So many registers are counted side by side, each in a byte.
+const LANES: usize = 128;
+const _: () = assert!(REGISTERS / LANES <= u8::MAX as usize);
 
-static ALIGNED_MASKS: [[u8; 3]; PLANE_BYTES / 3] = [[LOW, 0, HIGH]; _];
-static SHIFTED_MASKS: [[u8; 3]; PLANE_BYTES / 3] = [[HIGH, LOW, 0]; _];
+pub(crate) struct Union(Vec<u8>);
 
-pub(crate) struct Union {
-    aligned: Vec<u8>,
-    shifted: Vec<u8>,
+/// Runs an inlined closure with AVX2, if the CPU has it. SSE2 cannot gather every third byte.
+#[inline(always)]
+fn with_wide_vectors<R>(work: impl FnOnce() -> R) -> R {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        #[target_feature(enable = "avx2")]
+        fn with_avx2<R>(work: impl FnOnce() -> R) -> R {
+            work()
+        }
+        // SAFETY: the CPU has that feature.
+        return unsafe { with_avx2(work) };
+    }
+    work()
+}
+
+#[inline(always)]
+fn merge(planes: &mut [[u8; PLANE_BYTES]], dense: &[[u8; 3]; PLANE_BYTES]) {
+    let [first, second, third, fourth] = planes else { unreachable!("a union has four planes") };
+    for at in 0..PLANE_BYTES {
+        let [low, middle, high] = &dense[at];
+        first[at] = first[at].max(low & REGISTER_MASK);
+        second[at] = second[at].max((low >> 6 | middle << 2) & REGISTER_MASK);
+        third[at] = third[at].max((middle >> 4 | high << 4) & REGISTER_MASK);
+        fourth[at] = fourth[at].max(high >> 2);
+    }
+}
+
+/// Registers have about twenty different values. A pass of vectors for each is faster than one pass of single increments.
+#[inline(always)]
+fn histogram(registers: &[u8]) -> [u32; 64] {
+    let (mut counts, mut lowest, mut highest) = ([0; 64], u8::MAX, 0);
+    for register in registers {
+        (lowest, highest) = (lowest.min(*register), highest.max(*register));
+    }
+    for value in lowest..=highest {
+        let mut lanes = [0_u8; LANES];
+        for some in registers.as_chunks::<LANES>().0 {
+            for (lane, register) in lanes.iter_mut().zip(some) {
+                *lane += u8::from(*register == value);
+            }
+        }
+        counts[usize::from(value)] = lanes.iter().map(|lane| u32::from(*lane)).sum();
+    }
+    counts
 }
 
 impl Union {
     pub(crate) fn new() -> Union {
-        Union { aligned: vec![0; PLANE_BYTES], shifted: vec![0; PLANE_BYTES] }
+        Union(vec![0; REGISTERS])
     }
 
     /// # Errors
     /// The counter is damaged.
     pub(crate) fn add(&mut self, counter: &HyperLogLog) -> Done {
-        if !counter.is_dense() {
-            return counter.each_raised(|index, value| {
-                self.raise(index, value);
-                Ok(())
-            });
+        if self.add_dense(&counter.0) {
+            return Ok(());
         }
-        let bytes = &counter.0[HEADER_BYTES..];
-        for ((own, mask), byte) in self.aligned.iter_mut().zip(ALIGNED_MASKS.as_flattened()).zip(bytes) {
-            *own = (*own).max(byte & mask);
-        }
-        for (((own, mask), byte), next) in self.shifted.iter_mut().zip(SHIFTED_MASKS.as_flattened()).zip(bytes).zip(&bytes[1..]) {
-            *own = (*own).max((byte >> 4 | next << 4) & mask);
-        }
-        Ok(())
+        counter.each_raised(|index, value| {
+            let own = &mut self.0[index % 4 * PLANE_BYTES + index / 4];
+            *own = value.max(*own);
+            Ok(())
+        })
     }
 
-    fn raise(&mut self, index: usize, value: u8) {
-        let at = index / 4 * 3;
-        let (own, bits) = match index % 4 {
-            0 => (&mut self.aligned[at], value),
-            1 => (&mut self.shifted[at], value << 2),
-            2 => (&mut self.shifted[at + 1], value),
-            _ => (&mut self.aligned[at + 2], value << 2),
-        };
-        *own = (*own).max(bits);
+    /// Returns false unless the bytes are a dense HyperLogLog.
+    pub(crate) fn add_dense(&mut self, bytes: &[u8]) -> bool {
+        let Some(dense) = super::is_dense(bytes).then(|| bytes[HEADER_BYTES..].as_chunks().0.first_chunk()).flatten() else { return false };
+        with_wide_vectors(
+            #[inline(always)]
+            || merge(self.0.as_chunks_mut().0, dense),
+        );
+        true
     }
 
     pub(crate) fn estimate(&self) -> u64 {
-        // Most registers have one of a few values. With a single histogram, each increment would wait for the one before.
-        let (mut low, mut high) = ([[0_u32; 256]; 4], [[0_u32; 256]; 4]);
-        for (aligned, shifted) in self.aligned.as_chunks::<6>().0.iter().zip(self.shifted.as_chunks::<6>().0) {
-            for (counts, byte) in low.iter_mut().zip([aligned[0], shifted[1], aligned[3], shifted[4]]) {
-                counts[usize::from(byte)] += 1;
-            }
-            for (counts, byte) in high.iter_mut().zip([shifted[0], aligned[2], shifted[3], aligned[5]]) {
-                counts[usize::from(byte)] += 1;
-            }
-        }
-        estimate_of(&std::array::from_fn(|value| low.iter().zip(&high).map(|(low, high)| low[value] + high[value << 2]).sum()))
+        estimate_of(&with_wide_vectors(
+            #[inline(always)]
+            || histogram(&self.0),
+        ))
     }
 
     pub(crate) fn to_dense(&self) -> HyperLogLog {
         let mut dense = HyperLogLog::new_dense();
-        for ((byte, aligned), shifted) in dense.0[HEADER_BYTES..].iter_mut().zip(&self.aligned).zip(&self.shifted) {
-            *byte = aligned | shifted << 4;
-        }
-        for (byte, shifted) in dense.0[HEADER_BYTES + 1..].iter_mut().zip(&self.shifted) {
-            *byte |= shifted >> 4;
-        }
+        with_wide_vectors(
+            #[inline(always)]
+            || pack(self.0.as_chunks().0, dense.0[HEADER_BYTES..].as_chunks_mut().0),
+        );
         dense
+    }
+}
+
+#[inline(always)]
+fn pack(planes: &[[u8; PLANE_BYTES]], dense: &mut [[u8; 3]]) {
+    let [first, second, third, fourth] = planes else { unreachable!("a union has four planes") };
+    for (at, [low, middle, high]) in dense[..PLANE_BYTES].iter_mut().enumerate() {
+        (*low, *middle, *high) = (first[at] | second[at] << 6, second[at] >> 2 | third[at] << 4, third[at] >> 4 | fourth[at] << 2);
     }
 }
