@@ -60,6 +60,8 @@ const DEADLINE_BYTES: usize = 24;
 
 /// A database cell that outgrows its entry gets 1 / this of extra capacity.
 const GROWTH_SHARE: usize = 2;
+/// A cell of this size gets room for a new deadline, if it has one.
+const RENEWABLE_BYTES_MIN: usize = 256;
 
 const _: () = assert!(CHUNK_BYTES.is_multiple_of(UNIT_BYTES));
 
@@ -403,7 +405,9 @@ impl Memtable {
         let (place, cell, tag) = (new.place, &new.cell, self.tag(new.place));
         self.cover(seq);
         let Some(addr) = self.find(tag, place) else {
-            self.push(tag, seq, place, (new.bytes, new.bytes.len()), cell);
+            // A renewed deadline adds a version to the cell. Without room for that, the whole value would move.
+            let more = if cell.expiry.deadline_ms != 0 && new.bytes.len() >= RENEWABLE_BYTES_MIN { size_of::<Version>() } else { 0 };
+            self.push(tag, seq, place, (new.bytes, new.bytes.len() + more), cell);
             return true;
         };
         let (old, seq) = (self.arena.cell(addr), seq.max(self.arena.seq(addr)));
