@@ -19,12 +19,17 @@ pub fn replace(bytes: &mut Vec<u8>, place: Range<usize>, new: &[u8]) {
 #[inline]
 pub fn position(bytes: &[u8], wanted: u8) -> Option<usize> {
     const EACH: u64 = u64::MAX / 0xFF;
-    let Some(last) = bytes.last_chunk::<8>() else { return bytes.iter().position(|byte| *byte == wanted) };
+
     let find = |at: usize, eight: &[u8; 8]| {
         let word = u64::from_le_bytes(*eight) ^ (u64::from(wanted) * EACH);
         // The lowest mark is that of the first zero. Higher ones may be wrong.
         let marks = word.wrapping_sub(EACH) & !word & (0x80 * EACH);
         (marks != 0).then(|| at + marks.trailing_zeros() as usize / 8)
+    };
+    let Some(last) = bytes.last_chunk::<8>() else {
+        let Some((low, high)) = bytes.first_chunk().zip(bytes.last_chunk()) else { return bytes.iter().position(|byte| *byte == wanted) };
+        let both = u64::from(u32::from_le_bytes(*low)) | u64::from(u32::from_le_bytes(*high)) << 32;
+        return find(0, &both.to_le_bytes()).map(|at| if at < 4 { at } else { at + bytes.len() - 8 });
     };
     bytes.as_chunks::<8>().0.iter().enumerate().find_map(|(at, eight)| find(8 * at, eight)).or_else(|| find(bytes.len() - 8, last))
 }

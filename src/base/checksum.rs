@@ -31,13 +31,19 @@ pub fn hash64_seeded(bytes: &[u8], seed: u64) -> u64 {
 /// byte by byte, each would wait for the last one's lookup.
 pub fn crc16(bytes: &[u8]) -> u16 {
     static TABLES: [[u16; 256]; 8] = crc16_tables();
-    let (eights, rest) = bytes.as_chunks::<8>();
-    let crc = eights.iter().fold(0u16, |crc, b| {
+    let add = |crc: u16, b: &[u8; 8]| {
         let at = |table: usize, byte: u8| TABLES[table][usize::from(byte)];
         let (high, low) = (b[0] ^ (crc >> 8) as u8, b[1] ^ crc as u8);
         (at(7, high) ^ at(6, low)) ^ (at(5, b[2]) ^ at(4, b[3])) ^ (at(3, b[4]) ^ at(2, b[5])) ^ (at(1, b[6]) ^ at(0, b[7]))
-    });
-    rest.iter().fold(crc, |crc, &byte| (crc << 8) ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
+    };
+    // Leading zeros do not change the sum. So the first bytes are padded to eight, without a loop whose end would be mispredicted.
+    let (first, eights) = bytes.split_at(bytes.len().min(bytes.len().wrapping_sub(1) % 8 + 1));
+    let padded = match (bytes.first_chunk(), first.first_chunk().zip(first.last_chunk())) {
+        (Some(eight), _) => u64::from_be_bytes(*eight) >> (64 - 8 * first.len()),
+        (None, Some((high, low))) => u64::from(u32::from_be_bytes(*high)) << (8 * first.len() - 32) | u64::from(u32::from_be_bytes(*low)),
+        (None, None) => first.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)),
+    };
+    eights.as_chunks().0.iter().fold(add(0, &padded.to_be_bytes()), add)
 }
 
 /// Of table k, entry i: what byte i does to the sum when k more bytes follow.

@@ -19,4 +19,6 @@ pub fn prefetch_lines<T>(slice: &[T]) {
     for at in (0..16).map(|number| number * line).take_while(|at| *at < slice.len()) {
         prefetch(&slice[at..]);
     }
+    // A slice that begins within a line may reach into one more.
+    prefetch(&slice[slice.len().min(16 * line).saturating_sub(1)..]);
 }

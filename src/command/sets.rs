@@ -174,7 +174,7 @@ fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Input>, CommandError
     let (mut sets, mut named, mut quota) = (Vec::new(), HashSet::new(), db.quota());
     for key in keys.iter() {
         db.work(1)?;
-        if named.insert(key) {
+        if keys.len() == 1 || named.insert(key) {
             let set = Members::set(db, key)?;
             quota.hold(set.bytes())?;
             sets.push(Input::Plain(set));
@@ -185,7 +185,7 @@ fn open_sets(db: &mut Db<'_>, keys: Args<'_>) -> Result<Vec<Input>, CommandError
 
 /// Shows the members of an intersection or a difference, until `show` says false.
 fn filter(db: &mut Db<'_>, keys: Args<'_>, how: Algebra, show: &mut impl FnMut(&[u8]) -> Result<bool, CommandError>) -> Done {
-    db.want(keys.iter())?;
+    db.want_named(keys.iter())?;
     let (mut first, mut others) = (Input::Plain(Members::set(db, &keys[0])?), open_sets(db, keys.from(1))?);
     if how == Algebra::Inter {
         others.insert(0, first);

@@ -20,6 +20,7 @@ const LOOKUPS_AT_ONCE: usize = 16;
 const PAGE_MEMBERS_MAX: u64 = 1024;
 /// The index of a page has at least so many slots for each member, so most probes end at their first slot.
 const SLOTS_OF_MEMBER: usize = 8;
+const USUAL_MEMBER_BYTES: usize = 16;
 
 /// A set that a command names. Each member of a plain set has the score 1.
 pub(crate) enum Input {
@@ -94,6 +95,8 @@ impl Sieve {
         }
         self.names.clear();
         self.page.clear();
+        self.page.reserve(count.min(first.len()) as usize);
+        self.names.reserve(USUAL_MEMBER_BYTES * self.page.capacity());
         let mut add = |member: &[u8], score: f64| {
             let start = self.names.len() as u32;
             self.names.extend_from_slice(member);
@@ -132,7 +135,9 @@ impl Sieve {
         for some in self.page.chunks(LOOKUPS_AT_ONCE) {
             let members = some.iter().map(|member| member.name_in(&self.names));
             db.writes.nodes.forget_leaves();
-            descend(db, members.clone().filter_map(|member| Descent::begin(tree, member)).collect());
+            let mut descents = Vec::with_capacity(some.len());
+            descents.extend(members.clone().filter_map(|member| Descent::begin(tree, member)));
+            descend(db, descents);
             for member in members {
                 match tree.see(db, member, |found| found.map(score_in)) {
                     Err(CommandError::Retry) => {}

@@ -60,6 +60,8 @@ pub(crate) fn body(bytes: &[u8]) -> Result<Reader<'_>, CommandError> {
 /// The root and height of each of a collection's trees that has nodes.
 pub fn roots_of(of: CollectionType, bytes: &[u8]) -> Result<Vec<(u64, u8)>, CommandError> {
     let trees = match of {
+        // Decoding would copy the inline leaf.
+        CollectionType::Hash | CollectionType::Set if matches!(bytes, [LAYOUT, 0, _, ..]) => return Ok(Vec::new()),
         CollectionType::Hash | CollectionType::Set => return Ok(Members::decode(of, bytes)?.roots()),
         CollectionType::SortedSet => return Ok(SortedSet::decode(bytes)?.roots()),
         CollectionType::List => vec![List::decode(bytes)?.middle],

@@ -33,6 +33,7 @@ const ROWS_MAX: usize = 1024;
 const BYTES_MAX: usize = 256 * 1024;
 /// A longer transaction runs by itself, because a batch can end only between two.
 const UNIT_ROWS_MAX: usize = 256;
+const ARRAY_HEADER_BYTES: usize = "*256\r\n".len();
 /// The next batch begins after this long, even if the last one still waits.
 const TURN_MAX: Duration = Duration::from_millis(50);
 /// A batch is taken apart after this long, so a lock that one command waits for does not hold up the others.
@@ -254,7 +255,9 @@ async fn run_batch(redis: &Redis, sort @ Sort { number, is_resp3, writes }: Sort
         if units_left.len() == 0 {
             break;
         }
-        running.progress.borrow_mut().answered.replies.bytes.reserve((ran.replies.len() / count.max(1) * rows.len()).min(BYTES_MAX));
+        let own = &units_left.as_slice()[..running.job.commands.units(rows.clone()).count().min(units_left.len())];
+        let bytes = own.iter().map(|steps| start_of(steps.end) - start_of(steps.start) + ARRAY_HEADER_BYTES).sum();
+        running.progress.borrow_mut().answered.replies.bytes.reserve(bytes);
         for (unit, steps) in running.job.commands.units(rows.clone()).zip(&mut units_left) {
             let replies = &mut running.progress.borrow_mut().answered.replies;
             done += unit.len();
