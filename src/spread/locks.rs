@@ -18,6 +18,7 @@ use std::ops::Range;
 
 /// An empty table keeps room for this many places. A claim of a range walks over all of that room.
 const IDLE_PLACES_MAX: usize = 4096;
+const CLEARED_A_REMOVAL: usize = 64;
 
 /// One try of a command. A smaller owner is older.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,8 +148,11 @@ impl Locks {
         let Some(holder) = self.holders.remove(&owner) else { return };
         self.changes += 1;
         self.ranges.retain(|lock| lock.owner != owner);
-        for place in holder.places {
-            self.release_place(owner, place);
+        // Clearing walks over all room of the table, but is far faster for each entry.
+        if self.holders.is_empty() && CLEARED_A_REMOVAL * holder.places.len() >= self.places.capacity() {
+            self.places.clear();
+        } else {
+            holder.places.into_iter().for_each(|place| self.release_place(owner, place));
         }
         if self.holders.is_empty() {
             debug_assert!(self.places.is_empty() && self.sharers.is_empty() && self.ranges.is_empty(), "a lock has no holder");
@@ -212,6 +216,9 @@ impl Locks {
     }
 
     fn judge(&self, owner: Owner, claim: &Claim, is_patient: bool) -> Verdict {
+        if self.is_empty() && claim.places.len() <= self.places_max {
+            return Verdict::Granted;
+        }
         // A claim that can never fit does not enter the queue.
         if claim.places.len() > self.places_max && count_distinct(claim.places.iter()) > self.places_max {
             return Verdict::Full;

@@ -123,11 +123,17 @@ impl Uses {
         (counter + u32::from((random >> 11).is_multiple_of(one_in))).min(COUNTER_MAX)
     }
 
+    #[inline]
     pub fn of(&self, place: u64, now_ms: WallMs) -> Use {
         self.with_slot(place, now_ms, |slot| match self.counts.get() {
             true => Use::Frequency(self.lowered(*slot, now_ms) as u8),
             false => Use::IdleMs(idle_ms(*slot, now_ms)),
         })
+    }
+
+    #[inline]
+    pub(crate) fn of_new_key(&self) -> Use {
+        if self.counts.get() { Use::Frequency(self.lowered(self.fresh(0), 0) as u8) } else { Use::IdleMs(0) }
     }
 
     /// Smaller ones go first.

@@ -274,6 +274,7 @@ impl CollectionCache {
         assert_eq!(self.opened, opened, "the counters of open parts match the parts");
     }
 
+    #[inline(always)]
     fn name_of_head(&self, database: u16, key: &[u8]) -> Name {
         Name { id: hash64_seeded(key, self.seed), database, is_head: true }
     }

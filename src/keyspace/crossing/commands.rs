@@ -142,6 +142,9 @@ impl Transaction {
                 self.fetch().await?;
             }
         }
+        if commands.watched.is_empty() && commands.portion.steps().all(|step| matches!(step.run, Work::Pure(_))) {
+            self.expect_no_more_keys();
+        }
         self.fetch().await?;
         if (commands.is_lost)() {
             return Ok(None);

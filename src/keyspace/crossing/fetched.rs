@@ -12,6 +12,7 @@ use crate::databases::Databases;
 use crate::execution::run::Attempt;
 use crate::places::{Part, VolumeSet};
 use hashbrown::HashTable;
+use ringkv_base::bytes::is_same;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::record::CollectionType;
@@ -24,6 +25,7 @@ use ringkv_spread::locks::Mode;
 use ringkv_spread::map::KeyMap;
 use ringkv_wire::resp::OwnedArgs;
 use std::collections::{BTreeSet, VecDeque};
+use std::hint::select_unpredictable;
 use std::rc::Rc;
 
 /// Keys and nodes that are asked for in one round.
@@ -35,13 +37,13 @@ const USUAL_KEYS: usize = 14;
 /// The list of nodes grows by the children of at most so many branches at once.
 const BRANCHES_EXPECTED_MAX: usize = 32;
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 enum State {
     #[default]
     Unknown,
     Wanted,
-    /// The index of its reply in `Fetched::replies`, and the value.
-    Here(u32, Value),
+    /// The index of its reply in `Fetched::replies`, and that of its row there.
+    Here(u32, u32),
     /// A node of the own partition, whose children are listed.
     InPlace,
 }
@@ -112,7 +114,7 @@ pub(super) struct Fetched {
     own: Option<Box<OwnPart>>,
     /// The receipt of the nodes that were read in place.
     pub seen: Receipt,
-    replies: Vec<Vec<u8>>,
+    replies: Vec<(Vec<Value>, Vec<u8>)>,
     /// The bytes of `replies`.
     pub bytes: usize,
     pub with_versions: bool,
@@ -188,17 +190,24 @@ impl Fetched {
     }
 
     /// The index of a key, which is added if it is new.
+    #[inline]
     fn find(&mut self, volume: u8, name: &[u8]) -> usize {
-        let is_it = |at: &u32| self.keys[*at as usize].part.volume == volume && self.names.args()[*at as usize] == *name;
-        if (self.next as usize) < self.keys.len() && is_it(&self.next) {
+        if (self.next as usize) < self.keys.len() && self.is_at(self.next, volume, name) {
             self.next += 1;
             return self.next as usize - 1;
         }
-        if let Some(last) = self.next.checked_sub(1).filter(is_it) {
-            return last as usize;
-        }
+        if self.next > 0 && self.is_at(self.next - 1, volume, name) { self.next as usize - 1 } else { self.search(volume, name) }
+    }
+
+    #[inline(always)]
+    fn is_at(&self, at: u32, volume: u8, name: &[u8]) -> bool {
+        is_same(&self.names.args()[at as usize], name) && self.keys[at as usize].part.volume == volume
+    }
+
+    /// The same for a key that is not expected.
+    fn search(&mut self, volume: u8, name: &[u8]) -> usize {
         let hash = hash64_seeded(name, self.databases.shared.seed);
-        if let Some(at) = self.index.find(hash, is_it) {
+        if let Some(at) = self.index.find(hash, |at| self.is_at(*at, volume, name)) {
             self.next = at + 1;
             return *at as usize;
         }
@@ -220,7 +229,7 @@ impl Fetched {
 
     /// The next round fetches so much of a key, and the nodes that lead to an element of it.
     pub(super) fn want(&mut self, volume: u8, name: &[u8], extent: Extent, element: Option<&[u8]>) {
-        let at = self.find(volume, name);
+        let at = self.search(volume, name);
         self.request(at, extent);
         self.keys[at].uses += 1;
         if let Some(element) = element.filter(|element| element.len() <= ELEMENT_BYTES_MAX && self.element_keys.len() < ELEMENTS_MAX)
@@ -247,10 +256,17 @@ impl Fetched {
         }
     }
 
+    #[inline(always)]
+    fn value_of(&self, state: State) -> Option<(&Value, Option<&[u8]>)> {
+        let State::Here(reply, row) = state else { return None };
+        let (rows, bytes) = &self.replies[reply as usize];
+        Some((&rows[row as usize], rows[row as usize].bytes_in(bytes)))
+    }
+
     #[inline]
     fn value_at(&self, at: usize) -> Option<(&Value, Option<Stored<'_>>)> {
-        let State::Here(reply, value) = &self.keys[at].state else { return None };
-        let stored = value.bytes_in(&self.replies[*reply as usize]).map(|bytes| Stored {
+        let (value, bytes) = self.value_of(self.keys[at].state)?;
+        let stored = bytes.map(|bytes| Stored {
             content: value.collection.map_or(Content::String(bytes), |of| Content::Collection { of, bytes }),
             deadline_ms: value.deadline_ms,
         });
@@ -292,8 +308,8 @@ impl Fetched {
             node.state = State::Wanted;
             self.wanted_nodes.push_back(id);
         }
-        let State::Here(reply, value) = &node.state else { return Err(CommandError::Retry) };
-        show(value.bytes_in(&self.replies[*reply as usize]));
+        let state = node.state;
+        show(self.value_of(state).ok_or(CommandError::Retry)?.1);
         Ok(())
     }
 
@@ -376,11 +392,15 @@ impl Fetched {
 
     /// Takes what the next round asks for.
     pub(super) fn next_round(&mut self, hot: &HotNodes) -> Vec<Wanted> {
+        #[inline(always)]
         fn of(round: &mut Vec<Wanted>, part: Part, keys: usize) -> &mut Wanted {
-            let at = round.iter().position(|wanted| wanted.part == part).unwrap_or_else(|| {
-                round.push(Wanted { part, keys: Vec::with_capacity(keys), nodes: Vec::new(), hints: Hints::default() });
-                round.len() - 1
-            });
+            // The parts of keys are random, so a search that stops early would be mispredicted.
+            let is_it = |wanted: &Wanted| (wanted.part.partition == part.partition) & (wanted.part.volume == part.volume);
+            let at = round.iter().enumerate().fold(round.len(), |found, (at, wanted)| select_unpredictable(is_it(wanted), at, found));
+            if at == round.len() {
+                let hints = Hints { extents: Vec::with_capacity(keys), ..Hints::default() };
+                round.push(Wanted { part, keys: Vec::with_capacity(keys), nodes: Vec::new(), hints });
+            }
             &mut round[at]
         }
         let (mut round, count) = (Vec::new(), self.wanted_keys.len().min(WANTED_AT_ONCE));
@@ -392,8 +412,8 @@ impl Fetched {
             let key = &self.keys[at as usize];
             let wanted = of(&mut round, key.part, count / 2);
             wanted.keys.push(at);
-            let is_here = self.in_place.is_some() && self.databases.is_here(key.part.partition);
-            wanted.hints.extents.push(if is_here { key.extent.min(Extent::Value) } else { key.extent });
+            let is_here = key.extent == Extent::Tree && self.in_place.is_some() && self.databases.is_here(key.part.partition);
+            wanted.hints.extents.push(if is_here { Extent::Value } else { key.extent });
             if key.extent == Extent::Value && !hot.of(key.hash).is_empty() && self.guessed_keys.len() < USED_MAX {
                 wanted.nodes.extend(hot.of(key.hash).iter().filter(|id| !self.nodes.contains_key(*id)));
                 self.guessed_keys.push(at);
@@ -413,10 +433,9 @@ impl Fetched {
     /// Remembers the nodes that the commands have used.
     pub(super) fn note_used(&self, hot: &mut HotNodes) {
         let key_of = |id: &u64| match &self.nodes[id] {
-            Node { key, state: State::Here(_, Value { bytes: Some(bytes), .. }), .. } if bytes.len() <= HOT_BYTES_MAX => *key,
             // A guessed leaf is taken only behind its parent.
             Node { key, state: State::InPlace, .. } => *key,
-            _ => None,
+            Node { key, state, .. } => self.value_of(*state)?.1.filter(|bytes| bytes.len() <= HOT_BYTES_MAX).and(*key),
         };
         let keys: BTreeSet<u32> = self.used_nodes.iter().filter_map(key_of).chain(self.guessed_keys.iter().copied()).collect();
         for at in keys {
@@ -438,10 +457,10 @@ impl Fetched {
     }
 
     /// Takes a reply. What it lacks is wanted again when a command looks at it.
-    pub(super) fn add(&mut self, wanted: &Wanted, Values { rows, bytes, hinted, .. }: Values) {
-        let (reply, mut rows) = (self.replies.len() as u32, rows.into_iter());
-        for at in &wanted.keys {
-            let value = rows.next();
+    pub(super) fn add(&mut self, wanted: &Wanted, Values { mut rows, bytes, hinted, .. }: Values) {
+        let (reply, asked) = (self.replies.len() as u32, rows.len());
+        for (row, at) in wanted.keys.iter().enumerate() {
+            let value = rows.get(row);
             self.has_named_keys &= value.is_some();
             // A damaged head or branch gets its error from the command that decodes it.
             if let Some((of, head)) = value.as_ref().and_then(|value| value.collection.zip(value.bytes_in(&bytes))) {
@@ -450,15 +469,17 @@ impl Fetched {
                     self.indexed.extend(index_of(head).map(|index_id| (index_id, *at)));
                 }
             }
-            self.keys[*at as usize].state = value.map_or(State::Unknown, |value| State::Here(reply, value));
+            self.keys[*at as usize].state = value.map_or(State::Unknown, |_| State::Here(reply, row as u32));
             self.keys[*at as usize].omitted = None;
         }
         for (at, len) in hinted.omitted.into_iter().filter_map(|(position, len)| Some((wanted.keys.get(position as usize)?, len))) {
             self.keys[*at as usize].omitted = Some(len);
         }
-        let more = hinted.nodes.iter().map(|(id, place)| (id, Some(Value { bytes: Some(place.clone()), ..Value::default() })));
-        self.nodes.reserve(more.len());
-        for (id, value) in wanted.nodes.iter().map(|id| (id, rows.next())).chain(more) {
+        rows.extend(hinted.nodes.iter().map(|(_, place)| Value { bytes: Some(place.clone()), ..Value::default() }));
+        let more = hinted.nodes.iter().zip(asked..).map(|((id, _), row)| (id, row, rows.get(row)));
+        self.nodes.reserve(hinted.nodes.len());
+        for (id, row, value) in wanted.nodes.iter().zip(wanted.keys.len()..).map(|(id, row)| (id, row, rows[..asked].get(row))).chain(more)
+        {
             // A guessed node that no locked key has may have changed since.
             let Some(&Node { height, key, .. }) = self.nodes.get(id).filter(|node| node.part == wanted.part) else { continue };
             if let Some(branch) = value.as_ref().filter(|_| height > 1).and_then(|value| value.bytes_in(&bytes)) {
@@ -468,10 +489,10 @@ impl Fetched {
                 let sum = &mut self.keys[at as usize].node_bytes;
                 *sum = sum.saturating_add(place.len() as u32);
             }
-            self.nodes.get_mut(id).expect("it was wanted").state = value.map_or(State::Unknown, |value| State::Here(reply, value));
+            self.nodes.get_mut(id).expect("it was wanted").state = value.map_or(State::Unknown, |_| State::Here(reply, row as u32));
         }
         self.bytes += bytes.len();
-        self.replies.push(bytes);
+        self.replies.push((rows, bytes));
     }
 
     /// Frees the values. Their keys stay locked, so they can be fetched again.

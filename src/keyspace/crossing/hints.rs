@@ -57,6 +57,8 @@ pub struct Hints {
     /// Members and fields that commands name, and the position of each one's key.
     pub elements: OwnedArgs,
     pub element_keys: Vec<u32>,
+    /// X8: the command only reads, and has all its other locks.
+    pub is_last: bool,
 }
 
 /// The end of `Values`.
@@ -66,6 +68,8 @@ pub struct Hinted {
     pub omitted: Vec<(u32, u32)>,
     /// Further nodes, with their places in `Values::bytes`. Parents come first.
     pub nodes: Vec<(u64, Range<u32>)>,
+    /// X8: the host has freed the locks.
+    pub is_unlocked: bool,
 }
 
 /// A string up to this length is never left out.
@@ -75,7 +79,7 @@ pub(super) fn short_bytes_max() -> usize {
 
 /// Adds the nodes that the hints ask for, as far as memory has them and the reply has room.
 pub(super) fn add_hinted_nodes(mut view: View<'_>, read: &Read, values: &mut Values) {
-    let Hints { extents, elements, element_keys } = &read.hints;
+    let Hints { extents, elements, element_keys, .. } = &read.hints;
     let (mut sent, mut head) = (Set::with_hasher(Seeded(view.database.shared.seed)), Vec::new());
     sent.extend(read.nodes.iter().copied());
     let mut add = |values: &mut Values, id: u64, node: &[u8]| {

@@ -1,7 +1,7 @@
 //! A host's answers: it locks and reads keys (rules X1 to X3), and does what a coordinator asks of a whole part.
 
 use super::hints::{Extent, add_hinted_nodes, short_bytes_max};
-use super::messages::{Read, Reply, Request, Value, Values};
+use super::messages::{Read, Reply, Request, Value, Values, Wishes};
 use super::{Answered, Crossing};
 use crate::collections::ids::GROUP_IDS_FROM;
 use crate::database::DatabasePart;
@@ -9,7 +9,7 @@ use crate::execution::run::Attempt;
 use crate::execution::scripting::{Ended, RunningScript};
 use crate::execution::turns::Held;
 use crate::execution::view::{Guard, View};
-use crate::places::Part;
+use crate::places::{Part, place_of};
 use crate::upkeep;
 use ringkv_base::record::{CollectionType, Version};
 use ringkv_command::current::committed;
@@ -39,6 +39,11 @@ pub(super) struct Visit {
 }
 
 impl Visit {
+    fn claim_of(&self, read: &Read) -> Claim {
+        let places = read.keys.args().iter().map(|key| self.database.place(key)).collect();
+        Claim { mode: read.mode, places, range: None, stops_local: true }
+    }
+
     /// Returns the reply if the claim is refused.
     async fn acquire(&self, claim: Claim, is_patient: bool) -> Result<Option<Reply>, EngineError> {
         Ok(match self.held.acquire(&claim, is_patient).await? {
@@ -62,7 +67,10 @@ impl Drop for Visit {
 impl Crossing {
     /// The visit that a request belongs to, if any.
     pub(super) fn visit(&self, part: Part, request: &Request) -> Option<Rc<Visit>> {
-        let owner = request.owner()?;
+        Some(self.visit_of(request.owner()?, part))
+    }
+
+    fn visit_of(&self, owner: Owner, part: Part) -> Rc<Visit> {
         let begin = || {
             let database = self.databases.part(part).clone();
             database.visits.update(|visits| visits + 1);
@@ -74,7 +82,7 @@ impl Crossing {
                 script: Cell::new(None),
             })
         };
-        Some(self.visits.borrow_mut().entry((owner, part)).or_insert_with(begin).clone())
+        self.visits.borrow_mut().entry((owner, part)).or_insert_with(begin).clone()
     }
 
     pub(super) fn end_visit(&self, owner: Owner, part: Part) {
@@ -151,8 +159,7 @@ impl Crossing {
 
     async fn read(self: &Rc<Crossing>, from: u16, visit: &Visit, read: &Read) -> Answered {
         let (database, keys) = (&visit.database, read.keys.args());
-        let claim = Claim { mode: read.mode, places: keys.iter().map(|key| database.place(key)).collect(), range: None, stops_local: true };
-        if let Some(refusal) = visit.acquire(claim, read.is_patient).await? {
+        if let Some(refusal) = visit.acquire(visit.claim_of(read), read.is_patient).await? {
             return Ok(refusal);
         }
         if !keys.iter().all(|key| database.owns(key)) {
@@ -188,7 +195,17 @@ impl Crossing {
         values.clock = self.common.engine.clock();
         values.seen =
             if Crossing::must_be_decided(database, read.mode) { self.decided(from, values.seen).await? } else { Receipt::FULFILLED };
+        values.hinted.is_unlocked = read.hints.is_last && values.rows.len() >= keys.len() && !has_nodes(&values);
+        if values.hinted.is_unlocked {
+            self.end_visit(read.owner, database.part());
+        }
         Ok(Reply::Values(values))
+    }
+
+    /// Takes the locks of a `Read` in a part of this core, for a command that holds none.
+    pub(super) async fn lock_here(&self, part: Part, read: &Read) -> Answered {
+        let visit = self.visit_of(read.owner, part);
+        Ok(visit.acquire(visit.claim_of(read), true).await?.unwrap_or(Reply::Done))
     }
 
     async fn serve_visit(&self, from: u16, visit: &Visit, request: Request) -> Answered {
@@ -282,10 +299,16 @@ pub(super) async fn empty(database: &Rc<DatabasePart>) -> Result<Receipt, Engine
     emptied
 }
 
+fn has_nodes(values: &Values) -> bool {
+    let mut heads = values.rows.iter().filter_map(|value| value.collection.zip(value.bytes_in(&values.bytes)));
+    heads.any(|(of, head)| !ringkv_command::roots_of(of, head).is_ok_and(|roots| roots.is_empty()))
+}
+
 /// Appends the next values, up to the first that needs the disk. Returns what must be loaded for it and for later ones.
 fn read_from_memory(mut view: View<'_>, read: &Read, values: &mut Values) -> Vec<(Space, Vec<u8>)> {
     let keys = read.keys.args();
-    view.set_silent(read.wishes.is_silent);
+    // `read_key` marks the keys that it finds as used.
+    view.set_silent(true);
     for at in values.rows.len()..keys.len() + read.nodes.len() {
         if values.bytes.len() >= read.bytes_max {
             break;
@@ -294,7 +317,9 @@ fn read_from_memory(mut view: View<'_>, read: &Read, values: &mut Values) -> Vec
             view.database.prefetch((at..keys.len().min(at + PREFETCH_MAX)).filter_map(|at| keys.get(at)), false);
         }
         let is_next = at == values.rows.len();
-        let mut value = Value::default();
+        // It is filled in place: a copy would wait for the stores of its fields.
+        values.rows.push(Value::default());
+        let value = values.rows.last_mut().expect("it was pushed");
         let mut keep = |bytes: &[u8]| {
             let start = values.bytes.len() as u32;
             if at == PREFETCH_MAX / 2 {
@@ -307,14 +332,14 @@ fn read_from_memory(mut view: View<'_>, read: &Read, values: &mut Values) -> Vec
         let found = match keys.get(at) {
             Some(key) => {
                 let may_omit = read.hints.extents.get(at) == Some(&Extent::Metadata);
-                let omitted = read_key(&mut view, key, (read.wishes.with_versions, may_omit), &mut value, &mut keep);
+                let omitted = read_key(&mut view, key, (&read.wishes, may_omit), value, &mut keep);
                 omitted.map(|len| values.hinted.omitted.extend(len.filter(|_| is_next).map(|len| (at as u32, len as u32))))
             }
             None => view.node(read.nodes[at - keys.len()], &mut |node| value.bytes = node.map(&mut keep)),
         };
         debug_assert!(found.is_ok() || found == Err(CommandError::Retry) && !view.missing.is_empty(), "only the disk stops a read");
-        if found.is_ok() && is_next {
-            values.rows.push(value);
+        if found.is_err() || !is_next {
+            values.rows.pop();
         }
     }
     values.seen = values.seen.and(view.seen);
@@ -325,12 +350,12 @@ fn read_from_memory(mut view: View<'_>, read: &Read, values: &mut Values) -> Vec
 fn read_key(
     view: &mut View<'_>,
     key: &[u8],
-    (with_version, may_omit): (bool, bool),
+    (wishes, may_omit): (&Wishes, bool),
     value: &mut Value,
     keep: &mut impl FnMut(&[u8]) -> std::ops::Range<u32>,
 ) -> Result<Option<usize>, CommandError> {
-    value.used = view.use_of(key);
-    if with_version {
+    value.used = Some(view.database.room.uses.of_new_key());
+    if wishes.with_versions {
         value.version = view.version_of(key)?;
     }
     let (database, now_ms, mut omitted) = (view.database, view.now_ms, None);
@@ -348,6 +373,10 @@ fn read_key(
         value.bytes = Some(keep(bytes));
         value.collection = collection;
         value.deadline_ms = stored.deadline_ms;
+        value.used = Some(database.room.uses.of(place_of(key), now_ms));
+        if !wishes.is_silent {
+            database.room.use_key(key, now_ms);
+        }
         if collection == Some(CollectionType::SortedSet)
             && ringkv_command::roots_of(CollectionType::SortedSet, bytes).is_ok_and(|roots| !roots.is_empty())
         {

@@ -1,4 +1,4 @@
-//! Commands over several partitions, and moving keys between partitions. `docs/reference/spread.md` has the rules X1 to X7.
+//! Commands over several partitions, and moving keys between partitions. `docs/reference/spread.md` has the rules X1 to X8.
 //!
 //! The core that has the client is the command's *coordinator*. The partitions with its keys are its *hosts*.
 //!

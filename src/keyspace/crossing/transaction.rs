@@ -1,4 +1,4 @@
-//! The coordinator's side of one crossing command: its tries, their locks, and the runs of its job (rules X1 and X2).
+//! The coordinator's side of one crossing command: its tries, their locks, and the runs of its job (rules X1, X2 and X8).
 //!
 //! A try that meets the lock of an older command frees everything. The next try keeps the age, and first waits for that lock. So every
 //! command becomes the oldest in the end, and then none makes it give way.
@@ -42,6 +42,9 @@ use std::time::Duration;
 const ROUNDS_MAX: usize = 64;
 /// A host's reply ends once it has this many bytes.
 const REPLY_BYTES: usize = 1 << 20;
+
+/// With more keys, locking the own ones first costs more than X8 saves.
+const UNLOCKED_KEYS_MAX: usize = 64;
 
 /// The pause before the next try, while a value has expired by this clock and not yet by that of its host.
 const CLOCK_PAUSE: Duration = Duration::from_millis(5);
@@ -102,6 +105,18 @@ pub(super) struct Visited {
     tenure: Option<Rc<Tenure>>,
 }
 
+/// X8: the last host of a read frees its locks as it answers. That saves a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unlock {
+    No,
+    /// The command has named all of its keys.
+    Allowed,
+    /// This part has done it. The try may take no further lock, beside those of its first so many keys.
+    Done(Part, u32),
+    /// A try has failed.
+    Never,
+}
+
 /// `repeat` runs the tries. Each calls `want` and `fetch` or `lock`, then `compute` and `commit`. Dropping it frees its locks.
 pub struct Transaction {
     pub(super) crossing: Rc<Crossing>,
@@ -114,6 +129,7 @@ pub struct Transaction {
     pub(super) seen: Receipt,
     /// The volume and words of its script, and whether that is its only command. A long one is shown, and can be killed.
     pub(super) script: Option<(u8, OwnedArgs, bool)>,
+    unlock: Unlock,
     /// What earlier tries have found out.
     whole: Whole,
     refused: Option<(Part, Claim)>,
@@ -150,6 +166,7 @@ impl Transaction {
             fetched: Rc::new(RefCell::new(Fetched::new(&crossing.databases, wishes.with_versions))),
             seen: Receipt::FULFILLED,
             script: None,
+            unlock: Unlock::No,
             whole: Whole::default(),
             refused: None,
             order: None,
@@ -187,7 +204,8 @@ impl Transaction {
     }
 
     pub(super) fn release(&mut self) {
-        for Visited { part, .. } in self.visited.drain(..) {
+        let unlocked = if let Unlock::Done(part, _) = std::mem::replace(&mut self.unlock, Unlock::Never) { Some(part) } else { None };
+        for Visited { part, .. } in self.visited.drain(..).filter(|visited| Some(visited.part) != unlocked) {
             self.crossing.tell(self.crossing.databases.core_of_partition(part.partition), Message::Release { owner: self.owner, part });
         }
     }
@@ -306,14 +324,25 @@ impl Transaction {
         let crossing = self.crossing.clone();
         while self.fetched.borrow().wants_more() {
             let mut round = self.fetched.borrow_mut().next_round(&crossing.hot_nodes.borrow());
-            let is_patient = self.visited.is_empty() && round.len() == 1;
+            let (is_patient, is_last) = (self.visited.is_empty() && round.len() == 1, self.is_last(&round)?);
+            let mut reads = Vec::from_iter(round.iter_mut().map(|wanted| (wanted.part, self.read_of(wanted, is_patient))));
+            for (part, read) in reads.iter_mut().filter(|_| is_last) {
+                read.hints.is_last = !crossing.databases.is_here(part.partition);
+                if !read.hints.is_last {
+                    self.visit(*part);
+                    self.granted(*part, crossing.lock_here(*part, read).await)?;
+                }
+            }
             round.iter().for_each(|wanted| _ = self.visit(wanted.part));
-            let answers = crossing.ask_all(round.iter_mut().map(|wanted| (wanted.part, self.read_of(wanted, is_patient)))).await;
+            let answers = crossing.ask_all(reads.into_iter().map(|(part, read)| (part, Request::Read(read)))).await;
             for (part, answer) in answers {
                 let Reply::Values(values) = self.granted(part, answer)? else { unreachable!("the reply to `Read`") };
                 self.visit(part).is_disk_full = values.is_disk_full;
                 self.seen = self.seen.and(values.seen);
                 self.observe(values.clock);
+                if values.hinted.is_unlocked {
+                    self.unlock = Unlock::Done(part, self.fetched.borrow().names().args().len() as u32);
+                }
                 if !crossing.databases.is_here(part.partition) {
                     let tally = &mut *crossing.tally.borrow_mut();
                     tally.fetches += 1;
@@ -332,6 +361,27 @@ impl Transaction {
         Ok(())
     }
 
+    /// The command will probably want no other keys than it has so far.
+    pub(super) fn expect_no_more_keys(&mut self) {
+        // A host must not report a change of a key before the client has got its value.
+        let is_watched = self.wishes.flag.is_some() || self.wishes.reader.is_some();
+        if self.unlock == Unlock::No && self.mode == Mode::Shared && !is_watched {
+            self.unlock = Unlock::Allowed;
+        }
+    }
+
+    /// Whether X8 applies to a round: it is the first, and goes to one other core. After that a try can only read on in its own keys.
+    fn is_last(&self, round: &[Wanted]) -> Result<bool, Stop> {
+        if let Unlock::Done(part, keys) = self.unlock
+            && round.iter().any(|wanted| wanted.part == part || wanted.keys.iter().any(|at| *at >= keys))
+        {
+            return Err(Stop::Again);
+        }
+        let others = round.iter().filter(|wanted| !self.crossing.databases.is_here(wanted.part.partition));
+        let is_small = || round.len() <= 2 && self.fetched.borrow().names().args().len() <= UNLOCKED_KEYS_MAX;
+        Ok(self.unlock == Unlock::Allowed && self.visited.is_empty() && is_small() && others.count() == 1)
+    }
+
     /// Only a key's host judges its deadline. Otherwise a key that one coordinator has found expired could come back at another.
     fn agree_on(&mut self, deadline_ms: WallMs, host_ms: WallMs) {
         let Range { start, end } = &mut self.agreed_ms;
@@ -342,14 +392,14 @@ impl Transaction {
         }
     }
 
-    fn read_of(&self, wanted: &mut Wanted, is_patient: bool) -> Request {
+    fn read_of(&self, wanted: &mut Wanted, is_patient: bool) -> Read {
         if let Some(flag) = self.wishes.flag {
             self.crossing.flags.note_host(flag, self.crossing.databases.core_of_partition(wanted.part.partition));
         }
         let fetched = self.fetched.borrow();
         let mut keys = OwnedArgs::with_capacity(wanted.keys.len(), 32 * wanted.keys.len());
         wanted.keys.iter().for_each(|at| keys.push(&fetched.names().args()[*at as usize]));
-        Request::Read(Read {
+        Read {
             owner: self.owner,
             mode: self.mode,
             is_patient,
@@ -358,7 +408,7 @@ impl Transaction {
             bytes_max: if self.is_full() { 0 } else { stress::size(Size::Reply, REPLY_BYTES) },
             wishes: Wishes { with_versions: fetched.with_versions, ..self.wishes },
             hints: std::mem::take(&mut wanted.hints),
-        })
+        }
     }
 
     /// Covers the fetched values, and what was built. A try never waits for memory, because those who hold it may wait for its locks.

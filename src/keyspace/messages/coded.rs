@@ -48,12 +48,14 @@ pub trait Coded: Sized {
 /// Fields that are left out get their defaults, if the list ends with `..`.
 #[macro_export]
 macro_rules! coded_struct {
-    ($type:ident { $($field:ident),+ $(, ..$rest:expr)? }) => {
+    ($(#[$inline:meta])? $type:ident { $($field:ident),+ $(, ..$rest:expr)? }) => {
         impl $crate::coded::Coded for $type {
+            $(#[$inline])?
             fn put(&self, out: &mut Vec<u8>) {
                 $($crate::coded::Coded::put(&self.$field, out);)+
             }
 
+            $(#[$inline])?
             fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::coded::Decoded<$type> {
                 Ok($type { $($field: $crate::coded::Coded::read(reader)?),+ $(, ..$rest)? })
             }
@@ -64,8 +66,9 @@ macro_rules! coded_struct {
 /// Variants that are left out must not be sent.
 #[macro_export]
 macro_rules! coded_enum {
-    ($type:ident { $($tag:literal => $variant:ident $(($($item:ident),+))? $({ $($field:ident),+ })?),+ $(,)? }) => {
+    ($(#[$inline:meta])? $type:ident { $($tag:literal => $variant:ident $(($($item:ident),+))? $({ $($field:ident),+ })?),+ $(,)? }) => {
         impl $crate::coded::Coded for $type {
+            $(#[$inline])?
             fn put(&self, out: &mut Vec<u8>) {
                 #[allow(unreachable_patterns, reason = "some enums are sent whole")]
                 match self {
@@ -78,6 +81,7 @@ macro_rules! coded_enum {
                 }
             }
 
+            $(#[$inline])?
             fn read(reader: &mut ringkv_base::codec::Reader<'_>) -> $crate::coded::Decoded<$type> {
                 Ok(match reader.u8()? {
                     $($tag => {
@@ -206,6 +210,7 @@ impl<T: Coded> Coded for Rc<T> {
 }
 
 impl<T: Coded> Coded for Option<T> {
+    #[inline(always)]
     fn put(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
         if let Some(value) = self {
@@ -213,8 +218,9 @@ impl<T: Coded> Coded for Option<T> {
         }
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Decoded<Option<T>> {
-        bool::read(reader)?.then(|| T::read(reader)).transpose()
+        Ok(if bool::read(reader)? { Some(T::read(reader)?) } else { None })
     }
 }
 

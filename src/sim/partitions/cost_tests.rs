@@ -82,3 +82,15 @@ fn fields_that_expire_one_by_one_share_their_flushes() {
     assert!(expiring < idle + 200, "{expiring} and {idle}");
     assert_eq!(ask(&cluster, "keys *"), "");
 }
+
+#[test]
+#[ignore = "full tier"]
+fn a_read_with_one_other_host_sends_no_release() {
+    let cluster = Directed::steady();
+    let sends = |command: String| cost(&cluster, || repeat(&cluster, &keys()[..1], &[&command], 100, Duration::from_millis(1))).1;
+    sends(format!("mget {KEYS}"));
+    // A script may want more keys, so its hosts keep their locks.
+    let saved = |key: &String| sends(format!("eval_ro return(1) 2 @ {key}")).saturating_sub(sends(format!("exists @ {key}")));
+    let saved = Vec::from_iter(keys()[1..].iter().map(saved));
+    assert!(saved.iter().filter(|sends| **sends >= 80).count() >= 2, "{saved:?}");
+}

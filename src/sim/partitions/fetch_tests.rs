@@ -70,6 +70,29 @@ fn a_command_goes_to_its_large_set() {
 
 #[test]
 #[ignore = "full tier"]
+fn a_read_that_needs_another_key_after_its_host_has_unlocked_sees_one_moment() {
+    let cluster = Directed::steady();
+    let node = cluster.redis_port(1);
+    let writer = cluster.spawn(async move |io| {
+        let talk = Talk::open(&io, node).await.unwrap();
+        for _ in 0..600 {
+            talk.ask(&lines(&Vec::from_iter(format!("multi; {}; exec", for_all("incr @")).split("; ")))).await.unwrap();
+        }
+    });
+    ask(&cluster, &format!("rpush names {KEYS}"));
+    let mut moments = BTreeSet::new();
+    while !writer.is_done() {
+        for key in KEYS.split(' ') {
+            let values = ask(&cluster, &format!("multi; get {key}; sort_ro names by nosort get *; exec"));
+            assert_eq!((values.split(' ').count(), BTreeSet::from_iter(values.split(' ')).len()), (7, 1), "{values}");
+            moments.insert(values);
+        }
+    }
+    assert!(moments.len() > 12, "{moments:?}");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn a_watched_key_needs_only_its_own_leader_and_notices_every_change() {
     let cluster = Directed::steady();
     assert_eq!(cost(&cluster, &for_all("watch @; get @; multi; incr @; exec")), (":1".to_owned(), 0, 0));

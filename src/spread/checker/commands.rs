@@ -201,7 +201,17 @@ impl Attempt {
         {
             return BTreeMap::from([(owner(*key), vec![*key])]);
         }
+        if self.is_last(&wanted) && wanted.len() == 2 && wanted.contains_key(&leader.partition) {
+            wanted.retain(|host, _| *host == leader.partition);
+        }
         wanted
+    }
+
+    /// Whether the command only reads, and has all of its keys with these.
+    fn is_last(&self, wanted: &BTreeMap<usize, Vec<Key>>) -> bool {
+        let has = |key: &Key| self.visits.values().flat_map(|visit| &visit.values).any(|(known, _)| known == key);
+        let is_covered = |key: &Key| has(key) || wanted.values().any(|keys| keys.contains(key));
+        self.operation.only_reads() && matches!(&self.operation, Operation::Keys { keys, .. } if keys.iter().all(is_covered))
     }
 
     fn ask(&mut self, wanted: BTreeMap<usize, Vec<Key>>, leader: &mut Leader, context: &mut Context) {
@@ -209,6 +219,7 @@ impl Attempt {
             return leader.lines[*host].want();
         }
         let is_patient = self.visits.is_empty() && (wanted.len() == 1 || context.has(Bug::PatientAtSeveral));
+        let is_last = self.is_last(&wanted) && (wanted.len() == 1 || context.has(Bug::UnlocksAtSeveral));
         self.refused_by = None;
         for (host, keys) in wanted {
             let claim = Claim {
@@ -220,7 +231,11 @@ impl Attempt {
             let visit = self.visits.entry(host).or_default();
             visit.line = leader.lines[host].current();
             visit.is_awaited = true;
-            leader.send(host, ToHost::Ask(Request { owner: self.owner, keys, claim, is_patient }), context);
+            leader.send(
+                host,
+                ToHost::Ask(Request { owner: self.owner, keys, claim, is_patient, is_last: is_last && host != leader.partition }),
+                context,
+            );
         }
     }
 

@@ -15,6 +15,8 @@ pub(super) struct Request {
     pub(super) keys: Vec<Key>,
     pub(super) claim: Claim,
     pub(super) is_patient: bool,
+    /// X8: the host frees the locks as soon as it has read.
+    pub(super) is_last: bool,
 }
 
 pub(super) enum Reply {
@@ -246,6 +248,10 @@ impl Leader {
             Verdict::Full => unreachable!("the table has room for all keys"),
         };
         context.count(event);
+        if request.is_last && matches!(reply, Some(Reply::Granted { .. })) {
+            context.count("early unlock");
+            self.locks.release(request.owner);
+        }
         reply
     }
 

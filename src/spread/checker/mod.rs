@@ -49,6 +49,8 @@ enum Bug {
     UnlocksAtBreak,
     /// A command that holds nothing asks several hosts patiently.
     PatientAtSeveral,
+    /// Several hosts of a read free their locks as they answer.
+    UnlocksAtSeveral,
     /// A host checks that it owns the keys before it waits for the lock, and not after.
     ChecksOwnerEarly,
     /// A scan asks the partitions of the map that it saw before it had locks.
@@ -95,6 +97,7 @@ fn the_rules_hold() {
         "note",
         "wait",
         "die",
+        "early unlock",
         "not owner",
         "moved key",
         "undo",

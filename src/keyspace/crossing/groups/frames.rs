@@ -122,7 +122,7 @@ coded_enum!(Reply {
 });
 coded_enum!(Extent { 0 => Metadata, 1 => Value, 2 => Tree });
 coded_enum!(Mode { 0 => Shared, 1 => Exclusive });
-coded_enum!(Use { 0 => IdleMs(ms), 1 => Frequency(count) });
+coded_enum!(#[inline(always)] Use { 0 => IdleMs(ms), 1 => Frequency(count) });
 coded_struct!(LineId { term, number });
 coded_struct!(Fence { line, host_term });
 coded_struct!(Owner { age, coordinator, number });
@@ -130,7 +130,10 @@ coded_struct!(Claim { mode, places, range, stops_local });
 coded_struct!(Read { owner, mode, is_patient, keys, nodes, bytes_max, wishes, hints });
 coded_struct!(Wishes { is_silent, with_versions, reader, flag });
 coded_struct!(Values { rows, bytes, is_disk_full, now_ms, clock, seen, hinted });
-coded_struct!(Value { bytes, collection, deadline_ms, version, used });
+coded_struct!(
+    #[inline(always)]
+    Value { bytes, collection, deadline_ms, version, used }
+);
 coded_struct!(Subtrees { nodes, listed, unlisted });
 coded_struct!(Head { token, key, collection, version, deadline_ms, bytes });
 coded_struct!(Size { database, keys, expires, ttl_ms });
@@ -161,6 +164,15 @@ coded_as!(
         .nth(kind.into())
 );
 
+/// A flag at the end of a message is sent only if it is set. Releases before 0.1.14 ignore it.
+fn put_last_flag(is_set: bool, out: &mut Vec<u8>) {
+    out.extend(is_set.then_some(1));
+}
+
+fn read_last_flag(reader: &mut Reader<'_>) -> Decoded<bool> {
+    Ok(!reader.is_empty() && bool::read(reader)?)
+}
+
 /// Hints end their message. Releases before 0.1.12 send none, and ignore them.
 impl Coded for Hints {
     fn put(&self, out: &mut Vec<u8>) {
@@ -168,6 +180,7 @@ impl Coded for Hints {
             self.extents.put(out);
             self.element_keys.put(out);
             self.elements.put(out);
+            put_last_flag(self.is_last, out);
         }
     }
 
@@ -175,21 +188,26 @@ impl Coded for Hints {
         if reader.is_empty() {
             return Ok(Hints::default());
         }
-        Ok(Hints { extents: Coded::read(reader)?, element_keys: Coded::read(reader)?, elements: Coded::read(reader)? })
+        let (extents, element_keys, elements) = (Coded::read(reader)?, Coded::read(reader)?, Coded::read(reader)?);
+        Ok(Hints { extents, element_keys, elements, is_last: read_last_flag(reader)? })
     }
 }
 
 /// It ends its message, too. Only a coordinator that has sent hints gets it.
 impl Coded for Hinted {
     fn put(&self, out: &mut Vec<u8>) {
-        if !self.omitted.is_empty() || !self.nodes.is_empty() {
+        if !self.omitted.is_empty() || !self.nodes.is_empty() || self.is_unlocked {
             self.omitted.put(out);
             self.nodes.put(out);
+            put_last_flag(self.is_unlocked, out);
         }
     }
 
     fn read(reader: &mut Reader<'_>) -> Decoded<Hinted> {
-        Ok(if reader.is_empty() { Hinted::default() } else { Hinted { omitted: Coded::read(reader)?, nodes: Coded::read(reader)? } })
+        if reader.is_empty() {
+            return Ok(Hinted::default());
+        }
+        Ok(Hinted { omitted: Coded::read(reader)?, nodes: Coded::read(reader)?, is_unlocked: read_last_flag(reader)? })
     }
 }
 
@@ -256,9 +274,11 @@ mod tests {
         let bytes = Frame::Request { ticket: 3, part: PART, swaps: 1, request: Request::Read(read) }.encoded();
         assert_eq!(bytes, b"\x08\x03\xac\x02\x02\x01\x00\x05\x00\x09\x01\x01\x01\x01k\x01\x07\x08\x00\x00\x00\x01\x04");
         try_damaged::<Frame>(&bytes);
-        let hints = Hints { extents: vec![Extent::Tree], elements: [&b"e"[..]].into_iter().collect(), element_keys: vec![0] };
+        let hints =
+            Hints { extents: vec![Extent::Tree], elements: [&b"e"[..]].into_iter().collect(), element_keys: vec![0], is_last: false };
         assert_eq!(hints.encoded(), b"\x01\x02\x01\x00\x01\x01e");
-        try_damaged_with_trailers::<Frame>(&[bytes, hints.encoded()].concat(), 1);
+        try_damaged_with_trailers::<Frame>(&[bytes, Hints { is_last: true, ..hints }.encoded()].concat(), 2);
+        assert_eq!(Hinted { is_unlocked: true, ..Hinted::default() }.encoded(), b"\x00\x00\x01");
     }
 
     #[test]

@@ -54,6 +54,7 @@ fn case(bug: Bug) -> (Violation, &'static [Step]) {
     match bug {
         AlwaysWaits | PatientAtSeveral => (NeverEnds, &[Hold(0, 1), Write(0, &[0, 1]), Write(1, &[0, 1])]),
         GetPassesLock => (NotSerializable, &[Stall(0), CROSSING, Hold(0, 1), Resume(0), Read(1, &[1])]),
+        UnlocksAtSeveral => (NotSerializable, &[Hold(0, 2), Read(0, &[1, 2]), Write(1, &[1, 2])]),
         NoNote => (NotExactlyOnce, &[Stall(1), LOCAL, Depose(1)]),
         NoLease => (NotSerializable, &[Depose(1), LOCAL, Read(DEPOSED, &[1, 1])]),
         UnlocksAtBreak | LockEpochs(SettlesEarly) => (NotExactlyOnce, &[Stall(0), CROSSING, Break(0, 1), LOCAL]),
@@ -168,7 +169,8 @@ fn verdict(seed: u64, script: &[Step], bug: Option<Bug>) -> Result<(), Violation
 #[test]
 fn each_planted_bug_breaks_its_promise() {
     use Bug::*;
-    let of_commands = [AlwaysWaits, PatientAtSeveral, GetPassesLock, NoNote, NoLease, UnlocksAtBreak, ForgetsRowNumber, NeverCalls];
+    let of_commands =
+        [AlwaysWaits, PatientAtSeveral, GetPassesLock, NoNote, NoLease, UnlocksAtBreak, ForgetsRowNumber, NeverCalls, UnlocksAtSeveral];
     let of_moves = [ChecksOwnerEarly, ScansOldPartitions, ReplacesMap, StepsByOldMap, TurnsUnlocked];
     let of_hosts = [ShowsUndecided, GuestNotLogged, NoMark, AcknowledgesEarly, OldLineTaken, ServesUnsettled].map(LockEpochs);
     let of_coordinators = [DeliversUndecided, SettlesEarly, KeepsRunning, NoFence].map(LockEpochs);
