@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub const BLOCK_BYTES: usize = 4096;
 /// What nodes keep on disk and say to each other, as one number, the newest that this program knows. A cluster is at the newest version
 /// that all its nodes know; what an older program could not read is written and said from then on only.
-pub const CLUSTER_VERSION: u16 = 5;
+pub const CLUSTER_VERSION: u16 = 6;
 /// From this version on, databases may have strings in pieces, JSON documents, Bloom filters and commits of several log records.
 pub const NEW_TYPES_VERSION: u16 = 2;
 /// From this version on, streams may have idempotent producers, and an index of pending entries by time.
@@ -16,6 +16,10 @@ pub const STREAM_INDEXES_VERSION: u16 = 3;
 pub const GROUP_REPLICAS_VERSION: u16 = 4;
 /// From this version on, the databases may have a change feed, and may be a mirror.
 pub const FEED_VERSION: u16 = 5;
+/// From this version on, a topology may say that some owners of a vnode lack its first three copies. The table of namespaces may say what
+/// the port for Redis Cluster clients shows.
+pub const PARTIAL_OWNERS_VERSION: u16 = 6;
+pub const PORT_CHOICE_VERSION: u16 = 6;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.

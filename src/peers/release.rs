@@ -1,6 +1,6 @@
 //! Which releases of other nodes this one works with.
 
-use ringkv_base::limits::{FEED_VERSION, GROUP_REPLICAS_VERSION, NEW_TYPES_VERSION, STREAM_INDEXES_VERSION};
+use ringkv_base::limits::{FEED_VERSION, GROUP_REPLICAS_VERSION, NEW_TYPES_VERSION, PORT_CHOICE_VERSION, STREAM_INDEXES_VERSION};
 
 /// The oldest release that may run beside this one. It speaks the protocols of all earlier ones, too.
 pub const OLDEST: &str = "0.1.3";
@@ -13,11 +13,12 @@ pub const DIVIDED_MOVES: Release = [0, 1, 4];
 /// The first release that takes cuts and removes namespaces.
 pub const CUTS: Release = [0, 1, 5];
 /// Each cluster version with the first release that knows it.
-const VERSIONS: [(u16, Release); 4] = [
+const VERSIONS: [(u16, Release); 5] = [
     (NEW_TYPES_VERSION, [0, 1, 6]),
     (STREAM_INDEXES_VERSION, [0, 1, 10]),
     (GROUP_REPLICAS_VERSION, [0, 1, 12]),
     (FEED_VERSION, [0, 1, 13]),
+    (PORT_CHOICE_VERSION, [0, 1, 15]),
 ];
 /// The first release that knows `masters::replica_id`.
 pub const REPLICA_SHARES: Release = [0, 1, 10];
