@@ -227,6 +227,11 @@ pub trait Keyspace {
         Err(NO_VERSIONS.into())
     }
 
+    /// Other replicas may have reclaimed the values that expire by this time. It is in the future if a clock once was.
+    fn reclaimed_ms(&self) -> WallMs {
+        0
+    }
+
     /// Whether `store_ahead` can be used.
     fn can_store_ahead(&self) -> bool {
         false
@@ -805,8 +810,9 @@ impl<'a> Db<'a> {
             self.unlist_end(key, had_ms, &roots);
             self.list_end(key, deadline_ms, &roots);
         }
+        let needs_value = self.may_be_reclaimed(key)?;
         self.write(Space::Keys, key, New::Deadline, deadline_ms);
-        Ok(())
+        if needs_value { self.write_again(key) } else { Ok(()) }
     }
 
     /// Deletes a key, and returns whether it existed.

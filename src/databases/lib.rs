@@ -112,6 +112,8 @@ pub enum Planted {
     NoteIgnored,
     /// A follower reclaims expired values by its own clock.
     OwnClock,
+    /// A replica that starts takes its stored floor for the time up to which it has applied its log.
+    FloorIsClock,
     /// A replica that was killed under `interval` votes at once.
     KilledVotes,
     /// A node to which the databases move votes though it has lost its disk.

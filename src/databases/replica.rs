@@ -166,6 +166,9 @@ impl Replica {
         replica.commits.logged.set(replica.commit());
         let weak = Rc::downgrade(&replica);
         let engine = Engine::open_with(io, &replica.store, config.clone(), weak.clone() as Weak<dyn Journal>).await?;
+        if planted == Some(Planted::FloorIsClock) {
+            engine.begin_writing();
+        }
         // The last life may have ended after a flush, but before `START` recorded it.
         replica.release(replica.engine.get_or_init(|| engine).last());
         replica.log.on_durable(Box::new(move |outcome| match (weak.upgrade(), outcome) {

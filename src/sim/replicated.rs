@@ -71,6 +71,7 @@ impl Kind for FaultSet {
         Planted::AcknowledgesEarly,
         Planted::NoteIgnored,
         Planted::OwnClock,
+        Planted::FloorIsClock,
         Planted::KilledVotes,
         Planted::NewcomerVotes,
     ];
@@ -91,6 +92,7 @@ impl Kind for FaultSet {
             Planted::AcknowledgesEarly => "acknowledges_early",
             Planted::NoteIgnored => "note_ignored",
             Planted::OwnClock => "own_clock",
+            Planted::FloorIsClock => "floor_is_clock",
             Planted::KilledVotes => "killed_votes",
             Planted::NewcomerVotes => "newcomer_votes",
         }

@@ -72,6 +72,20 @@ impl Db<'_> {
         Ok(())
     }
 
+    /// Whether another replica may have reclaimed a key's value, although it has not expired. See `Keyspace::reclaimed_ms`.
+    pub(crate) fn may_be_reclaimed(&mut self, key: &[u8]) -> Result<bool, CommandError> {
+        let (reclaimed_ms, mut deadline_ms) = (self.keys.reclaimed_ms(), 0);
+        if reclaimed_ms <= self.now_ms {
+            return Ok(false);
+        }
+        loop {
+            match committed(self.keys, key, &mut |had| deadline_ms = had.map_or(0, |had| had.deadline_ms)) {
+                Err(CommandError::Retry) => self.load()?,
+                found => return found.map(|()| (1..=reclaimed_ms).contains(&deadline_ms)),
+            }
+        }
+    }
+
     /// Writes a key with the value and the deadline that it has.
     pub(crate) fn write_again(&mut self, key: &[u8]) -> Done {
         // The command has seen the key, but a replayed one ran at an earlier time.

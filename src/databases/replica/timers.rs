@@ -1,8 +1,9 @@
 //! A replica's timers: leases, heartbeats, elections, membership changes, hand-over, and the clock by which keys expire.
 //!
 //! **The group's clock.** An engine reclaims expired values, but an entry that it has not applied yet may extend their deadline. So a
-//! follower's wall clock is held at the newest timestamp that it has applied. A leader's clock advances only while it has its lease. A new
-//! leader's clock starts no earlier than the last leader's can have reached, so an expired key does not come back.
+//! follower's wall clock is held at the newest timestamp that it has applied, also while it replays its log after a start. A leader's clock
+//! advances only while it has its lease. A new leader's clock starts no earlier than the last leader's can have reached, so an expired key
+//! does not come back.
 //!
 //! **A leader that hears nobody** may still be heard, as behind a firewall. So it sends no more lease requests and heartbeats until a
 //! majority has answered the last request. The followers then elect another leader as quickly as if it had died.
@@ -122,6 +123,7 @@ impl Replica {
     pub(crate) fn begin_serving(&self) {
         assert!(self.state.borrow().group.is_ready(), "a replica serves before it has committed an entry as the leader");
         assert!(self.state.borrow().group.has_applied_all(), "a leader serves before it has applied all committed entries");
+        self.engine().begin_writing();
         let last = self.timers.leader_clock.get();
         let reached = last.map_or(0, |(heard, wall_ms)| wall_ms.saturating_add(self.io.now().since(heard).min(GRANTED).as_millis() as u64));
         let reached = reached.max(hlc_ms(self.engine().clock())).min(self.io.host_wall_ms() + 2 * CLOCK_SKEW_MS_MAX);

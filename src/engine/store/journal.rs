@@ -5,19 +5,21 @@ use crate::format::wal::{LogRecord, VoidRecord, deltas_in, parse_record};
 use crate::lsm::manifest::{self, Manifest, State};
 use crate::space::room;
 use crate::store::batch::Batch;
-use crate::store::open::{Replayed, assemble, ceiling, open_tables};
+use crate::store::open::{Replayed, assemble, manifest_ceiling, newest_in_tables, open_tables};
 use crate::store::{Engine, EngineConfig};
 use crate::wal::log::{Journal, Log, ReplicatedLog};
 use crate::{EngineError, PREFETCH_MAX, Seq};
 use arrayvec::ArrayVec;
 use ringkv_base::codec::Malformed;
-use ringkv_base::time::hlc_ms;
+use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_io::{Boxed, Io};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 impl Engine {
     /// Opens the only shard of a node's folder as its tables have it. The journal then brings the records behind `last()`.
+    ///
+    /// Until `begin_writing`, its clock is the newest stamp of the records that it has. Keys may expire by that clock.
     ///
     /// # Errors
     /// Damage, with file and offset; a later format; of the disk.
@@ -37,7 +39,7 @@ impl Engine {
             let released = manifest.state().released;
             let tables = open_tables(io, store, &config, manifest).await?;
             let replayed = Replayed::new(&config, store.vnodes());
-            let above = ceiling(&tables, &replayed, 0);
+            let above = newest_in_tables(&tables);
             // Records that are still to come may give keys other deadlines, so only time up to the newest stamp has surely passed.
             tables.expiry().opened_ms.set(hlc_ms(above).min(io.host_wall_ms()).saturating_sub(config.reclaim_after_ms));
             let log = Log::Replicated(Box::new(ReplicatedLog::new(Some(journal), released)));
@@ -46,6 +48,17 @@ impl Engine {
             engine.start();
             Ok(engine)
         })
+    }
+
+    /// Moves the clock above every stamp and floor of earlier lives. Call it when all records are taken, and before the first `stamp`.
+    pub fn begin_writing(&self) {
+        self.core.clock.borrow_mut().observe(manifest_ceiling(&self.core.tables));
+    }
+
+    /// A replica that replays the records so far may reclaim the values that expire by this time. So no new record may rely on those.
+    #[inline]
+    pub fn reclaimed_elsewhere_ms(&self) -> WallMs {
+        if self.has_journal() { hlc_ms(self.clock()) } else { 0 }
     }
 
     /// Takes the next record, which is committed. Only while it `has_memory`, and after `find_bases`.

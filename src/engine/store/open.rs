@@ -256,12 +256,19 @@ impl Engine {
 
 /// The highest clock that may have been given out.
 pub(crate) fn ceiling(tables: &Tables, replayed: &Replayed, log: u64) -> u64 {
-    let tree = tables.tree();
-    let in_tables = tree.tables().map(|table| table.table.info().versions.1.hlc()).max().unwrap_or(0);
+    log.max(newest_in_tables(tables)).max(replayed.newest.hlc()).max(manifest_ceiling(tables))
+}
+
+/// The clock of the newest cell in any table.
+pub(crate) fn newest_in_tables(tables: &Tables) -> u64 {
+    tables.tree().tables().map(|table| table.table.info().versions.1.hlc()).max().unwrap_or(0)
+}
+
+/// New stamps must lie above this clock: one below a fence or floor would be refused. It is stored without a flush, so it can be far ahead
+/// of the tables.
+pub(crate) fn manifest_ceiling(tables: &Tables) -> u64 {
     let state = tables.manifest().state();
-    // Above every fence and floor too: a stamp below one would be refused.
-    let floors = state.vnodes.iter().map(|(.., record)| record.floor.max(record.fence).hlc()).max().unwrap_or(0);
-    log.max(in_tables).max(replayed.newest.hlc()).max(state.clock_ceiling).max(floors)
+    state.vnodes.iter().map(|(.., record)| record.floor.max(record.fence).hlc()).fold(state.clock_ceiling, u64::max)
 }
 
 pub(crate) fn assemble(

@@ -168,8 +168,9 @@ impl Crossing {
     }
 
     pub(super) fn prepare(&self, shares: Vec<Share>) -> Vec<Prepared> {
+        let now_ms = self.common.io.wall_ms().max(self.common.engine.reclaimed_elsewhere_ms());
         let prepared = |mut share: Share| {
-            let writes = share.take_writes(self.common.io.wall_ms(), self.databases.shared.seed);
+            let writes = share.take_writes(now_ms, self.databases.shared.seed);
             (share, writes)
         };
         shares.into_iter().map(prepared).collect()

@@ -385,6 +385,10 @@ impl Keyspace for View<'_> {
         Ok(self.engine.stamp(self.now_ms))
     }
 
+    fn reclaimed_ms(&self) -> WallMs {
+        self.engine.reclaimed_elsewhere_ms()
+    }
+
     fn has_nodes(&self) -> bool {
         self.database.has(Space::Nodes)
     }
