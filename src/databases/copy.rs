@@ -6,19 +6,21 @@
 //!
 //! If the leader has lost the entries after a snapshot by the time that it is sent, it sends another one, without the tables that it has
 //! sent already.
+//!
+//! A replica that has lost a base asks for a copy, too (`lost_base`). It takes only the tables, and keeps its log.
 
 use super::folder::{START, Start};
-use super::founding;
 use super::replica::backlog::read_entries;
 use super::replica::{Over, Replica};
 use super::resources::Direction;
+use super::{founding, lost_base};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_cluster::raft::codec::{put_id, put_members, read_id, read_members};
 use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
-use ringkv_engine::EngineError;
 use ringkv_engine::recover::{TABLES, remove_all};
+use ringkv_engine::{EngineError, Seq};
 use ringkv_io::op::OpenHow;
 use ringkv_io::signal::{Either, either};
 use ringkv_io::{Class, File, Io};
@@ -43,7 +45,7 @@ const TURN_EVERY: Duration = Duration::from_millis(20);
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 /// A frame of a copy.
-enum Part<'a> {
+pub(crate) enum Part<'a> {
     /// A snapshot begins. The receiver keeps only the tables of earlier passes.
     Pass,
     File(&'a str),
@@ -61,6 +63,8 @@ enum Part<'a> {
     Backlog(u64),
     /// A copy would have about so many bytes.
     Offer(u64),
+    /// From a leader: its engine has stopped after this record, at a lost base in this place.
+    Lost(Seq, &'a [u8]),
 }
 
 impl Part<'_> {
@@ -86,6 +90,11 @@ impl Part<'_> {
                 out.push(7);
                 put_varint(out, *bytes);
             }
+            Part::Lost(last, place) => {
+                out.push(9);
+                put_varint(out, *last);
+                out.extend_from_slice(place);
+            }
             Part::End(applied, members) => {
                 out.push(3);
                 put_id(out, *applied);
@@ -105,11 +114,12 @@ impl Part<'_> {
             (6, _) => Part::Backlog(reader.varint()?),
             (7, _) => Part::Offer(reader.varint()?),
             (8, _) => Part::Accept,
+            (9, _) => Part::Lost(reader.varint()?, reader.rest()),
             _ => return Err(Malformed("an unknown part of a copy")),
         })
     }
 
-    async fn send(&self, replica: &Replica, stream: &Stream) -> Result<(), EngineError> {
+    pub(crate) async fn send(&self, replica: &Replica, stream: &Stream) -> Result<(), EngineError> {
         let sent = replica.io.within(PART_MAX, stream.send(|out| self.put(out))).await;
         sent.flatten().ok_or_else(|| std::io::Error::other("the node does not take it").into())
     }
@@ -148,8 +158,14 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> 
     // A replica that gets nothing asks again when it next hears from the leader.
     let stats = replica.engine().stats();
     let bytes = stats.table_bytes + replica.engine().unflushed_bytes() as u64;
-    let has = receive(&replica.io, stream).await.filter(|_| replica.leader() == Some(replica.me));
-    let Some(Part::Has { commit, last }) = has else { return Ok(()) };
+    let (commit, last) = match receive(&replica.io, stream).await {
+        Some(Part::Has { commit, last }) if replica.leader() == Some(replica.me) => (commit, last),
+        Some(Part::Lost(last, place)) => {
+            let place = place.to_vec();
+            return lost_base::answer(replica, stream, last, &place).await;
+        }
+        _ => return Ok(()),
+    };
     // After a start, a replica's commit index is older than what it had acknowledged.
     let index = commit.max(last.min(replica.held_by_all()));
     if index > 0 && replica.backlog.reaches_back_to(index) {
@@ -262,6 +278,9 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
         match fetched {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
             Ok(Some((applied, members))) if replica.lacks(applied) => replica.end(Over::Replaced(Start { applied, members, ..start })),
+            Ok(Some((applied, _))) if replica.engine().has_lost_base() && applied.index > replica.start().applied.index => {
+                replica.end(Over::Mended(start.data));
+            }
             Ok(_) => {
                 // If this fails, the next copy or the next life removes it.
                 drop(remove_all(&replica.io, &data).await);
@@ -279,14 +298,16 @@ async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Opti
     let mut stream = setup.nodes.open(from, &Purpose::Copy).await.ok()?;
     let commit = replica.commit();
     let last = if *mismatch_at == Some(commit) { commit } else { replica.status().last.1 };
-    Part::Has { commit, last }.send(replica, &stream).await.ok()?;
+    // A backlog would not help a replica that has lost a base.
+    let has = if replica.engine().has_lost_base() { Part::Has { commit: 0, last: 0 } } else { Part::Has { commit, last } };
+    has.send(replica, &stream).await.ok()?;
     let bytes = match receive(io, &mut stream).await? {
         Part::Offer(bytes) => bytes,
         Part::Backlog(term) => loop {
             let entries = read_entries(io.within(PART_MAX, stream.receive()).await??).ok()?;
             stream.release();
             replica.take_backlog(from, term, entries).await;
-            if replica.commit() == commit {
+            if replica.commit() == commit || replica.engine().has_lost_base() {
                 *mismatch_at = Some(commit);
                 return None;
             }
@@ -349,7 +370,7 @@ async fn fetch(replica: &Replica, from: NodeId, mut stream: Stream, data: &Path)
                 // A copy leaves the disk to the logs for half of the time.
                 io.sleep(io.now().since(began).min(STALLED)).await;
             }
-            Part::Has { .. } | Part::Accept | Part::Backlog(_) | Part::Offer(_) => return Ok(None),
+            Part::Has { .. } | Part::Accept | Part::Backlog(_) | Part::Offer(_) | Part::Lost(..) => return Ok(None),
             Part::End(applied, members) => return sync_folders(io, data).await.map(|()| Some((applied, members))),
         }
     }

@@ -15,6 +15,7 @@
 //! | `stutter` | whether a core pauses so often that others should lead |
 //! | `lines`, `send_queue` | the streams to the other replicas; what waits for them |
 //! | `copy` | brings a replica up to date that is far behind: with the backlog, or with a copy |
+//! | `lost_base` | mends a replica whose tables lack a value that its log builds on |
 //! | `warm_up` | fills the next leader's caches before a planned hand-over |
 //! | `founding` | founding a new group if none can elect a leader; dropping data that has moved away |
 //! | `folder` | the files of a replica, its snapshots, and their verification |
@@ -28,6 +29,7 @@ mod folder;
 mod founding;
 mod life;
 mod lines;
+mod lost_base;
 mod memory;
 mod replica;
 mod resources;

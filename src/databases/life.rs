@@ -9,7 +9,7 @@ use super::lines::keep_pulsing;
 use super::replica::reads::ReadFloor;
 use super::replica::{Over, Replica};
 use super::resources::Role;
-use super::{Planted, Setup, copy, figures, folder, founding, warm_up};
+use super::{Planted, Setup, copy, figures, folder, founding, lost_base, warm_up};
 use ringkv_base::limits::HELLO_MS_MAX;
 use ringkv_base::metrics::Report;
 use ringkv_cluster::raft::codec::read_envelope;
@@ -112,6 +112,7 @@ async fn run(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Ended, Star
     drop(io.spawn(Class::Foreground, replica.clone().keep_writing_backlog()));
     drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));
     drop(io.spawn(Class::Replication, copy::keep_fetching(replica.clone())));
+    drop(io.spawn(Class::Replication, lost_base::keep_mending(replica.clone())));
     drop(io.spawn(Class::Replication, founding::keep_looking(replica.clone())));
     drop(io.spawn(Class::Background, replica.clone().keep_checking_space()));
     drop(io.spawn(Class::Background, life.clone().keep_publishing()));
@@ -137,6 +138,10 @@ async fn run(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Ended, Star
         Over::Failed(error) => Err(error.into()),
         Over::Replaced(start) => {
             replica.begin_anew_at(Start { is_marked: replica.is_in_doubt(), ..start }).await?;
+            Ok(Ended::Again)
+        }
+        Over::Mended(data) => {
+            replica.switch_tables(data).await?;
             Ok(Ended::Again)
         }
         Over::Founds(start) => {

@@ -50,6 +50,8 @@ pub(crate) enum Over {
     Resigned,
     /// The next life begins at this `Start`, with other data.
     Replaced(Start),
+    /// The next life has the tables of this data folder. It keeps the log, which may have entries that the tables lack.
+    Mended(u64),
     /// The next life founds a new group at this `Start`, with all entries that this life has logged.
     Founds(Start),
     Failed(EngineError),

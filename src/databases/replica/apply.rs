@@ -2,6 +2,7 @@
 
 use super::{Over, Replica};
 use crate::folder::Start;
+use crate::lost_base;
 use ringkv_base::limits::IDLE_TICK_MS;
 use ringkv_cluster::raft::codec::{Payload, read_batch};
 use ringkv_cluster::raft::members::Members;
@@ -86,22 +87,24 @@ impl Replica {
         let (mut upto, mut bytes) = (None, 0);
         // A leader's engine has the records already.
         while !self.is_over() && (self.is_serving.get() || bytes < SLICE_BYTES && engine.has_memory() && self.has_bases()) {
+            let previous = self.applied.newest();
+            let last = match self.next_batch().map_or(Ok(Some(previous.last)), |payload| self.take_batch(&payload)) {
+                Ok(Some(last)) => last,
+                Ok(None) => {
+                    upto = Some(engine.last());
+                    self.changed.raise();
+                    break;
+                }
+                Err(error) => {
+                    self.end(Over::Failed(error));
+                    return false;
+                }
+            };
             let next = self.state.borrow_mut().group.next_committed().map(|(id, data)| (id, data.clone()));
             let Some((id, data)) = next else { break };
-            let previous = self.applied.newest();
             assert_eq!(id.index, previous.id.index + 1, "entries are applied out of order");
-            let mut covered = Covered { id, ..previous };
-            match &data {
-                Data::Empty => {}
-                Data::Members(members) => covered.members = members.clone(),
-                Data::Batch(payload) => match self.take_batch(payload) {
-                    Ok(last) => covered.last = last,
-                    Err(error) => {
-                        self.end(Over::Failed(error));
-                        return false;
-                    }
-                },
-            }
+            let members = if let Data::Members(members) = &data { members.clone() } else { previous.members };
+            let covered = Covered { id, last, members };
             upto = Some(covered.last);
             self.applied.covered.borrow_mut().push_back(covered);
             bytes += self.keep(previous.id, Entry { term: id.term, data });
@@ -114,8 +117,17 @@ impl Replica {
         bytes >= SLICE_BYTES
     }
 
+    /// The next committed entry, if it is a batch.
+    fn next_batch(&self) -> Option<Payload> {
+        let group = &self.state.borrow().group;
+        if let Some(Data::Batch(payload)) = group.unapplied().next().filter(|_| !group.has_applied_all()) { Some(payload.clone()) } else { None }
+    }
+
     /// Whether the next committed entry needs no disk read. An entry is applied within one turn, so that no reader sees a part of it.
     fn has_bases(&self) -> bool {
+        if self.engine().has_lost_base() {
+            return false;
+        }
         if !self.applied.lacks_bases.get() && !self.missing_bases(0).is_empty() {
             self.applied.lacks_bases.set(true);
             self.applied.stalled.raise();
@@ -176,19 +188,19 @@ impl Replica {
         self.applied.rows.clone()
     }
 
-    /// Gives the engine the records that it lacks. Returns the sequence of the batch's last one.
-    fn take_batch(&self, payload: &Payload) -> Result<Seq, EngineError> {
+    /// Gives the engine the records that it lacks. Returns the sequence of the batch's last one, or `None` at a lost base.
+    fn take_batch(&self, payload: &Payload) -> Result<Option<Seq>, EngineError> {
         let engine = self.engine();
-        let mut taken = Ok(0);
+        let mut taken = Ok(Some(0));
         let has = engine.last();
         self.applied.bytes.update(|bytes| bytes + payload.len() as u64);
         let read = read_batch(payload, |seq, record| {
-            if taken.is_ok() {
+            if matches!(taken, Ok(Some(_))) {
                 taken = if seq > has {
                     self.applied.rows.take_record(record);
-                    engine.take_record(seq, record).map(|()| seq)
+                    engine.take_record(seq, record).map(|is_taken| is_taken.then_some(seq))
                 } else {
-                    Ok(seq)
+                    Ok(Some(seq))
                 };
             }
         });
@@ -259,18 +271,26 @@ impl Replica {
                 loop {
                     let mut missing = MissingBases::default();
                     self.find_bases(&payload, &mut missing);
-                    if missing.is_empty() {
-                        break;
+                    if !missing.is_empty() {
+                        engine.load_bases(missing).await?;
+                    } else if let Some(last) = self.take_batch(&payload)? {
+                        break engine.commit(last);
+                    } else {
+                        lost_base::give_up(self);
                     }
-                    engine.load_bases(missing).await?;
                 }
-                engine.commit(self.take_batch(&payload)?);
             }
             if !engine.has_memory() {
                 engine.flush().await?;
             }
         }
         engine.flush().await
+    }
+
+    /// Makes the next life begin with the tables of another data folder, and with the same log. This life's log must be closed.
+    pub(crate) async fn switch_tables(&self, data: u64) -> Result<(), EngineError> {
+        let start = Start { data, ..self.written.borrow().clone() };
+        self.write_start(start).await
     }
 
     /// Makes the next life begin at `start`, with an empty log. This life's log must be closed.

@@ -95,7 +95,7 @@ impl Replica {
             self.probe_if_due();
             if self.apply() {
                 self.io.yield_now().await;
-            } else if self.is_resigning() || !self.state.borrow().group.has_applied_all() {
+            } else if self.is_resigning() || !self.state.borrow().group.has_applied_all() && !self.engine().has_lost_base() {
                 self.io.sleep(QUICK_TICK).await;
             } else if !self.is_calm() {
                 // Candidates on a common tick would split the vote.
@@ -313,6 +313,18 @@ impl Replica {
         }
     }
 
+    /// At a leader that cannot serve: hands over to the fittest of these nodes that it hears. Returns false if it hears none.
+    pub(crate) fn hand_over_to_any(&self, nodes: &[NodeId]) -> bool {
+        let heard = nodes.iter().copied().filter(|node| self.has_heard(*node, 2 * ASK_EVERY));
+        let successor = heard.max_by_key(|node| (self.is_near(*node), self.lines.is_fit(*node)));
+        successor.inspect(|node| self.drive(|group, out| _ = group.hand_over(*node, out))).is_some()
+    }
+
+    /// Applies what waited for a lost base.
+    pub(crate) fn resume(&self) {
+        self.drive(|_, _| ());
+    }
+
     fn follow(&self, now: Mono) {
         if self.is_resigning() {
             return self.end(Over::Resigned);
@@ -331,7 +343,8 @@ impl Replica {
         let pause_ms = CAMPAIGN_MS.saturating_mul(1 + term - led_term.get().unwrap_or(term)).min(CAMPAIGN_MS_MAX);
         let is_due = campaign_at.get().is_some_and(|at| now >= at);
         if is_due || campaign_at.get().is_none() {
-            let delay_ms = if disk == Disk::Well && !self.setup.host.steadiness().is_on_probation { 0 } else { SICK_CAMPAIGN_MS };
+            let is_fit = disk == Disk::Well && !self.setup.host.steadiness().is_on_probation && !self.engine().has_lost_base();
+            let delay_ms = if is_fit { 0 } else { SICK_CAMPAIGN_MS };
             campaign_at.set(Some(now.plus(Duration::from_millis(delay_ms + pause_ms + self.io.random_u64() % pause_ms))));
         }
         if is_due {

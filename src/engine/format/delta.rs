@@ -61,6 +61,11 @@ impl<'a> Delta<'a> {
         stored.version == self.base || stored.version >= self.version
     }
 
+    /// Whether `expand` would miss its base.
+    pub(crate) fn lacks_base(&self, stored: Option<&Record<'_>>) -> bool {
+        !stored.is_some_and(|stored| stored.version >= self.version || stored.version == self.base && payload_of(stored).is_some())
+    }
+
     /// Replaces `out` with the encoded cell. Returns false if the delta is obsolete.
     ///
     /// # Errors

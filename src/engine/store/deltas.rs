@@ -6,10 +6,13 @@
 //! - A compaction drops a value only for a newer one in a table, which makes the delta obsolete.
 //! - It expires no value that has a newer cell in memory. A follower's clock is not ahead of its last record, and a base has not expired
 //!   by the writer's clock.
+//!
+//! Release 0.1.14 could reclaim a base too early. A replica with such a *lost base* takes no more records until the base is restored from
+//! another replica, or given up.
 
 use crate::format::delta::{self, Delta};
-use crate::format::parse_cell;
 use crate::format::wal::{BatchCell, BatchReader, DeltaBatch, deltas_in};
+use crate::format::{parse_cell, parse_place, put_cell};
 use crate::lsm::tables::Tables;
 use crate::memory::memtable::Memtable;
 use crate::store::batch::Batch;
@@ -47,8 +50,15 @@ impl MissingBases {
     }
 }
 
+/// A delta of the next record whose base is in no memtable and no table.
+struct Lost {
+    place: Vec<u8>,
+    delta: Vec<u8>,
+}
+
 #[derive(Default)]
 pub(crate) struct Deltas {
+    lost: RefCell<Option<Lost>>,
     pub logged: Cell<u64>,
     pub bases_read: Cell<u64>,
     /// The bytes of the cells that deltas have put into the active memtable.
@@ -107,14 +117,22 @@ impl Core {
         (is_newest && !base.is_expired(hlc_ms(self.clock.borrow().last()))).then_some(base)
     }
 
-    /// Joins the deltas of a journal's record into the memtable.
-    pub(super) fn join_deltas(&self, mut deltas: BatchReader<'_>, seq: Seq) -> Result<(), Malformed> {
+    /// Joins the deltas of a journal's record into the memtable. Returns false if it has stopped at a lost base. It can be repeated.
+    pub(super) fn join_deltas(&self, mut deltas: BatchReader<'_>, seq: Seq) -> Result<bool, Malformed> {
         let (mut pinned, mut expanded) = (self.deltas.pinned.borrow_mut(), self.deltas.cell.borrow_mut());
         while let Some(BatchCell { place, cell, bytes }) = deltas.next_cell()? {
             let delta = Delta::parse(bytes)?;
             let below = pinned.get(place).and_then(|pinned| pinned.cell.as_ref()).map(CellBuf::cell);
             self.clock.borrow_mut().observe(cell.newest().hlc());
-            if self.in_memory(place, None, |above, _| delta.expand(above.filter(|it| delta.is_decided_by(it)).or(below), &mut expanded))? {
+            let outcome = self.in_memory(place, None, |above, _| {
+                let stored = above.filter(|it| delta.is_decided_by(it)).or(below);
+                (!delta.lacks_base(stored.as_ref())).then(|| delta.expand(stored, &mut expanded))
+            });
+            let Some(is_new) = outcome.transpose()? else {
+                self.deltas.lost.replace(Some(Lost { place: place.to_vec(), delta: bytes.to_vec() }));
+                return Ok(false);
+            };
+            if is_new {
                 add(&self.deltas.expanded_bytes, expanded.len() as u64);
                 self.put_into_memory(&whole(place, &expanded), seq);
                 pinned.remove(place);
@@ -123,7 +141,7 @@ impl Core {
         if !pinned.is_empty() && seq >= self.deltas.pinned_until.get() {
             pinned.clear();
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Whether a delta of record `seq` needs no disk read. It pins a base that only a cache has.
@@ -180,6 +198,49 @@ impl Engine {
             }
             Ok(())
         })
+    }
+}
+
+/// Lost bases: see the top of this module.
+impl Engine {
+    /// Whether `take_record` has stopped at a lost base. Memory may then have a part of that record.
+    #[inline]
+    pub fn has_lost_base(&self) -> bool {
+        self.core.deltas.lost.borrow().is_some()
+    }
+
+    /// The place of the lost base.
+    pub fn lost_base(&self) -> Option<Vec<u8>> {
+        self.core.deltas.lost.borrow().as_ref().map(|lost| lost.place.clone())
+    }
+
+    /// The encoded cell at a place, for another replica's `restore_base`. It is empty if there is none.
+    ///
+    /// # Errors
+    /// It is no place; damage; of the disk.
+    pub fn read_base<'a>(&'a self, place: &'a [u8]) -> Boxed<'a, Result<Vec<u8>, EngineError>> {
+        Box::pin(async move {
+            parse_place(place).map_err(|what| EngineError::corrupt("the place of a base", 0, what))?;
+            let mut bytes = Vec::new();
+            self.core.read_place(place).await?.cell().inspect(|cell| put_cell(&mut bytes, cell));
+            Ok(bytes)
+        })
+    }
+
+    /// Expands the delta with another replica's cell. Returns false if that is not the lost base.
+    pub fn restore_base(&self, cell: &[u8]) -> bool {
+        let mut expanded = Vec::new();
+        let mut fits = |lost: &Lost| Delta::parse(&lost.delta)?.expand(Some(parse_cell(cell)?), &mut expanded);
+        let restored = self.core.deltas.lost.borrow_mut().take_if(|lost| fits(lost) == Ok(true));
+        restored.inspect(|lost| self.core.put_into_memory(&whole(&lost.place, &expanded), self.last() + 1)).is_some()
+    }
+
+    /// Deletes the key whose base is lost, and returns its name. Call it only if no replica has that base.
+    pub fn give_up_base(&self) -> Option<Vec<u8>> {
+        let (lost, mut tombstone) = (self.core.deltas.lost.take()?, Vec::new());
+        put_cell(&mut tombstone, &Record::tombstone(whole(&lost.place, &lost.delta).cell.version));
+        self.core.put_into_memory(&whole(&lost.place, &tombstone), self.last() + 1);
+        parse_place(&lost.place).ok().map(|place| place.escaped_key.to_vec())
     }
 }
 

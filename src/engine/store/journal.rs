@@ -61,17 +61,23 @@ impl Engine {
         if self.has_journal() { hlc_ms(self.clock()) } else { 0 }
     }
 
-    /// Takes the next record, which is committed. Only while it `has_memory`, and after `find_bases`.
+    /// Takes the next record, which is committed. Only while it `has_memory`, and after `find_bases`. Returns false if the record
+    /// has not been taken, because the engine `has_lost_base`.
     ///
     /// # Errors
     /// It makes no sense.
-    pub fn take_record(&self, seq: Seq, record: &[u8]) -> Result<(), EngineError> {
+    pub fn take_record(&self, seq: Seq, record: &[u8]) -> Result<bool, EngineError> {
         if seq != self.last() + 1 {
             return Err(EngineError::corrupt("a record of the journal", seq, Malformed("records before it are missing")));
         }
-        self.core.wal.kept().expect("an engine with a journal").took(seq, record.len());
         self.prefetch_record(record);
-        self.join_record(seq, record)
+        if let Some(deltas) = deltas_in(record)
+            && !self.core.join_deltas(deltas, seq).map_err(|what| EngineError::corrupt("a record of the journal", seq, what))?
+        {
+            return Ok(false);
+        }
+        self.core.wal.kept().expect("an engine with a journal").took(seq, record.len());
+        self.join_record(seq, record).map(|()| true)
     }
 
     /// Begins to load what the first cells of a record replace, so that their cache misses overlap.
@@ -117,15 +123,13 @@ impl Engine {
         self.core.mems.borrow().sealed.iter().any(|sealed| sealed.void.is_some())
     }
 
+    /// Joins a record into memory, without its deltas.
     fn join_record(&self, seq: Seq, record: &[u8]) -> Result<(), EngineError> {
         let core = &self.core;
         let damaged = |what| EngineError::corrupt("a record of the journal", seq, what);
         if let Some(void) = VoidRecord::decode(record).filter(|void| void.vnode < core.store.vnodes()) {
             core.seal_with(Some(void));
             return Ok(());
-        }
-        if let Some(deltas) = deltas_in(record) {
-            core.join_deltas(deltas, seq).map_err(damaged)?;
         }
         if let LogRecord::Batch(mut cells) = parse_record(record).map_err(damaged)? {
             while let Some(cell) = cells.next_cell().map_err(damaged)? {
