@@ -275,6 +275,9 @@ pub struct Topology {
     group_sizes: Vec<u8>,
     /// Set while the groups change their size. A vnode gets this one when it flips.
     next_group_size: Option<u8>,
+    /// Vnodes that have lost some of their first three owners, in order, each with the number that is left. The owners behind those have
+    /// only the data with five replicas, until the vnode flips (`lost`).
+    partial: Vec<(u32, u8)>,
 }
 
 impl Topology {
@@ -317,6 +320,7 @@ impl Topology {
             factors: FACTORS_DEFAULT,
             group_sizes: vec![RF_DEFAULT as u8; vnodes as usize],
             next_group_size: None,
+            partial: Vec::new(),
         }
     }
 
@@ -423,10 +427,21 @@ impl Topology {
     /// The replicas of a vnode for a namespace with `rf` replicas. The pending ones are there where the move changes who they are; a move
     /// that changes only their order, or only owners beyond `rf`, does not concern this namespace.
     pub fn replicas(&self, vnode: u32, rf: usize) -> Replicas<'_> {
-        let owners = prefix(&self.owners[vnode as usize], rf);
+        let owners = self.owners_for(vnode, rf);
         let pending = self.pending_of(vnode).map(|pending| prefix(pending, rf));
         let is_other = |pending: &&[u16]| pending.len() != owners.len() || pending.iter().any(|node| !owners.contains(node));
         Replicas { owners, pending: pending.filter(is_other) }
+    }
+
+    /// The owners that have a vnode's data with `rf` replicas.
+    fn owners_for(&self, vnode: u32, rf: usize) -> &[u16] {
+        let left = if rf <= RF_DEFAULT { self.partial_of(vnode) } else { None };
+        prefix(&self.owners[vnode as usize], left.map_or(rf, |left| left.min(rf)))
+    }
+
+    fn partial_of(&self, vnode: u32) -> Option<usize> {
+        let at = self.partial.binary_search_by_key(&vnode, |(vnode, _)| *vnode).ok()?;
+        Some(self.partial[at].1.into())
     }
 
     /// The share of the vnodes for which this holds, from 0 to 1.
@@ -581,7 +596,7 @@ impl Topology {
         if placed.iter().zip(&self.owners).any(|(after, before)| held(after) == 1 && held(before) > 1) {
             return Err(Refused::OneLeft);
         }
-        let is_resized = |vnode: u32| self.group_size(vnode) != self.coming_group_size(vnode);
+        let is_resized = |vnode: u32| self.group_size(vnode) != self.coming_group_size(vnode) || self.partial_of(vnode).is_some();
         let moves = (0u32..).zip(placed).filter(|(vnode, list)| *list != self.owners[*vnode as usize] || is_resized(*vnode));
         self.pending = moves.collect();
         for (vnode, _) in &self.pending {
@@ -598,6 +613,7 @@ impl Topology {
         if let Some(vnode) = twice.or(stays) {
             return Err(Refused::NotMoving { vnode });
         }
+        self.partial.retain(|(vnode, _)| done.binary_search(vnode).is_err());
         for (vnode, list) in self.pending.extract_if(.., |(vnode, _)| done.binary_search(vnode).is_ok()) {
             self.owners[vnode as usize] = list;
             if let Some(size) = self.next_group_size {
@@ -730,6 +746,9 @@ impl Topology {
         let lists = self.owners.iter().chain(self.pending.iter().map(|(_, list)| list));
         if lists.into_iter().any(|list| !is_list(list, self.nodes.len())) {
             return Err("not a preference list");
+        }
+        if !self.has_sound_partial_owners() {
+            return Err("not a number of owners that are left");
         }
         Ok(())
     }

@@ -522,7 +522,8 @@ impl Cluster {
         let takes = coming.map(|(part, old)| {
             let known = before.remove(&place_of(part)).filter(|take| take.part() == part);
             let is_void = self.engine.incarnation(part.of.vnode) == part.of.since;
-            (place_of(part), known.unwrap_or_else(|| TakeOver::new(part, old, is_void, self.planted)))
+            let needs_all = topology.needs_every_owner(part.of.vnode, part.rf.into());
+            (place_of(part), known.unwrap_or_else(|| TakeOver::new(part, old, is_void, self.planted).with_every_owner(needs_all)))
         });
         *self.moves.takes.borrow_mut() = takes.collect();
         self.moves.to_tidy.set(true);

@@ -11,6 +11,7 @@
 //! | varint, then as many | moves: vnode (varint, distance from the one before), owners |
 //! | 0 or 1 | replication factors, a bit each; nothing where there is only the usual one |
 //! | 0, or 1 and 1 a vnode | from version 4 on: the next size of Raft groups (0: none), and each vnode's; nothing if all are 3 |
+//! | 0, or varint and as many | from version 6 on, behind both of these: vnode (varint), how many of its first three owners are left (1) |
 //! | 8 | xxh3 of all before |
 //!
 //! Owners are a count (1) and as many varint indexes of nodes. Integers are little-endian, varints LEB128.
@@ -78,9 +79,16 @@ pub fn encode(topology: &Topology, out: &mut Vec<u8>) {
     if topology.factors != FACTORS_DEFAULT {
         out.push(topology.factors);
     }
-    if topology.largest_group_size() != RF_DEFAULT {
+    if topology.largest_group_size() != RF_DEFAULT || !topology.partial.is_empty() {
         out.push(topology.next_group_size.unwrap_or(0));
         out.extend_from_slice(&topology.group_sizes);
+    }
+    if !topology.partial.is_empty() {
+        put_varint(out, topology.partial.len() as u64);
+        for (vnode, left) in &topology.partial {
+            put_varint(out, u64::from(*vnode));
+            out.push(*left);
+        }
     }
     let sum = checksum(&out[start..]);
     out.extend_from_slice(&sum.to_le_bytes());
@@ -139,8 +147,12 @@ pub fn decode(bytes: &[u8]) -> Result<Topology, DecodeError> {
         next_group_size = Some(reader.u8()?).filter(|size| *size > 0);
         group_sizes = (0..vnodes).map(|_| reader.u8()).collect::<Result<_, _>>()?;
     }
+    let mut partial = Vec::new();
+    for _ in 0..if reader.rest().is_empty() { 0 } else { count(&mut reader, vnodes)? } {
+        partial.push((u32::try_from(reader.varint()?).map_err(|_| Malformed("number too large"))?, reader.u8()?));
+    }
     reader.end()?;
-    let topology = Topology { version, cluster, epoch, nodes, owners: lists, since, pending, factors, group_sizes, next_group_size };
+    let topology = Topology { version, cluster, epoch, nodes, owners: lists, since, pending, factors, group_sizes, next_group_size, partial };
     topology.is_sound().map_err(Malformed)?;
     Ok(topology)
 }

@@ -33,7 +33,7 @@ impl Topology {
     /// The replicas of a vnode's group. There are pending ones whenever the vnode moves.
     pub(crate) fn group_replicas(&self, vnode: u32) -> Replicas<'_> {
         let pending = self.pending_of(vnode).map(|pending| prefix(pending, self.coming_group_size(vnode)));
-        Replicas { owners: prefix(&self.owners[vnode as usize], self.group_size(vnode)), pending }
+        Replicas { owners: self.owners_for(vnode, self.group_size(vnode)), pending }
     }
 
     pub(super) fn resize_groups(&mut self, replicas: usize) -> Result<(), Refused> {

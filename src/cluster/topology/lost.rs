@@ -7,10 +7,14 @@
 //!
 //! **Who owns what.** What is left of a vnode's replicas owns it, and what that has counts as complete. The usual moves then make new
 //! copies. A vnode without any begins anew, empty.
+//!
+//! No node may become a replica of data that survives elsewhere, except by a move. Its absent keys would count as deleted below the floor
+//! (G4). So the fourth and fifth owners never move up: they are dropped if nothing has five replicas, and else stay *partial*.
 
 use crate::placement::{NOBODY, Owners, UNOWNED, place};
 use crate::quorum::majority;
-use crate::topology::{NodeState, Refused, Topology};
+use crate::topology::{NodeState, Refused, Topology, prefix};
+use ringkv_base::limits::{PARTIAL_OWNERS_VERSION, RF_DEFAULT, RF_MAX};
 use std::fmt;
 
 /// Epochs of an era: no cluster changes its topology so often.
@@ -27,7 +31,7 @@ pub struct Damage {
     pub(crate) vnodes: u32,
     /// Vnodes of which a majority of the replicas is lost, but not all.
     pub(crate) uncertain: u32,
-    /// Vnodes of which all replicas are lost.
+    /// Vnodes of which all three replicas are lost. Data with five may survive there.
     pub(crate) gone: u32,
     /// There may be namespaces of 1 replica, of which more is lost.
     pub(crate) has_singles: bool,
@@ -57,6 +61,7 @@ impl Topology {
         let is_left: Vec<bool> = self.nodes.iter().map(|node| !lost.contains(&node.spec.id)).collect();
         let mut next = Topology { epoch: (era(self.epoch) + 1) * ERA_EPOCHS + u64::from(asked as u16), ..self.clone() };
         next.pending.clear();
+        next.partial.clear();
         next.next_group_size = None;
         next.nodes.retain(|node| !lost.contains(&node.spec.id));
         next.nodes.iter_mut().for_each(|node| node.state = NodeState::Member);
@@ -68,40 +73,63 @@ impl Topology {
             list.iter().map(|index| usize::from(*index)).filter(|index| is_left[*index]).map(|index| renamed[index]).collect()
         };
         let mut damage = Damage { vnodes: self.vnodes(), has_singles: self.has_factor(1), ..Damage::default() };
+        let mut needs_it = false;
         for vnode in 0..self.vnodes() {
-            let replicas = self.replicas(vnode, ringkv_base::limits::RF_MAX);
-            let mut left = left_of(replicas.owners);
-            if left.is_empty() {
-                // Who was taking it over has a part.
-                left = left_of(replicas.pending.unwrap_or_default());
+            let (three, all) = (self.replicas(vnode, RF_DEFAULT), self.replicas(vnode, self.largest_factor()));
+            let (mut first, mut others) = (left_of(three.owners), left_of(&all.owners[three.owners.len()..]));
+            let has_majority = |owners: &[u16]| left_of(owners).len() >= majority(owners.len());
+            let mut is_certain = has_majority(three.owners) && has_majority(all.owners);
+            let is_gone = first.is_empty();
+            if is_gone {
+                // A node that was taking it over may have a part of it.
+                let is_safe = |taker: &u16| others.is_empty() || others.contains(taker);
+                first.extend(left_of(three.pending.unwrap_or_default()).into_iter().find(is_safe));
+                others.retain(|other| !first.contains(other));
             }
-            let has_majority = |rf: usize| {
-                let owners = self.replicas(vnode, rf).owners;
-                left_of(owners).len() >= majority(owners.len())
-            };
-            match left.is_empty() {
-                true => damage.gone += 1,
-                false => damage.uncertain += u32::from(!self.factors().filter(|rf| *rf > 1).all(has_majority)),
+            if (1..RF_DEFAULT).contains(&first.len()) && !others.is_empty() {
+                if self.version >= PARTIAL_OWNERS_VERSION {
+                    next.partial.push((vnode, first.len() as u8));
+                } else {
+                    is_certain = false;
+                    others.clear();
+                }
             }
-            next.owners[vnode as usize] = list_of(&left);
+            damage.gone += u32::from(is_gone);
+            damage.uncertain += u32::from(!is_gone && !is_certain);
+            needs_it |= !has_majority(three.owners) || !has_majority(all.owners);
+            next.owners[vnode as usize] = list_of(&[first, others].concat());
         }
         let members = |topology: &Topology| topology.members().count();
         let can_decide = self.members().filter(|node| !lost.contains(&node.spec.id)).count() >= majority(members(self));
-        if can_decide && (damage.uncertain, damage.gone) == (0, 0) {
+        if can_decide && !needs_it {
             return Err(Refused::NotNeeded);
         }
         next.since.fill(next.epoch);
         let placed = place(&next.seats()?, &next.owners);
         for (vnode, list) in (0u32..).zip(placed) {
-            let owners = &mut next.owners[vnode as usize];
-            if *owners == UNOWNED {
-                *owners = list;
-            } else if *owners != list {
+            if next.owners[vnode as usize] == UNOWNED {
+                next.owners[vnode as usize] = list;
+            } else if next.owners[vnode as usize] != list || next.partial_of(vnode).is_some() {
                 next.pending.push((vnode, list));
             }
         }
         next.is_sound().map_err(|why| Refused::Node { why })?;
         Ok((next, damage))
+    }
+
+    /// Whether new replicas of a vnode must copy from every owner. If three of five are left, a write may be on only one of them.
+    pub fn needs_every_owner(&self, vnode: u32, rf: usize) -> bool {
+        let replicas = self.replicas(vnode, rf);
+        let grows = replicas.pending.is_some_and(|pending| pending.len() > replicas.owners.len());
+        era(self.epoch) > 0 && grows && replicas.owners.len() == RF_DEFAULT && self.nodes.iter().all(|node| node.state == NodeState::Member)
+    }
+
+    pub(super) fn has_sound_partial_owners(&self) -> bool {
+        let is_sound = |(vnode, left): &(u32, u8)| {
+            self.owners.get(*vnode as usize).is_some_and(|list| (1..prefix(list, RF_DEFAULT).len()).contains(&usize::from(*left)))
+        };
+        let may_have_some = self.version >= PARTIAL_OWNERS_VERSION && self.has_factor(RF_MAX);
+        (may_have_some || self.partial.is_empty()) && self.partial.is_sorted_by(|a, b| a.0 < b.0) && self.partial.iter().all(is_sound)
     }
 }
 
@@ -147,19 +175,61 @@ mod tests {
         assert_eq!(grown.map(|grown| grown.moving().len()), Ok(64), "and others join it");
     }
 
+    fn changed(topology: &Topology, change: Change) -> Topology {
+        topology.apply(&Proposal { cluster: 1, vnodes: 64, epoch: topology.epoch(), change }).expect("the change is possible")
+    }
+
+    fn holders(topology: &Topology, vnode: u32, rf: usize) -> Vec<u64> {
+        ids(topology, topology.replicas(vnode, rf).owners)
+    }
+
+    /// Seven nodes at a version, without and with data of five replicas.
+    fn sevens(version: u16) -> [Topology; 2] {
+        let three = changed(&founded(7), Change::Raise { version });
+        [changed(&three, Change::Factor { rf: 5 }), three]
+    }
+
     #[test]
-    fn of_seven_three_are_lost_and_what_is_left_makes_new_copies() {
-        let seven = founded(7);
-        let (next, damage) = seven.without(&[2, 4, 6], 1).expect("four are left");
-        let left = |vnode| ids(&seven, seven.replicas(vnode, 3).owners).into_iter().filter(|id| id % 2 == 1).count();
-        let of_five = |vnode| ids(&seven, seven.replicas(vnode, 5).owners).into_iter().filter(|id| id % 2 == 1).count();
-        assert_eq!(damage.uncertain as usize, (0..64).filter(|vnode| left(*vnode) < 2 && of_five(*vnode) > 0).count());
-        assert!(damage.uncertain > 0 && damage.gone == 0 && next.moving().len() > 0);
-        for vnode in 0..64 {
-            let owners = ids(&next, next.replicas(vnode, 5).owners);
-            assert!(!owners.is_empty() && owners.iter().all(|id| id % 2 == 1), "vnode {vnode}: {owners:?}");
+    fn exactly_the_survivors_that_have_a_copy_own_it() {
+        for before in sevens(PARTIAL_OWNERS_VERSION) {
+            for lost in (0u32..127).filter(|set| set.count_ones() >= 2).map(|set| Vec::from_iter((1..=7).filter(|id| set >> (id - 1) & 1 == 1))) {
+                let asked = (1..=7).find(|id| !lost.contains(id)).expect("one is left");
+                let (next, damage) = before.without(&lost, asked).expect("two lost nodes share a vnode");
+                let left = |vnode, rf| Vec::from_iter(holders(&before, vnode, rf).into_iter().filter(|id| !lost.contains(id)));
+                for (vnode, rf) in (0..64).flat_map(|vnode| before.factors().map(move |rf| (vnode, rf))) {
+                    assert!(left(vnode, rf).is_empty() || holders(&next, vnode, rf) == left(vnode, rf), "{lost:?}: vnode {vnode}");
+                }
+                let with_copies = |count| (0..64).filter(|vnode| left(*vnode, 3).len() == count).count() as u32;
+                assert!(damage.gone == with_copies(0) && damage.uncertain >= with_copies(1), "{lost:?}: {damage}");
+                let mut bytes = Vec::new();
+                encode(&next, &mut bytes);
+                assert_eq!(decode(&bytes).as_ref(), Ok(&next));
+                assert!(next.nodes().iter().all(|node| !before.has_forgotten(&next, node.spec.id, true, |_, _| false)));
+            }
         }
-        assert!([1, 3, 5, 7].iter().all(|me| !seven.has_forgotten(&next, *me, true, |_, _| false)));
+    }
+
+    #[test]
+    fn partial_owners_take_the_first_three_copies_over_also_after_a_cancel() {
+        let [five, _] = sevens(PARTIAL_OWNERS_VERSION);
+        let (next, _) = five.without(&[2, 4], 1).expect("five are left");
+        let (vnode, _) = *next.partial.iter().find(|(_, left)| *left == 1).expect("both were among the first three of some vnode");
+        assert!(next.needs_every_owner(vnode, 5) && !next.needs_every_owner(vnode, 3));
+        let cancelled = changed(&next, Change::Cancel);
+        assert_eq!((holders(&cancelled, vnode, 3).len(), cancelled.group_replicas(vnode).owners.len()), (1, 1));
+        assert!(cancelled.bad_placement().is_some_and(|bad| bad.remedy.ends_with("rebalance")));
+        let moving = changed(&cancelled, Change::Rebalance);
+        let whole = changed(&moving, Change::MoveDone { vnodes: moving.moving().collect() });
+        assert!((0..64).all(|vnode| (holders(&whole, vnode, 3).len(), holders(&whole, vnode, 5).len()) == (3, 5)));
+    }
+
+    #[test]
+    fn beside_older_programs_the_last_two_owners_are_dropped() {
+        let [five, _] = sevens(PARTIAL_OWNERS_VERSION - 1);
+        let (next, damage) = five.without(&[2, 4], 1).expect("five are left");
+        let has_lost_one = |vnode: &u32| holders(&five, *vnode, 3).iter().any(|id| [2, 4].contains(id));
+        assert!((0..64).filter(has_lost_one).all(|vnode| holders(&next, vnode, 5) == holders(&next, vnode, 3)));
+        assert_eq!((damage.uncertain as usize, next.partial.len()), ((0..64).filter(has_lost_one).count(), 0));
     }
 
     #[test]

@@ -48,6 +48,12 @@ impl Topology {
     /// Judges the replication factors that are in use. None while vnodes move.
     pub fn bad_placement(&self) -> Option<BadPlacement> {
         let (seats, all) = (self.seats().ok().filter(|_| self.pending.is_empty())?, self.vnodes());
+        let holders = seats.iter().filter(|seat| seat.weight > 0).count();
+        let is_short = |vnode: &u32| self.factors().any(|rf| self.replicas(*vnode, rf).owners.len() < rf.min(holders));
+        if let vnodes @ 1.. = (0..all).filter(is_short).count() as u32 {
+            let what = format!("{vnodes} of {all} vnodes have too few copies, since a change was cancelled");
+            return Some(BadPlacement { vnodes, what, remedy: "make them with ringkv cluster rebalance" });
+        }
         if let Some((vnodes @ 1.., rf)) = self.factors().map(|rf| (self.uneven_vnodes(rf), rf)).max() {
             let what = format!("the {rf} copies of {vnodes} of {all} vnodes lie unevenly in the racks");
             return Some(BadPlacement { vnodes, what, remedy: "move them with ringkv cluster rebalance" });

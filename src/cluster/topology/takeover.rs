@@ -62,6 +62,11 @@ impl TakeOver {
         TakeOver { part, old, need, stage, told, joined, failed, failures: 0, planted }
     }
 
+    /// The same, but a majority of the old owners is not enough if `needs_all` is set: see `Topology::needs_every_owner`.
+    pub fn with_every_owner(self, needs_all: bool) -> TakeOver {
+        TakeOver { need: if needs_all { self.old.len() } else { self.need }, ..self }
+    }
+
     pub fn part(&self) -> Part {
         self.part
     }
