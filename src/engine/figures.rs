@@ -106,7 +106,7 @@ impl Engine {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 10] = [
+    pub const ALL: [Planted; 11] = [
         Planted::SyncSkipped,
         Planted::TornTailAccepted,
         Planted::TombstoneDroppedEarly,
@@ -117,6 +117,7 @@ impl Planted {
         Planted::ChangesForgotten,
         Planted::DeliversEarly,
         Planted::DeliversTwice,
+        Planted::RenewedCountsAsDead,
     ];
 
     /// As it is called on the simulator's command line.
@@ -132,6 +133,7 @@ impl Planted {
             Planted::ChangesForgotten => "changes_forgotten",
             Planted::DeliversEarly => "delivers_early",
             Planted::DeliversTwice => "delivers_twice",
+            Planted::RenewedCountsAsDead => "renewed_counts_as_dead",
         }
     }
 }

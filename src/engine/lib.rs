@@ -84,6 +84,8 @@ pub enum Planted {
     DeliversEarly,
     /// After a restart, a host stores an outbox row again.
     DeliversTwice,
+    /// Every value whose deadline in a table has passed counts as garbage, also one that was renewed.
+    RenewedCountsAsDead,
 }
 
 /// Why the engine could not do what it was asked.

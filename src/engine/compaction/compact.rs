@@ -14,7 +14,7 @@ use crate::format::manifest::VnodeRecord;
 use crate::format::manifest::{Edit, Level, MergeRecord, TableId, TableRecord};
 use crate::format::place_namespace_token;
 use crate::lsm::levels::TableRef;
-use crate::lsm::tables::{Memory, Output, Tables, Underway, or_full, prefix_of, saved_bytes, share, sizes};
+use crate::lsm::tables::{Memory, Output, Tables, Underway, or_full, prefix_of, saved_bytes, share, valid_bytes};
 use crate::table::Table;
 use crate::table::iter::TableIter;
 use ringkv_base::record::{NamespaceId, Version, vnode_of};
@@ -202,7 +202,7 @@ impl Tables {
     pub(crate) fn bytes_of(&self, merge: &MergeRecord) -> MergeBytes {
         let tree = self.tree();
         let raw = |table: &Rc<TableRef<Table>>| {
-            let left = sizes(table, 0).0 as f64 / table.record.bytes.max(1) as f64;
+            let left = valid_bytes(table) as f64 / table.record.bytes.max(1) as f64;
             (table.table.info().counts.raw_bytes as f64 * left) as u64
         };
         let mut bytes = MergeBytes::default();

@@ -7,9 +7,9 @@
 //! hidden, and reclaimed by merges, but not counted.
 //!
 //! **Freed** means: in a memtable, the payload (the cell becomes its remnant); on disk, what caches hold, at once, and the bytes in the
-//! table with the next merge, for which the picker is told how much has expired. The lag from deadline to count is a histogram.
+//! table with the next merge, for which the picker is told how much was counted. A renewed value is not counted, since a merge would keep it.
+//! The lag from deadline to count is a histogram.
 
-use crate::EngineError;
 use crate::format::manifest::TableId;
 use crate::format::place_namespace_token;
 use crate::format::table::VolatileEntry;
@@ -20,6 +20,7 @@ use crate::store::horizon::Horizon;
 use crate::table::Table;
 use crate::table::filter::prefix_hash;
 use crate::table::iter::Expiring;
+use crate::{EngineError, Planted};
 use hdrhistogram::Histogram;
 use ringkv_base::record::{Version, vnode_of};
 use ringkv_base::time::WallMs;
@@ -91,9 +92,18 @@ struct Count {
     cursor: Option<Expiring>,
 }
 
+/// What has expired of a table, and can be reclaimed.
+#[derive(Clone, Copy, Default)]
+struct Dead {
+    counted: u64,
+    /// This life has written the table, so no deadline in it has passed unseen.
+    is_new: bool,
+}
+
 /// The cursors of a shard's tables.
 pub(crate) struct DiskExpiry {
     counts: RefCell<BTreeMap<TableId, Count>>,
+    dead: RefCell<BTreeMap<TableId, Dead>>,
     /// Tables that are not known otherwise are counted from here on.
     pub(crate) opened_ms: Cell<WallMs>,
     /// Nothing that expires later is reclaimed, whatever the wall clock shows.
@@ -113,6 +123,7 @@ impl DiskExpiry {
         let turns = crate::lsm::manifest::Turns::default();
         DiskExpiry {
             counts: RefCell::default(),
+            dead: RefCell::default(),
             opened_ms: Cell::new(opened_ms),
             bound_ms: Cell::new(WallMs::MAX),
             horizon: Horizon::default(),
@@ -142,6 +153,7 @@ impl DiskExpiry {
     /// A new table's deadlines are counted from `counted_ms` on.
     pub(crate) fn start(&self, id: TableId, counted_ms: WallMs) {
         self.counts.borrow_mut().insert(id, Count { counted_ms, cursor: None });
+        self.dead.borrow_mut().insert(id, Dead { counted: 0, is_new: true });
     }
 
     /// Up to where the deadlines of all these tables are counted.
@@ -180,11 +192,28 @@ impl Tables {
         self.reclaim_ms().min(self.expiry.horizon.of(place_namespace_token(place).0))
     }
 
+    /// About the share of a table that a merge would reclaim because it has expired. It is 0 for a table that a merge has just written,
+    /// whatever that had to keep. So merges cannot follow each other in vain.
+    pub(crate) fn dead_share(&self, table: &TableRef<Table>) -> f64 {
+        let (dead, properties) = (self.expiry.dead.borrow().get(&table.record.id).copied().unwrap_or_default(), table.table.properties());
+        // Databases lie last in a table, and the horizon may keep their values.
+        let reclaim_ms = self.reclaim_ms_at(&table.record.last);
+        let (counted, unseen_until_ms) = match self.planted {
+            Some(Planted::RenewedCountsAsDead) => (0, reclaim_ms),
+            _ => (dead.counted, if dead.is_new { 0 } else { reclaim_ms.min(self.expiry.opened_ms.get()) }),
+        };
+        // The last page that has begun counts as half passed.
+        let pages = (properties.pages.partition_point(|page| page.first_deadline_ms <= unseen_until_ms) as f64 - 0.5).max(0.0);
+        let unseen = properties.counts.volatile as f64 * pages / properties.pages.len().max(1) as f64;
+        ((unseen + counted as f64) / properties.counts.entries.max(1) as f64).min(1.0)
+    }
+
     /// Like `expire`, for one who has the turn. Gives the instant up to which all tables are counted.
     pub(crate) async fn count_expired(&self, memory: &impl Memory) -> Result<WallMs, EngineError> {
         let tree = self.tree();
         let now_ms = self.reclaim_ms();
         self.expiry.counts.borrow_mut().retain(|id, _| self.manifest.state().tables.contains_key(id));
+        self.expiry.dead.borrow_mut().retain(|id, _| self.manifest.state().tables.contains_key(id));
         let mut due_ms = WallMs::MAX;
         for table in tree.tables() {
             let taken = self.expiry.counts.borrow_mut().remove(&table.record.id);
@@ -238,6 +267,9 @@ impl Tables {
         {
             self.expiry.superseded.set(self.expiry.superseded.get() + 1);
             return Ok(());
+        }
+        if entry.deadline_ms <= self.expiry.horizon.of(namespace) {
+            self.expiry.dead.borrow_mut().entry(table.record.id).or_default().counted += 1;
         }
         let now_ms = self.io.wall_ms();
         self.expiry.lags.borrow_mut().record(entry.deadline_ms, now_ms);

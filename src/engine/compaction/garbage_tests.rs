@@ -1,5 +1,6 @@
 //! An idle engine gives the disk of dead data back, and leaves live data alone.
 
+use crate::Planted;
 use crate::compaction::pick::Policy;
 use crate::store::batch::{Batch, KeyRef};
 use crate::store::{Engine, EngineConfig};
@@ -103,4 +104,62 @@ fn the_last_table_goes_although_its_keys_would_have_expired_much_later() {
         io.list("/data/tables".as_ref()).await.unwrap().len()
     });
     assert_eq!(files, Some(0));
+}
+
+/// What happens to 400 values of 2 kB in tables, before their deadlines pass one by one.
+#[derive(Clone, Copy, Debug)]
+enum Renewal {
+    None,
+    Deadline,
+    Value,
+}
+
+/// The bytes that merges write while the engine is idle, over those of its tables.
+fn rewrites(renewal: Renewal, restarts: bool, planted: Option<Planted>) -> u64 {
+    let world = World::new(1);
+    world.plant(planted);
+    let rewrites = on(&world, world.add_machine(Faults::default()), move |io| async move {
+        let policy = Policy { dead_bytes_min: 16 << 10, surveyed_bytes_min: 16 << 10, ..Policy::default() };
+        let config = EngineConfig { policy, packs_databases: false, memtable_bytes: 2 << 20, ..EngineConfig::new(0, 8 << 20, 7) };
+        let (mut engine, now_ms) = (open_alone(&io, config.clone()).await, io.wall_ms());
+        let names = || (0..400).map(u32::to_le_bytes);
+        for (name, deadline_ms) in names().zip((now_ms + 1_000..).step_by(10)) {
+            write(&engine, |batch| batch.put_value(key(&name), &[7; 2_000], engine.stamp(now_ms), deadline_ms)).await;
+        }
+        engine.compact_all().await.unwrap();
+        for name in names() {
+            match renewal {
+                Renewal::None => {}
+                Renewal::Deadline => write(&engine, |it| it.push(key(&name), Kind::Head, b"", &Record::expire(engine.stamp(now_ms), 0))).await,
+                Renewal::Value => write(&engine, |batch| batch.put_value(key(&name), &[8; 2_000], engine.stamp(now_ms), 0)).await,
+            }
+        }
+        if restarts {
+            engine.close().await.unwrap();
+            io.sleep(Duration::from_secs(6)).await;
+            engine = open_alone(&io, config).await;
+        }
+        let before = engine.stats();
+        for _ in 0..200 {
+            io.sleep(Duration::from_millis(100)).await;
+            if engine.stats().merged_bytes > 20 * before.table_bytes {
+                break;
+            }
+        }
+        for name in names() {
+            let found = engine.read_value(key(&name), io.wall_ms()).await.unwrap();
+            assert!(found.is_some() || matches!(renewal, Renewal::None), "{renewal:?}");
+        }
+        (engine.stats().merged_bytes - before.merged_bytes).div_ceil(before.table_bytes)
+    });
+    rewrites.expect("it ends")
+}
+
+#[test]
+fn deadlines_that_pass_cause_few_merges_whatever_was_renewed() {
+    for (renewal, restarts) in [Renewal::None, Renewal::Deadline, Renewal::Value].into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let rewrites = rewrites(renewal, restarts, None);
+        assert!(rewrites <= 3, "{renewal:?}, with a restart: {restarts}: the tables were written {rewrites} times");
+    }
+    assert!(rewrites(Renewal::Deadline, false, Some(Planted::RenewedCountsAsDead)) >= 20);
 }

@@ -462,8 +462,10 @@ impl Tables {
         let tree = self.tree();
         let last = tree.tables().filter(|table| table.record.level == Level::Last);
         let saved_bytes = last.map(|table| (saved_bytes(&table.table) as f64 * share(table)) as u64).sum();
-        // Databases lie last in a table. Values that the horizon keeps must not count as dead, or merges would follow each other in vain.
-        let sizes = |table: &TableRef<Table>| sizes(table, self.reclaim_ms_at(&table.record.last));
+        let sizes = |table: &TableRef<Table>| {
+            let bytes = valid_bytes(table);
+            (bytes, (bytes as f64 * self.dead_share(table)) as u64)
+        };
         TreeShape { saved_bytes, ..tree.shape(&state, (self.overwritten_share.get(), left), sizes) }
     }
 
@@ -509,16 +511,10 @@ pub(crate) fn share(table: &TableRef<Table>) -> f64 {
     table.share(|table| table.properties().bounds.iter().map(|bound| bound.vnode).collect())
 }
 
-/// A table's bytes from its start on, and those of them that expired values take.
-pub(crate) fn sizes(table: &TableRef<Table>, now_ms: WallMs) -> (u64, u64) {
+/// A table's bytes from its start on.
+pub(crate) fn valid_bytes(table: &TableRef<Table>) -> u64 {
     let consumed = if table.record.from.is_empty() { 0 } else { table.table.offset_of(table.start()).unwrap_or(0) };
-    let bytes = (table.record.bytes.saturating_sub(consumed) as f64 * share(table)) as u64;
-    let properties = table.table.properties();
-    let passed = properties.pages.partition_point(|page| page.first_deadline_ms <= now_ms);
-    // The last page that has begun counts as half passed; there are none without volatile cells.
-    let share = (passed as f64 - 0.5).max(0.0) / properties.pages.len().max(1) as f64;
-    let volatile = properties.counts.volatile as f64 / properties.counts.entries.max(1) as f64;
-    (bytes, (bytes as f64 * volatile * share) as u64)
+    (table.record.bytes.saturating_sub(consumed) as f64 * share(table)) as u64
 }
 
 /// The id that names a table in caches and seeds its checksums: no two tables of a node share it.

@@ -162,6 +162,8 @@ fn each_planted_bug_breaks_its_promise() {
             Planted::TtlFromHybridClock => (set_clock_back_before_ttl, "a TTL of one second lasts 60 minutes"),
             Planted::FrontGivenBackEarly => (merge_under_reader, "Corrupt"),
             Planted::StaleCellShown => (read_between_groups, "a reader misses the last durable value"),
+            // `compaction/garbage_tests.rs` has its script.
+            Planted::RenewedCountsAsDead => continue,
             // They are in the crates above, so `sim/scenario/planted_tests.rs` has their scripts.
             Planted::ChangesForgotten | Planted::DeliversEarly | Planted::DeliversTwice => continue,
         };
