@@ -45,6 +45,8 @@ pub use routing::nearest;
 
 pub use client::Port;
 
+pub use routing::port_choice::first_choice;
+
 use client::Clients;
 use cores::words::Pairs;
 use jobs::lanes::Lanes;

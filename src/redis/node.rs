@@ -2,6 +2,7 @@
 
 use ringkv_base::record::NamespaceId;
 use ringkv_io::Boxed;
+use ringkv_runtime::namespaces::PortChoice;
 use ringkv_wire::call::Item;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
@@ -9,6 +10,10 @@ use std::rc::Rc;
 pub trait Node {
     /// Begins a command in a namespace with a conflict policy.
     fn call_namespace(self: Rc<Self>, namespace: NamespaceId, args: Args<'_>) -> Rc<dyn NamespaceCall>;
+    /// Whether all nodes can read a table of namespaces that has the port's choice.
+    fn stores_port_choice(&self) -> bool;
+    /// Stores what the port for Redis Cluster clients shows, unless that is stored already. The table of namespaces has the outcome.
+    fn choose_for_port(self: Rc<Self>, choice: PortChoice) -> Boxed<'static, ()>;
     fn is_alive(&self, node: u64) -> bool;
     /// Asks the leader of the first group to hand over. False: it does not answer.
     fn ask_to_hand_over(&self, leader: u64) -> Boxed<'_, bool>;

@@ -53,6 +53,28 @@ pub struct NamespaceTable {
     is_converted: bool,
     /// The ids of removed namespaces, each with whether it was strict. They are not given again, since late writes may still come.
     removed: BTreeMap<NamespaceId, bool>,
+    port_choice: Option<PortChoice>,
+}
+
+/// What the port for Redis Cluster clients shows on a node whose flags do not say it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PortChoice {
+    FirstDatabase,
+    Namespace(String),
+}
+
+impl PortChoice {
+    /// The name of the namespace. It is empty for database 0.
+    pub fn as_word(&self) -> &str {
+        if let PortChoice::Namespace(name) = self { name } else { "" }
+    }
+
+    pub fn of_word(word: &[u8]) -> Option<PortChoice> {
+        match std::str::from_utf8(word).ok()? {
+            "" => Some(PortChoice::FirstDatabase),
+            name => is_name(name).then(|| PortChoice::Namespace(name.to_owned())),
+        }
+    }
 }
 
 /// Why a namespace was not made or changed.
@@ -93,6 +115,8 @@ const ROW_FORMAT_POLICIES: u64 = 5;
 const ROW_FORMAT_CONVERTED: u64 = 6;
 /// Removed namespaces stand between the rows and the functions. Written only if there are some.
 const ROW_FORMAT_REMOVED: u64 = 7;
+/// The port's choice follows the removed namespaces. Written only if there is one.
+const ROW_FORMAT_PORT: u64 = 8;
 pub const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
 const NO_DATABASE: u8 = u8::MAX;
 /// A replica that lost its last writes would overwrite them at the others (C1).
@@ -106,7 +130,7 @@ impl NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
         let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
         let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
-        NamespaceTable { rows: vec![row], functions: BTreeMap::new(), is_converted: false, removed: BTreeMap::new() }
+        NamespaceTable { rows: vec![row], functions: BTreeMap::new(), is_converted: false, removed: BTreeMap::new(), port_choice: None }
     }
 
     pub fn rows(&self) -> &[Namespace] {
@@ -228,6 +252,18 @@ impl NamespaceTable {
         self.rows.iter().find(|row| row.policy == Policy::Strict && name.is_none_or(|name| row.name == name))
     }
 
+    pub fn port_choice(&self) -> Option<&PortChoice> {
+        self.port_choice.as_ref()
+    }
+
+    /// The table with the port's choice, unless it has one. The first choice stays for good.
+    pub fn with_port_choice(&self, choice: PortChoice) -> Result<NamespaceTable, NamespaceError> {
+        if self.is_paused() {
+            return Err(NamespaceError::Refused(PAUSED));
+        }
+        Ok(NamespaceTable { port_choice: self.port_choice.clone().or(Some(choice)), ..self.converted() })
+    }
+
     pub fn has_strict(&self) -> bool {
         self.strict(None).is_some()
     }
@@ -297,6 +333,7 @@ impl NamespaceTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if self.port_choice.is_some() => ROW_FORMAT_PORT,
             _ if !self.removed.is_empty() => ROW_FORMAT_REMOVED,
             _ if self.is_converted => ROW_FORMAT_CONVERTED,
             _ if self.has_policies() => ROW_FORMAT_POLICIES,
@@ -333,6 +370,9 @@ impl NamespaceTable {
                 out.push(u8::from(*is_strict));
             }
         }
+        if let Some(choice) = &self.port_choice {
+            put_bytes(&mut out, choice.as_word().as_bytes());
+        }
         for (name, text) in &self.functions {
             put_bytes(&mut out, name.as_bytes());
             put_bytes(&mut out, text);
@@ -343,7 +383,7 @@ impl NamespaceTable {
     pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_REMOVED).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_PORT).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
@@ -386,12 +426,14 @@ impl NamespaceTable {
             }
             removed.insert(id, reader.u8()? != 0);
         }
+        let word = (format >= ROW_FORMAT_PORT).then(|| reader.bytes()).transpose()?;
+        let port_choice = word.map(|word| PortChoice::of_word(word).ok_or(Malformed("the name of the port's namespace"))).transpose()?;
         let mut functions = BTreeMap::new();
         while format >= ROW_FORMAT_POLICIES && !reader.is_empty() && functions.len() < MERGE_FUNCTIONS_MAX {
             functions.insert(String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
         }
         reader.end()?;
-        Ok(NamespaceTable { rows, functions, removed, is_converted: format >= ROW_FORMAT_CONVERTED })
+        Ok(NamespaceTable { rows, functions, removed, port_choice, is_converted: format >= ROW_FORMAT_CONVERTED })
     }
 }
 

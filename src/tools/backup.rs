@@ -161,7 +161,7 @@ pub fn save_with(
     let (job, mut client) = (&mut Job::new(config, now_ms, leave_out), connect(config, "default")?);
     let (strict, others) = Namespace::list(&mut client)?;
     let mut writer = Writer::begin(out).map_err(cannot_write)?;
-    catalog::save_functions(job, &mut client, &mut writer)?;
+    catalog::save(job, &mut client, &mut writer)?;
     server::save_libraries(job, &mut client, &mut writer)?;
     server::save_extras(job, &mut client, extras, &mut writer)?;
     for namespace in &others {

@@ -3,4 +3,5 @@
 pub(crate) mod coordinator;
 pub(crate) mod exposure;
 pub mod nearest;
+pub(crate) mod port_choice;
 pub(crate) mod slot_map;

@@ -8,37 +8,22 @@ use super::{scripting, whole};
 use crate::Redis;
 use crate::client::{ALL_NODES, Port};
 use crate::functions::know_functions;
+use crate::routing::port_choice::{self, shown_database};
 use crate::routing::slot_map::{NO_MAP, NO_SELECT, answer_cluster};
 use crate::server::info::{in_cluster_mode, info_text};
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
 use ringkv_peers::masters::{Masters, SlotShare};
-use ringkv_runtime::namespaces::PAUSED;
 use ringkv_wire::resp::{Args, OwnedArgs};
-
-/// The database or strict namespace that the port for Redis Cluster clients shows now. The error is the reply to a command.
-fn shown_database(redis: &Redis) -> Result<u8, String> {
-    let (plan, table) = (redis.common.node.redis(), redis.common.namespaces());
-    let is_spread = || match redis.first_watcher() {
-        Some(watcher) => watcher.routing().is_some_and(|routing| routing.map(0).is_some()),
-        None => redis.databases.volumes().of(0).is_some_and(|volume| !redis.databases.map(volume).is_plain()),
-    };
-    let name = plan.slots.namespace.as_deref();
-    match (plan.slots.database.filter(|number| !plan.is_merging(*number)), table.strict(name).and_then(|row| table.volume_of(row.id)), name)
-    {
-        (Some(number), ..) => Ok(number),
-        (None, Some(_), _) if table.is_paused() => Err(format!("TRYAGAIN {PAUSED}")),
-        (None, Some(volume), _) => Ok(volume),
-        (None, None, Some(name)) => Err(format!("CLUSTERDOWN there is no strict namespace yet: ringkv namespace create {name} --strict")),
-        (None, None, None) if is_spread() && !plan.is_merging(0) => Ok(0),
-        _ => Err("CLUSTERDOWN there is no strict namespace, and database 0 is not spread: ringkv database spread 0".to_owned()),
-    }
-}
 
 impl Session {
     /// Called before each request of a client of that port, until the port shows it a database.
     pub(super) async fn look_for_database(&mut self) -> Option<End> {
-        let number = shown_database(&self.redis).ok().filter(|_| !self.transaction.is_open())?;
+        if self.transaction.is_open() {
+            return None;
+        }
+        port_choice::store(&self.redis).await;
+        let number = shown_database(&self.redis).ok()?;
         self.client.about.borrow_mut().port = Port::Slots { node: self.redis.me() };
         self.access = Access::new(&self.redis, self.client.clone());
         self.go_to(number);

@@ -10,8 +10,10 @@ use ringkv_conflict::policy::Policy;
 use ringkv_peers::release::CUTS;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_quorum::namespace_changes::{Deciders, TableChange};
+use ringkv_redis::first_choice;
+use ringkv_redis::node::Node;
 use ringkv_runtime::errand::{Errand, HOLDINGS};
-use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable};
+use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable, PortChoice};
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::call::{encode_called, items};
 use ringkv_wire::command::{Call, Command, Compression, Durability, ErrorCode, Level, LevelsAsked, NamespaceSpec, Request};
@@ -24,6 +26,8 @@ use std::time::Duration;
 /// How often a core or node that could not be asked is asked again, and a node for how long.
 const AGAIN: Duration = Duration::from_millis(10);
 const PROBE_MAX: Duration = Duration::from_secs(2);
+/// The token whose lock orders the choices for the port. Token 0 has the lock of the table.
+const PORT_LOCK: u64 = 1;
 
 fn parsed<T: FromStr<Err: ToString>>(word: &[u8]) -> Result<T, Failure> {
     String::from_utf8_lossy(word).parse().map_err(|why: T::Err| Failure::new(ErrorCode::BadRequest, why.to_string()))
@@ -125,6 +129,8 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
                 out.int(row.database.map_or(-1, i64::from));
             }
         }
+        [b"port"] => table.port_choice().iter().for_each(|choice| out.bulk(choice.as_word().as_bytes())),
+        [b"port", word] => choose_for_port(shard, PortChoice::of_word(word).ok_or(NamespaceError::BadName.sentence())?, deadline).await?,
         [b"functions"] => {
             out.map(table.functions().len());
             table.functions().iter().flat_map(|(name, text)| [name.as_bytes(), text]).for_each(|bytes| out.bulk(bytes));
@@ -151,6 +157,9 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
                 levels: optional(levels)?.unwrap_or(usual),
                 replicas: stored_replicas(shard, &policy, parsed(replicas)?),
             };
+            if policy == Policy::Strict {
+                keep_port_on_database(shard, deadline).await?;
+            }
             change_catalog(shard, deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
             if policy == Policy::Strict {
                 // So the next request finds a leader, and the loss of a node does no harm.
@@ -181,6 +190,33 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
     Ok(())
 }
 
+/// Stores what the port for Redis Cluster clients shows, unless that is stored already.
+async fn choose_for_port(shard: &Rc<Shard>, choice: PortChoice, deadline: Mono) -> Result<(), Failure> {
+    if !shard.stores_port_choice() {
+        return Err("the Redis Cluster port's choice of keys needs release 0.1.15 on all nodes".into());
+    }
+    // Clients that connect together all ask. One decision serves them.
+    let _guard = shard.common.locks.lock(PORT_LOCK).await;
+    if shard.common.namespaces().port_choice().is_none() {
+        change_catalog(shard, deadline, &|table| table.with_port_choice(choice.clone())).await?;
+    }
+    Ok(())
+}
+
+/// An earlier release may have shown database 0 on that port without storing it. The first strict namespace must not hide those keys.
+async fn keep_port_on_database(shard: &Rc<Shard>, deadline: Mono) -> Result<(), Failure> {
+    let has_port = shard.common.node.redis().slots.listen.is_some();
+    if !has_port || first_choice(&shard.redis) != Some(PortChoice::FirstDatabase) || keys_of(shard, 0).await? == 0 {
+        return Ok(());
+    }
+    if !shard.stores_port_choice() {
+        return Err("the Redis Cluster port shows database 0, and would show this namespace instead: upgrade all nodes first, or start \
+                    them with --redis-cluster-database 0"
+            .into());
+    }
+    choose_for_port(shard, PortChoice::FirstDatabase, deadline).await
+}
+
 /// A strict namespace follows the size of the groups, so its row has no number of its own.
 fn stored_replicas(shard: &Shard, policy: &Policy, asked: u8) -> u8 {
     if *policy == Policy::Strict && usize::from(asked) == shard.group_size() { RF_DEFAULT as u8 } else { asked }
@@ -198,10 +234,13 @@ async fn remove_namespace(shard: &Rc<Shard>, name: &str, deadline: Mono) -> Resu
 /// The number of a database that has no keys: a namespace would hide them.
 async fn free_database(shard: &Rc<Shard>, word: &[u8]) -> Result<Option<u8>, Failure> {
     let Some(number) = optional::<u8>(word)? else { return Ok(None) };
-    let command = Command::Call(Call { database: number.into(), words: vec![&b"dbsize"[..]].into() });
-    let request = Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command };
-    if !shard.common.node.redis().is_merging(number) && OwnRequest::begin(shard, &request).number().await? > 0 {
+    if !shard.common.node.redis().is_merging(number) && keys_of(shard, number).await? > 0 {
         return Err(format!("database {number} has keys; empty it, or name another").into());
     }
     Ok(Some(number))
+}
+
+async fn keys_of(shard: &Rc<Shard>, database: u8) -> Result<i64, Failure> {
+    let command = Command::Call(Call { database: database.into(), words: vec![&b"dbsize"[..]].into() });
+    OwnRequest::begin(shard, &Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command }).number().await
 }

@@ -2,6 +2,7 @@
 
 use super::own::OwnRequest;
 use super::shard::Shard;
+use ringkv_base::limits::PORT_CHOICE_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::FIRST;
@@ -12,6 +13,7 @@ use ringkv_redis::node::{NamespaceCall, Node};
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::Ticket;
+use ringkv_runtime::namespaces::PortChoice;
 use ringkv_wire::call::Item;
 use ringkv_wire::command::{Command, LevelsAsked, Request};
 use ringkv_wire::peer::Message;
@@ -25,6 +27,16 @@ impl Node for Shard {
     fn call_namespace(self: Rc<Shard>, namespace: NamespaceId, args: Args<'_>) -> Rc<dyn NamespaceCall> {
         let command = Command::NamespaceCall { words: args.iter().collect::<Vec<_>>().into() };
         OwnRequest::begin(&self, &Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command })
+    }
+
+    fn stores_port_choice(&self) -> bool {
+        self.cluster.as_ref().map_or_else(|| self.common.engine.format(), |cluster| cluster.topology().version()) >= PORT_CHOICE_VERSION
+    }
+
+    fn choose_for_port(self: Rc<Shard>, choice: PortChoice) -> Boxed<'static, ()> {
+        let command = Command::Catalog { words: vec![b"port", choice.as_word().as_bytes()].into() };
+        let request = OwnRequest::begin(&self, &Request { deadline_ms: 0, namespace: 0, levels: LevelsAsked::default(), command });
+        Box::pin(async move { drop(request.replies(|_| ()).await) })
     }
 
     fn is_alive(&self, node: u64) -> bool {

@@ -47,7 +47,7 @@ impl Base {
         let (job, mut client) = (&mut Job::new(&config, &wall_ms, miss), connect(&config, "default")?);
         let (strict, others) = Namespace::list(&mut client)?;
         let mut writer = Writer::begin(out).map_err(cannot_write)?;
-        catalog::save_functions(job, &mut client, &mut writer)?;
+        catalog::save(job, &mut client, &mut writer)?;
         server::write_libraries(job, &libraries, &mut writer)?;
         server::save_extras(job, &mut client, contents.extras, &mut writer)?;
         cut.save_all(job, &strict, &mut writer)?;
@@ -94,7 +94,7 @@ pub fn save_catalog(config: &ClientConfig, extras: Extras, miss: &mut dyn FnMut(
     let (job, mut client, mut bytes) = (&mut Job::new(config, &wall_ms, miss), connect(config, "default")?, Vec::new());
     let (strict, others) = Namespace::list(&mut client)?;
     let mut writer = Writer::begin(&mut bytes).map_err(cannot_write)?;
-    catalog::save_functions(job, &mut client, &mut writer)?;
+    catalog::save(job, &mut client, &mut writer)?;
     server::save_extras(job, &mut client, extras, &mut writer)?;
     strict.iter().chain(&others).try_for_each(|namespace| namespace.begin(job, &mut writer))?;
     writer.end().map_err(cannot_write)?;

@@ -1,15 +1,19 @@
-//! The catalog of a cluster in a backup: its namespaces with their options and policies, and its merge functions.
+//! The catalog of a cluster in a backup: its namespaces with their options and policies, its merge functions, and what the
+//! port for Redis Cluster clients shows.
 
 use super::calls::is_transient;
 use super::file::Writer;
 use super::{Job, cannot_write, nodes, say, show};
-use ringkv_client::{Client, ClientConfig, ClientError, NamespaceChanges, NamespaceOptions, PolicyInfo};
-use ringkv_wire::command::FEATURE_POLICIES;
+use ringkv_client::{Answer, Client, ClientConfig, ClientError, Data, NamespaceChanges, NamespaceOptions, PolicyInfo};
+use ringkv_wire::command::{Command, FEATURE_POLICIES};
 
-/// Writes all merge functions, also those that no namespace uses.
-pub(super) fn save_functions(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
+/// Writes the port's choice and all merge functions, also those that no namespace uses.
+pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
     if client.server().features & FEATURE_POLICIES == 0 {
         return Ok(());
+    }
+    if let Some(name) = port_choice(client).map_err(say)? {
+        writer.port_choice(&name).map_err(cannot_write)?;
     }
     match client.merge_functions() {
         Ok(functions) => {
@@ -21,6 +25,23 @@ pub(super) fn save_functions(job: &mut Job<'_>, client: &mut Client, writer: &mu
             job.leave_out("every merge function", say(error));
             Ok(())
         }
+    }
+}
+
+/// `None` if the port has made no choice. A release before 0.1.15 refuses the question, and stores none.
+fn port_choice(client: &mut Client) -> Result<Option<Vec<u8>>, ClientError> {
+    match client.command(Command::Catalog { words: vec![&b"port"[..]].into() }) {
+        Ok(Answer::Called(called)) => Ok(if let Data::Bytes(name) = called.data()? { Some(name) } else { None }),
+        Err(error) if is_transient(&error) => Err(error),
+        _ => Ok(None),
+    }
+}
+
+/// Gives the port the choice of the backup. A port that has made its own keeps that, because its clients rely on it.
+pub(super) fn restore_port_choice(job: &mut Job<'_>, client: &mut Client, name: &[u8]) {
+    let choose = |node: &mut Client| node.command(Command::Catalog { words: vec![b"port", name].into() }).map(drop);
+    if let Err(why) = change(job.config, client, &choose) {
+        job.fail("the Redis Cluster port's choice of keys", why);
     }
 }
 

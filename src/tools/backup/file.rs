@@ -17,9 +17,9 @@ use std::time::Duration;
 pub(crate) use ringkv_command::migrate::rows::{Part, Row};
 
 const MAGIC: [u8; 8] = *b"RINGKVBU";
-/// Earlier programs wrote 1, 2, 4, 7 and 8. One changed bit must not turn a version into another.
-const VERSION: u32 = 11;
-const VERSIONS_READ: [u32; 6] = [1, 2, 4, 7, 8, VERSION];
+/// Earlier programs wrote 1, 2, 4, 7, 8 and 11. One changed bit must not turn a version into another.
+const VERSION: u32 = 13;
+const VERSIONS_READ: [u32; 7] = [1, 2, 4, 7, 8, 11, VERSION];
 /// A record of keys is written once it holds so much.
 const RECORD_BYTES: usize = 4 * 1024 * 1024;
 /// The longest value of a row. A piece may have other items before its longest one.
@@ -38,6 +38,7 @@ const LIBRARIES: u8 = 8;
 const USERS: u8 = 9;
 const SETTINGS: u8 = 10;
 const RULES: u8 = 11;
+const PORT_CHOICE: u8 = 12;
 
 /// A record, opened.
 #[derive(Debug)]
@@ -65,6 +66,8 @@ pub(crate) enum Record {
         name: String,
         lua: Vec<u8>,
     },
+    /// The strict namespace that the port for Redis Cluster clients shows. The name is empty for database 0.
+    PortChoice(Vec<u8>),
     /// As `FUNCTION DUMP` gives them.
     Libraries(Vec<u8>),
     /// The lines of `ACL LIST`.
@@ -149,6 +152,10 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn merge_function(&mut self, name: &[u8], lua: &[u8]) -> io::Result<()> {
         self.texts(&[MERGE_FUNCTION], [name, lua])
+    }
+
+    pub(crate) fn port_choice(&mut self, name: &[u8]) -> io::Result<()> {
+        self.texts(&[PORT_CHOICE], [name])
     }
 
     pub(crate) fn libraries(&mut self, dump: &[u8]) -> io::Result<()> {
@@ -296,6 +303,7 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
         MERGE_FUNCTION => {
             Record::MergeFunction { name: String::from_utf8_lossy(reader.bytes()?).into_owned(), lua: reader.bytes()?.to_vec() }
         }
+        PORT_CHOICE => Record::PortChoice(reader.bytes()?.to_vec()),
         LIBRARIES => Record::Libraries(reader.bytes()?.to_vec()),
         USERS => Record::Users(all(&mut reader, |reader| Ok(reader.bytes()?.to_vec()))?),
         SETTINGS => Record::Settings(all(&mut reader, |reader| Ok((reader.bytes()?.to_vec(), reader.bytes()?.to_vec())))?),

@@ -117,7 +117,7 @@ impl Restore<'_, '_> {
                 return Err(damaged(Malformed("a key lacks its last piece")));
             }
             match record {
-                Record::MergeFunction { .. } | Record::Libraries(_) if *self.selection != Selection::default() => {}
+                Record::MergeFunction { .. } | Record::PortChoice(_) | Record::Libraries(_) if *self.selection != Selection::default() => {}
                 Record::Policy { .. } | Record::Namespace { .. } if self.selection.database.is_some() => self.target = Target::Skipped,
                 Record::Rules(rules) => {
                     if let (Target::Types(loader), None) = (&mut self.target, &self.selection.pattern) {
@@ -125,6 +125,7 @@ impl Restore<'_, '_> {
                     }
                 }
                 Record::MergeFunction { name, lua } => catalog::restore_function(&mut self.job, &mut self.client, &name, &lua),
+                Record::PortChoice(name) => catalog::restore_port_choice(&mut self.job, &mut self.client, &name),
                 Record::Libraries(dump) => server::restore_libraries(&mut self.job, &mut self.client, &dump)?,
                 Record::Users(lines) => self.users = Some(lines),
                 Record::Settings(settings) => self.settings = Some(settings),
