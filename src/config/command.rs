@@ -186,6 +186,8 @@ pub enum Word {
     Mend {
         number: Option<u8>,
     },
+    /// Compares the replicas of all databases and strict namespaces.
+    Compare,
     /// What is said to the cluster.
     Cluster {
         words: String,
@@ -526,7 +528,7 @@ enum Verb {
     Mirror(mirror::MirrorFlags),
     /// Check a node's configuration file, or make one of a redis.conf
     Config(ConfigRun),
-    /// Spread a Redis database over all cores, gather it again, or mend its collections
+    /// Spread a Redis database over all cores, gather it again, mend its collections, or compare its replicas
     Database {
         #[command(subcommand)]
         verb: database::DatabaseVerb,

@@ -21,7 +21,7 @@ use ringkv_keyspace::leading::Leading;
 use ringkv_peers::Order;
 use ringkv_peers::bridge::endpoint_of;
 use ringkv_peers::inbox::Delivery;
-use ringkv_peers::nodes::{LANE, WARM_UP, WARM_UP_MAX};
+use ringkv_peers::nodes::{LANE, LISTING, WARM_UP, WARM_UP_MAX};
 use ringkv_peers::stream::Stream;
 use ringkv_peers::summary::put_status;
 use ringkv_peers::watcher::STATUS_EVERY;
@@ -281,6 +281,9 @@ impl Life {
         }
         if first == WARM_UP {
             return io.within(WARM_UP_MAX, Box::pin(warm_up::receive(replica, line))).await?;
+        }
+        if first == LISTING {
+            return Box::pin(self.follower.list(line)).await;
         }
         match Purpose::read(first).ok()? {
             Purpose::Letters => {

@@ -9,6 +9,7 @@ use ringkv_io::Class;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::hot::HotPlaces;
 use ringkv_peers::bridge::endpoint_of;
+use ringkv_peers::nodes::WARM_UP;
 use ringkv_peers::release::WARM_UPS;
 use ringkv_peers::stream::Stream;
 
@@ -32,7 +33,7 @@ pub(crate) async fn send(replica: &Replica, databases: &Databases) -> Option<()>
         list
     };
     let mut list = Some(next_list().await).filter(|list| !list.is_empty())?;
-    let mut stream = nodes.open_warm_up(replica.choose_successor()?).await?;
+    let mut stream = nodes.open_for(replica.choose_successor()?, WARM_UP).await?;
     stream.send(|out| put_varint(out, replica.setup.resources.reads_of(endpoint_of(nodes.group())) as u64)).await?;
     while !list.is_empty() {
         stream.send(|out| out.append(&mut list)).await?;

@@ -12,7 +12,7 @@
 //! | `crossing`, `parts` | commands over several partitions; moving keys between partitions |
 //! | `feed` | a host's rows of the change feed |
 //! | `collections` | the parts of large collections: their cache, their change rows and their cleanup |
-//! | `readers` | reads on a follower, from a snapshot, or from a closed folder |
+//! | `readers` | reads on a follower, from a snapshot, or from a closed folder; the comparison of replicas |
 //! | `capacity` | the size of a database and its limit; eviction |
 //! | `upkeep` | background work, such as removing expired data |
 //! | `observer`, `figures`, `values` | notifications; statistics; settings |
@@ -45,4 +45,4 @@ pub use capacity::{counts, room};
 pub use collections::ranking;
 pub use execution::{cut_gate, program, run, turns, unattended, view, watchers};
 pub use messages::{coded, forwarded, outgoing};
-pub use readers::{follower, moment, reading, row_index, verify};
+pub use readers::{compare, follower, moment, reading, row_index, verify};

@@ -17,6 +17,8 @@ use std::time::Duration;
 pub const LANE: &[u8] = &[6];
 /// The same for a stream that warms the caches of the next leader.
 pub const WARM_UP: &[u8] = &[16];
+/// The same for a stream that asks a replica for a page of its rows.
+pub const LISTING: &[u8] = &[17];
 /// A warm-up delays a hand-over by at most this long.
 pub const WARM_UP_MAX: Duration = Duration::from_secs(2);
 /// In the place of a group: the stream ends at the core that has its link.
@@ -79,11 +81,11 @@ impl Nodes {
         })
     }
 
-    /// Opens a stream for hot places to a node's replica.
-    pub fn open_warm_up(&self, node: u64) -> Boxed<'_, Option<Stream>> {
+    /// Opens a stream to a node's replica, and sends `WARM_UP` or `LISTING`.
+    pub fn open_for(&self, node: u64, first: &'static [u8]) -> Boxed<'_, Option<Stream>> {
         Box::pin(async move {
             let stream = self.switch.open(node, self.group, TrafficClass::Requests, false).await.ok()?;
-            stream.send(|out| out.extend_from_slice(WARM_UP)).await?;
+            stream.send(|out| out.extend_from_slice(first)).await?;
             Some(stream)
         })
     }

@@ -5,6 +5,7 @@
 
 mod certs;
 mod cluster;
+mod compare;
 mod conflicts;
 mod database;
 mod json;
@@ -97,6 +98,7 @@ fn carry_out(request: &config::Client, credential: &[u8], out: &mut Screen<'_>, 
             let text = spread::run(&mut client, change, *number, *waits, out)?;
             if request.json { json::databases(&text).to_string() } else { text }
         }
+        Word::Compare => compare::run(&mut client, out)?,
         Word::Mend { number } => mend::run(&mut client, *number, out)?,
         Word::Snapshot { name, flags } => {
             let text = snapshot::run(&request.target, credential, name, *flags, out.warn, code)?;

@@ -37,6 +37,11 @@ pub(super) enum DatabaseVerb {
         #[command(flatten)]
         target: TargetFlags,
     },
+    /// Compare the replicas of all databases and strict namespaces, and name the keys that differ
+    Compare {
+        #[command(flatten)]
+        target: TargetFlags,
+    },
     /// Print the rules, the keys on each core, and the commands that cross cores
     Show {
         #[arg(value_name = "N", value_parser = number())]
@@ -69,6 +74,7 @@ impl DatabaseVerb {
             DatabaseVerb::Together { change, prefix } => ("together", change, Some(prefix), false),
             DatabaseVerb::Gather { change, prefix } => ("gather", change, prefix, false),
             DatabaseVerb::Mend { number, target } => return (target, Word::Mend { number }),
+            DatabaseVerb::Compare { target } => return (target, Word::Compare),
             DatabaseVerb::Show { number, target } => {
                 return (target.split(json), Word::Database { change: Vec::new(), number, waits: false });
             }

@@ -120,7 +120,11 @@ impl Replica {
     /// The next committed entry, if it is a batch.
     fn next_batch(&self) -> Option<Payload> {
         let group = &self.state.borrow().group;
-        if let Some(Data::Batch(payload)) = group.unapplied().next().filter(|_| !group.has_applied_all()) { Some(payload.clone()) } else { None }
+        if let Some(Data::Batch(payload)) = group.unapplied().next().filter(|_| !group.has_applied_all()) {
+            Some(payload.clone())
+        } else {
+            None
+        }
     }
 
     /// Whether the next committed entry needs no disk read. An entry is applied within one turn, so that no reader sees a part of it.

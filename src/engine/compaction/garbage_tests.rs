@@ -130,7 +130,9 @@ fn rewrites(renewal: Renewal, restarts: bool, planted: Option<Planted>) -> u64 {
         for name in names() {
             match renewal {
                 Renewal::None => {}
-                Renewal::Deadline => write(&engine, |it| it.push(key(&name), Kind::Head, b"", &Record::expire(engine.stamp(now_ms), 0))).await,
+                Renewal::Deadline => {
+                    write(&engine, |it| it.push(key(&name), Kind::Head, b"", &Record::expire(engine.stamp(now_ms), 0))).await
+                }
                 Renewal::Value => write(&engine, |batch| batch.put_value(key(&name), &[8; 2_000], engine.stamp(now_ms), 0)).await,
             }
         }

@@ -174,6 +174,14 @@ impl Engine {
         self.wait_durable(seq).await
     }
 
+    /// Waits until `seq` can never be undone. Unlike `wait_synced`, it needs no lease.
+    ///
+    /// # Errors
+    /// `Stopped` when that will never be.
+    pub async fn await_commit(&self, seq: Seq) -> Result<(), EngineError> {
+        self.core.wal.settled(seq).await
+    }
+
     /// Whether replicas keep its log together.
     #[inline]
     pub fn has_journal(&self) -> bool {

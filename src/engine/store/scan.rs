@@ -254,7 +254,11 @@ impl HeadScan {
             Need::Heads => iter.through(core.tables.cache.clone()).without_values(),
             Need::Values => iter.without_chunks(),
         };
-        scan_tree((&tree, drop_seq), vnode, (&from, &to), (None, reading), &mut sources).await?;
+        // A walk over all vnodes finds most of them empty. Each would cost a block of every table.
+        let (namespace, _) = place_namespace_token(&from);
+        if tree.tables().any(|table| table.table.version_bounds(namespace, vnode).is_some()) {
+            scan_tree((&tree, drop_seq), vnode, (&from, &to), (None, reading), &mut sources).await?;
+        }
         drop(tree);
         let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::new(), 0, None);
         while walk.next().await? {

@@ -87,10 +87,10 @@ type Placed = (u8, Rc<KeyMap>);
 
 /// See the module.
 pub struct Follower {
-    io: Io,
-    engine: Engine,
+    pub(super) io: Io,
+    pub(super) engine: Engine,
     group: GroupId,
-    vnodes: u32,
+    pub(super) vnodes: u32,
     scripting: Scripting,
     source: Weak<dyn ReadSource>,
     rows: Rc<RowIndexes>,
@@ -141,7 +141,7 @@ impl Follower {
         }
     }
 
-    fn standing(&self) -> Standing {
+    pub(super) fn standing(&self) -> Standing {
         self.source.upgrade().map_or(Standing::Empty, |source| source.standing())
     }
 

@@ -5,7 +5,6 @@ use super::access::Access;
 use super::executor::Carried;
 use super::output::End;
 use super::{scripting, whole};
-use crate::Redis;
 use crate::client::{ALL_NODES, Port};
 use crate::functions::know_functions;
 use crate::routing::port_choice::{self, shown_database};

@@ -167,6 +167,7 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             }
         }
         [b"snapshots", ..] => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
+        [b"compare", ..] => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
         [b"remove", _] => remove_namespace(shard, name, deadline).await?,
         [b"database", _, database] => {
             let database = free_database(shard, database).await?;

@@ -3,6 +3,7 @@
 mod catalog;
 pub(crate) mod census;
 pub(crate) mod clustered;
+mod compare;
 pub(crate) mod execute;
 pub(crate) mod for_redis;
 pub(crate) mod gather;
