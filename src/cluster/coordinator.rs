@@ -79,6 +79,8 @@ pub enum Planted {
     OlderFolderServes,
     /// A change may take away a live majority.
     MajorityNotAsked,
+    /// When nodes are given up, the fourth and fifth owners of a vnode move up without its data.
+    LostPromotesSpares,
     /// A scan lists the keys of one replica, whatever its level.
     ScanAsksOneReplica,
     /// These three apply to namespaces with a conflict policy; see `ringkv_conflict::edit::Planted`.
@@ -109,6 +111,7 @@ impl Planted {
         Planted::SilentLinkKept,
         Planted::OlderFolderServes,
         Planted::MajorityNotAsked,
+        Planted::LostPromotesSpares,
         Planted::ScanAsksOneReplica,
     ];
 
@@ -135,6 +138,7 @@ impl Planted {
             Planted::SilentLinkKept => "silent_link_kept",
             Planted::OlderFolderServes => "older_folder_serves",
             Planted::MajorityNotAsked => "majority_not_asked",
+            Planted::LostPromotesSpares => "lost_promotes_spares",
             Planted::ScanAsksOneReplica => "scan_asks_one_replica",
             Planted::PlainVersionVectors => "plain_version_vectors",
             Planted::DotUsedTwice => "dot_used_twice",

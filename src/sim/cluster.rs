@@ -8,6 +8,9 @@
 //! has bits flip in its tables until it is replaced. Now and then two nodes have only each other (`estranged`). What befalls them how often
 //! a seed draws (`fates`).
 //!
+//! Minutes and weeks pass between the clients' steps, and nodes restart after that (`aging`). At the end several nodes may be lost for good
+//! (`losses`).
+//!
 //! Gossip is the node's own, shell included; its datagrams are lost, repeated and delayed (`air`). Under
 //! `--upgrades` programs of two versions serve together, and nodes get the newer one while clients go on (`programs`).
 //!
@@ -20,14 +23,18 @@
 //! disk (`buried`), that it does not come back where a vnode has moved since (`revenants`), and that nobody waits for a single fault
 //! (`one_fault`).
 
+mod aging;
 pub(crate) mod air;
 #[cfg(test)]
 pub(crate) mod catch_up_tests;
 #[cfg(test)]
 mod directed;
+pub(crate) mod losses;
 #[cfg(test)]
 mod namespace_tests;
 pub(crate) mod operator;
+pub(crate) mod orders;
+mod plain;
 #[cfg(test)]
 mod planted_tests;
 pub(crate) mod programs;
@@ -38,26 +45,20 @@ pub(crate) mod shape;
 
 use super::scenario::{redis_plan, small_engine};
 use super::seeds::{self, Outcome};
-use crate::checks::agree::{AGREE_MAX, all_agree};
-use crate::checks::buried::{all_absent, fill};
 use crate::checks::checker::Checker;
-use crate::checks::final_look::Quiet;
-use crate::clients::scans::{keep_scanning, read_all, scan_all};
-use crate::clients::workload::{FIRST_NAMESPACE, Keyspace, REQUEST_PATIENCE, Shared, SimClient, key_name};
+use crate::clients::workload::{FIRST_NAMESPACE, REQUEST_PATIENCE, Shared};
 use crate::cluster::air::Air;
 use crate::cluster::operator::Operator;
 use crate::cluster::shape::Shape;
 use crate::databases::{Nodes, REDIS_PORT};
+use crate::faults::ages::{Ages, DAYS, MINUTE_MS};
 use crate::faults::estranged::Estranged;
 use crate::faults::fates::{Fates, any_of, draw_latencies};
 use crate::faults::folders::{Asking, Folders};
 use crate::faults::off_clocks::{OffClock, Wrong};
-use crate::faults::revenants::{Dead, put_and_delete_all};
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
+use ringkv_base::limits::{CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
 use ringkv_base::prng::Prng;
-use ringkv_base::record::{token_of, vnode_of};
-use ringkv_base::time::{Mono, hlc_ms};
-use ringkv_client::Answer;
+use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::registry::MemberRegistry;
@@ -66,7 +67,7 @@ use ringkv_databases::{Replicas, run_core};
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, Io, SocketAddr, Task};
+use ringkv_io::{Io, SocketAddr, Task};
 use ringkv_peers::announce::Announcements;
 use ringkv_runtime::mailbox;
 use ringkv_runtime::plan::ClusterPlan;
@@ -74,7 +75,7 @@ use ringkv_runtime::plan::ForgetTimes;
 use ringkv_runtime::plan::Late;
 use ringkv_runtime::plan::{Plan, StartFailure};
 use ringkv_runtime::stats::StatsRegistry;
-use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
+use ringkv_wire::command::Durability;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -90,8 +91,6 @@ pub(super) const CLUSTER: u64 = 0xC1;
 const LATE_MS_MAX: u64 = 6_000;
 /// Between two sessions of forgetting of a core.
 const FORGET_PAUSE: Duration = Duration::from_millis(20);
-/// By then every vnode has had a session, and merges have dropped what is below its floor.
-const FORGOTTEN_MAX: Duration = Duration::from_secs(60);
 /// Simulated time after which a run that does not come forward counts as stuck.
 pub(super) const STUCK: Duration = Duration::from_secs(60);
 /// Faults may come faster than groups elect leaders. So they pause when nothing was answered for this long, until something is.
@@ -135,11 +134,22 @@ pub struct FaultSet {
     pub errors: bool,
     /// Joins, leaves, weights, replacements.
     pub moves: bool,
+    /// Minutes, hours and days pass.
+    pub time: bool,
 }
 
 impl FaultSet {
-    pub(crate) const NONE: FaultSet =
-        FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
+    pub(crate) const NONE: FaultSet = FaultSet {
+        crash: false,
+        cut: false,
+        network: false,
+        slow: false,
+        clock: false,
+        full: false,
+        errors: false,
+        moves: false,
+        time: false,
+    };
 }
 
 /// How fast time passes for those who forget. A session's f lies behind every clock, and behind what clients may still be waiting for.
@@ -289,11 +299,15 @@ pub(super) struct Run {
     /// Once clients are served.
     pub(super) off_clock: Option<OffClock>,
     wrong_clock: Wrong,
+    /// Set by `let_time_pass`.
+    ages: Option<Ages>,
 }
 
 /// Runs one seed to its end.
 pub fn run(setup: &Setup) -> Outcome {
     let mut run = Run::of_any_shape(setup);
+    run.found_with_vnodes(shape::draw_vnodes(setup.seed));
+    run.let_time_pass(MINUTE_MS);
     run.go(Run::start_plain_clients, Run::judge_plain_values);
     run.finish()
 }
@@ -345,6 +359,7 @@ fn shared_of(setup: &Setup, world: &World, nodes: &[Node], pace: Pace, wrong: &W
         patience: pace.patience,
         retry_one_in: any_of(prng, &[1, 1, 10, 100]),
         deletes_one_in: any_of(prng, &[None, None, Some(3)]),
+        calendar: Rc::default(),
     }
 }
 
@@ -403,7 +418,7 @@ impl Run {
         let (is_eager, is_merging_often) = (prng.one_in(2), !prng.one_in(3));
         let replicas = any_of(&mut prng, &[RF_DEFAULT, RF_DEFAULT, RF_DEFAULT, RF_MAX, RF_MAX, 1]);
         let late = draw_late(&mut prng);
-        let has_gossip = setup.planted.is_none_or(|planted| planted == Planted::OlderFolderServes);
+        let has_gossip = setup.planted.is_none_or(|planted| matches!(planted, Planted::OlderFolderServes | Planted::LostPromotesSpares));
         Run {
             air: has_gossip.then(|| Air::draw(&world, &mut prng, setup.faults.network)),
             world,
@@ -433,6 +448,7 @@ impl Run {
             is_merging_often,
             off_clock: None,
             wrong_clock: wrong,
+            ages: None,
         }
     }
 
@@ -503,6 +519,9 @@ impl Run {
             let step = Duration::from_millis(self.prng.between(2, 40));
             self.world.run_for(step);
             self.turn(self.databases.is_some() && self.world.now().since(quiet_since) > RESPITE_AFTER);
+            let before = self.world.now();
+            self.age();
+            quiet_since = quiet_since.plus(self.world.now().since(before));
             if self.shared.answered.get() > seen {
                 (seen, quiet_since) = (self.shared.answered.get(), self.world.now());
             } else if self.world.now().since(quiet_since) > STUCK {
@@ -604,7 +623,7 @@ impl Run {
         let (machine, cores) = (self.nodes[node].machine, usize::from(self.nodes[node].cores));
         let wakers = Wakers::new(cores);
         let mut tasks = Vec::new();
-        let engine = self.databases.clone().unwrap_or_else(|| plan.engine.clone());
+        let engine = self.replica_engine().unwrap_or_else(|| plan.engine.clone());
         let replicas = Replicas::alike(
             &plan,
             EngineConfig { forget_after_ms: Some(10_000), reclaim_after_ms: ringkv_base::limits::RECLAIM_AFTER_MS, ..engine },
@@ -718,6 +737,7 @@ impl Run {
     /// From here on nothing fails, and everybody is up.
     pub(super) fn calm(&mut self) {
         self.air.iter().for_each(Air::clear);
+        self.ages.iter_mut().for_each(Ages::end);
         self.estranged = None;
         self.set_clock_right();
         self.off_clock = None;
@@ -761,164 +781,6 @@ impl Run {
         }
     }
 
-    // Clients.
-
-    fn judge_plain_values(&mut self) -> Result<(), String> {
-        self.await_agreement()?;
-        self.read_everywhere()?;
-        self.forget_all()?;
-        self.fail_one_by_one()
-    }
-
-    fn start_plain_clients(&mut self) -> Result<(), String> {
-        self.make_namespace()?;
-        let quiet = Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() };
-        let machine = self.world.add_machine(quiet);
-        let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
-        let servers: Vec<SocketAddr> = self.nodes.iter().map(|node| address(node.machine)).collect();
-        for _ in 0..self.prng.between(3, 7) {
-            let pipeline = self.prng.between(1, 12) as usize;
-            let client = SimClient::new(io.clone(), servers.clone(), self.shared.clone(), self.prng.fork(), pipeline);
-            drop(io.spawn(Class::Foreground, client.run()));
-        }
-        if self.has_scans() {
-            drop(io.spawn(Class::Foreground, keep_scanning(io.clone(), servers, self.shared.clone(), VNODES, Prng::new(self.setup.seed))));
-        }
-        Ok(())
-    }
-
-    /// A scan repairs what it reads, and so hides other planted bugs.
-    fn has_scans(&self) -> bool {
-        self.setup.planted.is_none_or(|planted| planted == Planted::ScanAsksOneReplica)
-    }
-
-    /// Every key through every node that is up, once links that were broken are up again.
-    fn read_everywhere(&mut self) -> Result<(), String> {
-        self.world.run_for(HEALED);
-        for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].life.is_some()).collect::<Vec<usize>>() {
-            self.read_everything(node).map_err(|why| format!("node {}: {why}", node + 1))?;
-        }
-        Ok(())
-    }
-
-    /// Every key through one node.
-    fn read_everything(&mut self, node: usize) -> Result<(), String> {
-        let (address, shared) = (address(self.nodes[node].machine), self.shared.clone());
-        if self.has_scans() {
-            let shared = shared.clone();
-            self.converse("the last scan", move |io| async move { scan_all(io, address, &shared, VNODES).await })?;
-        }
-        self.converse("the last look", move |io| async move { read_all(io, address, &shared).await })
-    }
-
-    /// The keys of the clients.
-    fn keyspace(&self) -> Keyspace {
-        Keyspace { namespace: self.shared.namespaces[0].get(), replicas: self.replicas, keys: self.shared.keys }
-    }
-
-    /// The namespace of the clients, where it is not the default one.
-    fn make_namespace(&mut self) -> Result<(), String> {
-        if self.replicas == RF_DEFAULT {
-            return Ok(());
-        }
-        let (first, replicas) = (address(self.nodes[0].machine), self.replicas as u8);
-        self.converse("making a namespace", move |io| make_namespace(io, first, replicas))?;
-        self.shared.namespaces.iter().for_each(|namespace| namespace.set(FIRST_NAMESPACE + 1));
-        // Nodes that are no members hear of it when they compare.
-        self.world.run_for(COMPARED);
-        self.happened(if self.replicas == 1 { ONE_REPLICA } else { FIVE_REPLICAS });
-        Ok(())
-    }
-
-    /// Every replica of every key, asked alone, shows the same before long; and comparisons find that, too.
-    fn await_agreement(&mut self) -> Result<(), String> {
-        let (topology, space) = (self.stop_operator(), self.keyspace());
-        let members = topology.nodes().iter().map(|node| node.spec.id);
-        let addresses = members.map(|id| (id, address(self.nodes[id as usize - 1].machine))).collect();
-        self.converse("asking the replicas one by one", move |io| all_agree(io, addresses, topology, space))?;
-        let until = self.world.now().plus(AGREE_MAX);
-        loop {
-            let lives = self.nodes.iter().filter_map(|node| node.life.as_ref());
-            let differing: f64 = lives.map(|life| life.plan.registry.report().total("repair_differing")).sum();
-            if differing == 0.0 {
-                return Ok(());
-            }
-            if self.world.now() >= until {
-                return Err(format!("replicas agree, and comparisons still find {differing} places that differ"));
-            }
-            self.world.run_for(Duration::from_millis(50));
-        }
-    }
-
-    /// The members as things stand, by their places among `nodes`.
-    pub(super) fn members(&mut self) -> (Topology, Vec<usize>) {
-        let topology = self.stop_operator();
-        let members = topology.nodes().iter().map(|node| node.spec.id as usize - 1).collect();
-        (topology, members)
-    }
-
-    /// What is deleted now is dropped from every disk before long.
-    fn forget_all(&mut self) -> Result<(), String> {
-        let (topology, members) = self.members();
-        let (first, space) = (address(self.nodes[members[0]].machine), self.keyspace());
-        let before: Vec<u64> = (0..self.nodes.len()).map(|node| self.figure(node, "forgotten_total")).collect();
-        let dead = Dead::default();
-        let told = dead.clone();
-        self.converse("deleting everything", move |io| put_and_delete_all(io, first, space, told))?;
-        let (deleted, until) = (self.world.now(), self.world.now().plus(FORGOTTEN_MAX));
-        loop {
-            let passed = self.world.now().since(deleted).as_millis() as u64;
-            let lag_ms = |node: &usize| self.figure(*node, "forget_floor_lag_ms");
-            let without: u64 = members.iter().map(|node| self.figure(*node, "forget_vnodes_without_floor")).sum();
-            if without == 0 && members.iter().all(|node| lag_ms(node) + 500 < passed) {
-                break;
-            }
-            if self.world.now() >= until {
-                let lags: Vec<u64> = members.iter().map(lag_ms).collect();
-                return Err(format!("floors do not rise after the faults: they lie {lags:?} ms back, and {without} vnodes have none"));
-            }
-            self.world.run_for(Duration::from_millis(100));
-        }
-        // A clock that was ahead has carried the versions along: floors pass these when the clocks have come there, hours later.
-        let latest_ms = (self.shared.latest_ms)() + CLOCK_SKEW_MS_MAX;
-        if dead.borrow().iter().all(|(_, version)| hlc_ms(version.hlc()) <= latest_ms) {
-            self.dig(&topology, &members, &before, until)?;
-        }
-        // What comes late finds nothing that has forgotten it.
-        self.world.run_for(Duration::from_millis(LATE_MS_MAX));
-        self.await_agreement()?;
-        self.converse("looking for the dead", move |io| all_absent(io, first, space))?;
-        self.retry_the_dead(space, dead)
-    }
-
-    /// Writes until every member has dropped a tombstone of each of its keys since it had dropped so much; what was deleted is absent
-    /// meanwhile, whoever has dropped it already.
-    fn dig(&mut self, topology: &Topology, members: &[usize], before: &[u64], until: Mono) -> Result<(), String> {
-        let (space, mut round) = (self.keyspace(), 0);
-        let held = |node: usize| {
-            let owners = |key| topology.replicas(vnode_of(token_of(&key_name(key)), VNODES), space.replicas).owners;
-            let is_node = |owner: &u16| topology.nodes()[usize::from(*owner)].spec.id as usize == node + 1;
-            (0..space.keys).filter(|key| owners(*key).iter().any(is_node)).count() as u64
-        };
-        loop {
-            let is_kept = |node: &&usize| self.figure(**node, "forgotten_total") < before[**node] + held(**node);
-            let Some(kept) = members.iter().find(is_kept) else { return Ok(()) };
-            if self.world.now() >= until {
-                let (dropped, all) = (self.figure(*kept, "forgotten_total") - before[*kept], held(*kept));
-                return Err(format!(
-                    "node {} drops {dropped} of {all} keys after {round} rounds, though its floors have passed them",
-                    kept + 1
-                ));
-            }
-            let asked = address(self.nodes[members[round as usize % members.len()]].machine);
-            // Merges come with writes.
-            self.converse("writing something else", move |io| fill(io, asked, space.namespace, round))?;
-            self.converse("looking for the dead", move |io| all_absent(io, asked, space))?;
-            self.world.run_for(Duration::from_millis(100));
-            round += 1;
-        }
-    }
-
     /// A conversation with nodes at rest, on a machine of its own.
     pub(super) fn converse<F>(&mut self, what: &str, talk: impl FnOnce(Io) -> F + 'static) -> Result<(), String>
     where
@@ -946,6 +808,7 @@ impl Run {
             self.outcome.timeline.extend(key.map_or_else(Vec::new, |key| checker.history(key)));
         }
         self.outcome.commands = self.shared.answered.get();
+        self.outcome.counts.extend(self.ages.as_ref().map(|ages| (DAYS, ages.days())));
         if self.databases.is_some() {
             self.outcome.timeline.append(&mut self.said.lock().unwrap_or_else(PoisonError::into_inner));
         }
@@ -965,33 +828,5 @@ impl Run {
     }
 }
 
-/// Makes the namespace that clients use. What it needs is decided first, and that may take until all founders have met.
-/// Until it is there: the network may break a connection in the middle.
-async fn make_namespace(io: Io, first: SocketAddr, replicas: u8) -> Result<(), String> {
-    let until = io.now().plus(STUCK);
-    loop {
-        match try_to_make_namespace(&io, first, replicas).await {
-            Ok(true) => return Ok(()),
-            other if io.now() >= until => return Err(format!("a namespace is not there after all that time: {other:?}")),
-            _ => io.sleep(Duration::from_millis(20)).await,
-        }
-    }
-}
-
-/// Whether it is there.
-async fn try_to_make_namespace(io: &Io, first: SocketAddr, replicas: u8) -> Result<bool, String> {
-    let mut quiet = Quiet::open(io.clone(), first).await?;
-    let (durability, compression, levels) = (Durability::Sync, Compression::None, LevelsAsked::default());
-    let spec = NamespaceSpec { name: "clients", default_ttl_ms: 0, durability, compression, levels, replicas };
-    match quiet.ask(0, Command::NamespaceMake(spec)).await? {
-        Ok(Answer::Namespaces(rows)) => Ok(rows.iter().any(|row| row.id == FIRST_NAMESPACE + 1)),
-        Err(why) if why.to_string().contains("of that name exists") => Ok(true),
-        other => Err(format!("a namespace is answered with {other:?}")),
-    }
-}
-
 /// All nodes that run have heard of the namespaces by then.
 pub(super) const COMPARED: Duration = Duration::from_millis(2_200);
-
-/// Links that were broken are up again by now.
-const HEALED: Duration = Duration::from_secs(3);

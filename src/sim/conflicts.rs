@@ -8,6 +8,7 @@ use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use crate::checks::final_look::Quiet;
 use crate::clients::writers::{Key, Ledger, POLICIES, Writer, call, read};
 use crate::cluster::run::few_switches;
+use crate::faults::ages::MINUTE_MS;
 use ringkv_client::{ClientError, Data};
 use ringkv_cluster::coordinator::Planted;
 use ringkv_config::SimRun;
@@ -53,7 +54,8 @@ impl Kind for Conflicts {
 
     fn run(setup @ &Setup { planted, faults, .. }: &Setup<Conflicts>) -> Outcome {
         let (mut run, ledger) = (Run::of_any_shape(&cluster::Setup { planted, ..setup.with_faults(faults.0) }), Rc::default());
-        run.go(|run| begin(run, &ledger), |run| judge(run, &ledger));
+        run.let_time_pass(MINUTE_MS);
+        run.go(|run| begin(run, &ledger), |run| judge(run, &ledger).and_then(|()| run.await_rest().map(drop)));
         let Ledger { acknowledged, failures, .. } = ledger.take();
         run.outcome.acknowledged += acknowledged;
         failures.into_iter().take(5).for_each(|failure| run.fail(failure));

@@ -24,6 +24,8 @@ mod fetch_tests;
 #[cfg(test)]
 mod five_tests;
 #[cfg(test)]
+mod founding_tests;
+#[cfg(test)]
 mod hedge_tests;
 #[cfg(test)]
 mod horizon_tests;
@@ -70,6 +72,7 @@ use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use crate::checks::final_look::Quiet;
 use crate::clients::tellers::{Books, Teller, judge_all, same_everywhere};
 use crate::cluster::run::few_switches;
+use crate::faults::ages::MINUTE_MS;
 use crate::feed::{REPLAYED, Recorder};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_config::SimRun;
@@ -117,6 +120,9 @@ impl Kind for Partitions {
         run.add_groups(seed);
         run.perhaps_begin_with_five();
         let feed = Recorder::of(setup);
+        if !setup.has_feed() {
+            run.let_time_pass(MINUTE_MS);
+        }
         run.go(|run| begin(run, &books, &feed), |run| feed.finish(&run.world).and_then(|()| judge(run, &books)));
         let Books { acknowledged, failures, .. } = books.take();
         run.outcome.acknowledged += acknowledged;
@@ -158,6 +164,7 @@ fn judge(run: &mut Run, books: &Rc<RefCell<Books>>) -> Result<(), String> {
         judge_all(&io, &mut connected[0], &books).await?;
         until_true(&io, async || same_everywhere(&mut connected, &books).await).await
     })?;
+    run.compare_replicas()?;
     let total = |run: &Run, figure| members.iter().map(|node| run.figure(*node, figure)).sum::<u64>();
     let figures = |run: &Run| ["partitions", "partitions_leading", "partitions_leaderless"].map(|name| total(run, name));
     let known = run.operator.known();

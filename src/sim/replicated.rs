@@ -18,6 +18,8 @@ mod refusal_tests;
 mod sick_tests;
 
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
+use crate::checks::rest;
+use crate::faults::ages::{Ages, DAY_MS, DAYS, MINUTE_MS, Turn};
 use crate::feed::{DISK_FULL, Ports, REPLAYED, Recorder};
 use clients::History;
 use machines::{Machine, Node};
@@ -28,6 +30,7 @@ use ringkv_config::SimRun;
 use ringkv_databases::Planted;
 use ringkv_io::sim::{CrashSite, World};
 use ringkv_io::{Class, Task};
+use ringkv_keyspace::compare::compare;
 use ringkv_peers::watcher::LeaderWatcher;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -53,6 +56,7 @@ pub struct FaultSet {
     full: bool,
     moves: bool,
     interval: bool,
+    time: bool,
 }
 
 pub type Setup = seeds::Setup<FaultSet>;
@@ -65,7 +69,7 @@ impl Kind for FaultSet {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 8_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0), (interval::LOST, 0), (REPLAYED, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(REPEATED, 0), (UNKNOWN, 0), (interval::LOST, 0), (REPLAYED, 0), (DAYS, 0)];
     const PLANTED: &'static [Planted] = &[
         Planted::LeaseIgnored,
         Planted::AcknowledgesEarly,
@@ -75,8 +79,10 @@ impl Kind for FaultSet {
         Planted::KilledVotes,
         Planted::NewcomerVotes,
     ];
-    const FAULTS: FaultSet = FaultSet { crash: true, cut: true, slow: true, clock: true, full: true, moves: true, interval: true };
+    const FAULTS: FaultSet =
+        FaultSet { crash: true, cut: true, slow: true, clock: true, full: true, moves: true, interval: true, time: true };
     const SWITCHES: &'static [Switch<FaultSet>] = &[
+        ("time", |set| set.time = false),
         ("clock", |set| set.clock = false),
         ("slow", |set| set.slow = false),
         ("full", |set| set.full = false),
@@ -104,7 +110,11 @@ impl Kind for FaultSet {
             run.history.fail(why);
         }
         let Run { world, history, mut outcome, .. } = run;
-        outcome.counts.extend([(REPEATED, history.repeated.get()), (UNKNOWN, history.unknown.get())]);
+        outcome.counts.extend([
+            (REPEATED, history.repeated.get()),
+            (UNKNOWN, history.unknown.get()),
+            (DAYS, history.calendar.passed_ms() / DAY_MS),
+        ]);
         let fingerprint = world.fingerprint();
         world.end();
         feed.replay(Outcome {
@@ -133,6 +143,7 @@ struct Run {
     /// A move that is complete does not flip yet.
     is_flip_held: bool,
     history: Rc<History>,
+    ages: Option<Ages>,
     outcome: Outcome,
 }
 
@@ -154,6 +165,7 @@ impl Run {
             placement,
             is_flip_held: false,
             history,
+            ages: None,
             outcome: Outcome { seed: setup.seed, counts: [(interval::LOST, 0)].into(), ..Outcome::default() },
         }
     }
@@ -163,6 +175,9 @@ impl Run {
     }
 
     fn go(&mut self, feed: &Rc<Recorder>) -> Result<(), String> {
+        if self.setup.faults.time && !self.setup.has_feed() {
+            self.ages = Some(Ages::new(self.setup.seed, &self.history.calendar, MINUTE_MS));
+        }
         let watchers: Vec<_> = self.sites.iter().map(|(_, watcher)| watcher.clone()).collect();
         let clients = clients::start(&watchers, &self.history, self.has_interval(), &mut self.prng);
         feed.start(Ports::new(watchers[1].io.clone(), Rc::new(|| vec![port::address()]), true), self.placement.owners.len());
@@ -173,6 +188,7 @@ impl Run {
         }
         while self.history.commands.get() < self.setup.commands {
             self.pass(calm_ms)?;
+            self.age()?;
             self.disturb()?;
             // Under `interval`, two nodes that lose power within a moment are a majority.
             calm_ms = self.prng.between(0, 4_000) + if self.has_interval() { 2 * INTERVAL_MS_MAX } else { 0 };
@@ -190,6 +206,7 @@ impl Run {
         self.wait("clients still wait", |_| clients.iter().all(Task::is_done))?;
         self.wait("the databases do not move", |run| run.placement.owners == run.placement.destination)?;
         self.look()?;
+        self.await_rest()?;
         if self.has_interval() && self.setup.faults.crash {
             self.suffer_outages()?;
             self.look()?;
@@ -217,10 +234,75 @@ impl Run {
         self.look()
     }
 
+    /// Perhaps an age passes, and nodes restart after it.
+    fn age(&mut self) -> Result<(), String> {
+        let Some(mut ages) = self.ages.take() else { return Ok(()) };
+        if ages.prng.one_in(2) {
+            ages.begin(&self.world);
+        }
+        while ages.is_under_way() {
+            match ages.turn(&self.world) {
+                Turn::Nothing => {}
+                Turn::Leapt(said) => self.history.note(&said),
+                Turn::Ended if self.setup.faults.crash => self.restart_some(&mut ages.prng)?,
+                Turn::Ended => {}
+            }
+            self.pass(STEP_MS)?;
+        }
+        self.ages = Some(ages);
+        Ok(())
+    }
+
+    /// Stops some nodes as planned, and starts them again.
+    fn restart_some(&mut self, prng: &mut Prng) -> Result<(), String> {
+        for at in (0..NODES).filter(|_| prng.one_in(2)) {
+            self.note("restart", format!("node {} restarts", at + 1));
+            self.nodes[at].stop();
+            self.wait("a node does not stop", |run| run.world.cores(run.nodes[at].machine.id) == 0)?;
+            self.nodes[at].is_wanted = true;
+        }
+        Ok(())
+    }
+
+    /// Months pass without clients. The replicas must come to rest, and have everything after a restart.
+    fn await_rest(&mut self) -> Result<(), String> {
+        let Some(mut ages) = self.ages.take() else { return Ok(()) };
+        self.history.note("months pass without clients");
+        if rest::await_rest(&self.world, &Vec::from_iter(self.nodes.iter().map(|node| node.machine.id)), &mut ages)? {
+            return Err("idle replicas do not stop reading tables".to_owned());
+        }
+        self.restart_some(&mut ages.prng)?;
+        self.look()
+    }
+
     fn look(&mut self) -> Result<(), String> {
         let watcher = self.sites[0].1.clone();
         let look = watcher.io.clone().spawn(Class::Foreground, clients::look(watcher, self.history.clone()));
-        self.wait("the last look is not answered", |_| look.is_done())
+        self.wait("the last look is not answered", |_| look.is_done())?;
+        self.differences()?.first().map_or(Ok(()), |first| Err(format!("replicas differ: {first}")))
+    }
+
+    /// The rows in which the owners differ. Clients see only the leader.
+    fn differences(&mut self) -> Result<Vec<String>, String> {
+        let (watcher, owners) = (self.sites[0].1.clone(), self.placement.owners.clone());
+        self.world.wake(self.sites[0].0.id, 0);
+        let compared = watcher.io.clone().spawn(Class::Foreground, async move {
+            let (mut found, mut next) = (Vec::new(), Some((0, 0)));
+            while let Some(from) = next {
+                match compare(&watcher.io, &watcher.nodes, &owners, from).await {
+                    Ok(page) => {
+                        found.extend(
+                            page.differences.iter().map(|it| format!("{}: {}", it.key.as_deref().unwrap_or(b"").escape_ascii(), it.what)),
+                        );
+                        next = page.next;
+                    }
+                    Err(_silent) => watcher.io.sleep(Duration::from_millis(STEP_MS)).await,
+                }
+            }
+            found
+        });
+        self.wait("a replica cannot be compared", |_| compared.is_done())?;
+        Ok(compared.take_result().expect("it is done"))
     }
 
     fn note(&mut self, fault: &str, what: String) {

@@ -11,8 +11,9 @@ pub(crate) mod run;
 use super::databases;
 use super::seeds::{self, Outcome};
 use crate::checks::checker::Checker;
-use crate::checks::final_look;
+use crate::checks::{final_look, rest};
 use crate::clients::workload::{FIRST_NAMESPACE, INTERVAL_NAMESPACE, REQUEST_PATIENCE, Shared, SimClient, key_name};
+use crate::faults::ages::{Ages, DAYS, MINUTE_MS, Turn};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{core_of, token_of, vnode_of};
 use ringkv_engine::pick::Policy;
@@ -68,6 +69,8 @@ pub struct FaultSet {
     pub network: bool,
     pub clock: bool,
     pub rot: bool,
+    /// Minutes, hours and days pass.
+    pub time: bool,
 }
 
 /// A run under way.
@@ -88,6 +91,7 @@ pub(super) struct Run {
     has_databases: bool,
     /// If it is set, each core has a memory account of this size, and the memcached port is open.
     pub(super) account_bytes: Option<usize>,
+    pub(super) ages: Option<Ages>,
 }
 
 /// A node that was started.
@@ -156,12 +160,13 @@ impl Run {
             patience: REQUEST_PATIENCE,
             retry_one_in: 1,
             deletes_one_in: None,
+            calendar: Rc::default(),
         };
         let cores = setup.cores.unwrap_or(prng.between(1, 5) as u16);
         let hash_seed = prng.next_u64();
         let outcome = Outcome { seed: setup.seed, ..Outcome::default() };
         let (setup, shared, served, has_databases) = (setup.clone(), Rc::new(shared), cores, false);
-        Run { world, node, prng, setup, shared, outcome, cores, served, hash_seed, drawn, has_databases, account_bytes: None }
+        Run { world, node, prng, setup, shared, outcome, cores, served, hash_seed, drawn, has_databases, account_bytes: None, ages: None }
     }
 
     /// A run of `databases`: only the power fails.
@@ -214,6 +219,7 @@ impl Run {
         }
         let drawn = self.drawn.clone();
         self.world.faults(self.node, |faults| *faults = drawn);
+        self.ages = self.setup.faults.time.then(|| Ages::new(self.setup.seed, &self.shared.calendar, MINUTE_MS));
         self.start_clients();
         let mut life = Some(first);
         let lives = CRASHES_MIN + 1 + self.prng.below(4);
@@ -244,13 +250,32 @@ impl Run {
         if shared.at_work.get() > 0 {
             self.fail("clients are still waiting long after the faults ended");
         }
-        if let Err(why) = final_look::read_everything(self) {
+        if let Err(why) = self.await_rest().and_then(|()| final_look::read_everything(self)) {
             self.fail(why);
         }
         self.shut_down(last);
         if self.setup.faults.rot && self.outcome.failures.is_empty() && !self.has_wrong_answers() {
             rot::flip_and_look(self);
         }
+    }
+
+    /// An age passes, if this run has any.
+    pub(super) fn let_time_pass(&mut self) {
+        self.ages.iter_mut().for_each(|ages| ages.begin(&self.world));
+        while let Some(ages) = self.ages.as_mut().filter(|ages| ages.is_under_way()) {
+            if let Turn::Leapt(said) = ages.turn(&self.world) {
+                self.note(said);
+            }
+            self.world.run_for(Duration::from_millis(5));
+        }
+    }
+
+    /// Without clients, the node must come to rest.
+    pub(super) fn await_rest(&mut self) -> Result<(), String> {
+        let Some(ages) = &mut self.ages else { return Ok(()) };
+        let reads = rest::await_rest(&self.world, &[self.node], ages)?;
+        self.outcome.counts.insert(DAYS, ages.days());
+        if reads { Err("an idle node does not stop reading tables".to_owned()) } else { Ok(()) }
     }
 
     /// From here on nothing fails.
@@ -372,6 +397,11 @@ impl Run {
         self.draw_crash(fate);
         let (shared, world, node, registry) = (self.shared.clone(), self.world.clone(), self.node, life.plan.registry.clone());
         let done = move || shared.answered.get() >= target || !world.is_up(node) || registry.trouble().is_some();
+        if self.ages.is_some() {
+            let (shared, part) = (self.shared.clone(), self.prng.below(budget.max(1)));
+            self.world.run_until(STUCK, || done() || shared.answered.get() + part >= target);
+            self.let_time_pass();
+        }
         self.world.run_until(STUCK, done);
         let stuck = self.shared.answered.get() < target && self.world.is_up(self.node) && life.plan.registry.trouble().is_none();
         self.count(&life);
@@ -583,7 +613,7 @@ pub(super) fn small_engine(prng: &mut Prng, hash_seed: u64) -> EngineConfig {
         policy: Policy {
             level0_runs: prng.between(2, 4) as usize,
             level1_runs: 2,
-            dead_bytes_min: 16 * 1024,
+            dead_bytes_min: 1024 << (memtable_bytes / 1024 % 5),
             surveyed_bytes_min: 1024,
             nest_bytes: memtable_bytes as u64 / 4,
             ..Policy::default()

@@ -18,11 +18,12 @@ use crate::cluster::air::Air;
 use crate::cluster::run::few_switches;
 use crate::cluster::{self, COMPARED, FaultSet, STUCK};
 use crate::databases::{Nodes, Talk, lines};
+use crate::faults::ages::{Ages, DAY_MS, DAYS};
+use crate::faults::fates::any_of;
 use crate::feed::{REPLAYED, Recorder};
 use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use client::Client;
-use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::prng::Prng;
 use ringkv_command::stress::{self, PATHS, Stress};
 use ringkv_config::SimRun;
@@ -61,7 +62,7 @@ impl Kind for Stressed {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 10_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(DOUBTS, 0), (REPLAYED, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(DOUBTS, 0), (REPLAYED, 0), (DAYS, 0)];
     const PLANTED: &'static [Planted] = &[Planted::PinHidesHead];
     const FAULTS: Stressed = Stressed(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Stressed>] = &few_switches();
@@ -110,19 +111,17 @@ struct Crowd {
 }
 
 impl Crowd {
-    /// Starts the clients. They count their commands in `shared`, and work until it says stop. Returns whether keys will move.
-    fn begin(self: &Rc<Crowd>, world: &World, nodes: Nodes, shared: &Rc<workload::Shared>, prng: &mut Prng) -> bool {
+    /// Starts the clients. They count their commands in `shared`, and work until it says stop.
+    fn begin(self: &Rc<Crowd>, world: &World, nodes: Nodes, shared: &Rc<workload::Shared>, prng: &mut Prng) {
         let io = world.spawn_core(world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() }), 0, &Wakers::new(1));
         self.clients.set(prng.between(2, 7));
         for number in 0..self.clients.get() {
             let client = Client::new(number, &io, &nodes, shared.in_cluster, prng.fork());
             drop(io.spawn(Class::Foreground, self.clone().run(io.clone(), client, shared.clone())));
         }
-        let is_spread = prng.one_in(2);
-        if is_spread {
+        if prng.one_in(2) {
             drop(io.spawn(Class::Foreground, keep_moving_keys(io.clone(), nodes, shared.clone(), prng.fork())));
         }
-        is_spread
     }
 
     async fn run(self: Rc<Crowd>, io: Io, mut client: Client, shared: Rc<workload::Shared>) {
@@ -137,6 +136,8 @@ impl Crowd {
             io.sleep(Duration::from_millis(20)).await;
         }
         while !shared.stop.get() {
+            let _step = shared.calendar.step(io).await;
+            client.follow_calendar(&shared.calendar);
             let commands = client.step().await?;
             shared.answered.update(|count| count + commands);
         }
@@ -147,6 +148,7 @@ impl Crowd {
             while checks == self.checks_wanted.get() {
                 io.sleep(Duration::from_millis(20)).await;
             }
+            client.follow_calendar(&shared.calendar);
             client.check_all().await?;
             checks += 1;
             self.checks_done.update(|count| count + 1);
@@ -168,7 +170,11 @@ impl Crowd {
 /// Spreads the database, and gathers it now and then.
 async fn keep_moving_keys(io: Io, nodes: Nodes, shared: Rc<workload::Shared>, mut prng: Prng) {
     while !shared.stop.get() {
-        let line = if prng.one_in(4) { "database gather 0" } else { "database spread 0" };
+        let line = if prng.one_in(3) {
+            any_of(&mut prng, &["database gather 0", "database gather 0", "database together 0 c1:"])
+        } else {
+            "database spread 0"
+        };
         if let Some(talk) = Talk::open(&io, *prng.pick(&nodes()).expect("there is a node")).await {
             talk.ask(&lines(&[line])).await;
         }
@@ -193,6 +199,7 @@ fn verify_folder(world: &World, machine: MachineId, data: PathBuf) -> Result<(),
 fn on_one_node(setup: &Setup<Stressed>, crowd: &Rc<Crowd>) -> Outcome {
     let mut run = scenario::Run::with_databases(&scenario::Setup { cores: setup.cores, ..scenario::Setup::of(setup.seed, None) });
     run.world.plant(setup.planted);
+    run.ages = (setup.faults.0.time && !setup.has_feed()).then(|| Ages::new(setup.seed, &run.shared.calendar, DAY_MS));
     crowd.begin(&run.world, run.redis_ports(), &run.shared, &mut run.prng);
     if let Err(why) = live(&mut run, setup, crowd) {
         run.fail(why);
@@ -216,12 +223,16 @@ fn live(run: &mut scenario::Run, setup: &Setup<Stressed>, crowd: &Crowd) -> Resu
             }
         }
         if number < lives {
+            run.let_time_pass();
             let site = [CrashSite::Before, CrashSite::During, CrashSite::After][run.prng.below(3) as usize];
             world.crash_at_op(node, world.disk_ops(node) + run.prng.between(1, 40), site);
             world.run_until(Duration::from_secs(1), || !world.is_up(node));
         } else {
             shared.stop.set(true);
             crowd.compare_all(&world)?;
+            if number == lives && !crowd.has_failed() {
+                run.await_rest()?;
+            }
         }
         if crowd.has_failed() {
             break;
@@ -245,19 +256,21 @@ fn on_a_cluster(setup @ &Setup { seed, planted, commands, faults, .. }: &Setup<S
     run.world.plant(planted);
     run.add_groups(seed);
     run.perhaps_begin_with_five();
+    if !setup.has_feed() {
+        run.let_time_pass(DAY_MS);
+    }
     // Without gossip, a new cluster does not learn that all its nodes know all commands.
     run.air.iter().for_each(Air::clear);
     let begin = |run: &mut cluster::Run| {
         run.await_version()?;
         run.world.run_for(COMPARED);
         crowd.feed.start_in_cluster(run)?;
-        let is_spread = crowd.begin(&run.world, run.redis_ports(), &run.shared, &mut run.prng);
-        // A group that is new or still growing may have only two voters. It waits for `cluster lost` if one of them never returns.
-        run.keeps_disks = is_spread || run.founding.nodes().len() < RF_DEFAULT;
+        crowd.begin(&run.world, run.redis_ports(), &run.shared, &mut run.prng);
         Ok(())
     };
     run.go(begin, |run| {
         crowd.compare_all(&run.world)?;
+        run.await_rest()?;
         let running = run.nodes.iter().filter(|node| node.life.is_some() && node.is_whole());
         let folders: Vec<_> = running.map(|node| (node.machine, node.data())).collect();
         (0..run.nodes.len()).for_each(|node| run.fall(node, true));
@@ -265,6 +278,11 @@ fn on_a_cluster(setup @ &Setup { seed, planted, commands, faults, .. }: &Setup<S
         run.calm();
         run.look_at_operator();
         crowd.compare_all(&run.world)?;
+        run.compare_replicas()?;
+        if !setup.has_feed() && !crowd.has_failed() && run.wants_losses() {
+            run.lose_nodes(true)?;
+            crowd.compare_all(&run.world)?;
+        }
         crowd.feed.finish(&run.world)
     });
     run.finish()

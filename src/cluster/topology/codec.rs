@@ -152,7 +152,8 @@ pub fn decode(bytes: &[u8]) -> Result<Topology, DecodeError> {
         partial.push((u32::try_from(reader.varint()?).map_err(|_| Malformed("number too large"))?, reader.u8()?));
     }
     reader.end()?;
-    let topology = Topology { version, cluster, epoch, nodes, owners: lists, since, pending, factors, group_sizes, next_group_size, partial };
+    let topology =
+        Topology { version, cluster, epoch, nodes, owners: lists, since, pending, factors, group_sizes, next_group_size, partial };
     topology.is_sound().map_err(Malformed)?;
     Ok(topology)
 }

@@ -11,6 +11,7 @@
 //! No node may become a replica of data that survives elsewhere, except by a move. Its absent keys would count as deleted below the floor
 //! (G4). So the fourth and fifth owners never move up: they are dropped if nothing has five replicas, and else stay *partial*.
 
+use crate::coordinator::Planted;
 use crate::placement::{NOBODY, Owners, UNOWNED, place};
 use crate::quorum::majority;
 use crate::topology::{NodeState, Refused, Topology, prefix};
@@ -54,7 +55,7 @@ impl Topology {
     ///
     /// # Errors
     /// `UnknownNode`; `NobodyLeft`; `NotNeeded` where nothing is lost by the usual changes.
-    pub fn without(&self, lost: &[u64], asked: u64) -> Result<(Topology, Damage), Refused> {
+    pub fn without(&self, lost: &[u64], asked: u64, planted: Option<Planted>) -> Result<(Topology, Damage), Refused> {
         if let Some(id) = lost.iter().copied().find(|id| self.index_of(*id).is_none()) {
             return Err(Refused::UnknownNode { id });
         }
@@ -85,6 +86,9 @@ impl Topology {
                 let is_safe = |taker: &u16| others.is_empty() || others.contains(taker);
                 first.extend(left_of(three.pending.unwrap_or_default()).into_iter().find(is_safe));
                 others.retain(|other| !first.contains(other));
+            }
+            if planted == Some(Planted::LostPromotesSpares) {
+                (first, others) = (left_of(self.replicas(vnode, RF_MAX).owners), Vec::new());
             }
             if (1..RF_DEFAULT).contains(&first.len()) && !others.is_empty() {
                 if self.version >= PARTIAL_OWNERS_VERSION {
@@ -161,7 +165,7 @@ mod tests {
     #[test]
     fn the_last_of_three_goes_on_with_everything() {
         let three = founded(3);
-        let (next, damage) = three.without(&[1, 3], 2).expect("one is left");
+        let (next, damage) = three.without(&[1, 3], 2, None).expect("one is left");
         assert_eq!((damage.vnodes, damage.uncertain, damage.gone, damage.has_singles), (64, 64, 0, false));
         assert_eq!((era(next.epoch()), next.epoch() % ERA_EPOCHS, next.moving().len()), (1, 2, 0));
         assert!((0..64).all(|vnode| ids(&next, next.replicas(vnode, 3).owners) == [2]));
@@ -192,9 +196,11 @@ mod tests {
     #[test]
     fn exactly_the_survivors_that_have_a_copy_own_it() {
         for before in sevens(PARTIAL_OWNERS_VERSION) {
-            for lost in (0u32..127).filter(|set| set.count_ones() >= 2).map(|set| Vec::from_iter((1..=7).filter(|id| set >> (id - 1) & 1 == 1))) {
+            for lost in
+                (0u32..127).filter(|set| set.count_ones() >= 2).map(|set| Vec::from_iter((1..=7).filter(|id| set >> (id - 1) & 1 == 1)))
+            {
                 let asked = (1..=7).find(|id| !lost.contains(id)).expect("one is left");
-                let (next, damage) = before.without(&lost, asked).expect("two lost nodes share a vnode");
+                let (next, damage) = before.without(&lost, asked, None).expect("two lost nodes share a vnode");
                 let left = |vnode, rf| Vec::from_iter(holders(&before, vnode, rf).into_iter().filter(|id| !lost.contains(id)));
                 for (vnode, rf) in (0..64).flat_map(|vnode| before.factors().map(move |rf| (vnode, rf))) {
                     assert!(left(vnode, rf).is_empty() || holders(&next, vnode, rf) == left(vnode, rf), "{lost:?}: vnode {vnode}");
@@ -212,7 +218,7 @@ mod tests {
     #[test]
     fn partial_owners_take_the_first_three_copies_over_also_after_a_cancel() {
         let [five, _] = sevens(PARTIAL_OWNERS_VERSION);
-        let (next, _) = five.without(&[2, 4], 1).expect("five are left");
+        let (next, _) = five.without(&[2, 4], 1, None).expect("five are left");
         let (vnode, _) = *next.partial.iter().find(|(_, left)| *left == 1).expect("both were among the first three of some vnode");
         assert!(next.needs_every_owner(vnode, 5) && !next.needs_every_owner(vnode, 3));
         let cancelled = changed(&next, Change::Cancel);
@@ -226,7 +232,7 @@ mod tests {
     #[test]
     fn beside_older_programs_the_last_two_owners_are_dropped() {
         let [five, _] = sevens(PARTIAL_OWNERS_VERSION - 1);
-        let (next, damage) = five.without(&[2, 4], 1).expect("five are left");
+        let (next, damage) = five.without(&[2, 4], 1, None).expect("five are left");
         let has_lost_one = |vnode: &u32| holders(&five, *vnode, 3).iter().any(|id| [2, 4].contains(id));
         assert!((0..64).filter(has_lost_one).all(|vnode| holders(&next, vnode, 5) == holders(&next, vnode, 3)));
         assert_eq!((damage.uncertain as usize, next.partial.len()), ((0..64).filter(has_lost_one).count(), 0));
@@ -235,8 +241,8 @@ mod tests {
     #[test]
     fn what_the_usual_changes_can_do_is_left_to_them() {
         let three = founded(3);
-        assert_eq!(three.without(&[2], 1), Err(Refused::NotNeeded));
-        assert_eq!(three.without(&[1, 2, 3], 1), Err(Refused::NobodyLeft));
-        assert_eq!(three.without(&[4], 1), Err(Refused::UnknownNode { id: 4 }));
+        assert_eq!(three.without(&[2], 1, None), Err(Refused::NotNeeded));
+        assert_eq!(three.without(&[1, 2, 3], 1, None), Err(Refused::NobodyLeft));
+        assert_eq!(three.without(&[4], 1, None), Err(Refused::UnknownNode { id: 4 }));
     }
 }

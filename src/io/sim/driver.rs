@@ -103,6 +103,9 @@ impl SimDriver {
     }
 }
 
+/// The kind of a table's file: its name begins with a digit.
+const TABLE: &str = "";
+
 /// The leading letters of a path's last name: what kind of file it is.
 fn kind_of(path: &Path) -> Rc<str> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or("");
@@ -286,6 +289,11 @@ impl State {
         };
         let machine = &mut self.machines[at];
         machine.disk_ops += 1;
+        match &op {
+            Op::Read { buf, .. } if *kind == *TABLE => machine.table_bytes.read += buf.len() as u64,
+            Op::Write { buf, .. } if *kind == *TABLE => machine.table_bytes.written += buf.len() as u64,
+            _ => {}
+        }
         let site = match machine.crash_at {
             Some((n, site, of)) if n <= machine.disk_ops && of.is_none_or(|of| *kind == *of) => {
                 machine.crash_at = None;

@@ -40,4 +40,4 @@ pub use disk::SECTOR_BYTES;
 pub use driver::SimDriver;
 pub use faults::Faults;
 pub use net::SimParcel;
-pub use world::{CrashSite, DiskImage, MachineId, Stopped, World};
+pub use world::{CrashSite, DiskImage, MachineId, Stopped, TableBytes, World};

@@ -43,6 +43,13 @@ pub struct MachineId(pub usize);
 /// A copy of a machine's disk.
 pub struct DiskImage(Disk);
 
+/// The bytes that a machine has read from and written to files of tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TableBytes {
+    pub read: u64,
+    pub written: u64,
+}
+
 /// Where in an operation of the disk a crash falls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrashSite {
@@ -81,6 +88,7 @@ pub(super) struct Machine {
     /// From which disk operation on, where, and on what kind of file.
     pub(super) crash_at: Option<(u64, CrashSite, Option<&'static str>)>,
     pub(super) disk_ops: u64,
+    pub(super) table_bytes: TableBytes,
     wall_offset_ms: i64,
     wall_drift_ppm: i64,
 }
@@ -138,6 +146,10 @@ impl Ord for Timed {
 
 pub(super) struct State {
     pub(super) now: u64,
+    /// The part of `now` that `World::suspend` has skipped. Clocks do not drift in it.
+    suspended_ns: u64,
+    /// What `World::step_clocks` has added to all wall clocks.
+    stepped_ms: u64,
     pub(super) rng: Prng,
     pub(super) stats: Stats,
     pub(super) machines: Vec<Machine>,
@@ -334,6 +346,8 @@ impl World {
     pub fn new(seed: u64) -> World {
         let state = State {
             now: 0,
+            suspended_ns: 0,
+            stepped_ms: 0,
             rng: Prng::new(seed),
             stats: Stats::default(),
             machines: Vec::new(),
@@ -375,6 +389,7 @@ impl World {
                 doom: None,
                 crash_at: None,
                 disk_ops: 0,
+                table_bytes: TableBytes::default(),
                 wall_offset_ms: 0,
                 wall_drift_ppm: 0,
             });
@@ -551,6 +566,20 @@ impl World {
         });
     }
 
+    /// Time passes at once for all machines, as if they were suspended together. All timers that end in it fire afterwards.
+    pub fn suspend(&self, time: Duration) {
+        self.with(|state| {
+            state.now += time.as_nanos() as u64;
+            state.suspended_ns += time.as_nanos() as u64;
+            state.fire();
+        });
+    }
+
+    /// All wall clocks advance at once. No timer and no lease notices it.
+    pub fn step_clocks(&self, time: Duration) {
+        self.with(|state| state.stepped_ms += time.as_millis() as u64);
+    }
+
     /// Kills everything. What runs in a world may hold the world, and would keep it for ever; nothing of it is used after this.
     pub fn end(&self) {
         let machines = self.with(|state| state.machines.len());
@@ -585,6 +614,10 @@ impl World {
     /// Operations that the machine's disk was asked for until now.
     pub fn disk_ops(&self, machine: MachineId) -> u64 {
         self.shared.state.borrow().machines[machine.0].disk_ops
+    }
+
+    pub fn table_bytes(&self, machine: MachineId) -> TableBytes {
+        self.shared.state.borrow().machines[machine.0].table_bytes
     }
 
     /// Whether the machine has power: false from a crash until a core is spawned on it.
@@ -630,6 +663,7 @@ impl World {
                 doom: None,
                 crash_at: None,
                 disk_ops: *disk_ops,
+                table_bytes: TableBytes::default(),
                 wall_offset_ms: *wall_offset_ms,
                 wall_drift_ppm: *wall_drift_ppm,
             };
@@ -749,9 +783,9 @@ impl World {
 impl State {
     pub(super) fn wall_ms(&self, machine: usize) -> WallMs {
         let machine = &self.machines[machine];
-        let drift_ns = i128::from(self.now) * i128::from(machine.wall_drift_ppm) / 1_000_000;
+        let drift_ns = i128::from(self.now - self.suspended_ns) * i128::from(machine.wall_drift_ppm) / 1_000_000;
         let elapsed_ms = (i128::from(self.now) + drift_ns) / 1_000_000;
-        (i128::from(WALL_START_MS) + elapsed_ms + i128::from(machine.wall_offset_ms)).max(0) as u64
+        (i128::from(WALL_START_MS + self.stepped_ms) + elapsed_ms + i128::from(machine.wall_offset_ms)).max(0) as u64
     }
 
     /// The new core's slot and its random numbers.

@@ -203,7 +203,7 @@ impl Cluster {
         if let Some(away) = others.clone().find(|node| !self.is_alive(*node)) {
             return Err(format!("node {away} does not answer either: start it first, or name it too if it is lost"));
         }
-        let (next, damage) = topology.without(lost, self.me).map_err(|refused| refused.to_string())?;
+        let (next, damage) = topology.without(lost, self.me, self.planted).map_err(|refused| refused.to_string())?;
         let left: Vec<String> = others.map(|node| node.to_string()).collect();
         if is_plan {
             return Ok(format!("nodes left: {}\n{damage}\n", left.join(", ")));

@@ -38,6 +38,26 @@ pub(crate) async fn all_agree(io: Io, nodes: BTreeMap<u64, SocketAddr>, topology
     }
 }
 
+/// The newest value of each key on any of these nodes that own it, each asked alone.
+pub(crate) async fn newest_copies(
+    io: &Io,
+    nodes: &BTreeMap<u64, SocketAddr>,
+    topology: &Topology,
+    space: Keyspace,
+) -> Result<Vec<Option<Version>>, String> {
+    let mut newest = vec![None; space.keys as usize];
+    for (node, address) in nodes {
+        let mut quiet = Quiet::open(io.clone(), *address).await?;
+        quiet.set_levels(LevelsAsked::both(Level::One));
+        for (key, newest) in (0..).map(key_name).zip(&mut newest) {
+            if topology.owns(*node, vnode_of(token_of(&key), topology.vnodes()), space.replicas) {
+                *newest = ask(&mut quiet, space.namespace, &key).await??.map(|(version, _)| version).max(*newest);
+            }
+        }
+    }
+    Ok(newest)
+}
+
 async fn differs(nodes: &mut BTreeMap<u64, Quiet>, topology: &Topology, space: Keyspace) -> Result<Option<String>, String> {
     for key in 0..space.keys {
         let name = key_name(key);

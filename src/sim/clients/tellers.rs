@@ -108,8 +108,11 @@ impl Teller {
         while !shared.stop.get() {
             let opened = Quiet::open(self.io.clone(), self.nodes[self.prng.below(self.nodes.len() as u64) as usize]);
             if let Some(Ok(mut node)) = self.io.within(Duration::from_secs(1), opened).await {
-                while !shared.stop.get() && !self.prng.one_in(50) && !matches!(self.act(&mut node).await, Err(ClientError::Disconnected(_)))
-                {
+                while !shared.stop.get() && !self.prng.one_in(50) {
+                    let _step = shared.calendar.step(&self.io).await;
+                    if matches!(self.act(&mut node).await, Err(ClientError::Disconnected(_))) {
+                        break;
+                    }
                     shared.answered.update(|count| count + 1);
                     self.io.sleep(Duration::from_micros(self.prng.below(shared.thought_us_max))).await;
                 }

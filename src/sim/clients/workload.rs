@@ -1,6 +1,7 @@
 //! Simulated clients: each with a connection, random commands, and the checker's ear for every answer.
 
 use crate::checks::checker::{Checker, Effect, Shown, Span, WriteId};
+use crate::faults::ages::{Calendar, draw_span_ms};
 use crate::scenario::VNODES;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{NAMESPACE_DEFAULT, NamespaceId, Version};
@@ -63,6 +64,7 @@ pub(crate) struct Shared {
     pub retry_one_in: u64,
     /// Beside those that come anyway, one command in so many is a delete.
     pub deletes_one_in: Option<u64>,
+    pub calendar: Rc<Calendar>,
 }
 
 /// A quarter of the time, as long as this at once, all clients want the same two keys.
@@ -157,18 +159,22 @@ pub(crate) struct SimClient {
     retries: Vec<(Asked, Version)>,
     /// Its node can reach too few others: it tries another one, after a while.
     is_cut_off: bool,
+    /// Where time passes, one of so many of its puts and renewals has a time to live of minutes or days.
+    long_lived_one_in: u64,
 }
 
 impl SimClient {
     pub(crate) fn new(io: Io, servers: Vec<SocketAddr>, shared: Rc<Shared>, mut prng: Prng, pipeline: usize) -> SimClient {
         let thinks_one_in = if shared.in_cluster { prng.between(1, 8) } else { prng.between(4, 40) };
-        SimClient { io, servers, shared, prng, pipeline, thinks_one_in, retries: Vec::new(), is_cut_off: false }
+        let long_lived_one_in = if shared.calendar.is_on() { prng.between(1, 4) } else { 0 };
+        SimClient { io, servers, shared, prng, pipeline, thinks_one_in, retries: Vec::new(), is_cut_off: false, long_lived_one_in }
     }
 
     /// Works until the run stops, over as many connections as it takes.
     pub(crate) async fn run(mut self) {
         self.shared.at_work.set(self.shared.at_work.get() + 1);
         while !self.shared.stop.get() {
+            let _step = self.shared.calendar.step(&self.io).await;
             let until = self.io.now().plus(Duration::from_millis(500));
             let server = match self.servers[..] {
                 [only] => only,
@@ -214,6 +220,7 @@ impl SimClient {
                     io.sleep(thought).await;
                 }
                 self.fill(&mut core, &mut asked);
+                leaves = self.shared.calendar.is_light();
             }
             if core.in_flight() == 0 {
                 break;
@@ -284,7 +291,8 @@ impl SimClient {
         let bytes = if prng.one_in(self.shared.large_one_in) { prng.between(60_000, 150_000) } else { prng.below(self.shared.small_bytes) }
             as usize;
         let in_cluster = self.shared.in_cluster;
-        let ttl_ms = prng.between(1, if in_cluster { 2_000 } else { 400 });
+        let long_ms = if self.long_lived_one_in > 0 && prng.one_in(self.long_lived_one_in) { draw_span_ms(prng) } else { 0 };
+        let ttl_ms = long_ms + prng.between(1, if in_cluster { 2_000 } else { 400 });
         let when = |condition| if in_cluster { Condition::Always } else { condition };
         let mut checker = self.shared.checkers[namespace].borrow_mut();
         let mut write = |effect, step| What::Write { key, id: checker.begin(key, effect, begun_ms, None), step };
@@ -295,7 +303,7 @@ impl SimClient {
             45..48 => What::Gets { keys: (0..prng.between(1, 8)).map(|_| prng.below(u64::from(self.shared.keys)) as u32).collect() },
             48 if !in_cluster => What::Scan { vnode: prng.below(u64::from(VNODES)) as u32 },
             48..50 => What::Other,
-            50..70 => write(put(0, Condition::Always).0, put(0, Condition::Always).1),
+            50..70 => write(put(long_ms, Condition::Always).0, put(long_ms, Condition::Always).1),
             70..77 => write(put(ttl_ms, Condition::Always).0, put(ttl_ms, Condition::Always).1),
             77..80 => write(put(0, Condition::Always).0, put(0, when(Condition::IfAbsent)).1),
             80..82 => write(put(0, Condition::Always).0, put(0, when(Condition::IfPresent)).1),

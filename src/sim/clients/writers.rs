@@ -131,7 +131,11 @@ impl Writer {
             let address = *self.prng.pick(&self.nodes).expect("there are nodes");
             if let Some(Ok(mut node)) = self.io.within(Duration::from_secs(1), Quiet::open(self.io.clone(), address)).await {
                 node.set_levels(LevelsAsked::both(self.level));
-                while !self.shared.stop.get() && !self.prng.one_in(30) && self.step(&mut node, &mut contexts).await.is_ok() {
+                while !self.shared.stop.get() && !self.prng.one_in(30) {
+                    let _step = self.shared.calendar.step(&self.io).await;
+                    if self.step(&mut node, &mut contexts).await.is_err() {
+                        break;
+                    }
                     self.shared.answered.update(|count| count + 1);
                     self.io.sleep(Duration::from_micros(self.prng.below(self.shared.thought_us_max.min(50_000)))).await;
                 }

@@ -4,6 +4,7 @@
 
 use crate::checks::final_look::Quiet;
 use crate::cluster::air::Air;
+use crate::cluster::orders::{self, NAMESPACE, PLAN_KEPT, Promise, WAITS_FOR_DEAD};
 use crate::cluster::shape::wants_five_replicas;
 use crate::cluster::{Run, address, gossip_address};
 use crate::faults::estranged::Estranged;
@@ -87,6 +88,8 @@ pub(crate) struct Operator {
     /// How orders ended: kind, whether it is decided, what was said.
     ended: RefCell<Vec<(&'static str, bool, String)>>,
     pub mistake: Cell<Mistake>,
+    /// The plan of the last change, until all has moved.
+    promise: RefCell<Option<Promise>>,
     /// Why the order is not decided yet.
     waits_for: RefCell<String>,
     /// The newest topology that anybody showed.
@@ -108,6 +111,7 @@ impl Operator {
             order: RefCell::default(),
             ended: RefCell::default(),
             mistake: Cell::new(Mistake::Never),
+            promise: RefCell::default(),
             waits_for: RefCell::default(),
             known: RefCell::new(founding),
             made: Cell::new(1),
@@ -131,6 +135,18 @@ impl Operator {
         self.unaware.borrow().is_empty()
     }
 
+    /// Stops repeating the order that is not decided yet.
+    pub(super) fn withdraw(&self) {
+        self.order.take();
+        self.promise.take();
+    }
+
+    /// The operator is not idle until he has seen the epoch that an answer begins with.
+    pub(super) fn await_epoch_of(&self, said: &str) {
+        let epoch = said.strip_prefix("epoch ").and_then(|rest| rest.split(':').next()?.parse().ok());
+        self.made.set(self.made.get().max(epoch.unwrap_or(0)));
+    }
+
     fn is_member(&self, node: u64) -> bool {
         self.known.borrow().index_of(node).is_some()
     }
@@ -152,9 +168,16 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
     look(&mut quiet, server, operator).await?;
     let order = operator.order.borrow().clone();
     if let Some(Order { words, kind }) = order {
-        let answer = quiet.ask(0, Command::Cluster { words: &words }).await?;
-        match answer {
-            Ok(Answer::Text(said)) => end(operator, kind, true, said),
+        let plan = if kind == NAMESPACE || kind == CANCEL { None } else { orders::send(&mut quiet, &format!("plan {words}")).await?.ok() };
+        match orders::send(&mut quiet, &words).await? {
+            Ok(Answer::Text(said)) => {
+                // Another change may have come between the two.
+                let promise = if let Some(Answer::Text(plan)) = plan { Promise::read(&plan) } else { None };
+                let is_cancelled = operator.order.borrow().as_ref().is_some_and(|order| order.kind == CANCEL);
+                operator.promise.replace(promise.filter(|it| !is_cancelled && said.starts_with(&format!("epoch {}:", it.epoch))));
+                end(operator, kind, true, said);
+            }
+            Ok(_) if kind == NAMESPACE => end(operator, kind, true, words),
             Ok(other) => return Err(format!("words are answered with {other:?}")),
             Err(error) => {
                 let said = error.to_string();
@@ -178,7 +201,7 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
                 .iter()
                 .any(|part| said.contains(part));
                 operator.waits_for.replace(said.clone());
-                if is_final || is_misnamed {
+                if is_final || is_misnamed || kind == NAMESPACE {
                     end(operator, kind, false, said);
                 }
             }
@@ -189,8 +212,7 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
 }
 
 fn end(operator: &Operator, kind: &'static str, decided: bool, said: String) {
-    let epoch = said.strip_prefix("epoch ").and_then(|rest| rest.split(':').next()?.parse().ok());
-    operator.made.set(operator.made.get().max(epoch.unwrap_or(0)));
+    operator.await_epoch_of(&said);
     operator.ended.borrow_mut().push((kind, decided, said));
     operator.order.take();
 }
@@ -220,7 +242,9 @@ impl Run {
         drop(io.spawn(Class::Foreground, work(io.clone(), self.operator.clone())));
     }
 
-    fn order(&mut self, words: String, kind: &'static str) {
+    pub(super) fn order(&mut self, words: String, kind: &'static str) {
+        self.check_promise();
+        self.operator.promise.take();
         let why = self.operator.waits_for.take();
         if !why.is_empty() {
             self.note(format!("the order before had this answer: {why}"));
@@ -248,6 +272,17 @@ impl Run {
             let moving = self.operator.known.borrow().moving().len();
             self.note(format!("epoch {epoch}: {moving} vnodes move"));
             self.check_version(&self.operator.known());
+        }
+        self.check_promise();
+    }
+
+    /// Once a change has ended, each node must have what its plan said.
+    fn check_promise(&mut self) {
+        let has_ended = |promise: &mut Promise| self.operator.known.borrow().epoch() >= promise.epoch && self.operator.is_idle();
+        let Some(promise) = self.operator.promise.borrow_mut().take_if(has_ended) else { return };
+        match promise.check(&self.operator.known()) {
+            Ok(()) => self.happened(PLAN_KEPT),
+            Err(why) => self.fail(why),
         }
     }
 
@@ -281,6 +316,9 @@ impl Run {
         if self.estranged.is_some() {
             // It begins now that nothing moves.
             return;
+        }
+        if self.setup.planted.is_none() && self.prng.one_in(3) {
+            return self.order_other(&known);
         }
         if let Some(dead) = self.dead_member() {
             return self.see_to(dead);
@@ -508,6 +546,7 @@ impl Run {
             } else if self.dead_member().is_some() && self.world.now() >= to_cancel {
                 // Who is to take something over is dead: that move never ends, and whatever else was ordered waits for it.
                 to_cancel = until;
+                self.happened(WAITS_FOR_DEAD);
                 self.order("cancel".to_owned(), CANCEL);
             }
             if self.world.now() >= until {

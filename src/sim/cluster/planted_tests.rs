@@ -61,6 +61,7 @@ cases! {
     RestoredReplicaVotes: a_replica_returns_on_an_empty_disk => LOST,
     OlderFolderServes: a_replica_returns_on_an_older_folder => LOST,
     MajorityNotAsked: the_operator_removes_the_wrong_node => "a change took the live majority away",
+    LostPromotesSpares: two_of_six_nodes_are_given_up => "after nodes were lost: ",
     PlainVersionVectors: one_replica_takes_two_concurrent_writes => UNSEEN_LOST,
     DotUsedTwice: a_write_comes_between_read_and_resolve => UNSEEN_LOST,
     RemoveTakesUnseen: a_removal_has_not_seen_the_add => UNSEEN_LOST,
@@ -298,6 +299,31 @@ fn the_operator_removes_the_wrong_node(run: &mut Run) {
     run.world.run_for(LINKED);
     run.look_at_operator();
     assert!(run.has_failed() || run.outcome.faults.contains_key(MISNAMED), "the order has no answer");
+}
+
+fn two_of_six_nodes_are_given_up(run: &mut Run) {
+    run.pace.lag_ms = 500;
+    (0..6).for_each(|node| run.fall(node, false));
+    start(run, &[0, 1, 2, 3, 4, 5]);
+    run.look_at_operator();
+    run.start_operator();
+    for node in [3, 4, 5] {
+        run.order_join(node);
+        run.await_moves().unwrap();
+    }
+    run.stop_operator();
+    run.world.run_for(LINKED);
+    // The harm shows where a vnode with one copy left also gets a new owner.
+    let (topology, _) = run.members();
+    let at_risk = |lost: &[usize; 2]| {
+        let ids = lost.map(|node| node as u64 + 1);
+        let Ok((next, _)) = topology.without(&ids, 1, Some(Planted::LostPromotesSpares)) else { return 0 };
+        next.moving().filter(|vnode| ids.iter().all(|id| topology.owns(*id, *vnode, 3))).count()
+    };
+    let lost = (1..6).flat_map(|one| (1..one).map(move |other| [other, one])).max_by_key(at_risk).unwrap();
+    if let Err(why) = run.lose(&lost, &Vec::from_iter((0..6).filter(|node| !lost.contains(node))), vec![3], true) {
+        run.fail(why);
+    }
 }
 
 /// Runs a client of conflict namespaces at ONE, with connections to replicas 0 and 1. Then the ledger judges a read of all replicas.

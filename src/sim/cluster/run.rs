@@ -3,7 +3,8 @@
 use crate::cluster::{
     FIVE_REPLICAS, FLOORS, FORGOTTEN, FaultSet, LOST_DATAGRAM, NO_GOSSIP, ONE_REPLICA, REFUSED, SHARD_STOPPED, Setup, run,
 };
-use crate::cluster::{operator, programs, shape};
+use crate::cluster::{losses, operator, orders, programs, shape};
+use crate::faults::ages::DAYS;
 use crate::faults::off_clocks::CLOCK_OFF;
 use crate::faults::{estranged, folders, revenants};
 use crate::seeds::{Kind, Outcome, Summary, Switch};
@@ -59,14 +60,21 @@ const RARE_FAULTS_WANTED: &[&str] = &[
     operator::REJOIN,
     operator::TAKER_EMPTIED,
     operator::MISNAMED,
+    orders::RACK,
+    orders::REBALANCE,
+    orders::REPAIR,
+    orders::NAMESPACE,
+    orders::PLAN_KEPT,
+    losses::LOST,
     estranged::MET_NEWCOMER,
     folders::SET_BACK,
     folders::MOVED,
 ];
 
 /// The switches of the kinds that run other clients on these clusters. One of them stands for all faults of disks.
-pub(crate) const fn few_switches<K: AsMut<FaultSet>>() -> [Switch<K>; 6] {
+pub(crate) const fn few_switches<K: AsMut<FaultSet>>() -> [Switch<K>; 7] {
     [
+        ("time", |set| set.as_mut().time = false),
         ("clock", |set| set.as_mut().clock = false),
         ("disk", |set| *set.as_mut() = FaultSet { slow: false, full: false, errors: false, ..*set.as_mut() }),
         ("network", |set| set.as_mut().network = false),
@@ -84,11 +92,12 @@ impl Kind for FaultSet {
     const SEEDS: u64 = 100;
     const COMMANDS: u64 = 2_500;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(FLOORS, 0), (FORGOTTEN, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(FLOORS, 0), (FORGOTTEN, 0), (DAYS, 100)];
     const PLANTED: &'static [Planted] = Planted::ALL;
     const FAULTS: FaultSet =
-        FaultSet { crash: true, cut: true, network: true, slow: true, clock: true, full: true, errors: true, moves: true };
+        FaultSet { crash: true, cut: true, network: true, slow: true, clock: true, full: true, errors: true, moves: true, time: true };
     const SWITCHES: &'static [Switch<FaultSet>] = &[
+        ("time", |set| set.time = false),
         ("clock", |set| set.clock = false),
         ("slow", |set| set.slow = false),
         ("network", |set| set.network = false),

@@ -1,7 +1,11 @@
 //! The shape of a simulated cluster. With three nodes and three copies every node has every key, which hides all faults of routing.
 
+use crate::cluster::operator::Operator;
+use crate::cluster::{CLUSTER, Run, VNODES};
 use crate::faults::fates::any_of;
 use ringkv_base::prng::Prng;
+use ringkv_cluster::topology::Topology;
+use std::rc::Rc;
 
 /// What a run counts, so that many seeds are known to have had each.
 pub(crate) const FEW_NODES: &str = "one or two founders";
@@ -18,6 +22,20 @@ pub(crate) struct Shape {
 /// Whether a seed's Raft groups begin with five replicas, if it has the nodes.
 pub(crate) fn wants_five_replicas(seed: u64) -> bool {
     seed % 4 == 3
+}
+
+/// Some runs have few vnodes, so that each is large.
+pub(crate) fn draw_vnodes(seed: u64) -> u32 {
+    any_of(&mut Prng::new(seed ^ 0x0070_0DE5), &[4, VNODES, VNODES, VNODES])
+}
+
+impl Run {
+    /// Call it before any node starts.
+    pub(super) fn found_with_vnodes(&mut self, vnodes: u32) {
+        let founders = self.specs[..self.founding.nodes().len()].to_vec();
+        self.founding = Topology::found(CLUSTER, vnodes, founders).expect("a sound cluster");
+        self.operator = Rc::new(Operator::new(self.founding.clone()));
+    }
 }
 
 impl Shape {

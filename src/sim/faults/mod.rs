@@ -1,5 +1,6 @@
 //! The faults of a simulated cluster.
 
+pub(crate) mod ages;
 pub(crate) mod estranged;
 pub(crate) mod fates;
 pub(crate) mod folders;

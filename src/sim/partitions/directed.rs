@@ -20,8 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const NAMESPACE: NamespaceId = 2;
-const NO_FAULTS: FaultSet =
-    FaultSet { crash: false, cut: false, network: false, slow: false, clock: false, full: false, errors: false, moves: false };
+const NO_FAULTS: FaultSet = FaultSet::NONE;
 pub(super) const UNKNOWN: &str = "unknown whether the write takes effect";
 
 pub(super) struct Directed {

@@ -7,14 +7,19 @@
 //! | queue | no element comes twice, and none is lost unless the outcome of a pop is unknown |
 //! | all types | the database equals a model; a transaction or FLUSHDB with an unknown outcome is whole or absent |
 //! | deadlines | a key that was made permanent stays |
+//! | sessions | each lives exactly until its last deadline, with all that was appended (`sessions`) |
 //! | a list through an outage | only its end is lost, and nothing that `WAIT`, `WAITAOF` or `SAVE` has covered |
 
 #[cfg(test)]
 mod planted_tests;
+mod sessions;
+#[cfg(test)]
+mod year_tests;
 
 use super::port::Connection;
 use crate::databases::shapes::Shape;
 use crate::databases::{Model, apply, draw, encoded, lines, read_model, strings};
+use crate::faults::ages::Calendar;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
 use ringkv_cluster::linearize::{Did, Op, is_linearizable};
@@ -43,6 +48,7 @@ pub(crate) struct History {
     pub repeated: Cell<u64>,
     pub unknown: Cell<u64>,
     pub is_over: Cell<bool>,
+    pub calendar: Rc<Calendar>,
     known: RefCell<Known>,
 }
 
@@ -55,6 +61,7 @@ struct Known {
     unknown_pops: usize,
     model: Model,
     permanent: Vec<String>,
+    sessions: sessions::Sessions,
     /// The list as it was after the last outage.
     outlived: Vec<String>,
 }
@@ -71,8 +78,9 @@ pub(crate) struct Outage {
 
 impl History {
     pub(crate) fn new(world: &World, seed: u64) -> History {
-        let (timeline, failures, commands, writes, repeated, unknown, is_over, known) = Default::default();
-        History { world: world.clone(), shape: Shape::of(seed), timeline, failures, commands, writes, repeated, unknown, is_over, known }
+        let (timeline, failures, commands, writes, repeated, unknown, is_over, calendar, known) = Default::default();
+        let (world, shape) = (world.clone(), Shape::of(seed));
+        History { world, shape, timeline, failures, commands, writes, repeated, unknown, is_over, calendar, known }
     }
 
     pub(crate) fn note(&self, what: &str) {
@@ -121,6 +129,7 @@ impl Talker {
     /// Sends commands, now and then cut into two pieces. The strings of each answer; none if the outcome is unknown, or a full disk or
     /// another leader has refused one.
     async fn ask(&mut self, commands: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
+        let _step = self.history.calendar.step(&self.watcher.io).await;
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect().await,
@@ -296,12 +305,13 @@ pub(crate) fn start(watchers: &[Rc<LeaderWatcher>], history: &Rc<History>, has_i
                 4 => talker.pop().await,
                 5 | 6 => talker.use_deadlines().await,
                 11 => talker.switch_durability().await,
+                12 => talker.use_sessions().await,
                 // Those that may be cut off with a leader only read: a write would hold them up.
                 _ => talker.use_registers(number.is_multiple_of(2)).await,
             }
         })
     };
-    (0..11 + usize::from(has_interval)).map(start).collect()
+    (0..11).chain(has_interval.then_some(11)).chain(history.calendar.is_on().then_some(12)).map(start).collect()
 }
 
 /// Pushes to a list until the outage begins, and then looks what is left of it.
@@ -363,6 +373,7 @@ pub(crate) async fn look(watcher: Rc<LeaderWatcher>, history: Rc<History>) {
             history.fail(format!("{key} was made permanent, and is gone"));
         }
     }
+    talker.check_sessions().await;
     let outlived = history.known.borrow().outlived.clone();
     if !outlived.is_empty() && talker.insist("lrange outage 0 -1").await != outlived {
         history.fail("a list differs from what it was after the last outage".to_owned());

@@ -1,6 +1,7 @@
 //! Simulated machines for replicas of the databases and their clients: one core each, without plain values or gossip.
 
 use super::clients::History;
+use crate::faults::ages::draw_memtable_bytes;
 use crate::scenario::small_engine;
 use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, GOSSIP_CLOCK_MS_MAX, RECLAIM_AFTER_MS, STREAM_INDEXES_VERSION};
 use ringkv_base::prng::Prng;
@@ -151,6 +152,8 @@ pub(crate) struct Node {
     pub machine: Rc<Machine>,
     /// It is started whenever it does not run.
     pub is_wanted: bool,
+    /// The size of its memtables. Where time passes, each start draws a multiple of it.
+    pub memtable_bytes: usize,
     plan: Arc<Plan>,
     inbox: Rc<ReplicaInbox>,
     life: Option<Task<Result<(), StartFailure>>>,
@@ -161,7 +164,7 @@ impl Node {
         let (writer, forget_after_ms) = (machine.me as u16, Some(10_000));
         let engine = EngineConfig { writer, forget_after_ms, reclaim_after_ms: RECLAIM_AFTER_MS, ..small_engine(prng, 1) };
         let plan = Arc::new(Plan::of_replica("/databases".into(), address_of(machine.me), 4 << 20, engine));
-        Node { machine, is_wanted: true, plan, inbox: Rc::default(), life: None }
+        Node { machine, is_wanted: true, memtable_bytes: plan.engine.memtable_bytes, plan, inbox: Rc::default(), life: None }
     }
 
     /// Starts the node, unless it runs.
@@ -180,7 +183,12 @@ impl Node {
         if self.is_wanted {
             machine.warn("begins");
             let Plan { data, listen: address, memory_bytes, engine, .. } = &*self.plan;
-            self.plan = Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, engine.clone()));
+            let memtable_bytes = match machine.history.calendar.is_on() {
+                true => draw_memtable_bytes(&mut Prng::new(world.random_u64()), self.memtable_bytes),
+                false => self.memtable_bytes,
+            };
+            self.plan =
+                Arc::new(Plan::of_replica(data.clone(), *address, *memory_bytes, EngineConfig { memtable_bytes, ..engine.clone() }));
             let (plan, resources) = (self.plan.clone(), Replicas::alike(&self.plan, self.plan.engine.clone()).resources);
             self.life = Some(world.start(machine.id, 0, &Wakers::new(1), |io| {
                 let peers = machine.clone().peers(&io);

@@ -1,6 +1,7 @@
 //! Many seeds of `scenario`: what `ringkv sim` does, and what they have to show.
 
 use crate::databases;
+use crate::faults::ages::DAYS;
 use crate::feed::REPLAYED;
 use crate::scenario::{self, FaultSet, GAVE_WAY, Setup, run};
 use crate::seeds::{Kind, Outcome, Summary, Switch};
@@ -65,11 +66,12 @@ impl Kind for FaultSet {
     const FEED_ONE_IN: u64 = 13;
     const CRASHES_MIN: u64 = 3;
     const COUNTS: &'static [(&'static str, u64)] =
-        &[("flushes", 3), ("compactions", 1), (GAVE_WAY, 0), (databases::ANSWERED, 100), (REPLAYED, 0)];
+        &[("flushes", 3), ("compactions", 1), (GAVE_WAY, 0), (databases::ANSWERED, 100), (REPLAYED, 0), (DAYS, 100)];
     const PLANTED: &'static [Planted] = &Planted::ALL;
-    const FAULTS: FaultSet = FaultSet { slow: true, errors: true, full: true, network: true, clock: true, rot: true };
+    const FAULTS: FaultSet = FaultSet { slow: true, errors: true, full: true, network: true, clock: true, rot: true, time: true };
     const SWITCHES: &'static [Switch<FaultSet>] = &[
         ("rot", |set| set.rot = false),
+        ("time", |set| set.time = false),
         ("errors", |set| set.errors = false),
         ("full", |set| set.full = false),
         ("network", |set| set.network = false),

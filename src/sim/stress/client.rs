@@ -8,6 +8,7 @@ use super::reply::{Reply, shown};
 use super::writer::{Command, SOON_MS, Step, Writer, command};
 use crate::databases::spread::TROUBLES;
 use crate::databases::{Nodes, Talk};
+use crate::faults::ages::Calendar;
 use ringkv_base::prng::Prng;
 use ringkv_command::db::TOO_NEW;
 use ringkv_command::table::Flag;
@@ -101,6 +102,11 @@ impl Client {
             acknowledged: 0,
             doubts: 0,
         }
+    }
+
+    /// Tells the oracle how many days have passed.
+    pub(super) fn follow_calendar(&mut self, calendar: &Calendar) {
+        self.oracle.now_ms += calendar.passed_ms() - std::mem::replace(&mut self.writer.passed_ms, calendar.passed_ms());
     }
 
     /// The last steps, for a report.

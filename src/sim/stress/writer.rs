@@ -14,8 +14,11 @@ pub(super) const SOON_MS: u64 = 20;
 const KEYS: usize = 4;
 /// Entries of streams lie in the far future, so their idempotent ids do not expire.
 const FIRST_ID: u64 = 9_000_000_000_000;
-/// Deadlines repeat after so many. It is a prime.
+/// Far deadlines repeat after so many. It is a prime.
 const DEADLINES: u64 = 1_000_003;
+/// A near deadline is at most so many days away. Far ones lie behind the day `FAR_DAY` of a run, which no run reaches.
+const NEAR_DAYS: u64 = 40;
+const FAR_DAY: u64 = 100_000;
 
 /// The commands for one type.
 #[derive(Default)]
@@ -77,6 +80,10 @@ pub(super) struct Writer {
     /// These make key names, deadlines and the ids of stream entries unique.
     serial: u64,
     last_id: u64,
+    /// The command that is being drawn may compare two deadlines.
+    compares: bool,
+    /// The whole days that have passed in this run.
+    pub passed_ms: u64,
     step: Step,
 }
 
@@ -98,6 +105,8 @@ impl Writer {
             count: 1,
             serial: 0,
             last_id: FIRST_ID,
+            compares: false,
+            passed_ms: 0,
             step: Step::default(),
         };
         writer.all_keys().into_iter().for_each(|key| writer.replace_key(key));
@@ -152,6 +161,7 @@ impl Writer {
         for pattern in line.split("; ") {
             self.count = if self.prng.one_in(12) { self.prng.between(1, self.members.min(120)) } else { self.prng.between(1, 3) };
             let mut words = Command::new();
+            self.compares = pattern.contains("GT");
             for part in pattern.split(' ') {
                 match part.strip_prefix('*') {
                     Some(repeated) => (0..self.count).for_each(|_| words.extend(repeated.split(',').map(|name| self.word(name, oracle)))),
@@ -245,10 +255,13 @@ impl Writer {
         }
     }
 
-    /// No two are alike, so their order does not depend on the clocks.
+    /// Time passes in whole days, and deadlines lie halfway between. So the clocks do not decide what has expired. No two far deadlines are
+    /// alike, so the clocks do not decide their order either.
     fn time_to_live_ms(&mut self) -> u64 {
         self.serial += 1;
-        (1 + self.serial * 618_034 % DEADLINES) * DEADLINE_STEP_MS
+        let far_ms = (FAR_DAY + self.serial * 618_034 % DEADLINES) * DEADLINE_STEP_MS - self.passed_ms;
+        let near_ms = self.prng.below(NEAR_DAYS) * DEADLINE_STEP_MS;
+        DEADLINE_STEP_MS / 2 + if self.compares || self.prng.one_in(4) { far_ms } else { near_ms }
     }
 }
 

@@ -19,7 +19,7 @@ type Verdict = Result<(), String>;
 type Script = fn(&mut Run, [usize; 3]) -> Verdict;
 
 impl Run {
-    fn id(&self, at: usize) -> MachineId {
+    pub(super) fn id(&self, at: usize) -> MachineId {
         self.nodes[at].machine.id
     }
 
@@ -31,17 +31,17 @@ impl Run {
     }
 
     /// Returns at the moment at which the client is done.
-    fn talk<T: 'static>(&self, site: usize, talk: impl AsyncFnOnce(Talker) -> T + 'static) -> T {
+    pub(super) fn talk<T: 'static>(&self, site: usize, talk: impl AsyncFnOnce(Talker) -> T + 'static) -> T {
         let task = self.start_client(site, talk);
         self.world.run_until(Duration::from_secs(60), || task.is_done());
         task.take_result().expect("the client is answered")
     }
 
-    fn say(&self, line: &'static str) -> Vec<String> {
+    pub(super) fn say(&self, line: &'static str) -> Vec<String> {
         self.talk(0, async |mut client| client.insist(line).await)
     }
 
-    fn reboot(&mut self, at: usize) {
+    pub(super) fn reboot(&mut self, at: usize) {
         self.nodes[at].fall(true);
         self.nodes[at].is_wanted = true;
     }
@@ -102,6 +102,11 @@ fn persist_behind_fast_clocks(run: &mut Run, [leader, followers @ ..]: [usize; 3
     Ok(())
 }
 
+fn replay_renewals_much_later(run: &mut Run, owners: [usize; 3]) -> Verdict {
+    run.renew_keys(&["persist #"])?;
+    run.restart_much_later(&owners)
+}
+
 /// Under `interval`, the leader and one follower have a write in memory. That follower loses power, and the leader is cut off.
 fn lose_one_holder(run: &mut Run, [leader, holder, lagging]: [usize; 3]) -> Verdict {
     run.say("config set appendfsync everysec");
@@ -143,6 +148,7 @@ fn each_planted_bug_breaks_its_promise() {
             Planted::AcknowledgesEarly => (lose_power_before_sync, "elements of the queue are lost"),
             Planted::NoteIgnored => (lose_reply, "with 0 unknown increments, and the next one gives"),
             Planted::OwnClock => (persist_behind_fast_clocks, "was made permanent, and is gone"),
+            Planted::FloorIsClock => (replay_renewals_much_later, "was made permanent, and is gone"),
             Planted::KilledVotes => (lose_one_holder, "1 elements of the queue are lost"),
             Planted::NewcomerVotes => (empty_newcomer, "1 elements of the queue are lost"),
         };

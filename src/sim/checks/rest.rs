@@ -1,0 +1,68 @@
+//! Work ends (rule T10): without clients and faults, the nodes stop writing and reading tables, whatever deadlines pass.
+
+use crate::faults::ages::{Ages, DAY_MS, draw_span_ms};
+use ringkv_io::sim::{MachineId, TableBytes, World};
+use std::time::Duration;
+
+/// A known fault, which is only counted: repair and purges read the values of a vnode again and again, although none has changed.
+pub(crate) const REREADS: &str = "known: idle nodes read tables again";
+
+/// Idle nodes write at most this many times the bytes that they store. Each round of deadlines may cause a merge of all tables.
+const REWRITES_MAX: u64 = 10;
+/// They may also flush their memtables. The files of a small table take about this much.
+const FLUSHED_BYTES: u64 = 1 << 20;
+/// A survey of garbage is due after this time.
+const QUIET: Duration = Duration::from_millis(5_500);
+/// A merge that is due has begun after this time.
+const MERGE_DUE: Duration = Duration::from_millis(1_200);
+const WAITS_MAX: u32 = 12;
+/// One survey may find garbage, and the next one judges the merge.
+const READ_WAITS_MAX: u32 = 3;
+
+struct Watch<'a> {
+    world: &'a World,
+    machines: &'a [MachineId],
+    written_max: u64,
+}
+
+impl Watch<'_> {
+    fn bytes(&self) -> TableBytes {
+        let all = self.machines.iter().map(|machine| self.world.table_bytes(*machine));
+        all.fold(TableBytes::default(), |sum, one| TableBytes { read: sum.read + one.read, written: sum.written + one.written })
+    }
+
+    /// Runs until no table was written for this long. Returns the bytes that were read in that time.
+    fn await_quiet(&self, time: Duration) -> Result<u64, String> {
+        for _ in 0..WAITS_MAX {
+            let before = self.bytes();
+            self.world.run_until(time, || self.bytes().written > self.written_max);
+            match self.bytes() {
+                after if after.written > self.written_max => break,
+                after if after.written == before.written => return Ok(after.read - before.read),
+                _ => {}
+            }
+        }
+        Err("idle nodes do not stop writing tables".to_owned())
+    }
+}
+
+/// Lets deadlines pass in a few leaps, and waits after each until the nodes are quiet. Returns whether they still read tables at the end.
+///
+/// # Errors
+/// They write more than `REWRITES_MAX` times their tables, or do not stop.
+pub(crate) fn await_rest(world: &World, machines: &[MachineId], ages: &mut Ages) -> Result<bool, String> {
+    let tables = machines.iter().flat_map(|machine| world.tree(*machine)).filter(|(name, _)| name.ends_with(".table"));
+    let stored = tables.map(|(_, bytes)| bytes).sum::<u64>() + FLUSHED_BYTES * machines.len() as u64;
+    let mut watch = Watch { world, machines, written_max: 0 };
+    watch.written_max = watch.bytes().written + REWRITES_MAX * stored;
+    for span_ms in [draw_span_ms(&mut ages.prng), 100 * DAY_MS] {
+        ages.leap(world, span_ms);
+        watch.await_quiet(MERGE_DUE)?;
+    }
+    for _ in 0..READ_WAITS_MAX {
+        if watch.await_quiet(QUIET)? == 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
