@@ -107,6 +107,8 @@ pub struct EngineConfig {
     pub begun_is_over_ms: Option<u64>,
     /// Expired values are reclaimed this much later. Until then, a node whose clock is behind may give them a new deadline.
     pub reclaim_after_ms: u64,
+    /// The wall clock alone is no reason to reclaim a value: see `Engine::trust_time_until`.
+    pub doubts_wall_clock: bool,
     /// The size of the file system at the start, if the host tells it.
     pub disk_bytes: Option<u64>,
     /// Seeds the hash tables. It is drawn at random at the start.
@@ -137,6 +139,7 @@ impl EngineConfig {
             forget_after_ms: None,
             begun_is_over_ms: None,
             reclaim_after_ms: 0,
+            doubts_wall_clock: false,
             disk_bytes: None,
             hash_seed,
             policy: Policy::new(memtable_bytes as u64),
@@ -422,6 +425,17 @@ impl Engine {
     /// A version above every one stored here, without reading the wall clock. It is for data that only this node keeps.
     pub fn next_version(&self) -> Version {
         self.stamp(0)
+    }
+
+    /// See `EngineConfig::doubts_wall_clock`.
+    pub fn doubts_wall_clock(&self) -> bool {
+        self.core.config.doubts_wall_clock
+    }
+
+    /// Lets the engine reclaim the values that expire by this time, as its wall clock gets there. A cluster calls it with the time that
+    /// its nodes agree on. So a node whose clock is ahead keeps the values that are live on the other replicas.
+    pub fn trust_time_until(&self, wall_ms: WallMs) {
+        self.core.tables.expiry().trusted_ms.set(wall_ms);
     }
 
     /// The deadline of a put with this version and time to live.

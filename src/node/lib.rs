@@ -277,6 +277,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         // In a cluster others may still bring what is older: there the dead are forgotten by floors alone (rules G1 to G6).
         forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| cluster.is_none()),
         begun_is_over_ms: cluster.as_ref().map(|_| BEGUN_IS_OVER_MS),
+        doubts_wall_clock: cluster.is_some(),
         writer: cluster.as_ref().map_or(0, |cluster| cluster.node as u16),
         packs_databases: config.compresses_databases,
         disk_bytes: host::disk_room(&config.data).ok().map(|(_, bytes)| bytes),

@@ -30,7 +30,7 @@ pub(super) fn join(plan: &mut Plan, node: u64, founding: Topology) -> Arc<Mutex<
     let written = log.clone();
     (plan.cores, plan.vnodes) = (founding.nodes()[0].spec.cores, Some(founding.vnodes()));
     plan.engine.writer = node as u16;
-    plan.engine.forget_after_ms = None;
+    (plan.engine.forget_after_ms, plan.engine.doubts_wall_clock) = (None, true);
     plan.cluster = Some(ClusterPlan {
         node,
         founding,

@@ -370,7 +370,8 @@ impl Run {
 
     /// Planted bugs are looked for in the default shape, where faults meet the replicas of a key most often.
     pub(super) fn of_any_shape(setup: &Setup) -> Run {
-        let shape = if setup.planted.is_none() { Shape::draw(setup.seed) } else { Shape::default() };
+        let has_any_shape = matches!(setup.planted, None | Some(Planted::LostPromotesSpares));
+        let shape = if has_any_shape { Shape::draw(setup.seed) } else { Shape::default() };
         let mut run = Run::of_shape(setup, shape);
         shape.traits().for_each(|name| run.happened(name));
         run
@@ -559,6 +560,7 @@ impl Run {
         let mut engine = small_engine(&mut self.prng, hash_seed);
         // In a cluster the dead are forgotten by floors alone (rules G1 to G6).
         (engine.writer, engine.forget_after_ms, engine.begun_is_over_ms) = (id as u16, None, Some(self.pace.begun_is_over_ms()));
+        engine.doubts_wall_clock = true;
         if self.is_merging_often {
             (engine.policy.level0_runs, engine.policy.direct_share) = (1, 0.0);
         }
@@ -809,7 +811,7 @@ impl Run {
         }
         self.outcome.commands = self.shared.answered.get();
         self.outcome.counts.extend(self.ages.as_ref().map(|ages| (DAYS, ages.days())));
-        if self.databases.is_some() {
+        if self.databases.is_some() || !self.outcome.failures.is_empty() {
             self.outcome.timeline.append(&mut self.said.lock().unwrap_or_else(PoisonError::into_inner));
         }
         for (name, count) in self.world.stats() {

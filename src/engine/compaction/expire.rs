@@ -7,8 +7,8 @@
 //! hidden, and reclaimed by merges, but not counted.
 //!
 //! **Freed** means: in a memtable, the payload (the cell becomes its remnant); on disk, what caches hold, at once, and the bytes in the
-//! table with the next merge, for which the picker is told how much was counted. A renewed value is not counted, since a merge would keep it.
-//! The lag from deadline to count is a histogram.
+//! table with the next merge, for which the picker is told how much was counted. A renewed value is not counted, since a merge would
+//! keep it. The lag from deadline to count is a histogram.
 
 use crate::format::manifest::TableId;
 use crate::format::place_namespace_token;
@@ -108,6 +108,8 @@ pub(crate) struct DiskExpiry {
     pub(crate) opened_ms: Cell<WallMs>,
     /// Nothing that expires later is reclaimed, whatever the wall clock shows.
     pub(crate) bound_ms: Cell<WallMs>,
+    /// The same, for a bound that moves: see `Engine::trust_time_until`.
+    pub(crate) trusted_ms: Cell<WallMs>,
     pub(crate) horizon: Horizon,
     /// No deadline on disk that is still to be counted lies below.
     pub(crate) due_ms: Cell<WallMs>,
@@ -126,6 +128,7 @@ impl DiskExpiry {
             dead: RefCell::default(),
             opened_ms: Cell::new(opened_ms),
             bound_ms: Cell::new(WallMs::MAX),
+            trusted_ms: Cell::new(WallMs::MAX),
             horizon: Horizon::default(),
             due_ms: Cell::new(0),
             lags: RefCell::default(),
@@ -184,7 +187,8 @@ impl Tables {
 
     /// What has expired by then is reclaimed.
     pub(crate) fn reclaim_ms(&self) -> WallMs {
-        self.io.wall_ms().saturating_sub(self.config().reclaim_after_ms).min(self.expiry.bound_ms.get())
+        let bound_ms = self.expiry.bound_ms.get().min(self.expiry.trusted_ms.get());
+        self.io.wall_ms().saturating_sub(self.config().reclaim_after_ms).min(bound_ms)
     }
 
     /// The same for the value at a place, which the horizon may keep longer.

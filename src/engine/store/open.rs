@@ -296,6 +296,9 @@ pub(crate) fn assemble(
         let passed_ms = hlc_ms(state.vnodes.get(*hidden, 0).floor.hlc()).min(io.wall_ms());
         [&tables.expiry().opened_ms, &tables.expiry().bound_ms].into_iter().for_each(|time| time.set(passed_ms));
     }
+    if config.doubts_wall_clock {
+        tables.expiry().trusted_ms.set(0);
+    }
     Core {
         io: io.clone(),
         store: store.clone(),

@@ -63,6 +63,22 @@ impl Cluster {
         self.engine.make_ceiling_durable(Version::put(ahead_ms << HLC_COUNTER_BITS, 0)).await
     }
 
+    /// Lets the engine reclaim what has expired by the clocks of most nodes. While none is heard, the last known time runs on.
+    pub(crate) async fn keep_trusted_time(&self) {
+        let mut known = None;
+        while !self.io.is_shutting_down() && !self.is_closing() {
+            let now = self.io.now();
+            if self.knows_clocks() {
+                known = Some((now, self.now_ms()));
+            }
+            if let Some((then, wall_ms)) = known {
+                // The lead keeps the bound out of the way of a right clock until the next round.
+                self.engine.trust_time_until(wall_ms + now.since(then).as_millis() as u64 + CLOCK_SKEW_MS_MAX);
+            }
+            self.io.tick(CEILING_EVERY).await;
+        }
+    }
+
     /// Keeps the ceiling ahead of the clock.
     pub(crate) async fn keep_ceiling(&self) {
         // The first mark of a life lies above all of the life before, so the ceiling is raised first however far it lies.
