@@ -143,6 +143,12 @@ impl<'a> Sitting<'a> {
             for node in self.plan.replicas.iter().filter(|node| !cluster.is_alive(**node)) {
                 leader.on_gone(*node, &mut out);
             }
+            if out.is_empty() {
+                let given = allowance.min(REPAIR_PAGE_BYTES);
+                allowance -= given;
+                leader.on_tick(io.now(), given, depth, &mut out);
+            }
+            // After the tick, which may end the session.
             let end = out.iter().find_map(|effect| match effect {
                 LeaderEffect::Done => Some(true),
                 LeaderEffect::Void(why) => {
@@ -153,11 +159,6 @@ impl<'a> Sitting<'a> {
             });
             if end.is_some() || cluster.is_closing() || io.is_shutting_down() {
                 return end == Some(true);
-            }
-            if out.is_empty() {
-                let given = allowance.min(REPAIR_PAGE_BYTES);
-                allowance -= given;
-                leader.on_tick(io.now(), given, depth, &mut out);
             }
             if out.is_empty() {
                 io.sleep(CREDIT_EVERY).await;
@@ -172,7 +173,7 @@ impl<'a> Sitting<'a> {
             let went = match out.remove(0) {
                 LeaderEffect::Send { to, message } => self.send(&mut leader, to, message, &mut out).await,
                 LeaderEffect::Compare { with, effect } => self.compare(&mut leader, with, effect, &mut out).await,
-                LeaderEffect::Done | LeaderEffect::Void(_) => Some(()),
+                LeaderEffect::Done | LeaderEffect::Void(_) => unreachable!("the session has ended above"),
             };
             if went.is_none() {
                 // The own disk fails, or the vnode is this core's no more.
