@@ -49,6 +49,8 @@ pub struct DatabasePart {
     /// How many crossing commands have begun to store nodes ahead, and how many of them have ended: see `sweep`.
     pub(super) builders_begun: Cell<u64>,
     pub(super) builders_ended: Cell<u64>,
+    /// The engine's last write when a sweep last found nothing. Only a later write can leave something behind.
+    pub(super) swept_at: Cell<Option<u64>>,
     /// The number by which clients select it. SWAPDB changes it.
     pub number: Cell<u8>,
     pub(super) vnodes: u32,
@@ -89,6 +91,7 @@ impl DatabasePart {
             visits: Cell::new(0),
             builders_begun: Cell::new(0),
             builders_ended: Cell::new(0),
+            swept_at: Cell::new(None),
             shared: shared.clone(),
             volume,
             number: Cell::new(volume),

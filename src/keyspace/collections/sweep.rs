@@ -89,9 +89,11 @@ pub(crate) async fn leftovers(database: &DatabasePart, from: Token, limit: usize
 /// # Errors
 /// Of the disk.
 pub(crate) async fn sweep(database: &DatabasePart) -> Result<(), EngineError> {
-    let mut from = database.has(Space::Remains).then(|| database.token_at(0));
+    let mut clean_at = Some(database.engine().last());
+    let mut from = (database.has(Space::Remains) && database.swept_at.get() != clean_at).then(|| database.token_at(0));
     while let Some(token) = from {
-        let Leftovers { finished, next, .. } = leftovers(database, token, AT_ONCE).await?;
+        let Leftovers { finished, unfinished, next } = leftovers(database, token, AT_ONCE).await?;
+        clean_at = clean_at.filter(|_| finished.is_empty() && unfinished.is_empty());
         let (mut walk, mut ids) = (TreeWalk::new(finished.clone()), Vec::new());
         while let Some(id) = walk.next(database).await? {
             ids.push(id);
@@ -104,6 +106,7 @@ pub(crate) async fn sweep(database: &DatabasePart) -> Result<(), EngineError> {
         database.shared.figures.add(Count::Freed, finished.len() as u64);
         from = next;
     }
+    database.swept_at.set(clean_at);
     Ok(())
 }
 
