@@ -3,8 +3,8 @@
 //! The replica applies nothing more and serves no reads. Its log is sound, so it still votes and acknowledges. It fetches a copy as soon as
 //! a leader serves. That also brings back the keys that it has lost without noticing.
 //!
-//! If it is elected itself, it hands over to a replica that has come further. If all have stopped no later than it has, it asks them for the
-//! base. It deletes the key only when each of them has answered that it lacks the base, too.
+//! If it is elected itself, it hands over to a replica that has come further. If all have stopped no later than it has, it asks them for
+//! the base. It deletes the key only when each of them has answered that it lacks the base, too.
 
 use super::copy::Part;
 use super::founding;
@@ -44,7 +44,8 @@ pub(crate) async fn keep_mending(replica: Rc<Replica>) {
                 }
             },
             Some(leader) if replica.copy_from.get().is_none() => {
-                if founding::ask(&replica, leader).await.is_some_and(|(_, status)| status.serves) {
+                let status = founding::ask(&replica, leader).await;
+                if status.is_some_and(|(_, status)| status.serves) {
                     replica.copy_from.set(Some(leader));
                     replica.changed.raise();
                 }

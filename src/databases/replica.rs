@@ -32,7 +32,7 @@ use ringkv_cluster::raft::message::{Body, Change, EntryId, Message, NodeId};
 use ringkv_cluster::raft::seal::{Durable, Output, Promise, Sealed};
 use ringkv_engine::log::Journal;
 use ringkv_engine::recover::NodeStore;
-use ringkv_engine::wal::{Wal, WalConfig};
+use ringkv_engine::wal::{NO_ROOM_AT_CLOSE, Wal, WalConfig};
 use ringkv_engine::{Engine, EngineError, Seq};
 use ringkv_io::Io;
 use ringkv_io::signal::Signal;
@@ -114,10 +114,7 @@ impl Replica {
     /// # Errors
     /// Damage, with file and offset; of the disk.
     pub(crate) async fn open(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Rc<Replica>, EngineError> {
-        let me = setup.nodes.me();
-        let root = &setup.plan.data;
-        let config = &setup.plan.engine;
-        let planted = io.planted();
+        let (me, root, config, planted) = (setup.nodes.me(), &setup.plan.data, &setup.plan.engine, io.planted());
         if planted != Some(Planted::OwnClock) {
             io.bound_wall(0, 0);
         }
@@ -276,7 +273,11 @@ impl Replica {
         if matches!(*self.over.borrow(), Some(Over::Resigned)) {
             self.log_commit();
         }
-        self.log.close().await
+        match self.log.close().await {
+            // The next life begins as after a crash, when there is room again.
+            Err(EngineError::Stopped(why)) if why == NO_ROOM_AT_CLOSE => Err(EngineError::DiskFull),
+            closed => closed,
+        }
     }
 
     /// Runs one event of the group, then logs, sends and applies what follows from it. Does nothing once the life is over.

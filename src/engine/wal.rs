@@ -34,6 +34,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+/// Why a log stops that is closed while it is full. Nothing is wrong with its files.
+pub const NO_ROOM_AT_CLOSE: &str = "no room in the log for what was queued when it closed";
 /// A record that is not urgent goes out after this long at the latest.
 const INTERVAL: Duration = Duration::from_millis(INTERVAL_MS_MAX / 2);
 /// The payload limit of a group. A longer write would delay the groups after it. With its block headers, a full group fills the largest
@@ -681,7 +683,7 @@ impl Inner {
                 }
                 if state.closing && (state.disk_full || state.held || state.ring.segments.len() >= self.config.segments_max) {
                     drop(state);
-                    self.stop("no room in the log for what was queued when it closed".into());
+                    self.stop(NO_ROOM_AT_CLOSE.into());
                     return None;
                 }
                 // A group that is due but was not launched is waiting for a segment.
