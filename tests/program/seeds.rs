@@ -22,4 +22,7 @@ runs! {
     strict_namespaces: "--strict --seeds 15",
     all_commands: "--stress --seeds 40",
     slow_clients: "--crowds --seeds 16",
+    large_pops_of_many_rounds: "--crowds --seed 1886230143769247823",
+    a_purge_whose_replica_falls_silent: "--cluster --seed 1886249917967499286",
+    a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

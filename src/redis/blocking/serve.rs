@@ -108,6 +108,11 @@ impl Round {
         true
     }
 
+    /// Whether a client takes something large without a lease, while the replies of other rounds fill the memory.
+    fn must_wait(&self, redis: &Redis, waiter: &Waiter, bytes: usize) -> bool {
+        waiter.takes && self.lease.is_none() && is_large(bytes) && redis.common.admit.account.is_full(reply_stage(redis))
+    }
+
     /// The offer to the remote client that has this turn. It is made now if there is none.
     fn offer(&mut self, lines: &Lines, (key, wish): (&[u8], &Wish), turn: u64, now: Mono) -> Rc<Offer> {
         if !self.offers.contains_key(&(wish.clone(), turn)) {
@@ -218,6 +223,10 @@ async fn serve_later(
                 Ok(false) => round.passed.push(waiter),
                 Err(error) => give_error(&redis, &database, &waiter, &error),
             },
+            // The client keeps its place, and the line waits for room.
+            Obstacle::NotRun(waiter, RunError::Retry(Retry::Room(bytes))) if round.must_wait(&redis, &waiter, bytes) => {
+                round.wanted_bytes = bytes;
+            }
             Obstacle::NotRun(waiter, RunError::Retry(Retry::Barred(Barred::Foreign) | Retry::Room(_))) => {
                 send_away(&redis, &database, &waiter)
             }
@@ -350,7 +359,8 @@ fn serve(
     // It is this client that reads and writes, not the one whose write brought something. What it is told of follows its answer.
     waiter.client.begin_answer();
     redis.tracking.begin(&waiter.client, database, steps.iter().copied());
-    let ran = database.run_if(&|bytes| has_room(waiter, bytes), steps.into_iter(), attempt, &mut Answer { out: &mut out, is_resp3 });
+    let fits = |bytes| has_room(waiter, bytes) && !round.must_wait(redis, waiter, bytes);
+    let ran = database.run_if(&fits, steps.into_iter(), attempt, &mut Answer { out: &mut out, is_resp3 });
     redis.tracking.end(database);
     if ran.is_err() || is_nothing(&out) || out.starts_with(b"-") {
         let (receipt, mut pushed) = waiter.client.end_answer();
@@ -379,8 +389,13 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
         changes.set(Some(lines.changes.get()));
         !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
     };
-    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, (&is_needless, &|bytes| has_room(waiter, bytes))).await {
+    let fits = |bytes| has_room(waiter, bytes) && !round.must_wait(redis, waiter, bytes);
+    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, (&is_needless, &fits)).await {
         Ok(done) => done,
+        Err(RunError::Retry(Retry::Room(bytes))) if round.must_wait(redis, waiter, bytes) => {
+            round.wanted_bytes = bytes;
+            return Ok(true);
+        }
         Err(RunError::Failed(error)) => return Err(error),
         Err(RunError::Retry(_)) => {
             send_away(redis, database, waiter);

@@ -8,7 +8,7 @@ use ringkv_client::ClientError;
 use ringkv_client::core::Core;
 use ringkv_io::sim::{MachineId, World};
 use ringkv_io::{Io, Socket, SocketAddr};
-use ringkv_wire::call::AnswerEnds;
+use ringkv_wire::call::{AnswerEnds, Item};
 use ringkv_wire::command::{
     CORE_ANY, Call, Command, Condition, ErrorCode, Hello, HelloWants, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Put, Reply, WriteOptions,
 };
@@ -39,7 +39,7 @@ pub(super) enum Port {
 /// A request at the native port, with its key and the value that it writes or must read.
 enum Native {
     Hello,
-    Call(String),
+    Call(String, Value),
     Put(String, Value),
     Get(String, Value),
 }
@@ -98,7 +98,7 @@ impl Connection {
         let command = match &request {
             Native::Hello => Command::Hello(Hello { version_min, version_max, core: CORE_ANY, credential: b"", client_name: "", wants }),
             Native::Put(key, value) => Command::Put(Put { key: key.as_bytes(), value, ttl_ms: 0, condition, write }),
-            Native::Call(line) => Command::Call(Call { database: 0, words: Vec::from_iter(line.split(' ').map(str::as_bytes)).into() }),
+            Native::Call(line, _) => Command::Call(Call { database: 0, words: Vec::from_iter(line.split(' ').map(str::as_bytes)).into() }),
             Native::Get(key, _) => Command::Get { key: key.as_bytes() },
         };
         let now = self.io.now();
@@ -120,9 +120,9 @@ impl Connection {
         self.queue(&encoded(&[line.split(' ').map(str::as_bytes).chain(value).collect()]), reply);
     }
 
-    /// Queues a Redis command at the native port. Any reply will do.
-    pub(super) fn call(&mut self, line: String) {
-        self.submit(Native::Call(line));
+    /// Queues a Redis command at the native port. Its reply must be this string.
+    pub(super) fn call(&mut self, line: String, reply: &Value) {
+        self.submit(Native::Call(line, reply.clone()));
     }
 
     pub(super) fn expect(&mut self, text: &str) {
@@ -248,7 +248,7 @@ impl Connection {
             match (event.outcome, request) {
                 (Ok(Reply::Value(got)), Native::Get(_, wanted)) if *got.value == *wanted => self.retries = 0,
                 (Ok(Reply::Done { .. }), Native::Put(..)) | (Ok(Reply::HelloOk(_)), Native::Hello) => self.retries = 0,
-                (Ok(Reply::Called(_)), Native::Call(_)) => self.retries = 0,
+                (Ok(Reply::Called(items)), Native::Call(_, wanted)) if items.iter().eq([&Item::Bytes(&wanted)]) => self.retries = 0,
                 (Err(error), request) if is_refusal(&error) => self.refused.push(request),
                 (other, _) => checked = Err(format!("got {:.200}", format!("{other:?}"))),
             }

@@ -322,7 +322,7 @@ impl Client {
         match self.prng.below(7) {
             5 | 6 => {
                 let mut native = Connection::open(&self.io, self.node, Port::Native).await?;
-                native.call(script);
+                native.call(script, &crowd.blob);
                 native.send(usize::MAX).await?;
                 self.io.sleep(PROMPT).await;
                 self.exchange(&mut native, crowd.patience, "a native call with a large reply").await?;

@@ -12,8 +12,6 @@ use std::time::Duration;
 const OVERDRAFT_BYTES: usize = 6 << 20;
 /// Of each engine, outside the account: its memtables, cache and log. Each core and each replica has an engine.
 const STORAGE_BYTES: usize = 3 << 20;
-/// Of each node in a cluster: the copies of writes on the links to its followers.
-const LINKS_BYTES: usize = 6 << 20;
 /// The ledger counts a buffer's capacity, which may be twice its length.
 const CAPACITY_FACTOR: usize = 2;
 /// All leases end within this time after the last client has left.
@@ -49,8 +47,7 @@ impl Node {
         let (admitted, allocated) = (self.total("account_peak_bytes"), heap.of(self.machine.0).peak_bytes);
         let free = clients * (CONNECTION_OUT_BYTES_FREE + UNFINISHED_BYTES_FREE);
         let storage = (cores + self.total("partitions")) * STORAGE_BYTES + POOL_IDLE_BYTES_MAX;
-        let links = if self.plan.cluster.is_some() { LINKS_BYTES } else { 0 };
-        if allocated > CAPACITY_FACTOR * admitted + free + storage + links {
+        if allocated > CAPACITY_FACTOR * admitted + free + storage {
             return Err(format!("the heap of node {node} grew by {allocated} bytes, and its account held at most {admitted}"));
         }
         let limit = self.total("account_limit_bytes") / cores;
