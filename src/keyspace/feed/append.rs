@@ -78,7 +78,7 @@ impl Shared {
 }
 
 impl Feed {
-    fn own_ring(&self) -> RefMut<'_, Ring> {
+    pub(super) fn own_ring(&self) -> RefMut<'_, Ring> {
         RefMut::map(self.rings.borrow_mut(), |rings| rings.get_mut(&self.here()).expect("the feed is loaded"))
     }
 
@@ -135,6 +135,9 @@ impl Feed {
             );
             self.logged.set(stamp.hlc());
             self.has_grown.set(true);
+            if self.is_look_due() {
+                self.needs_look.raise();
+            }
         }
     }
 

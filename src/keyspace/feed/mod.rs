@@ -54,6 +54,9 @@ pub struct Feed {
     rings: RefCell<BTreeMap<PartitionId, Ring>>,
     /// The own ring has changed since it was logged.
     has_grown: Cell<bool>,
+    /// With so many bytes in the open segment, the next look at the ring cannot wait. Then the signal is raised.
+    look_at_bytes: Cell<u64>,
+    needs_look: Signal,
     /// The highest stamp that the feed has logged, and the highest at which it is sealed (F4).
     logged: Cell<Stamp>,
     sealed: Cell<Stamp>,
@@ -79,8 +82,26 @@ pub struct Summary {
 impl Feed {
     pub(crate) fn new(common: Rc<Common>) -> Feed {
         let (here, role, state, state_seq, previous, origin, has_lost, rings, has_grown, logged, sealed, ahead) = Default::default();
-        let (expired, changed) = Default::default();
-        Feed { common, here, role, state, state_seq, previous, origin, has_lost, rings, has_grown, logged, sealed, ahead, expired, changed }
+        let (look_at_bytes, needs_look, expired, changed) = Default::default();
+        Feed {
+            common,
+            here,
+            role,
+            state,
+            state_seq,
+            previous,
+            origin,
+            has_lost,
+            rings,
+            has_grown,
+            look_at_bytes,
+            needs_look,
+            logged,
+            sealed,
+            ahead,
+            expired,
+            changed,
+        }
     }
 
     #[inline]
@@ -171,6 +192,7 @@ impl Feed {
         self.state.set(state);
         self.role.set(state.role);
         self.has_lost.set(has_lost);
+        self.look_at_bytes.set(0);
         if state.role != Role::Off {
             self.common.node.redis().feed_clock.fetch_max(self.common.engine.clock(), Ordering::AcqRel);
         }

@@ -3,8 +3,9 @@
 use super::Feed;
 use ringkv_engine::EngineError;
 use ringkv_engine::format::wal::VoidRecord;
-use ringkv_feed::retention::{Limits, Step};
+use ringkv_feed::retention::{Limits, SEGMENTS, Step};
 use ringkv_feed::state::Role;
+use ringkv_io::signal::race;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
 use std::rc::Rc;
@@ -20,10 +21,17 @@ impl Feed {
         let has_rows = || self.rings.borrow().values().any(|ring| ring.bytes() > 0 || ring.erased < ring.oldest);
         while !self.common.is_ending() {
             self.changed.until(|| self.role() == Role::Source || has_rows()).await;
-            self.common.io.tick(LOOK_EVERY).await;
+            race(self.common.io.tick(LOOK_EVERY), self.needs_look.until(|| self.is_look_due())).await;
+            // After a failure, only the next tick tries again.
+            self.look_at_bytes.set(u64::MAX);
             // A disk that fails is reported by those who ask for data.
             let _ = self.trim(hosts()).await;
         }
+    }
+
+    /// A segment must close when it is full. One that outgrows the limit is dropped whole, with the newest rows.
+    pub(super) fn is_look_due(&self) -> bool {
+        self.own_ring().open.bytes > self.look_at_bytes.get()
     }
 
     async fn trim(&self, hosts: u64) -> Result<(), EngineError> {
@@ -41,7 +49,12 @@ impl Feed {
                 let bytes_max = if state.keep_bytes > 0 { state.keep_bytes } else { of_disk } / hosts.max(1);
                 let limits = Limits { now_ms, keep_ms: state.keep_ms, outdated_upto: state.outdated_upto(now_ms), bytes_max, is_disk_full };
                 let next = self.rings.borrow()[&partition].next_step(&limits);
-                let Some(step) = next.filter(|step| *step != Step::Close || Rc::strong_count(&self.ahead) == 1) else { break };
+                let Some(step) = next.filter(|step| *step != Step::Close || Rc::strong_count(&self.ahead) == 1) else {
+                    // A segment that cannot close yet gets a look each time that it has grown by as much again.
+                    let (open, full) = (self.own_ring().open.bytes, bytes_max / SEGMENTS);
+                    self.look_at_bytes.set(if open < full { full } else { open + full });
+                    break;
+                };
                 self.take_step(partition, step).await?;
                 is_disk_full &= step != Step::Trim;
             }

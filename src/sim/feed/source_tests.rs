@@ -9,7 +9,7 @@ use crate::stress::reply::Reply;
 use crate::stress::writer::command;
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::RF_DEFAULT;
-use ringkv_feed::state::Status;
+use ringkv_feed::state::{Point, Status};
 use ringkv_io::sim::World;
 use ringkv_wire::command::Command;
 
@@ -59,8 +59,6 @@ fn trim_through_restarts(source: &mut Source, limit: &str, holds: impl Fn(&Statu
         }
         source.pass(1_200)?;
         doom(source, u32::MAX.into());
-        // Each leader gets time to close its segment. Else one segment outgrows the limit, and the newest rows go with it.
-        source.status().and(source.pass(1_200))?;
         for (at, round) in rounds.iter().enumerate() {
             match source.read(round.begin) {
                 Ok(again) => rounds[at..].iter().try_for_each(|round| round.compare(&again))?,
@@ -287,5 +285,20 @@ fn swapdb_and_functions_replay_in_their_places() -> Verdict {
         }
         assert!(source.lines()?.iter().any(|line| line == "SWAPDB 1 2"));
         source.replay_into(if source.region.ports.is_cluster { 0 } else { 3 })
+    })
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_burst_above_the_limit_leaves_its_newest_rows() -> Verdict {
+    on_both(|source| {
+        source.say("feed on bytes 60000")?;
+        (0..12).try_for_each(|round| source.say_for_keys(&format!("set # {round:0200}")))?;
+        let before_last = Point { id: source.status()?.last, ..source.begin };
+        source.say("set last 1")?;
+        source.pass(3_000)?;
+        assert_eq!(source.read(before_last)?.changes().count(), 1);
+        assert!((20_000..=60_000).contains(&source.status()?.bytes));
+        Ok(())
     })
 }
