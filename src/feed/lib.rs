@@ -11,6 +11,7 @@
 //! | `page` | a part of the feed without gaps; merging the rows of hosts |
 //! | `state` | histories, and the roles of source and mirror |
 //! | `retention` | which rows a host keeps |
+//! | `roster` | which hosts a request must reach |
 //! | `window` | how a mirror divides a page into batches |
 //! | `switch` | the steps of following and of a planned switch |
 //! | `archive` | the objects of an archive, and which ones a restore needs |
@@ -23,6 +24,7 @@ pub mod entry;
 pub mod id;
 pub mod page;
 pub mod retention;
+pub mod roster;
 pub mod state;
 pub mod switch;
 pub mod window;

@@ -34,6 +34,8 @@ pub enum Planted {
     KeepsLostLocks,
     /// A cut keeps no writer out.
     CutsWithoutHold,
+    /// A read goes on after its host has freed the locks, although it needs another key.
+    ReadsOnUnlocked,
     /// A command reads a head from its pin, although it has edited the kept one. A lone node has this bug, too.
     PinHidesHead,
 }

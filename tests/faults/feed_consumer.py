@@ -142,8 +142,9 @@ def check_fence(node: Node) -> None:
         raise AssertionError(strict.put(b"k", b"w"))
     except Error as error:
         assert str(error).startswith("error 13: READONLY"), error
-    position, fields = client_of(node).xrange("__feed__", f"({position}")[-1]
-    assert fields[b"0.namespace"] == b"shop", fields
+    entries = client_of(node).xrange("__feed__", f"({position}")
+    assert [(fields[b"0.namespace"], fields[b"0.key.0"]) for _, fields in entries] == [(b"shop", b"k")], entries
+    position = entries[0][0]
     expect(redis, ("xread", "block", "0", "streams", "__feed__", position), "-FEEDENDED")
     redis.call(f"feed promote {1:016x}")
     redis.call("feed off")

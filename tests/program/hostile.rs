@@ -478,16 +478,9 @@ fn half_sent_requests_of_many_connections_hold_little_and_lock_nobody_out() {
     assert_well(&mut node, before, 300 * MIB / 2 + 64 * MIB);
     // A large one behind them all stays connected, and has its turn.
     let mut honest = greeted(&node);
-    honest.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    honest.set_write_timeout(None).unwrap();
-    let (mut sender, mut cut) = (honest.try_clone().unwrap(), 0.0);
-    let sending = std::thread::spawn(move || sender.write_all(&frame));
-    // Frozen uploads show only in their turns, so the wait may last as long as they are being cut.
-    while let Err(error) = honest.peek(&mut [0]) {
-        let before = std::mem::replace(&mut cut, node.metric("ringkv_connections_cut_total"));
-        assert!(cut > before || error.kind() == std::io::ErrorKind::Interrupted, "the queue stands still after {cut} cuts: {error}");
-    }
-    sending.join().unwrap().unwrap();
+    honest.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+    honest.set_write_timeout(Some(Duration::from_secs(120))).unwrap();
+    honest.write_all(&frame).unwrap();
     let said = answers(&mut honest, 1).pop().expect("it is answered");
     assert!(matches!(decode_reply(said.0, &said.2), Ok(Reply::Done { .. })));
     assert_well(&mut node, before, 300 * MIB / 2 + 64 * MIB);

@@ -374,6 +374,7 @@ impl Transaction {
     fn is_last(&self, round: &[Wanted]) -> Result<bool, Stop> {
         if let Unlock::Done(part, keys) = self.unlock
             && round.iter().any(|wanted| wanted.part == part || wanted.keys.iter().any(|at| *at >= keys))
+            && self.crossing.common.io.planted() != Some(Planted::ReadsOnUnlocked)
         {
             return Err(Stop::Again);
         }

@@ -195,7 +195,7 @@ fn commit_behind_fence(source: &mut Source) -> Verdict {
 
 macro_rules! scripts {
     ($($name:ident: $bug:ident, $nodes:literal, $script:expr, $broken:expr;)*) => {
-        // A new bug does not compile without its script.
+        // A new bug does not compile without its script. `ringkv_feed::roster` has the test of the last one.
         const _: fn(Planted) = |($(Planted::$bug)|* | Planted::RosterReadFirst)| ();
         $(
             #[test]

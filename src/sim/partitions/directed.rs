@@ -138,11 +138,14 @@ impl Directed {
 
     /// The same without jitter. Requests that are sent together arrive together.
     pub(super) fn steady() -> Directed {
-        let cluster = Directed::spread();
-        for machine in [cluster.clients, cluster.machine(0), cluster.machine(1), cluster.machine(2)] {
-            cluster.run.world.faults(machine, |it| (it.sync_us, it.net_jitter_us, it.slow_one_in, it.pause_one_in) = (1_000, 0, 0, 0));
+        Directed::spread().without_jitter()
+    }
+
+    pub(super) fn without_jitter(self) -> Directed {
+        for machine in [self.clients, self.machine(0), self.machine(1), self.machine(2)] {
+            self.run.world.faults(machine, |it| (it.sync_us, it.net_jitter_us, it.slow_one_in, it.pause_one_in) = (1_000, 0, 0, 0));
         }
-        cluster
+        self
     }
 
     pub(super) fn redis_port(&self, node: usize) -> SocketAddr {

@@ -68,10 +68,9 @@ fn a_command_goes_to_its_large_set() {
     assert!(first_bytes > 6_000, "some set lies at another leader");
 }
 
-#[test]
-#[ignore = "full tier"]
-fn a_read_that_needs_another_key_after_its_host_has_unlocked_sees_one_moment() {
-    let cluster = Directed::steady();
+/// X8: a read needs another key after its host has unlocked. It must see one moment.
+pub(super) fn read_another_key_after_the_unlock(cluster: Directed) -> Result<(), String> {
+    let cluster = cluster.with_spread_database().without_jitter();
     let node = cluster.redis_port(1);
     let writer = cluster.spawn(async move |io| {
         let talk = Talk::open(&io, node).await.unwrap();
@@ -83,12 +82,17 @@ fn a_read_that_needs_another_key_after_its_host_has_unlocked_sees_one_moment() {
     let mut moments = BTreeSet::new();
     while !writer.is_done() {
         for key in KEYS.split(' ') {
-            let values = ask(&cluster, &format!("multi; get {key}; sort_ro names by nosort get *; exec"));
-            assert_eq!((values.split(' ').count(), BTreeSet::from_iter(values.split(' ')).len()), (7, 1), "{values}");
+            let reader = send(&cluster, 0, &format!("multi; get {key}; sort_ro names by nosort get *; exec"));
+            cluster.run.world.run_until(Duration::from_secs(30), || reader.is_done());
+            let values = reader.take_result().flatten().ok_or("a read without its locks never ends")?;
+            if (values.split(' ').count(), BTreeSet::from_iter(values.split(' ')).len()) != (7, 1) {
+                return Err(format!("a read without its locks sees half of a write: {values}"));
+            }
             moments.insert(values);
         }
     }
     assert!(moments.len() > 12, "{moments:?}");
+    Ok(())
 }
 
 #[test]

@@ -139,6 +139,7 @@ fn each_planted_bug_of_spread_databases_breaks_its_promise() {
             Planted::ServesUnsettled => (read_at_new_host, "a read misses an answered write"),
             Planted::KeepsLostLocks => (break_line_under_script, "increments are lost"),
             Planted::CutsWithoutHold => (cut_under_writer, "a cut has a part of a command"),
+            Planted::ReadsOnUnlocked => (super::fetch_tests::read_another_key_after_the_unlock, "a read without its locks"),
             Planted::PinHidesHead => unreachable!("it needs stress mode, so `stress/tests.rs` has its script"),
         };
         assert_breaks(*bug, broken, |seed, planted| script(Directed::with_bug(seed, 3, 1, planted)));

@@ -226,15 +226,9 @@ impl Crossing {
 
     /// F5: asks all hosts, then reads the roster under the lease, and asks the newcomers.
     async fn ask_roster(self: &Rc<Crossing>, request: FeedRequest) -> Result<Summaries, String> {
-        let mut all = Summaries::new();
-        loop {
-            self.confirm_feed().await?;
-            let left: Vec<_> = self.feed_hosts().into_iter().filter(|host| !all.contains_key(host)).collect();
-            if left.is_empty() || !all.is_empty() && self.feed().is_planted(Planted::RosterReadFirst) {
-                return Ok(all);
-            }
-            all.extend(self.ask_hosts::<Summary>(&left, request).await?);
-        }
+        let roster = || async move { self.confirm_feed().await.map(|()| self.feed_hosts()) };
+        let ask = |hosts: Vec<PartitionId>| async move { self.ask_hosts::<Summary>(&hosts, request).await };
+        ringkv_feed::roster::ask_all(roster, ask, self.common.io.planted()).await
     }
 
     /// Gives all hosts the state.

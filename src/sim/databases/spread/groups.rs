@@ -42,7 +42,8 @@ impl Kind for Groups {
     const COMMANDS: u64 = 2_000;
     const CRASHES_MIN: u64 = 0;
     const COUNTS: &'static [(&'static str, u64)] = &[(ANSWERED, 0), (CUTS, 0), (LARGE, 0), (REPLAYED, 0)];
-    const PLANTED: &'static [Planted] = &[Planted::ServesUnsettled, Planted::KeepsLostLocks, Planted::CutsWithoutHold];
+    const PLANTED: &'static [Planted] =
+        &[Planted::ServesUnsettled, Planted::KeepsLostLocks, Planted::CutsWithoutHold, Planted::ReadsOnUnlocked];
     const FAULTS: Groups = Groups(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Groups>] = &few_switches();
 
@@ -51,6 +52,7 @@ impl Kind for Groups {
             Planted::ServesUnsettled => "serves_unsettled",
             Planted::KeepsLostLocks => "keeps_lost_locks",
             Planted::CutsWithoutHold => "cuts_without_hold",
+            Planted::ReadsOnUnlocked => "reads_on_unlocked",
             Planted::PinHidesHead => "pin_hides_head",
         }
     }
