@@ -23,7 +23,7 @@ if_installed() {
 
 lint() {
     run cargo fmt --all --check
-    run rustfmt --edition 2024 --check client/python/src/lib.rs bench/clients/src/main.rs tests/faults/shop/shop.rs
+    run rustfmt --edition 2024 --check client/python/src/lib.rs bench/clients/src/main.rs
     if_installed shellcheck -x .ci/* scripts/*.sh scripts/debian/* scripts/ansible/roles/*/files/*.sh tests/packaging/*.sh
     if_installed ruff check
     if_installed mypy

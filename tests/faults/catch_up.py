@@ -17,7 +17,7 @@ from collections.abc import Callable
 from tests.harness.faults import cause
 from tests.harness.nodes import Node, cluster, join, target_of
 from tests.harness.peers import Load, Report, stolen_seconds
-from tests.harness.processes import Process, folder, options, run_test, wait_for, workers
+from tests.harness.processes import Process, folder, options_with_short, run_test, wait_for, workers
 
 
 class Clients:
@@ -25,7 +25,7 @@ class Clients:
 
     def __init__(self, target: str, given: argparse.Namespace, keys: str) -> None:
         self.target, self.given, self.phases = target, given, defaultdict[str, list[Report]](list)
-        self.checked = ["--keys", given.keys or keys, "--check", "--journal", folder() / "journal"]
+        self.checked = ["--keys", given.keys or ("5k" if given.short else keys), "--check", "--journal", folder() / "journal"]
 
     def start(self, *flags: object) -> Load:
         return Load(self.target, "--level", "quorum", "--value", self.given.value, "--conns", 12, *flags)
@@ -39,6 +39,7 @@ class Clients:
         self.phases[phase].append(report)
 
     def run(self, phase: str, seconds: int) -> None:
+        seconds = 1 if self.given.short else seconds
         self.record(phase, self.start("--rate", self.given.rate, "--mix", "get=50,put=50", "--seconds", seconds, *self.checked))
 
     def run_until(self, is_done: Callable[[], bool], steady_s: int) -> float:
@@ -67,8 +68,9 @@ class Clients:
             late_us = max((report.get("lateness") or {}).get("p99_us", 0) for report in reports)
             machine = f"load {late_us / 1000:.1f} ms late · {max(report['stolen'] for report in reports):.0%} stolen"
             print(f"{phase:<10} p99 {p99_ms[phase]:8.2f} ms · errors {errors} · lost {lost} · wrong {wrong} · {machine}")
-            faults += errors + lost + wrong
-        return faults == 0 and p99_ms["meanwhile"] <= max(2 * p99_ms["before"], 5)
+            # A request fails at its deadline, so errors are times too.
+            faults += lost + wrong + (0 if self.given.short else errors)
+        return faults == 0 and (self.given.short or p99_ms["meanwhile"] <= max(2 * p99_ms["before"], 5))
 
 
 def total(nodes: list[Node], metric: str) -> int:
@@ -121,7 +123,7 @@ def returns(nodes: list[Node], given: argparse.Namespace) -> bool:
     for node in others:
         node.kill()
     clients.record("alone", Load(away.target, "--level", "one", "--verify-journal", folder() / "journal", "--conns", 8))
-    return clients.noticed_nothing() and seconds <= 60
+    return clients.noticed_nothing() and (given.short or seconds <= 60)
 
 
 def main(given: argparse.Namespace) -> int:
@@ -131,7 +133,7 @@ def main(given: argparse.Namespace) -> int:
 
 
 if __name__ == "__main__":
-    parser = options(__doc__)
+    parser = options_with_short(__doc__)
     parser.add_argument("event", choices=["join", "return"])
     parser.add_argument("--rate", default="2000", help="requests a second, half of them puts (%(default)s)")
     parser.add_argument("--keys", help="keys under load (200k for a join, 1M for a return)")

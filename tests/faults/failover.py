@@ -13,7 +13,7 @@ from itertools import pairwise
 from tests.harness.faults import cause, fragile_sites, is_possible
 from tests.harness.nodes import Node, cluster, target_of
 from tests.harness.peers import Load, Report
-from tests.harness.processes import folder, options, run_test
+from tests.harness.processes import folder, options_with_short, run_test
 
 LOAD = "--level quorum --mix get=50,put=48,del=2 --keys 20k --value 100 --conns 12 --warmup 0 --check".split()
 # The seconds of each load, and what happens at which second.
@@ -22,6 +22,7 @@ PARTITIONS = [
     (17, {5: "partition 1", 10: "heal 1"}),
     (30, {4: "partition 1 2", 8: "partition 2 1", 18: "heal 1 2", 19: "heal 2 1", 20: "kill 3", 25: "restart 3"}),
 ]
+SHORT = [(10, {2: "kill 3", 3: "restart 3", 5: "stop 2", 7: "cont 2"})]
 WINDOW_S_MAX = 1.0
 # Windows that are closer than this count as one.
 JOINED_S = 1.0
@@ -45,7 +46,7 @@ def longest_window(report: Report, what: str, since: float, until: float) -> flo
     return longest
 
 
-def passes(nodes: list[Node], flags: list[object], seconds: int, plan: dict[int, str]) -> bool:
+def passes(nodes: list[Node], flags: list[object], seconds: int, plan: dict[int, str], is_timed: bool) -> bool:
     load, times = Load(target_of(nodes), *LOAD, "--seconds", seconds, *flags), []
     for second, line in plan.items():
         time.sleep(max(0, load.began + second - time.monotonic()))
@@ -58,7 +59,8 @@ def passes(nodes: list[Node], flags: list[object], seconds: int, plan: dict[int,
     longest = max(longest_window(report, what, *span) for what, span in zip(["before", *plan.values()], spans))
     totals = (f"{name} {report[name]}" for name in ("errors", "unknown", "longest_gap_ms", "checked", "lost", "wrong"))
     print("  with all keys read back:", " · ".join(totals), flush=True)
-    return longest < WINDOW_S_MAX and not (is_late or report["lost"] or report["wrong"]) and report["died"] is None
+    is_quick = longest < WINDOW_S_MAX and not is_late
+    return (is_quick or not is_timed) and report["checked"] > 0 and not (report["lost"] or report["wrong"]) and report["died"] is None
 
 
 def main(given: argparse.Namespace) -> int:
@@ -67,13 +69,13 @@ def main(given: argparse.Namespace) -> int:
     flags = ["--rate", given.rate, "--patience", given.patience, "--journal", folder() / "journal", *given.load]
     if not (can_cut := is_possible(nodes, "heal")):
         print("no network namespaces here: no node is cut off")
-    is_right = all([passes(nodes, flags, *load) for load in SIGNALS + PARTITIONS * can_cut])
-    print("every window is under 1 s, nothing is lost or wrong" if is_right else "a window is too long, or something is lost or wrong")
+    is_right = all([passes(nodes, flags, *load, not given.short) for load in (SHORT if given.short else SIGNALS + PARTITIONS * can_cut)])
+    print("nothing is lost or wrong" if is_right else "a window is too long, or something is lost or wrong")
     return 0 if is_right else 1
 
 
 if __name__ == "__main__":
-    parser = options(__doc__)
+    parser = options_with_short(__doc__)
     parser.add_argument("--rate", default="2000", help="requests a second (%(default)s)")
     parser.add_argument("--patience", default="300ms", help="when clients give up a silent connection (%(default)s)")
     parser.add_argument("--load", type=shlex.split, default=[], help="more flags for the load generator")

@@ -6,6 +6,7 @@ fault. Half of each kind speak RESP3. The exit code is 1 if any client is discon
 
 from __future__ import annotations
 
+import argparse
 import threading
 import time
 from collections import Counter
@@ -13,11 +14,12 @@ from itertools import pairwise
 
 from tests.harness.faults import cause
 from tests.harness.nodes import Node, cluster
-from tests.harness.processes import options, run_test, workers
+from tests.harness.processes import options_with_short, run_test, workers
 
 from .failover_redis import settled_leader
 
 CLIENTS = 1000
+SHORT_CLIENTS = 100
 THREADS = 10
 # What happens to the leader, and the word of harness/faults.py that does it.
 FAULTS = [("SIGTERM", "end"), ("kill -9", "kill")]
@@ -108,13 +110,13 @@ def keep_counting(clients: list[Client], is_over: threading.Event) -> int:
     return count * len(clients)
 
 
-def try_fault(nodes: list[Node], what: str, word: str) -> bool:
+def try_fault(nodes: list[Node], what: str, word: str, count: int) -> bool:
     leader, prefix = settled_leader(nodes), f"{word}{time.time_ns()}"
     others = [node for number, node in enumerate(nodes, 1) if number != leader]
-    clients = [Client(others, number, prefix) for number in range(CLIENTS)]
-    feeder = Client(others, CLIENTS, prefix)
-    counters = clients[: CLIENTS // 2]
-    waiters = [(client, WAITS[at % len(WAITS)], AROUND[at % len(AROUND)]) for at, client in enumerate(clients[CLIENTS // 2 :])]
+    clients = [Client(others, number, prefix) for number in range(count)]
+    feeder = Client(others, count, prefix)
+    counters = clients[: count // 2]
+    waiters = [(client, WAITS[at % len(WAITS)], AROUND[at % len(AROUND)]) for at, client in enumerate(clients[count // 2 :])]
     for client, (first, wait, _, _), (before, answers, behind, _) in waiters:
         client.ask(first)
         client.send(before, wait, behind)
@@ -129,17 +131,17 @@ def try_fault(nodes: list[Node], what: str, word: str) -> bool:
         client.expect(answer, answers)
     faults = Counter(client.fault for client in [*clients, feeder] if client.fault)
     told = " · ".join(f"{fault} {faults[fault]}" for fault in ("disconnected", "not answered", "answered wrongly"))
-    print(f"{what:<10} of node {leader}: of {CLIENTS} clients {told} · pipelines {sum(one.result() for one in counting)}")
+    print(f"{what:<10} of node {leader}: of {count} clients {told} · pipelines {sum(one.result() for one in counting)}")
     cause(nodes, "restart", leader)
     return not faults
 
 
-def main(_: object) -> int:
+def main(given: argparse.Namespace) -> int:
     nodes = cluster(3)
-    verdicts = [try_fault(nodes, *fault) for fault in FAULTS]
+    verdicts = [try_fault(nodes, *fault, SHORT_CLIENTS if given.short else CLIENTS) for fault in FAULTS]
     print("every client went on, and counted exactly" if all(verdicts) else "a client was lost or miscounted")
     return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":
-    run_test(main, options(__doc__))
+    run_test(main, options_with_short(__doc__))

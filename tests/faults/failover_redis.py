@@ -9,6 +9,8 @@ Then the leader is stopped without asking, to show what that costs.
 
 from __future__ import annotations
 
+import argparse
+import math
 import os
 import threading
 import time
@@ -16,7 +18,7 @@ from collections.abc import Callable
 
 from tests.harness.faults import cause, fragile_sites, is_possible
 from tests.harness.nodes import Node, await_whole, cluster, leader_of
-from tests.harness.processes import options, run_test, wait_for, workers
+from tests.harness.processes import options_with_short, run_test, wait_for, workers
 from tests.harness.resp import Answer, NoAnswerError
 
 CLIENTS = 8
@@ -27,6 +29,8 @@ HARDER = [("partition", "partition", "heal", 2.0), ("firewall", "wall", "unwall"
 HARDER += [("hung disk", "freeze", "thaw", 2.0), ("full disk", "fill", "free", 2.0)]
 MEMBERS = 100_000
 BEHIND_MB = 100
+SHORT_FAULTS = [(what, begin, end, math.inf) for what, begin, end, _ in FAULTS[:2]]
+SHORT_MEMBERS = 5_000
 
 Ask = Callable[[list[str]], list[Answer]]
 
@@ -62,8 +66,8 @@ def possible_faults(nodes: list[Node]) -> list[tuple[str, str, str, float]]:
     return FAULTS + [fault for fault in HARDER if fault not in lacking]
 
 
-def fill_collections(ask: Ask) -> None:
-    for first in range(0, MEMBERS, 1000):
+def fill_collections(ask: Ask, count: int = MEMBERS) -> None:
+    for first in range(0, count, 1000):
         some = range(first, first + 1000)
         pairs, members = " ".join(f"{at} m{at}" for at in some), " ".join(f"m{at}" for at in some)
         ask([f"zadd board {pairs}", f"hset table {pairs}", f"sadd tags {members}", f"rpush log {members}"])
@@ -149,14 +153,16 @@ def try_fault(nodes: list[Node], what: str, begin: str, end: str, bound_s: float
     return pushed == popped and gap < bound_s
 
 
-def main(_: object) -> int:
-    nodes = cluster(fragile_sites(3, has_disks=True), "--memory", "512MiB")
-    fill_collections(nodes[0].redis().pipeline)
-    verdicts = [try_fault(nodes, *fault) for fault in possible_faults(nodes)] + [try_lagging(nodes)]
-    try_hasty(nodes)
+def main(given: argparse.Namespace) -> int:
+    nodes = cluster(fragile_sites(3, has_disks=not given.short), "--memory", "512MiB")
+    fill_collections(nodes[0].redis().pipeline, SHORT_MEMBERS if given.short else MEMBERS)
+    verdicts = [try_fault(nodes, *fault) for fault in (SHORT_FAULTS if given.short else possible_faults(nodes))]
+    if not given.short:
+        verdicts.append(try_lagging(nodes))
+        try_hasty(nodes)
     print("every gap is within its bound; nothing lost, nothing twice" if all(verdicts) else "a gap is too long, or a client failed")
     return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":
-    run_test(main, options(__doc__))
+    run_test(main, options_with_short(__doc__))

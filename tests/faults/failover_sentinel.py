@@ -22,7 +22,7 @@ from pathlib import Path
 
 from tests.harness.faults import cause
 from tests.harness.nodes import Node, cluster
-from tests.harness.processes import TARGET, Missing, Process, install, options, run_test, scope, wait_for
+from tests.harness.processes import TARGET, Missing, Process, install, options_with_short, run_test, scope, wait_for
 from tests.harness.resp import Connection
 
 from .failover_redis import settled_leader
@@ -30,6 +30,7 @@ from .failover_redis import settled_leader
 GAP_MAX_S = 3.0
 FAULT_S = 8.0
 FAULTS = ["kill", "stop", "cut"]
+SHORT = ["kill", "redis-py", "ioredis"]
 SOURCES = Path(__file__).resolve().with_name("sentinel_clients")
 TOOLS = TARGET / "sentinel-clients"
 PYTHON = [f"{TOOLS}/bin/python", "-B", f"{SOURCES}/clients.py"]
@@ -61,8 +62,10 @@ debug = false
 """
 
 
-def install_libraries() -> None:
+def install_libraries(needs_rust: bool) -> None:
     install(TOOLS.name, "redis>=6,<9 celery>=5.4,<6 packaging", "ioredis@5 redis@5 bullmq@5")
+    if not needs_rust:
+        return
     if not (manifest := TOOLS / "rust/Cargo.toml").exists():
         manifest.parent.mkdir()
         manifest.write_text(MANIFEST)
@@ -112,20 +115,23 @@ def names_master(node: Node) -> bool:
 
 
 @scope()
-def try_fault(fault: str, names: list[str]) -> None:
+def try_fault(fault: str, names: list[str], is_timed: bool) -> None:
     nodes = cluster(3, "--memory", "512MiB", "--sentinel-port", 0)
     wait_for("all Sentinels name the master", lambda: all(map(names_master, nodes)))
     at = settled_leader(nodes) - 1
     libraries = [Library(name, nodes[at:] + nodes[:at]) for name in names]
     with suppress(TimeoutError):
         wait_for("all clients run", lambda: all(library.has_begun() for library in libraries), 60)
-    assert settled_leader(nodes) == at + 1, "the leader has changed before the fault; this machine is too busy"
+    assert settled_leader(nodes) == at + 1 or not is_timed, "the leader has changed before the fault; this machine is too busy"
     if fault == "cut":
         nodes[at].client().in_words("catalog", ["cut"], zero=0)
     else:
         cause(nodes, fault, at + 1)
     begin = time.monotonic()
     time.sleep(FAULT_S)
+    counts = [len(library.printed["sent"]) for library in libraries]
+    if not is_timed:
+        wait_for("all clients go on", lambda: all(len(library.printed["sent"]) > count for library, count in zip(libraries, counts)))
     end, other, verdicts = time.monotonic(), nodes[at - 1], []
     # BullMQ takes up to a minute to find a job that a worker has lost.
     with suppress(TimeoutError):
@@ -137,14 +143,14 @@ def try_fault(fault: str, names: list[str]) -> None:
         for when, number in library.printed["sent"]:
             if number in missing:
                 print(f"     number {number} was acknowledged {when - begin:+.3f} s from the fault")
-        verdicts.append(gap <= GAP_MAX_S and not missing)
+        verdicts.append((gap <= GAP_MAX_S or not is_timed) and not missing)
     assert all(verdicts), "a client paused for too long, or lost something"
 
 
 def main(given: argparse.Namespace) -> int:
-    if unknown := set(words := given.words) - {"install", *FAULTS, *LIBRARIES}:
+    if unknown := set(words := SHORT if given.short else given.words) - {"install", *FAULTS, *LIBRARIES}:
         raise Missing(f"unknown: {' '.join(unknown)}; see --help")
-    install_libraries()
+    install_libraries(not given.short)
     if words == ["install"]:
         return 0
     wanted = [name for name in LIBRARIES if name in words] or list(LIBRARIES)
@@ -154,14 +160,14 @@ def main(given: argparse.Namespace) -> int:
     os.environ["RINGKV_LOCAL"] = "1"
     for fault in [fault for fault in FAULTS if fault in words] or FAULTS:
         try:
-            try_fault(fault, names)
+            try_fault(fault, names, not given.short)
         except AssertionError as why:
             failures.append(f"{fault}: {why}")
-    print("\n".join(failures) or "every client went on within 3 s, and nothing was lost")
+    print("\n".join(failures) or "every client went on, and nothing was lost")
     return 1 if failures else 0
 
 
 if __name__ == "__main__":
-    parser = options(__doc__)
+    parser = options_with_short(__doc__)
     parser.add_argument("words", nargs="*", help=f"install, or only some of: {', '.join([*FAULTS, *LIBRARIES])}")
     run_test(main, parser)

@@ -7,6 +7,8 @@ node led, and those of the others.
 
 from __future__ import annotations
 
+import argparse
+import math
 import re
 import threading
 import time
@@ -14,10 +16,10 @@ from typing import NamedTuple
 
 from tests.harness.faults import cause, fragile_sites
 from tests.harness.nodes import Node, cluster
-from tests.harness.processes import options, run_test, workers
+from tests.harness.processes import options_with_short, run_test, workers
 from tests.harness.resp import Answer, Connection
 
-from .failover_redis import possible_faults
+from .failover_redis import SHORT_FAULTS, possible_faults
 
 CLIENTS = 12
 # A library gives a silent node up after this long, and asks another.
@@ -95,21 +97,23 @@ def try_fault(nodes: list[Node], failing: int, what: str, begin: str, end: str, 
     time.sleep(6)
     outcomes = [client.result() for client in clients]
     its, others = ([one.gap_s for one in outcomes if (one.master == nodes[failing - 1]) == is_its] for is_its in (True, False))
-    gaps = f"longest gap {max(its) * 1000:4.0f} ms (allowed {bound_s * 1000:.0f}), of other keys {max(others) * 1000:3.0f} ms"
+    its_s, others_s = max(its, default=math.inf), max(others, default=math.inf)
+    gaps = f"longest gap {its_s * 1000:4.0f} ms (allowed {bound_s * 1000:.0f}), of other keys {others_s * 1000:3.0f} ms"
     answered, unknown = sum(one.answered for one in outcomes), sum(one.unknown for one in outcomes)
     is_right = all(one.is_right for one in outcomes)
     print(f"{what:<10} of node {failing}: {gaps} · answered {answered} · unknown {unknown} · {'all there once' if is_right else 'WRONG'}")
-    return is_right and max(its) < bound_s and max(others) < OTHERS_S
+    return is_right and answered > 0 and (bound_s == math.inf or its_s < bound_s and others_s < OTHERS_S)
 
 
-def main(_: object) -> int:
-    nodes = cluster(fragile_sites(3, has_disks=True), "--redis-cluster-port", 0)
+def main(given: argparse.Namespace) -> int:
+    nodes = cluster(fragile_sites(3, has_disks=not given.short), "--redis-cluster-port", 0)
     time.sleep(3)
     nodes[0].tool("namespace", "create", "accounts", "--strict")
-    verdicts = [try_fault(nodes, 1 + at % len(nodes), *fault) for at, fault in enumerate(possible_faults(nodes))]
+    faults = SHORT_FAULTS[:1] if given.short else possible_faults(nodes)
+    verdicts = [try_fault(nodes, 1 + at % len(nodes), *fault) for at, fault in enumerate(faults)]
     print("every gap is within its bound; nothing lost, nothing twice" if all(verdicts) else "a gap is too long, or a list is wrong")
     return 0 if all(verdicts) else 1
 
 
 if __name__ == "__main__":
-    run_test(main, options(__doc__))
+    run_test(main, options_with_short(__doc__))

@@ -20,7 +20,7 @@ from typing import Any
 from tests import ringkv_client as native
 from tests.harness.faults import cause, fragile_sites, is_possible
 from tests.harness.nodes import Node, cluster
-from tests.harness.processes import options, run_test, workers
+from tests.harness.processes import options_with_short, run_test, workers
 from tests.harness.resp import Connection
 
 from . import history_check
@@ -33,6 +33,7 @@ KEYS = 6
 PATIENCE_S = 6
 FAULT_S = 3
 REST_S = 3
+SHORT = ["kill -9", "SIGSTOP", "cut off from its peers", "clock +3600 s"]
 # Registers never expire within a run, unless a clock that is an hour ahead is believed.
 TTL_MS = 1_800_000
 NAMESPACE_ID = 2
@@ -214,9 +215,9 @@ def faults(nodes: list[Node]) -> dict[str, Fault]:
     return possible
 
 
-def disturb(nodes: list[Node], draw: random.Random, rounds: int) -> None:
+def disturb(nodes: list[Node], draw: random.Random, rounds: int, is_short: bool) -> None:
     """Each fault once a round, mostly at the leader of the databases."""
-    possible = list(faults(nodes).items())
+    possible = [(name, fault) for name, fault in faults(nodes).items() if not is_short or name in SHORT]
     for name, fault in (one for _ in range(rounds) for one in draw.sample(possible, len(possible))):
         node = settled_leader(nodes) if draw.randrange(4) else draw.randint(1, len(nodes))
         print(f"node {node}: {name}", flush=True)
@@ -248,11 +249,11 @@ def is_right_under(disturbance: Callable[[], None], nodes: list[Node], draw: ran
 def main(given: argparse.Namespace) -> int:
     nodes, draw = cluster(fragile_sites(3, has_clocks=True), "--redis-cluster-port", 0), random.Random(given.seed)
     time.sleep(3)
-    return 0 if is_right_under(lambda: disturb(nodes, draw, given.rounds), nodes, draw) else 1
+    return 0 if is_right_under(lambda: disturb(nodes, draw, 1 if given.short else given.rounds, given.short), nodes, draw) else 1
 
 
 if __name__ == "__main__":
-    parser = options(__doc__)
+    parser = options_with_short(__doc__)
     parser.add_argument("--seed", type=int, default=1, help="picks the order of the faults, and their nodes (%(default)s)")
     parser.add_argument("--rounds", type=int, default=2, help="how often each fault happens (%(default)s)")
     run_test(main, parser)

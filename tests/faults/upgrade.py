@@ -1,7 +1,8 @@
 """Upgrades a spread cluster under load, node by node.
 
 The nodes begin with the program of COMMIT. One goes back to it once. The clients of `histories.py` work throughout, others transfer
-between partitions, and a cache evicts. After each step, every node must have all data and show the right release of each node.
+between partitions, and a cache evicts. After each step, every node must have all data and show the right release of each node. In the
+end the replicas must be equal.
 
 A release before 0.1.3 cannot run beside this one. Then one node must refuse to start, and all are upgraded at once.
 """
@@ -18,30 +19,44 @@ import time
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.harness.faults import cause
 from tests.harness.nodes import Node, await_whole, cluster
-from tests.harness.processes import TARGET, built, options, output, run_test, workers
+from tests.harness.processes import TARGET, built, options_with_short, output, run_test, workers
 
-from .failover_redis import MEMBERS, fill_collections
+from .failover_redis import MEMBERS, SHORT_MEMBERS, fill_collections
 from .histories import REST_S, RedisLink, RefusedError, is_right_under
 
 ACCOUNTS = [f"account{at}" for at in range(16)]
 TRANSFER = "\"redis.call('decr',KEYS[1]) return redis.call('incr',KEYS[2])\""
-KEYS = 20_000
 PLAIN_KEYS = 200
 # Database 0 stays well below this. Database 1 is a cache that is written beyond it in each step.
 LIMIT_BYTES = 32_000_000
 PAGE_BYTES = 50_000
 
 
+class Plan(NamedTuple):
+    keys: int
+    members: int
+    # The node that restarts in each step, and whether it gets the new program.
+    steps: list[tuple[int, bool]]
+    has_cache: bool
+
+
+FULL = Plan(20_000, MEMBERS, [(3, True), (1, True), (3, False), (2, True), (3, True)], True)
+SHORT = Plan(2_000, SHORT_MEMBERS, [(3, True), (1, True), (2, True)], False)
+
+
 def program_of(commit: str) -> str:
-    """Builds a commit once."""
+    """Builds a commit once, without optimization. Nodes of other tests get the CPU first."""
     source = TARGET / "upgrade" / output("git", "rev-parse", "--verify", f"{commit}^{{commit}}").strip()
-    if not (program := source / "target/release/ringkv").exists():
+    if not (program := source / "target/debug/ringkv").exists():
         source.mkdir(parents=True, exist_ok=True)
         subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", source.name]), check=True)
-        subprocess.run(["cargo", "build", "--locked", "--release", "-p", "ringkv", "--target-dir", "target"], cwd=source, check=True)
+        plain = {name: value for name, value in os.environ.items() if not name.startswith(("CARGO_PROFILE_", "RUSTC_WORKSPACE_WRAPPER"))}
+        build = "nice -n 10 cargo build --quiet --locked -p ringkv --bin ringkv --target-dir target".split()
+        subprocess.run(build, cwd=source, env=plain | {"CARGO_INCREMENTAL": "0"}, check=True)
     return str(program)
 
 
@@ -49,10 +64,10 @@ def release_of(program: str) -> str:
     return output(program, "--version").split()[1]
 
 
-def fill(node: Node) -> None:
+def fill(node: Node, plan: Plan) -> None:
     ask, plain = node.redis().pipeline, node.client()
-    fill_collections(ask)
-    ask([f"set key{at} {at}" for at in range(KEYS)] + [f"set {account} 0" for account in ACCOUNTS])
+    fill_collections(ask, plan.members)
+    ask([f"set key{at} {at}" for at in range(plan.keys)] + [f"set {account} 0" for account in ACCOUNTS])
     for at in range(PLAIN_KEYS):
         plain.put(b"%d" % at, b"%d" % at)
     for database in "01":
@@ -72,11 +87,11 @@ def transfer(node: Node, is_over: threading.Event) -> int:
     return sums
 
 
-def check_data(node: Node) -> None:
+def check_data(node: Node, plan: Plan) -> None:
     ask, plain = node.redis().pipeline, node.client()
-    assert [answer.text for answer in ask([f"get key{at}" for at in range(KEYS)])] == [b"%d" % at for at in range(KEYS)]
+    assert [answer.text for answer in ask([f"get key{at}" for at in range(plan.keys)])] == [b"%d" % at for at in range(plan.keys)]
     sizes = ask(["zcard board", "hlen table", "scard tags", "llen log", "xlen events"])
-    assert {answer.text for answer in sizes} == {b"%d" % MEMBERS}, sizes
+    assert {answer.text for answer in sizes} == {b"%d" % plan.members}, sizes
     assert all(plain.get(b"%d" % at)[0] == b"%d" % at for at in range(PLAIN_KEYS))
     malformed = [value for name, _, value in node.metrics().rows if name == "peer_frames_malformed_total"]
     assert set(malformed) <= {"0"}, f"node {node.number} has got messages that it does not understand: {malformed}"
@@ -90,30 +105,33 @@ def check_cache(node: Node, step: int, least: float) -> None:
     assert least * fitting < (pages := int(ask(["dbsize"])[0].leaves()[0])) < 1.1 * fitting, f"the cache has {pages} of {fitting} pages"
 
 
-def upgrade(nodes: list[Node], old: str, new: str) -> None:
+def upgrade(nodes: list[Node], old: str, new: str, plan: Plan) -> None:
     programs = [old] * len(nodes)
-    for step, (number, program) in enumerate([(3, new), (1, new), (3, old), (2, new), (3, new)]):
+    for step, (number, program) in enumerate((number, new if is_new else old) for number, is_new in plan.steps):
         await_whole(nodes)
         cause(nodes, "end", number)
         cause(nodes, "restart", number, program)
         await_whole(nodes)
         programs[number - 1] = program
         # The node gets its groups back meanwhile.
-        time.sleep(2 * REST_S)
-        check_cache(nodes[number - 1], step, 0.85 if old in programs else 0.95)
+        time.sleep(REST_S)
+        if plan.has_cache:
+            time.sleep(REST_S)
+            check_cache(nodes[number - 1], step, 0.85 if old in programs else 0.95)
         for node in nodes:
-            check_data(node)
+            check_data(node, plan)
         status = nodes[programs.index(new)].tool("cluster", "status")
         releases = [line.split()[-1] for line in status.splitlines() if " member " in line]
         assert releases == [release_of(program) for program in programs], status
         print(f"releases {', '.join(releases)}: all data is there", flush=True)
+    print(nodes[0].tool("database", "compare").strip())
 
 
 def files_of(folder: Path) -> dict[Path, int]:
     return {path: zlib.crc32(path.read_bytes()) for path in folder.rglob("*") if path.is_file()}
 
 
-def upgrade_at_once(nodes: list[Node], new: str) -> None:
+def upgrade_at_once(nodes: list[Node], new: str, plan: Plan) -> None:
     nodes[2].stop()
     before = files_of(nodes[2].data)
     with contextlib.suppress(RuntimeError):
@@ -128,7 +146,7 @@ def upgrade_at_once(nodes: list[Node], new: str) -> None:
         list(threads.map(lambda number: cause(nodes, "restart", number, new), "123"))
     await_whole(nodes)
     for node in nodes:
-        check_data(node)
+        check_data(node, plan)
     check_cache(nodes[0], 0, 0.95)
     print("all nodes at once: all data is there")
 
@@ -137,19 +155,19 @@ def main(given: argparse.Namespace) -> int:
     old, new = os.path.abspath(given.old) if os.path.isfile(given.old) else program_of(given.old), built()
     nodes = cluster(3, "--memory", "512MiB", "--redis-cluster-port", 0, program=[old])
     await_whole(nodes)
-    fill(nodes[0])
+    fill(nodes[0], plan := SHORT if given.short else FULL)
     if [int(number) for number in release_of(old).split(".")] < [0, 1, 3]:
-        upgrade_at_once(nodes, new)
+        upgrade_at_once(nodes, new, plan)
         return 0
     with workers(len(nodes)) as (threads, is_over):
         transfers = [threads.submit(transfer, node, is_over) for node in nodes]
-        is_right = is_right_under(lambda: upgrade(nodes, old, new), nodes, random.Random(1))
+        is_right = is_right_under(lambda: upgrade(nodes, old, new, plan), nodes, random.Random(1))
     sums = [client.result() for client in transfers]
     print(f"the accounts added up all {sum(sums)} times")
     return 0 if is_right and all(sums) else 1
 
 
 if __name__ == "__main__":
-    parser = options(__doc__)
+    parser = options_with_short(__doc__)
     parser.add_argument("old", metavar="COMMIT", help="a commit to build, or the path of a program")
     run_test(main, parser)

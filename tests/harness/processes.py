@@ -67,6 +67,12 @@ def options(usage: str | None) -> argparse.ArgumentParser:
     return argparse.ArgumentParser(description=usage, formatter_class=argparse.RawDescriptionHelpFormatter)
 
 
+def options_with_short(usage: str | None) -> argparse.ArgumentParser:
+    parser = options(usage)
+    parser.add_argument("--short", action="store_true", help="the form for CI: fewer faults and less data. Times are shown, but not judged")
+    return parser
+
+
 def prepare() -> None:
     """Lets SIGTERM end all scopes, and allows a socket for each of thousands of clients."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))

@@ -1,12 +1,14 @@
 //! The tests that are Python or shell scripts. Each row has the command, and the programs that it needs.
 
 use crate::common::{BINARY, Folder};
-use crate::skip::skip;
+use crate::skip::{say_skipped, skip};
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 /// Stands among the programs of a test that needs root.
 const ROOT: &str = "root";
+/// Release 0.1.14.
+const LAST_RELEASE: &str = "fddb5d27";
 
 fn passes(line: &str, needs: &[&str]) {
     needs!("python3");
@@ -68,4 +70,22 @@ scripts! {
     region_switches: "python3 -m tests.faults.regions switches --count 2 --nodes 3 3", [ROOT, "ip", "nsenter"];
     lose_a_region: "python3 -m tests.faults.regions runbook", [ROOT, "ip", "nsenter", "redis-cli"];
     late_names: "python3 -m tests.faults.names", [ROOT, "ip", "nsenter"];
+    kills_under_load: "python3 -m tests.faults.crash 4 --seed 1", [];
+    native_failover: "python3 -m tests.faults.failover --short --rate 500", [];
+    redis_failover: "python3 -m tests.faults.failover_redis --short", [];
+    failover_of_a_crowd: "python3 -m tests.faults.failover_clients --short", [];
+    failover_of_slots: "python3 -m tests.faults.failover_slots --short", [];
+    failover_of_sentinel_clients: "python3 -m tests.faults.failover_sentinel --short", ["npm"];
+    histories_under_faults: "python3 -m tests.faults.histories --short", [ROOT, "ip", "faketime"];
+    catch_up_after_a_return: "python3 -m tests.faults.catch_up return --short --rate 500", [];
+}
+
+#[test]
+fn upgrade_from_the_last_release() {
+    let known = Command::new("git").args(["cat-file", "-e", &format!("{LAST_RELEASE}^{{commit}}")]).output();
+    if known.is_ok_and(|git| git.status.success()) {
+        passes(&format!("python3 -m tests.faults.upgrade {LAST_RELEASE} --short"), &[]);
+    } else {
+        say_skipped("this copy has no git history, so the last release cannot be built");
+    }
 }
