@@ -298,7 +298,7 @@ struct Settings {
     /// The strict namespace that these ports show [default: the oldest]
     #[arg(long, value_name = "NAME", help_heading = DISCOVERY)]
     pub redis_cluster_namespace: Option<String>,
-    /// The database that they show instead [default: 0, if it is spread and there is no strict namespace]
+    /// The database that they show instead [default: the first client fixes the choice]
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub redis_cluster_database: Option<u8>,
     /// Port for memcached clients, usually 11211; 0 picks a free one [default: no port]

@@ -198,7 +198,7 @@ pub struct SlotsPlan {
     pub as_replica: Option<SocketAddr>,
     /// The strict namespace that it shows. None: the oldest.
     pub namespace: Option<String>,
-    /// The database that it shows instead. None: database 0, if that is spread and there is no strict namespace.
+    /// The database that it shows instead. With neither, the table of namespaces has the choice: see `PortChoice`.
     pub database: Option<u8>,
     /// Its number, once it listens.
     pub bound: Arc<AtomicU16>,

@@ -157,14 +157,7 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
                 levels: optional(levels)?.unwrap_or(usual),
                 replicas: stored_replicas(shard, &policy, parsed(replicas)?),
             };
-            if policy == Policy::Strict {
-                keep_port_on_database(shard, deadline).await?;
-            }
-            change_catalog(shard, deadline, &|table| table.with_policy(&spec, policy.clone())?.with_database(name, database)).await?;
-            if policy == Policy::Strict {
-                // So the next request finds a leader, and the loss of a node does no harm.
-                await_open(shard, Mono(deadline.0.saturating_sub(PROBE_MAX.as_nanos() as u64))).await;
-            }
+            create(shard, &spec, policy, database, deadline).await?;
         }
         [b"snapshots", ..] => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
         [b"compare", ..] => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
@@ -187,6 +180,18 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             }
         }
         _ => return Err(Failure::new(ErrorCode::BadRequest, "the catalog does not know these words")),
+    }
+    Ok(())
+}
+
+async fn create(shard: &Rc<Shard>, spec: &NamespaceSpec<'_>, policy: Policy, database: Option<u8>, deadline: Mono) -> Result<(), Failure> {
+    if policy == Policy::Strict {
+        keep_port_on_database(shard, deadline).await?;
+    }
+    change_catalog(shard, deadline, &|table| table.with_policy(spec, policy.clone())?.with_database(spec.name, database)).await?;
+    if policy == Policy::Strict {
+        // So the next request finds a leader, and the loss of a node does no harm.
+        await_open(shard, Mono(deadline.0.saturating_sub(PROBE_MAX.as_nanos() as u64))).await;
     }
     Ok(())
 }

@@ -157,6 +157,25 @@ fn the_port_shows_database_0_once_it_is_spread_or_the_database_that_was_named() 
     Typed::connect(node.redis).dialogue("get a -> 1; select 3 -> +OK; get a -> 3");
 }
 
+#[test]
+fn the_port_keeps_its_keys_when_a_strict_namespace_is_created() {
+    // The first client makes the choice. Without one, the creation makes it.
+    for has_client in [true, false] {
+        let (folder, cores) = (Folder::new(), two_cores().unwrap_or_else(one_core));
+        let node = start(&folder, &cores);
+        Typed::connect(node.redis).dialogue("set balance 100 -> +OK; database spread 0 -> +OK");
+        assert!(becomes(PATIENCE, || shell(&node, "database spread 0").contains("state: spread")));
+        if has_client {
+            Typed::connect(node.slots).dialogue("get balance -> 100");
+        }
+        assert!(shell(&node, "namespace create locks --strict").ends_with("strict"));
+        Typed::connect(node.slots).dialogue("incrby balance 5 -> :105");
+        node.kill();
+        let node = start(&folder, &cores);
+        Typed::connect(node.slots).dialogue("get balance -> 105");
+    }
+}
+
 /// Commit `194d8e0` wrote this folder with 16 vnodes, and was killed.
 const EARLIER_FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/strict_folder.tar.gz");
 /// The version that it gave the key `k29`.
