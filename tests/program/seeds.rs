@@ -24,5 +24,6 @@ runs! {
     slow_clients: "--crowds --seeds 16",
     large_pops_of_many_rounds: "--crowds --seed 1886230143769247823",
     a_purge_whose_replica_falls_silent: "--cluster --seed 1886249917967499286",
+    a_write_whose_replica_leaves: "--conflicts --seed 842709301826010912",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

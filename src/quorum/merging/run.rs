@@ -69,6 +69,10 @@ impl Merging {
             {
                 return Err(if row.is_write { Failure::unknown() } else { Failure::late() });
             }
+            // C6: the new owners may have tidied this replica's share without asking it, and then hold a newer version without this write.
+            if has_written && self.check_tenure(key, &open).is_err() {
+                return Err(Failure::unknown());
+            }
             if ran.is_over {
                 return Ok(ran);
             }
