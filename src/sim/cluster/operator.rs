@@ -90,6 +90,8 @@ pub(crate) struct Operator {
     pub mistake: Cell<Mistake>,
     /// The plan of the last change, until all has moved.
     promise: RefCell<Option<Promise>>,
+    /// Until then, a `cancel` that was sent twice may still undo a later change.
+    cancels_until: Cell<Mono>,
     /// Why the order is not decided yet.
     waits_for: RefCell<String>,
     /// The newest topology that anybody showed.
@@ -112,6 +114,7 @@ impl Operator {
             ended: RefCell::default(),
             mistake: Cell::new(Mistake::Never),
             promise: RefCell::default(),
+            cancels_until: Cell::default(),
             waits_for: RefCell::default(),
             known: RefCell::new(founding),
             made: Cell::new(1),
@@ -169,11 +172,15 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
     let order = operator.order.borrow().clone();
     if let Some(Order { words, kind }) = order {
         let plan = if kind == NAMESPACE || kind == CANCEL { None } else { orders::send(&mut quiet, &format!("plan {words}")).await?.ok() };
+        if kind == CANCEL {
+            operator.cancels_until.set(io.now().plus(crate::cluster::STUCK));
+        }
         match orders::send(&mut quiet, &words).await? {
             Ok(Answer::Text(said)) => {
                 // Another change may have come between the two.
                 let promise = if let Some(Answer::Text(plan)) = plan { Promise::read(&plan) } else { None };
                 let is_cancelled = operator.order.borrow().as_ref().is_some_and(|order| order.kind == CANCEL);
+                let is_cancelled = is_cancelled || io.now() < operator.cancels_until.get();
                 operator.promise.replace(promise.filter(|it| !is_cancelled && said.starts_with(&format!("epoch {}:", it.epoch))));
                 end(operator, kind, true, said);
             }

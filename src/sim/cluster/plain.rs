@@ -32,8 +32,18 @@ impl Run {
         if self.await_rest()? {
             self.read_everywhere()?;
         }
+        let lag_ms = self.pace.lag_ms;
         self.forget_all()?;
-        if self.wants_losses() { self.lose_nodes(false) } else { self.fail_one_by_one() }
+        if !self.wants_losses() {
+            return self.fail_one_by_one();
+        }
+        // `retry_the_dead` may have given its newcomer a longer lag. That node would refuse every purge.
+        if std::mem::replace(&mut self.pace.lag_ms, lag_ms) != lag_ms {
+            (0..self.nodes.len()).for_each(|node| self.fall(node, false));
+            self.calm();
+            self.world.run_for(HEALED);
+        }
+        self.lose_nodes(false)
     }
 
     pub(super) fn start_plain_clients(&mut self) -> Result<(), String> {

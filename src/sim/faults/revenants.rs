@@ -53,7 +53,8 @@ async fn retry(io: Io, node: SocketAddr, namespace: NamespaceId, dead: Dead) -> 
 impl Run {
     /// After all was deleted and forgotten: a node joins that had no part in it, and the dead are written once more.
     pub(crate) fn retry_the_dead(&mut self, space: Keyspace, dead: Dead) -> Result<(), String> {
-        let Some(newcomer) = self.strangers().find(|node| !self.nodes[*node].was_member) else { return Ok(()) };
+        let may_join = |node: &usize| !self.nodes[*node].was_member && self.nodes[*node].knows >= self.operator.known().version();
+        let Some(newcomer) = self.strangers().find(may_join) else { return Ok(()) };
         self.pace.lag_ms = NEWCOMER_LAG_MS;
         // One that runs has the old pace.
         self.fall(newcomer, false);
