@@ -528,7 +528,7 @@ enum Verb {
     Mirror(mirror::MirrorFlags),
     /// Check a node's configuration file, or make one of a redis.conf
     Config(ConfigRun),
-    /// Spread a Redis database over all cores, gather it again, mend its collections, or compare its replicas
+    /// Spread or gather a Redis database, mend its collections, or compare its replicas
     Database {
         #[command(subcommand)]
         verb: database::DatabaseVerb,

@@ -375,6 +375,7 @@ mod tests {
         writer.libraries(b"dump").unwrap();
         writer.users(&[b"user".to_vec()]).unwrap();
         writer.settings(&[(b"hz".to_vec(), b"9".to_vec())]).unwrap();
+        writer.port_choice(b"p").unwrap();
         writer.end().unwrap();
         bytes
     }
@@ -406,9 +407,10 @@ mod tests {
             ("06000000", "080464756d70"),
             ("06000000", "090475736572"),
             ("06000000", "0a02687a0139"),
+            ("03000000", "0c0170"),
             ("02000000", "0303"),
         ];
-        assert!(hex.starts_with("52494e474b5642550b00000000000000"), "{hex}");
+        assert!(hex.starts_with("52494e474b5642550d00000000000000"), "{hex}");
         let mut rest = &hex[32..];
         for (len, body) in records {
             // A checksum of 16 digits lies between.
@@ -422,9 +424,12 @@ mod tests {
     #[ignore = "full tier"]
     fn what_is_written_is_read() {
         let said = told(&sample()).unwrap();
-        assert_eq!(said.len(), 9, "{said:?}");
+        assert_eq!(said.len(), 10, "{said:?}");
         assert!(said[0].contains("\"cache\"") && said[0].contains("Lz4") && said[0].contains("replicas: Some(1)"), "{}", said[0]);
-        assert_eq!((&said[2][..], &said[8][..]), ("Database { number: 3 }", "end of 3"));
+        assert_eq!((&said[2][..], &said[9][..]), ("Database { number: 3 }", "end of 3"));
+        let mut earlier = sample();
+        earlier[MAGIC.len()] = 11;
+        assert_eq!(told(&earlier).as_ref(), Ok(&said), "version 11 has the same records");
         let mut large = Vec::new();
         let mut writer = Writer::begin(&mut large).unwrap();
         let value = vec![7; VALUE_BYTES_MAX];
