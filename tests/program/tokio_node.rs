@@ -41,10 +41,13 @@ fn a_node_answers_every_kind_of_call() {
             let database = database.clone();
             tokio::spawn(async move { database.call("rpush", &[&"jobs", &number]).await })
         });
-        for push in pushes.collect::<Vec<_>>() {
-            assert!(matches!(push.await.expect("the task ends"), Ok(Data::Number(1..=100))));
+        // Tasks have no order. The reply tells which push came first.
+        let mut first = None;
+        for (number, push) in pushes.collect::<Vec<_>>().into_iter().enumerate() {
+            let Ok(Data::Number(length @ 1..=100)) = push.await.expect("the task ends") else { panic!("push {number} has failed") };
+            first = first.or((length == 1).then(|| number.to_string().into_bytes()));
         }
-        assert_eq!((database.llen(b"jobs").await, database.lpop(b"jobs").await), (Ok(100), Ok(Some(b"0".into()))));
+        assert_eq!((database.llen(b"jobs").await, database.lpop(b"jobs").await), (Ok(100), Ok(first)));
         assert!(
             matches!(database.zscore(b"jobs", b"a").await, Err(ClientError::Failed { message, .. }) if message.starts_with("WRONGTYPE"))
         );
