@@ -295,7 +295,7 @@ struct Settings {
     /// A second such port, for reads from this node's replicas [default: no port]
     #[arg(long, value_name = "N", help_heading = DISCOVERY)]
     pub redis_replica_port: Option<u16>,
-    /// The strict namespace that these ports show [default: the oldest]
+    /// The strict namespace that these ports show [default: the first client fixes the choice]
     #[arg(long, value_name = "NAME", help_heading = DISCOVERY)]
     pub redis_cluster_namespace: Option<String>,
     /// The database that they show instead [default: the first client fixes the choice]

@@ -196,7 +196,7 @@ pub struct SlotsPlan {
     pub listen: Option<SocketAddr>,
     /// The same port once more, for the clients of its replicas.
     pub as_replica: Option<SocketAddr>,
-    /// The strict namespace that it shows. None: the oldest.
+    /// The strict namespace that it shows.
     pub namespace: Option<String>,
     /// The database that it shows instead. With neither, the table of namespaces has the choice: see `PortChoice`.
     pub database: Option<u8>,
