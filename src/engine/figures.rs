@@ -1,5 +1,6 @@
 //! The engine's figures, as they are published: names end in the unit, counters in `_total`.
 
+use super::Cause;
 use super::Engine;
 use super::Planted;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge, peak};
@@ -8,6 +9,8 @@ static PEEKS: Meaning = counter("peeks_total", "Lookups in memory.");
 static READS: Meaning = counter("reads_total", "Lookups that memory did not decide.");
 static DISK_READS: Meaning = counter("disk_reads_total", "Blocks read from tables for lookups.");
 static DISK_READ_BYTES: Meaning = counter("disk_read_bytes_total", "Bytes read from tables for lookups.");
+static BACKGROUND_READ: Meaning = counter("background_read_bytes_total", "Bytes read from tables for anything but lookups, by cause.");
+static BACKGROUND_WRITTEN: Meaning = counter("background_written_bytes_total", "Bytes of tables that were written, by cause.");
 static FLUSHES: Meaning = counter("flushes_total", "Memtables written as tables.");
 static FLUSHED_BYTES: Meaning = counter("flushed_bytes_total", "Bytes of tables that flushes wrote.");
 static COMPACTIONS: Meaning = counter("compactions_total", "Merges of tables.");
@@ -101,6 +104,17 @@ impl Engine {
         for (meaning, value) in counts {
             report.count(meaning, &[], value);
         }
+        for cause in Cause::OF_READS {
+            report.count(&BACKGROUND_READ, &[("cause", cause.label())], self.read_bytes(cause));
+        }
+        for cause in Cause::OF_WRITES {
+            report.count(&BACKGROUND_WRITTEN, &[("cause", cause.label())], self.core.tables.stats().written_bytes(cause));
+        }
+    }
+
+    /// The bytes that were read from tables for this cause since the start.
+    pub fn read_bytes(&self, cause: Cause) -> u64 {
+        self.core.tables.stats().read_bytes(cause)
     }
 }
 

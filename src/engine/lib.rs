@@ -51,6 +51,7 @@ pub use store::deltas::MissingBases;
 pub use store::frozen::Frozen;
 pub use store::read::{PREFETCH_MAX, Value, Wanted, Whole};
 pub use store::{Engine, EngineConfig};
+pub use table::stats::Cause;
 
 use ringkv_base::codec::Malformed;
 use ringkv_io::trouble::explain;

@@ -8,6 +8,7 @@ pub mod filter;
 pub(crate) mod front;
 pub(crate) mod iter;
 mod keys;
+pub(crate) mod stats;
 #[cfg(test)]
 mod tests;
 pub(crate) mod verify;
@@ -27,6 +28,7 @@ use crate::table::writer::TableInfo;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::record::{Body, NamespaceId, Version};
+use ringkv_io::budget::Permit;
 use ringkv_io::buffer::Buf;
 use ringkv_io::op::OpenHow;
 use ringkv_io::{File, Io};
@@ -37,24 +39,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
+pub(crate) use stats::{Cause, TableStats};
+
 /// Bytes of one read while a table is opened.
 const OPEN_READ_BYTES: u64 = 256 * 1024;
-
-/// Counters that all tables of a core share.
-#[derive(Debug, Default)]
-pub(crate) struct TableStats {
-    /// Reads of blocks for lookups.
-    pub reads: Cell<u64>,
-    /// Bytes of those reads.
-    pub read_bytes: Cell<u64>,
-    /// Reads by iterators.
-    pub scan_reads: Cell<u64>,
-    pub scan_bytes: Cell<u64>,
-    /// Filters asked.
-    pub filter_checks: Cell<u64>,
-    /// Lookups that found no cell at the place after the filter let them through. A missing element of a key that is there counts too.
-    pub filter_false_positives: Cell<u64>,
-}
 
 pub(super) fn bump(counter: &Cell<u64>, by: u64) {
     counter.set(counter.get() + by);
@@ -177,6 +165,7 @@ impl Table {
                 Some(parse_key_index(content, &footer).map_err(at(start))?)
             }
         };
+        stats.note_read(Cause::Open, (tail.len() + head.len() + meta.len()) as u64 + u64::from(footer.key_index_bytes));
         let (stats, flights) = (stats.clone(), RefCell::default());
         let (first, last) = (properties.first.clone(), properties.last.clone());
         let info = TableInfo::new(footer.bytes, properties.counts, first, last, properties.bounds.iter());
@@ -292,7 +281,7 @@ impl Table {
     /// # Errors
     /// `Corrupt` naming file and offset, I/O errors.
     pub(crate) async fn get(&self, place: &[u8], cache: &BlockCache) -> Result<Option<CellBuf>, EngineError> {
-        self.get_kept(place, cache, 0).await
+        self.get_kept(place, cache, 0, Cause::Lookup).await
     }
 
     /// As `get`, for a caller who keeps strings by themselves if their cells have up to `kept_bytes_max`. The block of such a one is not
@@ -300,7 +289,13 @@ impl Table {
     ///
     /// # Errors
     /// As `get`.
-    pub(crate) async fn get_kept(&self, place: &[u8], cache: &BlockCache, kept_bytes_max: usize) -> Result<Option<CellBuf>, EngineError> {
+    pub(crate) async fn get_kept(
+        &self,
+        place: &[u8],
+        cache: &BlockCache,
+        kept_bytes_max: usize,
+        cause: Cause,
+    ) -> Result<Option<CellBuf>, EngineError> {
         if self.is_outside(place) {
             return Ok(None);
         }
@@ -308,7 +303,7 @@ impl Table {
         let key = self.key_of(&at);
         let block = match cache.get(&key) {
             Some(block) => block,
-            None => match self.read_shared(&at, cache, |content| lone_string(content, place, kept_bytes_max)).await? {
+            None => match self.read_shared(&at, cache, cause, |content| lone_string(content, place, kept_bytes_max)).await? {
                 Landed::Block(block) => block,
                 Landed::Lone(cell) => return Ok(Some(cell)),
             },
@@ -323,7 +318,7 @@ impl Table {
     pub(super) async fn entry_at(&self, offset: u64) -> Result<Option<(Vec<u8>, Vec<u8>)>, EngineError> {
         let corrupt = |what| self.corrupt(offset, what);
         let Some(at) = self.index.block_at(offset).map_err(corrupt)? else { return Ok(None) };
-        let Landed::Block(block) = self.read_block(&at, |_| None).await? else { return Ok(None) };
+        let Landed::Block(block) = self.read_block(&at, Cause::Survey, |_| None).await? else { return Ok(None) };
         let wanted = (offset - at.offset) * block.bytes().len() as u64 / u64::from(at.bytes);
         let (view, mut cursor) = (BlockView::new(block.bytes()).map_err(corrupt)?, BlockCursor::default());
         while let Some(cell) = cursor.advance(&view).map_err(corrupt)? {
@@ -341,6 +336,7 @@ impl Table {
         &self,
         at: &BlockRef,
         cache: &BlockCache,
+        cause: Cause,
         lone: impl FnOnce(&[u8]) -> Option<CellBuf>,
     ) -> Result<Landed, EngineError> {
         loop {
@@ -360,10 +356,13 @@ impl Table {
             }
         }
         let flight = Rc::new(Flight::default());
-        self.flights.borrow_mut().push((at.offset, flight.clone()));
-        let landing = Landing { table: self, offset: at.offset, flight: &flight };
+        // No client may wait for a background read, which waits for its permit.
+        let landing = (cause == Cause::Lookup).then(|| {
+            self.flights.borrow_mut().push((at.offset, flight.clone()));
+            Landing { table: self, offset: at.offset, flight: &flight }
+        });
         let lone = |content: &[u8]| if flight.wakers.borrow().is_empty() { lone(content) } else { None };
-        let landed = self.read_block(at, lone).await?;
+        let landed = self.read_block(at, cause, lone).await?;
         if let Landed::Block(block) = &landed {
             cache.insert(self.key_of(at), block.clone());
             *flight.block.borrow_mut() = Some(block.clone());
@@ -372,13 +371,19 @@ impl Table {
         Ok(landed)
     }
 
-    async fn read_block(&self, at: &BlockRef, lone: impl FnOnce(&[u8]) -> Option<CellBuf>) -> Result<Landed, EngineError> {
+    /// Waits for the disk's budget, if the cause is background work.
+    pub(super) async fn permit(&self, cause: Cause, bytes: u64) -> Option<Permit> {
+        let urgency = self.stats.urgency(cause)?;
+        Some(Box::pin(self.io.permit(bytes, urgency)).await)
+    }
+
+    async fn read_block(&self, at: &BlockRef, cause: Cause, lone: impl FnOnce(&[u8]) -> Option<CellBuf>) -> Result<Landed, EngineError> {
         let start = at.offset / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
         let bytes = (at.end().next_multiple_of(BLOCK_BYTES as u64) - start) as usize;
         let _hold = Hold::new(&self.front, at.offset);
-        bump(&self.stats.reads, 1);
-        bump(&self.stats.read_bytes, bytes as u64);
-        let buf = self.io.read(&self.file, start, bytes).await?;
+        self.stats.note_read(cause, bytes as u64);
+        let permit = self.permit(cause, bytes as u64).await;
+        let (buf, _) = self.io.begin_read(&self.file, start, self.io.buf_to_fill(bytes), permit).await?;
         Ok(match self.unseal_in(&buf, start, at)? {
             Stored::Raw(content) => lone(content).map_or_else(|| Landed::Block(Block::copied(content)), Landed::Lone),
             Stored::Packed(packed) => {

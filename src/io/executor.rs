@@ -19,6 +19,7 @@ pub(crate) mod within;
 
 use super::driver::Driver;
 use super::{Class, FileHandle, Io, OnSent};
+use crate::disk::budget::Permit;
 use crate::driver::op::{Completion, Done, Fd, Op, OpId};
 use crate::driver::stream::{Arrival, Arrivals, Next};
 use crate::executor::rest::Rest;
@@ -81,6 +82,8 @@ struct Operations {
     free: Vec<u32>,
     /// Sockets that are being detached. No handle owns them any more, so the executor closes those that stay.
     leaving: Vec<(OpId, Fd)>,
+    /// Background operations give their permits back when they end, whenever their futures are polled.
+    permits: Vec<(OpId, Permit)>,
 }
 
 impl Operations {
@@ -238,6 +241,7 @@ impl Inner {
             self.forget(Op::Close { fd });
         }
         let mut operations = self.operations.borrow_mut();
+        operations.permits.retain(|(other, _)| *other != id);
         let Some(slot) = operations.get(id) else { panic!("a completion for no operation: {id:x}") };
         match slot.as_mut().expect("get gives what is there") {
             Waiting::Future(waker) => {
@@ -658,6 +662,17 @@ impl OpFuture {
         scope.writing.borrow_mut().extend(writing_since.map(|since| (since, id)));
         let writing_since = writing_since.map(|since| (scope.clone(), since));
         OpFuture { inner: inner.clone(), id, file: file.cloned(), cancel_on_drop, writing_since, taken: false }
+    }
+
+    /// Keeps a permit until the operation has ended.
+    pub(super) fn holding(self, permit: Option<Permit>) -> OpFuture {
+        if let Some(permit) = permit {
+            let mut operations = self.inner.operations.borrow_mut();
+            if matches!(operations.get(self.id), Some(Some(Waiting::Future(_)))) {
+                operations.permits.push((self.id, permit));
+            }
+        }
+        self
     }
 }
 

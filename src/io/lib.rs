@@ -18,7 +18,7 @@ mod net;
 pub mod sim;
 
 // Other crates name these modules without their folder.
-pub use disk::{draft, folder, recording, trouble};
+pub use disk::{budget, draft, folder, recording, trouble};
 pub use driver::{epoll, op};
 pub use executor::{signal, spsc, wakers};
 pub use host::{notify, probe, usage};
@@ -357,24 +357,13 @@ impl Io {
     /// only at the end of the file; the buffer is then cut to blocks, with zeros after the end.
     pub async fn read_into(&self, file: &File, offset: u64, buf: Buf) -> io::Result<(Buf, usize)> {
         assert!(offset.is_multiple_of(ringkv_base::limits::BLOCK_BYTES as u64), "offset {offset} is not of whole blocks");
-        match self.on_file(file, |fd| Op::Read { file: fd, offset, buf }).await? {
-            Done::Read(mut buf, bytes) => {
-                let whole = bytes.next_multiple_of(ringkv_base::limits::BLOCK_BYTES);
-                buf.truncate(whole);
-                buf[bytes..].fill(0);
-                Ok((buf, bytes))
-            }
-            other => unexpected(&other),
-        }
+        read_bytes(self.on_file(file, |fd| Op::Read { file: fd, offset, buf }).await?)
     }
     /// Writes all of `buf`; with `sync` durable when it returns (O_DSYNC; the length too if the file grew).
     pub async fn write(&self, file: &File, offset: u64, buf: Buf, sync: bool) -> io::Result<Buf> {
         assert!(offset.is_multiple_of(ringkv_base::limits::BLOCK_BYTES as u64), "offset {offset} is not of whole blocks");
         let _syncing = sync.then(|| Syncing::begin(&self.inner));
-        match self.on_file(file, |fd| Op::Write { file: fd, offset, buf, sync }).await? {
-            Done::Wrote(buf) => Ok(buf),
-            other => unexpected(&other),
-        }
+        written_buffer(self.on_file(file, |fd| Op::Write { file: fd, offset, buf, sync }).await?)
     }
     /// All writes to the file that had returned before are durable, its length too.
     pub async fn sync(&self, file: &File) -> io::Result<()> {
@@ -619,6 +608,20 @@ impl Io {
 
 fn closed_here() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "closed on this side")
+}
+
+/// The result of `Io::read_into`.
+#[inline]
+fn read_bytes(done: Done) -> io::Result<(Buf, usize)> {
+    let Done::Read(mut buf, bytes) = done else { return unexpected(&done) };
+    buf.truncate(bytes.next_multiple_of(ringkv_base::limits::BLOCK_BYTES));
+    buf[bytes..].fill(0);
+    Ok((buf, bytes))
+}
+
+#[inline]
+fn written_buffer(done: Done) -> io::Result<Buf> {
+    if let Done::Wrote(buf) = done { Ok(buf) } else { unexpected(&done) }
 }
 
 /// The vector of a send, emptied for reuse.

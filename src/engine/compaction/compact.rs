@@ -15,8 +15,8 @@ use crate::format::manifest::{Edit, Level, MergeRecord, TableId, TableRecord};
 use crate::format::place_namespace_token;
 use crate::lsm::levels::TableRef;
 use crate::lsm::tables::{Memory, Output, Tables, Underway, or_full, prefix_of, saved_bytes, share, valid_bytes};
-use crate::table::Table;
 use crate::table::iter::TableIter;
+use crate::table::{Cause, Table};
 use ringkv_base::record::{NamespaceId, Version, vnode_of};
 use ringkv_base::time::WallMs;
 use ringkv_io::Io;
@@ -104,7 +104,7 @@ impl Source for RunSource {
             }
             self.current = None;
             let Some(input) = self.tables.pop_front() else { return Ok(false) };
-            self.current = Some((input.table.iter(&input.start, None).reading_ahead(), input.record));
+            self.current = Some((input.table.iter(&input.start, None).because(Cause::Compaction).reading_ahead(), input.record));
         }
     }
     fn place(&self) -> &[u8] {
@@ -333,7 +333,9 @@ impl Tables {
             let bytes = steps.tally().bytes_in - counted;
             if is_slice_over || bytes >= STEP_BYTES as u64 {
                 counted += bytes;
-                output.end_step(&self.merging, bytes, around.memory.merge_duty()).await;
+                let duty = around.memory.merge_duty();
+                self.stats().is_merge_paced.set(duty < 1.0);
+                output.end_step(&self.merging, bytes, duty).await;
             }
             if is_slice_over {
                 self.give_way().await;
@@ -365,6 +367,7 @@ impl Tables {
     ) -> Result<(u64, WallMs), EngineError> {
         let new = output.take();
         let written_bytes = new.iter().map(|new| new.record.bytes).sum();
+        self.stats().note_written(Cause::Compaction, written_bytes);
         // Deadlines are counted up to one instant in all inputs, so that none is counted twice or never.
         let _turn = self.expiry.turn().await;
         let counted_ms: WallMs = self.count_expired(memory).await?;

@@ -10,9 +10,8 @@ use crate::format::{parse_cell, place_namespace_token};
 use crate::lsm::levels::TableRef;
 use crate::lsm::tables::{Memory, prefix_of};
 use crate::store::Core;
-use crate::store::read::{Lookup, join_memtables};
-use crate::table::Table;
 use crate::table::block::CellBuf;
+use crate::table::{Cause, Table};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Body, Kind, Record, vnode_of};
 use ringkv_base::time::Mono;
@@ -127,10 +126,7 @@ impl Core {
         Ok(Some(is_orphan || is_remnant(&newest) || newest.is_expired(now_ms)))
     }
 
-    /// Like `read_place`, but leaves the cache of cells to what clients read.
     async fn newest_cell(&self, place: &[u8]) -> Result<Option<CellBuf>, EngineError> {
-        let (above, tree) = (join_memtables(self.mems.borrow().all(), place), self.tables.tree());
-        let lookup = Lookup::new(self, &tree, place);
-        lookup.join(above, &self.tables.cache, usize::MAX).await
+        Ok(self.read_place_for(place, Cause::Survey).await?.cell)
     }
 }

@@ -13,7 +13,7 @@ use crate::memory::memtable::Memtable;
 use crate::table::block::BlockCache;
 use crate::table::filter::{bits_for_false_positives, prefix_hash};
 use crate::table::writer::{TableOptions, TableWriter};
-use crate::table::{Table, TableStats};
+use crate::table::{Cause, Table, TableStats};
 use crate::{EngineError, Planted, Seq, is_disk_full};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX};
@@ -321,7 +321,9 @@ impl Tables {
             output.abandon().await;
             return Err(or_full(error));
         }
-        Ok(output.take())
+        let tables = output.take();
+        self.stats.note_written(Cause::Flush, tables.iter().map(|new| new.record.bytes).sum());
+        Ok(tables)
     }
 
     /// For the tables of a run; `entries` is about how many it will have.

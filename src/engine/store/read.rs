@@ -9,7 +9,7 @@ use crate::store::batch::{KeyRef, key_prefix};
 use crate::store::{Core, Engine, NeedsDisk, add};
 use crate::table::block::{BlockCache, CellBuf};
 use crate::table::filter::prefix_hash;
-use crate::table::{Peeked, Table};
+use crate::table::{Cause, Peeked, Table};
 use crate::{EngineError, FEED_NAMESPACES, Planted, Seq};
 use arrayvec::ArrayVec;
 use ringkv_base::checksum::hash64_seeded;
@@ -34,7 +34,7 @@ pub const PREFETCH_MAX: usize = 16;
 /// What is stored at a place, all tables and memtables joined.
 #[derive(Clone, Debug, Default)]
 pub struct ReadCell {
-    cell: Option<CellBuf>,
+    pub(crate) cell: Option<CellBuf>,
     /// The log sequence that must be durable before this may be shown to anybody; 0 if it is already.
     pub settled: Seq,
 }
@@ -268,6 +268,14 @@ impl Core {
         Ok(ReadCell { cell: found, settled: self.settled(seq) })
     }
 
+    /// Like `read_place`, for background work. It leaves the cache of cells to what clients read.
+    pub(crate) async fn read_place_for(&self, place: &[u8], cause: Cause) -> Result<ReadCell, EngineError> {
+        let (above, seq) = self.in_memory(place, None, |cell, seq| (cell.map(|cell| copied(&cell)), seq));
+        let tree = self.tables.tree();
+        let lookup = Lookup { cause, ..Lookup::new(self, &tree, place) };
+        Ok(ReadCell { cell: lookup.join(above, &self.tables.cache, usize::MAX).await?, settled: self.settled(seq) })
+    }
+
     /// Keeps a head that was joined over all tables of `tree`, unless something was written there meanwhile, or moved, or is about to
     /// be. Elements stay in their blocks.
     fn remember(&self, place: &[u8], cell: &CellBuf, tree: &Rc<Tree<Table>>) {
@@ -290,6 +298,7 @@ pub(crate) struct Lookup<'a> {
     namespace: NamespaceId,
     vnode: u32,
     drop_seq: Seq,
+    cause: Cause,
 }
 
 impl<'a> Lookup<'a> {
@@ -310,7 +319,7 @@ impl<'a> Lookup<'a> {
         let (namespace, token) = place_namespace_token(place);
         let vnode = vnode_of(token, ring_vnodes);
         let drop_seq = vnodes.get(namespace, vnode).drop_seq;
-        Lookup { tree, place, namespace, vnode, drop_seq }
+        Lookup { tree, place, namespace, vnode, drop_seq, cause: Cause::Lookup }
     }
 
     /// Joins what the tables hold with what was `found` above them. For `kept_bytes_max` see `Table::get_kept`.
@@ -329,7 +338,7 @@ impl<'a> Lookup<'a> {
             if !self.needs(&table.table, hash, cell) {
                 continue;
             }
-            if let Some(cell) = table.table.get_kept(self.place, cache, kept_bytes_max).await? {
+            if let Some(cell) = table.table.get_kept(self.place, cache, kept_bytes_max, self.cause).await? {
                 found = Some(join_bufs(found.take(), cell));
             }
         }

@@ -1,5 +1,6 @@
 //! Pages of keys: they show what is live, and cost what they show.
 
+use crate::Cause;
 use crate::store::batch::{Batch, KeyRef};
 use crate::store::{Engine, EngineConfig};
 use crate::table::verify::verify_table;
@@ -87,7 +88,8 @@ fn short_pages_read_each_block_of_a_table_once() {
     with_engine(async |engine| {
         (0..3000).for_each(|number| write(&engine, number, Some(100)));
         engine.flush().await.unwrap();
-        let read_bytes = || engine.core.tables.stats().scan_bytes.take();
+        let counted = std::cell::Cell::new(0);
+        let read_bytes = || engine.read_bytes(Cause::Scan) - counted.replace(engine.read_bytes(Cause::Scan));
         assert_eq!(scan(&engine, 4).await.len(), 3000);
         // Reads are aligned, so neighbours overlap.
         assert!((1..2 * engine.stats().table_bytes).contains(&read_bytes()));
@@ -116,7 +118,7 @@ fn pages_of_keys_read_no_values_and_verify_checks_their_blocks() {
         engine.flush().await.unwrap();
         engine.drop_caches();
         assert_eq!(scan(&engine, 100).await, Vec::from_iter(model));
-        assert!((1..engine.stats().table_bytes / 20).contains(&engine.core.tables.stats().scan_bytes.get()));
+        assert!((1..engine.stats().table_bytes / 20).contains(&engine.core.tables.stats().read_bytes(Cause::Scan)));
         assert_eq!(engine.scan_heads(1, 0, 0, 9, 0).await.unwrap().0.len(), 1);
 
         let (io, table) = (&engine.core.io, engine.core.tables.tree().tables().next().unwrap().table.clone());

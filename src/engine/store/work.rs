@@ -11,7 +11,7 @@ use crate::memory::cache::CacheStats;
 use crate::space::log_size::LogSizer;
 use crate::space::room::{is_merge_due, merge_everything};
 use crate::store::{Core, Engine, Mems, add};
-use crate::table::{Table, breathe};
+use crate::table::{Cause, Table, breathe};
 use crate::wal::WalStats;
 use crate::{EngineError, Seq};
 use ringkv_base::limits::{DATABASE_NAMESPACE_FIRST, IDLE_TICK_MS};
@@ -369,8 +369,8 @@ impl Engine {
             wal: core.wal.stats(),
             disk_full: core.room.is_lacking() || core.wal.stats().disk_full,
             kept_free_bytes: core.room.kept_free_bytes(core.wal.wanted_bytes()),
-            disk_reads: core.tables.stats().reads.get(),
-            disk_read_bytes: core.tables.stats().read_bytes.get(),
+            disk_reads: core.tables.stats().reads(Cause::Lookup),
+            disk_read_bytes: core.tables.stats().read_bytes(Cause::Lookup),
         }
     }
 }

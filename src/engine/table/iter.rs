@@ -10,10 +10,11 @@ use crate::format::table_index::{BlockRef, TableIndex};
 use crate::format::{behind_key, is_chunked, lead_of};
 use crate::table::block::{Block, BlockCache};
 use crate::table::front::Hold;
-use crate::table::{Table, bump, read_range};
+use crate::table::{Cause, Table, read_range};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::time::WallMs;
+use ringkv_io::budget::Permit;
 use ringkv_io::buffer::Buf;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -49,6 +50,7 @@ struct Read {
 /// A walk through a part of a table, in order of places.
 pub(crate) struct TableIter {
     table: Rc<Table>,
+    cause: Cause,
     /// Of the blocks that it has not read yet.
     hold: Hold,
     from: Option<Vec<u8>>,
@@ -93,6 +95,7 @@ impl Table {
     pub(crate) fn iter(self: &Rc<Self>, from: &[u8], to: Option<&[u8]>) -> TableIter {
         TableIter {
             table: self.clone(),
+            cause: Cause::Scan,
             hold: Hold::new(&self.front, 0),
             from: Some(from.to_vec()),
             to: to.map(<[u8]>::to_vec),
@@ -134,6 +137,11 @@ impl TableIter {
     /// them.
     pub(crate) fn reading_ahead(self) -> TableIter {
         TableIter { depth_max: READS_AHEAD_MAX, ..self }
+    }
+
+    /// For a reader that no client waits for.
+    pub(crate) fn because(self, cause: Cause) -> TableIter {
+        TableIter { cause, ..self }
     }
 
     /// For a reader of keys: of large strings it mostly reads the first chunk and the last one, and not those between.
@@ -393,11 +401,16 @@ impl TableIter {
         let mut used = self.chunk.take().map(|(_, buf)| buf);
         let begun = self.ahead.pop_front().filter(|read| read.start == start_of(first) && first.end() <= read.end);
         let was_ahead = begun.is_some();
-        let mut read = begun.unwrap_or_else(|| {
-            self.ahead.clear();
-            self.begin_read(first, 0, None)
-        });
-        let looked = begin(&mut read.reading).await;
+        let mut read = match begun {
+            Some(read) => read,
+            None => {
+                self.ahead.clear();
+                let span = self.span_of_read(first, 0);
+                let permit = self.table.permit(self.cause, span.end - span.start).await;
+                self.begin_read(span, None, permit)
+            }
+        };
+        let looked = poll_once(&mut read.reading).await;
         if was_ahead && looked.is_none() {
             self.depth = (self.depth + 1).min(self.depth_max);
             self.fill_refs()?;
@@ -405,11 +418,13 @@ impl TableIter {
         let mut end = self.ahead.back().map_or(read.end, |last| last.end);
         while self.read_bytes == READ_BYTES_MAX && self.ahead.len() < self.depth {
             let Some(at) = self.refs.iter().position(|block| block.end() > end) else { break };
-            let next = self.refs[at];
-            let mut read = self.begin_read(&next, at + 1, used.take());
-            if let Some(done) = begin(&mut read.reading).await {
-                read.reading = Box::pin(std::future::ready(done));
-            }
+            let span = self.span_of_read(&self.refs[at], at + 1);
+            let permit = match self.table.stats.urgency(self.cause).map(|urgency| self.table.io.try_permit(span.end - span.start, urgency))
+            {
+                Some(None) => break,
+                granted => granted.flatten(),
+            };
+            let read = self.begin_read(span, used.take(), permit);
             end = read.end;
             self.ahead.push_back(read);
         }
@@ -424,24 +439,26 @@ impl TableIter {
         Ok(())
     }
 
-    /// A read from `first` on over as many of the blocks from the `rest`th known one on as fit, whole ones only; `used` is a buffer to be
-    /// used again.
-    fn begin_read(&mut self, first: &BlockRef, rest: usize, used: Option<Buf>) -> Read {
+    /// The bytes of a read from `first` on. It takes as many whole blocks as fit, from the `rest`th known one on.
+    fn span_of_read(&self, first: &BlockRef, rest: usize) -> Range<u64> {
         let start = start_of(first);
         let fits = |block: &&BlockRef| block.end() <= start + self.read_bytes;
         let end = self.refs.iter().skip(rest).take(BLOCKS_AHEAD - 1).take_while(fits).last().map_or(first.end(), BlockRef::end);
-        let bytes = end.next_multiple_of(BLOCK_BYTES as u64) - start;
-        bump(&self.table.stats.scan_reads, 1);
-        bump(&self.table.stats.scan_bytes, bytes);
+        start..end.next_multiple_of(BLOCK_BYTES as u64)
+    }
+
+    /// `used` is a buffer to be used again.
+    fn begin_read(&mut self, Range { start, end }: Range<u64>, used: Option<Buf>, permit: Option<Permit>) -> Read {
+        let (table, bytes) = (&self.table, end - start);
+        table.stats.note_read(self.cause, bytes);
         self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
-        let table = self.table.clone();
         let buf = used.filter(|buf| buf.len() as u64 == bytes).unwrap_or_else(|| table.io.buf_to_fill(bytes as usize));
-        Read { start, end: start + bytes, reading: Box::pin(async move { table.io.read_into(&table.file, start, buf).await }) }
+        Read { start, end, reading: Box::pin(table.io.begin_read(&table.file, start, buf, permit)) }
     }
 }
 
-/// Asks a read once: then it is under way, and is asked again when its bytes are needed. What it gave, if it has ended.
-async fn begin(reading: &mut Reading) -> Option<std::io::Result<(Buf, usize)>> {
+/// The result of a read, if it has ended.
+async fn poll_once(reading: &mut Reading) -> Option<std::io::Result<(Buf, usize)>> {
     poll_fn(|context| {
         Poll::Ready(match reading.as_mut().poll(context) {
             Poll::Ready(done) => Some(done),
@@ -518,6 +535,7 @@ impl Expiring {
         let table = &self.table;
         let Some(page) = table.properties.pages.get(self.page) else { return Ok(()) };
         let end = self.offset + u64::from(page.bytes);
+        table.stats.note_read(Cause::Expiry, page.bytes.into());
         let sealed = read_range(&table.io, &table.file, self.offset, end).await?;
         let sealed = sealed.ok_or_else(|| table.corrupt(self.offset, Malformed("the table ends too early")))?;
         let content = unseal(&sealed, table.header.salt, self.offset).map_err(|bad| table.bad(self.offset, bad))?.to_vec();

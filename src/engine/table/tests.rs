@@ -1,5 +1,6 @@
 //! Tables against a map, on the simulated disk: what was written is read, in every way there is, and damage is found.
 
+use crate::Cause;
 use crate::EngineError;
 use crate::format::Identity;
 use crate::format::block::{BlockCursor, BlockView};
@@ -184,9 +185,9 @@ fn iteration_gives_exactly_what_lies_between_its_bounds() {
             let expected: Vec<_> = whole.iter().filter(|(place, _)| place >= from && place < to).cloned().collect();
             assert_eq!(collect(&table, from, Some(to)).await, expected);
         }
-        let (reads, bytes) = (table.stats.scan_reads.get(), table.stats.scan_bytes.get());
+        let (reads, bytes) = (table.stats.reads(Cause::Scan), table.stats.read_bytes(Cause::Scan));
         collect(&table, &[], None).await;
-        let (reads, bytes) = (table.stats.scan_reads.get() - reads, table.stats.scan_bytes.get() - bytes);
+        let (reads, bytes) = (table.stats.reads(Cause::Scan) - reads, table.stats.read_bytes(Cause::Scan) - bytes);
         let file = table.info().bytes;
         assert!(reads <= file / (124 * 1024) + 6 && bytes <= file + reads * 2 * BLOCK_BYTES as u64, "{reads} reads, {bytes} of {file}");
     });
@@ -221,7 +222,7 @@ fn a_reader_of_keys_sees_all_of_them_and_reads_little_of_large_strings() {
             }
             assert_eq!(found, heads[heads.partition_point(|head| &head[..] < from)..]);
         }
-        let (read, file) = (table.stats.scan_bytes.get(), table.info().bytes);
+        let (read, file) = (table.stats.read_bytes(Cause::Scan), table.info().bytes);
         assert!(read < file / 2, "{read} of {file} bytes");
     });
 }
@@ -312,11 +313,11 @@ fn blocks_of_packed_namespaces_take_less_and_of_others_nothing_changes() {
         assert_eq!(collect(&table, &[], None).await, model.clone().into_iter().collect::<Vec<_>>());
         verify_table(&io, Path::new(PATH)).await.unwrap();
         let cache = BlockCache::new(1 << 20, 1);
-        let reads = table.stats.reads.get();
+        let reads = table.stats.reads(Cause::Lookup);
         for (place, cell) in model.iter().step_by(97) {
             assert_eq!(table.get(place, &cache).await.unwrap().unwrap().bytes(), cell);
         }
-        assert!(table.stats.read_bytes.get() <= (table.stats.reads.get() - reads) * 8192);
+        assert!(table.stats.read_bytes(Cause::Lookup) <= (table.stats.reads(Cause::Lookup) - reads) * 8192);
         // Noise alone: packed in name only, and the header does not ask for more than a reader needs.
         io.remove(Path::new(PATH)).await.unwrap();
         let noise: Model = model.into_iter().filter(|(_, cell)| !cell.ends_with(b"]}")).collect();
@@ -405,7 +406,7 @@ fn a_key_of_a_kib_costs_two_and_a_half_bytes_of_memory_one_read_and_little_space
         for place in model.keys().step_by(50) {
             table.get(place, &cache).await.unwrap().unwrap();
         }
-        let (reads, read_bytes) = (table.stats.reads.get(), table.stats.read_bytes.get());
+        let (reads, read_bytes) = (table.stats.reads(Cause::Lookup), table.stats.read_bytes(Cause::Lookup));
         assert_eq!(reads, model.len().div_ceil(50) as u64);
         assert!(read_bytes <= reads * 2 * BLOCK_BYTES as u64, "{} bytes a read", read_bytes / reads);
         let mut prng = Prng::new(5);
@@ -444,9 +445,9 @@ fn lookups_of_one_block_share_a_read_and_a_dropped_one_harms_nobody() {
         for task in waiting {
             assert_eq!(task.await, model[&place]);
         }
-        assert_eq!(table.stats.reads.get(), 2);
+        assert_eq!(table.stats.reads(Cause::Lookup), 2);
         assert_eq!(get().await, model[&place]);
-        assert_eq!(table.stats.reads.get(), 2);
+        assert_eq!(table.stats.reads(Cause::Lookup), 2);
         assert!(table.flights_are_over());
     });
 }
@@ -461,20 +462,20 @@ fn of_a_string_that_its_caller_keeps_no_block_is_cached_unless_others_wait_for_i
         let (place, cell) = model.iter().nth(200).unwrap();
         let longest = cell.len();
         for reads in 1..=2 {
-            assert_eq!(table.get_kept(place, &cache, longest).await.unwrap().unwrap().bytes(), cell);
-            assert_eq!((table.stats.reads.get(), cache.stats().entries), (reads, 0));
+            assert_eq!(table.get_kept(place, &cache, longest, Cause::Lookup).await.unwrap().unwrap().bytes(), cell);
+            assert_eq!((table.stats.reads(Cause::Lookup), cache.stats().entries), (reads, 0));
         }
         let get = || {
             let (table, cache, place) = (table.clone(), cache.clone(), place.clone());
-            async move { table.get_kept(&place, &cache, longest).await.unwrap().unwrap().bytes().to_vec() }
+            async move { table.get_kept(&place, &cache, longest, Cause::Lookup).await.unwrap().unwrap().bytes().to_vec() }
         };
         let waiting: Vec<_> = (0..20).map(|_| io.spawn(ringkv_io::Class::Foreground, get())).collect();
         for task in waiting {
             assert_eq!(task.await, *cell);
         }
-        assert_eq!((table.stats.reads.get(), cache.stats().entries), (3, 1));
+        assert_eq!((table.stats.reads(Cause::Lookup), cache.stats().entries), (3, 1));
         let (place, cell) = model.iter().nth(300).unwrap();
-        assert_eq!(table.get_kept(place, &cache, cell.len() - 1).await.unwrap().unwrap().bytes(), cell);
+        assert_eq!(table.get_kept(place, &cache, cell.len() - 1, Cause::Lookup).await.unwrap().unwrap().bytes(), cell);
         assert_eq!(cache.stats().entries, 2, "what is too long for the caller stays here");
     });
 }

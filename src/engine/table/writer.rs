@@ -20,17 +20,16 @@ use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST, VNODES_DEFAULT};
 use ringkv_base::record::{Body, NamespaceId, Record, Version, vnode_of};
 use ringkv_base::time::WallMs;
+use ringkv_io::budget::Urgency;
 use ringkv_io::buffer::Buf;
 use ringkv_io::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
-use std::future::poll_fn;
 use std::path::Path;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::Poll;
 
 /// Bytes of one write.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -152,11 +151,9 @@ impl Sink {
                 self.head = buf[..BLOCK_BYTES].to_vec();
             }
             buf.truncate(self.fill);
-            let (io, file, offset) = (self.io.clone(), self.file.clone(), self.offset);
-            let mut writing: Writing = Box::pin(async move { io.write(&file, offset, buf, false).await });
-            // Asked once, it is under way; it is asked again when the next one begins.
-            let begun = poll_fn(|context| Poll::Ready(writing.as_mut().poll(context))).await;
-            self.writing = Some(if let Poll::Ready(done) = begun { Box::pin(std::future::ready(done)) } else { writing });
+            let urgency = if self.write_bytes == STEP_BYTES { Urgency::Paced } else { Urgency::Hurried };
+            let permit = self.io.permit(self.fill as u64, urgency).await;
+            self.writing = Some(Box::pin(self.io.begin_write(&self.file, self.offset, buf, permit)));
         }
         self.offset += self.fill as u64;
         self.fill = 0;

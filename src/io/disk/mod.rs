@@ -1,5 +1,6 @@
-//! Files above the drivers: the data folder, atomic files, recordings and explained errors.
+//! Files above the drivers: the disk's budget, the data folder, atomic files, recordings and explained errors.
 
+pub mod budget;
 pub mod draft;
 pub mod folder;
 pub mod recording;

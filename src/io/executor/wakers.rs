@@ -4,6 +4,7 @@
 //! fences, and looks whether there is a message. Whatever the order, one of them sees the other: either the receiver does not sleep
 //! or the sender rings. The loom test at the end walks through every interleaving of exactly this code.
 
+use crate::disk::budget::DiskBudget;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -55,13 +56,15 @@ struct CoreWaker {
 #[derive(Clone)]
 pub struct Wakers {
     cores: Arc<[CoreWaker]>,
+    /// The same cores share one disk.
+    pub(crate) disk: Arc<DiskBudget>,
 }
 
 impl Wakers {
     /// Wakers for cores `0..cores`.
     pub fn new(cores: usize) -> Wakers {
         let one = |_| CoreWaker { bell: real::Doorbell::new(), ring: AtomicI32::new(-1), event: OnceLock::new() };
-        Wakers { cores: (0..cores).map(one).collect() }
+        Wakers { cores: (0..cores).map(one).collect(), disk: Arc::default() }
     }
 
     /// How many cores there are.
