@@ -83,6 +83,8 @@ pub enum Planted {
     LostPromotesSpares,
     /// A scan lists the keys of one replica, whatever its level.
     ScanAsksOneReplica,
+    /// A digest shows what the memtables have of a key, although a table may have a newer version.
+    DigestSkipsTables,
     /// These three apply to namespaces with a conflict policy; see `ringkv_conflict::edit::Planted`.
     PlainVersionVectors,
     DotUsedTwice,
@@ -113,6 +115,7 @@ impl Planted {
         Planted::MajorityNotAsked,
         Planted::LostPromotesSpares,
         Planted::ScanAsksOneReplica,
+        Planted::DigestSkipsTables,
     ];
 
     /// The bug's name in docs/internals/replication.md.
@@ -140,6 +143,7 @@ impl Planted {
             Planted::MajorityNotAsked => "majority_not_asked",
             Planted::LostPromotesSpares => "lost_promotes_spares",
             Planted::ScanAsksOneReplica => "scan_asks_one_replica",
+            Planted::DigestSkipsTables => "digest_skips_tables",
             Planted::PlainVersionVectors => "plain_version_vectors",
             Planted::DotUsedTwice => "dot_used_twice",
             Planted::RemoveTakesUnseen => "remove_takes_unseen",

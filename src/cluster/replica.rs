@@ -53,6 +53,21 @@ impl Held {
     }
 }
 
+/// The digest of a record, or of an absent key's floor (V1). It has the versions, the deadline and whether there is a value. One version
+/// is one value, so the value itself is not needed.
+///
+/// Releases up to 0.1.14 hash the value. Their digests never equal these, so a coordinator then asks for the whole record.
+#[inline]
+pub fn digest_of(cell: Result<Record<'_>, Version>) -> Digest {
+    match cell {
+        Err(floor) => Digest { present: false, version: floor, expiry: floor, hash: 0 },
+        Ok(Record { version, body, expiry }) => {
+            let hash = expiry.deadline_ms.rotate_left(1) ^ u64::from(matches!(body, Body::Tombstone | Body::Silent));
+            Digest { present: true, version, expiry: expiry.version, hash }
+        }
+    }
+}
+
 /// What the replica does with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
@@ -154,13 +169,9 @@ impl Replica<'_> {
     /// Builds the answer to a read from a record, or from the floor if the key is absent. Send it once what was read is durable. A value
     /// that has expired by the coordinator's clock is left out, whether or not this replica has reclaimed it.
     #[inline]
-    pub fn read_answer<'c>(full: bool, cell: Result<Record<'c>, Version>, now_ms: WallMs, scratch: &mut Vec<u8>) -> Message<'c> {
+    pub fn read_answer<'c>(full: bool, cell: Result<Record<'c>, Version>, now_ms: WallMs) -> Message<'c> {
         let cell = cell.map(|cell| if cell.is_expired(now_ms) { cell.remnant() } else { cell });
-        if full {
-            Message::ReadFull { cell }
-        } else {
-            Message::ReadDigest { digest: Digest::of(cell.as_ref().map_err(|floor| *floor), scratch) }
-        }
+        if full { Message::ReadFull { cell } } else { Message::ReadDigest { digest: digest_of(cell) } }
     }
 
     /// What a replica reports for a place. A tombstone or expired value at or below the floor is reported as absent (G4). So replicas agree

@@ -1,12 +1,14 @@
 //! Divides a node's memory among its engines: those of its cores, and those of its replicas. Pure.
 //!
-//! Memtables come first. Engines that take writes get equal shares, and the others the least. The rest is for caches. They follow the
-//! reads, and no engine gets more than its data could fill. A follower that nobody reads gets none.
+//! Memtables come first. Engines that take writes get equal shares, and the others the least. Version indexes come next. The rest is for
+//! caches. They follow the reads, and no engine gets more than its data could fill. A follower that nobody reads gets none.
 
 use std::ops::RangeInclusive;
 
 /// Of the budget, so many fifteenths are for one memtable of each engine. That is the share on a node by itself.
 const MEMTABLE_FIFTEENTHS: usize = 2;
+/// Version indexes leave the caches 1 / this of what the memtables have left.
+const CACHES_PART: usize = 8;
 /// Of the caches, 1 / this is divided evenly, so a quiet leader keeps some.
 const EVEN_PART: f64 = 4.0;
 /// Memory has about so many copies of a large value on its way through a node.
@@ -38,18 +40,22 @@ pub(crate) struct Demand {
     pub reads: f64,
     pub memtable_bytes: RangeInclusive<usize>,
     pub cache_bytes_max: usize,
+    pub version_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Share {
     pub memtable_bytes: usize,
     pub cache_bytes: usize,
+    /// It may be more than the engine needs. The caches have the difference meanwhile.
+    pub version_bytes_max: usize,
 }
 
 impl Share {
     /// An engine has up to three memtables. A replica's recent entries take half of one more.
     fn bytes(self, demand: &Demand) -> usize {
-        3 * self.memtable_bytes + if demand.is_replica { self.memtable_bytes / 2 } else { 0 } + self.cache_bytes
+        let version_bytes = demand.version_bytes.min(self.version_bytes_max);
+        version_bytes + 3 * self.memtable_bytes + if demand.is_replica { self.memtable_bytes / 2 } else { 0 } + self.cache_bytes
     }
 }
 
@@ -73,10 +79,16 @@ fn divide_within(bytes: usize, demands: &[&Demand]) -> Vec<Share> {
     let (mut shares, mut left) = (Vec::new(), bytes);
     for demand in demands {
         let memtable_bytes = (demand.memtable_bytes.start() + if demand.is_written { extra } else { 0 }).min(*demand.memtable_bytes.end());
-        let share = Share { memtable_bytes, cache_bytes: 0 };
+        let share = Share { memtable_bytes, ..Share::default() };
         left = left.saturating_sub(share.bytes(demand));
         shares.push(share);
     }
+    let (room, wanted) = (left - left / CACHES_PART, demands.iter().map(|demand| demand.version_bytes).sum::<usize>());
+    for (share, demand) in shares.iter_mut().zip(demands) {
+        let spare = room.checked_sub(wanted).map(|spare| demand.version_bytes + spare);
+        share.version_bytes_max = spare.unwrap_or_else(|| (room as u128 * demand.version_bytes as u128 / wanted as u128) as usize);
+    }
+    left -= wanted.min(room);
     let mut readers: Vec<usize> = (0..demands.len()).filter(|at| demands[*at].cache_bytes_max > 0).collect();
     let even = (1.0 + demands.iter().map(|demand| demand.reads).sum::<f64>()) / (EVEN_PART - 1.0) / readers.len() as f64;
     let weight = |at: &usize| even + demands[*at].reads;
@@ -98,7 +110,8 @@ mod tests {
     use ringkv_base::prng::{Prng, seeds};
 
     const MIB: usize = 1 << 20;
-    const IDLE: Demand = Demand { is_replica: false, is_written: false, reads: 0.0, memtable_bytes: MIB..=64 * MIB, cache_bytes_max: MIB };
+    const IDLE: Demand =
+        Demand { is_replica: false, is_written: false, reads: 0.0, memtable_bytes: MIB..=64 * MIB, cache_bytes_max: MIB, version_bytes: 0 };
 
     #[test]
     fn the_only_busy_replica_gets_nearly_all_unless_it_is_capped() {
@@ -116,6 +129,17 @@ mod tests {
     }
 
     #[test]
+    fn versions_come_before_caches_and_leave_them_an_eighth() {
+        let caches_beside = |mib: usize| {
+            let demand = Demand { cache_bytes_max: usize::MAX, version_bytes: mib * MIB, ..IDLE };
+            let share = divide(Budget { all_bytes: 803 * MIB, replicas_bytes: 0 }, &[&demand])[0];
+            assert_eq!(share.version_bytes_max, 700 * MIB);
+            share.cache_bytes.div_ceil(MIB)
+        };
+        assert_eq!([0, 300, 5000].map(caches_beside), [800, 500, 100]);
+    }
+
+    #[test]
     fn shares_stay_within_the_budget() {
         for seed in seeds(500) {
             let mut prng = Prng::new(seed);
@@ -124,6 +148,7 @@ mod tests {
                 is_written: prng.one_in(2),
                 reads: prng.below(3).pow(12) as f64,
                 cache_bytes_max: prng.below(5).pow(6) as usize * MIB,
+                version_bytes: prng.below(4).pow(6) as usize * MIB,
                 ..IDLE
             };
             let demands: Vec<Demand> = (0..1 + seed % 64).map(draw).collect();

@@ -138,11 +138,13 @@ impl Resources {
                 is_written: written >= WRITTEN_BYTES_MIN,
                 reads,
                 memtable_bytes: load.memtable_bytes,
+                version_bytes: load.version_bytes,
                 cache_bytes_max: if has_clients || reads >= READS_MIN { load.cache_bytes_max } else { 0 },
             };
             let excess = io.large_excess_bytes();
             let share = self.share_of((io.core(), excess), id, demand, is_disk_full);
             engine.set_memtable_bytes(share.memtable_bytes);
+            engine.set_version_bytes_max(share.version_bytes_max);
             if !is_replica {
                 engine.set_replicas_full(self.is_disk_full() && !is_disk_full);
             }

@@ -34,6 +34,8 @@ static TABLE_ENTRIES: Meaning = gauge("table_entries", "Cells in tables.");
 static LEVEL0_RUNS: Meaning = peak("level0_runs", "Flushes that wait to be merged.");
 static FILTER_INDEX_BYTES: Meaning = gauge("filter_index_bytes", "Memory of filters and indexes.");
 static TABLE_MEMORY_BYTES: Meaning = gauge("table_memory_bytes", "Memory of filters, indexes and version bounds.");
+static VERSION_BYTES: Meaning = gauge("version_index_bytes", "Memory of the versions of native keys in tables.");
+static VERSION_WANTED: Meaning = gauge("version_index_wanted_bytes", "Memory that the versions of all native keys in tables need.");
 static CACHE_BYTES: Meaning = gauge("cache_bytes", "Memory of the block cache.");
 static CACHE_HITS: Meaning = counter("cache_hits_total", "Blocks found in the cache.");
 static CACHE_MISSES: Meaning = counter("cache_misses_total", "Blocks not found in the cache.");
@@ -57,6 +59,7 @@ impl Engine {
     pub fn report(&self, report: &mut Report) {
         let stats = self.stats();
         let wal = &stats.wal;
+        let (version_bytes, wanted_bytes) = self.version_bytes();
         let counts = [
             (&PEEKS, stats.peeks),
             (&READS, stats.reads),
@@ -83,6 +86,8 @@ impl Engine {
             (&LEVEL0_RUNS, stats.level0_runs as u64),
             (&FILTER_INDEX_BYTES, stats.filter_and_index_bytes as u64),
             (&TABLE_MEMORY_BYTES, stats.table_memory_bytes as u64),
+            (&VERSION_BYTES, version_bytes as u64),
+            (&VERSION_WANTED, wanted_bytes as u64),
             (&CACHE_BYTES, stats.cache.bytes as u64),
             (&CACHE_HITS, stats.cache.hits),
             (&CACHE_MISSES, stats.cache.misses),

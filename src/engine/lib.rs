@@ -50,6 +50,7 @@ pub use store::batch::{Admission, Batch, KeyRef};
 pub use store::deltas::MissingBases;
 pub use store::frozen::Frozen;
 pub use store::read::{PREFETCH_MAX, Value, Wanted, Whole};
+pub use store::versions::Versions;
 pub use store::{Engine, EngineConfig};
 pub use table::stats::Cause;
 

@@ -33,6 +33,9 @@ pub mod scan;
 mod scan_tests;
 #[cfg(test)]
 mod tests;
+pub(crate) mod versions;
+#[cfg(test)]
+mod versions_tests;
 pub(crate) mod void;
 pub mod warm;
 pub(crate) mod work;

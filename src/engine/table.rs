@@ -12,6 +12,8 @@ pub(crate) mod stats;
 #[cfg(test)]
 mod tests;
 pub(crate) mod verify;
+pub(crate) mod version_index;
+mod versions;
 pub(crate) mod writer;
 
 use super::EngineError;
@@ -85,6 +87,7 @@ pub(crate) struct Table {
     /// The index of its key blocks, if it has any.
     pub(super) key_index: Option<TableIndex>,
     pub(super) properties: Properties,
+    versions: versions::Versions,
     pub(super) stats: Rc<TableStats>,
     info: TableInfo,
     pub(super) front: Rc<Front>,
@@ -181,6 +184,7 @@ impl Table {
             index,
             key_index,
             properties,
+            versions: Default::default(),
             stats,
             info,
             front,

@@ -34,6 +34,7 @@ pub fn begin(cluster: &Rc<Cluster>) {
         let ours = cluster.clone();
         drop(io.spawn(Class::Foreground, async move { ours.keep_trusted_time().await }));
     }
+    cluster.engine.keep_versions();
     repair::start(cluster);
     catch_up::start(cluster);
     moves::start(cluster);

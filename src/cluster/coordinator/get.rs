@@ -10,6 +10,7 @@
 
 use super::{Behind, Effect, From, Levels, Outcome, PARTY_MAX, Planted, Roster, Set, Turn, look_at_epoch};
 use crate::quorum::{Access, Need};
+use crate::replica::digest_of;
 use crate::topology::Topology;
 use ringkv_base::record::{Record, Version};
 use ringkv_base::time::Mono;
@@ -79,7 +80,6 @@ pub struct Get {
     gone: Set,
     behind: Behind,
     answered: bool,
-    scratch: Vec<u8>,
 }
 
 impl Get {
@@ -105,7 +105,6 @@ impl Get {
             gone: Set::default(),
             behind: Behind::default(),
             answered: false,
-            scratch: Vec::new(),
         };
         get.begin_attempt(turn);
         get
@@ -205,7 +204,7 @@ impl Get {
     /// A replica's cell, or the floor of an absent one.
     pub fn on_full(&mut self, turn: &mut Turn<'_>, from: From, cell: Result<Record<'_>, Version>) {
         let Some(at) = self.answer_of(turn, from) else { return };
-        let digest = Digest::of(cell.as_ref().map_err(|floor| *floor), &mut self.scratch);
+        let digest = digest_of(cell);
         if self.phase != Phase::Reading {
             return self.on_late(turn, at, digest);
         }
@@ -215,7 +214,7 @@ impl Get {
             (Err(floor), _) => self.floor = self.floor.max(floor),
             (Ok(cell), Some((ours, joined))) => {
                 ours.absorb(&cell);
-                *joined = Digest::of(Ok(&ours.as_cell()), &mut self.scratch);
+                *joined = digest_of(Ok(ours.as_cell()));
             }
             (Ok(cell), ours) => *ours = Some((OwnedCell::new(&cell), digest)),
         }
@@ -437,10 +436,10 @@ impl Get {
         }
     }
 
-    fn digest(&mut self) -> Digest {
+    fn digest(&self) -> Digest {
         match self.cell {
             Some((_, digest)) if digest.version.max(digest.expiry) > self.floor => digest,
-            _ => Digest::of(Err(self.floor), &mut self.scratch),
+            _ => digest_of(Err(self.floor)),
         }
     }
 

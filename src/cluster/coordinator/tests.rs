@@ -123,7 +123,7 @@ fn from(node: u64, epoch: u64) -> From {
 }
 
 fn digest(cell: &Record<'_>) -> Digest {
-    Digest::of(Ok(cell), &mut Vec::new())
+    crate::replica::digest_of(Ok(*cell))
 }
 
 fn puts(stage: &mut Stage) {

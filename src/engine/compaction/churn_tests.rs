@@ -94,7 +94,7 @@ impl Churn {
             let (from, now_ms) = (self.key(prng.below(KEYS)), self.io.wall_ms());
             let after = Some(from.key).filter(|_| !prng.one_in(3));
             if prng.one_in(2) {
-                self.engine.scan(1, VNODE, after, 1_000, now_ms).await?;
+                self.engine.scan(1, VNODE, after, (1_000, true), now_ms).await?;
             } else {
                 self.engine.scan_heads(1, VNODE, after.map_or(0, token_of), 1_000, now_ms).await?;
             }

@@ -1,5 +1,5 @@
-//! The bytes of a table's key blocks: a second copy of the heads of databases, without their values. Whoever counts or lists keys reads
-//! these. They lie where releases before 0.1.12 expect padding, so those still read the table.
+//! The bytes of a table's key blocks: a second copy of its heads and native fields, without their values. Whoever counts, lists or
+//! compares keys reads these. They lie where releases before 0.1.12 expect padding, so those still read the table.
 //!
 //! ```text
 //! … | properties | key block … | zeros | key index | footer
@@ -14,9 +14,15 @@ use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::{Body, Kind, Record};
 
-/// Whether key blocks have the heads from this place on.
-pub(crate) fn is_covered(place: &[u8]) -> bool {
-    place.first_chunk().is_some_and(|namespace| u32::from_be_bytes(*namespace) >= DATABASE_NAMESPACE_FIRST)
+/// Whether this place lies before those of all databases. Key blocks have such places only if `Counts::listed` says so.
+#[inline]
+pub(crate) fn is_native(place: &[u8]) -> bool {
+    place.first_chunk().is_none_or(|namespace| u32::from_be_bytes(*namespace) < DATABASE_NAMESPACE_FIRST)
+}
+
+/// Whether this place belongs into key blocks. `prefix_len` is its `key_prefix_len`.
+pub(crate) fn is_listed(place: &[u8], prefix_len: usize) -> bool {
+    is_head(place, prefix_len) || is_native(place) && place.get(prefix_len) == Some(&(Kind::Field as u8))
 }
 
 /// Whether this place is a head. `prefix_len` is its `key_prefix_len`.
@@ -32,6 +38,26 @@ pub(crate) fn put_stripped(out: &mut Vec<u8>, cell: &[u8], parsed: &Record<'_>) 
     };
     put_varint(out, omitted as u64);
     out.extend_from_slice(&cell[..cell.len() - omitted]);
+}
+
+/// A cell of a key block. Its value is missing.
+pub(crate) fn parse_stripped(stripped: &[u8]) -> Result<Record<'_>, Malformed> {
+    let mut reader = Reader::new(stripped);
+    reader.varint()?;
+    super::parse_cell(reader.rest())
+}
+
+/// What is compared of a cell.
+#[inline]
+pub(crate) fn without_payload(cell: &Record<'_>) -> Record<'static> {
+    let body = match cell.body {
+        Body::Silent => Body::Silent,
+        Body::Bytes(_) => Body::Bytes(b""),
+        Body::Chunked { len } => Body::Chunked { len },
+        Body::Collection { of, floor, .. } => Body::Collection { of, floor, context: b"" },
+        Body::Tombstone => Body::Tombstone,
+    };
+    Record { version: cell.version, body, expiry: cell.expiry }
 }
 
 /// A cell of a key block in the usual encoding. Its value has the right length, and arbitrary bytes.

@@ -282,12 +282,12 @@ pub struct VolatileAt {
     pub(crate) hlc: u64,
 }
 
-fn zigzag(from: u64, to: u64) -> u64 {
+pub(crate) fn zigzag(from: u64, to: u64) -> u64 {
     let delta = to.wrapping_sub(from) as i64;
     (delta << 1 ^ delta >> 63) as u64
 }
 
-fn unzigzag(from: u64, coded: u64) -> u64 {
+pub(crate) fn unzigzag(from: u64, coded: u64) -> u64 {
     from.wrapping_add((coded >> 1) ^ (coded & 1).wrapping_neg())
 }
 
@@ -455,12 +455,14 @@ pub struct Counts {
     pub(crate) tombstones: u64,
     /// Cells with a deadline that are not tombstones.
     pub(crate) volatile: u64,
+    /// Native heads and fields in the key blocks: all of them, or none.
+    pub(crate) listed: u64,
 }
 
 impl Counts {
     fn words(&self) -> [u64; 8] {
-        // Two fields are free.
-        [self.entries, self.keys, self.blocks, self.raw_bytes, self.tombstones, self.volatile, 0, 0]
+        // One field is free.
+        [self.entries, self.keys, self.blocks, self.raw_bytes, self.tombstones, self.volatile, self.listed, 0]
     }
 }
 
@@ -517,7 +519,7 @@ impl Properties {
         let mut r = Reader::new(content);
         let mut counts = Counts { entries: r.varint()?, keys: r.varint()?, blocks: r.varint()?, ..Counts::default() };
         (counts.raw_bytes, counts.tombstones, counts.volatile) = (r.varint()?, r.varint()?, r.varint()?);
-        let _free = (r.varint()?, r.varint()?);
+        (counts.listed, _) = (r.varint()?, r.varint()?);
         let vnodes = u32::try_from(r.varint()?).map_err(|_| Malformed("too many vnodes"))?;
         if !(2..=1 << VNODE_BITS).contains(&vnodes) || !vnodes.is_power_of_two() {
             return Err(Malformed("impossible number of vnodes"));

@@ -77,6 +77,11 @@ impl<T> TableRef<T> {
         self.start() <= place && place <= &self.record.last[..]
     }
 
+    /// Whether its cell at a place of this vnode counts, if it has one.
+    pub(crate) fn counts_at(&self, place: &[u8], vnode: u32, drop_seq: u64) -> bool {
+        !self.is_void(drop_seq) && self.record.is_valid(place, vnode)
+    }
+
     /// All that it holds of a vnode is void, since the vnode was dropped after it was written.
     pub(crate) fn is_void(&self, drop_seq: u64) -> bool {
         self.record.seqs.1 < drop_seq
@@ -168,9 +173,10 @@ impl<T> Tree<T> {
 
     /// The tables that may hold `place`, which is one of `vnode`, in the order in which to look, each with the number of its run. Tables
     /// void by `drop_seq` are left out. A read stops before a run when what it found `is_settled` against `newest_from`.
+    #[cfg(test)]
     pub(crate) fn lookup(&self, place: &[u8], vnode: u32, drop_seq: u64) -> impl Iterator<Item = (usize, &Rc<TableRef<T>>)> {
         let tables = self.runs.iter().enumerate().filter_map(move |(at, run)| Some((at, run.find(place)?)));
-        tables.filter(move |(_, table)| !table.is_void(drop_seq) && table.record.is_valid(place, vnode))
+        tables.filter(move |(_, table)| table.counts_at(place, vnode, drop_seq))
     }
 
     /// The greatest version in this run and all older ones. `newest` gives the greatest version of any cell in a table.

@@ -12,6 +12,7 @@ use crate::lsm::manifest::Manifest;
 use crate::memory::memtable::Memtable;
 use crate::table::block::BlockCache;
 use crate::table::filter::{bits_for_false_positives, prefix_hash};
+use crate::table::version_index::VersionIndex;
 use crate::table::writer::{TableOptions, TableWriter};
 use crate::table::{Cause, Table, TableStats};
 use crate::{EngineError, Planted, Seq, is_disk_full};
@@ -20,6 +21,7 @@ use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::WallMs;
 use ringkv_io::Io;
+use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -107,6 +109,7 @@ pub(crate) struct Tables {
     pub(crate) levels: Levels<Table>,
     pub(crate) expiry: DiskExpiry,
     pub(crate) cache: Rc<BlockCache>,
+    pub(crate) indexing: Indexing,
     stats: Rc<TableStats>,
     /// Namespaces whose blocks are packed, in tables that are begun from now on.
     packed: RefCell<Rc<[NamespaceId]>>,
@@ -124,6 +127,16 @@ pub(crate) struct Tables {
     pub(crate) has_holes: Cell<bool>,
     /// Files that no tree shows and that could not be removed yet.
     unremoved: RefCell<Vec<PathBuf>>,
+}
+
+/// Whether tables get version indexes: see `store::versions`.
+#[derive(Default)]
+pub(crate) struct Indexing {
+    /// `None`: they get none.
+    pub seed: Cell<Option<u64>>,
+    pub bytes_max: Cell<usize>,
+    /// Raised when the limit or the tree has changed.
+    pub changed: Signal,
 }
 
 /// Merges under way, as far as the pace of writes depends on them.
@@ -187,6 +200,7 @@ impl Tables {
             overwritten_share,
             flushing,
             merging,
+            indexing: Indexing::default(),
             underway: Cell::default(),
             major: Cell::default(),
             has_holes: Cell::new(true),
@@ -332,7 +346,7 @@ impl Tables {
         let shop = Workshop { io, config, identity: manifest.identity(), numbers: manifest, stats, packed };
         let tree = self.tree();
         let last = tree.tables().filter(|table| table.record.level == Level::Last).map(|table| table.record.entries).sum();
-        Output::new(shop, run, seqs, entries, last)
+        Output { index_seed: self.indexing.seed.get(), ..Output::new(shop, run, seqs, entries, last) }
     }
 
     /// Commits edits that add tables and makes the tree follow. The deadlines of the new ones are counted from `counted_ms` on.
@@ -345,6 +359,7 @@ impl Tables {
             adopted = self.levels.adopt(state, opened);
             // The next count of deadlines lets go of the tables that are gone.
             self.expiry.due_ms.set(0);
+            self.indexing.changed.raise();
         });
         match committed.await {
             Err(EngineError::DiskFull) => {
@@ -567,6 +582,9 @@ pub(crate) struct Output<'a> {
     filter_bits_per_key: f32,
     writer: Option<(TableWriter, TableRecord, Arc<TableFile>)>,
     done: Vec<NewTable>,
+    /// See `Indexing::seed`. The index is that of the table under way.
+    index_seed: Option<u64>,
+    index: Option<VersionIndex>,
     cache: Option<Rc<BlockCache>>,
 }
 
@@ -575,7 +593,7 @@ impl<'a> Output<'a> {
     pub(crate) fn new(shop: Workshop<'a>, (level, run): (Level, u64), seqs: (Seq, Seq), entries: u64, last_entries: u64) -> Output<'a> {
         let false_positives = shop.config.policy.false_positives(level, entries, last_entries);
         let filter_bits_per_key = bits_for_false_positives(false_positives);
-        Output { shop, level, run, seqs, filter_bits_per_key, writer: None, done: Vec::new(), cache: None }
+        Output { shop, level, run, seqs, filter_bits_per_key, writer: None, done: Vec::new(), index_seed: None, index: None, cache: None }
     }
 
     /// Has `cache` get the blocks that `write_entries` writes and readers need.
@@ -616,9 +634,13 @@ impl<'a> Output<'a> {
             let (level, run, first) = (self.level, self.run, place.to_vec());
             let record = TableRecord { id, level, run, first, seqs: self.seqs, ..TableRecord::default() };
             self.writer = Some((writer, record, file));
+            self.index = self.index_seed.map(|seed| VersionIndex::new(seed, b""));
         }
         let (writer, record, _) = self.writer.as_mut().expect("made above");
         writer.add(place, cell).await?;
+        if let Some(index) = &mut self.index {
+            index.add(place, cell).map_err(|what| EngineError::corrupt("an entry for a new table", 0, what))?;
+        }
         record.last.clear();
         record.last.extend_from_slice(place);
         Ok(())
@@ -690,6 +712,9 @@ impl<'a> Output<'a> {
         let info = finished?;
         (record.bytes, record.entries, record.vnodes) = (info.bytes, info.counts.entries, info.vnodes);
         let table = open_table(io, identity, &file, stats).await?;
+        if let Some(index) = self.index.take() {
+            table.set_version_index(index);
+        }
         self.done.push(NewTable { record, table, file });
         Ok(())
     }

@@ -31,6 +31,8 @@ pub struct Load {
     pub memtable_bytes: RangeInclusive<usize>,
     /// Larger caches would stay empty.
     pub cache_bytes_max: usize,
+    /// What the version indexes of all its tables need.
+    pub version_bytes: usize,
 }
 
 pub(crate) struct Budget {
@@ -73,6 +75,7 @@ impl Engine {
             lookups: core.counters.peeks.get() + core.counters.reads.get(),
             written_bytes: core.counters.written_bytes.get(),
             memtable_bytes: least..=useful.max(self.memtable_bytes()).clamp(least, core.config.memtable_bytes),
+            version_bytes: self.version_bytes().1,
             cache_bytes_max: CACHE_FACTOR * data_bytes + 2 * index_bytes,
         }
     }

@@ -249,6 +249,7 @@ impl Engine {
             self.core.closing.set(true);
             self.core.flush_work.raise();
             self.core.progress.raise();
+            self.core.tables.indexing.changed.raise();
             self.core.wal.close().await
         })
     }

@@ -9,6 +9,7 @@ use crate::store::batch::{KeyRef, key_prefix};
 use crate::store::{Core, Engine, NeedsDisk, add};
 use crate::table::block::{BlockCache, CellBuf};
 use crate::table::filter::prefix_hash;
+use crate::table::version_index::Indexed;
 use crate::table::{Cause, Peeked, Table};
 use crate::{EngineError, FEED_NAMESPACES, Planted, Seq};
 use arrayvec::ArrayVec;
@@ -27,6 +28,9 @@ const ATTEMPTS_MAX: usize = 64;
 /// Once the cache of cells is full, a string that was read leaves its block in the cache as well one time in so many: the others in it are
 /// no likelier to be asked for than any, but what was asked for twice there stays, and a block costs as much to keep as its read.
 const STRING_BLOCKS_SHARE: u64 = 8;
+
+/// A lookup prefetches the filters of this many runs together.
+const RUNS_AT_ONCE: usize = 16;
 
 /// Keys whose lookups are prefetched together.
 pub const PREFETCH_MAX: usize = 16;
@@ -117,7 +121,7 @@ pub(super) fn copied(cell: &Record<'_>) -> CellBuf {
 }
 
 #[inline]
-fn join_some<'a>(a: Option<Record<'a>>, b: Option<Record<'a>>) -> Option<Record<'a>> {
+pub(super) fn join_some<'a>(a: Option<Record<'a>>, b: Option<Record<'a>>) -> Option<Record<'a>> {
     match (a, b) {
         (Some(a), Some(b)) => Some(join(a, b)),
         (a, b) => a.or(b),
@@ -177,13 +181,13 @@ impl Core {
     }
 
     #[inline]
-    fn settled(&self, seq: Seq) -> Seq {
+    pub(super) fn settled(&self, seq: Seq) -> Seq {
         if seq > self.wal.durable() { seq } else { 0 }
     }
 
     /// `settled` for a cell in the cache. A flush caches the cells of its memtable, and may be ahead of the log.
     #[inline]
-    fn settled_of_cached(&self, place: &[u8]) -> Seq {
+    pub(super) fn settled_of_cached(&self, place: &[u8]) -> Seq {
         let mems = self.mems.borrow();
         let flushed = mems.sealed.front().filter(|sealed| self.settled(sealed.last) > 0);
         flushed.and_then(|sealed| sealed.table.get(place)).map_or(0, |(_, seq)| self.settled(seq))
@@ -217,7 +221,7 @@ impl Core {
 
     /// Whether no table can add to what the memtables hold of a place.
     #[inline]
-    fn needs_no_table(&self, above: Option<&Record<'_>>) -> bool {
+    pub(super) fn needs_no_table(&self, above: Option<&Record<'_>>) -> bool {
         let tree = self.tables.tree();
         tree.runs.is_empty() || above.is_some_and(|cell| is_settled(cell, tree.newest_from(0, Tables::newest_of)))
     }
@@ -227,18 +231,9 @@ impl Core {
         let tree = self.tables.tree();
         let lookup = Lookup::new(self, &tree, place);
         let mut below: Option<CellBuf> = None;
-        let hash = prefix_hash(key_prefix(place));
-        // Filters are seldom in the CPU's cache. This lets their misses overlap.
-        tree.runs.iter().filter_map(|run| run.find(place)).for_each(|table| table.table.filter.prefetch(hash));
-        for (run, table) in lookup.tables() {
-            let found = join_some(above, below.as_ref().map(CellBuf::cell));
-            if lookup.ends_before(run, found) {
-                break;
-            }
-            if !lookup.needs(&table.table, hash, found) {
-                continue;
-            }
-            match table.table.peek(place, &self.tables.cache).map_err(|_| NeedsDisk)? {
+        let mut tables = lookup.candidates();
+        while let Some(table) = lookup.next_needed(&mut tables, join_some(above, below.as_ref().map(CellBuf::cell))) {
+            match table.peek(place, &self.tables.cache).map_err(|_| NeedsDisk)? {
                 Peeked::Hit(cell) => below = Some(join_bufs(below.take(), cell)),
                 Peeked::Absent => {}
                 Peeked::NeedsRead => return Err(NeedsDisk),
@@ -329,25 +324,44 @@ impl<'a> Lookup<'a> {
         cache: &BlockCache,
         kept_bytes_max: usize,
     ) -> Result<Option<CellBuf>, EngineError> {
-        let hash = prefix_hash(key_prefix(self.place));
-        for (run, table) in self.tables() {
-            let cell = found.as_ref().map(CellBuf::cell);
-            if self.ends_before(run, cell) {
-                break;
-            }
-            if !self.needs(&table.table, hash, cell) {
-                continue;
-            }
-            if let Some(cell) = table.table.get_kept(self.place, cache, kept_bytes_max, self.cause).await? {
+        let mut tables = self.candidates();
+        while let Some(table) = self.next_needed(&mut tables, found.as_ref().map(CellBuf::cell)) {
+            if let Some(cell) = table.get_kept(self.place, cache, kept_bytes_max, self.cause).await? {
                 found = Some(join_bufs(found.take(), cell));
             }
         }
         Ok(found)
     }
 
-    /// Newest run first.
-    fn tables(&self) -> impl Iterator<Item = (usize, &'a Rc<TableRef<Table>>)> {
-        self.tree.lookup(self.place, self.vnode, self.drop_seq)
+    /// Begins a walk over the tables whose ranges have the place.
+    #[inline]
+    pub(super) fn candidates(&self) -> Candidates<'a> {
+        Candidates { hash: prefix_hash(key_prefix(self.place)), next_run: 0, ahead: ArrayVec::new() }
+    }
+
+    /// The next table that may change `found`, newest run first.
+    pub(super) fn next_needed(&self, tables: &mut Candidates<'a>, found: Option<Record<'_>>) -> Option<&'a Table> {
+        loop {
+            while let Some((run, table)) = tables.ahead.pop() {
+                if self.ends_before(run, found) {
+                    return None;
+                }
+                if table.table.may_hold(tables.hash)
+                    && table.counts_at(self.place, self.vnode, self.drop_seq)
+                    && self.needs(&table.table, found)
+                {
+                    return Some(&table.table);
+                }
+            }
+            // Filters are seldom in the CPU's cache. This lets their misses overlap.
+            let runs = tables.next_run..self.tree.runs.len().min(tables.next_run + RUNS_AT_ONCE);
+            if runs.is_empty() {
+                return None;
+            }
+            tables.next_run = runs.end;
+            tables.ahead.extend(runs.rev().filter_map(|run| Some((run, &**self.tree.runs[run].find(self.place)?))));
+            tables.ahead.iter().rev().for_each(|(_, table)| table.table.filter.prefetch(tables.hash));
+        }
     }
 
     /// Whether `found` is newer than all of this run and the older ones. The output of a merge that is under way keeps this false.
@@ -355,11 +369,20 @@ impl<'a> Lookup<'a> {
         found.is_some_and(|cell| is_settled(&cell, self.tree.newest_from(run, Tables::newest_of)))
     }
 
-    /// Whether a table may change `found`. The filter comes first, because it costs far less than the version bounds.
-    fn needs(&self, table: &Table, hash: u64, found: Option<Record<'_>>) -> bool {
-        let newest = || Tables::newest_in(table, self.namespace, self.vnode).unwrap_or(Version::ZERO);
-        table.may_hold(hash) && !found.is_some_and(|cell| is_settled(&cell, newest()))
+    /// Whether a table that may hold the key may change `found`. While runs are merged, only the version index can rule that out.
+    fn needs(&self, table: &Table, found: Option<Record<'_>>) -> bool {
+        let Some(found) = found else { return true };
+        !is_settled(&found, Tables::newest_in(table, self.namespace, self.vnode).unwrap_or(Version::ZERO))
+            && !matches!(table.indexed(self.place), Indexed::Known(cell) if cell.is_none_or(|cell| is_settled(&found, cell.newest())))
     }
+}
+
+/// How far a `Lookup` has come.
+pub(super) struct Candidates<'a> {
+    hash: u64,
+    next_run: usize,
+    /// Tables of the runs before that, with the numbers of their runs. The next one is last.
+    ahead: ArrayVec<(usize, &'a TableRef<Table>), RUNS_AT_ONCE>,
 }
 
 /// A cell that is looked up soon.

@@ -6,6 +6,7 @@
 //! chunk of a newer string would come over one of the older string that is still held, and neither could be read.
 
 use crate::compaction::merge::elements_dead_below;
+use crate::format::key_blocks::without_payload;
 use crate::format::{PLACE_HEADER_BYTES, behind_key, key_prefix_len, parse_cell, parse_place, put_cell, put_key_prefix, unescape};
 use crate::memory::memtable::expired_form;
 use crate::store::batch::{Batch, KeyRef};
@@ -147,18 +148,6 @@ impl TokenRange {
         };
         (from, to)
     }
-}
-
-/// What is compared of a cell.
-fn without_payload(cell: &Record<'_>) -> Record<'static> {
-    let body = match cell.body {
-        Body::Silent => Body::Silent,
-        Body::Bytes(_) => Body::Bytes(b""),
-        Body::Chunked { len } => Body::Chunked { len },
-        Body::Collection { of, floor, .. } => Body::Collection { of, floor, context: b"" },
-        Body::Tombstone => Body::Tombstone,
-    };
-    Record { version: cell.version, body, expiry: cell.expiry }
 }
 
 fn kind_of(place: &[u8]) -> Result<Kind, EngineError> {

@@ -121,6 +121,15 @@ pub(crate) enum Need {
     Values,
 }
 
+impl Need {
+    fn reading(self, core: &Core, iter: TableIter) -> TableIter {
+        match self {
+            Need::Heads => iter.through(core.tables.cache.clone()).without_values(),
+            Need::Values => iter.without_chunks(),
+        }
+    }
+}
+
 type PlaceHeader = [u8; PLACE_HEADER_BYTES];
 
 /// The places of a vnode of a namespace: the first, and the first behind.
@@ -250,10 +259,7 @@ impl HeadScan {
     ) -> Result<(Vec<T>, Option<Token>), EngineError> {
         let HeadScan { vnode, from, to, limit, need, now_ms, memory: InMemory { mut sources, bound, .. } } = self;
         let keys_max = limit * KEYS_PER_ENTRY;
-        let reading = |iter: TableIter| match need {
-            Need::Heads => iter.through(core.tables.cache.clone()).without_values(),
-            Need::Values => iter.without_chunks(),
-        };
+        let reading = |iter| need.reading(core, iter);
         // A walk over all vnodes finds most of them empty. Each would cost a block of every table.
         let (namespace, _) = place_namespace_token(&from);
         if tree.tables().any(|table| table.table.version_bounds(namespace, vnode).is_some()) {
@@ -298,7 +304,7 @@ impl Core {
         namespace: NamespaceId,
         vnode: u32,
         between: (&[u8], &[u8]),
-        how: (Option<u64>, fn(TableIter) -> TableIter),
+        how: (Option<u64>, impl Fn(TableIter) -> TableIter),
         sources: &mut Vec<Source>,
     ) -> Result<(), EngineError> {
         let drop_seq = self.tables.manifest().state().vnodes.get(namespace, vnode).drop_seq;
@@ -390,7 +396,7 @@ impl Walk {
 
 impl Engine {
     /// A page of the live strings of a vnode, behind key `after` (`None`: from the start), at most `limit` of them (a page may be
-    /// smaller, even empty, and not the last).
+    /// smaller, even empty, and not the last). Unless `with_values`, the values are empty, and none is read.
     ///
     /// # Errors
     /// `Corrupt` naming file and offset; of the disk; as `read_value`.
@@ -399,7 +405,7 @@ impl Engine {
         namespace: NamespaceId,
         vnode: u32,
         after: Option<&[u8]>,
-        limit: usize,
+        (limit, with_values): (usize, bool),
         now_ms: WallMs,
     ) -> Result<Page, EngineError> {
         let core = &self.core;
@@ -412,9 +418,9 @@ impl Engine {
             put_key_prefix(&mut from, namespace, token_of(after), after);
             from = behind_key(&from).expect("a key's prefix is one");
         }
-        let InMemory { mut sources, bound, seq } =
-            scan_memory(core.mems.borrow().all(), (namespace, vnode), &from, (limit, Need::Values), now_ms);
-        core.scan_tables(namespace, vnode, (&from, &to), (None, TableIter::without_chunks), &mut sources).await?;
+        let need = if with_values { Need::Values } else { Need::Heads };
+        let InMemory { mut sources, bound, seq } = scan_memory(core.mems.borrow().all(), (namespace, vnode), &from, (limit, need), now_ms);
+        core.scan_tables(namespace, vnode, (&from, &to), (None, |iter| need.reading(core, iter)), &mut sources).await?;
         let mut walk = Walk::new(sources);
         let mut page = Page { settled: if seq > core.wal.durable() { seq } else { 0 }, ..Page::default() };
         let (mut keys, mut bytes, mut last) = (0, 0, None);
@@ -423,6 +429,8 @@ impl Engine {
             let Some(place) = parse_place(walk.place()).ok().filter(|place| place.kind == Kind::Head) else { continue };
             keys += 1;
             let cell = parse_cell(walk.cell()).map_err(|what| EngineError::corrupt("a table", 0, what))?;
+            let is_left_out = !with_values && matches!(cell.body, Body::Bytes(_) | Body::Chunked { .. });
+            let cell = if is_left_out { Record { body: Body::Bytes(b""), ..cell } } else { cell };
             let key = last.insert(unescape(place.escaped_key));
             if let Some(entry) = self.entry_of(namespace, key, &cell, now_ms).await? {
                 bytes += entry.key.len() + entry.value.len();

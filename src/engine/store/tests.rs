@@ -271,7 +271,7 @@ impl Model {
             let engine = &node.engines[usize::from(core_of(vnode, node.engines.len() as u16))];
             let mut after: Option<Vec<u8>> = None;
             loop {
-                let page = engine.scan(1, vnode, after.as_deref(), 7, now_ms).await?;
+                let page = engine.scan(1, vnode, after.as_deref(), (7, true), now_ms).await?;
                 seen.extend(page.entries.into_iter().map(|e| (e.key, (e.version, e.value))));
                 after = page.next;
                 if after.is_none() {

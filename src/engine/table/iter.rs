@@ -3,7 +3,7 @@
 
 use crate::EngineError;
 use crate::format::block::{BlockCursor, BlockView};
-use crate::format::key_blocks::{PaddedCell, is_covered};
+use crate::format::key_blocks::{PaddedCell, is_native};
 use crate::format::lz4;
 use crate::format::table::{Stored, VolatileAt, VolatileEntry, next_volatile, unseal};
 use crate::format::table_index::{BlockRef, TableIndex};
@@ -31,7 +31,7 @@ const READ_BYTES_MAX: u64 = 128 * 1024;
 /// when it was needed there is one more, so that the run that gives a merge most of its entries is read as fast as they are taken, and the
 /// others hold little memory.
 const READS_AHEAD_MAX: usize = 6;
-/// Blocks that are known ahead for each read under way, at least. No read takes more, however well they are compressed.
+/// Blocks that are known ahead for each read under way, at least. No read takes more full ones, however well they are compressed.
 const BLOCKS_AHEAD: usize = 40;
 /// Blocks after the first that are known from the start. They are enough for most pages of keys.
 const FIRST_BLOCKS_AHEAD: u32 = 4;
@@ -87,7 +87,12 @@ pub(crate) struct TableIter {
 }
 
 impl Table {
-    fn index_of(&self, are_key_blocks: bool) -> &TableIndex {
+    /// Whether its key blocks have all that belongs into them, from this place on.
+    pub(super) fn has_key_blocks_from(&self, place: &[u8]) -> bool {
+        self.key_index.is_some() && (self.properties.counts.listed > 0 || !is_native(place))
+    }
+
+    pub(super) fn index_of(&self, are_key_blocks: bool) -> &TableIndex {
         self.key_index.as_ref().filter(|_| are_key_blocks).unwrap_or(&self.index)
     }
 
@@ -149,9 +154,9 @@ impl TableIter {
         TableIter { is_without_chunks: true, ..self }
     }
 
-    /// For a reader of heads who needs only the lengths of values. Their bytes may be arbitrary, and other cells may be left out.
+    /// For a reader of heads and native fields. The bytes of their values may be arbitrary, and other cells may be left out.
     pub(crate) fn without_values(self) -> TableIter {
-        if self.table.key_index.is_some() && self.from.as_deref().is_some_and(is_covered) {
+        if self.from.as_deref().is_some_and(|from| self.table.has_key_blocks_from(from)) {
             TableIter { padded: Some(PaddedCell::default()), ..self }
         } else {
             self.without_chunks()
@@ -338,7 +343,14 @@ impl TableIter {
             self.refs.retain(|block| block.number <= last);
             (self.last_number, self.has_last) = (last, true);
         }
-        self.find_blocks(BLOCKS_AHEAD * (self.depth + 1))
+        self.find_blocks(self.blocks_a_read() * (self.depth + 1))
+    }
+
+    /// Small blocks that are not compressed take no more memory than their read, so it may have more of them.
+    fn blocks_a_read(&self) -> usize {
+        let counts = &self.table.properties.counts;
+        let fitting = if self.padded.is_some() { 0 } else { self.read_bytes / (counts.raw_bytes / counts.blocks.max(1)).max(512) };
+        BLOCKS_AHEAD.max(fitting as usize)
     }
 
     fn find_blocks(&mut self, wanted: usize) -> Result<(), EngineError> {
@@ -443,7 +455,7 @@ impl TableIter {
     fn span_of_read(&self, first: &BlockRef, rest: usize) -> Range<u64> {
         let start = start_of(first);
         let fits = |block: &&BlockRef| block.end() <= start + self.read_bytes;
-        let end = self.refs.iter().skip(rest).take(BLOCKS_AHEAD - 1).take_while(fits).last().map_or(first.end(), BlockRef::end);
+        let end = self.refs.iter().skip(rest).take(self.blocks_a_read() - 1).take_while(fits).last().map_or(first.end(), BlockRef::end);
         start..end.next_multiple_of(BLOCK_BYTES as u64)
     }
 

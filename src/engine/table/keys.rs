@@ -2,7 +2,7 @@
 //! larger.
 
 use crate::format::block::BlockBuilder;
-use crate::format::key_blocks::{is_covered, is_head, put_stripped};
+use crate::format::key_blocks::{is_listed, is_native, put_stripped};
 use crate::format::lz4::Packer;
 use crate::format::table_index::separator;
 use ringkv_base::record::Record;
@@ -30,9 +30,11 @@ pub(super) struct KeyBlocks {
     separator: Vec<u8>,
     packer: Packer,
     scratch: Vec<u8>,
-    /// The bytes of `done` before compression, and those of the entries of databases.
+    /// The bytes of `done` before compression, and those of all entries.
     raw_bytes: usize,
     covered_bytes: usize,
+    /// See `Counts::listed`.
+    pub native: u64,
     has_given_up: bool,
 }
 
@@ -44,11 +46,11 @@ impl KeyBlocks {
     /// Takes the table's next entry. `before` is the place of the previous one.
     #[inline]
     pub(super) fn add(&mut self, before: &[u8], (place, prefix_len): (&[u8], usize), cell: &[u8], parsed: &Record<'_>) {
-        if self.has_given_up || !is_covered(place) {
+        if self.has_given_up {
             return;
         }
         self.covered_bytes += place.len() + cell.len();
-        if !is_head(place, prefix_len) {
+        if !is_listed(place, prefix_len) {
             return;
         }
         if self.open.is_empty() && !self.done.is_empty() {
@@ -57,6 +59,7 @@ impl KeyBlocks {
         self.scratch.clear();
         put_stripped(&mut self.scratch, cell, parsed);
         self.open.add(place, &self.scratch);
+        self.native += u64::from(is_native(place));
         if self.open.len() >= self.block_bytes {
             self.close_block();
         }

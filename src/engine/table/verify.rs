@@ -4,7 +4,7 @@
 
 use crate::EngineError;
 use crate::format::Identity;
-use crate::format::key_blocks::{is_covered, is_head, put_stripped};
+use crate::format::key_blocks::{is_listed, is_native, put_stripped};
 use crate::format::table::{Bounds, Counts};
 use crate::format::{key_prefix_len, parse_cell, parse_place};
 use crate::table::filter::prefix_hash;
@@ -100,7 +100,8 @@ fn hash_head(hash: u64, iter: &TableIter) -> Result<u64, Malformed> {
 }
 
 async fn hash_key_blocks(io: &Io, table: &Rc<Table>, from: &[u8]) -> Result<u64, EngineError> {
-    let (mut iter, mut hash) = (table.iter(from.max(&DATABASE_NAMESPACE_FIRST.to_be_bytes()), None).without_values(), 0);
+    let databases = DATABASE_NAMESPACE_FIRST.to_be_bytes();
+    let (mut iter, mut hash) = (table.iter(if table.has_key_blocks_from(from) { from } else { &databases }, None).without_values(), 0);
     while iter.advance().await? {
         hash = hash_head(hash, &iter).map_err(|what| table.corrupt(iter.position().1, what))?;
         super::breathe(io).await;
@@ -142,7 +143,8 @@ impl Seen {
             self.has_packed |= iter.is_packed();
         }
         let prefix = &place[..key_prefix_len(place)?];
-        if table.key_index.is_some() && is_covered(place) && is_head(place, prefix.len()) {
+        if table.has_key_blocks_from(place) && is_listed(place, prefix.len()) {
+            self.counts.listed += u64::from(is_native(place));
             self.heads = hash_head(self.heads, iter)?;
         }
         if self.prefix != prefix {

@@ -4,7 +4,7 @@ use crate::EngineError;
 use crate::compaction::duty::STEP_BYTES;
 use crate::format::Identity;
 use crate::format::block::{BLOCK_TARGET_MAX, BlockBuilder};
-use crate::format::key_blocks::put_key_index;
+use crate::format::key_blocks::{is_head, put_key_index};
 use crate::format::lz4::Packer;
 use crate::format::table::{
     Bounds, Counts, FOOTER_BYTES, Footer, Header, PropertiesDraft, TRAILER_BYTES, VOLATILE_PAGE_BYTES, VolatileAt, VolatileEntry,
@@ -15,7 +15,7 @@ use crate::format::{key_prefix_len, parse_cell, place_namespace_token};
 use crate::table::block::{Block, BlockCache, BlockKey};
 use crate::table::breathe;
 use crate::table::filter::{FilterDraft, prefix_hash};
-use crate::table::keys::KeyBlocks;
+use crate::table::keys::{KeyBlock, KeyBlocks};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST, VNODES_DEFAULT};
 use ringkv_base::record::{Body, NamespaceId, Record, Version, vnode_of};
@@ -41,6 +41,8 @@ const HASHED_TOGETHER: usize = 4096;
 const DATABASES: std::ops::Range<NamespaceId> = DATABASE_NAMESPACE_FIRST..2 * DATABASE_NAMESPACE_FIRST;
 const _: () =
     assert!(DATABASES.start <= crate::FEED_NAMESPACES.start && crate::FEED_NAMESPACES.end <= DATABASES.end, "rows are compressed");
+/// A string of this size gets a block of its own, unless it is compressed. A get then reads 1.3 pages for 1 KiB instead of 2.
+const LONE_VALUE_BYTES: usize = 512;
 /// Key blocks stay in memory until the table ends. They may take 1 / this of its size limit.
 const KEY_BLOCKS_PART: u64 = 8;
 
@@ -250,6 +252,8 @@ pub(crate) struct TableWriter {
     keys: KeyBlocks,
     /// The block under construction is to be packed: all of its keys' namespaces are.
     is_packing: bool,
+    /// The block under construction has a string that shares it with nothing.
+    is_lone: bool,
     index: IndexBuilder,
     /// Of the block under construction.
     separator: Vec<u8>,
@@ -295,6 +299,7 @@ impl TableWriter {
             packer: Packer::default(),
             keys: KeyBlocks::new(options.block_bytes),
             is_packing: false,
+            is_lone: false,
             index,
             separator: Vec::new(),
             prefix_len: 0,
@@ -348,10 +353,12 @@ impl TableWriter {
         self.keys.add(&self.properties.last, (place, self.prefix_len), cell, &parsed);
         let namespace = place_namespace_token(place).0;
         let is_packing = self.options.packs_databases && DATABASES.contains(&namespace) || self.options.packed.contains(&namespace);
-        if self.must_close(place, cell) || is_packing != self.is_packing && !self.block.is_empty() {
+        let is_large = matches!(parsed.body, Body::Bytes(value) if value.len() >= LONE_VALUE_BYTES);
+        let is_lone = is_large && !is_packing && is_head(place, self.prefix_len);
+        if self.must_close(place, cell) || (is_packing != self.is_packing || is_lone || self.is_lone) && !self.block.is_empty() {
             self.close_block().await?;
         }
-        self.is_packing = is_packing;
+        (self.is_packing, self.is_lone) = (is_packing, is_lone);
         if self.block.is_empty() && !is_first {
             self.separator.clear();
             self.separator.extend_from_slice(separator(&self.properties.last, place));
@@ -448,10 +455,10 @@ impl TableWriter {
     }
 
     /// Returns the content of the key index, or nothing if the table gets no key blocks.
-    async fn push_key_blocks(&mut self) -> Result<Vec<u8>, EngineError> {
+    async fn push_key_blocks(&mut self, blocks: Vec<KeyBlock>) -> Result<Vec<u8>, EngineError> {
         let (start, mut content) = (self.sink.position(), Vec::new());
         let mut index = IndexBuilder::new(start);
-        for mut block in self.keys.finish() {
+        for mut block in blocks {
             let seal = if block.is_packed { seal_packed } else { seal };
             seal(&mut block.stored, 0, self.header.salt, self.sink.position());
             index.add(&block.separator, block.stored.len() as u32);
@@ -488,10 +495,12 @@ impl TableWriter {
         footer.filter = self.push_section().await?;
         self.scratch = std::mem::take(&mut self.index).finish();
         footer.index = self.push_section().await?;
+        let key_blocks = self.keys.finish();
+        self.properties.counts.listed = if key_blocks.is_empty() { 0 } else { self.keys.native };
         self.properties.put(&mut self.scratch);
         footer.properties = self.push_section().await?;
         footer.end = self.sink.position();
-        let mut key_index = self.push_key_blocks().await?;
+        let mut key_index = self.push_key_blocks(key_blocks).await?;
         footer.key_index_bytes = if key_index.is_empty() { 0 } else { (key_index.len() + TRAILER_BYTES) as u32 };
         footer.bytes =
             (self.sink.position() + u64::from(footer.key_index_bytes) + FOOTER_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64);

@@ -264,7 +264,7 @@ impl Requests {
         let durability = cluster.namespace_durability(running.namespace).unwrap_or_default();
         let now_ms = cluster.now_ms();
         let (machine, then, gathered) = (&mut running.machine, &running.then, &mut running.gathered);
-        let peeked = cluster.engine.peek(key, |cell, settled| {
+        let peeked = cluster.peek(key, full, |cell, settled| {
             if full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                 return false;
             }
@@ -276,8 +276,7 @@ impl Requests {
             }
             let cell = ringkv_cluster::replica::Replica::shown(cell.copied(), now_ms, || cluster.absent(&place));
             let receipt = ringkv_runtime::answers::shown_after(durability, settled);
-            let mut scratch = Vec::new();
-            let message = ringkv_cluster::replica::Replica::read_answer(full, cell, now_ms, &mut scratch);
+            let message = ringkv_cluster::replica::Replica::read_answer(full, cell, now_ms);
             if !receipt.is_fulfilled(&cluster.engine) {
                 cluster.hold_local(id, attempt, deadline, receipt, &message);
             } else {
@@ -285,7 +284,7 @@ impl Requests {
             }
             true
         });
-        if peeked != Ok(true) {
+        if peeked != Some(true) {
             let key = running.bytes[..running.key_len].to_vec();
             cluster.read_later(id, attempt, running.namespace, key, AsAsked::new(full, now_ms), deadline);
         }

@@ -15,15 +15,16 @@ use ringkv_base::limits::{
 };
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version, token_of};
 use ringkv_base::time::{Mono, WallMs};
-use ringkv_cluster::coordinator::Outcome;
+use ringkv_cluster::coordinator::{Outcome, Planted};
 use ringkv_cluster::gossip::CLUSTER_UNKNOWN;
 use ringkv_cluster::replica::{Act, Fence, Held, Replica, Side};
 use ringkv_cluster::topology_codec;
-use ringkv_engine::{EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
+use ringkv_engine::{Cause, EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
 use ringkv_peers::dial::LinkWish;
 use ringkv_peers::release;
+use ringkv_runtime::answers::shown_after;
 use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
 use ringkv_runtime::flow::budget::Reservation;
@@ -230,9 +231,7 @@ impl Cluster {
         self.on_side(side);
         match act {
             Act::Refuse { why } => refused(why),
-            Act::AnswerWhenDurable { seq, holds } => {
-                Some((Message::Stored { holds }, ringkv_runtime::answers::shown_after(durability, seq)))
-            }
+            Act::AnswerWhenDurable { seq, holds } => Some((Message::Stored { holds }, shown_after(durability, seq))),
             Act::Append => {
                 let mut batch = self.engine.batch(durability == Durability::Sync);
                 batch.put_copy(key, place.kind, place.element, &kept);
@@ -241,7 +240,7 @@ impl Cluster {
                 match written {
                     Ok(seq) => {
                         self.repair.trees.mark_dirty(place.namespace, key.token);
-                        let early = self.planted == Some(ringkv_cluster::coordinator::Planted::AckBeforeSync);
+                        let early = self.planted == Some(Planted::AckBeforeSync);
                         let is_early = early && durability == Durability::Sync;
                         let receipt = if is_early { Receipt::FULFILLED } else { self.receipt(seq, durability) };
                         Some((Message::Stored { holds: Holds::Stored }, receipt))
@@ -296,6 +295,21 @@ impl Cluster {
         let (verdict, side) = self.as_replica(key.namespace, |replica| replica.on_read(head, key.token));
         self.on_side(side);
         verdict
+    }
+
+    /// Shows a key's head and the log sequence that it depends on, if memory has them. Unless `full`, the value may be missing (V1).
+    #[inline]
+    pub(crate) fn peek<R>(&self, key: KeyRef<'_>, full: bool, show: impl FnOnce(Option<&Record<'_>>, Seq) -> R) -> Option<R> {
+        if full {
+            return self.engine.peek(key, show).ok();
+        }
+        if self.planted == Some(Planted::DigestSkipsTables)
+            && let Some((cell, seq)) = self.engine.held(key, Kind::Head, b"", |cell, seq| (OwnedCell::new(cell), seq))
+        {
+            return Some(show(Some(&cell.as_cell()), seq));
+        }
+        let found = self.engine.peek_versions(key).ok()?;
+        Some(show(found.cell.as_ref(), found.settled))
     }
 
     /// Applies one of the replica's rules.
@@ -359,6 +373,12 @@ impl Cluster {
         let key = self.key(place.namespace, place.key);
         let asked = AsAsked { absent: self.absent(place), ..asked };
         let durability = self.namespace_durability(place.namespace).unwrap_or_default();
+        if !asked.full {
+            return match Box::pin(self.engine.read_versions(&key.place(place.kind, place.element), Cause::Lookup)).await {
+                Ok(found) => self.show_peer(ticket, asked, found.cell, shown_after(durability, found.settled), deadline),
+                Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
+            };
+        }
         let found = match place.kind {
             Kind::Head => self.engine.read(key).await,
             kind => self.engine.read_element(key, kind, place.element).await,
@@ -368,11 +388,11 @@ impl Cluster {
             Err(error) => return self.refuse_peer(ticket, refusal_of(&error)),
         };
         match found.cell() {
-            Some(cell @ Record { body: Body::Chunked { len }, .. }) if asked.full && !cell.is_expired(asked.now_ms) => {
+            Some(cell @ Record { body: Body::Chunked { len }, .. }) if !cell.is_expired(asked.now_ms) => {
                 drop(permit);
-                self.read_large(ticket, place, (len as usize, asked), deadline).await;
+                Box::pin(self.read_large(ticket, place, (len as usize, asked), deadline)).await;
             }
-            cell => self.show_read(ticket, asked, cell, ringkv_runtime::answers::shown_after(durability, found.settled), deadline).await,
+            cell => self.show_read(ticket, asked, cell, shown_after(durability, found.settled), deadline).await,
         }
     }
 
@@ -389,7 +409,7 @@ impl Cluster {
         match self.engine.read_whole(self.key(place.namespace, place.key)).await {
             Ok(whole) => {
                 let durability = self.namespace_durability(place.namespace).unwrap_or_default();
-                let receipt = ringkv_runtime::answers::shown_after(durability, whole.settled());
+                let receipt = shown_after(durability, whole.settled());
                 self.show_read(ticket, asked, whole.cell(), receipt, deadline).await;
             }
             Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
@@ -402,21 +422,15 @@ impl Cluster {
         if let Origin::Local(id) = ticket.origin
             && let Some(Ok(_)) = within(&self.io, deadline, receipt.fulfilled(&self.engine)).await
         {
-            let (shown, mut scratch) = (Replica::shown(cell, asked.now_ms, || asked.absent), Vec::new());
-            return self.requests.on_local(
-                self,
-                id,
-                ticket.id as u32,
-                &Replica::read_answer(asked.full, shown, asked.now_ms, &mut scratch),
-            );
+            let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
+            return self.requests.on_local(self, id, ticket.id as u32, &Replica::read_answer(asked.full, shown, asked.now_ms));
         }
         self.show_peer(ticket, asked, cell, receipt, deadline);
     }
 
     fn show_peer(&self, ticket: &Ticket, asked: AsAsked, cell: Option<Record<'_>>, receipt: Receipt, deadline: Mono) {
-        let mut scratch = Vec::new();
         let shown = Replica::shown(cell, asked.now_ms, || asked.absent);
-        let message = Replica::read_answer(asked.full, shown, asked.now_ms, &mut scratch);
+        let message = Replica::read_answer(asked.full, shown, asked.now_ms);
         self.answer_peer(ticket, receipt, deadline, &message);
     }
 
@@ -723,18 +737,18 @@ impl Cluster {
     fn read_for_peer(self: &Rc<Cluster>, ticket: Ticket, place: &Place<'_>, token: Token, asked: AsAsked, deadline: Mono) {
         if place.kind == Kind::Head {
             let durability = self.namespace_durability(place.namespace).unwrap_or_default();
-            let peeked = self.engine.peek(key_at(place, token), |cell, settled| {
+            let peeked = self.peek(key_at(place, token), asked.full, |cell, settled| {
                 if asked.full && matches!(cell, Some(Record { body: Body::Chunked { .. }, .. })) {
                     return false;
                 }
-                let receipt = ringkv_runtime::answers::shown_after(durability, settled);
+                let receipt = shown_after(durability, settled);
                 let is_live = cell.is_some_and(|cell| cell.is_live(asked.now_ms));
                 let asked = if is_live { asked } else { AsAsked { absent: self.absent(place), ..asked } };
                 self.show_peer(&ticket, asked, cell.copied(), receipt, deadline);
                 true
             });
-            self.stats.peeked(peeked.is_ok());
-            if peeked == Ok(true) {
+            self.stats.peeked(peeked.is_some());
+            if peeked == Some(true) {
                 return;
             }
         }

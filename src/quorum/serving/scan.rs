@@ -217,9 +217,9 @@ impl Cluster {
             let (keys, next) = self.engine.keys_with_fields(namespace, first).await?;
             return Ok((Listing::of_names(keys, next.is_some()), Receipt::FULFILLED));
         }
-        let page = self.engine.scan(namespace, vnode_of(first, self.node.vnodes), after.as_deref(), limit as usize, now_ms).await?;
+        let page =
+            self.engine.scan(namespace, vnode_of(first, self.node.vnodes), after.as_deref(), (limit as usize, with_values), now_ms).await?;
         let listed = |ScanEntry { key, version, deadline_ms, value }| {
-            let value = if with_values { value } else { Vec::new() };
             // A get fetches a large value from one replica only.
             (key, (value.len() <= CHUNK_BYTES).then_some(Held { version, deadline_ms, value }))
         };

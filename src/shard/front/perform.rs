@@ -531,7 +531,7 @@ impl Task<'_> {
                 return Ok(());
             }
             let now_ms = shard.now_ms();
-            let page = common.engine.scan(self.request.namespace, scan.vnode, after, limit, now_ms).await?;
+            let page = common.engine.scan(self.request.namespace, scan.vnode, after, (limit, scan.with_values), now_ms).await?;
             // The vnode may have left this node meanwhile.
             if coordinator().is_none() {
                 break (page, now_ms);

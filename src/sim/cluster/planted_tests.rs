@@ -56,6 +56,7 @@ cases! {
     HintCountedToW: a_put_reaches_one_replica => LOST,
     AckBeforeSync: the_power_fails_before_a_sync => LOST,
     ScanAsksOneReplica: each_scanned_replica_lacks_a_key => LOST,
+    DigestSkipsTables: an_old_copy_lies_above_a_flushed_put => GOES_BACK,
     RepairOff: a_replica_misses_a_put_and_its_hint => "replicas differ",
     SilentLinkKept: two_nodes_need_a_path_that_was_lost => "though one fault came at a time",
     RestoredReplicaVotes: a_replica_returns_on_an_empty_disk => LOST,
@@ -244,6 +245,33 @@ fn each_scanned_replica_lacks_a_key(run: &mut Run) {
     }
     let (node, shared) = (coordinator_without(run, 2), run.shared.clone());
     talk(run, node, async move |io, node| scan_all(io, node, &shared, VNODES).await).unwrap();
+}
+
+fn an_old_copy_lies_above_a_flushed_put(run: &mut Run) {
+    let old = put(run, 0, 0);
+    run.world.run_for(LINKED);
+    run.fall(2, false);
+    put(run, 0, 0);
+    run.fall(0, false);
+    // Writes of other keys push the new value into a table.
+    talk(run, 1, async |io, node| {
+        let mut quiet = Quiet::open(io.clone(), node).await.unwrap();
+        quiet.set_levels(LevelsAsked::both(Level::One));
+        for key in 0..40 {
+            let put = Put { key: &[key], value: &[0; 16 << 10], ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };
+            quiet.ask(FIRST_NAMESPACE, Command::Put(put)).await.unwrap().unwrap();
+            io.sleep(Duration::from_millis(10)).await;
+        }
+    });
+    old.send(run, 1, Level::One).unwrap();
+    split(run);
+    start(run, &[2]);
+    // Each replica takes its turn to send the digest.
+    let node = coordinator_without(run, 0);
+    run.world.faults(run.nodes[1].machine, |faults| faults.net_us = 500);
+    for _ in 0..2 {
+        get_all(run, node).unwrap();
+    }
 }
 
 fn a_replica_misses_a_put_and_its_hint(run: &mut Run) {
