@@ -85,6 +85,8 @@ pub enum Planted {
     ScanAsksOneReplica,
     /// A digest shows what the memtables have of a key, although a table may have a newer version.
     DigestSkipsTables,
+    /// An overwrite leaves the hash of its Merkle leaf as it is.
+    LeafKeepsHash,
     /// These three apply to namespaces with a conflict policy; see `ringkv_conflict::edit::Planted`.
     PlainVersionVectors,
     DotUsedTwice,
@@ -116,6 +118,7 @@ impl Planted {
         Planted::LostPromotesSpares,
         Planted::ScanAsksOneReplica,
         Planted::DigestSkipsTables,
+        Planted::LeafKeepsHash,
     ];
 
     /// The bug's name in docs/internals/replication.md.
@@ -144,6 +147,7 @@ impl Planted {
             Planted::LostPromotesSpares => "lost_promotes_spares",
             Planted::ScanAsksOneReplica => "scan_asks_one_replica",
             Planted::DigestSkipsTables => "digest_skips_tables",
+            Planted::LeafKeepsHash => "leaf_keeps_hash",
             Planted::PlainVersionVectors => "plain_version_vectors",
             Planted::DotUsedTwice => "dot_used_twice",
             Planted::RemoveTakesUnseen => "remove_takes_unseen",

@@ -110,6 +110,12 @@ pub fn token_in(place: &[u8]) -> Option<Token> {
     place.get(4..12).and_then(|bytes| bytes.try_into().ok()).map(Token::from_be_bytes)
 }
 
+/// The first and last token that a span's places can have, up to `until` if that is given. They lie within the span whatever a peer sent.
+pub fn tokens_of(span: &Span, until: Option<&Place>) -> (Token, Token) {
+    let first = span.after.as_deref().and_then(token_in).unwrap_or(span.first).clamp(span.first, span.last);
+    (first, until.or(span.until.as_ref()).and_then(|place| token_in(place)).unwrap_or(span.last).clamp(first, span.last))
+}
+
 /// What a question costs.
 fn cost_of(question: &Question) -> usize {
     OVERHEAD_BYTES

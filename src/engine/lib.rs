@@ -49,6 +49,7 @@ pub use wal::{log, replay as wal_replay, segments as wal_segments};
 pub use store::batch::{Admission, Batch, KeyRef};
 pub use store::deltas::MissingBases;
 pub use store::frozen::Frozen;
+pub use store::ingest::Ingest;
 pub use store::read::{PREFETCH_MAX, Value, Wanted, Whole};
 pub use store::versions::Versions;
 pub use store::{Engine, EngineConfig};

@@ -18,6 +18,7 @@ mod deltas_tests;
 pub mod fields;
 pub(crate) mod frozen;
 pub(crate) mod horizon;
+pub(crate) mod ingest;
 pub(crate) mod journal;
 pub(crate) mod keep;
 pub mod marks;

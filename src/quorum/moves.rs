@@ -244,10 +244,7 @@ async fn join(cluster: &Rc<Cluster>, part: Part, peer: u64, namespace: Namespace
     let mut whole = false;
     if let Some(mut comparison) = Comparison::new(cluster, pair).filter(|comparison| comparison.scope.epoch == part.of.since) {
         comparison.bytes_a_second = MOVE_BYTES_A_SECOND;
-        if let Ok(cells) = comparison.run(None).await {
-            whole = comparison.refused.get() == 0;
-            cluster.repair.trees.note_filled(namespace, part.of.vnode, cells);
-        }
+        whole = comparison.run(None).await.is_ok() && comparison.refused.get() == 0;
     }
     if whole {
         cluster.moves.progress.note_copied(cluster.io.now());
@@ -268,7 +265,6 @@ async fn inherit_marks(cluster: &Rc<Cluster>) {
         for (namespace, Marks { fence, floor }) in told.into_iter().filter(|(_, marks)| marks.fence > Version::ZERO) {
             cluster.forget.inherit(namespace, vnode, fence);
             is_durable &= cluster.engine.inherit_marks(namespace, vnode, VnodeMarks { fence, floor }).await.is_ok();
-            cluster.repair.trees.mark_all(namespace, vnode);
         }
         if is_durable {
             over.insert(part);

@@ -15,29 +15,35 @@ pub(crate) mod catch_up;
 pub(crate) mod forget;
 pub(crate) mod forgetting;
 pub(crate) mod handoff;
+mod hashing;
 pub mod hints;
+mod intake;
 pub(crate) mod trees;
 
 use super::cluster::Cluster;
-use crate::repair::antientropy::{list, read, store};
+use crate::repair::antientropy::{list, page_for, read};
+use crate::repair::intake::Intake;
 use crate::repair::trees::add;
-use crate::serving::replicate::{PACE_MAX, refusal_of};
+use crate::serving::replicate::refusal_of;
 use ringkv_base::limits::{
     REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES, REPAIR_PAUSE_MS, REPAIR_SCAN_IDLE_MS, REPAIR_SCAN_MS, REPAIR_SCAN_REST,
 };
 use ringkv_base::record::{Token, core_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::forget::{Admit, Session};
-use ringkv_cluster::merkle::{Digest, Tree};
-use ringkv_cluster::repair::{Answer, Ask, CellCopy, Effect, Exchange, Outcome, Place, Question, Reply, Scope, Serve, serve};
+use ringkv_cluster::forget::Session;
+use ringkv_cluster::merkle::Tree;
+use ringkv_cluster::repair::{
+    Answer, Ask, CellCopy, Effect, Exchange, Outcome, Place, Question, Reply, Scope, Serve, Span, serve, tokens_of,
+};
 use ringkv_cluster::repair_plan::{Pair, begins};
 use ringkv_engine::EngineError;
-use ringkv_engine::store_repair::FoundCell;
+use ringkv_engine::store_repair::{FoundCell, ListMax};
+use ringkv_io::signal::race;
 use ringkv_io::{Class, within};
 use ringkv_peers::links::At;
 use ringkv_runtime::flow::budget::Reservation;
-use ringkv_runtime::flow::pace;
+use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::peer::{Head, Refusal, encode_repair};
 use ringkv_wire::peer_repair::RepairMessage;
@@ -51,6 +57,12 @@ pub(crate) const CREDIT_EVERY: Duration = Duration::from_millis(10);
 /// See `Cluster::pause_repair`: how many pauses it adds, and from which share of its time a core counts as busy.
 const UNUSED_PAUSES: u32 = 15;
 const BUSY_SHARE: f64 = 0.05;
+/// A page of the scan that waited for a slow disk earns no longer rest than this, because comparisons may wait for the scan.
+const REST_MAX: Duration = Duration::from_millis(250);
+/// A replica waits this long for its tree before it refuses a comparison.
+const BUILD_WAIT_MAX: Duration = Duration::from_millis(REPAIR_ANSWER_MS_MAX * 4 / 5);
+/// While the other replica's cells fill its answers, our lists shrink down to this. It would not get to their ends.
+const PAGE_BYTES_MIN: usize = 2048;
 
 /// Bytes that a comparison may send more after so long.
 pub(crate) fn credit(since: Duration, bytes_a_second: usize) -> usize {
@@ -83,12 +95,14 @@ impl Cluster {
                 if topology.replicas(vnode, self.rf(namespace)).pending.is_none() {
                     all.push(self.ours(namespace, vnode, &nodes));
                 }
-                let ours = nodes.into_iter().filter(|peer| *peer != self.me && begins(self.me, *peer, vnode));
+                // A future owner fetches the vnode by itself (M2). A second comparison would copy it twice.
+                let are_owners = |peer| [self.me, peer].iter().all(|node| topology.owns(*node, vnode, self.rf(namespace)));
+                let ours = nodes.into_iter().filter(|peer| *peer != self.me && begins(self.me, *peer, vnode) && are_owners(*peer));
                 pairs.extend(ours.map(|peer| Pair { namespace, vnode, peer }));
             }
         }
         self.forget.set_pairs(&all);
-        self.repair.trees.set_pairs(trees);
+        self.repair.trees.set_pairs(&self.engine, trees);
         self.repair.plan.borrow_mut().set_pairs(pairs);
     }
 }
@@ -108,12 +122,12 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
 async fn keep_trees(cluster: &Rc<Cluster>) {
     while !cluster.io.is_shutting_down() && !cluster.is_closing() {
         let began = cluster.io.now();
-        let pause = match cluster.repair.trees.scan_step(&cluster.engine, cluster.io.wall_ms()).await {
-            Ok(true) => Duration::from_millis(REPAIR_SCAN_MS).max(cluster.io.now().since(began) * REPAIR_SCAN_REST),
+        let (io, trees) = (&cluster.io, &cluster.repair.trees);
+        match trees.scan_step(&cluster.engine, io.wall_ms()).await {
+            Ok(true) => io.sleep(Duration::from_millis(REPAIR_SCAN_MS).max(io.now().since(began) * REPAIR_SCAN_REST).min(REST_MAX)).await,
             // A failure of the disk is told by who serves.
-            Ok(false) | Err(_) => Duration::from_millis(REPAIR_SCAN_IDLE_MS),
-        };
-        cluster.io.sleep(pause).await;
+            Ok(false) | Err(_) => race(io.sleep(Duration::from_millis(REPAIR_SCAN_IDLE_MS)), trees.is_awaited.wait()).await,
+        }
     }
 }
 
@@ -143,8 +157,6 @@ async fn compare_all(cluster: &Rc<Cluster>) {
 pub(crate) struct Comparison<'a> {
     pub cluster: &'a Rc<Cluster>,
     pub scope: Scope,
-    /// Of forgetting, if it is for one.
-    pub session: Option<Session>,
     pub at: At,
     /// What it sends and gets, in bytes a second.
     pub bytes_a_second: usize,
@@ -161,18 +173,25 @@ impl<'a> Comparison<'a> {
         let core = cluster.core_of_vnode(pair.peer, pair.vnode)?;
         let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
         let (at, bytes_a_second) = (At { node: pair.peer, core }, REPAIR_BYTES_A_SECOND);
-        Some(Comparison { cluster, scope, session: None, at, bytes_a_second, free_bytes: 0, refused: Cell::new(0) })
+        Some(Comparison { cluster, scope, at, bytes_a_second, free_bytes: 0, refused: Cell::new(0) })
     }
 
     /// To its end: how many places differed. Err: it was cut off, and is to be gone on with from there.
     pub(crate) async fn run(&self, resume: Option<Token>) -> Result<u64, Option<Token>> {
+        self.cluster.repair.trees.built((self.scope.namespace, self.scope.vnode)).await;
+        let mut intake = Intake::new(self.cluster, self.scope, None);
+        let ended = self.exchange(resume, &mut intake).await;
+        intake.finish().await.map_err(|_| resume).and(ended)
+    }
+
+    async fn exchange(&self, resume: Option<Token>, intake: &mut Intake<'_>) -> Result<u64, Option<Token>> {
         let (repair, io) = (&self.cluster.repair, &self.cluster.io);
         add(&repair.exchanges, 1);
         let depth = repair.trees.with(self.scope.namespace, self.scope.vnode, |tree| tree.leaves_log2()).ok_or(None)?;
         let mut effects = Vec::new();
         let mut exchange = Exchange::new(io.now(), repair.exchanges.get(), self.scope, None, depth, resume, &mut effects);
         exchange.on_tick(io.now(), self.free_bytes, &mut effects);
-        let (mut credited, mut listed) = (io.now(), Vec::new());
+        let (mut credited, mut page_bytes) = (io.now(), REPAIR_PAGE_BYTES);
         loop {
             let went = match effects.pop() {
                 None => {
@@ -186,19 +205,18 @@ impl<'a> Comparison<'a> {
                     self.is_over(outcome);
                     None
                 }
-                Some(Effect::Ask(ask)) => match self.ask(ask).await {
-                    None => None,
-                    Some(answer) => self.with_tree(|tree| exchange.on_answer(io.now(), tree, answer, &mut effects)),
-                },
+                Some(Effect::Ask(ask)) => self.ask(ask).await.and_then(|answer| {
+                    if let Reply::Diff(diff) = &answer.reply {
+                        let is_full = diff.cells.iter().map(|copy| copy.cell.len()).sum::<usize>() > REPAIR_PAGE_BYTES * 3 / 4;
+                        page_bytes = if is_full { page_bytes * 3 / 4 } else { page_bytes * 2 }.clamp(PAGE_BYTES_MIN, REPAIR_PAGE_BYTES);
+                    }
+                    self.with_tree(|tree| exchange.on_answer(io.now(), tree, answer, &mut effects))
+                }),
                 Some(Effect::List(span)) => {
-                    repair.trees.mark_listed(self.scope.namespace, self.scope.vnode, &span);
-                    let found = list(&self.cluster.engine, (&self.scope, &span), false, io.wall_ms()).await;
-                    found.ok().map(|(listing, cells)| {
-                        listed = cells;
-                        exchange.on_listed(io.now(), listing, &mut effects);
-                    })
+                    let found = list(&self.cluster.engine, (&self.scope, &span), ListMax::of(page_bytes), io.wall_ms()).await;
+                    found.ok().map(|(listing, _)| exchange.on_listed(io.now(), listing, &mut effects))
                 }
-                Some(Effect::Copy { store, read }) => match self.copy(&store, &read, &listed).await {
+                Some(Effect::Copy { store, read }) => match self.copy(intake, &store, &read).await {
                     None => None,
                     Some((refused, looked_at, cells)) => {
                         self.with_tree(|tree| exchange.on_copied(io.now(), tree, refused, looked_at, cells, &mut effects))
@@ -228,6 +246,11 @@ impl<'a> Comparison<'a> {
         let cluster = self.cluster;
         let pushed = if let Question::Push(cells) = &ask.question { cells.len() } else { 0 };
         let deadline = cluster.io.now().plus(Duration::from_millis(REPAIR_ANSWER_MS_MAX));
+        let listed = if let Question::Page(page) = &ask.question { Some(page.span.clone()) } else { None };
+        if let Question::Level(_) = ask.question {
+            let written = cluster.repair.trees.written((self.scope.namespace, self.scope.vnode));
+            within(&cluster.io, deadline, cluster.engine.wait_durable(written)).await?.ok()?;
+        }
         let (head, answer) = cluster.requests.ask_repair(cluster, self.at, &RepairMessage::Ask(ask), deadline).await?;
         match head.epoch.cmp(&cluster.epoch()) {
             Ordering::Greater => cluster.fetch_topology(self.at.node),
@@ -235,6 +258,7 @@ impl<'a> Comparison<'a> {
             Ordering::Equal => {}
         }
         let RepairMessage::Answer(answer) = answer else { return None };
+        listed.iter().for_each(|span| cluster.doubt_if_equal(&self.scope, span, &answer));
         if let Reply::Stored { refused } = &answer.reply {
             add(&cluster.repair.sent, pushed.saturating_sub(*refused as usize));
         }
@@ -242,13 +266,12 @@ impl<'a> Comparison<'a> {
     }
 
     /// Stores and reads, for `Exchange::on_copied`: copies that were refused, places looked at, cells found. None: the disk fails.
-    /// `listed` is for `read`.
-    pub(crate) async fn copy(&self, copies: &[CellCopy], places: &[Place], listed: &[FoundCell]) -> Option<(u32, usize, Vec<CellCopy>)> {
+    pub(crate) async fn copy(&self, intake: &mut Intake<'_>, copies: &[CellCopy], places: &[Place]) -> Option<(u32, usize, Vec<CellCopy>)> {
         let cluster = self.cluster;
-        let refused = cluster.store_repaired(&self.scope, self.session, copies).await.ok()?;
+        let refused = intake.store(copies).await.ok()?;
         add(&self.refused, refused as usize);
-        let room = cluster.room_for_copies(places, listed).await.ok()?;
-        let (looked_at, cells) = read(&cluster.engine, places, listed, cluster.io.wall_ms()).await.ok()?;
+        let room = cluster.room_for_copies(places, &[]).await.ok()?;
+        let (looked_at, cells) = read(&cluster.engine, places, &[], cluster.io.wall_ms()).await.ok()?;
         drop(room);
         Some((refused, looked_at, cells))
     }
@@ -264,30 +287,13 @@ fn comes_to(cluster: &Cluster, scope: &Scope, node: u64) -> bool {
 type ReadPermit = (ringkv_runtime::flow::admit::Permit, Option<usize>);
 
 impl Cluster {
-    /// Stores what is admitted, durable when it returns: how many were refused.
-    async fn store_repaired(&self, scope: &Scope, session: Option<Session>, copies: &[CellCopy]) -> Result<u32, EngineError> {
-        if copies.is_empty() {
-            return Ok(0);
+    /// If two lists agree although the hashes did not, a hash may be out of date.
+    fn doubt_if_equal(&self, scope: &Scope, listed: &Span, answer: &Answer) {
+        if let Reply::Diff(diff) = &answer.reply
+            && (diff.differing, diff.cells.len(), diff.wants.len()) == (0, 0, 0)
+        {
+            self.repair.trees.doubt((scope.namespace, scope.vnode), tokens_of(listed, diff.until.as_ref()));
         }
-        let bytes = copies.iter().map(|copy| pace::cost(copy.place.len() + copy.cell.len(), 1)).sum();
-        let turn = self.pace.join(bytes, self.io.now(), &self.engine);
-        let _ = self.io.within(PACE_MAX, turn.come()).await;
-        let rf = self.rf(scope.namespace);
-        let judge = |cell: Digest, held| {
-            // Behind an await: the vnode may have left meanwhile, or come anew.
-            let has_moved = self.topology().epoch_of(scope.vnode) != scope.epoch || !self.moves.is_open(scope.vnode, rf);
-            if has_moved {
-                return (Admit::RefuseFenced, Admit::RefuseFenced);
-            }
-            self.forget.admit_copy(&self.engine, scope, session, self.moves.is_joining(scope.vnode, rf), (cell, held))
-        };
-        let refused = store(&self.engine, &self.repair.trees, scope, copies, judge).await?;
-        add(&self.repair.received, copies.len().saturating_sub(refused as usize));
-        add(&self.repair.refused, refused as usize);
-        if refused == 0 && self.moves.is_joining(scope.vnode, rf) {
-            self.moves.progress.note_copied(self.io.now());
-        }
-        Ok(refused)
     }
 
     async fn room_for_copies(&self, places: &[Place], listed: &[FoundCell]) -> Result<ReadPermit, EngineError> {
@@ -309,7 +315,13 @@ impl Cluster {
         let is_fenced = session.is_none_or(|session| self.forget.serves(&self.engine, &scope, session));
         let is_served = is_epoch && is_fenced && head.deadline_ms > 0 && self.planted != Some(Planted::RepairOff);
         let served = self.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
+        let (pair, deadline) = ((scope.namespace, scope.vnode), self.deadline(head.deadline_ms));
         let served = match served.unwrap_or(Serve::Answer(Answer { exchange, turn, reply: Reply::Refused })) {
+            served @ Serve::Answer(Answer { reply: Reply::Opened { .. }, .. }) if self.repair.trees.is_building(pair) => served,
+            Serve::Answer(answer @ Answer { reply: Reply::Differing(_), .. }) => {
+                let receipt = Receipt::of(self.repair.trees.written(pair));
+                return self.answer_frames_when(&ticket, receipt, deadline, &self.repair_frame(&ticket, answer));
+            }
             Serve::Answer(answer) => return self.answer_repair(&ticket, answer),
             served => served,
         };
@@ -318,7 +330,6 @@ impl Cluster {
         let Some(reservation) = self.repair.room_for(bytes).filter(|_| self.admit.begin()) else {
             return self.refuse_peer(&ticket, Refusal::Overloaded);
         };
-        let deadline = self.deadline(head.deadline_ms);
         let cluster = self.clone();
         drop(self.io.spawn(Class::Background, async move {
             cluster.serve_repair((&ticket, from), (&scope, session), served, deadline, reservation).await;
@@ -335,20 +346,20 @@ impl Cluster {
         reservation: Reservation,
     ) {
         let answer = match served {
-            Serve::Answer(answer) => Ok(answer),
+            Serve::Answer(opened) => {
+                let built = self.io.within(BUILD_WAIT_MAX, self.repair.trees.built((scope.namespace, scope.vnode))).await;
+                built.map(|()| opened).ok_or(Refusal::Overloaded)
+            }
             Serve::Store(cells, then) => {
-                let refused = self.store_repaired(scope, session, &cells).await;
+                let refused = Intake::new(self, *scope, session).store(&cells).await;
                 refused.map(|refused| then.stored(refused)).map_err(|error| refusal_of(&error))
             }
             Serve::List(span, then) => {
-                // What a new owner has says nothing of the hashes here.
-                if !comes_to(self, scope, from) {
-                    self.repair.trees.mark_listed(scope.namespace, scope.vnode, &span);
-                }
-                match list(&self.engine, (scope, &span), then.is_all_wanted(), self.io.wall_ms()).await {
+                let max = page_for(then.is_all_wanted() || comes_to(self, scope, from));
+                match list(&self.engine, (scope, &span), max, self.io.wall_ms()).await {
                     Ok((listing, found)) => {
                         let (places, then) = then.listed(listing);
-                        return self.serve_copies(ticket, (&places, &found), then, deadline).await;
+                        return self.serve_copies(ticket, (scope, &span), (&places, &found), then, deadline).await;
                     }
                     Err(error) => Err(refusal_of(&error)),
                 }
@@ -365,6 +376,7 @@ impl Cluster {
     async fn serve_copies(
         &self,
         ticket: &Ticket,
+        (scope, span): (&Scope, &Span),
         (places, listed): (&[Place], &[FoundCell]),
         then: ringkv_cluster::repair::Reading,
         deadline: Mono,
@@ -383,7 +395,9 @@ impl Cluster {
         match read(&self.engine, places, listed, self.io.wall_ms()).await {
             Ok((looked_at, cells)) => {
                 add(&self.repair.sent, cells.len());
-                self.answer_repair(ticket, then.read(looked_at, cells));
+                let answer = then.read(looked_at, cells);
+                self.doubt_if_equal(scope, span, &answer);
+                self.answer_repair(ticket, answer);
             }
             Err(error) => self.refuse_peer(ticket, refusal_of(&error)),
         }
@@ -391,8 +405,12 @@ impl Cluster {
     }
 
     fn answer_repair(&self, ticket: &Ticket, answer: Answer) {
+        self.answer_frame(ticket, self.repair_frame(ticket, answer), true);
+    }
+
+    fn repair_frame(&self, ticket: &Ticket, answer: Answer) -> Vec<u8> {
         let mut frame = Vec::new();
         encode_repair(&mut frame, ticket.id, Head { epoch: self.epoch(), deadline_ms: 0 }, &RepairMessage::Answer(answer));
-        self.answer_frame(ticket, frame, true);
+        frame
     }
 }

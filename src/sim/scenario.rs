@@ -273,9 +273,9 @@ impl Run {
     /// Without clients, the node must come to rest.
     pub(super) fn await_rest(&mut self) -> Result<(), String> {
         let Some(ages) = &mut self.ages else { return Ok(()) };
-        let reads = rest::await_rest(&self.world, &[self.node], ages)?;
+        rest::await_rest(&self.world, &[self.node], ages)?;
         self.outcome.counts.insert(DAYS, ages.days());
-        if reads { Err("an idle node does not stop reading tables".to_owned()) } else { Ok(()) }
+        Ok(())
     }
 
     /// From here on nothing fails.

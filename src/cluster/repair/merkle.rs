@@ -3,17 +3,19 @@
 //!
 //! **Leaves** are equal parts of the range. A leaf's hash is the sum of the 128-bit hashes of its cells, so it does not depend on the order
 //! of a scan, and a node's hash is the sum of its leaves'. So inner nodes are not stored, and trees of different depth agree on every level
-//! that both have. 16 bytes and two bits a leaf, at most 2^`LEAVES_LOG2_MAX` leaves: some 17 KiB a vnode, and one leaf while it is small.
+//! that both have. 18 bytes a leaf, at most 2^`LEAVES_LOG2_MAX` leaves: 18 KiB a vnode, and one leaf while it is small.
 //!
 //! **What is hashed** of a cell is its place and the versions of its value and expiry parts: one version is one value, so payloads need not
 //! be read. To this comes whether it is a tombstone, unless its deadline has passed: of equal versions the tombstone wins the join, and a
 //! replica that had already reclaimed an expired cell when a later deadline came differs from one that had not. Derived cells are not
 //! hashed; nor are the chunks of a large string, which are written, copied and dropped together with the head that has their version. Nor
 //! are the dead at or below the floor: they are the same as absent (rule G4). Nobody scans a leaf anew because its cells have died or the
-//! floor has risen; where hashes differ for that, a comparison lists the leaf, finds nothing, and marks it for another scan.
+//! floor has risen; where hashes differ for that, a comparison lists the leaf, finds nothing, and *doubts* it. A doubted leaf keeps
+//! its hash until a scan has replaced it. So one comparison never makes work for the next.
 //!
-//! **Writes mark a leaf dirty**, and a paced scan computes it anew: a write does not read what it replaces, so it could not take the old
-//! cell's hash out of a sum. A dirty leaf has no hash; in a comparison it counts as different, and the lists of its cells decide.
+//! **A write updates its leaf** (rule V2): it subtracts the old cell's hash and adds the new one. If the old cell is not known, the leaf
+//! becomes dirty, and a paced scan computes it anew. A dirty leaf has no hash. In a comparison it counts as different, and the lists of its
+//! cells decide.
 
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX};
@@ -47,9 +49,22 @@ pub struct Tree {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeafState {
     Clean,
-    Dirty,
-    /// Dirty, but not written since its scan began.
-    Scanning,
+    /// It waits for a scan. A doubted leaf has a hash meanwhile, and a dirty one has none.
+    Waiting {
+        has_hash: bool,
+    },
+    /// Its scan has begun, and `sums` has followed all writes since.
+    Scanning {
+        has_hash: bool,
+    },
+}
+
+impl LeafState {
+    const DIRTY: LeafState = LeafState::Waiting { has_hash: false };
+
+    fn has_hash(self) -> bool {
+        !matches!(self, LeafState::DIRTY | LeafState::Scanning { has_hash: false })
+    }
 }
 
 /// A scan of one leaf. Dropped before its end it changes nothing: the leaf stays dirty.
@@ -58,6 +73,10 @@ pub struct LeafScan {
     leaf: u32,
     leaves_log2: u8,
     sum: u128,
+    /// The leaf's sum when the scan began.
+    base: u128,
+    /// Whether all its cells are of that instant.
+    is_of_one_instant: bool,
     scratch: Vec<u8>,
 }
 
@@ -73,7 +92,7 @@ impl Tree {
         assert!(vnodes.is_power_of_two() && vnode < vnodes && leaves_log2 <= LEAVES_LOG2_MAX, "{vnode} of {vnodes}, 2^{leaves_log2}");
         let leaves = 1 << leaves_log2;
         let vnodes_log2 = vnodes.trailing_zeros() as u8;
-        Tree { vnode, vnodes_log2, leaves_log2, sums: vec![0; leaves], states: vec![LeafState::Dirty; leaves], dirty: leaves }
+        Tree { vnode, vnodes_log2, leaves_log2, sums: vec![0; leaves], states: vec![LeafState::DIRTY; leaves], dirty: leaves }
     }
 
     pub fn leaves_log2(&self) -> u8 {
@@ -96,7 +115,7 @@ impl Tree {
 
     /// A cell with this token was written, or dropped for good.
     pub fn mark(&mut self, token: Token) {
-        self.set_state(self.leaf_of(token) as usize, LeafState::Dirty);
+        self.set_state(self.leaf_of(token) as usize, LeafState::DIRTY);
     }
 
     fn is_dirty(&self, leaf: usize) -> bool {
@@ -108,18 +127,30 @@ impl Tree {
         self.states[leaf] = state;
     }
 
-    /// Leaves with tokens from `first` to `last` are to be scanned once more, those that are not waiting for it already.
+    /// A write has replaced one `hash_of` by another. No cell has the hash 0.
+    pub fn replace(&mut self, token: Token, before: u128, after: u128) {
+        let leaf = self.leaf_of(token) as usize;
+        self.sums[leaf] = self.sums[leaf].wrapping_sub(before).wrapping_add(after);
+    }
+
+    /// As `mark`, for all tokens from `first` to `last`.
     pub fn mark_range(&mut self, first: Token, last: Token) {
+        (self.leaf_of(first)..=self.leaf_of(last)).for_each(|leaf| self.set_state(leaf as usize, LeafState::DIRTY));
+    }
+
+    /// The clean leaves with tokens from `first` to `last` are scanned once more, and keep their hashes until then.
+    pub fn doubt_range(&mut self, first: Token, last: Token) {
         for leaf in self.leaf_of(first) as usize..=self.leaf_of(last) as usize {
             if !self.is_dirty(leaf) {
-                self.set_state(leaf, LeafState::Dirty);
+                self.set_state(leaf, LeafState::Waiting { has_hash: true });
             }
         }
     }
 
     /// Nothing is known any more: the vnode's data was replaced.
-    pub fn mark_all(&mut self) {
-        self.states.fill(LeafState::Dirty);
+    #[cfg(test)]
+    pub(crate) fn mark_all(&mut self) {
+        self.states.fill(LeafState::DIRTY);
         self.dirty = self.states.len();
     }
 
@@ -135,23 +166,22 @@ impl Tree {
         at(from..self.states.len()).or_else(|| at(0..from)).map(|leaf| leaf as u32)
     }
 
-    /// Begins a scan. What is written from now on makes the leaf dirty for another.
+    /// Begins a scan of the cells as they are now. A later `replace` is added to its result, and a later `mark` voids it.
     pub fn begin(&mut self, leaf: u32) -> LeafScan {
-        if self.is_dirty(leaf as usize) {
-            self.set_state(leaf as usize, LeafState::Scanning);
-        }
-        LeafScan { leaf, leaves_log2: self.leaves_log2, sum: 0, scratch: Vec::new() }
+        let at = leaf as usize;
+        self.set_state(at, LeafState::Scanning { has_hash: self.states[at].has_hash() });
+        LeafScan { leaf, leaves_log2: self.leaves_log2, sum: 0, base: self.sums[at], is_of_one_instant: true, scratch: Vec::new() }
     }
 
-    /// The whole leaf was read. Of two scans of one leaf at a time only the one that began last may end.
-    pub fn finish(&mut self, scan: LeafScan) {
-        if scan.leaves_log2 == self.leaves_log2 {
-            let leaf = scan.leaf as usize;
-            self.sums[leaf] = scan.sum;
-            if self.states[leaf] == LeafState::Scanning {
-                self.set_state(leaf, LeafState::Clean);
-            }
+    /// The whole leaf was read. Returns its number, unless the depth has changed. Only the scan of a leaf that began last may end.
+    pub fn finish(&mut self, scan: LeafScan) -> Option<u32> {
+        let leaf = (scan.leaves_log2 == self.leaves_log2).then_some(scan.leaf as usize)?;
+        let written = self.sums[leaf].wrapping_sub(scan.base);
+        if matches!(self.states[leaf], LeafState::Scanning { .. }) && (scan.is_of_one_instant || written == 0) {
+            self.sums[leaf] = scan.sum.wrapping_add(written);
+            self.set_state(leaf, LeafState::Clean);
         }
+        Some(scan.leaf)
     }
 
     /// Another number of leaves. Of fewer, what is known stays known; of more, nothing does.
@@ -172,7 +202,7 @@ impl Tree {
     pub fn hash(&self, log2: u8, index: u32) -> Option<u128> {
         let deeper = self.leaves_log2.checked_sub(log2)?;
         let leaves = (index as usize) << deeper..((index as usize) + 1) << deeper;
-        if self.states.get(leaves.clone())?.iter().any(|state| *state != LeafState::Clean) {
+        if self.states.get(leaves.clone())?.iter().any(|state| !state.has_hash()) {
             return None;
         }
         Some(self.sums[leaves].iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf)))
@@ -191,13 +221,19 @@ impl Tree {
 }
 
 impl LeafScan {
+    /// The remaining cells are read at a later instant. They may include a write, so any write now voids the scan.
+    pub fn go_on_later(&mut self) {
+        self.is_of_one_instant = false;
+    }
+
     /// One of the leaf's cells, for which `is_compared` holds. `seed` is the cluster's, so that nobody outside can choose what cancels out.
     pub fn add(&mut self, seed: u64, place: &[u8], digest: &Digest) {
         self.sum = self.sum.wrapping_add(hash_of(&mut self.scratch, seed, place, digest));
     }
 }
 
-fn hash_of(scratch: &mut Vec<u8>, seed: u64, place: &[u8], digest: &Digest) -> u128 {
+/// What a cell adds to its leaf.
+pub fn hash_of(scratch: &mut Vec<u8>, seed: u64, place: &[u8], digest: &Digest) -> u128 {
     scratch.clear();
     scratch.extend_from_slice(&digest.value.to_bytes());
     scratch.extend_from_slice(&digest.expiry.to_bytes());
@@ -285,15 +321,31 @@ mod tests {
     }
 
     #[test]
+    fn a_known_write_during_a_scan_counts_once() {
+        for (is_paged, expected) in [(false, Some(2)), (true, None)] {
+            let mut tree = Tree::new(VNODE, VNODES, 0);
+            let (token, _) = tree.range(0, 0);
+            tree.replace(token, 0, 100);
+            let mut running = tree.begin(0);
+            if is_paged {
+                running.go_on_later();
+            }
+            tree.replace(token, 5, 7);
+            tree.finish(running);
+            assert_eq!(tree.hash(0, 0), expected);
+        }
+    }
+
+    #[test]
     fn what_was_listed_is_scanned_once_more() {
         let mut tree = Tree::new(VNODE, VNODES, 3);
         scan(&mut tree, &Cells::new());
         let (first, last) = (tree.range(3, 2).0, tree.range(3, 4).1);
-        tree.mark_range(first, last);
-        assert_eq!((tree.dirty(), tree.next_dirty(0)), (3, Some(2)));
+        tree.doubt_range(first, last);
+        assert_eq!((tree.dirty(), tree.next_dirty(0), tree.hash(0, 0)), (3, Some(2), Some(0)));
         // One that waits for it already, and was not written to since a scan began, does not wait longer.
         let begun = tree.begin(3);
-        tree.mark_range(first, last);
+        tree.doubt_range(first, last);
         tree.finish(begun);
         assert_eq!(tree.dirty(), 2);
     }

@@ -180,6 +180,8 @@ impl Tables {
             None => {
                 let run = choice.run.unwrap_or_else(|| self.manifest.draw_run());
                 let merge = MergeRecord { inputs: choice.inputs, level: choice.level, run, done: Vec::new() };
+                // `ingest` must not add a table to a run that has just become an input.
+                let _turn = self.expiry.turn().await;
                 self.manifest.commit(vec![Edit::Merge(Some(merge.clone()))], |_| {}).await?;
                 merge
             }

@@ -404,6 +404,11 @@ impl VersionBounds {
         Ok(Bounds { namespace, vnode: key as u32 & ((1 << VNODE_BITS) - 1), least, greatest })
     }
 
+    /// How many vnodes of namespaces the table has cells of.
+    pub(crate) fn count(&self) -> usize {
+        self.count
+    }
+
     /// All of them, in order of namespace and vnode.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Bounds> + '_ {
         let (mut reader, mut key) = (Reader::new(&self.bytes), 0);

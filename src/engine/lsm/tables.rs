@@ -609,10 +609,15 @@ impl<'a> Output<'a> {
     /// Ends a step that has gone through so many bytes, and pauses as `duty` asks. Work that pauses makes smaller writes.
     pub(crate) async fn end_step(&mut self, meter: &Meter, bytes: u64, duty: f64) {
         meter.advance(self.shop.io.now(), bytes);
-        if let Some((writer, ..)) = &mut self.writer {
-            writer.set_small_writes(duty < 1.0);
-        }
+        self.set_small_writes(duty < 1.0);
         meter.pause(self.shop.io, duty).await;
+    }
+
+    /// See `TableWriter::set_small_writes`. It holds for the table under way.
+    pub(crate) fn set_small_writes(&mut self, are_small: bool) {
+        if let Some((writer, ..)) = &mut self.writer {
+            writer.set_small_writes(are_small);
+        }
     }
 
     /// Adds an entry; places rise.
@@ -720,6 +725,11 @@ impl<'a> Output<'a> {
     }
 
     /// The tables that were ended.
+    pub(crate) fn finished(&self) -> &[NewTable] {
+        &self.done
+    }
+
+    /// Hands them over.
     pub(crate) fn take(&mut self) -> Vec<NewTable> {
         std::mem::take(&mut self.done)
     }

@@ -41,20 +41,28 @@ pub struct Ready {
     counted_ms: WallMs,
 }
 
+impl Core {
+    /// A sequence of the log for tables that pass it. With that of the last record, they would count as older than a drop sequence that was
+    /// set since (`store::void`).
+    pub(super) fn take_sequence(&self) -> Result<Seq, EngineError> {
+        let mut record = Vec::new();
+        put_ceiling(&mut record, 0);
+        let seq = self.noted(self.wal.append(&record, true))?;
+        self.mems.borrow_mut().active.cover(seq);
+        if self.is_due() {
+            self.seal();
+        }
+        Ok(seq)
+    }
+}
+
 impl Engine {
-    /// Begins a large write. It takes a sequence of its own from the log: with that of the last record, it would count as older than a drop
-    /// sequence that was set since (`store::void`).
+    /// Begins a large write.
     ///
     /// # Errors
     /// As `write`.
     pub fn bulk(&self) -> Result<Bulk, EngineError> {
-        let (core, mut record) = (self.core.clone(), Vec::new());
-        put_ceiling(&mut record, 0);
-        let seq = core.noted(core.wal.append(&record, true))?;
-        core.mems.borrow_mut().active.cover(seq);
-        if core.is_due() {
-            core.seal();
-        }
+        let (core, seq) = (self.core.clone(), self.core.take_sequence()?);
         Ok(Bulk { cells: Memtable::new(core.memtable_config()), seq, core, admission: Admission::Data, bytes: 0 })
     }
 }
@@ -116,10 +124,10 @@ impl Written {
 }
 
 /// Keeps the cache of cells from taking any: it might be one that is about to be replaced.
-struct Alone(Rc<Core>);
+pub(super) struct Alone(Rc<Core>);
 
 impl Alone {
-    fn begin(core: &Rc<Core>) -> Alone {
+    pub(super) fn begin(core: &Rc<Core>) -> Alone {
         core.showing.set(core.showing.get() + 1);
         Alone(core.clone())
     }

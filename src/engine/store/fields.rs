@@ -6,7 +6,7 @@ use crate::store::Core;
 use crate::store::repair::{ListMax, TokenRange};
 use crate::store::scan::{Copied, Source, Walk};
 use crate::table::filter::prefix_hash;
-use crate::{Batch, Engine, EngineError, KeyRef, Seq};
+use crate::{Batch, Cause, Engine, EngineError, KeyRef, Seq};
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, vnode_of};
 
 /// Bytes of places that one page of keys looks at.
@@ -86,7 +86,7 @@ impl Engine {
         let mut range = TokenRange { namespace, first, last: first | Token::MAX >> vnodes.trailing_zeros() };
         let (mut keys, mut after, damaged) = (Vec::new(), None, |what| EngineError::corrupt("a table", 0, what));
         loop {
-            let list = self.list_cells(range, after.as_deref(), ListMax::of(PAGE_BYTES), 0).await?;
+            let list = self.list_cells(range, after.as_deref(), ListMax { cause: Cause::Scan, ..ListMax::of(PAGE_BYTES) }, 0).await?;
             let places = list.cells.iter().filter(|listed| listed.cell.body != Body::Tombstone).map(|listed| &listed.place);
             for place in places.chain(&list.stopped_at) {
                 keys.push(unescape(parse_place(place).map_err(damaged)?.escaped_key));

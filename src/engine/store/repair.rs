@@ -13,12 +13,12 @@ use crate::store::batch::{Batch, KeyRef};
 use crate::store::read::ReadCell;
 use crate::store::scan::{Copied, Source, Walk};
 use crate::store::{Core, Engine};
-use crate::{EngineError, Seq};
+use crate::table::iter::TableIter;
+use crate::{Cause, EngineError, Seq};
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token, Version, token_of, vnode_of};
 use ringkv_base::time::WallMs;
-use std::convert::identity;
 
 /// What a cell costs of a list beside its place: about what its versions take.
 const LISTED_BYTES: usize = 40;
@@ -51,12 +51,13 @@ pub struct ListMax {
     pub found: usize,
     /// It ends with those: whoever asks wants everything. But the first cell may be a large string, which is never given so.
     pub ends_with_found: bool,
+    pub cause: Cause,
 }
 
 impl ListMax {
-    /// Versions only.
+    /// Versions only, for repair. Such a list reads key blocks.
     pub fn of(bytes: usize) -> ListMax {
-        ListMax { bytes, found: 0, ends_with_found: false }
+        ListMax { bytes, found: 0, ends_with_found: false, cause: Cause::Repair }
     }
 }
 
@@ -111,6 +112,11 @@ pub fn check_copy<'a>(place: &[u8], cell: &'a [u8]) -> Result<Record<'a>, Malfor
         Body::Bytes(bytes) if bytes.len() > bytes_max => Err(Malformed("a value longer than any")),
         _ => Ok(cell),
     }
+}
+
+/// Whether an encoded place is that of a key's head.
+pub fn is_head(place: &[u8]) -> bool {
+    parse_place(place).is_ok_and(|place| place.kind == Kind::Head)
 }
 
 /// The key of an encoded place.
@@ -219,7 +225,7 @@ impl Key {
 
 impl Engine {
     /// The cells of a range behind place `after` (`None`: from its start): heads and elements, the dead included, without those elements
-    /// that their key's head makes dead and without derived cells. Ends at `max`, or when it has looked at many times that. All of it is
+    /// that their key's head makes dead and without chunks. Ends at `max`, or when it has looked at many times that. All of it is
     /// durable.
     ///
     /// # Errors
@@ -232,20 +238,24 @@ impl Engine {
         let (from, to) = range.places(after);
         let max = ListMax { bytes: max.bytes.max(1), ..max };
         let mut memory = core.list_memory(range.namespace, vnode, (&from, &to), max);
-        core.scan_tables(range.namespace, vnode, (&from, &to), (None, identity), &mut memory.sources).await?;
+        let reading = |iter: TableIter| {
+            let iter = iter.because(max.cause).through(core.tables.cache.clone());
+            if max.found == 0 { iter.without_values() } else { iter.without_chunks() }
+        };
+        core.scan_tables(range.namespace, vnode, (&from, &to), (None, reading), &mut memory.sources).await?;
         let (mut walk, bound, mut seq) = (Walk::new(memory.sources), memory.bound, memory.seq);
         let (mut list, mut key, mut looked_at, mut bytes) = (CellList::default(), Key::default(), 0, 0);
         let (mut found_bytes, mut finds) = (0, max.found > 0);
         while walk.next().await? {
-            if core.io.slice_is_over() {
+            if walk.has_ended_a_step() && core.io.slice_is_over() {
                 core.io.yield_now().await;
             }
             let damaged = |what| EngineError::corrupt("a table", 0, what);
             let (kind, cell) = (kind_of(walk.place())?, without_payload(&parse_cell(walk.cell()).map_err(damaged)?));
             let cost = walk.place().len() + LISTED_BYTES;
             looked_at += cost;
-            seq = seq.max(self.enter(&mut key, walk.place(), kind, &cell, now_ms).await?);
-            if kind == Kind::Head || !key.is_dead(&cell) {
+            seq = seq.max(self.enter(&mut key, (walk.place(), &from), kind, &cell, now_ms).await?);
+            if kind == Kind::Head || kind == Kind::Field && !key.is_dead(&cell) {
                 let is_light =
                     matches!(cell.body, Body::Chunked { .. }) || memory.light_from.as_ref().is_some_and(|from| from[..] <= *walk.place());
                 found_bytes += walk.place().len() + walk.cell().len() + LISTED_BYTES;
@@ -272,7 +282,14 @@ impl Engine {
     }
 
     /// Makes the place's key the current one. A head that lies before the list's start is read. Gives the log sequence that decided.
-    async fn enter(&self, key: &mut Key, place: &[u8], kind: Kind, cell: &Record<'_>, now_ms: WallMs) -> Result<Seq, EngineError> {
+    async fn enter(
+        &self,
+        key: &mut Key,
+        (place, start): (&[u8], &[u8]),
+        kind: Kind,
+        cell: &Record<'_>,
+        now_ms: WallMs,
+    ) -> Result<Seq, EngineError> {
         let len = key_prefix_len(place).map_err(|what| EngineError::corrupt("a table", 0, what))?;
         let is_same = key.prefix == place[..len];
         if !is_same {
@@ -281,10 +298,12 @@ impl Engine {
         }
         if kind == Kind::Head {
             key.set_head(Some(*cell), now_ms);
-        } else if !is_same {
-            let head = self.core.read_place(&[&place[..len], &[Kind::Head as u8]].concat()).await?;
-            key.set_head(head.cell(), now_ms);
+        } else if !is_same && start.starts_with(&key.prefix) {
+            let head = Box::pin(self.read_versions(&[&place[..len], &[Kind::Head as u8]].concat(), Cause::Repair)).await?;
+            key.set_head(head.cell, now_ms);
             return Ok(head.settled);
+        } else if !is_same {
+            key.set_head(None, now_ms);
         }
         Ok(0)
     }
@@ -293,11 +312,11 @@ impl Engine {
     ///
     /// # Errors
     /// As `read`.
-    pub async fn read_at(&self, place: &[u8]) -> Result<ReadCell, EngineError> {
+    async fn read_at(&self, place: &[u8]) -> Result<ReadCell, EngineError> {
         // Callers read hundreds of places in a row.
         crate::table::breathe(&self.core.io).await;
         match parse_place(place) {
-            Ok(_) => self.core.read_place(place).await,
+            Ok(_) => self.core.read_place_for(place, Cause::Repair).await,
             _ => Ok(ReadCell::default()),
         }
     }
@@ -307,7 +326,10 @@ impl Engine {
     /// # Errors
     /// As `read`.
     pub async fn large_at(&self, place: &[u8]) -> Result<Option<usize>, EngineError> {
-        match self.read_at(place).await?.cell() {
+        if !is_head(place) {
+            return Ok(None);
+        }
+        match self.read_versions(place, Cause::Repair).await?.cell {
             Some(Record { body: Body::Chunked { len }, .. }) => Ok(Some(len as usize)),
             _ => Ok(None),
         }

@@ -81,7 +81,7 @@ fn any_cell(prng: &mut Prng, version: Version, now_ms: WallMs) -> (Vec<u8>, Vec<
 async fn list_all(engine: &Engine, range: TokenRange, bytes_max: usize, now_ms: WallMs) -> Vec<(Vec<u8>, Record<'static>)> {
     let (mut all, mut after) = (Vec::new(), None::<Vec<u8>>);
     loop {
-        let max = ListMax { bytes: bytes_max, found: bytes_max.min(700), ends_with_found: all.len() % 2 == 1 };
+        let max = ListMax { found: bytes_max.min(700), ends_with_found: all.len() % 2 == 1, ..ListMax::of(bytes_max) };
         let CellList { cells, found, stopped_at } = engine.list_cells(range, after.as_deref(), max, now_ms).await.unwrap();
         assert!(cells.len() <= bytes_max / 40 + 1, "one may lie beyond");
         let places: Vec<Vec<u8>> = cells.iter().map(|cell| cell.place.clone()).collect();

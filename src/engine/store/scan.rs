@@ -6,6 +6,7 @@ use crate::format::{
 use crate::lsm::levels::Tree;
 use crate::memory::memtable::Memtable;
 use crate::store::batch::KeyRef;
+use crate::store::repair::is_head;
 use crate::store::{Core, Engine};
 use crate::table::iter::TableIter;
 use crate::table::{Table, breathe};
@@ -148,10 +149,6 @@ fn first_place(namespace: NamespaceId, token: Token) -> PlaceHeader {
     place
 }
 
-fn is_head(place: &[u8]) -> bool {
-    parse_place(place).is_ok_and(|place| place.kind == Kind::Head)
-}
-
 /// The heads that memtables hold for one page.
 struct InMemory {
     sources: Vec<Source>,
@@ -268,7 +265,7 @@ impl HeadScan {
         drop(tree);
         let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::new(), 0, None);
         while walk.next().await? {
-            if walk.steps.is_multiple_of(ENTRIES_OF_STEP) {
+            if walk.has_ended_a_step() {
                 breathe(&core.io).await;
             }
             let (place, token) = (walk.place(), place_namespace_token(walk.place()).1);
@@ -352,6 +349,11 @@ impl Walk {
     #[inline]
     pub(crate) fn cell(&self) -> &[u8] {
         self.sources.last().filter(|_| self.joined.is_empty()).map_or(&self.joined, |first| first.source.cell())
+    }
+
+    /// Whether it is time to look at the clock.
+    pub(crate) fn has_ended_a_step(&self) -> bool {
+        self.steps.is_multiple_of(ENTRIES_OF_STEP)
     }
 
     /// Goes to the next place, and joins its cells. False at the end.

@@ -1,4 +1,4 @@
-//! Lookups of versions agree with reads of values, and read little or nothing.
+//! Lookups of versions agree with reads of values, and read little or nothing. Ingested tables count in both.
 
 use crate::format::key_blocks::without_payload;
 use crate::test_core::{on, open_alone};
@@ -100,5 +100,40 @@ fn a_scan_without_values_reads_none() {
             found += engine.scan(1, vnode, None, (1000, false), 0).await.unwrap().entries.len();
         }
         assert!(found == names.len() && engine.read_bytes(Cause::Scan) < engine.stats().table_bytes / 10);
+    });
+}
+
+#[test]
+fn ingested_tables_share_a_run_pass_the_log_and_replace_cached_cells() {
+    with_engine(1, async |engine| {
+        let mut names = fill(&engine).await;
+        names.sort_by_key(|name| token_of(name));
+        engine.resize_caches(8 << 20).await;
+        engine.read(key(&names[0])).await.unwrap();
+        let (logged, large) = (engine.wal_stats().written_bytes, vec![9; 100_000]);
+        let copy = Record::value(engine.next_version(), &large);
+        for (range, runs) in [(0..5, 2), (10..15, 2), (5..10, 2), (4..6, 3)] {
+            let mut ingest = engine.ingest().await.unwrap();
+            for name in &names[range.clone()] {
+                ingest.add(&[(&key(name).place(Kind::Head, b""), copy)]).await.unwrap();
+            }
+            ingest.show().await.unwrap();
+            assert_eq!(engine.core.tables.tree().runs.len(), runs);
+            for name in &names[range] {
+                assert_eq!(engine.read_whole(key(name)).await.unwrap().cell(), Some(copy));
+            }
+        }
+        assert!(engine.wal_stats().written_bytes - logged < large.len() as u64);
+    });
+}
+
+#[test]
+fn an_ingested_table_is_refused_if_its_vnode_was_dropped_meanwhile() {
+    with_engine(1, async |engine| {
+        let (key, mut ingest) = (key(b"key"), engine.ingest().await.unwrap());
+        ingest.add(&[(&key.place(Kind::Head, b""), Record::value(engine.next_version(), b"old"))]).await.unwrap();
+        engine.void_vnodes(&[engine.vnode_of(key)], |_, _| true, 9).await.unwrap();
+        assert!(matches!(ingest.show().await, Err(crate::EngineError::Superseded)));
+        assert_eq!(engine.read(key).await.unwrap().cell(), None);
     });
 }

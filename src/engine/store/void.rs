@@ -140,6 +140,21 @@ impl Engine {
         in_memory.chain(valid.filter_map(|table| table.table.version_bounds(namespace, vnode))).map(|(_, newest)| newest).max()
     }
 
+    /// About how many cells a vnode has, overwritten ones included. It assumes that the vnodes of a table are equally large.
+    pub fn estimate_cells(&self, namespace: NamespaceId, vnode: u32) -> u64 {
+        if !self.has_namespace(namespace) {
+            return 0;
+        }
+        let (mems, tree, vnodes) = (self.core.mems.borrow(), self.core.tables.tree(), self.core.store.vnodes());
+        let memtables = mems.all().filter(|memtable| memtable.version_bounds(namespace, vnode).is_some());
+        let in_memory = memtables.map(|memtable| memtable.len() as u64 * u64::from(self.core.store.cores()) / u64::from(vnodes));
+        let (from, to) = TokenRange::of_vnode(namespace, vnode, vnodes).places(None);
+        let tables = tree.runs.iter().flat_map(|run| run.overlapping(&from, Some(&to)));
+        let valid =
+            tables.filter(|table| self.counts_in(table, namespace, vnode) && table.table.version_bounds(namespace, vnode).is_some());
+        in_memory.chain(valid.map(|table| table.record.entries / table.table.properties().bounds.count() as u64)).sum()
+    }
+
     /// The namespaces and vnodes of which tables of this shard may hold something that counts.
     pub async fn vnodes_with_data(&self) -> BTreeSet<(NamespaceId, u32)> {
         let (tree, mut found) = (self.core.tables.tree(), BTreeSet::new());

@@ -1,13 +1,14 @@
 //! Two engines on a simulated disk whose cells drift apart and are compared: trees, lists, copies and the bytes of the messages together.
 
-use crate::repair::antientropy::{Trees, list, marks, read, store};
+use crate::repair::antientropy::{admit, list, marks, page_for, read, write};
+use crate::repair::hashing::Trees;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Kind, Record, Token, Version, token_of, vnode_of};
 use ringkv_cluster::forget::{Road, admits_cell};
 use ringkv_cluster::repair::{Answer, Ask, Effect, Exchange, Outcome, Scope, Serve, serve};
 use ringkv_engine::recover::{NodeConfig, NodeStore};
 use ringkv_engine::store_repair::{ListMax, TokenRange};
-use ringkv_engine::{Batch, Engine, EngineConfig, EngineError, KeyRef};
+use ringkv_engine::{Batch, Cause, Engine, EngineConfig, EngineError, KeyRef};
 use ringkv_io::Io;
 use ringkv_io::sim::{Faults, World};
 use ringkv_wire::peer::Head;
@@ -21,6 +22,7 @@ const SCOPE: Scope = Scope { namespace: 1, vnode: VNODE, epoch: 3 };
 const SEED: u64 = 99;
 
 struct Side {
+    io: Io,
     engine: Engine,
     trees: Trees,
 }
@@ -35,29 +37,27 @@ impl Side {
         let (engine, _) = Engine::open(io, &store, config).await.unwrap();
         store.commit(io).await.unwrap();
         let trees = Trees::new(SEED, VNODES, 1 << 20);
-        trees.set_pairs([(1, VNODE), (2, VNODE)]);
-        Side { engine, trees }
+        engine.keep_versions();
+        trees.set_pairs(&engine, [(1, VNODE), (2, VNODE)]);
+        Side { io: io.clone(), engine, trees }
     }
 
     async fn write(&self, io: &Io, key: &[u8], cell: &Record<'_>) {
-        let mut batch = Batch::new(false);
-        batch.push(KeyRef { namespace: 1, token: token_of(key), key }, Kind::Head, b"", cell);
-        while let Err(error) = self.engine.write(&batch) {
-            assert!(matches!(error, EngineError::Overloaded), "{error}");
-            io.sleep(Duration::from_millis(1)).await;
+        let (mut batch, key) = (Batch::new(false), KeyRef { namespace: 1, token: token_of(key), key });
+        batch.put_copy(key, Kind::Head, b"", cell);
+        loop {
+            let change = self.trees.change_of(&self.engine, &key.place(Kind::Head, b""), cell, io.wall_ms());
+            match self.engine.write(&batch) {
+                Ok(seq) => return self.trees.apply(change, seq),
+                Err(EngineError::Overloaded) => io.sleep(Duration::from_millis(1)).await,
+                Err(error) => panic!("{error}"),
+            }
         }
-        self.trees.mark_dirty(1, token_of(key));
     }
 
     /// Of so many bytes, which follow from the version.
     async fn write_large(&self, io: &Io, key: &[u8], version: Version, bytes: usize) {
-        let mut batch = Batch::new(false);
-        batch.put_value(KeyRef { namespace: 1, token: token_of(key), key }, &pattern(version, bytes), version, 0);
-        while let Err(error) = self.engine.write(&batch) {
-            assert!(matches!(error, EngineError::Overloaded), "{error}");
-            io.sleep(Duration::from_millis(1)).await;
-        }
-        self.trees.mark_dirty(1, token_of(key));
+        self.write(io, key, &Record::value(version, &pattern(version, bytes))).await;
     }
 
     /// Version and length of a large string, which is whole.
@@ -82,14 +82,16 @@ impl Side {
 
     async fn take(&self, cells: &[ringkv_cluster::repair::CellCopy]) -> u32 {
         let judge = |cell, held| admits_cell(cell, Road::Copy, marks(&self.engine, 1, VNODE), None, held, None);
-        store(&self.engine, &self.trees, &SCOPE, cells, judge).await.unwrap()
+        let (admitted, refused) = admit(&self.engine, &self.trees, &SCOPE, cells, judge).await.unwrap();
+        write(&self.engine, &self.trees, &admitted, self.io.wall_ms()).await.unwrap();
+        refused
     }
 
     async fn answer(&self, io: &Io, ask: Ask) -> Answer {
         match self.trees.with(1, VNODE, |tree| serve(tree, true, ask)).unwrap() {
             Serve::Answer(answer) => answer,
             Serve::List(span, then) => {
-                let (listing, found) = list(&self.engine, (&SCOPE, &span), then.is_all_wanted(), io.wall_ms()).await.unwrap();
+                let (listing, found) = list(&self.engine, (&SCOPE, &span), page_for(then.is_all_wanted()), io.wall_ms()).await.unwrap();
                 let (places, then) = then.listed(listing);
                 let (looked_at, cells) = read(&self.engine, &places, &found, io.wall_ms()).await.unwrap();
                 then.read(looked_at, cells)
@@ -120,7 +122,7 @@ async fn compare(io: &Io, ours: &Side, theirs: &Side) -> Outcome {
 async fn compare_for(io: &Io, ours: &Side, theirs: &Side, effects_max: u32) -> Option<Outcome> {
     let mut effects = Vec::new();
     let mut exchange = Exchange::new(io.now(), 1, SCOPE, None, ours.depth(), None, &mut effects);
-    let (mut left, mut listed) = (effects_max, Vec::new());
+    let mut left = effects_max;
     loop {
         let Some(effect) = effects.pop() else {
             exchange.on_tick(io.now(), 1 << 20, &mut effects);
@@ -135,13 +137,12 @@ async fn compare_for(io: &Io, ours: &Side, theirs: &Side, effects_max: u32) -> O
                 ours.trees.with(1, VNODE, |tree| exchange.on_answer(io.now(), tree, answer, &mut effects));
             }
             Effect::List(span) => {
-                let (listing, found) = list(&ours.engine, (&SCOPE, &span), false, io.wall_ms()).await.unwrap();
-                listed = found;
+                let (listing, _) = list(&ours.engine, (&SCOPE, &span), page_for(false), io.wall_ms()).await.unwrap();
                 exchange.on_listed(io.now(), listing, &mut effects);
             }
             Effect::Copy { store, read: places } => {
                 let refused = ours.take(&store).await;
-                let (looked_at, cells) = read(&ours.engine, &places, &listed, io.wall_ms()).await.unwrap();
+                let (looked_at, cells) = read(&ours.engine, &places, &[], io.wall_ms()).await.unwrap();
                 ours.trees.with(1, VNODE, |tree| exchange.on_copied(io.now(), tree, refused, looked_at, cells, &mut effects));
             }
             Effect::Over(outcome) => return Some(outcome),
@@ -195,6 +196,9 @@ fn what_drifted_apart_is_found_by_the_trees_and_made_equal() {
                     _ => Record::value(version, b"newer"),
                 };
                 side.write(&io, key, &cell).await;
+                if round % 2 == 1 {
+                    side.trees.mark_dirty(1, token_of(key));
+                }
                 touched.insert(key);
             }
             // Also while leaves are dirty.
@@ -211,6 +215,38 @@ fn what_drifted_apart_is_found_by_the_trees_and_made_equal() {
             assert_eq!(ours.root(), theirs.root());
         }
     });
+}
+
+/// Rule V2. Versions arrive in any order, while flushes and merges go on. Without memory for the versions, scans do the work.
+#[test]
+fn writes_keep_the_hashes_that_a_scan_finds_and_read_nothing() {
+    for has_memory in [true, false] {
+        let world = World::new(7);
+        world.run_task(world.add_machine(Faults::default()), Duration::from_secs(600), move |io| async move {
+            let (side, keys, mut prng) = (Side::open(&io, "/ours").await, &keys()[..600], Prng::new(7));
+            side.engine.set_version_bytes_max(if has_memory { 1 << 20 } else { 0 });
+            for key in keys {
+                side.write(&io, key, &Record::value(Version::put(1, 1), &[7; 1024])).await;
+            }
+            side.scan(&io).await;
+            let read = side.engine.read_bytes(Cause::Repair);
+            for _ in 0..4000 {
+                let version = Version::put(prng.between(2, 1 << 40), 1);
+                let put = Record::value(version, &[8; 1024]);
+                let cells = [put, put, put.with_deadline(1 << 50), Record::tombstone(version), Record::expire(version, 1 << 51)];
+                side.write(&io, prng.pick(keys).unwrap(), prng.pick(&cells).unwrap()).await;
+            }
+            assert_eq!((side.trees.dirty() == 0, side.engine.read_bytes(Cause::Repair)), (has_memory, read));
+            side.scan(&io).await;
+            let (kept, read) = (side.root(), side.engine.read_bytes(Cause::Repair));
+            side.engine.drop_caches();
+            side.trees.set_pairs(&side.engine, []);
+            side.trees.set_pairs(&side.engine, [(1, VNODE)]);
+            side.scan(&io).await;
+            assert_eq!(side.root(), kept);
+            assert!(side.engine.read_bytes(Cause::Repair) - read < side.engine.stats().table_bytes / 5, "a scan reads no values");
+        });
+    }
 }
 
 /// As for a node that takes a vnode over from one old owner, and then asks the next.
@@ -232,7 +268,7 @@ fn what_a_new_replica_was_given_is_known_before_anything_else_and_needs_no_secon
         assert!(!theirs.trees.are_unused());
         let Outcome::Compared { differing, refused: 0 } = compare(&io, &ours, &theirs).await else { panic!("it was cut off") };
         assert_eq!(differing, keys.len() as u64);
-        ours.trees.note_filled(1, VNODE, differing);
+        assert!(ours.trees.is_building((1, VNODE)));
         let mut steps = 0;
         while ours.root().is_none() {
             assert!(ours.trees.scan_step(&ours.engine, io.wall_ms()).await.unwrap());
@@ -240,8 +276,7 @@ fn what_a_new_replica_was_given_is_known_before_anything_else_and_needs_no_secon
         }
         assert_eq!((ours.root(), ours.depth()), (theirs.root(), theirs.depth()));
         assert!(steps <= 6, "{steps} pages for {differing} cells");
-        ours.trees.note_filled(1, VNODE, 3);
-        assert_eq!(ours.root(), theirs.root(), "what is known stays known");
+        assert!(!ours.trees.is_building((1, VNODE)));
     });
 }
 

@@ -10,8 +10,9 @@
 //! coordinator by `verdict`, a copy of a comparison by `admit_copy`.
 
 use crate::cluster::Cluster;
-use crate::repair::antientropy::{Pair, list};
+use crate::repair::antientropy::{Pair, list, page_for};
 use crate::repair::forgetting::{Ours, add_one};
+use crate::repair::intake::Intake;
 use crate::repair::{CREDIT_EVERY, Comparison, credit};
 use ringkv_base::limits::{REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES};
 use ringkv_base::record::NamespaceId;
@@ -220,7 +221,7 @@ impl<'a> Sitting<'a> {
         let session = Some(self.plan.session);
         let (scope, at, refused) = (self.plan.scope, self.at(with)?, Cell::new(0));
         let bytes_a_second = REPAIR_BYTES_A_SECOND;
-        let comparison = Comparison { cluster: self.cluster, scope, session, at, bytes_a_second, free_bytes: 0, refused };
+        let comparison = Comparison { cluster: self.cluster, scope, at, bytes_a_second, free_bytes: 0, refused };
         match effect {
             Effect::Ask(ask) => {
                 // Where there is no answer it asks again.
@@ -232,13 +233,12 @@ impl<'a> Sitting<'a> {
                 })
             }
             Effect::List(span) => {
-                trees.mark_listed(namespace, vnode, &span);
-                let (listing, _) = list(&cluster.engine, (&self.plan.scope, &span), false, cluster.io.wall_ms()).await.ok()?;
+                let (listing, _) = list(&cluster.engine, (&self.plan.scope, &span), page_for(false), cluster.io.wall_ms()).await.ok()?;
                 leader.on_exchange(cluster.io.now(), with, depth, out, |exchange, out| exchange.on_listed(cluster.io.now(), listing, out));
                 Some(())
             }
             Effect::Copy { store, read } => {
-                let (refused, looked_at, cells) = comparison.copy(&store, &read, &[]).await?;
+                let (refused, looked_at, cells) = comparison.copy(&mut Intake::new(cluster, scope, session), &store, &read).await?;
                 trees.with(namespace, vnode, |tree| {
                     leader.on_exchange(cluster.io.now(), with, depth, out, |exchange, out| {
                         exchange.on_copied(cluster.io.now(), tree, refused, looked_at, cells, out);

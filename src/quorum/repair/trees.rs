@@ -1,6 +1,6 @@
 //! What a core keeps for repair: hash trees, the pairs of replicas that are compared, and what is counted. `repair` compares.
 
-use crate::repair::antientropy::Trees;
+use crate::repair::hashing::Trees;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge};
 use ringkv_cluster::catch_up::Backlog;
 use ringkv_cluster::repair_plan::RepairPlan;

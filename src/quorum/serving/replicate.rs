@@ -235,11 +235,14 @@ impl Cluster {
             Act::Append => {
                 let mut batch = self.engine.batch(durability == Durability::Sync);
                 batch.put_copy(key, place.kind, place.element, &kept);
+                let change = self.repair.trees.change_of(&self.engine, &key.place(place.kind, place.element), &kept, self.io.wall_ms());
                 let written = self.engine.write_admitted(&batch);
                 self.engine.give_back(batch);
                 match written {
                     Ok(seq) => {
-                        self.repair.trees.mark_dirty(place.namespace, key.token);
+                        if self.planted != Some(Planted::LeafKeepsHash) || !change.is_overwrite() {
+                            self.repair.trees.apply(change, seq);
+                        }
                         let early = self.planted == Some(Planted::AckBeforeSync);
                         let is_early = early && durability == Durability::Sync;
                         let receipt = if is_early { Receipt::FULFILLED } else { self.receipt(seq, durability) };

@@ -4,9 +4,6 @@ use crate::faults::ages::{Ages, DAY_MS, draw_span_ms};
 use ringkv_io::sim::{MachineId, TableBytes, World};
 use std::time::Duration;
 
-/// A known fault, which is only counted: repair and purges read the values of a vnode again and again, although none has changed.
-pub(crate) const REREADS: &str = "known: idle nodes read tables again";
-
 /// Idle nodes write at most this many times the bytes that they store. Each round of deadlines may cause a merge of all tables.
 const REWRITES_MAX: u64 = 10;
 /// They may also flush their memtables. The files of a small table take about this much.
@@ -46,11 +43,11 @@ impl Watch<'_> {
     }
 }
 
-/// Lets deadlines pass in a few leaps, and waits after each until the nodes are quiet. Returns whether they still read tables at the end.
+/// Lets deadlines pass in a few leaps, and waits after each until the nodes are quiet.
 ///
 /// # Errors
-/// They write more than `REWRITES_MAX` times their tables, or do not stop.
-pub(crate) fn await_rest(world: &World, machines: &[MachineId], ages: &mut Ages) -> Result<bool, String> {
+/// They write more than `REWRITES_MAX` times their tables, or do not stop writing or reading.
+pub(crate) fn await_rest(world: &World, machines: &[MachineId], ages: &mut Ages) -> Result<(), String> {
     let tables = machines.iter().flat_map(|machine| world.tree(*machine)).filter(|(name, _)| name.ends_with(".table"));
     let stored = tables.map(|(_, bytes)| bytes).sum::<u64>() + FLUSHED_BYTES * machines.len() as u64;
     let mut watch = Watch { world, machines, written_max: 0 };
@@ -61,8 +58,8 @@ pub(crate) fn await_rest(world: &World, machines: &[MachineId], ages: &mut Ages)
     }
     for _ in 0..READ_WAITS_MAX {
         if watch.await_quiet(QUIET)? == 0 {
-            return Ok(false);
+            return Ok(());
         }
     }
-    Ok(true)
+    Err("idle nodes do not stop reading tables".to_owned())
 }

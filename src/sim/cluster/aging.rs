@@ -2,7 +2,7 @@
 
 use super::{Run, address};
 use crate::checks::equal::all_equal;
-use crate::checks::rest::{self, REREADS};
+use crate::checks::rest;
 use crate::faults::ages::{Ages, Turn, draw_memtable_bytes};
 use ringkv_engine::EngineConfig;
 
@@ -59,9 +59,7 @@ impl Run {
         self.note("months pass without clients");
         let machines = Vec::from_iter(self.nodes.iter().filter(|node| node.life.is_some()).map(|node| node.machine));
         let Some(ages) = &mut self.ages else { return Ok(false) };
-        if rest::await_rest(&self.world, &machines, ages)? {
-            self.happened(REREADS);
-        }
+        rest::await_rest(&self.world, &machines, ages)?;
         Ok(true)
     }
 }

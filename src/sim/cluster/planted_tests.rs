@@ -58,6 +58,7 @@ cases! {
     ScanAsksOneReplica: each_scanned_replica_lacks_a_key => LOST,
     DigestSkipsTables: an_old_copy_lies_above_a_flushed_put => GOES_BACK,
     RepairOff: a_replica_misses_a_put_and_its_hint => "replicas differ",
+    LeafKeepsHash: a_replica_misses_an_overwrite_and_its_hint => "replicas differ",
     SilentLinkKept: two_nodes_need_a_path_that_was_lost => "though one fault came at a time",
     RestoredReplicaVotes: a_replica_returns_on_an_empty_disk => LOST,
     OlderFolderServes: a_replica_returns_on_an_older_folder => LOST,
@@ -279,6 +280,11 @@ fn a_replica_misses_a_put_and_its_hint(run: &mut Run) {
     put(run, node, 0);
     run.fall(node, true);
     run.await_agreement().unwrap_or_else(|why| run.fail(why));
+}
+
+fn a_replica_misses_an_overwrite_and_its_hint(run: &mut Run) {
+    put(run, 0, 0);
+    a_replica_misses_a_put_and_its_hint(run);
 }
 
 fn two_nodes_need_a_path_that_was_lost(run: &mut Run) {
