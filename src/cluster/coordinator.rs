@@ -35,6 +35,12 @@ use std::time::Duration;
 const PARTY_MAX: usize = 2 * RF_MAX;
 /// A replica that has yet to learn the topology is asked again after this time.
 pub const BEHIND_RETRY: Duration = Duration::from_millis(5);
+/// Another replica is asked after this time where the first one's own p99 is not known.
+const HEDGE_DEFAULT: Duration = Duration::from_millis(10);
+/// It is never asked sooner than this. That is about one disk read and its round trip.
+const HEDGE_MIN: Duration = Duration::from_micros(400);
+/// After this time it is asked in any case, even beyond the budget, so that no single replica keeps a client waiting.
+const HEDGE_MAX: Duration = Duration::from_millis(100);
 
 /// Bugs that the simulator must find. A shard takes them only from `Io::planted`, so a serving node has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,6 +182,8 @@ pub trait View {
     fn p99(&self, node: u64) -> Option<Duration>;
     /// Sorts the nodes, fastest first.
     fn order(&self, nodes: &mut [u64]);
+    /// Takes one hedged read from the budget. Returns false if that is used up.
+    fn try_hedge(&self) -> bool;
 }
 
 /// The context of one event, and the list that receives its effects.
@@ -188,6 +196,13 @@ pub struct Turn<'a> {
     pub ceiling: u64,
     pub view: &'a dyn View,
     pub out: &'a mut Vec<Effect>,
+}
+
+impl Turn<'_> {
+    /// When an answer is late that `node` is asked for now.
+    fn late_at(&self, node: u64) -> Mono {
+        self.now.plus(self.view.p99(node).unwrap_or(HEDGE_DEFAULT).clamp(HEDGE_MIN, HEDGE_MAX))
+    }
 }
 
 /// The sender of an answer.

@@ -7,6 +7,7 @@
 //!
 //! It keeps no state in thread-locals or globals: a simulated world turns many executors in one thread.
 
+pub(crate) mod alarm;
 pub(crate) mod ready;
 pub(crate) mod rest;
 pub(crate) mod scope;

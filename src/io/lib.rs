@@ -41,6 +41,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 pub use buffer::Chunk;
+pub use executor::alarm::Alarm;
 pub use executor::tasks::Task;
 pub use executor::within::within;
 pub use std::net::{IpAddr, SocketAddr};

@@ -125,6 +125,7 @@ impl Cluster {
         });
         Cluster {
             watcher: peers.as_ref().map(|peers| peers.watcher.clone()),
+            requests: Requests::new(&common.io, seed),
             common,
             me: plan.node,
             key: plan.key.clone(),
@@ -132,7 +133,6 @@ impl Cluster {
             planted,
             taken: plan.taken.clone(),
             links: Links::new(seed),
-            requests: Requests::new(seed),
             notices: Notices::default(),
             handoff,
             repair: Repair::new(topology.cluster(), topology.vnodes(), seed, memory_bytes / REPAIR_SHARE),
@@ -405,6 +405,10 @@ impl View for Health<'_> {
 
     fn p99(&self, node: u64) -> Option<Duration> {
         self.cluster.detector.borrow().hedge_after(node)
+    }
+
+    fn try_hedge(&self) -> bool {
+        self.cluster.detector.borrow_mut().try_hedge()
     }
 
     /// Oneself first: no network lies between.

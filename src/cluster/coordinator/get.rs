@@ -8,20 +8,13 @@
 //! An absent cell is older than everything above its floor, and all that lies below is forgotten on every replica (G2, G4); so there is
 //! nothing to write back.
 
-use super::{Behind, Effect, From, Levels, Outcome, PARTY_MAX, Planted, Roster, Set, Turn, look_at_epoch};
+use super::{Behind, Effect, From, HEDGE_MAX, Levels, Outcome, PARTY_MAX, Planted, Roster, Set, Turn, look_at_epoch};
 use crate::quorum::{Access, Need};
 use crate::replica::digest_of;
 use crate::topology::Topology;
 use ringkv_base::record::{Record, Version};
 use ringkv_base::time::Mono;
 use ringkv_wire::peer::{Digest, OwnedCell, Refusal, Road};
-use std::time::Duration;
-
-/// Another replica is asked after this time where the first one's own p99 is not known.
-const HEDGE_DEFAULT: Duration = Duration::from_millis(10);
-
-/// And after this time however slow the first one was before, so that no single replica keeps a client waiting.
-const HEDGE_MAX: Duration = Duration::from_millis(100);
 
 /// What a get is made of.
 #[derive(Clone, Copy, Debug)]
@@ -187,7 +180,7 @@ impl Get {
 
     fn ask(&mut self, turn: &mut Turn<'_>, at: usize, full: bool) {
         let to = self.start.roster.nodes[at];
-        let hedge_at = turn.now.plus(turn.view.p99(to).unwrap_or(HEDGE_DEFAULT).min(HEDGE_MAX));
+        let hedge_at = turn.late_at(to);
         let asked = &mut self.asked[at];
         (asked.sent, asked.hedge_at, asked.full) = (turn.now, hedge_at, full);
         self.owing.add(at);
@@ -335,7 +328,7 @@ impl Get {
     }
 
     /// For each replica that takes longer than 99 of 100 of its answers, or than `HEDGE_MAX`, the next one is asked. So the slow one costs
-    /// no more than that.
+    /// no more than that. If many are slow, the cause is load, and the budget keeps hedges from adding to it.
     fn hedge(&mut self, turn: &mut Turn<'_>) {
         let roster = self.start.roster;
         let slow = self.owing.without(self.hedged).filter(|at| turn.now >= self.asked[at].hedge_at);
@@ -343,6 +336,11 @@ impl Get {
             let free = |next: &usize| !self.tried.or(self.gone).has(*next);
             let same = |next: &usize| roster.owners.has(*next) == roster.owners.has(at);
             let next = self.order[..roster.len].iter().map(|next| usize::from(*next)).find(|next| free(next) && same(next));
+            let latest = self.asked[at].sent.plus(HEDGE_MAX);
+            if next.is_some() && turn.now < latest && !turn.view.try_hedge() {
+                self.asked[at].hedge_at = latest;
+                continue;
+            }
             self.hedged.add(at);
             if let Some(next) = next {
                 let full = self.asked[at].full && self.given.is_empty();

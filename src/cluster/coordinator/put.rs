@@ -42,6 +42,9 @@ pub struct Put {
     version: Option<Version>,
     /// The highest clock of the first round.
     highest: u64,
+    /// Live replicas that were not asked for their clocks yet, and when they are asked.
+    spare: Set,
+    hedge_at: Mono,
     /// Replicas whose clocks have arrived and count.
     clocks: Set,
     /// Replicas whose clocks came with an epoch that this node has not seen yet, and the newest such epoch.
@@ -71,6 +74,8 @@ impl Put {
             attempt: 0,
             version: start.version.filter(|_| start.planted != Some(Planted::RetryNewStamp)),
             highest: 0,
+            spare: Set::default(),
+            hedge_at: Mono::default(),
             clocks: Set::default(),
             early: Set::default(),
             early_epoch: 0,
@@ -116,6 +121,7 @@ impl Put {
     /// When to call `on_tick`.
     pub fn next_wake(&self) -> Option<Mono> {
         let retry = self.behind.next().unwrap_or(self.start.deadline);
+        let retry = if self.spare.is_empty() { retry } else { retry.min(self.hedge_at) };
         (self.phase != Phase::Over).then(|| self.start.deadline.min(retry))
     }
 
@@ -127,11 +133,11 @@ impl Put {
         self.start.roster.need(self.start.levels.write, Access::Write, self.start.planted)
     }
 
-    /// Begins the first attempt, or another one after the topology has changed. It asks all live replicas, in whichever round is due.
+    /// Begins the first attempt, or another one after the topology has changed. It begins with whichever round is due.
     fn begin_attempt(&mut self, turn: &mut Turn<'_>) {
         let roster = self.start.roster;
         let alive = roster.alive(turn.view);
-        (self.clocks, self.early, self.far, self.acked, self.behind) = Default::default();
+        (self.spare, self.clocks, self.early, self.far, self.acked, self.behind) = Default::default();
         self.gone = roster.everybody().without(alive);
         let possible = if self.start.planted == Some(Planted::HintCountedToW) { roster.everybody() } else { alive };
         let lacking = roster.lacks(self.need_acks(), possible).or_else(|| match self.version {
@@ -144,16 +150,37 @@ impl Put {
             (Some((need, alive)), version) if unsent => self.end(turn, Outcome::Unavailable { need, alive, version }),
             (_, Some(_)) => self.send(turn),
             (_, None) if self.need_clocks() == Need::default() => self.stamp(turn),
-            (_, None) => {
-                self.phase = Phase::Asking;
-                alive.iter().for_each(|at| turn.out.push(Effect::AskClock { to: roster.nodes[at] }));
-            }
+            (_, None) => self.ask_fastest(turn, alive),
         }
+    }
+
+    /// Begins the first round with as few replicas as it needs.
+    fn ask_fastest(&mut self, turn: &mut Turn<'_>, alive: Set) {
+        let (roster, need) = (self.start.roster, self.need_clocks());
+        let mut nodes = roster.nodes;
+        turn.view.order(&mut nodes[..roster.len]);
+        (self.phase, self.spare, self.hedge_at) = (Phase::Asking, alive, self.start.deadline);
+        for at in nodes[..roster.len].iter().filter_map(|node| roster.position(*node)).filter(|at| alive.has(*at)) {
+            if roster.is_met(need, alive.without(self.spare)) {
+                break;
+            }
+            self.spare.remove(at);
+            // The last one is expected to take longest.
+            self.hedge_at = turn.late_at(roster.nodes[at]);
+            turn.out.push(Effect::AskClock { to: roster.nodes[at] });
+        }
+    }
+
+    /// Asks the other replicas too, because a clock is late or does not count. That needs no budget: a turn sends each peer one question.
+    fn ask_spare(&mut self, turn: &mut Turn<'_>) {
+        let spare = std::mem::take(&mut self.spare).without(self.gone);
+        spare.iter().for_each(|at| turn.out.push(Effect::AskClock { to: self.start.roster.nodes[at] }));
     }
 
     /// Chooses a version above the coordinator's clock and every clock that counts. A clock that was once hours ahead may pull the others
     /// along. That is harmless: only the order of versions matters, and a time to live counts from `Version::begun_ms`.
     fn stamp(&mut self, turn: &mut Turn<'_>) {
+        self.spare = Set::default();
         turn.clock.observe(self.highest);
         if turn.clock.last().max(turn.now_ms << HLC_COUNTER_BITS).saturating_add(1 << HLC_COUNTER_BITS) > turn.ceiling {
             if !std::mem::replace(&mut self.raising, true) {
@@ -233,6 +260,7 @@ impl Put {
     /// Handles a replica's refusal.
     pub fn on_refused(&mut self, turn: &mut Turn<'_>, from: From, why: Refusal) {
         let Some(at) = self.position(from).filter(|_| self.phase != Phase::Over) else { return };
+        self.ask_spare(turn);
         match why {
             // The replica has a newer topology. Fetch it, and keep waiting.
             Refusal::EpochOld { epoch } => {
@@ -295,6 +323,9 @@ impl Put {
             }
             return self.finish(turn);
         }
+        if turn.now >= self.hedge_at {
+            self.ask_spare(turn);
+        }
         for at in self.behind.due(turn.now).iter() {
             let to = self.start.roster.nodes[at];
             turn.out.push(if self.phase == Phase::Asking { Effect::AskClock { to } } else { Effect::Store { to, road: Road::Put } });
@@ -328,6 +359,9 @@ impl Put {
                 let possible = roster.everybody().without(self.gone).or(self.clocks).or(self.early);
                 if let Some((need, alive)) = roster.lacks(self.need_clocks(), possible) {
                     return self.end(turn, Outcome::Unavailable { need, alive, version: None });
+                }
+                if !roster.is_met(self.need_clocks(), possible.without(self.spare.or(self.far).or(self.early))) {
+                    self.ask_spare(turn);
                 }
                 if roster.lacks(self.need_clocks(), possible.without(self.far)).is_some() {
                     self.far = Set::default();

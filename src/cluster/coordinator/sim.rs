@@ -200,6 +200,10 @@ impl View for Beliefs {
     fn order(&self, nodes: &mut [u64]) {
         nodes.sort_by_key(|node| self.order[*node as usize - 1]);
     }
+
+    fn try_hedge(&self) -> bool {
+        true
+    }
 }
 
 fn spec(id: u64) -> NodeSpec {

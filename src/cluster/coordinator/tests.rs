@@ -16,7 +16,8 @@ const NOW_MS: u64 = 1000;
 const VNODES: u32 = 16;
 const HLC: u64 = NOW_MS << 16;
 
-struct Living(Vec<u64>);
+/// The nodes that are alive, and whether hedges have budget.
+struct Living(Vec<u64>, bool);
 
 impl View for Living {
     fn is_alive(&self, node: u64) -> bool {
@@ -29,6 +30,10 @@ impl View for Living {
 
     fn order(&self, nodes: &mut [u64]) {
         nodes.sort_unstable();
+    }
+
+    fn try_hedge(&self) -> bool {
+        self.1
     }
 }
 
@@ -76,7 +81,14 @@ fn effect(effect: &Effect) -> Option<String> {
 impl Stage {
     fn new() -> Stage {
         let topology = Topology::found(1, VNODES, (1..=3).map(spec).collect()).expect("a sound cluster");
-        Stage { topology, vnode: 0, living: Living(vec![1, 2, 3, 4]), clock: HybridClock::new(0, 0, 1), now_us: 0, said: String::new() }
+        Stage {
+            topology,
+            vnode: 0,
+            living: Living(vec![1, 2, 3, 4], true),
+            clock: HybridClock::new(0, 0, 1),
+            now_us: 0,
+            said: String::new(),
+        }
     }
 
     /// Node 4 joins, and takes a place among the replicas of the vnode.
@@ -140,8 +152,8 @@ fn puts(stage: &mut Stage) {
     stage.living.0.push(3);
     let mut put = stage.put("put by node 1", None, 1);
     stage.say("1: my clock is 1000ms+0", |turn| put.on_clock(turn, from(1, 1), HLC));
-    stage.say("3: my clock is an hour ahead", |turn| put.on_clock(turn, from(3, 1), HLC + (3_600_000 << 16)));
-    stage.say("2: my clock is 1000ms+5", |turn| put.on_clock(turn, from(2, 1), HLC + 5));
+    stage.say("2: my clock is an hour ahead", |turn| put.on_clock(turn, from(2, 1), HLC + (3_600_000 << 16)));
+    stage.say("3: my clock is 1000ms+5", |turn| put.on_clock(turn, from(3, 1), HLC + 5));
     stage.say("1: stored", |turn| put.on_stored(turn, from(1, 1), Holds::Stored));
     stage.say("2: disk full", |turn| put.on_refused(turn, from(2, 1), Refusal::DiskFull));
     stage.say("the link to 3 breaks", |turn| put.on_gone(turn, 3));
@@ -158,7 +170,7 @@ fn puts(stage: &mut Stage) {
     stage.now_us = 0;
     stage.living.0.retain(|node| *node == 1);
     assert!(stage.put("put by node 1", None, 1).is_over());
-    stage.living = Living(vec![1, 2, 3, 4]);
+    stage.living = Living(vec![1, 2, 3, 4], true);
 }
 
 fn gets(stage: &mut Stage) {
@@ -359,4 +371,33 @@ fn a_get_goes_on_without_a_replica_that_stalls_between_its_digest_and_its_value(
     stage.say("2 is late", |turn| get.on_tick(turn));
     stage.say("3 has the old value", |turn| get.on_digest(turn, from(3, epoch), digest(&old)));
     assert!(stage.said.ends_with("answer Read\n") && get.version() == old.version, "{}", stage.said);
+}
+
+#[test]
+fn a_put_asks_the_third_clock_only_if_the_second_is_late_gone_or_refused() {
+    let events: [fn(&mut Put, &mut Turn<'_>); 3] =
+        [Put::on_tick, |put, turn| put.on_gone(turn, 2), |put, turn| put.on_refused(turn, from(2, 1), Refusal::NotVoting)];
+    for event in events {
+        let mut stage = Stage::new();
+        let mut put = stage.put("put", None, 1);
+        stage.say("1 answers", |turn| put.on_clock(turn, from(1, 1), HLC));
+        assert_eq!(put.next_wake(), Some(Mono(2_000_000)));
+        stage.now_us = 2000;
+        stage.say("2 fails", |turn| event(&mut put, turn));
+        assert_eq!(stage.said, "put\n  > 1: your clock?\n  > 2: your clock?\n1 answers\n2 fails\n  > 3: your clock?\n");
+    }
+}
+
+#[test]
+fn a_get_without_budget_hedges_only_at_the_latest_time() {
+    let mut stage = Stage::new();
+    stage.living.1 = false;
+    let start = GetStart { roster: stage.roster(), levels: Levels::both(Level::One), deadline: Mono(u64::MAX), planted: None };
+    let mut get = stage.say("get", |turn| Get::start(turn, start));
+    for now_us in [2_000, 100_000] {
+        assert_eq!(get.next_wake(), Some(Mono(1000 * now_us)));
+        stage.now_us = now_us;
+        stage.say("tick", |turn| get.on_tick(turn));
+    }
+    assert_eq!(stage.said, "get\n  > 1: read cell\ntick\ntick\n  > 2: read cell\n");
 }

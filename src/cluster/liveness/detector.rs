@@ -27,6 +27,9 @@ const STALL_MIN: Duration = Duration::from_millis(40);
 const STALL_MEDIANS: u32 = 4;
 /// After a stall, a peer is asked last for this long. Its median would not show that it stutters.
 const STALL_PENALTY: Duration = Duration::from_secs(10);
+/// So many answers pay for one hedged read, and so many hedges can be saved up.
+const HEDGE_COST: u32 = 50;
+const HEDGES_SAVED_MAX: u32 = 100;
 
 /// What one peer did.
 #[derive(Clone, Debug)]
@@ -52,12 +55,21 @@ struct Peer {
 #[derive(Debug)]
 pub struct Detector {
     peers: Map<u64, Peer>,
+    /// Answers that the hedges so far still have to be paid with.
+    hedge_debt: u32,
 }
 
 impl Detector {
     /// `seed` of the table, see `base::map`.
     pub fn new(seed: u64) -> Detector {
-        Detector { peers: Map::with_hasher(Seeded(seed)) }
+        Detector { peers: Map::with_hasher(Seeded(seed)), hedge_debt: 0 }
+    }
+
+    /// Takes one hedged read from the budget. Returns false if that is used up.
+    pub fn try_hedge(&mut self) -> bool {
+        let has_room = self.hedge_debt + HEDGE_COST <= HEDGES_SAVED_MAX * HEDGE_COST;
+        self.hedge_debt += if has_room { HEDGE_COST } else { 0 };
+        has_room
     }
 
     /// A request went to `peer`. Beyond `limits::MEMBERS_MAX` peers, new ones are not watched.
@@ -85,6 +97,7 @@ impl Detector {
 
     /// `peer` answered a request after `took`.
     pub fn answered(&mut self, now: Mono, peer: u64, took: Duration) {
+        self.hedge_debt = self.hedge_debt.saturating_sub(1);
         let Some(peer) = self.peers.get_mut(&peer) else { return };
         peer.owed = peer.owed.saturating_sub(1);
         (peer.progress, peer.in_vain) = (now, 0);
@@ -320,5 +333,16 @@ mod tests {
         assert_eq!(order(&detector, now), [3, 1, 2], "and no better than before");
         detector.forget(2);
         assert_eq!(detector.suspicion(now, 2), 0.0);
+    }
+
+    #[test]
+    fn fifty_answers_pay_for_one_hedge() {
+        let mut detector = Detector::new(1);
+        assert_eq!((0..1000).filter(|_| detector.try_hedge()).count(), 100);
+        let hedged = (0..1000).filter(|_| {
+            detector.answered(Mono(0), 1, Duration::ZERO);
+            detector.try_hedge()
+        });
+        assert_eq!(hedged.count(), 20);
     }
 }

@@ -33,8 +33,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the requests in flight are checked for retries and deadlines.
-const TICK: Duration = Duration::from_millis(1);
+/// The requests in flight are checked for hedges, retries and deadlines at most this often.
+const TICK_MIN: Duration = Duration::from_micros(200);
 /// How many tasks of one core may wait in `ask_by`.
 const ASKS_MAX: usize = RUNNING_MAX;
 
@@ -82,7 +82,6 @@ impl Requests {
         self.running.set(self.running.get() + 1);
         assert!(self.running.get() + self.free.borrow().len() == self.slots.borrow().len(), "a slot is free or has a request");
         self.carry_out(cluster, id, running, out);
-        self.began.raise();
         while self.lingering.borrow().len() > CORE_REQUESTS_MAX / 2 {
             let Some(oldest) = self.lingering.borrow_mut().pop_front() else { break };
             self.with_put(cluster, oldest, |put, turn| put.let_go(turn));
@@ -123,8 +122,21 @@ impl Requests {
             slot.generation = slot.generation.wrapping_add(1);
             self.wakes.borrow_mut()[id.slot as usize] = Mono(u64::MAX);
             self.free.borrow_mut().push(id.slot);
+            let mut lingering = self.lingering.borrow_mut();
+            while lingering.front().is_some_and(|id| slots[id.slot as usize].generation != id.generation) {
+                lingering.pop_front();
+            }
+            if self.running.get() == 0 {
+                self.alarm.cancel();
+            }
         } else {
-            self.wakes.borrow_mut()[id.slot as usize] = running.next_wake();
+            let wake = running.next_wake();
+            self.wakes.borrow_mut()[id.slot as usize] = wake;
+            if self.running.get() == 1 {
+                self.alarm.set(wake)
+            } else {
+                self.alarm.set_no_later(wake)
+            }
             let other = self.slots.borrow_mut()[id.slot as usize].running.replace(running);
             assert!(other.is_none(), "a slot has one request");
         }
@@ -207,10 +219,13 @@ impl Requests {
     }
 
     fn ask_clock(&self, cluster: &Rc<Cluster>, id: RequestId, running: &mut Running, to: u64, out: &mut Vec<Effect>) {
-        let asker = Asker { id, attempt: running.attempt() };
+        let asker = Asker { id, attempt: running.attempt(), since: cluster.io.now() };
         let link = cluster.core_at(to, running.token).and_then(|core| cluster.link(At { node: to, core }).ok());
         match link.map(|link| self.clocks.borrow_mut().ask(u64::from(link.index), asker)) {
-            Some(Ok(())) => self.asked.set(true),
+            Some(Ok(())) => {
+                cluster.detector.borrow_mut().asked(asker.since, to);
+                self.asked.set(true);
+            }
             _ => self.gone(cluster, running, to, out),
         }
     }
@@ -286,6 +301,8 @@ impl Requests {
         });
         if peeked != Some(true) {
             let key = running.bytes[..running.key_len].to_vec();
+            // A slow disk of its own is hedged like a slow peer.
+            cluster.detector.borrow_mut().asked(cluster.io.now(), cluster.me);
             cluster.read_later(id, attempt, running.namespace, key, AsAsked::new(full, now_ms), deadline);
         }
     }
@@ -408,7 +425,8 @@ impl Requests {
         if frame & CLOCK_BIT != 0 {
             let mut askers = Vec::new();
             self.clocks.borrow_mut().answered(u64::from(link.index), frame & !CLOCK_BIT, |asker| askers.push(asker));
-            for Asker { id, attempt } in askers {
+            for Asker { id, attempt, since } in askers {
+                cluster.detector.borrow_mut().answered(cluster.io.now(), node, cluster.io.now().since(since));
                 let from = From { node, epoch: head.epoch, attempt };
                 self.drive(cluster, id, |machine, turn| on_message(machine, turn, from, message));
             }
@@ -506,8 +524,7 @@ impl Requests {
     /// Calls `on_tick` of each request whose wake time has come. Runs until the shard stops.
     pub(crate) async fn keep_time(&self, cluster: &Rc<Cluster>) {
         while !cluster.io.is_shutting_down() {
-            self.began.until(|| self.running.get() > 0 || cluster.io.is_shutting_down()).await;
-            cluster.io.sleep(TICK).await;
+            self.alarm.rung().await;
             let now = cluster.io.now();
             let due: Vec<usize> = self.wakes.borrow().iter().enumerate().filter(|(_, wake)| **wake <= now).map(|(slot, _)| slot).collect();
             for slot in due {
@@ -517,12 +534,10 @@ impl Requests {
                     Machine::Get(get) => get.on_tick(turn),
                 });
             }
-            let mut lingering = self.lingering.borrow_mut();
-            let slots = self.slots.borrow();
-            while lingering.front().is_some_and(|id| slots[id.slot as usize].generation != id.generation) {
-                lingering.pop_front();
+            match self.wakes.borrow().iter().min().filter(|wake| wake.0 < u64::MAX) {
+                Some(wake) => self.alarm.set(now.plus(TICK_MIN).max(*wake)),
+                None => self.alarm.cancel(),
             }
-            drop((lingering, slots));
         }
     }
 }

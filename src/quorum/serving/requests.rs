@@ -8,6 +8,7 @@ use ringkv_cluster::coordinator::get::Get;
 use ringkv_cluster::coordinator::put::Put;
 use ringkv_cluster::coordinator::{Effect, Levels, Outcome};
 use ringkv_io::signal::Signal;
+use ringkv_io::{Alarm, Io};
 use ringkv_runtime::conn::{Kept, Promise};
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::ticket::{Origin, RequestId, Ticket};
@@ -263,6 +264,7 @@ pub(crate) struct Slot {
 pub(crate) struct Asker {
     pub(crate) id: RequestId,
     pub(crate) attempt: u32,
+    pub(crate) since: Mono,
 }
 
 /// Questions of tasks that wait for their answers.
@@ -310,7 +312,8 @@ pub struct Requests {
     pub(crate) clocks: RefCell<Clocks<Asker>>,
     pub(crate) asked: Cell<bool>,
     pub(crate) asks: RefCell<Asks>,
-    pub(crate) began: Signal,
+    /// Rings no later than the earliest of `wakes`.
+    pub(crate) alarm: Alarm,
     pub(crate) spare: RefCell<Vec<Effect>>,
 }
 
@@ -342,7 +345,7 @@ pub(crate) struct BeginPut<'a> {
 
 impl Requests {
     /// `seed` of the tables, see `base::map`.
-    pub fn new(seed: u64) -> Requests {
+    pub fn new(io: &Io, seed: u64) -> Requests {
         Requests {
             slots: RefCell::default(),
             free: RefCell::default(),
@@ -352,7 +355,7 @@ impl Requests {
             clocks: RefCell::new(Clocks::new(seed)),
             asked: Cell::new(false),
             asks: RefCell::default(),
-            began: Signal::default(),
+            alarm: Alarm::new(io),
             spare: RefCell::default(),
         }
     }
