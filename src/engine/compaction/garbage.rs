@@ -2,7 +2,8 @@
 //!
 //! The picker sees only the sizes of runs, and a few small tombstones may hide most of the data. So a *survey* draws bytes of the tables at
 //! random, and looks up whether their cells are still needed. A cell is drawn in proportion to its size, so any mix of sizes is judged
-//! alike. If a quarter is garbage, everything is merged. The survey only decides when; the merge decides what is dropped.
+//! alike. If a quarter is garbage, everything is merged. While the disk has room, a value that one of about its size has replaced
+//! does not count: `pick` bounds those. The survey only decides when; the merge decides what is dropped.
 
 use crate::EngineError;
 use crate::compaction::merge::{elements_dead_below, may_forget};
@@ -112,7 +113,9 @@ impl Core {
         let Some(newest) = self.newest_cell(&place).await?.filter(|_| !table.is_void(record.drop_seq)) else { return Ok(Some(true)) };
         let (newest, now_ms) = (newest.cell(), self.tables.reclaim_ms_at(&place));
         if newest.version > cell.version {
-            return Ok(Some(true));
+            let replacing = if let Body::Bytes(value) = newest.body { value.len() } else { 0 };
+            let is_spared = self.tables.has_room.get() && newest.is_live(now_ms) && 2 * replacing > bytes.len();
+            return Ok(Some(!is_spared));
         }
         if is_remnant(&cell) {
             return Ok(Some(self.has_one_writer(namespace) || may_forget(&newest, record.floor, self.remnant_floor(namespace, vnode))));

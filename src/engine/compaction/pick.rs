@@ -5,6 +5,9 @@
 //! when together they reach a good half of it. So the last level, most of the data, is rewritten only when the data has grown that much or
 //! what lies above makes it garbage, and each cell is written about three times in all up to some GiB a core (a test simulates it).
 //!
+//! While the disk has room, overwritten values may take as much of it as the live ones. That more than halves what overwriting writes.
+//! Deleted and expired values get no such allowance.
+//!
 //! A merge into a large last level takes minutes. It takes in level 1 alone, and so that level 0 need not hold all that is written
 //! meanwhile, that is merged into a new run of level 1 between two slices of the large merge, which then goes on.
 
@@ -34,6 +37,8 @@ pub(crate) struct TreeShape {
     pub overwritten_share: f64,
     /// What compression saves of the last level. A merge goes through these bytes, too.
     pub saved_bytes: u64,
+    /// Whether free disk is spent on fewer merges.
+    pub has_room: bool,
 }
 
 /// What the picker strives for.
@@ -49,6 +54,8 @@ pub struct Policy {
     pub level1_runs: usize,
     /// Dead bytes over live bytes that start a merge into the last level.
     pub dead_share: f64,
+    /// While the disk has room, this takes the place of `above_share`, and of `dead_share` for overwritten bytes.
+    pub roomy_share: f64,
     /// Garbage is not worth a merge below this.
     pub dead_bytes_min: u64,
     /// The same for garbage that a survey has found: see `garbage`.
@@ -67,6 +74,7 @@ impl Default for Policy {
             above_share: 0.6,
             level1_runs: 6,
             dead_share: 0.2,
+            roomy_share: 1.0,
             dead_bytes_min: 8 << 20,
             surveyed_bytes_min: 256 << 10,
             nest_bytes: u64::MAX,
@@ -80,6 +88,14 @@ impl Policy {
     pub(crate) fn new(memtable_bytes: u64) -> Policy {
         let policy = Policy::default();
         Policy { nest_bytes: 10 * policy.level0_runs as u64 * memtable_bytes, ..policy }
+    }
+
+    /// Uniform writes fill the memtables of all cores together. So each core but the first has thresholds that are up to a fifth lower.
+    pub(crate) fn of_core(self, core: u16) -> Policy {
+        // Multiples of the golden ratio spread evenly, however many there are.
+        let scale = 1.0 - 0.2 * (f64::from(core) * 0.618).fract();
+        let level0_runs = (self.level0_runs as f64 * scale).round() as usize;
+        Policy { level0_runs, above_share: self.above_share * scale, roomy_share: self.roomy_share * scale, ..self }
     }
 
     /// Flushes that level 0 may hold, of those that are consumed in part the rest: writes are slowed so that it never holds more.
@@ -136,7 +152,8 @@ pub(crate) fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
         return None;
     }
     let reaches = |bytes: u64, share: f64| bytes as f64 >= share * last as f64;
-    if reaches(above0, policy.direct_share) || reaches(above0 + above1, policy.above_share) {
+    let above_share = if shape.has_room { policy.roomy_share } else { policy.above_share };
+    if reaches(above0, policy.direct_share) || reaches(above0 + above1, above_share) {
         return whole();
     }
     Some(into_level1(&free, policy))
@@ -197,7 +214,8 @@ fn is_worn(shape: &TreeShape, policy: &Policy, above: u64, last: u64) -> bool {
     let replaced = (above as f64 * shape.overwritten_share.clamp(0.0, 1.0)).min(last as f64);
     let dead = shape.runs.iter().map(|run| run.dead_bytes).sum::<u64>() as f64 + replaced;
     let live = ((above + last) as f64 - dead).max(0.0);
-    dead >= policy.dead_bytes_min as f64 && dead >= policy.dead_share * live
+    let spared = if shape.has_room { replaced * (1.0 - policy.dead_share / policy.roomy_share) } else { 0.0 };
+    dead >= policy.dead_bytes_min as f64 && dead - spared >= policy.dead_share * live
 }
 
 fn into_last(shape: &TreeShape, takes: impl Fn(&RunShape) -> bool) -> Option<Choice> {
@@ -337,6 +355,19 @@ mod tests {
     }
 
     #[test]
+    fn with_room_on_the_disk_overwriting_ten_gb_writes_each_byte_at_most_four_times() {
+        for core in 0..16 {
+            let mut sim = Sim::new(Some(10_000_000_000));
+            (sim.policy, sim.shape.has_room) = (Policy::new(64 * MIB).of_core(core), true);
+            (0..800).for_each(|_| sim.flush(60 * MIB));
+            (sim.put, sim.written) = (1 << 40, 0);
+            (0..3200).for_each(|_| sim.flush(60 * MIB));
+            let amplification = sim.written as f64 / (3200 * 60 * MIB) as f64;
+            assert!(amplification <= 4.0 && sim.space_max <= 2.1, "core {core}: {amplification} times, space {}", sim.space_max);
+        }
+    }
+
+    #[test]
     fn a_merge_that_was_begun_goes_on_before_anything_else() {
         let merge = MergeRecord { inputs: vec![3, 2], level: Level::One, run: 9, done: Vec::new() };
         let shape = TreeShape { merges: vec![merge], ..TreeShape::default() };
@@ -352,6 +383,7 @@ mod tests {
         let outer = MergeRecord { inputs: vec![1], level: Level::Last, run: 1, done: Vec::new() };
         let with_level0 = MergeRecord { inputs: vec![2, 1], ..outer.clone() };
         let shape = |runs: &[u64], merges: &[&MergeRecord], left| TreeShape {
+            has_room: false,
             saved_bytes: 0,
             runs: runs.iter().map(|id| zero(*id)).collect(),
             merges: merges.iter().map(|merge| (*merge).clone()).collect(),

@@ -221,7 +221,7 @@ impl<T> Tree<T> {
             let sums = tables.map(|table| bytes(table)).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
             RunShape { id: lanes[0].id, level: lanes[0].level, bytes: sums.0, dead_bytes: sums.1 }
         });
-        TreeShape { runs: runs.collect(), merges: state.merges.clone(), left, overwritten_share, saved_bytes: 0 }
+        TreeShape { runs: runs.collect(), merges: state.merges.clone(), left, overwritten_share, ..TreeShape::default() }
     }
 
     /// Checks the order that everything here relies on.

@@ -115,6 +115,8 @@ pub(crate) struct Tables {
     packed: RefCell<Rc<[NamespaceId]>>,
     /// Of what merges took into the last level, the share that replaced something.
     pub(crate) overwritten_share: Cell<f64>,
+    /// See `TreeShape::has_room`.
+    pub(crate) has_room: Cell<bool>,
     /// How far the flush and the merge under way are.
     pub(crate) flushing: Meter,
     pub(crate) merging: Meter,
@@ -201,6 +203,7 @@ impl Tables {
             flushing,
             merging,
             indexing: Indexing::default(),
+            has_room: Cell::new(false),
             underway: Cell::default(),
             major: Cell::default(),
             has_holes: Cell::new(true),
@@ -483,7 +486,7 @@ impl Tables {
             let bytes = valid_bytes(table);
             (bytes, (bytes as f64 * self.dead_share(table)) as u64)
         };
-        TreeShape { saved_bytes, ..tree.shape(&state, (self.overwritten_share.get(), left), sizes) }
+        TreeShape { saved_bytes, has_room: self.has_room.get(), ..tree.shape(&state, (self.overwritten_share.get(), left), sizes) }
     }
 
     /// May any table but those of `inputs` hold a cell of the key with a version that `matters` (given the bounds of its vnode)?

@@ -41,6 +41,8 @@ const REST_MIN: Duration = Duration::from_secs(1);
 const WORTH_PART: u64 = 20;
 /// Expired bytes alone are worth a merge of everything from this part on.
 const EXPIRED_PART: u64 = 100;
+/// Free disk is spent on fewer merges while it is at least 1 / this of the tables of all cores.
+const FREE_PART: u64 = 3;
 /// Removals wait this long for a merge. Then they are refused until it ends.
 const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -344,6 +346,18 @@ async fn fill(io: &Io, file: &File, bytes: u64) -> std::io::Result<()> {
         drop(io.write(file, offset, buf, false).await?);
     }
     Ok(())
+}
+
+/// Whether overwritten values may stay longer: see `pick`. A small tree would gain nothing. A replica of a database does not know how many
+/// others share its disk.
+pub(crate) async fn has_room_for_garbage(core: &Rc<Core>) -> bool {
+    let bytes: u64 = core.tables.tree().tables().map(|table| table.record.bytes).sum();
+    let is_large = bytes >= (2 * core.config.policy.level0_runs * core.config.memtable_bytes) as u64;
+    let is_enough = |free| free >= bytes * u64::from(core.store.cores()) / FREE_PART;
+    is_large
+        && core.wal.journal().is_none()
+        && !core.room.is_lacking()
+        && Engine { core: core.clone() }.free_bytes().await.is_ok_and(is_enough)
 }
 
 /// Whether the disk is full, and a merge of everything may give room back.

@@ -346,7 +346,7 @@ pub(crate) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
         vnodes: store.vnodes(),
         table_bytes: config.table_bytes_max,
         reclaim_after_ms: config.reclaim_after_ms,
-        policy: config.policy,
+        policy: config.policy.of_core(config.core),
         block_bytes: config.block_bytes,
         packs_databases: config.packs_databases,
         is_folder_lost: store.is_folder_lost(),

@@ -9,7 +9,7 @@ use crate::lsm::manifest::State;
 use crate::lsm::tables::Memory;
 use crate::memory::cache::CacheStats;
 use crate::space::log_size::LogSizer;
-use crate::space::room::{is_merge_due, merge_everything};
+use crate::space::room::{has_room_for_garbage, is_merge_due, merge_everything};
 use crate::store::{Core, Engine, Mems, add};
 use crate::table::{Cause, Table, breathe};
 use crate::wal::WalStats;
@@ -149,6 +149,7 @@ pub(crate) async fn merge_loop(core: Rc<Core>) {
             core.io.sleep(EXPIRY_PERIOD).await;
             continue;
         }
+        core.tables.has_room.set(has_room_for_garbage(&core).await);
         let removal_bytes = core.room.removal_bytes.get();
         let is_everything = is_merge_due(&core) && merge_everything(&core, Major::AtOnce).await;
         let began = core.io.now();
@@ -290,7 +291,7 @@ impl Engine {
         self.flush().await?;
         loop {
             let shape = self.core.tables.shape();
-            if shape.merges.is_empty() && crate::compaction::pick::choose(&shape, &self.core.config.policy).is_none() {
+            if shape.merges.is_empty() && crate::compaction::pick::choose(&shape, &self.core.tables.config().policy).is_none() {
                 return Ok(());
             }
             if let Some(why) = self.stopped() {
