@@ -4,6 +4,7 @@
 //! have any more is made void when nothing moves. Core 0 answers for the node when a topology is to be decided, durable before it answers,
 //! and proposes changes: an operator's (`admin`), and where it is the steward the flips of what has been taken over.
 
+pub(crate) mod copies;
 pub(crate) mod progress;
 pub(crate) mod stalls;
 pub(crate) mod takeovers;
@@ -94,6 +95,8 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
         drop(cluster.io.spawn(Class::Background, async move { keep_relocating(&ours).await }));
         let ours = cluster.clone();
         drop(cluster.io.spawn(Class::Background, async move { keep_completing(&ours).await }));
+        let ours = cluster.clone();
+        drop(cluster.io.spawn(Class::Background, async move { copies::keep_complete(&ours).await }));
         if cluster.node.asks_in() {
             let ours = cluster.clone();
             drop(cluster.io.spawn(Class::Background, async move { ours.ask_in().await }));

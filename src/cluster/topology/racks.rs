@@ -45,14 +45,23 @@ impl Topology {
         if racks.len() < 2 { 0 } else { (0..self.vnodes()).filter(is_uneven).count() as u32 }
     }
 
+    /// How many vnodes have fewer copies than the nodes could hold.
+    pub fn short_vnodes(&self) -> u32 {
+        let holders = self.seats().unwrap_or_default().iter().filter(|seat| seat.weight > 0).count();
+        let is_short = |vnode: &u32| self.factors().any(|rf| self.replicas(*vnode, rf).owners.len() < rf.min(holders));
+        (0..self.vnodes()).filter(is_short).count() as u32
+    }
+
     /// Judges the replication factors that are in use. None while vnodes move.
     pub fn bad_placement(&self) -> Option<BadPlacement> {
         let (seats, all) = (self.seats().ok().filter(|_| self.pending.is_empty())?, self.vnodes());
-        let holders = seats.iter().filter(|seat| seat.weight > 0).count();
-        let is_short = |vnode: &u32| self.factors().any(|rf| self.replicas(*vnode, rf).owners.len() < rf.min(holders));
-        if let vnodes @ 1.. = (0..all).filter(is_short).count() as u32 {
+        if let vnodes @ 1.. = self.short_vnodes() {
             let what = format!("{vnodes} of {all} vnodes have too few copies, since a change was cancelled");
-            return Some(BadPlacement { vnodes, what, remedy: "make them with ringkv cluster rebalance" });
+            return Some(BadPlacement {
+                vnodes,
+                what,
+                remedy: "they are made when all nodes are up, or at once with ringkv cluster rebalance",
+            });
         }
         if let Some((vnodes @ 1.., rf)) = self.factors().map(|rf| (self.uneven_vnodes(rf), rf)).max() {
             let what = format!("the {rf} copies of {vnodes} of {all} vnodes lie unevenly in the racks");

@@ -2,7 +2,7 @@
 //! changes to one that is, since its own word would reach nobody.
 
 use crate::cluster::Cluster;
-use crate::moves::is_under_way;
+use crate::moves::{copies, is_under_way};
 use crate::status::{self, can_stop, json};
 use ringkv_base::limits::{LINK_CONNECT_MS_MAX, RF_DEFAULT, WORDS_BYTES_MAX};
 use ringkv_base::time::Mono;
@@ -140,7 +140,11 @@ impl Cluster {
             _ if is_cancel => {
                 let kept = newcomer_of(topology).filter(|node| after.index_of(*node).is_some());
                 let kept = kept.map(|node| format!("; node {node} has data and stays a member until `cluster leave {node}`"));
-                format!("epoch {}: what has not moved stays where it is{}", after.epoch(), kept.unwrap_or_default())
+                let short = match (after.short_vnodes(), copies::GRACE.as_secs()) {
+                    (0, _) => String::new(),
+                    (vnodes, seconds) => format!("; {vnodes} vnodes lack a copy, and get it in {seconds} s unless another change begins"),
+                };
+                format!("epoch {}: what has not moved stays where it is{}{short}", after.epoch(), kept.unwrap_or_default())
             }
             0 => format!("epoch {}: done, nothing has to move", after.epoch()),
             _ => format!("epoch {}: {moving} vnodes move; `cluster status` shows how far they are{loses}", after.epoch()),

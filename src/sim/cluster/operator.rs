@@ -8,7 +8,7 @@ use crate::cluster::orders::{self, NAMESPACE, PLAN_KEPT, Promise, WAITS_FOR_DEAD
 use crate::cluster::shape::wants_five_replicas;
 use crate::cluster::{Run, address, gossip_address};
 use crate::faults::estranged::Estranged;
-use ringkv_base::limits::{GROUP_REPLICAS_VERSION, RF_MAX};
+use ringkv_base::limits::{GROUP_REPLICAS_VERSION, RF_DEFAULT, RF_MAX};
 use ringkv_base::time::Mono;
 use ringkv_client::Answer;
 use ringkv_cluster::takeover::all_takers;
@@ -241,6 +241,12 @@ async fn look(quiet: &mut Quiet, server: SocketAddr, operator: &Operator) -> Res
     Ok(())
 }
 
+/// Whether a vnode would have no majority without this node.
+fn is_one_of_two(topology: &Topology, node: u64) -> bool {
+    (0..topology.vnodes())
+        .any(|vnode| topology.replicas(vnode, RF_DEFAULT).owners.len() < RF_DEFAULT && topology.owns(node, vnode, RF_DEFAULT))
+}
+
 impl Run {
     pub(crate) fn start_operator(&mut self) {
         let quiet = Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() };
@@ -315,7 +321,7 @@ impl Run {
         if !self.operator.is_idle() {
             match self.prng.below(12) {
                 0 => self.order("cancel".to_owned(), CANCEL),
-                1 if self.may_lose(&known) => self.lose_disk_of_taker(&known),
+                1 if self.may_lose_some(&known) => self.lose_disk_of_taker(&known),
                 _ => {}
             }
             return;
@@ -381,8 +387,12 @@ impl Run {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].is_whole() && !self.operator.is_member(*node as u64 + 1))
     }
 
-    /// A member may lose what it has: one at a time, and never one of two.
+    /// Any member may lose what it has: one at a time, and never one of two.
     pub(crate) fn may_lose(&self, known: &Topology) -> bool {
+        self.may_lose_some(known) && !known.nodes().iter().any(|node| is_one_of_two(known, node.spec.id))
+    }
+
+    fn may_lose_some(&self, known: &Topology) -> bool {
         // In a Raft group a node may have a vote before it owns anything, and after its join was cancelled.
         let may_lack_voter = self.databases.is_some() && self.outcome.faults.contains_key(TAKER_EMPTIED);
         let are_whole = self.dead_member().is_none() && !self.has_one_lost_something() && !may_lack_voter;
@@ -405,7 +415,8 @@ impl Run {
 
     /// The same befalls a node that takes vnodes over: what it has said of them may still be on its way.
     fn lose_disk_of_taker(&mut self, known: &Topology) {
-        let takers: BTreeSet<u64> = known.moving().flat_map(|vnode| all_takers(known, vnode)).collect();
+        let takers: BTreeSet<u64> =
+            known.moving().flat_map(|vnode| all_takers(known, vnode)).filter(|id| !is_one_of_two(known, *id)).collect();
         let takers: Vec<usize> = takers.into_iter().map(|id| id as usize - 1).filter(|node| self.nodes[*node].life.is_some()).collect();
         if let Some(&node) = self.prng.pick(&takers) {
             self.lose_disk(node);
@@ -533,7 +544,7 @@ impl Run {
         }
     }
 
-    /// After the faults: whoever is dead is replaced, and everything that moves comes to its end.
+    /// After the faults: whoever is dead is replaced, everything that moves comes to its end, and missing copies are made unasked.
     pub(crate) fn await_moves(&mut self) -> Result<(), String> {
         let until = self.world.now().plus(crate::cluster::STUCK);
         let mut to_cancel = self.world.now().plus(DEAD_MOVE_MAX);
@@ -546,7 +557,7 @@ impl Run {
             let known = self.operator.known();
             if self.operator.is_idle() {
                 match self.dead_member() {
-                    None if self.world.now() < heard && may_end(self) => {}
+                    None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
                     None => return Ok(()),
                     Some(dead) => self.see_to(dead),
                 }

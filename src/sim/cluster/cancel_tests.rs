@@ -1,0 +1,42 @@
+//! A join to a third node is cancelled while the first Raft group still has two voters.
+
+use crate::cluster::operator::{CANCEL, Operator};
+use crate::cluster::{CLUSTER, Run, STUCK, VNODES};
+use crate::databases::{Talk, lines};
+use ringkv_cluster::topology::Topology;
+use ringkv_io::sim::Faults;
+use std::rc::Rc;
+use std::time::Duration;
+
+fn ask_first_node(run: &Run, line: &'static str) -> String {
+    let node = run.redis_ports()()[0];
+    run.world.run_task(run.world.add_machine(Faults::default()), STUCK, move |io| async move {
+        Talk::open(&io, node).await.unwrap().ask(&lines(&[line])).await.unwrap().concat().concat()
+    })
+}
+
+#[test]
+#[ignore = "full tier"]
+fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
+    let mut run = Run::without_faults(1, None, 3, 1);
+    run.founding = Topology::found(CLUSTER, VNODES, run.specs[..2].to_vec()).unwrap();
+    run.operator = Rc::new(Operator::new(run.founding.clone()));
+    run.add_groups(1);
+    run.boot().unwrap();
+    run.look_at_operator();
+    run.world.run_for(Duration::from_secs(3));
+    assert_eq!(ask_first_node(&run, "incr count"), "1");
+    run.order_join(2);
+    // The newcomer's disk is so slow that the group moves last.
+    run.world.faults(run.nodes[2].machine, |faults| faults.sync_us = 20_000);
+    run.world.run_until(STUCK, || (1..VNODES as usize).contains(&run.operator.known().moving().len()));
+    run.order("cancel".to_owned(), CANCEL);
+    run.world.run_until(STUCK, || run.operator.is_idle());
+    let cancelled = run.operator.known();
+    assert_eq!((cancelled.nodes().len(), cancelled.replicas(0, 3).owners.len()), (3, 2));
+
+    run.await_moves().unwrap();
+    run.fall(1, true);
+    run.world.run_for(Duration::from_secs(5));
+    assert_eq!(ask_first_node(&run, "incr count"), "2");
+}
