@@ -21,6 +21,7 @@ use ringkv_cluster::raft::members::Members;
 use ringkv_cluster::raft::message::{EntryId, NodeId};
 use ringkv_engine::recover::{TABLES, remove_all};
 use ringkv_engine::{EngineError, Seq};
+use ringkv_io::budget::Urgency;
 use ringkv_io::op::OpenHow;
 use ringkv_io::signal::{Either, either};
 use ringkv_io::{Class, File, Io};
@@ -240,7 +241,10 @@ async fn send_snapshot(
         Part::File(&name).send(replica, stream).await?;
         for at in (0..bytes).step_by(PART_BYTES) {
             let len = PART_BYTES.min((bytes - at) as usize).next_multiple_of(BLOCK_BYTES);
-            Part::Bytes(&io.read(&file, at, len).await?).send(replica, stream).await?;
+            let permit = io.permit(len as u64, Urgency::Paced).await;
+            let part = io.read(&file, at, len).await?;
+            drop(permit);
+            Part::Bytes(&part).send(replica, stream).await?;
             replica.copies.borrow_mut().insert(to, 100 * (sent + at) / all);
         }
         sent += bytes;
@@ -364,7 +368,8 @@ async fn fetch(replica: &Replica, from: NodeId, mut stream: Stream, data: &Path)
                 let began = io.read_clock();
                 let mut buf = io.buf_to_fill(bytes.len());
                 buf.copy_from_slice(bytes);
-                io.write(file, *at, buf, false).await?;
+                let permit = io.permit(bytes.len() as u64, Urgency::Paced).await;
+                io.begin_write(file, *at, buf, permit).await?;
                 *at += bytes.len() as u64;
                 replica.setup.host.note_copied();
                 // A copy leaves the disk to the logs for half of the time.

@@ -18,6 +18,7 @@ use super::format::hints::{FRAME_BYTES, file_name, header_block, parse_frame, pu
 use super::{EngineError, is_disk_full};
 use crate::lsm::manifest::{Turns, read_file};
 use ringkv_base::limits::BLOCK_BYTES;
+use ringkv_io::budget::Urgency;
 use ringkv_io::op::OpenHow;
 use ringkv_io::{File, Io};
 use std::cell::RefCell;
@@ -253,7 +254,10 @@ impl HintLog {
             left = &left[run.len()..];
             let first = run[0].1.offset / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
             let end = run[run.len() - 1].1.end();
-            let buf = self.io.read(&file, first, ((end - first) as usize).next_multiple_of(BLOCK_BYTES)).await?;
+            let len = ((end - first) as usize).next_multiple_of(BLOCK_BYTES);
+            let permit = self.io.permit(len as u64, Urgency::Paced).await;
+            let buf = self.io.read(&file, first, len).await?;
+            drop(permit);
             for (number, at) in run {
                 let frame = buf.get((at.offset - first) as usize..).unwrap_or_default();
                 match parse_frame(frame, self.config.identity, at.segment, at.offset) {

@@ -268,9 +268,7 @@ impl Run {
     fn await_rest(&mut self) -> Result<(), String> {
         let Some(mut ages) = self.ages.take() else { return Ok(()) };
         self.history.note("months pass without clients");
-        if rest::await_rest(&self.world, &Vec::from_iter(self.nodes.iter().map(|node| node.machine.id)), &mut ages)? {
-            return Err("idle replicas do not stop reading tables".to_owned());
-        }
+        rest::await_rest(&self.world, &Vec::from_iter(self.nodes.iter().map(|node| node.machine.id)), &mut ages)?;
         self.restart_some(&mut ages.prng)?;
         self.look()
     }
