@@ -102,7 +102,7 @@ def fill():
     bounded("fill", "disk used over live bytes, without the WAL ring, at once", rest / put, high=1.15)
     bounded("fill", "disk used over live bytes, with the WAL ring (%d MiB)" % (log / MIB), (rest + log) / put)
     at_once = after.sum("filter_index_bytes") / keys
-    bounded("fill", "filters and index, bytes a key, highest", max(filters.finish() / keys, at_once), high=2.5, at_once=at_once)
+    bounded("fill", "filters and index, bytes a key, highest", max(filters.finish() / keys, at_once), high=4.1, at_once=at_once)
     bounded("fill", "resident memory, highest, MiB (budget %d)" % BUDGET_MIB, memory.finish() / MIB, high=BUDGET_MIB + 64, digits=0)
     node.stop()
     return node

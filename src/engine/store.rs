@@ -60,7 +60,7 @@ use crate::store::busy::Busy;
 use crate::store::marks::RemnantFloors;
 use crate::wal::log::Log;
 use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
-use ringkv_base::record::{Body, NamespaceId, Version, vnode_of};
+use ringkv_base::record::{Body, NAMESPACE_SYSTEM, NamespaceId, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
 use ringkv_io::Io;
 use ringkv_io::signal::Signal;
@@ -263,6 +263,8 @@ pub(super) struct Counters {
     pub(super) reads: Cell<u64>,
     /// About the bytes of all cells that were written.
     pub(super) written_bytes: Cell<u64>,
+    /// The cells that were written, without the node's own notes. An idle node goes on writing those.
+    pub(super) data_cells: Cell<u64>,
     pub(super) flushes: Cell<u64>,
     pub(super) flushed_bytes: Cell<u64>,
     pub(super) merges: Cell<u64>,
@@ -340,7 +342,9 @@ impl Core {
         {
             self.busy.wrote(place, &joined, (seq, group), self.wal.durable());
         }
-        if self.note_namespace(place) == horizon::NAMESPACE {
+        let namespace = self.note_namespace(place);
+        add(&self.counters.data_cells, u64::from(namespace != NAMESPACE_SYSTEM));
+        if namespace == horizon::NAMESPACE {
             self.tables.expiry().horizon.note(cell, seq);
         }
     }

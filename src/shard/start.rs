@@ -126,7 +126,7 @@ pub fn run_with(io: Io, ends: MailboxEnds, plan: Arc<Plan>, supervise: Option<Su
         let replicas = supervise.zip(shard.peers()).map(|(run, peers)| io.spawn(Class::Foreground, run(shard.clone(), peers.clone())));
         read_mail(&shard, &plan, &told, &seen).await;
         drain(&shard, &plan, replicas).await;
-        if let Err(error) = shard.common.engine.close().await {
+        if let Err(error) = shard.common.engine.close_with_short_log().await {
             plan.registry.stopped(shard.common.core(), &error.to_string());
         }
         shard.common.take_end().map_or(Ok(()), Err)

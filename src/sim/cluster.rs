@@ -26,9 +26,9 @@
 mod aging;
 pub(crate) mod air;
 #[cfg(test)]
-pub(crate) mod cancel_tests;
+mod cancel_tests;
 #[cfg(test)]
-mod catch_up_tests;
+pub(crate) mod catch_up_tests;
 #[cfg(test)]
 mod directed;
 pub(crate) mod losses;

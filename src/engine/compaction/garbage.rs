@@ -59,7 +59,7 @@ impl Surveyor {
         let written = counters.written_bytes.get() - std::mem::replace(&mut self.written_bytes, counters.written_bytes.get());
         let was_in_vain = self.before_merge.take().is_some_and(|before| bytes > before - before / (2 * WORTH_PART));
         self.pause = if was_in_vain && !core.room.is_lacking() { (2 * self.pause).min(PAUSE_MAX) } else { PAUSE_MIN };
-        let changes = core.wal.last() + counters.expired.get() + counters.flushes.get() + counters.voids.get();
+        let changes = counters.data_cells.get() + counters.expired.get() + counters.flushes.get() + counters.voids.get();
         let least = (bytes / WORTH_PART).max(core.config.policy.surveyed_bytes_min);
         let worth = least.max(written * WRITTEN_TIMES);
         if worth > bytes || self.clean.is_some_and(|(at, known)| known == changes && now.since(at) < PAUSE_MAX) {

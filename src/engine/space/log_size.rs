@@ -3,7 +3,8 @@
 //! A small write takes a whole block of the log, and an overwrite takes no more of the memtable. So the log can be many times as large as
 //! its memtable. That is then flushed early. Free segments are removed, unless the present rate of writes needs them soon.
 
-use crate::store::Core;
+use crate::EngineError;
+use crate::store::{Core, Engine};
 use crate::wal::{Wal, WalStats};
 use ringkv_base::time::Mono;
 use std::time::Duration;
@@ -16,6 +17,8 @@ const WINDOWS_AHEAD: u64 = 15;
 const BUSY_TIMES: u64 = 8;
 /// The same for an idle log, without the segment that is being written.
 const IDLE_TIMES: u64 = 2;
+/// A stop waits this long for a flush. Without it the log only stays longer.
+const LAST_FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// Call `look` a few times a second.
 #[derive(Default)]
@@ -69,6 +72,24 @@ impl LogSizer {
     }
 }
 
+impl Engine {
+    /// Like `close`, and leaves a short log, because a start reads every segment before it serves.
+    ///
+    /// # Errors
+    /// As `close`.
+    pub async fn close_with_short_log(&self) -> Result<(), EngineError> {
+        let core = &self.core;
+        if core.wal.with_wal(Wal::segments_in_use) > Some(1) && core.takes_writes() && core.showing.get() == 0 {
+            let _ = core.io.within(LAST_FLUSH_MAX, self.flush()).await;
+        }
+        self.close().await?;
+        if let Some(removal) = core.wal.with_wal(Wal::remove_free) {
+            removal.await;
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,6 +128,31 @@ mod tests {
                 io.sleep(Duration::from_micros(50) * life.into()).await;
             });
             lived.expect("the log shrinks");
+            world.crash(machine);
+        }
+    }
+
+    #[test]
+    fn a_planned_stop_leaves_one_segment_and_loses_nothing() {
+        let world = World::new(1);
+        let machine = world.add_machine(Faults::default());
+        for life in 0..4_u8 {
+            let lived = on(&world, machine, |io| async move {
+                let engine = open_alone(&io, config()).await;
+                let found = engine.read_value(KEY, 0).await.unwrap().map(|value| value.bytes);
+                assert_eq!(found, life.checked_sub(1).map(|last| vec![last, 39]));
+                for round in 0..40 {
+                    let mut batch = Batch::new(true);
+                    batch.put_value(KEY, &[life, round], engine.next_version(), 0);
+                    engine.wait_durable(engine.write(&batch).unwrap()).await.unwrap();
+                }
+                io.sleep(Duration::from_millis(20)).await;
+                assert!(engine.wal_stats().segments > 2);
+                engine.close_with_short_log().await.unwrap();
+                let files = io.list(&engine.core.store.shard_dir(0)).await.unwrap();
+                assert_eq!(files.iter().filter(|file| file.name.ends_with(".seg")).count(), 1);
+            });
+            lived.expect("it ends");
             world.crash(machine);
         }
     }

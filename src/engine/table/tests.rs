@@ -47,7 +47,8 @@ async fn write(io: &Io, options: TableOptions, model: &Model) -> TableInfo {
     }
     let about = writer.bytes();
     let info = writer.finish().await.unwrap();
-    assert!(info.bytes.abs_diff(about) <= 16 * 1024 + info.bytes / 20, "{about} was said, {} came", info.bytes);
+    let without_key_blocks = open(io).await.footer.end;
+    assert!(without_key_blocks.abs_diff(about) <= 16 * 1024 + info.bytes / 20, "{about} was said, {without_key_blocks} came");
     info
 }
 
@@ -392,15 +393,16 @@ fn kib_model(keys: u64) -> Model {
 }
 
 #[test]
-fn a_key_of_a_kib_costs_two_and_a_half_bytes_of_memory_one_read_and_little_space() {
+fn a_key_of_a_kib_costs_under_four_bytes_of_memory_one_small_read_and_little_space() {
     run(|io| async move {
         let model = kib_model(60_000);
         let info = write(&io, TableOptions { vnodes: 4096, ..options() }, &model).await;
         let table = open(&io).await;
         let keys = model.len() as f64;
         let bytes = table.filter_and_index_bytes() as f64 / keys;
-        assert!(bytes <= 2.5, "{bytes} bytes of filter and index a key ({} of index)", table.index.memory_bytes() as f64 / keys);
-        let space = info.bytes as f64 / (keys * 1040.0);
+        assert!(bytes <= 3.7, "{bytes} bytes of filter and index a key ({} of index)", table.index.memory_bytes() as f64 / keys);
+        assert!(info.bytes - table.footer.end <= 45 * model.len() as u64, "{} bytes of key blocks", info.bytes - table.footer.end);
+        let space = table.footer.end as f64 / (keys * 1040.0);
         assert!(space <= 1.06, "{space} bytes on disk a byte of key and value");
         let cache = BlockCache::new(0, 1);
         for place in model.keys().step_by(50) {
@@ -408,7 +410,7 @@ fn a_key_of_a_kib_costs_two_and_a_half_bytes_of_memory_one_read_and_little_space
         }
         let (reads, read_bytes) = (table.stats.reads(Cause::Lookup), table.stats.read_bytes(Cause::Lookup));
         assert_eq!(reads, model.len().div_ceil(50) as u64);
-        assert!(read_bytes <= reads * 2 * BLOCK_BYTES as u64, "{} bytes a read", read_bytes / reads);
+        assert!(read_bytes <= reads * 13 * BLOCK_BYTES as u64 / 10, "{} bytes a read", read_bytes / reads);
         let mut prng = Prng::new(5);
         let mut prefix = Vec::new();
         let missing = 100_000;

@@ -48,6 +48,29 @@ impl Wal {
         state.replayed_bytes + state.stats.written_bytes
     }
 
+    /// How many segments have records that are not in tables, or are being written.
+    pub(crate) fn segments_in_use(&self) -> usize {
+        let ring = &mut self.inner.state.borrow_mut().ring;
+        ring.release(ring.released);
+        ring.segments.len() - ring.free.len()
+    }
+
+    /// Removes the free segments of a closed log, except those that a quiet log has. After an error, the next start finds the rest.
+    pub(crate) fn remove_free(&self) -> impl Future<Output = ()> + use<> {
+        let (inner, mut state) = (self.inner.clone(), self.inner.state.borrow_mut());
+        assert!(state.ended, "an open log may need its free segments");
+        let spare = usize::from(!inner.config.begins_short || state.ring.current.is_none());
+        let free = if state.disk_full || state.held { 0 } else { state.ring.free.len() };
+        let surplus = Vec::from_iter((spare..free).filter_map(|_| state.ring.take_free()));
+        async move {
+            for segment in surplus {
+                if inner.remove(segment).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
     /// Keeps free segments for so many bytes, and removes the others in the background. Returns whether there were any.
     pub(crate) fn trim(&self, expected_bytes: u64) -> bool {
         let inner = self.inner.clone();
