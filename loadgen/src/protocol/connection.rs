@@ -97,6 +97,8 @@ struct Cluster {
 pub struct TextClient {
     protocol: Protocol,
     data_type: DataType,
+    /// `--any`: servers outside a cluster are taken for copies of each other, and each client uses one.
+    keeps_one_address: bool,
     ttl_ms: u64,
     patience: Option<Duration>,
     deadline: Duration,
@@ -289,6 +291,7 @@ impl Client for TextClient {
         let mut client = TextClient {
             protocol: options.target.protocol,
             data_type: options.data_type,
+            keeps_one_address: options.any,
             ttl_ms: options.ttl.unwrap_or(0),
             patience: options.patience.map(Duration::from_millis),
             deadline: if options.deadline > 0 { Duration::from_millis(options.deadline) } else { CLUSTER_PATIENCE },
@@ -350,9 +353,10 @@ impl Client for TextClient {
             self.greeting = name;
             self.cluster(at);
             self.ask_slots(now, at);
-        } else if self.links.len() > 1 {
+        } else if self.links.len() > 1 && !(self.keeps_one_address && at == 0) {
             self.server = Some(Err(format!("several addresses must be nodes of a Redis Cluster, and {} is not", self.links[at].address)));
         } else {
+            self.links.truncate(1);
             self.server = Some(Ok(Server { name, cores: 1, ..Server::default() }));
         }
     }
