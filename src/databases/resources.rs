@@ -161,7 +161,14 @@ mod tests {
     #[test]
     fn caches_make_room_for_the_large_values_of_all_cores() {
         let resources = Resources::new(Budget { all_bytes: 200 << 20, replicas_bytes: 200 << 20 });
-        let demand = Demand { is_replica: true, is_written: false, reads: 1.0, memtable_bytes: 0..=0, cache_bytes_max: usize::MAX };
+        let demand = Demand {
+            version_bytes: 0,
+            is_replica: true,
+            is_written: false,
+            reads: 1.0,
+            memtable_bytes: 0..=0,
+            cache_bytes_max: usize::MAX,
+        };
         for (core, excess_mib, left_mib) in [(0, 0, 200), (0, 5, 150), (1, 8, 70), (0, 0, 120)] {
             assert_eq!(resources.share_of((core, excess_mib << 20), 0, demand.clone(), false).cache_bytes.div_ceil(1 << 20), left_mib);
         }

@@ -265,6 +265,8 @@ pub(super) struct Counters {
     pub(super) written_bytes: Cell<u64>,
     /// The cells that were written, without the node's own notes. An idle node goes on writing those.
     pub(super) data_cells: Cell<u64>,
+    /// `data_cells` when the last flush ended.
+    pub(super) data_cells_at_flush: Cell<u64>,
     pub(super) flushes: Cell<u64>,
     pub(super) flushed_bytes: Cell<u64>,
     pub(super) merges: Cell<u64>,

@@ -14,7 +14,7 @@ use crate::store::Core;
 use crate::table::block::CellBuf;
 use crate::table::{Cause, Table};
 use ringkv_base::prng::Prng;
-use ringkv_base::record::{Body, Kind, Record, vnode_of};
+use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, Record, vnode_of};
 use ringkv_base::time::Mono;
 use std::time::Duration;
 
@@ -36,6 +36,7 @@ pub(crate) struct Surveyor {
     pause: Duration,
     looked_at: Mono,
     written_bytes: u64,
+    data_cells: u64,
     /// When the last survey found too little, and the engine's count of changes then.
     clean: Option<(Mono, u64)>,
     /// The bytes of the tables when the last survey asked for a merge.
@@ -45,7 +46,7 @@ pub(crate) struct Surveyor {
 impl Surveyor {
     pub(crate) fn new(core: &Core) -> Surveyor {
         let prng = Prng::new(core.config.hash_seed);
-        Surveyor { prng, pause: PAUSE_MIN, looked_at: core.io.now(), written_bytes: 0, clean: None, before_merge: None }
+        Surveyor { prng, pause: PAUSE_MIN, looked_at: core.io.now(), written_bytes: 0, data_cells: 0, clean: None, before_merge: None }
     }
 
     /// Whether everything should be merged now.
@@ -59,9 +60,10 @@ impl Surveyor {
         let written = counters.written_bytes.get() - std::mem::replace(&mut self.written_bytes, counters.written_bytes.get());
         let was_in_vain = self.before_merge.take().is_some_and(|before| bytes > before - before / (2 * WORTH_PART));
         self.pause = if was_in_vain && !core.room.is_lacking() { (2 * self.pause).min(PAUSE_MAX) } else { PAUSE_MIN };
-        let changes = counters.data_cells.get() + counters.expired.get() + counters.flushes.get() + counters.voids.get();
+        let changes = counters.data_cells.get() + counters.expired.get() + counters.data_cells_at_flush.get() + counters.voids.get();
         let least = (bytes / WORTH_PART).max(core.config.policy.surveyed_bytes_min);
-        let worth = least.max(written * WRITTEN_TIMES);
+        let is_idle = std::mem::replace(&mut self.data_cells, counters.data_cells.get()) == self.data_cells;
+        let worth = if is_idle { least } else { least.max(written * WRITTEN_TIMES) };
         if worth > bytes || self.clean.is_some_and(|(at, known)| known == changes && now.since(at) < PAUSE_MAX) {
             return false;
         }
@@ -107,6 +109,10 @@ impl Core {
         let vnode = vnode_of(token, self.store.vnodes());
         if !table.record.is_valid(&place, vnode) || !self.owns(vnode) {
             return Ok(None);
+        }
+        if namespace == NAMESPACE_SYSTEM {
+            // The node rewrites its notes all the time, so no merge would end this garbage.
+            return Ok(Some(false));
         }
         let record = self.tables.manifest().state().vnodes.get(namespace, vnode);
         let is_remnant = |cell: &Record<'_>| matches!(cell.body, Body::Tombstone | Body::Silent);

@@ -121,6 +121,7 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
     core.mems.borrow_mut().sealed.pop_front();
     core.is_flush_awaited.update(|is_awaited| is_awaited && !core.mems.borrow().sealed.is_empty());
     add(&core.counters.flushes, 1);
+    core.counters.data_cells_at_flush.set(core.counters.data_cells.get());
     add(&core.counters.flushed_bytes, table.live_bytes() as u64);
     core.wal.release(last);
     core.room.flushed(true);
