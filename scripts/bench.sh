@@ -23,6 +23,8 @@
 #                                  are fleet-balance, -latency and -costs),
 #                                  feed (the change feed, archives and mirrors; its parts are feed-instructions, -build, -costs,
 #                                  -lag, -loss, -replay, -restore and -regions),
+#                                  owner (three cores of docs/operations/sizing.md at their full size, beside bare servers and
+#                                  Kvrocks; 55 GB of disk, some 30 minutes; the limit on Kvrocks's memory needs root),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #   scripts/bench.sh figures [ROW...]

@@ -23,13 +23,15 @@ from tests.harness.processes import Missing, built, folder, output, scope
 from . import (
     bench_apps, bench_backup, bench_clients, bench_cold, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_fleet,
     bench_groups, bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis,
-    bench_route, bench_spread, bench_tail, feed, figures, measure,
+    bench_route, bench_spread, bench_tail, feed, figures, measure, owner,
 )
 from .measure import (
     KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, bounded, disk_usage, load, requests, result, run_rows, say, scaled,
     start_load,
 )
-from .servers import Several, bare_server, founded, merged, start_memcached, start_node, start_redis, three_bare, three_redis, version_of
+from .servers import (
+    Several, bare_server, founded, merged, start_kvrocks, start_memcached, start_node, start_redis, three_bare, three_redis, version_of,
+)
 
 PASSES = 3
 # By the depth of the pipeline: CPU, rate and p99 of strict writes over Redis's.
@@ -591,13 +593,9 @@ def redis_port() -> None:
 
 def larger() -> None:
     """Collections of four times the memory, beside Kvrocks: see bench_larger.py."""
-    version_of("kvrocks")
     memory = bench_larger.MEMORY_MIB
     # Each column family has memtables of its own.
-    settings = {"port": "PORT", "bind": "127.0.0.1", "dir": ".", "workers": 1, "rocksdb.compression": "no", "rocksdb.block_size": 4096,
-                "rocksdb.block_cache_size": memory * 5 // 8, "rocksdb.write_buffer_size": memory // 8}
-    words = [word for name, value in settings.items() for word in ("--" + name, str(value))]
-    peer = Peer("kvrocks", *words, cpu=NODE_CPU)
+    peer = start_kvrocks({"rocksdb.block_cache_size": memory * 5 // 8, "rocksdb.write_buffer_size": memory // 8})
     node = start_node("--memory", "%dMiB" % memory, "--redis-durability", "interval")
     bench_larger.compare(bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("kvrocks", peer.port, peer.cpu_seconds))
     node.stop()
@@ -699,7 +697,7 @@ def conflicts() -> None:
 
 USUAL = [machine, cpu, hop, million, durable, memory, disk]
 BY_NAME = [cluster, share, knobs, larger, strict, conflicts, partitions, tls, bench_growing.growing, bench_instructions.instructions]
-BY_NAME += [bench_overview.overview, bench_commands.commands]
+BY_NAME += [bench_overview.overview, bench_commands.commands, owner.owner]
 PARTS = {"groups": bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS, "earlier": bench_earlier.PARTS}
 PARTS |= {"clients": bench_clients.PARTS, "fleet": bench_fleet.PARTS, "feed": feed.PARTS}
 

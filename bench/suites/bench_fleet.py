@@ -22,11 +22,12 @@ MANY_KEYS = scaled(3 * MEMORY_MIB * MIB // (KEY_BYTES + VALUE_BYTES), FEW_KEYS)
 
 
 def start(target: str, keys: int, *flags: object) -> Load:
-    return Load(target, "--keys", keys, "--key-size", KEY_BYTES, "--value", VALUE_BYTES, *flags, cpu=LOAD_CPU)
+    copies = ["--any"] if target.startswith("redis://") and "," in target else []
+    return Load(target, "--keys", keys, "--key-size", KEY_BYTES, "--value", VALUE_BYTES, *copies, *flags, cpu=LOAD_CPU)
 
 
 def finish(load: Load) -> Report:
-    report = load.report(600)
+    report = load.report()
     if report["errors"]:
         raise RuntimeError(f"requests failed: {report['errors']}")
     return report
@@ -49,14 +50,14 @@ def balance() -> None:
     bounded(ROW, "20 nodes: get p99 meanwhile", report["ops"]["get"]["p99_us"] / 1000, unit=" ms", digits=1)
 
 
-def mixed_pass(servers: Several, rate: float, seed: int) -> dict[str, float]:
+def mixed_pass(target: str, keys: int, rate: float, seed: int, seconds: int) -> dict[str, float]:
     """Latencies in µs. Gets and puts have their own connections, since a bare server answers each connection in order."""
-    flags = ["--warmup", 0.5, "--seconds", scaled(2)]
+    flags = ["--warmup", 0.5, "--seconds", seconds]
     puts = round(rate / (GETS_PER_PUT + 1))
     loads = {
-        "get": start(servers.target, FEW_KEYS, *flags, "--seed", 2 * seed, "--mix", "get=1", "--rate", GETS_PER_PUT * puts),
+        "get": start(target, keys, *flags, "--seed", 2 * seed, "--mix", "get=1", "--rate", GETS_PER_PUT * puts),
         # A bare server needs each put in one piece.
-        "put": start(servers.target, FEW_KEYS, *flags, "--seed", 2 * seed + 1, "--mix", "put=1", "--rate", puts, "--pipeline", 2),
+        "put": start(target, keys, *flags, "--seed", 2 * seed + 1, "--mix", "put=1", "--rate", puts, "--pipeline", 2),
     }
     ops = {kind: finish(load)["ops"][kind] for kind, load in loads.items()}
     return {f"{kind} {point}": op[f"{point}_us"] for kind, op in ops.items() for point in ("p50", "p99")}
@@ -68,7 +69,7 @@ def latency() -> None:
     finish(start(nodes.target, FEW_KEYS, "--fill", "--pipeline", 16))
     full = finish(start(nodes.target, FEW_KEYS, "--mix", f"get={GETS_PER_PUT},put=1", "--seconds", scaled(3)))["rate_reached"]
     bounded(ROW, "three nodes: half of the full rate", full / 2, unit="/s", digits=0)
-    rounds = [[mixed_pass(servers, full / 2, seed) for servers in (nodes, bare)] for seed in range(1, PASSES + 1)]
+    rounds = [[mixed_pass(side.target, FEW_KEYS, full / 2, seed, scaled(2)) for side in (nodes, bare)] for seed in range(1, PASSES + 1)]
     for name in rounds[0][0]:
         ours, theirs = (statistics.median(one[name] for one in passes) for passes in zip(*rounds, strict=True))
         figure = f"{name} over the bare servers' ({ours:.0f}, {theirs:.0f} µs)"

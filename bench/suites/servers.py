@@ -4,10 +4,11 @@ import os
 import re
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 from tests.harness.nodes import Node, cluster
 from tests.harness.peers import Peer, memcached_server, redis_server
-from tests.harness.processes import Missing, attempt, built, need, wait_for
+from tests.harness.processes import Missing, attempt, built, free_ports, need, wait_for
 from tests.harness.resp import Connection
 
 from .measure import MIB, NODE_CPU, say
@@ -36,6 +37,10 @@ class Several:
 
     def __init__(self, servers: Sequence[Node | Peer]) -> None:
         self.servers, self.target, self.port = servers, servers[0].target, servers[0].port
+
+    def everyone(self) -> str:
+        """The target of a load on all of them. Servers outside a cluster also need `--any`."""
+        return ",".join([self.target, *(server.target.split("//")[1] for server in self.servers[1:])])
 
     def cpu_seconds(self) -> float:
         return sum(server.cpu_seconds() for server in self.servers)
@@ -72,13 +77,23 @@ def start_memcached() -> Peer:
     return memcached_server("-m", 2048, "-c", 4096, cpu=NODE_CPU)
 
 
-def bare_server(value_bytes: int, *flags: object) -> Peer:
+def bare_server(value_bytes: int, *flags: object, port: int = 0) -> Peer:
     """Does only the I/O of gets and puts: see bench/src/bin/bare/main.rs."""
-    return Peer(built("bare"), "PORT", value_bytes, *flags, cpu=NODE_CPU)
+    return Peer(built("bare"), "PORT", value_bytes, *flags, cpu=NODE_CPU, port=port)
 
 
-def three_bare(value_bytes: int = 100) -> Several:
-    """Bare servers that do the messages and the durable writes of a quorum."""
-    replicas = [bare_server(value_bytes, "--log", "wal") for _ in range(2)]
-    flags = [word for replica in replicas for word in ("--replica", str(replica.port))]
-    return Several([bare_server(value_bytes, "--log", "wal", *flags), *replicas])
+def three_bare(value_bytes: int = 100, folders: Sequence[Path] = ()) -> Several:
+    """Bare servers that do the messages and the durable writes of a quorum. With `folders`, a get reads one page of its server's."""
+    ports = free_ports(3)
+
+    def start(at: int) -> Peer:
+        reads = ["--read", str(folders[at])] if folders else []
+        return bare_server(value_bytes, "--log", "wal", "--replica", ports[at - 1], "--replica", ports[at - 2], *reads, port=ports[at])
+
+    return Several([start(at) for at in range(3)])
+
+
+def start_kvrocks(settings: dict[str, object], cpu: int | None = NODE_CPU) -> Peer:
+    version_of("kvrocks")
+    usual = {"port": "PORT", "bind": "127.0.0.1", "dir": ".", "workers": 1, "rocksdb.compression": "no", "rocksdb.block_size": 4096}
+    return Peer("kvrocks", *(word for name, value in (usual | settings).items() for word in (f"--{name}", value)), cpu=cpu)

@@ -14,9 +14,9 @@ Report = dict[str, Any]
 class Peer(Process):
     """A server on loopback that works in a new folder. The word PORT stands for its port, and `scheme` is what loadgen speaks to it."""
 
-    def __init__(self, program: str, *flags: object, scheme: str = "redis", cpu: int | None = None) -> None:
+    def __init__(self, program: str, *flags: object, scheme: str = "redis", cpu: int | None = None, port: int = 0) -> None:
         need(program)
-        self.port, self.data = free_ports()[0], new_path("data")
+        self.port, self.data = port or free_ports()[0], new_path("data")
         self.target = f"{scheme}://127.0.0.1:{self.port}"
         self.data.mkdir()
         words = [self.port if word == "PORT" else word for word in flags]

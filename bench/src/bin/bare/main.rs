@@ -98,13 +98,15 @@ async fn listen(io: Io, options: Options) -> io::Result<()> {
     let Options { port, value_bytes, folder, read_percent, read_pages, rest, log, groups_a_second, replicas } = options;
     let answer = format!("${value_bytes}\r\n{}\r\n", "x".repeat(value_bytes.into())).into_bytes();
     let files = if let Some(folder) = folder { open_all(&io, &folder).await? } else { Vec::new() };
-    let log = if let Some(path) = log { Some(Log::create(&io, &path).await?) } else { None };
+    let log = if let Some(path) = log { Some(Log::create(&io, &path, value_bytes.into()).await?) } else { None };
     if let (Some(log), Some(period)) = (log.clone(), Duration::from_secs(1).checked_div(groups_a_second)) {
         drop(io.spawn(Class::Foreground, log.keep_busy(io.clone(), period)));
     }
-    let quorum = Quorum::connect(&io, log, &replicas).await?;
+    let quorum = Quorum::new(&io, log);
     let listener = io.listen(([127, 0, 0, 1], port).into()).await?;
     let server = Rc::new(Server { io: io.clone(), answer, files, read_percent, read_pages, quorum });
+    let connecting = server.clone();
+    quorum::spawn(&io, async move { connecting.quorum.connect(&replicas).await });
     io.set_rest(rest);
     loop {
         let (socket, _) = io.accept(&listener).await?;
@@ -135,14 +137,12 @@ impl Server {
     }
 
     async fn get(self: &Rc<Server>, requests: usize) -> io::Result<()> {
-        if !self.files.is_empty() {
-            let misses = (0..requests).filter(|_| self.io.random_u64() % 100 < self.read_percent);
-            let reads: Vec<_> = misses.map(|_| self.io.spawn(Class::Foreground, self.clone().read_block())).collect();
-            for read in reads {
-                read.await?;
-            }
-        }
+        let misses = (0..requests).filter(|_| !self.files.is_empty() && self.io.random_u64() % 100 < self.read_percent);
+        let reads: Vec<_> = misses.map(|_| self.io.spawn(Class::Foreground, self.clone().read_block())).collect();
         self.quorum.get(requests).await;
+        for read in reads {
+            read.await?;
+        }
         Ok(())
     }
 
