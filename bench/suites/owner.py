@@ -32,6 +32,7 @@ OVERWRITTEN_SHARE = 0.25
 PASSES = 3
 SECONDS = scaled(5, 2)
 AWAY_SECONDS = scaled(60, 5)
+QUIET_SECONDS = scaled(10, 2)
 # Each load draws its own keys, or it would find those of the last one in the cache.
 SEEDS = itertools.count(1000)
 
@@ -52,12 +53,24 @@ def ratio(figure: str, ours: list[float], theirs: list[float], low: float | None
     bounded(ROW, f"{figure} ({listed(ours)}; {listed(theirs)})", statistics.median(ours) / statistics.median(theirs), low, high, " ×")
 
 
+def await_equal(nodes: list[Node]) -> None:
+    """A fill at the highest rate leaves the slowest replica behind. Waits until no hints are left, and repair copies nothing more."""
+
+    def is_quiet() -> bool:
+        before = counts(nodes, "repair_received_total")
+        time.sleep(QUIET_SECONDS)
+        return counts(nodes, "repair_received_total") == before and not any(counts(nodes, "hints"))
+
+    wait_for("the replicas are equal", is_quiet, 3600)
+
+
 def filled(keys: int, memory_mib: int) -> tuple[list[Node], float]:
-    """Nodes whose keys were written and partly overwritten, and the µs of CPU for each of those puts, with flushes and compactions."""
+    """Nodes whose keys were written and partly overwritten, and the µs of CPU for each of those puts, with all background work."""
     nodes = founded(3, "--vnodes", str(VNODES), *node_flags(memory_mib))
     deep, again = ["--pipeline", 64, "--conns", 6], int(OVERWRITTEN_SHARE * keys)
     finish(start(nodes[0].target, keys, "--fill", *deep))
     finish(start(nodes[0].target, keys, "--mix", "put=1", "--requests", again, "--seed", next(SEEDS), *deep))
+    await_equal(nodes)
     for node in nodes:
         merged(node)
     wait_for("the Merkle trees are built", lambda: sum(counts(nodes, "repair_dirty_leaves")) == 0, 900)

@@ -25,7 +25,7 @@ fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
     run.boot().unwrap();
     run.look_at_operator();
     run.world.run_for(Duration::from_secs(3));
-    assert_eq!(ask_first_node(&run, "incr count"), "1");
+    assert_eq!(ask_first_node(&run, "incr count"), ":1");
     run.order_join(2);
     // The newcomer's disk is so slow that the group moves last.
     run.world.faults(run.nodes[2].machine, |faults| faults.sync_us = 20_000);
@@ -38,5 +38,5 @@ fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
     run.await_moves().unwrap();
     run.fall(1, true);
     run.world.run_for(Duration::from_secs(5));
-    assert_eq!(ask_first_node(&run, "incr count"), "2");
+    assert_eq!(ask_first_node(&run, "incr count"), ":2");
 }
