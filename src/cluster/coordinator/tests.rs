@@ -270,11 +270,11 @@ fn a_clock_that_is_hours_ahead_is_lived_with() {
     turn(HLC + hour / 2, &mut out, &mut |turn| put = Some(Put::start(turn, start)));
     let mut put = put.expect("it began");
     turn(HLC + hour / 2, &mut out, &mut |turn| put.on_clock(turn, from(1, 1), HLC));
-    turn(HLC + hour / 2, &mut out, &mut |turn| put.on_clock(turn, from(3, 1), HLC + hour));
-    assert_eq!(out, [Effect::Skewed { node: 3, ahead_ms: 3_600_000 }], "node 2 may yet answer");
-    turn(HLC + hour / 2, &mut out, &mut |turn| put.on_gone(turn, 2));
+    turn(HLC + hour / 2, &mut out, &mut |turn| put.on_clock(turn, from(2, 1), HLC + hour));
+    assert_eq!(out, [Effect::Skewed { node: 2, ahead_ms: 3_600_000 }, Effect::AskClock { to: 3 }], "node 3 may yet answer");
+    turn(HLC + hour / 2, &mut out, &mut |turn| put.on_gone(turn, 3));
     assert_eq!((&out[..], put.version()), (&[Effect::RaiseCeiling][..], None), "a restart could give the version again");
-    turn(HLC + hour / 2, &mut out, &mut |turn| put.on_gone(turn, 2));
+    turn(HLC + hour / 2, &mut out, &mut |turn| put.on_gone(turn, 3));
     assert_eq!(out, [], "it is being raised");
     turn(HLC + 2 * hour, &mut out, &mut |turn| put.on_ceiling(turn));
     let version = put.version().expect("it is stamped");

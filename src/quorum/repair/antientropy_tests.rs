@@ -226,13 +226,13 @@ fn writes_keep_the_hashes_that_a_scan_finds_and_read_nothing() {
             let (side, keys, mut prng) = (Side::open(&io, "/ours").await, &keys()[..600], Prng::new(7));
             side.engine.set_version_bytes_max(if has_memory { 1 << 20 } else { 0 });
             for key in keys {
-                side.write(&io, key, &Record::value(Version::put(1, 1), &[7; 1024])).await;
+                side.write(&io, key, &Record::value(Version::put(1, 1), &[7; 4000])).await;
             }
             side.scan(&io).await;
             let read = side.engine.read_bytes(Cause::Repair);
             for _ in 0..4000 {
                 let version = Version::put(prng.between(2, 1 << 40), 1);
-                let put = Record::value(version, &[8; 1024]);
+                let put = Record::value(version, &[8; 4000]);
                 let cells = [put, put, put.with_deadline(1 << 50), Record::tombstone(version), Record::expire(version, 1 << 51)];
                 side.write(&io, prng.pick(keys).unwrap(), prng.pick(&cells).unwrap()).await;
             }
