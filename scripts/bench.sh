@@ -19,12 +19,12 @@
 #                                  crowds (10,000 clients, and slow ones, at three nodes; its parts are crowds-256MiB and -2GiB),
 #                                  clients (the native clients at six nodes, beside redis-rs and redis-py; its parts are
 #                                  clients-routing and -cpu),
-#                                  fleet (20 nodes, the p99 at half load, and the costs of docs/operations/sizing.md; its parts
+#                                  fleet (20 nodes, the p99 at half load, and the costs of a spread database; its parts
 #                                  are fleet-balance, -latency and -costs),
 #                                  feed (the change feed, archives and mirrors; its parts are feed-instructions, -build, -costs,
 #                                  -lag, -loss, -replay, -restore and -regions),
 #                                  owner (three cores of docs/operations/sizing.md at their full size, beside bare servers and
-#                                  Kvrocks; 55 GB of disk, some 30 minutes; the limit on Kvrocks's memory needs root),
+#                                  Kvrocks; 55 GB of disk, nearly an hour; the limit on Kvrocks's memory needs root),
 #                                  partitions (a strict namespace), tail (p99 against rate; draws target/figures/tail.svg)
 #                                  and import (RDB files and --follow; sizes of files may follow, as in `import 1G 10G`)
 #   scripts/bench.sh figures [ROW...]

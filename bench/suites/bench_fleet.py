@@ -88,7 +88,9 @@ def report_cost(name: str, nodes: list[Node], work: Callable[[], int]) -> None:
 
 
 @scope()
-def costs_of(name: str, cases: list[tuple[str, list[str]]]) -> None:
+def costs() -> None:
+    """What one request to a spread database costs all three nodes. Each has three times its memory in data, and keys are uniform."""
+
     def fill() -> int:
         finish(start(target, MANY_KEYS, "--fill", "--pipeline", 16))
         merged(nodes[0])
@@ -99,20 +101,11 @@ def costs_of(name: str, cases: list[tuple[str, list[str]]]) -> None:
         return requests(finish(start(target, MANY_KEYS, "--mix", f"{kind}=1", "--conns", 1, "--warmup", 0, "--seconds", scaled(4), *flags)))
 
     nodes = founded(3, "--memory", f"{MEMORY_MIB}MiB", "--rest-us", "0")
-    # Each of three nodes has a replica of every key, so `--any` adds no hop.
-    target, routing = nodes[0].target, ["--any"]
-    if name == "database":
-        nodes[0].tool("database", "spread", 0)
-        target, routing = f"redis://{nodes[0].host}:{nodes[0].redis_port}", []
-    report_cost(f"{name}: put of a fill, with its compactions", nodes, fill)
-    for seed, (kind, flags) in enumerate(cases, 2):
-        report_cost(" ".join([f"{name}: lone {kind}", *flags]), nodes, partial(lone, kind, "--seed", seed, *routing, *flags))
-
-
-def costs() -> None:
-    """What one request costs all three nodes together. Each node has three times its memory in data, and keys are uniform."""
-    costs_of("namespace", [("get", []), ("get", ["--level", "one"]), ("put", [])])
-    costs_of("database", [("get", []), ("put", [])])
+    nodes[0].tool("database", "spread", 0)
+    target = f"redis://{nodes[0].host}:{nodes[0].redis_port}"
+    report_cost("database: put of a fill, with its compactions", nodes, fill)
+    for seed, kind in enumerate(("get", "put"), 2):
+        report_cost(f"database: lone {kind}", nodes, partial(lone, kind, "--seed", seed))
 
 
 PARTS = [balance, latency, costs]
