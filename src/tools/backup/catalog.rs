@@ -6,6 +6,11 @@ use super::file::Writer;
 use super::{Job, cannot_write, nodes, say, show};
 use ringkv_client::{Answer, Client, ClientConfig, ClientError, Data, NamespaceChanges, NamespaceOptions, PolicyInfo};
 use ringkv_wire::command::{Command, FEATURE_POLICIES};
+use std::time::Duration;
+
+/// A new cluster takes about a second to find that all its nodes have this release. Until then it refuses the port's choice.
+const VERSION_PAUSE: Duration = Duration::from_millis(250);
+const VERSION_WAITS_MAX: u32 = 60;
 
 /// Writes the port's choice and all merge functions, also those that no namespace uses.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
@@ -40,8 +45,12 @@ fn port_choice(client: &mut Client) -> Result<Option<Vec<u8>>, ClientError> {
 /// Gives the port the choice of the backup. A port that has made its own keeps that, because its clients rely on it.
 pub(super) fn restore_port_choice(job: &mut Job<'_>, client: &mut Client, name: &[u8]) {
     let choose = |node: &mut Client| node.command(Command::Catalog { words: vec![b"port", name].into() }).map(drop);
-    if let Err(why) = change(job.config, client, &choose) {
-        job.fail("the Redis Cluster port's choice of keys", why);
+    for waits in 0.. {
+        match change(job.config, client, &choose) {
+            Ok(()) => return,
+            Err(why) if why.contains("needs release") && waits < VERSION_WAITS_MAX => ringkv_io::host::sleep(VERSION_PAUSE),
+            Err(why) => return job.fail("the Redis Cluster port's choice of keys", why),
+        }
     }
 }
 
