@@ -176,7 +176,8 @@ def check_failover(nodes: list[Node], kills_own_node: bool) -> None:
     """The first group's leader dies. It leads other groups too."""
     victim = leader_of(nodes)
     survivor = next(node for node in nodes if node is not victim)
-    survivor.redis().call("flushall")
+    # A node that has returned takes its leads back. That ends the connection of a FLUSHALL, as docs/reference/redis.md says.
+    wait_for("FLUSHALL is answered", lambda: survivor.redis().call("flushall"))
     acknowledged: list[bytes] = []
     seen: list[list[list[bytes]]] = []
     feed = itertools.takewhile(lambda change: change[0][0] == b"RPUSH", changes(victim if kills_own_node else survivor, last_id(survivor)))
