@@ -615,7 +615,9 @@ fn flip_every_bit(model: Model, options: TableOptions) {
         let info = write(&io, options, &model).await;
         assert_eq!(open(&io).await.header.has_packed, is_packing);
         let good = file_bytes(&io).await;
-        let end = open(&io).await.footer.end as usize;
+        let table = open(&io).await;
+        let end = table.key_index.as_ref().map_or(table.footer.end, |keys| keys.find(&table.properties.last).unwrap().unwrap().end());
+        let padding = end as usize..table.footer.key_index().start as usize;
         let mut prng = Prng::new(2);
         let (mut found, mut harmless) = (0, 0);
         for at in 0..good.len() {
@@ -625,7 +627,7 @@ fn flip_every_bit(model: Model, options: TableOptions) {
             match verify_table(&io, Path::new(PATH)).await {
                 Ok(report) => {
                     assert_eq!(report.info, info);
-                    assert!((end..good.len() - 80).contains(&at), "byte {at} was not missed");
+                    assert!(padding.contains(&at), "byte {at} was not missed");
                     harmless += 1;
                 }
                 Err(EngineError::Corrupt { file, .. }) => {
@@ -635,7 +637,7 @@ fn flip_every_bit(model: Model, options: TableOptions) {
                 Err(other) => panic!("byte {at}: {other}"),
             }
         }
-        assert!(found == end + 80 && harmless < BLOCK_BYTES, "{found} found, {harmless} harmless");
+        assert!(found == good.len() - padding.len() && harmless < BLOCK_BYTES, "{found} found, {harmless} harmless");
         for len in (0..good.len()).step_by(BLOCK_BYTES) {
             replace_file(&io, &good[..len]).await;
             assert!(matches!(verify_table(&io, Path::new(PATH)).await, Err(EngineError::Corrupt { .. })));
