@@ -45,7 +45,7 @@ impl Run {
     pub(crate) fn perhaps_set_clock_off(&mut self, node: usize) {
         let machine = self.nodes[node].machine;
         // A node that hears only one other cannot tell whose clock is wrong.
-        let others = self.nodes.iter().enumerate().filter(|(other, one)| *other != node && self.world.is_up(one.machine)).count();
+        let others = self.nodes.iter().enumerate().filter(|(other, one)| *other != node && self.world.cores(one.machine) > 0).count();
         let Some(off) = self.off_clock.as_mut().filter(|off| off.node == node && off.until.is_none() && others > 1) else { return };
         if off.prng.one_in(4) {
             return;
