@@ -1,6 +1,6 @@
-//! Writes the sorted copies of a moving vnode straight into a table, so that a new owner writes each byte once.
+//! Writes the sorted copies of a moving vnode straight into a table, so that a new owner need not log and flush them.
 //!
-//! The table passes the log and the memtables. It joins a run of level 1 that has nothing in its range, so no merge becomes due. Cells
+//! The table passes the log and the memtables. It joins a run of level 1 that has nothing in its range, so the runs stay few. Cells
 //! are joined by their versions, and therefore the order of runs does not matter.
 
 use crate::format::manifest::{Edit, Level, TableRecord};
