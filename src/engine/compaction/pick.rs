@@ -133,7 +133,7 @@ pub(crate) fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
     let is_input = |run: &RunShape| shape.merges.iter().any(|merge| merge.inputs.contains(&run.id));
     let free: Vec<&RunShape> = shape.runs.iter().filter(|run| !is_input(run)).collect();
     let of = |level| free.iter().filter(move |run| run.level == level);
-    let full = of(Level::Zero).count() >= policy.level0_runs;
+    let full = is_full(of(Level::Zero).map(|run| run.bytes).collect(), policy);
     if let Some(merge) = shape.merges.last() {
         if full && gives_way(shape, policy) {
             return Some(into_level1(&free, policy));
@@ -151,12 +151,22 @@ pub(crate) fn choose(shape: &TreeShape, policy: &Policy) -> Option<Choice> {
     if !full {
         return None;
     }
-    let reaches = |bytes: u64, share: f64| bytes as f64 >= share * last as f64;
+    // A node that has just joined has most of its data in one run of level 1. That run is rewritten as seldom as a last level.
+    let base = of(Level::One).map(|run| run.bytes).fold(last, u64::max);
+    let reaches = |bytes: u64, share: f64| bytes as f64 >= share * base as f64;
     let above_share = if shape.has_room { policy.roomy_share } else { policy.above_share };
-    if reaches(above0, policy.direct_share) || reaches(above0 + above1, above_share) {
+    if reaches(above0, policy.direct_share) || reaches(above0 + above1 + last - base, above_share) {
         return whole();
     }
     Some(into_level1(&free, policy))
+}
+
+/// Whether level 0 is due, given the bytes of its runs. A pause or a stop flushes a memtable early. A few such runs bring no merge nearer.
+fn is_full(mut bytes: Vec<u64>, policy: &Policy) -> bool {
+    bytes.sort_unstable();
+    let usual = bytes.get(bytes.len() / 2).copied().unwrap_or(0);
+    let early = bytes.partition_point(|bytes| *bytes < usual - usual / 16);
+    bytes.len() - early.min(policy.level0_runs / 4) >= policy.level0_runs
 }
 
 /// A merge that is wanted for the room that it gives back.
@@ -434,5 +444,27 @@ mod tests {
         assert_eq!(choose(&shape, &Policy::default()), None);
         shape.runs[0].dead_bytes = 40 * MIB;
         assert_eq!(choose(&shape, &Policy::default()), Some(Choice { inputs: vec![1], level: Level::Last, run: Some(1) }));
+    }
+
+    fn tree_of(runs: &[(Level, u64, usize)]) -> TreeShape {
+        let each = runs.iter().flat_map(|&(level, bytes, count)| std::iter::repeat_n((level, bytes), count));
+        let runs = (0..).zip(each).map(|(id, (level, bytes))| RunShape { id, level, bytes, dead_bytes: 0 }).collect();
+        TreeShape { runs, ..TreeShape::default() }
+    }
+
+    #[test]
+    fn a_few_early_flushes_make_no_merge_due() {
+        let is_due = |early, whole| choose(&tree_of(&[(Level::Zero, 60, early), (Level::Zero, 100, whole)]), &Policy::default()).is_some();
+        assert!(!is_due(1, 11) && !is_due(3, 11));
+        assert!(is_due(0, 12) && is_due(4, 11) && is_due(12, 0));
+    }
+
+    #[test]
+    fn the_run_that_a_join_brought_stays_until_much_lies_above_it() {
+        let level = |above| {
+            let shape = tree_of(&[(Level::Zero, 10, 12), (Level::One, above, 1), (Level::One, 10_000, 1), (Level::Last, 100, 1)]);
+            choose(&shape, &Policy::default()).unwrap().level
+        };
+        assert_eq!((level(1000), level(6000)), (Level::One, Level::Last));
     }
 }
