@@ -19,7 +19,7 @@ use crate::table::iter::TableIter;
 use crate::table::{Cause, Table};
 use ringkv_base::record::{NamespaceId, Version, vnode_of};
 use ringkv_base::time::WallMs;
-use ringkv_io::Io;
+use ringkv_io::{Class, Io};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
@@ -190,6 +190,7 @@ impl Tables {
         self.look_at_merges(true);
         self.merging.begin(self.io.now(), bytes.left() + bytes.done, bytes.left());
         let merged = self.carry_out(merge, memory).await;
+        self.io.set_class(Class::Background);
         self.merging.end(self.io.now());
         self.look_at_merges(false);
         let merged = merged?;
@@ -340,6 +341,7 @@ impl Tables {
                 output.end_step(&self.merging, bytes, duty).await;
             }
             if is_slice_over {
+                self.io.set_class(if around.memory.is_merge_late() { Class::Replication } else { Class::Background });
                 self.give_way().await;
             }
         }

@@ -88,7 +88,12 @@ impl Core {
         }
     }
 
-    /// The same for the merge.
+    /// Whether writes come at over half of the rate that merges allow. Merges then need a larger share of a busy core.
+    pub(crate) fn is_merge_late(&self) -> bool {
+        self.traffic().zip(self.rate_by_merges()).is_some_and(|(written, allowed)| 2.0 * written > allowed)
+    }
+
+    /// The part of the time in which the merge should work.
     pub(crate) fn merge_duty(&self) -> f64 {
         if self.tables.is_stalled() { 1.0 } else { self.duty(|| self.rate_by_merges()) }
     }

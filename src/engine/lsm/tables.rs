@@ -94,6 +94,10 @@ pub(crate) trait Memory {
     fn is_closing(&self) -> bool {
         false
     }
+    /// See `Core::is_merge_late`.
+    fn is_merge_late(&self) -> bool {
+        false
+    }
     /// The part of the time in which a merge should work.
     fn merge_duty(&self) -> f64 {
         1.0

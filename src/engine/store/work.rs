@@ -67,6 +67,10 @@ impl Memory for Core {
         self.tell_expired(place);
     }
 
+    fn is_merge_late(&self) -> bool {
+        Core::is_merge_late(self)
+    }
+
     fn merge_duty(&self) -> f64 {
         Core::merge_duty(self)
     }
