@@ -56,6 +56,8 @@ def program_of(commit: str) -> str:
         subprocess.run(["tar", "-x", "-C", source], input=subprocess.check_output(["git", "archive", source.name]), check=True)
         plain = {name: value for name, value in os.environ.items() if not name.startswith(("CARGO_PROFILE_", "RUSTC_WORKSPACE_WRAPPER"))}
         build = "nice -n 10 cargo build --quiet --locked -p ringkv --bin ringkv --target-dir target".split()
+        if (source / "src/engine/Cargo.toml").exists():
+            build += [f"--config=profile.dev.package.ringkv-{name}.opt-level=0" for name in ("io", "engine")]
         subprocess.run(build, cwd=source, env=plain | {"CARGO_INCREMENTAL": "0"}, check=True)
     return str(program)
 
