@@ -1,5 +1,6 @@
 //! Goes through the keys in the background, and stores what `conflict::tidy` leaves of their shares (C5). The replica that leads the
-//! forgetting of a vnode does it, while all replicas answer and the vnode does not move.
+//! forgetting of a vnode does it, while all replicas answer and the vnode does not move. A vnode without work for the next day is
+//! left alone until then, or until the core stores something.
 
 use super::Merging;
 use super::sync::Work;
@@ -8,6 +9,8 @@ use ringkv_cluster::forget::leads;
 use ringkv_conflict::tidy;
 use ringkv_engine::KeyRef;
 use ringkv_wire::command::Level;
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,6 +18,7 @@ use std::time::Duration;
 const ROUND_PAUSE_MS: u64 = 60_000;
 /// After a page of keys it rests so many times as long as that took.
 const REST_TIMES: u32 = 20;
+const CLEAN_MS: u64 = 24 * 3_600_000;
 const ANSWER_MS_MAX: u32 = 2_000;
 
 impl Merging {
@@ -22,13 +26,22 @@ impl Merging {
     pub async fn keep_sweeping(self: Rc<Merging>) {
         let pause =
             Duration::from_millis(self.cluster.as_ref().map_or(ROUND_PAUSE_MS, |cluster| cluster.forget_lag_ms().min(ROUND_PAUSE_MS)));
+        let (mut clean_until, mut seen) = (BTreeMap::new(), (0, 0));
         while !self.is_ending() {
             self.io.sleep(pause).await;
+            let changes = (self.engine.written_cells(), self.epoch.get());
+            if std::mem::replace(&mut seen, changes) != changes {
+                clean_until.clear();
+            }
             for namespace in self.namespaces().rows().iter().map(|row| row.id) {
                 let is_due = self.is_merging(namespace) && self.engine.has_namespace(namespace);
                 for vnode in (0..self.node.vnodes).filter(|vnode| is_due && core_of(*vnode, self.node.cores) == self.core()) {
+                    let (now_ms, is_clean) = (self.now_ms(), Cell::new(true));
+                    let is_due = clean_until.get(&(namespace, vnode)).is_none_or(|until_ms| *until_ms <= now_ms);
                     // What fails is tried again in the next round.
-                    self.sweep_vnode(namespace, vnode, pause).await;
+                    if is_due && self.sweep_vnode(namespace, vnode, pause, &is_clean).await.is_some() && is_clean.get() {
+                        clean_until.insert((namespace, vnode), now_ms + CLEAN_MS);
+                    }
                 }
             }
         }
@@ -43,23 +56,26 @@ impl Merging {
         is_due.then(|| nodes.into_iter().filter(|node| *node != cluster.me).collect())
     }
 
-    async fn sweep_vnode(&self, namespace: NamespaceId, vnode: u32, rest_max: Duration) -> Option<()> {
+    async fn sweep_vnode(&self, namespace: NamespaceId, vnode: u32, rest_max: Duration, is_clean: &Cell<bool>) -> Option<()> {
         let mut from = self.first_token(vnode);
         loop {
             self.witnesses(namespace, vnode).filter(|_| !self.is_ending())?;
             let began = self.io.read_clock();
             let (keys, next) = self.engine.keys_with_fields(namespace, from).await.ok()?;
-            ringkv_io::signal::all(keys.chunks(8).map(|some| self.tidy_keys(namespace, some)).collect()).await;
+            ringkv_io::signal::all(keys.chunks(8).map(|some| self.tidy_keys(namespace, some, is_clean)).collect()).await;
             self.io.sleep((self.io.read_clock().since(began) * REST_TIMES).min(rest_max / 8)).await;
-            from = next?;
+            let Some(next) = next else { return Some(()) };
+            from = next;
         }
     }
 
-    async fn tidy_keys(&self, namespace: NamespaceId, keys: &[Vec<u8>]) {
+    async fn tidy_keys(&self, namespace: NamespaceId, keys: &[Vec<u8>], is_clean: &Cell<bool>) {
         for key in keys {
             let mut from = Some(0);
             while let Some(hash) = from.filter(|_| !self.is_ending()) {
-                from = self.tidy(self.key(namespace, key), hash).await;
+                let mut has_work = true;
+                from = self.tidy(self.key(namespace, key), hash, &mut has_work).await;
+                is_clean.update(|is_clean| is_clean && !has_work);
                 if self.io.slice_is_over() {
                     self.io.yield_now().await;
                 }
@@ -67,14 +83,15 @@ impl Merging {
         }
     }
 
-    /// Tidies some items of a key; the hash to go on at.
-    async fn tidy(&self, key: KeyRef<'_>, from: u64) -> Option<u64> {
+    /// Tidies some items of a key; the hash to go on at. It clears `has_work` if they need nothing for `CLEAN_MS`.
+    async fn tidy(&self, key: KeyRef<'_>, from: u64, has_work: &mut bool) -> Option<u64> {
         let open = self.keys.open(self, key).await.ok()?;
         let others = self.witnesses(key.namespace, self.engine.vnode_of(key))?;
         let (work, version) = (Work { key, open: &open, deadline: self.deadline(ANSWER_MS_MAX) }, self.engine.stamp(self.now_ms()));
         let (rewrites, next) = tidy::plan(&open.state.borrow(), from, version, self.now_ms());
         open.was_used.update(|was_used| was_used || next.is_some());
         if rewrites.is_empty() {
+            *has_work = !tidy::plan(&open.state.borrow(), from, version, self.now_ms() + CLEAN_MS).0.is_empty();
             return next;
         }
         let ranges: Vec<_> = rewrites.iter().map(|rewrite| rewrite.range.clone()).chain([0..=0]).collect();
