@@ -45,8 +45,8 @@ fn run() -> i32 {
         }
         Ok(Command::Serve(config)) => serve(&config),
         Ok(Command::Client(client)) => shell(&client),
-        Ok(Command::Backup { file, no_users, no_settings, target }) => {
-            backup(&file, Extras { users: !no_users, settings: !no_settings }, &target)
+        Ok(Command::Backup { file, namespace, no_users, no_settings, target }) => {
+            backup(&file, (Extras { users: !no_users, settings: !no_settings }, namespace.as_deref()), &target)
         }
         Ok(Command::Restore { file, users, settings, selection, recovery, target }) => {
             restore(&file, (Extras { users, settings }, &selection), &recovery, &target)
@@ -190,7 +190,7 @@ fn whole(target: &config::Whole) -> Result<ClientConfig, i32> {
     Ok(ringkv::shell::with_access(config, &target.access))
 }
 
-fn backup(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
+fn backup(file: &Path, wanted: (Extras, Option<&str>), target: &config::Whole) -> i32 {
     let config = match whole(target) {
         Ok(config) => config,
         Err(code) => return code,
@@ -201,13 +201,13 @@ fn backup(file: &Path, extras: Extras, target: &config::Whole) -> i32 {
         complain(&why);
     };
     let saved = if file == Path::new("-") {
-        backup::save_with(&config, extras, &host::wall_ms, &mut std::io::stdout().lock(), &mut leave_out)
+        backup::save_some(&config, wanted, &host::wall_ms, &mut std::io::stdout().lock(), &mut leave_out)
     } else {
         let cannot = |error| format!("the backup cannot be written: {}", explain_at(file, error));
         let mut tries = 1..BACKUP_TRIES;
         loop {
             let saved = Draft::create(file).map_err(cannot).and_then(|mut draft| {
-                let saved = backup::save_with(&config, extras, &host::wall_ms, &mut draft, &mut leave_out)?;
+                let saved = backup::save_some(&config, wanted, &host::wall_ms, &mut draft, &mut leave_out)?;
                 draft.finish().map_err(cannot).map(|()| saved)
             });
             match saved {

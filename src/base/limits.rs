@@ -20,6 +20,8 @@ pub const FEED_VERSION: u16 = 5;
 /// the port for Redis Cluster clients shows.
 pub const PARTIAL_OWNERS_VERSION: u16 = 6;
 pub const PORT_CHOICE_VERSION: u16 = 6;
+/// From this version on, rates and the replicas of namespaces can change, several nodes can leave at once, and ids do not run out.
+pub const REMEDIES_VERSION: u16 = 6;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.
@@ -67,6 +69,15 @@ pub const DATABASE_NAMESPACE_FIRST: u32 = 4096;
 const _: () = assert!(NAMESPACES_MAX < DATABASE_NAMESPACE_FIRST as usize);
 /// Hidden namespaces, in which earlier releases kept strict ones. They are converted and then deleted.
 pub const PARTITION_NAMESPACES: std::ops::Range<u32> = 1024..DATABASE_NAMESPACE_FIRST;
+/// The id of a namespace is never given twice. After `NAMESPACES_MAX`, ids go on here, behind those of the databases.
+pub const LATER_NAMESPACE_FIRST: u32 = 1 << 16;
+
+/// Whether a namespace of the engine belongs to a database or a strict namespace.
+#[inline]
+pub const fn is_of_database(namespace: u32) -> bool {
+    namespace >= DATABASE_NAMESPACE_FIRST && namespace < LATER_NAMESPACE_FIRST
+}
+
 /// One request may write at least this much to a strict namespace.
 pub const STRICT_WRITE_BYTES_MAX: usize = VALUE_BYTES_MAX / 2;
 /// How long a script of a strict namespace may run. The writers of its partition wait meanwhile.
@@ -116,6 +127,8 @@ pub const RF_MAX: usize = 5;
 pub const RF_DEFAULT: usize = 3;
 /// How many replicas a namespace may have. An even number survives no more failures than the odd one below it.
 pub const RFS: [usize; 3] = [1, RF_DEFAULT, RF_MAX];
+/// Stands for the replication factor of a namespace while that changes.
+pub const RF_CHANGING: usize = 35;
 /// The most cores (shards) of a node.
 pub const CORES_MAX: usize = 256;
 /// The longest name of a namespace.
@@ -251,6 +264,8 @@ pub const REPAIR_PAUSE_MS: u64 = 50;
 pub const REPAIR_BYTES_A_SECOND: usize = 4 * 1024 * 1024;
 /// The same of the comparisons by which a core takes a vnode over: it is to have its share soon, and the pace of writes holds it back.
 pub const MOVE_BYTES_A_SECOND: usize = 16 * 1024 * 1024;
+/// The scrub of a node reads this much, unless the operator sets another rate. That is 4 TiB in its period.
+pub const SCRUB_BYTES_A_SECOND: usize = 8 * 1024 * 1024;
 /// A question of a comparison is waited for so long.
 pub const REPAIR_ANSWER_MS_MAX: u64 = 5_000;
 /// Between two sessions of forgetting of a core: each vnode has one in an hour, which would be some ten a minute on a large core.

@@ -27,6 +27,7 @@ use super::quorum::{Access, Level, Need, Replicas, majority};
 use super::topology::{Standing, Topology};
 use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, RF_MAX};
 use ringkv_base::record::Version;
+use ringkv_base::record::{NAMESPACE_DEFAULT, NamespaceId};
 use ringkv_base::time::{HybridClock, Mono, WallMs};
 use ringkv_wire::peer::{Refusal, Road};
 use std::time::Duration;
@@ -87,6 +88,18 @@ pub enum Planted {
     MajorityNotAsked,
     /// When nodes are given up, the fourth and fifth owners of a vnode move up without its data.
     LostPromotesSpares,
+    /// A bad block stops its core at the next merge, and nothing mends it.
+    DamageStopsCore,
+    /// A damaged replica waits for a dead one, whose replacement waits for the damaged one.
+    MoveWaitsForDamage,
+    /// A full disk refuses the records of decisions.
+    FullDiskDecidesNothing,
+    /// A change moves vnodes to nodes that are down.
+    PlacesOnDead,
+    /// No round of repair begins until the last one has met every replica.
+    RoundWaitsForDead,
+    /// The status counts each node that answers as serving.
+    StatusTrustsAnswers,
     /// A scan lists the keys of one replica, whatever its level.
     ScanAsksOneReplica,
     /// A digest shows what the memtables have of a key, although a table may have a newer version.
@@ -122,6 +135,12 @@ impl Planted {
         Planted::OlderFolderServes,
         Planted::MajorityNotAsked,
         Planted::LostPromotesSpares,
+        Planted::DamageStopsCore,
+        Planted::MoveWaitsForDamage,
+        Planted::FullDiskDecidesNothing,
+        Planted::PlacesOnDead,
+        Planted::RoundWaitsForDead,
+        Planted::StatusTrustsAnswers,
         Planted::ScanAsksOneReplica,
         Planted::DigestSkipsTables,
         Planted::LeafKeepsHash,
@@ -151,6 +170,12 @@ impl Planted {
             Planted::OlderFolderServes => "older_folder_serves",
             Planted::MajorityNotAsked => "majority_not_asked",
             Planted::LostPromotesSpares => "lost_promotes_spares",
+            Planted::DamageStopsCore => "damage_stops_core",
+            Planted::MoveWaitsForDamage => "move_waits_for_damage",
+            Planted::FullDiskDecidesNothing => "full_disk_decides_nothing",
+            Planted::PlacesOnDead => "places_on_dead",
+            Planted::RoundWaitsForDead => "round_waits_for_dead",
+            Planted::StatusTrustsAnswers => "status_trusts_answers",
             Planted::ScanAsksOneReplica => "scan_asks_one_replica",
             Planted::DigestSkipsTables => "digest_skips_tables",
             Planted::LeafKeepsHash => "leaf_keeps_hash",
@@ -370,6 +395,8 @@ const _: () = assert!(PARTY_MAX <= 16, "a set has a bit a node");
 pub struct Roster {
     epoch: u64,
     vnode: u32,
+    namespace: NamespaceId,
+    /// As the namespace was created.
     rf: usize,
     nodes: [u64; PARTY_MAX],
     len: usize,
@@ -380,9 +407,22 @@ pub struct Roster {
 
 impl Roster {
     pub fn new(topology: &Topology, vnode: u32, rf: usize) -> Roster {
-        let replicas = topology.replicas(vnode, rf);
-        let mut roster =
-            Roster { epoch: topology.epoch(), vnode, rf, nodes: [0; PARTY_MAX], len: 0, owners: Set::default(), pending: Set::default() };
+        Roster::of_namespace(topology, vnode, NAMESPACE_DEFAULT, rf)
+    }
+
+    /// For a namespace that was created with `rf` replicas.
+    pub fn of_namespace(topology: &Topology, vnode: u32, namespace: NamespaceId, rf: usize) -> Roster {
+        let replicas = topology.replicas(vnode, topology.factor_of(namespace, rf));
+        let mut roster = Roster {
+            epoch: topology.epoch(),
+            vnode,
+            namespace,
+            rf,
+            nodes: [0; PARTY_MAX],
+            len: 0,
+            owners: Set::default(),
+            pending: Set::default(),
+        };
         roster.owners = Set::first(replicas.owners.len());
         replicas.everybody().for_each(|index| {
             roster.nodes[roster.len] = topology.nodes()[usize::from(index)].spec.id;
@@ -423,7 +463,7 @@ impl Roster {
         if knows {
             self.epoch = self.epoch.max(topology.epoch());
         } else if topology.epoch() > self.epoch {
-            *self = Roster::new(topology, self.vnode, self.rf);
+            *self = Roster::of_namespace(topology, self.vnode, self.namespace, self.rf);
             return true;
         }
         false

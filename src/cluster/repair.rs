@@ -21,6 +21,7 @@ pub mod forget;
 #[cfg(test)]
 mod forget_tests;
 pub mod hints;
+pub mod mend;
 pub mod merkle;
 pub mod plan;
 #[cfg(test)]

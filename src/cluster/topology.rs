@@ -15,6 +15,7 @@
 //! **Founding.** At epoch 1 nobody votes yet. Epoch 2 is the same topology, and it takes the yes of every founder, durable (`decide`). So
 //! from epoch 2 on a founder that knows nothing of its yes has lost its disk, whoever it can ask, and may not vote (M3).
 
+mod around;
 pub mod codec;
 pub mod decide;
 #[cfg(test)]
@@ -25,6 +26,9 @@ pub(crate) mod lost;
 pub mod majorities;
 pub mod plan;
 pub mod racks;
+#[cfg(test)]
+mod remedy_tests;
+pub mod settings;
 pub mod takeover;
 #[cfg(test)]
 mod tests;
@@ -34,9 +38,13 @@ use super::placement::{NOBODY, Owners, Seat, UNOWNED, place};
 use super::quorum::Replicas;
 use crate::topology::lost::era;
 use ringkv_base::limits::{
-    ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, CORES_MAX, NODES_MAX, RACK_BYTES_MAX, RF_DEFAULT, RF_MAX, RFS, VNODES_MAX, WEIGHT_MAX,
-    cluster_version,
+    ADDRESS_BYTES_MAX, CLUSTER_VERSION_MIN, CORES_MAX, NODES_MAX, RACK_BYTES_MAX, RF_CHANGING, RF_DEFAULT, RF_MAX, RFS, VNODES_MAX,
+    WEIGHT_MAX, cluster_version,
 };
+use ringkv_base::record::NamespaceId;
+use settings::{Resize, Settings, Work};
+
+pub use around::Outage;
 
 /// The replication factors of a topology, a bit each; that of namespaces that say nothing is always among them.
 pub(super) const FACTORS_DEFAULT: u8 = 1 << RF_DEFAULT;
@@ -94,6 +102,14 @@ pub enum Change {
     Leave {
         node: u64,
     },
+    JoinAll(Vec<NodeSpec>),
+    LeaveAll(Vec<u64>),
+    /// A change that moves vnodes, placed so that it waits for no node that is down (`around`).
+    Around(Outage, Box<Change>),
+    /// Another number of replicas for a namespace (`settings`), and the namespaces that are known to be removed.
+    Copies(Resize, Vec<NamespaceId>),
+    /// In MiB a second; `None` is the default. Nothing moves.
+    Rate(Work, Option<u64>),
     /// `new` takes the tokens of `dead` and all that it owned.
     Replace {
         dead: u64,
@@ -137,6 +153,24 @@ pub enum Change {
     Cancel,
     /// The same, but the joining node remains even without a vnode.
     CancelKeepingNewcomer,
+}
+
+impl Change {
+    /// The nodes that it lets in.
+    pub fn newcomers(&self) -> &[NodeSpec] {
+        match self {
+            Change::Join(spec) | Change::Replace { new: spec, .. } => std::slice::from_ref(spec),
+            Change::JoinAll(specs) => specs,
+            _ => &[],
+        }
+    }
+
+    /// The same change around an outage, if it places vnodes.
+    pub fn around(self, outage: Outage) -> Change {
+        let places =
+            matches!(self, Change::Leave { .. } | Change::LeaveAll(_) | Change::Weight { .. } | Change::Seat(_) | Change::Rebalance);
+        if (places || !self.newcomers().is_empty()) && !outage.down.is_empty() { Change::Around(outage, Box::new(self)) } else { self }
+    }
 }
 
 /// A change with what its author believes.
@@ -206,6 +240,13 @@ pub enum Refused {
     NotNeeded,
     /// One owner would be left of several: it may lack what the others have, and nobody brings it.
     OneLeft,
+    /// The other nodes are too few for the copies.
+    TakerDown {
+        node: u64,
+    },
+    OnlyCopyDown {
+        node: u64,
+    },
     TooManyNodes,
     Node {
         why: &'static str,
@@ -236,6 +277,14 @@ impl std::fmt::Display for Refused {
                 "the other nodes have a majority of everything, so nothing has to be lost: replace the node, or let it leave, instead",
             ),
             Refused::NobodyLeft => f.write_str("no node would be left to hold the data"),
+            Refused::TakerDown { node } => {
+                write!(f, "node {node} is down, and would get data: start it, replace it, or let it leave first")
+            }
+            Refused::OnlyCopyDown { node } => write!(
+                f,
+                "node {node} is down, and has the only copy of keys in namespaces of 1 replica: start it, replace it, or remove those \
+                 namespaces first"
+            ),
             Refused::TooManyNodes => write!(f, "a cluster has at most {NODES_MAX} nodes"),
             Refused::Node { why } | Refused::GroupSize { why } => f.write_str(why),
         }
@@ -278,6 +327,7 @@ pub struct Topology {
     /// Vnodes that have lost some of their first three owners, in order, each with the number that is left. The owners behind those have
     /// only the data with five replicas, until the vnode flips (`lost`).
     partial: Vec<(u32, u8)>,
+    settings: Settings,
 }
 
 impl Topology {
@@ -321,6 +371,7 @@ impl Topology {
             group_sizes: vec![RF_DEFAULT as u8; vnodes as usize],
             next_group_size: None,
             partial: Vec::new(),
+            settings: Settings::default(),
         }
     }
 
@@ -427,8 +478,9 @@ impl Topology {
     /// The replicas of a vnode for a namespace with `rf` replicas. The pending ones are there where the move changes who they are; a move
     /// that changes only their order, or only owners beyond `rf`, does not concern this namespace.
     pub fn replicas(&self, vnode: u32, rf: usize) -> Replicas<'_> {
-        let owners = self.owners_for(vnode, rf);
-        let pending = self.pending_of(vnode).map(|pending| prefix(pending, rf));
+        let (from, to) = self.resize().filter(|_| rf == RF_CHANGING).map_or((rf, rf), |it| (it.from.into(), it.to.into()));
+        let owners = self.owners_for(vnode, from);
+        let pending = self.pending_of(vnode).map(|pending| prefix(pending, to));
         let is_other = |pending: &&[u16]| pending.len() != owners.len() || pending.iter().any(|node| !owners.contains(node));
         Replicas { owners, pending: pending.filter(is_other) }
     }
@@ -481,8 +533,14 @@ impl Topology {
         self.check_author(proposal)?;
         let mut next = self.clone();
         next.epoch += 1;
-        match &proposal.change {
-            Change::MoveDone { vnodes } => next.flip(vnodes)?,
+        let (outage, change) = match &proposal.change {
+            Change::Around(outage, change) => (Some(outage), &**change),
+            change => (None, change),
+        };
+        match change {
+            Change::Around(..) => return Err(Refused::Node { why: "a change has one outage" }),
+            Change::Rate(work, mib) => next.set_rate(*work, *mib)?,
+            Change::MoveDone { vnodes } => next.flip(vnodes).and_then(|()| next.end_resize())?,
             Change::Raise { version } => next.raise(*version)?,
             Change::Relocate { node, native, gossip, cores } => next.relocate(*node, (native, gossip), *cores)?,
             Change::Found if self.is_founded() => return Err(Refused::Founded),
@@ -496,13 +554,18 @@ impl Topology {
             Change::Factor { rf } => next.add_factor(*rf)?,
             Change::GroupSize { replicas } => next.resize_groups(*replicas)?,
             Change::Rebalance => next.move_towards(&self.owners)?,
-            Change::Join(spec) => next.join(spec)?,
-            Change::Leave { node } => next.leave(*node)?,
+            Change::Copies(resize, removed) => next.begin_resize(*resize, removed)?,
+            Change::Join(_) | Change::JoinAll(_) => next.join(change.newcomers())?,
+            Change::Leave { node } => next.leave(&[*node])?,
+            Change::LeaveAll(nodes) => next.check_remedies().and_then(|()| next.leave(nodes))?,
             Change::Replace { dead, new } => next.replace(*dead, new)?,
             Change::Weight { node, weight } => {
                 next.seat(&[Seating { node: *node, weight: Some(*weight), rack: None }])?;
             }
             Change::Seat(seatings) => next.seat(seatings)?,
+        }
+        if let Some(outage) = outage {
+            next.go_around(self, outage)?;
         }
         next.settle();
         debug_assert_eq!(next.is_sound(), Ok(()));
@@ -543,16 +606,20 @@ impl Topology {
         Ok(())
     }
 
-    fn join(&mut self, spec: &NodeSpec) -> Result<(), Refused> {
-        self.admit(spec, None)?;
-        self.nodes.push(Node { spec: spec.clone(), state: NodeState::Joining, token_id: spec.id });
+    fn join(&mut self, specs: &[NodeSpec]) -> Result<(), Refused> {
+        for spec in specs {
+            self.admit(spec, None)?;
+            self.nodes.push(Node { spec: spec.clone(), state: NodeState::Joining, token_id: spec.id });
+        }
         let owners = self.owners.clone();
         self.move_towards(&owners)
     }
 
-    fn leave(&mut self, id: u64) -> Result<(), Refused> {
-        let leaver = self.find(id)?;
-        self.nodes[usize::from(leaver)].state = NodeState::Leaving;
+    fn leave(&mut self, ids: &[u64]) -> Result<(), Refused> {
+        for id in ids {
+            let leaver = self.find(*id)?;
+            self.nodes[usize::from(leaver)].state = NodeState::Leaving;
+        }
         let owners = self.owners.clone();
         self.move_towards(&owners)
     }
@@ -644,6 +711,7 @@ impl Topology {
             return;
         }
         self.next_group_size = None;
+        self.settings.resize = None;
         let (mut renamed, mut kept) = (Vec::with_capacity(self.nodes.len()), 0);
         for node in &mut self.nodes {
             let is_gone = node.state == NodeState::Leaving;
@@ -746,6 +814,9 @@ impl Topology {
         let lists = self.owners.iter().chain(self.pending.iter().map(|(_, list)| list));
         if lists.into_iter().any(|list| !is_list(list, self.nodes.len())) {
             return Err("not a preference list");
+        }
+        if !self.has_sound_settings() {
+            return Err("not a setting");
         }
         if !self.has_sound_partial_owners() {
             return Err("not a number of owners that are left");

@@ -35,6 +35,7 @@ pub enum Command {
     /// Write everything that a cluster holds to a file, or `-`.
     Backup {
         file: PathBuf,
+        namespace: Option<String>,
         no_users: bool,
         no_settings: bool,
         target: Whole,
@@ -214,6 +215,9 @@ pub enum KeyForm {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Namespaces {
     List,
+    Empty {
+        name: String,
+    },
     Remove {
         name: String,
     },
@@ -465,7 +469,7 @@ enum Verb {
     },
     /// Print the node's metrics
     Info(StatusFlags),
-    /// List, create, alter or remove namespaces (alias: namespace)
+    /// List, create, alter, empty or remove namespaces (alias: namespace)
     #[command(visible_alias = "namespace")]
     Ns {
         #[command(subcommand)]
@@ -479,6 +483,9 @@ enum Verb {
         /// `-` is standard output
         #[arg(value_parser = path())]
         file: PathBuf,
+        /// Save only this namespace, without users and settings
+        #[arg(long, value_name = "NAME")]
+        namespace: Option<String>,
         /// Do not save users and the hashes of their passwords
         #[arg(long)]
         no_users: bool,
@@ -544,11 +551,11 @@ enum Verb {
     /// Show or change the cluster's nodes
     ///
     /// status              Print the nodes
-    /// join NEW            Let a waiting node in; NEW is its id or HOST:PORT
-    /// leave ID            Move a node's data to the others, then remove it
+    /// join NEW...         Let waiting nodes in; NEW is an id or HOST:PORT
+    /// leave ID...         Move the data of these nodes to the others, then remove them
     /// replace DEAD NEW    Give a dead node's share to a new node
     /// weight ID N         Change a node's share; 0 empties it
-    /// rack ID NAME        Change a node's rack; - is none
+    /// rack ID NAME...     Change the racks of nodes, given in pairs; - is none
     /// replicas 3|5        Change the replicas of all databases and strict namespaces
     /// rebalance           Move copies that lie unevenly in the racks
     /// plan CHANGE         Print what one of these changes would move
@@ -557,13 +564,17 @@ enum Verb {
     /// partitions          Print each partition with its leader, replicas, lag, size and load
     /// can-stop [ID...]    Exit code 0 if the others can go on without these nodes, or without --rack NAME
     /// repair              Compare this node's replicas with the others'
+    /// rate [WORK MIB]     Show or set the MiB a second of moves, repair or scrub
+    /// scrub               Read all tables now, to find damage
+    /// damage              Print what is damaged, and how far the scrub is
+    /// accept-loss         Serve what is left of keys that have no sound copy
     /// lost ID...          Go on without nodes that never come back
     #[command(verbatim_doc_comment)]
     Cluster {
         /// As in `status`, `plan leave 3`, `replace 2 5`
         #[arg(required = true)]
         words: Vec<String>,
-        /// For can-stop: all nodes of this rack
+        /// For can-stop, join and leave: all nodes of this rack
         #[arg(long, value_name = "NAME")]
         rack: Option<String>,
         #[command(flatten)]
@@ -685,6 +696,15 @@ enum NsVerb {
         #[command(flatten)]
         target: TargetFlags,
     },
+    /// Delete all keys of a namespace; its clients go on working
+    Empty {
+        name: String,
+        /// Confirm that its keys are deleted for good
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        target: TargetFlags,
+    },
     /// Remove a namespace with all its keys
     Remove {
         name: String,
@@ -700,6 +720,9 @@ enum NsVerb {
         /// How long keys live that are put without a TTL; `none` takes it away
         #[arg(long, value_parser = ttl_or_none)]
         ttl: Option<TtlChange>,
+        /// Copies of each key: 1, 3 or 5. They are made while clients work
+        #[arg(long, value_name = "N", conflicts_with_all = ["ttl", "durability", "compression", "levels", "redis_database"])]
+        replicas: Option<u8>,
         /// Show a namespace with a conflict policy to Redis clients as this database; `none` ends that
         #[arg(long, value_name = "N", conflicts_with_all = ["ttl", "durability", "compression", "levels"])]
         redis_database: Option<String>,
@@ -751,8 +774,8 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
             super::check_vnodes(run.vnodes)?;
             return Ok(Parsed::Done(Command::Ring(run)));
         }
-        Verb::Backup { file, no_users, no_settings, target } => {
-            return Ok(Parsed::Done(Command::Backup { file, no_users, no_settings, target: whole(target)? }));
+        Verb::Backup { file, namespace, no_users, no_settings, target } => {
+            return Ok(Parsed::Done(Command::Backup { file, namespace, no_users, no_settings, target: whole(target)? }));
         }
         Verb::Restore { file, users, settings, selection, recovery, target } => {
             return Ok(Parsed::Done(Command::Restore { file, users, settings, selection, recovery, target: whole(target)? }));
@@ -789,8 +812,10 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
 fn cluster_word(words: &[String], rack: Option<String>) -> Result<Word, Refusal> {
     match rack {
         None => Ok(Word::Cluster { words: words.join(" ") }),
-        Some(rack) if words == ["can-stop"] => Ok(Word::Cluster { words: format!("can-stop rack {rack}") }),
-        Some(_) => Err(Refusal::config("--rack goes only with can-stop, in place of the ids of nodes")),
+        Some(rack) if matches!(&*words.join(" "), "can-stop" | "join" | "leave" | "plan join" | "plan leave") => {
+            Ok(Word::Cluster { words: format!("{} rack {rack}", words.join(" ")) })
+        }
+        Some(_) => Err(Refusal::config("--rack goes only with can-stop, join and leave, in place of the ids of nodes")),
     }
 }
 
@@ -888,6 +913,14 @@ fn namespaces(verb: NsVerb, json: &mut bool) -> Result<(TargetFlags, Word), Refu
             return Err(Refusal::config("ns remove deletes all keys of the namespace for good; add --yes"));
         }
         NsVerb::Remove { name, target, .. } => (target, Namespaces::Remove { name }),
+        NsVerb::Empty { yes: false, .. } => return Err(Refusal::config("ns empty deletes all keys of the namespace for good; add --yes")),
+        NsVerb::Empty { name, target, .. } => (target, Namespaces::Empty { name }),
+        NsVerb::Alter { name, replicas: Some(_), .. } if name.is_empty() || name.contains(char::is_whitespace) => {
+            return Err(Refusal::config("the name of a namespace is one word"));
+        }
+        NsVerb::Alter { name, replicas: Some(replicas), target, .. } => {
+            return Ok((target, Word::Cluster { words: format!("replicas {replicas} {name}") }));
+        }
         NsVerb::List(target) => (target.split(json), Namespaces::List),
         NsVerb::Create { name, ttl, durability, compression, levels, replicas, on_conflict, strict, redis_database, target } => {
             let namespace = Namespaces::Create { name, ttl, durability, compression, levels: levels.unwrap_or_default(), replicas };
@@ -902,7 +935,9 @@ fn namespaces(verb: NsVerb, json: &mut bool) -> Result<(TargetFlags, Word), Refu
             return Ok((target, Word::Conflicts(Conflicts::Database { name, number })));
         }
         NsVerb::Alter { ttl: None, durability: None, compression: None, levels: None, .. } => {
-            return Err(Refusal::config("ns alter changes nothing without --ttl, --durability, --compression or --default-level"));
+            return Err(Refusal::config(
+                "ns alter changes nothing without --ttl, --replicas, --durability, --compression or --default-level",
+            ));
         }
         NsVerb::Alter { name, ttl, durability, compression, levels, target, .. } => {
             let (ttl, levels) = (ttl.map(|change| change.0), levels.unwrap_or_default());

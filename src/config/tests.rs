@@ -398,7 +398,7 @@ fn giving_the_defaults_that_the_help_shows_changes_nothing() {
         let needed = match words.trim() {
             _ if flags.is_empty() => continue,
             "" => "--sentinel-port 1 --memcached-port 2 --tls-dir d --node-id 1 --founders 1=localhost:7400".to_owned(),
-            "ns remove" => "name --yes".to_owned(),
+            "ns remove" | "ns empty" => "name --yes".to_owned(),
             "ns alter" => "name --ttl 1s".to_owned(),
             "feed" => "status".to_owned(),
             "mirror" => "promote".to_owned(),

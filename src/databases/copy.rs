@@ -7,7 +7,7 @@
 //! If the leader has lost the entries after a snapshot by the time that it is sent, it sends another one, without the tables that it has
 //! sent already.
 //!
-//! A replica that has lost a base asks for a copy, too (`lost_base`). It takes only the tables, and keeps its log.
+//! A replica that has lost a base or has `damage` asks for a copy, too. It takes only the tables, and keeps its log.
 
 use super::folder::{START, Start};
 use super::replica::backlog::read_entries;
@@ -66,6 +66,8 @@ pub(crate) enum Part<'a> {
     Offer(u64),
     /// From a leader: its engine has stopped after this record, at a lost base in this place.
     Lost(Seq, &'a [u8]),
+    /// From a replica: the last copy had a bad block.
+    Damaged,
 }
 
 impl Part<'_> {
@@ -83,6 +85,7 @@ impl Part<'_> {
                 put_varint(out, *last);
             }
             Part::Accept => out.push(8),
+            Part::Damaged => out.push(10),
             Part::Backlog(term) => {
                 out.push(6);
                 put_varint(out, *term);
@@ -115,6 +118,7 @@ impl Part<'_> {
             (6, _) => Part::Backlog(reader.varint()?),
             (7, _) => Part::Offer(reader.varint()?),
             (8, _) => Part::Accept,
+            (10, _) => Part::Damaged,
             (9, _) => Part::Lost(reader.varint()?, reader.rest()),
             _ => return Err(Malformed("an unknown part of a copy")),
         })
@@ -164,6 +168,10 @@ pub(crate) async fn send(replica: &Replica, to: NodeId, stream: &mut Stream) -> 
         Some(Part::Lost(last, place)) => {
             let place = place.to_vec();
             return lost_base::answer(replica, stream, last, &place).await;
+        }
+        Some(Part::Damaged) => {
+            replica.engine().scrub_soon();
+            return Ok(());
         }
         _ => return Ok(()),
     };
@@ -275,14 +283,19 @@ pub(crate) async fn keep_fetching(replica: Rc<Replica>) {
         let start = Start { data: replica.start().data + 1, ..replica.start() };
         let data = replica.setup.plan.data.join(start.data_name());
         let another_leads = replica.changed.until(|| replica.leader().is_some_and(|leader| leader != from));
-        let fetched = match either(catch_up(&replica, from, &mut mismatch_at), another_leads).await {
+        let mut fetched = match either(catch_up(&replica, from, &mut mismatch_at), another_leads).await {
             Either::One(Some((stream, _turn))) => fetch(&replica, from, stream, &data).await,
             _ => Ok(None),
         };
+        if matches!(fetched, Ok(Some(_))) && replica.engine().has_lost_ranges() && !crate::damage::is_sound(&replica, from, &data).await {
+            // The leader scrubs, and hands over when it finds the damage.
+            replica.io.within(TURN_MAX, replica.changed.until(|| replica.leader() != Some(from))).await;
+            fetched = Ok(None);
+        }
         match fetched {
             // If the replica has caught up meanwhile, it may have acknowledged more than the copy has. Then the copy is discarded.
             Ok(Some((applied, members))) if replica.lacks(applied) => replica.end(Over::Replaced(Start { applied, members, ..start })),
-            Ok(Some((applied, _))) if replica.engine().has_lost_base() && applied.index > replica.start().applied.index => {
+            Ok(Some((applied, _))) if replica.is_mended_by(applied.index) => {
                 replica.end(Over::Mended(start.data));
             }
             Ok(_) => {
@@ -302,8 +315,8 @@ async fn catch_up<'a>(replica: &'a Replica, from: NodeId, mismatch_at: &mut Opti
     let mut stream = setup.nodes.open(from, &Purpose::Copy).await.ok()?;
     let commit = replica.commit();
     let last = if *mismatch_at == Some(commit) { commit } else { replica.status().last.1 };
-    // A backlog would not help a replica that has lost a base.
-    let has = if replica.engine().has_lost_base() { Part::Has { commit: 0, last: 0 } } else { Part::Has { commit, last } };
+    // A backlog would not help a replica that has lost a base or a range.
+    let has = if replica.needs_copy() { Part::Has { commit: 0, last: 0 } } else { Part::Has { commit, last } };
     has.send(replica, &stream).await.ok()?;
     let bytes = match receive(io, &mut stream).await? {
         Part::Offer(bytes) => bytes,
@@ -375,7 +388,7 @@ async fn fetch(replica: &Replica, from: NodeId, mut stream: Stream, data: &Path)
                 // A copy leaves the disk to the logs for half of the time.
                 io.sleep(io.now().since(began).min(STALLED)).await;
             }
-            Part::Has { .. } | Part::Accept | Part::Backlog(_) | Part::Offer(_) | Part::Lost(..) => return Ok(None),
+            Part::Has { .. } | Part::Accept | Part::Backlog(_) | Part::Offer(_) | Part::Lost(..) | Part::Damaged => return Ok(None),
             Part::End(applied, members) => return sync_folders(io, data).await.map(|()| Some((applied, members))),
         }
     }

@@ -4,7 +4,7 @@
 use super::replica::Replica;
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
-use ringkv_base::limits::{BLOCK_BYTES, DATABASE_NAMESPACE_FIRST, VNODES_DEFAULT};
+use ringkv_base::limits::{BLOCK_BYTES, VNODES_DEFAULT, is_of_database};
 use ringkv_base::record::core_of;
 use ringkv_cluster::raft::codec::{Payload, put_id, put_members, put_some, read_batch, read_id, read_members, read_record, read_some};
 use ringkv_cluster::raft::members::Members;
@@ -172,7 +172,7 @@ pub(crate) async fn adopt(io: &Io, root: &Path, me: NodeId, config: &EngineConfi
     Engine::read_old_logs(io, &store, config).await?;
     let (engine, _) = Engine::open(io, &store, config.clone()).await?;
     store.commit(io).await?;
-    engine.void_vnodes(&Vec::from_iter(0..store.vnodes()), |namespace, _| namespace < DATABASE_NAMESPACE_FIRST, 0).await?;
+    engine.void_vnodes(&Vec::from_iter(0..store.vnodes()), |namespace, _| !is_of_database(namespace), 0).await?;
     engine.close().await?;
     for entry in io.list(&store.shard_dir(0)).await?.iter().filter(|entry| segment_number(&entry.name).is_some()) {
         io.remove(&store.shard_dir(0).join(&entry.name)).await?;

@@ -24,6 +24,7 @@
 //! This crate is internal to ringkv and has no stable API.
 
 mod copy;
+mod damage;
 mod figures;
 mod folder;
 mod founding;

@@ -113,6 +113,7 @@ async fn run(io: &Io, setup: &Setup, floor: Rc<ReadFloor>) -> Result<Ended, Star
     drop(io.spawn(Class::Foreground, life.clone().keep_taking_in()));
     drop(io.spawn(Class::Replication, copy::keep_fetching(replica.clone())));
     drop(io.spawn(Class::Replication, lost_base::keep_mending(replica.clone())));
+    drop(io.spawn(Class::Replication, crate::damage::keep_mending(replica.clone())));
     drop(io.spawn(Class::Replication, founding::keep_looking(replica.clone())));
     drop(io.spawn(Class::Background, replica.clone().keep_checking_space()));
     drop(io.spawn(Class::Background, life.clone().keep_publishing()));
@@ -168,7 +169,13 @@ impl Life {
             inbox: setup.inbox.clone(),
             replica: Rc::<Replica>::downgrade(replica),
         };
-        let shard = start::serve_group(&replica.io, &setup.plan, replica.engine().clone(), &replica.store, leading).await?;
+        let shard = match start::serve_group(&replica.io, &setup.plan, replica.engine().clone(), &replica.store, leading).await {
+            Err(_) if replica.engine().has_damage() => {
+                crate::damage::await_end(replica).await;
+                return Ok(());
+            }
+            opened => opened?,
+        };
         let (values, has_strict) = (shard.redis.shared.values.clone(), shard.redis.shared.has_named.clone());
         replica.follow_setting(move || values.durability() == Durability::Interval && !has_strict.get());
         replica.serve_probes(&shard.redis.crossing);

@@ -85,7 +85,7 @@ pub(crate) struct Replica {
     /// What `START` has now.
     written: RefCell<Start>,
     log: Wal,
-    lines: Rc<Lines>,
+    pub(crate) lines: Rc<Lines>,
     engine: OnceCell<Engine>,
     state: RefCell<State>,
     applied: Applied,

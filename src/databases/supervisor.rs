@@ -153,7 +153,7 @@ impl Supervisor {
     fn plan_of(&self, group: GroupId) -> Plan {
         let node = &self.node;
         let ReplicaSize { memory_bytes, engine } = if group == FIRST { &self.replicas.first } else { &self.replicas.other };
-        let engine = EngineConfig { writer: node.engine.writer, ..engine.clone() }.shared();
+        let engine = EngineConfig { writer: node.engine.writer, care: node.engine.care.clone(), ..engine.clone() }.shared();
         let plan = Plan {
             redis: node.redis.clone(),
             redis_port: node.redis_port.load(Ordering::Relaxed).into(),

@@ -21,6 +21,7 @@
 //! This crate is internal to ringkv and has no stable API.
 
 mod compaction;
+mod damage;
 mod figures;
 mod folder;
 pub mod format;
@@ -46,6 +47,7 @@ pub use store::{bulk, fields as store_fields, marks as store_marks, repair as st
 pub use table::{block, filter};
 pub use wal::{log, replay as wal_replay, segments as wal_segments};
 
+pub use damage::{Care, Condition, LostRange};
 pub use store::batch::{Admission, Batch, KeyRef};
 pub use store::deltas::MissingBases;
 pub use store::frozen::Frozen;
@@ -101,6 +103,8 @@ pub enum EngineError {
         offset: u64,
         what: String,
     },
+    /// The answer may depend on cells that were in a bad block.
+    Lost(LostRange),
     /// No room; reads and deletes go on.
     DiskFull,
     /// A sync failed earlier: this shard acknowledges nothing any more.
@@ -133,7 +137,11 @@ impl EngineError {
         }
     }
 
-    /// The same in words for the operator, with whatever the host tells about the file.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, EngineError::Corrupt { .. } | EngineError::Lost(_))
+    }
+
+    /// The error in words for the operator, with whatever the host tells about the file.
     pub fn explain(&self) -> String {
         match self {
             EngineError::Io(error) => explain(error),
@@ -157,6 +165,7 @@ impl std::fmt::Display for EngineError {
         match self {
             EngineError::Io(error) => write!(f, "{error}"),
             EngineError::Corrupt { file, offset, what } => write!(f, "{file} at {offset}: {what}"),
+            EngineError::Lost(range) => write!(f, "damage on disk has cost this node {range}; see ringkv cluster damage"),
             EngineError::DiskFull => f.write_str("the disk is full"),
             EngineError::Stopped(why) => write!(f, "this shard stopped acknowledging: {why}"),
             EngineError::Overloaded => f.write_str("overloaded"),

@@ -49,6 +49,7 @@ use crate::compaction::duty::{DUTY_MIN, Traffic};
 use crate::compaction::expire::Lags;
 use crate::compaction::pace::rate;
 use crate::compaction::pick::Policy;
+use crate::damage::{Care, Damage};
 use crate::folder::recover::NodeStore;
 use crate::lsm::tables::Tables;
 use crate::memory::cell_cache::CellCache;
@@ -59,7 +60,7 @@ use crate::store::batch::{Admission, Batch, KeyRef};
 use crate::store::busy::Busy;
 use crate::store::marks::RemnantFloors;
 use crate::wal::log::Log;
-use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, DATABASE_NAMESPACE_FIRST, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES};
+use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES, is_of_database};
 use ringkv_base::record::{Body, NAMESPACE_SYSTEM, NamespaceId, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
 use ringkv_io::Io;
@@ -121,6 +122,8 @@ pub struct EngineConfig {
     pub policy: Policy,
     /// See `EngineConfig::shared`.
     pub is_shared: bool,
+    /// With it, tables are scrubbed and damage is confined: see `damage`.
+    pub care: Option<Arc<Care>>,
 }
 
 impl EngineConfig {
@@ -148,6 +151,7 @@ impl EngineConfig {
             hash_seed,
             policy: Policy::new(memtable_bytes as u64),
             is_shared: false,
+            care: None,
         }
     }
 }
@@ -225,6 +229,7 @@ pub(super) struct Core {
     pub(super) has_floors: Cell<bool>,
     pub(super) remnant_floors: RemnantFloors,
     pub(super) room: Room,
+    pub(super) damage: Damage,
     pub(super) stopped: RefCell<Option<String>>,
     pub(super) closing: Cell<bool>,
     /// Raised when there is a memtable to flush, or the engine is closing.
@@ -291,7 +296,7 @@ impl Core {
     /// Reports that the newest deadline of a place has passed.
     pub(super) fn tell_expired(&self, place: &[u8]) {
         let namespace = super::format::place_namespace_token(place).0;
-        if namespace >= DATABASE_NAMESPACE_FIRST
+        if is_of_database(namespace)
             && let (Some(hook), Ok(parsed)) = (&*self.expired_hook.borrow(), super::format::parse_place(place))
         {
             hook(namespace, &super::format::unescape(parsed.escaped_key));
@@ -345,7 +350,11 @@ impl Core {
             self.busy.wrote(place, &joined, (seq, group), self.wal.durable());
         }
         let namespace = self.note_namespace(place);
-        add(&self.counters.data_cells, u64::from(namespace != NAMESPACE_SYSTEM));
+        if namespace == NAMESPACE_SYSTEM {
+            self.copy_note(place, *cell);
+        } else {
+            add(&self.counters.data_cells, 1);
+        }
         if namespace == horizon::NAMESPACE {
             self.tables.expiry().horizon.note(cell, seq);
         }
@@ -749,6 +758,11 @@ impl Engine {
     /// Registers a hook. It is called shortly after a key of a database expires.
     pub fn on_expired(&self, hook: ExpiredHook) {
         *self.core.expired_hook.borrow_mut() = Some(hook);
+    }
+
+    /// How many cells were written since the start, without the node's own notes.
+    pub fn written_cells(&self) -> u64 {
+        self.core.counters.data_cells.get()
     }
 
     /// How many values have expired since the start.

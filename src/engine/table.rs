@@ -34,7 +34,7 @@ use ringkv_io::budget::Permit;
 use ringkv_io::buffer::Buf;
 use ringkv_io::op::OpenHow;
 use ringkv_io::{File, Io};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::path::Path;
@@ -91,6 +91,8 @@ pub(crate) struct Table {
     pub(super) stats: Rc<TableStats>,
     info: TableInfo,
     pub(super) front: Rc<Front>,
+    /// The first damage that a reader has met.
+    pub(super) damage: OnceCell<String>,
     flights: RefCell<Vec<(u64, Rc<Flight>)>>,
 }
 
@@ -185,6 +187,7 @@ impl Table {
             key_index,
             properties,
             versions: Default::default(),
+            damage: OnceCell::new(),
             stats,
             info,
             front,
@@ -193,11 +196,21 @@ impl Table {
     }
 
     pub(super) fn corrupt(&self, offset: u64, what: Malformed) -> EngineError {
-        EngineError::corrupt(&self.path, offset, what)
+        self.marked(EngineError::corrupt(&self.path, offset, what))
     }
 
     pub(super) fn bad(&self, offset: u64, bad: Bad) -> EngineError {
-        bad.at(&self.path, offset)
+        self.marked(bad.at(&self.path, offset))
+    }
+
+    /// Marks the table for a rewrite if the error is damage.
+    #[cold]
+    pub(super) fn marked(&self, error: EngineError) -> EngineError {
+        if error.is_damage() && self.damage.set(error.to_string()).is_ok() {
+            self.stats.has_met_damage.set(true);
+            self.stats.damage_changed.raise();
+        }
+        error
     }
 
     /// Whose table it is.

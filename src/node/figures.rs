@@ -8,6 +8,7 @@ mod feed;
 mod partitions;
 mod ports;
 mod tables;
+mod upkeep;
 
 use cards::cards;
 use cluster::NodeRow;
@@ -208,6 +209,7 @@ impl Figures {
             report.count(&UNHEALTHY, &[("reason", name)], u64::from(ailments.iter().any(|ailment| ailment.cause == cause)));
         }
         partitions::report(&self.plan.registry.health.databases(), self.plan.cluster.as_ref().map(|cluster| cluster.node), &mut report);
+        upkeep::report(self.own_id(), &self.all_vitals(now), &mut report);
         report.count(&BADLY_PLACED, &[], self.plan.registry.health.bad_placement().map_or(0, |bad| bad.vnodes.into()));
         if let Some(members) = self.plan.registry.health.members() {
             cluster::report(&members, &mut report);
@@ -275,6 +277,14 @@ impl Figures {
         health::ailments(&self.plan, now, host::wall_ms())
     }
 
+    fn own_id(&self) -> u64 {
+        self.plan.cluster.as_ref().map_or(0, |cluster| cluster.node)
+    }
+
+    fn all_vitals(&self, now: Mono) -> std::collections::BTreeMap<u64, ringkv_runtime::vitals::Vitals> {
+        health::all_vitals(&self.plan, now, host::wall_ms())
+    }
+
     /// What `/health` says. `ignored` is a cause that does not count.
     pub(crate) fn health_at(&self, now: Mono, ignored: Option<Cause>) -> Result<(), String> {
         self.ailments(now).into_iter().find(|ailment| Some(ailment.cause) != ignored).map_or(Ok(()), |ailment| Err(ailment.why))
@@ -330,7 +340,7 @@ impl Figures {
             tell(what, remedy);
         }
         for outage in registry.health.databases().namespace_outages().filter(|_| !is_minority) {
-            tell(sentence(&outage), "Start the nodes that are down.".into());
+            tell(sentence(&outage), "Start the nodes that are down, and see to those that are unhealthy.".into());
         }
         if let Some(bad) = registry.health.bad_placement() {
             tell(sentence(&bad.what), sentence(bad.remedy));
@@ -338,6 +348,7 @@ impl Figures {
         if report.total("writes_waiting") > 0.0 {
             tell("Writes wait for the disk.".into(), "It does not keep up with merging. Add a node, or write less at once.".into());
         }
+        all.extend(upkeep::troubles(self.own_id(), &self.all_vitals(now)));
         all.extend(feed::troubles(report).into_iter().filter(|_| !is_minority));
         all
     }
@@ -420,7 +431,15 @@ impl Figures {
                 .map(|members| cluster::summary(&nodes, &databases, members.topology.is_founded(), minority.is_some())),
             troubles: self.troubles(now, &report, &nodes, minority),
             nodes: tables::nodes(&nodes, &databases),
-            moves: self.plan.registry.health.moves().iter().map(|words| sentence(words)).collect(),
+            moves: self
+                .plan
+                .registry
+                .health
+                .moves()
+                .into_iter()
+                .chain(upkeep::progress(&self.all_vitals(now)))
+                .map(|words| sentence(&words))
+                .collect(),
             cards: cards(&self.history.all(), &report, self.memory_bytes, self.keys(&report, &databases)),
             tables: vec![
                 partitions::table(&databases),

@@ -1,4 +1,4 @@
-//! Writes into the log why the node cannot serve, and when it serves again.
+//! Writes into the log why the node cannot serve, and when it serves again. It also passes on what the engines say about damage.
 
 use super::figures::Figures;
 use ringkv_base::time::Mono;
@@ -21,6 +21,7 @@ pub(crate) struct HealthLog {
 impl HealthLog {
     pub(crate) fn look(&mut self, figures: &Figures, now: Mono, warn: &dyn Fn(&str)) {
         let (ailments, down) = (figures.ailments(now), figures.plan.registry.health.partitions_down());
+        figures.plan.engine.care.iter().flat_map(|care| care.take_news()).for_each(|line| warn(&line));
         self.turn(now.since(figures.since), &ailments, warn);
         if ailments.is_empty() && self.has_outage == down.is_empty() {
             self.has_outage = !down.is_empty();

@@ -106,7 +106,9 @@ impl From<StartFailure> for Failure {
             StartFailure::Listen(_, error) | StartFailure::ListenUnix(_, error) if error.kind() == ErrorKind::AddrInUse => {
                 exit::ADDRESS_IN_USE
             }
-            StartFailure::Engine(EngineError::Corrupt { .. } | EngineError::Unsupported { .. }) => exit::DATA_DAMAGED,
+            StartFailure::Engine(EngineError::Corrupt { .. } | EngineError::Lost(_) | EngineError::Unsupported { .. }) => {
+                exit::DATA_DAMAGED
+            }
             StartFailure::Contradiction(_) => exit::CONFIG,
             StartFailure::Engine(_) | StartFailure::Listen(..) | StartFailure::ListenUnix(..) | StartFailure::NoRoom { .. } => exit::FAILED,
             StartFailure::Other(_) | StartFailure::Stopped => exit::FAILED,
@@ -278,6 +280,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| cluster.is_none()),
         begun_is_over_ms: cluster.as_ref().map(|_| BEGUN_IS_OVER_MS),
         doubts_wall_clock: cluster.is_some(),
+        care: Some(Arc::default()),
         writer: cluster.as_ref().map_or(0, |cluster| cluster.node as u16),
         packs_databases: config.compresses_databases,
         disk_bytes: host::disk_room(&config.data).ok().map(|(_, bytes)| bytes),

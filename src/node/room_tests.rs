@@ -28,7 +28,7 @@ impl Cluster {
 }
 
 /// Lines, and a part of the last one's answer.
-const REMOVALS: [(&str, &str); 15] = [
+const REMOVALS: [(&str, &str); 14] = [
     ("rpop jobs", "job0"),
     ("brpop a b c d jobs 1", "job1"),
     ("blmove jobs taken right left 1", "job2"),
@@ -43,7 +43,6 @@ const REMOVALS: [(&str, &str); 15] = [
     ("xtrim log maxlen 10", ":390"),
     ("del set", ":1"),
     ("hdel hash field2", ":1"),
-    ("lpush jobs more", "OOM"),
 ];
 
 #[test]
@@ -61,6 +60,9 @@ fn a_queue_that_has_filled_the_disks_drains_also_under_new_leaders() {
             let answer = cluster.say_all(lines.split("; ").map(str::to_owned));
             assert!(answer.contains(part), "{lines}: {answer}");
         }
+        // The removals may have made room.
+        cluster.fill_queue();
+        assert!(cluster.say(1, "lpush jobs more").contains("OOM"));
         machines.iter().for_each(|machine| cluster.world.kill(*machine));
         cluster.members().for_each(|id| cluster.restart(id));
         cluster.pass(15);

@@ -72,6 +72,8 @@ pub struct DatabasesView {
     pub is_current: bool,
     /// Core 0's health check adds these while a node or a partition is down.
     pub namespaces: Vec<NamespaceView>,
+    /// Nodes that answer refuse some keys, for damage or for their disks.
+    pub has_refused_keys: bool,
 }
 
 impl PartitionView {
@@ -143,7 +145,8 @@ impl DatabasesView {
     /// The share of all keys that are down, from 0 to 1.
     pub fn down_share(&self) -> f64 {
         let (in_partitions, in_namespaces) = self.down_shares();
-        in_partitions + in_namespaces
+        // How many keys are refused is not always known.
+        (in_partitions + in_namespaces).max(if self.has_refused_keys { 0.001 } else { 0.0 })
     }
 
     /// Of all keys, the shares that are down in partitions and in namespaces. One whose keys are not known counts as an average one.
@@ -184,7 +187,7 @@ impl DatabasesView {
 
     /// Whether this node can serve all keys. An election does not count.
     pub fn serves_all(&self) -> bool {
-        self.down().next().is_none() && self.namespace_outages().next().is_none()
+        !self.has_refused_keys && self.down().next().is_none() && self.namespace_outages().next().is_none()
     }
 
     /// How many partitions are served, and how many of these lack a replica.

@@ -565,6 +565,7 @@ impl LeaderWatcher {
             partitions,
             spread: spread.collect(),
             namespaces: Vec::new(),
+            has_refused_keys: false,
             keys: self.keys().map(|keys| keys.into_iter().filter(|(number, _)| *number < DATABASES).collect()),
         }
     }

@@ -28,11 +28,12 @@ use ringkv_peers::links::{At, Links, Notices};
 use ringkv_peers::published::Published;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::Common;
-use ringkv_runtime::namespaces::NamespaceTable;
+use ringkv_runtime::namespaces::{Namespace, NamespaceTable};
 use ringkv_runtime::plan::{ClusterPlan, Late};
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer::Head;
 use std::cell::{Cell, OnceCell, Ref, RefCell};
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -76,8 +77,8 @@ pub struct Cluster {
     /// The last reading of both clocks, and what `now_ms` made of it.
     corrected_clock: Cell<((Mono, WallMs), WallMs)>,
     topology: RefCell<Arc<Topology>>,
-    /// How many replicas each namespace has, by its id.
-    factors: RefCell<Vec<u8>>,
+    /// How many replicas each namespace was created with, unless that is the default. Sorted.
+    factors: RefCell<Vec<(NamespaceId, u8)>>,
     pub registry: Option<Arc<MemberRegistry>>,
     /// As gossip said last.
     members: RefCell<Arc<Members>>,
@@ -262,20 +263,38 @@ impl Cluster {
         differing.collect()
     }
 
-    /// Replicas of a namespace, as `set_namespaces` was told.
+    fn created_rf(&self, namespace: NamespaceId) -> usize {
+        let factors = self.factors.borrow();
+        factors.binary_search_by_key(&namespace, |(id, _)| *id).map_or(RF_DEFAULT, |at| factors[at].1.into())
+    }
+
+    /// The replication factor of a namespace, for `Topology::replicas`. It is no count while that changes.
     pub fn rf(&self, namespace: NamespaceId) -> usize {
-        self.factors.borrow().get(namespace as usize).map_or(RF_DEFAULT, |rf| usize::from(*rf))
+        self.rf_in(&self.topology.borrow(), namespace)
+    }
+
+    pub(crate) fn rf_in(&self, topology: &Topology, namespace: NamespaceId) -> usize {
+        topology.factor_of(namespace, self.created_rf(namespace))
+    }
+
+    /// How many replicas a namespace has now, unless it is strict.
+    pub fn copies(&self, row: &Namespace) -> u8 {
+        self.topology.borrow().copies_of(row.id, row.replicas.into()) as u8
+    }
+
+    pub(crate) fn has_singles(&self) -> bool {
+        self.namespaces().rows().iter().any(|row| self.copies(row) == 1)
     }
 
     pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
-        // By id: there are few. A removed namespace keeps its factor, for the work that is under way.
-        let ids = table.rows().iter().map(|row| row.id as usize + 1).max().unwrap_or(0);
-        let mut factors = self.factors.take();
-        factors.resize(ids.max(factors.len()), RF_DEFAULT as u8);
-        table.rows().iter().for_each(|row| factors[row.id as usize] = row.replicas);
-        *self.factors.borrow_mut() = factors;
-        self.common.set_namespaces(table);
-        self.set_repair_pairs();
+        // A namespace that was just removed keeps its factor, for the work that is under way.
+        let before = self.namespaces();
+        let all = BTreeMap::from_iter(before.rows().iter().chain(table.rows()).map(|row| (row.id, row.replicas)));
+        *self.factors.borrow_mut() = all.iter().map(|(id, rf)| (*id, *rf)).filter(|(_, rf)| usize::from(*rf) != RF_DEFAULT).collect();
+        self.common.set_namespaces(table.clone());
+        for id in all.into_keys().filter(|id| before.get(*id) != table.get(*id)) {
+            self.set_repair_pairs_of(id..=id);
+        }
     }
 
     /// Tells every core the namespaces as they are now.
@@ -287,7 +306,7 @@ impl Cluster {
     /// The replicas of a key's vnode.
     pub fn roster(&self, namespace: NamespaceId, token: Token) -> Roster {
         let topology = self.topology.borrow();
-        Roster::new(&topology, vnode_of(token, topology.vnodes()), self.rf(namespace))
+        Roster::of_namespace(&topology, vnode_of(token, topology.vnodes()), namespace, self.created_rf(namespace))
     }
 
     /// The node owns a copy of the vnode, and has no other owner to wait for.

@@ -7,15 +7,20 @@ use super::cluster::Cluster;
 use crate::metadata::vitals::Poller;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::member::State;
 use ringkv_cluster::quorum::majority;
-use ringkv_cluster::topology::{NodeState, Topology};
+use ringkv_cluster::takeover::all_takers;
+use ringkv_cluster::topology::{Change, NodeState, Topology};
 use ringkv_cluster::words;
 use ringkv_conflict::policy::Policy;
 use ringkv_peers::links::{At, LinkState};
 use ringkv_peers::view::{DatabasesView, NamespaceView};
 use ringkv_peers::watcher::{LeaderWatcher, listed};
 use ringkv_runtime::health::{Ailment, Cause, Members, Standing};
+use ringkv_runtime::upkeep::comparisons_left;
+use ringkv_runtime::vitals::Vitals;
 use ringkv_wire::command::{Level, LevelsAsked};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -29,7 +34,7 @@ const MINORITY_MAX: Duration = Duration::from_secs(1);
 pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatcher>) {
     let mut majority_at = None::<Mono>;
     let (mut judged_epoch, mut bad_placement) = (0, None);
-    let mut poller = Poller::default();
+    let (mut poller, mut log) = (Poller::default(), Log::default());
     watcher.begin_probing();
     while !cluster.is_ending() {
         let (now, topology) = (cluster.io.now(), cluster.topology());
@@ -45,9 +50,9 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatche
             majority_at = Some(now);
         }
         let mut databases = watcher.view();
-        if topology.is_founded() && (heard.contains(&false) || databases.down().next().is_some()) {
-            databases.namespaces = namespaces(&cluster, &topology, &heard);
-        }
+        let vitals = cluster.node.all_vitals(&cluster.io);
+        judge_keys(&cluster, &topology, &heard, &vitals, &mut databases);
+        log.look(&cluster, &vitals, &databases);
         let found = if topology.is_founded() {
             vec![
                 (Cause::NoMember, topology.index_of(cluster.me).is_none().then(|| "this node is no member of the cluster".to_owned())),
@@ -72,6 +77,55 @@ pub(crate) async fn keep_watching(cluster: Rc<Cluster>, watcher: Rc<LeaderWatche
     }
 }
 
+/// What the log has said last.
+#[derive(Default)]
+struct Log {
+    has_refused_keys: bool,
+    is_catching_up: bool,
+}
+
+impl Log {
+    fn look(&mut self, cluster: &Cluster, vitals: &BTreeMap<u64, Vitals>, view: &DatabasesView) {
+        if std::mem::replace(&mut self.has_refused_keys, view.has_refused_keys) != view.has_refused_keys {
+            let line = if view.has_refused_keys { "some keys are refused; ringkv cluster status says why" } else { "no keys are refused" };
+            cluster.node.warn(line);
+        }
+        let is_behind = comparisons_left(cluster.me, vitals) != Some(0);
+        if vitals.len() > 1 && std::mem::replace(&mut self.is_catching_up, is_behind) && !is_behind {
+            cluster.node.warn("this node has caught up with the others");
+        }
+    }
+}
+
+/// Fills in which keys are not served. A node that refuses writes counts like one that is not heard.
+pub(crate) fn judge_keys(cluster: &Cluster, topology: &Topology, heard: &[bool], vitals: &BTreeMap<u64, Vitals>, view: &mut DatabasesView) {
+    let upkeep = |node: u64| vitals.get(&node)?.upkeep.as_ref().filter(|_| cluster.planted != Some(Planted::StatusTrustsAnswers));
+    let nodes = || topology.nodes().iter().zip(heard).map(|(node, is_heard)| (upkeep(node.spec.id).filter(|_| *is_heard), *is_heard));
+    let serving = Vec::from_iter(nodes().map(|(upkeep, is_heard)| is_heard && upkeep.is_none_or(|it| !it.refuses_writes)));
+    if topology.is_founded() && (serving.contains(&false) || view.down().next().is_some()) {
+        view.namespaces = namespaces(cluster, topology, &serving);
+    }
+    view.has_refused_keys = nodes().any(|(upkeep, _)| upkeep.is_some_and(|it| it.obstacle.is_some()))
+        || serving != heard && down_share(topology, RF_DEFAULT, Level::Quorum, &serving) > 0.0;
+}
+
+/// Advice for a move that needs a node that has died since it began.
+pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology) -> Option<String> {
+    let only_copy = |vnode| Some(topology.replicas(vnode, 1)).filter(|it| it.pending.is_some()).map(|it| it.owners[0]);
+    let sources = topology.moving().take_while(|_| cluster.has_singles()).filter_map(only_copy).filter(|at| !topology.is_replaced(*at));
+    let needed = topology.moving().flat_map(|vnode| all_takers(topology, vnode));
+    let mut needed = BTreeSet::from_iter(needed.chain(sources.map(|at| topology.nodes()[usize::from(at)].spec.id)));
+    for group in topology.moving().filter_map(|vnode| Placement::of_vnode(topology, vnode)) {
+        needed.extend(group.newcomers());
+    }
+    let last_flip = Change::MoveDone { vnodes: topology.moving().collect() };
+    if topology.moving().len() > 0 && cluster.check_majorities(topology, &last_flip).is_err() {
+        needed.extend(topology.members().map(|node| node.spec.id));
+    }
+    let dead = needed.into_iter().find(|node| !cluster.is_alive(*node))?;
+    Some(format!("the move waits for node {dead}, which is down: start it, or say ringkv cluster cancel and repeat the change"))
+}
+
 /// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.
 fn why_unhealthy(first: &Rc<LeaderWatcher>, databases: &DatabasesView) -> Option<String> {
     let watcher = |group| if group == first.group() { first.clone() } else { first.of(group) };
@@ -88,7 +142,13 @@ pub(crate) fn moves(cluster: &Cluster, databases: &DatabasesView) -> Vec<String>
     let (left, progress) = (cluster.topology().moving().len(), &cluster.moves.progress);
     let all = if left == 0 { 0 } else { progress.vnodes.get().max(left) };
     progress.vnodes.set(all);
-    let vnodes = (left > 0).then(|| format!("{} of {all} vnodes have reached their new nodes", all - left));
+    let vnodes = (left > 0).then(|| match cluster.topology().resize() {
+        Some(resize) => {
+            let name = cluster.namespaces().get(resize.namespace).map_or_else(|| resize.namespace.to_string(), |row| row.name.clone());
+            format!("namespace {name} changes from {} to {} replicas, when all its vnodes are copied", resize.from, resize.to)
+        }
+        None => format!("{} of {all} vnodes have reached their new nodes", all - left),
+    });
     let stall = progress.describe(cluster.io.now()).filter(|_| left > 0);
     vnodes.into_iter().chain(stall).chain(databases.moves(|volume| cluster.node.redis().strict.name_of(volume))).collect()
 }
@@ -101,7 +161,7 @@ pub(super) fn doubted(cluster: &Cluster, topology: &Topology) -> Vec<u64> {
 }
 
 /// Whether this node hears each node of the topology. Links show a lost path, and gossip a node that stands still.
-fn heard(cluster: &Rc<Cluster>, topology: &Topology) -> Vec<bool> {
+pub(crate) fn heard(cluster: &Rc<Cluster>, topology: &Topology) -> Vec<bool> {
     let doubted = doubted(cluster, topology);
     let is_linked = |at| cluster.has_place(at) && cluster.link(at).is_ok_and(|link| link.state.get() == LinkState::Up);
     let is_heard = |node: u64| node == cluster.me || is_linked(At { node, core: 0 }) && !doubted.contains(&node);
@@ -132,7 +192,7 @@ fn namespaces(cluster: &Cluster, topology: &Topology, heard: &[bool]) -> Vec<Nam
     let (table, counted, me) = (cluster.namespaces(), cluster.node.namespace_keys(), topology.index_of(cluster.me));
     let (mut shares, mut views) = (BTreeMap::new(), Vec::new());
     for row in table.rows().iter().filter(|row| row.policy != Policy::Strict) {
-        let (rf, needs_one) = (usize::from(row.replicas), row.levels == LevelsAsked::both(Level::One));
+        let (rf, needs_one) = (cluster.rf_in(topology, row.id), row.levels == LevelsAsked::both(Level::One));
         let (own_share, down_share) = *shares.entry((rf, needs_one)).or_insert_with(|| {
             let own_share = topology.share_of_vnodes(rf, |replicas| me.is_some_and(|me| replicas.owners.contains(&me)));
             (own_share, down_share(topology, rf, if needs_one { Level::One } else { Level::Quorum }, heard))

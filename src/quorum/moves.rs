@@ -15,13 +15,15 @@ use crate::metadata::decisions::{DECISION_KEY, store_register};
 use crate::metadata::proposer::{ANSWER_MAX, Subject, TICK};
 use crate::moves::takeovers::{CHASES_MAX, OwnedVnode, place_of};
 use crate::serving::replicate::refusal_of;
-use ringkv_base::limits::{DEADLINE_MS_MAX, MOVE_BYTES_A_SECOND, PARTITION_NAMESPACES};
+use ringkv_base::limits::{DEADLINE_MS_MAX, PARTITION_NAMESPACES};
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version, core_of};
 use ringkv_base::time::Mono;
+use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::decide::{Accepted, Ask, Outcome, Question, Step};
 use ringkv_cluster::forget::Marks;
 use ringkv_cluster::repair_plan::Pair;
 use ringkv_cluster::takeover::{MarksIn, MarksOf, Move, Part, Stage, TakeOver, all_takers, is_given_up, ready, steward};
+use ringkv_cluster::topology::settings::{MOVES_AT_ONCE, Work};
 use ringkv_cluster::topology::{Change, Proposal, Topology};
 use ringkv_cluster::topology::{Node, NodeState};
 use ringkv_cluster::{databases, decide, groups, takeover, topology_codec, words};
@@ -52,9 +54,7 @@ const SEAT_MAX: Duration = Duration::from_secs(10);
 const RAISE_EVERY: Duration = Duration::from_secs(1);
 /// Vnodes in one question for marks. The old owner answers it within one turn.
 const MARKS_AT_ONCE: usize = MARKS_VNODES_MAX / 8;
-/// Vnodes that a core takes over at a time.
-const AT_ONCE: usize = 8;
-/// And before it looks again what is due, in number and in time.
+/// Vnodes that a core takes over before it looks again what is due, in number and in time.
 const A_ROUND: usize = 64;
 const ROUND_MAX: Duration = Duration::from_secs(2);
 /// How often the steward looks for what may flip; and how long what is ready may wait for more of it, since every flip is a decision.
@@ -122,6 +122,7 @@ async fn keep_chasing(cluster: &Rc<Cluster>) {
 async fn keep_taking_over(cluster: &Rc<Cluster>) {
     while lives(cluster) {
         make_void(cluster).await;
+        skip_unused_singles(cluster).await;
         ask_marks(cluster).await;
         let worked = join_some(cluster).await;
         inherit_marks(cluster).await;
@@ -138,12 +139,15 @@ async fn make_void(cluster: &Rc<Cluster>) {
     for part in cluster.moves.at_stage(Stage::Void) {
         by_epoch.entry(part.of.since).or_default().push(part);
     }
+    // The factors of namespaces may change while the disk is waited for.
+    let topology = cluster.topology();
     for (since, parts) in by_epoch {
         let vnodes: BTreeSet<u32> = parts.iter().map(|part| part.of.vnode).collect();
         let vnodes: Vec<u32> = vnodes.into_iter().collect();
         let places: BTreeSet<OwnedVnode> = parts.iter().map(|part| place_of(*part)).collect();
-        let is_told =
-            |namespace, vnode| !PARTITION_NAMESPACES.contains(&namespace) && places.contains(&(vnode, cluster.rf(namespace) as u8));
+        let is_told = |namespace, vnode| {
+            !PARTITION_NAMESPACES.contains(&namespace) && places.contains(&(vnode, cluster.rf_in(&topology, namespace) as u8))
+        };
         // A failure of the disk is told by who writes data; this is tried again.
         if cluster.engine.void_vnodes(&vnodes, is_told, since).await.is_ok() {
             parts.into_iter().for_each(|part| _ = cluster.moves.with(part, TakeOver::voided));
@@ -160,8 +164,9 @@ async fn make_void(cluster: &Rc<Cluster>) {
             return cluster.moves.to_tidy.set(true);
         }
         // The strict data of an earlier release stays until it is converted.
-        let is_strange =
-            |namespace, vnode| !PARTITION_NAMESPACES.contains(&namespace) && !topology.owns(cluster.me, vnode, cluster.rf(namespace));
+        let is_strange = |namespace, vnode| {
+            !PARTITION_NAMESPACES.contains(&namespace) && !topology.owns(cluster.me, vnode, cluster.rf_in(&topology, namespace))
+        };
         let with_data = cluster.engine.vnodes_with_data().await.into_iter().filter(|(namespace, _)| *namespace != NAMESPACE_SYSTEM);
         let strangers: BTreeSet<u32> =
             with_data.filter(|(namespace, vnode)| is_strange(*namespace, *vnode)).map(|(_, vnode)| vnode).collect();
@@ -169,6 +174,16 @@ async fn make_void(cluster: &Rc<Cluster>) {
         if !strangers.is_empty() && cluster.engine.void_vnodes(&strangers, is_strange, topology.epoch()).await.is_err() {
             cluster.moves.to_tidy.set(true);
         }
+    }
+}
+
+/// A cluster keeps the factor 1 after its last such namespace is removed. A dead owner has nothing to give for it then.
+async fn skip_unused_singles(cluster: &Rc<Cluster>) {
+    let is_orphan =
+        |take: &&TakeOver| take.part().rf == 1 && take.stage() < Stage::Joined && take.old().iter().all(|it| cluster.is_gone(*it));
+    let orphans = Vec::from_iter(cluster.moves.takes.borrow().values().filter(is_orphan).map(TakeOver::part));
+    if !orphans.is_empty() && !cluster.has_singles() && cluster.majority_knows_no_singles().await {
+        orphans.into_iter().for_each(|part| _ = cluster.moves.with(part, TakeOver::given_up));
     }
 }
 
@@ -219,7 +234,7 @@ async fn join_some(cluster: &Rc<Cluster>) -> bool {
         takes.sort_by_key(|take| take.failures());
         takes.into_iter().filter_map(next).take(A_ROUND).collect()
     };
-    let (at_once, until) = (due.len().min(AT_ONCE), cluster.io.now().plus(ROUND_MAX));
+    let (at_once, until) = (due.len().min(MOVES_AT_ONCE), cluster.io.now().plus(ROUND_MAX));
     let due = Rc::new(RefCell::new(due));
     let begin = |_| {
         let (cluster, due) = (cluster.clone(), due.clone());
@@ -246,7 +261,7 @@ async fn join(cluster: &Rc<Cluster>, part: Part, peer: u64, namespace: Namespace
     let pair = Pair { namespace, vnode: part.of.vnode, peer };
     let mut whole = false;
     if let Some(mut comparison) = Comparison::new(cluster, pair).filter(|comparison| comparison.scope.epoch == part.of.since) {
-        comparison.bytes_a_second = MOVE_BYTES_A_SECOND;
+        comparison.work = Work::Moves;
         whole = comparison.run(None).await.is_ok() && comparison.refused.get() == 0;
     }
     if whole {
@@ -340,7 +355,7 @@ async fn keep_flipping(cluster: &Rc<Cluster>) {
         if moves.len() == topology.moving().len() && may_need_leaver(cluster, &topology) {
             moves.pop();
         }
-        let waits = moves.len() < topology.moving().len() && cluster.io.now().since(flipped) < wait;
+        let waits = moves.len() < topology.moving().len() && (cluster.io.now().since(flipped) < wait || topology.resize().is_some());
         if moves.is_empty() || waits {
             continue;
         }
@@ -522,7 +537,10 @@ impl Cluster {
             let known = before.remove(&place_of(part)).filter(|take| take.part() == part);
             let is_void = self.engine.incarnation(part.of.vnode) == part.of.since;
             let needs_all = topology.needs_every_owner(part.of.vnode, part.rf.into());
-            (place_of(part), known.unwrap_or_else(|| TakeOver::new(part, old, is_void, self.planted).with_every_owner(needs_all)))
+            (
+                place_of(part),
+                known.unwrap_or_else(|| TakeOver::new(part, old, is_void, self.planted).with_every_owner(needs_all).of(self.me)),
+            )
         });
         *self.moves.takes.borrow_mut() = takes.collect();
         self.moves.to_tidy.set(true);
@@ -539,10 +557,12 @@ impl Cluster {
             MoveMessage::AskMarks(parts) => {
                 let (topology, namespaces) = (self.topology(), self.namespaces());
                 let told = parts.into_iter().filter(|part| self.is_old_owner(&topology, *part)).map(|part| {
-                    let of_part = namespaces.rows().iter().filter(|row| row.replicas == part.rf);
+                    let of_part = namespaces.rows().iter().filter(|row| self.rf(row.id) == usize::from(part.rf));
                     let marks = of_part.map(|row| {
                         let VnodeMarks { fence, floor } = self.engine.marks(row.id, part.of.vnode);
-                        MarksIn { namespace: row.id, fence, floor, is_empty: self.engine.newest_version(row.id, part.of.vnode).is_none() }
+                        let has_lost = self.engine.has_lost_in(row.id, part.of.vnode);
+                        let is_empty = !has_lost && self.engine.newest_version(row.id, part.of.vnode).is_none();
+                        MarksIn { namespace: row.id, fence, floor, is_empty }
                     });
                     MarksOf { part, namespaces: marks.collect() }
                 });
@@ -581,6 +601,9 @@ impl Cluster {
         };
         if let Some(version) = next.as_ref().map(Topology::version).filter(|version| *version > self.engine.format()) {
             return self.raise_and_answer(ticket, (head, ask), version);
+        }
+        if self.planted == Some(Planted::FullDiskDecidesNothing) && self.engine.refuses_data() {
+            return self.refuse_peer(&ticket, Refusal::DiskFull);
         }
         let step = self.moves.acceptor.borrow_mut().on_ask(topology.epoch(), ask, |_| next.is_some());
         let (register, then) = match step {

@@ -18,7 +18,9 @@ pub(crate) mod handoff;
 mod hashing;
 pub mod hints;
 mod intake;
+mod mend;
 pub(crate) mod trees;
+mod witness;
 
 use super::cluster::Cluster;
 use crate::repair::antientropy::{list, page_for, read};
@@ -28,7 +30,7 @@ use crate::serving::replicate::refusal_of;
 use ringkv_base::limits::{
     REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES, REPAIR_PAUSE_MS, REPAIR_SCAN_IDLE_MS, REPAIR_SCAN_MS, REPAIR_SCAN_REST,
 };
-use ringkv_base::record::{Token, core_of};
+use ringkv_base::record::{NamespaceId, Token, core_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::forget::Session;
@@ -37,6 +39,7 @@ use ringkv_cluster::repair::{
     Answer, Ask, CellCopy, Effect, Exchange, Outcome, Place, Question, Reply, Scope, Serve, Span, serve, tokens_of,
 };
 use ringkv_cluster::repair_plan::{Pair, begins};
+use ringkv_cluster::topology::settings::{MOVES_AT_ONCE, Work};
 use ringkv_engine::EngineError;
 use ringkv_engine::store_repair::{FoundCell, ListMax};
 use ringkv_io::signal::race;
@@ -49,6 +52,7 @@ use ringkv_wire::peer::{Head, Refusal, encode_repair};
 use ringkv_wire::peer_repair::RepairMessage;
 use std::cell::Cell;
 use std::cmp::Ordering;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -61,6 +65,7 @@ const BUSY_SHARE: f64 = 0.05;
 const REST_MAX: Duration = Duration::from_millis(250);
 /// A replica waits this long for its tree before it refuses a comparison.
 const BUILD_WAIT_MAX: Duration = Duration::from_millis(REPAIR_ANSWER_MS_MAX * 4 / 5);
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// While the other replica's cells fill its answers, our lists shrink down to this. It would not get to their ends.
 const PAGE_BYTES_MIN: usize = 2048;
 
@@ -79,13 +84,18 @@ impl Cluster {
         }
     }
 
-    /// The vnodes of this core, and who is compared with whom: whenever the topology or the namespaces change.
+    /// The vnodes of this core, and who is compared with whom: whenever the topology changes.
     pub(crate) fn set_repair_pairs(&self) {
+        self.set_repair_pairs_of(0..=NamespaceId::MAX);
+    }
+
+    /// The same when these namespaces change.
+    pub(crate) fn set_repair_pairs_of(&self, ids: RangeInclusive<NamespaceId>) {
         let (core, cores, namespaces) = (self.core(), self.node.cores, self.namespaces());
         let topology = self.topology();
         let (mut trees, mut pairs, mut all) = (Vec::new(), Vec::new(), Vec::new());
-        for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cores) == core) {
-            for namespace in namespaces.rows().iter().map(|row| row.id).filter(|id| !self.is_strict(*id)) {
+        for namespace in namespaces.rows().iter().map(|row| row.id).filter(|id| ids.contains(id) && !self.is_strict(*id)) {
+            for vnode in (0..topology.vnodes()).filter(|vnode| core_of(*vnode, cores) == core) {
                 let nodes = self.party(namespace, vnode);
                 if !nodes.contains(&self.me) || !self.moves.is_open(vnode, self.rf(namespace)) {
                     continue;
@@ -101,15 +111,21 @@ impl Cluster {
                 pairs.extend(ours.map(|peer| Pair { namespace, vnode, peer }));
             }
         }
-        self.forget.set_pairs(&all);
-        self.repair.trees.set_pairs(&self.engine, trees);
-        self.repair.plan.borrow_mut().set_pairs(pairs);
+        self.forget.set_pairs(&ids, &all);
+        self.repair.trees.set_pairs(&self.engine, &ids, trees);
+        self.repair.plan.borrow_mut().set_pairs(self.io.now(), &ids, pairs);
     }
 }
 
 /// Begins to scan and to compare, for as long as the shard lives.
 pub(crate) fn start(cluster: &Rc<Cluster>) {
     cluster.set_repair_pairs();
+    cluster.repair.plan.borrow_mut().waits_for_all = cluster.planted == Some(Planted::RoundWaitsForDead);
+    if cluster.topology().is_founded() {
+        cluster.repair.plan.borrow_mut().has_returned();
+    }
+    drop(cluster.io.spawn(Class::Foreground, keep_reporting(cluster.clone())));
+    drop(cluster.io.spawn(Class::Replication, mend::keep_mending(cluster.clone())));
     if cluster.planted == Some(Planted::RepairOff) {
         return;
     }
@@ -117,6 +133,16 @@ pub(crate) fn start(cluster: &Rc<Cluster>) {
     drop(cluster.io.spawn(Class::Background, async move { keep_trees(&ours).await }));
     let ours = cluster.clone();
     drop(cluster.io.spawn(Class::Background, async move { compare_all(&ours).await }));
+}
+
+/// Tells the node how far this core's repair is behind, and the rate of the scrub.
+async fn keep_reporting(cluster: Rc<Cluster>) {
+    while !cluster.is_ending() {
+        let arrears = cluster.repair.plan.borrow().arrears(cluster.io.now(), |node| cluster.is_alive(node));
+        cluster.node.health().publish_arrears(cluster.core(), arrears);
+        cluster.node.care().inspect(|care| care.set_scrub_rate(cluster.topology().rate(Work::Scrub) as u64));
+        cluster.io.tick(REPORT_EVERY).await;
+    }
 }
 
 async fn keep_trees(cluster: &Rc<Cluster>) {
@@ -132,14 +158,19 @@ async fn keep_trees(cluster: &Rc<Cluster>) {
 }
 
 async fn compare_all(cluster: &Rc<Cluster>) {
-    let pause = Duration::from_millis(REPAIR_PAUSE_MS);
     loop {
+        // A higher rate also shortens the rounds over replicas that are equal.
+        let times = (cluster.topology().rate(Work::Repair) / REPAIR_BYTES_A_SECOND).clamp(1, REPAIR_PAUSE_MS as usize);
+        let pause = Duration::from_millis(REPAIR_PAUSE_MS / times as u64);
         cluster.pause_repair(pause, cluster.io.tick(pause)).await;
         if cluster.io.is_shutting_down() || cluster.is_closing() {
             return;
         }
         let next = cluster.repair.plan.borrow_mut().next(cluster.io.now());
         let Some((pair, resume)) = next else { continue };
+        if cluster.engine.has_lost_in(pair.namespace, pair.vnode) {
+            continue;
+        }
         let ended = match Comparison::new(cluster, pair) {
             // The pause has paid for its first question.
             Some(comparison) => Comparison { free_bytes: credit(CREDIT_EVERY, REPAIR_BYTES_A_SECOND), ..comparison }.run(resume).await,
@@ -147,8 +178,11 @@ async fn compare_all(cluster: &Rc<Cluster>) {
         };
         let mut plan = cluster.repair.plan.borrow_mut();
         match ended {
-            Ok(differing) => plan.compared(pair, differing),
-            Err(resume) => plan.cut_off(cluster.io.now(), pair, resume),
+            Ok(differing) => plan.compared(cluster.io.now(), pair, differing),
+            Err(resume) => {
+                let start = cluster.first_token(pair.vnode);
+                plan.cut_off(cluster.io.now(), pair, resume.filter(|token| *token > start));
+            }
         }
     }
 }
@@ -158,8 +192,8 @@ pub(crate) struct Comparison<'a> {
     pub cluster: &'a Rc<Cluster>,
     pub scope: Scope,
     pub at: At,
-    /// What it sends and gets, in bytes a second.
-    pub bytes_a_second: usize,
+    /// Whose rate bounds what it sends and gets.
+    pub work: Work,
     /// What it may send at once, before that rate counts.
     pub free_bytes: usize,
     /// Cells of the other that were refused here.
@@ -167,13 +201,12 @@ pub(crate) struct Comparison<'a> {
 }
 
 impl<'a> Comparison<'a> {
-    /// None: the topology has just changed.
+    /// None: the topology has just changed, or the vnode must be mended first.
     pub(crate) fn new(cluster: &'a Rc<Cluster>, pair: Pair) -> Option<Comparison<'a>> {
         let topology = cluster.topology();
-        let core = cluster.core_of_vnode(pair.peer, pair.vnode)?;
+        let core = cluster.core_of_vnode(pair.peer, pair.vnode).filter(|_| !cluster.engine.has_lost_in(pair.namespace, pair.vnode))?;
         let scope = Scope { namespace: pair.namespace, vnode: pair.vnode, epoch: topology.epoch_of(pair.vnode) };
-        let (at, bytes_a_second) = (At { node: pair.peer, core }, REPAIR_BYTES_A_SECOND);
-        Some(Comparison { cluster, scope, at, bytes_a_second, free_bytes: 0, refused: Cell::new(0) })
+        Some(Comparison { cluster, scope, at: At { node: pair.peer, core }, work: Work::Repair, free_bytes: 0, refused: Cell::new(0) })
     }
 
     /// To its end: how many places differed. Err: it was cut off, and is to be gone on with from there.
@@ -197,7 +230,8 @@ impl<'a> Comparison<'a> {
                 None => {
                     io.sleep(CREDIT_EVERY).await;
                     let since = io.now().since(std::mem::replace(&mut credited, io.now()));
-                    exchange.on_tick(io.now(), credit(since, self.bytes_a_second), &mut effects);
+                    let rate = self.cluster.topology().rate(self.work) / if self.work == Work::Moves { MOVES_AT_ONCE } else { 1 };
+                    exchange.on_tick(io.now(), credit(since, rate), &mut effects);
                     (!self.cluster.is_closing()).then_some(())
                 }
                 Some(Effect::Over(Outcome::Compared { differing, .. })) => return Ok(differing),
@@ -270,6 +304,10 @@ impl<'a> Comparison<'a> {
         let cluster = self.cluster;
         let refused = intake.store(copies).await.ok()?;
         add(&self.refused, refused as usize);
+        if self.work == Work::Moves {
+            // A new owner only takes. The old one may have a full disk, and repair brings it what it lacks.
+            return Some((refused, places.len(), Vec::new()));
+        }
         let room = cluster.room_for_copies(places, &[]).await.ok()?;
         let (looked_at, cells) = read(&cluster.engine, places, &[], cluster.io.wall_ms()).await.ok()?;
         drop(room);
@@ -313,7 +351,8 @@ impl Cluster {
         }
         let is_epoch = scope.vnode < topology.vnodes() && scope.epoch == topology.epoch_of(scope.vnode);
         let is_fenced = session.is_none_or(|session| self.forget.serves(&self.engine, &scope, session));
-        let is_served = is_epoch && is_fenced && head.deadline_ms > 0 && self.planted != Some(Planted::RepairOff);
+        let is_whole = is_epoch && !self.engine.has_lost_in(scope.namespace, scope.vnode);
+        let is_served = is_whole && is_fenced && head.deadline_ms > 0 && self.planted != Some(Planted::RepairOff);
         let served = self.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
         let (pair, deadline) = ((scope.namespace, scope.vnode), self.deadline(head.deadline_ms));
         let served = match served.unwrap_or(Serve::Answer(Answer { exchange, turn, reply: Reply::Refused })) {

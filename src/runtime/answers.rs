@@ -273,6 +273,6 @@ pub fn code_of(error: &EngineError) -> ErrorCode {
         EngineError::Stopped(_) => ErrorCode::Stopped,
         EngineError::TooLarge => ErrorCode::TooLarge,
         EngineError::Superseded => ErrorCode::BadRequest,
-        EngineError::Io(_) | EngineError::Corrupt { .. } | EngineError::Unsupported { .. } => ErrorCode::Failed,
+        EngineError::Io(_) | EngineError::Corrupt { .. } | EngineError::Lost(_) | EngineError::Unsupported { .. } => ErrorCode::Failed,
     }
 }

@@ -37,6 +37,8 @@ pub enum Errand<'a> {
     List { question: &'a [u8] },
     /// Report the node's load and health (`vitals`). An older program refuses.
     Vitals,
+    /// List or read a range that the asker has lost to damage (`ringkv_quorum::repair::witness`). An older program refuses.
+    Mend { question: &'a [u8] },
 }
 
 impl Errand<'_> {
@@ -51,6 +53,7 @@ impl Errand<'_> {
             Errand::Announcement => vec![8],
             Errand::HandOver => vec![9],
             Errand::Vitals => vec![11],
+            Errand::Mend { question } => [&[12], question].concat(),
             Errand::List { question } => [&[10], question].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
@@ -77,6 +80,7 @@ impl Errand<'_> {
             9 => Errand::HandOver,
             10 => Errand::List { question: reader.rest() },
             11 => Errand::Vitals,
+            12 => Errand::Mend { question: reader.rest() },
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

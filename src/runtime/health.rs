@@ -7,10 +7,12 @@
 
 use super::plan::Plan;
 use crate::activity::Activity;
+use crate::upkeep::Upkeep;
 use crate::vitals::{Load, Vitals};
 use ringkv_base::limits::DISK_WAIT_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_cluster::groups::{FIRST, GroupId};
+use ringkv_cluster::repair_plan::Arrears;
 use ringkv_cluster::topology::Topology;
 use ringkv_cluster::topology::racks::BadPlacement;
 use ringkv_io::Io;
@@ -122,6 +124,7 @@ pub struct Health {
     heartbeats: Mutex<BTreeMap<u16, Heartbeat>>,
     standing: Mutex<Standing>,
     activity: Mutex<BTreeMap<u16, Activity>>,
+    arrears: Mutex<BTreeMap<u16, Arrears>>,
     load: Mutex<Option<Load>>,
     has_new_load: AtomicBool,
     /// Of the other nodes that have replied in the last round.
@@ -189,6 +192,10 @@ impl Health {
         lock(&self.vitals).clone()
     }
 
+    pub fn publish_arrears(&self, core: u16, arrears: Arrears) {
+        lock(&self.arrears).insert(core, arrears);
+    }
+
     pub fn publish_activity(&self, core: u16, activity: Activity) {
         lock(&self.activity).insert(core, activity);
     }
@@ -251,6 +258,16 @@ pub fn ailments(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vec<Ailment> {
 /// What this node reports to the others. They see for themselves what is wrong with the cluster.
 pub fn vitals(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vitals {
     let is_own = |ailment: &Ailment| !matches!(ailment.cause, Cause::Unfounded | Cause::NoMember | Cause::Databases);
-    let ailment = ailments(plan, now, wall_ms).into_iter().find(is_own).map(|ailment| ailment.why);
-    Vitals { ailment, load: lock(&plan.registry.health.load).clone() }
+    let (health, ailments, mut arrears) = (&plan.registry.health, ailments(plan, now, wall_ms), Arrears::default());
+    let refuses = ailments.iter().any(|ailment| matches!(ailment.cause, Cause::Stopped | Cause::DiskFull | Cause::DiskHangs));
+    lock(&health.arrears).values().for_each(|of_core| arrears.add(of_core));
+    let upkeep = Upkeep::new(refuses, plan.engine.care.as_ref().map(|care| care.condition()).unwrap_or_default(), arrears);
+    Vitals { ailment: ailments.into_iter().find(is_own).map(|ailment| ailment.why), load: lock(&health.load).clone(), upkeep: Some(upkeep) }
+}
+
+/// The vitals of this node, and those that the others have told last. A lone node has the id 0.
+pub fn all_vitals(plan: &Plan, now: Mono, wall_ms: WallMs) -> BTreeMap<u64, Vitals> {
+    let mut all = plan.registry.health.vitals_of_others();
+    all.insert(plan.cluster.as_ref().map_or(0, |cluster| cluster.node), vitals(plan, now, wall_ms));
+    all
 }

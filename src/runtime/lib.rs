@@ -22,6 +22,7 @@ pub mod stats;
 pub mod strict;
 pub mod ticket;
 pub mod tls_acceptor;
+pub mod upkeep;
 pub mod users;
 pub mod vitals;
 

@@ -2,8 +2,8 @@
 
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{
-    DATABASE_NAMESPACE_FIRST, DATABASES, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX,
-    RF_DEFAULT, RFS, VOLUMES,
+    DATABASE_NAMESPACE_FIRST, DATABASES, LATER_NAMESPACE_FIRST, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX,
+    NAMESPACES_MAX, RF_DEFAULT, RFS, VOLUMES,
 };
 use ringkv_base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
 use ringkv_conflict::merge::BUILT_IN;
@@ -29,7 +29,7 @@ pub struct Namespace {
     pub compression: Compression,
     /// Of requests that name none; a quorum where this names none either.
     pub levels: LevelsAsked,
-    /// How many replicas each of its keys has, where there are so many nodes; never changes. For a strict one the topology decides.
+    /// How many replicas it was created with. The topology has a later number (`Topology::copies_of`), and that of a strict one.
     pub replicas: u8,
     pub policy: Policy,
     /// The number under which the Redis port shows it; only with a conflict policy.
@@ -52,6 +52,7 @@ pub struct NamespaceTable {
     /// Its strict namespaces are databases. In a table of an earlier release they wait for `front::strict::convert`.
     is_converted: bool,
     /// The ids of removed namespaces, each with whether it was strict. They are not given again, since late writes may still come.
+    /// Of the later ids, only the strict ones and the highest are kept.
     removed: BTreeMap<NamespaceId, bool>,
     port_choice: Option<PortChoice>,
 }
@@ -95,7 +96,7 @@ impl NamespaceError {
             NamespaceError::Exists => "a namespace of that name exists",
             NamespaceError::Missing => "no namespace of that name",
             NamespaceError::BadName => "a namespace's name has 1 to 64 letters, digits, '-', '_' or '.'",
-            NamespaceError::TooMany => "no more namespaces fit; removed ones count, too",
+            NamespaceError::TooMany => "no more namespaces fit; of the strict ones, removed ones count too",
             NamespaceError::BadReplicas => "a namespace has 1, 3 or 5 replicas",
             NamespaceError::Refused(why) => why,
         }
@@ -155,13 +156,16 @@ impl NamespaceTable {
         if self.by_name(name).is_some() {
             return Err(NamespaceError::Exists);
         }
-        if self.rows.len() + self.removed.len() >= NAMESPACES_MAX {
+        if self.rows.len() >= NAMESPACES_MAX {
             return Err(NamespaceError::TooMany);
         }
         if !RFS.contains(&usize::from(replicas)) {
             return Err(NamespaceError::BadReplicas);
         }
-        let id = self.rows.iter().map(|row| row.id).chain(self.removed.keys().copied()).max().unwrap_or(NAMESPACE_SYSTEM) + 1;
+        let id = match self.last_id() {
+            last if last as usize == NAMESPACES_MAX => LATER_NAMESPACE_FIRST,
+            last => last.checked_add(1).filter(|id| *id < NamespaceId::MAX).ok_or(NamespaceError::TooMany)?,
+        };
         let mut table = self.clone();
         let (name, policy) = (name.to_owned(), Policy::Newest);
         table.rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database: None });
@@ -279,8 +283,13 @@ impl NamespaceTable {
         (DATABASES..VOLUMES).nth(rows + self.removed.range(..id).filter(|(_, is_strict)| **is_strict).count())
     }
 
-    pub fn removed(&self) -> impl Iterator<Item = NamespaceId> {
-        self.removed.keys().copied()
+    /// The highest id that was ever given.
+    pub fn last_id(&self) -> NamespaceId {
+        self.rows.last().map(|row| row.id).max(self.removed.keys().next_back().copied()).unwrap_or(NAMESPACE_SYSTEM)
+    }
+
+    pub fn is_removed(&self, id: NamespaceId) -> bool {
+        self.removed.contains_key(&id) || (LATER_NAMESPACE_FIRST..self.last_id()).contains(&id) && self.get(id).is_none()
     }
 
     pub fn removed_volumes(&self) -> impl Iterator<Item = u8> {
@@ -300,6 +309,7 @@ impl NamespaceTable {
         let mut table = self.converted();
         table.rows.retain(|other| other.id != row.id);
         table.removed.insert(row.id, row.policy == Policy::Strict);
+        table.removed.retain(|id, is_strict| *is_strict || *id < LATER_NAMESPACE_FIRST || *id == self.last_id());
         Ok(table)
     }
 
@@ -438,7 +448,8 @@ impl NamespaceTable {
 }
 
 fn read_id(reader: &mut Reader<'_>) -> Result<NamespaceId, Malformed> {
-    let id = u32::try_from(reader.varint()?).ok().filter(|id| *id != NAMESPACE_SYSTEM && *id as usize <= NAMESPACES_MAX);
+    let ids = [NAMESPACE_DEFAULT..NAMESPACES_MAX as u32 + 1, LATER_NAMESPACE_FIRST..NamespaceId::MAX];
+    let id = u32::try_from(reader.varint()?).ok().filter(|id| ids.iter().any(|ids| ids.contains(id)));
     id.ok_or(Malformed("a namespace id that none can have"))
 }
 
@@ -489,5 +500,20 @@ mod tests {
             foreign.rows[0].id = id;
             assert!(NamespaceTable::decode(&foreign.encode()).is_err(), "{id}");
         }
+    }
+
+    #[test]
+    fn removed_namespaces_use_up_neither_ids_nor_bytes() {
+        let (durability, compression, levels) = (Durability::Sync, Compression::None, LevelsAsked::default());
+        let spec = NamespaceSpec { name: "nightly", default_ttl_ms: 0, durability, compression, levels, replicas: 3 };
+        let (mut table, mut given) = (NamespaceTable::fresh(durability), Vec::new());
+        for _ in 0..600 {
+            table = NamespaceTable::decode(&table.with(&spec).unwrap().encode()).unwrap();
+            let id = table.by_name("nightly").unwrap().id;
+            assert!(!table.is_removed(id) && !table.is_removed(id + 1) && given.iter().all(|old| *old < id && table.is_removed(*old)));
+            given.push(id);
+            table = table.without("nightly").unwrap();
+        }
+        assert!(table.encode().len() < 700 && !table.is_removed(DATABASE_NAMESPACE_FIRST));
     }
 }

@@ -56,6 +56,14 @@ impl NodeInfo {
         vitals(&self.plan, io.read_clock(), io.host_wall_ms())
     }
 
+    pub fn all_vitals(&self, io: &Io) -> BTreeMap<u64, Vitals> {
+        crate::health::all_vitals(&self.plan, io.read_clock(), io.host_wall_ms())
+    }
+
+    pub fn care(&self) -> Option<&ringkv_engine::Care> {
+        self.plan.engine.care.as_deref()
+    }
+
     /// The longest value in a request of the Redis port.
     pub fn value_bytes_max(&self) -> usize {
         (self.plan.memory_bytes / REQUEST_PART).clamp(VALUE_BYTES_MAX, STRING_BYTES_MAX)

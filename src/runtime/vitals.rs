@@ -1,5 +1,6 @@
 //! The load and health that a node reports to other nodes, so that the page of each shows the whole cluster.
 
+use crate::upkeep::Upkeep;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::metrics::Buckets;
 
@@ -23,6 +24,8 @@ pub struct Vitals {
     pub ailment: Option<String>,
     /// None: the node has just started.
     pub load: Option<Load>,
+    /// None: it runs a release before 0.1.15.
+    pub upkeep: Option<Upkeep>,
 }
 
 impl Vitals {
@@ -41,14 +44,16 @@ impl Vitals {
                 out.extend(u32::try_from(*count).unwrap_or(u32::MAX).to_le_bytes());
             }
         }
+        self.upkeep.iter().for_each(|upkeep| upkeep.put(&mut out));
         out
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Vitals, Malformed> {
         let reader = &mut Reader::new(bytes);
         let ailment = Some(String::from_utf8_lossy(reader.bytes()?).into_owned()).filter(|why| !why.is_empty());
+        let upkeep = |reader: &mut Reader<'_>| (!reader.is_empty()).then(|| Upkeep::read(reader)).transpose();
         if reader.u8()? == 0 {
-            return Ok(Vitals { ailment, load: None });
+            return Ok(Vitals { ailment, load: None, upkeep: upkeep(reader)? });
         }
         let number = |reader: &mut Reader<'_>| reader.array().map(f64::from_le_bytes);
         let load = Load {
@@ -62,7 +67,7 @@ impl Vitals {
                 counts: (0..reader.varint()?).map(|_| Ok((number(reader)?, reader.u32()?.into()))).collect::<Result<_, Malformed>>()?,
             },
         };
-        Ok(Vitals { ailment, load: Some(load) })
+        Ok(Vitals { ailment, load: Some(load), upkeep: upkeep(reader)? })
     }
 }
 
@@ -74,10 +79,13 @@ mod tests {
     fn vitals_may_grow_and_cut_ones_are_refused() {
         let latencies = Buckets { counts: vec![(0.001, 7), (f64::INFINITY, 1)], sum: 6.5 };
         let load = Load { requests_per_s: 1.0, errors_per_s: 2.0, busy: 0.3, busiest_core: 0.4, latencies, longest_s: 6.0 };
-        for vitals in [Vitals::default(), Vitals { ailment: Some("why".to_owned()), load: Some(load) }] {
+        let mut upkeep = Upkeep { refuses_writes: true, obstacle: Some("no".to_owned()), scrub_percent: Some(7), ..Upkeep::default() };
+        upkeep.arrears.owed.insert(3, 9);
+        for older in [Vitals::default(), Vitals { ailment: Some("why".to_owned()), load: Some(load), upkeep: None }] {
+            let vitals = Vitals { upkeep: Some(upkeep.clone()), ..older.clone() };
             let bytes = vitals.encode();
             assert_eq!(Vitals::decode(&[&bytes[..], b"more"].concat()), Ok(vitals));
-            assert!((0..bytes.len()).all(|end| Vitals::decode(&bytes[..end]).is_err()));
+            assert_eq!(Vec::from_iter((0..bytes.len()).flat_map(|end| Vitals::decode(&bytes[..end]))), [older]);
         }
     }
 }

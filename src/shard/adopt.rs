@@ -3,10 +3,11 @@
 //! Nothing is copied. All cores put a snapshot into `databases.new`, then drop what they have of the databases, and the folder is renamed.
 //! The snapshot's `LAYOUT` says that the first step is complete, so a start after a crash goes on with the second.
 
+use ringkv_base::limits::is_of_database;
 use ringkv_base::limits::{CORES_MAX, DATABASES};
 use ringkv_engine::EngineError;
 use ringkv_engine::recover::{LAYOUT, exists, remove_all};
-use ringkv_keyspace::places::{NAMESPACE_FIRST, volume_of};
+use ringkv_keyspace::places::volume_of;
 use ringkv_peers::bridge::{ADOPTED_FOLDER, DATABASES_FOLDER, DatabasesBridge};
 use ringkv_quorum::cluster::Cluster;
 use ringkv_runtime::plan::{Plan, StartFailure};
@@ -28,7 +29,7 @@ pub(crate) async fn adopt_databases(cluster: &Cluster, bridge: &DatabasesBridge,
     // The homes of the databases, and the partitions of spread ones.
     let partitions = if engine.has_partitions() { CORES_MAX as u32 } else { DATABASES.into() };
     let vnodes: Vec<u32> = (0..partitions.min(cluster.node.vnodes)).collect();
-    let namespaces: Vec<_> = engine.namespaces().into_iter().filter(|namespace| *namespace >= NAMESPACE_FIRST).collect();
+    let namespaces: Vec<_> = engine.namespaces().into_iter().filter(|namespace| is_of_database(*namespace)).collect();
     if cluster.topology().nodes().len() > 1 || exists(io, &target).await? {
         for namespace in namespaces.into_iter().filter(|namespace| volume_of(*namespace).is_some()) {
             for vnode in &vnodes {
@@ -71,7 +72,7 @@ pub(crate) async fn adopt_databases(cluster: &Cluster, bridge: &DatabasesBridge,
         }
         all_cores().await?;
     }
-    engine.void_vnodes(&vnodes, |namespace, _| namespace >= NAMESPACE_FIRST, 0).await?;
+    engine.void_vnodes(&vnodes, |namespace, _| is_of_database(namespace), 0).await?;
     all_cores().await?;
     if is_first {
         io.rename(&staging, &target).await.map_err(EngineError::from)?;

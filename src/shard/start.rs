@@ -590,6 +590,9 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::Progress) => shard.cluster.iter().for_each(|cluster| cluster.tell_progress(&ticket)),
                     Ok(Errand::Announcement) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::announce::give(cluster, &ticket)),
                     Ok(Errand::Vitals) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::vitals::give(cluster, &ticket)),
+                    Ok(Errand::Mend { question }) => {
+                        shard.cluster.iter().for_each(|cluster| cluster.give_remains(ticket.clone(), head, question))
+                    }
                     Ok(Errand::HandOver) => shard.cluster.iter().for_each(|cluster| for_redis::hand_over_for_peer(cluster, &ticket)),
                     Ok(Errand::List { question }) => shard.cluster.iter().for_each(|cluster| cluster.give_listing(&ticket, head, question)),
                     _ => shard.merging.on_errand(ticket, head, bytes),

@@ -5,11 +5,11 @@
 //! reset; bytes come late and in pieces; disks and cores are slow; wall clocks differ by up to 300 ms and drift, and one is hours off at
 //! some starts, until it is set right (`off_clocks`). Meanwhile nodes join,
 //! leave, come back, change their weights and are replaced (`operator`); one at a time falls for good, or comes back on an empty disk, or
-//! has bits flip in its tables until it is replaced. Now and then two nodes have only each other (`estranged`). What befalls them how often
-//! a seed draws (`fates`).
+//! has bits flip in its tables, and mends them (`rot`). Now and then two nodes have only each other (`estranged`). What befalls them how
+//! often a seed draws (`fates`).
 //!
 //! Minutes and weeks pass between the clients' steps, and nodes restart after that (`aging`). At the end several nodes may be lost for good
-//! (`losses`).
+//! (`losses`), or die, rot and fill up together (`hardships`).
 //!
 //! Gossip is the node's own, shell included; its datagrams are lost, repeated and delayed (`air`). Under
 //! `--upgrades` programs of two versions serve together, and nodes get the newer one while clients go on (`programs`).
@@ -31,6 +31,7 @@ mod cancel_tests;
 pub(crate) mod catch_up_tests;
 #[cfg(test)]
 mod directed;
+mod hardships;
 pub(crate) mod losses;
 #[cfg(test)]
 mod namespace_tests;
@@ -66,7 +67,7 @@ use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::registry::MemberRegistry;
 use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_databases::{Replicas, run_core};
-use ringkv_engine::{EngineConfig, EngineError};
+use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Io, SocketAddr, Task};
@@ -189,6 +190,8 @@ pub(super) struct Life {
     pub plan: Arc<Plan>,
     tasks: Vec<Task<Result<(), StartFailure>>>,
     pub ready: Arc<AtomicBool>,
+    /// A scrub was ordered since bits flipped last.
+    pub is_scrubbed: bool,
     _wakers: Wakers,
 }
 
@@ -203,8 +206,9 @@ pub(super) struct Node {
     pub is_set_back: bool,
     /// Others have yet to say whether its folder is the newest.
     pub asking: Option<Asking>,
-    /// Bits have flipped on its disk; somebody sees to it then.
+    /// Bits have flipped on its disk, and may not be mended yet. It is scrubbed then.
     pub rotten_until: Option<Mono>,
+    pub has_rotted: bool,
     /// It is down until then.
     pub back_at: Option<Mono>,
     /// It fell for good.
@@ -230,6 +234,7 @@ impl Node {
             is_set_back: false,
             asking: None,
             rotten_until: None,
+            has_rotted: false,
             back_at: None,
             is_dead: false,
             was_member,
@@ -277,6 +282,8 @@ pub(super) struct Run {
     pub keeps_disks: bool,
     /// Of the namespace that clients use.
     pub replicas: usize,
+    /// Its name and its first number of replicas, if the operator may change that.
+    pub resizable: Option<(&'static str, usize)>,
     /// If it is set, nodes have the Redis port and replicas of the databases, with such engines.
     pub databases: Option<EngineConfig>,
     /// If it is set, each core has a memory account of this size, and the memcached port is open.
@@ -312,6 +319,20 @@ pub fn run(setup: &Setup) -> Outcome {
     run.let_time_pass(MINUTE_MS);
     run.go(Run::start_plain_clients, Run::judge_plain_values);
     run.finish()
+}
+
+/// These bugs need gossip and several faults at once. So they are looked for in ordinary runs.
+fn shows_at_the_end(bug: Planted) -> bool {
+    matches!(
+        bug,
+        Planted::LostPromotesSpares
+            | Planted::DamageStopsCore
+            | Planted::MoveWaitsForDamage
+            | Planted::FullDiskDecidesNothing
+            | Planted::PlacesOnDead
+            | Planted::RoundWaitsForDead
+            | Planted::StatusTrustsAnswers
+    )
 }
 
 pub(super) fn key() -> Key {
@@ -372,7 +393,7 @@ impl Run {
 
     /// Planted bugs are looked for in the default shape, where faults meet the replicas of a key most often.
     pub(super) fn of_any_shape(setup: &Setup) -> Run {
-        let has_any_shape = matches!(setup.planted, None | Some(Planted::LostPromotesSpares));
+        let has_any_shape = setup.planted.is_none_or(shows_at_the_end);
         let shape = if has_any_shape { Shape::draw(setup.seed) } else { Shape::default() };
         let mut run = Run::of_shape(setup, shape);
         shape.traits().for_each(|name| run.happened(name));
@@ -415,13 +436,12 @@ impl Run {
         let specs: Vec<NodeSpec> = nodes.iter().enumerate().map(spec).collect();
         let founding = Topology::found(CLUSTER, VNODES, specs[..count].to_vec()).expect("a sound cluster");
         let fates = Fates::draw(&mut prng, &setup.faults);
-        let drawn = draw_latencies(&mut prng, &setup.faults);
-        let wrong = Wrong::default();
+        let (drawn, wrong) = (draw_latencies(&mut prng, &setup.faults), Wrong::default());
         let shared = Rc::new(shared_of(&setup, &world, &nodes, pace, &wrong, &mut prng));
         let (is_eager, is_merging_often) = (prng.one_in(2), !prng.one_in(3));
         let replicas = any_of(&mut prng, &[RF_DEFAULT, RF_DEFAULT, RF_DEFAULT, RF_MAX, RF_MAX, 1]);
         let late = draw_late(&mut prng);
-        let has_gossip = setup.planted.is_none_or(|planted| matches!(planted, Planted::OlderFolderServes | Planted::LostPromotesSpares));
+        let has_gossip = setup.planted.is_none_or(|planted| planted == Planted::OlderFolderServes || shows_at_the_end(planted));
         Run {
             air: has_gossip.then(|| Air::draw(&world, &mut prng, setup.faults.network)),
             world,
@@ -436,6 +456,7 @@ impl Run {
             is_eager,
             keeps_disks: false,
             replicas,
+            resizable: None,
             databases: None,
             account_bytes: None,
             founding,
@@ -563,6 +584,7 @@ impl Run {
         // In a cluster the dead are forgotten by floors alone (rules G1 to G6).
         (engine.writer, engine.forget_after_ms, engine.begun_is_over_ms) = (id as u16, None, Some(self.pace.begun_is_over_ms()));
         engine.doubts_wall_clock = true;
+        engine.care = (self.setup.planted != Some(Planted::DamageStopsCore)).then(Arc::default);
         if self.is_merging_often {
             (engine.policy.level0_runs, engine.policy.direct_share) = (1, 0.0);
         }
@@ -636,7 +658,7 @@ impl Run {
             tasks.push(self.world.start(machine, core, &wakers, |io| run_core(io, ends, plan.clone(), replicas.clone())));
         }
         self.begin_gossip(node, &plan);
-        self.nodes[node].life = Some(Life { plan, tasks, ready, _wakers: wakers });
+        self.nodes[node].life = Some(Life { plan, tasks, ready, is_scrubbed: false, _wakers: wakers });
         self.nodes[node].had_errors = false;
     }
 
@@ -645,6 +667,10 @@ impl Run {
         let is_ready = |node: &Node| node.life.as_ref().is_none_or(|life| life.ready.load(Ordering::Acquire));
         world.run_until(STUCK, || nodes.iter().all(is_ready));
         self.nodes.iter().all(is_ready)
+    }
+
+    pub(crate) fn listens(&self, node: usize) -> bool {
+        self.nodes[node].life.as_ref().is_some_and(|life| life.ready.load(Ordering::Acquire))
     }
 
     /// Nodes that fell at a disk operation are noticed; those whose time has come are started.
@@ -666,7 +692,7 @@ impl Run {
                 let is_meant = match &why {
                     // A folder may be set back to a time before its first start was complete.
                     Some(StartFailure::Contradiction(_)) => self.nodes[node].disks_lost > 0 || self.nodes[node].is_set_back,
-                    Some(StartFailure::Engine(EngineError::Corrupt { .. })) => self.nodes[node].rotten_until.is_some(),
+                    Some(StartFailure::Engine(error)) => error.is_damage() && self.nodes[node].has_rotted,
                     _ => false,
                 };
                 let why = why.map_or_else(|| "no reason".to_owned(), |why| why.to_string());
@@ -685,7 +711,7 @@ impl Run {
             }
             let trouble = self.nodes[node].life.as_ref().and_then(|life| life.plan.registry.trouble());
             if let Some(why) = trouble {
-                if !self.nodes[node].had_errors && self.nodes[node].rotten_until.is_none() {
+                if !self.nodes[node].had_errors {
                     return self.fail(format!("a shard of node {} stopped, and its disk never failed: {why}", node + 1));
                 }
                 self.note(format!("a shard of node {} stopped, and the node ends: {why}", node + 1));
@@ -693,9 +719,7 @@ impl Run {
                 self.world.kill(machine);
                 self.fell(node);
             }
-            if !self.nodes[node].is_dead && self.nodes[node].rotten_until.is_some_and(|until| until <= now) {
-                self.bury(node);
-            }
+            self.look_at_rot(node);
             if self.nodes[node].life.is_some() {
                 self.is_newest(node);
             }
@@ -750,9 +774,6 @@ impl Run {
             self.world.heal(self.nodes[cut.from].machine, self.nodes[cut.to].machine);
         }
         for node in 0..self.nodes.len() {
-            if self.nodes[node].rotten_until.is_some() && !self.nodes[node].is_dead {
-                self.bury(node);
-            }
             self.cure(node);
             self.world.faults(self.nodes[node].machine, |faults| *faults = Faults::default());
             self.world.crash_at_op(self.nodes[node].machine, u64::MAX, CrashSite::Before);

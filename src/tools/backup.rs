@@ -20,6 +20,7 @@ mod catalog;
 mod check;
 mod cut;
 mod databases;
+mod emptying;
 mod evictions;
 pub(crate) mod file;
 mod loader;
@@ -33,6 +34,7 @@ pub use base::{Base, Contents, empty, load_base, load_catalog, quorum_namespace_
 use calls::Home;
 pub(crate) use calls::{free_databases, is_transient};
 pub use check::{check, quorum_namespaces_of};
+pub use emptying::empty_namespace;
 use file::Writer;
 pub use restore::{restore, restore_some};
 use ringkv_client::{Client, ClientConfig, ClientError, NamespaceInfo, PolicyInfo};
@@ -158,28 +160,57 @@ pub fn save_with(
     out: &mut dyn Write,
     leave_out: &mut dyn FnMut(String),
 ) -> Result<Tally, String> {
+    save_some(config, (extras, None), now_ms, out, leave_out)
+}
+
+/// As `save_with`. If a namespace is named, the file has only that, and its merge function.
+pub fn save_some(
+    config: &ClientConfig,
+    (extras, only): (Extras, Option<&str>),
+    now_ms: &dyn Fn() -> u64,
+    out: &mut dyn Write,
+    leave_out: &mut dyn FnMut(String),
+) -> Result<Tally, String> {
     let (job, mut client) = (&mut Job::new(config, now_ms, leave_out), connect(config, "default")?);
-    let (strict, others) = Namespace::list(&mut client)?;
+    let (mut strict, mut others) = Namespace::list(&mut client)?;
+    for namespaces in [&mut strict, &mut others] {
+        namespaces.retain(|it| only.is_none_or(|name| it.row.name == name));
+    }
+    if let Some(name) = only.filter(|_| strict.is_empty() && others.is_empty()) {
+        return Err(format!("there is no namespace {}", show(name.as_bytes())));
+    }
     let mut writer = Writer::begin(out).map_err(cannot_write)?;
-    catalog::save(job, &mut client, &mut writer)?;
-    server::save_libraries(job, &mut client, &mut writer)?;
-    server::save_extras(job, &mut client, extras, &mut writer)?;
+    if only.is_none() {
+        catalog::save(job, &mut client, &mut writer)?;
+        server::save_libraries(job, &mut client, &mut writer)?;
+        server::save_extras(job, &mut client, extras, &mut writer)?;
+    } else if let Some(name) = others.iter().find_map(|it| it.policy.as_ref()?.policy.strip_prefix("merge:")) {
+        for (name, lua) in client.merge_functions().map_err(say)?.iter().filter(|(known, _)| known == name.as_bytes()) {
+            writer.merge_function(name, lua).map_err(cannot_write)?;
+        }
+    }
     for namespace in &others {
         namespace.begin(job, &mut writer)?;
         namespace.save_at_quorum(job, &mut writer)?;
     }
-    let mut cut = cut::Cut::take(job)?;
+    let needs_cut = only.is_none() || !strict.is_empty();
+    let mut cut = if needs_cut { cut::Cut::take(job)? } else { None };
     if let Some(cut) = &mut cut {
+        if only.is_some() {
+            cut.leave_out_databases();
+        }
         cut.save_all(job, &strict, &mut writer)?;
     } else {
         for namespace @ Namespace { row, .. } in &strict {
             namespace.begin(job, &mut writer)?;
             databases::save(job, &mut connect(config, &row.name)?, &Home::Namespace(row.name.clone()), &mut writer)?;
         }
-        databases::save_all(job, &mut client, &mut writer)?;
+        if only.is_none() {
+            databases::save_all(job, &mut client, &mut writer)?;
+        }
     }
     let bytes = writer.end().map_err(cannot_write)?;
-    Ok(Tally { bytes, is_scanned: cut.is_none(), ..job.tally })
+    Ok(Tally { bytes, is_scanned: needs_cut && cut.is_none(), ..job.tally })
 }
 
 /// Whether a backup has failed because a leader has changed. Another try may succeed.

@@ -93,6 +93,12 @@ fn carry_out(request: &config::Client, credential: &[u8], out: &mut Screen<'_>, 
         Word::Expire { key, after } => version(client.expire(key, *after).map_err(say)?.ok_or_else(absent)?),
         Word::Persist { key } => version(client.persist(key).map_err(say)?.ok_or_else(absent)?),
         Word::Info => client.info().map_err(say)?,
+        Word::Namespaces(Namespaces::Empty { name }) => {
+            crate::backup::empty_namespace(&config_of(&request.target, credential, ClientConfig::default()), name, &mut |line| {
+                (out.warn)(line)
+            })?;
+            format!("{name} is emptied")
+        }
         Word::Namespaces(word) => namespaces(&mut client, word)?,
         Word::Database { change, number, waits } => {
             let text = spread::run(&mut client, change, *number, *waits, out)?;
@@ -146,18 +152,9 @@ pub fn with_access(config: ClientConfig, access: &config::Access) -> ClientConfi
 }
 
 fn connect_with(target: &Target, credential: &[u8], defaults: ClientConfig) -> Result<Client, Failure> {
-    let host = if target.host.contains(':') && !target.host.starts_with('[') { format!("[{}]", target.host) } else { target.host.clone() };
-    let address = format!("{host}:{}", target.port);
-    let config = ClientConfig {
-        addresses: vec![address.clone()],
-        credential: credential.to_vec(),
-        client_name: "ringkv-shell".to_owned(),
-        namespace: target.namespace.clone(),
-        levels: target.level.unwrap_or_default(),
-        announce: true,
-        ..defaults
-    };
-    Client::connect(with_access(config, &target.access)).map_err(|error| match error {
+    let config = config_of(target, credential, defaults);
+    let address = config.addresses[0].clone();
+    Client::connect(config).map_err(|error| match error {
         ClientError::Disconnected(why) if why.contains("TLS") => format!("{address}: {why}"),
         ClientError::Failed { message, .. } if message.contains("TLS") => format!("{address}: {message}; --tls-ca names its CA"),
         ClientError::Failed { code: ErrorCode::Unauthorized, .. } if target.access.user.is_some() => {
@@ -214,6 +211,21 @@ impl Listing<'_> {
     }
 }
 
+fn config_of(target: &Target, credential: &[u8], defaults: ClientConfig) -> ClientConfig {
+    let host = if target.host.contains(':') && !target.host.starts_with('[') { format!("[{}]", target.host) } else { target.host.clone() };
+    let address = format!("{host}:{}", target.port);
+    let config = ClientConfig {
+        addresses: vec![address],
+        credential: credential.to_vec(),
+        client_name: "ringkv-shell".to_owned(),
+        namespace: target.namespace.clone(),
+        levels: target.level.unwrap_or_default(),
+        announce: true,
+        ..defaults
+    };
+    with_access(config, &target.access)
+}
+
 fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -243,6 +255,7 @@ fn scan(client: &mut Client, vnode: Option<u32>, listing: &mut Listing<'_>, out:
 fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure> {
     let rows = match word {
         Namespaces::List => client.namespaces(),
+        Namespaces::Empty { .. } => unreachable!("it makes connections of its own"),
         Namespaces::Remove { name } => return client.namespace_remove(name).map(|()| format!("{name} is removed")).map_err(say),
         &Namespaces::Create { ref name, ttl, durability, compression, levels, replicas } => {
             let default_ttl = ttl.unwrap_or_default();

@@ -29,7 +29,7 @@ use super::native::{WireError, bad, too_large};
 use super::peer::Head;
 use super::peer_body::{Cursor, malformed, take_apart};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
-use ringkv_base::limits::{NAMESPACES_MAX, PEER_FRAME_BYTES_MAX, RFS, VNODES_MAX, WORDS_BYTES_MAX};
+use ringkv_base::limits::{NAMESPACES_MAX, PEER_FRAME_BYTES_MAX, RF_CHANGING, RFS, VNODES_MAX, WORDS_BYTES_MAX};
 use ringkv_base::record::{NamespaceId, Version};
 
 /// Kinds of frames.
@@ -373,7 +373,7 @@ impl Cursor<'_> {
         let part = Part { of: Move { vnode: self.u32()?, since: self.u64()? }, rf: self.u8()? };
         match part {
             Part { of: Move { vnode: VNODES_MAX.., .. }, .. } => Err(bad("no such vnode")),
-            Part { rf, .. } if !RFS.contains(&usize::from(rf)) => Err(bad("no such replication factor")),
+            Part { rf, .. } if !RFS.contains(&usize::from(rf)) && usize::from(rf) != RF_CHANGING => Err(bad("no such replication factor")),
             part => Ok(part),
         }
     }

@@ -5,6 +5,8 @@
 //! have answered and the cell has all that they showed, whoever holds it counts, and where these are too few, it is written back until
 //! they are enough. So a get whose R replicas agree takes one round. What is found stale after the answer is repaired in the background.
 //!
+//! Full disks refuse a write-back. The get then begins again without asking the few that hold the cell: any R replicas will do.
+//!
 //! An absent cell is older than everything above its floor, and all that lies below is forgotten on every replica (G2, G4); so there is
 //! nothing to write back.
 
@@ -71,6 +73,10 @@ pub struct Get {
     /// Who acknowledged the write-back.
     acked: Set,
     gone: Set,
+    /// Replicas that have refused the write-back for lack of room.
+    full: Set,
+    /// Replicas that are not asked, because their cell cannot be written back.
+    avoided: Set,
     behind: Behind,
     answered: bool,
 }
@@ -96,6 +102,8 @@ impl Get {
             have: Digest::default(),
             acked: Set::default(),
             gone: Set::default(),
+            full: Set::default(),
+            avoided: Set::default(),
             behind: Behind::default(),
             answered: false,
         };
@@ -151,7 +159,8 @@ impl Get {
         (self.answering, self.owing, self.tried, self.hedged, self.given, self.acked, self.behind) = Default::default();
         (self.asked, self.cell, self.floor) = (vec![Asked::default(); roster.len], None, Version::ZERO);
         self.gone = roster.everybody().without(alive);
-        if let Some((need, alive)) = roster.lacks(self.need, alive) {
+        (self.tried, self.full) = (self.avoided, Set::default());
+        if let Some((need, alive)) = roster.lacks(self.need, alive.without(self.avoided)) {
             return self.end(turn, Outcome::Unavailable { need, alive, version: None });
         }
         let mut nodes = roster.nodes;
@@ -271,7 +280,11 @@ impl Get {
                 self.behind.add(turn.now, at);
             }
             // It learns what it lacks by itself.
-            Refusal::NotVoting => self.behind.add(turn.now, at),
+            Refusal::NotVoting => {
+                self.answering.remove(at);
+                self.behind.add(turn.now, at);
+            }
+            Refusal::DiskFull => self.full.add(at),
             Refusal::ClockAhead { ms } => turn.out.push(Effect::Skewed { node: from.node, ahead_ms: ms }),
             _ => {}
         }
@@ -295,6 +308,7 @@ impl Get {
         if self.phase != Phase::Over && self.start.roster.renew(topology) {
             self.owing.iter().for_each(|at| self.give_up(turn, at));
             self.attempt += 1;
+            self.avoided = Set::default();
             self.begin_attempt(turn);
         }
     }
@@ -384,7 +398,7 @@ impl Get {
         self.ask_more(turn);
         let (roster, need, answering) = (&self.start.roster, self.need, self.answering);
         if !roster.is_met(need, answering) {
-            if let Some((need, alive)) = roster.lacks(need, roster.everybody().without(self.gone).or(answering)) {
+            if let Some((need, alive)) = roster.lacks(need, roster.everybody().without(self.gone.or(self.avoided)).or(answering)) {
                 self.end(turn, Outcome::Unavailable { need, alive, version: None });
             }
             return;
@@ -430,7 +444,12 @@ impl Get {
         if roster.is_met(self.need, self.acked) {
             self.end(turn, Outcome::Read);
         } else if let Some((need, alive)) = roster.lacks(self.need, possible) {
-            self.end(turn, Outcome::Unavailable { need, alive, version: None });
+            if self.full.is_empty() || self.acked.without(self.avoided).is_empty() {
+                return self.end(turn, Outcome::Unavailable { need, alive, version: None });
+            }
+            self.owing.iter().for_each(|at| self.give_up(turn, at));
+            (self.avoided, self.attempt) = (self.avoided.or(self.acked), self.attempt + 1);
+            self.begin_attempt(turn);
         }
     }
 

@@ -1,12 +1,14 @@
 //! Which vnode is compared with whom next: always in the background, each pair of replicas once a round, in an order that a seed shuffles
 //! anew every round, so that nodes do not all turn to the same one. Of two replicas one begins, by the vnode's number in turns. Who did
-//! not answer is left alone for a while, twice as long each time; its pairs stay in the round, and the others go on.
+//! not answer is left alone for a while, twice as long each time; its pairs stay in the round, and the others go on. When only such pairs
+//! are left, the next round begins.
 
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{NamespaceId, Token};
 use ringkv_base::time::Mono;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -27,6 +29,29 @@ struct Known {
     differing: u64,
     /// Where the last comparison was cut off.
     resume: Option<Token>,
+    /// When it was last compared to its end, or else when it came into the plan.
+    equal_at: Mono,
+    /// It has not been compared since this node started; and since the peer was away.
+    is_unseen: bool,
+    is_owed: bool,
+}
+
+/// How far repair is behind, in the comparisons that a core or a node begins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Arrears {
+    /// The longest time for which a pair has not been compared. A restart begins it anew.
+    pub oldest: Duration,
+    /// Pairs with a live peer that have not been compared since this node started.
+    pub unseen: u64,
+    /// By peer: pairs that have not been compared since it was away.
+    pub owed: BTreeMap<u64, u64>,
+}
+
+impl Arrears {
+    pub fn add(&mut self, other: &Arrears) {
+        (self.oldest, self.unseen) = (self.oldest.max(other.oldest), self.unseen + other.unseen);
+        other.owed.iter().for_each(|(peer, count)| *self.owed.entry(*peer).or_default() += count);
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +69,10 @@ pub struct RepairPlan {
     round: Vec<Pair>,
     away: Map<u64, Away>,
     rounds: u64,
+    /// The peers whose pairs are all marked as owed.
+    missed: BTreeSet<u64>,
+    /// See `Planted::RoundWaitsForDead`.
+    pub waits_for_all: bool,
 }
 
 /// Whether `me` begins the comparisons of a vnode with `peer`.
@@ -53,20 +82,60 @@ pub fn begins(me: u64, peer: u64, vnode: u32) -> bool {
 
 impl RepairPlan {
     pub fn new(seed: u64) -> RepairPlan {
-        RepairPlan { prng: Prng::new(seed), pairs: BTreeMap::new(), round: Vec::new(), away: Map::with_hasher(Seeded(seed)), rounds: 0 }
+        RepairPlan {
+            prng: Prng::new(seed),
+            pairs: BTreeMap::new(),
+            round: Vec::new(),
+            away: Map::with_hasher(Seeded(seed)),
+            rounds: 0,
+            missed: BTreeSet::new(),
+            waits_for_all: false,
+        }
     }
 
-    /// All pairs of this shard for which `begins` holds, whenever the topology or the namespaces change.
-    pub fn set_pairs(&mut self, pairs: impl IntoIterator<Item = Pair>) {
-        let before = std::mem::take(&mut self.pairs);
-        self.pairs = pairs.into_iter().map(|pair| (pair, before.get(&pair).copied().unwrap_or_default())).collect();
-        self.round.retain(|pair| self.pairs.contains_key(pair));
+    /// All pairs of some namespaces for which `begins` holds, whenever the topology or those namespaces change.
+    pub fn set_pairs(&mut self, now: Mono, namespaces: &RangeInclusive<NamespaceId>, pairs: impl IntoIterator<Item = Pair>) {
+        let first = Pair { namespace: *namespaces.start(), vnode: 0, peer: 0 };
+        let last = Pair { namespace: *namespaces.end(), vnode: u32::MAX, peer: u64::MAX };
+        let (before, new) =
+            (BTreeMap::from_iter(self.pairs.extract_if(first..=last, |_, _| true)), Known { equal_at: now, ..Known::default() });
+        self.pairs.extend(pairs.into_iter().map(|pair| (pair, before.get(&pair).copied().unwrap_or(new))));
+        self.round.retain(|pair| !namespaces.contains(&pair.namespace) || self.pairs.contains_key(pair));
         self.away.retain(|peer, _| self.pairs.keys().any(|pair| pair.peer == *peer));
+        self.missed.clear();
     }
 
-    /// The next comparison and where it begins; none while everybody that is left is away.
+    /// This node was away, and may have missed writes.
+    pub fn has_returned(&mut self) {
+        self.pairs.values_mut().for_each(|known| known.is_unseen = true);
+    }
+
+    /// The peer cannot be reached, and may miss writes.
+    pub fn is_missed(&mut self, peer: u64) {
+        if self.missed.insert(peer) {
+            for (_, known) in self.pairs.iter_mut().filter(|(pair, _)| pair.peer == peer) {
+                known.is_owed = true;
+            }
+        }
+    }
+
+    pub fn arrears(&self, now: Mono, is_alive: impl Fn(u64) -> bool) -> Arrears {
+        let (mut arrears, mut equal_at) = (Arrears::default(), now);
+        for (pair, known) in &self.pairs {
+            equal_at = equal_at.min(known.equal_at);
+            arrears.unseen += u64::from(known.is_unseen && is_alive(pair.peer));
+            if known.is_owed {
+                *arrears.owed.entry(pair.peer).or_default() += 1;
+            }
+        }
+        Arrears { oldest: now.since(equal_at), ..arrears }
+    }
+
+    /// The next comparison and where it begins; none while all peers are away.
     pub fn next(&mut self, now: Mono) -> Option<(Pair, Option<Token>)> {
-        if self.round.is_empty() && !self.pairs.is_empty() {
+        let is_there = |pair: &Pair| self.away.get(&pair.peer).is_none_or(|away| away.until <= now);
+        let is_over = if self.waits_for_all { self.round.is_empty() } else { !self.round.iter().rev().any(is_there) };
+        if is_over && self.pairs.keys().any(is_there) {
             self.round = self.pairs.keys().copied().collect();
             for at in (1..self.round.len()).rev() {
                 let other = self.prng.below(at as u64 + 1) as usize;
@@ -74,7 +143,6 @@ impl RepairPlan {
             }
             self.rounds += 1;
         }
-        let is_there = |pair: &Pair| self.away.get(&pair.peer).is_none_or(|away| away.until <= now);
         let at = self.round.iter().rposition(is_there)?;
         let pair = self.round.remove(at);
         let resume = self.pairs.get(&pair).and_then(|known| known.resume);
@@ -82,10 +150,13 @@ impl RepairPlan {
     }
 
     /// A comparison came to its end; so many places had differed.
-    pub fn compared(&mut self, pair: Pair, differing: u64) {
+    pub fn compared(&mut self, now: Mono, pair: Pair, differing: u64) {
+        self.missed.remove(&pair.peer);
         self.away.remove(&pair.peer);
         if let Some(known) = self.pairs.get_mut(&pair) {
-            *known = Known { differing, resume: None };
+            // One that was resumed has not seen what its first tokens have missed since.
+            let is_owed = known.is_owed && known.resume.is_some();
+            *known = Known { differing, resume: None, equal_at: now, is_unseen: false, is_owed };
         }
     }
 
@@ -132,7 +203,7 @@ mod tests {
     #[test]
     fn every_pair_comes_once_a_round_in_another_order_each_time() {
         let mut plan = RepairPlan::new(1);
-        plan.set_pairs(pairs());
+        plan.set_pairs(Mono(0), &(1..=1), pairs());
         let mut round = || -> Vec<Pair> { (0..40).map(|_| plan.next(Mono(0)).unwrap().0).collect() };
         let (one, two) = (round(), round());
         assert_ne!(one, two);
@@ -146,7 +217,7 @@ mod tests {
     #[test]
     fn who_is_away_is_left_alone_and_holds_nobody_up() {
         let mut plan = RepairPlan::new(2);
-        plan.set_pairs(pairs());
+        plan.set_pairs(Mono(0), &(1..=1), pairs());
         let (mut now, mut of_three, mut tries) = (Mono(0), 0, Vec::new());
         while of_three < 20 {
             let Some((pair, resume)) = plan.next(now) else {
@@ -155,7 +226,7 @@ mod tests {
             };
             if pair.peer == 3 {
                 of_three += 1;
-                plan.compared(pair, 1);
+                plan.compared(now, pair, 1);
             } else {
                 tries.push((now, resume));
                 plan.cut_off(now, pair, Some(77));
@@ -164,24 +235,34 @@ mod tests {
         assert_eq!((plan.differing(), plan.rounds(), tries.len()), (20, 1, 1), "all others first");
         while tries.len() < 12 {
             now = now.plus(Duration::from_millis(100));
-            if let Some((pair, resume)) = plan.next(now) {
-                tries.push((now, resume));
-                plan.cut_off(now, pair, None);
+            match plan.next(now) {
+                Some((pair, _)) if pair.peer == 3 => plan.compared(now, pair, 1),
+                Some((pair, resume)) => {
+                    tries.push((now, resume));
+                    plan.cut_off(now, pair, None);
+                }
+                None => panic!("node 3 is there"),
             }
         }
+        assert!(plan.rounds() > 500, "rounds go on without node 2");
         let gaps: Vec<u64> = tries.windows(2).map(|pair| pair[1].0.since(pair[0].0).as_secs()).collect();
-        assert_eq!(gaps, [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
+        // A pair that is due may wait for the rest of a round, which takes 2 s.
+        assert!(
+            gaps.iter().zip([1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]).all(|(gap, pause)| (pause..=pause + 2).contains(gap)),
+            "{gaps:?}"
+        );
         // When it is back, its pairs are still there, and one goes on where it was cut off.
+        plan.is_missed(2);
+        assert_eq!(plan.arrears(now, |_| true), Arrears { oldest: now.since(Mono(0)), unseen: 0, owed: [(2, 20)].into() });
+        plan.is_back(2);
         let mut resumed = 0;
-        for _ in 0..20 {
-            now = now.plus(PAUSE_MAX);
+        for _ in 0..80 {
             let (pair, resume) = plan.next(now).unwrap();
-            assert_eq!(pair.peer, 2);
             resumed += u32::from(resume == Some(77));
-            plan.compared(pair, 0);
+            plan.compared(now, pair, u64::from(pair.peer == 3));
         }
-        assert_eq!((plan.rounds(), resumed), (1, 1));
-        plan.set_pairs(pairs().into_iter().filter(|pair| pair.peer == 2));
+        assert_eq!((resumed, plan.arrears(now, |_| true)), (1, Arrears::default()));
+        plan.set_pairs(Mono(0), &(1..=1), pairs().into_iter().filter(|pair| pair.peer == 2));
         assert_eq!(plan.differing(), 0);
     }
 }

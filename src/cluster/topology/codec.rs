@@ -12,10 +12,12 @@
 //! | 0 or 1 | replication factors, a bit each; nothing where there is only the usual one |
 //! | 0, or 1 and 1 a vnode | from version 4 on: the next size of Raft groups (0: none), and each vnode's; nothing if all are 3 |
 //! | 0, or varint and as many | from version 6 on, behind both of these: vnode (varint), how many of its first three owners are left (1) |
+//! | 0 or more | from version 6 on, behind all of these: rates, and the replicas of namespaces (`settings`) |
 //! | 8 | xxh3 of all before |
 //!
 //! Owners are a count (1) and as many varint indexes of nodes. Integers are little-endian, varints LEB128.
 
+use super::settings::Settings;
 use crate::placement::{Owners, UNOWNED};
 use crate::topology::{FACTORS_DEFAULT, Node, NodeSpec, NodeState, Topology};
 use ringkv_base::checksum::checksum;
@@ -76,19 +78,23 @@ pub fn encode(topology: &Topology, out: &mut Vec<u8>) {
         before = *vnode;
         put_owners(out, list);
     }
-    if topology.factors != FACTORS_DEFAULT {
+    let has_settings = topology.settings != Settings::default();
+    if topology.factors != FACTORS_DEFAULT || has_settings {
         out.push(topology.factors);
     }
-    if topology.largest_group_size() != RF_DEFAULT || !topology.partial.is_empty() {
+    if topology.largest_group_size() != RF_DEFAULT || !topology.partial.is_empty() || has_settings {
         out.push(topology.next_group_size.unwrap_or(0));
         out.extend_from_slice(&topology.group_sizes);
     }
-    if !topology.partial.is_empty() {
+    if !topology.partial.is_empty() || has_settings {
         put_varint(out, topology.partial.len() as u64);
         for (vnode, left) in &topology.partial {
             put_varint(out, u64::from(*vnode));
             out.push(*left);
         }
+    }
+    if has_settings {
+        topology.settings.put(out);
     }
     let sum = checksum(&out[start..]);
     out.extend_from_slice(&sum.to_le_bytes());
@@ -151,9 +157,22 @@ pub fn decode(bytes: &[u8]) -> Result<Topology, DecodeError> {
     for _ in 0..if reader.rest().is_empty() { 0 } else { count(&mut reader, vnodes)? } {
         partial.push((u32::try_from(reader.varint()?).map_err(|_| Malformed("number too large"))?, reader.u8()?));
     }
+    let settings = if reader.is_empty() { Settings::default() } else { Settings::read(&mut reader)? };
     reader.end()?;
-    let topology =
-        Topology { version, cluster, epoch, nodes, owners: lists, since, pending, factors, group_sizes, next_group_size, partial };
+    let topology = Topology {
+        version,
+        cluster,
+        epoch,
+        nodes,
+        owners: lists,
+        since,
+        pending,
+        factors,
+        group_sizes,
+        next_group_size,
+        partial,
+        settings,
+    };
     topology.is_sound().map_err(Malformed)?;
     Ok(topology)
 }

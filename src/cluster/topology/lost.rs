@@ -11,8 +11,9 @@
 //! No node may become a replica of data that survives elsewhere, except by a move. Its absent keys would count as deleted below the floor
 //! (G4). So the fourth and fifth owners never move up: they are dropped if nothing has five replicas, and else stay *partial*.
 
+use super::around::list_of;
 use crate::coordinator::Planted;
-use crate::placement::{NOBODY, Owners, UNOWNED, place};
+use crate::placement::{UNOWNED, place};
 use crate::quorum::majority;
 use crate::topology::{NodeState, Refused, Topology, prefix};
 use ringkv_base::limits::{PARTIAL_OWNERS_VERSION, RF_DEFAULT, RF_MAX};
@@ -64,6 +65,7 @@ impl Topology {
         next.pending.clear();
         next.partial.clear();
         next.next_group_size = None;
+        next.settings.resize = None;
         next.nodes.retain(|node| !lost.contains(&node.spec.id));
         next.nodes.iter_mut().for_each(|node| node.state = NodeState::Member);
         if next.nodes.is_empty() {
@@ -101,7 +103,7 @@ impl Topology {
             damage.gone += u32::from(is_gone);
             damage.uncertain += u32::from(!is_gone && !is_certain);
             needs_it |= !has_majority(three.owners) || !has_majority(all.owners);
-            next.owners[vnode as usize] = list_of(&[first, others].concat());
+            next.owners[vnode as usize] = list_of(first.iter().chain(&others));
         }
         let members = |topology: &Topology| topology.members().count();
         let can_decide = self.members().filter(|node| !lost.contains(&node.spec.id)).count() >= majority(members(self));
@@ -135,13 +137,6 @@ impl Topology {
         let may_have_some = self.version >= PARTIAL_OWNERS_VERSION && self.has_factor(RF_MAX);
         (may_have_some || self.partial.is_empty()) && self.partial.is_sorted_by(|a, b| a.0 < b.0) && self.partial.iter().all(is_sound)
     }
-}
-
-fn list_of(owners: &[u16]) -> Owners {
-    let mut list = UNOWNED;
-    list.iter_mut().zip(owners).for_each(|(slot, owner)| *slot = *owner);
-    debug_assert!(!owners.contains(&NOBODY));
-    list
 }
 
 #[cfg(test)]

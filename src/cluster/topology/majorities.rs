@@ -25,7 +25,8 @@ struct Lost {
 /// A sentence for the operator: who is down, and which change was probably meant.
 pub fn check(topology: &Topology, change: &Change, is_up: impl Fn(u64) -> bool) -> Result<(), String> {
     // Such a move would wait for that node, and keep it from being replaced.
-    if matches!(change, Change::GroupSize { replicas } if *replicas > topology.least_group_size())
+    let grows_groups = matches!(change, Change::GroupSize { replicas } if *replicas > topology.least_group_size());
+    if (grows_groups || matches!(change, Change::Copies(..)))
         && let Some(down) = topology.nodes().iter().find(|node| node.spec.weight > 0 && !is_up(node.spec.id))
         && topology.apply(&proposal(topology, change)).is_ok()
     {
@@ -57,6 +58,7 @@ fn proposal(topology: &Topology, change: &Change) -> Proposal {
 /// The same change of another node, and the words that ask for it.
 fn same_for(change: &Change, node: u64) -> Option<(String, Change)> {
     match change {
+        Change::Around(outage, change) => same_for(change, node).map(|(words, meant)| (words, meant.around(outage.clone()))),
         Change::Leave { .. } => Some((format!("leave {node}"), Change::Leave { node })),
         Change::Weight { weight, .. } => Some((format!("weight {node} {weight}"), Change::Weight { node, weight: *weight })),
         Change::Replace { new, .. } => Some((format!("replace {node} {}", new.id), Change::Replace { dead: node, new: new.clone() })),

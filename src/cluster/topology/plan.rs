@@ -33,6 +33,8 @@ impl Topology {
         Ok(next.plan_from(self, |topology, vnode| match proposal.change {
             Change::GroupSize { .. } => topology.coming_group_size(vnode),
             Change::Rebalance => topology.largest_factor(),
+            Change::Around(_, ref change) if **change == Change::Rebalance => topology.largest_factor(),
+            Change::Copies(it, _) => topology.resize().map_or(topology.copies_of(it.namespace, it.from.into()), |_| it.to.into()),
             _ => rf,
         }))
     }

@@ -56,7 +56,7 @@ impl Topology {
     pub fn bad_placement(&self) -> Option<BadPlacement> {
         let (seats, all) = (self.seats().ok().filter(|_| self.pending.is_empty())?, self.vnodes());
         if let vnodes @ 1.. = self.short_vnodes() {
-            let what = format!("{vnodes} of {all} vnodes have too few copies, since a change was cancelled");
+            let what = format!("{vnodes} of {all} vnodes have too few copies, since a change was cancelled or a node was down");
             return Some(BadPlacement {
                 vnodes,
                 what,

@@ -18,7 +18,8 @@
 use crate::coordinator::Planted;
 use crate::quorum::majority;
 use crate::repair::forget::{self, Marks};
-use crate::topology::{NodeState, Topology};
+use crate::topology::Topology;
+use ringkv_base::limits::REMEDIES_VERSION;
 use ringkv_base::record::NamespaceId;
 pub use ringkv_wire::peer_moves::{MarksIn, MarksOf, Move, Part};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,8 @@ pub struct TakeOver {
     /// How many old owners make a majority.
     need: usize,
     stage: Stage,
+    /// This node is one of the old owners: see `takers_among`.
+    stays: bool,
     /// What those old owners told that know the move.
     told: BTreeMap<u64, BTreeMap<NamespaceId, Marks>>,
     /// What was compared to its end since, with whom.
@@ -59,7 +62,7 @@ impl TakeOver {
         let need = if planted == Some(Planted::FlipAfterOneSource) { 1 } else { majority(old.len()) };
         let stage = if is_void { Stage::Closed } else { Stage::Void };
         let (told, joined, failed, planted) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new(), forget::Planted::of(planted));
-        TakeOver { part, old, need, stage, told, joined, failed, failures: 0, planted }
+        TakeOver { part, old, need, stage, stays: false, told, joined, failed, failures: 0, planted }
     }
 
     /// The same, but a majority of the old owners is not enough if `needs_all` is set: see `Topology::needs_every_owner`.
@@ -67,8 +70,17 @@ impl TakeOver {
         TakeOver { need: if needs_all { self.old.len() } else { self.need }, ..self }
     }
 
+    /// An old owner keeps its data, and serves all the time.
+    pub fn of(self, me: u64) -> TakeOver {
+        if self.old.contains(&me) { TakeOver { stays: true, stage: Stage::Closed, ..self } } else { self }
+    }
+
     pub fn part(&self) -> Part {
         self.part
+    }
+
+    pub fn old(&self) -> &[u64] {
+        &self.old
     }
 
     pub fn stage(&self) -> Stage {
@@ -77,7 +89,7 @@ impl TakeOver {
 
     /// Whether cells of the vnode are taken, and answers given.
     pub fn is_open(&self) -> bool {
-        self.stage >= Stage::Open
+        self.stays || self.stage >= Stage::Open
     }
 
     /// What was held is void.
@@ -198,7 +210,7 @@ pub fn of_node(topology: &Topology, me: u64) -> Vec<(Part, Vec<u64>)> {
     let id = |index: &u16| topology.nodes()[usize::from(*index)].spec.id;
     let mut parts = Vec::new();
     for of in moves(topology) {
-        for rf in topology.factors().filter(|rf| takers(topology, of.vnode, *rf).contains(&me)) {
+        for rf in topology.moving_factors().filter(|rf| takers(topology, of.vnode, *rf).contains(&me)) {
             let old = topology.replicas(of.vnode, rf).owners.iter().map(id).collect();
             parts.push((Part { of, rf: rf as u8 }, old));
         }
@@ -213,25 +225,26 @@ pub fn moves(topology: &Topology) -> impl Iterator<Item = Move> + '_ {
 
 /// The only owner of a part has been replaced, and is gone: nobody can bring what it held any more.
 pub fn is_given_up(topology: &Topology, part: Part, is_gone: impl Fn(u64) -> bool) -> bool {
-    let nodes = topology.nodes();
-    let is_lost = |index: &u16| {
-        let old = &nodes[usize::from(*index)];
-        let is_replaced = nodes.iter().any(|node| node.token_id == old.token_id && node.spec.id != old.spec.id);
-        old.state == NodeState::Leaving && is_replaced && is_gone(old.spec.id)
-    };
+    let is_lost = |index: &u16| topology.is_replaced(*index) && is_gone(topology.nodes()[usize::from(*index)].spec.id);
     part.rf == 1 && topology.replicas(part.of.vnode, 1).owners.iter().all(is_lost)
 }
 
 /// Who takes anything of a vnode over.
 pub fn all_takers(topology: &Topology, vnode: u32) -> BTreeSet<u64> {
-    topology.factors().flat_map(|rf| takers(topology, vnode, rf)).collect()
+    topology.moving_factors().flat_map(|rf| takers(topology, vnode, rf)).collect()
 }
 
 /// Who takes a vnode over for namespaces with `rf` replicas: its pending owners that do not own it.
 fn takers(topology: &Topology, vnode: u32, rf: usize) -> Vec<u64> {
     let replicas = topology.replicas(vnode, rf);
-    let new = replicas.pending.unwrap_or_default().iter().filter(|index| !replicas.owners.contains(index));
-    new.map(|index| topology.nodes()[usize::from(*index)].spec.id).collect()
+    let new = takers_among(topology, replicas.owners, replicas.pending.unwrap_or_default());
+    new.map(|index| topology.nodes()[usize::from(index)].spec.id).collect()
+}
+
+/// If the owners become two fewer, a majority of those that stay may lack a write. Then they take over, too.
+pub(super) fn takers_among<'a>(topology: &Topology, owners: &'a [u16], pending: &'a [u16]) -> impl Iterator<Item = u16> + use<'a> {
+    let shrinks = pending.len() + 2 <= owners.len() && topology.version() >= REMEDIES_VERSION;
+    pending.iter().copied().filter(move |index| shrinks || !owners.contains(index))
 }
 
 /// Who sees to it that what has been taken over flips: of the members that are there the first one.
@@ -243,7 +256,7 @@ pub fn steward(topology: &Topology, is_there: impl Fn(u64) -> bool) -> Option<u6
 pub fn ready(topology: &Topology, taken: &BTreeMap<u64, BTreeSet<Part>>) -> Vec<Move> {
     let has = |node: &u64, part: Part| taken.get(node).is_some_and(|parts| parts.contains(&part));
     let is_over = |of: Move, rf: usize| takers(topology, of.vnode, rf).iter().all(|node| has(node, Part { of, rf: rf as u8 }));
-    moves(topology).filter(|of| topology.factors().all(|rf| is_over(*of, rf))).collect()
+    moves(topology).filter(|of| topology.moving_factors().all(|rf| is_over(*of, rf))).collect()
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! What an operator says to a cluster, and what is said back: `status`, `plan`, `join`, `leave`, `replace`, `weight`, `cancel`, `repair`.
 //! The words come as they stand on the command line; the answer is text for people, or JSON.
 
+use super::settings::{RATES_MIB, Resize, Work};
 use crate::groups::stopping::Stopping;
 use crate::topology::plan::Plan;
 use crate::topology::{Change, NodeSpec, NodeState, Seating, Topology};
 use ringkv_base::bar::bar;
 use ringkv_base::limits::RF_DEFAULT;
+use ringkv_base::record::NamespaceId;
 use std::fmt::Write;
 
 /// What is asked.
@@ -29,6 +31,29 @@ pub enum Words {
     },
     /// Compare this node's replicas anew.
     Repair,
+    /// For all nodes, or only for the one that is asked.
+    Care {
+        word: CareWord,
+        is_here: bool,
+    },
+    /// Show the rates of background work.
+    Rates,
+}
+
+/// The words about damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CareWord {
+    Scrub,
+    Damage,
+    AcceptLoss,
+}
+
+impl CareWord {
+    const ALL: [CareWord; 3] = [CareWord::Scrub, CareWord::Damage, CareWord::AcceptLoss];
+
+    pub fn name(self) -> &'static str {
+        ["scrub", "damage", "accept-loss"][self as usize]
+    }
 }
 
 impl Words {
@@ -45,10 +70,29 @@ pub const AS_JSON: &str = "--json ";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
     Join(Candidate),
-    Leave { node: u64 },
-    Replace { dead: u64, new: Candidate },
-    Weight { node: u64, weight: u32 },
-    Rack { node: u64, rack: String },
+    Leave {
+        node: u64,
+    },
+    Replace {
+        dead: u64,
+        new: Candidate,
+    },
+    Weight {
+        node: u64,
+        weight: u32,
+    },
+    JoinAll(Vec<Candidate>),
+    /// All waiting nodes of a rack.
+    JoinRack(String),
+    LeaveAll(Vec<u64>),
+    LeaveRack(String),
+    Racks(Vec<(u64, String)>),
+    Copies {
+        namespace: String,
+        replicas: u8,
+    },
+    /// In MiB a second; `None` is the default.
+    Rate(Work, Option<u64>),
     Replicas(usize),
     Rebalance,
     Cancel,
@@ -71,7 +115,14 @@ pub fn parse(words: &str) -> Result<Words, String> {
     let mut words = words.strip_prefix(AS_JSON).unwrap_or(words).split_ascii_whitespace();
     let verb = words.next().unwrap_or("");
     let rest: Vec<&str> = words.collect();
+    if let Some(word) = CareWord::ALL.into_iter().find(|word| word.name() == verb) {
+        return match rest[..] {
+            [] | ["here"] => Ok(Words::Care { word, is_here: !rest.is_empty() }),
+            _ => Err(format!("{verb} stands alone, or is followed by `here` for the node that is asked")),
+        };
+    }
     match (verb, &rest[..]) {
+        ("rate", []) => Ok(Words::Rates),
         ("status", []) => Ok(Words::Status),
         ("databases", []) => Ok(Words::Databases),
         ("partitions", []) => Ok(Words::Partitions),
@@ -107,6 +158,12 @@ fn lost(nodes: &[&str], is_plan: bool) -> Result<Words, String> {
 
 fn change(verb: &str, rest: &[&str]) -> Result<Asked, String> {
     match (verb, rest) {
+        ("join", ["rack", name]) => Ok(Asked::JoinRack((*name).to_owned())),
+        ("join", [_, next, ..]) if !next.contains('=') => {
+            rest.iter().map(|name| candidate(name, &[])).collect::<Result<_, _>>().map(Asked::JoinAll)
+        }
+        ("leave", ["rack", name]) => Ok(Asked::LeaveRack((*name).to_owned())),
+        ("leave", [_, _, ..]) => rest.iter().map(|node| number(node)).collect::<Result<_, _>>().map(Asked::LeaveAll),
         ("join", [candidate, rest @ ..]) => Ok(Asked::Join(self::candidate(candidate, rest)?)),
         ("leave", [node]) => Ok(Asked::Leave { node: number(node)? }),
         ("replace", [dead, candidate, rest @ ..]) => Ok(Asked::Replace { dead: number(dead)?, new: self::candidate(candidate, rest)? }),
@@ -114,9 +171,18 @@ fn change(verb: &str, rest: &[&str]) -> Result<Asked, String> {
             let weight = weight.parse().map_err(|_| format!("a weight is a number, and `{weight}` is none"))?;
             Ok(Asked::Weight { node: number(node)?, weight })
         }
-        ("rack", [node, "-"]) => Ok(Asked::Rack { node: number(node)?, rack: String::new() }),
-        ("rack", [node, rack]) => Ok(Asked::Rack { node: number(node)?, rack: (*rack).to_owned() }),
-        ("rack", _) => Err("rack is followed by a node's id and the name of its rack, or - for none".to_owned()),
+        ("rack", [_, _, ..]) if rest.len().is_multiple_of(2) => {
+            let pair = |pair: &[&str]| Ok((number(pair[0])?, if pair[1] == "-" { String::new() } else { pair[1].to_owned() }));
+            rest.chunks(2).map(pair).collect::<Result<_, _>>().map(Asked::Racks)
+        }
+        ("rate", _) => rate(rest).ok_or_else(|| "rate is followed by moves, repair or scrub, and by 1MiB to 16GiB or default".to_owned()),
+        ("replicas", [replicas, namespace]) => {
+            let replicas = replicas.parse().map_err(|_| "a namespace has 1, 3 or 5 replicas")?;
+            Ok(Asked::Copies { namespace: (*namespace).to_owned(), replicas })
+        }
+        ("rack", _) => {
+            Err("rack is followed by a node's id and the name of its rack, or - for none; more such pairs may follow".to_owned())
+        }
         ("replicas", ["3"]) => Ok(Asked::Replicas(3)),
         ("replicas", ["5"]) => Ok(Asked::Replicas(5)),
         ("replicas", _) => Err("replicas is followed by 3 or 5: the replicas of all databases and strict namespaces".to_owned()),
@@ -124,14 +190,30 @@ fn change(verb: &str, rest: &[&str]) -> Result<Asked, String> {
         ("rebalance", _) => Err("rebalance stands alone".to_owned()),
         ("cancel", []) => Ok(Asked::Cancel),
         ("join", _) => Err("join which node? By its id or address, as in: join 4".to_owned()),
-        ("leave", _) => Err("leave is followed by one node's id".to_owned()),
+        ("leave", _) => Err("leave is followed by the ids of nodes, or by rack and its name".to_owned()),
         ("replace", _) => Err("replace is followed by the dead node's id and the new one's".to_owned()),
         ("weight", _) => Err("weight is followed by a node's id and its new weight".to_owned()),
         _ => {
-            let known = "status, plan, join, leave, replace, weight, rack, replicas, rebalance, cancel, lost, repair, databases, can-stop";
+            let known = "status, plan, join, leave, replace, weight, rack, replicas, rebalance, cancel, lost, repair, databases, can-stop, \
+                         scrub, damage, accept-loss, rate";
             Err(format!("`{verb}` is nothing that a cluster does: {known}"))
         }
     }
+}
+
+/// As in `moves 32MiB`, `scrub 1 GB/s` or `repair default`. A bare number counts MiB.
+fn rate(words: &[&str]) -> Option<Asked> {
+    let (name, amount) = words.split_first().map(|(name, rest)| (name, rest.concat().to_ascii_lowercase()))?;
+    let work = Work::ALL.into_iter().find(|work| work.name() == *name)?;
+    let unit = amount.trim_start_matches(|sign: char| sign.is_ascii_digit());
+    let unit_mib = match unit.strip_suffix("/s").unwrap_or(unit) {
+        _ if amount == "default" => return Some(Asked::Rate(work, None)),
+        "" | "m" | "mb" | "mib" => 1,
+        "g" | "gb" | "gib" => 1024,
+        _ => return None,
+    };
+    let mib = amount.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(unit_mib)?;
+    RATES_MIB.contains(&mib).then_some(Asked::Rate(work, Some(mib)))
 }
 
 fn number(text: &str) -> Result<u64, String> {
@@ -183,12 +265,35 @@ pub fn join_words(spec: &NodeSpec) -> String {
     format!("join {id} native={native} gossip={gossip} cores={cores} weight={weight} rack={rack}")
 }
 
-impl Asked {
-    /// The change that it asks for. `known` finds a node that is there and none of the cluster's, by id or address.
+/// What the names in a change can stand for.
+pub trait Names {
+    /// The nodes of the topology.
+    fn members(&self) -> Vec<NodeSpec>;
+    /// The live nodes that gossip knows.
+    fn heard(&self) -> Vec<NodeSpec>;
+    /// The id of a namespace whose replicas may change, and the number that it was created with.
     ///
     /// # Errors
-    /// Nobody knows the node.
-    pub fn change(self, known: impl Fn(&Candidate) -> Option<NodeSpec>) -> Result<Change, String> {
+    /// A sentence.
+    fn namespace(&self, name: &str) -> Result<(NamespaceId, u8), String>;
+    /// Those of `Topology::resized` that are removed.
+    fn removed(&self) -> Vec<NamespaceId>;
+}
+
+fn in_rack(mut nodes: Vec<NodeSpec>, rack: &str, what: &str) -> Result<Vec<NodeSpec>, String> {
+    nodes.retain(|node| node.rack == rack);
+    if nodes.is_empty() { Err(format!("rack {} has no {what}", rack.escape_debug())) } else { Ok(nodes) }
+}
+
+impl Asked {
+    /// The change that it asks for.
+    ///
+    /// # Errors
+    /// A name stands for nothing.
+    pub fn change(self, names: &dyn Names) -> Result<Change, String> {
+        let known = |candidate: &Candidate| {
+            names.heard().into_iter().find(|spec| [Candidate::Id(spec.id), Candidate::At(spec.native.clone())].contains(candidate))
+        };
         let spec = |candidate: Candidate| match candidate {
             Candidate::Whole(spec) => Ok(spec),
             candidate => known(&candidate).ok_or_else(|| match candidate {
@@ -203,7 +308,22 @@ impl Asked {
             Asked::Leave { node } => Change::Leave { node },
             Asked::Replace { dead, new } => Change::Replace { dead, new: spec(new)? },
             Asked::Weight { node, weight } => Change::Weight { node, weight },
-            Asked::Rack { node, rack } => Change::Seat(vec![Seating { node, weight: None, rack: Some(rack) }]),
+            Asked::JoinAll(candidates) => Change::JoinAll(candidates.into_iter().map(spec).collect::<Result<_, _>>()?),
+            Asked::JoinRack(rack) => {
+                let (members, mut waiting) = (names.members(), names.heard());
+                waiting.retain(|node| members.iter().all(|member| member.id != node.id));
+                Change::JoinAll(in_rack(waiting, &rack, "node that waits; start them with --join and --standby first")?)
+            }
+            Asked::LeaveAll(nodes) => Change::LeaveAll(nodes),
+            Asked::LeaveRack(rack) => Change::LeaveAll(in_rack(names.members(), &rack, "node")?.iter().map(|node| node.id).collect()),
+            Asked::Racks(racks) => {
+                Change::Seat(racks.into_iter().map(|(node, rack)| Seating { node, weight: None, rack: Some(rack) }).collect())
+            }
+            Asked::Copies { namespace, replicas: to } => {
+                let (namespace, from) = names.namespace(&namespace)?;
+                Change::Copies(Resize { namespace, from, to }, names.removed())
+            }
+            Asked::Rate(work, mib) => Change::Rate(work, mib),
             Asked::Replicas(replicas) => Change::GroupSize { replicas },
             Asked::Rebalance => Change::Rebalance,
             Asked::Cancel => Change::Cancel,
@@ -457,7 +577,7 @@ mod tests {
         }
         assert!(["can-stop 0", "can-stop rack", "can-stop a b", "can-stop 1 rack a"].iter().all(|bad| parse(bad).is_err()));
         for bad in
-            ["", "leave", "leave 0", "leave 1 2", "status now", "plan", "plan status", "join x", "join 4 cores=x", "join 4 rack=r", "eat 3"]
+            ["", "leave", "leave 0", "leave 1 x", "status now", "plan", "plan status", "join x", "join 4 cores=x", "join 4 rack=r", "eat 3"]
         {
             assert!(parse(bad).is_err_and(|why| !why.is_empty()), "{bad}");
         }
@@ -465,7 +585,13 @@ mod tests {
 
     #[test]
     fn a_candidate_that_nobody_knows_is_told() {
-        let known = |candidate: &Candidate| (*candidate == Candidate::Id(4)).then(|| spec(4));
+        let known = &vec![spec(1), spec(4), spec(6)];
+        let change = |words| if let Words::Change(asked) = parse(words)? { asked.change(known) } else { unreachable!() };
+        assert_eq!(change("join 4 6"), Ok(Change::JoinAll(vec![spec(4), spec(6)])));
+        assert_eq!(Asked::JoinRack(spec(4).rack).change(&vec![spec(4)]), Ok(Change::JoinAll(vec![spec(4)])));
+        assert_eq!(Asked::LeaveRack(spec(1).rack).change(known), Ok(Change::LeaveAll(vec![1])));
+        assert_eq!(change("leave rack z"), Err("rack z has no node".to_owned()));
+        assert!(matches!(change("rack 1 a 2 -"), Ok(Change::Seat(seats)) if seats.len() == 2));
         assert_eq!(Asked::Join(Candidate::Id(4)).change(known), Ok(Change::Join(spec(4))));
         assert!(Asked::Join(Candidate::Id(5)).change(known).is_err_and(|why| why.contains("node 5 is unknown")));
     }
@@ -499,5 +625,21 @@ mod tests {
         assert_eq!(progress(&half), Some((all / 2, all)));
         let moving = shown(&half, false);
         assert!(moving.contains("####") && moving.contains(&format!("moving: {} of {all} vnodes", all / 2)), "{moving}");
+    }
+
+    /// Gossip knows these nodes, and node 1 is the only member.
+    impl Names for Vec<NodeSpec> {
+        fn members(&self) -> Vec<NodeSpec> {
+            vec![spec(1)]
+        }
+        fn heard(&self) -> Vec<NodeSpec> {
+            self.clone()
+        }
+        fn namespace(&self, name: &str) -> Result<(NamespaceId, u8), String> {
+            Err(name.to_owned())
+        }
+        fn removed(&self) -> Vec<NamespaceId> {
+            Vec::new()
+        }
     }
 }

@@ -13,6 +13,9 @@ pub struct Selection {
     /// Put them into this database instead
     #[arg(long, value_name = "N", value_parser = database_number(), requires = "database")]
     pub into: Option<u8>,
+    /// Restore only this namespace
+    #[arg(long, value_name = "NAME", conflicts_with = "database")]
+    pub namespace: Option<String>,
     /// Restore only the keys that match this pattern, as in KEYS
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,

@@ -243,7 +243,9 @@ impl Replica {
                 self.change_mark().await.unwrap_or_else(|error| self.end(Over::Failed(error)));
                 continue;
             }
-            match self.applied.take_flushed() {
+            // The log must reach back to a copy that is on its way.
+            let awaits_copy = self.copy_from.get().is_some() && self.engine().has_lost_ranges();
+            match if awaits_copy { None } else { self.applied.take_flushed() } {
                 Some(entry) => self.note_start(&entry).await.unwrap_or_else(|error| self.end(Over::Failed(error))),
                 None => race(self.io.tick(LOOK_EVERY), self.changed.until(|| self.is_over() || is_mark_due())).await,
             }
@@ -289,6 +291,19 @@ impl Replica {
             }
         }
         engine.flush().await
+    }
+
+    /// Whether its tables lack something that only a copy brings back.
+    pub(crate) fn needs_copy(&self) -> bool {
+        self.engine().has_lost_base() || self.engine().has_lost_ranges()
+    }
+
+    /// Whether `switch_tables` can go to a copy that has the entries up to this index.
+    pub(crate) fn is_mended_by(&self, index: u64) -> bool {
+        match self.engine().has_lost_base() {
+            true => index > self.start().applied.index,
+            false => self.engine().has_lost_ranges() && index >= self.written.borrow().applied.index,
+        }
     }
 
     /// Makes the next life begin with the tables of another data folder, and with the same log. This life's log must be closed.

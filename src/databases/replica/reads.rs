@@ -90,7 +90,7 @@ impl Reads {
 
 impl ReadSource for Replica {
     fn standing(&self) -> Standing {
-        match self.applied.index() > 0 && !self.is_over() && !self.engine().has_lost_base() {
+        match self.applied.index() > 0 && !self.is_over() && !self.needs_copy() {
             false => Standing::Empty,
             true if self.is_serving.get() => Standing::Leads,
             true => Standing::Follows,

@@ -343,7 +343,7 @@ impl Replica {
         let pause_ms = CAMPAIGN_MS.saturating_mul(1 + term - led_term.get().unwrap_or(term)).min(CAMPAIGN_MS_MAX);
         let is_due = campaign_at.get().is_some_and(|at| now >= at);
         if is_due || campaign_at.get().is_none() {
-            let is_fit = disk == Disk::Well && !self.setup.host.steadiness().is_on_probation && !self.engine().has_lost_base();
+            let is_fit = disk == Disk::Well && !self.setup.host.steadiness().is_on_probation && !self.needs_copy();
             let delay_ms = if is_fit { 0 } else { SICK_CAMPAIGN_MS };
             campaign_at.set(Some(now.plus(Duration::from_millis(delay_ms + pause_ms + self.io.random_u64() % pause_ms))));
         }

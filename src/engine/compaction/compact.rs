@@ -279,12 +279,21 @@ impl Tables {
             let next = steps.next_place().map(<[u8]>::to_vec);
             let is_last = next.is_none();
             merge.done = next.unwrap_or_default();
-            let (bytes, counted_ms) = self.end_slice(&merge, &mut output, &around.inputs, is_last, memory).await?;
+            let (bytes, counted_ms) = match self.end_slice(&merge, &mut output, &around.inputs, is_last, memory).await {
+                Ok(ended) => ended,
+                Err(error) => {
+                    output.abandon().await;
+                    return Err(error);
+                }
+            };
             written_bytes += bytes;
             self.slice_bytes.set(self.slice_bytes() * 2);
             steps.set_expired_ms(counted_ms);
             drop(self.reap_with(async || self.merging.pause(&self.io, memory.merge_duty()).await).await);
-            if is_last || choose(&self.shape(), &self.config.policy).is_none_or(|next| next.run != Some(merge.run)) {
+            if is_last
+                || self.damaged().is_some()
+                || choose(&self.shape(), &self.config.policy).is_none_or(|next| next.run != Some(merge.run))
+            {
                 return Ok(Merged { level: merge.level, tally: steps.tally(), written_bytes, is_done: is_last });
             }
             if memory.is_closing() || self.io.is_shutting_down() {
@@ -369,12 +378,12 @@ impl Tables {
         is_last: bool,
         memory: &impl Memory,
     ) -> Result<(u64, WallMs), EngineError> {
-        let new = output.take();
-        let written_bytes = new.iter().map(|new| new.record.bytes).sum();
-        self.stats().note_written(Cause::Compaction, written_bytes);
         // Deadlines are counted up to one instant in all inputs, so that none is counted twice or never.
         let _turn = self.expiry.turn().await;
         let counted_ms: WallMs = self.count_expired(memory).await?;
+        let new = output.take();
+        let written_bytes = new.iter().map(|new| new.record.bytes).sum();
+        self.stats().note_written(Cause::Compaction, written_bytes);
         let mut edits: Vec<Edit> = new.iter().map(|new| Edit::AddTable(new.record.clone())).collect();
         {
             let state = self.manifest.state();

@@ -21,6 +21,7 @@ use crate::lsm::manifest::{self, State, read_file};
 use crate::lsm::vnode_set::VnodeSet;
 use ringkv_base::codec::Malformed;
 use ringkv_base::limits::{CLUSTER_VERSION_MIN, cluster_version};
+use ringkv_base::record::vnode_of;
 use ringkv_io::op::{Entry, OpenHow};
 use ringkv_io::{Boxed, Io};
 use std::cmp::Reverse;
@@ -439,6 +440,9 @@ impl NodeStore {
                 for vnode in (first..=last.min(self.layout.vnodes - 1)).filter(|&vnode| ours(vnode)) {
                     state.vnodes.set(namespace, vnode, vnode, record);
                 }
+            }
+            for lost in one.lost.iter().filter(|lost| ours(vnode_of(lost.tokens.first, self.layout.vnodes))) {
+                state.lost.add(lost);
             }
             let others = |vnode: u32| self.previous_owner(vnode) == from && self.owner(vnode) != core;
             let ranks = ranks(one);

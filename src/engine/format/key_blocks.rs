@@ -11,13 +11,13 @@ use super::lz4::RAW_BYTES_MAX;
 use super::table::Footer;
 use super::table_index::{IndexBuilder, TableIndex};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
-use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::is_of_database;
 use ringkv_base::record::{Body, Kind, Record};
 
 /// Whether this place lies before those of all databases. Key blocks have such places only if `Counts::listed` says so.
 #[inline]
 pub(crate) fn is_native(place: &[u8]) -> bool {
-    place.first_chunk().is_none_or(|namespace| u32::from_be_bytes(*namespace) < DATABASE_NAMESPACE_FIRST)
+    place.first_chunk().is_none_or(|namespace| !is_of_database(u32::from_be_bytes(*namespace)))
 }
 
 /// Whether this place belongs into key blocks. `prefix_len` is its `key_prefix_len`.

@@ -6,7 +6,9 @@
 //! a good, later one behind it is rot.
 
 use super::Identity;
+use crate::LostRange;
 use crate::lsm::vnode_set::VnodeSet;
+use crate::store::repair::TokenRange;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, is_zero, put_bytes, put_varint};
 use ringkv_base::limits::BLOCK_BYTES;
@@ -155,6 +157,10 @@ pub enum Edit {
     },
     /// A merge begins, or (none) it has ended.
     Merge(Option<MergeRecord>),
+    /// Cells of these tokens were in a bad block.
+    Lost(LostRange),
+    /// These tokens are served again.
+    Found(TokenRange),
 }
 
 const MAGIC: [u8; 8] = *b"RINGKVMF";
@@ -366,6 +372,7 @@ pub(crate) fn replay(file: &[u8], identity: Identity, number: u64) -> Result<Rep
 //   2 remove: table | 3 from: table, bytes | 4 link: table | 5 released: seq | 6 clock ceiling
 //   7 vnodes: namespace, first, last, incarnation, drop seq, fence, floor, term, lease until | 8 numbers: table, run
 //   9 merge under way: level u8, run, done, count, inputs | 10 merge ended
+//   11 lost: namespace, first token, last token, newest version | 12 found: namespace, first token, last token
 //   a table: shard, number | vnodes: first of the bitmap, bitmap
 
 fn put_table(out: &mut Vec<u8>, id: TableId) {
@@ -436,6 +443,15 @@ pub fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
             merge.inputs.iter().for_each(|&run| put_varint(out, run));
         }
         Edit::Merge(None) => out.push(10),
+        Edit::Lost(LostRange { tokens, newest }) => {
+            out.push(11);
+            tokens.put(out);
+            out.extend_from_slice(&newest.to_bytes());
+        }
+        Edit::Found(tokens) => {
+            out.push(12);
+            tokens.put(out);
+        }
     }
 }
 
@@ -511,6 +527,8 @@ fn parse_edit(reader: &mut Reader<'_>) -> Result<Edit, Malformed> {
             Edit::Merge(Some(MergeRecord { inputs, level, run, done }))
         }
         10 => Edit::Merge(None),
+        11 => Edit::Lost(LostRange { tokens: TokenRange::read(reader)?, newest: Version::from_bytes(reader.array()?) }),
+        12 => Edit::Found(TokenRange::read(reader)?),
         _ => return Err(Malformed("unknown edit")),
     })
 }

@@ -382,6 +382,21 @@ impl TableIndex {
         Ok(())
     }
 
+    /// The least place that a block can have. `None` behind the last block.
+    pub(crate) fn separator(&self, number: u32) -> Result<Option<Vec<u8>>, Malformed> {
+        if number >= self.blocks {
+            return Ok(None);
+        }
+        let mut group = self.group(number as usize / GROUP)?;
+        let mut separator = group.first.to_vec();
+        while group.block.number < number {
+            let (shared, rest) = group.next()?;
+            separator.truncate(shared);
+            separator.extend_from_slice(rest);
+        }
+        Ok(Some(separator))
+    }
+
     /// Bytes in memory.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.len() + size_of_val(&*self.guide.words) + self.guide.common.len()

@@ -7,6 +7,7 @@
 
 use crate::EngineError;
 use crate::compaction::pick::{RunShape, TreeShape};
+use crate::damage::LostRanges;
 use crate::format::block::leading;
 use crate::format::manifest::{Level, TableId, TableRecord};
 use crate::lsm::manifest::State;
@@ -138,6 +139,8 @@ impl<T> Run<T> {
 pub(crate) struct Tree<T> {
     /// Newest first: level 0, level 1, last.
     pub runs: Vec<Run<T>>,
+    /// Where these tables may lack cells.
+    pub lost: LostRanges,
     /// For each run the greatest version in it and all older ones. See `newest_from`.
     newest: OnceCell<Vec<Version>>,
     /// Each write asks for this: see `level0_runs`.
@@ -156,7 +159,7 @@ fn greatest(versions: impl Iterator<Item = Version>) -> Version {
 impl<T> Tree<T> {
     /// A tree without tables.
     fn empty() -> Tree<T> {
-        Tree { runs: Vec::new(), newest: OnceCell::new(), level0_runs: OnceCell::new() }
+        Tree { runs: Vec::new(), lost: LostRanges::default(), newest: OnceCell::new(), level0_runs: OnceCell::new() }
     }
 
     fn new(tables: impl Iterator<Item = Rc<TableRef<T>>>) -> Tree<T> {
@@ -168,7 +171,7 @@ impl<T> Tree<T> {
             tables.sort_unstable_by(|a, b| a.start().cmp(b.start()));
             lanes(tables).into_iter().map(move |tables| Run::new(id, level, tables))
         });
-        Tree { runs: runs.collect(), newest: OnceCell::new(), level0_runs: OnceCell::new() }
+        Tree { runs: runs.collect(), lost: LostRanges::default(), newest: OnceCell::new(), level0_runs: OnceCell::new() }
     }
 
     /// The tables that may hold `place`, which is one of `vnode`, in the order in which to look, each with the number of its run. Tables
@@ -324,7 +327,7 @@ impl<T> Levels<T> {
         }
         retired.extend(std::mem::take(&mut *tables).into_values().map(|table| Retired { table, is_gone: true }));
         *tables = next;
-        let tree = Tree::new(tables.values().cloned());
+        let tree = Tree { lost: state.lost.clone(), ..Tree::new(tables.values().cloned()) };
         *self.current.borrow_mut() = Rc::new(tree);
         self.current.borrow().check()
     }

@@ -4,6 +4,7 @@
 //! order in which `commit` was called. The file is allocated in full when it is made, so that a full disk cannot stop a compaction
 //! that would free room. When it is full, the state is written into a new file and `CURRENT` is switched to it by a rename.
 
+use crate::damage::LostRanges;
 use crate::format::Identity;
 use crate::format::manifest::{
     Bad, Edit, GROUP_BYTES_MAX, MergeRecord, Replay, TableId, TableRecord, VnodeRecord, group_blocks, header_block, put_edit, replay,
@@ -124,6 +125,7 @@ pub(crate) struct State {
     pub next_run: u64,
     /// Merges under way, each begun within the one before it.
     pub merges: Vec<MergeRecord>,
+    pub lost: LostRanges,
 }
 
 impl State {
@@ -157,6 +159,8 @@ impl State {
                 self.next_table = self.next_table.max(*table);
                 self.next_run = self.next_run.max(*run);
             }
+            Edit::Lost(range) => self.lost.add(*range),
+            Edit::Found(tokens) => self.lost.remove(*tokens),
             Edit::Merge(None) => drop(self.merges.pop()),
             Edit::Merge(Some(merge)) => match self.merges.iter().position(|known| known.run == merge.run) {
                 Some(at) if at + 1 == self.merges.len() => self.merges[at] = merge.clone(),
@@ -173,6 +177,7 @@ impl State {
         edits.push(Edit::Numbers { table: self.next_table, run: self.next_run });
         edits.extend(self.vnodes.iter().map(|(namespace, first, last, record)| Edit::Vnodes { namespace, first, last, record }));
         edits.extend(self.tables.values().cloned().map(Edit::AddTable));
+        edits.extend(self.lost.iter().map(Edit::Lost));
         edits.extend(self.merges.iter().cloned().map(|merge| Edit::Merge(Some(merge))));
         edits
     }

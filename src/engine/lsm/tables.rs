@@ -5,6 +5,7 @@ use crate::compaction::duty::STEP_BYTES;
 use crate::compaction::expire::DiskExpiry;
 use crate::compaction::pace::{Behind, FLUSHES_OVER, MERGES_OVER, Meter};
 use crate::compaction::pick::{Major, Policy, TreeShape};
+use crate::damage::{Care, rebuild};
 use crate::format::manifest::{Edit, Level, TableId, TableRecord};
 use crate::format::{Identity, key_prefix_len};
 use crate::lsm::levels::{Levels, Release, TableFile, TableRef, Tree};
@@ -68,6 +69,8 @@ pub(crate) struct TablesConfig {
     pub block_bytes: usize,
     /// As in `EngineConfig`.
     pub packs_databases: bool,
+    /// As in `EngineConfig`.
+    pub care: Option<Arc<Care>>,
     /// A sync of the folder of tables failed, whichever shard asked for it: names that were waiting are lost, and no later sync says so.
     pub is_folder_lost: Arc<AtomicBool>,
 }
@@ -181,14 +184,6 @@ impl Tables {
         file: impl Fn(TableId) -> Arc<TableFile>,
     ) -> Result<Tables, EngineError> {
         assert!(config.table_bytes <= TABLE_BYTES_MAX);
-        let levels = Levels::default();
-        let state = manifest.state().clone();
-        let mut opened = Vec::with_capacity(state.tables.len());
-        for record in state.tables.values() {
-            let file = file(record.id);
-            opened.push((record.id, open_table(io, manifest.identity(), &file, &stats).await?, file));
-        }
-        levels.adopt(&state, opened)?;
         let expiry = DiskExpiry::new(io.wall_ms());
         let (io, packed, overwritten_share) = (io.clone(), RefCell::new(Rc::from([])), Cell::new(0.0));
         let (flushing, merging) = (Meter::new(FLUSHES_OVER), Meter::new(MERGES_OVER));
@@ -198,7 +193,7 @@ impl Tables {
             slice_bytes: Cell::new(config.table_bytes),
             config,
             manifest,
-            levels,
+            levels: Levels::default(),
             expiry,
             cache,
             stats,
@@ -213,6 +208,18 @@ impl Tables {
             has_holes: Cell::new(true),
             unremoved: RefCell::default(),
         };
+        let (records, mut opened) = (tables.manifest.state().tables.clone(), Vec::new());
+        for (id, record) in records {
+            let file = file(id);
+            match open_table(&tables.io, tables.manifest.identity(), &file, &tables.stats).await {
+                Err(why) if why.is_damage() && tables.config.care.is_some() => {
+                    let new = Box::pin(rebuild(&tables, &record, why)).await?;
+                    opened.extend(new.into_iter().map(|new| (new.record.id, new.table, new.file)));
+                }
+                table => opened.push((id, table?, file)),
+            }
+        }
+        tables.levels.adopt(&tables.manifest.state(), opened)?;
         tables.look_at_merges(false);
         Ok(tables)
     }

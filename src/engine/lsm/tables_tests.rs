@@ -36,6 +36,7 @@ fn config(dir: &str, table_bytes: u64) -> TablesConfig {
     let policy = Policy { level0_runs: 4, level1_runs: 3, dead_bytes_min: 64 << 10, ..Policy::default() };
     let dir = PathBuf::from(dir);
     TablesConfig {
+        care: None,
         reclaim_after_ms: 0,
         dir,
         shard: 0,

@@ -4,7 +4,7 @@
 //! next: their misses overlap.
 
 use crate::memory::place_index::Addr;
-use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::is_of_database;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::record::{NamespaceId, Version};
 
@@ -96,7 +96,7 @@ impl Chains {
 
     /// A cell with parts of these versions was put there; `added`: under a new address.
     pub(crate) fn touch(&mut self, key: ChainKey, (oldest, newest): (Version, Version), added: Option<Addr>) {
-        if key.0 >= DATABASE_NAMESPACE_FIRST {
+        if is_of_database(key.0) {
             self.touch_database((key.0, key.1), (oldest, newest));
             // Nobody asks for the versions of one part.
             if added.is_none() {
@@ -142,7 +142,7 @@ impl Chains {
 
     /// The parts of a vnode that may have addresses. Only databases have more than one.
     pub(crate) fn parts(&self, namespace: NamespaceId, vnode: u32) -> Parts {
-        if namespace < DATABASE_NAMESPACE_FIRST {
+        if !is_of_database(namespace) {
             return Parts([1, 0, 0, 0]);
         }
         self.databases.iter().position(|(known, _)| *known == (namespace, vnode)).map_or(Parts::default(), |at| self.parts[at])
@@ -165,7 +165,7 @@ impl Chains {
 
     /// The oldest and newest version ever put into a vnode of a namespace, into any of its parts.
     pub(crate) fn version_bounds(&self, namespace: NamespaceId, vnode: u32) -> Option<Bounds> {
-        if namespace >= DATABASE_NAMESPACE_FIRST {
+        if is_of_database(namespace) {
             return self.databases.iter().find(|(known, _)| *known == (namespace, vnode)).map(|(_, bounds)| *bounds);
         }
         self.chains.get(&(namespace, vnode, 0)).map(|chain| (chain.oldest, chain.newest))
@@ -186,6 +186,7 @@ impl Chains {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 
     #[test]
     fn every_vnode_has_its_own_addresses_and_versions() {

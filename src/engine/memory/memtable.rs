@@ -17,7 +17,7 @@ use crate::memory::place_index::{Addr, PlaceIndex};
 use crate::{KeyRef, Seq};
 use ringkv_base::bytes::{is_same, position};
 use ringkv_base::checksum::hash64_seeded;
-use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::is_of_database;
 use ringkv_base::map::{Map, Seeded};
 use ringkv_base::prefetch::{prefetch, prefetch_lines};
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token, Version, join, vnode_of};
@@ -460,7 +460,7 @@ impl Memtable {
         } else {
             self.kill(old.addr, old.tag);
             // The collections of databases grow in many small steps.
-            let more = if self.chain_key(place).0 < DATABASE_NAMESPACE_FIRST { 0 } else { bytes.len() / GROWTH_SHARE };
+            let more = if !is_of_database(self.chain_key(place).0) { 0 } else { bytes.len() / GROWTH_SHARE };
             self.push(old.tag, seq, place, (bytes, bytes.len() + more), cell);
         }
     }
@@ -496,7 +496,7 @@ impl Memtable {
     /// The part of its vnode that a token belongs to. Parts are in token order.
     fn part_of(&self, namespace: NamespaceId, token: Token) -> u8 {
         let below_vnode = token << self.config.vnodes.trailing_zeros();
-        if namespace < DATABASE_NAMESPACE_FIRST { 0 } else { (below_vnode >> (Token::BITS - u8::BITS)) as u8 }
+        if !is_of_database(namespace) { 0 } else { (below_vnode >> (Token::BITS - u8::BITS)) as u8 }
     }
 
     /// The cell at a place and the newest log record that touched it.

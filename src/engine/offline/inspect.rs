@@ -319,6 +319,8 @@ fn edit_line(edit: &Edit) -> Line {
             .with("floor", version_text(record.floor))
             .with("term", record.term)
             .with("lease until", record.lease_until_ms),
+        Edit::Lost(lost) => Line::new("  lost").with("range", lost.to_string()),
+        Edit::Found(tokens) => Line::new("  found").with("range", tokens.to_string()),
         Edit::Numbers { table, run } => Line::new("  numbers").with("next table", *table).with("next run", *run),
         Edit::Merge(None) => Line::new("  merge ended").with("is", "the one begun last"),
         Edit::Merge(Some(merge)) => Line::new("  merge")

@@ -209,6 +209,9 @@ impl Salvage<'_> {
         let used = self.io.list(&self.from.join(TABLES)).await?;
         let numbers = used.iter().filter_map(|entry| TableId::from_file_name(&entry.name)).filter(|id| id.shard == core);
         state.next_table = state.next_table.max(numbers.map(|id| id.number + 1).max().unwrap_or(0));
+        for lost in std::mem::take(&mut state.lost).iter() {
+            self.lose(&name, (0, 0), "a bad block that the node had removed", lost.tokens.places(None));
+        }
         let log = self.find_log(&source, &name, state.released, core).await;
         let identity = self.layout.identity;
         manifest::write_new(self.io, &dir, identity, &state).await?;
@@ -226,6 +229,7 @@ impl Salvage<'_> {
     async fn open_tables(&self, core: u16, manifest: Manifest) -> Result<Tables, EngineError> {
         let dir = self.to.join(TABLES);
         let config = TablesConfig {
+            care: None,
             reclaim_after_ms: 0,
             dir: dir.clone(),
             shard: core,

@@ -240,6 +240,9 @@ impl Look<'_> {
     }
 
     fn name_tables(&mut self, state: &State) {
+        for lost in state.lost.iter() {
+            self.damaged(TABLES, 0, format!("{lost} were in a bad block, and are not mended yet"));
+        }
         for (&id, record) in &state.tables {
             let named = self.named.entry(id).or_insert_with(|| Named {
                 from: record.from.clone(),

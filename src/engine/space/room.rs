@@ -65,6 +65,8 @@ pub(crate) struct Room {
     hook: RefCell<Option<RoomHook>>,
     /// When the last merge of everything ended, and until when the next one rests.
     merged: Cell<(Mono, Mono)>,
+    /// `Core::changes` when that merge began.
+    pub merged_changes: Cell<Option<u64>>,
     /// What removals have written to the full disk that no merge of everything has seen.
     pub removal_bytes: Cell<usize>,
     /// Since when removals wait for such a merge.
@@ -86,6 +88,7 @@ impl Room {
             changed: Signal::new(),
             hook: RefCell::default(),
             merged: Cell::default(),
+            merged_changes: Cell::default(),
             removal_bytes: Cell::default(),
             removals_wait: Cell::default(),
         }
@@ -119,10 +122,15 @@ impl Room {
         self.is_lacking.get() && self.is_stuck.get()
     }
 
-    /// Free bytes of the disk that users' data does not get: before writes are taken again, the reserve must fit once more, with as much
-    /// beyond it. While a file holds the reserve, the disk does not show it as free.
+    /// Free bytes of the disk that users' data does not get: before writes are taken again, the reserve must fit once more, with a
+    /// margin. While a file holds the reserve, the disk does not show it as free.
     pub(crate) fn kept_free_bytes(&self, wanted_by_log: u64) -> u64 {
-        if self.is_lacking() { 2 * reserve_for(self.covered.get()) + wanted_by_log } else { 0 }
+        if self.is_lacking() { reserve_for(self.covered.get()) + self.margin_bytes() + wanted_by_log } else { 0 }
+    }
+
+    /// Half a memtable. It is small, so that the room which a new node frees is enough.
+    fn margin_bytes(&self) -> u64 {
+        (self.covered.get() / 2).next_multiple_of(BLOCK_BYTES) as u64
     }
 
     /// The disk is full.
@@ -274,7 +282,7 @@ pub(crate) async fn room_loop(core: Rc<Core>) {
                 race(wait, io.sleep(REST_MIN)).await;
             }
         }
-        beyond_bytes = reserve_for(room.covered.get()) + core.wal.wanted_bytes();
+        beyond_bytes = room.margin_bytes() + core.wal.wanted_bytes();
     }
 }
 
@@ -400,6 +408,11 @@ fn gain(core: &Core) -> Gain {
         gain.above += if is_last { 0 } else { table.record.entries };
         gain.cells += table.record.entries;
     }
+    // The node's own notes are written all the time, and free nothing. A void frees room without a cell.
+    match core.room.merged_changes.get() {
+        Some(changes) if changes == core.changes() => gain.above = 0,
+        _ => gain.above += core.counters.voids.get().min(1),
+    }
     for run in core.tables.shape().runs {
         gain.bytes += run.bytes;
         gain.dead_bytes += run.dead_bytes;
@@ -408,6 +421,11 @@ fn gain(core: &Core) -> Gain {
 }
 
 impl Core {
+    /// Rises with each write of data, and with each void.
+    pub(crate) fn changes(&self) -> u64 {
+        self.counters.data_cells.get() + self.counters.voids.get()
+    }
+
     /// What somebody has tried, with a note where the disk was full.
     pub(crate) fn noted<T>(&self, tried: Result<T, EngineError>) -> Result<T, EngineError> {
         if tried.as_ref().is_err_and(EngineError::is_disk_full) {

@@ -3,7 +3,7 @@
 use crate::format::wal::{BatchReader, LogRecord, parse_record, put_batch_cell, start_batch};
 use crate::format::{key_prefix_len, parse_place, put_place, unescape};
 use ringkv_base::limits::{CHUNK_BYTES, NODE_BYTES_MAX};
-use ringkv_base::record::{Body, Expiry, Kind, NamespaceId, Record, Token, Version};
+use ringkv_base::record::{Body, Expiry, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, Version};
 use ringkv_base::time::WallMs;
 use std::collections::BTreeMap;
 
@@ -97,7 +97,8 @@ impl Batch {
         put_batch_cell(&mut self.record, shared, &self.place[shared..], cell);
         std::mem::swap(&mut self.last, &mut self.place);
         self.cells += 1;
-        if !matches!(cell.body, Body::Tombstone | Body::Silent) {
+        // The node's own notes are small, and the cure for a full disk needs decisions. So they may use the reserve.
+        if !matches!(cell.body, Body::Tombstone | Body::Silent) && !self.last.starts_with(&NAMESPACE_SYSTEM.to_be_bytes()) {
             self.admission = Admission::Data;
         }
         self.newest = self.newest.max(cell.newest());

@@ -192,6 +192,9 @@ impl Engine {
             for places in Vec::from_iter(missing.0).chunks(READS_AT_ONCE) {
                 let cells = all(places.iter().map(|place| core.read_place(place)).collect()).await;
                 for (place, cell) in places.iter().zip(cells) {
+                    // A base in a bad block is a lost base.
+                    let cell =
+                        cell.or_else(|error| if error.is_damage() && core.config.care.is_some() { Ok(None.into()) } else { Err(error) });
                     core.deltas.pinned.borrow_mut().insert(place.clone(), Pinned { cell: cell?.cell().as_ref().map(copied), read_at });
                     add(&core.deltas.bases_read, 1);
                 }

@@ -66,6 +66,7 @@ impl Engine {
                 sources.push(Source::Memory { entries, at: 0 });
             }
         }
+        core.tables.tree().lost.check_between(&from, &to)?;
         core.scan_tables(key.namespace, vnode, (&from, &to), (Some(prefix_hash(&from)), |iter| iter), &mut sources).await?;
         let (mut walk, damaged) = (Walk::new(sources), |what| EngineError::corrupt("a table", 0, what));
         while walk.next().await? {

@@ -7,7 +7,7 @@
 use crate::store::batch::{Batch, KeyRef};
 use crate::store::{Core, Engine};
 use crate::{EngineError, FEED_NAMESPACES, Seq};
-use ringkv_base::limits::{CORES_MAX, DATABASE_NAMESPACE_FIRST};
+use ringkv_base::limits::{CORES_MAX, is_of_database};
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token, Version};
 use ringkv_base::time::WallMs;
 use std::cell::Cell;
@@ -31,7 +31,7 @@ impl Horizon {
     /// Values of this namespace with later deadlines stay.
     #[inline]
     pub(crate) fn of(&self, namespace: NamespaceId) -> WallMs {
-        if namespace >= DATABASE_NAMESPACE_FIRST { self.in_force_ms.get() } else { WallMs::MAX }
+        if is_of_database(namespace) { self.in_force_ms.get() } else { WallMs::MAX }
     }
 
     /// Takes a cell of `NAMESPACE`.

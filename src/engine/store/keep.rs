@@ -7,7 +7,7 @@ use crate::lsm::levels::is_settled;
 use crate::lsm::tables::{Entry, Kept, Tables};
 use crate::store::{Core, Engine};
 use crate::{FEED_NAMESPACES, Seq};
-use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::is_of_database;
 use ringkv_base::record::{NamespaceId, vnode_of};
 use std::ops::Range;
 
@@ -30,7 +30,7 @@ impl Core {
         let (has_room, is_read) = (self.cells.has_room(), self.counters.peeks.get() >= PEEKS_MIN);
         let is_unread = |namespace| unread.contains(&namespace) || FEED_NAMESPACES.contains(&namespace);
         let is_wanted = |namespace, token| {
-            let fits = has_room && (is_read || namespace >= DATABASE_NAMESPACE_FIRST);
+            let fits = has_room && (is_read || is_of_database(namespace));
             let is_likely = fits || self.cells.has_ghost(self.cells.hash(namespace, token));
             is_likely && self.showing.get() == 0 && !is_unread(namespace)
         };
@@ -71,6 +71,7 @@ mod tests {
     use crate::store::EngineConfig;
     use crate::store::batch::{Batch, KeyRef};
     use crate::test_core::{on, open_alone};
+    use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
     use ringkv_base::record::{Kind, Record};
     use ringkv_io::sim::{Faults, World};
 

@@ -1,6 +1,7 @@
 //! Opening an engine: the manifest's tables, the log's records, the clock above everything that was ever stamped; with another core count
 //! first the move from the old folders (`moving`). And closing it.
 
+use crate::damage::{Damage, keep_scrubbing};
 use crate::folder::moving::vnode_edits;
 use crate::folder::recover::NodeStore;
 use crate::format::layout::{CHANGES, PARTITIONS};
@@ -173,6 +174,7 @@ impl Engine {
             let engine = Engine { core: Rc::new(assemble(io, store, config, Log::Own(wal), tables, replayed, ceiling)) };
             engine.count_flushes(report.flushes);
             engine.load_horizon().await?;
+            engine.core.load_notes().await;
             engine.start();
             Ok((engine, report))
         })
@@ -238,6 +240,9 @@ impl Engine {
         drop(io.spawn(Class::Replication, crate::store::work::flush_loop(self.core.clone())));
         drop(io.spawn(Class::Background, crate::store::work::merge_loop(self.core.clone())));
         drop(io.spawn(Class::Background, crate::store::work::expiry_loop(self.core.clone())));
+        if self.core.config.care.is_some() {
+            drop(io.spawn(Class::Background, keep_scrubbing(self.clone())));
+        }
     }
 
     /// Makes everything durable and ends the background work. No write may follow.
@@ -316,6 +321,7 @@ pub(crate) fn assemble(
         remnant_floors: RemnantFloors::new(io.wall_ms().max(hlc_ms(above))),
         room: Room::new(config.memtable_bytes_min()),
         budget: crate::memory::budget::Budget::new(&config),
+        damage: Damage::new(config.care.as_ref()),
         stopped: RefCell::default(),
         closing: Cell::new(false),
         flush_work: Signal::new(),
@@ -349,6 +355,7 @@ pub(crate) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
         policy: config.policy.of_core(config.core),
         block_bytes: config.block_bytes,
         packs_databases: config.packs_databases,
+        care: config.care.clone(),
         is_folder_lost: store.is_folder_lost(),
     }
 }

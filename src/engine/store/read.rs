@@ -223,7 +223,7 @@ impl Core {
     #[inline]
     pub(super) fn needs_no_table(&self, above: Option<&Record<'_>>) -> bool {
         let tree = self.tables.tree();
-        tree.runs.is_empty() || above.is_some_and(|cell| is_settled(cell, tree.newest_from(0, Tables::newest_of)))
+        tree.lost.is_empty() && (tree.runs.is_empty() || above.is_some_and(|cell| is_settled(cell, tree.newest_from(0, Tables::newest_of))))
     }
 
     /// What tables say of a place, as far as memory knows, joined over `above`.
@@ -239,6 +239,7 @@ impl Core {
                 Peeked::NeedsRead => return Err(NeedsDisk),
             }
         }
+        lookup.check_losses(|| join_some(above, below.as_ref().map(CellBuf::cell))).map_err(|_| NeedsDisk)?;
         Ok(below)
     }
 
@@ -267,7 +268,7 @@ impl Core {
     pub(crate) async fn read_place_for(&self, place: &[u8], cause: Cause) -> Result<ReadCell, EngineError> {
         let (above, seq) = self.in_memory(place, None, |cell, seq| (cell.map(|cell| copied(&cell)), seq));
         let tree = self.tables.tree();
-        let lookup = Lookup { cause, ..Lookup::new(self, &tree, place) };
+        let lookup = Lookup::new(self, &tree, place).because(cause);
         Ok(ReadCell { cell: lookup.join(above, &self.tables.cache, usize::MAX).await?, settled: self.settled(seq) })
     }
 
@@ -330,7 +331,18 @@ impl<'a> Lookup<'a> {
                 found = Some(join_bufs(found.take(), cell));
             }
         }
+        self.check_losses(|| found.as_ref().map(CellBuf::cell))?;
         Ok(found)
+    }
+
+    pub(super) fn because(self, cause: Cause) -> Lookup<'a> {
+        Lookup { cause, ..self }
+    }
+
+    /// Each lookup ends with this. It fails if a bad block may have had something newer than what was `found`.
+    #[inline]
+    pub(super) fn check_losses<'c>(&self, found: impl FnOnce() -> Option<Record<'c>>) -> Result<(), EngineError> {
+        if self.tree.lost.is_empty() || self.cause == Cause::Mend { Ok(()) } else { self.tree.lost.check_place(self.place, found()) }
     }
 
     /// Begins a walk over the tables whose ranges have the place.

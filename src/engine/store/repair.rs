@@ -15,7 +15,7 @@ use crate::store::scan::{Copied, Source, Walk};
 use crate::store::{Core, Engine};
 use crate::table::iter::TableIter;
 use crate::{Cause, EngineError, Seq};
-use ringkv_base::codec::Malformed;
+use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token, Version, token_of, vnode_of};
 use ringkv_base::time::WallMs;
@@ -135,6 +135,24 @@ pub fn place_behind(namespace: NamespaceId, key: &[u8]) -> Vec<u8> {
 }
 
 impl TokenRange {
+    /// Whether these bytes are a place in the range.
+    pub fn has(&self, place: &[u8]) -> bool {
+        parse_place(place).is_ok_and(|it| it.namespace == self.namespace && (self.first..=self.last).contains(&it.token))
+    }
+
+    pub fn put(&self, out: &mut Vec<u8>) {
+        [self.namespace.into(), self.first, self.last].into_iter().for_each(|number| put_varint(out, number));
+    }
+
+    /// # Errors
+    /// The bytes are no range.
+    pub fn read(reader: &mut Reader<'_>) -> Result<TokenRange, Malformed> {
+        match (NamespaceId::try_from(reader.varint()?), reader.varint()?, reader.varint()?) {
+            (Ok(namespace), first, last) if first <= last => Ok(TokenRange { namespace, first, last }),
+            _ => Err(Malformed("impossible range of tokens")),
+        }
+    }
+
     /// All tokens of one of `vnodes` vnodes.
     pub fn of_vnode(namespace: NamespaceId, vnode: u32, vnodes: u32) -> TokenRange {
         let first = Token::from(vnode) << (Token::BITS - vnodes.trailing_zeros());
@@ -236,6 +254,9 @@ impl Engine {
         let vnode = vnode_of(range.first, core.store.vnodes());
         assert!(range.first <= range.last && vnode_of(range.last, core.store.vnodes()) == vnode, "{range:?} is of one vnode");
         let (from, to) = range.places(after);
+        if max.cause != Cause::Mend {
+            core.tables.tree().lost.check_between(&from, &to)?;
+        }
         let max = ListMax { bytes: max.bytes.max(1), ..max };
         let mut memory = core.list_memory(range.namespace, vnode, (&from, &to), max);
         let reading = |iter: TableIter| {
@@ -254,7 +275,7 @@ impl Engine {
             let (kind, cell) = (kind_of(walk.place())?, without_payload(&parse_cell(walk.cell()).map_err(damaged)?));
             let cost = walk.place().len() + LISTED_BYTES;
             looked_at += cost;
-            seq = seq.max(self.enter(&mut key, (walk.place(), &from), kind, &cell, now_ms).await?);
+            seq = seq.max(self.enter(&mut key, (walk.place(), &from), (kind, &cell), max.cause, now_ms).await?);
             if kind == Kind::Head || kind == Kind::Field && !key.is_dead(&cell) {
                 let is_light =
                     matches!(cell.body, Body::Chunked { .. }) || memory.light_from.as_ref().is_some_and(|from| from[..] <= *walk.place());
@@ -286,8 +307,8 @@ impl Engine {
         &self,
         key: &mut Key,
         (place, start): (&[u8], &[u8]),
-        kind: Kind,
-        cell: &Record<'_>,
+        (kind, cell): (Kind, &Record<'_>),
+        cause: Cause,
         now_ms: WallMs,
     ) -> Result<Seq, EngineError> {
         let len = key_prefix_len(place).map_err(|what| EngineError::corrupt("a table", 0, what))?;
@@ -299,7 +320,7 @@ impl Engine {
         if kind == Kind::Head {
             key.set_head(Some(*cell), now_ms);
         } else if !is_same && start.starts_with(&key.prefix) {
-            let head = Box::pin(self.read_versions(&[&place[..len], &[Kind::Head as u8]].concat(), Cause::Repair)).await?;
+            let head = Box::pin(self.read_versions(&[&place[..len], &[Kind::Head as u8]].concat(), cause)).await?;
             key.set_head(head.cell, now_ms);
             return Ok(head.settled);
         } else if !is_same {
@@ -337,7 +358,7 @@ impl Engine {
 
     /// The cells at encoded places, in the order given, until `bytes_max` bytes are read, the first whatever its size: at how many places
     /// it looked, and what it found there. All of it is durable. A large string comes in one piece; it is read where its place is the first
-    /// one, and ends the list before it where it is not. One that lacks chunks, or whose chunks are damaged, counts as not found: it must
+    /// one, and ends the list before it where it is not. One that lacks chunks counts as not found: it must
     /// not keep others from being copied, and is reported by who reads it.
     ///
     /// # Errors
@@ -385,7 +406,7 @@ impl Engine {
                 Ok(Some((encoded, whole.settled())))
             }
             // A merge has dropped the chunks, and would make of the head what it is as good as already.
-            Err(EngineError::Corrupt { .. }) => {
+            Err(EngineError::Corrupt { .. }) if !self.has_damage() => {
                 let Some(cell) = head.cell().filter(|cell| cell.is_expired(now_ms)) else { return Ok(None) };
                 put_cell(&mut encoded, &cell.remnant());
                 Ok(Some((encoded, head.settled)))

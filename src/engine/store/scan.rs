@@ -262,6 +262,9 @@ impl HeadScan {
         if tree.tables().any(|table| table.table.version_bounds(namespace, vnode).is_some()) {
             scan_tree((&tree, drop_seq), vnode, (&from, &to), (None, reading), &mut sources).await?;
         }
+        // Only a page that reaches a lost range fails.
+        let lost = tree.lost.clone();
+        let checked = |next: Option<Token>| lost.check_between(&from, &next.map_or(to, |next| first_place(namespace, next))).map(|()| next);
         drop(tree);
         let (mut walk, mut found, mut keys, mut last) = (Walk::new(sources), Vec::new(), 0, None);
         while walk.next().await? {
@@ -273,7 +276,7 @@ impl HeadScan {
                 break;
             }
             if last != Some(token) && (found.len() >= limit || keys >= keys_max) {
-                return Ok((found, Some(token)));
+                return Ok((found, checked(Some(token))?));
             }
             let Some(place) = parse_place(place).ok().filter(|place| place.kind == Kind::Head) else { continue };
             (keys, last) = (keys + 1, Some(token));
@@ -289,13 +292,14 @@ impl HeadScan {
                 found.push(take(head, &cell));
             }
         }
-        Ok((found, bound))
+        Ok((found, checked(bound)?))
     }
 }
 
 impl Core {
     /// What lies in tables between two places of a vnode, read as `reading` says. The tree is looked at before anything is waited for,
     /// so in one instant with what the caller has just taken from memory. `one_key`: the filters' hash of the only key between them.
+    /// The caller checks for lost ranges.
     pub(crate) async fn scan_tables(
         &self,
         namespace: NamespaceId,
@@ -422,6 +426,7 @@ impl Engine {
         }
         let need = if with_values { Need::Values } else { Need::Heads };
         let InMemory { mut sources, bound, seq } = scan_memory(core.mems.borrow().all(), (namespace, vnode), &from, (limit, need), now_ms);
+        core.tables.tree().lost.check_between(&from, &to)?;
         core.scan_tables(namespace, vnode, (&from, &to), (None, |iter| need.reading(core, iter)), &mut sources).await?;
         let mut walk = Walk::new(sources);
         let mut page = Page { settled: if seq > core.wal.durable() { seq } else { 0 }, ..Page::default() };

@@ -117,6 +117,7 @@ impl Engine {
             let Indexed::Known(cell) = table.peek_versions(place, &core.tables.cache) else { return Err(NeedsDisk) };
             found.cell = join_some(found.cell, cell);
         }
+        lookup.check_losses(|| found.cell).map_err(|_| NeedsDisk)?;
         Ok(found)
     }
 
@@ -134,6 +135,7 @@ impl Engine {
         while let Some(table) = lookup.next_needed(&mut tables, found.cell) {
             found.cell = join_some(found.cell, table.read_versions(place, &core.tables.cache, cause).await?);
         }
+        lookup.because(cause).check_losses(|| found.cell)?;
         Ok(found)
     }
 }

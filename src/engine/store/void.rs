@@ -9,7 +9,7 @@ use crate::store::Engine;
 use crate::store::repair::TokenRange;
 use crate::table::{Table, breathe};
 use crate::{EngineError, FEED_NAMESPACES, Seq};
-use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
+use ringkv_base::limits::is_of_database;
 use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Version};
 use ringkv_io::Boxed;
 use std::collections::BTreeSet;
@@ -95,13 +95,14 @@ impl Engine {
         core.recount_usage(ours);
         crate::store::add(&core.counters.voids, 1);
         let gone = || had_data.iter().filter(|(namespace, vnode)| ours(*namespace, *vnode) && !FEED_NAMESPACES.contains(namespace));
-        if gone().any(|(namespace, _)| *namespace >= DATABASE_NAMESPACE_FIRST) {
+        if gone().any(|(namespace, _)| is_of_database(*namespace)) {
             // A database may be all that the cache holds.
             core.cells.clear();
         } else {
             let gone: BTreeSet<u32> = gone().map(|(_, vnode)| *vnode).collect();
             gone.into_iter().for_each(|vnode| core.cells.forget_vnode(vnode, core.store.vnodes()));
         }
+        self.give_up_losses(ours).await?;
         core.tables.drop_void().await?;
         Ok(())
     }
@@ -125,6 +126,7 @@ impl Engine {
             core.checked(core.tables.manifest().update(edit).await)?;
             core.recount_usage(|other, _| other == namespace);
             crate::store::add(&core.counters.voids, 1);
+            self.give_up_losses(|other, _| other == namespace).await?;
             core.tables.drop_void().await.and(flushed)
         })
     }

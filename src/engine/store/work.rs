@@ -14,7 +14,7 @@ use crate::store::{Core, Engine, Mems, add};
 use crate::table::{Cause, Table, breathe};
 use crate::wal::WalStats;
 use crate::{EngineError, Seq};
-use ringkv_base::limits::{DATABASE_NAMESPACE_FIRST, IDLE_TICK_MS};
+use ringkv_base::limits::{IDLE_TICK_MS, is_of_database};
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
 use ringkv_io::Boxed;
@@ -58,7 +58,7 @@ impl Memory for Core {
     }
 
     fn has_one_writer(&self, namespace: NamespaceId) -> bool {
-        namespace >= DATABASE_NAMESPACE_FIRST && self.config.forget_after_ms.is_some()
+        is_of_database(namespace) && self.config.forget_after_ms.is_some()
     }
 
     fn expired(&self, place: &[u8]) {
@@ -78,6 +78,7 @@ impl Memory for Core {
 
 /// Writes sealed memtables as tables, oldest first.
 pub(crate) async fn flush_loop(core: Rc<Core>) {
+    let mut has_met_damage = false;
     let spare = || core.mems.borrow().active.spare_chunks();
     loop {
         let wait = core.flush_work.wait();
@@ -85,7 +86,9 @@ pub(crate) async fn flush_loop(core: Rc<Core>) {
             break;
         }
         match flush_oldest(&core).await {
-            Ok(true) => continue,
+            Ok(true) => has_met_damage = false,
+            // The new table did not read back. Its cells are still in memory.
+            Err(error) if error.is_damage() && core.config.care.is_some() && !has_met_damage => has_met_damage = true,
             Ok(false) if spare() == 0 => wait.await,
             Ok(false) => {
                 let before = spare();
@@ -143,7 +146,7 @@ async fn flush_oldest(core: &Rc<Core>) -> Result<bool, EngineError> {
 
 /// Merges tables as they become due.
 pub(crate) async fn merge_loop(core: Rc<Core>) {
-    let mut surveyor = Surveyor::new(&core);
+    let (mut surveyor, mut has_met_damage) = (Surveyor::new(&core), false);
     loop {
         let wait = core.progress.wait();
         if core.closing.get() || core.stopped.borrow().is_some() {
@@ -154,14 +157,27 @@ pub(crate) async fn merge_loop(core: Rc<Core>) {
             core.io.sleep(EXPIRY_PERIOD).await;
             continue;
         }
+        let damage = core.tables.stats().damage_changed.wait();
+        if let Some(table) = core.tables.damaged() {
+            match Box::pin(Engine { core: core.clone() }.rewrite(table)).await {
+                Ok(true) => continue,
+                // A merge may make the room that the rewrite lacks.
+                Ok(false) => core.io.sleep(DISK_FULL_RETRY).await,
+                Err(_) if core.closing.get() => return,
+                Err(error) => return core.stop(&error),
+            }
+        }
         core.tables.has_room.set(has_room_for_garbage(&core).await);
-        let removal_bytes = core.room.removal_bytes.get();
+        let (removal_bytes, changes) = (core.room.removal_bytes.get(), core.changes());
         let is_everything = is_merge_due(&core) && merge_everything(&core, Major::AtOnce).await;
         let began = core.io.now();
         match core.noted(core.tables.compact(&*core).await) {
             Ok(Some(merged)) => {
+                has_met_damage = false;
                 if is_everything && merged.is_done {
                     core.room.merged(began, core.io.now());
+                    // Another merge may have gone first.
+                    core.room.merged_changes.set(core.tables.major.get().is_none().then_some(changes));
                     core.room.release_removals(removal_bytes);
                 }
                 add(if merged.is_done { &core.counters.merges } else { &core.counters.merges_nested }, 1);
@@ -172,7 +188,10 @@ pub(crate) async fn merge_loop(core: Rc<Core>) {
             // There was nothing to merge.
             Ok(None) if is_everything && removal_bytes > 0 => core.room.release_removals(removal_bytes),
             Ok(None) if surveyor.finds_garbage(&core).await => _ = merge_everything(&core, Major::InSteps).await,
-            Ok(None) => race(wait, core.io.tick(MERGE_PERIOD)).await,
+            Ok(None) => race(race(wait, damage), core.io.tick(MERGE_PERIOD)).await,
+            Err(error) if error.is_damage() && core.tables.damaged().is_some() => {}
+            // As for a flush.
+            Err(error) if error.is_damage() && core.config.care.is_some() && !has_met_damage => has_met_damage = true,
             Err(EngineError::DiskFull) => race(wait, core.io.sleep(DISK_FULL_RETRY)).await,
             Err(_) if core.closing.get() => return,
             Err(error) => return core.stop(&error),
@@ -211,6 +230,8 @@ pub(crate) async fn expiry_loop(core: Rc<Core>) {
         };
         match worked.and(forgotten) {
             Ok(()) | Err(EngineError::DiskFull) => {}
+            // The merge loop rewrites the table.
+            Err(error) if error.is_damage() && core.config.care.is_some() => {}
             Err(_) if core.closing.get() => return,
             Err(error) => return core.stop(&error),
         }

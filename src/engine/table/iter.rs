@@ -16,7 +16,7 @@ use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::time::WallMs;
 use ringkv_io::budget::Permit;
 use ringkv_io::buffer::Buf;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::{Future, poll_fn};
 use std::ops::Range;
 use std::pin::Pin;
@@ -79,6 +79,8 @@ pub(crate) struct TableIter {
     is_over: bool,
     /// It passes the chunks of large strings by.
     is_without_chunks: bool,
+    /// The offsets of blocks that it leaves out.
+    skipped: BTreeSet<u64>,
     /// Set if it reads the key blocks: the current cell.
     padded: Option<PaddedCell>,
     cache: Option<Rc<BlockCache>>,
@@ -122,6 +124,7 @@ impl Table {
             cell: 0..0,
             is_over: false,
             is_without_chunks: false,
+            skipped: BTreeSet::new(),
             padded: None,
             cache: None,
             cached: None,
@@ -163,6 +166,11 @@ impl TableIter {
         }
     }
 
+    /// Leaves out the blocks at these offsets.
+    pub(crate) fn without_blocks(self, skipped: BTreeSet<u64>) -> TableIter {
+        TableIter { skipped, ..self }
+    }
+
     /// For a reader of short pages. The blocks that one page has read beyond its end are in the cache for the next page.
     pub(crate) fn through(self, cache: Rc<BlockCache>) -> TableIter {
         TableIter { cache: Some(cache), ..self }
@@ -193,6 +201,14 @@ impl TableIter {
             Err(error) => Err(error),
         };
         self.end_unless(stepped)
+    }
+
+    /// Reads and checks the next block, without its entries. False at the end.
+    ///
+    /// # Errors
+    /// As `next`.
+    pub(crate) async fn advance_to_next_block(&mut self) -> Result<bool, EngineError> {
+        if self.block.is_none() { self.begin().await } else { self.next_block().await }
     }
 
     /// Like `advance`, if the next entry is in the same block. Else it does nothing and returns `None`.
@@ -366,6 +382,10 @@ impl TableIter {
 
     async fn next_block(&mut self) -> Result<bool, EngineError> {
         self.find_blocks(1)?;
+        while self.refs.front().is_some_and(|block| self.skipped.contains(&block.offset)) {
+            self.refs.pop_front();
+            self.find_blocks(1)?;
+        }
         let Some(&block) = self.refs.front() else { return Ok(false) };
         self.cursor.reset();
         self.cached = self.cache.as_ref().and_then(|cache| cache.peek(&self.table.key_of(&block)));
@@ -428,7 +448,7 @@ impl TableIter {
             self.fill_refs()?;
         }
         let mut end = self.ahead.back().map_or(read.end, |last| last.end);
-        while self.read_bytes == READ_BYTES_MAX && self.ahead.len() < self.depth {
+        while self.read_bytes == READ_BYTES_MAX && self.cause != Cause::Scrub && self.ahead.len() < self.depth {
             let Some(at) = self.refs.iter().position(|block| block.end() > end) else { break };
             let span = self.span_of_read(&self.refs[at], at + 1);
             let permit = match self.table.stats.urgency(self.cause).map(|urgency| self.table.io.try_permit(span.end - span.start, urgency))

@@ -1,6 +1,7 @@
 //! Counts the reads and writes of tables by their cause. The cause also decides whether a read needs a permit of the disk's budget.
 
 use ringkv_io::budget::Urgency;
+use ringkv_io::signal::Signal;
 use std::cell::Cell;
 
 /// Why a table is read or written.
@@ -20,6 +21,9 @@ pub enum Cause {
     /// Garbage is estimated.
     Survey,
     Expiry,
+    Scrub,
+    /// Damage is mended. Such reads see what is left in a lost range.
+    Mend,
     /// Filter and index are loaded.
     Open,
 }
@@ -28,9 +32,19 @@ const CAUSES: usize = Cause::Open as usize + 1;
 
 impl Cause {
     /// The causes of `background_read_bytes_total`.
-    pub(crate) const OF_READS: [Cause; 8] =
-        [Cause::Scan, Cause::Compaction, Cause::Repair, Cause::Move, Cause::Versions, Cause::Survey, Cause::Expiry, Cause::Open];
-    pub(crate) const OF_WRITES: [Cause; 3] = [Cause::Flush, Cause::Compaction, Cause::Move];
+    pub(crate) const OF_READS: [Cause; 10] = [
+        Cause::Scan,
+        Cause::Compaction,
+        Cause::Repair,
+        Cause::Move,
+        Cause::Versions,
+        Cause::Survey,
+        Cause::Expiry,
+        Cause::Scrub,
+        Cause::Mend,
+        Cause::Open,
+    ];
+    pub(crate) const OF_WRITES: [Cause; 4] = [Cause::Flush, Cause::Compaction, Cause::Move, Cause::Mend];
 
     pub(crate) fn label(self) -> &'static str {
         match self {
@@ -43,19 +57,25 @@ impl Cause {
             Cause::Versions => "versions",
             Cause::Survey => "survey",
             Cause::Expiry => "expiry",
+            Cause::Scrub => "scrub",
+            Cause::Mend => "mend",
             Cause::Open => "open",
         }
     }
 }
 
 /// Counters that all tables of a core share.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct TableStats {
     reads: [Cell<u64>; CAUSES],
     read_bytes: [Cell<u64>; CAUSES],
     written_bytes: [Cell<u64>; CAUSES],
     /// Whether the compaction under way is ahead of the writes.
     pub is_merge_paced: Cell<bool>,
+    /// Whether any table was marked as damaged since the start.
+    pub has_met_damage: Cell<bool>,
+    /// See `Engine::damage_changed`.
+    pub damage_changed: Signal,
     /// Filters asked.
     pub filter_checks: Cell<u64>,
     /// Lookups that found no cell at the place after the filter let them through. A missing element of a key that is there counts too.

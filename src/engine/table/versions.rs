@@ -29,7 +29,8 @@ impl Table {
 
     /// The memory that its version index takes, or would take.
     pub(crate) fn version_index_bytes(&self) -> usize {
-        let estimate = || if is_native(&self.properties.first) { self.properties.counts.keys as usize * KEY_BYTES } else { 0 };
+        let has_native = || is_native(&self.properties.first) || is_native(&self.properties.last);
+        let estimate = || if has_native() { self.properties.counts.keys as usize * KEY_BYTES } else { 0 };
         self.versions.bytes.get().unwrap_or_else(estimate)
     }
 
@@ -47,7 +48,9 @@ impl Table {
     /// # Errors
     /// Of the disk. After `Corrupt`, the table asks for no index any more.
     pub(crate) async fn load_version_index(self: &Rc<Table>, seed: u64, from: &[u8]) -> Result<(), EngineError> {
-        let mut iter = self.iter(from, Some(&DATABASE_NAMESPACE_FIRST.to_be_bytes())).because(Cause::Versions).without_values();
+        let databases = DATABASE_NAMESPACE_FIRST.to_be_bytes();
+        let to = (!is_native(&self.properties.last)).then_some(&databases[..]);
+        let mut iter = self.iter(from, to).because(Cause::Versions).without_values();
         let load = async {
             let mut index = VersionIndex::new(seed, from);
             loop {

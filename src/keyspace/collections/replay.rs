@@ -225,7 +225,8 @@ impl DatabasePart {
     /// None: it has gone, or nobody can read it, and whoever asks for it is told.
     async fn stored_part(&self, space: Space, key: &[u8]) -> Result<Option<Restored>, EngineError> {
         let found = match self.engine().read(self.key(space, key)).await {
-            Err(EngineError::Corrupt { .. }) => return Ok(None),
+            // In a cluster another replica can lead, which still needs the changes.
+            Err(error) if error.is_damage() && !(self.engine().has_journal() && self.engine().has_damage()) => return Ok(None),
             found => found?,
         };
         let now_ms = self.shared.reclaim_ms();

@@ -268,7 +268,7 @@ impl Crossing {
                     incoming.rows.pop_front();
                 }),
                 Err(_) if self.common.is_ending() => return,
-                Err(error @ (EngineError::Stopped(_) | EngineError::Corrupt { .. } | EngineError::TooLarge)) => {
+                Err(error @ (EngineError::Stopped(_) | EngineError::Corrupt { .. } | EngineError::Lost(_) | EngineError::TooLarge)) => {
                     // The row stays in its outbox for the next start.
                     let why = format!("the writes of another partition cannot be stored: {error}");
                     self.common.engine.give_up(&why);

@@ -232,7 +232,8 @@ impl DatabasePart {
 
     async fn remove_all(&self) -> Result<Receipt, EngineError> {
         let (mut heads, mut from) = (Vec::new(), Some(self.token_at(0)));
-        while let (Some(token), 0..=EMPTIED_KEYS_MAX) = (from, heads.len()) {
+        // A lost range cannot be listed, but a void ends it.
+        while let (Some(token), 0..=EMPTIED_KEYS_MAX, false) = (from, heads.len(), self.engine().has_lost_ranges()) {
             let (some, next) = self.page_at(Space::Keys, token, PAGE_KEYS, self.shared.reclaim_ms()).await?;
             heads.extend(some);
             from = next;

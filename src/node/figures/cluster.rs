@@ -201,7 +201,7 @@ mod tests {
                 longest_s: 0.05,
                 ..Load::default()
             };
-            let vitals = Vitals { ailment: None, load: Some(load) };
+            let vitals = Vitals { ailment: None, load: Some(load), upkeep: None };
             NodeRow { node, rack: rack.to_owned(), is_in_topology: true, is_up: true, vitals, ..NodeRow::default() }
         };
         (1..).zip(["a", "a", "b", "b", "c", "c"]).map(row).collect()

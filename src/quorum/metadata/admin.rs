@@ -1,15 +1,19 @@
 //! An operator's words to the cluster (`cluster::words`), carried out by core 0 of whatever node was asked. A node that is no member hands
 //! changes to one that is, since its own word would reach nobody.
 
+use super::care;
 use crate::cluster::Cluster;
 use crate::moves::{copies, is_under_way};
 use crate::status::{self, can_stop, json};
 use ringkv_base::limits::{LINK_CONNECT_MS_MAX, RF_DEFAULT, WORDS_BYTES_MAX};
+use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::takeover::Move;
+use ringkv_cluster::topology::Outage;
+use ringkv_cluster::topology::settings::Work;
 use ringkv_cluster::topology::{Change, NodeSpec, NodeState, Proposal, Refused, Topology};
-use ringkv_cluster::words::{Asked, Candidate, Words};
+use ringkv_cluster::words::{Asked, Words};
 use ringkv_cluster::{majorities, takeover, topology_codec, words};
 use ringkv_io::signal::all;
 use ringkv_io::{Class, SocketAddr};
@@ -32,9 +36,10 @@ const HANDED_MAX: Duration = Duration::from_secs(12);
 /// How long a cancel waits to hear the replicas of groups.
 const GROUPS_HEARD_MAX: Duration = Duration::from_secs(2);
 
-fn newcomer_of(topology: &Topology) -> Option<u64> {
-    topology.nodes().iter().find(|node| node.state == NodeState::Joining).map(|node| node.spec.id)
+fn newcomers_of(topology: &Topology) -> impl Iterator<Item = u64> + '_ {
+    topology.nodes().iter().filter(|node| node.state == NodeState::Joining).map(|node| node.spec.id)
 }
+const AVOIDED: &str = "nodes that are down get nothing";
 /// How often a node asks to be let in.
 const ASK_IN_EVERY: Duration = Duration::from_millis(500);
 
@@ -85,6 +90,9 @@ impl Cluster {
                     text
                 }))
             }
+            Words::Care { word, is_here: true } => Ok(care::at_this_node(self, word, &format!("node {}", self.me))),
+            Words::Care { word, is_here: false } => care::at_all_nodes(self, word, deadline).await,
+            Words::Rates => Ok(Work::ALL.map(|work| work.show(topology.rate(work))).join("\n")),
             Words::Lost { nodes, is_plan } => self.go_on_without(&nodes, is_plan).await,
             Words::Repair => {
                 self.compare_anew();
@@ -106,8 +114,7 @@ impl Cluster {
             }
             Words::Plan(asked) => {
                 self.try_all(&topology).await;
-                let change = self.change(asked)?;
-                let loses = words::loses(&topology, &change);
+                let (change, loses) = self.around_the_dead(&topology, self.change(asked)?)?;
                 let proposal = Proposal { cluster: topology.cluster(), vnodes: topology.vnodes(), epoch: topology.epoch(), change };
                 let plan = topology.plan(&proposal, RF_DEFAULT).map_err(|refused| refused.to_string())?;
                 self.check_majorities(&topology, &proposal.change)?;
@@ -122,38 +129,73 @@ impl Cluster {
         let is_cancel = asked == Asked::Cancel;
         self.try_all(topology).await;
         let change = if is_cancel { self.way_to_cancel(topology).await? } else { self.change(asked)? };
-        let loses = words::loses(topology, &change);
+        let (placed, loses) = self.around_the_dead(topology, change.clone())?;
+        let rate = if let Change::Rate(work, _) = change { Some(work) } else { None };
         // Nothing else is cancelled than what was under way when it was asked for.
         let meant: Vec<Move> = takeover::moves(topology).collect();
         let is_meant = |ours: &Topology| !is_cancel || meant.iter().any(|of| is_under_way(ours, of)) || meant.is_empty();
         let change = |ours: &Topology| match is_meant(ours) {
             true => {
-                self.check_newcomer(ours, &change)?;
-                self.check_majorities(ours, &change)?;
-                Ok(Some(change.clone()))
+                change.newcomers().iter().try_for_each(|spec| self.check_newcomer(ours, spec))?;
+                self.check_majorities(ours, &placed)?;
+                Ok(Some(placed.clone()))
             }
             false => Ok(None),
         };
         let after = self.propose(change, deadline).await?;
+        if let Some(work) = rate {
+            return Ok(format!("epoch {}: {}", after.epoch(), work.show(after.rate(work))));
+        }
         let moving = after.moving().len();
         Ok(match moving {
             _ if is_cancel => {
-                let kept = newcomer_of(topology).filter(|node| after.index_of(*node).is_some());
+                let kept = newcomers_of(topology).filter(|node| after.index_of(*node).is_some());
                 let kept = kept.map(|node| format!("; node {node} has data and stays a member until `cluster leave {node}`"));
                 let short = match (after.short_vnodes(), copies::GRACE.as_secs()) {
                     (0, _) => String::new(),
                     (vnodes, seconds) => format!("; {vnodes} vnodes lack a copy, and get it in {seconds} s unless another change begins"),
                 };
-                format!("epoch {}: what has not moved stays where it is{}{short}", after.epoch(), kept.unwrap_or_default())
+                format!("epoch {}: what has not moved stays where it is{}{short}", after.epoch(), String::from_iter(kept))
             }
-            0 => format!("epoch {}: done, nothing has to move", after.epoch()),
+            0 => format!("epoch {}: done, nothing has to move{loses}", after.epoch()),
             _ => format!("epoch {}: {moving} vnodes move; `cluster status` shows how far they are{loses}", after.epoch()),
         })
     }
 
-    /// A group changes its voters before its vnode flips. So a joining node that owns nothing may have a vote that its group needs.
+    /// The change as it is proposed while some nodes are down, and the end of a sentence about what that costs.
+    fn around_the_dead(&self, topology: &Topology, change: Change) -> Result<(Change, String), String> {
+        let avoids = !matches!(self.planted, Some(Planted::PlacesOnDead | Planted::MajorityNotAsked));
+        let down = Vec::from_iter(topology.nodes().iter().map(|node| node.spec.id).filter(|node| avoids && !self.is_alive(*node)));
+        let (names, loses) = (Vec::from_iter(down.iter().map(u64::to_string)).join(", "), words::loses(topology, &change));
+        let around = change.clone().around(Outage { down, has_singles: self.has_singles() });
+        let after = |change: &Change| {
+            topology.apply(&Proposal {
+                cluster: topology.cluster(),
+                vnodes: topology.vnodes(),
+                epoch: topology.epoch(),
+                change: change.clone(),
+            })
+        };
+        match (around != change).then(|| (after(&around), after(&change))) {
+            // The lack of a majority is the better reason.
+            Some((Err(_), _)) => self.check_majorities(topology, &change).map(|()| (around, loses)),
+            Some((placed, usual)) if placed != usual => Ok((around, format!("{loses}; {AVOIDED} ({names}); rebalance if they come back"))),
+            _ => Ok((around, loses)),
+        }
+    }
+
     async fn way_to_cancel(&self, topology: &Topology) -> Result<Change, String> {
-        let Some((first, newcomer)) = self.watcher.as_ref().zip(newcomer_of(topology)) else {
+        for newcomer in newcomers_of(topology) {
+            if self.way_to_cancel_join(newcomer).await? != Change::Cancel {
+                return Ok(Change::CancelKeepingNewcomer);
+            }
+        }
+        Ok(Change::Cancel)
+    }
+
+    /// A group changes its voters before its vnode flips. So a joining node that owns nothing may have a vote that its group needs.
+    async fn way_to_cancel_join(&self, newcomer: u64) -> Result<Change, String> {
+        let Some(first) = &self.watcher else {
             return Ok(Change::Cancel);
         };
         self.io.within(GROUPS_HEARD_MAX, first.hear_all()).await;
@@ -254,18 +296,16 @@ impl Cluster {
 impl Cluster {
     /// The change that is asked for. Everybody will try to reach a new node where it is said to be, so that has to be an address.
     fn change(&self, asked: Asked) -> Result<Change, String> {
-        let change = asked.change(|candidate| self.candidate(candidate))?;
-        if let Change::Join(spec) | Change::Replace { new: spec, .. } = &change
-            && let Some(bad) = [&spec.native, &spec.gossip].into_iter().find(|address| address.parse::<SocketAddr>().is_err())
-        {
+        let change = asked.change(self)?;
+        let addresses = || change.newcomers().iter().flat_map(|spec| [&spec.native, &spec.gossip]);
+        if let Some(bad) = addresses().find(|address| address.parse::<SocketAddr>().is_err()) {
             return Err(format!("`{bad}` is no address of a machine and a port"));
         }
         Ok(change)
     }
 
     /// Who is to come knows the cluster's version, as gossip says.
-    fn check_newcomer(&self, ours: &Topology, change: &Change) -> Result<(), String> {
-        let (Change::Join(spec) | Change::Replace { new: spec, .. }) = change else { return Ok(()) };
+    fn check_newcomer(&self, ours: &Topology, spec: &NodeSpec) -> Result<(), String> {
         match self.version_of_all([spec.id]) {
             version if version >= ours.version() => Ok(()),
             _ if !self.is_known_to_gossip(spec.id) => Err(format!(
@@ -289,13 +329,28 @@ impl Cluster {
         let is_known = |node| if ours.index_of(node).is_some() { !self.links.is_connecting(node) } else { !self.is_unheard_of(node) };
         majorities::check(ours, change, |node| self.is_alive(node) && is_known(node))
     }
+}
 
-    /// A node that gossip knows and the topology does not.
-    fn candidate(&self, candidate: &Candidate) -> Option<NodeSpec> {
-        self.known_specs().into_iter().find(|spec| match candidate {
-            Candidate::Id(id) => spec.id == *id,
-            Candidate::At(address) => spec.native == *address,
-            Candidate::Whole(_) => false,
-        })
+impl words::Names for Cluster {
+    fn members(&self) -> Vec<NodeSpec> {
+        self.topology().nodes().iter().map(|node| node.spec.clone()).collect()
+    }
+
+    fn heard(&self) -> Vec<NodeSpec> {
+        self.known_specs()
+    }
+
+    fn namespace(&self, name: &str) -> Result<(NamespaceId, u8), String> {
+        match self.namespaces().by_name(name) {
+            None => Err("no namespace of that name".to_owned()),
+            Some(row) if self.is_strict(row.id) => {
+                Err("strict namespaces share their replicas: say ringkv cluster replicas 3|5".to_owned())
+            }
+            Some(row) => Ok((row.id, row.replicas)),
+        }
+    }
+
+    fn removed(&self) -> Vec<NamespaceId> {
+        self.topology().resized().filter(|id| self.namespaces().is_removed(*id)).collect()
     }
 }

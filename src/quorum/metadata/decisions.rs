@@ -8,11 +8,13 @@ use crate::cluster::{Cluster, lost_disk};
 use ringkv_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_MIN, PEER_FRAME_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, Mono};
-use ringkv_cluster::decide::{Acceptor, Register};
+use ringkv_cluster::decide::{Acceptor, Register, acceptors};
+use ringkv_cluster::quorum::majority;
 use ringkv_cluster::topology::{Change, Topology};
 use ringkv_cluster::topology_codec;
 use ringkv_cluster::topology_codec::DecodeError;
 use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
+use ringkv_io::signal::all;
 use ringkv_io::{Class, Io, Task};
 use ringkv_peers::links::At;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -265,7 +267,7 @@ impl Cluster {
             return false;
         }
         if let Err(error) = store_topology(&self.engine, topology).await {
-            self.node.warn(&format!("the topology of epoch {} cannot be stored: {error}", topology.epoch()));
+            self.notice(0, "topology", || format!("the topology of epoch {} cannot be stored: {error}", topology.epoch()));
             return false;
         }
         for core in (0..self.mailbox.cores()).filter(|&core| core != usize::from(self.core())) {
@@ -394,6 +396,21 @@ impl Cluster {
             }
         }
         true
+    }
+
+    /// Whether most members have no namespace of one replica. This core's own table may be behind.
+    pub(crate) async fn majority_knows_no_singles(self: &Rc<Cluster>) -> bool {
+        // A node answers the oldest of all tables with its own.
+        let bytes = [&Version::ZERO.to_bytes()[..], &self.namespaces().encode()].concat();
+        let (members, question) = (acceptors(&self.topology()), tell_namespaces(self.topology().version(), &bytes));
+        let has_singles = async |node: u64| {
+            let answer = self.requests.ask(self, At { node, core: 0 }, &question, self.io.now().plus(TELL_MAX)).await?;
+            let mut reader = FrameReader::new(PEER_FRAME_BYTES_MAX);
+            let (_, Message::Namespaces { bytes }) = decode(&reader.feed(&answer).next()?.ok()?).ok()? else { return None };
+            Some(read_namespaces(bytes)?.1.rows().iter().any(|row| self.copies(row) == 1))
+        };
+        let said = all(members.iter().filter(|node| self.is_alive(**node)).map(|node| has_singles(*node)).collect()).await;
+        !said.contains(&Some(true)) && said.iter().flatten().count() >= majority(members.len())
     }
 
     /// Core 0, as long as the shard lives.

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub mod announce;
 pub mod bridge;
+pub mod care;
 pub mod decisions;
 pub mod namespace_changes;
 pub mod past;

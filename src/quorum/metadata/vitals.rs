@@ -1,6 +1,7 @@
 //! Core 0 asks other nodes for their load and health (`ringkv_runtime::vitals`): for the page, and for `can-stop`.
 
 use crate::cluster::Cluster;
+use ringkv_base::limits::REMEDIES_VERSION;
 use ringkv_base::time::Mono;
 use ringkv_io::Class;
 use ringkv_io::signal::all;
@@ -23,7 +24,8 @@ pub(crate) async fn fetch(cluster: &Rc<Cluster>, nodes: &[u64], deadline: Mono) 
         if node == cluster.me {
             return (node, Some(cluster.node.vitals(&cluster.io)));
         }
-        if cluster.node.announcements().others().get(&node).and_then(|it| numbers_of(&it.release)) < Some(VITALS) {
+        let release = || cluster.node.announcements().others().get(&node).and_then(|it| numbers_of(&it.release));
+        if cluster.topology().version() < REMEDIES_VERSION && release() < Some(VITALS) {
             return (node, Some(Vitals::default()));
         }
         match cluster.errand(node, 0, Errand::Vitals, deadline).await {
@@ -50,13 +52,19 @@ impl Poller {
             return;
         }
         self.samples = 0;
-        let nodes = members.topology.nodes().iter().map(|node| node.spec.id);
-        let (others, ours) = (Vec::from_iter(nodes.filter(|node| *node != cluster.me && members.is_heard(*node))), cluster.clone());
-        drop(cluster.io.spawn(Class::Foreground, async move {
-            let replies = fetch(&ours, &others, ours.deadline(REPLY_MS_MAX)).await;
-            ours.node.health().publish_vitals_of_others(replies.into_iter().filter_map(|(node, vitals)| Some((node, vitals?))).collect());
-        }));
+        let (members, ours) = (members.clone(), cluster.clone());
+        drop(cluster.io.spawn(Class::Foreground, async move { renew(&ours, &members, ours.deadline(REPLY_MS_MAX)).await }));
     }
+}
+
+/// Asks the other nodes that are heard, and publishes their replies. A node that is late keeps what it has told before.
+pub(crate) async fn renew(cluster: &Rc<Cluster>, members: &Members, deadline: Mono) {
+    let nodes = members.topology.nodes().iter().map(|node| node.spec.id);
+    let replies = fetch(cluster, &Vec::from_iter(nodes.filter(|node| *node != cluster.me && members.is_heard(*node))), deadline).await;
+    let (health, mut before) = (cluster.node.health(), cluster.node.health().vitals_of_others());
+    health.publish_vitals_of_others(
+        replies.into_iter().filter_map(|(node, vitals)| Some((node, vitals.or(before.remove(&node))?))).collect(),
+    );
 }
 
 /// Replies to `Errand::Vitals`.

@@ -11,9 +11,16 @@ use ringkv_cluster::repair;
 use ringkv_cluster::repair::{CellCopy, Entry, Listing, Scope, Span, tokens_of};
 use ringkv_engine::store_repair::{FoundCell, ListMax, TokenRange, check_copy};
 use ringkv_engine::{Cause, Engine, EngineError};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// A vnode of a namespace.
 pub(crate) type Pair = (NamespaceId, u32);
+
+/// Takes the entries of some namespaces out. The others cost nothing.
+pub(crate) fn take_namespaces<T>(all: &mut BTreeMap<Pair, T>, namespaces: &RangeInclusive<NamespaceId>) -> BTreeMap<Pair, T> {
+    all.extract_if((*namespaces.start(), 0)..=(*namespaces.end(), u32::MAX), |_, _| true).collect()
+}
 
 /// The page for a replica that asks. If it wants most values, the page has them and ends with them.
 pub(crate) fn page_for(wants_values: bool) -> ListMax {

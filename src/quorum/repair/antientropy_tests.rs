@@ -38,7 +38,7 @@ impl Side {
         store.commit(io).await.unwrap();
         let trees = Trees::new(SEED, VNODES, 1 << 20);
         engine.keep_versions();
-        trees.set_pairs(&engine, [(1, VNODE), (2, VNODE)]);
+        trees.set_pairs(&engine, &(0..=u32::MAX), [(1, VNODE), (2, VNODE)]);
         Side { io: io.clone(), engine, trees }
     }
 
@@ -240,8 +240,8 @@ fn writes_keep_the_hashes_that_a_scan_finds_and_read_nothing() {
             side.scan(&io).await;
             let (kept, read) = (side.root(), side.engine.read_bytes(Cause::Repair));
             side.engine.drop_caches();
-            side.trees.set_pairs(&side.engine, []);
-            side.trees.set_pairs(&side.engine, [(1, VNODE)]);
+            side.trees.set_pairs(&side.engine, &(0..=u32::MAX), []);
+            side.trees.set_pairs(&side.engine, &(0..=u32::MAX), [(1, VNODE)]);
             side.scan(&io).await;
             assert_eq!(side.root(), kept);
             assert!(side.engine.read_bytes(Cause::Repair) - read < side.engine.stats().table_bytes / 5, "a scan reads no values");

@@ -14,7 +14,7 @@ use crate::repair::antientropy::{Pair, list, page_for};
 use crate::repair::forgetting::{Ours, add_one};
 use crate::repair::intake::Intake;
 use crate::repair::{CREDIT_EVERY, Comparison, credit};
-use ringkv_base::limits::{REPAIR_ANSWER_MS_MAX, REPAIR_BYTES_A_SECOND, REPAIR_PAGE_BYTES};
+use ringkv_base::limits::{REPAIR_ANSWER_MS_MAX, REPAIR_PAGE_BYTES};
 use ringkv_base::record::NamespaceId;
 use ringkv_cluster::coordinator;
 use ringkv_cluster::forget::{
@@ -22,6 +22,7 @@ use ringkv_cluster::forget::{
 };
 use ringkv_cluster::repair::{Effect, Scope};
 use ringkv_cluster::repair_plan::Pair as Compared;
+use ringkv_cluster::topology::settings::Work;
 use ringkv_io::Class;
 use ringkv_peers::links::At;
 use ringkv_runtime::ticket::Ticket;
@@ -164,7 +165,7 @@ impl<'a> Sitting<'a> {
             if out.is_empty() {
                 io.sleep(CREDIT_EVERY).await;
                 let since = io.now().since(std::mem::replace(&mut credited, io.now()));
-                allowance = (allowance + credit(since, REPAIR_BYTES_A_SECOND)).min(BURST_BYTES);
+                allowance = (allowance + credit(since, self.cluster.topology().rate(Work::Repair))).min(BURST_BYTES);
                 continue;
             }
             if is_floor(&out[0]) && !std::mem::replace(&mut has_dwelt, true) {
@@ -220,8 +221,7 @@ impl<'a> Sitting<'a> {
         let (Scope { namespace, vnode, .. }, trees) = (self.plan.scope, &self.cluster.repair.trees);
         let session = Some(self.plan.session);
         let (scope, at, refused) = (self.plan.scope, self.at(with)?, Cell::new(0));
-        let bytes_a_second = REPAIR_BYTES_A_SECOND;
-        let comparison = Comparison { cluster: self.cluster, scope, at, bytes_a_second, free_bytes: 0, refused };
+        let comparison = Comparison { cluster: self.cluster, scope, at, work: Work::Repair, free_bytes: 0, refused };
         match effect {
             Effect::Ask(ask) => {
                 // Where there is no answer it asks again.

@@ -1,6 +1,6 @@
 //! What a core knows of forgetting the dead (`cluster::forget`): up to where each vnode has forgotten. `forget` carries it on.
 
-use crate::repair::antientropy::{parts, parts_of};
+use crate::repair::antientropy::{parts, parts_of, take_namespaces};
 use ringkv_base::metrics::{Meaning, Report, counter, gauge, peak};
 use ringkv_base::record::{NamespaceId, Record, Version};
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
@@ -14,7 +14,7 @@ use ringkv_runtime::plan::ForgetTimes;
 use ringkv_wire::peer;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::time::Duration;
 
 /// A vnode whose session came to nothing is due again after this part of the lag.
@@ -105,18 +105,21 @@ impl Forgetting {
         report.count(&NEVER, &[], without_floor);
     }
 
-    /// The vnodes of this core, whenever the topology or the namespaces change. A change of a vnode ends its session (G5).
-    pub(crate) fn set_pairs(&self, pairs: &[Ours]) {
-        let key = |ours: &Ours| (ours.namespace, ours.vnode);
-        *self.pairs.borrow_mut() = pairs.iter().map(|ours| (key(ours), *ours)).collect();
-        let known = self.pairs.borrow();
-        self.followers.borrow_mut().retain(|pair, follower| {
-            let ours = known.get(pair);
-            ours.inspect(|ours| follower.on_epoch(ours.epoch)).is_some()
-        });
-        let before = self.due.take();
-        let led = known.iter().filter(|(_, ours)| ours.leads);
-        *self.due.borrow_mut() = led.map(|(pair, _)| (*pair, before.get(pair).copied().unwrap_or_default())).collect();
+    /// This core's vnodes of some namespaces, whenever those or the topology change. A change of a vnode ends its session (G5).
+    pub(crate) fn set_pairs(&self, namespaces: &RangeInclusive<NamespaceId>, pairs: &[Ours]) {
+        let (mut known, mut followers, mut due) = (self.pairs.borrow_mut(), self.followers.borrow_mut(), self.due.borrow_mut());
+        take_namespaces(&mut known, namespaces);
+        let (mut old_followers, old_due) = (take_namespaces(&mut followers, namespaces), take_namespaces(&mut due, namespaces));
+        for ours in pairs {
+            let pair = (ours.namespace, ours.vnode);
+            known.insert(pair, *ours);
+            if let Some(follower) = old_followers.remove(&pair) {
+                followers.entry(pair).or_insert(follower).on_epoch(ours.epoch);
+            }
+            if ours.leads {
+                due.insert(pair, old_due.get(&pair).copied().unwrap_or_default());
+            }
+        }
     }
 
     /// Marks of a vnode are about to be durable that were not set in a session: those of its old owners (M2).

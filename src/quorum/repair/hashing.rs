@@ -4,7 +4,7 @@
 //! memory lacks the old versions, the leaf becomes dirty. `scan_step` hashes one page of dirty leaves from key blocks. Its caller sleeps
 //! in between, and so chooses what the scan costs. A comparison first waits until its tree is `built`, or it would list the whole vnode.
 
-use crate::repair::antientropy::{Pair, token_in};
+use crate::repair::antientropy::{Pair, take_namespaces, token_in};
 use ringkv_base::limits::REPAIR_PAGE_BYTES;
 use ringkv_base::record::{Kind, NamespaceId, Record, Token, Version, join, vnode_of};
 use ringkv_base::time::WallMs;
@@ -15,7 +15,7 @@ use ringkv_engine::{Engine, EngineError, Seq};
 use ringkv_io::signal::Signal;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 /// What a leaf takes in memory: its hash and its state.
 const LEAF_BYTES: usize = 18;
@@ -116,17 +116,18 @@ impl Trees {
         self.state.borrow_mut()
     }
 
-    /// Which trees there are from now on. Those that stay keep what they know. New ones get the depth that suits the engine's data.
-    pub(crate) fn set_pairs(&self, engine: &Engine, pairs: impl IntoIterator<Item = Pair>) {
+    /// Which trees some namespaces have from now on. Those that stay keep what they know. New ones get the depth that suits the data.
+    pub(crate) fn set_pairs(&self, engine: &Engine, namespaces: &RangeInclusive<NamespaceId>, pairs: impl IntoIterator<Item = Pair>) {
         let mut state = self.change();
-        let (mut before, mut new) = (std::mem::take(&mut state.trees), Vec::new());
+        let (mut before, mut new) = (take_namespaces(&mut state.trees, namespaces), Vec::new());
         let mut fresh = |pair @ (namespace, vnode): Pair| {
             new.push(pair);
             let (tree, cells) = (Tree::new(vnode, self.vnodes, 0), engine.estimate_cells(namespace, vnode));
             KeptTree { tree, cells, sample: (0, 0), cursor: 0, is_building: false, written: 0 }
         };
-        state.trees = pairs.into_iter().map(|pair| (pair, before.remove(&pair).unwrap_or_else(|| fresh(pair)))).collect();
-        state.bytes = state.trees.values().map(|held| LEAF_BYTES << held.tree.leaves_log2()).sum();
+        state.trees.extend(pairs.into_iter().map(|pair| (pair, before.remove(&pair).unwrap_or_else(|| fresh(pair)))));
+        state.bytes += new.len() * LEAF_BYTES;
+        state.bytes -= before.values().map(|held| LEAF_BYTES << held.tree.leaves_log2()).sum::<usize>();
         new.into_iter().for_each(|pair| self.resize(&mut state, pair));
         self.scanned.raise();
     }

@@ -63,6 +63,7 @@ pub struct Repair {
     pub(crate) sent: Cell<u64>,
     pub(crate) received: Cell<u64>,
     pub(crate) refused: Cell<u64>,
+    pub(crate) mend_bytes: Cell<u64>,
 }
 
 pub(crate) fn add(cell: &Cell<u64>, more: usize) {
@@ -81,6 +82,7 @@ impl Repair {
             sent: Cell::new(0),
             received: Cell::new(0),
             refused: Cell::new(0),
+            mend_bytes: Cell::new(0),
         }
     }
 
@@ -106,6 +108,7 @@ impl Repair {
         report.count(&SENT, &[], self.sent.get());
         report.count(&RECEIVED, &[], self.received.get());
         report.count(&REFUSED, &[], self.refused.get());
+        report.count(&MEND_BYTES, &[], self.mend_bytes.get());
         report.count(&URGENT, &[], self.catch_up.waiting() as u64);
         report.count(&DIRTY, &[], self.trees.dirty() as u64);
     }
@@ -118,3 +121,4 @@ static RECEIVED: Meaning = counter("repair_received_total", "Cells that this nod
 static REFUSED: Meaning = counter("repair_refused_total", "Cells that this node was given and refused, in part or as a whole.");
 static URGENT: Meaning = gauge("repair_urgent", "Comparisons of replicas that wait after a start, a lost node or a move.");
 static DIRTY: Meaning = gauge("repair_dirty_leaves", "Leaves of hash trees that wait for a scan.");
+static MEND_BYTES: Meaning = counter("mend_received_bytes_total", "Lists and cells that this node has fetched for its lost ranges.");

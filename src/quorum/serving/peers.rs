@@ -151,6 +151,9 @@ impl Dialler for Cluster {
             self.notice(link.at.node, "refused", || format!("no link to node {}: {why}", link.at.node));
         }
         self.detector.borrow_mut().reset(link.at.node);
+        if self.borrow_topology().is_founded() {
+            self.repair.plan.borrow_mut().is_missed(link.at.node);
+        }
         self.requests.on_broken_link(self, link);
     }
 }

@@ -55,7 +55,8 @@ impl Cluster {
     /// Whether this is a get at ONE of a key that this node owns, which needs no other node.
     pub fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
         let level = self.levels(request).read;
-        level == Level::One && self.is_owner(request.namespace, vnode_of(token, self.node.vnodes))
+        let vnode = || vnode_of(token, self.node.vnodes);
+        level == Level::One && self.is_owner(request.namespace, vnode()) && !self.engine.has_lost_in(request.namespace, vnode())
     }
 
     /// Begins a get. `room` is the space reserved for its answer on the client's connection.

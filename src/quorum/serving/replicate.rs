@@ -248,6 +248,8 @@ impl Cluster {
                         let receipt = if is_early { Receipt::FULFILLED } else { self.receipt(seq, durability) };
                         Some((Message::Stored { holds: Holds::Stored }, receipt))
                     }
+                    // The disk may hold it already, and a read waits for that answer.
+                    Err(EngineError::DiskFull) if road == Road::WriteBack && !is_all => None,
                     Err(error) => refused(refusal_of(&error)),
                 }
             }
@@ -491,7 +493,9 @@ pub(crate) fn refusal_of(error: &EngineError) -> Refusal {
         EngineError::DiskFull => Refusal::DiskFull,
         EngineError::Superseded => Refusal::Fenced,
         EngineError::Overloaded | EngineError::TooLarge => Refusal::Overloaded,
-        EngineError::Stopped(_) | EngineError::Io(_) | EngineError::Corrupt { .. } | EngineError::Unsupported { .. } => Refusal::Stopped,
+        // The range is mended soon, so a coordinator that needs this replica asks again.
+        EngineError::Corrupt { .. } | EngineError::Lost(_) => Refusal::NotVoting,
+        EngineError::Stopped(_) | EngineError::Io(_) | EngineError::Unsupported { .. } => Refusal::Stopped,
     }
 }
 

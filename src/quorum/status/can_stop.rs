@@ -71,7 +71,7 @@ fn other_members(topology: &Topology, stopping: &BTreeSet<u64>) -> Vec<u64> {
 }
 
 /// The reasons that this node knows without waiting.
-fn known_reasons(cluster: &Cluster, stopping: &BTreeSet<u64>) -> Vec<String> {
+fn known_reasons(cluster: &Rc<Cluster>, stopping: &BTreeSet<u64>) -> Vec<String> {
     let Facts { topology, view, .. } = Facts::of(cluster);
     let down = other_members(&topology, stopping).into_iter().filter(|node| !cluster.is_alive(*node));
     let mut reasons: Vec<String> = down.map(|node| format!("node {node} is down")).collect();
@@ -106,7 +106,10 @@ async fn watch_others(cluster: &Rc<Cluster>, stopping: &BTreeSet<u64>, deadline:
     let (until, mut reasons) = (deadline.min(io.now().plus(LAG_MAX)), Vec::new());
     for (node, vitals) in vitals::fetch(cluster, &other_members(&cluster.topology(), stopping), until).await {
         match vitals {
-            Some(vitals) => reasons.extend(vitals.ailment.map(|why| format!("node {node} is unhealthy: {why}"))),
+            Some(vitals) => {
+                reasons.extend(vitals.ailment.map(|why| format!("node {node} is unhealthy: {why}")));
+                reasons.extend(vitals.upkeep.and_then(|upkeep| Some(upkeep.damage(&format!("node {node}"))?.0)));
+            }
             None => reasons.push(format!("node {node} does not answer")),
         }
     }
@@ -123,9 +126,11 @@ async fn watch_others(cluster: &Rc<Cluster>, stopping: &BTreeSet<u64>, deadline:
 fn notes(cluster: &Cluster, topology: &Topology, stopping: &BTreeSet<u64>) -> Vec<String> {
     let mut notes = Vec::new();
     for row in cluster.namespaces().rows().iter().filter(|row| row.policy != Policy::Strict) {
-        let fails =
-            |level| !matches!(level, Level::One | Level::Quorum) && share_lost(topology, stopping, row.replicas.into(), level) > 0.0;
-        if row.replicas == 1 {
+        let fails = |level| {
+            !matches!(level, Level::One | Level::Quorum)
+                && share_lost(topology, stopping, topology.factor_of(row.id, row.replicas.into()), level) > 0.0
+        };
+        if topology.copies_of(row.id, row.replicas.into()) == 1 {
             notes.push(format!("namespace {} has one replica, so the node's keys of it will be away", row.name));
         } else if [row.levels.read, row.levels.write].into_iter().flatten().any(fails) {
             notes.push(format!("namespace {} has the level {}, so some of its requests will fail", row.name, row.levels));

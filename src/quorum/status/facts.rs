@@ -8,24 +8,30 @@ use ringkv_cluster::topology::{NodeState, Topology};
 use ringkv_cluster::words::{NodeRow, node_rows};
 use ringkv_peers::routing::RoutingTable;
 use ringkv_peers::view::{DatabasesView, PartitionView};
+use ringkv_runtime::upkeep::Upkeep;
+use ringkv_runtime::vitals::Vitals;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) struct Facts {
     pub me: u64,
     pub topology: Arc<Topology>,
     pub nodes: Vec<NodeRow>,
-    /// The partitions now, and the namespaces as of the last health check.
+    /// The partitions and the namespaces.
     pub view: DatabasesView,
     /// A sentence for each move that is under way or due.
     pub moves: Vec<String>,
     /// See `Health::minority`.
     pub minority: Option<String>,
+    /// What the nodes that are up have told last.
+    pub vitals: BTreeMap<u64, Vitals>,
     /// Each node has a link and is not suspected. A node counts as up for longer: until it is known to be down.
     hears_all: bool,
 }
 
 impl Facts {
-    pub(super) fn of(cluster: &Cluster) -> Facts {
+    pub(super) fn of(cluster: &Rc<Cluster>) -> Facts {
         let (topology, standing, me) = (cluster.topology(), cluster.node.health(), cluster.me);
         let (own, others) = (cluster.node.announcements().own(), cluster.node.announcements().others());
         let release = |node| {
@@ -33,7 +39,9 @@ impl Facts {
             announced.map(|it| it.release.clone()).filter(|release| !release.is_empty())
         };
         let mut view = cluster.watcher.as_ref().map(|watcher| watcher.view()).unwrap_or_default();
-        view.namespaces = standing.databases().namespaces;
+        let mut vitals = cluster.node.all_vitals(&cluster.io);
+        vitals.retain(|node, _| cluster.is_alive(*node));
+        health::judge_keys(cluster, &topology, &health::heard(cluster, &topology), &vitals, &mut view);
         // A leader of another release may choose other partitions, and an upgrade must not wait for a move that never begins.
         if let Some(leader) = view.leader().filter(|leader| release(*leader).is_none_or(|theirs| Some(theirs) == release(me)))
             && let Some(routing) = cluster.watcher.as_ref().and_then(|watcher| watcher.routing())
@@ -48,7 +56,12 @@ impl Facts {
             hears_all: standing.members().is_some_and(|members| !members.heard.contains(&false)),
             topology,
             view,
+            vitals,
         }
+    }
+
+    pub(super) fn upkeep(&self, node: u64) -> Option<&Upkeep> {
+        self.vitals.get(&node)?.upkeep.as_ref()
     }
 
     pub(super) fn serves_all(&self) -> bool {
@@ -58,7 +71,8 @@ impl Facts {
     /// Whether a script may begin its next step.
     pub(super) fn is_settled(&self) -> bool {
         let are_members = self.topology.nodes().iter().all(|node| node.state == NodeState::Member);
-        let are_up = self.hears_all && self.nodes.iter().all(|node| node.is_up);
+        let is_well = |node: &NodeRow| node.is_up && self.upkeep(node.spec.id).is_none_or(|it| !it.refuses_writes && !it.is_damaged());
+        let are_up = self.hears_all && self.nodes.iter().all(is_well);
         are_members && are_up && self.moves.is_empty() && self.serves_all() && self.view.in_use().all(PartitionView::is_well)
     }
 }

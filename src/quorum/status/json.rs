@@ -4,6 +4,7 @@ use super::facts::Facts;
 use ringkv_cluster::plan::{NodePlan, Plan};
 use ringkv_cluster::words::NodeRow;
 use ringkv_peers::view::{PartitionView, ReplicaView};
+use ringkv_runtime::upkeep::{comparisons_left, oldest_unrepaired};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -27,7 +28,8 @@ pub(super) fn status(facts: &Facts, notes: &[String]) -> String {
         "moves": moves,
         "vnodes_moving": topology.moving().len(),
         "leader": view.leader(),
-        "nodes": Value::from_iter(nodes.iter().map(node)),
+        "nodes": Value::from_iter(nodes.iter().map(|row| node(facts, row))),
+        "oldest_unrepaired_seconds": oldest_unrepaired(&facts.vitals).map(|age| age.as_secs()),
         "racks": Value::from_iter(topology.racks().into_iter().map(rack)),
         "partitions": {
             "in_use": view.in_use().count(),
@@ -41,7 +43,8 @@ pub(super) fn status(facts: &Facts, notes: &[String]) -> String {
     status.to_string()
 }
 
-fn node(row: &NodeRow) -> Value {
+fn node(facts: &Facts, row: &NodeRow) -> Value {
+    let upkeep = facts.upkeep(row.spec.id);
     json!({
         "id": row.spec.id,
         "address": row.spec.native,
@@ -50,6 +53,10 @@ fn node(row: &NodeRow) -> Value {
         "rack": Some(&row.spec.rack).filter(|rack| !rack.is_empty()),
         "state": row.state,
         "up": row.is_up,
+        "serving": row.is_up && upkeep.is_none_or(|it| !it.refuses_writes),
+        "caught_up": comparisons_left(row.spec.id, &facts.vitals).map(|left| left == 0),
+        "lost_ranges": upkeep.map(|it| it.lost_ranges),
+        "scrub_percent": upkeep.and_then(|it| it.scrub_percent),
         "replicas": row.replicas,
         "first": row.first,
         "coming": row.coming,

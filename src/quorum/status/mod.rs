@@ -5,6 +5,8 @@ mod facts;
 pub(crate) mod json;
 
 use crate::cluster::Cluster;
+use crate::health;
+use crate::metadata::vitals::renew;
 use facts::Facts;
 use ringkv_base::time::Mono;
 use ringkv_cluster::words;
@@ -12,18 +14,25 @@ use ringkv_io::signal::all;
 use ringkv_io::tls::NodeTls;
 use ringkv_io::within;
 use ringkv_peers::watcher::STATUS_EVERY;
+use ringkv_runtime::health::Members;
+use ringkv_runtime::upkeep::{catching_up, oldest_unrepaired};
 use ringkv_tls::node::date;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
+/// The text names the age of the oldest unrepaired range from here on. The JSON always does.
+const OLD_S_MIN: u64 = 120;
 /// How long `partitions` waits for elections.
 const FIND_MAX: Duration = Duration::from_secs(2);
 /// The leader's next status arrives within this time.
 const NEWS_MAX: Duration = STATUS_EVERY.saturating_add(Duration::from_millis(50));
 
 /// `ringkv cluster status`.
-pub(crate) async fn nodes(cluster: &Cluster, is_json: bool, deadline: Mono) -> String {
-    let (mut facts, fresh_at) = (Facts::of(cluster), cluster.io.now().plus(NEWS_MAX));
+pub(crate) async fn nodes(cluster: &Rc<Cluster>, is_json: bool, deadline: Mono) -> String {
+    let (topology, fresh_at) = (cluster.topology(), cluster.io.now().plus(NEWS_MAX));
+    renew(cluster, &Members { heard: health::heard(cluster, &topology), topology }, fresh_at.min(deadline)).await;
+    let mut facts = Facts::of(cluster);
     // A script may have begun a move just before it asks.
     if facts.moves.is_empty() && facts.topology.is_founded() && cluster.watcher.is_some() && fresh_at < deadline {
         cluster.io.sleep_until(fresh_at).await;
@@ -37,7 +46,7 @@ pub(crate) async fn nodes(cluster: &Cluster, is_json: bool, deadline: Mono) -> S
     notes.iter().chain(&facts.moves).fold(table, |text, line| text + line + "\n")
 }
 
-fn notes(cluster: &Cluster, Facts { topology, view, minority, me, .. }: &Facts) -> Vec<String> {
+fn notes(cluster: &Cluster, Facts { topology, view, minority, me, vitals, .. }: &Facts) -> Vec<String> {
     let leadership = cluster.watcher.iter().filter(|_| topology.is_founded()).map(|watcher| match watcher.leader() {
         Some(leader) => format!("node {} leads the databases, in term {}", leader.node, leader.term),
         None => format!("no leader: {}", watcher.trouble()),
@@ -51,12 +60,21 @@ fn notes(cluster: &Cluster, Facts { topology, view, minority, me, .. }: &Facts) 
         notes.extend(view.outage());
     }
     notes.extend(view.namespace_outages());
+    notes.extend(health::waits_for_dead(cluster, topology));
+    for (node, vitals) in vitals {
+        let Some(upkeep) = &vitals.upkeep else { continue };
+        notes.extend(vitals.ailment.iter().filter(|_| upkeep.refuses_writes).map(|why| format!("node {node} refuses writes: {why}")));
+        notes.extend(upkeep.notes(&format!("node {node}")));
+    }
+    notes.extend(catching_up(vitals));
+    let oldest_s = oldest_unrepaired(vitals).map(|age| age.as_secs()).filter(|age| *age >= OLD_S_MIN);
+    notes.extend(oldest_s.map(|age| format!("the oldest unrepaired range was compared {} minutes ago", age / 60)));
     notes.extend(NodeTls::current().map(|tls| format!("the certificate of node {me} ends on {}", date(tls.credentials.ends_s))));
     notes
 }
 
 /// `ringkv cluster databases`. It fails while a partition has no leader.
-pub(crate) async fn databases(cluster: &Cluster, is_json: bool, deadline: Mono) -> Result<String, String> {
+pub(crate) async fn databases(cluster: &Rc<Cluster>, is_json: bool, deadline: Mono) -> Result<String, String> {
     let watcher = cluster.watcher.as_ref().ok_or("this node has no databases")?;
     within(&cluster.io, deadline, watcher.hear_all()).await;
     let others = watcher.others();
@@ -65,7 +83,7 @@ pub(crate) async fn databases(cluster: &Cluster, is_json: bool, deadline: Mono) 
 }
 
 /// `ringkv cluster partitions`.
-pub(crate) async fn partitions(cluster: &Cluster, is_json: bool) -> String {
+pub(crate) async fn partitions(cluster: &Rc<Cluster>, is_json: bool) -> String {
     if let Some(watcher) = &cluster.watcher {
         let find = async {
             watcher.find().await;

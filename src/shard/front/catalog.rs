@@ -4,7 +4,7 @@ use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
 use ringkv_base::drill;
-use ringkv_base::limits::RF_DEFAULT;
+use ringkv_base::limits::{LATER_NAMESPACE_FIRST, REMEDIES_VERSION, RF_DEFAULT};
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
 use ringkv_peers::release::CUTS;
@@ -50,6 +50,9 @@ pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Ta
         }
         if after.has_strict() && !before.has_strict() {
             probe_partitions(shard, deadline).await?;
+        }
+        if after.last_id() >= LATER_NAMESPACE_FIRST && cluster.topology().version() < REMEDIES_VERSION {
+            return Err("no more namespaces fit; removed ones count until all nodes run 0.1.15 or later".into());
         }
         // Whoever moves vnodes has to know how many replicas a namespace has before there is a key of it.
         for new in after.rows().iter().skip(before.rows().len()) {

@@ -5,10 +5,13 @@ use super::execute;
 use super::execute::Write;
 use super::shard::Shard;
 use super::snapshots;
-use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX, VALUE_BYTES_MAX};
+use ringkv_base::limits::{
+    CHUNK_BYTES, KEY_BYTES_MAX, MULTI_BYTES_MAX, RF_DEFAULT, SCAN_ENTRIES_MAX, SCRUB_BYTES_A_SECOND, VALUE_BYTES_MAX,
+};
 use ringkv_base::record::{Body, Record, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Levels;
+use ringkv_cluster::topology::settings::Work;
 use ringkv_cluster::words::{self, Words};
 use ringkv_engine::{KeyRef, Seq, Value as Found, store_scan};
 use ringkv_io::{Class, within};
@@ -263,7 +266,14 @@ impl Task<'_> {
         if self.too_late() {
             return Ok(());
         }
-        let found = shard.common.engine.read(key).await?;
+        let found = match (shard.common.engine.read(key).await, &shard.cluster) {
+            // Another replica has the key.
+            (Err(error), Some(cluster)) if error.is_damage() => {
+                cluster.quorum_get(self.ticket.clone(), self.request, (key.key, key.token, Detail::Value), room, self.deadline);
+                return Ok(());
+            }
+            (found, _) => found?,
+        };
         let now_ms = shard.now_ms();
         let cell = found.cell();
         if let Some(reply) = value_reply(cell.as_ref(), now_ms) {
@@ -558,15 +568,23 @@ impl Task<'_> {
     /// Answers an operator's words to the cluster.
     async fn answer_words(&self, text: &str) {
         let shard = self.shard;
-        match &shard.cluster {
-            Some(cluster) => Box::pin(cluster.answer_words(self.ticket, text, self.deadline)).await,
-            None if words::parse(text) == Ok(Words::Partitions) => {
-                let partitions = shard.redis.databases.changed_maps().iter().flat_map(|(_, map)| map.partitions()).collect();
-                let report = ringkv_quorum::status::partitions_alone(&partitions, text.starts_with(words::AS_JSON));
-                shard.common.answer(self.ticket, &Reply::Text(&report));
-            }
-            None => shard.common.fail(self.ticket, ErrorCode::Failed, "this node is in no cluster"),
+        if let Some(cluster) = &shard.cluster {
+            return Box::pin(cluster.answer_words(self.ticket, text, self.deadline)).await;
         }
+        let said = match (words::parse(text), shard.common.node.care()) {
+            (Ok(Words::Partitions), _) => {
+                let partitions = shard.redis.databases.changed_maps().iter().flat_map(|(_, map)| map.partitions()).collect();
+                ringkv_quorum::status::partitions_alone(&partitions, text.starts_with(words::AS_JSON))
+            }
+            (Ok(Words::Care { word, .. }), _) => ringkv_quorum::care::at_this_node(&shard.common, word, "this node"),
+            (Ok(Words::Rates), Some(care)) => Work::Scrub.show(care.scrub_rate() as usize),
+            (Ok(Words::Change(words::Asked::Rate(Work::Scrub, mib))), Some(care)) => {
+                care.set_scrub_rate(mib.map_or(SCRUB_BYTES_A_SECOND as u64, |mib| mib << 20));
+                Work::Scrub.show(care.scrub_rate() as usize) + ", until it restarts"
+            }
+            _ => return shard.common.fail(self.ticket, ErrorCode::Failed, "this node is in no cluster"),
+        };
+        shard.common.answer(self.ticket, &Reply::Text(&said));
     }
 
     async fn change_namespace(&self, change: &NamespaceChange<'_>) -> Result<(), Trouble> {

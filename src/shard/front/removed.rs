@@ -44,7 +44,8 @@ pub(crate) async fn keep_voiding(common: Rc<Common>) {
         }
         Some(())
     };
-    keep_checking(&common, || common.namespaces().removed().collect(), void).await;
+    let removed = || common.engine.namespaces().into_iter().filter(|id| common.namespaces().is_removed(*id)).collect();
+    keep_checking(&common, removed, void).await;
 }
 
 /// Empties and gathers strict namespaces, so that their groups can end. It runs where `keep_opening` does.

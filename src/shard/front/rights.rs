@@ -58,7 +58,7 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
 
 fn is_for_monitors(words: &str) -> bool {
     let verb = words.strip_prefix(AS_JSON).unwrap_or(words).split_ascii_whitespace().next();
-    matches!(verb, Some("status" | "databases" | "partitions" | "can-stop"))
+    matches!(verb, Some("status" | "databases" | "partitions" | "can-stop" | "damage"))
 }
 
 /// # Errors

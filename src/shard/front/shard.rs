@@ -46,7 +46,11 @@ impl Shard {
 
     /// A namespace as clients see it.
     pub(crate) fn shown<'a>(&self, row: &'a Namespace) -> WireNamespace<'a> {
-        let replicas = if row.policy == Policy::Strict { self.group_size() as u8 } else { row.replicas };
+        let replicas = if row.policy == Policy::Strict {
+            self.group_size() as u8
+        } else {
+            self.cluster.as_ref().map_or(row.replicas, |cluster| cluster.copies(row))
+        };
         WireNamespace { replicas, ..wire_namespace(row) }
     }
 

@@ -3,8 +3,8 @@
 //! Namespaces of 1, 3 and 5 replicas have old keys, which lie below the floors, and new ones, which some survivors lack. A change may be
 //! under way. Each key must then keep the newest value that any surviving owner has, and the plan must count the vnodes without one.
 
-use super::operator::{CANCEL, WEIGHT};
-use super::orders::{self, REBALANCE, WAITS_FOR_DEAD};
+use super::operator::{CANCEL, WEIGHT, ids_of};
+use super::orders::{self, REBALANCE};
 use super::{COMPARED, Run, address};
 use crate::checks::agree::{all_agree, newest_copies};
 use crate::checks::final_look::Quiet;
@@ -36,7 +36,7 @@ const NOT_YET: [&str; 2] = ["is there; only nodes", "does not answer either"];
 const NOT_NEEDED: &str = "nothing has to be lost";
 
 /// Creates a namespace, unless it exists.
-async fn create(io: &Io, node: SocketAddr, replicas: usize) -> Result<Keyspace, String> {
+pub(super) async fn create(io: &Io, node: SocketAddr, replicas: usize) -> Result<Keyspace, String> {
     let (name, mut found) = (format!("kept{replicas}"), None);
     until_true(io, async || {
         let mut quiet = Quiet::open(io.clone(), node).await?;
@@ -87,7 +87,11 @@ impl Run {
     }
 
     /// Like `converse`, with a result.
-    fn learn<T: 'static>(&mut self, what: &str, talk: impl AsyncFnOnce(&Io) -> Result<T, String> + 'static) -> Result<T, String> {
+    pub(super) fn learn<T: 'static>(
+        &mut self,
+        what: &str,
+        talk: impl AsyncFnOnce(&Io) -> Result<T, String> + 'static,
+    ) -> Result<T, String> {
         let learnt = Rc::new(RefCell::new(None));
         let told = learnt.clone();
         self.converse(what, move |io| async move { talk(&io).await.map(|found| *told.borrow_mut() = Some(found)) })?;
@@ -115,7 +119,7 @@ impl Run {
 
     pub(super) fn lose(&mut self, lost: &[usize], left: &[usize], factors: Vec<usize>, is_calm: bool) -> Result<(), String> {
         self.resume_operator();
-        let spaces = self.fill_namespaces(lost, left, factors, is_calm)?;
+        let mut spaces = self.fill_namespaces(lost, left, factors, is_calm)?;
         for node in lost {
             self.bury(*node);
         }
@@ -128,7 +132,8 @@ impl Run {
         let (before, survivors) = (self.operator.known(), self.addresses(left));
         let expected = self.newest_copies(&survivors, &before, &spaces)?;
         if !self.give_up(lost, left, &before)? {
-            return Ok(());
+            // The nodes leave instead. That is refused until the namespaces of one replica are removed.
+            spaces.retain(|space| space.replicas > 1);
         }
         self.await_copies(left)?;
         let (after, members) = self.members();
@@ -186,10 +191,10 @@ impl Run {
         spaces.iter().map(of_space).collect()
     }
 
-    /// Says `plan lost` and `lost`. Returns false if the cluster advises other changes that a known fault keeps from ending.
+    /// Says `plan lost` and `lost`. Returns false if the cluster advises other changes.
     fn give_up(&mut self, lost: &[usize], left: &[usize], before: &Topology) -> Result<bool, String> {
         let asked = address(self.nodes[*self.prng.pick(left).expect("one is left")].machine);
-        let words = format!("lost {}", Vec::from_iter(lost.iter().map(|node| (node + 1).to_string())).join(" "));
+        let words = format!("lost {}", ids_of(lost));
         self.note(format!("ordered: {words}"));
         let (plan, done) = self.learn("giving nodes up", async move |io| {
             let plan = say(io, asked, &format!("plan {words}")).await?;
@@ -206,11 +211,7 @@ impl Run {
                 self.happened(LOST);
                 Ok(true)
             }
-            (Err(plan), Err(done)) if plan.contains(NOT_NEEDED) && done.contains(NOT_NEEDED) => {
-                let waits = lost.len() > 1 || before.has_factor(1);
-                waits.then(|| self.happened(WAITS_FOR_DEAD));
-                Ok(!waits)
-            }
+            (Err(plan), Err(done)) if plan.contains(NOT_NEEDED) && done.contains(NOT_NEEDED) => Ok(false),
             other => Err(format!("plan lost and lost are answered with {other:?}")),
         }
     }

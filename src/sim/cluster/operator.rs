@@ -4,10 +4,11 @@
 
 use crate::checks::final_look::Quiet;
 use crate::cluster::air::Air;
-use crate::cluster::orders::{self, NAMESPACE, PLAN_KEPT, Promise, WAITS_FOR_DEAD};
+use crate::cluster::orders::{self, NAMESPACE, PLAN_KEPT, Promise};
 use crate::cluster::shape::wants_five_replicas;
 use crate::cluster::{Run, address, gossip_address};
 use crate::faults::estranged::Estranged;
+use crate::faults::rot::ROT;
 use ringkv_base::limits::{GROUP_REPLICAS_VERSION, RF_DEFAULT, RF_MAX};
 use ringkv_base::time::Mono;
 use ringkv_client::Answer;
@@ -21,7 +22,6 @@ use ringkv_io::{Class, Io, SocketAddr, within};
 use ringkv_wire::command::Command;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -46,9 +46,8 @@ pub(crate) const DISK_LOST: &str = "disk lost";
 /// That befell a node that was taking vnodes over.
 pub(crate) const TAKER_EMPTIED: &str = "disk lost while vnodes came to it";
 
-/// Bits flip in a member's tables, and after a while it is taken away.
-pub(crate) const ROT: &str = "tables rotten";
-
+/// A node died during a move, and the status advised to cancel that.
+const ADVISED: &str = "cancel advised";
 /// The operator named another node than the dead one, and was refused.
 pub(crate) const MISNAMED: &str = "change without a live majority refused";
 
@@ -59,8 +58,8 @@ pub(crate) const MOVERS_CUT: &str = "links to nodes that move a vnode cut";
 const NO_MAJORITY: &str = "without a live majority";
 const LOOK_EVERY: Duration = Duration::from_millis(40);
 const PATIENCE: Duration = Duration::from_secs(3);
-/// A move to a node that is dead is given up after so long.
-const DEAD_MOVE_MAX: Duration = Duration::from_secs(15);
+/// While a member is dead, the operator reads the status this often.
+const STATUS_EVERY: Duration = Duration::from_secs(5);
 /// Members that a leave must leave.
 const MEMBERS_MIN: usize = 3;
 
@@ -171,14 +170,23 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
     look(&mut quiet, server, operator).await?;
     let order = operator.order.borrow().clone();
     if let Some(Order { words, kind }) = order {
-        let plan = if kind == NAMESPACE || kind == CANCEL { None } else { orders::send(&mut quiet, &format!("plan {words}")).await?.ok() };
+        let plan = if [NAMESPACE, CANCEL, orders::RATE].contains(&kind) {
+            None
+        } else {
+            orders::send(&mut quiet, &format!("plan {words}")).await?.ok()
+        };
         if kind == CANCEL {
             operator.cancels_until.set(io.now().plus(crate::cluster::STUCK));
         }
         match orders::send(&mut quiet, &words).await? {
             Ok(Answer::Text(said)) => {
                 // Another change may have come between the two.
-                let promise = if let Some(Answer::Text(plan)) = plan { Promise::read(&plan) } else { None };
+                // So may the death of a node. Then the two answers name different nodes as down.
+                let avoided = |text: &str| text.trim_end().split_once("get nothing").map(|(_, nodes)| nodes.to_owned());
+                let promise = match plan {
+                    Some(Answer::Text(plan)) if avoided(&plan) == avoided(&said) => Promise::read(&plan),
+                    _ => None,
+                };
                 let is_cancelled = operator.order.borrow().as_ref().is_some_and(|order| order.kind == CANCEL);
                 let is_cancelled = is_cancelled || io.now() < operator.cancels_until.get();
                 operator.promise.replace(promise.filter(|it| !is_cancelled && said.starts_with(&format!("epoch {}:", it.epoch))));
@@ -202,7 +210,7 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
                     "waits until all",
                     "is not known to gossip",
                     "does not take it",
-                    "need cluster version",
+                    "need cluster version 4",
                     NO_MAJORITY,
                 ]
                 .iter()
@@ -239,6 +247,10 @@ async fn look(quiet: &mut Quiet, server: SocketAddr, operator: &Operator) -> Res
         *known = topology;
     }
     Ok(())
+}
+
+pub(super) fn ids_of(nodes: &[usize]) -> String {
+    Vec::from_iter(nodes.iter().map(|node| (node + 1).to_string())).join(" ")
 }
 
 /// Whether a vnode would have no majority without this node.
@@ -282,6 +294,9 @@ impl Run {
         let epoch = self.operator.known.borrow().epoch();
         if epoch > self.seen_epoch {
             self.seen_epoch = epoch;
+            if let Some((_, created)) = self.resizable {
+                self.replicas = self.operator.known.borrow().copies_of(self.shared.namespaces[0].get(), created);
+            }
             let moving = self.operator.known.borrow().moving().len();
             self.note(format!("epoch {epoch}: {moving} vnodes move"));
             self.check_version(&self.operator.known());
@@ -348,6 +363,15 @@ impl Run {
         let wants_rot = self.setup.planted.is_none() && self.databases.is_none() && !self.outcome.faults.contains_key(ROT);
         match (self.prng.below(10), stranger) {
             (9, _) if may_lose && wants_rot => self.rot_tables(one),
+            (0, _)
+                if strangers.len() > 1 && self.setup.planted.is_none() && strangers.iter().all(|node| self.nodes[*node].life.is_some()) =>
+            {
+                strangers.iter().for_each(|node| self.nodes[*node].was_member = true);
+                self.order(format!("join {}", ids_of(&strangers)), JOIN);
+            }
+            (6, _) if members.len() > MEMBERS_MIN + 1 && self.setup.planted.is_none() => {
+                self.order(format!("leave {}", ids_of(&[one, members[0]])), LEAVE)
+            }
             (0..3, Some(node)) => self.order_join(node),
             (3, _) if may_lose => self.lose_disk(one),
             (4, _) if may_lose => self.rot_tables(one),
@@ -424,25 +448,6 @@ impl Run {
         }
     }
 
-    /// Its data is as good as lost, though nobody knows yet: it goes on, answers what it can read, and is taken away later.
-    fn rot_tables(&mut self, node: usize) {
-        let machine = self.nodes[node].machine;
-        let data = format!("{}/tables/", self.nodes[node].data());
-        let tables: Vec<(String, u64)> =
-            self.world.tree(machine).into_iter().filter(|(name, bytes)| name.starts_with(&data) && *bytes > 0).collect();
-        if tables.is_empty() {
-            return;
-        }
-        for _ in 0..self.prng.between(1, 20) {
-            let (name, bytes) = self.prng.pick(&tables).expect("there are some");
-            // Where nothing was written there is nothing to flip.
-            let _ = self.world.rot(machine, Path::new(name), self.prng.below(*bytes));
-        }
-        self.note(format!("bits flip in tables of node {}", node + 1));
-        self.nodes[node].rotten_until = Some(self.world.now().plus(Duration::from_millis(self.prng.between(100, 4_000))));
-        self.happened(ROT);
-    }
-
     pub(crate) fn order_join(&mut self, node: usize) {
         let kind = if self.nodes[node].was_member { REJOIN } else { JOIN };
         self.ensure_started(node);
@@ -474,13 +479,16 @@ impl Run {
         self.order(words, MISNAMED);
     }
 
-    /// A member that fell for good, and whose place nobody has taken yet. There is one at most.
+    /// A member that fell for good, and whose place nobody has taken yet.
     pub(crate) fn dead_member(&self) -> Option<usize> {
         (0..self.nodes.len()).find(|node| self.nodes[*node].is_dead && self.operator.is_member(*node as u64 + 1))
     }
 
     /// What a dead member had comes to another node: a stranger, or where there is none those that are left.
     fn order_end_of(&mut self, dead: usize) {
+        if self.operator.waits_for.borrow().contains("or remove those namespaces") {
+            return self.order("ns remove-singles".to_owned(), NAMESPACE);
+        }
         let free = self.strangers().next();
         match free {
             Some(node) => self.order_replacement(dead, node),
@@ -547,7 +555,7 @@ impl Run {
     /// After the faults: whoever is dead is replaced, everything that moves comes to its end, and missing copies are made unasked.
     pub(crate) fn await_moves(&mut self) -> Result<(), String> {
         let until = self.world.now().plus(crate::cluster::STUCK);
-        let mut to_cancel = self.world.now().plus(DEAD_MOVE_MAX);
+        let mut to_ask = self.world.now().plus(STATUS_EVERY);
         // Who came back on an empty disk ends once it hears from the others that it had been one of them.
         let heard = self.world.now().plus(HEARD_MAX);
         let may_end = |run: &Run| (0..run.nodes.len()).any(|node| run.nodes[node].life.is_some() && run.nodes[node].disks_lost > 0);
@@ -558,14 +566,16 @@ impl Run {
             if self.operator.is_idle() {
                 match self.dead_member() {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
+                    None if self.rotten_node().is_some() => {}
                     None => return Ok(()),
                     Some(dead) => self.see_to(dead),
                 }
-            } else if self.dead_member().is_some() && self.world.now() >= to_cancel {
-                // Who is to take something over is dead: that move never ends, and whatever else was ordered waits for it.
-                to_cancel = until;
-                self.happened(WAITS_FOR_DEAD);
-                self.order("cancel".to_owned(), CANCEL);
+            } else if self.dead_member().is_some() && self.world.now() >= to_ask {
+                to_ask = self.world.now().plus(STATUS_EVERY);
+                if self.say("status").is_ok_and(|status| status.contains("say ringkv cluster cancel")) {
+                    self.happened(ADVISED);
+                    self.order("cancel".to_owned(), CANCEL);
+                }
             }
             if self.world.now() >= until {
                 let joining = known.nodes().iter().filter(|node| node.state != NodeState::Member).count();
@@ -574,7 +584,8 @@ impl Run {
                 let (epoch, moving) = (known.epoch(), known.moving().len());
                 return Err(format!(
                     "a minute after the faults ended, at epoch {epoch}: {moving} vnodes still move, {joining} nodes are on their way, and \
-                     this is not decided: {order:?} ({why})"
+                     this is not decided: {order:?} ({why}); damage: {:?}",
+                    self.rotten_node().and_then(|node| Some((node + 1, self.care(node)?.condition())))
                 ));
             }
             self.world.run_for(Duration::from_millis(50));

@@ -14,11 +14,9 @@ pub(crate) const REPAIR: &str = "repair ordered";
 pub(crate) const NAMESPACE: &str = "change of a namespace decided";
 pub(crate) const PLAN_KEPT: &str = "plan came true";
 
-/// A known fault, which is only counted: placement does not avoid dead nodes, so a change may wait for one until it is cancelled.
-pub(crate) const WAITS_FOR_DEAD: &str = "known: a change waits for a dead node";
-/// A known fault, which runs avoid: after any namespace of one replica, a dead node's leave never ends. So no disk is lost after one.
-pub(crate) const SINGLES_BLOCK_LEAVE: &str = "known: one replica blocks a leave";
-
+pub(crate) const COPIES: &str = "replicas of a namespace decided";
+pub(crate) const RATE: &str = "rate decided";
+const SCRUB: &str = "scrub ordered";
 /// The namespaces that the operator creates, alters and removes. No client uses them.
 const SPARE_NAMES: [&str; 3] = ["one", "two", "three"];
 const FUNCTION: &str = "return VALUES[1]";
@@ -27,6 +25,11 @@ const FUNCTION: &str = "return VALUES[1]";
 pub(super) async fn send(quiet: &mut Quiet, words: &str) -> Result<Result<Answer, ClientError>, String> {
     let catalog = match Vec::from_iter(words.split(' '))[..] {
         ["ns", "create", name, policy, replicas] => vec!["create", name, policy, "", "0", "sync", "none", "", replicas],
+        ["ns", "remove-singles"] => {
+            let Ok(Answer::Namespaces(rows)) = quiet.ask(0, Command::NamespaceTerms).await? else { return Err("no list".to_owned()) };
+            let name = rows.iter().find(|row| row.replicas == 1).map_or("none", |row| &row.name);
+            return quiet.ask(0, Command::Catalog { words: vec![b"remove", name.as_bytes()].into() }).await;
+        }
         ["ns", "remove", name] => vec!["remove", name],
         ["ns", "alter", name, compression] => {
             let compression = Some(if compression == "lz4" { Compression::Lz4 } else { Compression::None });
@@ -72,7 +75,13 @@ impl Run {
     /// Orders a change that adds and removes no node.
     pub(super) fn order_other(&mut self, known: &Topology) {
         let (node, name) = (self.prng.pick(known.nodes()).expect("a cluster has members").spec.id, any_of(&mut self.prng, &SPARE_NAMES));
-        let (words, kind) = match self.prng.below(10) {
+        let (words, kind) = match self.prng.below(15) {
+            10 => (format!("rate {} {}", any_of(&mut self.prng, &["moves", "repair", "scrub"]), any_of(&mut self.prng, &[4, 64])), RATE),
+            11 => (any_of(&mut self.prng, &["scrub", "accept-loss"]).to_owned(), SCRUB),
+            12.. => match self.resizable.filter(|_| !self.prng.one_in(4)) {
+                Some((used, _)) => (format!("replicas {} {used}", if self.replicas == 3 { 5 } else { 3 }), COPIES),
+                None => (format!("replicas {} {name}", any_of(&mut self.prng, &[1, 3, 5])), COPIES),
+            },
             0 | 1 => (format!("rack {node} {}", any_of(&mut self.prng, &["-", "rack0", "rack1", "rack2"])), RACK),
             2 => ("rebalance".to_owned(), REBALANCE),
             3 => ("repair".to_owned(), REPAIR),
@@ -88,13 +97,8 @@ impl Run {
 
     /// A policy, and a number of replicas.
     fn draw_namespace(&mut self) -> &'static str {
-        let are_all_whole = self.nodes.iter().all(|node| node.is_whole()) && !self.awaits_copy();
         match self.prng.below(8) {
-            0 if are_all_whole => {
-                self.keeps_disks = true;
-                self.happened(SINGLES_BLOCK_LEAVE);
-                "newest 1"
-            }
+            0 => "newest 1",
             1..4 => "newest 5",
             4 => "siblings 3",
             5 if self.databases.is_some() && self.shared.calendar.is_on() => "strict 3",
@@ -108,7 +112,7 @@ mod tests {
     use super::*;
 
     /// Where the simulator runs each command that changes something. `None`: it only reads.
-    const COMMANDS: [(&str, Option<&str>); 29] = [
+    const COMMANDS: [(&str, Option<&str>); 34] = [
         ("cluster status", None),
         ("cluster databases", None),
         ("cluster partitions", None),
@@ -124,6 +128,12 @@ mod tests {
         ("cluster cancel", Some("\"cancel\"")),
         ("cluster repair", Some("\"repair\"")),
         ("cluster lost", Some("\"lost {")),
+        ("cluster rate", Some("\"rate {} ")),
+        ("cluster scrub", Some("\"scrub\"")),
+        ("cluster damage", None),
+        ("cluster accept-loss", Some("\"accept-loss\"")),
+        // It is a client that scans and deletes.
+        ("ns empty", None),
         ("ns list", None),
         ("ns create", Some("\"ns create {name}")),
         ("ns alter", Some("\"ns alter {}")),

@@ -34,20 +34,26 @@ impl Run {
         }
         let lag_ms = self.pace.lag_ms;
         self.forget_all()?;
-        if !self.wants_losses() {
+        let wants_hardship = self.wants_hardship();
+        if !wants_hardship && !self.wants_losses() {
             return self.fail_one_by_one();
         }
+        let lag_ms = if wants_hardship { super::hardships::LAG_MS } else { lag_ms };
         // `retry_the_dead` may have given its newcomer a longer lag. That node would refuse every purge.
         if std::mem::replace(&mut self.pace.lag_ms, lag_ms) != lag_ms {
             (0..self.nodes.len()).for_each(|node| self.fall(node, false));
             self.calm();
             self.world.run_for(HEALED);
         }
-        self.lose_nodes(false)
+        match wants_hardship.then(|| self.draw_hardship()) {
+            Some(hardship) => self.suffer(&hardship),
+            None => self.lose_nodes(false),
+        }
     }
 
     pub(super) fn start_plain_clients(&mut self) -> Result<(), String> {
         self.make_namespace()?;
+        self.resizable = Some((if self.replicas == RF_DEFAULT { "default" } else { "clients" }, self.replicas));
         let quiet = Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() };
         let machine = self.world.add_machine(quiet);
         let io = self.world.spawn_core(machine, 0, &Wakers::new(1));

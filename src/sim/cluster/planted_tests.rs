@@ -1,6 +1,7 @@
 //! A directed test for each planted bug of quorum namespaces and conflicts, on whole nodes. Each test plays its steps twice. Without the
 //! bug the simulator's checkers find nothing. With it they name the promise that broke.
 
+use super::hardships::Hardship;
 use crate::checks::checker::{Effect, WriteId};
 use crate::checks::final_look::Quiet;
 use crate::clients::scans::{read_all, scan_all};
@@ -64,6 +65,12 @@ cases! {
     OlderFolderServes: a_replica_returns_on_an_older_folder => LOST,
     MajorityNotAsked: the_operator_removes_the_wrong_node => "a change took the live majority away",
     LostPromotesSpares: two_of_six_nodes_are_given_up => "after nodes were lost: ",
+    DamageStopsCore: two_nodes_rot => "a shard of node",
+    MoveWaitsForDamage: a_node_rots_while_another_is_dead => "it needs the copy of node",
+    FullDiskDecidesNothing: all_disks_fill => "no change is decided",
+    PlacesOnDead: the_first_of_two_dead_nodes_leaves => "waits for node",
+    RoundWaitsForDead: a_node_returns_while_another_is_dead => "never says that all have caught up",
+    StatusTrustsAnswers: most_disks_fill => "the status says that all keys are served",
     PlainVersionVectors: one_replica_takes_two_concurrent_writes => UNSEEN_LOST,
     DotUsedTwice: a_write_comes_between_read_and_resolve => UNSEEN_LOST,
     RemoveTakesUnseen: a_removal_has_not_seen_the_add => UNSEEN_LOST,
@@ -84,7 +91,8 @@ fn assert_breaks_its_promise(bug: Planted) {
         let mut run = Run::without_faults(seed, planted, 6, 1);
         run.found_with_three(VNODES);
         Rc::get_mut(&mut run.shared).unwrap().keys = 3;
-        run.air = (bug == Planted::OlderFolderServes).then(|| Air::draw(&run.world, &mut run.prng, false));
+        run.air = (bug == Planted::OlderFolderServes || bug != Planted::LostPromotesSpares && super::shows_at_the_end(bug))
+            .then(|| Air::draw(&run.world, &mut run.prng, false));
         run.carry_gossip();
         start(&mut run, &REPLICAS);
         steps(&mut run);
@@ -335,7 +343,7 @@ fn the_operator_removes_the_wrong_node(run: &mut Run) {
     assert!(run.has_failed() || run.outcome.faults.contains_key(MISNAMED), "the order has no answer");
 }
 
-fn two_of_six_nodes_are_given_up(run: &mut Run) {
+fn grow_to_six(run: &mut Run) {
     run.pace.lag_ms = 500;
     (0..6).for_each(|node| run.fall(node, false));
     start(run, &[0, 1, 2, 3, 4, 5]);
@@ -347,6 +355,56 @@ fn two_of_six_nodes_are_given_up(run: &mut Run) {
     }
     run.stop_operator();
     run.world.run_for(LINKED);
+}
+
+fn suffer(run: &mut Run, hardship: Hardship) {
+    run.setup.faults.time = true;
+    run.let_time_pass(crate::faults::ages::MINUTE_MS);
+    grow_to_six(run);
+    if let Err(why) = run.suffer(&hardship)
+        && run.outcome.failures.is_empty()
+    {
+        run.fail(why);
+    }
+}
+
+fn two_nodes_rot(run: &mut Run) {
+    suffer(run, Hardship { rotten: vec![1, 2], replicas: Some(5), ..Hardship::default() });
+}
+
+fn a_node_rots_while_another_is_dead(run: &mut Run) {
+    suffer(run, Hardship { dead: vec![1], rotten: vec![2], ..Hardship::default() });
+}
+
+fn all_disks_fill(run: &mut Run) {
+    suffer(run, Hardship { full: (0..6).collect(), ..Hardship::default() });
+}
+
+fn most_disks_fill(run: &mut Run) {
+    suffer(run, Hardship { full: (0..4).collect(), replicas: Some(1), ..Hardship::default() });
+}
+
+fn a_node_returns_while_another_is_dead(run: &mut Run) {
+    suffer(run, Hardship { dead: vec![1], away: Some(2), ..Hardship::default() });
+}
+
+fn the_first_of_two_dead_nodes_leaves(run: &mut Run) {
+    grow_to_six(run);
+    run.resume_operator();
+    run.order("rack 1 a 2 b 3 c 4 a 5 b 6 c".to_owned(), super::orders::RACK);
+    run.await_moves().unwrap();
+    [2, 5].into_iter().for_each(|node| run.bury(node));
+    run.world.run_for(10 * LINKED);
+    assert!(run.say("leave 3").unwrap().contains("vnodes move"));
+    run.world.run_for(10 * LINKED);
+    let status = run.say("status").unwrap();
+    if !status.contains("nothing moves") {
+        run.fail(status);
+    }
+}
+
+fn two_of_six_nodes_are_given_up(run: &mut Run) {
+    grow_to_six(run);
     // The harm shows where a vnode with one copy left also gets a new owner.
     let (topology, _) = run.members();
     let at_risk = |lost: &[usize; 2]| {

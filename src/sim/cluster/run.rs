@@ -1,11 +1,13 @@
 //! Many seeds of `cluster`: what `ringkv sim --cluster` does, and what they have to show.
 
+use crate::cluster::hardships;
 use crate::cluster::{
     FIVE_REPLICAS, FLOORS, FORGOTTEN, FaultSet, LOST_DATAGRAM, NO_GOSSIP, ONE_REPLICA, REFUSED, SHARD_STOPPED, Setup, run,
 };
 use crate::cluster::{losses, operator, orders, programs, shape};
 use crate::faults::ages::DAYS;
 use crate::faults::off_clocks::CLOCK_OFF;
+use crate::faults::rot;
 use crate::faults::{estranged, folders, revenants};
 use crate::seeds::{Kind, Outcome, Summary, Switch};
 use ringkv_cluster::coordinator::Planted;
@@ -45,7 +47,14 @@ const RARE_FAULTS_WANTED: &[&str] = &[
     operator::DISK_LOST,
     ONE_REPLICA,
     FIVE_REPLICAS,
-    operator::ROT,
+    rot::ROT,
+    rot::MENDED,
+    hardships::SEVERAL_DEAD,
+    hardships::SEVERAL_ROTTEN,
+    hardships::SEVERAL_FULL,
+    hardships::CAUGHT_UP,
+    orders::COPIES,
+    orders::RATE,
     estranged::MET_EMPTIED,
     REFUSED,
     revenants::RETRIED,

@@ -7,3 +7,4 @@ pub(crate) mod folders;
 pub(crate) mod off_clocks;
 pub(crate) mod one_fault;
 pub(crate) mod revenants;
+pub(crate) mod rot;

@@ -109,6 +109,11 @@ impl Cut {
         Ok(())
     }
 
+    /// `save_all` then writes only the strict namespaces.
+    pub(super) fn leave_out_databases(&mut self) {
+        self.rules.clear();
+    }
+
     fn save(&mut self, job: &mut Job<'_>, home: &Home, writer: &mut Writer<'_>) -> Result<(), String> {
         while let Some(at) = self.parts.iter().position(|(of, _)| of == home) {
             self.percent.store((100 * (self.parts_at_first - self.parts.len()) / self.parts_at_first) as u64, Ordering::Relaxed);

@@ -37,13 +37,15 @@ struct Restore<'a, 'j> {
     mode: Mode,
     extras: Extras,
     selection: &'a Selection,
-    /// Whether the file has named the selected database.
+    /// Whether the file has named the selected database or namespace.
     has_selected: bool,
     /// For what belongs to no namespace.
     client: Client,
     target: Target,
     /// Of the next namespace.
     policy: Option<PolicyInfo>,
+    /// The merge functions that a selection has left out, by name. A selected namespace may need one.
+    functions: Vec<(String, Vec<u8>)>,
     /// These two wait for the end: a memory limit or the loss of a right would keep keys out.
     settings: Option<Vec<Field>>,
     users: Option<Vec<Vec<u8>>>,
@@ -93,6 +95,7 @@ pub(super) fn restore_as(
         client,
         target: Target::None,
         policy: None,
+        functions: Vec::new(),
         settings: None,
         users: None,
     };
@@ -117,6 +120,12 @@ impl Restore<'_, '_> {
                 return Err(damaged(Malformed("a key lacks its last piece")));
             }
             match record {
+                Record::MergeFunction { name, lua } if self.selection.namespace.is_some() => self.functions.push((name, lua)),
+                Record::Policy { policy: PolicyInfo { namespace: name, .. }, .. } | Record::Namespace { name, .. }
+                    if self.selection.namespace.as_ref().is_some_and(|selected| *selected != name) =>
+                {
+                    self.target = Target::Skipped
+                }
                 Record::MergeFunction { .. } | Record::PortChoice(_) | Record::Libraries(_) if *self.selection != Selection::default() => {}
                 Record::Policy { .. } | Record::Namespace { .. } if self.selection.database.is_some() => self.target = Target::Skipped,
                 Record::Rules(rules) => {
@@ -129,12 +138,7 @@ impl Restore<'_, '_> {
                 Record::Libraries(dump) => server::restore_libraries(&mut self.job, &mut self.client, &dump)?,
                 Record::Users(lines) => self.users = Some(lines),
                 Record::Settings(settings) => self.settings = Some(settings),
-                Record::Policy { policy, lua } => {
-                    if let Some(name) = policy.policy.strip_prefix("merge:").filter(|_| !lua.is_empty()) {
-                        catalog::restore_function(&mut self.job, &mut self.client, name, &lua);
-                    }
-                    self.policy = Some(policy);
-                }
+                Record::Policy { policy, lua } => self.policy(policy, lua),
                 Record::Namespace { name, options } => self.target = self.namespace(name, options)?,
                 Record::Database { number } => self.target = self.database(number)?,
                 Record::Keys(keys) => {
@@ -165,12 +169,27 @@ impl Restore<'_, '_> {
         }
     }
 
+    fn policy(&mut self, policy: PolicyInfo, mut lua: Vec<u8>) {
+        if let Some(name) = policy.policy.strip_prefix("merge:") {
+            // A function that exists stays as it is, since other namespaces may use it.
+            if let Some((_, saved)) = self.functions.iter().find(|(known, _)| known == name)
+                && self.client.merge_functions().is_ok_and(|all| all.iter().all(|(known, _)| known != name.as_bytes()))
+            {
+                lua.clone_from(saved);
+            }
+            if !lua.is_empty() {
+                catalog::restore_function(&mut self.job, &mut self.client, name, &lua);
+            }
+        }
+        self.policy = Some(policy);
+    }
+
     fn is_selected(&self, key: &[u8]) -> bool {
         self.selection.pattern.as_ref().is_none_or(|pattern| glob::fits(pattern.as_encoded_bytes(), key))
     }
 
     fn database(&mut self, number: u8) -> Result<Target, String> {
-        if self.selection.database.is_some_and(|selected| selected != number) {
+        if self.selection.namespace.is_some() || self.selection.database.is_some_and(|selected| selected != number) {
             return Ok(Target::Skipped);
         }
         self.has_selected = true;
@@ -180,6 +199,7 @@ impl Restore<'_, '_> {
 
     fn namespace(&mut self, name: String, options: NamespaceOptions) -> Result<Target, String> {
         let (config, home) = (self.job.config, Home::Namespace(name.clone()));
+        self.has_selected = true;
         let policy = self.policy.take().filter(|policy| policy.namespace == name);
         let is_strict = policy.as_ref().is_some_and(PolicyInfo::is_strict);
         let has_keys = is_strict || self.mode != Mode::Base { quorum_keys: false };
@@ -209,6 +229,9 @@ impl Restore<'_, '_> {
     fn finish(mut self, before: &Info) -> Result<Tally, String> {
         if let Some(number) = self.selection.database.filter(|_| !self.has_selected) {
             return Err(format!("the backup has no database {number}; `ringkv verify` lists what it has"));
+        }
+        if let Some(name) = self.selection.namespace.as_ref().filter(|_| !self.has_selected) {
+            return Err(format!("the backup has no namespace {}; `ringkv verify` lists what it has", name.escape_debug()));
         }
         match (self.extras.settings, &self.settings) {
             (true, Some(settings)) => server::restore_settings(&mut self.job, &mut self.client, settings)?,

@@ -65,7 +65,7 @@ impl Salvage<'_> {
         self.parts_of(&name, &target, &pieces, salt, record).await
     }
 
-    fn lose(&mut self, file: &str, (offset, bytes): (u64, u64), why: &str, range: (Vec<u8>, Vec<u8>)) {
+    pub(super) fn lose(&mut self, file: &str, (offset, bytes): (u64, u64), why: &str, range: (Vec<u8>, Vec<u8>)) {
         let vnodes = self.vnodes_between(&range.0, &range.1);
         let (file, why) = (file.to_owned(), why.to_owned());
         self.report.lost.push(Lost { file, offset, bytes, why, range: Some(range), vnodes, ..Lost::default() });

@@ -6,6 +6,7 @@ use crate::folder::recover::{NodeConfig, NodeStore};
 use crate::space::room::merge_everything;
 use crate::store::EngineConfig;
 use crate::test_core::{on, open_alone};
+use ringkv_base::limits::DATABASE_NAMESPACE_FIRST;
 use ringkv_base::record::core_of;
 use ringkv_io::Io;
 use ringkv_io::sim::{Faults, World};

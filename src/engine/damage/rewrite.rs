@@ -1,0 +1,225 @@
+//! Writes a damaged table anew from its sound blocks. Filter, index, key blocks and deadlines follow from the entries, so damage in those
+//! costs no key.
+
+use super::lost::{LostRange, position_below, position_of};
+use crate::format::block::{BlockCursor, BlockView};
+use crate::format::manifest::{Edit, TableRecord};
+use crate::format::table::Header;
+use crate::format::{is_chunked, parse_place};
+use crate::lsm::levels::TableRef;
+use crate::lsm::tables::{Memory, NewTable, Output, Tables, cache_id, or_full, prefix_of};
+use crate::offline::pieces::{Piece, TablePieces};
+use crate::store::Core;
+use crate::store::repair::TokenRange;
+use crate::table::{Cause, Table, breathe};
+use crate::{Engine, EngineError};
+use ringkv_base::record::{Kind, NAMESPACE_SYSTEM};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+
+/// A core stops when so many rewrites in a row meet new damage. Then its disk or its memory is failing.
+const FAILURES_MAX: u32 = 5;
+/// Beyond so many lost ranges, each further one takes its whole vnode.
+const RANGES_MAX: usize = 4096;
+
+/// The bad blocks of a table.
+#[derive(Default)]
+struct Holes {
+    offsets: BTreeSet<u64>,
+    /// The places that they may have had, in order.
+    places: Vec<Range<Vec<u8>>>,
+}
+
+impl Holes {
+    /// Reads all blocks. So a block counts as bad only if it fails again.
+    async fn find(table: &TableRef<Table>) -> Result<Holes, EngineError> {
+        let (mut holes, mut from, open) = (Holes::default(), table.start().to_vec(), &table.table);
+        let mut iter = open.iter(&from, None).because(Cause::Mend);
+        loop {
+            let (offset, error) = match iter.advance().await {
+                Ok(true) => {
+                    breathe(&open.io).await;
+                    continue;
+                }
+                Ok(false) => return Ok(holes),
+                Err(error @ EngineError::Corrupt { offset, .. }) => (offset, error),
+                Err(error) => return Err(error),
+            };
+            let Some(block) = open.index.block_at(offset).ok().flatten().filter(|block| holes.offsets.insert(block.offset)) else {
+                return Err(error);
+            };
+            let separator = |number| open.index.separator(number).map_err(|what| open.corrupt(open.footer.index, what));
+            let start = separator(block.number)?.unwrap_or_default().max(from);
+            from = separator(block.number + 1)?.unwrap_or_else(|| [&table.record.last[..], &[0]].concat());
+            let start = holes.places.pop_if(|before| before.end == start).map_or(start, |before| before.start);
+            holes.places.push(start..from.clone());
+            iter = open.iter(&from, None).because(Cause::Mend);
+        }
+    }
+
+    /// Whether this is a piece of a large string that a hole cuts through. It is of no use, and would hide an older, whole string.
+    fn cuts(&self, place: &[u8], cell: &[u8]) -> bool {
+        let is_inside = |edge: &Vec<u8>| edge.len() > prefix_of(place).len() && edge.starts_with(prefix_of(place));
+        (is_chunked(cell) || parse_place(place).is_ok_and(|place| place.kind == Kind::Chunk))
+            && self.places.iter().any(|hole| is_inside(&hole.start) || is_inside(&hole.end))
+    }
+}
+
+/// The edits that put new tables in the place of an old one.
+fn replacing(old: &TableRecord, new: &[NewTable]) -> Vec<Edit> {
+    let added = new.iter().map(|new| Edit::AddTable(TableRecord { parts: old.parts.clone(), ..new.record.clone() }));
+    added.chain([Edit::RemoveTable(old.id)]).collect()
+}
+
+/// Adds an entry. A table is cut only if it grows beyond the usual size, as it may without its compression.
+async fn add(tables: &Tables, output: &mut Output<'_>, place: &[u8], cell: &[u8]) -> Result<(), EngineError> {
+    if output.is_above(2 * tables.config.table_bytes) {
+        output.finish().await?;
+    }
+    output.add(place, cell).await?;
+    output.set_small_writes(true);
+    breathe(&tables.io).await;
+    Ok(())
+}
+
+impl Tables {
+    /// A table of the tree in which a reader has met damage.
+    pub(crate) fn damaged(&self) -> Option<Rc<TableRef<Table>>> {
+        let is_likely = self.config.care.is_some() && self.stats().has_met_damage.get();
+        is_likely.then(|| self.tree().tables().find(|table| table.table.damage.get().is_some()).cloned()).flatten()
+    }
+
+    async fn copy_sound_blocks(&self, table: &TableRef<Table>, holes: &Holes, output: &mut Output<'_>) -> Result<(), EngineError> {
+        let mut iter = table.table.iter(table.start(), None).because(Cause::Mend).without_blocks(holes.offsets.clone());
+        while iter.advance().await? {
+            if !holes.cuts(iter.place(), iter.cell()) {
+                add(self, output, iter.place(), iter.cell()).await?;
+            }
+        }
+        output.finish().await
+    }
+}
+
+impl Core {
+    /// The ranges that this core loses with some blocks of a table.
+    fn lost_with(&self, table: &TableRef<Table>, holes: &Holes) -> Vec<LostRange> {
+        let (state, mut lost) = (self.tables.manifest().state(), Vec::new());
+        for bound in table.table.properties().bounds.iter() {
+            let (namespace, vnode) = (bound.namespace, bound.vnode);
+            let counts = self.owns(vnode) && table.record.start_of(vnode).is_some();
+            if !counts || table.is_void(state.vnodes.get(namespace, vnode).drop_seq) {
+                continue;
+            }
+            let whole = TokenRange::of_vnode(namespace, vnode, self.store.vnodes());
+            let newest = Tables::newest_in(&table.table, namespace, vnode).expect("the table has this vnode");
+            let before = holes.places.partition_point(|hole| position_below(&hole.end) < (namespace, whole.first));
+            for hole in holes.places[before..].iter().take_while(|hole| position_of(&hole.start) <= (namespace, whole.last)) {
+                if state.lost.iter().len() + lost.len() >= RANGES_MAX {
+                    lost.push(LostRange { tokens: whole, newest });
+                    break;
+                }
+                let (_, first) = position_of(&hole.start).max((namespace, whole.first));
+                let (_, last) = position_below(&hole.end).min((namespace, whole.last));
+                lost.extend((first <= last).then_some(LostRange { tokens: TokenRange { namespace, first, last }, newest }));
+            }
+        }
+        lost
+    }
+}
+
+impl Engine {
+    /// Replaces a damaged table. Only the merge loop calls this, so no merge has the table open. Returns false if it must be tried again.
+    ///
+    /// # Errors
+    /// The core must stop.
+    pub(crate) async fn rewrite(&self, table: Rc<TableRef<Table>>) -> Result<bool, EngineError> {
+        let (core, failures) = (&self.core, &self.core.damage.failures);
+        core.publish_damage();
+        match core.noted(self.try_rewrite(&table).await.map_err(or_full)) {
+            Ok(()) => failures.set(0),
+            Err(EngineError::DiskFull | EngineError::Overloaded) => return Ok(false),
+            Err(EngineError::Corrupt { .. }) if failures.replace(failures.get() + 1) < FAILURES_MAX => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        drop(table);
+        core.publish_damage();
+        core.tables.stats().damage_changed.raise();
+        core.tables.reap().await.map(|()| true)
+    }
+
+    async fn try_rewrite(&self, table: &TableRef<Table>) -> Result<(), EngineError> {
+        let (core, tables, record) = (&self.core, &self.core.tables, &table.record);
+        let holes = Holes::find(table).await?;
+        let is_of_notes = |lost: &LostRange| lost.tokens.namespace == NAMESPACE_SYSTEM;
+        let has_notes = core.lost_with(table, &holes).iter().any(is_of_notes) && self.store_notes().await?;
+        let mut output = tables.output((record.level, record.run), record.seqs, record.entries);
+        let copied = tables.copy_sound_blocks(table, &holes, &mut output).await;
+        let _turn = tables.expiry().turn().await;
+        // All its vnodes may have been made void meanwhile.
+        if copied.is_err() || !tables.manifest().state().tables.contains_key(&record.id) {
+            output.abandon().await;
+            return copied;
+        }
+        let (new, mut lost) = (output.take(), core.lost_with(table, &holes));
+        lost.retain(|lost| !(has_notes && is_of_notes(lost)));
+        tables.stats().note_written(Cause::Mend, new.iter().map(|new| new.record.bytes).sum());
+        let edits = replacing(record, &new).into_iter().chain(lost.iter().copied().map(Edit::Lost)).collect();
+        tables.adopt(edits, new, tables.expiry().counted_ms_of([record.id].iter())).await?;
+        core.damage.losses.update(|losses| losses + u64::from(!lost.is_empty()));
+        report(tables, table.table.damage.get().map_or("", String::as_str), &lost);
+        Ok(())
+    }
+}
+
+fn report(tables: &Tables, why: &str, lost: &[LostRange]) {
+    let Some(care) = &tables.config.care else { return };
+    care.book().damaged_tables += 1;
+    care.say(match lost {
+        [] => format!("damage in {why}; the table is rewritten, and no key is affected"),
+        [only] => format!("damage in {why}; this node has lost its copy of {only}"),
+        [first, more @ ..] => format!("damage in {why}; this node has lost its copy of {first}, and of {} more ranges", more.len()),
+    });
+}
+
+/// At a start: replaces a table that does not open because of `why`, if all its entries can still be read. The next start removes the old
+/// file, which other cores may share.
+///
+/// # Errors
+/// `why` if an entry may be missing; of the disk.
+pub(crate) async fn rebuild(tables: &Tables, record: &TableRecord, why: EngineError) -> Result<Vec<NewTable>, EngineError> {
+    let mut output = tables.output((record.level, record.run), record.seqs, record.entries);
+    if !matches!(copy_pieces(tables, record, &mut output).await, Ok(true)) {
+        output.abandon().await;
+        return Err(why);
+    }
+    let new = output.take();
+    tables.manifest().commit(replacing(record, &new), |_| ()).await?;
+    report(tables, &why.to_string(), &[]);
+    Ok(new)
+}
+
+/// Returns whether the sound blocks reach from the table's start to its last place without a gap.
+async fn copy_pieces(tables: &Tables, record: &TableRecord, output: &mut Output<'_>) -> Result<bool, EngineError> {
+    let salt = Header::new(tables.manifest().identity(), cache_id(record.id)).salt;
+    let pieces = TablePieces::read(&tables.io, &tables.config.dir.join(record.id.file_name()), Some(salt)).await?;
+    let (start, mut walk, mut is_whole) = ((&record.first).max(&record.from), pieces.blocks(salt), false);
+    while let Some(piece) = walk.next().await {
+        let Piece::Block(block) = piece else {
+            is_whole = false;
+            continue;
+        };
+        is_whole |= block.first <= *start;
+        let corrupt = |what| EngineError::corrupt(&pieces.name, block.offset, what);
+        let (view, mut cursor) = (BlockView::new(&block.content).map_err(corrupt)?, BlockCursor::default());
+        while is_whole && let Some(cell) = cursor.advance(&view).map_err(corrupt)? {
+            if cursor.place >= *start {
+                add(tables, output, &cursor.place, &block.content[cell]).await?;
+            }
+        }
+        if block.last == record.last {
+            return output.finish().await.map(|()| is_whole);
+        }
+    }
+    Ok(false)
+}

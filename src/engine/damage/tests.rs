@@ -1,0 +1,186 @@
+//! Bits flip in the tables of one engine. No read is wrong, few keys are refused, and the engine goes on.
+
+use super::Care;
+use crate::store::repair::TokenRange;
+use crate::test_core::{on, open_alone};
+use crate::verify_folder::verify_folder;
+use crate::{Batch, Engine, EngineConfig, EngineError, KeyRef};
+use ringkv_base::prng::{Prng, seeds};
+use ringkv_base::record::{Kind, NAMESPACE_SYSTEM, Record, token_of};
+use ringkv_io::sim::{Faults, MachineId, World};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const NOTE: KeyRef<'static> = KeyRef { namespace: NAMESPACE_SYSTEM, token: 0, key: b"note" };
+/// The last value of each key.
+type Model = BTreeMap<[u8; 8], Option<Vec<u8>>>;
+
+fn key(name: &[u8]) -> KeyRef<'_> {
+    KeyRef { namespace: 1, token: token_of(name), key: name }
+}
+
+#[derive(Clone)]
+struct Machine(World, MachineId);
+
+impl Machine {
+    fn new(seed: u64) -> Machine {
+        let world = World::new(seed);
+        Machine(world.clone(), world.add_machine(Faults::default()))
+    }
+
+    /// One life of the engine. A loss of power ends it.
+    fn live<T: 'static>(&self, life: impl AsyncFnOnce(&Engine, &Care, &Machine) -> T + 'static) -> T {
+        let (machine, care) = (self.clone(), Arc::new(Care::default()));
+        let ended = on(&self.0, self.1, |io| async move {
+            let engine = open_alone(&io, EngineConfig { care: Some(care.clone()), ..EngineConfig::new(0, 32 << 20, 1) }).await;
+            engine.resize_caches(0).await;
+            let ended = life(&engine, &care, &machine).await;
+            assert_eq!(engine.stopped(), None);
+            ended
+        });
+        self.0.crash(self.1);
+        ended.expect("the life ends")
+    }
+
+    /// Flips a bit in one of the tables, at the offset that `at` chooses.
+    fn flip(&self, engine: &Engine, which: usize, at: impl FnOnce(&crate::table::Table) -> u64) {
+        let tree = engine.core.tables.tree();
+        let table = tree.tables().nth(which % tree.tables().count()).unwrap();
+        self.0.rot(self.1, &table.file.path, at(&table.table)).unwrap();
+    }
+}
+
+/// Flushes runs of puts and deletes. Some values lie in chunks, and some have deadlines.
+async fn fill(engine: &Engine, prng: &mut Prng, runs: usize, model: &mut Model) {
+    for _ in 0..runs {
+        let mut batch = Batch::new(true);
+        batch.put_value(NOTE, b"promised", engine.next_version(), 0);
+        for _ in 0..200 {
+            let (name, bytes) = (prng.below(400).to_be_bytes(), if prng.one_in(100) { 70_000 } else { prng.below(1500) });
+            let value = (!prng.one_in(4)).then(|| vec![prng.next_u64() as u8; bytes as usize]);
+            match &value {
+                Some(value) => batch.put_value(key(&name), value, engine.next_version(), prng.below(2) << 50),
+                None => batch.push(key(&name), Kind::Head, b"", &Record::tombstone(engine.next_version())),
+            }
+            model.insert(name, value);
+        }
+        engine.write(&batch).unwrap();
+        engine.flush().await.unwrap();
+    }
+}
+
+async fn scrub(engine: &Engine, care: &Care) {
+    care.order_scrub();
+    while care.condition().scrub_percent.is_some() || care.condition().waiting_tables > 0 {
+        engine.core.io.sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Asserts that no answer is wrong. Returns the keys that are refused.
+async fn refused(engine: &Engine, model: &Model) -> Vec<[u8; 8]> {
+    assert_eq!(engine.read_value(NOTE, 0).await.unwrap().unwrap().bytes, b"promised");
+    let mut refused = Vec::new();
+    for (name, value) in model {
+        match engine.read_value(key(name), 0).await {
+            Ok(found) => assert!(found.map(|found| found.bytes) == *value, "{name:?}"),
+            Err(EngineError::Lost(_)) => {
+                let scanned = engine.scan_heads(1, engine.vnode_of(key(name)), 0, 1000, 0).await;
+                assert!(matches!(scanned, Err(EngineError::Lost(_))), "a scan would leave {name:?} out");
+                refused.push(*name);
+            }
+            Err(other) => panic!("{name:?}: {other}"),
+        }
+    }
+    refused
+}
+
+#[test]
+fn flipped_bits_cost_a_few_keys_through_merges_and_restarts_until_those_are_written_again() {
+    for seed in seeds(12) {
+        let machine = Machine::new(seed);
+        let (mut model, lost) = machine.live(async move |engine, care, machine| {
+            let (mut prng, mut model) = (Prng::new(seed), Model::new());
+            fill(engine, &mut prng, 4, &mut model).await;
+            machine.flip(engine, 0, |table| table.offset_of(b"").unwrap());
+            (1..6).for_each(|which| machine.flip(engine, which, |table| prng.below(table.footer.volatile)));
+            // In half of the seeds a merge meets the damage first.
+            if seed % 2 == 0 {
+                crate::space::room::merge_everything(&engine.core, crate::pick::Major::AtOnce).await;
+                engine.core.io.sleep(Duration::from_secs(3)).await;
+            }
+            scrub(engine, care).await;
+            assert!(care.take_news().iter().any(|line| line.contains("checksum")));
+            let lost = refused(engine, &model).await;
+            (model, lost)
+        });
+        assert!((1..100).contains(&lost.len()), "seed {seed}: {} keys are refused", lost.len());
+        machine.live(async move |engine, care, _| {
+            assert_eq!(refused(engine, &model).await, lost);
+            let mut batch = Batch::new(true);
+            for name in lost {
+                batch.put_value(key(&name), b"again", engine.next_version(), 0);
+                model.insert(name, Some(b"again".to_vec()));
+            }
+            engine.write(&batch).unwrap();
+            assert_eq!(refused(engine, &model).await.len(), 0);
+            scrub(engine, care).await;
+            assert!(care.condition().damaged_tables == 0 && care.condition().obstacle.is_some());
+            care.accept_loss();
+            scrub(engine, care).await;
+            assert_eq!((engine.lost_ranges(), care.condition().obstacle), (Vec::new(), None));
+        });
+    }
+}
+
+#[test]
+fn damage_outside_the_blocks_costs_no_key_whether_a_scrub_or_a_start_finds_it() {
+    for (section, restarts) in (0..7).flat_map(|section| [(section, false), (section, true)]) {
+        let machine = Machine::new(1);
+        let (model, found) = machine.live(async move |engine, care, machine| {
+            let mut model = Model::new();
+            fill(engine, &mut Prng::new(1), 2, &mut model).await;
+            machine.flip(engine, 0, |crate::table::Table { footer: it, .. }| {
+                [0, it.volatile, it.filter, it.index, it.properties, it.end, it.bytes - 20][section] + 3
+            });
+            if !restarts {
+                scrub(engine, care).await;
+            }
+            (model, care.condition().damaged_tables)
+        });
+        machine.live(async move |engine, care, _| {
+            scrub(engine, care).await;
+            assert_eq!((found + care.condition().damaged_tables, refused(engine, &model).await.len()), (1, 0), "section {section}");
+            assert_eq!(verify_folder(&engine.core.io, Path::new("/data")).await.unwrap().damage, []);
+        });
+    }
+}
+
+#[test]
+fn a_loss_ends_only_for_one_who_has_seen_it_and_goes_with_its_namespace() {
+    Machine::new(1).live(async |engine, care, machine| {
+        fill(engine, &mut Prng::new(1), 1, &mut Model::new()).await;
+        let before = engine.losses();
+        machine.flip(engine, 0, |table| table.footer.volatile / 2);
+        scrub(engine, care).await;
+        let ended = engine.end_loss(vec![TokenRange { namespace: 1, first: 0, last: u64::MAX }], before).await;
+        assert!(matches!(ended, Err(EngineError::Superseded)) && engine.has_lost_ranges());
+        assert!(!verify_folder(&engine.core.io, Path::new("/data")).await.unwrap().damage.is_empty());
+        engine.void_namespace(1).await.unwrap();
+        assert!(!engine.has_lost_ranges());
+    });
+}
+
+#[test]
+fn a_start_gets_over_a_bad_block_of_notes_that_were_replaced() {
+    let machine = Machine::new(1);
+    machine.live(async |engine, _, machine| {
+        fill(engine, &mut Prng::new(1), 2, &mut Model::new()).await;
+        machine.flip(engine, 1, |table| table.offset_of(b"").unwrap());
+    });
+    machine.live(async |engine, care, _| {
+        scrub(engine, care).await;
+        assert!(care.condition().damaged_tables == 1 && !engine.has_lost_in(NAMESPACE_SYSTEM, 0));
+    });
+}

@@ -1,0 +1,79 @@
+//! Bits flip in a node's tables (rule T9), and the node must get well by itself. A little later the operator orders a scrub.
+//!
+//! While clients work, one node rots at a time, because a new write may have only two copies. `hardships` lets several rot at once.
+
+use crate::cluster::Run;
+use ringkv_base::record::NAMESPACE_SYSTEM;
+use ringkv_cluster::coordinator::Planted;
+use ringkv_engine::Care;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// What runs count.
+pub(crate) const ROT: &str = "tables rotten";
+pub(crate) const MENDED: &str = "damage mended";
+/// A restart met damage in the node's own records before a scrub did. The message names `replace`.
+const BEYOND_MENDING: &str = "damaged node replaced";
+
+impl Run {
+    pub(crate) fn care(&self, node: usize) -> Option<Arc<Care>> {
+        self.nodes[node].life.as_ref().filter(|life| life.ready.load(Ordering::Acquire))?.plan.engine.care.clone()
+    }
+
+    pub(crate) fn rot_tables(&mut self, node: usize) {
+        let (machine, data) = (self.nodes[node].machine, format!("{}/", self.nodes[node].data()));
+        let mut tables = self.world.tree(machine).into_iter().collect::<Vec<(String, u64)>>();
+        tables.retain(|(name, bytes)| name.starts_with(&data) && name.ends_with(".table") && *bytes > 0);
+        if tables.is_empty() {
+            return;
+        }
+        for _ in 0..self.prng.between(1, 20) {
+            let (name, bytes) = self.prng.pick(&tables).expect("there are some");
+            // Where nothing was written there is nothing to flip.
+            let _ = self.world.rot(machine, Path::new(name), self.prng.below(*bytes));
+        }
+        self.note(format!("bits flip in tables of node {}", node + 1));
+        self.nodes[node].rotten_until = Some(self.world.now().plus(Duration::from_millis(self.prng.between(100, 4_000))));
+        self.nodes[node].has_rotted = true;
+        self.nodes[node].life.iter_mut().for_each(|life| life.is_scrubbed = false);
+        self.happened(ROT);
+    }
+
+    /// A rotten node counts as whole again when a scrub has ended and nothing is left to mend.
+    pub(crate) fn look_at_rot(&mut self, node: usize) {
+        let Some(care) = self.care(node) else { return };
+        let (found, is_due) = (care.condition(), self.nodes[node].rotten_until.is_some_and(|at| at <= self.world.now()));
+        for line in care.take_news() {
+            self.note(format!("node {}: {line}", node + 1));
+            if !self.outcome.faults.contains_key(ROT) && line.starts_with("damage") {
+                self.fail(format!("node {} finds damage, and no bit has flipped: {line}", node + 1));
+            }
+        }
+        if found.first_lost.is_some_and(|lost| lost.tokens.namespace == NAMESPACE_SYSTEM) && found.obstacle.is_some() {
+            self.happened(BEYOND_MENDING);
+            return self.bury(node);
+        }
+        // Only the keys of a namespace with one replica may be without a good copy, and nobody reads those afterwards.
+        if self.replicas == 1 && found.obstacle.as_ref().is_some_and(|advice| advice.contains("accept-loss")) {
+            care.accept_loss();
+        }
+        let Some(life) = self.nodes[node].life.as_mut().filter(|_| is_due) else { return };
+        if !std::mem::replace(&mut life.is_scrubbed, true) {
+            care.order_scrub();
+        } else if found.scrub_percent.is_none() && found.waiting_tables + found.lost_ranges == 0 {
+            self.nodes[node].rotten_until = None;
+            self.note(format!("node {} is sound", node + 1));
+            if found.damaged_tables > 0 {
+                self.happened(MENDED);
+            }
+        }
+    }
+
+    /// A node that is not dead, and not known to be sound.
+    pub(crate) fn rotten_node(&self) -> Option<usize> {
+        let scrubs = self.setup.planted != Some(Planted::DamageStopsCore);
+        self.nodes.iter().position(|node| scrubs && node.rotten_until.is_some() && !node.is_dead)
+    }
+}
