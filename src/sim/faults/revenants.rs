@@ -61,6 +61,10 @@ impl Run {
         self.resume_operator();
         self.order_join(newcomer);
         self.await_moves()?;
+        // A join that gives the newcomer no vnode does not wait for it.
+        if !self.listens(newcomer) {
+            self.calm();
+        }
         self.happened(RETRIED);
         let asked = address(self.nodes[newcomer].machine);
         self.converse("retrying the dead", move |io| retry(io, asked, space.namespace, dead))?;
