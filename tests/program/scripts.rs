@@ -77,6 +77,8 @@ scripts! {
     failover_of_slots: "python3 -m tests.faults.failover_slots --short", [];
     failover_of_sentinel_clients: "python3 -m tests.faults.failover_sentinel --short", ["npm"];
     histories_under_faults: "python3 -m tests.faults.histories --short", [ROOT, "ip", "faketime"];
+    flipped_bits: "python3 -m tests.faults.heal", [];
+    remedies_for_a_namespace: "python3 -m tests.faults.remedies", [];
     catch_up_after_a_return: "python3 -m tests.faults.catch_up return --short --rate 500", [];
 }
 
