@@ -23,7 +23,7 @@ from tests.harness.processes import Missing, built, folder, output, scope
 from . import (
     bench_apps, bench_backup, bench_clients, bench_cold, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_fleet,
     bench_groups, bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis,
-    bench_route, bench_spread, bench_tail, feed, figures, measure, owner,
+    bench_route, bench_spread, bench_tail, feed, figures, heal, measure, owner,
 )
 from .measure import (
     KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, bounded, disk_usage, load, requests, result, run_rows, say, scaled,
@@ -697,7 +697,7 @@ def conflicts() -> None:
 
 USUAL = [machine, cpu, hop, million, durable, memory, disk]
 BY_NAME = [cluster, share, knobs, larger, strict, conflicts, partitions, tls, bench_growing.growing, bench_instructions.instructions]
-BY_NAME += [bench_overview.overview, bench_commands.commands, owner.owner]
+BY_NAME += [bench_overview.overview, bench_commands.commands, owner.owner, heal.heal]
 PARTS = {"groups": bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS, "earlier": bench_earlier.PARTS}
 PARTS |= {"clients": bench_clients.PARTS, "fleet": bench_fleet.PARTS, "feed": feed.PARTS}
 
