@@ -41,6 +41,24 @@ groups:
         annotations:
           summary: "{{ $value }} vnodes have too many copies in one rack"
           remedy: "ringkv cluster status says whether to rebalance or to add nodes."
+      - alert: RingkvLostRanges
+        expr: max by (instance) (ringkv_lost_ranges) > 0
+        for: 10m
+        annotations:
+          summary: "{{ $labels.instance }} has lost keys to damage, and has not got them back"
+          remedy: "ringkv cluster damage says what it waits for."
+      - alert: RingkvDamageFound
+        expr: increase(ringkv_damaged_tables_total[1d]) > 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} has found damage in its tables"
+          remedy: "Check its disk and its memory, and run ringkv cluster scrub."
+      - alert: RingkvRepairIsBehind
+        expr: max by (job) (ringkv_repair_oldest_seconds) > 86400
+        for: 10m
+        annotations:
+          summary: "some replicas have not been compared for a day"
+          remedy: "Start or remove dead nodes, or raise ringkv cluster rate repair."
       - alert: RingkvStutters
         expr: max by (instance) (ringkv_partitions_stuttering) > 0
         for: 5m
