@@ -409,7 +409,7 @@ async fn found(cluster: &Rc<Cluster>) {
 /// The steward has them decided. Where it falls another does, for a while. What an operator has changed since, against the founders as they
 /// were `listed`, stays.
 async fn seat_founders(cluster: &Rc<Cluster>, listed: &Topology) {
-    let until = cluster.io.now().plus(SEAT_MAX);
+    let (waits_until, until) = (cluster.io.now().plus(SEAT_MAX / 2), cluster.io.now().plus(SEAT_MAX));
     while lives(cluster) && cluster.io.now() < until {
         let is_mine = steward(&cluster.topology(), |node| cluster.is_alive(node)) == Some(cluster.me);
         let is_as_listed = |ours: &Topology, node| ours.seat_of(node) == listed.seat_of(node);
@@ -417,9 +417,13 @@ async fn seat_founders(cluster: &Rc<Cluster>, listed: &Topology) {
             let differing = cluster.seatings(ours, |node| is_as_listed(ours, node));
             (!differing.is_empty()).then_some(Change::Seat(differing))
         };
-        if is_mine && change(&cluster.topology()).is_some() {
+        // A founder may vote before gossip has told its rack.
+        let heard = cluster.known_specs();
+        let are_all_heard = listed.nodes().iter().all(|node| heard.iter().any(|spec| spec.id == node.spec.id));
+        if is_mine && (are_all_heard || cluster.io.now() >= waits_until) && change(&cluster.topology()).is_some() {
             match cluster.propose(|ours| Ok(change(ours)), until).await {
-                Ok(_) => return cluster.node.warn("the founders' racks and weights count from now on"),
+                Ok(_) if are_all_heard => return cluster.node.warn("the founders' racks and weights count from now on"),
+                Ok(_) => {}
                 Err(why) => cluster.notice(0, "seats", || format!("the founders' racks and weights do not count yet: {why}")),
             }
         }

@@ -31,6 +31,8 @@ mod cancel_tests;
 pub(crate) mod catch_up_tests;
 #[cfg(test)]
 mod directed;
+#[cfg(test)]
+mod founding_tests;
 mod hardships;
 pub(crate) mod losses;
 #[cfg(test)]
