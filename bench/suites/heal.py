@@ -1,4 +1,4 @@
-"""The row `heal` of scripts/bench.sh: six nodes in three racks, with more data than memory, find and mend flipped bits."""
+"""The row `heal` of scripts/bench.sh: six nodes in three racks, with data on disk, find and mend flipped bits."""
 
 from __future__ import annotations
 
