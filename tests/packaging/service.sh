@@ -10,10 +10,12 @@ cd "$(dirname "$0")/../.."
 
 # What the container's systemd runs; the first thing that is not so ends it.
 inside() {
-    set -eux
+    set -eEux
+    trap 'echo "line $LINENO failed: $BASH_COMMAND" >/run/check/verdict' ERR
+    trap 'journalctl --sync; journalctl -u "ringkv*" --no-pager --output cat --lines 30 >/run/check/journal' EXIT
     local unit=ringkv.service
-    mkdir -p /run/systemd/system/$unit.d
-    printf '[Service]\nWatchdogSec=2\n' >/run/systemd/system/$unit.d/watchdog.conf
+    # The kernel counts locked memory by user id, across containers. This node gets an id that no other test's nodes have.
+    echo 'SYS_UID_MAX 700' >>/etc/login.defs
     mkdir -p /opt/ringkv
     tar -xf /run/check/ringkv-*.tar.gz -C /opt/ringkv --strip-components=1
     /opt/ringkv/scripts/install.sh
@@ -27,10 +29,7 @@ inside() {
         pid=$(systemctl show -P MainPID $unit)
         kill -$signal "$pid"
         restarts=$((restarts + 1))
-        for _ in $(seq 100); do
-            [ "$(systemctl show -P NRestarts $unit)" != $restarts ] || [ "$(systemctl is-active $unit)" != active ] || break
-            sleep 0.2
-        done
+        until [ "$(systemctl show -P NRestarts $unit)" -ge $restarts ] && systemctl is-active --quiet $unit; do sleep 1; done
         [ "$(systemctl show -P NRestarts $unit)" = $restarts ]
         [ "$(ringkv get hello)" = world ]
     done
@@ -41,6 +40,7 @@ inside() {
     grep -qx 'NoNewPrivs:[[:space:]]*1' "/proc/$pid/status"
     grep -qx 'Seccomp:[[:space:]]*2' "/proc/$pid/status"
     # The filter of system calls lets io_uring through.
+    journalctl --sync
     said=$(journalctl -u $unit --no-pager)
     [[ $said = *ready* && $said != *epoll* ]]
 
@@ -52,8 +52,8 @@ inside() {
     systemctl start --no-block ringkv-snapshot.service
     until [ "$(systemctl show -P NRestarts ringkv-snapshot.service)" -gt 5 ]; do sleep 0.2; done
     systemctl start $unit
-    until [ "$(systemctl is-active ringkv-snapshot.service)" = inactive ]; do sleep 0.2; done
-    ls /var/lib/ringkv/snapshots/timer-*/LAYOUT
+    # The unit is also inactive while its next try waits for the node.
+    until ls /var/lib/ringkv/snapshots/timer-*/LAYOUT && [ "$(systemctl is-active ringkv-snapshot.service)" = inactive ]; do sleep 0.2; done
 
     systemctl restart $unit
     [ "$(ringkv get hello)" = world ]
@@ -118,8 +118,8 @@ TimeoutStartSec=200
 END
 timeout 250 tests/packaging/boot.sh check "$share/files" check.service --private-network --bind-ro="$PWD:/mnt" \
     --bind="$share/check:/run/check" || true
-cat "$share/check/log"
-code=0
-grep -qx passed "$share/check/verdict" || code=1
-[ $code = 1 ] || echo "the service starts, is watched, comes back and goes away, from the tarball and from the .deb"
-exit $code
+if ! grep -qx passed "$share/check/verdict"; then
+    tail -n 30 "$share"/check/{verdict,log,journal}
+    exit 1
+fi
+echo "the service starts, is watched, comes back and goes away, from the tarball and from the .deb"
