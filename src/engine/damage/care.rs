@@ -9,6 +9,9 @@ use std::time::Duration;
 
 /// Lines that wait for the log. Later ones are dropped; the counts stay right.
 const NEWS_MAX: usize = 64;
+/// While gets read the disk, a scrub at the default rate takes this part of it, or what reads all tables within `PASS_SECONDS`.
+const BUSY_PART: u64 = 4;
+const PASS_SECONDS: u64 = 3 * 24 * 3600;
 
 /// The state of all engines of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +41,7 @@ pub(super) struct Row {
     pub is_loss_accepted: bool,
     /// The bytes of the last ordered scrub: those that are left, and all.
     pub scrub: (u64, u64),
+    pub table_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -99,9 +103,13 @@ impl Care {
     }
 
     /// Counts bytes that a scrub has read. Returns when it may go on.
-    pub(super) fn pay(&self, now: Mono, bytes: u64) -> Mono {
-        let time = Duration::from_secs_f64(bytes as f64 / self.scrub_rate() as f64);
-        let mut book = self.book();
+    pub(super) fn pay(&self, now: Mono, bytes: u64, has_gets: bool) -> Mono {
+        let (mut rate, mut book) = (self.scrub_rate(), self.book());
+        if rate == SCRUB_BYTES_A_SECOND as u64 {
+            let needed = book.rows.values().map(|row| row.table_bytes).sum::<u64>() / PASS_SECONDS;
+            rate = needed.max(if has_gets { rate / BUSY_PART } else { rate });
+        }
+        let time = Duration::from_secs_f64(bytes as f64 / rate as f64);
         book.scrubbed_bytes += bytes;
         book.next_read = book.next_read.plus(time).max(now);
         book.next_read
@@ -137,5 +145,22 @@ impl Seat {
 impl Drop for Seat {
     fn drop(&mut self) {
         self.care.book().rows.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_rate_yields_to_gets_and_still_reads_a_large_node_in_time() {
+        let seconds = |table_bytes, rate: Option<u64>, has_gets| {
+            let seat = Seat::new(&Arc::default());
+            seat.with(|row| row.table_bytes = table_bytes);
+            rate.iter().for_each(|rate| seat.care.set_scrub_rate(*rate));
+            seat.care.pay(Mono(0), table_bytes, has_gets).since(Mono(0)).as_secs()
+        };
+        assert_eq!([seconds(1 << 30, None, false), seconds(1 << 30, None, true), seconds(1 << 30, Some(1 << 20), true)], [128, 512, 1024]);
+        assert_eq!(seconds(30 << 40, None, true), PASS_SECONDS);
     }
 }

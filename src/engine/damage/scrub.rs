@@ -10,7 +10,9 @@ use crate::lsm::tables::cache_id;
 use crate::store::Core;
 use crate::table::{Cause, Table, breathe};
 use crate::{Engine, EngineError};
+use ringkv_base::codec::Malformed;
 use ringkv_base::time::{WallMs, hlc_ms};
+use ringkv_io::trouble::is_of_the_medium;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -63,10 +65,17 @@ pub(crate) async fn keep_scrubbing(engine: Engine) {
 async fn scrub(core: &Core, seat: &Seat, id: TableId) -> Result<(), EngineError> {
     let Some(found) = core.tables.tree().tables().find(|table| table.record.id == id).cloned() else { return Ok(()) };
     let (TableRef { table, file, .. }, stats) = (&*found, core.tables.stats());
-    let mut paid = stats.read_bytes(Cause::Scrub);
-    Table::open_any(&core.io, &file.path, 0, &Rc::default()).await.map_err(|error| table.marked(error))?;
+    let (mut paid, mut got) = (stats.read_bytes(Cause::Scrub), stats.read_bytes(Cause::Lookup));
+    let table_bytes = core.tables.tree().tables().map(|table| table.record.bytes).sum();
+    seat.with(|row| row.table_bytes = table_bytes);
+    // A rewrite makes these parts again from the entries.
+    let marked = |error| match error {
+        EngineError::Io(error) if is_of_the_medium(&error) => table.corrupt(0, Malformed("the disk cannot read its index or deadlines")),
+        other => table.marked(other),
+    };
+    Table::open_any(&core.io, &file.path, 0, &Rc::default()).await.map_err(marked)?;
     let mut deadlines = table.expiring(0);
-    while deadlines.next_until(WallMs::MAX).await?.is_some() {
+    while deadlines.next_until(WallMs::MAX).await.map_err(marked)?.is_some() {
         breathe(&core.io).await;
     }
     let keys = table.key_index.is_some().then(|| table.iter(found.start(), None).without_values());
@@ -75,7 +84,8 @@ async fn scrub(core: &Core, seat: &Seat, id: TableId) -> Result<(), EngineError>
             breathe(&core.io).await;
             let read = stats.read_bytes(Cause::Scrub);
             if read > paid {
-                core.io.sleep_until(seat.care.pay(core.io.now(), read - std::mem::replace(&mut paid, read))).await;
+                let has_gets = std::mem::replace(&mut got, stats.read_bytes(Cause::Lookup)) < got;
+                core.io.sleep_until(seat.care.pay(core.io.now(), read - std::mem::replace(&mut paid, read), has_gets)).await;
                 if core.closing.get() || !core.tables.manifest().state().tables.contains_key(&id) {
                     return Ok(());
                 }

@@ -184,3 +184,23 @@ fn a_start_gets_over_a_bad_block_of_notes_that_were_replaced() {
         assert!(care.condition().damaged_tables == 1 && !engine.has_lost_in(NAMESPACE_SYSTEM, 0));
     });
 }
+
+#[test]
+fn an_unreadable_sector_costs_only_the_keys_in_it() {
+    for (eighths, meets_merge) in [(0, false), (3, false), (5, true), (8, false)] {
+        Machine::new(eighths).live(async move |engine, care, machine| {
+            let (mut prng, mut model) = (Prng::new(1), Model::new());
+            fill(engine, &mut prng, 2, &mut model).await;
+            let newest = engine.core.tables.tree().tables().max_by_key(|table| table.record.id).cloned().unwrap();
+            machine.0.spoil(machine.1, &newest.file.path, (newest.record.bytes - 1) * eighths / 8).unwrap();
+            drop(newest);
+            if meets_merge {
+                crate::space::room::merge_everything(&engine.core, crate::pick::Major::AtOnce).await;
+            }
+            scrub(engine, care).await;
+            assert_eq!(care.condition().damaged_tables, 1, "at {eighths} eighths");
+            let lost = refused(engine, &model).await.len();
+            assert!(if eighths == 8 { lost == 0 } else { (1..model.len() / 5).contains(&lost) }, "{lost} keys at {eighths} eighths");
+        });
+    }
+}

@@ -16,6 +16,7 @@ use ringkv_base::limits::BLOCK_BYTES;
 use ringkv_base::time::WallMs;
 use ringkv_io::budget::Permit;
 use ringkv_io::buffer::Buf;
+use ringkv_io::trouble::is_of_the_medium;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::{Future, poll_fn};
 use std::ops::Range;
@@ -37,6 +38,7 @@ const BLOCKS_AHEAD: usize = 40;
 const FIRST_BLOCKS_AHEAD: u32 = 4;
 /// A larger block holds mostly one value, so a reader of keys does not cache it.
 const CACHED_BYTES_MAX: u32 = 16 * 1024;
+const TRIES_OF_A_BLOCK: u32 = 2;
 
 type Reading = Pin<Box<dyn Future<Output = std::io::Result<(Buf, usize)>>>>;
 
@@ -129,6 +131,20 @@ impl Table {
             cache: None,
             cached: None,
         }
+    }
+
+    /// Reads one block after a longer read has failed. It is damaged if it fails again and again while another place of the file is
+    /// read well. So a disk that fails as a whole costs no keys.
+    async fn read_alone(&self, block: &BlockRef, span: Range<u64>) -> Result<Buf, EngineError> {
+        for _ in 0..TRIES_OF_A_BLOCK {
+            match self.io.read(&self.file, span.start, (span.end - span.start) as usize).await {
+                Err(error) if is_of_the_medium(&error) => {}
+                read => return Ok(read?),
+            }
+            let elsewhere = if span.start > 0 { 0 } else { (self.footer.bytes - 1) / BLOCK_BYTES as u64 * BLOCK_BYTES as u64 };
+            self.io.read(&self.file, elsewhere, BLOCK_BYTES).await?;
+        }
+        Err(self.corrupt(block.offset, Malformed("the disk cannot read this block")))
     }
 
     /// Cells that will expire, from deadline `from_ms` on, in order of deadlines.
@@ -464,7 +480,14 @@ impl TableIter {
             Some(done) => done,
             None => read.reading.await,
         };
-        self.chunk = Some((read.start, done?.0));
+        let buf = match done {
+            Err(error) if is_of_the_medium(&error) => {
+                (read.end, self.read_bytes) = (first.end().next_multiple_of(BLOCK_BYTES as u64), READ_BYTES_MIN);
+                Box::pin(self.table.read_alone(first, read.start..read.end)).await?
+            }
+            done => done?.0,
+        };
+        self.chunk = Some((read.start, buf));
         // The next read begins with the first block that does not lie in this one as a whole.
         let next = self.refs.iter().find(|block| block.end() > read.end).map(|block| block.offset);
         self.hold.raise(next.unwrap_or_else(|| self.refs.back().unwrap_or(first).end()));

@@ -34,6 +34,11 @@ pub(crate) fn is_of_the_host(error: &io::Error) -> bool {
     kinds.contains(&error.kind()) || is_out_of_files(error)
 }
 
+/// Whether the device could not deliver the bytes, or the file system has found them wrong.
+pub fn is_of_the_medium(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EIO | libc::ENODATA | libc::EILSEQ | libc::EBADMSG))
+}
+
 fn is_out_of_files(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }

@@ -95,6 +95,8 @@ struct FileBody {
     cached: Content,
     durable: Content,
     changes: VecDeque<(u64, Change)>,
+    /// A read over one of these offsets fails.
+    unreadable: Vec<u64>,
 }
 
 #[derive(Clone, Default)]
@@ -455,6 +457,16 @@ impl Disk {
         let freed = before - file.cached.allocated();
         file.push(seq, Change::Punch { first, count });
         self.used_blocks -= freed;
+    }
+}
+
+impl Disk {
+    pub(super) fn spoil(&mut self, path: &Path, offset: u64) -> io::Result<()> {
+        self.find(path).map(|ino| self.file_mut(ino).unreadable.push(offset))
+    }
+
+    pub(super) fn is_unreadable(&self, ino: Ino, offset: u64, bytes: usize) -> bool {
+        self.file(ino).unreadable.iter().any(|bad| (offset..offset + bytes as u64).contains(bad))
     }
 }
 

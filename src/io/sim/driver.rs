@@ -473,7 +473,7 @@ impl State {
         let disk = &mut machines[at].disk;
         disk.copies = copies_on_write;
         match op {
-            Op::Read { .. } if fails => return Err(os_error(libc::EIO)),
+            Op::Read { offset, buf, .. } if fails || disk.is_unreadable(ino, offset, buf.len()) => return Err(os_error(libc::EIO)),
             Op::Read { offset, mut buf, .. } => {
                 let bytes = disk.read(ino, offset, &mut buf);
                 return Ok(Done::Read(buf, bytes));

@@ -685,6 +685,14 @@ impl World {
         })
     }
 
+    /// Makes a sector of a file unreadable for good.
+    ///
+    /// # Errors
+    /// There is no such file.
+    pub fn spoil(&self, machine: MachineId, path: &Path, offset: u64) -> io::Result<()> {
+        self.with(|state| state.machines[machine.0].disk.spoil(path, offset))
+    }
+
     /// Bytes allocated on the machine's disk.
     pub fn disk_bytes(&self, machine: MachineId) -> u64 {
         self.shared.state.borrow().machines[machine.0].disk.used_bytes()
