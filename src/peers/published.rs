@@ -73,7 +73,8 @@ impl Network for Published {
     }
 
     fn oldest(&self) -> Oldest {
-        self.directory().map_or(Oldest { known: None, has_unknown: true }, |directory| directory.releases.oldest)
+        let unknown = Oldest { has_unknown: true, ..Oldest::default() };
+        self.directory().map_or(unknown, |directory| directory.releases.oldest.at_version(directory.topology.version()))
     }
 
     /// The cluster's version rises up to a second after the last node has started. Clients need not wait for that.

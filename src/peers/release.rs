@@ -35,9 +35,16 @@ pub const WARM_UPS: Release = [0, 1, 12];
 pub struct Oldest {
     pub known: Option<Release>,
     pub has_unknown: bool,
+    /// No node runs an earlier release, also none that is down: the cluster's version refuses those.
+    pub floor: Release,
 }
 
 impl Oldest {
+    pub(crate) fn at_version(self, version: u16) -> Oldest {
+        let floor = VERSIONS.iter().rfind(|(known, _)| *known <= version).map(|(_, release)| *release);
+        Oldest { floor: floor.unwrap_or_default(), ..self }
+    }
+
     /// Whether a node is known to run an earlier release. Check this before sending a new message.
     pub fn is_before(self, release: Release) -> bool {
         self.known.is_some_and(|known| known < release)
@@ -45,7 +52,7 @@ impl Oldest {
 
     /// Whether all nodes are known to run this release or a later one. Check this before writing a new format.
     pub fn has_reached(self, release: Release) -> bool {
-        !self.has_unknown && !self.is_before(release)
+        (!self.has_unknown || self.floor >= release) && !self.is_before(release)
     }
 
     /// Whether all nodes are known to run a release that has this cluster version.
@@ -87,6 +94,7 @@ impl Releases {
             oldest: Oldest {
                 known: nodes.clone().filter_map(|(_, release)| numbers_of(release)).min(),
                 has_unknown: nodes.any(|(_, release)| numbers_of(release).is_none()),
+                floor: Release::default(),
             },
         }
     }

@@ -1,6 +1,9 @@
 //! What Redis clients of a spread database notice when its groups lose their majority.
 
 use super::directed::Directed;
+use crate::checks::final_look::Quiet;
+use crate::cluster::address;
+use crate::cluster::orders::send;
 use crate::databases::{REDIS_PORT, Talk, lines};
 use ringkv_io::SocketAddr;
 use ringkv_io::signal::all;
@@ -39,4 +42,18 @@ fn a_client_stays_connected_when_the_groups_of_its_database_go_down() {
         Ok(())
     };
     cluster.run.converse("asking", ask).unwrap();
+}
+
+/// No node that is up has heard the dead one's release. The cluster's version stands for it.
+#[test]
+#[ignore = "full tier"]
+fn a_namespace_is_removed_after_all_others_have_restarted_beside_a_dead_node() {
+    let mut cluster = Directed::in_racks();
+    (0..6).for_each(|node| cluster.kill(node));
+    (0..5).for_each(|node| cluster.run.start(node));
+    cluster.pass(5);
+    let node = address(cluster.machine(0));
+    let remove =
+        move |io| async move { send(&mut Quiet::open(io, node).await?, "ns remove stri").await?.map(drop).map_err(|why| why.to_string()) };
+    cluster.run.converse("removing", remove).unwrap();
 }
