@@ -28,14 +28,20 @@ impl Watch<'_> {
         all.fold(TableBytes::default(), |sum, one| TableBytes { read: sum.read + one.read, written: sum.written + one.written })
     }
 
-    /// Runs until no table was written for this long. Returns the bytes that were read in that time.
+    fn stored(&self) -> u64 {
+        let files = self.machines.iter().flat_map(|machine| self.world.tree(*machine));
+        files.filter(|(name, _)| name.ends_with(".table")).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Runs until no table was written or removed for this long. Returns the bytes that were read in that time.
     fn await_quiet(&self, time: Duration) -> Result<u64, String> {
         for _ in 0..WAITS_MAX {
-            let before = self.bytes();
+            let (before, stored) = (self.bytes(), self.stored());
             self.world.run_until(time, || self.bytes().written > self.written_max);
             match self.bytes() {
                 after if after.written > self.written_max => break,
-                after if after.written == before.written => return Ok(after.read - before.read),
+                // A merge of nothing but garbage writes nothing.
+                after if after.written == before.written && self.stored() == stored => return Ok(after.read - before.read),
                 _ => {}
             }
         }
@@ -48,10 +54,8 @@ impl Watch<'_> {
 /// # Errors
 /// They write more than `REWRITES_MAX` times their tables, or do not stop writing or reading.
 pub(crate) fn await_rest(world: &World, machines: &[MachineId], ages: &mut Ages) -> Result<(), String> {
-    let tables = machines.iter().flat_map(|machine| world.tree(*machine)).filter(|(name, _)| name.ends_with(".table"));
-    let stored = tables.map(|(_, bytes)| bytes).sum::<u64>() + FLUSHED_BYTES * machines.len() as u64;
     let mut watch = Watch { world, machines, written_max: 0 };
-    watch.written_max = watch.bytes().written + REWRITES_MAX * stored;
+    watch.written_max = watch.bytes().written + REWRITES_MAX * (watch.stored() + FLUSHED_BYTES * machines.len() as u64);
     for span_ms in [draw_span_ms(&mut ages.prng), 100 * DAY_MS] {
         ages.leap(world, span_ms);
         watch.await_quiet(MERGE_DUE)?;

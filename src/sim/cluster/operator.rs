@@ -552,6 +552,20 @@ impl Run {
         }
     }
 
+    /// A member has a new address and an empty disk, and all its seeds are gone. It and the others cannot find each other, so it is dead.
+    fn give_up_castaways(&mut self, known: &Topology) {
+        for member in known.nodes() {
+            let node = member.spec.id as usize - 1;
+            let is_gone = |seed: usize| seed == node || self.nodes[seed].is_dead || known.index_of(seed as u64 + 1).is_none();
+            let is_unknown = self.nodes[node].disks_lost > 0 && member.spec.native != self.specs[node].native;
+            if is_unknown && (0..self.founding.nodes().len()).all(is_gone) && self.nodes[node].life.take().is_some() {
+                self.note(format!("node {} finds nobody, and is given up", node + 1));
+                self.world.kill(self.nodes[node].machine);
+                (self.nodes[node].is_dead, self.nodes[node].back_at) = (true, None);
+            }
+        }
+    }
+
     /// After the faults: whoever is dead is replaced, everything that moves comes to its end, and missing copies are made unasked.
     pub(crate) fn await_moves(&mut self) -> Result<(), String> {
         let until = self.world.now().plus(crate::cluster::STUCK);
@@ -563,6 +577,9 @@ impl Run {
             self.look_after_nodes();
             self.look_at_operator();
             let known = self.operator.known();
+            if self.world.now() >= heard {
+                self.give_up_castaways(&known);
+            }
             if self.operator.is_idle() {
                 match self.dead_member() {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}

@@ -22,7 +22,7 @@ const SPARE_NAMES: [&str; 3] = ["one", "two", "three"];
 const FUNCTION: &str = "return VALUES[1]";
 
 /// Sends an order. It has the words of `ringkv cluster`, or begins with `ns` or `merge`.
-pub(super) async fn send(quiet: &mut Quiet, words: &str) -> Result<Result<Answer, ClientError>, String> {
+pub(crate) async fn send(quiet: &mut Quiet, words: &str) -> Result<Result<Answer, ClientError>, String> {
     let catalog = match Vec::from_iter(words.split(' '))[..] {
         ["ns", "create", name, policy, replicas] => vec!["create", name, policy, "", "0", "sync", "none", "", replicas],
         ["ns", "remove-singles"] => {
