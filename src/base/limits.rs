@@ -22,6 +22,8 @@ pub const PARTIAL_OWNERS_VERSION: u16 = 6;
 pub const PORT_CHOICE_VERSION: u16 = 6;
 /// From this version on, rates and the replicas of namespaces can change, several nodes can leave at once, and ids do not run out.
 pub const REMEDIES_VERSION: u16 = 6;
+/// From this version on, `crdt` namespaces may have lists, and the default time to live of a strict namespace may cover all types.
+pub const ALL_TYPES_VERSION: u16 = 6;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.

@@ -8,16 +8,17 @@
 //! stored (`Db::run`).
 
 pub mod current;
+mod default_ttl;
 pub(crate) mod framing;
 pub mod quota;
+mod running;
 pub(crate) mod slices;
 pub mod stress;
 pub(crate) mod versions;
 pub(crate) mod writes;
 
-use super::table::{Command, Server};
+use super::table::Server;
 use crate::db::current::Search;
-use crate::db::framing::is_one_reply;
 use crate::db::quota::Quota;
 pub use crate::db::writes::{New, Write, Writes};
 use crate::sorted_sets::rank_indexes::RankIndexes;
@@ -418,6 +419,8 @@ pub struct Db<'a> {
     /// The ACL check for the commands of the running script. `None` allows everything.
     pub gate: Option<super::table::Gate>,
     pub is_in_script: bool,
+    /// Set in a strict namespace: the time to live that commands give to new keys, or 0.
+    pub default_ttl_ms: Option<u64>,
     pub(super) keys: &'a mut dyn Keyspace,
     pub(super) writes: &'a mut Writes,
     pub random: &'a mut Prng,
@@ -435,34 +438,7 @@ fn bytes_of(stored: Option<Stored<'_>>) -> usize {
 
 impl<'a> Db<'a> {
     pub fn new(keys: &'a mut dyn Keyspace, writes: &'a mut Writes, random: &'a mut Prng, now_ms: WallMs) -> Db<'a> {
-        Db { gate: None, is_in_script: false, keys, writes, random, now_ms }
-    }
-
-    /// Runs one command of a transaction or script. If it fails after a write, its collection may be half changed. Then nothing of the
-    /// transaction or script is stored.
-    ///
-    /// # Errors
-    /// The command's error, or its reply has another length than its header says.
-    #[inline]
-    pub fn run(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-        if self.writes.recorder.is_some() { self.run_recorded(command, args, out) } else { self.run_unrecorded(command, args, out) }
-    }
-
-    #[inline(always)]
-    pub(crate) fn run_unrecorded(&mut self, command: Command, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-        if self.writes.only_removes {
-            self.writes.only_removes = !crate::table::words::adds_data(args);
-        }
-        let (revision, at) = (self.writes.revision, out.out.len());
-        let mut done = command(self, args, out);
-        if done.is_ok() && !is_one_reply(&out.out[at..]) {
-            out.out.truncate(at);
-            done = Err(damaged());
-        }
-        if matches!(done, Err(CommandError::Reply(_))) && self.writes.revision != revision {
-            self.writes.abort();
-        }
-        done
+        Db { gate: None, is_in_script: false, default_ttl_ms: None, keys, writes, random, now_ms }
     }
 
     /// Runs `build`, whose new trees will all belong to `key`. See `Keyspace::build_for`.

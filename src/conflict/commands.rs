@@ -3,11 +3,12 @@
 use super::edit::{Edit, EditError};
 use super::policy::Policy;
 use super::state::{State, WHOLE, hash_of};
-use super::{export, siblings, types};
+use super::{export, lists, siblings, types};
 use Reads::{Members, Nothing, Pairs, Whole};
 use ringkv_base::time::WallMs;
 use ringkv_command::strings::integer;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
+use ringkv_wire::transaction::ranges;
 use std::ops::RangeInclusive;
 
 pub(crate) type Done = Result<(), EditError>;
@@ -88,12 +89,45 @@ static ROWS: &[Row] = &[
     row("expireat", -3, WRITE, Whole, [Some(siblings::expire), Some(types::expire)]),
     row("pexpireat", -3, WRITE, Whole, [Some(siblings::expire), Some(types::expire)]),
     row("persist", 2, WRITE, Whole, [Some(siblings::expire), Some(types::expire)]),
+    row("setnx", 3, WRITE, Whole, [None, Some(types::setnx)]),
+    row("getdel", 2, WRITE, Whole, [None, Some(types::getdel)]),
+    row("getex", -2, WRITE, Whole, [None, Some(types::getex)]),
+    row("hsetnx", 4, WRITE, Pairs, [None, Some(types::hsetnx)]),
+    row("lpush", -3, WRITE, Whole, [None, Some(lists::push)]),
+    row("rpush", -3, WRITE, Whole, [None, Some(lists::push)]),
+    row("lpop", -2, WRITE, Whole, [None, Some(lists::pop)]),
+    row("rpop", -2, WRITE, Whole, [None, Some(lists::pop)]),
+    row("llen", 2, READ, Whole, [None, Some(lists::len)]),
+    row("lrange", 4, READ, Whole, [None, Some(lists::range)]),
+    row("lindex", 3, READ, Whole, [None, Some(lists::index)]),
+    row("lrem", 4, WRITE, Whole, [None, Some(lists::remove)]),
+    row("ltrim", 4, WRITE, Whole, [None, Some(lists::trim)]),
     row("clock", 2, READ, Whole, [Some(export::clock), Some(export::clock)]),
     row("export", 3, READ, Whole, [Some(export::export_siblings), Some(export::export_types)]),
     row("import", 3, WRITE, Whole, [Some(export::import_siblings), Some(export::import_types)]),
     row("setex", 4, WRITE, Whole, SETEX),
     row("psetex", 4, WRITE, Whole, SETEX),
 ];
+
+/// The only transaction of a `crdt` namespace: one of the commands that add to a key, and then that key's deadline.
+static WITH_DEADLINE: Row = row("multi", -7, WRITE, Whole, [None, Some(with_deadline)]);
+const ADDING: [&str; 11] = ["hset", "hmset", "hsetnx", "hincrby", "sadd", "lpush", "rpush", "incr", "incrby", "decr", "decrby"];
+const EXPIRING: [&str; 5] = ["expire", "pexpire", "expireat", "pexpireat", "persist"];
+
+fn with_deadline(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let commands = Vec::from_iter(ranges(args.iter()).into_iter().flatten().map(|range| args.first(range.end).from(range.start)));
+    let is_among = |args: Args<'_>, names: &[&str]| names.iter().any(|name| args.is(0, name));
+    match commands[..] {
+        [write, expire] if is_among(write, &ADDING) && is_among(expire, &EXPIRING) && write.get(1) == expire.get(1) => {
+            let at_ms = find(&Policy::Crdt, expire).and_then(|_| deadline_of(edit, expire))?;
+            out.array(2);
+            find(&Policy::Crdt, write)?.1(edit, write, out)?;
+            out.count(1);
+            edit.set_deadline(at_ms)
+        }
+        _ => Err(EditError::Refused(needs_order(b"multi").into())),
+    }
+}
 
 const SETEX: [Option<Run>; 2] = [
     Some(|edit, args, out| siblings::set(edit, as_set(args).args(), out)),
@@ -127,7 +161,8 @@ pub fn wrong_number(name: &[u8]) -> EditError {
 /// # Errors
 /// There is none, or it takes other arguments.
 pub fn find(policy: &Policy, args: Args<'_>) -> Result<(&'static Row, Run), EditError> {
-    let row = named(&args[0]).ok_or_else(|| EditError::Refused(needs_order(&args[0]).into()))?;
+    let transaction = || Some(&WITH_DEADLINE).filter(|row| args.is(0, row.name) && row.takes(args.len()) && *policy == Policy::Crdt);
+    let row = named(&args[0]).or_else(transaction).ok_or_else(|| EditError::Refused(needs_order(&args[0]).into()))?;
     let Some(run) = row.run[usize::from(*policy == Policy::Crdt)] else {
         let (name, other) = (row.name.to_ascii_uppercase(), if *policy == Policy::Crdt { "siblings" } else { "crdt" });
         return Err(EditError::Refused(format!("ERR {name} needs a namespace with the policy {other}, and this one has {policy}").into()));

@@ -2,7 +2,7 @@
 
 use super::item::Horizon;
 use super::share::{Dot, Entry, Payload, RESET, Replaced, ReplicaName, Share};
-use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, ShareCell, State, WHOLE};
+use super::state::{ITEM_BYTES, ItemName, SHARE_BYTES, ShareCell, Sort, State, WHOLE};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::{CHUNK_BYTES, MERGING_KEY_BYTES_MAX, MERGING_MEMBER_BYTES_MAX, MERGING_WRITE_BYTES_MAX};
 use ringkv_base::record::Version;
@@ -66,6 +66,8 @@ pub struct Writer<'a> {
     pub now_ms: WallMs,
     /// 0: none.
     pub default_ttl_ms: u64,
+    /// All nodes can read lists.
+    pub has_lists: bool,
     pub merger: Option<Merger<'a>>,
     /// The shard takes it from `Io::planted`, so it is always `None` in a serving node.
     pub planted: Option<Planted>,
@@ -196,12 +198,14 @@ impl<'a> Edit<'a> {
         self.store(name, &share)
     }
 
-    /// Removes all members and fields.
+    pub(super) fn end_full_step(&self) -> Result<(), EditError> {
+        if self.bytes > CLEARED_BYTES { Err(EditError::Again) } else { Ok(()) }
+    }
+
+    /// Removes all members, fields and elements.
     pub(super) fn clear_members(&mut self) -> Result<(), EditError> {
         for (name, _) in self.state.live_from(1) {
-            if self.bytes > CLEARED_BYTES {
-                return Err(EditError::Again);
-            }
+            self.end_full_step()?;
             self.remove(name.clone())?;
         }
         Ok(())
@@ -238,6 +242,9 @@ impl<'a> Edit<'a> {
     }
 
     fn store(&mut self, name: ItemName, share: &Share<'_>) -> Result<(), EditError> {
+        if name.sort == Sort::Element && !share.entries.is_empty() && !self.writer.has_lists {
+            return Err("ERR lists in this namespace need release 0.1.15 or later on all nodes".into());
+        }
         let bytes = share.encode();
         self.bytes += ITEM_BYTES + SHARE_BYTES + self.writer.key.len() + name.bytes.len() + bytes.len();
         let may_grow = name.hash != 0 && !share.entries.is_empty();

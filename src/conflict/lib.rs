@@ -1,5 +1,5 @@
-//! Keys that accept writes on replicas that cannot reach each other: siblings, merged values, and CRDT counters, sets and hashes. The crate
-//! does no I/O.
+//! Keys that accept writes on replicas that cannot reach each other: siblings, merged values, and CRDT counters, lists, sets and hashes.
+//! The crate does no I/O.
 //!
 //! A key has *items*: its value, its deadline, and each member or field. An item is a dotted version vector set (Preguiça and others,
 //! "Dotted version vectors", 2012). A write touches only its items, as the deltas of Almeida, Shoker and Baquero do ("Delta state
@@ -27,7 +27,7 @@
 //! | `item` | the shares of an item, read together |
 //! | `state` | all items of a key: the join |
 //! | `edit` | what one write changes |
-//! | `commands`, `siblings`, `types`, `export` | what each command means |
+//! | `commands`, `siblings`, `types`, `lists`, `export` | what each command means |
 //! | `context` | what a client has read, as text |
 //! | `policy`, `merge` | what a namespace does with concurrent values |
 //! | `compare` | how two replicas find what differs in a key |
@@ -39,6 +39,7 @@ mod context;
 pub mod edit;
 pub mod export;
 mod item;
+mod lists;
 pub mod merge;
 pub mod policy;
 mod share;

@@ -6,7 +6,7 @@ use ringkv_base::checksum::{hash64, hash64_seeded};
 use ringkv_base::codec::Malformed;
 use ringkv_base::record::{Record, Version};
 use ringkv_base::time::WallMs;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 /// Memory of an item and of a share, beside their bytes.
@@ -20,9 +20,13 @@ pub(crate) enum Sort {
     Value = 1,
     Member = 2,
     Field = 3,
+    Element = 4,
 }
 
-const SORTS: [Sort; 4] = [Sort::Deadline, Sort::Value, Sort::Member, Sort::Field];
+const SORTS: [Sort; 5] = [Sort::Deadline, Sort::Value, Sort::Member, Sort::Field, Sort::Element];
+
+/// The name of an element of a list: see `lists`.
+pub(super) type Position = [u8; 21];
 
 /// Names an item. Items lie in the order of their hashes, so that ranges of hashes divide a key evenly.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +53,12 @@ impl ItemName {
     /// From the stored number of its sort.
     pub(crate) fn decode(sort: u8, bytes: &[u8]) -> Result<ItemName, Malformed> {
         let sort = SORTS.get(usize::from(sort)).filter(|sort| **sort >= Sort::Member || bytes.is_empty());
+        let sort = sort.filter(|sort| **sort != Sort::Element || bytes.len() == size_of::<Position>());
         Ok(ItemName::new(*sort.ok_or(Malformed("unknown sort of item"))?, bytes))
+    }
+
+    fn position(&self) -> Option<Position> {
+        Position::try_from(&*self.bytes).ok().filter(|_| self.sort == Sort::Element)
     }
 
     /// The element of the cell that has a replica's share.
@@ -137,7 +146,9 @@ pub(super) struct OlderDeadline {
 pub struct State {
     items: BTreeMap<ItemName, Packed>,
     /// Items that are there, by sort.
-    live: [usize; 4],
+    live: [usize; SORTS.len()],
+    /// The elements that are there.
+    list: BTreeSet<Position>,
     sum: u64,
     bytes: usize,
     floor: Version,
@@ -154,7 +165,7 @@ impl State {
     pub fn join(&mut self, element: &[u8], version: Version, bytes: &[u8]) -> Result<(), Malformed> {
         let (name, replica) = ItemName::of_element(element)?;
         self.newest_ms = Share::decode(bytes)?.entries.iter().map(|entry| entry.written_ms).fold(self.newest_ms, u64::max);
-        let (hash, sort, name_bytes) = (name.hash, name.sort, name.bytes.len());
+        let (hash, sort, name_bytes, position) = (name.hash, name.sort, name.bytes.len(), name.position());
         let packed = self.items.entry(name).or_default();
         let mut more = sum_of(hash, sort, replica, version);
         match packed.shares.binary_search_by_key(&replica, |(name, ..)| *name) {
@@ -176,6 +187,9 @@ impl State {
         let written_ms = packed.item().entries().map(|entry| entry.written_ms).max();
         packed.written_ms = written_ms.unwrap_or(0);
         self.live[sort as usize] += usize::from(packed.is_live(self.expiry.expired_ms));
+        if let Some(position) = position {
+            _ = if packed.is_live(self.expiry.expired_ms) { self.list.insert(position) } else { self.list.remove(&position) };
+        }
         Ok(())
     }
 
@@ -228,11 +242,11 @@ impl State {
         let before_ms = self.expiry.expired_ms;
         self.expiry = self.expiry(now_ms);
         if self.expiry.expired_ms != before_ms {
-            self.live = [0; 4];
-            self.items
-                .iter()
-                .filter(|(_, packed)| packed.is_live(self.expiry.expired_ms))
-                .for_each(|(name, _)| self.live[name.sort as usize] += 1);
+            (self.live, self.list) = Default::default();
+            for (name, _) in self.items.iter().filter(|(_, packed)| packed.is_live(self.expiry.expired_ms)) {
+                self.live[name.sort as usize] += 1;
+                self.list.extend(name.position());
+            }
         }
     }
 
@@ -279,6 +293,10 @@ impl State {
 
     pub(super) fn count(&self, sort: Sort) -> usize {
         self.live[sort as usize]
+    }
+
+    pub(super) fn list(&self) -> &BTreeSet<Position> {
+        &self.list
     }
 
     /// The key's type; None: it is absent.

@@ -44,7 +44,7 @@ impl Three {
         let merger = |values: &[&[u8]]| merge(&name, lua.map(str::as_bytes), b"k", values);
         let merger = (!name.is_empty()).then_some(&merger as Merger<'_>);
         let (key, replica, now_ms) = (words[1], at as u64 + 1, self.now_ms);
-        let writer = Writer { key, realm: 7, replica, version, now_ms, default_ttl_ms: 0, merger, planted: None };
+        let writer = Writer { key, realm: 7, replica, version, now_ms, default_ttl_ms: 0, has_lists: true, merger, planted: None };
         let (mut edit, mut out) = (Edit::new(&mut self.states[at], writer), Vec::new());
         let done = find(&self.policy, args.args())?.1(&mut edit, args.args(), &mut Answer { out: &mut out, is_resp3: true });
         if done != Err(EditError::Again) {
@@ -146,6 +146,12 @@ fn types_merge_as_the_manual_says() {
          0 sadd k b -> 1; 0 ttl k -> -1; 0 expire k 50 -> 1; 0 persist k -> 1; heal; 1 smembers k -> b",
         "0 incr k -> 1; 0 expire k 1 -> 1; wait 1000; 0 incr k -> 1; 0 expire k 9 -> 1; 0 del k -> 1; 0 incr k -> 1; 0 ttl k -> -1",
         "0 sadd k a -> 1; 0 expire k 9 -> 1; 0 srem k a -> 1; 0 sadd k a -> 1; 0 ttl k -> -1; 0 setex k 5 v -> OK; 0 ttl k -> 5",
+        "0 rpush k a b -> 2; 1 rpush k c d -> 2; 2 lpush k y x -> 2; heal; 1 lrange k 0 -1 -> x y a b c d; 0 type k -> list",
+        "0 rpush k a b -> 2; heal; 0 lpop k -> a; 1 lpop k -> a; 2 rpush k c -> 3; 0 del k -> 1; heal; 1 lrange k 0 -1 -> c",
+        "0 multi 3 rpush k a 3 expire k 9 -> 1 1; heal; 1 ttl k -> 9; wait 9000; 1 rpush k b -> 1; 1 lindex k 0 -> b; 1 ttl k -> -1",
+        "0 set k a nx px 9000 -> OK; 0 setnx k b -> 0; 1 set k c xx ->; 1 setnx k d -> 1; heal; 0 getdel k -> d; 0 exists k -> 0",
+        "0 set k a -> OK; 0 getex k ex 9 -> a; 0 getex k -> a; 0 ttl k -> 9; 0 getex k persist -> a; 0 ttl k -> -1",
+        "0 hsetnx k f a -> 1; 0 hsetnx k f b -> 0; 1 hsetnx k f c -> 1; heal; 0 hget k f -> c",
     ] {
         let mut three = Three::new("crdt");
         three.play(script);
@@ -154,7 +160,8 @@ fn types_merge_as_the_manual_says() {
         three.now_ms += 5_000;
         three.assert_all_is_forgotten();
     }
-    for line in ["setnx k v", "lpush k v", "set k v nx", "expire k 5 gt"] {
+    for line in ["append k v", "blpop k 0", "set k v get", "expire k 5 gt", "multi 2 incr k 3 expire other 5", "multi 2 lpop k 2 persist k"]
+    {
         assert!(Three::new("crdt").ask(0, line).contains("strict data"), "{line}");
     }
 }
@@ -362,6 +369,57 @@ fn random_histories_show_what_a_model_shows_and_leave_nothing_when_deleted() {
         three.ask(2, "del k");
         three.assert_all_is_forgotten();
     }
+}
+
+/// In the model an element is the number of its push, which is negative on the left. Replicas show what they know, in that order.
+#[test]
+fn random_histories_of_a_list_keep_all_pushes_in_one_order() {
+    let text = |list: &[i64]| Vec::from_iter(list.iter().map(i64::to_string)).join(" ");
+    for seed in seeds(300) {
+        let (mut prng, mut three, mut models) = (Prng::new(seed), Three::new("crdt"), vec![[BTreeSet::new(), BTreeSet::new()]; 3]);
+        for number in 1..90_i64 {
+            let (at, other) = (prng.below(3) as usize, prng.below(3) as usize);
+            let (theirs, [known, removed]) = (models[other].clone(), &mut models[at]);
+            let list = Vec::from_iter(known.difference(removed).copied());
+            let (line, taken) = match prng.below(12) {
+                0..=2 => {
+                    three.pull(at, other);
+                    [known, removed].into_iter().zip(theirs).for_each(|(own, theirs)| own.extend(theirs));
+                    three.tidy(at);
+                    continue;
+                }
+                3 => ("lpop k 2".to_owned(), list.iter().take(2).copied().collect()),
+                4 => ("rpop k".to_owned(), Vec::from_iter(list.last().copied())),
+                5 => ("ltrim k 1 5".to_owned(), list.iter().take(1).chain(list.iter().skip(6)).copied().collect()),
+                6 => (format!("lrem k 0 {}", list.get(1).unwrap_or(&0)), Vec::from_iter(list.get(1).copied())),
+                side => {
+                    let (name, element) = if side % 2 == 0 { ("lpush", -number) } else { ("rpush", number) };
+                    known.insert(element);
+                    (format!("{name} k {element}"), Vec::new())
+                }
+            };
+            let answer = three.ask(at, &line);
+            assert!(!line.contains("pop") || answer == text(&taken), "seed {seed}: {line} gives {answer}");
+            removed.extend(taken);
+            assert_eq!(three.ask(at, "lrange k 0 -1"), text(&Vec::from_iter(known.difference(removed).copied())), "seed {seed}: {line}");
+        }
+        three.heal();
+        let [known, removed] = [0, 1].map(|set| BTreeSet::from_iter(models.iter().flat_map(|model| model[set].iter().copied())));
+        let left = text(&Vec::from_iter(&known - &removed));
+        assert!((0..3).all(|at| three.ask(at, "lrange k 0 -1") == left), "seed {seed}");
+        three.ask(2, "del k");
+        three.assert_all_is_forgotten();
+    }
+}
+
+#[test]
+fn a_long_list_is_trimmed_in_steps_and_keeps_its_ends_through_a_restore() {
+    let (mut three, mut restored) = (Three::new("crdt"), Three::new("crdt"));
+    let elements = Vec::from_iter((0..3000).map(|number| number.to_string())).join(" ");
+    three.play(&format!("wait 9000; 0 rpush k {elements} -> 3000; 0 ltrim k 0 1999 -> OK; 0 ltrim k 1000 -1 -> OK; 0 ltrim k -2 -1 -> OK"));
+    three.play("0 lpush k b -> 3");
+    restored.run(0, &[b"import", b"k", &three.run(0, &[b"export", b"k", b"0"]).unwrap()[1]]).unwrap();
+    restored.play("0 rpush k z -> 4; 0 lpush k a -> 5; 0 lrange k 0 -1 -> a b 1998 1999 z");
 }
 
 #[test]

@@ -6,18 +6,19 @@ use super::item::number_of;
 use super::share::Payload;
 use super::state::{ItemName, Sort};
 use ringkv_base::limits::VALUE_BYTES_MAX;
+use ringkv_command::db::SYNTAX;
 use ringkv_command::scan::{self, ScanOptions};
 use ringkv_command::strings::integer;
-use ringkv_wire::resp::{Answer, Args};
+use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-fn expect(edit: &Edit<'_>, sort: Sort) -> Done {
+pub(super) fn expect(edit: &Edit<'_>, sort: Sort) -> Done {
     if edit.state.sort().is_none_or(|has| has == sort) { Ok(()) } else { Err(WRONG_TYPE.into()) }
 }
 
 /// The same before something is added. A key that begins anew does not keep the deadline of its last life.
-fn expect_to_add(edit: &mut Edit<'_>, sort: Sort) -> Done {
+pub(super) fn expect_to_add(edit: &mut Edit<'_>, sort: Sort) -> Done {
     expect(edit, sort)?;
     edit.keep_deadline(edit.default_deadline_ms())
 }
@@ -41,17 +42,59 @@ pub(crate) fn get(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Don
     Ok(())
 }
 
-pub(crate) fn set(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
-    let (lifetime, payload) = (Lifetime::parse(edit, args.from(3))?, Payload::Value { bytes: &args[2], deadline_ms: 0 });
+/// Returns false if the key is not as `NX` or `XX` demands. The condition holds for what the read level shows.
+fn set_if(edit: &mut Edit<'_>, bytes: &[u8], options: Args<'_>, must_exist: Option<bool>) -> Result<bool, EditError> {
+    let lifetime = Lifetime::parse(edit, options)?;
+    if must_exist.is_some_and(|must_exist| must_exist != edit.state.sort().is_some()) {
+        return Ok(false);
+    }
     // First, so that a value that is too large removes nothing.
-    edit.set(ItemName::value(), payload)?;
+    edit.set(ItemName::value(), Payload::Value { bytes, deadline_ms: 0 })?;
     edit.clear_members()?;
     match lifetime {
         Lifetime::Until(at_ms) => edit.reset_deadline(at_ms)?,
         Lifetime::Kept => edit.keep_deadline(0)?,
     }
-    out.ok();
-    Ok(())
+    Ok(true)
+}
+
+pub(crate) fn set(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let (mut options, mut must_exist) = (OwnedArgs::default(), None);
+    for at in 3..args.len() {
+        let is_xx = args.is(at, "xx");
+        if !is_xx && !args.is(at, "nx") {
+            options.push(&args[at]);
+        } else if must_exist.replace(is_xx) == Some(!is_xx) {
+            return Err(SYNTAX.into());
+        }
+    }
+    set_if(edit, &args[2], options.args(), must_exist).map(|is_set| if is_set { out.ok() } else { out.null() })
+}
+
+pub(crate) fn setnx(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    set_if(edit, &args[2], args.from(3), Some(false)).map(|is_set| out.count(is_set.into()))
+}
+
+pub(crate) fn getdel(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    get(edit, args, out)?;
+    if edit.state.sort().is_some() { clear(edit) } else { Ok(()) }
+}
+
+pub(crate) fn getex(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    let Lifetime::Until(at_ms) = Lifetime::parse(edit, args.from(2))? else { return Err(SYNTAX.into()) };
+    get(edit, args, out)?;
+    match at_ms {
+        _ if args.len() == 2 || edit.state.sort().is_none() => Ok(()),
+        1.. if at_ms <= edit.writer.now_ms => clear(edit),
+        _ => edit.set_deadline(at_ms),
+    }
+}
+
+pub(crate) fn hsetnx(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    if edit.state.has(&ItemName::new(Sort::Field, &args[2])) {
+        return expect(edit, Sort::Field).map(|()| out.count(0));
+    }
+    insert(edit, args, out)
 }
 
 fn add(edit: &mut Edit<'_>, name: ItemName, by: i128, no_number: &'static str, out: &mut Answer<'_>) -> Done {
@@ -179,6 +222,7 @@ pub(crate) fn exists(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> 
 
 pub(crate) fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) -> Done {
     out.status(match edit.state.sort() {
+        Some(Sort::Element) => "list",
         Some(Sort::Field) => "hash",
         Some(Sort::Member) => "set",
         Some(_) => "string",
@@ -187,10 +231,14 @@ pub(crate) fn type_of(edit: &mut Edit<'_>, _: Args<'_>, out: &mut Answer<'_>) ->
     Ok(())
 }
 
-pub(crate) fn del(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+fn clear(edit: &mut Edit<'_>) -> Done {
     edit.clear_members()?;
     edit.remove(ItemName::value())?;
-    edit.reset_deadline(0)?;
+    edit.reset_deadline(0)
+}
+
+pub(crate) fn del(edit: &mut Edit<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
+    clear(edit)?;
     exists(edit, args, out)
 }
 

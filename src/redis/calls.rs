@@ -3,6 +3,7 @@
 pub mod commands;
 pub mod replicas;
 
+use crate::client::Client;
 use replicas::Wanted;
 use ringkv_acl::UserId;
 use ringkv_base::record::Version;
@@ -47,8 +48,8 @@ pub(crate) struct Calls {
     pub lanes: RefCell<BTreeMap<Lane, VecDeque<Job>>>,
     /// Connections that have ended, by core and number, and still have lanes.
     pub ended: RefCell<BTreeSet<(u16, u32)>>,
-    /// Calls that wait for others; closing one ends its waiting.
-    pub patient: RefCell<Vec<(Lane, Weak<Conn>)>>,
+    /// Calls that wait for others, with the ids of their requests.
+    pub patient: RefCell<Vec<(Lane, u64, Weak<Client>)>>,
     /// Answers that connections of other cores have no room for yet.
     pub kept: RefCell<BTreeMap<u64, Vec<u8>>>,
     pub fetched: Signal,
@@ -150,7 +151,16 @@ impl Calls {
             self.ended.borrow_mut().insert((core, connection));
         }
         let patient = self.patient.borrow().clone();
-        let ended = patient.iter().filter(|(lane, _)| (lane.core, lane.connection) == (core, connection));
-        ended.filter_map(|(_, conn)| conn.upgrade()).for_each(|conn| conn.close());
+        let ended = patient.iter().filter(|(lane, ..)| (lane.core, lane.connection) == (core, connection));
+        ended.filter_map(|(.., client)| client.upgrade()).for_each(|client| client.conn.close());
+    }
+
+    /// Ends a call's wait as its timeout would. Returns false if it does not wait now.
+    pub(crate) fn cancel(&self, lane: Lane, id: u64) -> bool {
+        let found = self.patient.borrow().iter().filter(|call| (call.0, call.1) == (lane, id)).find_map(|(.., client)| client.upgrade());
+        let Some(client) = found else { return false };
+        client.unblocked.set(Some(false));
+        client.woken.raise();
+        true
     }
 }

@@ -10,7 +10,7 @@ use ringkv_conflict::merge::BUILT_IN;
 use ringkv_conflict::policy::Policy;
 use ringkv_wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
 use ringkv_wire::native::{level_flags, levels_of};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// How its tables are kept.
@@ -55,6 +55,8 @@ pub struct NamespaceTable {
     /// Of the later ids, only the strict ones and the highest are kept.
     removed: BTreeMap<NamespaceId, bool>,
     port_choice: Option<PortChoice>,
+    /// The strict namespaces whose default time to live covers all types. In the others it covers only puts.
+    ttl_covers_all: BTreeSet<NamespaceId>,
 }
 
 /// What the port for Redis Cluster clients shows on a node whose flags do not say it.
@@ -118,6 +120,8 @@ const ROW_FORMAT_CONVERTED: u64 = 6;
 const ROW_FORMAT_REMOVED: u64 = 7;
 /// The port's choice follows the removed namespaces. Written only if there is one.
 const ROW_FORMAT_PORT: u64 = 8;
+/// Rows also end with whether their default time to live covers all types. A byte says whether the port's choice follows.
+const ROW_FORMAT_TTL: u64 = 9;
 pub const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
 const NO_DATABASE: u8 = u8::MAX;
 /// A replica that lost its last writes would overwrite them at the others (C1).
@@ -131,7 +135,8 @@ impl NamespaceTable {
         let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
         let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
         let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
-        NamespaceTable { rows: vec![row], functions: BTreeMap::new(), is_converted: false, removed: BTreeMap::new(), port_choice: None }
+        let (functions, removed, ttl_covers_all) = Default::default();
+        NamespaceTable { rows: vec![row], functions, is_converted: false, removed, port_choice: None, ttl_covers_all }
     }
 
     pub fn rows(&self) -> &[Namespace] {
@@ -205,6 +210,16 @@ impl NamespaceTable {
         table.is_converted |= policy == Policy::Strict;
         table.rows.last_mut().expect("just added").policy = policy;
         Ok(table)
+    }
+
+    /// The table in which the default time to live of the newest namespace, a strict one, may cover all types.
+    pub fn with_ttl_covering(mut self, covers_all: bool) -> NamespaceTable {
+        self.ttl_covers_all.extend(self.rows.last().map(|row| row.id).filter(|_| covers_all));
+        self
+    }
+
+    pub fn ttl_covers_all(&self, id: NamespaceId) -> bool {
+        self.ttl_covers_all.contains(&id)
     }
 
     /// The table in which a namespace stands behind a number of the Redis port, or behind none.
@@ -308,6 +323,7 @@ impl NamespaceTable {
         }
         let mut table = self.converted();
         table.rows.retain(|other| other.id != row.id);
+        table.ttl_covers_all.remove(&row.id);
         table.removed.insert(row.id, row.policy == Policy::Strict);
         table.removed.retain(|id, is_strict| *is_strict || *id < LATER_NAMESPACE_FIRST || *id == self.last_id());
         Ok(table)
@@ -343,6 +359,7 @@ impl NamespaceTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if !self.ttl_covers_all.is_empty() => ROW_FORMAT_TTL,
             _ if self.port_choice.is_some() => ROW_FORMAT_PORT,
             _ if !self.removed.is_empty() => ROW_FORMAT_REMOVED,
             _ if self.is_converted => ROW_FORMAT_CONVERTED,
@@ -372,6 +389,7 @@ impl NamespaceTable {
                 put_bytes(&mut out, row.policy.to_string().as_bytes());
                 out.push(row.database.unwrap_or(NO_DATABASE));
             }
+            out.extend((format >= ROW_FORMAT_TTL).then_some(u8::from(self.ttl_covers_all(row.id))));
         }
         if format >= ROW_FORMAT_REMOVED {
             put_varint(&mut out, self.removed.len() as u64);
@@ -380,6 +398,7 @@ impl NamespaceTable {
                 out.push(u8::from(*is_strict));
             }
         }
+        out.extend((format >= ROW_FORMAT_TTL).then_some(u8::from(self.port_choice.is_some())));
         if let Some(choice) = &self.port_choice {
             put_bytes(&mut out, choice.as_word().as_bytes());
         }
@@ -393,14 +412,14 @@ impl NamespaceTable {
     pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_PORT).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_TTL).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
         if count > NAMESPACES_MAX as u64 {
             return Err(Malformed("too many namespaces"));
         }
-        let mut rows = Vec::new();
+        let (mut rows, mut ttl_covers_all) = (Vec::new(), BTreeSet::new());
         for _ in 0..count {
             let id = read_id(&mut reader)?;
             let name = std::str::from_utf8(reader.bytes()?).map_err(|_| Malformed("namespace name"))?.to_owned();
@@ -426,6 +445,7 @@ impl NamespaceTable {
                 policy = String::from_utf8_lossy(reader.bytes()?).parse().map_err(|_| Malformed("unknown conflict policy"))?;
                 database = Some(reader.u8()?).filter(|number| *number < DATABASES);
             }
+            ttl_covers_all.extend((format >= ROW_FORMAT_TTL && reader.u8()? != 0).then_some(id));
             rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database });
         }
         let mut removed = BTreeMap::new();
@@ -436,14 +456,14 @@ impl NamespaceTable {
             }
             removed.insert(id, reader.u8()? != 0);
         }
-        let word = (format >= ROW_FORMAT_PORT).then(|| reader.bytes()).transpose()?;
+        let word = (format == ROW_FORMAT_PORT || format >= ROW_FORMAT_TTL && reader.u8()? != 0).then(|| reader.bytes()).transpose()?;
         let port_choice = word.map(|word| PortChoice::of_word(word).ok_or(Malformed("the name of the port's namespace"))).transpose()?;
         let mut functions = BTreeMap::new();
         while format >= ROW_FORMAT_POLICIES && !reader.is_empty() && functions.len() < MERGE_FUNCTIONS_MAX {
             functions.insert(String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
         }
         reader.end()?;
-        Ok(NamespaceTable { rows, functions, removed, port_choice, is_converted: format >= ROW_FORMAT_CONVERTED })
+        Ok(NamespaceTable { rows, functions, removed, port_choice, ttl_covers_all, is_converted: format >= ROW_FORMAT_CONVERTED })
     }
 }
 

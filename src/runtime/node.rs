@@ -49,7 +49,11 @@ impl NodeInfo {
     pub fn info(&self, io: &Io) -> String {
         let ailments = ailments(&self.plan, io.read_clock(), io.host_wall_ms());
         let state = ailments.first().map_or("ok", |ailment| &ailment.why);
-        format!("node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\n{}", self.node_id, self.vnodes, self.cores, self.report().info())
+        let (cluster, figures) = (u128::from_be_bytes(self.cluster_id) as u64, self.report().info());
+        format!(
+            "node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\ncluster:{cluster:016x}\n{figures}",
+            self.node_id, self.vnodes, self.cores
+        )
     }
 
     pub fn vitals(&self, io: &Io) -> Vitals {

@@ -4,7 +4,7 @@ use super::namespaces::NamespaceTable;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::record::NamespaceId;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 /// See the module. Core 0 keeps it up to date.
@@ -13,20 +13,41 @@ pub struct StrictNamespaces {
     table: RwLock<Option<Arc<NamespaceTable>>>,
     /// The names that volumes have had since the start. The table keeps none for a removed namespace.
     names: RwLock<BTreeMap<u8, String>>,
+    default_ttls_ms: ByVolume,
     /// While they pause: all nodes run a program that has them as databases.
     pub are_nodes_upgraded: AtomicBool,
     /// While they pause: the cores whose vnodes are all converted.
     pub converted_cores: AtomicUsize,
 }
 
+/// Each command reads one, so there is no lock.
+#[derive(Debug)]
+struct ByVolume([AtomicU64; 1 << u8::BITS]);
+
+impl Default for ByVolume {
+    fn default() -> ByVolume {
+        ByVolume([const { AtomicU64::new(0) }; 1 << u8::BITS])
+    }
+}
+
 impl StrictNamespaces {
     pub(super) fn set_table(&self, table: &Arc<NamespaceTable>) {
+        for (volume, row) in table.volumes() {
+            let ttl_ms = if table.ttl_covers_all(row.id) { row.default_ttl_ms } else { 0 };
+            self.default_ttls_ms.0[usize::from(volume)].store(ttl_ms, Ordering::Relaxed);
+        }
         self.names.write().expect("nobody panics with it").extend(table.volumes().map(|(volume, row)| (volume, row.name.clone())));
         *self.table.write().expect("nobody panics with it") = Some(table.clone());
     }
 
     fn table(&self) -> Option<Arc<NamespaceTable>> {
         self.table.read().expect("nobody panics with it").clone()
+    }
+
+    /// The time to live that commands of Redis give to new keys in a volume, or 0.
+    #[inline]
+    pub fn default_ttl_ms(&self, volume: u8) -> u64 {
+        self.default_ttls_ms.0[usize::from(volume)].load(Ordering::Relaxed)
     }
 
     /// The name of the namespace that a volume is. None: it is a numbered database. A name that this node does not know yet is empty.

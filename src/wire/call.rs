@@ -133,9 +133,15 @@ impl Call<'_> {
     }
 }
 
+/// The name of the call that ends a waiting call of the same connection and database. Its argument is that request's id, as 8 bytes.
+pub const CANCEL: &[u8] = b"native-cancel";
+/// A word of the catalog: the default time to live of a strict namespace covers all types, and not only puts.
+pub const TTL_COVERS_ALL: &str = "ttl-covers-all";
+
 /// The words of a `NamespaceCall` or a `Catalog` may be tried again.
 pub(super) fn reads_in_namespace(words: &[&[u8]]) -> bool {
-    let mut reads = READS.iter().chain(&["siblings", "clock", "export", "policies", "functions", "routes", "commands", "stamp"]);
+    let mut reads =
+        READS.iter().chain(&["siblings", "clock", "export", "policies", "functions", "routes", "commands", "stamp", TTL_COVERS_ALL]);
     words.first().is_some_and(|name| reads.any(|read| name.eq_ignore_ascii_case(read.as_bytes())))
 }
 

@@ -392,6 +392,8 @@ pub const FEATURE_POLICIES: u64 = 128;
 pub const FEATURE_SCAN_LEVELS: u64 = 256;
 /// The server knows `catalog routes`, `catalog commands`, `stamp`, transactions, call ids, and write levels of calls.
 pub const FEATURE_ROUTES: u64 = 512;
+/// The server knows `catalog ttl-covers-all`, and that word at the end of `catalog create`.
+pub const FEATURE_TTL_COVERS_ALL: u64 = 1024;
 
 /// What is answered. `Announced` comes before another answer to the same request; `Values` may come in several parts.
 #[derive(Clone, Debug, PartialEq)]
@@ -759,7 +761,7 @@ impl Command<'_> {
             Command::Get { key } | Command::Ttl { key } | Command::Expire { key, .. } | Command::Persist { key, .. } => Some(key),
             Command::Put(put) => Some(put.key),
             Command::Delete(delete) => Some(delete.key),
-            Command::NamespaceCall { words } => words.get(1).copied(),
+            Command::NamespaceCall { words } => words.get(if super::transaction::is_transaction(words) { 3 } else { 1 }).copied(),
             _ => None,
         }
     }

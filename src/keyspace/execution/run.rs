@@ -575,6 +575,9 @@ impl Shared {
     ) -> Done {
         db.work(1)?;
         db.pause_beside(args.span_bytes())?;
+        if crate::places::is_strict(volume) {
+            db.default_ttl_ms = Some(self.common.node.redis().strict.default_ttl_ms(volume));
+        }
         match run {
             Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
             Work::Script(user) => {

@@ -4,7 +4,7 @@ use super::Merging;
 use super::failure::Failure;
 use super::sync::Work;
 use ringkv_base::checksum::hash64_seeded;
-use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::limits::{ALL_TYPES_VERSION, CHUNK_BYTES};
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{self, Levels};
@@ -22,6 +22,9 @@ use ringkv_runtime::namespaces::NamespaceTable;
 use ringkv_wire::command::{ErrorCode, Level};
 use ringkv_wire::resp::{Answer, Args};
 use std::pin::pin;
+use std::time::Duration;
+
+const VERSION_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// What a command came to.
 pub(super) struct Ran {
@@ -43,6 +46,9 @@ impl Merging {
         let prepare = async {
             let open = self.keys.open(self, key).await?;
             open.was_used.set(true);
+            if matches!(row.name, "lpush" | "rpush" | "multi") && !self.has_all_types() {
+                Box::pin(self.await_all_types(deadline)).await;
+            }
             if let Some(cluster) = self.cluster.as_ref().filter(|_| row.reads != Reads::Nothing && levels.read != Level::One) {
                 let ranges = row.ranges(args, &open.state.borrow());
                 Box::pin(self.sync(cluster, Work { key, open: &open, deadline }, &ranges, levels.read)).await?;
@@ -77,6 +83,19 @@ impl Merging {
                 return Ok(ran);
             }
         }
+    }
+
+    fn has_all_types(&self) -> bool {
+        self.cluster.as_ref().map_or_else(|| self.engine.format(), |cluster| cluster.topology().version()) >= ALL_TYPES_VERSION
+    }
+
+    /// Whether the cluster is at `ALL_TYPES_VERSION`. A new cluster gets the time to decide that.
+    pub async fn await_all_types(&self, deadline: Mono) -> bool {
+        let until = self.io.now().plus(VERSION_WAIT_MAX.min(deadline.since(self.io.now()) / 2));
+        while !self.has_all_types() && self.cluster.is_some() && self.io.now() < until {
+            self.io.sleep(coordinator::BEHIND_RETRY).await;
+        }
+        self.has_all_types()
     }
 
     /// Waits until merges keep up and stamps may be given. Refuses a write that cannot reach its level.
@@ -117,6 +136,7 @@ impl Merging {
             version,
             now_ms,
             default_ttl_ms: namespace.default_ttl_ms,
+            has_lists: self.has_all_types(),
             merger: (!function.is_empty()).then_some(&merger as Merger<'_>),
             planted: self.planted(),
         };

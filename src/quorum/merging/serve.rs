@@ -74,13 +74,16 @@ impl Merging {
             Some(frames) => (frames, None),
             None => self.carry_out(&request, ticket.id, deadline).await?,
         };
-        // Only reads have large answers.
+        // A write such as a pop has happened, so it is neither run again nor refused.
+        let has_written = || request.command.may_write();
         match ticket.origin {
+            Origin::Core { room, .. } if frames.len() > room && has_written() => self.answer_frame(ticket, frames, true),
             Origin::Core { core, ticket, room } if frames.len() > room => {
                 self.mailbox.send(core.into(), Mail::NeedsRoom { ticket, bytes: frames.len() + CHUNK_BYTES, form, body: body.to_vec() });
             }
             _ if frames.len() > ANSWER_BYTES_GUESS => {
-                let _room = Box::pin(self.room_for(ticket, frames.len(), deadline)).await.map_err(|(code, why)| Failure::new(code, why))?;
+                let room = Box::pin(self.room_for(ticket, frames.len(), deadline)).await;
+                let _room = room.map_err(|(code, why)| Failure::new(if has_written() { ErrorCode::Unknown } else { code }, why))?;
                 self.answer_frame(ticket, frames, true);
             }
             _ => self.answer_frame(ticket, frames, true),

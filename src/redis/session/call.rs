@@ -40,7 +40,8 @@ use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::mailbox::{Holds, Mail};
 use ringkv_runtime::stats::DataKind;
 use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Request};
+use ringkv_wire::call::{CANCEL, Item};
+use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Reply, Request};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, encode_request};
 use ringkv_wire::number::parse_i64;
@@ -97,6 +98,12 @@ pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call
             Lane { core: owner, connection, database }
         }
     };
+    if let [CANCEL, id] = words
+        && let Ok(id) = <[u8; 8]>::try_from(*id)
+    {
+        let was_waiting = redis.calls.cancel(lane, u64::from_le_bytes(id));
+        return redis.common.answer(&ticket, &Reply::Called(vec![Item::Number(was_waiting.into())].into()));
+    }
     let args: OwnedArgs = words.iter().copied().collect();
     let is_forwarded = count_route(redis, &ticket, database, args.args());
     let terms = Terms { is_forwarded, ..Terms::default() };
@@ -252,7 +259,7 @@ async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job, has_ended: &dyn F
     if has_ended() && job.row().is_some_and(|row| matches!(row.how, How::Wait(..) | How::WaitIf(_))) {
         return redis.common.fail(&job.ticket, ErrorCode::Stopped, GONE);
     }
-    let client = client_of_call(redis, job.database, job.user);
+    let (client, id) = (client_of_call(redis, job.database, job.user), job.ticket.id);
     let mut running = Box::pin(run_and_answer(redis.clone(), client.clone(), job));
     let is_over = poll_fn(|context| match running.as_mut().poll(context) {
         Poll::Ready(()) => Poll::Ready(true),
@@ -264,8 +271,8 @@ async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job, has_ended: &dyn F
             client.conn.close();
         }
         let mut patient = redis.calls.patient.borrow_mut();
-        patient.retain(|(_, conn)| conn.strong_count() > 0);
-        patient.push((lane, Rc::downgrade(&client.conn)));
+        patient.retain(|(.., client)| client.strong_count() > 0);
+        patient.push((lane, id, Rc::downgrade(&client)));
         drop(redis.common.io.spawn(Class::Foreground, running));
     }
 }

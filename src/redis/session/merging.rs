@@ -68,7 +68,8 @@ impl Session {
     }
 
     async fn answer_from(&mut self, request: &Rc<dyn NamespaceCall>, args: Args<'_>) {
-        let is_status = ["set", "setex", "psetex", "hmset", "resolve", "type", "flushdb"].iter().any(|name| args.is(0, name));
+        let is_status =
+            ["set", "setex", "psetex", "mset", "hmset", "ltrim", "resolve", "type", "flushdb"].iter().any(|name| args.is(0, name));
         let mut out = self.answer();
         let mut show = |item: Item<'_>| match item {
             Item::Null => out.null(),

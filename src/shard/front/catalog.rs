@@ -15,7 +15,7 @@ use ringkv_redis::node::Node;
 use ringkv_runtime::errand::{Errand, HOLDINGS};
 use ringkv_runtime::namespaces::{NamespaceError, NamespaceTable, PortChoice};
 use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_wire::call::{encode_called, items};
+use ringkv_wire::call::{TTL_COVERS_ALL, encode_called, items};
 use ringkv_wire::command::{Call, Command, Compression, Durability, ErrorCode, Level, LevelsAsked, NamespaceSpec, Request};
 use ringkv_wire::resp::Answer;
 use std::rc::Rc;
@@ -28,6 +28,7 @@ const AGAIN: Duration = Duration::from_millis(10);
 const PROBE_MAX: Duration = Duration::from_secs(2);
 /// The token whose lock orders the choices for the port. Token 0 has the lock of the table.
 const PORT_LOCK: u64 = 1;
+const UNKNOWN_WORDS: &str = "the catalog does not know these words";
 
 fn parsed<T: FromStr<Err: ToString>>(word: &[u8]) -> Result<T, Failure> {
     String::from_utf8_lossy(word).parse().map_err(|why: T::Err| Failure::new(ErrorCode::BadRequest, why.to_string()))
@@ -138,29 +139,11 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
             out.map(table.functions().len());
             table.functions().iter().flat_map(|(name, text)| [name.as_bytes(), text]).for_each(|bytes| out.bulk(bytes));
         }
-        [
-            b"create",
-            _,
-            policy,
-            database,
-            ttl_ms,
-            durability @ (b"sync" | b"interval"),
-            compression @ (b"none" | b"lz4"),
-            levels,
-            replicas,
-        ] => {
-            let (policy, database): (Policy, _) = (parsed(policy)?, free_database(shard, database).await?);
-            let usual =
-                if matches!(policy, Policy::Newest | Policy::Strict) { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
-            let spec = NamespaceSpec {
-                name,
-                default_ttl_ms: parsed(ttl_ms)?,
-                durability: if durability == b"sync" { Durability::Sync } else { Durability::Interval },
-                compression: if compression == b"lz4" { Compression::Lz4 } else { Compression::None },
-                levels: optional(levels)?.unwrap_or(usual),
-                replicas: stored_replicas(shard, &policy, parsed(replicas)?),
-            };
-            create(shard, &spec, policy, database, deadline).await?;
+        [b"create", _, ref terms @ ..] => create(shard, name, terms, deadline).await?,
+        [word] if word == TTL_COVERS_ALL.as_bytes() => {
+            let rows = Vec::from_iter(table.rows().iter().filter(|row| table.ttl_covers_all(row.id)));
+            out.array(rows.len());
+            rows.iter().for_each(|row| out.bulk(row.name.as_bytes()));
         }
         [b"snapshots", ..] => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
         [b"compare", ..] => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
@@ -182,16 +165,35 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
                 if word == b"cut" { cluster.links.cut(node) } else { cluster.links.redial(node) }
             }
         }
-        _ => return Err(Failure::new(ErrorCode::BadRequest, "the catalog does not know these words")),
+        _ => return Err(Failure::new(ErrorCode::BadRequest, UNKNOWN_WORDS)),
     }
     Ok(())
 }
 
-async fn create(shard: &Rc<Shard>, spec: &NamespaceSpec<'_>, policy: Policy, database: Option<u8>, deadline: Mono) -> Result<(), Failure> {
+async fn create(shard: &Rc<Shard>, name: &str, terms: &[&[u8]], deadline: Mono) -> Result<(), Failure> {
+    let shorter = terms.strip_suffix(&[TTL_COVERS_ALL.as_bytes()]);
+    let [policy, database, ttl_ms, durability @ (b"sync" | b"interval"), compression @ (b"none" | b"lz4"), levels, replicas] =
+        *shorter.unwrap_or(terms)
+    else {
+        return Err(Failure::new(ErrorCode::BadRequest, UNKNOWN_WORDS));
+    };
+    let (policy, database): (Policy, _) = (parsed(policy)?, free_database(shard, database).await?);
+    let usual = if matches!(policy, Policy::Newest | Policy::Strict) { LevelsAsked::default() } else { LevelsAsked::both(Level::One) };
+    let spec = NamespaceSpec {
+        name,
+        default_ttl_ms: parsed(ttl_ms)?,
+        durability: if durability == b"sync" { Durability::Sync } else { Durability::Interval },
+        compression: if compression == b"lz4" { Compression::Lz4 } else { Compression::None },
+        levels: optional(levels)?.unwrap_or(usual),
+        replicas: stored_replicas(shard, &policy, parsed(replicas)?),
+    };
+    let covers_all = policy == Policy::Strict && shorter.is_some() && shard.merging.await_all_types(deadline).await;
     if policy == Policy::Strict {
         keep_port_on_database(shard, deadline).await?;
     }
-    change_catalog(shard, deadline, &|table| table.with_policy(spec, policy.clone())?.with_database(spec.name, database)).await?;
+    let change =
+        |table: &NamespaceTable| table.with_policy(&spec, policy.clone())?.with_ttl_covering(covers_all).with_database(name, database);
+    change_catalog(shard, deadline, &change).await?;
     if policy == Policy::Strict {
         // So the next request finds a leader, and the loss of a node does no harm.
         await_open(shard, Mono(deadline.0.saturating_sub(PROBE_MAX.as_nanos() as u64))).await;

@@ -13,9 +13,11 @@ use ringkv_runtime::namespaces::{Compression, Durability, Namespace};
 use ringkv_runtime::replies::{ttl_reply, value_bytes, value_reply};
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::command::{
-    Command, Condition, ErrorCode, LevelsAsked, List, MultiPut, Namespace as WireNamespace, Put, Reply, Request, TTL_NEVER, WriteOptions,
+    Command, Condition, ErrorCode, LevelsAsked, List, MultiPut, Namespace as WireNamespace, Put, PutItem, Reply, Request, TTL_NEVER,
+    WriteOptions,
 };
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// A version from a client may lie below what is forgotten for good: nobody can say any more whether it was there (rule G1).
@@ -166,6 +168,12 @@ fn multi_put(shard: &Shard, ticket: &Ticket, request: &Request<'_>, put: &MultiP
     Progress::Done
 }
 
+/// All items get one version, and versions cannot order two values of a key. So only the last is stored.
+pub(super) fn last_of_each_key<'a>(put: &MultiPut<'a>) -> Vec<PutItem<'a>> {
+    let last = BTreeMap::from_iter(put.items.iter().enumerate().map(|(at, item)| (item.key, at)));
+    put.items.iter().enumerate().filter(|(at, item)| last[item.key] == *at).map(|(_, item)| *item).collect()
+}
+
 /// What the node tells about itself, and its namespaces.
 fn info(shard: &Shard) -> String {
     let mut text = shard.common.node.info(&shard.common.io);
@@ -267,7 +275,7 @@ impl<'a> Write<'a> {
     pub(crate) fn multi_put(&self, put: &MultiPut<'_>) {
         let mut batch = self.batch();
         let mut tokens = Vec::with_capacity(put.items.len());
-        for item in put.items.iter() {
+        for item in last_of_each_key(put) {
             let key = self.shard.common.key(self.namespace.id, item.key);
             batch.put_value(key, item.value, self.version, self.deadline_ms(item.ttl_ms));
             tokens.push(key.token);

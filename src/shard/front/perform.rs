@@ -459,7 +459,7 @@ impl Task<'_> {
             if put.write.announce {
                 shard.common.announce(self.ticket, version);
             }
-            let outcome = cluster.quorum_puts(self.request, &put.items, version, self.deadline).await;
+            let outcome = cluster.quorum_puts(self.request, &super::execute::last_of_each_key(put), version, self.deadline).await;
             put.items.iter().for_each(|item| self.ticket.note_write(token_of(item.key), Receipt::of_all(&shard.common.engine)));
             cluster.answer_outcome(self.ticket, outcome);
             return Ok(());

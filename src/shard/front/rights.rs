@@ -44,7 +44,9 @@ fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
         {
             &[b"save"]
         }
-        Command::Catalog { words } if matches!(words[..], [b"policies", ..] | [b"port"]) || is_for_routing(words) => return None,
+        Command::Catalog { words } if matches!(words[..], [b"policies", ..] | [b"port" | b"ttl-covers-all"]) || is_for_routing(words) => {
+            return None;
+        }
         Command::Catalog { words } if words[0] == b"functions" => &[b"function", b"list"],
         Command::Catalog { .. }
         | Command::Cluster { .. }

@@ -94,7 +94,7 @@ impl Shard {
             Ok(request) => request,
             Err(error) => return self.common.fail(&ticket, error.code, error.what),
         };
-        if let Err((code, message)) = self.check(request) {
+        if let Err((code, message)) = self.check(&ticket, request) {
             return self.common.fail(&ticket, code, message);
         }
         let owner = match &request.command {
@@ -108,7 +108,10 @@ impl Shard {
             Command::MultiGet { .. } | Command::MultiPut(_) => return self.take_apart(ticket, request, form, body),
             Command::Scan(scan) => core_of(scan.vnode, self.common.node.cores),
             Command::Call(call) => return Intake { shard: self, ticket, request, form, body }.call(call),
-            Command::NamespaceCall { .. } if !self.common.is_merging(request.namespace) => return stamp::serve(self, ticket, form, body),
+            Command::NamespaceCall { .. } if !self.common.is_merging(request.namespace) => match self.common.owner(token) {
+                owner if self.cluster.is_none() && owner != self.common.core() => owner,
+                _ => return stamp::serve(self, ticket, form, body),
+            },
             Command::Catalog { words } if is_for_routing(words) => return answer_routing(self, ticket, words),
             // Core 0 handles what concerns the whole node.
             Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
@@ -166,7 +169,7 @@ impl Shard {
     }
 
     /// Validates a request, whichever core will run it.
-    fn check(&self, request: &Request<'_>) -> Result<(), (ErrorCode, &'static str)> {
+    fn check(&self, ticket: &Ticket, request: &Request<'_>) -> Result<(), (ErrorCode, &'static str)> {
         if matches!(request.command, Command::Hello(_)) {
             return Err((ErrorCode::BadRequest, "a second hello"));
         }
@@ -176,7 +179,7 @@ impl Shard {
         if matches!(request.command, Command::NamespaceCall { .. })
             && !self.common.is_merging(request.namespace)
             && !self.common.is_strict(request.namespace)
-            && (self.cluster.is_none() || keys_to_stamp(&request.command).is_none())
+            && (self.cluster.is_none() && matches!(ticket.origin, Origin::Connection(_)) || keys_to_stamp(&request.command).is_none())
         {
             let why = "this namespace has no conflict policy and is not strict; `ringkv namespace create` makes both kinds";
             return Err((ErrorCode::Failed, why));
@@ -373,13 +376,9 @@ impl Shard {
             _ => {}
         }
         match &request.command {
-            Command::MultiPut(put) if put.write.announce => self.announce_and_split(ticket, form, body.to_vec(), owners, places),
-            Command::MultiPut(put) => match (put.write.version, &self.cluster) {
-                (None, Some(_)) => self.announce_and_split(ticket, form, body.to_vec(), owners, places),
-                (version, _) => {
-                    let version = version.unwrap_or_else(|| self.common.engine.stamp(self.common.io.wall_ms()));
-                    self.split_puts(ticket, request, put, version, &owners, &places);
-                }
+            Command::MultiPut(put) => match put.write.version.filter(|_| !put.write.announce) {
+                Some(version) => self.split_puts(ticket, request, put, version, &owners, &places),
+                None => self.announce_and_split(ticket, form, body.to_vec(), owners, places),
             },
             _ => self.split_gets(ticket, &keys, request, body, &owners, places),
         }

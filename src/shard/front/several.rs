@@ -27,7 +27,7 @@ const SCAN_PAGES_MAX: usize = 256;
 pub(crate) fn has_several_keys(command: &Command<'_>) -> bool {
     let Command::NamespaceCall { words } = command else { return matches!(command, Command::MultiGet { .. } | Command::MultiPut(_)) };
     let is = |names: &[&str]| names.iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes()));
-    words.len() == 1 || is(&["mget", "scan", "keys", "flushdb"]) || words.len() > 2 && is(&["del", "unlink", "exists"])
+    words.len() == 1 || is(&["mget", "mset", "scan", "keys", "flushdb"]) || words.len() > 2 && is(&["del", "unlink", "exists"])
 }
 
 /// Carries one out in a task.
@@ -147,10 +147,14 @@ impl Several<'_> {
                 out.array(keys.len());
                 self.values(keys).await?.iter().for_each(|found| out.bulk_or_null(found.as_ref().map(|(_, value)| &value[..])));
             }
+            (b"mset", count @ 2..) if count % 2 == 0 => {
+                self.put(&Vec::from_iter(keys.chunks(2).map(|pair| PutItem { key: pair[0], value: pair[1], ttl_ms: 0 }))).await?;
+                out.ok();
+            }
             (b"scan", 1..) => self.scan(&ScanOptions::parse(args, 1).map_err(EditError::from)?, out).await?,
             (b"flushdb", 1) if !args.is(1, "sync") && !args.is(1, "async") => return Err("ERR syntax error".into()),
             (b"keys", 1) | (b"dbsize", 0) | (b"flushdb", 0 | 1) => self.walk(args, out).await?,
-            (name @ (b"keys" | b"flushdb" | b"mget" | b"scan" | b"dbsize"), _) => {
+            (name @ (b"keys" | b"flushdb" | b"mget" | b"mset" | b"scan" | b"dbsize"), _) => {
                 return Err(ringkv_conflict::commands::wrong_number(name).into());
             }
             _ => {

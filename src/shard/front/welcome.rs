@@ -9,7 +9,8 @@ use ringkv_peers::announce::{Announced, Announcement};
 use ringkv_runtime::conn::Conn;
 use ringkv_wire::command::{
     FEATURE_CALL, FEATURE_HELLO_WANTS, FEATURE_LEVELS, FEATURE_NAMESPACE_DETAILS, FEATURE_NAMESPACE_LEVELS, FEATURE_NAMESPACE_REPLICAS,
-    FEATURE_POLICIES, FEATURE_ROUTES, FEATURE_SCAN_LEVELS, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node, PROTOCOL_VERSION, Reply,
+    FEATURE_POLICIES, FEATURE_ROUTES, FEATURE_SCAN_LEVELS, FEATURE_TTL_COVERS_ALL, FEATURE_TTL_NEVER, HelloOk, HelloWants, Limits, Node,
+    PROTOCOL_VERSION, Reply,
 };
 use ringkv_wire::native::{encode_reply, encode_reply_part};
 use std::rc::Rc;
@@ -25,7 +26,8 @@ const FEATURES: u64 = FEATURE_TTL_NEVER
     | FEATURE_CALL
     | FEATURE_POLICIES
     | FEATURE_SCAN_LEVELS
-    | FEATURE_ROUTES;
+    | FEATURE_ROUTES
+    | FEATURE_TTL_COVERS_ALL;
 
 /// How often a core looks whether there is a newer topology than its clients were told.
 const NEWS_EVERY: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use std::time::Duration;
 const VERSION_PAUSE: Duration = Duration::from_millis(250);
 const VERSION_WAITS_MAX: u32 = 60;
 
-/// Writes the port's choice and all merge functions, also those that no namespace uses.
+/// Writes the port's choice, what default times to live cover, and all merge functions, also those that no namespace uses.
 pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'_>) -> Result<(), String> {
     if client.server().features & FEATURE_POLICIES == 0 {
         return Ok(());
@@ -20,6 +20,7 @@ pub(super) fn save(job: &mut Job<'_>, client: &mut Client, writer: &mut Writer<'
     if let Some(name) = port_choice(client).map_err(say)? {
         writer.port_choice(&name).map_err(cannot_write)?;
     }
+    writer.ttl_covers_all(&client.ttl_covers_all().map_err(say)?).map_err(cannot_write)?;
     match client.merge_functions() {
         Ok(functions) => {
             job.tally.merge_functions = functions.len() as u64;
@@ -71,6 +72,7 @@ pub(super) fn make_namespace(
     name: &str,
     options: NamespaceOptions,
     policy: Option<&PolicyInfo>,
+    ttl_covers_all: bool,
 ) -> Result<(), String> {
     if client.namespaces().map_err(say)?.iter().any(|row| row.name == name) {
         let policies = client.policies().map_err(say)?;
@@ -80,7 +82,9 @@ pub(super) fn make_namespace(
     }
     change(config, client, &|node| match policy {
         // A strict namespace has as many replicas as the databases of its new cluster.
-        Some(policy) if policy.policy == "strict" => node.namespace_create_merging(policy, NamespaceOptions { replicas: None, ..options }),
+        Some(policy) if policy.policy == "strict" => {
+            node.namespace_create_as(policy, NamespaceOptions { replicas: None, ..options }, ttl_covers_all)
+        }
         Some(policy) => node.namespace_create_merging(policy, options),
         None => node.namespace_create_with(name, options).map(drop),
     })

@@ -63,7 +63,12 @@ pub fn check(from: &mut dyn Read) -> Result<Vec<String>, String> {
                 return Ok(places.iter().map(|(name, keys)| format!("{name}: {keys} keys")).collect());
             }
             Record::End { .. } => return Err(damaged(Malformed("keys are missing"))),
-            Record::MergeFunction { .. } | Record::PortChoice(_) | Record::Libraries(_) | Record::Users(_) | Record::Settings(_) => {}
+            Record::MergeFunction { .. }
+            | Record::PortChoice(_)
+            | Record::TtlCoversAll(_)
+            | Record::Libraries(_)
+            | Record::Users(_)
+            | Record::Settings(_) => {}
         }
         if keys > 0 {
             places.last_mut().ok_or_else(|| damaged(Malformed("keys of no namespace")))?.1 += keys;

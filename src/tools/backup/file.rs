@@ -39,6 +39,7 @@ const USERS: u8 = 9;
 const SETTINGS: u8 = 10;
 const RULES: u8 = 11;
 const PORT_CHOICE: u8 = 12;
+const TTL_COVERS_ALL: u8 = 13;
 
 /// A record, opened.
 #[derive(Debug)]
@@ -68,6 +69,8 @@ pub(crate) enum Record {
     },
     /// The strict namespace that the port for Redis Cluster clients shows. The name is empty for database 0.
     PortChoice(Vec<u8>),
+    /// The strict namespaces whose default time to live covers all types.
+    TtlCoversAll(Vec<Vec<u8>>),
     /// As `FUNCTION DUMP` gives them.
     Libraries(Vec<u8>),
     /// The lines of `ACL LIST`.
@@ -156,6 +159,10 @@ impl<'a> Writer<'a> {
 
     pub(crate) fn port_choice(&mut self, name: &[u8]) -> io::Result<()> {
         self.texts(&[PORT_CHOICE], [name])
+    }
+
+    pub(crate) fn ttl_covers_all(&mut self, names: &[String]) -> io::Result<()> {
+        if names.is_empty() { Ok(()) } else { self.texts(&[TTL_COVERS_ALL], names.iter().map(String::as_bytes)) }
     }
 
     pub(crate) fn libraries(&mut self, dump: &[u8]) -> io::Result<()> {
@@ -304,6 +311,7 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
             Record::MergeFunction { name: String::from_utf8_lossy(reader.bytes()?).into_owned(), lua: reader.bytes()?.to_vec() }
         }
         PORT_CHOICE => Record::PortChoice(reader.bytes()?.to_vec()),
+        TTL_COVERS_ALL => Record::TtlCoversAll(all(&mut reader, |reader| Ok(reader.bytes()?.to_vec()))?),
         LIBRARIES => Record::Libraries(reader.bytes()?.to_vec()),
         USERS => Record::Users(all(&mut reader, |reader| Ok(reader.bytes()?.to_vec()))?),
         SETTINGS => Record::Settings(all(&mut reader, |reader| Ok((reader.bytes()?.to_vec(), reader.bytes()?.to_vec())))?),

@@ -157,6 +157,10 @@ impl Loader {
     fn put<'a>(&self, row: &Row<'a>, deadline: &'a [u8]) -> Command<'a> {
         let may_set = |item: &Item<'_>| !self.is_base || matches!(item, Item::String(text) if text.len() >= LOADED_BY_SET_BYTES_MIN);
         match Item::read(&mut Reader::new(row.value)).ok().filter(may_set) {
+            // `SET` would give it the namespace's default time to live.
+            Some(Item::String(text)) if row.deadline_ms == 0 && !self.is_base && matches!(self.home, Home::Namespace(_)) => {
+                self.home.call(&[b"native-put", row.key, text, b"0", b"any"])
+            }
             Some(Item::String(text)) if row.deadline_ms == 0 => self.home.call(&[b"set", row.key, text]),
             Some(Item::String(text)) => self.home.call(&[b"set", row.key, text, b"pxat", deadline]),
             _ => self.home.call(&[b"restore-piece", row.key, deadline, row.value, b"absttl"]),

@@ -44,6 +44,7 @@ struct Restore<'a, 'j> {
     target: Target,
     /// Of the next namespace.
     policy: Option<PolicyInfo>,
+    ttl_covers_all: Vec<Vec<u8>>,
     /// The merge functions that a selection has left out, by name. A selected namespace may need one.
     functions: Vec<(String, Vec<u8>)>,
     /// These two wait for the end: a memory limit or the loss of a right would keep keys out.
@@ -95,6 +96,7 @@ pub(super) fn restore_as(
         client,
         target: Target::None,
         policy: None,
+        ttl_covers_all: Vec::new(),
         functions: Vec::new(),
         settings: None,
         users: None,
@@ -136,6 +138,7 @@ impl Restore<'_, '_> {
                 Record::MergeFunction { name, lua } => catalog::restore_function(&mut self.job, &mut self.client, &name, &lua),
                 Record::PortChoice(name) => catalog::restore_port_choice(&mut self.job, &mut self.client, &name),
                 Record::Libraries(dump) => server::restore_libraries(&mut self.job, &mut self.client, &dump)?,
+                Record::TtlCoversAll(names) => self.ttl_covers_all = names,
                 Record::Users(lines) => self.users = Some(lines),
                 Record::Settings(settings) => self.settings = Some(settings),
                 Record::Policy { policy, lua } => self.policy(policy, lua),
@@ -203,7 +206,8 @@ impl Restore<'_, '_> {
         let policy = self.policy.take().filter(|policy| policy.namespace == name);
         let is_strict = policy.as_ref().is_some_and(PolicyInfo::is_strict);
         let has_keys = is_strict || self.mode != Mode::Base { quorum_keys: false };
-        let made = catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref());
+        let covers_all = self.ttl_covers_all.iter().any(|known| known == name.as_bytes());
+        let made = catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref(), covers_all);
         let client = match made.and_then(|()| connect(config, &name)) {
             Ok(client) => client,
             Err(why) => {

@@ -2,7 +2,7 @@
 
 use crate::common::typed::Typed;
 use crate::common::{Folder, Node, PATIENCE, becomes, one_core, run, two_cores};
-use ringkv::client::{ClientError, Context, TimeToLive};
+use ringkv::client::{ClientConfig, ClientError, Context, NamespaceOptions, PolicyInfo, TimeToLive};
 use ringkv::wire::command::{ErrorCode, PutItem};
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn a_database_merges_or_refuses_and_never_hides_keys() {
     dialogue(
         &node,
         "move k 9 -> strict data; swapdb 0 9 -> strict data; select 9 -> +OK; incr k -> :1; incrby k 4 -> :5; hset h f 1 -> :1; \
-         hgetall h -> [f 1]; type h -> +hash; sadd h m -> WRONGTYPE; setnx a b -> strict data; lpush l x -> strict data; \
+         hgetall h -> [f 1]; type h -> +hash; sadd h m -> WRONGTYPE; append a b -> strict data; blpop l 0 -> strict data; \
          multi -> strict data; incr k -> strict data; exec -> EXECABORT; mget k k -> [5 5]; dbsize -> :2; keys h* -> [h]; \
          scan 0 type hash -> [0 [h]]; siblings k -> policy siblings; exists k h none -> :2; flushdb -> +OK; dbsize -> :0; \
          select 0 -> +OK; get k -> strict",
@@ -76,4 +76,48 @@ fn siblings_functions_and_sets_outlive_a_kill_and_come_back_from_a_backup() {
         assert_eq!(words.multi_get(&[b"k"]).unwrap().remove(0).unwrap().1, b"m");
         dialogue(&node, "select 3 -> +OK; scard s -> :3000; persist s -> :1; incr n -> :8; del s n -> :2; scard s -> :0");
     }
+}
+
+#[test]
+fn sessions_and_lists_work_at_the_redis_port_and_a_large_pop_runs_once() {
+    let folder = Folder::new();
+    let node = start(&folder);
+    shell(&node, "namespace create sessions --on-conflict crdt --redis-database 0");
+    dialogue(
+        &node,
+        "set s one ex 9000 nx -> +OK; setnx s two -> :0; getex s persist -> one; ttl s -> :-1; mset s two t 3 -> +OK; getdel s -> two; \
+         mset s -> wrong number; rpush l a b c -> :3; ltrim l 1 -1 -> +OK; lpop l 5 -> [b c]; dbsize -> :1",
+    );
+    // One connection, so that some keys belong to another core.
+    let config = ClientConfig { addresses: vec![node.native.to_string()], single_connection: true, ..ClientConfig::default() };
+    let mut client = ringkv::client::Client::connect(ClientConfig { request_timeout: PATIENCE, ..config }).unwrap();
+    let (mut lists, elements) = (client.database(0), [0, 1, 2, 3].map(|byte| vec![byte; 60_000]));
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        assert_eq!(lists.with_ttl(PATIENCE).rpush(key.as_bytes(), &elements.each_ref().map(Vec::as_slice)), Ok(4));
+        assert!(lists.call_as::<Vec<Vec<u8>>>("lpop", &[&key, &2]).unwrap() == elements[..2]);
+        assert!(matches!((lists.llen(key.as_bytes()), lists.ttl(key.as_bytes())), (Ok(2), Ok(TimeToLive::Remaining(_)))));
+    }
+}
+
+#[test]
+fn the_default_ttl_covers_all_types_only_in_a_new_strict_namespace_also_after_a_restore() {
+    let (folder, other) = (Folder::new(), Folder::new());
+    let (node, restored, file) = (start(&folder), start(&other), other.path().join("backup"));
+    assert!(shell(&node, "namespace create new --strict --ttl 9h").contains("ttl-covers=all"));
+    let old = PolicyInfo { namespace: "old".to_owned(), policy: "strict".to_owned(), redis_database: None };
+    let options = NamespaceOptions { default_ttl: Duration::from_secs(9000), ..NamespaceOptions::default() };
+    node.client().namespace_create_as(&old, options, false).unwrap();
+    let expiring = |node: &Node, name: &str, lines: &str| {
+        let (mut client, mut batch) = (node.client_of(name), ringkv::client::Batch::new());
+        lines.split("; ").for_each(|line| _ = batch.add_words(line.split(' ').map(Vec::from).collect()));
+        assert!(client.types().pipeline(&batch).iter().all(Result::is_ok), "{lines}");
+        String::from_iter(('a'..='z').filter(|key| matches!(client.ttl(&[*key as u8]), Ok(TimeToLive::Remaining(_)))))
+    };
+    let lines = "mset a 1 b 2; hset c f 1; rpush d 1 2; sadd e 1; zadd f 1 m; eval redis.call('incr',KEYS[1]) 1 g; set x 1 persist; \
+                 set x 2 nx; incr x; sadd y 1; persist y; sadd y 2; sunionstore h y; smove y i 2; lmove d j left left; rename y z";
+    assert_eq!([expiring(&node, "new", lines), expiring(&node, "old", lines)], ["abcdefghij", ""]);
+    shell(&node, &format!("backup {}", file.display()));
+    shell(&restored, &format!("restore {}", file.display()));
+    assert_eq!([expiring(&restored, "new", "incr k"), expiring(&restored, "old", "incr k")], ["abcdefghijk", ""]);
+    assert!(shell(&restored, "namespace list").contains("ttl-covers=puts"));
 }
