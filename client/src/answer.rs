@@ -192,6 +192,11 @@ pub struct NodeInfo {
 }
 
 impl ServerInfo {
+    /// The cluster, as `ringkv info` shows it in hexadecimal. A restore from snapshots keeps it.
+    pub fn cluster(&self) -> u64 {
+        u128::from_be_bytes(self.cluster_id) as u64
+    }
+
     fn of(ok: &HelloOk<'_>) -> ServerInfo {
         ServerInfo {
             protocol_version: ok.protocol_version,

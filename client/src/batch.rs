@@ -1,10 +1,12 @@
 //! Lists of commands: for the pipelines of both clients, and for pipelines and transactions of a database.
 
 use crate::answer::ClientError;
-use crate::data::{self, Argument};
+use crate::data::{self, Argument, Data};
+use crate::request::{NEVER, UNEXPECTED, ms};
 use ringkv_wire::command::{Command, ErrorCode};
 use ringkv_wire::transaction::MULTI;
 use std::borrow::Cow;
+use std::time::Duration;
 
 /// Commands of Redis, for `Database::pipeline` and `Database::transaction`.
 ///
@@ -63,6 +65,26 @@ impl Batch {
             all.extend(words.iter().map(|word| Cow::Borrowed(&word[..])));
         }
         all
+    }
+}
+
+/// The commands that `Database::with_ttl` covers.
+const ADDING: [&str; 12] = ["hset", "hmset", "hsetnx", "hincrby", "sadd", "zadd", "lpush", "rpush", "incr", "incrby", "decr", "decrby"];
+
+/// A command that adds to a key, and the one that gives the key its time to live. `None` for any other command.
+pub(crate) fn with_ttl(words: &[impl AsRef<[u8]>], ttl: Option<Duration>) -> Option<Batch> {
+    let (ttl, key, mut batch) = (ttl?, words.get(1)?.as_ref(), Batch::new());
+    ADDING.iter().find(|name| words[0].as_ref().eq_ignore_ascii_case(name.as_bytes()))?;
+    batch.add_words(words.iter().map(|word| word.as_ref().to_vec()).collect());
+    _ = if ttl == NEVER { batch.add("persist", &[&key]) } else { batch.add("pexpire", &[&key, &ms(ttl).max(1)]) };
+    Some(batch)
+}
+
+/// The result of such a pair.
+pub(crate) fn first_result(results: Vec<Data>) -> Result<Data, ClientError> {
+    match <[Data; 2]>::try_from(results).map_err(|_| UNEXPECTED)? {
+        [Data::Error(message), _] | [_, Data::Error(message)] => Err(ClientError::Failed { code: ErrorCode::Failed, message }),
+        [first, _] => Ok(first),
     }
 }
 

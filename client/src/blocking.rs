@@ -5,7 +5,7 @@ mod pipeline;
 mod scan;
 pub(crate) mod socket;
 
-use super::answer::{Answer, ClientError, KeyInfo, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
+use super::answer::{Answer, ClientError, KeyInfo, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive};
 use super::convert::FromData;
 use super::data::Argument;
 use super::options::{Counters, Options, Routing};
@@ -15,7 +15,7 @@ use driver::Driver;
 pub use pipeline::Pipeline;
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{NamespaceId, Version};
-use ringkv_wire::command::{self, Command, Durability, Level, LevelsAsked, List, PutItem};
+use ringkv_wire::command::{self, Command, Durability, Level, LevelsAsked};
 pub use scan::Scan;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -99,8 +99,9 @@ impl Client {
         let name = (!config.is_default_namespace()).then(|| config.namespace.clone());
         let mut client = Client { driver: Box::new(Driver::connect(config, routing)?), options: Options::default() };
         if let Some(name) = name {
-            let known = request::find_namespace(&name, &client.server().namespaces);
-            client.options.namespace = known.or_else(|_| request::find_namespace(&name, &client.namespaces()?))?;
+            let rows = client.server().namespaces.clone();
+            let known = client.driver.router.bind(client.options, &name, &rows);
+            client.options = known.or_else(|_| client.with_namespace(&name).map(|scoped| scoped.options))?;
         }
         Ok(client)
     }
@@ -129,8 +130,14 @@ impl Client {
 
     /// A view of the client in another namespace. It asks a node for the name.
     pub fn with_namespace(&mut self, name: &str) -> Result<Scoped<'_>, ClientError> {
-        let namespace = request::find_namespace(name, &self.namespaces()?)?;
-        Ok(self.scoped(Options { namespace, ..self.options }))
+        let rows = self.namespaces()?;
+        let options = self.driver.router.bind(self.options, name, &rows)?;
+        Ok(self.scoped(options))
+    }
+
+    /// Sets what new connections log in with: a user's password, or without a user the nodes' secret. Open connections stay.
+    pub fn set_password(&mut self, user: Option<&str>, password: &[u8]) {
+        self.router(|router| router.set_password(user, password));
     }
 
     /// What the newest hello told.
@@ -140,7 +147,7 @@ impl Client {
 
     /// The namespace in use.
     pub fn namespace_id(&self) -> NamespaceId {
-        self.options.namespace
+        self.driver.router.namespace_of(&self.options)
     }
 
     /// The numbers of requests, retries, hedges and hops so far.
@@ -158,6 +165,14 @@ impl Client {
     pub fn wait_before_try(&mut self, attempt: u32) {
         let (config, unit) = (&self.driver.config, Prng::new(driver::random_seed() as u64).unit());
         std::thread::sleep(crate::core::backoff(attempt, config.backoff_min, config.backoff_max, unit));
+    }
+
+    pub(crate) fn now(&self) -> crate::Mono {
+        self.driver.now()
+    }
+
+    pub(crate) fn router<T>(&mut self, with: impl FnOnce(&mut crate::router::Router) -> T) -> T {
+        with(&mut self.driver.router)
     }
 
     fn call(&mut self, command: Command<'_>) -> Outcome {
@@ -239,23 +254,6 @@ impl Client {
     /// How long a key still lives.
     pub fn ttl(&mut self, key: &[u8]) -> Result<TimeToLive, ClientError> {
         request::time_to_live(self.call(Command::Ttl { key })?)
-    }
-
-    /// Values in the order of the keys. Split by core and in parts of at most the server's bound; not one snapshot across them.
-    pub fn multi_get(&mut self, keys: &[&[u8]]) -> Result<Vec<Option<VersionedBytes>>, ClientError> {
-        let parts = self.driver.router.parts(&self.options, false, keys.iter().copied());
-        let lists: Vec<Vec<&[u8]>> = parts.iter().map(|part| part.iter().map(|&index| keys[index]).collect()).collect();
-        let outcomes = self.run(self.options, lists.iter().map(|keys| Command::MultiGet { keys: List::Borrowed(keys) }).collect());
-        request::join_values(keys.len(), &parts, outcomes)
-    }
-
-    /// Several puts, each item's version in the order of the items. It is split by node and core, and is not one transaction.
-    /// If parts fail, the first error is returned, and other parts may have been stored.
-    pub fn multi_put(&mut self, items: &[PutItem<'_>]) -> Result<Vec<Version>, ClientError> {
-        let parts = self.driver.router.parts(&self.options, true, items.iter().map(|item| item.key));
-        let lists: Vec<Vec<PutItem<'_>>> = parts.iter().map(|part| part.iter().map(|&index| items[index]).collect()).collect();
-        let outcomes = self.run(self.options, lists.iter().map(|items| request::multi_put(items)).collect());
-        request::join_versions(items.len(), &parts, outcomes)
     }
 
     /// One page of a vnode's keys; an empty cursor starts, and an empty one in the page says that the vnode is through.

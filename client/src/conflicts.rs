@@ -4,7 +4,8 @@ use super::answer::ClientError;
 use super::convert::FromData;
 use super::data::{self, Data, Field};
 use super::request::{NEVER, NamespaceOptions, ms};
-use ringkv_wire::command::{Command, Compression, FEATURE_POLICIES, LevelsAsked};
+use ringkv_wire::call::TTL_COVERS_ALL;
+use ringkv_wire::command::{Command, Compression, ErrorCode, FEATURE_POLICIES, FEATURE_TTL_COVERS_ALL, LevelsAsked};
 use std::time::Duration;
 
 /// What a read of a key has seen. It is text, so it can go into a form or a header. The default has seen nothing.
@@ -108,7 +109,50 @@ macro_rules! methods {
             pub $($async)? fn namespace_create_merging(
                 self: $this, policy: &PolicyInfo, options: NamespaceOptions,
             ) -> Result<(), ClientError> {
-                self.command(catalog(&create(policy, options)))$($wait)*?.to()
+                self.namespace_create_as(policy, options, policy.is_strict())$($wait)*
+            }
+
+            /// For restores, which keep what the default time to live of a strict namespace covers.
+            #[doc(hidden)]
+            pub $($async)? fn namespace_create_as(
+                self: $this, policy: &PolicyInfo, options: NamespaceOptions, ttl_covers_all: bool,
+            ) -> Result<(), ClientError> {
+                let mut words = create(policy, options).to_vec();
+                if ttl_covers_all && self.server().features & FEATURE_TTL_COVERS_ALL != 0 {
+                    words.push(TTL_COVERS_ALL.to_owned());
+                }
+                self.command(catalog(&words))$($wait)*?.to()
+            }
+
+            /// Makes a namespace unless it exists. One that exists keeps its options, and must have this policy: `newest`, `strict`,
+            /// `crdt`, `siblings` or `merge:NAME`. Many clients may call it at once.
+            pub $($async)? fn namespace_ensure(
+                self: $this, name: &str, policy: &str, options: NamespaceOptions,
+            ) -> Result<(), ClientError> {
+                let wanted = PolicyInfo { namespace: name.to_owned(), policy: policy.to_owned(), redis_database: None };
+                let is_among = |rows: Vec<crate::NamespaceInfo>| rows.iter().any(|row| row.name == name);
+                if !is_among(self.namespaces()$($wait)*?) {
+                    let Err(error) = self.namespace_create_merging(&wanted, options)$($wait)* else { return Ok(()) };
+                    if !is_among(self.namespaces()$($wait)*?) {
+                        return Err(error);
+                    }
+                }
+                let found = self.policies()$($wait)*?.into_iter().find(|found| found.namespace == name);
+                let has = found.map_or("newest".to_owned(), |found| found.policy);
+                let message = format!("the namespace '{name}' exists with the policy {has}, not {policy}");
+                if has.eq_ignore_ascii_case(policy) { Ok(()) } else { Err(ClientError::Failed { code: ErrorCode::Failed, message }) }
+            }
+
+            /// The strict namespaces whose default time to live covers all types. In those of earlier releases it covers only puts.
+            pub $($async)? fn ttl_covers_all(self: $this) -> Result<Vec<String>, ClientError> {
+                if self.server().features & FEATURE_TTL_COVERS_ALL == 0 {
+                    return Ok(Vec::new());
+                }
+                match self.command(catalog(&[TTL_COVERS_ALL]))$($wait)* {
+                    // An older node has answered, so the cluster has no such namespace.
+                    Err(ClientError::Failed { code: ErrorCode::BadRequest, .. }) => Ok(Vec::new()),
+                    answer => answer?.to(),
+                }
             }
 
             /// Makes a strict namespace: each key has one leader, so conditions and all commands of `data` work in a cluster.

@@ -1,7 +1,7 @@
 //! Hashes, lists, sets and the other data types of Redis, for the blocking client.
 
 use crate::answer::{ClientError, TimeToLive};
-use crate::batch::{Batch, explain_refusal};
+use crate::batch::{Batch, explain_refusal, first_result, with_ttl};
 use crate::blocking::{Client, Scan};
 use crate::convert::FromData;
 use crate::data::{self, Argument, Data, Field, keyed, words};
@@ -39,7 +39,7 @@ impl Client {
         Database { options: self.options, client: self, number: Some(number) }
     }
 
-    /// The client's namespace in the words of Redis, if it is strict; or counters, sets and hashes under the policy `crdt`.
+    /// The client's namespace in the words of Redis, if it is strict; or counters, lists, sets and hashes under the policy `crdt`.
     pub fn types(&mut self) -> Database<'_> {
         Database { options: self.options, client: self, number: None }
     }
@@ -96,8 +96,19 @@ impl Database<'_> {
         Database { options: Options { deadline: Some(deadline), ..self.options }, client: self.client, number: self.number }
     }
 
+    /// A view whose `hset`, `sadd`, `zadd`, pushes and increments also set their key's time to live, in the same step. That does not
+    /// hold in pipelines and transactions.
+    #[must_use]
+    pub fn with_ttl(&mut self, ttl: Duration) -> Database<'_> {
+        Database { options: Options { ttl: Some(ttl), ..self.options }, client: self.client, number: self.number }
+    }
+
     fn ask<T: FromData>(&mut self, words: &[impl AsRef<[u8]>]) -> Result<T, ClientError> {
-        self.client.scoped(self.options).command(data::call(self.number, words))?.to()
+        let mut client = self.client.scoped(self.options);
+        match with_ttl(words, self.options.ttl) {
+            Some(pair) => first_result(client.command(data::call(self.number, &pair.transaction()))?.to()?)?.to(),
+            None => client.command(data::call(self.number, words))?.to(),
+        }
     }
 
     // Strings.
@@ -107,7 +118,7 @@ impl Database<'_> {
         self.ask(&[b"get", key])
     }
 
-    /// It never expires; `expire` changes that.
+    /// It gets the namespace's default time to live, or none; `expire` changes that.
     pub fn set(&mut self, key: &[u8], value: &[u8]) -> Result<(), ClientError> {
         self.ask(&[b"set", key, value])
     }

@@ -4,6 +4,8 @@
 pub mod answer;
 mod batch;
 pub mod blocking;
+mod bulk;
+mod cause;
 mod conflicts;
 mod convert;
 pub mod core;
@@ -20,6 +22,7 @@ pub mod tokio;
 pub use answer::{Answer, ClientError, KeyInfo, NamespaceInfo, NodeInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
 pub use batch::Batch;
 pub use blocking::{Client, Pipeline};
+pub use cause::Cause;
 pub use conflicts::{Context, PolicyInfo, Siblings};
 pub use convert::FromData;
 #[cfg(feature = "serde")]
@@ -35,7 +38,7 @@ pub use ringkv_wire::command::{
     Call, Command, Compression, Condition, Delete, Durability, ErrorCode, Hello, HelloWants, Level, LevelsAsked, Limits, List, MultiPut,
     NamespaceChange, NamespaceSpec, Put, PutItem, Reply, Scan, TTL_NEVER, WriteOptions,
 };
-pub use scan::ScanOptions;
+pub use scan::{ScanOptions, ScanPage};
 
 /// The types of the protocol that `Command` and `Reply` are made of.
 pub mod protocol {

@@ -1,5 +1,6 @@
 //! The options of one operation, the options of routing, and the counters of a client.
 
+use crate::router::NameId;
 use ringkv_base::record::{NAMESPACE_DEFAULT, NamespaceId};
 use ringkv_wire::command::LevelsAsked;
 use std::time::Duration;
@@ -8,8 +9,11 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Options {
-    /// The namespace of the keys.
+    /// The namespace of the keys. After `Router::bind` its name counts instead.
     pub namespace: NamespaceId,
+    pub(crate) name: Option<NameId>,
+    /// Of the keys that calls add to.
+    pub(crate) ttl: Option<Duration>,
     /// In a namespace, a missing level is that of `ClientConfig::levels`.
     pub levels: LevelsAsked,
     /// The time for all tries together. It replaces the timeout of a try.
@@ -20,7 +24,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options { namespace: NAMESPACE_DEFAULT, levels: LevelsAsked::default(), deadline: None, timeout: None }
+        Options { namespace: NAMESPACE_DEFAULT, name: None, ttl: None, levels: LevelsAsked::default(), deadline: None, timeout: None }
     }
 }
 
@@ -31,9 +35,19 @@ impl Options {
     }
 }
 
+/// The cluster that a client belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Expected {
+    /// The one that answers first.
+    First,
+    Named(u64),
+    Any,
+}
+
 /// How a client chooses among the nodes of a cluster. `Client::connect_with` takes it.
 #[derive(Clone, Debug)]
 pub struct Routing {
+    pub(crate) cluster: Expected,
     pub(crate) rack: Option<String>,
     pub(crate) hedges: bool,
     pub(crate) stamps: bool,
@@ -42,11 +56,24 @@ pub struct Routing {
 
 impl Default for Routing {
     fn default() -> Routing {
-        Routing { rack: None, hedges: true, stamps: true, failover_after: Duration::from_millis(30) }
+        Routing { cluster: Expected::First, rack: None, hedges: true, stamps: true, failover_after: Duration::from_millis(30) }
     }
 }
 
 impl Routing {
+    /// Connects only to this cluster: see [`ServerInfo::cluster`](crate::ServerInfo::cluster). By default a client keeps to the cluster
+    /// that answers first.
+    #[must_use]
+    pub fn with_cluster(self, cluster: u64) -> Routing {
+        Routing { cluster: Expected::Named(cluster), ..self }
+    }
+
+    /// Goes on with whichever cluster answers at the configured addresses. That suits a cache which may start again without its folder.
+    #[must_use]
+    pub fn with_any_cluster(self) -> Routing {
+        Routing { cluster: Expected::Any, ..self }
+    }
+
     /// Names the client's rack, as `--rack` does for a node. Reads at level `one` prefer a replica there.
     #[must_use]
     pub fn with_rack(self, rack: impl Into<String>) -> Routing {

@@ -1,6 +1,6 @@
 //! What both clients share: their settings, how a command is made, and how its answer is read. No I/O, no clock.
 
-use super::answer::{Answer, ClientError, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
+use super::answer::{Answer, ClientError, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::record::{NamespaceId, Version};
 use ringkv_wire::command::*;
@@ -71,7 +71,7 @@ impl Default for ClientConfig {
 
 impl ClientConfig {
     /// The first command of a connection to `core`. One of a node's connections is enough to hear of changes.
-    pub(super) fn hello(&self, core: u16, needs_levels: bool) -> Command<'_> {
+    pub(super) fn hello(&self, core: u16, needs_namespaces: bool) -> Command<'_> {
         Command::Hello(Hello {
             version_min: PROTOCOL_VERSION_MIN,
             version_max: PROTOCOL_VERSION,
@@ -79,7 +79,7 @@ impl ClientConfig {
             credential: &self.credential,
             client_name: &self.client_name,
             wants: HelloWants {
-                namespaces: needs_levels || !self.is_default_namespace(),
+                namespaces: needs_namespaces || !self.is_default_namespace(),
                 news: self.follow_ring && matches!(core, 0 | CORE_ANY),
             },
         })
@@ -104,7 +104,11 @@ impl ClientConfig {
 
 pub(super) fn find_namespace(name: &str, rows: &[NamespaceInfo]) -> Result<NamespaceId, ClientError> {
     let found = rows.iter().find(|row| row.name == name).map(|row| row.id);
-    found.ok_or_else(|| ClientError::Failed { code: ErrorCode::NoSuchNamespace, message: format!("no namespace is called '{name}'") })
+    found.ok_or_else(|| no_such_namespace(name))
+}
+
+pub(super) fn no_such_namespace(name: &str) -> ClientError {
+    ClientError::Failed { code: ErrorCode::NoSuchNamespace, message: format!("no namespace is called '{name}'") }
 }
 
 /// As a put's time to live: it never expires, whatever the namespace's default is. (The longest there is.)
@@ -117,7 +121,7 @@ pub struct PutOptions {
     pub ttl: Option<Duration>,
     /// In a cluster, conditions need a strict namespace.
     pub condition: Condition,
-    /// From an earlier try.
+    /// From an earlier try of the same write. Compare-and-set is `Condition::IfVersion`.
     pub version: Option<Version>,
 }
 
@@ -126,7 +130,7 @@ pub struct PutOptions {
 pub struct DeleteOptions {
     /// In a cluster, conditions need a strict namespace.
     pub condition: Condition,
-    /// From an earlier try.
+    /// From an earlier try of the same write. Compare-and-set is `Condition::IfVersion`.
     pub version: Option<Version>,
 }
 
@@ -220,10 +224,6 @@ pub(super) fn persist(key: &[u8]) -> Command<'_> {
     Command::Persist { key, write: WriteOptions::default() }
 }
 
-pub(super) fn multi_put<'a>(items: &'a [PutItem<'a>]) -> Command<'a> {
-    Command::MultiPut(MultiPut { items: List::Borrowed(items), write: WriteOptions::default() })
-}
-
 impl ServerInfo {
     /// A hello's answer that a client can work with.
     pub(super) fn of_hello(answer: Answer) -> Result<ServerInfo, ClientError> {
@@ -232,29 +232,6 @@ impl ServerInfo {
             _ => Err(UNEXPECTED),
         }
     }
-}
-
-/// The values of a multi-get's parts, in the order of its keys.
-pub(super) fn join_values(keys: usize, parts: &[Vec<usize>], outcomes: Vec<Outcome>) -> Result<Vec<Option<VersionedBytes>>, ClientError> {
-    let mut values = vec![None; keys];
-    for (part, outcome) in parts.iter().zip(outcomes) {
-        let found = expect(outcome?, |answer| match answer {
-            Answer::Values(values) if values.len() == part.len() => Some(values),
-            _ => None,
-        })?;
-        part.iter().zip(found).for_each(|(&index, value)| values[index] = value);
-    }
-    Ok(values)
-}
-
-/// The versions of a multi-put's parts, in the order of its items.
-pub(super) fn join_versions(items: usize, parts: &[Vec<usize>], outcomes: Vec<Outcome>) -> Result<Vec<Version>, ClientError> {
-    let mut versions = vec![Version::ZERO; items];
-    for (part, outcome) in parts.iter().zip(outcomes) {
-        let version = done(outcome?)?;
-        part.iter().for_each(|&index| versions[index] = version);
-    }
-    Ok(versions)
 }
 
 fn write_of<'c>(command: &'c mut Command<'_>) -> Option<&'c mut WriteOptions> {

@@ -3,7 +3,7 @@
 use crate::answer::{ClientError, KeyInfo};
 use crate::data;
 use crate::request::{self, Outcome};
-use ringkv_wire::command::{Command, Scan};
+use ringkv_wire::command::{Command, ErrorCode, Scan};
 use std::ops::Range;
 
 /// Vnodes that are read side by side. Most vnodes of a small namespace are empty.
@@ -37,6 +37,54 @@ impl ScanOptions {
         ScanOptions { prefix: prefix.into(), ..self }
     }
 }
+
+/// What `Client::scan_page` returns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScanPage {
+    /// Only the last page can be empty.
+    pub entries: Vec<KeyInfo>,
+    /// Where the scan goes on, for any client of this namespace and at any later time. `None`: it is complete.
+    pub cursor: Option<String>,
+}
+
+/// The number of vnodes, a vnode, and the cursor within it.
+fn write_cursor(vnodes: u32, vnode: u32, cursor: &[u8]) -> String {
+    cursor.iter().fold(format!("{vnodes}-{vnode}-"), |text, byte| text + &format!("{byte:02x}"))
+}
+
+fn read_cursor(vnodes: u32, text: &str) -> Option<(u32, Vec<u8>)> {
+    let (vnode, digits) = text.trim().strip_prefix(&format!("{vnodes}-"))?.split_once('-')?;
+    let bytes = (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok());
+    Some((vnode.parse().ok().filter(|vnode| *vnode < vnodes)?, bytes.collect::<Option<_>>()?))
+}
+
+/// The same method for the blocking and the async client.
+macro_rules! methods {
+    ($client:ty, $this:ty, [$($async:tt)?], [$($wait:tt)*]) => {
+        impl $client {
+            /// One page of the namespace's keys, at most of the page size. Begin without a cursor, and go on with that of the page.
+            /// A key that exists throughout comes exactly once.
+            pub $($async)? fn scan_page(self: $this, options: &ScanOptions, cursor: Option<&str>) -> Result<ScanPage, ClientError> {
+                let (vnodes, bound) = (self.server().vnodes, self.server().limits.scan_entries_max);
+                let foreign = ClientError::Failed { code: ErrorCode::BadRequest, message: "this is no cursor of this cluster".into() };
+                let (mut vnode, mut cursor) = cursor.map_or(Some((0, Vec::new())), |text| read_cursor(vnodes, text)).ok_or(foreign)?;
+                let (size, mut entries) = (if options.page_size == 0 { bound } else { options.page_size }, Vec::new());
+                // Filling the rest of a page would take ever smaller requests.
+                while vnode < vnodes && entries.len() < size.div_ceil(2) as usize {
+                    let page = self.scan(vnode, &cursor, size - entries.len() as u32, options.with_values)$($wait)*?;
+                    entries.extend(page.entries.into_iter().filter(|entry| entry.key.starts_with(&options.prefix)));
+                    (vnode, cursor) = (vnode + u32::from(page.cursor.is_empty()), page.cursor);
+                }
+                Ok(ScanPage { entries, cursor: (vnode < vnodes).then(|| write_cursor(vnodes, vnode, &cursor)) })
+            }
+        }
+    };
+}
+
+methods!(crate::Client, &mut Self, [], []);
+#[cfg(feature = "tokio")]
+methods!(crate::tokio::Client, &Self, [async], [.await]);
 
 /// A scan without I/O.
 pub(crate) trait Pages<T>: Send + Sync {

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 const SCHEME: &str = "tls://";
 const CA: &str = "?ca=";
+const CERT: &str = "&cert=";
+const KEY: &str = "&key=";
 /// Where systems keep the authorities that they trust.
 const SYSTEM_CAS: [&str; 4] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem", "/etc/ssl/cert.pem"];
@@ -48,9 +50,23 @@ impl ClientConfig {
     /// All connections have TLS. A node's certificate must be for the host by which it is reached, and from the CA in this file, or without
     /// one from a CA of the system. Set the addresses first.
     #[must_use]
-    pub fn with_tls(mut self, ca: Option<&Path>) -> ClientConfig {
-        let ca = ca.map(|path| format!("{CA}{}", path.display())).unwrap_or_default();
-        self.addresses.iter_mut().for_each(|address| *address = format!("{SCHEME}{}{ca}", bare(address)));
+    pub fn with_tls(self, ca: Option<&Path>) -> ClientConfig {
+        let own = self.tls().and_then(|tls| tls.own);
+        self.with_files(&TlsFiles { ca: ca.map(Path::to_owned), own })
+    }
+
+    /// All connections have TLS, and show this certificate if the other side asks for one. Set the addresses first.
+    #[must_use]
+    pub fn with_certificate(self, certificate: &Path, key: &Path) -> ClientConfig {
+        let files = TlsFiles { own: Some((certificate.into(), key.into())), ..self.tls().unwrap_or_default() };
+        self.with_files(&files)
+    }
+
+    fn with_files(mut self, TlsFiles { ca, own }: &TlsFiles) -> ClientConfig {
+        let mut files = ca.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
+        files.extend(own.iter().map(|(cert, key)| format!("{CERT}{}{KEY}{}", cert.display(), key.display())));
+        let mark = if files.is_empty() { "" } else { CA };
+        self.addresses.iter_mut().for_each(|address| *address = format!("{SCHEME}{}{mark}{files}", bare(address)));
         self
     }
 
@@ -64,12 +80,14 @@ impl ClientConfig {
     #[must_use]
     pub fn with_address(self, address: &str) -> ClientConfig {
         let (tls, other) = (self.tls(), ClientConfig { addresses: vec![address.to_owned()], ..self });
-        tls.iter().fold(other, |other, tls| other.with_tls(tls.ca.as_deref()))
+        tls.iter().fold(other, ClientConfig::with_files)
     }
 
     fn tls(&self) -> Option<TlsFiles> {
         let rest = self.addresses.iter().find_map(|address| address.strip_prefix(SCHEME))?;
-        Some(TlsFiles { ca: rest.split_once(CA).map(|(_, path)| path.into()), own: None })
+        let files = rest.split_once(CA).map_or("", |(_, files)| files);
+        let (ca, own) = files.split_once(CERT).and_then(|(ca, own)| Some((ca, Some(own.split_once(KEY)?)))).unwrap_or((files, None));
+        Some(TlsFiles { ca: (!ca.is_empty()).then(|| ca.into()), own: own.map(|(cert, key)| (cert.into(), key.into())) })
     }
 
     pub(super) fn pipe(&self, address: &str) -> io::Result<Pipe> {

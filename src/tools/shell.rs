@@ -282,9 +282,15 @@ fn namespaces(client: &mut Client, word: &Namespaces) -> Result<String, Failure>
 /// A line for each namespace, with its conflict policy.
 fn namespace_lines(client: &mut Client, rows: &[NamespaceInfo]) -> Result<String, Failure> {
     let (nodes, policies) = (client.server().nodes.len().max(1), client.policies().map_err(say)?);
+    let covering = client.ttl_covers_all().map_err(say)?;
+    let strict = |row: &NamespaceInfo| match covering.contains(&row.name) {
+        _ if row.default_ttl.is_zero() => " strict",
+        true => " strict ttl-covers=all",
+        false => " strict ttl-covers=puts",
+    };
     let line = |row: &NamespaceInfo| {
         let found = policies.iter().find(|found| found.namespace == row.name);
-        let policy = found.map(|found| if found.is_strict() { " strict".to_owned() } else { format!(" on-conflict={}", found.policy) });
+        let policy = found.map(|found| if found.is_strict() { strict(row).to_owned() } else { format!(" on-conflict={}", found.policy) });
         let database = found.and_then(|found| found.redis_database).map(|number| format!(" redis-database={number}"));
         namespace(row, nodes) + &policy.unwrap_or_default() + &database.unwrap_or_default()
     };

@@ -74,7 +74,7 @@ impl Driver {
         }
     }
 
-    fn now(&self) -> Mono {
+    pub(super) fn now(&self) -> Mono {
         Mono(0).plus(self.start.elapsed())
     }
 

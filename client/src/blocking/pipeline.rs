@@ -13,7 +13,7 @@ pub struct Pipeline<'c, 'a> {
 impl<'a> Pipeline<'_, 'a> {
     pipeline_methods!('a);
 
-    /// Sends all commands, and returns a result for each. Calls that share a key keep their order. Gets and puts have no promised order.
+    /// Sends all commands, and returns a result for each. Commands that share a key take effect in their order.
     pub fn run(self) -> Vec<Result<Answer, ClientError>> {
         self.client.run(self.client.options, self.commands.iter().map(Queued::command).collect())
     }

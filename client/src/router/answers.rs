@@ -3,7 +3,7 @@
 use super::links::{Flight, Purpose};
 use super::operation::{Cost, Guard, Owner, Wait};
 use super::topology::{Seat, Target};
-use super::{LinkId, Options, Router, Ticket};
+use super::{LinkId, Options, Pop, Router, Ticket};
 use crate::answer::{Answer, ClientError, OwnedValue, ServerInfo};
 use crate::core::{NEWS, error_of, stranger};
 use crate::request::{Outcome, UNEXPECTED, gone};
@@ -17,6 +17,8 @@ use std::time::Duration;
 /// The time between two requests for routes: when they seem stale, and otherwise.
 const REFRESH_MIN: Duration = Duration::from_millis(100);
 const REFRESH_MAX: Duration = Duration::from_secs(5);
+const OTHER_WRITE: &str = "this is the version of the key's value, and a version repeats only the same write; for compare-and-set use the \
+                           condition if-version, which needs a strict namespace in a cluster";
 
 /// Whether an error of Redis is about the state of a node, and not a result of the command.
 fn is_refusal(text: &str) -> bool {
@@ -39,6 +41,7 @@ impl Router {
         let Some(link) = self.links.get_mut(&id) else { return };
         let Some(mut reader) = link.reader.take() else { return };
         (link.heard_at, link.owed_since, link.pinged_at, link.is_silent) = (self.now, None, None, false);
+        (link.is_stale, link.has_successor) = (false, false);
         if link.dial.is_none() {
             let node = link.seat.node;
             self.mark_up(node);
@@ -68,6 +71,7 @@ impl Router {
             }
             return;
         };
+        link.answered_end = link.answered_end.max(flight.end);
         flight.was_forwarded |= frame.flags & FLAG_FORWARDED != 0;
         let outcome = match reply {
             Ok(Reply::Announced { version }) => {
@@ -96,6 +100,7 @@ impl Router {
         match (outcome, flight.purpose) {
             (Ok(parts), _) if frame.more() => _ = link.flights.insert(frame.id, Flight { parts: Some(Box::new(parts)), ..flight }),
             (outcome, Purpose::Hello) => self.greeted(id, outcome),
+            (outcome, Purpose::Names) => self.take_numbers(id, frame.id, outcome),
             (outcome, purpose) => {
                 let ticket = self.land(id, frame.id, &flight);
                 // Without a waiting program, the answer may have lain unread.
@@ -121,10 +126,12 @@ impl Router {
         let operation = self.operation(ticket);
         let is_repeated = operation.writes() && (operation.is_in_doubt || !operation.flights.is_empty());
         match outcome {
-            Ok(Answer::Done(version)) if operation.stamp.is_some() => {
-                operation.learn_version(version);
-                self.begin_write(ticket);
+            Ok(Answer::Done(version)) if operation.stamp.is_some() => self.take_stamp(ticket, version),
+            Ok(Answer::Value(stored)) if operation.stamp.is_some() && operation.has_version_of(&stored) => {
+                self.fail(ticket, ClientError::Failed { code: ErrorCode::BadRequest, message: OTHER_WRITE.to_owned() });
             }
+            // The write may be possible where its check is not.
+            Err(_) if operation.stamp.is_some() && operation.guard != Guard::Version(None) => self.begin_write(ticket),
             // The write itself gets the proper error.
             Ok(_) | Err(ClientError::Failed { code: ErrorCode::Failed | ErrorCode::BadRequest | ErrorCode::TooLarge, .. })
                 if operation.stamp.is_some() =>
@@ -143,6 +150,9 @@ impl Router {
                 self.try_failed(ticket, seat.node, error);
             }
             outcome => {
+                if let Some(lane) = operation.lane {
+                    self.keep_lane_at(lane, seat);
+                }
                 self.note_route(ticket, seat, was_forwarded);
                 self.finish(ticket, outcome);
             }
@@ -170,6 +180,16 @@ impl Router {
         }
     }
 
+    /// At level `one`, the node may not know the lane's last write. Then its clock must pass that version first.
+    fn take_stamp(&mut self, ticket: Ticket, version: crate::Version) {
+        if self.operations[&ticket].lane.is_some_and(|lane| version <= self.lanes[&lane].version) {
+            let until = self.backoff(1);
+            return self.reschedule(ticket, Wait::Backoff(until));
+        }
+        self.operation(ticket).learn_version(version);
+        self.begin_write(ticket);
+    }
+
     /// The stamp is over, and the write follows.
     fn begin_write(&mut self, ticket: Ticket) {
         let operation = self.operations.get_mut(&ticket).expect("the operation is open");
@@ -187,11 +207,12 @@ impl Router {
         self.try_failed(ticket, node, if is_unknown { ClientError::Unknown { version: None } } else { why });
     }
 
-    fn try_failed(&mut self, ticket: Ticket, node: u64, error: ClientError) {
+    pub(super) fn try_failed(&mut self, ticket: Ticket, node: u64, error: ClientError) {
         let (now, is_cluster, retries_max) = (self.now, self.topology.is_cluster, self.config.retries);
         if self.try_next_scanner(ticket, &error) {
             return;
         }
+        let is_removed = error.why() == crate::Cause::NoSuchNamespace && self.forget_number(ticket);
         let operation = self.operations.get_mut(&ticket).expect("the operation is open");
         event!(debug, parent: &operation.span, node, error = error.kind(), "try failed");
         let (is_unknown, is_overload) =
@@ -208,7 +229,7 @@ impl Router {
             self.topology.refresh.wanted_from.get_or_insert(self.topology.home);
         }
         let is_movable = is_cluster && !matches!(operation.target, Target::Only(_));
-        let is_transient = is_unknown || is_overload || error.is_harmless() || is_movable && is_local(&error);
+        let is_transient = is_unknown || is_overload || is_removed || error.is_harmless() || is_movable && is_local(&error);
         let is_safe = operation.is_repeatable() || !operation.is_in_doubt;
         let may_retry = is_transient && is_safe && operation.retries < retries_max && now < operation.give_up_at;
         operation.is_spent = !may_retry;
@@ -230,6 +251,7 @@ impl Router {
             self.call_ids.release(&mut operation.guard);
         }
         operation.retries += 1;
+        self.pace.note_retry();
         self.counters.retries += u64::from(matches!(operation.owner, Owner::Program(_)));
         let attempt = operation.retries;
         let wait = if pauses { Wait::Backoff(self.backoff(attempt)) } else { Wait::Turn };
@@ -268,7 +290,13 @@ impl Router {
 
     fn finish(&mut self, ticket: Ticket, outcome: Outcome) {
         event!(trace, parent: &self.operations[&ticket].span, error = outcome.as_ref().err().map(ClientError::kind), "finished");
-        let node = self.operations[&ticket].first_node;
+        let operation = &self.operations[&ticket];
+        let node = operation.first_node;
+        if operation.owner == Owner::Cancelled
+            && let (Some(pop), Ok(answer)) = (operation.request().and_then(|request| Pop::of(&request.command)), &outcome)
+        {
+            self.put_back(pop, answer.clone());
+        }
         match self.remove(ticket, Some(&outcome)) {
             Some(Owner::Program(tag)) => {
                 self.counters.errors += u64::from(outcome.is_err());
@@ -277,8 +305,8 @@ impl Router {
                 }
                 self.finished.push_back((tag, node, outcome));
             }
-            Some(owner) => self.take_table(owner, outcome),
-            None => {}
+            Some(owner @ (Owner::Routes | Owner::Commands)) => self.take_table(owner, outcome),
+            _ => {}
         }
     }
 

@@ -52,10 +52,13 @@ impl Router {
     }
 
     pub(super) fn choose_or_park(&mut self, ticket: Ticket) -> Option<LinkId> {
-        if let Some(link) = self.choose_first(ticket) {
-            return Some(link);
+        let mut link = self.choose_first(ticket);
+        if link.is_none() {
+            link = if self.topology.is_cluster { self.choose_in_cluster(ticket) } else { self.choose_core(ticket) };
         }
-        let link = if self.topology.is_cluster { self.choose_in_cluster(ticket) } else { self.choose_core(ticket) };
+        if self.operations[&ticket].cost == Cost::Blocking {
+            link = link.and_then(|chosen| self.link_for_wait(chosen));
+        }
         if link.is_none() {
             self.set_wait(ticket, Wait::Connection);
             self.parked.push(ticket);
@@ -90,7 +93,7 @@ impl Router {
         link
     }
 
-    fn ready_link(&self, seat: Seat, is_any_core: bool) -> Option<LinkId> {
+    pub(super) fn ready_link(&self, seat: Seat, is_any_core: bool) -> Option<LinkId> {
         let links = &self.topology.nodes.get(&seat.node)?.links;
         let is_ready = |id: &LinkId| self.links[id].dial.is_none();
         if is_any_core { links.iter().flatten().copied().find(is_ready) } else { links.get(usize::from(seat.core))?.filter(is_ready) }
@@ -177,13 +180,19 @@ impl Router {
     }
 
     pub(super) fn send_or_queue(&mut self, ticket: Ticket, id: LinkId) {
-        let is_cluster = self.topology.is_cluster;
+        let (is_cluster, now, is_named) = (self.topology.is_cluster, self.now, self.operations[&ticket].namespace.is_some());
         let link = self.link(id);
-        if link.queue.is_empty() && link.has_room(is_cluster) {
+        let may_be_held = link.note_use(now) || is_named;
+        if link.queue.is_empty() && link.has_room(is_cluster) && !(may_be_held && self.is_held(ticket, id)) {
             return self.send(ticket, id);
         }
-        link.queue.push_back(ticket);
+        self.link(id).queue.push_back(ticket);
         self.set_wait(ticket, Wait::Room(id));
+    }
+
+    /// Whether the connection must answer a question of the router before it takes this request.
+    fn is_held(&mut self, ticket: Ticket, id: LinkId) -> bool {
+        self.awaits_sign_of_life(ticket, id) || self.awaits_number(ticket, id)
     }
 
     pub(super) fn drain_queue(&mut self, id: LinkId) {
@@ -191,6 +200,9 @@ impl Router {
             && let Some(ticket) = link.queue.pop_front()
         {
             if self.operations.get(&ticket).is_some_and(|operation| operation.wait == Wait::Room(id)) {
+                if self.is_held(ticket, id) {
+                    return self.link(id).queue.push_front(ticket);
+                }
                 self.send(ticket, id);
             }
         }
@@ -235,7 +247,7 @@ impl Router {
         let is_quick = operation.cost == Cost::Quick || operation.stamp.is_some();
         let late = if is_quick { self.pace.late() } else { self.pace.late().max(SLOW_CHECK) };
         let flight = Flight {
-            check_at: if self.topology.is_cluster { link.uploaded_at.plus(late).min(deadline) } else { deadline },
+            check_at: if self.topology.is_cluster || link.is_stale { link.uploaded_at.plus(late).min(deadline) } else { deadline },
             is_quick,
             is_alone: operation.flights.len() == 1,
             judges_node: is_quick && link.flights.len() < SHALLOW_MAX && !matches!(operation.target, Target::Leader(_)),

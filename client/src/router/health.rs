@@ -14,8 +14,10 @@ const AVOID_DOUBLINGS_MAX: u32 = 4;
 /// A node that serves well for this long starts again at `AVOID_MIN`.
 const RECOVERED_AFTER: Duration = Duration::from_secs(3);
 /// So many requests pay for one hedge.
-const HEDGE_COST: u32 = 100;
-const CREDIT_MAX: u32 = 100 * HEDGE_COST;
+const HEDGE_COST: i32 = 100;
+const CREDIT_MAX: i32 = 100 * HEDGE_COST;
+/// Requests at a silent node may borrow this much, so that a new client fails over at once, too.
+const DEBT_MAX: i32 = 32 * HEDGE_COST;
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
@@ -25,7 +27,7 @@ pub(super) struct Health {
     /// The end of the backoff after the last of them.
     pub dial_at: Mono,
     /// Until then it counts as recently slow, whether it is avoided or not.
-    recovered_at: Mono,
+    pub recovered_at: Mono,
     avoided_until: Mono,
     doublings: u32,
 }
@@ -63,14 +65,14 @@ impl Health {
     }
 }
 
-/// The usual latency of small reads, and the budget of hedges.
+/// The usual latency of small reads, and the budget of extra requests.
 #[derive(Debug)]
 pub(super) struct Pace {
     mean_ns: u64,
     deviation_ns: u64,
     /// When the last late answer came.
     raised_at: Mono,
-    credit: u32,
+    credit: i32,
 }
 
 impl Default for Pace {
@@ -111,7 +113,16 @@ impl Pace {
         self.credit >= HEDGE_COST
     }
 
+    pub(super) fn may_fail_over(&self, requests: usize) -> bool {
+        ((self.credit + DEBT_MAX) / HEDGE_COST) as usize >= requests
+    }
+
     pub(super) fn note_hedge(&mut self) {
-        self.credit = self.credit.saturating_sub(HEDGE_COST);
+        self.credit = (self.credit - HEDGE_COST).max(-DEBT_MAX);
+    }
+
+    /// A retry is never refused, since its request would fail. It uses up the credit for hedges.
+    pub(super) fn note_retry(&mut self) {
+        self.credit -= self.credit.clamp(0, HEDGE_COST);
     }
 }

@@ -3,6 +3,7 @@
 //! A connection opens when a request first needs it, and several open side by side. The configured addresses are the *seeds*. They are
 //! dialed at the start, and whenever no node is reachable. A slow seed does not hold up the next one (RFC 8305, section 5).
 
+use super::identity::{Numbers, numbers_of};
 use super::operation::Wait;
 use super::topology::Seat;
 use super::{Action, LinkId, Router, Ticket, after};
@@ -29,7 +30,22 @@ const UNSENT_BYTES_MAX: usize = 256 * 1024;
 pub(super) enum Purpose {
     Hello,
     Ping,
+    /// The list of namespaces.
+    Names,
     Try(Ticket),
+    /// It ends this waiting call.
+    Cancel(Ticket),
+}
+
+/// What a connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// All requests of its seat.
+    Seat,
+    /// The waiting calls for which that one has no room.
+    Waits,
+    /// It replaces this connection, if that stays silent.
+    Successor(LinkId),
 }
 
 /// A request on a connection that has no final answer yet.
@@ -81,6 +97,8 @@ pub(super) struct Dial {
 
 pub(super) struct Link {
     pub seat: Seat,
+    pub role: Role,
+    pub numbers: Numbers,
     pub dial: Option<Dial>,
     /// It is taken out while its frames are handled.
     pub reader: Option<FrameReader>,
@@ -95,6 +113,11 @@ pub(super) struct Link {
     pub pinged_at: Option<Mono>,
     /// That ping is overdue.
     pub is_silent: bool,
+    /// See `renewal`.
+    pub is_stale: bool,
+    pub has_successor: bool,
+    /// Where the last answered request ends in the output.
+    pub answered_end: u64,
     /// When the requests so far have arrived on a slow network.
     pub uploaded_at: Mono,
     /// The node knows routes, stamps and call ids.
@@ -145,6 +168,8 @@ impl Router {
         self.actions.push_back(Action::Dial(id, dial.address.clone()));
         let mut link = Link {
             seat,
+            role: Role::Seat,
+            numbers: Numbers::default(),
             dial: Some(dial),
             reader: Some(FrameReader::new(FRAME_BYTES_MAX)),
             outbox: Outbox::default(),
@@ -154,11 +179,14 @@ impl Router {
             owed_since: None,
             pinged_at: None,
             is_silent: false,
+            is_stale: false,
+            has_successor: false,
+            answered_end: 0,
             uploaded_at: now,
             is_new_node: false,
             is_retired: false,
         };
-        let hello = self.config.hello(core, self.routing.rack.is_some());
+        let hello = self.config.hello(core, self.routing.rack.is_some() || !self.names.is_empty());
         let flight = link.ask(request, Purpose::Hello, hello, now, self.config.connect_timeout);
         flight.check_at = after(now, self.silence()).min(flight.deadline);
         self.wake(flight.check_at);
@@ -199,9 +227,24 @@ impl Router {
         if !is_awaited && node.links.iter().flatten().any(|id| self.links[id].dial.is_some()) {
             return;
         }
-        let seeds = &self.config.addresses;
-        let address = if self.topology.is_cluster { &node.address } else { bare(&seeds[self.seeds.current % seeds.len()]) };
-        self.open_at(seat, Dial { address: address.to_owned(), seed: None, core: seat.core, is_awaited });
+        self.open_at(seat, Dial { address: self.address_of(seat), seed: None, core: seat.core, is_awaited });
+    }
+
+    fn address_of(&self, seat: Seat) -> String {
+        let seed = || bare(&self.config.addresses[self.seeds.current % self.config.addresses.len()]).to_owned();
+        if self.topology.is_cluster { self.topology.nodes[&seat.node].address.clone() } else { seed() }
+    }
+
+    /// Opens a further connection to a seat. Returns false if that must wait.
+    pub(super) fn dial_beside(&mut self, seat: Seat, role: Role) -> bool {
+        let Some(node) = self.topology.nodes.get(&seat.node).filter(|_| self.seeds.open_dials < DIALS_MAX) else { return false };
+        if self.now < node.health.dial_at {
+            self.wake(node.health.dial_at);
+            return false;
+        }
+        let id = self.open(seat, Dial { address: self.address_of(seat), seed: None, core: seat.core, is_awaited: false });
+        self.link(id).role = role;
+        true
     }
 
     fn open_at(&mut self, seat: Seat, dial: Dial) {
@@ -237,17 +280,27 @@ impl Router {
     }
 
     pub(super) fn ping(&mut self, id: LinkId) {
-        let (now, request, timeout) = (self.now, self.next_serial(), self.config.request_timeout);
         let Some(link) = self.links.get_mut(&id).filter(|link| link.pinged_at.is_none()) else { return };
-        link.pinged_at = Some(now);
-        // A ping that waits behind other answers serves again.
-        if !link.flights.values().any(|flight| flight.purpose == Purpose::Ping) {
-            if link.outbox.unsent().is_empty() {
-                self.actions.push_back(Action::Send(id));
-            }
-            link.ask(request, Purpose::Ping, Command::Ping, now, timeout).is_quick = true;
+        link.pinged_at = Some(self.now);
+        self.ask_once(id, Purpose::Ping, Command::Ping);
+        self.wake(after(self.now, self.silence().min(self.config.request_timeout)));
+    }
+
+    /// Sends a request of the router's own. One that waits behind other answers serves again.
+    pub(super) fn ask_once(&mut self, id: LinkId, purpose: Purpose, command: Command<'_>) {
+        let (request, late_at) = (self.next_serial(), self.now.plus(self.pace.late()));
+        let Some(link) = self.links.get_mut(&id).filter(|link| link.flights.values().all(|flight| flight.purpose != purpose)) else {
+            return;
+        };
+        if link.outbox.unsent().is_empty() {
+            self.actions.push_back(Action::Send(id));
         }
-        self.wake(after(now, self.silence().min(timeout)));
+        let flight = link.ask(request, purpose, command, self.now, self.config.request_timeout);
+        flight.is_quick = purpose == Purpose::Ping;
+        if purpose == Purpose::Names {
+            flight.check_at = late_at.min(flight.deadline);
+        }
+        self.wake_at = self.wake_at.min(flight.check_at);
     }
 
     /// A node has given a sign of life. It stays down while one of its cores is silent.
@@ -275,7 +328,8 @@ impl Router {
 
     /// Takes the answer to a hello.
     pub(super) fn greeted(&mut self, id: LinkId, outcome: Outcome) {
-        let server = match outcome.and_then(ServerInfo::of_hello) {
+        let address = self.links[&id].dial.as_ref().map_or("", |dial| &dial.address);
+        let server = match outcome.and_then(ServerInfo::of_hello).and_then(|told| self.check_cluster(address, &told).map(|()| told)) {
             Ok(server) => server,
             Err(error) => return self.close(id, error),
         };
@@ -285,6 +339,14 @@ impl Router {
             return self.close(id, gone(format!("node {} is where node {} should be", server.node_id, wanted.node)));
         }
         let (node, core, is_new_node) = (server.node_id, server.core, server.features & FEATURE_ROUTES != 0);
+        self.link(id).numbers = numbers_of(&server.namespaces);
+        if !is_same_cluster {
+            self.topology.nodes.values_mut().flat_map(|node| &mut node.links).for_each(|slot| _ = slot.take_if(|link| *link != id));
+            self.links.values_mut().for_each(|link| link.role = Role::Seat);
+        }
+        if self.links.values().all(|link| link.dial.is_some() || self.now.since(link.heard_at) >= super::renewal::IDLE) {
+            self.topology.allow_earlier_epoch(&server);
+        }
         self.topology.take_hello(server);
         self.topology.offers_routes |= is_new_node && self.topology.follows_ring;
         let mut seat = wanted;
@@ -295,6 +357,9 @@ impl Router {
         }
         let link = self.link(id);
         (link.dial, link.seat, link.is_new_node) = (None, seat, is_new_node);
+        if let Role::Successor(old) = link.role {
+            self.succeed(old, id);
+        }
         self.seeds.open_dials -= 1;
         self.counters.connects += 1;
         event!(debug, node, core, "connected");
@@ -330,7 +395,8 @@ impl Router {
     pub(super) fn retire_links(&mut self) {
         let mut retired = Vec::new();
         for (id, link) in &mut self.links {
-            if link.dial.is_none() && !link.is_retired && self.topology.slot(link.seat).is_none_or(|slot| *slot != Some(*id)) {
+            let has_seat = self.topology.slot(link.seat).is_some_and(|slot| *slot == Some(*id) || link.role == Role::Waits);
+            if link.dial.is_none() && !link.is_retired && !has_seat {
                 link.is_retired = true;
                 retired.push(*id);
             }
@@ -372,7 +438,7 @@ impl Router {
         for (request, flight) in flights {
             let Some(ticket) = self.land(id, request, &flight) else { continue };
             let has_left = flight.end <= link.outbox.sent();
-            if !has_left && self.operations[&ticket].error.is_none() {
+            if !has_left && self.operations[&ticket].error.is_none() && !self.operations[&ticket].is_spent {
                 // The connection had ended while it was idle. The first such try is free.
                 self.operation(ticket).error = Some(Box::new(error.clone()));
                 self.reschedule(ticket, Wait::Turn);

@@ -8,6 +8,9 @@
 //! | `dispatch` | which connection gets a try |
 //! | `answers` | what follows from an answer or a failure |
 //! | `links` | when connections open and close |
+//! | `renewal` | when a silent connection is replaced |
+//! | `identity` | whether a connection has the right cluster and namespace |
+//! | `waits` | where waiting calls go, and how they are cancelled |
 //! | `timers` | what follows from a missing answer |
 //! | `order`, `pipeline` | the order of a pipeline's calls, and how many are open |
 
@@ -22,19 +25,24 @@ macro_rules! event {
 mod answers;
 mod dispatch;
 mod health;
+mod identity;
 mod links;
 mod operation;
 mod order;
 mod pipeline;
+mod renewal;
 mod slab;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod topology;
+mod waits;
 
 pub use crate::options::Options;
+pub(crate) use identity::NameId;
 pub use pipeline::PipelineRun;
 pub use ringkv_base::time::Mono;
+pub use waits::Pop;
 
 use crate::answer::{Answer, ClientError, ServerInfo};
 use crate::options::{Counters, Routing};
@@ -97,6 +105,7 @@ pub struct Router {
     status: Option<Result<(), ClientError>>,
     seeds: Seeds,
     topology: Topology,
+    names: identity::Names,
     pace: Pace,
     call_ids: CallIds,
     links: Map<LinkId, Link>,
@@ -134,6 +143,7 @@ impl Router {
             wake_at: NEVER,
             status: None,
             seeds: Seeds::default(),
+            names: identity::Names::default(),
             pace: Pace::default(),
             call_ids: CallIds::new(seed),
             links: Map::default(),
@@ -180,14 +190,34 @@ impl Router {
         self.step(now, |router| router.start(Owner::Program(tag), options, command, None))
     }
 
-    /// Forgets an open operation. A write that was sent may still take effect.
+    /// Forgets an open operation. A write that was sent may still take effect. A waiting call is ended at its node.
     pub fn cancel(&mut self, now: Mono, tickets: impl IntoIterator<Item = Ticket>) {
-        self.step(now, |router| tickets.into_iter().for_each(|ticket| _ = router.remove(ticket, None)));
+        self.step(now, |router| tickets.into_iter().for_each(|ticket| router.cancel_one(ticket)));
     }
 
     /// Splits the keys of a multi-key operation. Each part has the indexes of the keys of one request.
     pub fn parts<'k>(&self, options: &Options, is_write: bool, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Vec<usize>> {
-        self.topology.parts(options.namespace, options.levels.or(self.config.levels), is_write, keys)
+        self.topology.parts(self.namespace_of(options), options.levels.or(self.config.levels), is_write, keys)
+    }
+
+    /// Whether the namespace is known to keep only the newest value of a key.
+    pub(crate) fn keeps_newest(&self, options: &Options) -> bool {
+        self.topology.kind(self.namespace_of(options)) == Some(ringkv_wire::routes::NamespaceKind::Plain)
+    }
+
+    /// Sets what new connections log in with: a user's password, or without a user the nodes' secret.
+    pub fn set_password(&mut self, user: Option<&str>, password: &[u8]) {
+        self.config.credential = user.map_or(password.to_vec(), |name| ringkv_base::credential::of_user(name.as_bytes(), password));
+    }
+
+    /// Whether no operation is open. A cancelled wait is open until its node has ended it.
+    pub fn is_idle(&self) -> bool {
+        self.operations.is_empty()
+    }
+
+    /// Whether `poll_action` has something.
+    pub fn has_actions(&self) -> bool {
+        !self.actions.is_empty()
     }
 
     /// The next thing to do with a socket.

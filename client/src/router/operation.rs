@@ -3,17 +3,19 @@
 //! A request that certainly did nothing can always be sent again. A write that may have arrived is sent again only with a `Guard`, which
 //! makes all its copies count as one.
 
+use super::order::Company;
 use super::topology::{Seat, Target, Topology, slot_of};
-use super::{LinkId, NEVER, Options, Router, Ticket, after};
+use super::{LinkId, NEVER, NameId, Options, Router, Ticket, after};
 use crate::answer::ClientError;
 use crate::core::{check_size, deadline_ms, version_of};
 use crate::request::{Outcome, gone, ms};
 use arrayvec::ArrayVec;
-use ringkv_base::record::Version;
+use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::Mono;
 use ringkv_wire::call_id::CallId;
 use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, Request};
-use ringkv_wire::native::{body, encode_request};
+use ringkv_wire::frame::HEADER_BYTES;
+use ringkv_wire::native::{Form, body, decode_request, encode_request};
 use ringkv_wire::routes::NamespaceKind;
 use ringkv_wire::transaction::{is_transaction, split};
 use std::mem::offset_of;
@@ -50,6 +52,10 @@ pub(super) enum Owner {
     Program(u64),
     Routes,
     Commands,
+    /// A waiting call that its node has yet to end.
+    Cancelled,
+    /// A write of the router's own.
+    Nobody,
 }
 
 /// What keeps a request from counting twice.
@@ -83,7 +89,9 @@ pub(super) struct Operation {
     pub direct: Option<Seat>,
     pub guard: Guard,
     pub frame: Vec<u8>,
-    /// The request for the write's version, until it is answered.
+    /// The name of its namespace, and the number that `frame` has.
+    pub namespace: Option<(NameId, NamespaceId)>,
+    /// The request for the write's version, until it is answered. If the program has given a version, it is a get that checks it.
     pub stamp: Option<Vec<u8>>,
     layout: Layout,
     pub cost: Cost,
@@ -106,6 +114,7 @@ pub(super) struct Operation {
     /// The program has set `give_up_at`, so waiting in a queue does not move it.
     pub has_deadline: bool,
     pub lane: Option<u64>,
+    pub company: Company,
     #[cfg(feature = "tracing")]
     pub span: tracing::Span,
 }
@@ -167,7 +176,7 @@ impl Operation {
 
     /// Whether a node before release 0.1.12 could not read it.
     pub(super) fn needs_new_node(&self) -> bool {
-        !matches!(self.owner, Owner::Program(_)) || matches!(self.guard, Guard::CallId(Some(_)))
+        matches!(self.owner, Owner::Routes | Owner::Commands) || matches!(self.guard, Guard::CallId(Some(_)))
     }
 
     /// Whether later writes of its lane wait for it.
@@ -200,9 +209,33 @@ impl Operation {
         }
     }
 
+    pub(super) fn request(&self) -> Option<Request<'_>> {
+        let field = |at: usize| u16::from_le_bytes([self.frame[at], self.frame[at + 1]]);
+        decode_request(Form { kind: field(4), flags: field(6) }, &self.frame[HEADER_BYTES..]).ok()
+    }
+
+    /// A frame that cannot be decoded stays as it is. The node refuses it.
+    pub(super) fn set_namespace(&mut self, namespace: NamespaceId) {
+        if let Some(request) = self.request() {
+            let mut frame = Vec::new();
+            encode_request(&mut frame, 0, &Request { namespace, ..request });
+            self.frame.copy_from_slice(&frame);
+        }
+    }
+
+    /// Whether the program has given it the version of another write, which has stored this value. Nodes would drop it as a repetition.
+    pub(super) fn has_version_of(&self, stored: &crate::OwnedValue) -> bool {
+        self.guard == Guard::Version(Some(stored.version))
+            && !self.request().is_some_and(|request| matches!(request.command, Command::Put(put) if put.value == stored.value))
+    }
+
     /// Appends the frame of a try.
     pub(super) fn encode(&self, out: &mut Vec<u8>, id: u64, left: Duration) {
-        let (frame, layout) = self.stamp.as_ref().map_or((&self.frame, self.layout), |stamp| (stamp, Layout::CALL));
+        let (frame, layout) = match (&self.stamp, self.guard) {
+            (None, _) => (&self.frame, self.layout),
+            (Some(get), Guard::Version(Some(_))) => (get, Layout::of(&Command::Get { key: b"" })),
+            (Some(stamp), _) => (stamp, Layout::CALL),
+        };
         let start = out.len();
         out.extend_from_slice(frame);
         let end = out.len();
@@ -211,7 +244,9 @@ impl Operation {
             out[end - usize::from(layout.deadline)..][..4].copy_from_slice(&deadline_ms(left).to_le_bytes());
         }
         match self.guard {
-            Guard::Version(Some(version)) => out[end - usize::from(layout.version)..][..16].copy_from_slice(&version.to_bytes()),
+            Guard::Version(Some(version)) if layout.version > 0 => {
+                out[end - usize::from(layout.version)..][..16].copy_from_slice(&version.to_bytes())
+            }
             Guard::CallId(Some(id)) => id.attach(out, start),
             _ => {}
         }
@@ -365,7 +400,7 @@ impl Router {
         let timeout = options.deadline.or(options.timeout).unwrap_or(self.config.request_timeout);
         let (namespace, levels) = match &command {
             Command::Call(_) => (0, options.levels),
-            keyed if keyed.row().has_keys => (options.namespace, options.levels.or(self.config.levels)),
+            keyed if keyed.row().has_keys => (self.namespace_of(options), options.levels.or(self.config.levels)),
             _ => (0, LevelsAsked::default()),
         };
         let mut request = Request { deadline_ms: deadline_ms(timeout), namespace, levels, command: self.config.prepared(command) };
@@ -381,13 +416,15 @@ impl Router {
         }
         let takes_ids = self.config.retries > 0 && self.topology.routes.as_ref().is_some_and(|routes| routes.takes_call_ids);
         let guard = match target {
-            _ if facts.only_reads || !matches!(owner, Owner::Program(_)) => Guard::Read,
+            _ if facts.only_reads || matches!(owner, Owner::Routes | Owner::Commands) => Guard::Read,
             Target::Leader(_) if takes_ids && facts.takes_call_id => Guard::CallId(None),
             _ if layout.version > 0 && kind.is_none_or(|kind| kind == NamespaceKind::Plain) => Guard::Version(version_of(&request.command)),
             _ => Guard::None,
         };
         let (serial, frame) = (self.next_serial(), self.frame_of(&request));
-        let stamp = if guard == Guard::Version(None) && kind.is_some() { self.stamp_for(&request) } else { None };
+        let stamp =
+            if matches!(guard, Guard::Version(given) if given.is_some() || kind.is_some()) { self.stamp_for(&request) } else { None };
+        let company = if lane.is_some() { Company::of(&request, target, &self.topology) } else { Company::None };
         self.bytes += frame.len();
         self.operations.insert(serial, || Operation {
             owner,
@@ -395,6 +432,7 @@ impl Router {
             direct: None,
             guard,
             frame,
+            namespace: options.name.filter(|_| namespace != 0).map(|name| (name, namespace)),
             stamp,
             layout,
             cost: facts.cost,
@@ -411,6 +449,7 @@ impl Router {
             give_up_at: after(self.now, options.deadline.unwrap_or_else(|| self.config.time_of_all_tries(timeout))),
             has_deadline: options.deadline.is_some(),
             lane,
+            company,
             #[cfg(feature = "tracing")]
             span: tracing::debug_span!(target: "ringkv_client", "request", command = request.command.row().name, namespace),
         })
@@ -424,6 +463,10 @@ impl Router {
 
     /// The request for a write's version. A frozen node would choose the version when it wakes, above those of later writes.
     fn stamp_for(&mut self, write: &Request<'_>) -> Option<Vec<u8>> {
+        if version_of(&write.command).is_some() {
+            let key = write.command.key().filter(|_| matches!(write.command, Command::Put(_) | Command::Delete(_)))?;
+            return Some(self.frame_of(&Request { command: Command::Get { key }, ..*write }));
+        }
         if !self.routing.stamps || !self.topology.is_cluster || self.config.retries == 0 {
             return None;
         }
@@ -447,11 +490,12 @@ impl Router {
         if !is_unknown {
             self.call_ids.release(&mut operation.guard);
         }
-        let (owner, lane) = (operation.owner, operation.lane);
+        let (owner, lane, is_read) = (operation.owner, operation.lane, operation.company == Company::Reads);
         self.spare_frames.put(std::mem::take(&mut operation.frame));
         self.operations.remove(ticket);
         if let Some(lane) = lane {
-            self.leave_lane(lane, ticket, is_unknown || matches!(outcome, Some(Ok(_))));
+            self.note_outcome(lane, outcome);
+            self.leave_lane(lane, ticket, !is_read && (is_unknown || matches!(outcome, Some(Ok(_)))));
         }
         Some(owner)
     }

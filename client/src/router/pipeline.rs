@@ -6,6 +6,7 @@ use super::{BYTES_MAX, Options, Router, Ticket};
 use crate::answer::{Answer, ClientError};
 use crate::request::Outcome;
 use ringkv_base::map::{Map, Seeded, Set};
+use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_wire::command::Command;
 
@@ -14,7 +15,7 @@ const OPEN_MAX: usize = 8192;
 
 /// A pipeline under way. A driver calls `feed` and `take` until `is_done`.
 ///
-/// Calls that share a key take effect in their order. A call without keys is ordered with all calls of its database.
+/// Commands that share a key take effect in their order. A call without keys is ordered with all calls of its database.
 pub struct PipelineRun<'a> {
     commands: std::vec::IntoIter<Command<'a>>,
     options: Options,
@@ -31,7 +32,7 @@ pub struct PipelineRun<'a> {
 impl<'a> PipelineRun<'a> {
     /// The commands get the tags from `first_tag` on. A deadline holds for all of them together.
     pub fn new(router: &mut Router, now: Mono, first_tag: u64, options: Options, commands: Vec<Command<'a>>) -> PipelineRun<'a> {
-        let groups = dependent_groups(&commands, &router.topology, Seeded(router.prng.next_u64()));
+        let groups = dependent_groups(&commands, router.namespace_of(&options), &router.topology, Seeded(router.prng.next_u64()));
         let lanes = groups.into_iter().map(|group| Some(router.serial + 1 + group? as u64)).collect();
         router.serial += commands.len() as u64;
         let (tickets, outcomes) = (Vec::with_capacity(commands.len()), Vec::with_capacity(commands.len()));
@@ -108,30 +109,47 @@ fn root(parents: &mut [usize], mut at: usize) -> usize {
     at
 }
 
-/// Joins the calls that share keys, by union-find. A call gets the number of its group if the group has several calls and a write.
-fn dependent_groups(commands: &[Command<'_>], topology: &Topology, seed: Seeded) -> Vec<Option<usize>> {
-    let mut calls = Vec::new();
+/// One key of a command: the command's index, its database unless that is the namespace, and the key. No key stands for all.
+type Use<'a> = (usize, Option<u32>, Option<&'a [u8]>);
+
+fn uses<'a>(commands: &'a [Command<'_>], namespace: NamespaceId, topology: &Topology) -> Vec<Use<'a>> {
+    let mut uses = Vec::with_capacity(commands.len());
+    let alias = topology.routes.as_ref().and_then(|routes| routes.namespace(namespace)?.database).map(u32::from);
+    // The table lacks the commands of conflict policies. Their key is the second word.
+    let is_listed =
+        |words: &&[&[u8]]| topology.commands.as_ref().is_none_or(|table| table.find(words).is_some()) || transaction(words).is_some();
     for (index, command) in commands.iter().enumerate() {
-        let Some(words) = words_of(command) else { continue };
-        let database = if let Command::Call(call) = command { Some(call.database) } else { None };
-        // The table lacks the commands of conflict policies. Their key is the second word.
-        let is_unlisted = topology.commands.as_ref().is_none_or(|table| table.find(words).is_none()) && transaction(words).is_none();
-        let keys = if is_unlisted { command.key().map(|key| vec![key]) } else { keys_of(words, topology) };
-        calls.push((index, database, keys));
-    }
-    let fully_ordered: Set<_> = calls.iter().filter(|(_, _, keys)| keys.is_none()).map(|(_, database, _)| *database).collect();
-    let (mut parents, mut first_users): (Vec<usize>, _) = ((0..commands.len()).collect(), Map::with_hasher(seed));
-    for (index, database, keys) in &calls {
-        for key in keys.as_deref().filter(|_| !fully_ordered.contains(database)).unwrap_or(&[b""]) {
-            let own = root(&mut parents, *index);
-            parents[own] = root(&mut parents, *first_users.entry((*database, *key)).or_insert(*index));
+        let database = if let Command::Call(call) = command { Some(call.database).filter(|it| Some(*it) != alias) } else { None };
+        let mut add = |key| uses.push((index, database, key));
+        match (command, words_of(command).filter(is_listed).map(|words| keys_of(words, topology))) {
+            (_, Some(Some(keys))) => keys.into_iter().map(Some).for_each(add),
+            (_, Some(None)) | (Command::Call(_), _) => add(None),
+            (Command::MultiGet { keys }, _) => keys.iter().copied().map(Some).for_each(add),
+            (Command::MultiPut(multi), _) => multi.items.iter().map(|item| Some(item.key)).for_each(add),
+            _ if command.row().has_keys => add(command.key()),
+            _ => {}
         }
     }
+    uses
+}
+
+/// Joins the commands that share keys, by union-find. A command gets the number of its group if that has several commands and a write.
+fn dependent_groups(commands: &[Command<'_>], namespace: NamespaceId, topology: &Topology, seed: Seeded) -> Vec<Option<usize>> {
+    if commands.len() < 2 || !commands.iter().any(Command::may_write) {
+        return vec![None; commands.len()];
+    }
+    let uses = uses(commands, namespace, topology);
+    let fully_ordered: Set<_> = uses.iter().filter(|(.., key)| key.is_none()).map(|(_, database, _)| *database).collect();
+    let (mut parents, mut first_users) = (Vec::from_iter(0..commands.len()), Map::with_capacity_and_hasher(uses.len(), seed));
+    for (index, database, key) in uses {
+        let (own, key) = (root(&mut parents, index), key.filter(|_| !fully_ordered.contains(&database)));
+        parents[own] = root(&mut parents, *first_users.entry((database, key)).or_insert(index));
+    }
     let mut groups = vec![(0, false); commands.len()];
-    for (index, ..) in &calls {
-        let (size, writes) = &mut groups[root(&mut parents, *index)];
+    for (index, command) in commands.iter().enumerate() {
+        let (size, writes) = &mut groups[root(&mut parents, index)];
         *size += 1;
-        *writes |= !Facts::of(&commands[*index], topology).only_reads;
+        *writes |= !Facts::of(command, topology).only_reads;
     }
     (0..commands.len()).map(|index| Some(root(&mut parents, index)).filter(|group| matches!(groups[*group], (2.., true)))).collect()
 }

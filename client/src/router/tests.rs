@@ -1,6 +1,7 @@
 //! The router against scripted nodes, in virtual time. `ringkv-sim` runs it against real nodes.
 
 mod nodes;
+mod promises;
 
 use super::{Options, PipelineRun};
 use crate::request::{self, ClientConfig, Outcome};

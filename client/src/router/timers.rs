@@ -1,7 +1,7 @@
 //! What follows from a missing answer.
 //!
-//! A late request is hedged within the budget, and its connection gets a ping. The ping tells a slow request from a silent node. Once a
-//! node is down, all its repeatable requests go elsewhere, whatever the budget.
+//! A late request is hedged within the budget, and its connection gets a ping. The ping tells a slow request from a silent node. The
+//! repeatable requests of a silent node go elsewhere within the same budget. Beyond it they go once the silence is too long for a pause.
 //!
 //! Almost every answer comes in time, so requests have no timer each. One sweep looks at all that are open.
 
@@ -18,6 +18,8 @@ const SWEEP_GAP: Duration = Duration::from_millis(1);
 const SWEEP_GAP_EACH: Duration = Duration::from_nanos(250);
 /// Any request is late after this time. A late one is looked at this often at least.
 const LATE_MAX: Duration = Duration::from_millis(250);
+/// A node pauses for at most `LATE_MAX`, or this long while many nodes are slow.
+const LOADED_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl Router {
     /// A ping or a hello is overdue after this time.
@@ -50,7 +52,10 @@ impl Router {
                 (hello.deadline, hello.check_at) = (after(hello.deadline, overslept), after(hello.check_at, overslept));
             }
         }
-        let Some(pinged_at) = link.pinged_at.filter(|_| !link.is_silent) else { return };
+        let Some(pinged_at) = link.pinged_at else { return };
+        if link.is_silent {
+            return self.renew(id);
+        }
         if now < after(pinged_at, silence) {
             return self.wake(after(pinged_at, silence));
         }
@@ -58,6 +63,7 @@ impl Router {
         let node = link.seat.node;
         self.topology.note_slow(node, now);
         self.mark_down(node);
+        self.renew(id);
     }
 
     fn check_waits(&mut self) {
@@ -151,6 +157,9 @@ impl Router {
         let (purpose, is_quick, check_at) = (flight.purpose, flight.is_quick, flight.check_at);
         let (node, is_quiet) = (link.seat.node, now.since(link.heard_at) >= late.max(age / 8).min(LATE_MAX));
         self.wake(check_at);
+        if purpose == Purpose::Names && is_quiet {
+            self.ping(id);
+        }
         let Purpose::Try(ticket) = purpose else { return };
         if is_slow {
             self.topology.note_slow(node, now);
@@ -158,8 +167,12 @@ impl Router {
         if is_quiet {
             self.ping(id);
         }
-        if self.operations.get(&ticket).is_some_and(|operation| operation.flights.last() == Some(&(id, request))) {
-            self.hedge(ticket, is_quick, age);
+        match self.operations.get(&ticket) {
+            Some(operation) if operation.owner == Owner::Cancelled => self.ask_to_end(ticket),
+            Some(operation) if operation.flights.last() == Some(&(id, request)) && self.topology.is_cluster => {
+                self.hedge(ticket, is_quick, age)
+            }
+            _ => {}
         }
     }
 
@@ -173,7 +186,13 @@ impl Router {
         // A second node would only ask the same leader, until an election is possible.
         let is_late = age >= LATE_MAX || is_quick && !matches!(operation.target, Target::Leader(_));
         let is_worthwhile = is_late && operation.flights.len() == 1 && operation.lane.is_none() && operation.cost != Cost::Blocking;
-        if !(is_failover || is_worthwhile && self.routing.hedges && self.pace.may_hedge()) {
+        let is_affordable = || {
+            let pause_max = if self.topology.is_loaded(self.now) { LOADED_PAUSE_MAX } else { LATE_MAX };
+            let is_gone = |link: &super::Link| self.now.since(link.heard_at).min(age) >= pause_max;
+            self.pace.may_fail_over(operation.lane.map_or(1, |lane| self.lanes[&lane].open_calls()))
+                || operation.flights.iter().all(|(link, _)| self.links.get(link).is_none_or(is_gone))
+        };
+        if !(is_failover && is_affordable() || is_worthwhile && self.routing.hedges && self.pace.may_hedge()) {
             return;
         }
         let (lane, owner) = (operation.lane, operation.owner);

@@ -113,6 +113,16 @@ impl Topology {
         told.cluster_id != known.cluster_id || told.epoch > known.epoch || told.epoch == known.epoch && is_revised
     }
 
+    /// No other node was heard lately. The cluster may have been founded again meanwhile, with the same id and an earlier epoch.
+    pub(super) fn allow_earlier_epoch(&mut self, told: &ServerInfo) {
+        let of_routes = self.routes.as_ref().map_or(0, |routes| routes.epoch);
+        if let Some(known) = self.server.as_mut().filter(|known| !told.owners.is_empty() && told.epoch < known.epoch.max(of_routes)) {
+            known.epoch = 0;
+            self.routes.iter_mut().for_each(|routes| routes.epoch = 0);
+            self.refresh.digest = 0;
+        }
+    }
+
     /// Takes a hello. If its list of nodes is inconsistent, only its sender is used.
     pub(super) fn take_hello(&mut self, told: ServerInfo) {
         self.take_levels(&told.namespaces);
@@ -191,6 +201,10 @@ impl Topology {
     /// The entry for a seat's connection. `None`: the node or the core is gone.
     pub(super) fn slot(&mut self, seat: Seat) -> Option<&mut Option<LinkId>> {
         self.nodes.get_mut(&seat.node)?.links.get_mut(usize::from(seat.core))
+    }
+
+    pub(super) fn is_lone_node(&self) -> bool {
+        self.server.as_ref().is_some_and(|server| server.owners.is_empty())
     }
 
     pub(super) fn is_down(&self, node: u64) -> bool {
@@ -276,10 +290,18 @@ impl Topology {
         }
     }
 
+    /// One fault explains a rack of three, or two nodes.
+    fn nodes_of_one_fault(&self) -> usize {
+        self.nodes.len().div_ceil(3).max(2)
+    }
+
+    pub(super) fn is_loaded(&self, now: Mono) -> bool {
+        self.nodes.values().filter(|node| now < node.health.recovered_at).count() > self.nodes_of_one_fault()
+    }
+
     pub(super) fn note_slow(&mut self, id: u64, now: Mono) {
         let slow_others = self.nodes.iter().filter(|(other, node)| **other != id && node.health.was_slow(now)).count();
-        // One fault explains a rack of three, or two nodes.
-        let is_load = slow_others >= self.nodes.len().div_ceil(3).max(2);
+        let is_load = slow_others >= self.nodes_of_one_fault();
         if let Some(node) = self.nodes.get_mut(&id) {
             node.health.note_slow(now, is_load);
         }

@@ -2,9 +2,10 @@
 
 use super::{Client, Scan};
 use crate::answer::{ClientError, TimeToLive};
-use crate::batch::{Batch, explain_refusal};
+use crate::batch::{Batch, explain_refusal, first_result, with_ttl};
 use crate::convert::FromData;
 use crate::data::{self, Argument, Data, Field, keyed, words};
+use crate::options::Options;
 use crate::request::ms;
 use crate::scan::DatabasePages;
 use ringkv_wire::command::{Level, LevelsAsked};
@@ -37,7 +38,7 @@ impl Client {
         Database { client: self.clone(), number: Some(number) }
     }
 
-    /// The client's namespace in the words of Redis, if it has a conflict policy: counters, sets and hashes under `crdt`.
+    /// The client's namespace in the words of Redis, if it has a conflict policy: counters, lists, sets and hashes under `crdt`.
     pub fn types(&self) -> Database {
         Database { client: self.clone(), number: None }
     }
@@ -60,7 +61,7 @@ impl Database {
 
     /// Sends the commands together, and returns a result for each. Commands that share a key keep their order.
     pub async fn pipeline(&self, batch: &Batch) -> Vec<Result<Data, ClientError>> {
-        self.client.run(batch.calls(self.number)).await.into_iter().map(|outcome| outcome?.data()).collect()
+        self.client.run(self.client.options, batch.calls(self.number)).await.into_iter().map(|outcome| outcome?.data()).collect()
     }
 
     /// Runs the commands as one atomic step, on any keys. As in Redis, a failed command gives a `Data::Error`, and the others still run.
@@ -94,8 +95,18 @@ impl Database {
         Database { client: self.client.with_deadline(deadline), number: self.number }
     }
 
+    /// A handle whose `hset`, `sadd`, `zadd`, pushes and increments also set their key's time to live, in the same step. That does not
+    /// hold in pipelines and transactions.
+    #[must_use]
+    pub fn with_ttl(&self, ttl: Duration) -> Database {
+        Database { client: self.client.with(Options { ttl: Some(ttl), ..self.client.options }), number: self.number }
+    }
+
     async fn ask<T: FromData>(&self, words: &[impl AsRef<[u8]>]) -> Result<T, ClientError> {
-        self.client.command(data::call(self.number, words)).await?.to()
+        match with_ttl(words, self.client.options.ttl) {
+            Some(pair) => first_result(self.client.command(data::call(self.number, &pair.transaction())).await?.to()?)?.to(),
+            None => self.client.command(data::call(self.number, words)).await?.to(),
+        }
     }
 
     // Strings.
@@ -105,7 +116,7 @@ impl Database {
         self.ask(&[b"get", key]).await
     }
 
-    /// It never expires; `expire` changes that.
+    /// It gets the namespace's default time to live, or none; `expire` changes that.
     pub async fn set(&self, key: &[u8], value: &[u8]) -> Result<(), ClientError> {
         self.ask(&[b"set", key, value]).await
     }

@@ -8,7 +8,7 @@ use crate::answer::ClientError;
 use crate::blocking::driver::{POLL_EVERY, random_seed};
 use crate::options::{Options, Routing};
 use crate::request::{ClientConfig, Outcome};
-use crate::router::{Action, LinkId, PipelineRun, Router, Ticket};
+use crate::router::{Action, LinkId, PipelineRun, Pop, Router, Ticket};
 use ::tokio::sync::Notify;
 use ::tokio::task::yield_now;
 use ::tokio::time::{Instant, sleep_until, timeout};
@@ -238,6 +238,7 @@ struct Waiting<'s, 'c> {
     shared: &'s Shared,
     caller: Option<u32>,
     ticket: Option<Ticket>,
+    pop: Option<Pop>,
     run: Option<Box<PipelineRun<'c>>>,
 }
 
@@ -245,9 +246,14 @@ impl Drop for Waiting<'_, '_> {
     fn drop(&mut self) {
         let Some(caller) = self.caller else { return };
         let mut state = self.shared.lock();
-        state.callers.remove(&caller);
+        if let Some((Ok(answer), pop)) = state.callers.remove(&caller).and_then(|caller| caller.first).zip(self.pop) {
+            state.router.put_back(pop, answer);
+        }
         state.router.cancel(self.shared.now(), self.run.as_ref().map_or(self.ticket.as_slice(), |run| run.tickets()).iter().copied());
+        // There may be no runtime here. The tasks of the connections carry out what follows.
+        let tasks = if state.router.has_actions() { state.links.values_mut().map(take).collect() } else { Vec::new() };
         drop(state);
+        tasks.into_iter().for_each(Waker::wake);
         self.shared.changed.notify_waiters();
     }
 }
@@ -262,8 +268,13 @@ impl Driver {
         driver.0.until(Router::status).await.map(|()| driver)
     }
 
-    pub(super) fn inspect<T>(&self, look: impl FnOnce(&Router) -> T) -> T {
-        look(&self.0.lock().router)
+    /// It does not count as a use.
+    pub(super) fn now(&self) -> Mono {
+        Mono(0).plus(self.0.start.elapsed())
+    }
+
+    pub(super) fn inspect<T>(&self, look: impl FnOnce(&mut Router) -> T) -> T {
+        look(&mut self.0.lock().router)
     }
 
     /// Returns the time. The runtime may have stood still since the last call, so closed connections are noticed first.
@@ -285,7 +296,8 @@ impl Driver {
 
     pub(super) async fn call(&self, options: &Options, command: Command<'_>) -> Outcome {
         let start = self.catch_up().await;
-        let (mut waiting, mut command) = (Waiting { shared: &self.0, caller: None, ticket: None, run: None }, Some(command));
+        let (mut waiting, mut command) =
+            (Waiting { shared: &self.0, caller: None, ticket: None, pop: Pop::of(&command), run: None }, Some(command));
         let mut now = start;
         loop {
             let outcome = poll_fn(|context| {
@@ -318,7 +330,7 @@ impl Driver {
         let mut since = self.catch_up().await;
         let (start, id) = (since, self.0.lock().add_caller(Waker::noop()));
         let (mut waiting, first_tag) =
-            (Waiting { shared: &self.0, caller: Some(id), ticket: None, run: None }, u64::from(id) << INDEX_BITS);
+            (Waiting { shared: &self.0, caller: Some(id), ticket: None, pop: None, run: None }, u64::from(id) << INDEX_BITS);
         let run = waiting.run.insert(Box::new(PipelineRun::new(&mut self.0.lock().router, start, first_tag, options, commands)));
         let mut waits_for_room = true;
         while !run.is_done() {

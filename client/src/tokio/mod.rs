@@ -1,7 +1,7 @@
 //! The async client (feature `tokio`). It drives a [`Router`](crate::router::Router) on tokio.
 //!
 //! A `Client` is a handle: clones share the connections, and their calls travel together. A connection belongs to the runtime on which it
-//! was first needed. Dropping a future ends its retries, but a write that was sent may still take effect.
+//! was first needed. Dropping a future ends its retries or its wait, but a write that was sent may still take effect.
 //!
 //! ```no_run
 //! use ringkv_client::{ClientConfig, tokio::Client};
@@ -22,7 +22,7 @@ mod pipeline;
 mod scan;
 mod socket;
 
-use super::answer::{Answer, ClientError, KeyInfo, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive, VersionedBytes};
+use super::answer::{Answer, ClientError, KeyInfo, NamespaceInfo, OwnedPage, OwnedValue, ServerInfo, TimeToLive};
 use super::convert::FromData;
 use super::data::Argument;
 use super::options::{Counters, Options, Routing};
@@ -32,7 +32,7 @@ pub use database::Database;
 use driver::Driver;
 pub use pipeline::Pipeline;
 use ringkv_base::record::{NamespaceId, Version};
-use ringkv_wire::command::{self, Command, Durability, Level, LevelsAsked, List, PutItem};
+use ringkv_wire::command::{self, Command, Durability, Level, LevelsAsked};
 pub use scan::Scan;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct Client {
     driver: Arc<Driver>,
-    options: Options,
+    pub(crate) options: Options,
 }
 
 impl Client {
@@ -58,8 +58,9 @@ impl Client {
         let name = (!config.is_default_namespace()).then(|| config.namespace.clone());
         let client = Client { driver: Arc::new(Driver::connect(config, routing).await?), options: Options::default() };
         let Some(name) = name else { return Ok(client) };
-        match request::find_namespace(&name, &client.server().namespaces) {
-            Ok(namespace) => Ok(client.with(Options { namespace, ..client.options })),
+        let rows = client.server().namespaces;
+        match client.router(|router| router.bind(client.options, &name, &rows)) {
+            Ok(options) => Ok(client.with(options)),
             Err(_) => client.with_namespace(&name).await,
         }
     }
@@ -94,23 +95,28 @@ impl Client {
 
     /// A handle on the same connections for another namespace. It asks a node for the name.
     pub async fn with_namespace(&self, name: &str) -> Result<Client, ClientError> {
-        let namespace = request::find_namespace(name, &self.namespaces().await?)?;
-        Ok(self.with(Options { namespace, ..self.options }))
+        let rows = self.namespaces().await?;
+        Ok(self.with(self.router(|router| router.bind(self.options, name, &rows))?))
+    }
+
+    /// Sets what new connections log in with: a user's password, or without a user the nodes' secret. Open connections stay.
+    pub fn set_password(&self, user: Option<&str>, password: &[u8]) {
+        self.router(|router| router.set_password(user, password));
     }
 
     /// What the newest hello told.
     pub fn server(&self) -> ServerInfo {
-        self.driver.inspect(|router| router.server().cloned()).expect("the client has connected")
+        self.router(|router| router.server().cloned()).expect("the client has connected")
     }
 
     /// The namespace in use.
     pub fn namespace_id(&self) -> NamespaceId {
-        self.options.namespace
+        self.router(|router| router.namespace_of(&self.options))
     }
 
     /// The numbers of requests, retries, hedges and hops so far, of all clones together.
     pub fn counters(&self) -> Counters {
-        self.driver.inspect(|router| router.counters())
+        self.router(|router| router.counters())
     }
 
     /// All keys of the namespace, in no order. A key that exists throughout comes exactly once.
@@ -118,12 +124,21 @@ impl Client {
         Scan::new(self, NamespacePages::new(options, self.server().vnodes))
     }
 
+    pub(crate) fn now(&self) -> crate::Mono {
+        self.driver.now()
+    }
+
+    /// For what needs no socket and no timer.
+    pub(crate) fn router<T>(&self, with: impl FnOnce(&mut crate::router::Router) -> T) -> T {
+        self.driver.inspect(with)
+    }
+
     fn call(&self, command: Command<'_>) -> impl Future<Output = Outcome> {
         self.driver.call(&self.options, command)
     }
 
-    async fn run(&self, commands: Vec<Command<'_>>) -> Vec<Outcome> {
-        self.driver.run(self.options, commands).await
+    pub(crate) async fn run(&self, options: Options, commands: Vec<Command<'_>>) -> Vec<Outcome> {
+        self.driver.run(options, commands).await
     }
 }
 
@@ -198,23 +213,6 @@ impl Client {
     /// How long a key still lives.
     pub async fn ttl(&self, key: &[u8]) -> Result<TimeToLive, ClientError> {
         request::time_to_live(self.call(Command::Ttl { key }).await?)
-    }
-
-    /// Values in the order of the keys. Split by core and in parts of at most the server's bound; not one snapshot across them.
-    pub async fn multi_get(&self, keys: &[&[u8]]) -> Result<Vec<Option<VersionedBytes>>, ClientError> {
-        let parts = self.driver.inspect(|router| router.parts(&self.options, false, keys.iter().copied()));
-        let lists: Vec<Vec<&[u8]>> = parts.iter().map(|part| part.iter().map(|&index| keys[index]).collect()).collect();
-        let outcomes = self.run(lists.iter().map(|keys| Command::MultiGet { keys: List::Borrowed(keys) }).collect()).await;
-        request::join_values(keys.len(), &parts, outcomes)
-    }
-
-    /// Several puts, each item's version in the order of the items. It is split by node and core, and is not one transaction.
-    /// If parts fail, the first error is returned, and other parts may have been stored.
-    pub async fn multi_put(&self, items: &[PutItem<'_>]) -> Result<Vec<Version>, ClientError> {
-        let parts = self.driver.inspect(|router| router.parts(&self.options, true, items.iter().map(|item| item.key)));
-        let lists: Vec<Vec<PutItem<'_>>> = parts.iter().map(|part| part.iter().map(|&index| items[index]).collect()).collect();
-        let outcomes = self.run(lists.iter().map(|items| request::multi_put(items)).collect()).await;
-        request::join_versions(items.len(), &parts, outcomes)
     }
 
     /// One page of a vnode's keys; an empty cursor starts, and an empty one in the page says that the vnode is through.

@@ -13,8 +13,8 @@ pub struct Pipeline<'a> {
 impl<'a> Pipeline<'a> {
     pipeline_methods!('a);
 
-    /// Sends all commands, and returns a result for each. Calls that share a key keep their order. Gets and puts have no promised order.
+    /// Sends all commands, and returns a result for each. Commands that share a key take effect in their order.
     pub async fn run(self) -> Vec<Result<Answer, ClientError>> {
-        self.client.run(self.commands.iter().map(Queued::command).collect()).await
+        self.client.run(self.client.options, self.commands.iter().map(Queued::command).collect()).await
     }
 }

@@ -22,7 +22,7 @@ pub struct Scan<T> {
 }
 
 async fn fetch<T>(client: Client, mut pages: Box<dyn Pages<T>>) -> Fetched<T> {
-    let outcomes = client.run(Some(pages.commands()).filter(|commands| !commands.is_empty())?).await;
+    let outcomes = client.run(client.options, Some(pages.commands()).filter(|commands| !commands.is_empty())?).await;
     Some(pages.advance(outcomes).map(|page| (page, pages)))
 }
 

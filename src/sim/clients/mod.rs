@@ -1,6 +1,5 @@
 //! Simulated clients of the native protocol.
 
-#[cfg(test)]
 pub(crate) mod routed;
 pub(crate) mod scans;
 pub(crate) mod tellers;

@@ -1,7 +1,7 @@
 //! The routing core of the real clients, on the simulated network and clock.
 
-use ringkv_client::router::{Action, LinkId, Options, PipelineRun, Router};
-use ringkv_client::{Answer, ClientConfig, ClientError, Command, Counters, Routing};
+use ringkv_client::router::{Action, LinkId, Options, PipelineRun, Router, Ticket};
+use ringkv_client::{Answer, ClientConfig, ClientError, Command, Routing};
 use ringkv_io::signal::{Signal, race};
 use ringkv_io::{Class, Io, Socket, SocketAddr};
 use std::cell::{Cell, RefCell};
@@ -19,14 +19,17 @@ pub(crate) struct Routed {
     results: RefCell<BTreeMap<u64, Outcome>>,
     next_tag: Cell<u64>,
     changed: Signal,
+    /// The links up to this one lose all bytes.
+    forgotten: Cell<Option<LinkId>>,
+    redirections: RefCell<BTreeMap<SocketAddr, SocketAddr>>,
 }
 
 impl Routed {
     pub(crate) async fn connect(io: Io, seed: SocketAddr, routing: Routing) -> Result<Rc<Routed>, ClientError> {
         let config = ClientConfig { addresses: vec![seed.to_string()], ..ClientConfig::default() };
         let router = RefCell::new(Router::new(config, routing, io.random_u64().into(), io.now()));
-        let (links, results, next_tag, changed) = Default::default();
-        let client = Rc::new(Routed { io, router, links, results, next_tag, changed });
+        let (links, results, next_tag, changed, forgotten, redirections) = Default::default();
+        let client = Rc::new(Routed { io, router, links, results, next_tag, changed, forgotten, redirections });
         drop(client.io.spawn(Class::Foreground, client.clone().run_timers()));
         loop {
             match client.update(|router| router.status()) {
@@ -36,8 +39,44 @@ impl Routed {
         }
     }
 
-    pub(crate) fn counters(&self) -> Counters {
+    #[cfg(test)]
+    pub(crate) fn counters(&self) -> ringkv_client::Counters {
         self.router.borrow().counters()
+    }
+
+    /// The open connections fall silent, as behind a NAT that has forgotten them.
+    pub(crate) fn forget_connections(&self) {
+        self.forgotten.set(self.links.borrow().keys().max().copied());
+    }
+
+    /// From now on these addresses lead to other machines.
+    pub(crate) fn redirect(&self, redirections: impl IntoIterator<Item = (SocketAddr, SocketAddr)>) {
+        self.redirections.replace(redirections.into_iter().collect());
+        self.forget_connections();
+    }
+
+    pub(crate) async fn bind(self: &Rc<Routed>, name: &str) -> Result<Options, ClientError> {
+        let Answer::Namespaces(rows) = self.ask(Options::default(), Command::NamespaceTerms).await? else {
+            return Err(ClientError::Protocol("no list of namespaces"));
+        };
+        self.router.borrow_mut().bind(Options::default(), name, &rows)
+    }
+
+    pub(crate) async fn ask(self: &Rc<Routed>, options: Options, command: Command<'_>) -> Outcome {
+        self.run(options, vec![command]).await.remove(0)
+    }
+
+    /// Starts a command whose result nobody takes.
+    pub(crate) fn begin(self: &Rc<Routed>, options: &Options, command: Command<'_>) -> Ticket {
+        self.update(|router| router.submit(self.io.now(), u64::MAX, options, command))
+    }
+
+    pub(crate) fn cancel(self: &Rc<Routed>, tickets: impl IntoIterator<Item = Ticket>) {
+        self.update(|router| router.cancel(self.io.now(), tickets));
+    }
+
+    pub(crate) async fn idle(&self) {
+        self.changed.until(|| self.router.borrow().is_idle()).await;
     }
 
     /// Runs commands as a pipeline.
@@ -84,6 +123,7 @@ impl Routed {
     }
 
     async fn serve(self: Rc<Routed>, link: LinkId, address: SocketAddr, signal: Rc<Signal>) {
+        let address = self.redirections.borrow().get(&address).copied().unwrap_or(address);
         if let Ok(socket) = self.io.connect(address).await {
             let closed = signal.until(|| !self.links.borrow().contains_key(&link));
             race(closed, race(self.read(link, &socket), self.write(link, &socket, &signal))).await;
@@ -94,7 +134,9 @@ impl Routed {
 
     async fn read(self: &Rc<Routed>, link: LinkId, socket: &Socket) {
         while let Ok(Some(chunk)) = self.io.receive_chunk(socket).await {
-            self.update(|router| router.receive(self.io.now(), link, &chunk));
+            if Some(link) > self.forgotten.get() {
+                self.update(|router| router.receive(self.io.now(), link, &chunk));
+            }
         }
     }
 
@@ -103,7 +145,7 @@ impl Routed {
             signal.until(|| !self.router.borrow().output(link).is_empty()).await;
             let bytes = self.router.borrow().output(link).to_vec();
             self.update(|router| router.mark_sent(link, bytes.len()));
-            if self.io.send(socket, bytes).await.is_err() {
+            if Some(link) > self.forgotten.get() && self.io.send(socket, bytes).await.is_err() {
                 return;
             }
         }

@@ -76,7 +76,7 @@ pub(crate) type Create<'a> = &'a mut dyn FnMut(&mut Client, &str) -> Result<(), 
 /// A `Create` with the default options.
 pub(crate) fn create_strict(client: &mut Client, name: &str) -> Result<(), Failure> {
     let policy = PolicyInfo { namespace: name.to_owned(), policy: "strict".to_owned(), redis_database: None };
-    match client.namespace_create_merging(&policy, NamespaceOptions::default()) {
+    match client.namespace_create_as(&policy, NamespaceOptions::default(), false) {
         Err(_) if client.policies()?.iter().any(|found| found.namespace == name && found.is_strict()) => Ok(()),
         Err(error) if !is_transient(&error) => {
             Err(Failure::Refused(format!("the strict namespace {name} cannot be created: {}", say(error))))

@@ -6,7 +6,7 @@ use ringkv_wire::command::Compression;
 use serde_json::{Value, json};
 
 pub(super) fn namespaces(client: &mut Client) -> Result<Value, ClientError> {
-    let policies = client.policies()?;
+    let (policies, covering) = (client.policies()?, client.ttl_covers_all()?);
     let namespace = |row: &NamespaceInfo| {
         let policy = policies.iter().find(|policy| policy.namespace == row.name);
         let is_strict = policy.is_some_and(|policy| policy.is_strict());
@@ -22,6 +22,7 @@ pub(super) fn namespaces(client: &mut Client) -> Result<Value, ClientError> {
             "level": row.levels.to_string(),
             "replicas": row.replicas,
             "strict": is_strict,
+            "ttl_covers": if is_strict && !covering.contains(&row.name) { "puts" } else { "all" },
             "on_conflict": (!is_strict).then(|| policy.map_or("newest", |policy| &policy.policy)),
             "redis_database": policy.and_then(|policy| policy.redis_database),
         })

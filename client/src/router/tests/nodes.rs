@@ -44,6 +44,10 @@ pub(super) struct Cluster {
     pub options: Options,
     pub now: Mono,
     pub states: [State; NODES],
+    /// The cluster of each node.
+    pub ids: [[u8; 16]; NODES],
+    /// The links up to this one lose all bytes.
+    forgotten: Option<LinkId>,
     pub round_trip: Duration,
     /// So often a request takes 20 ms longer.
     pub slow_one_in: usize,
@@ -109,6 +113,8 @@ impl Cluster {
             options: Options::default(),
             now: Mono(0),
             states: [State::Up; NODES],
+            ids: [[1; 16]; NODES],
+            forgotten: None,
             round_trip: Duration::from_micros(500),
             slow_one_in: usize::MAX,
             fails_at: None,
@@ -125,6 +131,10 @@ impl Cluster {
     pub(super) fn connected(mut self) -> Cluster {
         self.until(|router| router.status()).unwrap();
         self
+    }
+
+    pub(super) fn forget_connections(&mut self) {
+        self.forgotten = self.links.keys().max().copied();
     }
 
     pub(super) fn ask(&mut self, command: Command<'_>) -> (Outcome, Duration) {
@@ -187,6 +197,9 @@ impl Cluster {
             Action::Send(link) => {
                 let bytes = self.router.output(link).to_vec();
                 self.router.mark_sent(link, bytes.len());
+                if Some(link) <= self.forgotten {
+                    return;
+                }
                 FrameReader::new(1 << 20).feed(&bytes).for_each(|frame| self.serve(link, &frame.unwrap()));
             }
         }
@@ -199,7 +212,7 @@ impl Cluster {
             cores: CORES,
             vnodes: VNODES,
             node_id: node as u64 + 1,
-            cluster_id: [1; 16],
+            cluster_id: self.ids[node],
             epoch: 1,
             features: if self.is_new { FEATURE_ROUTES } else { 0 },
             limits: Limits::of_this_build(1000),
