@@ -15,6 +15,6 @@ def main(given: argparse.Namespace) -> int:
 
 
 parser = options(__doc__)
-parser.add_argument("names", nargs="*", default=["interface", "concurrency"], help="modules, classes or tests, as in interface.Keys")
+parser.add_argument("names", nargs="*", default=["interface", "concurrency", "promises"], help="modules, classes or tests: interface.Keys")
 parser.add_argument("--profile", default="dev", help="of cargo (%(default)s)")
 run_test(main, parser)

@@ -115,6 +115,8 @@ asyncio.run(awaiting.ping())
         output(sys.executable, "-c", program)
 
     def test_deadlines_at_a_frozen_node(self) -> None:
+        # Without retries, a write never waits for a ping.
+        self.client = self.enterContext(ringkv.Client(address(self.node), timeout=PATIENCE_S, retries=0))
         self.client.put("key", 1)
         self.node.process.send_signal(signal.SIGSTOP)
         os.waitpid(self.node.pid, os.WUNTRACED)

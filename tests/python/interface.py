@@ -167,7 +167,10 @@ class Setup(unittest.TestCase):
     def test_the_examples_of_the_readme(self) -> None:
         examples = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "client/python/README.md").read_text())
         assert examples
-        output(sys.executable, "-c", "\n".join(examples).replace("127.0.0.1:7400", address(new_node())))
+        (program := new_path("readme").with_suffix(".py")).write_text("\n".join(examples).replace("127.0.0.1:7400", address(new_node())))
+        output("mypy", "--strict", program)
+        for _ in range(2):
+            output(sys.executable, program)
 
     def test_namespaces(self) -> None:
         client = ringkv.Client(address(new_node()), namespace="cache", timeout=PATIENCE_S)

@@ -12,6 +12,7 @@ from ._errors import (
     CommandError,
     ConditionError,
     DisconnectedError,
+    DiskFullError,
     Error,
     NoSuchNamespaceError,
     OverloadedError,
@@ -26,7 +27,7 @@ from ._errors import (
 from ._native import VERSION
 from ._pipeline import AsyncDatabasePipeline, AsyncPipeline, DatabasePipeline, Pipeline
 from ._running import Pending
-from ._types import NEVER, Encodable, Entry, Level, NamespaceInfo, Options, Seconds, Siblings
+from ._types import NEVER, Encodable, Entry, Level, NamespaceInfo, Options, Page, Seconds, Siblings
 
 __version__ = VERSION
 __all__ = [
@@ -41,6 +42,7 @@ __all__ = [
     "Database",
     "DatabasePipeline",
     "DisconnectedError",
+    "DiskFullError",
     "Encodable",
     "Entry",
     "Error",
@@ -50,6 +52,7 @@ __all__ = [
     "NoSuchNamespaceError",
     "Options",
     "OverloadedError",
+    "Page",
     "Pending",
     "Pipeline",
     "ProtocolError",

@@ -21,7 +21,7 @@ class ConditionError(Error):
 
 
 class UnavailableError(Error):
-    """The level needs `need` replicas, and only `alive` are up. Nothing was written."""
+    """The level needs `need` replicas, and only `alive` are up. Both are 0 if a database has refused. Nothing was written."""
 
     need: int = 0
     alive: int = 0
@@ -65,5 +65,32 @@ class TooLargeError(ServerError):
     """A key, a value or a request is over its limit."""
 
 
+class DiskFullError(ServerError):
+    """A disk is full. Reads and deletes go on."""
+
+
 class CommandError(ServerError):
     """A Redis command failed. `code` is the first word of its message, such as "WRONGTYPE"."""
+
+
+# Databases refuse in the words of Redis. Such an error has the class of its cause, and is a `CommandError` too.
+
+
+class CommandUnavailableError(UnavailableError, CommandError):
+    pass
+
+
+class CommandOverloadedError(OverloadedError, CommandError):
+    pass
+
+
+class CommandUnauthorizedError(UnauthorizedError, CommandError):
+    pass
+
+
+class CommandTooLargeError(TooLargeError, CommandError):
+    pass
+
+
+class CommandDiskFullError(DiskFullError, CommandError):
+    pass

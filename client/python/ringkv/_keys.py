@@ -39,7 +39,8 @@ class KeyCommands(Runner):
         """Stores a value, and returns its version.
 
         Without `ttl` the key gets the namespace's default; with `NEVER` it does not expire. A condition that is not met raises
-        `ConditionError`. In a cluster, conditions need a strict namespace. `version` repeats a write after `UnknownOutcomeError`.
+        `ConditionError`. In a cluster, conditions need a strict namespace. `version` repeats a write after `UnknownOutcomeError`;
+        compare-and-set is `if_version`.
         """
         return self._run(Request.put(key, value, ttl, (if_absent, if_present, if_version), version), unchanged, options)
 

@@ -80,7 +80,7 @@ class QueuedKeys(Queuing, KeyCommands):
 
 
 class Pipeline(BlockingBatch, QueuedKeys):
-    """Queued commands of a `Client`, for one thread. Each returns a `Pending`. Gets and puts of one key run in no fixed order."""
+    """Queued commands of a `Client`, for one thread. Each returns a `Pending`. Those of one key take effect in their order."""
 
 
 class AsyncPipeline(AsyncBatch, QueuedKeys):

@@ -27,12 +27,26 @@ def _scored(reply: list[list[bytes]]) -> list[tuple[bytes, float]]:
     return [(member, float(score)) for member, score in reply]
 
 
+def _first(replies: list[Any]) -> int:
+    for reply in replies:
+        if isinstance(reply, BaseException):
+            raise reply
+    return int(replies[0])
+
+
 class RedisCommands(Runner):
     # None is the namespace.
     _database: int | None
 
     def _call(self, convert: Callable[[Any], T], options: Options, *words: Encodable) -> Result[T]:
         return self._run(Request.call(self._database, words), convert, options)
+
+    def _add(self, ttl: Seconds | None, options: Options, *words: Encodable) -> Result[int]:
+        """Runs a command that adds to a key, and sets the key's time to live in the same step."""
+        if ttl is None:
+            return self._call(unchanged, options, *words)
+        expiry = ("pexpire", words[1], ms) if (ms := milliseconds(ttl)) else ("persist", words[1])
+        return self._call(_first, options, "multi", len(words), *words, len(expiry), *expiry)
 
     @command
     def call(self, name: str | bytes, *arguments: Encodable, **options: Unpack[Options]) -> Result[Any]:
@@ -98,9 +112,11 @@ class RedisCommands(Runner):
         if_present: bool = False,
         **options: Unpack[Options],
     ) -> Result[bool]:
-        """Stores a string. Returns False if a condition is not met."""
-        expiry = ("px", ms) if ttl is not None and (ms := milliseconds(ttl)) else ()
-        return self._call(bool, options, "set", key, value, *expiry, *["nx"] * if_absent, *["xx"] * if_present)
+        """Stores a string. Returns False if a condition is not met. `ttl=NEVER` goes before a namespace's default."""
+        expiry: list[Encodable] = []
+        if ttl is not None:
+            expiry = ["px", ms] if (ms := milliseconds(ttl)) else ["persist"] if self._database is None else []
+        return self._call(bool, options, "set", key, value, *["nx"] * if_absent, *["xx"] * if_present, *expiry)
 
     @command
     def mget(self, keys: Iterable[Encodable], **options: Unpack[Options]) -> Result[list[bytes | None]]:
@@ -109,25 +125,25 @@ class RedisCommands(Runner):
 
     @command
     def mset(self, items: Items, **options: Unpack[Options]) -> Result[None]:
-        """Stores one or more strings atomically, from a mapping or from pairs."""
+        """Stores one or more strings, from a mapping or from pairs. It is atomic, except under a conflict policy."""
         return self._call(nothing, options, "mset", *chain(*pairs(items)))
 
     @command
-    def incr(self, key: Encodable, by: int = 1, **options: Unpack[Options]) -> Result[int]:
-        """Adds to a counter, which starts at 0. Returns the new count."""
-        return self._call(unchanged, options, "incrby", key, by)
+    def incr(self, key: Encodable, by: int = 1, *, ttl: Seconds | None = None, **options: Unpack[Options]) -> Result[int]:
+        """Adds to a counter, which starts at 0. Returns the new count. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "incrby", key, by)
 
     @command
-    def decr(self, key: Encodable, by: int = 1, **options: Unpack[Options]) -> Result[int]:
-        """Subtracts from a counter, which starts at 0. Returns the new count."""
-        return self._call(unchanged, options, "decrby", key, by)
+    def decr(self, key: Encodable, by: int = 1, *, ttl: Seconds | None = None, **options: Unpack[Options]) -> Result[int]:
+        """Subtracts from a counter, which starts at 0. Returns the new count. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "decrby", key, by)
 
     # Hashes.
 
     @command
-    def hset(self, key: Encodable, fields: Items, **options: Unpack[Options]) -> Result[int]:
-        """Sets fields, from a mapping or from pairs. Returns how many are new."""
-        return self._call(unchanged, options, "hset", key, *chain(*pairs(fields)))
+    def hset(self, key: Encodable, fields: Items, *, ttl: Seconds | None = None, **options: Unpack[Options]) -> Result[int]:
+        """Sets fields, from a mapping or from pairs. Returns how many are new. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "hset", key, *chain(*pairs(fields)))
 
     @command
     def hget(self, key: Encodable, field: Encodable, **options: Unpack[Options]) -> Result[bytes | None]:
@@ -155,9 +171,11 @@ class RedisCommands(Runner):
         return self._call(bool, options, "hexists", key, field)
 
     @command
-    def hincrby(self, key: Encodable, field: Encodable, by: int = 1, **options: Unpack[Options]) -> Result[int]:
-        """Adds to a field, and returns the new count."""
-        return self._call(unchanged, options, "hincrby", key, field, by)
+    def hincrby(
+        self, key: Encodable, field: Encodable, by: int = 1, *, ttl: Seconds | None = None, **options: Unpack[Options]
+    ) -> Result[int]:
+        """Adds to a field, and returns the new count. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "hincrby", key, field, by)
 
     @command
     def hlen(self, key: Encodable, **options: Unpack[Options]) -> Result[int]:
@@ -167,14 +185,14 @@ class RedisCommands(Runner):
     # Lists.
 
     @command
-    def lpush(self, key: Encodable, *values: Encodable, **options: Unpack[Options]) -> Result[int]:
-        """Adds values at the front, one after the other. Returns the new length."""
-        return self._call(unchanged, options, "lpush", key, *values)
+    def lpush(self, key: Encodable, *values: Encodable, ttl: Seconds | None = None, **options: Unpack[Options]) -> Result[int]:
+        """Adds values at the front, one after the other. Returns the new length. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "lpush", key, *values)
 
     @command
-    def rpush(self, key: Encodable, *values: Encodable, **options: Unpack[Options]) -> Result[int]:
-        """Adds values at the end. Returns the new length."""
-        return self._call(unchanged, options, "rpush", key, *values)
+    def rpush(self, key: Encodable, *values: Encodable, ttl: Seconds | None = None, **options: Unpack[Options]) -> Result[int]:
+        """Adds values at the end. Returns the new length. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "rpush", key, *values)
 
     @command
     def lpop(self, key: Encodable, **options: Unpack[Options]) -> Result[bytes | None]:
@@ -190,7 +208,7 @@ class RedisCommands(Runner):
     def blpop(self, *keys: Encodable, **options: Unpack[Options]) -> Result[tuple[bytes, bytes] | None]:
         """Waits for a value in one of the lists, removes it, and returns its key and the value.
 
-        Returns None shortly before `timeout`. If the caller is interrupted or cancelled, the node may still remove a value until then.
+        Returns None shortly before `timeout`. If the caller is interrupted or cancelled, the wait ends and takes no value.
         """
         return self._call(lambda found: found and (found[0], found[1]), options, "blpop", *keys, 0)
 
@@ -212,9 +230,9 @@ class RedisCommands(Runner):
     # Sets.
 
     @command
-    def sadd(self, key: Encodable, *members: Encodable, **options: Unpack[Options]) -> Result[int]:
-        """Adds members, and returns how many are new."""
-        return self._call(unchanged, options, "sadd", key, *members)
+    def sadd(self, key: Encodable, *members: Encodable, ttl: Seconds | None = None, **options: Unpack[Options]) -> Result[int]:
+        """Adds members, and returns how many are new. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "sadd", key, *members)
 
     @command
     def srem(self, key: Encodable, *members: Encodable, **options: Unpack[Options]) -> Result[int]:
@@ -239,9 +257,9 @@ class RedisCommands(Runner):
     # Sorted sets.
 
     @command
-    def zadd(self, key: Encodable, scores: Mapping[Any, float], **options: Unpack[Options]) -> Result[int]:
-        """Sets the score of each member. Returns how many members are new."""
-        return self._call(unchanged, options, "zadd", key, *chain(*((score, member) for member, score in pairs(scores))))
+    def zadd(self, key: Encodable, scores: Mapping[Any, float], *, ttl: Seconds | None = None, **options: Unpack[Options]) -> Result[int]:
+        """Sets the score of each member. Returns how many members are new. `ttl` sets the key's time to live."""
+        return self._add(ttl, options, "zadd", key, *chain(*((score, member) for member, score in pairs(scores))))
 
     @command
     def zrange(self, key: Encodable, first: int = 0, last: int = -1, **options: Unpack[Options]) -> Result[list[tuple[bytes, float]]]:

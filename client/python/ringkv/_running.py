@@ -10,6 +10,7 @@ import copy
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
+from ._errors import Error
 from ._eventloop import current_mailbox
 from ._native import Request, Session
 from ._types import Options
@@ -40,7 +41,10 @@ class Pending(Generic[T_co]):
         self._outcome: tuple[T_co | BaseException] | None = None
 
     def _finish(self, reply: object) -> T_co | BaseException:
-        self._outcome = (reply if isinstance(reply, BaseException) else self._convert(reply),)
+        try:
+            self._outcome = (reply if isinstance(reply, BaseException) else self._convert(reply),)
+        except Error as error:
+            self._outcome = (error,)
         return self._outcome[0]
 
     def result(self) -> T_co:

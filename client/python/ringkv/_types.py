@@ -38,6 +38,13 @@ class Entry(NamedTuple):
     ttl: float
 
 
+class Page(NamedTuple):
+    """Keys of a scan, and the cursor of the next page. That is None when the scan is complete."""
+
+    keys: list[bytes]
+    cursor: str | None
+
+
 class Siblings(NamedTuple):
     """The concurrent values of a key, the oldest first, and the context with which `resolve` replaces them."""
 

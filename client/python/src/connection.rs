@@ -5,7 +5,7 @@
 use crate::operation::Operation;
 use crate::reply::Outcome;
 use ringkv_client::tokio::Client;
-use ringkv_client::{ClientConfig, ClientError, Counters, ErrorCode, LevelsAsked, Routing};
+use ringkv_client::{ClientConfig, ClientError, Counters, LevelsAsked, Routing};
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -48,7 +48,7 @@ impl Drop for Driver {
 type Attempt = Arc<SetOnce<Result<Client, ClientError>>>;
 
 pub struct Connection {
-    config: ClientConfig,
+    config: Mutex<ClientConfig>,
     routing: Routing,
     attempt: Mutex<Option<Attempt>>,
     /// A handle for each namespace in use.
@@ -67,7 +67,7 @@ impl Connection {
             let driver = driver.clone();
             std::thread::Builder::new().name("ringkv".into()).spawn(move || driver.runtime().block_on(stopped))?;
         }
-        Ok(Connection { config, routing, attempt: Mutex::default(), handles: Mutex::default(), driver, _stop: stop })
+        Ok(Connection { config: config.into(), routing, attempt: Mutex::default(), handles: Mutex::default(), driver, _stop: stop })
     }
 
     pub fn runtime(&self) -> &Runtime {
@@ -77,6 +77,13 @@ impl Connection {
     pub fn counters(&self) -> Counters {
         let attempt = lock(&self.attempt).clone();
         attempt.and_then(|attempt| Some(attempt.get()?.as_ref().ok()?.counters())).unwrap_or_default()
+    }
+
+    pub fn set_credential(&self, credential: &[u8]) {
+        let attempt = lock(&self.attempt);
+        lock(&self.config).credential = credential.to_vec();
+        let connected = attempt.iter().filter_map(|attempt| attempt.get()?.as_ref().ok());
+        connected.for_each(|client| client.set_password(None, credential));
     }
 
     pub async fn run(self: Arc<Self>, mut job: Job) -> Outcome {
@@ -89,11 +96,7 @@ impl Connection {
         if let Some(timeout) = job.timeout {
             client = client.with_deadline(timeout);
         }
-        let outcome = job.operation.run(&client).await;
-        if job.operation.changes_namespaces() || matches!(outcome, Err(ClientError::Failed { code: ErrorCode::NoSuchNamespace, .. })) {
-            lock(&self.handles).clear();
-        }
-        outcome
+        job.operation.run(&client).await
     }
 
     /// Connects if needed, and finds the job's namespace. The time for that is taken from the job's timeout.
@@ -101,6 +104,8 @@ impl Connection {
         let (began, attempt) = (Instant::now(), self.attempt());
         let opening = async {
             let client = attempt.wait().await.clone()?;
+            // It may have changed during the attempt.
+            client.set_password(None, &lock(&self.config).credential);
             match &job.namespace {
                 Some(name) => client.with_namespace(name).await,
                 None => Ok(client),
@@ -117,7 +122,7 @@ impl Connection {
         let mut current = lock(&self.attempt);
         current.take_if(|attempt| matches!(attempt.get(), Some(Err(_))));
         let start = || {
-            let (attempt, connecting) = (Attempt::default(), Client::connect_with(self.config.clone(), self.routing.clone()));
+            let (attempt, connecting) = (Attempt::default(), Client::connect_with(lock(&self.config).clone(), self.routing.clone()));
             let shared = attempt.clone();
             tokio::spawn(async move { shared.set(connecting.await).is_ok() });
             attempt

@@ -6,6 +6,7 @@
 use crate::connection::lock;
 use crate::fork::ProcessBound;
 use crate::reply::{self, Outcome};
+use crate::taken::Taken;
 use pyo3::prelude::*;
 use ringkv_client::ClientError;
 use std::io::{Read, Write};
@@ -31,8 +32,9 @@ struct Delivery {
 }
 
 impl Delivery {
-    async fn send(mut self, outcome: impl Future<Output = Outcome>) {
-        self.outcome = Some(outcome.await);
+    async fn send(mut self, outcome: impl Future<Output = Outcome>, taken: Option<Arc<Taken>>) {
+        let outcome = self.outcome.insert(outcome.await);
+        taken.iter().for_each(|taken| taken.note(outcome));
         drop(self);
     }
 }
@@ -57,10 +59,11 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    pub fn spawn(&self, runtime: &Runtime, outcome: impl Future<Output = Outcome> + Send + 'static) -> Task {
+    pub fn spawn(&self, runtime: &Runtime, outcome: impl Future<Output = Outcome> + Send + 'static, taken: Option<Arc<Taken>>) -> Task {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let delivery = Delivery { queue: self.queue.clone(), id, outcome: None };
-        Task { id, handle: ProcessBound::new(runtime.spawn(delivery.send(outcome)).abort_handle()) }
+        let handle = runtime.spawn(delivery.send(outcome, taken.clone())).abort_handle();
+        Task { id, handle: ProcessBound::new((handle, Mutex::new(taken))) }
     }
 }
 
@@ -93,14 +96,15 @@ impl Inbox {
 pub struct Task {
     #[pyo3(get)]
     id: u64,
-    handle: ProcessBound<AbortHandle>,
+    handle: ProcessBound<(AbortHandle, Mutex<Option<Arc<Taken>>>)>,
 }
 
 #[pymethods]
 impl Task {
     /// Stops waiting and retrying. A write may still take effect.
     fn cancel(&self) {
-        if let Some(handle) = self.handle.get() {
+        if let Some((handle, taken)) = self.handle.get() {
+            lock(taken).take().iter().for_each(|taken| taken.cancel());
             handle.abort();
         }
     }

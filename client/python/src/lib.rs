@@ -11,6 +11,7 @@ mod operation;
 mod reply;
 mod request;
 mod session;
+mod taken;
 
 use pyo3::prelude::*;
 

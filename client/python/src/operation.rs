@@ -33,7 +33,7 @@ impl Single {
         })
     }
 
-    fn command(&self) -> Command<'_> {
+    pub fn command(&self) -> Command<'_> {
         match *self {
             Single::Ping => Command::Ping,
             Single::Info => Command::Info,
@@ -60,10 +60,12 @@ pub enum Compound {
     Transaction(Option<u8>, Batch),
     MultiGet(Vec<Word>),
     MultiPut { items: Vec<(Word, Word)>, ttl_ms: u64 },
-    ScanNamespace { with_values: bool, page_size: u32, cursor: Cursor<KeyInfo> },
+    ScanNamespace { options: ScanOptions, cursor: Cursor<KeyInfo> },
+    ScanPage { options: ScanOptions, cursor: Option<String> },
     ScanDatabase { number: Option<u8>, pattern: Word, cursor: Cursor<Vec<u8>> },
     Namespaces,
     CreateNamespace { name: String, policy: Option<String>, options: NamespaceOptions },
+    EnsureNamespace { name: String, policy: String, options: NamespaceOptions },
     AlterNamespace(String, NamespaceChanges),
     RemoveNamespace(String),
     SetMergeFunction(String, Option<String>),
@@ -85,11 +87,11 @@ impl Compound {
                 let items: Vec<_> = items.iter().map(|(key, value)| PutItem { key: &key.0, value: &value.0, ttl_ms: *ttl_ms }).collect();
                 client.multi_put(&items).await.map(Reply::Versions)
             }
-            Compound::ScanNamespace { with_values, page_size, cursor } => {
+            Compound::ScanNamespace { options, cursor } => {
                 let mut scan = cursor.get().ok_or_else(forked)?.lock().await;
-                let options = ScanOptions::default().with_values(*with_values).with_page_size(*page_size);
-                scan.get_or_insert_with(|| client.scan_all(options).into()).next_page().await.transpose().map(Reply::Entries)
+                scan.get_or_insert_with(|| client.scan_all(options.clone()).into()).next_page().await.transpose().map(Reply::Entries)
             }
+            Compound::ScanPage { options, cursor } => client.scan_page(options, cursor.as_deref()).await.map(Reply::Page),
             Compound::ScanDatabase { number, pattern, cursor } => {
                 let mut scan = cursor.get().ok_or_else(forked)?.lock().await;
                 scan.get_or_insert_with(|| database(client, *number).scan(&pattern.0).into()).next_page().await.transpose().map(Reply::Keys)
@@ -100,6 +102,7 @@ impl Compound {
                 let policy = PolicyInfo { namespace: name.clone(), policy: policy.clone(), redis_database: None };
                 client.namespace_create_merging(&policy, *options).await.map(done)
             }
+            Compound::EnsureNamespace { name, policy, options } => client.namespace_ensure(name, policy, *options).await.map(done),
             Compound::AlterNamespace(name, changes) => client.namespace_alter_with(name, *changes).await.map(done),
             Compound::RemoveNamespace(name) => client.namespace_remove(name).await.map(done),
             Compound::SetMergeFunction(name, lua) => client.set_merge_function(name, lua.as_deref().map(str::as_bytes)).await.map(done),
@@ -120,12 +123,6 @@ impl Operation {
             // Boxed, so that the future of a get stays small.
             Operation::Compound(compound) => Box::pin(compound.run(client)).await,
         }
-    }
-
-    /// Whether a name may mean another namespace afterwards.
-    pub fn changes_namespaces(&self) -> bool {
-        let Operation::Compound(compound) = self else { return false };
-        matches!(**compound, Compound::CreateNamespace { .. } | Compound::RemoveNamespace(_))
     }
 }
 

@@ -3,7 +3,7 @@
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
-use ringkv_client::{Answer, ClientError, Compression, Data, ErrorCode, KeyInfo, NamespaceInfo, PolicyInfo, Version};
+use ringkv_client::{Answer, Cause, ClientError, Compression, Data, ErrorCode, KeyInfo, NamespaceInfo, PolicyInfo, ScanPage, Version};
 use std::time::Duration;
 
 pub type Outcome = Result<Reply, ClientError>;
@@ -16,6 +16,7 @@ pub enum Reply {
     Versions(Vec<Version>),
     /// A page of a scan, or `None` at its end.
     Entries(Option<Vec<KeyInfo>>),
+    Page(ScanPage),
     Keys(Option<Vec<Vec<u8>>>),
     Namespaces(Vec<NamespaceInfo>, Vec<PolicyInfo>),
 }
@@ -37,6 +38,7 @@ pub fn value(py: Python<'_>, outcome: Outcome) -> PyResult<Object<'_>> {
         Reply::Versions(versions) => list(py, versions.iter().map(|version| version.0)),
         Reply::Entries(None) => Ok(py.None().into_bound(py)),
         Reply::Entries(Some(page)) => list(py, page.into_iter().map(|one| (one.key, (one.value, one.version.0, seconds(one.remaining))))),
+        Reply::Page(page) => (Vec::from_iter(page.entries.into_iter().map(|entry| entry.key)), page.cursor).into_bound_py_any(py),
         Reply::Keys(page) => page.into_bound_py_any(py),
         Reply::Namespaces(rows, policies) => {
             let fields = |row: NamespaceInfo| {
@@ -108,7 +110,15 @@ pub fn error<'py, T: IntoPyObject<'py> + Copy>(py: Python<'py>, class: &str, mes
 }
 
 fn command_error(py: Python<'_>, message: &str) -> PyErr {
-    error(py, "CommandError", message, &[("code", message.split(' ').next())])
+    let class = match Cause::of_message(message) {
+        Cause::Unavailable => "CommandUnavailableError",
+        Cause::Overloaded => "CommandOverloadedError",
+        Cause::Unauthorized => "CommandUnauthorizedError",
+        Cause::TooLarge => "CommandTooLargeError",
+        Cause::DiskFull => "CommandDiskFullError",
+        _ => "CommandError",
+    };
+    error(py, class, message, &[("code", message.split(' ').next())])
 }
 
 fn exception(py: Python<'_>, cause: ClientError) -> PyErr {
@@ -122,11 +132,15 @@ fn exception(py: Python<'_>, cause: ClientError) -> PyErr {
         ClientError::Disconnected(_) | ClientError::Failed { code: ErrorCode::ShuttingDown, .. } => plain("DisconnectedError"),
         ClientError::Full | ClientError::Failed { code: ErrorCode::Overloaded, .. } => plain("OverloadedError"),
         ClientError::Protocol(_) => plain("ProtocolError"),
+        ClientError::Failed { code: ErrorCode::Failed, ref message } if message.starts_with("ERR ") || cause.why() != Cause::Other => {
+            command_error(py, message)
+        }
         ClientError::Failed { code, message } => {
             let class = match code {
                 ErrorCode::Unauthorized => "UnauthorizedError",
                 ErrorCode::NoSuchNamespace => "NoSuchNamespaceError",
                 ErrorCode::TooLarge => "TooLargeError",
+                ErrorCode::DiskFull => "DiskFullError",
                 _ => "ServerError",
             };
             error(py, class, &message, &[("code", &format!("{code:?}"))])

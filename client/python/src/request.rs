@@ -4,7 +4,7 @@ use crate::arguments::{self, Levels, Seconds, Word};
 use crate::operation::{Compound, Cursor, Operation, Single};
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use ringkv_client::{Batch, Condition, NEVER, NamespaceChanges, NamespaceOptions, Version, WriteOptions};
+use ringkv_client::{Batch, Condition, NEVER, NamespaceChanges, NamespaceOptions, ScanOptions, Version, WriteOptions};
 use std::sync::Arc;
 
 /// An operation with its arguments. Each run of a scan returns its next page.
@@ -100,6 +100,9 @@ impl Request {
             let Single::Call(_, words) = &*command_of(request)? else {
                 return Err(PyTypeError::new_err("a transaction takes only Redis commands"));
             };
+            if words.len() > 1 && words[0].0 == b"multi" {
+                return Err(PyTypeError::new_err("in a transaction, queue expire() in place of the argument ttl"));
+            }
             batch.add_words(words.iter().map(|word| word.0.clone()).collect::<Vec<_>>());
         }
         Ok(compound(Compound::Transaction(database, batch)))
@@ -116,8 +119,14 @@ impl Request {
     }
 
     #[staticmethod]
-    fn scan_namespace(with_values: bool, page_size: u32) -> Request {
-        compound(Compound::ScanNamespace { with_values, page_size, cursor: Cursor::new(None.into()) })
+    fn scan_namespace(with_values: bool, page_size: u32, prefix: Word) -> Request {
+        let options = ScanOptions::default().with_values(with_values).with_page_size(page_size).with_prefix(prefix.0);
+        compound(Compound::ScanNamespace { options, cursor: Cursor::new(None.into()) })
+    }
+
+    #[staticmethod]
+    fn scan_page(cursor: Option<String>, page_size: u32, prefix: Word) -> Request {
+        compound(Compound::ScanPage { options: ScanOptions::default().with_page_size(page_size).with_prefix(prefix.0), cursor })
     }
 
     #[staticmethod]
@@ -147,6 +156,17 @@ impl Request {
         let options =
             NamespaceOptions { default_ttl: default_ttl.default_ttl(), durability, compression, levels: default_level.0, replicas };
         Ok(compound(Compound::CreateNamespace { name, policy, options }))
+    }
+
+    /// The same creation, which takes a namespace that exists.
+    fn if_missing(&self) -> Request {
+        if let Operation::Compound(operation) = &self.0
+            && let Compound::CreateNamespace { name, policy, options } = &**operation
+        {
+            let policy = policy.clone().unwrap_or_else(|| "newest".to_owned());
+            return compound(Compound::EnsureNamespace { name: name.clone(), policy, options: *options });
+        }
+        Request(self.0.clone())
     }
 
     #[staticmethod]

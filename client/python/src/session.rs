@@ -6,6 +6,8 @@ use crate::fork::ProcessBound;
 use crate::inbox::{Inbox, Task};
 use crate::reply;
 use crate::request::Request;
+use crate::taken::Taken;
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use ringkv_client::{ClientConfig, ClientError, Routing};
 use std::path::PathBuf;
@@ -24,6 +26,8 @@ struct Settings {
     password: Word,
     tls: bool,
     tls_ca: Option<PathBuf>,
+    certificate: Option<(PathBuf, PathBuf)>,
+    cluster: Option<String>,
     rack: Option<String>,
     name: String,
     retries: u32,
@@ -42,7 +46,9 @@ enum State {
 /// Connects on first use, and again in each forked child.
 #[pyclass(frozen, module = "ringkv._native")]
 pub struct Session {
-    config: ClientConfig,
+    /// Locked as `state` is.
+    config: Mutex<ClientConfig>,
+    user: Option<String>,
     routing: Routing,
     has_thread: bool,
     /// Locked only under the GIL, and never while Python code runs. So it is free at every fork.
@@ -61,7 +67,7 @@ impl Session {
             drop(state);
             return Err(reply::error::<()>(py, "ClosedError", "the client is closed", &[]));
         }
-        let connection = Arc::new(Connection::new(self.config.clone(), self.routing.clone(), self.has_thread)?);
+        let connection = Arc::new(Connection::new(lock(&self.config).clone(), self.routing.clone(), self.has_thread)?);
         *state = State::Open(ProcessBound::new(connection.clone()));
         Ok(connection)
     }
@@ -79,7 +85,13 @@ fn drive<F: Future<Output: Send> + Send>(py: Python<'_>, connection: &Connection
 #[pymethods]
 impl Session {
     #[new]
-    fn new(settings: Settings, connect_timeout: Seconds, attempt_timeout: Seconds, failover_after: Seconds, has_thread: bool) -> Session {
+    fn new(
+        settings: Settings,
+        connect_timeout: Seconds,
+        attempt_timeout: Seconds,
+        failover_after: Seconds,
+        has_thread: bool,
+    ) -> PyResult<Session> {
         let mut config = ClientConfig {
             addresses: settings.addresses,
             credential: settings.password.0.clone(),
@@ -91,18 +103,35 @@ impl Session {
             follow_ring: settings.follow_ring,
             ..ClientConfig::default()
         };
-        if let Some(user) = settings.user {
-            config = config.with_user(&user, &settings.password.0);
+        if let Some(user) = &settings.user {
+            config = config.with_user(user, &settings.password.0);
         }
         if settings.tls || settings.tls_ca.is_some() {
             config = config.with_tls(settings.tls_ca.as_deref());
+        }
+        if let Some((certificate, key)) = &settings.certificate {
+            config = config.with_certificate(certificate, key);
         }
         let mut routing =
             Routing::default().with_hedging(settings.hedging).with_stamps(settings.stamps).with_failover_after(failover_after.timeout());
         if let Some(rack) = settings.rack {
             routing = routing.with_rack(&rack);
         }
-        Session { config, routing, has_thread, state: Mutex::new(State::New) }
+        let no_id = |_| PyValueError::new_err("cluster is 'any', or the 16 hexadecimal digits that `ringkv info` shows");
+        routing = match settings.cluster.as_deref().map(str::trim) {
+            None => routing,
+            Some("any") => routing.with_any_cluster(),
+            Some(id) => routing.with_cluster(u64::from_str_radix(id, 16).map_err(no_id)?),
+        };
+        Ok(Session { config: config.into(), user: settings.user, routing, has_thread, state: Mutex::new(State::New) })
+    }
+
+    fn set_password(&self, py: Python<'_>, password: Word) -> PyResult<()> {
+        let of_user = self.user.as_ref().map(|user| ClientConfig::default().with_user(user, &password.0).credential);
+        let credential = of_user.unwrap_or(password.0);
+        self.connection(py)?.set_credential(&credential);
+        lock(&self.config).credential = credential;
+        Ok(())
     }
 
     /// Waits for the reply. An exception of a signal handler ends the wait.
@@ -122,7 +151,13 @@ impl Session {
         // A signal handler may fork.
         let mut waiting = ProcessBound::new((future, connection));
         loop {
-            py.check_signals()?;
+            if let Err(raised) = py.check_signals() {
+                let connection = waiting.get().map(|(_, connection)| connection.clone());
+                drop(waiting);
+                // Nobody else may drive the runtime, and a cancelled wait must reach its node.
+                connection.and_then(|connection| drive(py, &connection, std::pin::pin!(std::future::pending::<()>())));
+                return Err(raised);
+            }
             let Some((future, connection)) = waiting.get_mut() else {
                 return reply::value(py, Err(ClientError::Unknown { version: None }));
             };
@@ -142,7 +177,8 @@ impl Session {
         timeout: Option<Seconds>,
     ) -> PyResult<Task> {
         let connection = self.connection(inbox.py())?;
-        Ok(inbox.get().spawn(connection.runtime(), connection.clone().run(job(request, namespace, level, timeout))))
+        let taken = Taken::of(&connection, &request.0);
+        Ok(inbox.get().spawn(connection.runtime(), connection.clone().run(job(request, namespace, level, timeout)), taken))
     }
 
     fn counters(&self, py: Python<'_>) -> PyResult<Vec<(&'static str, u64)>> {
