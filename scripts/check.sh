@@ -76,7 +76,8 @@ tests() {
 }
 
 search() {
-    local seconds=${1:-600} kind kinds=("" --cluster "--cluster --upgrades" --conflicts --databases --spread --strict --stress --crowds)
+    local seconds=${1:-600} kind
+    local kinds=("" --cluster "--cluster --upgrades" --conflicts --databases --spread --strict --stress --crowds --clients)
     [[ $seconds =~ ^[1-9][0-9]{0,8}$ ]] || { echo "search takes a number of seconds, not $seconds" >&2 && exit 2; }
     run cargo build --release --locked || return
     for kind in "${kinds[@]}"; do

@@ -321,6 +321,9 @@ pub struct SimRun {
     /// Hundreds of slow, frozen, blocked and large clients, which must not harm each other
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress"])]
     pub crowds: bool,
+    /// Programs on the native clients: pipelines, cancelled waits, and other clusters at their addresses
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "feed"])]
+    pub clients: bool,
     /// Turn the change feed on in every seed, and replay it into a cluster of another shape [default: the seed decides]
     #[arg(long, conflicts_with_all = ["cluster", "conflicts", "crowds", "planted"])]
     pub feed: bool,

@@ -15,12 +15,14 @@
 //! | `databases` | Redis clients, and runs of a cluster with spread databases |
 //! | `stress` | the nodes and clusters above in stress mode, with all Redis commands |
 //! | `crowds` | those nodes and clusters with hundreds of slow, frozen, blocked and large clients |
+//! | `applications` | programs on the real clients' routing core, at a cluster and a lone node |
 //! | `feed` | the change feed of those runs: a reader, and a mirror that replays it |
 //! | `gossip` | membership alone, for clusters of any size |
 //! | `faults`, `clients`, `checks` | the parts that these runs share |
 //!
 //! This crate is internal to ringkv and has no stable API.
 
+pub mod applications;
 mod checks;
 mod clients;
 pub mod cluster;
@@ -45,6 +47,9 @@ pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     seeds::name_seed_at_panic();
     if asked.upgrades {
         know_next_version();
+    }
+    if asked.clients {
+        return seeds::run::<applications::Applications>(asked, say);
     }
     if asked.crowds {
         return seeds::run::<crowds::Crowds>(asked, say);

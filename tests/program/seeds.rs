@@ -22,9 +22,11 @@ runs! {
     strict_namespaces: "--strict --seeds 15",
     all_commands: "--stress --seeds 40",
     slow_clients: "--crowds --seeds 16",
+    native_clients: "--clients --seeds 12",
     large_pops_of_many_rounds: "--crowds --seed 1886230143769247823",
     a_purge_whose_replica_falls_silent: "--cluster --seed 1886249917967499286",
     a_write_whose_replica_leaves: "--conflicts --seed 842709301826010912",
     a_join_that_ends_before_its_node_listens: "--cluster --seed 1886281211961147409",
+    an_empty_node_whose_seeds_are_gone: "--conflicts --seed 1886292406258630738",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

@@ -1,0 +1,172 @@
+//! `ringkv sim --clients`: programs on the routing core of the real clients, at a cluster and at a lone node in one world.
+//!
+//! - A drawn `program` gives the same results command by command at the lone node, and in pipelines at both, while nodes pause and
+//!   idle connections are forgotten.
+//! - Waits are cancelled, and no element is lost (`waits`).
+//! - Strangers turn up, and no handle reads or writes another's data (`strangers`, rule T12).
+
+mod program;
+mod strangers;
+mod waits;
+
+use crate::clients::routed::Routed;
+use crate::cluster::air::Air;
+use crate::cluster::shape::Shape;
+use crate::cluster::{self, FaultSet, address};
+use crate::conflicts::until_true;
+use crate::scenario;
+use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
+use ringkv_base::prng::Prng;
+use ringkv_client::router::Options;
+use ringkv_client::{Command, Routing};
+use ringkv_cluster::forget::FORGET_LAG_MS;
+use ringkv_config::SimRun;
+use ringkv_io::sim::{Faults, MachineId};
+use ringkv_io::wakers::Wakers;
+use ringkv_io::{Class, Io, SocketAddr};
+use ringkv_wire::call::TTL_COVERS_ALL;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Each namespace is named after its first policy.
+const POLICIES: [&str; 3] = ["newest", "crdt", "strict"];
+const STEP_MAX: Duration = Duration::from_secs(600);
+const PAUSED: &str = "node paused";
+
+type Checked<T = ()> = Result<T, String>;
+
+/// The groups of faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Applications {
+    pauses: bool,
+    cancels: bool,
+    strangers: bool,
+}
+
+impl Kind for Applications {
+    type Planted = Infallible;
+
+    const FLAGS: &'static str = " --clients";
+    const WHAT: &'static str = " of clients";
+    const SEEDS: u64 = 100;
+    const COMMANDS: u64 = 2_400;
+    const CRASHES_MIN: u64 = 0;
+    const COUNTS: &'static [(&'static str, u64)] = &[];
+    const PLANTED: &'static [Infallible] = &[];
+    const FAULTS: Applications = Applications { pauses: true, cancels: true, strangers: true };
+    const SWITCHES: &'static [Switch<Applications>] =
+        &[("strangers", |set| set.strangers = false), ("cancels", |set| set.cancels = false), ("pauses", |set| set.pauses = false)];
+
+    fn name(planted: Infallible) -> &'static str {
+        match planted {}
+    }
+
+    fn run(setup: &Setup<Applications>) -> Outcome {
+        let mut stage = Stage::new(setup);
+        if let Err(why) = stage.play(setup) {
+            stage.run.fail(why);
+        }
+        Outcome { commands: stage.run.outcome.commands, ..stage.run.finish() }
+    }
+
+    fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
+        all.missing(&[PAUSED])
+    }
+}
+
+/// A cluster, and the machine of the clients.
+struct Stage {
+    run: cluster::Run,
+    clients: MachineId,
+    io: Io,
+    prng: Prng,
+    pauses: bool,
+}
+
+/// A client, and its handle for each of `POLICIES`.
+#[derive(Clone)]
+struct Application {
+    client: Rc<Routed>,
+    handles: Vec<Options>,
+}
+
+impl Stage {
+    fn new(setup: &Setup<Applications>) -> Stage {
+        let mut prng = Prng::new(setup.seed ^ 0xA995);
+        let mut run = cluster::Run::of_shape(&setup.with_faults(FaultSet::NONE), Shape::of(prng.between(3, 4) as usize));
+        run.pace.lag_ms = FORGET_LAG_MS;
+        run.add_groups(setup.seed);
+        run.air.iter().for_each(Air::clear);
+        run.late.is_over.store(true, Ordering::Relaxed);
+        let clients = run.world.add_machine(Faults::default());
+        Stage { io: run.world.spawn_core(clients, 0, &Wakers::new(1)), run, clients, prng, pauses: false }
+    }
+
+    fn play(&mut self, setup: &Setup<Applications>) -> Checked {
+        let calm = scenario::Setup { cores: setup.cores, ..scenario::Setup::of(setup.seed, None) };
+        let mut lone = scenario::Run::with_databases_in(Some(&self.run.world), &calm);
+        let _life = lone.boot_surely().ok_or("the lone node does not start")?;
+        self.run.carry_gossip();
+        (0..self.run.nodes.len()).for_each(|node| self.run.start(node));
+        let (alone, clustered) = (self.furnish(lone.address())?, self.furnish(self.seed())?);
+        self.pauses = setup.faults.pauses;
+        program::compare(self, &alone, &clustered, setup.commands)?;
+        for application in [&alone, &clustered].into_iter().filter(|_| setup.faults.cancels) {
+            let (client, prng) = (application.client.clone(), self.prng.fork());
+            self.step("waits are cancelled", async move |io| waits::cancel(&io, &client, prng).await)?;
+        }
+        self.pauses = false;
+        if setup.faults.strangers { strangers::turn_up(self, (&alone, lone.address()), &clustered) } else { Ok(()) }
+    }
+
+    fn seed(&self) -> SocketAddr {
+        address(self.run.nodes[0].machine)
+    }
+
+    /// Runs a task of the clients to its end. Pauses are too short for an election.
+    fn step<T: 'static>(&mut self, what: &str, work: impl AsyncFnOnce(Io) -> Checked<T> + 'static) -> Checked<T> {
+        self.run.note(what);
+        let (io, world) = (self.io.clone(), self.run.world.clone());
+        let (task, until) = (self.io.spawn(Class::Foreground, async move { work(io).await }), world.now().plus(STEP_MAX));
+        world.wake(self.clients, 0);
+        while !task.is_done() && world.now() < until {
+            let pause = Duration::from_millis(self.prng.between(20, 80));
+            if self.pauses {
+                world.freeze(self.prng.pick(&self.run.nodes).expect("a cluster has nodes").machine, pause);
+                self.run.happened(PAUSED);
+            }
+            world.run_for(pause + Duration::from_millis(self.prng.between(2, 20)));
+        }
+        task.take_result().unwrap_or(Err("it does not end".to_owned())).map_err(|why| format!("{what}: {why}"))
+    }
+
+    /// Makes the namespaces in a drawn order, with a new client.
+    fn furnish(&mut self, seed: SocketAddr) -> Checked<Application> {
+        let (mut names, stamps) = (POLICIES, !self.prng.one_in(4));
+        names.rotate_left(self.prng.below(3) as usize);
+        self.run.world.run_for(Duration::from_secs(2));
+        self.step("namespaces are made", async move |io| {
+            let client = Routed::connect(io.clone(), seed, Routing::default().with_stamps(stamps)).await.map_err(|why| why.to_string())?;
+            for name in names {
+                create(&io, &client, name, name).await?;
+            }
+            let mut handles = Vec::new();
+            for name in POLICIES {
+                handles.push(client.bind(name).await.map_err(|why| why.to_string())?);
+            }
+            Ok(Application { client, handles })
+        })
+    }
+}
+
+/// The namespace has a default time to live, which no run reaches.
+async fn create(io: &Io, client: &Rc<Routed>, name: &str, policy: &str) -> Checked {
+    let words = ["create", name, policy, "", "86400000", "sync", "none", "quorum", "3", TTL_COVERS_ALL].map(str::as_bytes);
+    until_true(io, async || match client.ask(Options::default(), Command::Catalog { words: words[..].into() }).await {
+        Err(why) if !why.to_string().contains("of that name exists") => Err(why.to_string()),
+        _ => Ok(()),
+    })
+    .await
+}
