@@ -9,13 +9,17 @@ use ringkv_base::record::Version;
 use ringkv_wire::command::{Command, Condition, ErrorCode, MultiPut, Put, PutItem, WriteOptions};
 use ringkv_wire::native::body::ArchivedPutItem;
 
-/// Puts that do not fit into one frame go in requests of about this size.
+/// Puts go in requests of about this size, unless one frame can make them atomic.
 const PART_BYTES: usize = 1 << 20;
 /// What a frame needs beside its items.
 const FRAME_OWN_BYTES: usize = 128;
 
-/// The indexes of each request's items, and for each item the one that is sent in its place.
-fn cut_puts(router: &Router, options: &Options, items: &[PutItem<'_>]) -> (Vec<Vec<usize>>, Vec<usize>) {
+/// Requests that are sent together. Each has the indexes of its items.
+type Wave = Vec<Vec<usize>>;
+
+/// The requests, and for each item the one that is sent in its place. The pieces of a cut request are in successive waves, so a
+/// large load does not flood the nodes.
+fn cut_puts(router: &Router, options: &Options, items: &[PutItem<'_>]) -> (Vec<Wave>, Vec<usize>) {
     let mut sent_as = Vec::from_iter(0..items.len());
     // Nodes before release 0.1.15 may keep any of a key's values.
     if router.keeps_newest(options) {
@@ -23,18 +27,21 @@ fn cut_puts(router: &Router, options: &Options, items: &[PutItem<'_>]) -> (Vec<V
         sent_as.iter_mut().rev().for_each(|at| *at = *last.entry(items[*at].key).or_insert(*at));
     }
     let bytes_of = |at: &usize| size_of::<ArchivedPutItem>() + items[*at].key.len() + items[*at].value.len();
-    let mut parts = Vec::new();
+    let mut waves = Vec::new();
     for mut part in router.parts(options, true, items.iter().map(|item| item.key)) {
         part.retain(|at| sent_as[*at] == *at);
-        // One request may be atomic, so what fits is not cut.
-        let (fits, mut bytes) = (FRAME_OWN_BYTES + part.iter().map(bytes_of).sum::<usize>() <= FRAME_BYTES_MAX, 0);
+        let fits = FRAME_OWN_BYTES + part.iter().map(bytes_of).sum::<usize>() <= FRAME_BYTES_MAX;
+        let (stays_whole, mut bytes) = (fits && router.may_be_atomic(options), 0);
         let goes_on = |one: &usize, next: &usize| {
-            bytes = Some(bytes + bytes_of(one)).filter(|bytes| fits || bytes + bytes_of(next) <= PART_BYTES).unwrap_or(0);
+            bytes = Some(bytes + bytes_of(one)).filter(|bytes| stays_whole || bytes + bytes_of(next) <= PART_BYTES).unwrap_or(0);
             bytes > 0
         };
-        parts.extend(part.chunk_by(goes_on).map(<[usize]>::to_vec));
+        for (at, piece) in part.chunk_by(goes_on).enumerate() {
+            waves.resize_with(waves.len().max(at + 1), Wave::new);
+            waves[at].push(piece.to_vec());
+        }
     }
-    (parts, sent_as)
+    (waves, sent_as)
 }
 
 fn picked<T: Copy>(all: &[T], part: &[usize]) -> Vec<T> {
@@ -80,11 +87,13 @@ macro_rules! methods {
             /// if parts fail, the first error is returned, and other parts may have been stored.
             pub $($async)? fn multi_put(self: $this, items: &[PutItem<'_>]) -> Result<Vec<Version>, ClientError> {
                 let (mut versions, options, write) = (vec![Version::ZERO; items.len()], self.options, WriteOptions::default());
-                let (parts, sent_as) = self.router(|router| cut_puts(router, &options, items));
-                let commands = parts.iter().map(|part| Command::MultiPut(MultiPut { items: picked(items, part).into(), write })).collect();
-                for (part, outcome) in parts.iter().zip(self.run(options, commands)$($wait)*) {
-                    let version = request::done(outcome?)?;
-                    part.iter().for_each(|at| versions[*at] = version);
+                let (began, (waves, sent_as)) = (self.now(), self.router(|router| cut_puts(router, &options, items)));
+                for parts in waves {
+                    let puts = parts.iter().map(|part| Command::MultiPut(MultiPut { items: picked(items, part).into(), write })).collect();
+                    for (part, outcome) in parts.iter().zip(self.run(options.after(self.now().since(began)), puts)$($wait)*) {
+                        let version = request::done(outcome?)?;
+                        part.iter().for_each(|at| versions[*at] = version);
+                    }
                 }
                 Ok(picked(&versions, &sent_as))
             }

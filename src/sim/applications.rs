@@ -18,13 +18,14 @@ use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use ringkv_base::prng::Prng;
 use ringkv_client::router::Options;
-use ringkv_client::{Command, Routing};
+use ringkv_client::{Answer, Command, Routing};
 use ringkv_cluster::forget::FORGET_LAG_MS;
 use ringkv_config::SimRun;
 use ringkv_io::sim::{Faults, MachineId};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::call::TTL_COVERS_ALL;
+use ringkv_wire::command::{MultiPut, PutItem, WriteOptions};
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -33,6 +34,7 @@ use std::time::Duration;
 /// Each namespace is named after its first policy.
 const POLICIES: [&str; 3] = ["newest", "crdt", "strict"];
 const STEP_MAX: Duration = Duration::from_secs(600);
+const BULK_MIB: usize = 16;
 const PAUSED: &str = "node paused";
 
 type Checked<T = ()> = Result<T, String>;
@@ -92,6 +94,21 @@ struct Application {
     handles: Vec<Options>,
 }
 
+impl Application {
+    /// One request writes more than the queue between two nodes holds, and one reads it.
+    async fn move_bulk(&self) -> Checked {
+        let (names, value) = (Vec::from_iter((0..BULK_MIB).map(|number| format!("{{bulk}}{number}"))), vec![7; 1 << 20]);
+        let keys = Vec::from_iter(names.iter().map(String::as_bytes));
+        let items = Vec::from_iter(keys.iter().map(|key| PutItem { key, value: &value, ttl_ms: 0 }));
+        let ask = async |command| self.client.ask(self.handles[0], command).await.map_err(|why| why.to_string());
+        ask(Command::MultiPut(MultiPut { items: items.into(), write: WriteOptions::default() })).await?;
+        match ask(Command::MultiGet { keys: keys.into() }).await? {
+            Answer::Values(found) if found.iter().flatten().filter(|(_, bytes)| *bytes == value).count() == BULK_MIB => Ok(()),
+            _ => Err("values are missing".to_owned()),
+        }
+    }
+}
+
 impl Stage {
     fn new(setup: &Setup<Applications>) -> Stage {
         let mut prng = Prng::new(setup.seed ^ 0xA995);
@@ -108,6 +125,8 @@ impl Stage {
         let calm = scenario::Setup { cores: setup.cores, ..scenario::Setup::of(setup.seed, None) };
         let mut lone = scenario::Run::with_databases_in(Some(&self.run.world), &calm);
         let _life = lone.boot_surely().ok_or("the lone node does not start")?;
+        let has_bulk = setup.seed.is_multiple_of(4);
+        self.run.memory_bytes = has_bulk.then_some((4 * BULK_MIB) << 20);
         self.run.carry_gossip();
         (0..self.run.nodes.len()).for_each(|node| self.run.start(node));
         let (alone, clustered) = (self.furnish(lone.address())?, self.furnish(self.seed())?);
@@ -118,6 +137,10 @@ impl Stage {
             self.step("waits are cancelled", async move |io| waits::cancel(&io, &client, prng).await)?;
         }
         self.pauses = false;
+        if has_bulk {
+            let application = clustered.clone();
+            self.step("a bulk of large values", async move |_| application.move_bulk().await)?;
+        }
         if setup.faults.strangers { strangers::turn_up(self, (&alone, lone.address()), &clustered) } else { Ok(()) }
     }
 

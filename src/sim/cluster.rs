@@ -290,6 +290,8 @@ pub(super) struct Run {
     pub databases: Option<EngineConfig>,
     /// If it is set, each core has a memory account of this size, and the memcached port is open.
     pub(super) account_bytes: Option<usize>,
+    /// If it is set, each core has this much memory, and an engine with the settings of a real node.
+    pub(super) memory_bytes: Option<usize>,
     pub(super) founding: Topology,
     /// Where a bug is planted there is none, but for one of gossip's own, and nodes know of each other by their links: with gossip an old
     /// epoch hardly lives long enough to do harm, and what nodes keep for each other arrives too soon.
@@ -347,6 +349,21 @@ pub(super) fn address(machine: MachineId) -> SocketAddr {
 
 pub(super) fn gossip_address(machine: MachineId) -> SocketAddr {
     SocketAddr::new(World::ip(machine), GOSSIP_PORT)
+}
+
+fn draw_nodes(world: &World, setup: &Setup, pace: Pace, (founders, strangers): (usize, usize), prng: &mut Prng) -> Vec<Node> {
+    let alike = setup.cores.or(prng.one_in(2).then(|| prng.between(1, 3) as u16));
+    let mut nodes = Vec::new();
+    for number in 0..founders + strangers {
+        let machine = world.add_machine(Faults::default());
+        let cores = alike.unwrap_or_else(|| prng.between(1, 3) as u16);
+        if setup.faults.clock {
+            world.set_wall_offset_ms(machine, prng.below(pace.skew_ms) as i64 - (pace.skew_ms / 2) as i64);
+            world.set_wall_drift_ppm(machine, prng.below(200) as i64 - 100);
+        }
+        nodes.push(Node::new(machine, cores, prng.next_u64(), number < founders));
+    }
+    nodes
 }
 
 /// How much comes late in a seed.
@@ -416,17 +433,7 @@ impl Run {
         let pace = Pace::draw(&mut prng);
         let count = shape.founders.unwrap_or(prng.between(3, 5) as usize);
         let strangers = if setup.faults.moves { prng.between(1, 3) as usize } else { 0 };
-        let alike = setup.cores.or(prng.one_in(2).then(|| prng.between(1, 3) as u16));
-        let mut nodes = Vec::new();
-        for number in 0..count + strangers {
-            let machine = world.add_machine(Faults::default());
-            let cores = alike.unwrap_or_else(|| prng.between(1, 3) as u16);
-            if setup.faults.clock {
-                world.set_wall_offset_ms(machine, prng.below(pace.skew_ms) as i64 - (pace.skew_ms / 2) as i64);
-                world.set_wall_drift_ppm(machine, prng.below(200) as i64 - 100);
-            }
-            nodes.push(Node::new(machine, cores, prng.next_u64(), number < count));
-        }
+        let nodes = draw_nodes(&world, &setup, pace, (count, strangers), &mut prng);
         let spec = |(index, node): (usize, &Node)| NodeSpec {
             id: index as u64 + 1,
             native: address(node.machine).to_string(),
@@ -461,6 +468,7 @@ impl Run {
             resizable: None,
             databases: None,
             account_bytes: None,
+            memory_bytes: None,
             founding,
             said: Arc::default(),
             shared,
@@ -582,7 +590,8 @@ impl Run {
     fn plan(&mut self, node: usize, ready: &Arc<AtomicBool>) -> Plan {
         let (id, machine, cores, hash_seed) =
             (node as u64 + 1, self.nodes[node].machine, self.nodes[node].cores, self.nodes[node].hash_seed);
-        let mut engine = small_engine(&mut self.prng, hash_seed);
+        let mut engine =
+            self.memory_bytes.map_or_else(|| small_engine(&mut self.prng, hash_seed), |bytes| EngineConfig::new(0, bytes, hash_seed));
         // In a cluster the dead are forgotten by floors alone (rules G1 to G6).
         (engine.writer, engine.forget_after_ms, engine.begun_is_over_ms) = (id as u16, None, Some(self.pace.begun_is_over_ms()));
         engine.doubts_wall_clock = true;
@@ -616,7 +625,7 @@ impl Run {
             vnodes: Some(self.founding.vnodes()),
             durability: Durability::Sync,
             secret: None,
-            memory_bytes: 4 << 20,
+            memory_bytes: self.memory_bytes.unwrap_or(4 << 20),
             engine,
             registry: Arc::new(StatsRegistry::default()),
             cluster: Some(cluster),

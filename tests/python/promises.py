@@ -17,7 +17,8 @@ from .servers import AtCluster, address, new_node
 
 class Bulk(AtCluster):
     def test_calls_beyond_a_frame_are_cut_and_a_keys_last_value_stays(self) -> None:
-        client, keys, value = self.new_namespace(), [f"{{one}}{number}" for number in range(35)], bytes(1 << 20)
+        client = ringkv.Client(address(new_node()), timeout=PATIENCE_S)
+        keys, value = [f"large:{number}" for number in range(35)], bytes(1 << 20)
         assert len(client.multi_put([*((key, value) for key in keys), (keys[0], "last")])) == 36
         assert client.multi_get(keys) == [b"last", *[value] * 34]
 

@@ -8,7 +8,8 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias, TypedDict
 Encodable: TypeAlias = bytes | bytearray | memoryview | str | int | float
 """A key, a value or an argument. Text is stored as UTF-8, and a number as its digits."""
 
-Items: TypeAlias = Mapping[Any, Encodable] | Iterable[tuple[Encodable, Encodable]]
+Items: TypeAlias = Mapping[Any, Any] | Iterable[tuple[Encodable, Encodable]]
+"""Keys with their values, all `Encodable`. A type checker takes the mixed values of a dict for `object`, so a mapping has `Any`."""
 
 Seconds: TypeAlias = float | timedelta
 """A duration above zero."""

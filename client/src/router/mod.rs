@@ -205,6 +205,11 @@ impl Router {
         self.topology.kind(self.namespace_of(options)) == Some(ringkv_wire::routes::NamespaceKind::Plain)
     }
 
+    /// Whether one request of several puts may be atomic.
+    pub(crate) fn may_be_atomic(&self, options: &Options) -> bool {
+        !self.topology.is_cluster || !self.keeps_newest(options)
+    }
+
     /// Sets what new connections log in with: a user's password, or without a user the nodes' secret.
     pub fn set_password(&mut self, user: Option<&str>, password: &[u8]) {
         self.config.credential = user.map_or(password.to_vec(), |name| ringkv_base::credential::of_user(name.as_bytes(), password));

@@ -50,6 +50,8 @@ impl From<Outcome> for Trouble {
 type OneKey = Result<Option<OwnedCell>, Outcome>;
 /// How many keys of one request are in flight at a time.
 const AT_ONCE: usize = 32;
+/// The same for their values. More would overflow the queue to a replica.
+const AT_ONCE_BYTES: usize = 1 << 20;
 
 impl Cluster {
     /// Whether this is a get at ONE of a key that this node owns, which needs no other node.
@@ -195,6 +197,20 @@ impl Cluster {
 
     /// Reads each key from its own replicas. The results are in the order of the keys.
     pub async fn quorum_cells(self: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
+        let mut cells = self.cells_at_once(namespace, keys, levels, deadline).await;
+        // A replica refuses reads whose values together overflow its queue. So a key that failed among others is read alone.
+        for (key, cell) in
+            keys.iter().zip(&mut cells).filter(|(_, cell)| keys.len() > 1 && matches!(cell, Err(Outcome::Unavailable { .. })))
+        {
+            *cell = self.cells_at_once(namespace, &[key], levels, deadline).await.remove(0);
+            if cell.is_err() {
+                break;
+            }
+        }
+        cells
+    }
+
+    async fn cells_at_once(self: &Rc<Cluster>, namespace: NamespaceId, keys: &[&[u8]], levels: Levels, deadline: Mono) -> Vec<OneKey> {
         let waiting: Vec<Rc<Waiting>> = keys.iter().map(|_| Rc::default()).collect();
         for (key, waiting) in keys.iter().zip(&waiting) {
             let what = Begin { namespace, token: token_of(key), key, levels, deadline };
@@ -258,7 +274,8 @@ impl Cluster {
     ) -> Outcome {
         let levels = self.levels(request);
         let (mut failed, mut certain) = (None, true);
-        for some in items.chunks(AT_ONCE) {
+        let largest = items.iter().map(|item| item.key.len() + item.value.len()).max().unwrap_or(0);
+        for some in items.chunks((AT_ONCE_BYTES / largest.max(1)).clamp(1, AT_ONCE)) {
             let begin = |item: &PutItem<'_>, waiting| {
                 let what = Begin { namespace: request.namespace, token: token_of(item.key), key: item.key, levels, deadline };
                 let stored = Stored::Value { bytes: item.value, ttl_ms: self.ttl_of(request.namespace, item.ttl_ms) };
