@@ -95,7 +95,7 @@ struct Application {
 }
 
 impl Application {
-    /// One request writes more than the queue between two nodes holds, and one reads it.
+    /// One request writes many large values, and one reads them.
     async fn move_bulk(&self) -> Checked {
         let (names, value) = (Vec::from_iter((0..BULK_MIB).map(|number| format!("{{bulk}}{number}"))), vec![7; 1 << 20]);
         let keys = Vec::from_iter(names.iter().map(String::as_bytes));
