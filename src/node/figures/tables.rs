@@ -89,7 +89,7 @@ fn meaning_of(kind: &str) -> &'static str {
     match kind {
         "newest" => "the last write wins",
         "siblings" => "concurrent values are all kept",
-        "crdt" => "counters, sets and hashes merge",
+        "crdt" => "counters, lists, sets and hashes merge",
         "strict" => "linearizable",
         _ => "a function merges concurrent values",
     }
