@@ -268,6 +268,10 @@ impl Crossing {
                     incoming.rows.pop_front();
                 }),
                 Err(_) if self.common.is_ending() => return,
+                // This leader hands over, and the next one gets the row again.
+                Err(error) if error.is_damage() && self.common.engine.has_journal() && self.common.engine.has_damage() => {
+                    self.common.io.sleep(BEHIND_PAUSE).await;
+                }
                 Err(error @ (EngineError::Stopped(_) | EngineError::Corrupt { .. } | EngineError::Lost(_) | EngineError::TooLarge)) => {
                     // The row stays in its outbox for the next start.
                     let why = format!("the writes of another partition cannot be stored: {error}");
