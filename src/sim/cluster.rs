@@ -805,6 +805,10 @@ impl Run {
             self.look_after_nodes();
         }
         if !self.await_ready() {
+            // A node ends at its start if its own metadata has rotted. That is judged as at any other time.
+            self.look_after_nodes();
+        }
+        if !self.await_ready() {
             self.fail("a node does not start after the faults");
         }
     }

@@ -599,6 +599,8 @@ impl Run {
                 let order = self.operator.order.borrow().as_ref().map(|order| order.words.clone()).unwrap_or_default();
                 let why = self.operator.waits_for.take();
                 let (epoch, moving) = (known.epoch(), known.moving().len());
+                let status = self.say("status").unwrap_or_default();
+                self.note(status);
                 return Err(format!(
                     "a minute after the faults ended, at epoch {epoch}: {moving} vnodes still move, {joining} nodes are on their way, and \
                      this is not decided: {order:?} ({why}); damage: {:?}",
