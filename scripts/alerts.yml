@@ -239,7 +239,7 @@ groups:
         for: 2m
         annotations:
           summary: "The archive {{ $labels.name }} lacks the last {{ $value | humanizeDuration }}"
-          remedy: "Read the log of ringkv archive, or start it. If the archive is retired, run ringkv feed forget archive with its name."
+          remedy: "Read the log of ringkv archive, or start it. After a promotion, see ringkv mirror promote --take-archive. If the archive is retired, run ringkv feed forget archive with its name."
       - alert: RingkvMirrorLags
         expr: min by (job, name) (ringkv_feed_mirror_lag_seconds) > 60
         for: 2m

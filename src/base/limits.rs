@@ -24,6 +24,8 @@ pub const PORT_CHOICE_VERSION: u16 = 6;
 pub const REMEDIES_VERSION: u16 = 6;
 /// From this version on, `crdt` namespaces may have lists, and the default time to live of a strict namespace may cover all types.
 pub const ALL_TYPES_VERSION: u16 = 6;
+/// The feed checks the anchors of consumers, and a base can go on in another cut.
+pub const ANCHORS_VERSION: u16 = 6;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.

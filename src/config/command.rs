@@ -324,6 +324,9 @@ pub struct SimRun {
     /// Programs on the native clients: pipelines, cancelled waits, and other clusters at their addresses
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "feed"])]
     pub clients: bool,
+    /// An archive, a mirror and a consumer, with disks that are set back, wrong clocks, and an operator who rehearses
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients"])]
+    pub archives: bool,
     /// Turn the change feed on in every seed, and replay it into a cluster of another shape [default: the seed decides]
     #[arg(long, conflicts_with_all = ["cluster", "conflicts", "crowds", "planted"])]
     pub feed: bool,

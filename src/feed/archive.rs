@@ -3,20 +3,29 @@
 //! The *log* is numbered segments, each with one page. A *chain* is consecutive segments without a gap in the feed; it can span histories.
 //! A *base* is a backup of one position of a chain. So a chain can be restored from its oldest base to its end.
 
+mod goal;
+mod times;
+mod writer;
+
+use crate::anchor::Anchor;
 use crate::id::Id;
 use crate::page::Page;
-use crate::state::{Point, Role, Status};
+use crate::state::{Point, Status, alias};
+pub use goal::{Cursor, Goal, Log, Miss, Moment, Plan, Request, end_of_chain, first_segment, is_restoring, passes};
 use ringkv_base::checksum::{hash64, hash64_seeded};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::time::{WallMs, hlc_ms};
+pub use times::time_of;
+pub use writer::{Step, Writer};
 
 /// An idle cluster gets one segment in this time.
 pub const IDLE_MS: u64 = 15_000;
 /// After this silence, the archiver of a former source counts as gone.
-const SILENCE_MS: u64 = 2 * IDLE_MS;
+pub const SILENCE_MS: u64 = 2 * IDLE_MS;
 pub const LATER_RELEASE: Malformed = Malformed("a later release wrote it");
 const MAGIC: [u8; 8] = *b"RINGKVAR";
-const FORMAT: u8 = 1;
+/// Releases before 0.1.15 wrote 1.
+const FORMAT: u8 = 2;
 const LZ4_RATIO_MAX: u64 = 255;
 
 /// Compresses an object. The checksum covers its name, so it is valid in one place only.
@@ -31,7 +40,7 @@ pub fn pack(name: &str, body: &[u8]) -> Vec<u8> {
 pub fn unpack(name: &str, object: &[u8]) -> Result<Vec<u8>, Malformed> {
     let is_sound = |(bytes, sum): &(&[u8], &[u8; 8])| hash64_seeded(bytes, hash64(name.as_bytes())).to_le_bytes() == **sum;
     let mut reader = Reader::new(object.split_last_chunk().filter(is_sound).ok_or(Malformed("its checksum is wrong"))?.0);
-    if (reader.array()?, reader.u8()?) != (MAGIC, FORMAT) {
+    if !matches!((reader.array()?, reader.u8()?), (MAGIC, 1..=FORMAT)) {
         return Err(LATER_RELEASE);
     }
     let len = reader.varint()?;
@@ -57,14 +66,19 @@ pub struct Header {
     /// The number of the chain's first segment.
     pub chain_start: u64,
     pub cluster: u64,
-    /// The cluster that wrote the log before this one, or 0.
-    pub former_cluster: u64,
+    /// See `Status::run` and `Writer::site`. These and the next two are 0 in format 1.
+    pub run: u64,
+    pub site: u64,
+    /// How far back a restore must reach.
+    pub keep_ms: u64,
+    /// The last segment whose time lies before that of its predecessor, or 0.
+    pub stepped: u64,
     /// The chain can be restored up to this time of the source.
     pub time_ms: WallMs,
     /// The source's time when the segment was made.
     pub written_ms: WallMs,
-    /// No change lies between this position and `end`.
-    pub changed: Id,
+    /// The last change up to `end`.
+    pub anchor: Anchor,
     pub end: Point,
 }
 
@@ -74,53 +88,89 @@ pub struct Segment {
     /// A backup without keys: users, settings and namespaces. It is empty if they have not changed.
     pub catalog: Vec<u8>,
     pub page: Page,
+    /// The names of the quorum namespaces that have had keys. Format 1 does not tell.
+    pub unlogged: Option<String>,
+    /// Random, so that a writer whose reply was lost knows its own object.
+    pub nonce: u64,
 }
 
 impl Header {
     /// What the first segment of a new chain follows.
     #[must_use]
     pub fn with_new_chain(self, chain: u64, end: Point) -> Header {
-        Header { chain, chain_start: self.number + 1, time_ms: 0, changed: end.id, end, ..self }
+        Header { chain, chain_start: self.number + 1, anchor: Anchor::at(end.id), end, ..self }
     }
 
     /// The next segment. No change may lie between `self.end` and the page.
-    pub fn next(self, cluster: u64, written_ms: WallMs, page: Page, catalog: Vec<u8>) -> Segment {
+    pub fn next(self, writer: &Writer, status: &Status, page: Page) -> Segment {
+        let changed = page.changes().last().map(|(id, change)| (id, time_of(id, change)));
+        let ((last, last_ms), until_ms) = (changed.unwrap_or((self.end.id, self.time_ms)), hlc_ms(status.state.until));
+        // Behind a fence, the writes go on at the heir. Its stamp tells when that was, unless stamps were ahead.
+        let complete_ms = match until_ms {
+            0 => page.complete_ms,
+            _ if until_ms <= page.complete_ms + times::SKEW_MS && last.ms() <= last_ms + times::SKEW_MS => until_ms,
+            _ => 0,
+        };
+        let read_ms = match (complete_ms, changed.map(|(_, ms)| ms)) {
+            (0, changed_ms) => changed_ms.unwrap_or(self.time_ms),
+            (_, changed_ms) => changed_ms.filter(|ms| (complete_ms..complete_ms + IDLE_MS).contains(ms)).unwrap_or(complete_ms),
+        };
+        let (number, time_ms) = (self.number + 1, times::advance(self.time_ms, read_ms));
         let header = Header {
-            number: self.number + 1,
-            cluster,
-            former_cluster: if cluster == self.cluster { self.former_cluster } else { self.cluster },
-            time_ms: self.time_ms.max(page.complete_ms).max(page.end.ms()),
-            written_ms,
-            changed: page.changes().last().map_or(self.changed, |(id, _)| id),
+            number,
+            cluster: writer.cluster,
+            run: status.run,
+            site: writer.site,
+            stepped: if time_ms < self.time_ms { number } else { self.stepped },
+            time_ms,
+            written_ms: status.now_ms,
+            anchor: self.anchor.after(&page),
             end: Point { history: page.history, id: page.end },
             ..self
         };
-        Segment { header, catalog, page: Page { after: self.end.id, ..page } }
+        Segment { header, page: Page { after: self.end.id, ..page }, ..Segment::default() }
+    }
+
+    /// Whether it is worth an object, after this one.
+    pub fn is_news_after(&self, last: &Header) -> bool {
+        let essence = |it: &Header| (it.chain, it.end, it.run, it.keep_ms, it.stepped);
+        essence(self) != essence(last) || self.written_ms.abs_diff(last.written_ms) >= IDLE_MS
     }
 }
 
 impl Segment {
     pub fn encode(&self) -> Vec<u8> {
-        let (Header { chain, chain_start, cluster, former_cluster, time_ms, written_ms, changed, .. }, mut out) = (self.header, Vec::new());
-        for number in [chain, chain_start, cluster, former_cluster, time_ms, written_ms] {
+        let Header { chain, chain_start, cluster, run, site, keep_ms, stepped, time_ms, written_ms, anchor, .. } = self.header;
+        let mut out = Vec::new();
+        for number in [chain, chain_start, cluster, self.nonce, time_ms, written_ms] {
             put_varint(&mut out, number);
         }
-        changed.put(&mut out);
+        anchor.id.put(&mut out);
         put_bytes(&mut out, &self.catalog);
+        // No page begins with 0.
+        for number in [0, anchor.sum, run, site, keep_ms, stepped] {
+            put_varint(&mut out, number);
+        }
+        put_bytes(&mut out, self.unlogged.as_deref().unwrap_or_default().as_bytes());
         out.extend_from_slice(&self.page.encode());
         out
     }
 
     pub fn decode(number: u64, bytes: &[u8]) -> Result<Segment, Malformed> {
         let reader = &mut Reader::new(bytes);
-        let [chain, chain_start, cluster, former_cluster, time_ms, written_ms] = read_numbers(reader)?;
-        let (changed, catalog, page) = (Id::read(reader)?, reader.bytes()?.to_vec(), Page::decode(reader.rest())?);
-        if !(1..=number).contains(&chain_start) {
+        let [chain, chain_start, cluster, nonce, time_ms, written_ms] = read_numbers(reader)?;
+        let (id, catalog) = (Id::read(reader)?, reader.bytes()?.to_vec());
+        let ([_, sum, run, site, keep_ms, stepped], unlogged) = match reader.rest() {
+            [0, ..] => (read_numbers(reader)?, Some(String::from_utf8_lossy(reader.bytes()?).into_owned())),
+            _ => ([0; 6], None),
+        };
+        let page = Page::decode(reader.rest())?;
+        if !(1..=number).contains(&chain_start) || stepped > number {
             return Err(Malformed("it lies outside its chain"));
         }
-        let end = Point { history: page.history, id: page.end };
-        let header = Header { number, chain, chain_start, cluster, former_cluster, time_ms, written_ms, changed, end };
-        Ok(Segment { header, catalog, page })
+        let (anchor, end) = (Anchor { id, sum }, Point { history: page.history, id: page.end });
+        let header = Header { number, chain, chain_start, cluster, run, site, keep_ms, stepped, time_ms, written_ms, anchor, end };
+        Ok(Segment { header, catalog, page, unlogged, nonce })
     }
 }
 
@@ -141,130 +191,51 @@ pub struct Manifest {
     pub begun_ms: WallMs,
     pub ended_ms: WallMs,
     pub point: Point,
+    /// The source's time of the data.
+    pub time_ms: WallMs,
+    /// `point` is that of its last change, and the log has it. Otherwise it is the clock of its cut.
+    pub is_in_log: bool,
 }
 
 impl Manifest {
     pub fn encode(&self) -> Vec<u8> {
-        let (Manifest { id, chain, segment, parts, bytes, left_out, begun_ms, ended_ms, point }, mut out) = (*self, Vec::new());
+        let (Manifest { id, chain, segment, parts, bytes, left_out, begun_ms, ended_ms, point, .. }, mut out) = (*self, Vec::new());
         for number in [id, chain, segment, parts, bytes, left_out, begun_ms, ended_ms, point.history] {
             put_varint(&mut out, number);
         }
         point.id.put(&mut out);
+        [self.time_ms, self.is_in_log.into()].into_iter().for_each(|number| put_varint(&mut out, number));
         out
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Manifest, Malformed> {
         let reader = &mut Reader::new(bytes);
         let [id, chain, segment, parts, bytes, left_out, begun_ms, ended_ms, history] = read_numbers(reader)?;
-        Ok(Manifest { id, chain, segment, parts, bytes, left_out, begun_ms, ended_ms, point: Point { history, id: Id::read(reader)? } })
+        let point = Point { history, id: Id::read(reader)? };
+        let [time_ms, is_in_log] = if reader.is_empty() { [point.id.ms(), 0] } else { read_numbers(reader)? };
+        Ok(Manifest { id, chain, segment, parts, bytes, left_out, begun_ms, ended_ms, point, time_ms, is_in_log: is_in_log != 0 })
+    }
+
+    /// Sets its moment from that of a cut. `now_ms` is the source's time soon after the cut.
+    #[must_use]
+    pub fn of_cut(self, point: Point, anchor: Anchor, now_ms: WallMs) -> Manifest {
+        let time_ms = if point.id.ms() > now_ms + times::SKEW_MS { now_ms } else { point.id.ms() };
+        let point = if anchor.is_known() { Point { id: Id::end_of(anchor.id.stamp), ..point } } else { point };
+        Manifest { point, time_ms, is_in_log: anchor.is_known(), ..self }
+    }
+
+    /// The point under which a restore loads it.
+    pub fn alias(&self) -> Point {
+        Point { history: alias(self.id), ..self.point }
     }
 }
 
-/// What an archiver does next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// The chain goes on with the changes after this point.
-    Continue(Point),
-    NewChain,
-    /// The cluster records no changes now.
-    AwaitSource,
-    /// The former source's archiver may still write its last changes.
-    AwaitFormer,
-    /// The archive belongs to another cluster.
-    Refuse,
-}
-
-/// `last` is the default for an empty log.
-pub fn next_step(last: &Header, cluster: u64, &Status { state, first, now_ms, .. }: &Status) -> Step {
-    let since = Id::end_of(state.since);
-    let is_readable = state.history != 0 && state.since != 0;
-    let (is_same, is_child) = (state.history == last.end.history, state.parent.history == last.end.history && last.end.history != 0);
-    if is_readable && is_same && first <= last.end.id && (state.until == 0 || last.end.id < Id::end_of(state.until)) {
-        return Step::Continue(last.end);
-    }
-    let is_own = is_same || last.cluster == cluster || last.cluster == 0;
-    // A copy of a cluster that has lived on is not its heir.
-    let is_heir = (is_child || last.former_cluster == cluster) && last.time_ms <= hlc_ms(state.since) + SILENCE_MS;
-    let has_same_data = is_child && (last.changed..=last.end.id).contains(&state.parent.id);
-    if is_readable && (is_own || is_heir) && has_same_data && last.end.id.max(first) <= since {
-        return Step::Continue(Point { history: state.history, id: since });
-    }
-    match () {
-        () if !is_readable || state.role != Role::Source => Step::AwaitSource,
-        () if is_own => Step::NewChain,
-        () if !is_heir => Step::Refuse,
-        () if now_ms.saturating_sub(last.written_ms) < SILENCE_MS => Step::AwaitFormer,
-        () => Step::NewChain,
-    }
-}
-
-/// How many of the oldest bases no moment since `oldest_ms` needs. `bases` are in the order of their segments. The log is needed from the
-/// segment of the next base on.
-pub fn outdated_bases(bases: &[Manifest], oldest_ms: WallMs) -> usize {
-    bases.iter().take_while(|base| base.begun_ms.max(base.point.id.ms()) <= oldest_ms).count().saturating_sub(1)
-}
-
-/// The moment that a restore aims at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
-    Newest,
-    Before(Id),
-    At(WallMs),
-}
-
-impl Goal {
-    /// The last position that it includes.
-    pub fn limit(self) -> Id {
-        match self {
-            Goal::Newest => Id::MAX,
-            Goal::Before(id) => id.previous(),
-            Goal::At(ms) => Id::of_stream(ms, u64::MAX),
-        }
-    }
-
-    /// The newest base that is not too new.
-    pub fn base(self, bases: &[Manifest]) -> Option<&Manifest> {
-        bases.iter().rfind(|base| base.point.id <= self.limit())
-    }
-}
-
-/// Follows a chain from a base to a goal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursor {
-    pub chain: u64,
-    pub goal: Goal,
-    pub point: Point,
-    /// The data at `point` is that of this time.
-    pub time_ms: WallMs,
-}
-
-impl Cursor {
-    pub fn new(base: &Manifest, goal: Goal) -> Cursor {
-        Cursor { chain: base.chain, goal, point: base.point, time_ms: base.point.id.ms() }
-    }
-
-    /// Whether the chain may end here.
-    pub fn has_reached_goal(&self) -> bool {
-        self.point.id >= self.goal.limit() || matches!(self.goal, Goal::At(ms) if ms <= self.time_ms)
-    }
-
-    /// Moves to the end of a segment, or to the goal.
-    pub fn skip(&mut self, header: &Header) {
-        if header.end.id >= self.point.id {
-            self.point = Point { id: header.end.id.min(self.goal.limit()), ..header.end };
-        }
-        self.time_ms = self.time_ms.max(header.time_ms.min(self.goal.limit().ms()));
-    }
-
-    /// Takes the next segment, and returns the part of its page that must be replayed.
-    pub fn advance(&mut self, header: &Header, page: Page) -> Result<Option<Page>, Malformed> {
-        let after = self.point.id;
-        if header.chain != self.chain || page.after > after {
-            return Err(Malformed("it does not follow the segment before it"));
-        }
-        self.skip(header);
-        Ok((self.point.id > after).then_some(Page { after, end: self.point.id, ..page }))
-    }
+/// How many of the oldest bases no moment of the last `keep_ms` needs. `bases` are in the order of their segments. The log is needed from
+/// the segment of the next base on. A base from the future had a wrong clock, so the next one decides for it.
+pub fn outdated_bases(bases: &[Manifest], now_ms: WallMs, keep_ms: u64) -> usize {
+    let is_old = |base: &Manifest| base.begun_ms.max(base.time_ms).saturating_add(keep_ms) <= now_ms;
+    let candidates = bases.iter().take_while(|base| is_old(base) || base.time_ms > now_ms + SILENCE_MS).count();
+    bases[..candidates].iter().rposition(is_old).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -62,6 +62,12 @@ impl Id {
         }
     }
 
+    /// The position right after it. The highest id stays.
+    #[must_use]
+    pub fn next(self) -> Id {
+        if self.sequence() == SEQUENCE_MAX { Id::of_stream(self.ms() + 1, 0) } else { Id::of_stream(self.ms(), self.sequence() + 1) }
+    }
+
     /// The highest stamp of which it includes all changes.
     pub fn whole_stamp(self) -> Stamp {
         if self == Id::end_of(self.stamp) { self.stamp } else { self.stamp.saturating_sub(1) }

@@ -1,4 +1,4 @@
-//! The rules of the change feed, without I/O. `docs/internals/feed.md` has them as F1 to F10.
+//! The rules of the change feed, without I/O. `docs/internals/feed.md` has them as F1 to F14.
 //!
 //! Each commit stores its effects as a *row*, under a *stamp* of the hybrid clock. All rows in stamp order are the feed. An archive stores
 //! its pages, and a mirror replays them. A *host* is a core of a lone node, or a group of a cluster.
@@ -6,6 +6,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `id` | positions in the feed |
+//! | `anchor` | the last change before a position, by which a source knows its readers |
 //! | `change` | the bytes of a row: changes and their effects |
 //! | `entry` | a change as an entry of a Redis stream |
 //! | `page` | a part of the feed without gaps; merging the rows of hosts |
@@ -18,6 +19,7 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
+pub mod anchor;
 pub mod archive;
 pub mod change;
 pub mod entry;
@@ -46,4 +48,20 @@ pub enum Planted {
     ReplaysTwice,
     /// A fenced host takes writes.
     IgnoresFence,
+}
+
+/// The same for the runs of archives and mirrors. Each takes out one of the rules F11 to F13.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Omitted {
+    /// A source does not check the anchors of archivers and followers.
+    AnchorOfTool,
+    AnchorOfConsumer,
+    /// Each promotion hands the archive over.
+    HandOver,
+    /// A restored cluster descends from the history of its base.
+    Alias,
+    /// A time is compared with stamps.
+    WallClock,
+    /// A cluster forgets the plan of its restore.
+    Plan,
 }

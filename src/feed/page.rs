@@ -30,7 +30,7 @@ impl<'a> Row<'a> {
         Ok(Row { stamp: reader.u64()?, host: reader.u16()?, bytes: reader.bytes()? })
     }
 
-    fn id(&self, index: u16) -> Id {
+    pub(crate) fn id(&self, index: u16) -> Id {
         Id { stamp: self.stamp, host: self.host, index }
     }
 }

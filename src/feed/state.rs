@@ -3,6 +3,7 @@
 //! The first host logs each new state, and sends it to all others. Once all have it, the first host *settles* it with their highest clock.
 //! Each order can be repeated.
 
+use crate::anchor::Anchor;
 use crate::id::{Id, Stamp};
 use ringkv_base::codec::{Malformed, Reader, put_varint};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
@@ -10,6 +11,41 @@ use std::fmt;
 
 pub const KEEP_MS_DEFAULT: u64 = 24 * 3600 * 1000;
 const FORMAT: u64 = 1;
+/// The upper half of an alias: "copy".
+const ALIAS: u64 = 0x636f_7079;
+
+/// A history that no source has. A restore or a rehearsal mirrors one, so nobody takes its cluster for a mirror or an heir of the source.
+pub fn alias(random: u64) -> u64 {
+    ALIAS << 32 | u64::from(random as u32)
+}
+
+pub fn is_alias(history: u64) -> bool {
+    history >> 32 == ALIAS
+}
+
+/// A follower reports this archive to the mirror if the source has any. After a promotion it raises the alert, until a real one reports.
+pub const MISSING_ARCHIVE: &str = "(none_since_the_promotion)";
+
+/// What tools store in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Note {
+    /// The `Plan` of an unfinished restore.
+    Restore,
+    /// The addresses of the cluster from which this one was last to take over.
+    Former,
+    /// The users that are copies of the other region's.
+    Users,
+}
+
+impl Note {
+    pub fn name(self) -> &'static str {
+        ["restore", "former", "users"][self as usize]
+    }
+
+    pub fn parse(word: &[u8]) -> Option<Note> {
+        [Note::Restore, Note::Former, Note::Users].into_iter().find(|note| word.eq_ignore_ascii_case(note.name().as_bytes()))
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
@@ -105,6 +141,21 @@ pub enum Order {
     },
     /// Some host has lost data, so its history has a gap.
     Break,
+    /// Tells a mirror that stands at `at` its last change. One that is loading moves there. This order and the next two keep the state.
+    Anchor {
+        successor: u64,
+        at: Id,
+        anchor: Anchor,
+    },
+    /// The history `successor` gets the archives of its parent.
+    Inherit {
+        successor: u64,
+    },
+    /// For a short time, the mirror replays nothing behind `upto`.
+    Hold {
+        successor: u64,
+        upto: Id,
+    },
 }
 
 /// What the first host has found out for an order.
@@ -126,6 +177,8 @@ pub enum Refusal {
     Off,
     /// Changes up to here may be gone.
     Trimmed(Id),
+    /// This is not the last change before the reader's position.
+    Forked(Id),
     /// The history has no change behind this position.
     Ended(Id),
     /// The cluster has this history instead.
@@ -142,6 +195,12 @@ impl fmt::Display for Refusal {
         match self {
             Refusal::Off => write!(f, "NOFEED the change feed is off; see `ringkv feed on`"),
             Refusal::Trimmed(id) => write!(f, "FEEDGAP the feed does not reach back that far; it begins after {id}"),
+            Refusal::Forked(id) => {
+                write!(
+                    f,
+                    "FEEDFORK this feed does not continue the change {id}: the cluster was set back, or another cluster made that change"
+                )
+            }
             Refusal::Ended(id) => write!(f, "FEEDENDED this cluster takes no writes any more; its feed ends at {id}"),
             Refusal::History(history) => write!(f, "FEEDHISTORY this cluster has another history: {history:016x}"),
             Refusal::Role(role) => write!(f, "FEEDROLE that is not possible while the role of this cluster is {}", role.name()),
@@ -153,6 +212,11 @@ impl fmt::Display for Refusal {
 }
 
 impl State {
+    /// Whether it comes from a restore or a rehearsal.
+    pub fn is_copy(&self) -> bool {
+        is_alias(self.parent.history)
+    }
+
     /// The point whose data a fenced source or a mirror has.
     pub fn point(&self, position: Id) -> Point {
         match self.role {
@@ -193,13 +257,19 @@ impl State {
                 State { role: Role::Loading, base, successor: drawn, ..blank }
             }
             (Order::Fence { successor, .. }, Role::Fenced)
-            | (Order::Loaded { successor }, Role::Loading | Role::Mirror)
+            | (Order::Loaded { successor } | Order::Anchor { successor, .. }, Role::Loading | Role::Mirror)
             | (Order::Promote { successor, .. }, Role::Fenced | Role::Mirror)
+            | (Order::Inherit { successor } | Order::Hold { successor, .. }, Role::Source | Role::Mirror)
                 if successor != self.successor =>
             {
                 return Err(Refusal::OtherMirror);
             }
             (Order::Fence { .. }, Role::Fenced) => *self,
+            (Order::Anchor { at, .. }, role) if at < point.id || at > point.id && role != Role::Loading => {
+                return Err(Refusal::Position(point.id));
+            }
+            (Order::Anchor { .. }, Role::Loading | Role::Mirror) | (Order::Hold { .. }, Role::Mirror) => *self,
+            (Order::Inherit { successor: 1.. }, Role::Source | Role::Mirror) => *self,
             (Order::Loaded { .. }, Role::Loading | Role::Mirror) => State { role: Role::Mirror, ..*self },
             (Order::Follow { base, .. }, Role::Mirror) if base == self.base => *self,
             (Order::Follow { at, .. }, Role::Fenced | Role::Mirror) if at != point => return Err(Refusal::Position(point.id)),
@@ -232,6 +302,8 @@ impl State {
             () if self.history == 0 && self.role != Role::Off => Err(Refusal::Role(self.role)),
             () if self.history == 0 || self.since == 0 => Err(Refusal::Off),
             () if history != 0 && history != self.history => Err(Refusal::History(self.history)),
+            // This consumer has gone on at the heir.
+            () if history == 0 && self.role == Role::Mirror && id.stamp > self.until => Err(Refusal::Role(self.role)),
             () if id < first => Err(Refusal::Trimmed(first)),
             () => Ok(()),
         }
@@ -280,14 +352,36 @@ pub struct Status {
     /// Of all rows that are kept, without copies on replicas.
     pub bytes: u64,
     pub now_ms: WallMs,
+    /// The first host draws it at each start. It is 0 before release 0.1.15, which also lacks the next two fields.
+    pub run: u64,
+    /// The last change that a mirror has replayed. A promoted one keeps it.
+    pub anchor: Anchor,
+    /// See `Order::Inherit`.
+    pub is_heir: bool,
 }
 
 impl Status {
+    /// Where a consumer goes on that has read the parent history up to `id`. None: it lacks changes of that history, or has others.
+    pub fn resume(&self, id: Id) -> Option<Id> {
+        let (state, since) = (&self.state, Id::end_of(self.state.since));
+        let is_whole = !state.is_copy() && self.first == since && id <= state.parent.id;
+        // The anchor of a mirror belongs to the history that it follows.
+        let has_anchor = self.anchor.is_known() && state.role != Role::Mirror;
+        let is_at_anchor = id == self.anchor.id || id > self.anchor.id && id.index == u16::MAX;
+        (is_whole && (id == state.parent.id || has_anchor && is_at_anchor)).then_some(since)
+    }
+
+    /// Whether the former source may have the changes between `id` and this history.
+    pub fn has_former_at(&self, id: Id) -> bool {
+        id < self.state.parent.id && self.resume(self.state.parent.id).is_some()
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.state.put(&mut out);
         [self.first, self.last, self.position].into_iter().for_each(|id| id.put(&mut out));
-        [self.bytes, self.now_ms].into_iter().for_each(|number| put_varint(&mut out, number));
+        [self.bytes, self.now_ms, self.run, self.is_heir.into()].into_iter().for_each(|number| put_varint(&mut out, number));
+        self.anchor.put(&mut out);
         out
     }
 
@@ -295,7 +389,11 @@ impl Status {
     pub fn decode(bytes: &[u8]) -> Result<Status, Malformed> {
         let reader = &mut Reader::new(bytes);
         let (state, first, last, position) = (State::read(reader)?, Id::read(reader)?, Id::read(reader)?, Id::read(reader)?);
-        Ok(Status { state, first, last, position, bytes: reader.varint()?, now_ms: reader.varint()? })
+        let old = Status { state, first, last, position, bytes: reader.varint()?, now_ms: reader.varint()?, ..Status::default() };
+        if reader.is_empty() {
+            return Ok(old);
+        }
+        Ok(Status { run: reader.varint()?, is_heir: reader.varint()? != 0, anchor: Anchor::read(reader)?, ..old })
     }
 }
 

@@ -3,8 +3,9 @@
 //! The tools keep no state. They ask both clusters for their `Status`, carry out one `Step`, and ask again. Each order names the state that
 //! it expects, so a cluster refuses the order of a run that is out of date.
 //!
-//! A switch has three orders: fence the source, promote the drained mirror, and let the old source follow.
+//! A switch has four orders: fence the source, hand its archives to the drained mirror, promote that, and let the old source follow.
 
+use crate::anchor::Anchor;
 use crate::id::Id;
 use crate::state::{Order, Point, Role, State, Status};
 
@@ -50,6 +51,11 @@ impl Order {
             (b"LOAD", [history, id, rest @ ..]) => Order::Load { base: parse_point(history, id)?, replaces: parse_flag(rest, b"REPLACE")? },
             (b"LOADED", [successor]) => Order::Loaded { successor: parse_history(successor)? },
             (b"FOLLOW", [old, at, new, base]) => Order::Follow { at: parse_point(old, at)?, base: parse_point(new, base)? },
+            (b"ANCHOR", [successor, at, anchor]) => {
+                Order::Anchor { successor: parse_history(successor)?, at: Id::parse(at)?, anchor: Anchor::parse(anchor)? }
+            }
+            (b"INHERIT", [successor]) => Order::Inherit { successor: parse_history(successor)? },
+            (b"HOLD", [successor, upto]) => Order::Hold { successor: parse_history(successor)?, upto: Id::parse(upto)? },
             (b"PROMOTE", [successor, rest @ ..]) => {
                 Order::Promote { successor: parse_history(successor)?, is_forced: parse_flag(rest, b"FORCE")? }
             }
@@ -69,6 +75,9 @@ impl Order {
             Order::Loaded { successor } => format!("LOADED {successor:016x}"),
             Order::Follow { at, base } => format!("FOLLOW {} {}", point(at), point(base)),
             Order::Promote { successor, is_forced } => format!("PROMOTE {successor:016x} {}", if is_forced { "FORCE" } else { "" }),
+            Order::Anchor { successor, at, anchor } => format!("ANCHOR {successor:016x} {at} {anchor}"),
+            Order::Inherit { successor } => format!("INHERIT {successor:016x}"),
+            Order::Hold { successor, upto } => format!("HOLD {successor:016x} {upto}"),
             Order::Break => "BREAK".to_owned(),
         };
         line.split_whitespace().map(str::to_owned).collect()
@@ -80,7 +89,7 @@ impl Order {
 pub enum Step {
     OrderOwn(Order),
     OrderOther(Order),
-    /// Read the other feed after this point, and apply it to the own cluster.
+    /// Read the other feed after this point and the own anchor, and apply it to the own cluster.
     Replay {
         after: Point,
         successor: u64,
@@ -125,6 +134,8 @@ pub enum Obstacle {
     TwoSources,
     /// The source is fenced in favour of another mirror.
     OtherHeir,
+    /// Both clusters take writes, and one comes from a restore or a rehearsal.
+    Copy,
 }
 
 fn descends(heir: &State, history: u64) -> bool {
@@ -135,7 +146,15 @@ fn follow_from(at: Point, heir: &State) -> Step {
     Step::OrderOwn(Order::Follow { at, base: Point { history: heir.history, id: Id::end_of(heir.since) } })
 }
 
-/// The next step of a follower. It never gives an order to the other cluster: a restored copy descends from its source, too.
+/// A mirror that has no change of its history yet takes the last one of the parent history. So a consumer's id outlasts several switches.
+fn first_anchor(own: &Status, other: &Status) -> Option<Anchor> {
+    let since = Id::end_of(other.state.since);
+    let is_inherited = other.anchor.is_known() && other.state.role != Role::Mirror && !other.state.is_copy();
+    let has_none = own.anchor.id == since || !own.anchor.is_known() && own.position == since;
+    Some(if is_inherited { other.anchor } else { Anchor::at(since) }).filter(|anchor| own.run != 0 && has_none && *anchor != own.anchor)
+}
+
+/// The next step of a follower. It never gives an order to the other cluster.
 pub fn follow_step(own: &Status, other: &Status) -> Step {
     let (ours, theirs, at) = (&own.state, &other.state, own.state.point(own.position));
     let is_followed = matches!(theirs.role, Role::Loading | Role::Mirror) && theirs.base.history == ours.history;
@@ -149,16 +168,21 @@ pub fn follow_step(own: &Status, other: &Status) -> Step {
         Role::Source if descends(theirs, ours.history) => Step::OrderOwn(Order::Fence { history: ours.history, successor: theirs.history }),
         Role::Source if theirs.role != Role::Source => Step::Wait(Obstacle::NoMirror),
         Role::Source if descends(ours, theirs.history) => Step::Wait(Obstacle::TwoSources),
+        Role::Source if ours.is_copy() || theirs.is_copy() => Step::Wait(Obstacle::Copy),
         Role::Source | Role::Off => base(Need::First),
         Role::Fenced if is_followed => Step::Wait(Obstacle::Fenced),
-        Role::Fenced if descends(theirs, at.history) && theirs.parent.id >= at.id => follow_from(at, theirs),
+        Role::Fenced if descends(theirs, at.history) && theirs.parent.id == at.id => follow_from(at, theirs),
         Role::Fenced if descends(theirs, at.history) => base(Need::Lost(theirs.parent)),
         Role::Loading if at.history == theirs.history => base(Need::Unfinished),
         Role::Mirror if at.history == theirs.history => match theirs.until != 0 && at.id >= Id::end_of(theirs.until) {
+            true if at.id.stamp > theirs.until => base(Need::OtherHistory),
             true if theirs.role == Role::Fenced => Step::Wait(Obstacle::Drained),
             true => Step::Wait(Obstacle::NoSource(theirs.role)),
             false if at.id < other.first => base(Need::Gap),
-            false => Step::Replay { after: at, successor: ours.successor },
+            false => match first_anchor(own, other) {
+                Some(anchor) => Step::OrderOwn(Order::Anchor { successor: ours.successor, at: at.id, anchor }),
+                None => Step::Replay { after: at, successor: ours.successor },
+            },
         },
         Role::Mirror if descends(theirs, at.history) && theirs.parent == at => follow_from(at, theirs),
         Role::Fenced | Role::Loading | Role::Mirror => base(Need::OtherHistory),
@@ -175,6 +199,7 @@ pub fn switch_step(own: &Status, other: &Status, is_close: bool) -> Step {
         Step::Replay { .. } if theirs.role == Role::Source && is_close => {
             Step::OrderOther(Order::Fence { history: theirs.history, successor })
         }
+        Step::Wait(Obstacle::Drained) if own.run != 0 && !own.is_heir => Step::OrderOwn(Order::Inherit { successor }),
         Step::Wait(Obstacle::Drained) => Step::OrderOwn(Order::Promote { successor, is_forced: false }),
         Step::Wait(Obstacle::NoMirror) => match follow_step(other, own) {
             Step::OrderOwn(order) => Step::OrderOther(order),
@@ -337,8 +362,8 @@ mod tests {
     #[test]
     fn orders_are_read_as_they_are_written() {
         let parse = |line: &str| Order::parse(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        let lines =
-            "ON,ON KEEP 5 BYTES 0,OFF,FENCE # #,LOAD # 1-2,LOAD # 1-2 REPLACE,LOADED #,FOLLOW # 1-2 # 3-4,PROMOTE #,PROMOTE # FORCE";
+        let lines = "ON,ON KEEP 5 BYTES 0,OFF,FENCE # #,LOAD # 1-2,LOAD # 1-2 REPLACE,LOADED #,FOLLOW # 1-2 # 3-4,PROMOTE #,PROMOTE # FORCE,\
+             ANCHOR # 1-2 1-1/a,INHERIT #,HOLD # 1-2";
         for line in lines.replace('#', "0123456789abcdef").split(',') {
             assert_eq!(parse(&line.to_lowercase()).unwrap().words().join(" "), line);
         }

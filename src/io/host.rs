@@ -304,6 +304,19 @@ pub fn random_u64() -> u64 {
     random_seed()
 }
 
+/// Text that tells this machine from a clone of its disk, as far as Linux shows that: its name, and the addresses of its network cards.
+pub fn machine_marks() -> String {
+    let (folder, read) = (Path::new("/sys/class/net"), |path: &Path| read_to_string(path).unwrap_or_default());
+    let cards = names(folder).unwrap_or_default().into_iter().map(|name| folder.join(name)).filter(|card| card.join("device").exists());
+    let addresses = std::collections::BTreeSet::from_iter(cards.map(|card| read(&card.join("address"))));
+    addresses.into_iter().chain([read(Path::new("/proc/sys/kernel/hostname"))]).collect()
+}
+
+/// Gives a file another name.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::rename(from, to)
+}
+
 /// Puts the calling thread to sleep.
 pub fn sleep(pause: Duration) {
     std::thread::sleep(pause);

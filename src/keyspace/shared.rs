@@ -137,7 +137,7 @@ impl Shared {
     }
 
     /// See `Keyspace::has_version`.
-    pub(crate) fn has_version(&self, version: u16) -> bool {
+    pub fn has_version(&self, version: u16) -> bool {
         self.nodes.get().map_or_else(|| self.common.engine.format() >= version, |nodes| nodes.has_version(version))
     }
 

@@ -21,6 +21,8 @@ pub struct RoutingTable {
     pub settings: Vec<u8>,
     /// The change feed is on, or the cluster is a mirror.
     pub has_feed: bool,
+    /// The cluster is a mirror or a fenced source.
+    pub is_read_only: bool,
 }
 
 fn put_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
@@ -48,8 +50,9 @@ impl RoutingTable {
         put_groups(out, &self.ending);
         put_groups(out, &self.ended);
         put_bytes(out, &self.settings);
-        // The table ends its message, and older releases do not send this byte.
+        // The table ends its message, and older releases do not send these bytes.
         out.extend(self.has_feed.then_some(1));
+        out.extend(self.is_read_only.then_some(1));
     }
 
     pub fn read(reader: &mut Reader<'_>) -> Result<RoutingTable, Malformed> {
@@ -57,7 +60,8 @@ impl RoutingTable {
         let maps = (0..reader.varint()?).map(|_| Ok((reader.u8()?, KeyMap::decode(reader.bytes()?)?))).collect::<Result<_, Malformed>>()?;
         let idle_seconds = reader.varint()?;
         let (ending, ended, settings) = (read_groups(reader)?, read_groups(reader)?, reader.bytes()?.to_vec());
-        Ok(RoutingTable { groups, maps, idle_seconds, ending, ended, settings, has_feed: reader.u8() == Ok(1) })
+        let (has_feed, is_read_only) = (reader.u8() == Ok(1), reader.u8() == Ok(1));
+        Ok(RoutingTable { groups, maps, idle_seconds, ending, ended, settings, has_feed, is_read_only })
     }
 
     /// None: the database is not spread.

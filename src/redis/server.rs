@@ -34,6 +34,16 @@ pub(crate) fn time(now_us: u64, answer: &mut Answer<'_>) {
     answer.bulk((now_us % 1_000_000).to_string().as_bytes());
 }
 
+/// ROLE, with the address of the master and the state of the link to it.
+pub(crate) fn role_of_replica((host, port): (&str, u16), state: &str, answer: &mut Answer<'_>) {
+    answer.array(5);
+    answer.bulk(b"slave");
+    answer.bulk(host.as_bytes());
+    answer.int(port.into());
+    answer.bulk(state.as_bytes());
+    answer.int(if state == "connected" { 0 } else { -1 });
+}
+
 /// Commands that answer at once and need nothing but their arguments.
 pub(crate) fn small_talk(what: Server, action: Action, args: Args<'_>, now_ms: u64, answer: &mut Answer<'_>) -> Done {
     match (what, action) {

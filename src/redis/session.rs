@@ -738,7 +738,11 @@ impl Session {
         match what {
             Server::Ping => login::ping(client, output, args),
             Server::Auth => login::auth(&self.access, client, output, args),
-            Server::Hello => login::hello(&self.access, client, output, args),
+            Server::Hello => login::hello(&self.access, client, output, args, redis.is_read_only()),
+            Server::Role if redis.is_read_only() => {
+                server::role_of_replica(("", 0), "unknown", &mut output.answer());
+                Ok(())
+            }
             Server::Client if args.is(1, "caching") && args.len() == 3 => caching::caching(client, output, args),
             Server::Client => client_word(redis, client, args, &mut output.answer()),
             Server::Command => server::command(row, args, &mut output.answer()),

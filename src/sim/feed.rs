@@ -9,7 +9,9 @@
 //! | `recorder` | turns the feed on under a run's load and faults, reads it, and takes bases |
 //! | `region` | a lone node of `scenario` or a cluster of `cluster`, as one type |
 //! | `mirror` | replays a recording into a region under faults, and compares it with each base |
+//! | `archives` | a kind of run: two regions, an archive and a consumer, with an operator |
 
+pub(crate) mod archives;
 #[cfg(test)]
 mod directed;
 mod image;

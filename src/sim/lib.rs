@@ -48,6 +48,9 @@ pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     if asked.upgrades {
         know_next_version();
     }
+    if asked.archives {
+        return seeds::run::<feed::archives::Archives>(asked, say);
+    }
     if asked.clients {
         return seeds::run::<applications::Applications>(asked, say);
     }

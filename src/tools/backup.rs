@@ -13,11 +13,14 @@
 //! | `rules` | how databases are spread |
 //! | `server` | function libraries, users and settings |
 //! | `base` | the same for archives and mirrors, at a point of the feed |
+//! | `resume` | the keys that have changed since a base lost its cut |
+//! | `compare` | nothing: it compares two cuts |
 
 mod base;
 mod calls;
 mod catalog;
 mod check;
+mod compare;
 mod cut;
 mod databases;
 mod emptying;
@@ -27,13 +30,17 @@ mod loader;
 mod merging;
 mod plain;
 mod restore;
+mod resume;
 mod rules;
 pub(crate) mod server;
 
-pub use base::{Base, Contents, empty, load_base, load_catalog, quorum_namespace_in_use, save_catalog};
+pub use base::{Base, Contents, empty, load_base, load_catalog, quorum_keys, save_catalog};
 use calls::Home;
 pub(crate) use calls::{free_databases, is_transient};
+pub(crate) use catalog::make_way;
 pub use check::{check, quorum_namespaces_of};
+pub use compare::{Image, compare};
+pub use cut::Origin;
 pub use emptying::empty_namespace;
 use file::Writer;
 pub use restore::{restore, restore_some};

@@ -35,7 +35,7 @@ fn turn(config: &ClientConfig, order: Order, screen: Screen) -> Result<(), Failu
         Role::Off => (screen.say)("the feed is off"),
         Role::Source => {
             (screen.say)(&format!("the feed is on, and has the changes after {}", status.first));
-            link.left_out()?.inspect(|line| (screen.warn)(line));
+            link.left_out().inspect(|line| (screen.warn)(line));
         }
         role => (screen.say)(&format!("the limits are set; the role of this cluster is {}", role.name())),
     }
@@ -59,7 +59,7 @@ fn status(config: &ClientConfig, is_json: bool, screen: Screen) -> Result<(), Fa
     } else {
         fields.for_each(|(name, value)| (screen.say)(&format!("{name:<15} {value}")));
     }
-    link.left_out()?.inspect(|line| (screen.warn)(line));
+    link.left_out().inspect(|line| (screen.warn)(line));
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `pair` | the links to both clusters; reading and applying pages |
-//! | `follow`, `switch` | the commands; `switch` also has the promotion |
+//! | `follow`, `switch`, `verify` | the commands; `switch` also has the promotion |
 //! | `base` | the first copy |
 //! | `catalog` | users, settings and namespaces, which the feed does not carry |
 //! | `reports` | lag and progress, for both clusters |
@@ -16,6 +16,7 @@ mod pair;
 mod reports;
 mod switch;
 mod unreplayed;
+mod verify;
 
 use crate::backup::Extras;
 use crate::feed::service::{exit_code, until_signal};
@@ -36,7 +37,11 @@ pub fn run(task: MirrorTask, own: &ClientConfig, sources: &[ClientConfig], scree
             let clusters = clusters(source);
             until_signal(screen, flags.once, move || follow::run(&clusters, flags))
         }
-        MirrorTask::Switch { timeout, source } => exit_code(screen, switch::run(&clusters(source), timeout)),
-        MirrorTask::Promote { force } => exit_code(screen, switch::promote(own, force, screen)),
+        MirrorTask::Switch { timeout, leave_quorum_keys, source } => {
+            exit_code(screen, switch::run(&clusters(source), timeout, leave_quorum_keys))
+        }
+        MirrorTask::Promote { rehearse: true, .. } => exit_code(screen, switch::rehearse(own, screen)),
+        MirrorTask::Promote { force, take_archive, .. } => exit_code(screen, switch::promote(own, force, take_archive, screen)),
+        MirrorTask::Verify { source } => exit_code(screen, verify::run(&clusters(source))),
     }
 }

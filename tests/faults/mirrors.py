@@ -44,7 +44,7 @@ def data() -> None:
     east.run("database", "spread", 0)
     write(east, at_east, "base")
     east.run("feed", "on")
-    (follower := west.follow(east, "--name", "west")).await_line("(?s)quorum namespaces: default.*taking a base")
+    (follower := west.follow(east, "--name", "west")).await_line("taking a base")
     follower.kill()
     follower.spawn()
     follower.await_line("in sync")

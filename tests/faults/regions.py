@@ -136,10 +136,11 @@ def typed(nodes: dict[str, Node]) -> list[list[str]]:
 def runbook(given: argparse.Namespace) -> None:
     machines, relay = distant_machines(given.round_trip_ms, given.loss)
     east, west = (Node("--memory", "64MiB", "--insecure", "true", site=Site(machine)).ready() for machine in machines)
-    feed_on, follow, switch, promote, fence, repair, come_back = typed({"east": east, "west": west})
+    feed_on, follow, verify, switch, promote, fence, repair, come_back, rehearse, end_rehearsal = typed({"east": east, "west": west})
     output(*feed_on)
     east.redis().call("set early 1")
     (follower := Process("follower", *follow)).await_line("in sync")
+    output(*verify)
     output(*switch)
     Region([east]).run("mirror", "switch", Region([west]).seeds)
     east.redis().call("incr early")
@@ -164,7 +165,16 @@ def runbook(given: argparse.Namespace) -> None:
     for node in (east, west):
         replies = node.redis().pipeline([["get", "a key"], "lrange lost 0 -1", "select 3", "smembers lost"])
         assert [reply.leaves() for reply in replies] == [[value], [b"0", b"1", b"2"], [b"OK"], [b""]], replies
+
+    east_follower = Region([east]).follow(Region([west]))
+    print(output(*rehearse))
+    west.redis().call("set early rehearsal")
+    east_follower.await_line("rehearses")
     follower.stop()
+    east.redis().call("incr early")
+    print(output(*end_rehearsal))
+    assert west.redis().call("get early") == b"4"
+    east_follower.stop()
 
 
 if __name__ == "__main__":

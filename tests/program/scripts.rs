@@ -60,6 +60,8 @@ scripts! {
     feed_consumer: "python3 -m tests.faults.feed_consumer", [];
     archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines gap switch runbook", [];
     archive_in_s3: "python3 -m tests.faults.archive s3", ["weed"];
+    archives_on_bad_days: "python3 -m tests.faults.bad_days set_back rehearsals switches goals differences", [];
+    base_through_failures: "python3 -m tests.faults.bad_days store", ["weed"];
     archive_of_transfers: "python3 -m tests.faults.archive_transfers --moments 4 --kills 1", [];
     move_to_tls: "python3 -m tests.faults.secured", [ROOT, "ip", "redis-server"];
     mirror_data: "python3 -m tests.faults.mirrors data", [];

@@ -56,29 +56,37 @@ pub fn read_row<'a>(reader: &mut Reader<'a>) -> Result<(Part, Row<'a>), Malforme
     Ok((part, Row::read(reader)?))
 }
 
-/// Writes all keys of a keyspace that does not change.
-pub fn put_rows(db: &mut Db<'_>, sink: &mut dyn Sink) -> Done {
+/// Writes all keys of a keyspace that does not change, from a place on.
+pub fn put_rows(db: &mut Db<'_>, first_place: u64, sink: &mut dyn Sink) -> Done {
     let mut piece = Piece { bytes: Vec::new(), bytes_max: PIECE_BYTES };
-    each_key(db, |db, listed| {
-        let mut from = Some(Cursor::Start);
-        while let Some(cursor) = from
-            && let Some((next, deadline_ms)) = read_piece(db, &listed.key, (cursor, false), &mut piece)?
-        {
-            let part = match (cursor == Cursor::Start, next.is_none()) {
-                // All fields of a hash have expired.
-                (true, true) if piece.bytes.is_empty() => break,
-                (true, true) => Part::Whole,
-                (true, false) => Part::First,
-                (false, false) => Part::Middle,
-                (false, true) => Part::Last,
-            };
-            sink.bytes().push(part as u8);
-            Row { key: &listed.key, value: &piece.bytes, deadline_ms }.put_head(sink.bytes());
-            sink.put(&piece.bytes)?;
-            piece.bytes.clear();
-            piece.bytes.shrink_to(2 * PIECE_BYTES);
-            from = next;
-        }
-        Ok(())
-    })
+    each_key(db, first_place, |db, listed| put_key(db, &listed.key, &mut piece, sink))
+}
+
+/// Writes one key, if `put_rows` would.
+pub fn put_rows_of(db: &mut Db<'_>, key: &[u8], place: u64, sink: &mut dyn Sink) -> Done {
+    let is_listed = db.page(place, 1)?.keys.iter().any(|listed| listed.key == key);
+    if is_listed { put_key(db, key, &mut Piece { bytes: Vec::new(), bytes_max: PIECE_BYTES }, sink) } else { Ok(()) }
+}
+
+fn put_key(db: &mut Db<'_>, key: &[u8], piece: &mut Piece, sink: &mut dyn Sink) -> Done {
+    let mut from = Some(Cursor::Start);
+    while let Some(cursor) = from
+        && let Some((next, deadline_ms)) = read_piece(db, key, (cursor, false), piece)?
+    {
+        let part = match (cursor == Cursor::Start, next.is_none()) {
+            // All fields of a hash have expired.
+            (true, true) if piece.bytes.is_empty() => break,
+            (true, true) => Part::Whole,
+            (true, false) => Part::First,
+            (false, false) => Part::Middle,
+            (false, true) => Part::Last,
+        };
+        sink.bytes().push(part as u8);
+        Row { key, value: &piece.bytes, deadline_ms }.put_head(sink.bytes());
+        sink.put(&piece.bytes)?;
+        piece.bytes.clear();
+        piece.bytes.shrink_to(2 * PIECE_BYTES);
+        from = next;
+    }
+    Ok(())
 }

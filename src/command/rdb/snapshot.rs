@@ -151,8 +151,8 @@ pub fn footer(crc: u64) -> Vec<u8> {
     [&[END][..], &crc64_after(crc, &[END]).to_le_bytes()].concat()
 }
 
-pub(crate) fn each_key(db: &mut Db<'_>, mut take: impl FnMut(&mut Db<'_>, Listed) -> Done) -> Done {
-    let mut from = Some(0);
+pub(crate) fn each_key(db: &mut Db<'_>, first_place: u64, mut take: impl FnMut(&mut Db<'_>, Listed) -> Done) -> Done {
+    let mut from = Some(first_place);
     while let Some(place) = from {
         let page = db.page(place, PAGE_KEYS)?;
         page.keys.into_iter().try_for_each(|listed| take(db, listed))?;
@@ -167,7 +167,7 @@ pub(crate) fn each_key(db: &mut Db<'_>, mut take: impl FnMut(&mut Db<'_>, Listed
 /// It cannot be read.
 pub fn survey(db: &mut Db<'_>) -> Result<Survey, CommandError> {
     let Survey { mut contents, mut left_out } = Survey::default();
-    each_key(db, |db, Listed { key, collection, deadline_ms }| {
+    each_key(db, 0, |db, Listed { key, collection, deadline_ms }| {
         if collection == Some(CollectionType::Bloom) {
             contents.filters += 1;
             left_out.extend((left_out.len() < LEFT_OUT_MAX).then(|| key[..key.len().min(NAME_BYTES_MAX)].escape_ascii().to_string()));
@@ -203,7 +203,7 @@ pub fn put_database(db: &mut Db<'_>, (number, contents): (u8, Contents), field_d
     out.push(DATABASE_SIZE);
     put_len(out, contents.keys);
     put_len(out, contents.expiring_keys);
-    each_key(db, |db, listed| match listed.collection {
+    each_key(db, 0, |db, listed| match listed.collection {
         Some(CollectionType::Bloom) => Ok(()),
         _ => Writer { sink, key: &listed.key, field_deadlines, is_in_file: true }.put(db).map(drop),
     })

@@ -22,13 +22,13 @@ pub struct ArchiveRun {
     pub archive: PathBuf,
     #[command(flatten)]
     pub endpoint: Endpoint,
-    /// How far back a restore must reach; older objects are removed
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = with_unit)]
+    /// How far back a restore must reach; older objects are removed. The archive remembers it, and begins with 7d
+    #[arg(long, value_name = "DURATION", default_value = "same", value_parser = keep)]
     pub keep: Duration,
     /// The time between full backups
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = with_unit)]
     pub base_every: Duration,
-    /// Go on with an archive that another cluster has written
+    /// Go on with an archive that another cluster has written, or whose last changes this cluster lacks
     #[arg(long)]
     pub take_over: bool,
     /// Do not save users and the hashes of their passwords
@@ -54,8 +54,8 @@ pub struct ArchiveRun {
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Restore an archive up to this time, as in '2027-01-31 14:05:09', 13:05Z or '10m ago' [default: its newest moment]
-    #[arg(long, value_name = "TIME", value_parser = moment::parse)]
-    pub at: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = time_and_words)]
+    pub at: Option<(u64, String)>,
     /// Restore an archive up to just before this change; `ringkv archive --find` prints ids
     #[arg(long, value_name = "ID", conflicts_with = "at", value_parser = change_id)]
     pub before: Option<(u64, u64)>,
@@ -75,6 +75,15 @@ pub struct Recovery {
 /// `--keep 7` must not mean seconds: it would remove nearly all.
 fn with_unit(text: &str) -> Result<Duration, String> {
     if text.ends_with(char::is_alphabetic) { parse::duration(text) } else { Err("it needs a unit, as in 12h or 7d".to_owned()) }
+}
+
+/// Zero keeps what the archive says.
+fn keep(text: &str) -> Result<Duration, String> {
+    if text == "same" { Ok(Duration::ZERO) } else { with_unit(text) }
+}
+
+fn time_and_words(text: &str) -> Result<(u64, String), String> {
+    Ok((moment::parse(text)?, text.to_ascii_lowercase().split_whitespace().collect()))
 }
 
 fn change_id(text: &str) -> Result<(u64, u64), String> {

@@ -34,6 +34,9 @@ pub enum MirrorTask {
         /// Give up if the mirror has not caught up by then
         #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse::duration)]
         timeout: Duration,
+        /// Switch although quorum namespaces have keys, which stay in the old region
+        #[arg(long)]
+        leave_quorum_keys: bool,
         #[command(flatten)]
         source: SourceFlags,
     },
@@ -42,6 +45,18 @@ pub enum MirrorTask {
         /// Also promote a mirror that cannot finish its last changes, or a fenced source
         #[arg(long)]
         force: bool,
+        /// Let the archivers of this cluster go on with the source's archives; it can be given later, too
+        #[arg(long)]
+        take_archive: bool,
+        /// Only rehearse: the source is never fenced, and keeps its archives
+        #[arg(long, conflicts_with_all = ["force", "take_archive"])]
+        rehearse: bool,
+    },
+    /// Compare all keys of the mirror at --host with those of SOURCE, at one moment, while both serve
+    #[command(mut_arg("no_users", |arg| arg.hide(true)), mut_arg("no_settings", |arg| arg.hide(true)))]
+    Verify {
+        #[command(flatten)]
+        source: SourceFlags,
     },
 }
 
@@ -118,7 +133,9 @@ impl MirrorFlags {
     pub(super) fn resolve(self) -> Result<MirrorRun, Refusal> {
         let target = super::whole(self.target)?;
         let sources = match &self.task {
-            MirrorTask::Follow { source, .. } | MirrorTask::Switch { source, .. } => source.resolve(&target)?,
+            MirrorTask::Follow { source, .. } | MirrorTask::Switch { source, .. } | MirrorTask::Verify { source } => {
+                source.resolve(&target)?
+            }
             MirrorTask::Promote { .. } => Vec::new(),
         };
         Ok(MirrorRun { task: self.task, target, sources })

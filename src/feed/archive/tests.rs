@@ -3,7 +3,7 @@
 use super::*;
 use crate::change::row_of_command;
 use crate::page::Row;
-use crate::state::State;
+use crate::state::{Role, State};
 
 const EAST: u64 = 1;
 const WEST: u64 = 2;
@@ -13,10 +13,29 @@ fn at(second: u64) -> Id {
     Id::end_of((second * 1000) << 16)
 }
 
+/// Each position comes with the second that the clock shows.
+fn timed_segment(last: Header, history: u64, changes: &[(Id, u64)], (end, second): (Id, u64)) -> Segment {
+    let mut rows = Vec::new();
+    changes
+        .iter()
+        .for_each(|(id, ran)| Row { stamp: id.stamp, host: 0, bytes: &row_of_command(ran * 1000, &[b"flushall"]) }.put(&mut rows));
+    let status = Status { now_ms: second * 1000, run: 1, ..Status::default() };
+    let segment = last.next(&writer(EAST), &status, Page { history, end, rows, complete_ms: second * 1000, ..Page::default() });
+    Segment { catalog: b"catalog".to_vec(), unlogged: Some("default".to_owned()), ..segment }
+}
+
 fn segment(last: Header, history: u64, changes: &[u64], end: u64) -> Segment {
-    let (bytes, mut rows) = (row_of_command(7, &[b"flushall"]), Vec::new());
-    changes.iter().for_each(|second| Row { stamp: at(*second).stamp, host: 0, bytes: &bytes }.put(&mut rows));
-    last.next(EAST, end * 1000, Page { history, end: at(end), rows, ..Page::default() }, b"catalog".to_vec())
+    timed_segment(last, history, &Vec::from_iter(changes.iter().map(|second| (at(*second), *second))), (at(end), end))
+}
+
+fn writer(cluster: u64) -> Writer {
+    Writer { cluster, site: cluster, ..Writer::default() }
+}
+
+impl Log for Vec<Segment> {
+    fn segment_upto(&self, number: u64) -> Result<Option<Segment>, String> {
+        Ok(self.iter().rfind(|segment| segment.header.number <= number).cloned())
+    }
 }
 
 /// History 7 from second 100 to 110.
@@ -25,7 +44,7 @@ fn first_segment() -> Segment {
 }
 
 fn base(second: u64) -> Manifest {
-    Manifest { chain: 9, begun_ms: second * 1000, point: Point { history: 7, id: at(second) }, ..Manifest::default() }
+    Manifest { chain: 9, segment: 1, time_ms: second * 1000, point: Point { history: 7, id: at(second) }, ..Manifest::default() }
 }
 
 #[test]
@@ -47,48 +66,100 @@ fn an_object_that_is_changed_cut_or_moved_is_refused() {
 #[test]
 fn a_chain_goes_on_only_without_a_gap() {
     let (last, source) = (first_segment().header, State { role: Role::Source, history: 7, since: at(50).stamp, ..State::default() });
-    let step = |cluster, state, first| next_step(&last, cluster, &Status { state, first: at(first), ..Status::default() });
+    let step = |cluster, state, first| writer(cluster).next_step(&last, &Status { state, first: at(first), ..Status::default() });
     assert_eq!([110, 111].map(|first| step(EAST, source, first)), [Step::Continue(last.end), Step::NewChain]);
     assert_eq!([EAST, WEST].map(|cluster| step(cluster, State { history: 8, ..source }, 50)), [Step::NewChain, Step::Refuse]);
     let former = |until| step(EAST, State { role: Role::Mirror, until: at(until).stamp, ..source }, 50);
     assert_eq!([111, 110].map(former), [Step::Continue(last.end), Step::AwaitSource]);
     assert_eq!(step(WEST, State { role: Role::Mirror, ..State::default() }, 0), Step::AwaitSource);
-    assert_eq!(next_step(&Header::default(), WEST, &Status { state: source, ..Status::default() }), Step::NewChain);
+    assert_eq!(writer(WEST).next_step(&Header::default(), &Status { state: source, ..Status::default() }), Step::NewChain);
 }
 
 #[test]
-fn an_heir_needs_a_base_unless_it_has_the_data_of_the_last_segment() {
-    let step = |last: Header, parent, now: u64| {
+fn a_clone_waits_for_the_archiver_of_its_original() {
+    let (last, state) = (first_segment().header, State { role: Role::Source, history: 7, since: at(50).stamp, ..State::default() });
+    let step = |(run, site, silent_ms), history| {
+        Writer { site, silent_ms, ..writer(EAST) }.next_step(&last, &Status { state: State { history, ..state }, run, ..Status::default() })
+    };
+    let (all, goes_on) = ([(1, 5, 0), (2, EAST, 0), (2, 5, 0), (2, 5, SILENCE_MS)], Step::Continue(last.end));
+    assert_eq!(all.map(|it| step(it, 7)), [goes_on, goes_on, Step::AwaitFormer, goes_on]);
+    assert_eq!(all.map(|it| step(it, 8)), [Step::NewChain, Step::NewChain, Step::AwaitFormer, Step::Refuse]);
+}
+
+#[test]
+fn an_heir_needs_a_hand_over_and_a_base_unless_it_has_the_data_of_the_last_segment() {
+    let step = |parent, silent_ms, is_heir| {
         let parent = Point { history: 7, id: at(parent) };
         let state = State { role: Role::Source, history: 8, since: at(112).stamp, parent, ..State::default() };
-        next_step(&last, WEST, &Status { state, first: at(112), now_ms: now * 1000, ..Status::default() })
+        let status = Status { state, first: at(112), run: 2, is_heir, ..Status::default() };
+        Writer { silent_ms, ..writer(WEST) }.next_step(&first_segment().header, &status)
     };
-    let (last, goes_on) = (first_segment().header, Step::Continue(Point { history: 8, id: at(112) }));
-    assert_eq!([107, 108, 110, 111].map(|parent| step(last, parent, 113)), [Step::AwaitFormer, goes_on, goes_on, Step::AwaitFormer]);
-    assert_eq!([107, 111].map(|parent| step(last, parent, 140)), [Step::NewChain; 2]);
-    assert_eq!(step(Header { time_ms: 200_000, ..last }, 110, 900), Step::Refuse);
+    let (parents, goes_on) = ([107, 108, 110, 111], Step::Continue(Point { history: 8, id: at(112) }));
+    assert_eq!(parents.map(|parent| step(parent, 0, true)), [Step::NewChain, goes_on, goes_on, Step::AwaitFormer]);
+    assert_eq!([107, 111].map(|parent| step(parent, SILENCE_MS, true)), [Step::NewChain; 2]);
+    assert_eq!(parents.map(|parent| step(parent, u64::MAX, false)), [Step::AwaitHandOver; 4]);
 }
 
 #[test]
 fn pruning_keeps_the_base_of_every_moment_in_the_range() {
-    let bases = [10, 20, 30].map(base);
-    assert_eq!([5, 19, 20, 99].map(|second| outdated_bases(&bases, second * 1000)), [0, 0, 1, 2]);
-    for oldest in 0..40 {
-        let kept = &bases[outdated_bases(&bases, oldest * 1000)..];
-        assert!((oldest..50).map(|second| Goal::At(second * 1000)).all(|goal| goal.base(kept) == goal.base(&bases)));
-    }
+    let outdated = |seconds: [u64; 3], oldest: u64| outdated_bases(&seconds.map(base), 100_000, 100_000 - oldest * 1000);
+    assert_eq!([5, 19, 20, 99].map(|second| outdated([10, 20, 30], second)), [0, 0, 1, 2]);
+    assert_eq!([29, 30].map(|second| outdated([10, 9_999, 30], second)), [0, 2]);
+    assert_eq!(outdated([10, 50, 1], 30), 0);
+}
+
+/// The times of the changes that a restore replays, in seconds.
+fn replay(log: &Vec<Segment>, from: u64, goal: Goal) -> Result<Vec<u64>, Miss> {
+    let mut cursor = Cursor::new(&base(from), goal.locate(log, &[base(from)])?.1);
+    let take = |it: &Segment| (!cursor.has_reached_goal()).then(|| cursor.advance(&it.header, it.page.clone()).unwrap());
+    let pages = Vec::from_iter(log.iter().map_while(take).flatten());
+    assert!(cursor.has_reached_goal());
+    Ok(pages.iter().flat_map(Page::changes).map(|(id, change)| time_of(id, change) / 1000).collect())
 }
 
 #[test]
 fn a_cursor_gives_each_change_between_base_and_goal_once() {
-    let log = [first_segment(), segment(first_segment().header, 8, &[115, 118], 120)];
-    let replay = |from, goal| {
-        let mut cursor = Cursor::new(&base(from), goal);
-        let pages = Vec::from_iter(log.iter().filter_map(|segment| cursor.advance(&segment.header, segment.page.clone()).unwrap()));
-        (Vec::from_iter(pages.iter().flat_map(Page::changes).map(|(id, _)| id.ms() / 1000)), cursor.has_reached_goal())
-    };
-    assert_eq!(replay(101, Goal::At(115_000)), (vec![105, 108, 115], true));
-    assert_eq!(replay(105, Goal::Before(Id::of_stream(115_000, 0))), (vec![108], true));
-    assert_eq!(replay(116, Goal::At(121_000)), (vec![118], false));
-    assert!(Cursor::new(&base(101), Goal::Newest).advance(&log[1].header, log[1].page.clone()).is_err());
+    let log = vec![first_segment(), segment(first_segment().header, 8, &[115, 118], 120)];
+    assert_eq!(replay(&log, 101, Goal::At(115_000)), Ok(vec![105, 108, 115]));
+    assert_eq!(replay(&log, 105, Goal::Before(Id::of_stream(115_000, 0))), Ok(vec![108]));
+    assert_eq!(
+        [120, 121, 99].map(|at| replay(&log, 116, Goal::At(at * 1000))),
+        [Ok(vec![118]), Err(Miss::Beyond(9)), Err(Miss::BeforeBase)]
+    );
+    assert!(Cursor::endless(&base(101)).advance(&log[1].header, log[1].page.clone()).is_err());
+}
+
+/// One change runs in each second. The clock is wrong for five of them.
+#[test]
+fn a_time_is_exact_or_unclear_whatever_the_clock_has_done() {
+    for (offset, per_segment) in [-100, -20, 20, 100, 1 << 25].into_iter().flat_map(|offset| [1, 2, 7, 300].map(|count| (offset, count))) {
+        let (mut log, mut id) = (vec![first_segment()], at(110));
+        let changes = Vec::from_iter((111..=400_u64).map(|second| {
+            let shown = second.saturating_add_signed(if (250..255).contains(&second) { offset } else { 0 });
+            id = at(shown).max(Id::end_of(id.stamp + 1));
+            (id, shown)
+        }));
+        for some in changes.chunks(per_segment) {
+            log.push(timed_segment(log[log.len() - 1].header, 7, some, some[some.len() - 1]));
+        }
+        let mut unclear = 0;
+        for second in 111..400 {
+            match replay(&log, 110, Goal::At(second * 1000)) {
+                Ok(ran) => assert!((110 + ran.len() as u64).abs_diff(second) <= 2, "{offset}, {per_segment}: {second} has {}", ran.len()),
+                Err(Miss::Unclear(_)) => unclear += 1,
+                Err(miss) => panic!("{offset}, {per_segment}: {second} is {miss:?}"),
+            }
+        }
+        assert!(unclear <= 21, "{offset}, {per_segment}: {unclear} seconds are unclear");
+    }
+}
+
+#[test]
+fn the_same_words_keep_their_goal_or_are_refused() {
+    let plan = Plan { words: 1, moment: Moment { chain: 9, limit: at(5), time_ms: 5 }, was_source: true, ..Plan::default() };
+    assert_eq!(Plan::decode(&plan.encode()), Ok(plan));
+    let states = [State { role: Role::Mirror, base: base(1).alias(), ..State::default() }, State::default()];
+    let goals = |words, ms| states.map(|state| Request { words, goal: Goal::At(ms) }.goal_after(Some(plan), &state, &[base(1)]));
+    assert_eq!(goals(1, 6), [Ok(Goal::Fixed(plan.moment)), Err(5)]);
+    assert_eq!((goals(1, 5)[1], goals(2, 6)), (Ok(Goal::At(5)), [Ok(Goal::At(6)); 2]));
 }

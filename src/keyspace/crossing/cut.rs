@@ -14,11 +14,13 @@ use crate::execution::run::storage_error;
 use crate::messages::coded::Coded;
 use crate::places::Part;
 use crate::readers::moment::{LOST, NOT_HELD, Step};
+use ringkv_base::codec::Reader;
 use ringkv_base::time::Mono;
 use ringkv_cluster::groups::{FIRST, group_of};
 use ringkv_command::db::{CommandError, Done};
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::{Id, Stamp};
-use ringkv_feed::state::{Point, Refusal, Role};
+use ringkv_feed::state::{Point, Refusal, Role, Status};
 use ringkv_io::Boxed;
 use ringkv_io::signal::all;
 use ringkv_peers::release::CUTS;
@@ -44,6 +46,8 @@ pub struct CutPart {
     /// A core, or a group.
     pub host: u16,
     pub index: u16,
+    /// Hosts before release 0.1.15 do not tell it.
+    pub partition: Option<u16>,
 }
 
 /// How long the tries of one cut may hold writers.
@@ -104,9 +108,9 @@ impl Crossing {
         self.try_cuts(patience, meanwhile, false)
     }
 
-    /// F6: a cut, and the point of the feed that has the same data.
-    pub async fn base(self: &Rc<Crossing>, patience: Duration) -> Result<(Cut, Point), CommandError> {
-        let before = self.feed_status().await?.state;
+    /// F6: a cut, the point of the feed that has the same data, and its last change.
+    pub async fn base(self: &Rc<Crossing>, patience: Duration) -> Result<(Cut, Point, Anchor), CommandError> {
+        let Status { state: before, first, last, .. } = self.feed_status().await?;
         match before.role {
             Role::Source | Role::Fenced => {}
             Role::Off => return Err(Refusal::Off.to_string().into()),
@@ -118,7 +122,8 @@ impl Crossing {
             return Err("TRYAGAIN the role of the feed has changed".into());
         }
         let stamp = cut.stamp.filter(|_| before.role == Role::Source).unwrap_or(before.until);
-        Ok((cut, Point { history: before.history, id: Id::end_of(stamp) }))
+        let anchor = self.last_change(if before.role == Role::Source { last.stamp } else { first.stamp }, stamp).await?;
+        Ok((cut, Point { history: before.history, id: Id::end_of(stamp) }, anchor))
     }
 
     fn try_cuts<'a>(
@@ -225,8 +230,14 @@ impl Cut {
         self.stamp = io.within(Duration::from_millis(hold_ms), freeze).await.ok_or(NOT_HELD)??;
         let confirmed = io.within(CONFIRM_MAX, self.ask_all(Step::Confirm)).await.ok_or(NOT_HELD)??;
         for (host, parts) in self.hosts.iter().zip(confirmed) {
-            let parts = Vec::<(u16, u8)>::decode(&parts).map_err(|_| LOST)?;
-            self.parts.extend(parts.into_iter().map(|(index, number)| CutPart { number, host: *host, index }));
+            let reader = &mut Reader::new(&parts);
+            let parts = Vec::<(u16, u8)>::read(reader).map_err(|_| LOST)?;
+            self.parts.extend(parts.into_iter().map(|(index, number)| CutPart {
+                number,
+                host: *host,
+                index,
+                partition: u16::read(reader).ok(),
+            }));
         }
         self.parts.sort_unstable();
         Ok(())

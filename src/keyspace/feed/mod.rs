@@ -15,8 +15,10 @@ mod stored;
 pub(crate) mod trim;
 
 use ringkv_base::record::Version;
+use ringkv_base::time::hlc_ms;
 use ringkv_engine::{Batch, EngineError, Seq};
 use ringkv_feed::Planted;
+use ringkv_feed::anchor::{is_time, salted};
 use ringkv_feed::id::Stamp;
 use ringkv_feed::retention::Ring;
 use ringkv_feed::state::{Role, State};
@@ -24,7 +26,7 @@ use ringkv_io::signal::Signal;
 use ringkv_runtime::Common;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -32,6 +34,8 @@ use std::time::Duration;
 
 pub use stored::FEED_STATE;
 
+/// A clock that is ahead leaps by up to 64 ms in each run. Otherwise two copies of a folder would count up the same stamps.
+const LEAP_MAX: Stamp = 1 << 22;
 /// The pause before a retry while the log is behind.
 const BEHIND_PAUSE: Duration = Duration::from_millis(5);
 
@@ -48,6 +52,7 @@ pub struct Feed {
     previous: Cell<State>,
     /// Tells whether the data was set back: see `stored::is_set_back`.
     origin: Cell<u64>,
+    run: OnceCell<u64>,
     /// This host may have lost changes of the present history.
     has_lost: Cell<bool>,
     /// After a start with fewer cores, a core also has the rows of other partitions.
@@ -91,6 +96,7 @@ impl Feed {
             state_seq,
             previous,
             origin,
+            run: OnceCell::new(),
             has_lost,
             rings,
             has_grown,
@@ -136,11 +142,26 @@ impl Feed {
         self.common.engine.observe(Version::put(clock, 0));
     }
 
+    /// F11: a random number for this start, or for this term of a leader.
+    pub(crate) fn run(&self) -> u64 {
+        *self.run.get_or_init(|| {
+            let (run, clock) = (self.common.io.random_u64().max(1), self.common.engine.clock());
+            // The nodes of a cluster watch each other's clocks.
+            if !self.common.engine.has_journal() && hlc_ms(clock) > self.common.io.wall_ms() + ringkv_base::limits::CLOCK_SKEW_MS_MAX {
+                self.observe(clock + run % LEAP_MAX);
+            }
+            run
+        })
+    }
+
     /// F3: a stamp above all that this node has given or heard of.
     fn next_stamp(&self) -> Version {
-        let of_node = &self.common.node.redis().feed_clock;
-        self.observe(of_node.load(Ordering::Acquire));
-        let version = self.common.engine.stamp(self.common.io.wall_ms());
+        let (of_node, now_ms) = (&self.common.node.redis().feed_clock, self.common.io.wall_ms());
+        self.observe(of_node.load(Ordering::Acquire).max(salted(now_ms, self.run())));
+        let mut version = self.common.engine.stamp(now_ms);
+        while is_time(version.hlc()) {
+            version = self.common.engine.stamp(now_ms);
+        }
         of_node.fetch_max(version.hlc(), Ordering::AcqRel);
         version
     }

@@ -10,16 +10,17 @@ use crate::execution::turns::{Held, OLDEST, Turns};
 use crate::execution::yielder::Yielder;
 use crate::leading::{Leading, Planted};
 use crate::messages::coded::{Coded, coded_enum};
+use crate::places::order_of;
 use crate::readers::frozen::{FrozenDatabase, Grace};
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_command::db::{CommandError, Db, Done, Space};
-use ringkv_command::migrate::rows::put_rows;
+use ringkv_command::migrate::rows::{put_rows, put_rows_of};
 use ringkv_command::rdb::snapshot::{Contents, put_database, survey};
 use ringkv_command::rdb::write::{FieldDeadlines, Sink};
 use ringkv_engine::Frozen;
-use ringkv_io::Class;
 use ringkv_io::signal::{Signal, all};
+use ringkv_io::{Class, Io};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::node::is_snapshot_name;
 use ringkv_spread::locks::Owner;
@@ -56,6 +57,7 @@ pub enum Step {
     /// Keep the data of this moment.
     Freeze,
     /// Let the writers go on, and fail if they have already. Answer with the index and database of each part, once the data is decided.
+    /// Their partitions follow.
     Confirm,
     /// Answer with the `Survey` of a part.
     Survey(u16),
@@ -73,6 +75,8 @@ pub enum Step {
     End,
     /// `Freeze` for a base of the feed, which has the changes up to this stamp (F6).
     Seal(u64),
+    /// `Read` of piece 0, for some of the rows of a part (F14).
+    ReadSome(u16, Selection),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +87,14 @@ pub enum Form {
     Rdb(FieldDeadlines),
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selection {
+    /// This key, and all that follow it in the part.
+    From(Vec<u8>),
+    Keys(Vec<Vec<u8>>),
+}
+
+coded_enum!(Selection { 0 => From(key), 1 => Keys(keys) });
 coded_enum!(Step {
     0 => Begin,
     1 => Hold(ms),
@@ -94,6 +106,7 @@ coded_enum!(Step {
     7 => Keep,
     8 => End,
     9 => Seal(stamp),
+    10 => ReadSome(index, selection),
 });
 coded_enum!(Form { 0 => Rows, 1 => Rdb(deadlines) });
 coded_enum!(FieldDeadlines { 0 => Redis, 1 => Valkey, 2 => Drop });
@@ -115,6 +128,12 @@ struct FrozenPart {
 }
 
 impl Moment {
+    fn list(&self) -> Vec<u8> {
+        let mut out = Vec::from_iter(self.parts.iter().map(|(index, part)| (*index, part.number))).encoded();
+        self.parts.values().for_each(|part| part.database.part().partition.put(&mut out));
+        out
+    }
+
     fn of(&self, index: u16) -> Result<(&FrozenPart, FrozenDatabase<'_>), CommandError> {
         let part = self.parts.get(&index).ok_or("ERR the cut has no such part")?;
         Ok((
@@ -178,7 +197,7 @@ impl Moments {
                 // This needs the lease, too. So no other leader has taken a write during the hold.
                 common.engine.hurry();
                 moment.receipt.synced(&common.engine).await.map_err(|error| storage_error(&error))?;
-                return Ok(Vec::from_iter(moment.parts.iter().map(|(index, part)| (*index, part.number))).encoded());
+                return Ok(moment.list());
             }
             Step::Survey(index) => {
                 let moment = moment()?;
@@ -187,12 +206,9 @@ impl Moments {
                 part.contents.set(found.contents);
                 return Ok(found.encode());
             }
-            Step::Read { index, form, piece } => {
-                if piece == 0 {
-                    let reading = Rc::new(Reading { index: Some(index), ..Reading::default() });
-                    drop(common.io.spawn(Class::Foreground, reading.clone().produce(moment()?, index, form)));
-                    kept.reading.replace(reading).finish(Err(LOST.into()));
-                }
+            Step::ReadSome(index, selection) => return kept.begin_reading(&common.io, index, Form::Rows, Some(selection)).await,
+            Step::Read { index, form, piece: 0 } => return kept.begin_reading(&common.io, index, form, None).await,
+            Step::Read { index, piece, .. } => {
                 let reading = kept.reading.borrow().clone();
                 return reading.take(index, piece).await;
             }
@@ -251,6 +267,13 @@ impl Moments {
 }
 
 impl Kept {
+    async fn begin_reading(&self, io: &Io, index: u16, form: Form, selection: Option<Selection>) -> Result<Vec<u8>, CommandError> {
+        let (reading, moment) = (Rc::new(Reading { index: Some(index), ..Reading::default() }), self.moment.borrow().clone().ok_or(LOST)?);
+        drop(io.spawn(Class::Foreground, reading.clone().produce(moment, index, form, selection)));
+        self.reading.replace(reading.clone()).finish(Err(LOST.into()));
+        reading.take(index, 0).await
+    }
+
     /// Returns whether the commands ahead of the cut have ended within one round.
     async fn queue(&self, databases: &Databases) -> bool {
         self.gate.set(Some(databases.shared.cut_gate.close()));
@@ -347,7 +370,7 @@ impl Reading {
         self.changed.raise();
     }
 
-    async fn produce(self: Rc<Reading>, moment: Rc<Moment>, index: u16, form: Form) {
+    async fn produce(self: Rc<Reading>, moment: Rc<Moment>, index: u16, form: Form, selection: Option<Selection>) {
         let (part, database) = match moment.of(index) {
             Ok(found) => found,
             Err(error) => return self.finish(Err(error)),
@@ -356,12 +379,16 @@ impl Reading {
             self.changed.until(|| self.pieces.borrow().is_empty() || self.outcome.get().is_some()).await;
             self.outcome.get().is_none()
         };
-        let (reading, about) = (self.clone(), (part.number, part.contents.get()));
+        let (reading, about, order) = (self.clone(), (part.number, part.contents.get()), order_of(part.database.volume));
         let write = move |db: &mut Db<'_>, yielder: &Yielder<'_>| {
             let mut sink = Pieces { reading: &reading, yielder, bytes: Vec::new() };
-            match form {
-                Form::Rows => put_rows(db, &mut sink)?,
-                Form::Rdb(field_deadlines) => put_database(db, about, field_deadlines, &mut sink)?,
+            match (form, selection) {
+                (Form::Rows, None) => put_rows(db, 0, &mut sink)?,
+                (Form::Rows, Some(Selection::From(key))) => put_rows(db, order.place(&key), &mut sink)?,
+                (Form::Rows, Some(Selection::Keys(keys))) => {
+                    keys.iter().try_for_each(|key| put_rows_of(db, key, order.place(key), &mut sink))?
+                }
+                (Form::Rdb(field_deadlines), _) => put_database(db, about, field_deadlines, &mut sink)?,
             }
             sink.pass_on()
         };

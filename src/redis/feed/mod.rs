@@ -20,7 +20,7 @@ use crate::cores::words::Question;
 use crate::jobs::lanes::Lanes;
 use crate::jobs::{Caller, Job, Unanswered};
 use ringkv_acl::NODE;
-use ringkv_base::limits::FEED_VERSION;
+use ringkv_base::limits::{ANCHORS_VERSION, FEED_VERSION};
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::table::{CommandSpec, Flag, find};
 use ringkv_feed::entry::STREAM;
@@ -74,6 +74,18 @@ impl Redis {
             Some(watcher) => watcher.routing().is_some_and(|routing| routing.has_feed),
             None => self.shared.feed.role() != Role::Off,
         }
+    }
+
+    /// Whether this is a mirror or a fenced source. A node of a cluster learns it a moment late.
+    pub fn is_read_only(&self) -> bool {
+        match self.first_watcher() {
+            Some(watcher) => watcher.routing().is_some_and(|routing| routing.is_read_only),
+            None => !self.shared.feed.role().takes_writes(),
+        }
+    }
+
+    fn checks_anchors(&self) -> bool {
+        self.lanes.as_ref().is_none_or(|lanes| lanes.watcher.nodes.has_version(ANCHORS_VERSION))
     }
 
     /// Runs `FEED` at the first host. The caller has checked the rights, and may drop the future.

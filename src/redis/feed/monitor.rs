@@ -141,7 +141,7 @@ pub(super) async fn overview(redis: &Rc<Redis>, age_max: Duration) -> Result<Ove
         }));
     }
     monitor.status.wait(redis).await;
-    let reports = with_reports(redis, |reports| reports.all.clone()).await?;
+    let reports = with_reports(redis, |reports| reports.shown(state.role)).await?;
     let status = Status { state, position: redis.crossing.mirror_position(), now_ms: io.wall_ms(), ..*monitor.status.value.borrow() };
     Ok(Overview { status, stalled_ms: monitor.status.late_ms(io.now()), trouble: redis.crossing.mirror_trouble(), reports })
 }

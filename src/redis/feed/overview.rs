@@ -57,7 +57,7 @@ impl Overview {
     }
 
     pub(crate) fn text(&self, line_end: &str) -> String {
-        let Status { state, first, last, position, bytes, now_ms } = self.status;
+        let Status { state, first, last, position, bytes, now_ms, .. } = self.status;
         let mut lines = vec![format!("role:{}", state.role.name())];
         if state.role != Role::Off {
             lines.extend([format!("keep_seconds:{}", state.keep_ms / 1000), format!("keep_bytes:{}", state.keep_bytes)]);

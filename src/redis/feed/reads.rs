@@ -2,6 +2,7 @@
 
 use super::FeedReply;
 use crate::Redis;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::state::Point;
 use ringkv_io::signal::Signal;
 use std::cell::{OnceCell, RefCell};
@@ -15,7 +16,7 @@ pub(super) const ROWS_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy)]
 pub(super) struct Read {
-    pub after: Point,
+    pub after: (Point, Anchor),
     pub rows_max: usize,
     pub wait: Duration,
 }

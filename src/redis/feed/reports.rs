@@ -3,6 +3,7 @@
 //! The list is stored so that a dead tool is still missed after a failover. Tools report every second, but an idle cluster logs nothing.
 
 use ringkv_base::time::WallMs;
+use ringkv_feed::state::{MISSING_ARCHIVE, Role};
 use ringkv_keyspace::coded::{coded_enum, coded_struct};
 
 const REPORTS_MAX: usize = 32;
@@ -46,15 +47,15 @@ pub(super) struct ToolReport {
     pub kind: Kind,
     pub name: String,
     pub figures: Figures,
-    /// When the figures last changed.
-    pub advanced_ms: WallMs,
+    /// When it first reported.
+    pub begun_ms: WallMs,
     pub heard_ms: WallMs,
 }
 
 impl ToolReport {
-    /// How far it is behind. During the first base, that is the time without progress.
+    /// How far it is behind. An archive without a base lacks all since its first report.
     pub(super) fn lag_ms(&self, now_ms: WallMs) -> u64 {
-        now_ms.saturating_sub(if self.figures.newest_ms == 0 { self.advanced_ms } else { self.figures.newest_ms })
+        now_ms.saturating_sub(if self.figures.newest_ms == 0 { self.begun_ms } else { self.figures.newest_ms })
     }
 }
 
@@ -67,7 +68,7 @@ pub(super) struct Reports {
 
 coded_enum!(Kind { 0 => Archive, 1 => Mirror });
 coded_struct!(Figures { oldest_ms, newest_ms, progress_percent });
-coded_struct!(ToolReport { kind, name, figures, advanced_ms, heard_ms });
+coded_struct!(ToolReport { kind, name, figures, begun_ms, heard_ms });
 coded_struct!(Reports { all, history });
 
 /// A name as one value in a line of INFO. A long one keeps its end.
@@ -84,27 +85,33 @@ impl Reports {
         }
     }
 
+    /// A mirror has no archive, so it raises no alert about one.
+    pub(super) fn shown(&self, role: Role) -> Vec<ToolReport> {
+        let has_archives = matches!(role, Role::Source | Role::Fenced);
+        self.all.iter().filter(|report| has_archives || report.kind != Kind::Archive).cloned().collect()
+    }
+
     fn position(&self, kind: Kind, name: &str) -> Option<usize> {
         self.all.iter().position(|report| report.kind == kind && report.name == name)
     }
 
     pub(super) fn add(&mut self, kind: Kind, name: &[u8], mut figures: Figures, now_ms: WallMs) -> Result<(), &'static str> {
         let name = plain_name(name);
+        if kind == Kind::Archive && name != MISSING_ARCHIVE {
+            self.all.retain(|report| report.name != MISSING_ARCHIVE);
+        }
         let Some(at) = self.position(kind, &name) else {
             if self.all.len() == REPORTS_MAX {
                 return Err("ERR the feed lists at most 32 archives and mirrors; remove one with `ringkv feed forget`");
             }
-            self.all.push(ToolReport { kind, name, figures, advanced_ms: now_ms, heard_ms: now_ms });
+            self.all.push(ToolReport { kind, name, figures, begun_ms: now_ms, heard_ms: now_ms });
             return Ok(());
         };
         let report = &mut self.all[at];
         for (new, old) in [(&mut figures.oldest_ms, report.figures.oldest_ms), (&mut figures.newest_ms, report.figures.newest_ms)] {
             *new = if *new == 0 { old } else { *new };
         }
-        if std::mem::replace(&mut report.figures, figures) != figures {
-            report.advanced_ms = now_ms;
-        }
-        report.heard_ms = now_ms;
+        (report.figures, report.heard_ms) = (figures, now_ms);
         Ok(())
     }
 
@@ -152,6 +159,17 @@ mod tests {
     #[test]
     fn an_idle_cluster_stores_only_the_first_and_the_last_report() {
         assert_eq!([false, true].map(stores), [2, 11]);
+    }
+
+    #[test]
+    fn an_archive_ages_until_it_can_be_restored() {
+        let mut reports = Reports::default();
+        reports.add(Kind::Archive, MISSING_ARCHIVE.as_bytes(), at(0), 1).unwrap();
+        assert_eq!([Role::Mirror, Role::Source].map(|role| reports.shown(role).len()), [0, 1]);
+        for now_ms in 10..100 {
+            reports.add(Kind::Archive, b"a", Figures { progress_percent: now_ms % 7, ..Figures::default() }, now_ms).unwrap();
+        }
+        assert_eq!(Vec::from_iter(reports.all.iter().map(|report| report.lag_ms(100))), [90]);
     }
 
     #[test]

@@ -4,8 +4,9 @@ use super::reads::{ROWS_MAX, Read, WAIT_MAX};
 use super::reports::{Figures, Kind};
 use super::{FeedReply, monitor};
 use crate::Redis;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
-use ringkv_feed::state::{Order, Point};
+use ringkv_feed::state::{Note, Order, Point};
 use ringkv_feed::switch::parse_history;
 use ringkv_io::Boxed;
 use ringkv_keyspace::coded::Coded;
@@ -38,12 +39,12 @@ pub(crate) fn check_size(args: Args<'_>) -> Result<(), &'static str> {
 
 /// Whether the command changes neither the role nor the data.
 pub(crate) fn is_for_readers(args: Args<'_>) -> bool {
-    ["status", "state", "overview", "read", "piece", "report", "forget"].into_iter().any(|word| args.is(1, word))
+    ["status", "state", "overview", "read", "piece", "report", "forget", "note"].into_iter().any(|word| args.is(1, word))
 }
 
 pub(crate) fn serve<'a>(redis: &'a Rc<Redis>, args: Args<'a>) -> Boxed<'a, FeedReply> {
     Box::pin(async move {
-        if args.is(1, "read") && matches!(args.len(), 5 | 6) {
+        if args.is(1, "read") && matches!(args.len(), 5..=7) {
             return redis.feed.reads.read(redis, parse_read(args)?).await;
         }
         serve_others(redis, args).await.map(Arc::new)
@@ -51,8 +52,10 @@ pub(crate) fn serve<'a>(redis: &'a Rc<Redis>, args: Args<'a>) -> Boxed<'a, FeedR
 }
 
 fn parse_read(args: Args<'_>) -> Result<Read, &'static str> {
+    let point = Point { history: history(&args[2])?, id: Id::parse(&args[3]).ok_or("ERR an id has the form ms-seq")? };
+    let anchor = args.get(6).map_or(Some(Anchor::default()), Anchor::parse).filter(|anchor| anchor.id <= point.id);
     Ok(Read {
-        after: Point { history: history(&args[2])?, id: Id::parse(&args[3]).ok_or("ERR an id has the form ms-seq")? },
+        after: (point, anchor.ok_or("ERR an anchor has the form ms-seq/checksum, and does not lie behind the id")?),
         wait: Duration::from_millis(number(&args[4])?).min(WAIT_MAX),
         rows_max: args.get(5).map_or(Ok(ROWS_MAX), number)?.clamp(1, ROWS_MAX),
     })
@@ -74,6 +77,8 @@ async fn serve_others(redis: &Rc<Redis>, args: Args<'_>) -> Result<Vec<u8>, Stri
             monitor::change_reports(redis, |reports, now_ms| reports.add(kind, &args[3], figures, now_ms)).await?;
             Vec::new()
         }
+        (b"note", 3) => [&b"="[..], &crossing.feed_note(Note::parse(&args[2]).ok_or(USAGE)?).await?].concat(),
+        (b"setnote", 4) => crossing.set_feed_note(Note::parse(&args[2]).ok_or(USAGE)?, &args[3]).await.map(|()| Vec::new())?,
         (b"forget", 4) => {
             let kind = Kind::parse(&args[2])?;
             monitor::change_reports(redis, |reports, _| reports.forget(kind, &args[3])).await?;

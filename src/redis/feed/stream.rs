@@ -11,6 +11,7 @@ use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, SYNTAX};
 use ringkv_command::streams::{self, Reading};
 use ringkv_command::strings::integer;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::entry::{STREAM, field_count, for_each_field};
 use ringkv_feed::id::Id;
 use ringkv_feed::page::{LongRow, Page};
@@ -36,6 +37,8 @@ pub(crate) enum Start {
     Oldest,
     Now,
     After(Id),
+    /// The same for an id that the client has sent. If that names a change, the feed must have it.
+    Given(Id),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -58,8 +61,12 @@ fn id_of(id: streams::stream::Id) -> Id {
     Id::of_stream(id.ms, id.seq)
 }
 
-fn start_after(id: Id) -> Start {
-    if id == Id::default() { Start::Oldest } else { Start::After(id) }
+fn start_after(id: Id, is_given: bool) -> Start {
+    match id {
+        _ if id == Id::default() => Start::Oldest,
+        _ if is_given && Anchor::of_consumer(id).is_known() => Start::Given(id),
+        _ => Start::After(id),
+    }
 }
 
 impl Query {
@@ -74,7 +81,8 @@ impl Query {
                 6 if args.is(4, "count") => usize::try_from(integer(&args[5])?).unwrap_or(0),
                 _ => return Err(SYNTAX.into()),
             };
-            return Ok(Query::Range { start: start_after(id_of(low.before().unwrap_or_default())), end: id_of(high), count });
+            let start = start_after(id_of(low.before().unwrap_or_default()), args[2].starts_with(b"("));
+            return Ok(Query::Range { start, end: id_of(high), count });
         }
         let (block, reading) = (streams::wait_seconds(args)?, Reading::parse(args)?);
         let start = match &reading.ids[0] {
@@ -82,7 +90,7 @@ impl Query {
             _ if reading.group.is_some() => return Err(streams::FEED_IS_READ_ONLY.into()),
             b"+" | b">" => return Err("ERR __feed__ is read after an id, from 0, or from $".into()),
             b"$" => Start::Now,
-            id => start_after(id_of(streams::id(id, 0)?)),
+            id => start_after(id_of(streams::id(id, 0)?), true),
         };
         Ok(Query::Read { start, count: reading.count as usize, block })
     }
@@ -172,15 +180,26 @@ impl FeedReader {
         Ok(if start == Start::Now { Start::After(self.status().await?.last) } else { start })
     }
 
-    /// A new history raises the floor, so a reader need not name its own.
-    async fn page(&mut self, start: Start, count: usize, wait: Duration) -> Result<Page, String> {
+    /// A new history raises the floor, and an id tells it from the histories beside it. So a reader need not name its own.
+    async fn page(&mut self, mut start: Start, count: usize, wait: Duration) -> Result<Page, String> {
         let (rows, wait_ms) = (count.min(PAGE_ROWS_MAX), wait.as_nanos().div_ceil(1_000_000));
         let mut refused = None;
         loop {
-            let after = if let Start::After(id) = start { id } else { self.status().await?.first };
-            match self.fetch_patiently(&format!("feed read {:016x} {after} {wait_ms} {rows}", 0)).await {
+            let (after, anchor) = match start {
+                Start::Given(id) if self.redis.checks_anchors() => (id, format!(" {}", Anchor::at(id))),
+                Start::Given(id) | Start::After(id) => (id, String::new()),
+                Start::Oldest | Start::Now => (self.status().await?.first, String::new()),
+            };
+            match self.fetch_patiently(&format!("feed read {:016x} {after} {wait_ms} {rows}{anchor}", 0)).await {
                 // The oldest changes were trimmed just now.
                 Err(error) if start == Start::Oldest && error.starts_with("FEEDGAP") && refused.replace(after) != Some(after) => {}
+                Err(error) if error.starts_with("FEEDGAP") && start != Start::Oldest => {
+                    let status = self.status().await?;
+                    let advice =
+                        if status.has_former_at(after) { "; the former source may still have the changes before that" } else { "" };
+                    start = Start::After(status.resume(after).filter(|next| *next > after).ok_or(error + advice)?);
+                }
+                Err(error) if error.starts_with("FEEDFORK") => return Err(error.replacen("FEEDFORK", "FEEDGAP", 1)),
                 reply => return Page::decode(&reply?).map_err(damaged).inspect(|_| self.has_feed = true),
             }
         }

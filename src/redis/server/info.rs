@@ -301,7 +301,7 @@ fn stats(redis: &Redis, facts: &Facts, text: &mut String) {
 
 fn replication(redis: &Redis, _: &Facts, text: &mut String) {
     lines!(text,
-        "role": "master",
+        "role": if redis.is_read_only() { "slave" } else { "master" },
         "connected_slaves": Receipt::FULFILLED.copies(&redis.common.engine).0,
         "master_failover_state": "no-failover",
         "master_replid": format_args!("{:040x}", redis.common.node.node_id),

@@ -7,14 +7,15 @@ use crate::Redis;
 use crate::cores::words::Question;
 use crate::functions::know_functions;
 use ringkv_acl::{UserId, selector::AclRequest};
-use ringkv_base::limits::DATABASES;
+use ringkv_base::codec::{put_bytes, put_varint};
+use ringkv_base::limits::{ANCHORS_VERSION, DATABASES};
 use ringkv_cluster::groups::FIRST;
 use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
 use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
 use ringkv_feed::state::Point;
 use ringkv_keyspace::crossing::cut::{Cut, NOT_UPGRADED};
-use ringkv_keyspace::moment::{Form, Step};
+use ringkv_keyspace::moment::{Form, Selection, Step};
 use ringkv_keyspace::run::storage_error;
 use ringkv_peers::release::CUTS;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
@@ -25,7 +26,8 @@ use std::time::Duration;
 
 /// The client repeats the request after this.
 const PATIENCE: Duration = Duration::from_secs(8);
-const USAGE: &str = "ERR try CUT BEGIN [FEED], READ id host part piece, KEEP id, END id, or SNAPSHOT name";
+const KEYS_BYTES_MAX: usize = 1 << 20;
+const USAGE: &str = "ERR try CUT BEGIN [FEED], READ id host part piece, FROM|KEYS id host part key, KEEP id, END id, or SNAPSHOT name";
 
 fn number<T: TryFrom<i64>>(word: &[u8]) -> Result<T, CommandError> {
     parse_i64(word).and_then(|number| number.try_into().ok()).ok_or_else(|| NOT_INTEGER.into())
@@ -52,9 +54,39 @@ pub(crate) async fn begin_base(redis: &Rc<Redis>) -> Result<Vec<u8>, CommandErro
     let (_turn, mut out) = (redis.function_changes.turn().await, Vec::new());
     know_functions(redis).await.map_err(|error| storage_error(&error))?;
     let functions = redis.scripts()?.libraries().unwrap_or_default().dump();
-    let (cut, Point { history, id }) = redis.crossing.base(PATIENCE).await?;
-    put_cut(redis, cut, &[format!("{history:016x}").as_bytes(), id.to_string().as_bytes(), &functions], &mut out);
+    let maps = redis.databases.changed_maps();
+    let (cut, Point { history, id }, anchor) = redis.crossing.base(PATIENCE).await?;
+    let is_at_rest = maps == redis.databases.changed_maps() && maps.iter().all(|(_, map)| !map.is_moving());
+    let layout = layout_of(redis, &cut).filter(|_| is_at_rest && redis.shared.has_version(ANCHORS_VERSION)).unwrap_or_default();
+    let [history, id, anchor] = [format!("{history:016x}"), id.to_string(), anchor.to_string()].map(String::into_bytes);
+    put_cut(redis, cut, &[&history, &id, &functions, &anchor, &layout], &mut out);
     Ok(out)
+}
+
+/// F14: for each database or namespace of a cut, its map and then the partition of each of its parts.
+fn layout_of(redis: &Redis, cut: &Cut) -> Option<Vec<u8>> {
+    let mut out = Vec::new();
+    for parts in cut.parts.chunk_by(|one, next| one.number == next.number) {
+        let (number, mut map) = (parts[0].number, Vec::new());
+        redis.databases.map(if number < DATABASES { redis.databases.volumes().of(number)? } else { number }).encode(&mut map);
+        put_bytes(&mut out, &map);
+        put_varint(&mut out, parts.len() as u64);
+        for part in parts {
+            put_varint(&mut out, part.partition?.into());
+        }
+    }
+    Some(out)
+}
+
+fn step_of_read(redis: &Redis, args: Args<'_>) -> Result<Step, CommandError> {
+    let index = number(&args[4])?;
+    Ok(match () {
+        () if args.is(1, "read") => Step::Read { index, form: Form::Rows, piece: number(&args[5])? },
+        () if !redis.shared.has_version(ANCHORS_VERSION) => return Err(ringkv_command::db::TOO_NEW.into()),
+        () if args.is(1, "from") => Step::ReadSome(index, Selection::From(args[5].to_vec())),
+        () if args.bytes() > KEYS_BYTES_MAX => return Err("ERR the keys of CUT KEYS have at most 1 MiB".into()),
+        () => Step::ReadSome(index, Selection::Keys(args.from(5).iter().map(<[u8]>::to_vec).collect())),
+    })
 }
 
 fn put_cut(redis: &Redis, cut: Cut, more: &[&[u8]], out: &mut Vec<u8>) {
@@ -86,8 +118,8 @@ async fn run(redis: &Rc<Redis>, args: Args<'_>) -> Result<Vec<u8>, CommandError>
     match (&args[1].to_ascii_lowercase()[..], args.len()) {
         (b"begin", 2) => put_cut(redis, crossing.cut(PATIENCE, None).await?, &[], &mut out),
         (b"begin", 3) if args.is(2, "feed") => out = redis.ask_core(0, Question::Base).await.map_err(|error| storage_error(&error))?.text,
-        (b"read", 6) => {
-            let step = Step::Read { index: number(&args[4])?, form: Form::Rows, piece: number(&args[5])? };
+        (b"read" | b"from", 6) | (b"keys", 6..) => {
+            let step = step_of_read(redis, args)?;
             Answer { out: &mut out, is_resp3: false }.bulk(&crossing.step_of_cut(number(&args[2])?, number(&args[3])?, step).await?);
         }
         (b"keep", 3) => crossing.tell_cut(number(&args[2])?, &Step::Keep),
@@ -114,7 +146,7 @@ impl Session {
             return Err(NOT_UPGRADED.into());
         }
         // Data comes straight from its host. The first group passes the request on if this node does not know that one yet.
-        let host = args.get(3).filter(|_| args.is(1, "read")).map(number).transpose()?;
+        let host = args.get(3).filter(|_| ["read", "from", "keys"].iter().any(|word| args.is(1, word))).map(number).transpose()?;
         let group = host.filter(|host| watcher.routing().is_some_and(|routing| routing.groups.contains(host))).unwrap_or(FIRST);
         let mut job = self.executor.job_of(&[]);
         job.commands.push(row, args, job.caller.user);

@@ -45,7 +45,7 @@ pub(super) fn auth(access: &Access, client: &Client, output: &mut Output, args: 
     Ok(())
 }
 
-pub(super) fn hello(access: &Access, client: &Client, output: &mut Output, args: Args<'_>) -> Done {
+pub(super) fn hello(access: &Access, client: &Client, output: &mut Output, args: Args<'_>, is_read_only: bool) -> Done {
     let version = args.get(1).map(integer).transpose().map_err(|_| "ERR Protocol version is not an integer or out of range")?;
     if version.is_some_and(|version| !(2..=3).contains(&version)) {
         return Err("NOPROTO unsupported protocol version".into());
@@ -80,7 +80,7 @@ pub(super) fn hello(access: &Access, client: &Client, output: &mut Output, args:
     };
     let proto = if client.about.borrow().is_resp3 { 3 } else { 2 };
     let (mode, role) = match client.about.borrow().port {
-        Port::Redis | Port::Memcached { .. } => ("standalone", "master"),
+        Port::Redis | Port::Memcached { .. } => ("standalone", if is_read_only { "replica" } else { "master" }),
         _ if access.is_at_replica_port => ("cluster", "replica"),
         Port::Cluster | Port::Replica | Port::Slots { .. } => ("cluster", "master"),
         Port::Sentinel => ("sentinel", "sentinel"),

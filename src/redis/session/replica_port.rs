@@ -100,18 +100,13 @@ impl Session {
     /// ROLE.
     pub(super) async fn role_as_replica(&mut self) {
         let MasterLink { host, port, is_up } = self.master_link().await;
-        let mut answer = self.answer();
-        answer.array(5);
-        answer.bulk(b"slave");
-        answer.bulk(host.as_bytes());
-        answer.int(port.into());
-        answer.bulk(if is_up { b"connected" } else { b"connect" });
-        answer.int(if is_up { 0 } else { -1 });
+        crate::server::role_of_replica((&host, port), if is_up { "connected" } else { "connect" }, &mut self.answer());
     }
 
     /// Turns a master's INFO into that of a replica.
     pub(super) async fn info_as_replica(&self, text: &str) -> String {
-        let Some((before, rest)) = text.split_once("role:master\r\nconnected_slaves:") else { return text.to_owned() };
+        let found = ["master", "slave"].iter().find_map(|role| text.split_once(&format!("role:{role}\r\nconnected_slaves:")));
+        let Some((before, rest)) = found else { return text.to_owned() };
         let MasterLink { host, port, is_up } = self.master_link().await;
         let (status, after) = (if is_up { "up" } else { "down" }, rest.trim_start_matches(|sign: char| sign.is_ascii_digit()));
         format!(

@@ -74,7 +74,8 @@ pub fn routing_of(shard: &Shard) -> RoutingTable {
     let groups = shard.redis.crossing.routing_of_groups();
     let Some(first) = shard.redis.crossing.groups.as_ref().filter(|groups| groups.me == FIRST) else { return RoutingTable::default() };
     let settings = shard.redis.shared_settings(first.leading.term);
-    RoutingTable { maps, settings, idle_seconds: shard.redis.idle_seconds(), has_feed: shard.redis.has_feed(), ..groups }
+    let (has_feed, is_read_only) = (shard.redis.has_feed(), shard.redis.is_read_only());
+    RoutingTable { maps, settings, idle_seconds: shard.redis.idle_seconds(), has_feed, is_read_only, ..groups }
 }
 
 fn report_spread(shard: &Shard, report: &mut Report) {

@@ -3,7 +3,7 @@
 use super::image::Image;
 use super::link::{Link, Ports};
 use super::mirror;
-use super::region::{Region, Servers, Stage};
+use super::region::{Region, Stage};
 use super::stretch::{Stretch, line_of};
 use crate::cluster::FaultSet;
 use crate::databases::REDIS_PORT;
@@ -25,15 +25,6 @@ pub(super) fn keys() -> impl Iterator<Item = String> {
 /// A cluster whose nodes have one core. 0 nodes are a lone node with three.
 pub(super) fn calm_region(stage: &Stage, nodes: usize) -> Result<Region, String> {
     if nodes == 0 { stage.lone(Some(3)) } else { stage.cluster(stage.plan(nodes, Some(1), FaultSet::NONE)) }
-}
-
-impl Region {
-    pub(super) fn machines(&self) -> Vec<MachineId> {
-        match &self.servers {
-            Servers::Lone(run) => vec![run.node],
-            Servers::Cluster(run) => run.nodes.iter().map(|node| node.machine).collect(),
-        }
-    }
 }
 
 impl Link {

@@ -10,6 +10,7 @@ use ringkv_base::time::WallMs;
 use ringkv_client::Answer;
 use ringkv_command::migrate::piece::{Cut, ITEMS_MAX, Item, Progress};
 use ringkv_command::migrate::rows::{Part, read_row};
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
 use ringkv_feed::state::Point;
 use ringkv_feed::switch::parse_history;
@@ -34,8 +35,9 @@ struct Value {
 
 #[derive(Default)]
 pub(super) struct Image {
-    /// Only a base has one.
+    /// Only a base has these two.
     pub point: Point,
+    pub anchor: Anchor,
     /// It has all that expires after this time.
     whole_from_ms: WallMs,
     functions: Word,
@@ -114,7 +116,8 @@ impl Image {
 
     async fn read(link: &mut Link, id: i64, begun: &[Reply]) -> Result<Image, String> {
         let mut image = Image { whole_from_ms: link.ports.io.wall_ms() + CLOCKS_AGREE_MS, ..Image::default() };
-        if let [_, _, _, history, at, functions] = begun {
+        if let [_, _, _, history, at, functions, anchor, _] = begun {
+            image.anchor = Anchor::parse(bytes_of(anchor)?).ok_or("a base has no anchor")?;
             let (history, id) = parse_history(bytes_of(history)?).zip(Id::parse(bytes_of(at)?)).ok_or("a base has no position")?;
             (image.point, image.functions) = (Point { history, id }, bytes_of(functions)?.into());
         }

@@ -9,6 +9,7 @@ use crate::stress::reply::Reply;
 use crate::stress::writer::{Command, Word, command};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_command::db::TOO_NEW;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
 use ringkv_feed::page::{LongRow, Page};
 use ringkv_feed::state::{Order, Point, Status};
@@ -151,9 +152,19 @@ impl Link {
         self.say(&format!("feed {}", order.words().join(" "))).await.map(drop)
     }
 
+    /// `read_after` as the tools of earlier releases do it.
+    pub(super) async fn read(&mut self, after: Point, wait_ms: u64) -> Result<Page, String> {
+        self.read_after((after, Anchor::default()), wait_ms, u32::MAX).await
+    }
+
     /// The next page, with its long row.
-    pub(super) async fn read(&mut self, Point { history, id }: Point, wait_ms: u64) -> Result<Page, String> {
-        let reply = self.say(&format!("feed read {history:016x} {id} {wait_ms}")).await?;
+    pub(super) async fn read_after(
+        &mut self,
+        (Point { history, id }, anchor): (Point, Anchor),
+        wait_ms: u64,
+        rows: u32,
+    ) -> Result<Page, String> {
+        let reply = self.say(&format!("feed read {history:016x} {id} {wait_ms} {rows} {anchor}")).await?;
         let mut page = Page::decode(bytes_of(&reply)?).map_err(|why| why.to_string())?;
         if (page.history, page.after) != (history, id) {
             return Err(format!("a reader at {id} got a page after {}, of history {:016x}", page.after, page.history));

@@ -71,6 +71,7 @@ pub(super) async fn load(link: &mut Link, base: &Image) -> Result<u64, String> {
     link.order(Order::Load { base: base.point, replaces: true }).await?;
     let successor = link.status().await?.state.successor;
     base.load(link).await?;
+    link.order(Order::Anchor { successor, at: base.point.id, anchor: base.anchor }).await?;
     link.order(Order::Loaded { successor }).await.map(|()| successor)
 }
 

@@ -10,6 +10,7 @@ use super::stretch::Stretch;
 use crate::cluster::air::Air;
 use crate::seeds::{Kind, Outcome, Setup};
 use crate::{cluster, scenario};
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::page::Page;
 use ringkv_feed::state::Point;
 use ringkv_io::sim::World;
@@ -37,6 +38,8 @@ pub(crate) struct Recorder {
     probes: Probes,
     /// Each `FEEDGAP` begins another one.
     stretches: RefCell<Vec<Stretch>>,
+    /// The last change of the last stretch. No fault of these runs may make the source refuse it.
+    anchor: Cell<Anchor>,
     bases: RefCell<Vec<Image>>,
     trims: Cell<u64>,
     pub stops_writing: Cell<bool>,
@@ -220,13 +223,14 @@ impl Recorder {
     }
 
     async fn read_page(&self, link: &mut Link) -> Result<(), String> {
-        match link.read(self.position(), link.ports.below(2) * 200).await {
+        match link.read_after((self.position(), self.anchor.get()), link.ports.below(2) * 200, u32::MAX).await {
             Ok(page) => return self.take(page),
             Err(why) if why.starts_with("FEEDGAP") => self.trims.update(|trims| trims + 1),
             Err(why) => return Err(why),
         }
         let next = Stretch::at_first(link).await?;
         self.note(&link.ports, &format!("it is trimmed up to {}", next.begin.id));
+        self.anchor.take();
         self.stretches.borrow_mut().push(next);
         self.probes.excuse_all_sent();
         Ok(())
@@ -240,6 +244,7 @@ impl Recorder {
             self.probes.excuse_all_sent();
         }
         self.probes.find_in(&page)?;
+        self.anchor.update(|anchor| anchor.after(&page));
         stretch.push(page);
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::faults::fates::any_of;
 use crate::scenario;
 use crate::seeds::{Outcome, Setup};
 use ringkv_cluster::forget::FORGET_LAG_MS;
-use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
+use ringkv_io::sim::{CrashSite, DiskImage, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Task};
 use std::rc::Rc;
@@ -125,6 +125,22 @@ impl Drop for Stage {
 }
 
 impl Region {
+    pub(super) fn machines(&self) -> Vec<MachineId> {
+        match &self.servers {
+            Servers::Lone(run) => vec![run.node],
+            Servers::Cluster(run) => run.nodes.iter().map(|node| node.machine).collect(),
+        }
+    }
+
+    /// The power of all machines fails, and they start again, with other disks if some are given. Returns copies of the old disks.
+    pub(super) fn restart(&mut self, world: &World, disks: Option<Vec<DiskImage>>) -> Result<Vec<DiskImage>, String> {
+        let machines = self.machines();
+        machines.iter().for_each(|machine| world.crash(*machine));
+        let copies = machines.iter().map(|machine| world.copy_disk(*machine)).collect();
+        machines.iter().zip(disks.unwrap_or_default()).for_each(|(machine, disk)| world.set_disk(*machine, disk));
+        self.turn(false).map(|()| copies)
+    }
+
     fn turn(&mut self, may_fail: bool) -> Result<(), String> {
         match &mut self.servers {
             Servers::Cluster(run) => run.turn(!may_fail),

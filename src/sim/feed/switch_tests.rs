@@ -97,7 +97,9 @@ async fn take_step(own: &mut Link, other: &mut Link, switches: bool) -> Result<S
             link.ports.io.sleep(Duration::from_millis(link.ports.below(6))).await;
             link.order(order).await
         }
-        Step::Replay { after, successor } => async { own.apply(successor, &other.read(after, 100).await?).await.map(drop) }.await,
+        Step::Replay { after, successor } => {
+            async { own.apply(successor, &other.read_after((after, ours.anchor), 100, u32::MAX).await?).await.map(drop) }.await
+        }
         // The two states are of different moments. If a base is really needed, the switch never ends.
         Step::Base(_) | Step::Wait(_) | Step::Done => {
             own.ports.trouble.replace(format!("{step:?}"));

@@ -3,16 +3,19 @@
 //! The last segment is all its state, so it may be killed at any time. Several archivers may run: the store gives each number to one of
 //! them, and the others go on from that one's segment.
 
+use super::inspect::show_span;
 use super::storage::{Archive, Tail};
 use super::upkeep::{Notes, Upkeep};
-use crate::backup::with_all_nodes;
+use crate::backup::{quorum_keys, with_all_nodes};
 use crate::feed::link::{Failure, Link};
 use crate::feed::service::News;
 use crate::local::Screen;
+use ringkv_base::checksum::hash64;
 use ringkv_base::time::Mono;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::{ArchiveRun, moment};
-use ringkv_feed::archive::{Header, IDLE_MS, Step, next_step};
+use ringkv_feed::anchor::Anchor;
+use ringkv_feed::archive::{Header, Segment, Step, Writer};
 use ringkv_feed::page::Page;
 use ringkv_feed::state::{Point, Role, Status};
 use ringkv_io::host;
@@ -26,6 +29,12 @@ const TASK_EVERY: Duration = Duration::from_secs(60);
 /// A report's name has at most 200 bytes.
 const NAME_BYTES_MAX: usize = 200;
 const FOREIGN: &str = "this archive belongs to another cluster; choose another place, or go on with it by --take-over";
+const FORKED: &str = "this cluster lacks the archive's last changes: it was set back, or another cluster has written them. \
+                      If this one is the right one, --take-over goes on with a new base";
+const NOT_HANDED: &str = "this cluster was promoted or restored, and the archive belongs to another cluster; --take-over takes it";
+const FORMER: &str = "the archiver of another cluster may still write";
+const DAY_MS: u64 = 86_400_000;
+const KEEP_MS_DEFAULT: u64 = 7 * DAY_MS;
 const OFF: &str = "the change feed is off; see `ringkv feed on`";
 
 /// Work that is repeated in a thread.
@@ -62,7 +71,20 @@ enum Outcome {
     /// The next round begins at once.
     Behind,
     Waiting(String),
-    Foreign,
+    Refused(&'static str),
+}
+
+/// `Segment::catalog` and `Segment::unlogged`.
+type Catalog = (Vec<u8>, String);
+
+fn read_catalog(shared: &Upkeep, config: &ClientConfig) -> Result<Catalog, String> {
+    Ok((shared.read_catalog(config)?, Vec::from_iter(quorum_keys(config, 1)?.into_iter().map(|(name, _)| name)).join(", ")))
+}
+
+/// An archive of an earlier release has not stored what it keeps, so it keeps as much as it has.
+fn first_keep_ms(archive: &Archive, last: &Header) -> Result<u64, String> {
+    let range_ms = archive.bases()?.complete.first().map_or(0, |oldest| last.written_ms.saturating_sub(oldest.time_ms));
+    Ok(range_ms.next_multiple_of(DAY_MS).max(KEEP_MS_DEFAULT))
 }
 
 struct Archiver {
@@ -74,14 +96,19 @@ struct Archiver {
     /// None: it must be read from the store.
     tail: Option<Tail>,
     stored_at: Mono,
-    /// Whether this process wrote the last segment. Only then does it take bases, prune and report.
+    /// Whether this process wrote the last segment. Only then does it take bases and prune.
     is_leading: bool,
-    may_take_over: bool,
+    writer: Writer,
+    /// The number of the last segment, and since when it is the last.
+    seen: (u64, Mono),
+    /// What the archive is to keep from now on. None: it stays as the last segment says.
+    keep_ms: Option<u64>,
+    is_source: bool,
     /// The log has all changes up to this time.
     newest_ms: u64,
-    catalog: Vec<u8>,
+    catalog: Catalog,
     is_catalog_stored: bool,
-    reading_catalog: Task<Vec<u8>>,
+    reading_catalog: Task<Catalog>,
     upkeep: Task<()>,
 }
 
@@ -91,9 +118,9 @@ pub(super) fn run(flags: &ArchiveRun, config: &ClientConfig, screen: Screen) -> 
     let (mut archiver, mut news) = (Archiver::new(flags, config, screen)?, News::default());
     loop {
         let (next, outcome) = (host::mono().plus(ROUND), archiver.round());
-        archiver.report();
+        archiver.report(&outcome);
         let (say, line) = match &outcome {
-            Ok(Outcome::Foreign) => return Err(FOREIGN.to_owned()),
+            Ok(Outcome::Refused(why)) => return Err((*why).to_owned()),
             Ok(Outcome::Waiting(why)) => (screen.say, format!("waiting: {why}")),
             Ok(_) => (screen.say, format!("archiving to {}", archiver.name)),
             Err(why) => (screen.warn, format!("{why}; trying again")),
@@ -113,22 +140,34 @@ impl Archiver {
             return Err(OFF.to_owned());
         }
         let archive = Archive::open_for_writing(&flags.archive, &flags.endpoint)?;
-        if let Some(left_out) = link.left_out()? {
-            (screen.warn)(&format!("{left_out}; the archive has them in its bases only"));
-        }
+        let tail = archive.tail()?;
+        let keep_ms = match (flags.keep.as_millis() as u64, tail.header.keep_ms) {
+            (0, 0) => Some(first_keep_ms(&archive, &tail.header)?),
+            (ms, _) => (ms > 0).then_some(ms),
+        };
+        // After so long a pause nearly all would be pruned. The clocks may be wrong instead.
+        let is_late = tail.number > 0 && host::wall_ms() > tail.header.written_ms + keep_ms.unwrap_or(tail.header.keep_ms).max(DAY_MS);
+        let readings = [(host::mono(), if is_late { tail.header.written_ms } else { host::wall_ms() }); 2];
         let place = if ringkv_objects::is_url(&flags.archive) { flags.archive.clone() } else { host::absolute(&flags.archive) };
         let name = place.to_string_lossy().trim_end_matches('/').replace(char::is_control, "?");
-        let shared = Arc::new(Upkeep { archive, flags: flags.clone(), screen, notes: Default::default() });
+        let shared = Arc::new(Upkeep { archive, flags: flags.clone(), screen, notes: Notes { readings, ..Notes::default() }.into() });
+        let (catalog, site) = (read_catalog(&shared, config)?, hash64((host::machine_marks() + &config.addresses.join(",")).as_bytes()));
+        if !catalog.1.is_empty() {
+            (screen.warn)(&format!("the feed leaves out these quorum namespaces: {}; the archive has them in its bases only", catalog.1));
+        }
         Ok(Archiver {
             config: config.clone(),
             link,
             name: name[name.ceil_char_boundary(name.len().saturating_sub(NAME_BYTES_MAX))..].to_owned(),
-            tail: Some(shared.archive.tail()?),
+            seen: (tail.number, host::mono()),
+            tail: Some(tail),
             stored_at: host::mono(),
             is_leading: false,
-            may_take_over: flags.take_over,
+            writer: Writer { site, takes_over: flags.take_over, ..Writer::default() },
+            keep_ms,
+            is_source: false,
             newest_ms: 0,
-            catalog: shared.read_catalog(config)?,
+            catalog,
             is_catalog_stored: false,
             reading_catalog: Task { due: host::mono().plus(TASK_EVERY), ..Task::default() },
             upkeep: Task::default(),
@@ -144,16 +183,27 @@ impl Archiver {
             (self.catalog, self.is_catalog_stored) = (catalog, false);
         }
         let (shared, config) = self.for_thread();
-        self.reading_catalog.start_if_due(TASK_EVERY, move || shared.read_catalog(&config))?;
+        self.reading_catalog.start_if_due(TASK_EVERY, move || read_catalog(&shared, &config))?;
+        self.observe(&tail, &status);
         let now = Point { history: status.state.history, id: status.last };
-        let (last, after) = match next_step(&tail.header, self.cluster(), &status) {
+        let anew = Header { number: tail.number, ..tail.header }.with_new_chain(host::random_u64(), now);
+        let (mut last, after) = match self.writer.next_step(&tail.header, &status) {
             Step::Continue(after) if tail.damage.is_none() => (tail.header, after),
+            Step::Continue(_) | Step::NewChain => (anew, now),
             Step::AwaitSource => return self.await_source(&status),
-            Step::AwaitFormer if !self.may_take_over => return Ok(Outcome::Waiting("the former source may still write".to_owned())),
-            Step::Refuse if !self.may_take_over => return Ok(Outcome::Foreign),
-            _ => (Header { number: tail.number, ..tail.header }.with_new_chain(host::random_u64(), now), now),
+            Step::AwaitFormer => return Ok(Outcome::Waiting(FORMER.to_owned())),
+            Step::AwaitHandOver => return Ok(Outcome::Waiting(NOT_HANDED.to_owned())),
+            Step::Refuse => return Ok(Outcome::Refused(FOREIGN)),
         };
-        let page = match self.read(after) {
+        let page = match self.read(after, last.anchor) {
+            Err(failure) if failure.is("FEEDFORK") && status.state.role != Role::Source => return self.await_source(&status),
+            Err(failure) if failure.is("FEEDFORK") && self.writer.takes_over => {
+                last = anew;
+                self.read(now, last.anchor)?
+            }
+            // Another archiver of this cluster may have taken over meanwhile.
+            Err(failure) if failure.is("FEEDFORK") && self.shared.archive.tail()?.header.chain != last.chain => return Ok(Outcome::Behind),
+            Err(failure) if failure.is("FEEDFORK") => return Ok(Outcome::Refused(FORKED)),
             // A history without any change.
             Err(failure) if failure.is("FEEDENDED") && after.history != last.end.history => {
                 Page { history: after.history, after: after.id, end: after.id, ..Page::default() }
@@ -169,7 +219,7 @@ impl Archiver {
             return Ok(Outcome::UpToDate);
         };
         self.tail = Some(Tail { number: header.number, header, damage: None });
-        self.may_take_over = false;
+        (self.writer.takes_over, self.keep_ms, self.shared.notes().last) = (false, None, header);
         self.start_upkeep(header, &status)?;
         Ok(outcome)
     }
@@ -178,12 +228,19 @@ impl Archiver {
         (self.shared.clone(), with_all_nodes(&self.config, &self.link.client))
     }
 
-    /// The upper half of a cluster's id counts its restores from snapshots.
-    fn cluster(&self) -> u64 {
-        u128::from_be_bytes(self.link.client.server().cluster_id) as u64
+    fn observe(&mut self, tail: &Tail, status: &Status) {
+        if self.seen.0 != tail.number {
+            self.seen = (tail.number, host::mono());
+        }
+        self.writer.silent_ms = host::mono().since(self.seen.1).as_millis() as u64;
+        // The upper half of a cluster's id counts its restores from snapshots.
+        self.writer.cluster = u128::from_be_bytes(self.link.client.server().cluster_id) as u64;
+        (self.is_source, self.shared.notes().last) = (status.state.role == Role::Source, tail.header);
     }
 
     fn await_source(&mut self, status: &Status) -> Result<Outcome, String> {
+        // The flag is meant for the source of now, and not for a later rehearsal.
+        self.writer.takes_over &= status.state.role != Role::Mirror;
         // A mirror must not raise an alert about the age of the archive.
         if self.is_leading && status.state.role == Role::Mirror {
             self.link.forget("archive", &self.name)?;
@@ -195,13 +252,13 @@ impl Archiver {
         }))
     }
 
-    fn read(&mut self, after: Point) -> Result<Page, Failure> {
+    fn read(&mut self, after: Point, anchor: Anchor) -> Result<Page, Failure> {
         // Without any wait, the node would resolve the feed once more.
         let (wait, began) = (Duration::from_millis(1), host::mono());
-        let mut page = self.link.read(after, wait)?;
+        let mut page = self.link.read((after, anchor), wait)?;
         while page.complete_ms == 0 && page.rows.len() < SEGMENT_BYTES && host::mono().since(began) < ROUND / 2 {
             // The next round meets the failure again, after these changes are safe.
-            let Ok(next) = self.link.read(Point { id: page.end, ..after }, wait) else { break };
+            let Ok(next) = self.link.read((Point { id: page.end, ..after }, anchor.after(&page)), wait) else { break };
             page.append(&next)?;
         }
         Ok(page)
@@ -209,11 +266,12 @@ impl Archiver {
 
     /// Writes a segment if there is a reason. Returns the log's last header, or None if the log does not end at `tail` any more.
     fn store(&mut self, tail: &Tail, last: Header, page: Page, status: &Status) -> Result<Option<Header>, String> {
-        let catalog = if self.is_catalog_stored { Vec::new() } else { self.catalog.clone() };
-        let (segment, archive) = (last.next(self.cluster(), status.now_ms, page, catalog), &self.shared.archive);
+        let catalog = if self.is_catalog_stored { Vec::new() } else { self.catalog.0.clone() };
+        let keep_ms = self.keep_ms.or(Some(last.keep_ms).filter(|ms| *ms > 0)).unwrap_or(KEEP_MS_DEFAULT);
+        let (next, archive) = (Header { keep_ms, ..last }.next(&self.writer, status, page), &self.shared.archive);
+        let segment = Segment { catalog, unlogged: Some(self.catalog.1.clone()), nonce: host::random_u64(), ..next };
         let (header, is_new_chain) = (segment.header, last.chain != tail.header.chain);
-        let is_idle = !is_new_chain && header.end == last.end && self.is_catalog_stored;
-        if is_idle && status.now_ms.abs_diff(last.written_ms) < IDLE_MS && !self.shared.notes().is_ending {
+        if !header.is_news_after(&tail.header) && self.is_catalog_stored && !self.shared.notes().is_ending {
             self.newest_ms = header.time_ms;
             return Ok(Some(last));
         }
@@ -222,8 +280,11 @@ impl Archiver {
         if has_paused && tail.damage.is_none() && tail.number > 0 && archive.segment(tail.number).is_err() || !archive.append(&segment)? {
             return Ok(None);
         }
+        if keep_ms != last.keep_ms {
+            (self.shared.screen.say)(&format!("the archive keeps {} from now on", show_span(keep_ms)));
+        }
         if is_new_chain && tail.number > 0 {
-            let is_trimmed = header.end.history == tail.header.end.history;
+            let is_trimmed = header.end.history == tail.header.end.history && status.first > tail.header.end.id;
             let why = if is_trimmed { "the feed was trimmed before it was archived" } else { "the cluster has a new history" };
             let (why, since) = (tail.damage.as_deref().unwrap_or(why), moment::show(tail.header.time_ms));
             (self.shared.screen.warn)(&format!("{why}: the time from {since} until the next base cannot be restored"));
@@ -244,12 +305,14 @@ impl Archiver {
     }
 
     /// A chain without a base cannot be restored, so it reports no times. The cluster then keeps the last ones, and its alert fires.
-    fn report(&mut self) {
+    fn report(&mut self, outcome: &Result<Outcome, String>) {
         let Notes { oldest, percent, .. } = *self.shared.notes();
         let oldest = oldest.filter(|base| self.tail.as_ref().is_some_and(|tail| tail.header.chain == base.chain));
-        let (oldest_ms, newest_ms) = oldest.map_or((0, 0), |base| (base.point.id.ms(), self.newest_ms.max(base.point.id.ms())));
+        let (oldest_ms, newest_ms) = oldest.map_or((0, 0), |base| (base.time_ms, self.newest_ms));
         let fields = [("oldest_ms", oldest_ms), ("newest_ms", newest_ms), ("progress_percent", percent.unwrap_or(100))];
-        if self.is_leading {
+        // A source that is not archived must raise the alert. A mistyped place must not.
+        let is_missed = self.is_source && matches!(outcome, Err(_) | Ok(Outcome::Waiting(_) | Outcome::Refused(FORKED)));
+        if self.is_leading || is_missed {
             // The next report comes in a second.
             let _ = self.link.report("archive", &self.name, &fields);
         }
@@ -263,6 +326,7 @@ impl Archiver {
             match self.round()? {
                 Outcome::Behind => {}
                 Outcome::UpToDate if !self.is_leading => {}
+                Outcome::Refused(why) => return Err(why.to_owned()),
                 _ => break,
             }
         }

@@ -1,13 +1,14 @@
 //! Reads an archive without a cluster: what can be restored, where a change is, and whether all objects are sound.
 
 use super::progress::Progress;
-use super::storage::{Archive, Unreadable, base_name, damaged, segment_name};
+use super::storage::{Archive, Tail, Unreadable, base_name, damaged, segment_name};
 use crate::backup;
 use ringkv_base::units;
 use ringkv_command::glob;
 use ringkv_config::command::{Endpoint, moment::show};
-use ringkv_feed::archive::{Cursor, Goal, Manifest};
+use ringkv_feed::archive::{Cursor, Log, Manifest, time_of};
 use ringkv_feed::change::{Effect, Target};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
@@ -16,7 +17,7 @@ const NO_BASE: &str = "this place has no archive with a complete base, so nothin
 const SHOWN_WORDS: usize = 6;
 
 fn range(base: &Manifest, end_ms: u64) -> String {
-    format!("restorable from {} to {}", show(base.point.id.ms()), show(end_ms.max(base.point.id.ms())))
+    format!("restorable from {} to {}", show(base.time_ms), show(end_ms.max(base.time_ms)))
 }
 
 /// A line for each chain. It reads only their ends.
@@ -26,18 +27,33 @@ pub(super) fn ranges(archive: &Archive, bases: &[Manifest]) -> Result<Vec<String
     chains.map(|bases| Ok(range(&bases[0], archive.tail_of(&bases[0])?.header.time_ms))).collect()
 }
 
-/// The names of a catalog's quorum namespaces, for a message.
-pub(super) fn quorum_namespaces(mut catalog: &[u8]) -> Result<String, String> {
-    Ok(backup::quorum_namespaces_of(&mut catalog)?.join(", "))
+/// The names of the quorum namespaces that had keys at one of these segments. Earlier releases have not noted that, so all count.
+pub(super) fn unlogged(archive: &Archive, base: &Manifest, numbers: &[u64]) -> Result<String, String> {
+    let mut names = BTreeSet::new();
+    for number in numbers {
+        match archive.segment_upto(*number)?.and_then(|segment| segment.unlogged) {
+            Some(noted) => names.extend(noted.split_terminator(", ").map(str::to_owned)),
+            None => names.extend(backup::quorum_namespaces_of(&mut &archive.catalog(base)?[..])?),
+        }
+    }
+    Ok(Vec::from_iter(names).join(", "))
 }
 
+/// The end of a sentence, or nothing.
 fn left_out(archive: &Archive, bases: &[Manifest]) -> Result<String, String> {
-    let names = quorum_namespaces(&archive.catalog(bases.last().ok_or(NO_BASE)?)?)?;
-    Ok(format!("only the bases have these quorum namespaces: {names}"))
+    let names = unlogged(archive, bases.last().ok_or(NO_BASE)?, &[u64::MAX])?;
+    Ok(if names.is_empty() { names } else { format!("; only the bases have these quorum namespaces: {names}") })
+}
+
+/// As `--keep` takes it.
+pub(super) fn show_span(ms: u64) -> String {
+    let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
+    let (size, name) = units.into_iter().find(|(size, _)| ms.is_multiple_of(*size)).unwrap_or((1, "ms"));
+    format!("{}{name}", ms / size)
 }
 
 fn describe(base: &Manifest) -> String {
-    format!("base {} of {}, {}", base_name(base), show(base.point.id.ms()), units::bytes(base.bytes as f64))
+    format!("base {} of {}, {}", base_name(base), show(base.time_ms), units::bytes(base.bytes as f64))
 }
 
 pub(super) fn list(archive: &Archive, print: fn(&str)) -> Result<String, String> {
@@ -45,7 +61,8 @@ pub(super) fn list(archive: &Archive, print: fn(&str)) -> Result<String, String>
     bases.complete.iter().for_each(|base| print(&describe(base)));
     bases.incomplete.iter().for_each(|name| print(&format!("base {name} is incomplete")));
     ranges(archive, &bases.complete)?.iter().for_each(|line| print(line));
-    left_out(archive, &bases.complete)
+    let kept = Some(archive.tail()?.header.keep_ms).filter(|ms| *ms > 0).map_or("what its archiver says".to_owned(), show_span);
+    Ok(format!("the archive keeps {kept}{}", left_out(archive, &bases.complete)?))
 }
 
 fn show_effect(effect: &Effect<'_>) -> String {
@@ -71,9 +88,11 @@ pub(super) fn find(
         effect.words().next().is_some_and(|name| pattern == b"*" || name.eq_ignore_ascii_case(pattern))
             || effect.keys().any(|(key, _)| glob::fits(pattern, key))
     };
-    let (bases, last) = (archive.bases()?.complete, archive.tail()?.number);
+    let (bases, Tail { number: last, header, .. }) = (archive.bases()?.complete, archive.tail()?);
     let (mut first, mut above) = (bases.first().ok_or(NO_BASE)?.segment, last);
-    while first < above && *times.start() > 0 {
+    // After a clock was set back, a time can lie anywhere.
+    let is_sorted = header.stepped <= first;
+    while is_sorted && first < above && *times.start() > 0 {
         let middle = first.midpoint(above);
         let is_earlier = archive.segment(middle).is_ok_and(|segment| segment.header.time_ms < *times.start());
         (first, above) = if is_earlier { (middle + 1, above) } else { (first, middle) };
@@ -82,20 +101,20 @@ pub(super) fn find(
     for (number, segment) in archive.segments(first..=last)? {
         progress.show(number - first, last - first, || "searching the log".to_owned());
         let Some(segment) = unless_lost(segment, &mut is_complete, warn)? else { continue };
-        for (id, change) in segment.page.changes().filter(|(id, _)| times.contains(&id.ms())) {
+        for (id, change) in segment.page.changes().filter(|(id, change)| times.contains(&time_of(*id, *change))) {
             if let Some(effect) = change.effects().find(matches) {
-                print(&format!("{id} {} {}", show(id.ms()), show_effect(&effect)));
+                print(&format!("{id} {} {}", show(time_of(id, change)), show_effect(&effect)));
                 found += 1;
             }
         }
-        if segment.page.end.ms() > *times.end() {
+        if is_sorted && segment.header.time_ms > *times.end() {
             break;
         }
     }
     match (found, is_complete) {
         (_, false) => Err(format!("found {found} changes, but a part of the log cannot be read")),
-        (0, _) => Err(format!("no change matches; {}", left_out(archive, &bases)?)),
-        _ => Ok(format!("found {found} changes; {}", left_out(archive, &bases)?)),
+        (0, _) => Err(format!("no change matches{}", left_out(archive, &bases)?)),
+        _ => Ok(format!("found {found} changes{}", left_out(archive, &bases)?)),
     }
 }
 
@@ -132,7 +151,7 @@ pub fn verify(place: &Path, endpoint: &Endpoint, print: fn(&str), warn: fn(&str)
     }
     is_sound &= verify_log(&archive, &sound, print, warn)?;
     match is_sound {
-        true => Ok(format!("the archive is sound; {}", left_out(&archive, &sound)?)),
+        true => Ok(format!("the archive is sound{}", left_out(&archive, &sound)?)),
         false if archive.bases()?.complete.first() != bases.complete.first() => {
             Err("the archive was pruned meanwhile; verify again".into())
         }
@@ -162,7 +181,7 @@ fn verify_log(archive: &Archive, bases: &[Manifest], print: fn(&str), warn: fn(&
             if base.segment < number {
                 print(&range(base, 0));
             } else {
-                open.get_or_insert((base, Cursor::new(base, Goal::Newest)));
+                open.get_or_insert((base, Cursor::endless(base)));
             }
         }
     }

@@ -1,18 +1,19 @@
 //! `ringkv restore` of an archive. The cluster becomes a mirror, loads a base, replays the log up to the goal, and is promoted.
 //!
-//! The cluster's state tells how far an earlier run has come. Clients cannot write until the end.
+//! The cluster's state tells how far an earlier run has come, and it keeps that run's goal. Clients cannot write until the end.
 
-use super::inspect::{check_base, quorum_namespaces, ranges};
+use super::inspect::{check_base, ranges, unlogged};
 use super::progress::Progress;
 use super::storage::{Archive, Unreadable, base_name, damaged, segment_name};
 use crate::backup::{self, Contents, Extras, with_all_nodes};
-use crate::feed::link::Link;
+use crate::feed::link::{Failure, Link, create_strict};
+use ringkv_base::checksum::hash64;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::{Recovery, moment::show};
-use ringkv_feed::archive::{Cursor, Goal, Header, IDLE_MS, Manifest, Segment};
+use ringkv_feed::archive::{Cursor, Goal, Header, IDLE_MS, Manifest, Miss, Moment, Plan, Request, Segment, is_restoring};
 use ringkv_feed::id::Id;
 use ringkv_feed::page::Page;
-use ringkv_feed::state::{Order, Point, Role, State, Status};
+use ringkv_feed::state::{Note, Order, Role, State, Status};
 use ringkv_io::host;
 use std::path::Path;
 use std::time::Duration;
@@ -23,13 +24,15 @@ const BATCH_BYTES: usize = 1 << 20;
 /// A running archiver stores a change within this time.
 const LAG_MS: u64 = 5_000;
 const POLL_EVERY: Duration = Duration::from_millis(200);
+/// A message names so many of the changes at which a time may lie.
+const CANDIDATES_MAX: usize = 4;
 const REPLACE: &str = "restore into a new cluster, or add --replace to delete its databases, strict namespaces and functions";
 
 struct Restore<'a> {
     archive: Archive,
     bases: Vec<Manifest>,
     flags: &'a Recovery,
-    goal: Goal,
+    plan: Plan,
     warn: fn(&str),
 }
 
@@ -39,6 +42,8 @@ struct Replayed {
     changes: u64,
     /// The last one before the goal.
     catalog: Vec<u8>,
+    /// The last segment that it has read.
+    number: u64,
 }
 
 /// Returns its last sentence. `warn` takes all others.
@@ -46,25 +51,39 @@ pub fn restore(place: &Path, flags: &Recovery, extras: Extras, config: &ClientCo
     let archive = Archive::open(place, &flags.endpoint)?;
     let bases = archive.bases()?;
     bases.damaged.iter().for_each(|why| warn(why));
-    let goal = flags.before.map(|(ms, sequence)| Goal::Before(Id::of_stream(ms, sequence))).or(flags.at.map(Goal::At));
-    let restore = Restore { archive, bases: bases.complete, flags, goal: goal.unwrap_or(Goal::Newest), warn };
-    let (base, last) = restore.plan()?;
+    let mut restore = Restore { archive, bases: bases.complete, flags, plan: Plan::default(), warn };
     let link = &mut Link::connect(config)?;
     let (config, found) = (&with_all_nodes(config, &link.client), link.status()?);
-    if (found.state.role, found.state.base) == (Role::Mirror, base.point) && found.position <= restore.goal.limit() {
+    let base = &restore.fix_plan(link, config, &found)?;
+    let last = restore.archive.tail_of(base)?.number;
+    if (found.state.role, found.state.base) == (Role::Mirror, base.alias()) && found.position <= restore.plan.moment.limit {
         warn(&format!("an earlier restore has come to {}; going on from there", show(found.position.ms())));
     } else {
-        let successor = restore.begin(link, config, &found.state, (base, last)).map_err(|why| format!("{why}; nothing was deleted"))?;
+        let begun = restore.begin(link, &found.state, (base, last)).map_err(|why| format!("{why}; nothing was deleted"));
+        if begun.is_err() && !is_restoring(&link.status()?.state) {
+            link.set_note(Note::Restore, b"")?;
+        }
+        let successor = begun?;
         restore.load(config, base).map_err(unfinished)?;
         link.order(Order::Loaded { successor }).map_err(unfinished)?;
     }
-    let replayed = restore.replay(link, base, last).map_err(unfinished)?;
-    if found.state.role == Role::Off {
+    let replayed = restore.replay(link, config, base, last).map_err(unfinished)?;
+    if restore.plan.was_off {
         link.order(Order::Off)?;
     } else {
         warn("the change feed is on, with a new history");
     }
+    link.set_note(Note::Restore, b"")?;
     restore.finish(config, extras, base, &replayed)
+}
+
+fn request_of(flags: &Recovery) -> Request {
+    let (goal, words) = match (flags.before, &flags.at) {
+        (Some((ms, sequence)), _) => (Goal::Before(Id::of_stream(ms, sequence)), format!("before {ms}-{sequence}")),
+        (_, Some((ms, words))) => (Goal::At(*ms), words.clone()),
+        _ => (Goal::Newest, String::new()),
+    };
+    Request { words: hash64(words.as_bytes()), goal }
 }
 
 fn unfinished(why: impl Into<String>) -> String {
@@ -72,9 +91,7 @@ fn unfinished(why: impl Into<String>) -> String {
 }
 
 fn last_good(why: &str, cursor: &Cursor) -> String {
-    let (ms, sequence) = (cursor.point.id.ms(), cursor.point.id.sequence());
-    let next = Some(Id::of_stream(ms, sequence + 1)).filter(|next| *next > cursor.point.id).unwrap_or(Id::of_stream(ms + 1, 0));
-    format!("{why}; the last good moment is {}, and --before {next} restores it", show(cursor.time_ms))
+    format!("{why}; the last good moment is {}, and --before {} restores it", show(cursor.time_ms), cursor.point.id.next())
 }
 
 /// Whether an archiver seems to run.
@@ -87,68 +104,127 @@ impl Restore<'_> {
         Err(format!("{why}; the archive is {}", ranges(&self.archive, &self.bases)?.join(", and ")))
     }
 
-    /// Chooses the base, and finds the last segment of its chain.
-    fn plan(&self) -> Result<(&Manifest, u64), String> {
+    /// Finds the moment and its base. It waits for a running archiver.
+    fn locate(&self, goal: Goal) -> Result<(Manifest, Moment), String> {
         let named = self.flags.base.as_ref().map(|name| {
             self.bases.iter().find(|base| base_name(base) == *name).ok_or(format!("there is no base {name}; see `ringkv archive --list`"))
         });
-        let goal_ms = self.goal.limit().ms();
-        let Some(base) = self.goal.base(named.transpose()?.map_or(&self.bases, std::slice::from_ref)) else {
-            return self.out_of_range(&format!("{} lies before the base", show(goal_ms)));
+        let (bases, began_ms, mut has_waited) = (named.transpose()?.map_or(&self.bases[..], std::slice::from_ref), host::wall_ms(), false);
+        let goal_ms = match goal {
+            Goal::At(time_ms) | Goal::Fixed(Moment { time_ms, .. }) => time_ms,
+            Goal::Before(id) => id.ms(),
+            Goal::Newest => began_ms,
         };
-        let (mut cursor, began_ms) = (Cursor::new(base, self.goal), host::wall_ms());
-        for polls in 0.. {
-            let tail = self.archive.tail_of(base)?;
-            if tail.number < base.segment && !cursor.has_reached_goal() {
+        loop {
+            let (newest, time) = (self.archive.tail()?, show(goal_ms));
+            let chain = match goal.locate(&self.archive, bases) {
+                Ok((base, _)) if goal == Goal::Newest && newest.damage.is_some() => base.chain,
+                Ok((base, moment)) => return Ok((*base, moment)),
+                Err(Miss::Beyond(chain)) => chain,
+                Err(Miss::BeforeBase) => return self.out_of_range(&format!("{time} lies before the base")),
+                Err(Miss::Failed(why)) => return Err(why),
+                Err(Miss::Unclear(places)) => {
+                    let flags =
+                        Vec::from_iter(places.iter().take(CANDIDATES_MAX).map(|id| format!("--before {}", id.next()))).join(", or ");
+                    let advice = "`ringkv archive --find` lists the changes";
+                    return Err(format!(
+                        "the source's clock was wrong, so the archive cannot tell what was there at {time}. It may be {flags}; {advice}"
+                    ));
+                }
+            };
+            let lacks = format!("the log does not have {time}");
+            let Some(base) = bases.iter().rfind(|base| base.chain == chain) else { return self.out_of_range(&lacks) };
+            let (tail, mut cursor) = (self.archive.tail_of(base)?, Cursor::endless(base));
+            if tail.number < base.segment {
                 return Err(last_good(&format!("the objects from {} on are missing", segment_name(base.segment)), &cursor));
             }
             cursor.skip(&tail.header);
-            if cursor.has_reached_goal() {
-                return Ok((base, tail.number));
-            }
-            let is_last_chain = self.archive.tail()?.header.chain == base.chain;
-            match (tail.damage, self.goal) {
-                (Some(why), _) => return Err(last_good(&why, &cursor)),
-                (_, Goal::Newest) if is_last_chain => return Ok((base, tail.number)),
-                (_, Goal::Newest) => return Err(last_good("no base leads to the newest changes", &cursor)),
-                _ if !is_last_chain || !is_live(&tail.header) || goal_ms > began_ms || tail.header.time_ms > goal_ms + LAG_MS => break,
-                _ if polls == 0 => (self.warn)(&format!("waiting until the archive reaches {}", show(goal_ms))),
-                _ => host::sleep(POLL_EVERY),
+            let newest = newest.header;
+            match tail.damage {
+                Some(why) => return Err(last_good(&why, &cursor)),
+                _ if goal == Goal::Newest => return Err(last_good("no base leads to the newest changes", &cursor)),
+                _ if newest.chain != chain || !is_live(&newest) || goal_ms > began_ms || newest.time_ms > goal_ms + LAG_MS => {
+                    return self.out_of_range(&last_good(&lacks, &cursor));
+                }
+                _ if std::mem::replace(&mut has_waited, true) => host::sleep(POLL_EVERY),
+                _ => (self.warn)(&format!("waiting until the archive reaches {time}")),
             }
         }
-        self.out_of_range(&last_good(&format!("the log does not have {}", show(goal_ms)), &cursor))
+    }
+
+    /// An unfinished restore has a base of this archive. Releases before 0.1.15 loaded it under its own history.
+    fn is_begun(&self, state: &State) -> bool {
+        let is_loaded = |base: &Manifest| base.alias() == state.base || !base.is_in_log && base.point == state.base;
+        matches!(state.role, Role::Loading | Role::Mirror) && self.bases.iter().any(is_loaded)
+    }
+
+    /// Chooses the goal and its base. The cluster keeps the plan before any long or lasting step.
+    fn fix_plan(
+        &mut self,
+        link: &mut Link,
+        config: &ClientConfig,
+        Status { state, run, is_heir, .. }: &Status,
+    ) -> Result<Manifest, String> {
+        let (request, earlier) = (request_of(self.flags), Plan::decode(&link.note(Note::Restore)?).ok());
+        let goal = request.goal_after(earlier, state, &self.bases).map_err(|then_ms| {
+            let (then, now) = (show(then_ms), show(self.flags.at.as_ref().map_or(0, |at| at.0)));
+            format!("an interrupted restore meant --at {then} by these words, and now they mean --at {now}; give one of the two")
+        })?;
+        let is_relative = self.flags.at.as_ref().is_some_and(|(_, words)| words.ends_with("ago") || words == "now");
+        if earlier.is_none() && is_relative && (self.is_begun(state) || *run == 0 && is_restoring(state)) {
+            return Err("an interrupted restore has not stored its goal, so --at must name the date and the time".to_owned());
+        }
+        let (base, moment) = self.locate(goal)?;
+        let is_own_source = state.role == Role::Source && state.history == base.point.history;
+        if !self.is_begun(state) && !self.flags.replace && (is_own_source || !state.role.takes_writes()) {
+            return Err(format!("the role of this cluster is {}; {REPLACE}; nothing was deleted", state.role.name()));
+        }
+        let before = match earlier.filter(|_| is_restoring(state)) {
+            Some(earlier) => earlier,
+            None => {
+                let had_quorum_keys = !backup::quorum_keys(config, 1)?.is_empty();
+                // A rehearsal has no archive that it could keep.
+                let is_rightful = state.parent.history == 0 || *is_heir || self.archive.tail()?.header.end.history == state.history;
+                Plan {
+                    was_off: state.role == Role::Off,
+                    was_source: state.role == Role::Source && is_rightful,
+                    had_quorum_keys,
+                    ..Plan::default()
+                }
+            }
+        };
+        if before.had_quorum_keys && self.flags.quorum.is_none() && (earlier.is_some() || !self.is_begun(state)) {
+            let time = show(base.begun_ms);
+            return Err(format!(
+                "quorum namespaces have keys; add --quorum keep, or --quorum restore for their values of {time}; nothing was deleted"
+            ));
+        }
+        self.plan = Plan { words: request.words, moment, ..before };
+        link.set_note(Note::Restore, &self.plan.encode())?;
+        let whose = if goal == request.goal { "" } else { ", as in the interrupted run" };
+        (self.warn)(&format!("the goal is {}, before the change {}{whose}", show(moment.time_ms), moment.limit.next()));
+        Ok(base)
     }
 
     /// Makes the cluster ready for a base, and returns its successor.
-    fn begin(&self, link: &mut Link, config: &ClientConfig, state: &State, (base, last): (&Manifest, u64)) -> Result<u64, String> {
-        // An unfinished restore has a base of this archive. A mirror of a live cluster has another one.
-        let is_begun = matches!(state.role, Role::Loading | Role::Mirror) && self.bases.iter().any(|base| base.point == state.base);
-        if !is_begun && !self.flags.replace && !state.role.takes_writes() {
-            return Err(format!("the role of this cluster is {}; {REPLACE}", state.role.name()));
-        }
-        if !is_begun
-            && self.flags.quorum.is_none()
-            && let Some(name) = backup::quorum_namespace_in_use(config)?
-        {
-            let time = show(base.begun_ms);
-            return Err(format!("the quorum namespace {name} has keys; add --quorum keep, or --quorum restore for its values of {time}"));
-        }
+    fn begin(&self, link: &mut Link, state: &State, (base, last): (&Manifest, u64)) -> Result<u64, String> {
+        let is_begun = self.is_begun(state);
         if !is_begun && self.flags.replace {
             check_base(&self.archive, base, self.warn).map_err(|why| self.without_base(base, why))?;
             self.read_log(base, last, "checking", &mut |_| Ok(()))?;
             if state.role == Role::Source {
-                self.fence(link, state.history)?;
+                self.fence(link, state.history, base.alias().history)?;
             }
         }
-        match link.order(Order::Load { base: base.point, replaces: is_begun || self.flags.replace }) {
+        match link.order(Order::Load { base: base.alias(), replaces: is_begun || self.flags.replace }) {
             Err(failure) if failure.is("NOTEMPTY") || failure.is("FEEDROLE") => Err(format!("this cluster is in use; {REPLACE}")),
             loading => Ok(loading?.state.successor),
         }
     }
 
     /// Stops all writes, and lets a running archiver store the last ones. Then the restore itself can be undone.
-    fn fence(&self, link: &mut Link, history: u64) -> Result<(), String> {
-        let until = Id::end_of(link.order(Order::Fence { history, successor: host::random_u64() | 1 })?.state.until);
+    fn fence(&self, link: &mut Link, history: u64, successor: u64) -> Result<(), String> {
+        let until = Id::end_of(link.order(Order::Fence { history, successor })?.state.until);
         loop {
             let last = self.archive.tail().map_err(unfinished)?.header;
             if last.end.history != history || last.end.id >= until {
@@ -167,11 +243,11 @@ impl Restore<'_> {
         let Unreadable::Lost(why) = why else { return why.into() };
         match self.bases.iter().take_while(|older| *older != base).last() {
             Some(older) if older.chain == base.chain => {
-                let (time, name) = (show(base.point.id.ms().saturating_sub(1)), base_name(older));
+                let (time, name) = (show(base.time_ms.saturating_sub(1)), base_name(older));
                 format!("{why}; the last good moment is {time}, and --base {name} also reaches later ones")
             }
             Some(older) => {
-                let mut cursor = Cursor::new(older, self.goal);
+                let mut cursor = Cursor::endless(older);
                 self.archive.tail_of(older).iter().for_each(|tail| cursor.skip(&tail.header));
                 last_good(&why, &cursor)
             }
@@ -193,7 +269,7 @@ impl Restore<'_> {
             })
         });
         let keys = loaded.map_err(|why| self.without_base(base, why))??.keys;
-        (self.warn)(&format!("loaded {keys} keys from the base of {}", show(base.point.id.ms())));
+        (self.warn)(&format!("loaded {keys} keys from the base of {}", show(base.time_ms)));
         if missed == 0 { Ok(()) } else { Err(format!("the {missed} things named above are not restored, so the log cannot be replayed")) }
     }
 
@@ -205,18 +281,20 @@ impl Restore<'_> {
         verb: &str,
         apply: &mut dyn FnMut(Page) -> Result<(), String>,
     ) -> Result<Replayed, String> {
-        let (mut cursor, mut progress, mut changes) = (Cursor::new(base, self.goal), Progress::new(self.warn), 0);
+        let (mut cursor, mut progress, mut changes) = (Cursor::new(base, self.plan.moment), Progress::new(self.warn), 0);
         let mut catalog = self.archive.catalog(base).map_err(|why| self.without_base(base, why))?;
-        let (mut batch, mut batched, mut failure, limit) = (None::<Page>, 0, None, self.goal.limit());
-        let (first_ms, last_ms) = (cursor.time_ms, self.archive.segment(last).map_or(0, |last| last.header.time_ms).min(limit.ms()));
+        let (mut batch, mut batched, mut failure, goal) = (None::<Page>, 0, None, self.plan.moment);
+        let (mut is_past, mut read) = (false, base.segment);
+        let (first_ms, last_ms) = (cursor.time_ms, goal.time_ms);
         for (number, segment) in self.archive.segments(base.segment.saturating_add(1)..=last)? {
-            let advanced = segment.and_then(|Segment { header, catalog: changed, page }| {
+            let advanced = segment.and_then(|Segment { header, catalog: changed, page, .. }| {
                 let page = cursor.advance(&header, page).map_err(|why| damaged(&segment_name(number), why))?;
-                if !changed.is_empty() && (base.begun_ms..=limit.ms()).contains(&header.written_ms) {
+                (is_past, read) = (header.end.id > goal.limit || cursor.has_reached_goal() && header.written_ms > goal.time_ms, number);
+                if !changed.is_empty() && (base.begun_ms..=goal.time_ms).contains(&header.written_ms) {
                     catalog = changed;
                 }
                 // The mirror knows only the history of its base.
-                Ok(page.map(|page| Page { history: base.point.history, complete_ms: 0, ..page }))
+                Ok(page.map(|page| Page { history: base.alias().history, complete_ms: 0, ..page }))
             });
             match (advanced, &mut batch) {
                 (Ok(Some(page)), Some(batch)) => batch.append(&page).expect("the cursor leaves no gap"),
@@ -225,7 +303,7 @@ impl Restore<'_> {
                 (Err(why), _) => failure = Some(why),
             }
             batched += 1;
-            let is_over = failure.is_some() || number == last || cursor.point.id >= limit;
+            let is_over = failure.is_some() || number == last || is_past;
             if let Some(page) = batch.take_if(|page| is_over || batched >= BATCH_SEGMENTS || page.rows.len() >= BATCH_BYTES) {
                 changes += page.changes().count() as u64;
                 apply(page)?;
@@ -234,25 +312,32 @@ impl Restore<'_> {
                 break;
             }
             let what = || format!("{verb} the log, {changes} changes up to {}", show(cursor.time_ms));
-            progress.show(cursor.time_ms - first_ms, last_ms.saturating_sub(first_ms), what);
+            progress.show(cursor.time_ms.saturating_sub(first_ms), last_ms.saturating_sub(first_ms), what);
         }
         match failure.filter(|_| !cursor.has_reached_goal()) {
             Some(Unreadable::Lost(why)) => Err(last_good(&why, &cursor)),
             Some(Unreadable::Failed(why)) => Err(why),
-            None => Ok(Replayed { cursor, changes, catalog }),
+            None if !cursor.has_reached_goal() => Err(last_good("the log ends before the goal", &cursor)),
+            None => Ok(Replayed { cursor, changes, catalog, number: read }),
         }
     }
 
     /// Replays what the mirror lacks, and promotes it.
-    fn replay(&self, link: &mut Link, base: &Manifest, last: u64) -> Result<Replayed, String> {
+    fn replay(&self, link: &mut Link, config: &ClientConfig, base: &Manifest, last: u64) -> Result<Replayed, String> {
         const OTHER_RUN: &str = "another process has changed this cluster meanwhile";
-        let Status { mut state, mut position, .. } = link.status()?;
-        if (state.role, state.base) != (Role::Mirror, base.point) {
+        let Status { state, mut position, run, .. } = link.status()?;
+        if (state.role, state.base) != (Role::Mirror, base.alias()) {
             return Err(OTHER_RUN.to_owned());
         }
+        // The source has removed a quorum namespace before it made a strict one of that name.
+        let may_delete: fn(&str) -> bool = if self.plan.had_quorum_keys { |_| false } else { |_| true };
+        let mut create = |client: &mut _, name: &str| {
+            backup::make_way(config, client, (name, "strict"), may_delete).map_err(Failure::Unavailable)?;
+            create_strict(client, name)
+        };
         let replayed = self.read_log(base, last, "replaying", &mut |page| {
             if page.end > position {
-                position = link.apply(state.successor, &Page { after: page.after.max(position), ..page })?;
+                position = link.apply(state.successor, &Page { after: page.after.max(position), ..page }, &mut create)?;
             }
             Ok(())
         })?;
@@ -260,9 +345,8 @@ impl Restore<'_> {
         if link.status()?.position != point.id {
             return Err(OTHER_RUN.to_owned());
         }
-        // The promotion records its parent, by which an archiver finds out whether the chain goes on.
-        if point.history != base.point.history {
-            state = link.order(Order::Follow { at: Point { id: point.id, ..base.point }, base: point })?.state;
+        if self.plan.was_source && run != 0 {
+            link.order(Order::Inherit { successor: state.successor })?;
         }
         link.order(Order::Promote { successor: state.successor, is_forced: false })?;
         Ok(replayed)
@@ -283,9 +367,12 @@ impl Restore<'_> {
         }
         let read = format!("are as the base read them between {} and {}", show(base.begun_ms), show(base.ended_ms));
         let fate = if self.keeps_quorum() { "stay as they were" } else { &read };
-        warn(&format!("the log leaves out these quorum namespaces, so they {fate}: {}", quorum_namespaces(&replayed.catalog)?));
+        let names = unlogged(&self.archive, base, &[base.segment, replayed.number, u64::MAX])?;
+        if !names.is_empty() {
+            warn(&format!("the log leaves out these quorum namespaces, so they {fate}: {names}"));
+        }
         let Replayed { cursor, changes, .. } = replayed;
-        let before = if let Goal::Before(id) = self.goal { format!(", just before {id}") } else { String::new() };
+        let before = if let Goal::Before(id) = request_of(self.flags).goal { format!(", just before {id}") } else { String::new() };
         let also =
             if extras.users || extras.settings { format!("; also {} users, {} settings", tally.users, tally.settings) } else { "".into() };
         let said = format!("restored to {}{before}: the base and {changes} changes{also}", show(cursor.time_ms));

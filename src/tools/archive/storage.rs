@@ -5,7 +5,7 @@
 use super::progress::Progress;
 use ringkv_base::codec::Malformed;
 use ringkv_config::command::{Endpoint, moment};
-use ringkv_feed::archive::{Header, LATER_RELEASE, Manifest, Segment, pack, unpack};
+use ringkv_feed::archive::{Header, LATER_RELEASE, Log, Manifest, Segment, pack, unpack};
 use ringkv_objects::{Store, is_url};
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -114,6 +114,17 @@ pub(super) struct Tail {
 
 pub(super) struct Archive(Store);
 
+impl Log for Archive {
+    fn segment_upto(&self, number: u64) -> Result<Option<Segment>, String> {
+        match (1..u64::MAX).contains(&number).then(|| self.segment(number)) {
+            Some(Ok(segment)) => Ok(Some(segment)),
+            Some(Err(Unreadable::Failed(why))) => Err(why),
+            _ if number == 0 => Ok(None),
+            _ => Ok(self.search(number)?.1),
+        }
+    }
+}
+
 impl Archive {
     pub(super) fn open(place: &Path, endpoint: &Endpoint) -> Result<Archive, String> {
         Store::open(place, endpoint.url.as_deref(), false).map(Archive)
@@ -121,8 +132,8 @@ impl Archive {
 
     pub(super) fn open_for_writing(place: &Path, endpoint: &Endpoint) -> Result<Archive, String> {
         let store = Store::open(place, endpoint.url.as_deref(), true)?;
-        let mark = || store.create(MARKER, b"This is an archive of ringkv. See `ringkv help archive`.\n".to_vec());
-        if mark()? && mark()? {
+        let mark = |end: &str| store.create(MARKER, format!("This is an archive of ringkv. See `ringkv help archive`.{end}").into_bytes());
+        if mark("\n")? && mark("\n\n")? {
             return Err("this store ignores If-None-Match, so two archivers could overwrite each other's objects".to_owned());
         }
         Ok(Archive(store))
@@ -161,18 +172,22 @@ impl Archive {
     }
 
     pub(super) fn tail_upto(&self, number_max: u64) -> Result<Tail, String> {
+        Ok(self.search(number_max)?.0)
+    }
+
+    fn search(&self, number_max: u64) -> Result<(Tail, Option<Segment>), String> {
         let mut tail = Tail::default();
         for folder in self.folders()?.into_iter().rev().filter(|folder| *folder <= number_max / FOLDER_SEGMENTS) {
             for (number, _) in self.listed(folder)?.into_iter().rev().filter(|(number, _)| *number <= number_max) {
                 tail.number = tail.number.max(number);
                 match self.segment(number) {
-                    Ok(Segment { header, .. }) => return Ok(Tail { header, ..tail }),
+                    Ok(segment) => return Ok((Tail { header: segment.header, ..tail }, Some(segment))),
                     Err(Unreadable::Lost(why)) => tail.damage = Some(why),
                     Err(Unreadable::Failed(why)) => return Err(why),
                 }
             }
         }
-        Ok(tail)
+        Ok((tail, None))
     }
 
     /// The end of a base's chain.
@@ -219,17 +234,30 @@ impl Archive {
         Ok(bases)
     }
 
-    /// The name of a base is random, so only an earlier try of this call can have taken it.
+    /// The name of a base is random, so nobody else takes it.
     pub(super) fn put_part(&self, base: &Manifest, part: u64, bytes: &[u8]) -> Result<(), String> {
         self.put(&part_name(base, part), bytes).map(drop)
     }
 
-    pub(super) fn complete_base(&self, base: &Manifest) -> Result<(), String> {
-        let name = base_name(base);
-        if self.0.list(&format!("{BASES}/{name}"))?.objects.len() as u64 <= base.parts {
-            return Err("some of its parts were removed meanwhile".to_owned());
+    /// False: it lacks a part.
+    pub(super) fn complete_base(&self, base: &Manifest) -> Result<bool, String> {
+        Ok(self.first_missing(base, 0)?.is_none() && self.put(&manifest_name(&base_name(base)), &base.encode())?)
+    }
+
+    /// The first object that a restore from this base up to a segment needs, and that is not listed.
+    pub(super) fn first_missing(&self, base: &Manifest, last: u64) -> Result<Option<String>, String> {
+        let parts = self.0.list(&format!("{BASES}/{}", base_name(base)))?.objects;
+        if let Some(part) = (0..=base.parts).find(|part| parts.binary_search_by(|it| it.name.cmp(&format!("{part:08}"))).is_err()) {
+            return Ok(Some(part_name(base, part)));
         }
-        self.put(&manifest_name(&name), &base.encode()).map(drop)
+        for folder in base.segment / FOLDER_SEGMENTS..=last / FOLDER_SEGMENTS {
+            let (listed, first) = (self.listed(folder)?, folder * FOLDER_SEGMENTS);
+            let mut needed = first.max(base.segment + 1)..=last.min(first + FOLDER_SEGMENTS - 1);
+            if let Some(number) = needed.find(|number| listed.binary_search_by_key(number, |it| it.0).is_err()) {
+                return Ok(Some(segment_name(number)));
+            }
+        }
+        Ok(None)
     }
 
     pub(super) fn is_abandoned(&self, name: &str, now_ms: u64) -> Result<bool, String> {
@@ -341,8 +369,13 @@ mod tests {
     fn the_log_is_read_and_pruned_across_folders_and_holes() {
         let place = std::env::temp_dir().join(format!("ringkv-archive-{:x}", host::random_u64()));
         let archive = Archive::open_for_writing(&place, &Endpoint::default()).unwrap();
-        let append =
-            |number| archive.append(&Segment { header: Header { number, chain_start: 1, ..Header::default() }, ..Segment::default() });
+        let append = |number| {
+            archive.append(&Segment {
+                header: Header { number, chain_start: 1, ..Header::default() },
+                nonce: host::random_u64(),
+                ..Segment::default()
+            })
+        };
         assert_eq!([998, 999, 1000, 1002, 604_999].map(append), [const { Ok(true) }; 5]);
         assert_eq!((append(999), archive.0.create(&segment_name(605_000), Vec::new())), (Ok(false), Ok(true)));
         let read = |numbers| Vec::from_iter(archive.segments(numbers).unwrap().map(|(number, segment)| (number, segment.is_ok())));

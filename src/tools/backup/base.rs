@@ -2,17 +2,22 @@
 //! *catalog* is a backup without keys and function libraries.
 
 use super::calls::{Home, ask, free_databases};
-use super::cut::Cut;
+use super::cut::{Cut, Origin};
 use super::file::Writer;
 use super::restore::{Mode, restore_as};
+use super::resume::{Stop, catch_up};
 use super::{Extras, Job, Namespace, Tally, cannot_write, catalog, connect, plain, say, server};
 use ringkv_client::ClientConfig;
 use ringkv_config::command::Selection;
-use ringkv_feed::state::Point;
-use ringkv_io::host::wall_ms;
+use ringkv_io::host::{self, wall_ms};
 use std::io::{Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A base gives up after so many failures in a row without a new row. A failover or a restart takes fewer.
+const FAILURES_MAX: u32 = 60;
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What is copied beside databases, strict namespaces and functions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,16 +29,15 @@ pub struct Contents {
 
 /// A base that is not read yet. Dropping it ends its cut.
 pub struct Base {
-    pub point: Point,
-    config: ClientConfig,
-    cut: Cut,
-    libraries: Vec<u8>,
+    pub origin: Origin,
+    pub(super) config: ClientConfig,
+    pub(super) cut: Cut,
 }
 
 impl Base {
     pub fn begin(config: &ClientConfig) -> Result<Base, String> {
-        let (cut, point, libraries) = Cut::take_for_feed(config, wall_ms())?;
-        Ok(Base { point, config: config.clone(), cut, libraries })
+        let (cut, origin) = Cut::take_for_feed(config, wall_ms())?;
+        Ok(Base { origin, config: config.clone(), cut })
     }
 
     /// The percentage of the cut's parts that `save` has read.
@@ -41,16 +45,48 @@ impl Base {
         self.cut.percent.clone()
     }
 
-    /// Writes a backup file. `miss` gets a sentence for each thing that it lacks.
-    pub fn save(self, contents: Contents, out: &mut dyn Write, miss: &mut dyn FnMut(String)) -> Result<Tally, String> {
-        let Base { config, mut cut, libraries, .. } = self;
+    /// Writes the keys of the cut, or of the cuts that take its place.
+    fn save_keys(&mut self, job: &mut Job<'_>, strict: &[Namespace], writer: &mut Writer<'_>, warn: fn(&str)) -> Result<(), String> {
+        let (mut synced, mut failures, mut rows) = ((self.origin.point, self.origin.anchor), 0, 0);
+        let mut outcome = self.cut.save_all(job, strict, writer).map_err(Stop::Failed);
+        loop {
+            failures = if std::mem::replace(&mut rows, writer.rows()) == rows { failures + 1 } else { 1 };
+            match outcome {
+                Ok(()) => return Ok(()),
+                Err(Stop::Failed(why)) if self.cut.has_layout() && !writer.has_failed() && failures < FAILURES_MAX => match failures {
+                    1 => warn(&format!("{why}; the base goes on at a later moment")),
+                    _ => host::sleep(RETRY_AFTER),
+                },
+                Err(Stop::Failed(why) | Stop::Void(why)) => return Err(why),
+            }
+            outcome = Cut::take_for_feed(&self.config, wall_ms()).map_err(Stop::Failed).and_then(|(next, origin)| {
+                if !origin.anchor.is_known() || origin.point.history != synced.0.history || !self.cut.give_way_to(next) {
+                    return Err(Stop::Void("a leader has changed, and keys have moved or the history has ended".to_owned()));
+                }
+                self.origin = origin;
+                catch_up((job, strict, writer), (&mut self.cut, &self.origin), &mut synced)?;
+                self.cut.save_all(job, strict, writer).map_err(Stop::Failed)
+            });
+        }
+    }
+
+    /// Writes a backup file, and returns its moment, which is later after a failover. `miss` gets a sentence for each thing that it lacks.
+    pub fn save(
+        mut self,
+        contents: Contents,
+        out: &mut dyn Write,
+        miss: &mut dyn FnMut(String),
+        warn: fn(&str),
+    ) -> Result<(Tally, Origin), String> {
+        let config = self.config.clone();
         let (job, mut client) = (&mut Job::new(&config, &wall_ms, miss), connect(&config, "default")?);
         let (strict, others) = Namespace::list(&mut client)?;
         let mut writer = Writer::begin(out).map_err(cannot_write)?;
         catalog::save(job, &mut client, &mut writer)?;
-        server::write_libraries(job, &libraries, &mut writer)?;
         server::save_extras(job, &mut client, contents.extras, &mut writer)?;
-        cut.save_all(job, &strict, &mut writer)?;
+        self.save_keys(job, &strict, &mut writer, warn)?;
+        let Base { cut, origin, .. } = self;
+        server::write_libraries(job, &origin.libraries, &mut writer)?;
         if let Some(home) = cut.unread_namespace() {
             return Err(format!("NOCUT {home} was created or removed meanwhile"));
         }
@@ -63,7 +99,7 @@ impl Base {
                 namespace.save_at_quorum(job, &mut writer)?;
             }
         }
-        Ok(Tally { bytes: writer.end().map_err(cannot_write)?, ..job.tally })
+        Ok((Tally { bytes: writer.end().map_err(cannot_write)?, ..job.tally }, origin))
     }
 }
 
@@ -101,17 +137,14 @@ pub fn save_catalog(config: &ClientConfig, extras: Extras, miss: &mut dyn FnMut(
     Ok(bytes)
 }
 
-/// Creates what is missing, and gives strict namespaces their options. It removes nothing.
+/// Creates what is missing, and gives strict namespaces their options. It removes no key.
 pub fn load_catalog(config: &ClientConfig, extras: Extras, mut catalog: &[u8], miss: &mut dyn FnMut(String)) -> Result<Tally, String> {
-    load_base(config, Contents { extras, quorum_keys: false }, &mut catalog, miss)
+    restore_as(Job::new(config, &wall_ms, miss), Mode::Catalog, (extras, &Selection::default()), &mut catalog)
 }
 
-/// The first quorum namespace that has a key.
-pub fn quorum_namespace_in_use(config: &ClientConfig) -> Result<Option<String>, String> {
-    for Namespace { row, .. } in Namespace::list(&mut connect(config, "default")?)?.1 {
-        if plain::has_keys(config, &row)? {
-            return Ok(Some(row.name));
-        }
-    }
-    Ok(None)
+/// The quorum namespaces that have keys, with their numbers up to `keys_max`. One that cannot be scanned has None.
+pub fn quorum_keys(config: &ClientConfig, keys_max: usize) -> Result<Vec<(String, Option<usize>)>, String> {
+    let all = Namespace::list(&mut connect(config, "default")?)?.1.into_iter();
+    let counted = all.map(|it| (it.row.name.clone(), plain::count_keys(config, &it.row, keys_max).ok()));
+    Ok(counted.filter(|(_, count)| *count != Some(0)).collect())
 }

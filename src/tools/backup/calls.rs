@@ -9,7 +9,7 @@ use ringkv_wire::command::{Call, Command, ErrorCode};
 const TRIES: u32 = 10;
 
 /// Where keys lie.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Home {
     Database(u8),
     /// The client's namespace.

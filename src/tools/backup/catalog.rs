@@ -3,7 +3,7 @@
 
 use super::calls::is_transient;
 use super::file::Writer;
-use super::{Job, cannot_write, nodes, say, show};
+use super::{Job, Namespace, cannot_write, nodes, plain, say, show};
 use ringkv_client::{Answer, Client, ClientConfig, ClientError, Data, NamespaceChanges, NamespaceOptions, PolicyInfo};
 use ringkv_wire::command::{Command, FEATURE_POLICIES};
 use std::time::Duration;
@@ -63,6 +63,23 @@ pub(super) fn restore_function(job: &mut Job<'_>, client: &mut Client, name: &st
         Ok(()) => job.tally.merge_functions += 1,
         Err(why) => job.fail(&format!("the merge function {}", show(name.as_bytes())), why),
     }
+}
+
+/// A policy changes when a namespace is removed and made again. This removes the namespace of this name if it has another policy, and is
+/// empty or `may_delete` says so. Only that removes a strict one, since replay may write to it at any time.
+pub(crate) fn make_way(
+    config: &ClientConfig,
+    client: &mut Client,
+    (name, policy): (&str, &str),
+    may_delete: fn(&str) -> bool,
+) -> Result<(), String> {
+    let (strict, others) = Namespace::list(client)?;
+    let Some(old) = strict.iter().chain(&others).find(|it| it.row.name == name) else { return Ok(()) };
+    let has = old.policy.as_ref().map_or("newest", |it| &it.policy);
+    if has != policy && (may_delete(has) || has != "strict" && plain::count_keys(config, &old.row, 1)? == 0) {
+        change(config, client, &|node| node.namespace_remove(name))?;
+    }
+    Ok(())
 }
 
 /// Makes a namespace unless it is there. Errors: why its keys cannot be restored.

@@ -120,11 +120,12 @@ pub(crate) struct Writer<'a> {
     records: u64,
     rows: u64,
     bytes: u64,
+    has_failed: bool,
 }
 
 impl<'a> Writer<'a> {
     pub(crate) fn begin(out: &'a mut dyn Write) -> io::Result<Writer<'a>> {
-        let mut writer = Writer { out, body: Vec::new(), records: 0, rows: 0, bytes: 0 };
+        let mut writer = Writer { out, body: Vec::new(), records: 0, rows: 0, bytes: 0, has_failed: false };
         writer.put(&[&MAGIC[..], &VERSION.to_le_bytes(), &[0; 4]].concat())?;
         Ok(writer)
     }
@@ -185,6 +186,15 @@ impl<'a> Writer<'a> {
         self.row(PIECES, Some(part), row)
     }
 
+    pub(crate) fn rows(&self) -> u64 {
+        self.rows
+    }
+
+    /// Whether the output has refused some bytes.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
     /// Without it the file counts as cut off. Gives the length of the file.
     pub(crate) fn end(mut self) -> io::Result<u64> {
         self.flush()?;
@@ -236,7 +246,7 @@ impl<'a> Writer<'a> {
 
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.bytes += bytes.len() as u64;
-        self.out.write_all(bytes)
+        self.out.write_all(bytes).inspect_err(|_| self.has_failed = true)
     }
 }
 

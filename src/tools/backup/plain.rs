@@ -17,7 +17,10 @@ type ShowKeys<'a> = dyn FnMut(&mut Client, &[Vec<u8>]) -> Result<(), String> + '
 
 /// Shows all keys of a namespace that is not strict.
 pub(super) fn each_key(config: &ClientConfig, row: &NamespaceInfo, show: &mut ShowKeys<'_>) -> Result<(), String> {
-    let mut namespace = Namespace::open(config, row)?;
+    walk(Namespace::open(config, row)?, show)
+}
+
+fn walk(mut namespace: Namespace, show: &mut ShowKeys<'_>) -> Result<(), String> {
     let (mut pace, mut next, vnodes) = (Pace::default(), 0, namespace.client.server().vnodes);
     while next < vnodes {
         let some = next..vnodes.min(next + pace.count as u32);
@@ -29,14 +32,15 @@ pub(super) fn each_key(config: &ClientConfig, row: &NamespaceInfo, show: &mut Sh
     Ok(())
 }
 
-pub(super) fn has_keys(config: &ClientConfig, row: &NamespaceInfo) -> Result<bool, String> {
-    let mut is_found = false;
-    let scanned = each_key(config, row, &mut |_, keys| {
-        is_found = !keys.is_empty();
+/// It stops counting at `keys_max`.
+pub(super) fn count_keys(config: &ClientConfig, row: &NamespaceInfo, keys_max: usize) -> Result<usize, String> {
+    let mut count = 0;
+    let scanned = walk(Namespace { keys_max, ..Namespace::open(config, row)? }, &mut |_, keys| {
+        count += keys.len();
         // An error ends the scan.
-        if is_found { Err(String::new()) } else { Ok(()) }
+        if count >= keys_max { Err(String::new()) } else { Ok(()) }
     });
-    if is_found { Ok(true) } else { scanned.map(|()| false) }
+    if count >= keys_max { Ok(keys_max) } else { scanned.map(|()| count) }
 }
 
 pub(super) fn save(job: &mut Job<'_>, row: &NamespaceInfo, writer: &mut Writer<'_>) -> Result<(), String> {
@@ -90,6 +94,8 @@ struct Namespace {
     name: String,
     /// Of a majority, where each key has so many replicas.
     majority: usize,
+    /// The scan of a vnode ends once it has so many.
+    keys_max: usize,
     client: Client,
     /// Those that answer, each by itself.
     nodes: Vec<Client>,
@@ -104,7 +110,7 @@ impl Namespace {
         let nodes: Vec<Client> = nodes(config, &client, &row.name).collect();
         // A node that is alone may know itself by an address that does not lead to it from here.
         let nodes = if all == 1 { vec![connect(config, &row.name)?] } else { nodes };
-        Ok(Namespace { name: row.name.clone(), majority: usize::from(row.replicas).min(all) / 2 + 1, client, nodes })
+        Ok(Namespace { name: row.name.clone(), majority: usize::from(row.replicas).min(all) / 2 + 1, keys_max: usize::MAX, client, nodes })
     }
 
     /// The keys of these vnodes, vnode by vnode. A node is asked for all of them at once: most vnodes of a small
@@ -120,7 +126,7 @@ impl Namespace {
             open.iter().for_each(|(vnode, _)| _ = pipeline.add(scan_of(*vnode, b"")));
             let pages = pipeline.run();
             for ((vnode, (keys, answered)), page) in open.into_iter().zip(pages) {
-                match scan(node, vnode, page, keys) {
+                match scan(node, (vnode, self.keys_max), page, keys) {
                     Ok(()) => *answered += if is_one_enough { self.majority } else { 1 },
                     // The next node is asked for the rest, so that a silent one costs few timeouts.
                     Err(error @ ClientError::TimedOut) => {
@@ -148,7 +154,12 @@ fn scan_of(vnode: u32, cursor: &[u8]) -> Command<'_> {
 }
 
 /// Adds the keys of a vnode that a node lists. `page` is its answer for the first page.
-fn scan(node: &mut Client, vnode: u32, mut page: Result<Answer, ClientError>, keys: &mut BTreeSet<Vec<u8>>) -> Result<(), ClientError> {
+fn scan(
+    node: &mut Client,
+    (vnode, keys_max): (u32, usize),
+    mut page: Result<Answer, ClientError>,
+    keys: &mut BTreeSet<Vec<u8>>,
+) -> Result<(), ClientError> {
     let mut cursor = Vec::new();
     loop {
         if let Err(ClientError::Failed { code: ErrorCode::Overloaded | ErrorCode::DeadlinePassed, .. } | ClientError::TimedOut) = page {
@@ -157,7 +168,7 @@ fn scan(node: &mut Client, vnode: u32, mut page: Result<Answer, ClientError>, ke
         let Answer::Page(found) = page? else { return Err(ClientError::Protocol("an answer of another kind than asked")) };
         keys.extend(found.entries.into_iter().map(|entry| entry.key));
         cursor = found.cursor;
-        if cursor.is_empty() {
+        if cursor.is_empty() || keys.len() >= keys_max {
             return Ok(());
         }
         page = node.command(scan_of(vnode, &cursor));

@@ -30,6 +30,8 @@ pub(super) enum Mode {
     Base {
         quorum_keys: bool,
     },
+    /// A base without keys, for a cluster that has its own.
+    Catalog,
 }
 
 struct Restore<'a, 'j> {
@@ -205,9 +207,16 @@ impl Restore<'_, '_> {
         self.has_selected = true;
         let policy = self.policy.take().filter(|policy| policy.namespace == name);
         let is_strict = policy.as_ref().is_some_and(PolicyInfo::is_strict);
-        let has_keys = is_strict || self.mode != Mode::Base { quorum_keys: false };
+        let has_keys = is_strict || matches!(self.mode, Mode::Backup | Mode::Base { quorum_keys: true });
         let covers_all = self.ttl_covers_all.iter().any(|known| known == name.as_bytes());
-        let made = catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref(), covers_all);
+        let wanted = (&*name, policy.as_ref().map_or("newest", |it| &it.policy));
+        let freed = match self.mode {
+            Mode::Backup => Ok(()),
+            // All strict namespaces were emptied for the base.
+            Mode::Base { .. } => catalog::make_way(config, &mut self.client, wanted, |has| has == "strict"),
+            Mode::Catalog => catalog::make_way(config, &mut self.client, wanted, |_| false),
+        };
+        let made = freed.and_then(|()| catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref(), covers_all));
         let client = match made.and_then(|()| connect(config, &name)) {
             Ok(client) => client,
             Err(why) => {

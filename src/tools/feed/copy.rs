@@ -1,6 +1,8 @@
 //! `ringkv feed copy`: adds changes to an ordinary stream, under their ids in the feed.
 //!
 //! The stream's last id is the only state. `XADD` refuses an id that is not above it, so a retry or a second process adds nothing twice.
+//!
+//! A fenced source cannot store its last entries. So after a switch, the copy at the new source fetches those changes from the former one.
 
 use super::link::{Failure, Link};
 use super::service::{News, RETRY_AFTER};
@@ -9,11 +11,12 @@ use crate::local::Screen;
 use ringkv_client::{Batch, ClientConfig, Data};
 use ringkv_command::glob;
 use ringkv_config::command::CopyFlags;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::change::{Change, Effect, Target};
 use ringkv_feed::entry;
 use ringkv_feed::id::Id;
 use ringkv_feed::page::Page;
-use ringkv_feed::state::Point;
+use ringkv_feed::state::{Note, Point, Status};
 use ringkv_io::host;
 use std::time::Duration;
 
@@ -29,54 +32,109 @@ const _: () = assert!(2 * ENTRY_BYTES_MAX + 4 * BATCH_BYTES <= FIELD_BYTES * rin
 
 pub(super) fn run(flags: &CopyFlags, config: &ClientConfig, screen: Screen) -> Result<(), Failure> {
     flags.pattern.iter().try_for_each(|pattern| glob::check(pattern.as_encoded_bytes())).map_err(|why| Failure::Refused(why.into()))?;
-    let mut copier = Copier { flags, stream: flags.stream.as_encoded_bytes(), link: Link::connect(config)? };
-    let (mut after, mut news) = (copier.start()?, News::default());
-    copier.link.left_out()?.inspect(|line| (screen.warn)(line));
-    (screen.say)(&format!("copying the changes after {} to {}", after.id, show(copier.stream)));
-    let mut saved_at = host::mono();
+    let mut copier = Copier {
+        flags,
+        config,
+        screen,
+        stream: flags.stream.as_encoded_bytes(),
+        link: Link::connect(config)?,
+        asked: flags.after.as_deref(),
+    };
+    copier.link.left_out().inspect(|line| (screen.warn)(line));
+    let mut news = News::default();
     loop {
-        let copied = copier.link.read(after, if flags.once { Duration::ZERO } else { WAIT }).and_then(|page| {
-            copier.add(&page)?;
-            if flags.once || host::mono().since(saved_at) >= CHECKPOINT_EVERY {
-                copier.checkpoint(page.end)?;
-                saved_at = host::mono();
+        let outcome = copier.link.status().and_then(|status| {
+            if !status.state.role.takes_writes() && !flags.once {
+                news.print(screen.say, &format!("waiting: the role of this cluster is {}", status.state.role.name()));
+                return Ok(());
             }
-            Ok(page)
+            let after = copier.start(&status)?;
+            news.print(screen.say, &format!("copying the changes after {} to {}", after.id, show(copier.stream)));
+            copier.copy(after)
         });
-        match copied {
-            Ok(page) if flags.once && page.complete_ms != 0 => return Ok(()),
-            Ok(page) => (after.id, news) = (page.end, News::default()),
-            Err(Failure::Unavailable(why)) if !flags.once => {
-                news.print(screen.warn, &format!("{why}; trying again"));
-                host::sleep(RETRY_AFTER);
-            }
-            Err(failure) => return Err(failure),
+        match outcome {
+            Err(Failure::Unavailable(why)) if !flags.once => news.print(screen.warn, &format!("{why}; trying again")),
+            // The stream lies in the same cluster, so its last id is right in any history.
+            Err(failure)
+                if !flags.once && ["READONLY", "FEEDENDED", "FEEDHISTORY", "FEEDROLE", "FEEDFORK"].iter().any(|it| failure.is(it)) => {}
+            Ok(()) if !flags.once => {}
+            outcome => return outcome,
         }
+        host::sleep(RETRY_AFTER);
     }
 }
 
 struct Copier<'a> {
     flags: &'a CopyFlags,
+    config: &'a ClientConfig,
+    screen: Screen,
     stream: &'a [u8],
     link: Link,
+    /// The flag `--after`, until it is used. It must not skip a later gap.
+    asked: Option<&'a str>,
 }
 
 impl Copier<'_> {
+    fn copy(&mut self, mut after: Point) -> Result<(), Failure> {
+        let (is_once, mut anchor, mut saved_at) = (self.flags.once, Anchor::default(), host::mono());
+        loop {
+            let page = self.link.read((after, anchor), if is_once { Duration::ZERO } else { WAIT })?;
+            self.add(&page)?;
+            if is_once || host::mono().since(saved_at) >= CHECKPOINT_EVERY {
+                self.checkpoint(page.end)?;
+                saved_at = host::mono();
+            }
+            if is_once && page.complete_ms != 0 {
+                return Ok(());
+            }
+            (after.id, anchor) = (page.end, anchor.after(&page));
+        }
+    }
+
+    /// Copies the parent history from `id` to its end. False: no switch has named its cluster.
+    fn copy_former(&mut self, mut id: Id, status: &Status) -> Result<bool, Failure> {
+        let (end, addresses) = (status.state.parent, String::from_utf8_lossy(&self.link.note(Note::Former)?).into_owned());
+        let Some(addresses) = addresses.strip_prefix(&format!("{:016x},", end.history)) else { return Ok(false) };
+        (self.screen.say)(&format!("fetching the changes after {id} from the former source"));
+        let mut former =
+            Link::connect(&ClientConfig { addresses: addresses.split(',').map(str::to_owned).collect(), ..self.config.clone() })?;
+        // It must still be the cluster whose changes this one has.
+        let mut page = former
+            .read((end, status.anchor), Duration::ZERO)
+            .or_else(|why| if why.is("FEEDENDED") { Ok(Page::default()) } else { Err(why) })?;
+        while id < end.id && (page.complete_ms == 0 || page.after == end.id) {
+            page = former.read((Point { id, ..end }, Anchor::default()), Duration::ZERO)?;
+            page.end = page.end.min(end.id);
+            self.add(&page)?;
+            id = page.end;
+        }
+        Ok(true)
+    }
+
     /// Finds where the copy begins, and creates the stream.
-    fn start(&mut self) -> Result<Point, Failure> {
-        let status = self.link.status()?;
+    fn start(&mut self, status: &Status) -> Result<Point, Failure> {
         let history = status.state.history;
         status.state.check_read(Point { history, id: Id::MAX }).map_err(|refusal| Failure::Refused(refusal.to_string()))?;
-        let asked = match self.flags.after.as_deref() {
+        let asked = match self.asked {
             None => None,
             Some("0" | "0-0") => Some(status.first),
             Some(id) => Some(Id::parse(id.as_bytes()).ok_or_else(|| Failure::Refused(format!("`{id}` is no id; write 1798761600123-0")))?),
         };
-        let id = self.last_id()?.max(asked).unwrap_or(status.last);
-        if id < status.first {
+        let (last, mut trouble) = (self.last_id()?, String::new());
+        let mut id = last.map(|last| status.resume(last).unwrap_or(last));
+        if let Some(behind) = id.filter(|id| status.has_former_at(*id)) {
+            match self.copy_former(behind.max(asked.filter(|asked| *asked != status.first).unwrap_or_default()), status) {
+                Ok(is_copied) => id = if is_copied { Some(status.first) } else { id },
+                Err(Failure::Unavailable(why)) if asked.is_none() => {
+                    return Err(Failure::Unavailable(format!("the former source: {why}; --after 0 goes on without its last changes")));
+                }
+                Err(why) => trouble = format!(" (the former source: {why})"),
+            }
+        }
+        let (id, first) = (id.max(asked).unwrap_or(status.last), status.first);
+        if id < first {
             return Err(Failure::Refused(format!(
-                "the feed lacks the changes from {id} to {}; --after 0 goes on without them",
-                status.first
+                "the feed lacks the changes from {id} to {first}{trouble}; --after 0 goes on without them"
             )));
         }
         // Another copy may have raised the stream's id since the first status.
@@ -85,6 +143,7 @@ impl Copier<'_> {
             return Err(Failure::Refused(format!("{id} lies in the future; the feed ends at {}", newest.last)));
         }
         self.checkpoint(id)?;
+        self.asked = None;
         Ok(Point { history, id })
     }
 

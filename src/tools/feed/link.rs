@@ -1,11 +1,12 @@
 //! The command `FEED`, typed, over the native client. Each call can be repeated without harm, so it is, while a cluster elects a leader.
 
-use crate::backup::{free_databases, is_transient, say};
+use crate::backup::{free_databases, is_transient, quorum_keys, say, with_all_nodes};
 use ringkv_base::codec::Malformed;
 use ringkv_client::{Answer, Client, ClientConfig, ClientError, Data, NamespaceOptions, PolicyInfo, Routing};
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
 use ringkv_feed::page::Page;
-use ringkv_feed::state::{Order, Point, Status};
+use ringkv_feed::state::{Note, Order, Point, Status};
 use ringkv_io::host;
 use ringkv_wire::command::{Call, Command};
 use std::fmt;
@@ -30,6 +31,11 @@ impl Failure {
     /// Whether it is the error reply with this code, such as `FEEDGAP`.
     pub(crate) fn is(&self, code: &str) -> bool {
         matches!(self, Failure::Refused(text) if text.split(' ').next() == Some(code))
+    }
+
+    /// Whether a node before release 0.1.15 does not know the words.
+    fn is_too_new(&self) -> bool {
+        matches!(self, Failure::Refused(text) if text.starts_with("ERR try FEED"))
     }
 
     /// Whether the cluster's status is not the one that the caller has seen.
@@ -79,7 +85,8 @@ pub(crate) fn create_strict(client: &mut Client, name: &str) -> Result<(), Failu
     match client.namespace_create_as(&policy, NamespaceOptions::default(), false) {
         Err(_) if client.policies()?.iter().any(|found| found.namespace == name && found.is_strict()) => Ok(()),
         Err(error) if !is_transient(&error) => {
-            Err(Failure::Refused(format!("the strict namespace {name} cannot be created: {}", say(error))))
+            let advice = "if a quorum namespace has that name here, remove it, and run this command again";
+            Err(Failure::Refused(format!("the strict namespace {name} cannot be created: {}; {advice}", say(error))))
         }
         created => Ok(created?),
     }
@@ -88,6 +95,7 @@ pub(crate) fn create_strict(client: &mut Client, name: &str) -> Result<(), Failu
 /// A client of one cluster. It connects again by itself, to any node.
 pub(crate) struct Link {
     pub(crate) client: Client,
+    config: ClientConfig,
     /// A database that does not stand for a namespace.
     database: u8,
 }
@@ -97,7 +105,7 @@ impl Link {
         let routing = Routing::default().with_hedging(false).with_failover_after(FAILOVER_AFTER);
         let mut client = Client::connect_with(config.clone(), routing)?;
         let database = free_databases(&mut client).map_err(Failure::Unavailable)?.first().copied().unwrap_or(0);
-        Ok(Link { client, database })
+        Ok(Link { client, config: config.clone(), database })
     }
 
     fn repeat<T>(&mut self, mut call: impl FnMut(&mut Link) -> Result<T, Failure>) -> Result<T, Failure> {
@@ -144,9 +152,13 @@ impl Link {
     }
 
     /// The next page, with its long row. It is empty if nothing comes within `wait`, which is at most 2 s.
-    pub(crate) fn read(&mut self, after: Point, wait: Duration) -> Result<Page, Failure> {
+    pub(crate) fn read(&mut self, (after, anchor): (Point, Anchor), wait: Duration) -> Result<Page, Failure> {
         let words = ["READ", &format!("{:016x}", after.history), &after.id.to_string(), &wait.as_millis().to_string()];
-        let mut page = Page::decode(&self.feed(&words)?)?;
+        let reply = match self.feed(&[&words[..], &[&u32::MAX.to_string(), &anchor.to_string()]].concat()) {
+            Err(failure) if failure.is_too_new() => self.feed(&words),
+            reply => reply,
+        };
+        let mut page = Page::decode(&reply?)?;
         if page.after != after.id || after.history != 0 && page.history != after.history {
             return Err(Malformed("another page").into());
         }
@@ -165,12 +177,7 @@ impl Link {
     }
 
     /// Replays a page at the mirror with this successor, and returns its position. Changes that the mirror has already are skipped.
-    pub(crate) fn apply(&mut self, successor: u64, page: &Page) -> Result<Id, Failure> {
-        self.apply_with(successor, page, &mut create_strict)
-    }
-
-    /// As `apply`, with another way to create a missing namespace.
-    pub(crate) fn apply_with(&mut self, successor: u64, page: &Page, create: Create<'_>) -> Result<Id, Failure> {
+    pub(crate) fn apply(&mut self, successor: u64, page: &Page, create: Create<'_>) -> Result<Id, Failure> {
         let (mut after, mut bytes, mut created) = (page.after, page.encode(), String::new());
         loop {
             let sent = self.repeat(|link| match link.send(successor, &bytes) {
@@ -224,12 +231,28 @@ impl Link {
         }
     }
 
-    /// A sentence that names the quorum namespaces, if there are any.
-    pub(crate) fn left_out(&mut self) -> Result<Option<String>, Failure> {
-        let (namespaces, policies) = self.repeat(|link| Ok((link.client.namespaces()?, link.client.policies()?)))?;
-        let is_strict = |name: &str| policies.iter().any(|policy| policy.namespace == name && policy.is_strict());
-        let names: Vec<&str> = namespaces.iter().map(|row| row.name.as_str()).filter(|name| !is_strict(name)).collect();
-        Ok((!names.is_empty()).then(|| format!("the feed leaves out these quorum namespaces: {}", names.join(", "))))
+    /// Nodes before release 0.1.15 keep no notes.
+    pub(crate) fn note(&mut self, note: Note) -> Result<Vec<u8>, Failure> {
+        match self.feed(&["NOTE", note.name()]) {
+            Err(failure) if failure.is_too_new() => Ok(Vec::new()),
+            reply => Ok(reply?.into_iter().skip(1).collect()),
+        }
+    }
+
+    pub(crate) fn set_note(&mut self, note: Note, bytes: &[u8]) -> Result<(), Failure> {
+        match self.call(&[b"FEED", b"SETNOTE", note.name().as_bytes(), bytes]) {
+            Err(failure) if !failure.is_too_new() => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    /// A sentence that names the quorum namespaces that may have keys, if there are any.
+    pub(crate) fn left_out(&self) -> Option<String> {
+        let names = match quorum_keys(&with_all_nodes(&self.config, &self.client), 1) {
+            Ok(found) => Vec::from_iter(found.into_iter().map(|(name, _)| name)),
+            Err(why) => return Some(format!("the feed leaves out quorum namespaces, which cannot be listed: {why}")),
+        };
+        (!names.is_empty()).then(|| format!("the feed leaves out these quorum namespaces: {}", names.join(", ")))
     }
 }
 

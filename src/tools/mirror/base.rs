@@ -4,7 +4,7 @@
 
 use super::pair::{Clusters, Pair};
 use super::reports::{Progress, Reports};
-use crate::backup::{self, Base, Contents, Extras, Tally};
+use crate::backup::{self, Base, Contents, Extras, Origin, Tally};
 use crate::feed::link::Failure;
 use ringkv_config::command::moment;
 use ringkv_feed::state::{Order, Refusal};
@@ -23,8 +23,8 @@ pub(super) fn take(pair: &mut Pair, replaces: bool, loading: &mut Option<u64>, r
     let clusters = pair.clusters();
     let base = Base::begin(&clusters.other).map_err(Failure::Unavailable)?;
     *loading = None;
-    let state = pair.own.order(Order::Load { base: base.point, replaces })?.state;
-    let (successor, percent, complete_ms) = (*loading.insert(state.successor), base.progress(), base.point.id.ms());
+    let state = pair.own.order(Order::Load { base: base.origin.point, replaces })?.state;
+    let (successor, percent, complete_ms) = (*loading.insert(state.successor), base.progress(), base.origin.point.id.ms());
     (clusters.screen.say)(&format!("taking a base of {}", moment::show(complete_ms)));
     host::sleep(LEASE);
     let (mut renewed_at, mut shown_at) = (None, host::mono());
@@ -41,7 +41,13 @@ pub(super) fn take(pair: &mut Pair, replaces: bool, loading: &mut Option<u64>, r
         Ok(())
     };
     renew(0)?;
-    let tally = backup::empty(&clusters.own).and_then(|()| copy(&clusters, base, &mut renew)).map_err(Failure::Unavailable)?;
+    let (tally, Origin { point, anchor, .. }) =
+        backup::empty(&clusters.own).and_then(|()| copy(&clusters, base, &mut renew)).map_err(Failure::Unavailable)?;
+    if pair.own.status()?.run != 0 {
+        pair.own.order(Order::Anchor { successor, at: point.id, anchor })?;
+    } else if point != state.base {
+        return Err(Failure::Unavailable("a leader of the source has changed".to_owned()));
+    }
     pair.own.order(Order::Loaded { successor })?;
     (clusters.screen.say)(&format!("the base is complete, with {} keys", tally.keys));
     Ok(())
@@ -50,24 +56,24 @@ pub(super) fn take(pair: &mut Pair, replaces: bool, loading: &mut Option<u64>, r
 /// It gets the number of bytes so far.
 type Check<'a> = &'a mut dyn FnMut(u64) -> Result<(), Failure>;
 
-fn copy(clusters: &Clusters, base: Base, check: Check<'_>) -> Result<Tally, String> {
+fn copy(clusters: &Clusters, base: Base, check: Check<'_>) -> Result<(Tally, Origin), String> {
     let (pipe, mut out) = io::pipe().map_err(|error| format!("no pipe can be opened: {error}"))?;
     host::scope(|threads| {
-        let saver = threads.spawn(move || complete(|miss| base.save(CONTENTS, &mut out, miss)));
+        let saver = threads.spawn(move || complete(|miss| base.save(CONTENTS, &mut out, miss, clusters.screen.warn)));
         let mut from = Checked { pipe, bytes: 0, has_ended: false, check };
         let loaded = complete(|miss| backup::load_base(&clusters.own, CONTENTS, &mut from, miss));
         drop(from.pipe);
         let saved = saver.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         // The side that has closed the pipe knows the cause.
-        if from.has_ended || loaded.is_ok() { saved.and(loaded) } else { loaded }
+        if from.has_ended { saved.and_then(|saved| loaded.map(|_| saved)) } else { loaded.and(saved) }
     })
 }
 
 /// A base that lacks anything is no base.
-fn complete(work: impl FnOnce(&mut dyn FnMut(String)) -> Result<Tally, String>) -> Result<Tally, String> {
+fn complete<T>(work: impl FnOnce(&mut dyn FnMut(String)) -> Result<T, String>) -> Result<T, String> {
     let mut first = None;
-    let tally = work(&mut |why| _ = first.get_or_insert(why))?;
-    first.map_or(Ok(tally), Err)
+    let done = work(&mut |why| _ = first.get_or_insert(why))?;
+    first.map_or(Ok(done), Err)
 }
 
 struct Checked<'a> {

@@ -4,8 +4,10 @@ use super::pair::{Clusters, Pair, at_other};
 use crate::backup::{self, Extras, show};
 use crate::feed::link::{Failure, Link};
 use crate::feed::service::{News, RETRY_AFTER};
+use ringkv_base::checksum::hash64;
+use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_client::Data;
-use ringkv_feed::state::Role;
+use ringkv_feed::state::{MISSING_ARCHIVE, Note, Role};
 use ringkv_io::host;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,10 +19,8 @@ type Users = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
 
 #[derive(Default)]
 pub(super) struct Copier {
-    /// Whether all users of the mirror stay as they are that could be the login of a follower.
+    /// Whether the users stay as they are that could be the login of a follower, and that no follower has copied.
     spares_followers: bool,
-    /// The source's users at the last copy.
-    users: Users,
     /// What the last copy has left out.
     missed: BTreeSet<String>,
 }
@@ -53,15 +53,20 @@ impl Copier {
     pub(super) fn copy(&mut self, pair: &mut Pair) -> Result<bool, Failure> {
         let (clusters, own) = (pair.clusters(), pair.own.status()?.state);
         if own.role != Role::Mirror || pair.other.status().map_err(at_other)?.state.history != own.base.history {
-            self.users.clear();
             return Ok(false);
         }
         let (extras, mut missed) = (Extras { users: false, ..clusters.extras }, BTreeSet::new());
         let miss = &mut |why| _ = missed.insert(why);
         let catalog = backup::save_catalog(&clusters.other, extras, miss).map_err(Failure::Unavailable)?;
         let users = clusters.extras.users.then(|| users_of(&mut pair.other).map_err(at_other));
-        if pair.own.status()?.state != own {
+        let (is_archived, now) = (pair.other.status_text().map_err(at_other)?.contains("\nfeed_archive0:"), pair.own.status()?);
+        if now.state != own {
             return Ok(false);
+        }
+        if is_archived && now.run != 0 {
+            pair.own.report("archive", MISSING_ARCHIVE, &[])?;
+        } else {
+            pair.own.forget("archive", MISSING_ARCHIVE)?;
         }
         match users.map(|users| self.copy_users(pair, users?, miss)) {
             Some(Err(Failure::Refused(why))) => miss(format!("the users are not copied: {why}; see --no-users")),
@@ -74,11 +79,21 @@ impl Copier {
     }
 
     /// Each region has its own passwords for the two logins of this process, so those users stay as they are.
-    fn copy_users(&mut self, pair: &mut Pair, wanted: Users, miss: &mut dyn FnMut(String)) -> Result<(), Failure> {
+    fn copy_users(&self, pair: &mut Pair, wanted: Users, miss: &mut dyn FnMut(String)) -> Result<(), Failure> {
         let (clusters, mirror) = (pair.clusters(), &mut pair.own);
         let (present, logins) = (users_of(mirror)?, [&clusters.own, &clusters.other].map(|config| login_of(&config.credential)));
-        for (name, rules) in wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules)) {
-            if present.contains_key(name) && (logins.contains(&&name[..]) || self.spares_followers && may_follow(mirror, name)?) {
+        let (noted, mut copies, mark) = (mirror.note(Note::Users)?, Vec::new(), |name: &[u8]| hash64(name).to_le_bytes());
+        let is_copy = |name: &[u8]| noted.as_chunks().0.contains(&mark(name));
+        for (name, rules) in &wanted {
+            let (is_present, is_login) = (present.contains_key(name), logins.contains(&&name[..]));
+            let is_spared = is_login || is_present && self.spares_followers && !is_copy(name) && may_follow(mirror, name)?;
+            if (!is_spared || self.spares_followers && is_copy(name)) && copies.len() < CHUNK_BYTES {
+                copies.extend(mark(name));
+            }
+            if present.get(name) == Some(rules) {
+                continue;
+            }
+            if is_present && is_spared {
                 miss(format!("the user {} differs from the source's, and stays so, since a follower may log in with it", show(name)));
                 continue;
             }
@@ -89,14 +104,17 @@ impl Copier {
             }
         }
         for name in present.keys().filter(|name| !wanted.contains_key(*name) && !logins.contains(&&name[..])) {
-            if self.users.contains_key(name) {
+            if is_copy(name) {
                 mirror.call(&[b"ACL", b"DELUSER", name])?;
             } else {
                 miss(format!("the user {} exists only at the mirror; ACL DELUSER removes it", show(name)));
             }
         }
-        self.users = wanted;
-        Ok(())
+        if self.spares_followers {
+            // The copies will go the other way.
+            pair.other.set_note(Note::Users, &copies).map_err(at_other)?;
+        }
+        if copies == noted { Ok(()) } else { mirror.set_note(Note::Users, &copies) }
     }
 }
 

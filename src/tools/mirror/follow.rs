@@ -10,14 +10,14 @@ use crate::feed::service::{News, RETRY_AFTER, exit_code};
 use ringkv_client::Data;
 use ringkv_config::command::FollowFlags;
 use ringkv_config::exit;
-use ringkv_feed::state::{Order, Point, Role, Status};
+use ringkv_feed::state::{Order, Role, Status};
 use ringkv_feed::switch::{Need, Obstacle, Step, follow_step};
 use ringkv_io::host;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A base begins again at each failover. After so many in a row, something else is wrong.
+/// After so many failed bases in a row, a person must look.
 const BASES_MAX: u32 = 5;
 /// A refusal that comes so often in a row is not due to a change of roles.
 const OUTDATED_MAX: u32 = 40;
@@ -79,8 +79,8 @@ pub(super) fn run(clusters: &Clusters, flags: FollowFlags) -> i32 {
 
 impl Follower<'_> {
     fn start(clusters: &Clusters, flags: FollowFlags) -> Result<Follower<'_>, Stop> {
-        let mut pair = Pair::connect(clusters)?;
-        pair.other.left_out().map_err(at_other)?.inspect(|line| (clusters.screen.warn)(line));
+        let pair = Pair::connect(clusters)?;
+        pair.other.left_out().inspect(|line| (clusters.screen.warn)(line));
         let first_node = pair.own.client.server().nodes.first().map(|node| format!("{}:{}", node.host, node.port));
         let reports = Reports::new(flags.name.clone().or(first_node).unwrap_or_default());
         let started = reports.start(&pair.clusters()).and_then(|()| if flags.once { Ok(()) } else { Copier::start(pair.clusters()) });
@@ -93,9 +93,9 @@ impl Follower<'_> {
         let why = match follow_step(&own, &other) {
             Step::OrderOwn(order) => return Ok(self.pair.own.order(order).map(drop)?),
             Step::OrderOther(order) => return Ok(self.pair.other.order(order).map(drop).map_err(at_other)?),
-            Step::Replay { after, successor } => {
-                return match self.replay(&other, (after, successor), news) {
-                    Err(Stop::Failed(failure)) if failure.is("DIVERGED") && self.flags.replace => {
+            Step::Replay { .. } => {
+                return match self.replay((&own, &other), news) {
+                    Err(Stop::Failed(failure)) if failure.is("FEEDFORK") || failure.is("DIVERGED") && self.flags.replace => {
                         self.take_base(Need::OtherHistory, &own, &other)
                     }
                     replayed => replayed,
@@ -124,11 +124,11 @@ impl Follower<'_> {
         Ok(())
     }
 
-    fn replay(&mut self, source: &Status, from: (Point, u64), news: &mut News) -> Result<(), Stop> {
+    fn replay(&mut self, both: (&Status, &Status), news: &mut News) -> Result<(), Stop> {
         let (clusters, mut shown_at, mut is_in_sync) = (self.clusters, host::mono(), false);
         self.loading = None;
-        self.pair.replay(source, from, &mut |applied| {
-            self.reports.set(Progress { successor: from.1, complete_ms: applied.complete_ms, percent: 100 });
+        self.pair.replay(both, &mut |applied| {
+            self.reports.set(Progress { successor: both.0.state.successor, complete_ms: applied.complete_ms, percent: 100 });
             if applied.is_last {
                 (is_in_sync, self.bases, self.flags.replace) = (true, 0, false);
                 news.print(clusters.screen.say, "in sync with the source");
@@ -148,7 +148,7 @@ impl Follower<'_> {
     fn take_base(&mut self, need: Need, own: &Status, other: &Status) -> Result<(), Stop> {
         let screen = self.clusters.screen;
         if let Need::Lost(after) = need
-            && !unreplayed::save(&mut self.pair.own, after, &self.flags.unreplayed_dir, screen)?
+            && !unreplayed::save(&mut self.pair.own, (after, other.anchor), &self.flags.unreplayed_dir, screen)?
         {
             return Err(Stop::Decide(format!("{}; save its data with `ringkv backup`; then {REPLACE}", explain_need(need))));
         }

@@ -5,6 +5,7 @@ use crate::feed::link::{Failure, Link, create_strict};
 use crate::local::Screen;
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_client::{Client, ClientConfig};
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
 use ringkv_feed::page::Page;
 use ringkv_feed::state::{Point, Role, Status};
@@ -95,10 +96,10 @@ impl Pair {
     /// Applies the source's pages, and reads the next one meanwhile. It ends with a fenced source's feed, or when `each` says so.
     pub(super) fn replay(
         &mut self,
-        source: &Status,
-        (after, successor): (Point, u64),
+        (mirror, source): (&Status, &Status),
         each: &mut dyn FnMut(Applied) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
+        let (after, successor) = ((mirror.state.point(mirror.position), mirror.anchor), mirror.state.successor);
         let end = if source.state.until == 0 { Id::MAX } else { Id::end_of(source.state.until) };
         let (clusters, Pair { own, other, .. }) = (self.clusters(), self);
         host::scope(|threads| {
@@ -109,7 +110,7 @@ impl Pair {
                 let page = page.map_err(at_other)?;
                 // An empty page shows whether the mirror can still replay.
                 if position < Some(page.end) || position == Some(page.after) {
-                    position = Some(own.apply_with(successor, &page, &mut |client, name| create(&clusters, client, name))?);
+                    position = Some(own.apply(successor, &page, &mut |client, name| create(&clusters, client, name))?);
                 }
                 let is_last = page.complete_ms != 0;
                 let complete_ms = if is_last { page.complete_ms } else { page.end.ms() };
@@ -122,11 +123,11 @@ impl Pair {
     }
 }
 
-fn read_pages(source: &mut Link, mut after: Point, end: Id, pages: &SyncSender<(Mono, Result<Page, Failure>)>) {
+fn read_pages(source: &mut Link, (mut after, mut anchor): (Point, Anchor), end: Id, pages: &SyncSender<(Mono, Result<Page, Failure>)>) {
     while after.id < end {
-        let (asked_at, page) = (host::mono(), source.read(after, WAIT));
+        let (asked_at, page) = (host::mono(), source.read((after, anchor), WAIT));
         let is_last = page.as_ref().is_ok_and(|page| page.complete_ms != 0 || page.end == after.id);
-        after.id = page.as_ref().map_or(end, |page| page.end);
+        (after.id, anchor) = page.as_ref().map_or((end, anchor), |page| (page.end, anchor.after(page)));
         if pages.send((asked_at, page)).is_err() {
             break;
         }
@@ -141,6 +142,7 @@ fn create(clusters: &Clusters, mirror: &mut Client, name: &str) -> Result<(), Fa
     let none = Extras { users: false, settings: false };
     let catalog = backup::save_catalog(&clusters.other, none, &mut drop).map_err(Failure::Unavailable)?;
     backup::load_catalog(&clusters.own, none, &catalog, &mut drop).map_err(Failure::Unavailable)?;
+    backup::make_way(&clusters.own, mirror, (name, "strict"), |_| false).map_err(Failure::Unavailable)?;
     create_strict(mirror, name)
 }
 
@@ -155,6 +157,9 @@ pub(super) fn explain_obstacle(obstacle: Obstacle) -> &'static str {
         Obstacle::Fenced => "this cluster is fenced; `ringkv mirror switch` at its mirror finishes the switch",
         Obstacle::NoMirror => "this cluster is a source, and the other one does not follow it; run `ringkv mirror follow` there",
         Obstacle::TwoSources => "this cluster was promoted, but its old source still takes writes; `ringkv mirror follow` there fences it",
+        Obstacle::Copy => {
+            "both clusters take writes, since one was restored or rehearses; to make that a mirror, run `ringkv feed off` there"
+        }
         Obstacle::OtherHeir => "the source is fenced in favour of another mirror",
     }
 }

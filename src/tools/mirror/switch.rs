@@ -2,12 +2,15 @@
 
 use super::catalog::Copier;
 use super::pair::{Clusters, Pair, at_other, explain_need, explain_obstacle};
+use crate::backup;
 use crate::feed::link::{Failure, Link};
 use crate::local::Screen;
 use ringkv_base::time::Mono;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::moment;
-use ringkv_feed::state::{Order, Point, Role, Status};
+use ringkv_feed::archive::is_restoring;
+use ringkv_feed::id::Id;
+use ringkv_feed::state::{MISSING_ARCHIVE, Note, Order, Point, Role, Status, alias};
 use ringkv_feed::switch::{Obstacle, Step, switch_step};
 use ringkv_io::host;
 use std::ops::ControlFlow;
@@ -20,6 +23,8 @@ const LAST_PAGES_MAX: u32 = 4;
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A switch that has fenced its source outlasts an outage of this length, whatever its timeout.
 const FENCED_PATIENCE: Duration = Duration::from_secs(60);
+/// The keys of a quorum namespace are counted up to this number.
+const COUNTED_MAX: usize = 1_000_000;
 
 struct Switch<'a> {
     clusters: &'a Clusters,
@@ -28,16 +33,35 @@ struct Switch<'a> {
     timeout: Duration,
     /// Since when no cluster may have taken writes.
     fenced_at: Option<Mono>,
+    /// Users and settings are copied once the mirror has caught up, which may take long.
+    has_catalog: bool,
 }
 
-pub(super) fn run(clusters: &Clusters, timeout: Duration) -> Result<(), Failure> {
-    let (screen, mut pair) = (clusters.screen, Pair::connect(clusters)?);
-    // Writers are waiting if an earlier run has fenced the source.
-    if pair.look()?.1.state.role == Role::Source {
-        Copier::for_switch().copy(&mut pair)?;
+fn check_quorum_keys(clusters: &Clusters, may_leave: bool) -> Result<(), Failure> {
+    let found = backup::quorum_keys(&clusters.other, COUNTED_MAX).map_err(|why| at_other(Failure::Unavailable(why)))?;
+    let counts = found.iter().map(|(name, count)| match count {
+        Some(COUNTED_MAX) => format!("at least {COUNTED_MAX} keys of {name}"),
+        Some(count) => format!("{count} keys of {name}"),
+        None => format!("the keys of {name}, which cannot be counted"),
+    });
+    let line = format!("a mirror lacks quorum namespaces, so these stay in the old region: {}", Vec::from_iter(counts).join(", "));
+    match found.is_empty() {
+        true => {}
+        false if may_leave => (clusters.screen.warn)(&line),
+        false => return Err(Failure::Refused(format!("{line}; nothing was switched; --leave-quorum-keys goes on"))),
     }
-    pair.own.left_out()?.inspect(|line| (screen.warn)(line));
-    let mut switch = Switch { clusters, pair, began: host::mono(), timeout, fenced_at: None };
+    Ok(())
+}
+
+pub(super) fn run(clusters: &Clusters, timeout: Duration, may_leave_keys: bool) -> Result<(), Failure> {
+    let (screen, mut pair) = (clusters.screen, Pair::connect(clusters)?);
+    let ((own, other), all) = (pair.look()?, pair.clusters());
+    // Writers are waiting if an earlier run has fenced the source.
+    if (own.state.role, other.state.role) == (Role::Mirror, Role::Source) {
+        check_quorum_keys(&all, may_leave_keys)?;
+        pair.own.set_note(Note::Former, format!("{:016x},{}", other.state.history, all.other.addresses.join(",")).as_bytes())?;
+    }
+    let mut switch = Switch { clusters, pair, began: host::mono(), timeout, fenced_at: None, has_catalog: false };
     loop {
         let outcome = switch.advance();
         let is_late = switch.is_late();
@@ -76,8 +100,12 @@ impl Switch<'_> {
             }
             match switch_step(&own, &other, is_close) {
                 Step::Done => return Ok(true),
-                Step::Replay { after, successor } => {
-                    is_close = self.replay(&other, (after, successor))?;
+                Step::Replay { .. } => {
+                    is_close = self.replay(&own, &other)?;
+                    if is_close && other.state.role == Role::Source && !self.has_catalog {
+                        self.has_catalog = Copier::for_switch().copy(&mut self.pair)?;
+                        return Ok(false);
+                    }
                     own = self.pair.own.status()?;
                     if other.state.role == Role::Source && !is_close {
                         return Ok(false);
@@ -114,9 +142,9 @@ impl Switch<'_> {
     }
 
     /// Drains a fenced source. Otherwise it catches up, and returns whether it did so in time.
-    fn replay(&mut self, source: &Status, from: (Point, u64)) -> Result<bool, Failure> {
+    fn replay(&mut self, mirror: &Status, source: &Status) -> Result<bool, Failure> {
         let (mut last_pages, mut is_close, mut shown_at) = (0, false, host::mono());
-        self.pair.replay(source, from, &mut |applied| {
+        self.pair.replay((mirror, source), &mut |applied| {
             self.clusters.show(&mut shown_at, || applied.lag());
             last_pages = if applied.is_last { last_pages + 1 } else { 0 };
             is_close = applied.is_last && applied.took <= CLOSE || last_pages >= LAST_PAGES_MAX;
@@ -127,10 +155,29 @@ impl Switch<'_> {
     }
 }
 
-pub(super) fn promote(config: &ClientConfig, is_forced: bool, screen: Screen) -> Result<(), Failure> {
+/// Promotes a mirror of an alias, which nobody takes for the source's heir.
+pub(super) fn rehearse(config: &ClientConfig, screen: Screen) -> Result<(), Failure> {
+    let mut link = Link::connect(config)?;
+    loop {
+        let Status { state, .. } = link.status()?;
+        match state.role {
+            Role::Source if state.is_copy() => break,
+            Role::Mirror if is_restoring(&state) => _ = link.order(Order::Promote { successor: state.successor, is_forced: false })?,
+            Role::Mirror => {
+                let at = state.point(link.order(Order::Hold { successor: state.successor, upto: Id::default() })?.position);
+                link.order(Order::Follow { at, base: Point { history: alias(state.successor), ..at } })?;
+            }
+            role => return Err(Failure::Refused(format!("only a mirror can rehearse, and the role of this cluster is {}", role.name()))),
+        }
+    }
+    link.forget("archive", MISSING_ARCHIVE)?;
+    (screen.say)("this cluster takes writes, as a rehearsal; `ringkv feed off` and `ringkv mirror follow --replace` end it");
+    Ok(())
+}
+
+pub(super) fn promote(config: &ClientConfig, is_forced: bool, takes_archive: bool, screen: Screen) -> Result<(), Failure> {
     let mut link = Link::connect(config)?;
     let (Status { state, .. }, refused) = (link.status()?, |why: &str| Err(Failure::Refused(why.to_owned())));
-    link.left_out()?.inspect(|line| (screen.warn)(line));
     match state.role {
         Role::Source if state.successor != 0 => {}
         Role::Off | Role::Source => return refused("this cluster is no mirror; it takes writes already"),
@@ -140,12 +187,18 @@ pub(super) fn promote(config: &ClientConfig, is_forced: bool, screen: Screen) ->
         }
         Role::Fenced | Role::Mirror => {}
     }
-    let parent = match link.order(Order::Promote { successor: state.successor, is_forced }) {
+    let promoted = match link.order(Order::Promote { successor: state.successor, is_forced }) {
         Err(failure) if failure.is("DIVERGED") || failure.is("NONAMESPACE") => {
             return refused(&format!("{failure}; --force promotes the mirror with a part of its last changes"));
         }
-        promoted => promoted?.state.parent.id,
+        promoted => promoted?,
     };
+    let parent = promoted.state.parent.id;
+    if promoted.run != 0 && takes_archive {
+        link.order(Order::Inherit { successor: state.successor })?;
+    } else if promoted.run != 0 && !promoted.is_heir && state.role == Role::Mirror {
+        (screen.warn)("the old source keeps its archives; `ringkv mirror promote --take-archive` hands them to this cluster");
+    }
     (screen.say)(&match parent.ms() {
         0 => "this cluster takes writes; it has only a part of its last changes".to_owned(),
         ms => format!("this cluster takes writes; it has the changes up to {parent}, of {}", moment::show(ms)),

@@ -3,6 +3,7 @@
 use crate::feed::link::{Failure, Link};
 use crate::local::Screen;
 use ringkv_config::command::moment;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::change::{Change, Kind, Target};
 use ringkv_feed::id::Id;
 use ringkv_feed::state::Point;
@@ -14,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Writes and syncs the file, unless an earlier run has. Returns false if the new file may lack changes.
-pub(super) fn save(fenced: &mut Link, after: Point, folder: &Path, screen: Screen) -> Result<bool, Failure> {
+pub(super) fn save(fenced: &mut Link, (after, anchor): (Point, Anchor), folder: &Path, screen: Screen) -> Result<bool, Failure> {
     let path = host::absolute(&folder.join(format!("unreplayed-{:016x}-{}.txt", after.history, after.id)));
     // The feed may have been trimmed since.
     if host::inode(&path).is_ok() {
@@ -23,12 +24,15 @@ pub(super) fn save(fenced: &mut Link, after: Point, folder: &Path, screen: Scree
     }
     let cannot = |error| Failure::Refused(format!("the unreplayed changes cannot be saved: {}", explain_at(&path, error)));
     let (status, mut file, mut count) = (fenced.status()?, Draft::create(&path).map_err(cannot)?, 0_u64);
-    let mut at = Point { id: after.id.max(status.first), ..after };
-    let is_whole = at == after;
+    set_earlier_aside(folder, screen).map_err(cannot)?;
+    // A source that was set back has parted from its mirror at an unknown earlier point.
+    let is_forked = fenced.read((after, anchor), Duration::ZERO).is_err_and(|why| why.is("FEEDFORK"));
+    let mut at = Point { id: if is_forked { status.first } else { after.id.max(status.first) }, ..after };
+    let is_whole = at == after && !is_forked;
     let note = if is_whole { "It has all earlier ones." } else { "It may have some of them, and may lack earlier ones." };
     writeln!(file, "# The changes after {}, which the promoted mirror never got. {note}", at.id).map_err(cannot)?;
     while at.id < Id::end_of(status.state.until) {
-        let page = fenced.read(at, Duration::from_secs(1))?;
+        let page = fenced.read((at, Anchor::default()), Duration::from_secs(1))?;
         for (id, change) in page.changes() {
             count += u64::from(write_change(&mut file, id, change).map_err(cannot)?);
         }
@@ -36,10 +40,21 @@ pub(super) fn save(fenced: &mut Link, after: Point, folder: &Path, screen: Scree
     }
     file.finish().map_err(cannot)?;
     (screen.say)(&format!("saved {count} changes that the mirror never got in {}", path.display()));
-    if !is_whole {
+    if is_forked {
+        (screen.warn)("this cluster was set back, so the file has its whole feed; the mirror has the older part of it");
+    } else if !is_whole {
         (screen.warn)(&format!("the mirror may also lack changes up to {}, which the feed does not have", status.first));
     }
     Ok(is_whole)
+}
+
+/// The manual applies `unreplayed-*.txt`, which must not match the file of an earlier loss.
+fn set_earlier_aside(folder: &Path, screen: Screen) -> io::Result<()> {
+    for name in host::names(folder)?.iter().filter(|name| name.starts_with("unreplayed-") && name.ends_with(".txt")) {
+        host::rename(&folder.join(name), &folder.join(format!("earlier-{name}")))?;
+        (screen.say)(&format!("the file of an earlier loss is now earlier-{}", name.escape_debug()));
+    }
+    Ok(())
 }
 
 /// Returns false, and writes nothing, if keys have only expired.

@@ -1,6 +1,8 @@
 //! Joins the hosts of the change feed. The *first host* is core 0 of a lone node, or the leader of a cluster's first group. It changes
 //! the state (`orders`), and resolves and merges the feed (`reader`). This file has its requests, and each host's answers.
 
+mod anchors;
+mod notes;
 mod orders;
 mod reader;
 
@@ -80,6 +82,7 @@ type Summaries = BTreeMap<PartitionId, Summary>;
 pub(super) struct Feeding {
     turn: Rc<TicketLock>,
     rounds: reader::Rounds,
+    known: anchors::Known,
     resolved: RefCell<Rc<reader::Resolved>>,
     /// Pages are merged one at a time, which bounds their memory.
     merging: Rc<TicketLock>,

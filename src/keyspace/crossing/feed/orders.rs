@@ -7,6 +7,7 @@ use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, FEED_VERSION};
 use ringkv_base::time::HLC_COUNTER_BITS;
 use ringkv_cluster::groups::GroupId;
 use ringkv_feed::Planted;
+use ringkv_feed::anchor::border_above;
 use ringkv_feed::state::{Facts, Order, Role, State, Status};
 use ringkv_io::Boxed;
 use std::rc::Rc;
@@ -30,6 +31,7 @@ impl Crossing {
                 self.decide_state(next).await?;
                 self.settle_feed().await?;
             }
+            self.order_replay(order).await?;
             drop(turn);
             self.feed_status().await
         })
@@ -58,7 +60,7 @@ impl Crossing {
             }
             _ => {}
         }
-        Ok(facts)
+        Ok(Facts { clock: border_above(facts.clock, facts.random), ..facts })
     }
 
     /// The epoch follows the clock, so a first group that was set back uses none twice.
@@ -82,7 +84,7 @@ impl Crossing {
         loop {
             let (hosts, state) = (self.survey().await?, self.feed().state());
             if state.is_pending {
-                self.decide_state(state.settled(highest(&hosts, |host| host.clock))).await?;
+                self.decide_state(state.settled(border_above(highest(&hosts, |host| host.clock), self.common.io.random_u64()))).await?;
             } else if self.feed().has_lost() {
                 let facts = Facts { random: self.common.io.random_u64(), position: self.mirror_position(), ..Facts::default() };
                 let Ok(Some(next)) = state.after(Order::Break, facts) else { continue };

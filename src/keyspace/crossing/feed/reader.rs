@@ -4,6 +4,8 @@ use super::{FeedRequest, Summaries, highest};
 use crate::crossing::Crossing;
 use crate::execution::queue::TicketLock;
 use ringkv_base::time::{Mono, WallMs};
+use ringkv_feed::Omitted;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::{Id, Stamp};
 use ringkv_feed::page::{LongRow, PIECE_BYTES, Page, rows_of};
 use ringkv_feed::state::{Point, Refusal, Role, State, Status};
@@ -85,19 +87,27 @@ impl Crossing {
             let floor = highest(hosts, |host| host.floor).max(state.since).max(state.floor);
             let [first, last] = [floor, *stamp].map(|stamp| if state.history == 0 { Id::default() } else { Id::end_of(stamp) });
             let bytes = hosts.values().map(|host| host.bytes).sum();
-            Ok(Status { state: *state, first, last, position: self.mirror_position(), bytes, now_ms: self.common.io.wall_ms() })
+            let (position, (anchor, is_heir), now_ms) = (self.mirror_position(), self.heritage(), self.common.io.wall_ms());
+            Ok(Status { state: *state, first, last, position, bytes, now_ms, run: self.feed().run(), anchor, is_heir })
         })
     }
 
     /// The next page behind a point. It has at least `rows_max` rows, if the feed has them and they are small. It waits for the first.
-    pub fn feed_read(self: &Rc<Crossing>, from: Point, rows_max: usize, wait: Duration) -> Boxed<'_, Result<Page, String>> {
+    pub fn feed_read(
+        self: &Rc<Crossing>,
+        (from, anchor): (Point, Anchor),
+        rows_max: usize,
+        wait: Duration,
+    ) -> Boxed<'_, Result<Page, String>> {
         Box::pin(async move {
             let io = &self.common.io;
+            let rule = if from.history == 0 { Omitted::AnchorOfConsumer } else { Omitted::AnchorOfTool };
+            let anchor = if io.planted() == Some(rule) { Anchor::default() } else { anchor };
             let (until, mut round) = (io.now().plus(wait), self.feeding.resolved.borrow().clone());
             let has_more = |round: &Resolved| from.id < Id::end_of(round.stamp);
             // A reader that is behind needs no new round, unless it reaches the end of the last one.
             if round.state == self.feed().state() && round.state.check_read(from).is_ok() && has_more(&round) {
-                let page = self.collect(&round, from.id, rows_max).await?;
+                let page = self.collect(&round, (from.id, anchor), rows_max).await?;
                 if page.complete_ms == 0 || !wait.is_zero() && page.changes().next().is_some() {
                     return Ok(page);
                 }
@@ -105,21 +115,26 @@ impl Crossing {
             loop {
                 round = self.resolve().await?;
                 round.state.check_read(from).map_err(|refusal| refusal.to_string())?;
-                if round.state.until > 0 && !has_more(&round) {
-                    return Err(Refusal::Ended(Id::end_of(round.state.until)).to_string());
-                }
-                if has_more(&round) || io.now() >= until || self.common.is_ending() {
-                    return self.collect(&round, from.id, rows_max).await;
+                let has_ended = round.state.until > 0;
+                if has_ended || has_more(&round) || io.now() >= until || self.common.is_ending() {
+                    let page = self.collect(&round, (from.id, anchor), rows_max).await?;
+                    // A consumer keeps the id of its last change, so it never stands at the very end.
+                    let is_drained = || from.history == 0 && page.complete_ms != 0 && page.changes().next().is_none();
+                    if has_ended && (!has_more(&round) || is_drained()) {
+                        return Err(Refusal::Ended(Id::end_of(round.state.until)).to_string());
+                    }
+                    return Ok(page);
                 }
                 io.sleep_until(round.began.plus(ROUND_EVERY).min(until)).await;
             }
         })
     }
 
-    async fn collect(self: &Rc<Crossing>, round: &Resolved, after: Id, rows_max: usize) -> Result<Page, String> {
+    async fn collect(self: &Rc<Crossing>, round: &Resolved, (after, anchor): (Id, Anchor), rows_max: usize) -> Result<Page, String> {
         let (history, end) = (round.state.history, Id::end_of(round.stamp));
         let merging = self.feeding.merging.lock(self.feeding.merging.ticket());
         let _merging = self.common.io.within(super::ANSWER_MAX, merging).await.ok_or(super::STALLED)?;
+        self.check_anchor(&round.state, round.stamp, after, anchor).await?;
         let (mut page, mut count) = (Page { history, after, end: after, ..Page::default() }, 0);
         while page.end < end && page.long.is_none() && page.rows.len() < PAGE_BYTES / 2 && count < rows_max.max(1) {
             let next = self.merge_next(round, page.end, rows_max.max(1) - count).await?;
@@ -128,6 +143,7 @@ impl Crossing {
         }
         // A group may have ended meanwhile.
         self.feed().state().check_read(Point { history, id: after }).map_err(|refusal| refusal.to_string())?;
+        self.feeding.known.add(Point { history, id: page.end.min(end) }, anchor.after(&page));
         Ok(Page { complete_ms: if page.end >= end { round.began_ms } else { 0 }, ..page })
     }
 
@@ -151,7 +167,7 @@ impl Crossing {
         Ok(page)
     }
 
-    fn unless_trimmed<T>(&self, answer: Result<T, Stamp>) -> Result<T, String> {
+    pub(super) fn unless_trimmed<T>(&self, answer: Result<T, Stamp>) -> Result<T, String> {
         answer.map_err(|floor| {
             if floor < Stamp::MAX {
                 return Refusal::Trimmed(Id::end_of(floor)).to_string();

@@ -23,9 +23,13 @@ mod upload;
 use super::Crossing;
 use crate::execution::queue::TicketLock;
 use ringkv_base::codec::Malformed;
+use ringkv_base::time::Mono;
+use ringkv_engine::Admission;
+use ringkv_feed::Omitted;
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
 use ringkv_feed::page::Page;
-use ringkv_feed::state::{Refusal, Role};
+use ringkv_feed::state::{Order, Refusal, Role};
 use ringkv_feed::window::{Bounds, RECLAIM_LAG_MS, Site, batches_of, plan};
 use ringkv_io::signal::all;
 use ringkv_io::{Boxed, Class};
@@ -33,7 +37,7 @@ use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
 use runner::Context;
 use shape::Layout;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -49,6 +53,8 @@ const HORIZON_STEP_MS: u64 = 10_000;
 const PAGE_BYTES: (usize, usize) = (64 << 20, 1000 << 20);
 /// One page runs, and one may wait. A follower that gives up and repeats its page must not fill memory, or delay a promotion.
 const PAGES_MAX: usize = 2;
+/// `Order::Hold` ends by itself, since its tool may be killed.
+const HOLD_MAX: Duration = Duration::from_secs(30);
 
 /// What a host keeps in memory for this module.
 #[derive(Default)]
@@ -57,6 +63,8 @@ pub(super) struct Replay {
     progress: RefCell<Progress>,
     /// The last error, with the mirror that it concerns.
     trouble: RefCell<Option<(u64, String)>>,
+    /// The mirror with this successor stops at this position, until this time.
+    hold: Cell<(u64, Id, Mono)>,
     uploads: RefCell<Uploads>,
     /// Each page that waits or runs holds a clone.
     pages: Rc<()>,
@@ -73,6 +81,39 @@ impl Crossing {
     pub fn mirror_position(&self) -> Id {
         let (state, progress) = (self.feed().state(), self.replay.progress.borrow());
         if progress.successor == state.successor { progress.position.max(state.base.id) } else { state.base.id }
+    }
+
+    /// `Status::anchor` and `Status::is_heir`.
+    pub(super) fn heritage(&self) -> (Anchor, bool) {
+        let (state, progress) = (self.feed().state(), self.replay.progress.borrow());
+        let is_promoted = matches!(state.role, Role::Source | Role::Fenced);
+        let is_current = progress.successor == if state.role == Role::Fenced { state.history } else { state.successor };
+        // A forced promotion may have given up the last window.
+        let has_anchor = is_current && (!is_promoted || progress.anchor.id <= state.parent.id);
+        let is_heir = is_current && progress.is_heir || self.common.io.planted() == Some(Omitted::HandOver);
+        (if has_anchor { progress.anchor } else { Anchor::default() }, is_heir)
+    }
+
+    /// The stored progress, unless that is of an earlier mirror.
+    fn current_progress(&self) -> Progress {
+        let (had, successor) = (self.replay.progress.borrow().clone(), self.feed().state().successor);
+        let Progress { next_round, pieces, .. } = had;
+        if had.successor == successor { had } else { Progress { successor, next_round, pieces, ..Progress::default() } }
+    }
+
+    /// Carries out the orders that change no state. The caller has the feed's turn, and has checked the order.
+    pub(super) async fn order_replay(self: &Rc<Crossing>, order: Order) -> Result<(), String> {
+        let next = match order {
+            Order::Anchor { at, anchor, .. } => Progress { position: at, anchor, ..self.current_progress() },
+            Order::Inherit { .. } => Progress { is_heir: true, ..self.current_progress() },
+            Order::Hold { successor, upto } => {
+                self.replay.hold.set((successor, upto, self.common.io.now().plus(HOLD_MAX)));
+                return self.finish_window().await;
+            }
+            _ => return Ok(()),
+        };
+        self.log_progress(next, Admission::Always, &|_, _| ()).await.map_err(|error| self.feed_error(&error))?;
+        self.sync_replay().await
     }
 
     /// Whether some changes up to the position may not have run yet. No group ends meanwhile, because its marks would be lost.
@@ -120,7 +161,7 @@ impl Crossing {
         })
     }
 
-    async fn apply_page(self: Rc<Crossing>, successor: u64, page: Page, _counted: Rc<()>) -> Result<Id, String> {
+    async fn apply_page(self: Rc<Crossing>, successor: u64, mut page: Page, _counted: Rc<()>) -> Result<Id, String> {
         let _lease = self.charge_replay(2 * page.rows.len());
         let _turn = self.feed_turn().await;
         self.check_mirror(successor)?;
@@ -135,29 +176,34 @@ impl Crossing {
         if page.after != self.mirror_position() {
             return Err(Refusal::Position(self.mirror_position()).to_string());
         }
-        self.noted(self.run_page(successor, page).await)?;
+        let (held, upto, until) = self.replay.hold.get();
+        if held == successor && page.end > upto.max(page.after) && self.common.io.now() < until {
+            page.end = Some(upto).filter(|upto| *upto > page.after).ok_or("TRYAGAIN this mirror is being compared with its source")?;
+        }
+        self.noted(self.run_page(page).await)?;
         Ok(self.mirror_position())
     }
 
-    async fn run_page(self: &Rc<Crossing>, successor: u64, mut page: Page) -> Result<(), String> {
+    async fn run_page(self: &Rc<Crossing>, mut page: Page) -> Result<(), String> {
         while page.after < page.end {
             let mut layout = Layout::new(&self.databases);
             let window = plan(page.changes(), &mut layout, Bounds::USUAL, self.databases.shared.seed)?;
-            page.after = window.cut_after.unwrap_or(page.end);
+            let (had, end) = (self.current_progress(), window.cut_after.unwrap_or(page.end));
+            let anchor = had.anchor.within(&page, end);
+            page.after = end;
             if page.after == page.end {
                 page.rows = Vec::new();
             }
             let batches = batches_of(&window.bytes).map_err(damaged)?;
-            let had = self.replay.progress.borrow().clone();
             // Hosts keep their marks even if the first group loses its data, so the numbers follow the clock.
             let first_round = had.next_round.max(self.common.engine.stamp(self.common.io.wall_ms()).hlc());
             let next = Progress {
-                successor,
                 position: page.after,
-                replayed_ms: if had.successor == successor { had.replayed_ms } else { 0 },
+                anchor,
                 next_round: first_round + batches.last().map_or(0, |batch| batch.round + 1),
                 open: Some(Open { first_round, time_ms: window.time_ms.min(page.after.ms()), names: layout.names }),
                 pieces: 0,
+                ..had
             };
             self.log_window(next, &window.bytes).await.map_err(|error| self.feed_error(&error))?;
             self.run_window(&window.bytes).await?;

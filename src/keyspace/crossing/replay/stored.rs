@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! | --- | --- |
-//! | `replay` | the number 1, and a `Progress` |
+//! | `replay` | the number 1, and a `Progress`. Releases before 0.1.15 leave out its last two fields |
 //! | `window`, index (4 bytes, big-endian) | a piece of the window |
 //!
 //! Each piece is one cell, and the next window uses the same keys. So most pieces are overwritten in the memtable, and reach no table.
@@ -10,11 +10,12 @@
 use super::shape::Names;
 use crate::crossing::Crossing;
 use crate::messages::coded::{Coded, coded_struct};
-use ringkv_base::codec::Malformed;
+use ringkv_base::codec::{Malformed, Reader};
 use ringkv_base::limits::CHUNK_BYTES;
 use ringkv_base::record::{Kind, Record, Version};
 use ringkv_base::time::WallMs;
 use ringkv_engine::{Admission, Batch, EngineError};
+use ringkv_feed::anchor::Anchor;
 use ringkv_feed::id::Id;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -37,6 +38,10 @@ pub(super) struct Progress {
     /// How many pieces are stored. Without an open window they are garbage.
     pub pieces: u32,
     pub open: Option<Open>,
+    /// The last change up to the position.
+    pub anchor: Anchor,
+    /// See `Order::Inherit`.
+    pub is_heir: bool,
 }
 
 /// A decided window.
@@ -47,10 +52,23 @@ pub(super) struct Open {
     pub names: Names,
 }
 
-coded_struct!(Progress { successor, position, replayed_ms, next_round, pieces, open });
+coded_struct!(Progress { successor, position, replayed_ms, next_round, pieces, open, ..Progress::default() });
 coded_struct!(Open { first_round, time_ms, names });
 
 impl Progress {
+    fn to_cell(&self) -> Vec<u8> {
+        let mut out = [vec![FORMAT], self.encoded()].concat();
+        self.anchor.put(&mut out);
+        self.is_heir.put(&mut out);
+        out
+    }
+
+    fn of_cell(bytes: &[u8]) -> Result<Progress, Malformed> {
+        let reader = &mut Reader::new(bytes.strip_prefix(&[FORMAT]).ok_or(Malformed("a mirror of a later release"))?);
+        let old = Progress::read(reader)?;
+        Ok(if reader.is_empty() { old } else { Progress { anchor: Anchor::read(reader)?, is_heir: bool::read(reader)?, ..old } })
+    }
+
     pub(super) fn has_window(&self) -> bool {
         self.pieces > 0 || self.open.is_some()
     }
@@ -71,8 +89,7 @@ impl Crossing {
             && self.feed().state().epoch > 0
             && let Some(value) = self.common.engine.read_value(self.feed().key(0, PROGRESS), 0).await?
         {
-            let bytes = value.bytes.strip_prefix(&[FORMAT]).ok_or(Malformed("a mirror of a later release"));
-            self.replay.progress.replace(bytes.and_then(Progress::decode).map_err(corrupt)?);
+            self.replay.progress.replace(Progress::of_cell(&value.bytes).map_err(corrupt)?);
         }
         Ok(())
     }
@@ -127,10 +144,15 @@ impl Crossing {
         Ok(())
     }
 
-    async fn log_progress(&self, next: Progress, admission: Admission, add: &dyn Fn(&mut Batch, Version)) -> Result<(), EngineError> {
+    pub(super) async fn log_progress(
+        &self,
+        next: Progress,
+        admission: Admission,
+        add: &dyn Fn(&mut Batch, Version),
+    ) -> Result<(), EngineError> {
         let fill = |batch: &mut Batch, version| {
             add(batch, version);
-            batch.put_value(self.feed().key(0, PROGRESS), &[vec![FORMAT], next.encoded()].concat(), version, 0);
+            batch.put_value(self.feed().key(0, PROGRESS), &next.to_cell(), version, 0);
             batch.admit_as(admission);
         };
         self.databases.shared.write_when_possible(|| self.write(&[], false, fill)).await?;
@@ -146,8 +168,12 @@ mod tests {
     #[test]
     fn the_bytes_of_a_position_stay_readable() {
         let open = Some(Open { first_round: 7, time_ms: 8, names: vec![(b"a".to_vec(), 16)] });
-        let progress = Progress { successor: 1, position: Id::of_stream(2, 3), replayed_ms: 4, next_round: 5, pieces: 6, open };
-        assert_eq!(progress.encoded(), [1, 2, 3, 4, 5, 6, 1, 7, 8, 1, 1, b'a', 16]);
-        assert_eq!(Progress::decode(&progress.encoded()), Ok(progress));
+        let progress =
+            Progress { successor: 1, position: Id::of_stream(2, 3), replayed_ms: 4, next_round: 5, pieces: 6, open, ..Progress::default() };
+        let old = [1, 1, 2, 3, 4, 5, 6, 1, 7, 8, 1, 1, b'a', 16];
+        assert_eq!(Progress::of_cell(&old).as_ref(), Ok(&progress));
+        let progress = Progress { anchor: Anchor { id: Id::of_stream(2, 1), sum: 9 }, is_heir: true, ..progress };
+        assert_eq!(progress.to_cell(), [&old[..], &[2, 1, 9, 1]].concat());
+        assert_eq!(Progress::of_cell(&progress.to_cell()), Ok(progress));
     }
 }
