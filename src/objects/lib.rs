@@ -163,9 +163,9 @@ impl Store {
     pub fn create(&self, name: &str, bytes: Vec<u8>) -> Result<bool, String> {
         let (key, payload) = (self.key(name), PutPayload::from(bytes));
         self.repeat(async || match self.objects.put_opts(&key, payload.clone(), PutMode::Create.into()).await {
-            // An earlier try may have stored it. After 409, nobody may have.
-            Err(taken @ Error::AlreadyExists { .. }) => {
-                let found = read(self.objects.clone(), key.clone()).await?.ok_or(taken)?;
+            // Some try may have stored it, and a server may say so by a reset during the upload. After 409, none may have.
+            Err(error) if matches!(error, Error::AlreadyExists { .. }) || self.folder.is_none() && may_pass(&error) => {
+                let found = read(self.objects.clone(), key.clone()).await?.ok_or(error)?;
                 Ok(payload.iter().all(|bytes| *bytes == found))
             }
             put => put.map(|_| true),
