@@ -67,7 +67,7 @@ def set_back() -> None:
     node.restart().redis().call("rpush orders real")
     assert "set back" in run(node, "archive", *archive.words, code=1) and orders_in(archive) == [b"undone"]
     assert all("does not continue" in mirror(west, verb, node, code=code) for verb, code in [("follow", 2), ("switch", 1), ("verify", 1)])
-    for read in (["xread", "streams", "__feed__", position], ["xrange", "__feed__", b"(" + position, "+"]):
+    for read in (f"xread streams __feed__ {position.decode()}", f"xrange __feed__ ({position.decode()} +"):
         assert node.redis().ask(read).raw.startswith(b"-FEEDGAP")
     archive.archiver(node, "--take-over").await_line("saved a base")
     assert orders_in(archive) == [b"real"] and "keeps 30d" in run(node, "archive", *archive.words, "--list")

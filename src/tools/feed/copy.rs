@@ -98,13 +98,13 @@ impl Copier<'_> {
         (self.screen.say)(&format!("fetching the changes after {id} from the former source"));
         let mut former =
             Link::connect(&ClientConfig { addresses: addresses.split(',').map(str::to_owned).collect(), ..self.config.clone() })?;
-        // It must still be the cluster whose changes this one has.
-        let mut page = former
-            .read((end, status.anchor), Duration::ZERO)
-            .or_else(|why| if why.is("FEEDENDED") { Ok(Page::default()) } else { Err(why) })?;
-        while id < end.id && (page.complete_ms == 0 || page.after == end.id) {
-            page = former.read((Point { id, ..end }, Anchor::default()), Duration::ZERO)?;
-            page.end = page.end.min(end.id);
+        // It must still have the last change that this cluster got from it.
+        if let Some(why) = former.read((end, status.anchor), Duration::ZERO).err().filter(|why| !why.is("FEEDENDED")) {
+            return Err(why);
+        }
+        while id < end.id {
+            let mut page = former.read((Point { id, ..end }, Anchor::default()), Duration::ZERO)?;
+            page.end = if page.complete_ms == 0 { page.end.min(end.id) } else { end.id };
             self.add(&page)?;
             id = page.end;
         }
