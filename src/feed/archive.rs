@@ -66,13 +66,14 @@ pub struct Header {
     /// The number of the chain's first segment.
     pub chain_start: u64,
     pub cluster: u64,
-    /// See `Status::run` and `Writer::site`. These and the next two are 0 in format 1.
+    /// See `Status::run` and `Writer::site`. These and the next three are 0 in format 1.
     pub run: u64,
     pub site: u64,
     /// How far back a restore must reach.
     pub keep_ms: u64,
-    /// The last segment whose time lies before that of its predecessor, or 0.
+    /// The last segment whose time lies before that of its predecessor, or 0; and that predecessor's time.
     pub stepped: u64,
+    pub stepped_from_ms: WallMs,
     /// The chain can be restored up to this time of the source.
     pub time_ms: WallMs,
     /// The source's time when the segment was made.
@@ -116,12 +117,14 @@ impl Header {
             (_, changed_ms) => changed_ms.filter(|ms| (complete_ms..complete_ms + IDLE_MS).contains(ms)).unwrap_or(complete_ms),
         };
         let (number, time_ms) = (self.number + 1, times::advance(self.time_ms, read_ms));
+        let (stepped, stepped_from_ms) = if time_ms < self.time_ms { (number, self.time_ms) } else { (self.stepped, self.stepped_from_ms) };
         let header = Header {
             number,
             cluster: writer.cluster,
             run: status.run,
             site: writer.site,
-            stepped: if time_ms < self.time_ms { number } else { self.stepped },
+            stepped,
+            stepped_from_ms,
             time_ms,
             written_ms: status.now_ms,
             anchor: self.anchor.after(&page),
@@ -140,7 +143,8 @@ impl Header {
 
 impl Segment {
     pub fn encode(&self) -> Vec<u8> {
-        let Header { chain, chain_start, cluster, run, site, keep_ms, stepped, time_ms, written_ms, anchor, .. } = self.header;
+        let Header { chain, chain_start, cluster, run, site, keep_ms, stepped, stepped_from_ms, time_ms, written_ms, anchor, .. } =
+            self.header;
         let mut out = Vec::new();
         for number in [chain, chain_start, cluster, self.nonce, time_ms, written_ms] {
             put_varint(&mut out, number);
@@ -148,7 +152,7 @@ impl Segment {
         anchor.id.put(&mut out);
         put_bytes(&mut out, &self.catalog);
         // No page begins with 0.
-        for number in [0, anchor.sum, run, site, keep_ms, stepped] {
+        for number in [0, anchor.sum, run, site, keep_ms, stepped, stepped_from_ms] {
             put_varint(&mut out, number);
         }
         put_bytes(&mut out, self.unlogged.as_deref().unwrap_or_default().as_bytes());
@@ -160,16 +164,17 @@ impl Segment {
         let reader = &mut Reader::new(bytes);
         let [chain, chain_start, cluster, nonce, time_ms, written_ms] = read_numbers(reader)?;
         let (id, catalog) = (Id::read(reader)?, reader.bytes()?.to_vec());
-        let ([_, sum, run, site, keep_ms, stepped], unlogged) = match reader.rest() {
+        let ([_, sum, run, site, keep_ms, stepped, stepped_from_ms], unlogged) = match reader.rest() {
             [0, ..] => (read_numbers(reader)?, Some(String::from_utf8_lossy(reader.bytes()?).into_owned())),
-            _ => ([0; 6], None),
+            _ => ([0; 7], None),
         };
         let page = Page::decode(reader.rest())?;
         if !(1..=number).contains(&chain_start) || stepped > number {
             return Err(Malformed("it lies outside its chain"));
         }
         let (anchor, end) = (Anchor { id, sum }, Point { history: page.history, id: page.end });
-        let header = Header { number, chain, chain_start, cluster, run, site, keep_ms, stepped, time_ms, written_ms, anchor, end };
+        let header =
+            Header { number, chain, chain_start, cluster, run, site, keep_ms, stepped, stepped_from_ms, time_ms, written_ms, anchor, end };
         Ok(Segment { header, catalog, page, unlogged, nonce })
     }
 }

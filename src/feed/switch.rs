@@ -362,8 +362,8 @@ mod tests {
     #[test]
     fn orders_are_read_as_they_are_written() {
         let parse = |line: &str| Order::parse(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        let lines = "ON,ON KEEP 5 BYTES 0,OFF,FENCE # #,LOAD # 1-2,LOAD # 1-2 REPLACE,LOADED #,FOLLOW # 1-2 # 3-4,PROMOTE #,PROMOTE # FORCE,\
-             ANCHOR # 1-2 1-1/a,INHERIT #,HOLD # 1-2";
+        let lines = "ON,ON KEEP 5 BYTES 0,OFF,FENCE # #,LOAD # 1-2,LOAD # 1-2 REPLACE,LOADED #,FOLLOW # 1-2 # 3-4,PROMOTE #,\
+                     PROMOTE # FORCE,ANCHOR # 1-2 1-1/a,INHERIT #,HOLD # 1-2";
         for line in lines.replace('#', "0123456789abcdef").split(',') {
             assert_eq!(parse(&line.to_lowercase()).unwrap().words().join(" "), line);
         }

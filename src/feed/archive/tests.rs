@@ -155,6 +155,18 @@ fn a_time_is_exact_or_unclear_whatever_the_clock_has_done() {
 }
 
 #[test]
+fn a_time_is_unclear_if_only_its_false_crossing_is_kept() {
+    let mut log = vec![first_segment()];
+    for second in [200, 120, 125, 210, 215] {
+        log.push(timed_segment(log[log.len() - 1].header, 7, &[], (at(110), second)));
+    }
+    for kept in [1, 2].map(|pruned| log[pruned..].to_vec()) {
+        let is_unclear = |second: u64| matches!(Goal::At(second * 1000).locate(&kept, &[base(110)]), Err(Miss::Unclear(_)));
+        assert_eq!([122, 150, 212].map(is_unclear), [true, true, false]);
+    }
+}
+
+#[test]
 fn the_same_words_keep_their_goal_or_are_refused() {
     let plan = Plan { words: 1, moment: Moment { chain: 9, limit: at(5), time_ms: 5 }, was_source: true, ..Plan::default() };
     assert_eq!(Plan::decode(&plan.encode()), Ok(plan));

@@ -14,6 +14,8 @@ use ringkv_base::time::WallMs;
 pub(super) const SKEW_MS: u64 = 2_000;
 /// A short step casts doubt on the times that lie this near to it.
 const NEAR_MS: u64 = 3_600_000;
+/// A larger step that is pruned casts no doubt. Otherwise a clock that was years ahead would spoil all those years.
+const PRUNED_STEP_MS_MAX: u64 = 86_400_000;
 
 /// When a change ran. That is the time of its id, unless stamps were ahead of the clock.
 pub fn time_of(id: Id, change: Change<'_>) -> WallMs {
@@ -105,10 +107,17 @@ fn has_false_time(log: &dyn Log, crossing: &Header) -> Result<bool, Miss> {
     Ok(false)
 }
 
+/// Whether the clock had passed a time before the log begins. Then the true crossing may be pruned.
+fn is_crossed_before(log: &dyn Log, time_ms: WallMs) -> Result<bool, Miss> {
+    let Some(last) = log.header_upto(u64::MAX)?.filter(|last| last.stepped > 0) else { return Ok(false) };
+    let oldest = first_segment(log, 1..=last.number, |_| true)?.unwrap_or(last);
+    Ok(time_ms < oldest.time_ms || time_ms < oldest.stepped_from_ms && oldest.stepped_from_ms < oldest.time_ms + PRUNED_STEP_MS_MAX)
+}
+
 /// The chain that has a time, and its last position up to then.
 pub(super) fn position_at(log: &dyn Log, time_ms: WallMs) -> Result<(u64, Id), Miss> {
     let course = course_of_log(log, time_ms)?;
-    let (chosen, mut candidates) = (course.choose(), Vec::new());
+    let (chosen, mut candidates) = (if is_crossed_before(log, time_ms)? { None } else { course.choose() }, Vec::new());
     for (before, number) in course.crossings.iter().rev().map(|(pair, _)| pair).filter(|pair| chosen.is_none_or(|it| it == *pair)) {
         let segment = number.map(|number| log.segment_upto(number)).transpose()?.flatten();
         let is_at_end = before.time_ms == time_ms;

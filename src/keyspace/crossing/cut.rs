@@ -122,7 +122,10 @@ impl Crossing {
             return Err("TRYAGAIN the role of the feed has changed".into());
         }
         let stamp = cut.stamp.filter(|_| before.role == Role::Source).unwrap_or(before.until);
-        let anchor = self.last_change(if before.role == Role::Source { last.stamp } else { first.stamp }, stamp).await?;
+        let low = if before.role == Role::Source { last.stamp } else { first.stamp };
+        // The search seals the hosts too, though only after their writers have gone on.
+        let is_unsealed = self.feed().is_planted(ringkv_feed::Planted::CutWithoutSeal);
+        let anchor = if is_unsealed { Anchor::default() } else { self.last_change(low, stamp).await? };
         Ok((cut, Point { history: before.history, id: Id::end_of(stamp) }, anchor))
     }
 

@@ -329,7 +329,10 @@ impl Days {
         }
         self.talk([new], async move |[link]| tools::promote(link, false, takes_archive).await)?;
         (self.source, self.disks, self.archivers[old].writer.takes_over) = (new, None, false);
+        let last = self.moments.len() - 1;
         self.go_back().and_then(|()| self.archive_all())?;
+        // Both regions are sources, and the archive is that of the old one until it has changed hands.
+        self.moments[last].0 = *self.moments[last].0.start()..=self.stage.io.wall_ms();
         self.use_stranger(old).and_then(|()| self.run_followers())
     }
 
@@ -355,7 +358,7 @@ impl Days {
         self.follow(1 - self.source, SPARE).map(drop)
     }
 
-    /// The archiver runs before and after it. Otherwise the wrong times would look like those of a quiet day. A cluster refuses such a clock.
+    /// The archiver runs before and after it. Otherwise wrong times would look like a quiet day's. A cluster refuses such a clock.
     fn shift_clock(&mut self) -> Checked {
         let (Servers::Lone(run), Servers::Lone(_)) = (&self.regions[self.source].servers, &self.regions[1 - self.source].servers) else {
             return Ok(());
