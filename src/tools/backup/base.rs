@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A base gives up after so many failures in a row without a new row. A failover or a restart takes fewer.
+/// A base gives up after so many failures at the same key. A failover or a restart takes fewer.
 const FAILURES_MAX: u32 = 60;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -47,10 +47,10 @@ impl Base {
 
     /// Writes the keys of the cut, or of the cuts that take its place.
     fn save_keys(&mut self, job: &mut Job<'_>, strict: &[Namespace], writer: &mut Writer<'_>, warn: fn(&str)) -> Result<(), String> {
-        let (mut synced, mut failures, mut rows) = ((self.origin.point, self.origin.anchor), 0, 0);
+        let (mut synced, mut failures, mut reached) = ((self.origin.point, self.origin.anchor), 0, None);
         let mut outcome = self.cut.save_all(job, strict, writer).map_err(Stop::Failed);
         loop {
-            failures = if std::mem::replace(&mut rows, writer.rows()) == rows { failures + 1 } else { 1 };
+            failures = if reached.replace(self.cut.progress.clone()) == reached { failures + 1 } else { 1 };
             match outcome {
                 Ok(()) => return Ok(()),
                 Err(Stop::Failed(why)) if self.cut.has_layout() && !writer.has_failed() && failures < FAILURES_MAX => match failures {

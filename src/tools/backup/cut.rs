@@ -46,7 +46,7 @@ struct Listed {
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Progress {
+pub(super) enum Progress {
     /// The last key of which the file has a piece.
     At(Vec<u8>),
     Done,
@@ -62,7 +62,7 @@ pub(super) struct Cut {
     /// The layout. Only a base has one, and only while no key moves.
     maps: BTreeMap<Home, KeyMap>,
     /// What the file has, from this cut and earlier ones.
-    progress: BTreeMap<Name, Progress>,
+    pub(super) progress: BTreeMap<Name, Progress>,
     /// By database.
     rules: Vec<Vec<Rule>>,
     kept_ms: u64,

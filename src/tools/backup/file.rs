@@ -186,10 +186,6 @@ impl<'a> Writer<'a> {
         self.row(PIECES, Some(part), row)
     }
 
-    pub(crate) fn rows(&self) -> u64 {
-        self.rows
-    }
-
     /// Whether the output has refused some bytes.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
