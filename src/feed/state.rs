@@ -367,7 +367,7 @@ impl Status {
         let is_whole = !state.is_copy() && self.first == since && id <= state.parent.id;
         // The anchor of a mirror belongs to the history that it follows.
         let has_anchor = self.anchor.is_known() && state.role != Role::Mirror;
-        let is_at_anchor = id == self.anchor.id || id > self.anchor.id && id.index == u16::MAX;
+        let is_at_anchor = [self.anchor.id, Id::end_of(self.anchor.id.stamp)].contains(&id);
         (is_whole && (id == state.parent.id || has_anchor && is_at_anchor)).then_some(since)
     }
 
@@ -431,6 +431,16 @@ mod tests {
         assert_eq!(east.after(Order::Follow { at: base, base: next }, facts), Err(Refusal::Position(next.id)));
         obey(&mut east, Order::Follow { at: west.parent, base: next }, 30, none);
         assert_eq!((east.role, east.until, east.check_read(base)), (Role::Mirror, 20, Ok(())));
+    }
+
+    #[test]
+    fn an_heir_takes_only_the_last_ids_of_its_parent() {
+        let (last, parent) = (Id { stamp: 5, host: 1, index: 1 }, Point { history: 7, id: Id::end_of(9) });
+        let state = State { role: Role::Source, history: 8, since: 12, parent, ..State::default() };
+        let status = Status { state, first: Id::end_of(12), anchor: Anchor::at(last), ..Status::default() };
+        assert_eq!([last, Id::end_of(5), parent.id].map(|id| status.resume(id)), [Some(status.first); 3]);
+        // The last two come from a copy of the parent that went another way.
+        assert_eq!([last.previous(), Id::end_of(7), Id::end_of(10)].map(|id| status.resume(id)), [None; 3]);
     }
 
     #[test]
