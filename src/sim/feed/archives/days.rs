@@ -251,7 +251,9 @@ impl Days {
             }
             self.talk([mirror, source], async |[own, other]| tools::replace(own, other).await)?;
         }
-        self.excused[1] = false;
+        // A source that was set back may still write below the clock of the mirror's base.
+        let is_ahead = async |[own, other]: &mut [Link; 2]| Ok(own.status().await?.position > other.status().await?.last);
+        self.excused[1] = self.excused[1] && self.talk([mirror, source], is_ahead)?;
         compare("the source", &self.data(source)?, self.present())
     }
 
