@@ -11,7 +11,7 @@ use crate::anchor::Anchor;
 use crate::id::Id;
 use crate::page::Page;
 use crate::state::{Point, Status, alias};
-pub use goal::{Cursor, Goal, Log, Miss, Moment, Plan, Request, end_of_chain, first_segment, is_restoring, passes};
+pub use goal::{Cursor, Goal, Log, Miss, Moment, Plan, Request, end_of_chain, is_restoring, passes};
 use ringkv_base::checksum::{hash64, hash64_seeded};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::time::{WallMs, hlc_ms};
@@ -236,11 +236,11 @@ impl Manifest {
 }
 
 /// How many of the oldest bases no moment of the last `keep_ms` needs. `bases` are in the order of their segments. The log is needed from
-/// the segment of the next base on. A base from the future had a wrong clock, so the next one decides for it.
+/// the segment of the next base on. A base had a wrong clock if it lies in the future, or before an earlier base. The next one decides.
 pub fn outdated_bases(bases: &[Manifest], now_ms: WallMs, keep_ms: u64) -> usize {
     let is_old = |base: &Manifest| base.begun_ms.max(base.time_ms).saturating_add(keep_ms) <= now_ms;
     let candidates = bases.iter().take_while(|base| is_old(base) || base.time_ms > now_ms + SILENCE_MS).count();
-    bases[..candidates].iter().rposition(is_old).unwrap_or(0)
+    (0..candidates).filter(|at| is_old(&bases[*at])).max_by_key(|at| bases[*at].time_ms).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -19,8 +19,12 @@ pub trait Log {
     }
 }
 
-/// A binary search. All later segments of the range are reached, too.
-pub fn first_segment(log: &dyn Log, numbers: RangeInclusive<u64>, is_reached: impl Fn(&Header) -> bool) -> Result<Option<Header>, String> {
+/// Finds the first segment of a range for which `is_reached` holds. It must hold for all later ones, too.
+pub(super) fn first_segment(
+    log: &dyn Log,
+    numbers: RangeInclusive<u64>,
+    is_reached: impl Fn(&Header) -> bool,
+) -> Result<Option<Header>, String> {
     let (mut low, mut high, mut found) = (1.max(*numbers.start()), *numbers.end(), None);
     let mut probe = low;
     while low <= high {

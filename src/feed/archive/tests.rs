@@ -106,6 +106,7 @@ fn pruning_keeps_the_base_of_every_moment_in_the_range() {
     assert_eq!([5, 19, 20, 99].map(|second| outdated([10, 20, 30], second)), [0, 0, 1, 2]);
     assert_eq!([29, 30].map(|second| outdated([10, 9_999, 30], second)), [0, 2]);
     assert_eq!(outdated([10, 50, 1], 30), 0);
+    assert_eq!([30, 50].map(|second| outdated([10, 1, 50], second)), [0, 2]);
 }
 
 /// The times of the changes that a restore replays, in seconds.
