@@ -164,8 +164,13 @@ def goals() -> None:
     run(target, "restore", *archive.words, "--replace", "--at", archive.ranges()[0][0])
     assert target.tool("get", "old", "--namespace", "locks").strip() == "key"
     assert not any(row["strict"] for row in json.loads(target.tool("ns", "list", "--json"))["namespaces"])
-    archiver.stop()
     part.unlink()
+    # This run fails in its check, and leaves the cluster usable.
+    again = Process("restore", *Region([target]).command(*restore, "--replace", "--quorum", "keep"))
+    wait_for("the check fails", lambda: archive.await_now(node) and not again.is_running())
+    assert "nothing was deleted" in again.said()
+    assert "give one of the two" in run(target, *restore, "--replace", "--quorum", "keep", code=1)
+    archiver.stop()
     archiver.spawn()
     archiver.await_line("(?s)is missing.*saved a base")
 

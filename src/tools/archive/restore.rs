@@ -60,7 +60,8 @@ pub fn restore(place: &Path, flags: &Recovery, extras: Extras, config: &ClientCo
         warn(&format!("an earlier restore has come to {}; going on from there", show(found.position.ms())));
     } else {
         let begun = restore.begin(link, &found.state, (base, last)).map_err(|why| format!("{why}; nothing was deleted"));
-        if begun.is_err() && !is_restoring(&link.status()?.state) {
+        // A cluster that is in use has refused the command. Any other failure is an interruption.
+        if begun.is_err() && !flags.replace && !is_restoring(&link.status()?.state) {
             link.set_note(Note::Restore, b"")?;
         }
         let successor = begun?;
@@ -73,8 +74,10 @@ pub fn restore(place: &Path, flags: &Recovery, extras: Extras, config: &ClientCo
     } else {
         warn("the change feed is on, with a new history");
     }
-    link.set_note(Note::Restore, b"")?;
-    restore.finish(config, extras, base, &replayed)
+    let said = restore.finish(config, extras, base, &replayed)?;
+    // This user may have lost its rights by now. A plan that stays only makes the next restore ask for an exact time.
+    let _ = link.set_note(Note::Restore, b"");
+    Ok(said)
 }
 
 fn request_of(flags: &Recovery) -> Request {
@@ -330,7 +333,7 @@ impl Restore<'_> {
             return Err(OTHER_RUN.to_owned());
         }
         // The source has removed a quorum namespace before it made a strict one of that name.
-        let may_delete: fn(&str) -> bool = if self.plan.had_quorum_keys { |_| false } else { |_| true };
+        let may_delete: fn(&str) -> bool = if self.plan.had_quorum_keys || self.keeps_quorum() { |_| false } else { |_| true };
         let mut create = |client: &mut _, name: &str| {
             backup::make_way(config, client, (name, "strict"), may_delete).map_err(Failure::Unavailable)?;
             create_strict(client, name)
