@@ -109,13 +109,20 @@ fn an_export_has_one_moment_of_all_databases_while_a_client_writes() {
 }
 
 /// Starts an export through `reader` and does not read it, while `writer` replaces all data. The file must be as the data was before.
-pub fn read_slowly(writer: &Node, reader: &Node, folder: &Path) {
+/// The error is an export that was cut off.
+pub fn read_slowly(writer: &Node, reader: &Node, folder: &Path) -> Result<(), String> {
     let mut client = Typed::connect(writer.redis);
     let fill = |value: &str| (0..6).map(|at| set_long(&format!("long{at}"), value, 1_000_000)).collect::<Vec<_>>();
-    type_in(&mut client, &[fill("old"), vec![format!("select 1\r\nrpush list {}", each(2_000, |at| at.to_string()))]].concat());
+    type_in(
+        &mut client,
+        &[vec!["flushall".to_owned()], fill("old"), vec![format!("select 1\r\nrpush list {}", each(2_000, |at| at.to_string()))]].concat(),
+    );
     assert_eq!(client.answer(), ":2000");
     let file = folder.join("before.rdb");
     let ended = export(reader, &file, &[]);
+    if ended.err.contains("the leader may have changed") {
+        return Err(ended.err);
+    }
     assert_eq!(ended.code, 0, "{ended:?}");
 
     let (mut slow, mut mark) = (Typed::connect(reader.redis), String::new());
@@ -128,17 +135,18 @@ pub fn read_slowly(writer: &Node, reader: &Node, folder: &Path) {
     type_in(&mut client, &[vec!["lset list 900 new".to_owned(), "flushall".to_owned()], fill("new")].concat());
     let mut late = Vec::new();
     slow.reader.read_to_end(&mut late).expect("the whole file");
-    let late = late.strip_suffix(mark["$EOF:".len()..].trim_end().as_bytes()).expect("the mark ends it");
+    let late = late.strip_suffix(mark["$EOF:".len()..].trim_end().as_bytes()).ok_or("the file ends before its mark")?;
     // The time in the header differs, and so the checksum.
     let early = std::fs::read(file).expect("it was written");
     assert!(late.len() == early.len() && late[100..late.len() - 8] == early[100..early.len() - 8]);
+    Ok(())
 }
 
 #[test]
 fn a_slow_reader_gets_the_old_data_and_stops_no_writer() {
     let folder = Folder::new();
     let node = start(&folder);
-    read_slowly(&node, &node, folder.path());
+    read_slowly(&node, &node, folder.path()).unwrap();
 }
 
 #[test]

@@ -65,8 +65,10 @@ fn fail_over(cluster: &mut Cluster, round: u32) -> bool {
 #[test]
 fn a_follower_passes_an_export_on() {
     let cluster = Cluster::start();
-    let leader = leader(&cluster);
-    crate::export::read_slowly(cluster.node(leader), cluster.node((leader + 1) % NODES), cluster.folder.path());
+    without_election(&cluster, |_| {
+        let leader = leader(&cluster);
+        crate::export::read_slowly(cluster.node(leader), cluster.node((leader + 1) % NODES), cluster.folder.path())
+    });
 }
 
 #[test]
