@@ -40,8 +40,8 @@ pub fn is_time(stamp: Stamp) -> bool {
 
 /// A stamp a little above a clock, at which a history begins or ends. Consumers get it as an id, so it must not look like a time.
 pub fn border_above(clock: Stamp, random: u64) -> Stamp {
-    let stamp = clock + random % SALTS;
-    if is_time(stamp) { stamp + 2 } else { stamp }
+    let stamp = clock.saturating_add(random % SALTS);
+    if is_time(stamp) { stamp.saturating_add(2) } else { stamp }
 }
 
 impl Anchor {

@@ -14,7 +14,8 @@
 //! | `server` | function libraries, users and settings |
 //! | `base` | the same for archives and mirrors, at a point of the feed |
 //! | `resume` | the keys that have changed since a base lost its cut |
-//! | `compare` | nothing: it compares two cuts |
+//!
+//! `compare` compares the cuts of two clusters.
 
 mod base;
 mod calls;

@@ -27,7 +27,7 @@ pub enum MirrorTask {
         #[command(flatten)]
         source: SourceFlags,
     },
-    /// Swap the roles of SOURCE and of its mirror at --host; no write is lost
+    /// Swap the roles of SOURCE and of its mirror at --host; no write of databases or strict namespaces is lost
     ///
     /// It catches up, fences the source, replays the rest, and promotes the mirror. After a failure, run it again.
     Switch {

@@ -148,7 +148,7 @@ impl Feed {
             let (run, clock) = (self.common.io.random_u64().max(1), self.common.engine.clock());
             // The nodes of a cluster watch each other's clocks.
             if !self.common.engine.has_journal() && hlc_ms(clock) > self.common.io.wall_ms() + ringkv_base::limits::CLOCK_SKEW_MS_MAX {
-                self.observe(clock + run % LEAP_MAX);
+                self.observe(clock.saturating_add(run % LEAP_MAX));
             }
             run
         })
@@ -159,7 +159,7 @@ impl Feed {
         let (of_node, now_ms) = (&self.common.node.redis().feed_clock, self.common.io.wall_ms());
         self.observe(of_node.load(Ordering::Acquire).max(salted(now_ms, self.run())));
         let mut version = self.common.engine.stamp(now_ms);
-        while is_time(version.hlc()) {
+        while is_time(version.hlc()) && version.hlc() < Stamp::MAX {
             version = self.common.engine.stamp(now_ms);
         }
         of_node.fetch_max(version.hlc(), Ordering::AcqRel);

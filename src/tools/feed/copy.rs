@@ -120,22 +120,19 @@ impl Copier<'_> {
             Some("0" | "0-0") => Some(status.first),
             Some(id) => Some(Id::parse(id.as_bytes()).ok_or_else(|| Failure::Refused(format!("`{id}` is no id; write 1798761600123-0")))?),
         };
-        let (last, mut trouble) = (self.last_id()?, String::new());
-        let mut id = last.map(|last| status.resume(last).unwrap_or(last));
+        let mut id = self.last_id()?.map(|last| status.resume(last).unwrap_or(last));
         if let Some(behind) = id.filter(|id| status.has_former_at(*id)) {
             match self.copy_former(behind.max(asked.filter(|asked| *asked != status.first).unwrap_or_default()), status) {
                 Ok(is_copied) => id = if is_copied { Some(status.first) } else { id },
                 Err(Failure::Unavailable(why)) if asked.is_none() => {
                     return Err(Failure::Unavailable(format!("the former source: {why}; --after 0 goes on without its last changes")));
                 }
-                Err(why) => trouble = format!(" (the former source: {why})"),
+                Err(why) => (self.screen.warn)(&format!("the last changes of the former source are not copied: {why}")),
             }
         }
         let (id, first) = (id.max(asked).unwrap_or(status.last), status.first);
         if id < first {
-            return Err(Failure::Refused(format!(
-                "the feed lacks the changes from {id} to {first}{trouble}; --after 0 goes on without them"
-            )));
+            return Err(Failure::Refused(format!("the feed lacks the changes from {id} to {first}; --after 0 goes on without them")));
         }
         // Another copy may have raised the stream's id since the first status.
         let newest = self.link.status()?;

@@ -157,9 +157,7 @@ pub(super) fn explain_obstacle(obstacle: Obstacle) -> &'static str {
         Obstacle::Fenced => "this cluster is fenced; `ringkv mirror switch` at its mirror finishes the switch",
         Obstacle::NoMirror => "this cluster is a source, and the other one does not follow it; run `ringkv mirror follow` there",
         Obstacle::TwoSources => "this cluster was promoted, but its old source still takes writes; `ringkv mirror follow` there fences it",
-        Obstacle::Copy => {
-            "both clusters take writes, since one was restored or rehearses; to make that a mirror, run `ringkv feed off` there"
-        }
+        Obstacle::Copy => "both clusters take writes, since one was restored or rehearses; the future mirror needs `ringkv feed off` first",
         Obstacle::OtherHeir => "the source is fenced in favour of another mirror",
     }
 }

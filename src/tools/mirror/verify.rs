@@ -42,7 +42,7 @@ pub(super) fn run(clusters: &Clusters) -> Result<(), Failure> {
     found.lines.iter().for_each(|line| (screen.say)(line));
     pair.other.left_out().inspect(|line| (screen.warn)(line));
     if found.differing > 0 {
-        let advice = "`ringkv mirror promote --rehearse` tells how to give it a new base";
+        let advice = "for a new base, run `mirror promote --rehearse`, `feed off` and `mirror follow --replace` here";
         return refused(&format!("the mirror differs from its source in at least {} things; {advice}", found.differing));
     }
     (screen.say)(&format!("the mirror equals its source, with {} keys at {}", found.keys, moment::show(source_ms)));

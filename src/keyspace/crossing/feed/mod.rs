@@ -1,5 +1,6 @@
 //! Joins the hosts of the change feed. The *first host* is core 0 of a lone node, or the leader of a cluster's first group. It changes
-//! the state (`orders`), and resolves and merges the feed (`reader`). This file has its requests, and each host's answers.
+//! the state (`orders`), and resolves and merges the feed (`reader`). It checks readers (`anchors`), and keeps the tools' `notes`.
+//! This file has its requests, and each host's answers.
 
 mod anchors;
 mod notes;

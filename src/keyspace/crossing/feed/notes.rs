@@ -1,4 +1,4 @@
-//! At the first host: the little that tools must remember between their runs. The cluster only keeps the bytes.
+//! At the first host: stores the notes that tools keep between their runs. The cluster only keeps the bytes.
 
 use crate::crossing::Crossing;
 use ringkv_base::limits::CHUNK_BYTES;
