@@ -4,12 +4,11 @@
 use super::lost::{LostRange, position_below, position_of};
 use crate::format::block::{BlockCursor, BlockView};
 use crate::format::manifest::{Edit, TableRecord};
-use crate::format::table::Header;
+use crate::format::table::{Bounds, Header, Properties};
 use crate::format::{is_chunked, parse_place};
 use crate::lsm::levels::TableRef;
 use crate::lsm::tables::{Memory, NewTable, Output, Tables, cache_id, or_full, prefix_of};
 use crate::offline::pieces::{Piece, TablePieces};
-use crate::store::Core;
 use crate::store::repair::TokenRange;
 use crate::table::{Cause, Table, breathe};
 use crate::{Engine, EngineError};
@@ -58,6 +57,31 @@ impl Holes {
         }
     }
 
+    /// The same for a table that does not open. Without its index, all behind the first bad block is one hole.
+    async fn find_among(pieces: &TablePieces, record: &TableRecord, salt: u64) -> Holes {
+        let (mut holes, mut walk, mut is_open) = (Holes::default(), pieces.blocks(salt), false);
+        let mut from = (&record.first).max(&record.from).clone();
+        while let Some(piece) = walk.next().await {
+            let block = match piece {
+                Piece::Block(block) => block,
+                Piece::Lost { offset, .. } => {
+                    holes.offsets.insert(offset);
+                    is_open = true;
+                    continue;
+                }
+            };
+            if std::mem::take(&mut is_open) && from < block.first {
+                holes.places.push(from.clone()..block.first);
+            }
+            if block.last == record.last {
+                return holes;
+            }
+            from = from.max([&block.last[..], &[0]].concat());
+        }
+        holes.places.push(from..[&record.last[..], &[0]].concat());
+        holes
+    }
+
     /// Whether this is a piece of a large string that a hole cuts through. It is of no use, and would hide an older, whole string.
     fn cuts(&self, place: &[u8], cell: &[u8]) -> bool {
         let is_inside = |edge: &Vec<u8>| edge.len() > prefix_of(place).len() && edge.starts_with(prefix_of(place));
@@ -101,18 +125,16 @@ impl Tables {
     }
 }
 
-impl Core {
+impl Tables {
     /// The ranges that this core loses with some blocks of a table.
-    fn lost_with(&self, table: &TableRef<Table>, holes: &Holes) -> Vec<LostRange> {
-        let (state, mut lost) = (self.tables.manifest().state(), Vec::new());
-        for bound in table.table.properties().bounds.iter() {
-            let (namespace, vnode) = (bound.namespace, bound.vnode);
-            let counts = self.owns(vnode) && table.record.start_of(vnode).is_some();
-            if !counts || table.is_void(state.vnodes.get(namespace, vnode).drop_seq) {
+    fn lost_with(&self, (record, properties): (&TableRecord, &Properties), holes: &Holes, owns: &dyn Fn(u32) -> bool) -> Vec<LostRange> {
+        let (state, mut lost) = (self.manifest().state(), Vec::new());
+        for Bounds { namespace, vnode, greatest: newest, .. } in properties.bounds.iter() {
+            let counts = owns(vnode) && record.start_of(vnode).is_some();
+            if !counts || record.seqs.1 < state.vnodes.get(namespace, vnode).drop_seq {
                 continue;
             }
-            let whole = TokenRange::of_vnode(namespace, vnode, self.store.vnodes());
-            let newest = Tables::newest_in(&table.table, namespace, vnode).expect("the table has this vnode");
+            let whole = TokenRange::of_vnode(namespace, vnode, self.config.vnodes);
             let before = holes.places.partition_point(|hole| position_below(&hole.end) < (namespace, whole.first));
             for hole in holes.places[before..].iter().take_while(|hole| position_of(&hole.start) <= (namespace, whole.last)) {
                 if state.lost.iter().len() + lost.len() >= RANGES_MAX {
@@ -151,8 +173,9 @@ impl Engine {
     async fn try_rewrite(&self, table: &TableRef<Table>) -> Result<(), EngineError> {
         let (core, tables, record) = (&self.core, &self.core.tables, &table.record);
         let holes = Holes::find(table).await?;
+        let lost = || tables.lost_with((record, table.table.properties()), &holes, &|vnode| core.owns(vnode));
         let is_of_notes = |lost: &LostRange| lost.tokens.namespace == NAMESPACE_SYSTEM;
-        let has_notes = core.lost_with(table, &holes).iter().any(is_of_notes) && self.store_notes().await?;
+        let has_notes = lost().iter().any(is_of_notes) && self.store_notes().await?;
         let mut output = tables.output((record.level, record.run), record.seqs, record.entries);
         let copied = tables.copy_sound_blocks(table, &holes, &mut output).await;
         let _turn = tables.expiry().turn().await;
@@ -161,7 +184,7 @@ impl Engine {
             output.abandon().await;
             return copied;
         }
-        let (new, mut lost) = (output.take(), core.lost_with(table, &holes));
+        let (new, mut lost) = (output.take(), lost());
         lost.retain(|lost| !(has_notes && is_of_notes(lost)));
         tables.stats().note_written(Cause::Mend, new.iter().map(|new| new.record.bytes).sum());
         let edits = replacing(record, &new).into_iter().chain(lost.iter().copied().map(Edit::Lost)).collect();
@@ -182,44 +205,64 @@ fn report(tables: &Tables, why: &str, lost: &[LostRange]) {
     });
 }
 
-/// At a start: replaces a table that does not open because of `why`, if all its entries can still be read. The next start removes the old
-/// file, which other cores may share.
+/// At a start: replaces a table that does not open because of `why`. The next start removes the old file, which other cores may share.
 ///
 /// # Errors
-/// `why` if an entry may be missing; of the disk.
+/// `why` if a block is bad, and so are the index, which finds the others, or the properties, which name its vnodes; of the disk.
 pub(crate) async fn rebuild(tables: &Tables, record: &TableRecord, why: EngineError) -> Result<Vec<NewTable>, EngineError> {
+    let salt = Header::new(tables.manifest().identity(), cache_id(record.id)).salt;
+    let Ok(pieces) = TablePieces::read(&tables.io, &tables.config.dir.join(record.id.file_name()), Some(salt)).await else {
+        return Err(why);
+    };
+    let holes = Holes::find_among(&pieces, record, salt).await;
+    let lost = match &pieces.properties {
+        _ if holes.places.is_empty() => Vec::new(),
+        Ok(properties) if pieces.index.is_ok() && pieces.salt(None) == Some(salt) => {
+            tables.lost_with((record, properties), &holes, &|_| true)
+        }
+        _ => return Err(why),
+    };
+    // The node's own records have no other copy.
+    if lost.iter().any(|lost| lost.tokens.namespace == NAMESPACE_SYSTEM) {
+        return Err(why);
+    }
     let mut output = tables.output((record.level, record.run), record.seqs, record.entries);
-    if !matches!(copy_pieces(tables, record, &mut output).await, Ok(true)) {
+    if !matches!(copy_pieces(tables, (&pieces, record, salt), &holes, &mut output).await, Ok(true)) {
         output.abandon().await;
         return Err(why);
     }
     let new = output.take();
-    tables.manifest().commit(replacing(record, &new), |_| ()).await?;
-    report(tables, &why.to_string(), &[]);
+    tables.manifest().commit(replacing(record, &new).into_iter().chain(lost.iter().copied().map(Edit::Lost)).collect(), |_| ()).await?;
+    report(tables, &why.to_string(), &lost);
     Ok(new)
 }
 
-/// Returns whether the sound blocks reach from the table's start to its last place without a gap.
-async fn copy_pieces(tables: &Tables, record: &TableRecord, output: &mut Output<'_>) -> Result<bool, EngineError> {
-    let salt = Header::new(tables.manifest().identity(), cache_id(record.id)).salt;
-    let pieces = TablePieces::read(&tables.io, &tables.config.dir.join(record.id.file_name()), Some(salt)).await?;
-    let (start, mut walk, mut is_whole) = ((&record.first).max(&record.from), pieces.blocks(salt), false);
+/// Returns whether this second reading has met the same bad blocks.
+async fn copy_pieces(
+    tables: &Tables,
+    (pieces, record, salt): (&TablePieces, &TableRecord, u64),
+    holes: &Holes,
+    output: &mut Output<'_>,
+) -> Result<bool, EngineError> {
+    let (start, mut walk, mut bad) = ((&record.first).max(&record.from), pieces.blocks(salt), BTreeSet::new());
     while let Some(piece) = walk.next().await {
-        let Piece::Block(block) = piece else {
-            is_whole = false;
-            continue;
+        let block = match piece {
+            Piece::Block(block) => block,
+            Piece::Lost { offset, .. } => {
+                bad.insert(offset);
+                continue;
+            }
         };
-        is_whole |= block.first <= *start;
         let corrupt = |what| EngineError::corrupt(&pieces.name, block.offset, what);
         let (view, mut cursor) = (BlockView::new(&block.content).map_err(corrupt)?, BlockCursor::default());
-        while is_whole && let Some(cell) = cursor.advance(&view).map_err(corrupt)? {
-            if cursor.place >= *start {
+        while let Some(cell) = cursor.advance(&view).map_err(corrupt)? {
+            if cursor.place >= *start && !holes.cuts(&cursor.place, &block.content[cell.clone()]) {
                 add(tables, output, &cursor.place, &block.content[cell]).await?;
             }
         }
         if block.last == record.last {
-            return output.finish().await.map(|()| is_whole);
+            break;
         }
     }
-    Ok(false)
+    output.finish().await.map(|()| bad == holes.offsets)
 }

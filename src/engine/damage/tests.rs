@@ -158,6 +158,24 @@ fn damage_outside_the_blocks_costs_no_key_whether_a_scrub_or_a_start_finds_it() 
 }
 
 #[test]
+fn a_start_that_meets_a_bad_filter_or_header_and_a_bad_block_loses_only_that_block() {
+    for seed in 0..8 {
+        let machine = Machine::new(seed);
+        let model = machine.live(async move |engine, _, machine| {
+            let mut model = Model::new();
+            fill(engine, &mut Prng::new(seed), 1, &mut model).await;
+            machine.flip(engine, 0, |table| seed % 2 * table.footer.filter + 3);
+            machine.flip(engine, 0, |table| table.footer.volatile * (seed + 1) / 8 - 1);
+            model
+        });
+        machine.live(async move |engine, _, _| {
+            let lost = refused(engine, &model).await.len();
+            assert!((1..20).contains(&lost), "seed {seed}: {lost} keys are refused");
+        });
+    }
+}
+
+#[test]
 fn a_loss_ends_only_for_one_who_has_seen_it_and_goes_with_its_namespace() {
     Machine::new(1).live(async |engine, care, machine| {
         fill(engine, &mut Prng::new(1), 1, &mut Model::new()).await;
