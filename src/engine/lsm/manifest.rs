@@ -275,8 +275,16 @@ impl std::ops::Deref for FileBytes {
     }
 }
 
+/// How much room for later edits a new file has.
+#[derive(Clone, Copy)]
+enum Length {
+    Ample,
+    /// For a full disk. The old file's room comes back, so flushes, merges and decisions go on.
+    Scant,
+}
+
 /// Writes a whole manifest of `state` under `number` into a folder, durable. Gives the file, its next group, its end and its length.
-async fn write_whole(io: &Io, dir: &Path, identity: Identity, number: u64, state: &State) -> Result<Log, EngineError> {
+async fn write_whole(io: &Io, dir: &Path, identity: Identity, number: u64, state: &State, length: Length) -> Result<Log, EngineError> {
     let mut bytes = header_block(identity, number);
     let (mut group, mut next_group, mut pending) = (Vec::new(), 0, 0);
     for edit in state.edits() {
@@ -293,7 +301,11 @@ async fn write_whole(io: &Io, dir: &Path, identity: Identity, number: u64, state
     bytes.extend_from_slice(&group_blocks(identity, number, next_group, &group));
     next_group += 1;
     let end_bytes = bytes.len() as u64;
-    bytes.resize((bytes.len() * 4).max(FILE_BYTES_MIN).next_multiple_of(BLOCK_BYTES), 0);
+    let file_bytes = match length {
+        Length::Ample => (bytes.len() * 4).max(FILE_BYTES_MIN),
+        Length::Scant => bytes.len() + BLOCK_BYTES,
+    };
+    bytes.resize(file_bytes.next_multiple_of(BLOCK_BYTES), 0);
     let file = io.open(&dir.join(file_name(number)), OpenHow::Create).await?;
     for (index, part) in bytes.chunks(WRITE_BYTES).enumerate() {
         io.write(&file, (index * WRITE_BYTES) as u64, to_buf(io, part), false).await?;
@@ -330,7 +342,7 @@ async fn sweep(io: &Io, dir: &Path, in_force: Option<u64>) -> std::io::Result<()
 /// Of the writes.
 pub(crate) async fn write_new(io: &Io, dir: &Path, identity: Identity, state: &State) -> Result<(), EngineError> {
     sweep(io, dir, None).await?;
-    drop(write_whole(io, dir, identity, 1, state).await?);
+    drop(write_whole(io, dir, identity, 1, state, Length::Ample).await?);
     switch(io, dir, 1).await?;
     Ok(io.sync_dir(dir).await?)
 }
@@ -349,7 +361,7 @@ pub(crate) async fn exists(io: &Io, dir: &Path) -> std::io::Result<bool> {
 pub(crate) async fn settle(io: &Io, dir: &Path, identity: Identity) -> Result<(), EngineError> {
     let (state, number, _) = load(io, dir, identity).await?;
     remove_left(io, dir, number + 1).await?;
-    match supersede(io, dir, identity, number, &state).await {
+    match supersede(io, dir, identity, number, &state, Length::Ample).await {
         Ok(_) => Ok(io.remove(&dir.join(file_name(number))).await?),
         Err(EngineError::DiskFull) => {
             io.sync_dir(dir).await?;
@@ -364,9 +376,9 @@ pub(crate) async fn settle(io: &Io, dir: &Path, identity: Identity) -> Result<()
 ///
 /// # Errors
 /// `DiskFull`: nothing has changed. Else it is not known which of the two a loss of power leaves in force.
-async fn supersede(io: &Io, dir: &Path, identity: Identity, old: u64, state: &State) -> Result<Log, EngineError> {
+async fn supersede(io: &Io, dir: &Path, identity: Identity, old: u64, state: &State, length: Length) -> Result<Log, EngineError> {
     let written = async {
-        let log = write_whole(io, dir, identity, old + 1, state).await?;
+        let log = write_whole(io, dir, identity, old + 1, state, length).await?;
         switch(io, dir, log.number).await?;
         Ok(log)
     };
@@ -595,7 +607,11 @@ impl Manifest {
 
     async fn replace(&self, state: State) -> Result<(), EngineError> {
         let old = self.log.borrow().number;
-        let log = supersede(&self.io, &self.dir, self.identity, old, &state).await?;
+        let write = |length| supersede(&self.io, &self.dir, self.identity, old, &state, length);
+        let log = match write(Length::Ample).await {
+            Err(EngineError::DiskFull) => write(Length::Scant).await?,
+            written => written?,
+        };
         *self.log.borrow_mut() = log;
         {
             // Numbers may have been drawn meanwhile.

@@ -141,3 +141,18 @@ fn a_full_disk_refuses_a_commit_that_needs_room_and_takes_it_when_there_is_some(
     });
     ended.unwrap().unwrap();
 }
+
+#[test]
+fn edits_go_on_while_the_disk_has_room_for_the_state_alone() {
+    let world = World::new(2);
+    let (machine, inside) = (world.add_machine(Faults::default()), world.clone());
+    let ended = on(&world, machine, |io| async move {
+        let manifest = open(&io).await?;
+        inside.set_capacity(machine, inside.disk_bytes(machine) + 4 * BLOCK_BYTES as u64);
+        for hlc in 1..=500 {
+            manifest.raise_ceiling(hlc).await?;
+        }
+        open(&io).await.map(|manifest| manifest.state().clock_ceiling)
+    });
+    assert_eq!(ended.unwrap().unwrap(), 500);
+}
