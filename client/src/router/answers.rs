@@ -229,7 +229,9 @@ impl Router {
             self.topology.refresh.wanted_from.get_or_insert(self.topology.home);
         }
         let is_movable = is_cluster && !matches!(operation.target, Target::Only(_));
-        let is_transient = is_unknown || is_overload || is_removed || error.is_harmless() || is_movable && is_local(&error);
+        // A coordinator with a full disk may be unable to stamp a write that the other replicas would take.
+        let is_full = matches!(error, ClientError::Failed { code: ErrorCode::DiskFull, .. }) && is_new_failure && !has_one_seat;
+        let is_transient = is_unknown || is_overload || is_removed || error.is_harmless() || is_movable && (is_full || is_local(&error));
         let is_safe = operation.is_repeatable() || !operation.is_in_doubt;
         let may_retry = is_transient && is_safe && operation.retries < retries_max && now < operation.give_up_at;
         operation.is_spent = !may_retry;

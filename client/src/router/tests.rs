@@ -222,6 +222,15 @@ fn overload_backs_off_and_is_reported_in_the_end() {
 }
 
 #[test]
+fn a_put_passes_a_node_whose_disk_is_full() {
+    let mut cluster = warm(true);
+    cluster.full = vec![owner()];
+    assert!(matches!(cluster.ask(put()).0, Ok(Answer::Done(_))));
+    cluster.full = (0..NODES).collect();
+    assert!(matches!(cluster.ask(put()).0, Err(ClientError::Failed { code: ErrorCode::DiskFull, .. })));
+}
+
+#[test]
 fn a_deadline_covers_all_tries() {
     let mut cluster = warm(true);
     cluster.options.deadline = Some(Duration::MAX);

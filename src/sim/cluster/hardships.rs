@@ -240,7 +240,12 @@ impl Run {
 
     /// Puts other keys of all vnodes. Returns the first refusal.
     fn put_others(&mut self, keys: &Keys, bytes: usize) -> Result<(), String> {
-        let (node, namespace, salt) = (self.any_member(), keys.space.namespace, self.prng.next_u64());
+        let node = self.any_member();
+        self.put_others_at(node, keys, bytes)
+    }
+
+    fn put_others_at(&mut self, node: SocketAddr, keys: &Keys, bytes: usize) -> Result<(), String> {
+        let (namespace, salt) = (keys.space.namespace, self.prng.next_u64());
         self.learn("writing other keys", async move |io| {
             let (mut quiet, value) = (Quiet::open(io.clone(), node).await?, &vec![1; bytes]);
             for key in (0..48).map(|number| format!("other {salt} {number}")) {
@@ -259,11 +264,27 @@ impl Run {
             && let Err(why) = self.read(keys, (node, Level::Quorum), |_| true).and_then(|()| self.put_others(keys, 1))
         {
             self.world.run_for(Duration::from_millis(250));
-            if full.is_empty() || is_served(self)? && self.put_others(keys, 1).is_err() && is_served(self)? {
+            if full.is_empty() || is_served(self)? && self.refuses_where_serving(keys)? && is_served(self)? {
                 return Err(format!("the status says that all keys are served: {why}"));
             }
         }
         Ok(())
+    }
+
+    /// Whether a node refuses puts though the status counts it as serving. Clients leave the other nodes.
+    fn refuses_where_serving(&mut self, keys: &Keys) -> Result<bool, String> {
+        for node in self.members().1 {
+            if self.is_serving(node)? && self.put_others_at(address(self.nodes[node].machine), keys, 1).is_err() && self.is_serving(node)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn is_serving(&mut self, node: usize) -> Result<bool, String> {
+        let status: serde_json::Value = self.say("--json status")?.parse().map_err(|why| format!("the status is no JSON: {why}"))?;
+        let row = status["nodes"].as_array().into_iter().flatten().find(|row| row["id"] == node + 1);
+        row.and_then(|row| row["serving"].as_bool()).ok_or_else(|| format!("the status lacks node {}: {status}", node + 1))
     }
 
     /// Data fills these disks. Reads go on, and a change is decided.

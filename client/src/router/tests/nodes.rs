@@ -55,6 +55,8 @@ pub(super) struct Cluster {
     pub fails_at: Option<(&'static str, State)>,
     /// This request is answered `Overloaded` so many times.
     pub refuses: (&'static str, u32),
+    /// These nodes refuse puts, because their disks are full.
+    pub full: Vec<usize>,
     /// Nodes fail, return and refuse at random.
     pub chaos: Option<Prng>,
     pub log: Vec<Seen>,
@@ -119,6 +121,7 @@ impl Cluster {
             slow_one_in: usize::MAX,
             fails_at: None,
             refuses: ("", 0),
+            full: Vec::new(),
             chaos: None,
             log: Vec::new(),
             dials: 0,
@@ -252,6 +255,7 @@ impl Cluster {
         self.log.push(Seen { node, name, guard, is_refused });
         match command {
             _ if is_refused => Reply::Error(ErrorReply::new(ErrorCode::Overloaded, "busy")),
+            Command::Put(_) if self.full.contains(&node) => Reply::Error(ErrorReply::new(ErrorCode::DiskFull, "the disk is full")),
             Command::Get { .. } => Reply::Absent,
             Command::Call(_) => Reply::Called(vec![Item::Null].into()),
             _ => Reply::Done { version: version.unwrap_or(Version::put(self.now.0, 1)) },
