@@ -11,6 +11,7 @@ mod commits;
 mod disk;
 mod early;
 mod journal;
+mod parked;
 pub(crate) mod reads;
 mod timers;
 
@@ -91,6 +92,7 @@ pub(crate) struct Replica {
     applied: Applied,
     proposals: journal::Proposals,
     pub backlog: backlog::Backlog,
+    parked: parked::Parked,
     timers: Timers,
     early: Early,
     watch: DiskWatch,
@@ -148,6 +150,7 @@ impl Replica {
             applied: Applied::new(&begun),
             proposals: journal::Proposals::default(),
             backlog: backlog::Backlog::default(),
+            parked: parked::Parked::default(),
             timers: Timers::default(),
             early: Early::default(),
             watch: DiskWatch::new(io.now(), setup.last_life),
@@ -371,10 +374,7 @@ impl Replica {
     pub(crate) fn on_envelope(&self, from: NodeId, envelope: Envelope) {
         let now = self.io.read_clock();
         self.state.borrow_mut().heard.insert(from, now);
-        // An entry that the log has no room for is dropped. The leader sends it again.
-        if self.is_over() || envelope.entry_bytes().is_some_and(|bytes| self.log_takes(bytes).is_err()) {
-            return;
-        }
+        let Some(envelope) = self.pass_or_park(from, envelope).filter(|_| !self.is_over()) else { return };
         let had_lease = self.has_lease();
         match envelope {
             Envelope::Ask { ask, wall_ms } => {

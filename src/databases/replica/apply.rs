@@ -245,9 +245,11 @@ impl Replica {
             }
             // The log must reach back to a copy that is on its way.
             let awaits_copy = self.copy_from.get().is_some() && self.engine().has_lost_ranges();
+            let flushed = self.applied.flushed.get();
+            let has_work = || self.is_over() || is_mark_due() || self.applied.flushed.get() != flushed;
             match if awaits_copy { None } else { self.applied.take_flushed() } {
                 Some(entry) => self.note_start(&entry).await.unwrap_or_else(|error| self.end(Over::Failed(error))),
-                None => race(self.io.tick(LOOK_EVERY), self.changed.until(|| self.is_over() || is_mark_due())).await,
+                None => race(self.io.tick(LOOK_EVERY), self.changed.until(has_work)).await,
             }
         }
     }
@@ -266,6 +268,7 @@ impl Replica {
         };
         self.write_start(Start { released, ..self.start_at(entry) }).await?;
         self.log.release(released);
+        self.unpark();
         Ok(())
     }
 

@@ -119,6 +119,7 @@ impl Journal for Replica {
 
     fn release(&self, upto: Seq) {
         self.applied.flushed.set(upto);
+        self.changed.raise();
     }
 
     fn wal(&self) -> &Wal {

@@ -79,6 +79,7 @@ impl Replica {
             }
             // A full log refuses writes, so no write would trigger the flush that frees it.
             self.engine().flush_if_due();
+            self.unpark();
             self.drive(|_, _| ());
             self.set_clock();
             self.keep_early_time(now);
