@@ -24,6 +24,8 @@ runs! {
     slow_clients: "--crowds --seeds 16",
     native_clients: "--clients --seeds 12",
     large_pops_of_many_rounds: "--crowds --seed 1886230143769247823",
+    followers_whose_logs_wait_for_a_flush: "--crowds --seed 1886303656047804536",
+    long_strings_that_wait_for_their_pieces: "--crowds --seed 1886292121765281988",
     a_purge_whose_replica_falls_silent: "--cluster --seed 1886249917967499286",
     a_write_whose_replica_leaves: "--conflicts --seed 842709301826010912",
     a_join_that_ends_before_its_node_listens: "--cluster --seed 1886281211961147409",

@@ -375,7 +375,7 @@ impl DatabasePart {
         if steps.len() > FIRST_SLICE as usize || attempt.pins.borrow().bytes() > attempt.bytes_max {
             return Err(RunError::Retry(Retry::Yield));
         }
-        let begun = answer.out.len();
+        let (begun, capacity) = (answer.out.len(), answer.out.capacity());
         let done = self.compute(steps, attempt, None, answer).and_then(|computed| match computed.writes.len() {
             // A blocked client must be served right after the write that it waits for, before the next command runs.
             _ if attempt.bundle == Some(Bundle::Writes) && self.is_awaited(&computed.writes) => Err(RunError::Retry(Retry::Yield)),
@@ -385,8 +385,8 @@ impl DatabasePart {
         });
         if done.is_err() {
             let dropped = answer.out.drain(begun..).len();
-            // The commands may wait now, and nobody pays for that memory.
-            if dropped > CONNECTION_OUT_BYTES_FREE {
+            // The commands may wait now, and nobody pays for that memory. A long string reserves it before it misses a piece.
+            if dropped.max(answer.out.capacity().saturating_sub(capacity)) > CONNECTION_OUT_BYTES_FREE {
                 *answer.out = answer.out.clone();
             }
         }
