@@ -3,6 +3,7 @@
 import itertools
 import socket
 import struct
+import sys
 import threading
 from collections import Counter
 from http.client import HTTPConnection
@@ -32,6 +33,11 @@ class FaultyStore(ThreadingHTTPServer):
         turn, rest = divmod(next(self.counts[method]), self.every)
         self.happened[fault := "none" if rest else self.faults[turn % len(self.faults)]] += 1
         return fault
+
+    def handle_error(self, request: socket.socket | tuple[bytes, socket.socket], client_address: object) -> None:
+        """A client may hang up at any time."""
+        if not isinstance(sys.exception(), ConnectionError):
+            super().handle_error(request, client_address)
 
     def note_part(self, path: str, size: int) -> None:
         self.parts[path] = size

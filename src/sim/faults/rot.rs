@@ -3,9 +3,11 @@
 //! While clients work, one node rots at a time, because a new write may have only two copies. `hardships` lets several rot at once.
 
 use crate::cluster::Run;
+use ringkv_base::prng::Prng;
 use ringkv_base::record::NAMESPACE_SYSTEM;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_engine::Care;
+use ringkv_io::sim::{MachineId, World};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,8 +16,23 @@ use std::time::Duration;
 /// What runs count.
 pub(crate) const ROT: &str = "tables rotten";
 pub(crate) const MENDED: &str = "damage mended";
-/// A restart met damage in the node's own records before a scrub did. The message names `replace`.
+/// A restart met damage in the node's own records, or in both the index and a block of a table, before a scrub did. The message names `replace`.
 const BEYOND_MENDING: &str = "damaged node replaced";
+
+/// Flips bits in the tables below a folder. Returns false if there are none.
+pub(crate) fn flip_bits(world: &World, machine: MachineId, folder: &str, prng: &mut Prng) -> bool {
+    let mut tables = world.tree(machine).into_iter().collect::<Vec<(String, u64)>>();
+    tables.retain(|(name, bytes)| name.starts_with(folder) && name.ends_with(".table") && *bytes > 0);
+    if tables.is_empty() {
+        return false;
+    }
+    for _ in 0..prng.between(1, 20) {
+        let (name, bytes) = prng.pick(&tables).expect("there are some");
+        // Where nothing was written there is nothing to flip.
+        let _ = world.rot(machine, Path::new(name), prng.below(*bytes));
+    }
+    true
+}
 
 impl Run {
     pub(crate) fn care(&self, node: usize) -> Option<Arc<Care>> {
@@ -24,21 +41,25 @@ impl Run {
 
     pub(crate) fn rot_tables(&mut self, node: usize) {
         let (machine, data) = (self.nodes[node].machine, format!("{}/", self.nodes[node].data()));
-        let mut tables = self.world.tree(machine).into_iter().collect::<Vec<(String, u64)>>();
-        tables.retain(|(name, bytes)| name.starts_with(&data) && name.ends_with(".table") && *bytes > 0);
-        if tables.is_empty() {
+        if !flip_bits(&self.world, machine, &data, &mut self.prng) {
             return;
-        }
-        for _ in 0..self.prng.between(1, 20) {
-            let (name, bytes) = self.prng.pick(&tables).expect("there are some");
-            // Where nothing was written there is nothing to flip.
-            let _ = self.world.rot(machine, Path::new(name), self.prng.below(*bytes));
         }
         self.note(format!("bits flip in tables of node {}", node + 1));
         self.nodes[node].rotten_until = Some(self.world.now().plus(Duration::from_millis(self.prng.between(100, 4_000))));
         self.nodes[node].has_rotted = true;
         self.nodes[node].life.iter_mut().for_each(|life| life.is_scrubbed = false);
         self.happened(ROT);
+    }
+
+    /// Follows the advice of a node whose replica does not start on its rotten tables. Returns false for any other trouble.
+    pub(crate) fn replaces_rotten(&mut self, node: usize, trouble: &str) -> bool {
+        let is_advised = self.nodes[node].has_rotted && trouble.contains("cluster replace");
+        if is_advised {
+            self.note(format!("node {}: {trouble}", node + 1));
+            self.happened(BEYOND_MENDING);
+            self.bury(node);
+        }
+        is_advised
     }
 
     /// A rotten node counts as whole again when a scrub has ended and nothing is left to mend.

@@ -1,7 +1,7 @@
 //! `ringkv sim --archives`: two regions, an archive and a consumer live through days with an operator (rules T7, T9 and T12).
 //!
-//! Nodes crash, disks are set back and cloned, clocks are wrong, and the store fails and loses objects. The operator switches, promotes,
-//! rehearses and restores, and is interrupted. The one check: **whatever succeeds equals a true moment of the source.**
+//! Nodes crash, clocks are wrong, and the store fails and loses objects. Disks rot, fill, hang, are set back and are cloned. The operator
+//! switches, promotes, rehearses and restores, and is interrupted. The one check: **whatever succeeds equals a true moment of the source.**
 //!
 //! The nodes are real. The tools use threads and sockets, so `tools` takes their steps here, by the rules of `ringkv_feed`.
 //!
@@ -63,7 +63,7 @@ impl Kind for Archives {
     }
 
     fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
-        all.missing(days::EVENTS.iter().map(|(name, ..)| name).filter(|_| all.is_long()))
+        all.missing(days::EVENTS.iter().map(|(name, ..)| name).chain([&days::GIVEN_UP]).filter(|_| all.is_long()))
     }
 }
 

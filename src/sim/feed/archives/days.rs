@@ -1,5 +1,7 @@
 //! Draws the events of a run, and checks each against what the source's clients have seen.
 
+mod sick_disks;
+
 use super::super::link::{Link, transaction};
 use super::super::region::{Region, Servers, Stage};
 use super::store::Store;
@@ -22,12 +24,13 @@ const SPARE: usize = 2;
 /// `--at` may miss by the skew that it allows.
 const PRECISION_MS: u64 = 2_000;
 const ROUNDS_MAX: u32 = 100;
+pub(super) const GIVEN_UP: &str = "a reader gives up";
 
 type Checked = Result<(), String>;
 type Event = (&'static str, u64, fn(&Archives) -> bool, fn(&mut Days) -> Checked);
 
 /// Each with its weight.
-pub(super) const EVENTS: [Event; 17] = [
+pub(super) const EVENTS: [Event; 20] = [
     ("writes", 24, |_| true, |days| days.write(days.source)),
     ("archivers run", 14, |_| true, Days::run_archivers),
     ("followers run", 8, |_| true, Days::run_followers),
@@ -42,6 +45,9 @@ pub(super) const EVENTS: [Event; 17] = [
     ("the disks are copied", 4, |set| set.disks, Days::copy_disks),
     ("the disks are set back", 3, |set| set.disks, Days::set_back),
     ("a clone runs", 3, |set| set.disks, Days::run_clone),
+    ("disks fill", 2, |set| set.disks, |days| days.fill_or_hang(true)),
+    ("disks hang", 1, |set| set.disks, |days| days.fill_or_hang(false)),
+    ("tables rot", 2, |set| set.disks, Days::rot),
     ("a clock is wrong", 2, |set| set.clock, Days::shift_clock),
     ("time passes", 8, |set| set.time, Days::pass_time),
     ("an object is lost", 1, |set| set.store, Days::lose_object),
@@ -63,6 +69,8 @@ pub(super) struct Days {
     disks: Option<Vec<DiskImage>>,
     /// Whether a refusal of the source's archiver, of the follower and of the consumer would have a reason.
     excused: [bool; 3],
+    /// If it is set, a conversation may end with `GIVEN_UP`.
+    patience: Option<Duration>,
 }
 
 pub(super) fn run(setup: &Setup<Archives>) -> Outcome {
@@ -98,6 +106,7 @@ impl Days {
             consumer: Consumer::default(),
             disks: None,
             excused: [false; 3],
+            patience: None,
             stage,
             prng,
         })
@@ -133,10 +142,18 @@ impl Days {
         talk: impl AsyncFnOnce(&mut [Link; N]) -> Result<T, String> + 'static,
     ) -> Result<T, String> {
         let mut links = regions.map(|at| self.regions[at].ports.link());
-        self.stage.run(&mut self.regions.each_mut(), async move { talk(&mut links).await })
+        let (io, patience) = (self.stage.io.clone(), self.patience);
+        self.stage.run(&mut self.regions.each_mut(), async move {
+            let Some(patience) = patience else { return talk(&mut links).await };
+            io.within(patience, talk(&mut links)).await.ok_or(GIVEN_UP)?
+        })
     }
 
     fn data(&mut self, at: usize) -> Result<Data, String> {
+        // A rotten source may refuse its keys, and still give its feed.
+        if self.patience.is_some() && at == self.source {
+            return Ok(self.present().clone());
+        }
         self.talk([at], async |[link]| data_of(link).await)
     }
 
