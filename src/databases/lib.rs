@@ -70,6 +70,9 @@ pub trait Host {
     /// Says a sentence to the operator.
     fn warn(&self, sentence: &str);
 
+    /// The nodes for whose copies this leader waits.
+    fn publish_learners(&self, _nodes: &[u64]) {}
+
     /// The leader, while this node cannot open connections to it. The replica tells it so over a link that still works.
     fn blocked_leader(&self) -> Option<u64>;
 

@@ -194,6 +194,8 @@ impl Life {
     async fn keep_publishing(self: Rc<Life>) {
         loop {
             figures::publish(&self.replica, self.serving().map(|shard| &**shard));
+            let members = self.replica.members();
+            self.replica.setup.host.publish_learners(self.serving().map_or(&[], |_| members.learners()));
             self.replica.setup.plan.registry.take_warnings().iter().for_each(|line| self.replica.setup.host.warn(line));
             self.replica.engine().set_packed(&self.replica.setup.plan.redis.strict.packed());
             start::mark_partitions(self.replica.engine()).await;

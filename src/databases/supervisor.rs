@@ -132,7 +132,11 @@ impl Supervisor {
         };
         let living = async {
             if let Err(failure) = live(io.clone(), setup.clone()).await {
-                let why = failure.about(&setup.plan.data).explain();
+                let is_damage = matches!(&failure, StartFailure::Engine(error) if error.is_damage());
+                let mut why = failure.about(&setup.plan.data).explain();
+                if is_damage {
+                    why += &format!("; stop this node, and say: ringkv cluster replace {} NEW", setup.nodes.me());
+                }
                 setup.host.warn(&format!("this node's replica of {} has stopped: {why}", name_of(group)));
                 self.node.registry.stopped(endpoint_of(group), &why);
                 inbox.stop();
@@ -191,6 +195,10 @@ impl Host for NodeHost {
 
     fn publish(&self, report: Report) {
         self.core.node.registry.publish_databases(self.group, report);
+    }
+
+    fn publish_learners(&self, nodes: &[u64]) {
+        self.core.node.registry.health.publish_learners(endpoint_of(self.group), nodes);
     }
 
     fn beat(&self, io: &Io) {

@@ -110,7 +110,7 @@ pub(crate) fn judge_keys(cluster: &Cluster, topology: &Topology, heard: &[bool],
 }
 
 /// Advice for a move that needs a node that has died since it began.
-pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology) -> Option<String> {
+pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology, vitals: &BTreeMap<u64, Vitals>) -> Option<String> {
     let only_copy = |vnode| Some(topology.replicas(vnode, 1)).filter(|it| it.pending.is_some()).map(|it| it.owners[0]);
     let sources = topology.moving().take_while(|_| cluster.has_singles()).filter_map(only_copy).filter(|at| !topology.is_replaced(*at));
     let needed = topology.moving().flat_map(|vnode| all_takers(topology, vnode));
@@ -122,8 +122,15 @@ pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology) -> Option<S
     if topology.moving().len() > 0 && cluster.check_majorities(topology, &last_flip).is_err() {
         needed.extend(topology.members().map(|node| node.spec.id));
     }
-    let dead = needed.into_iter().find(|node| !cluster.is_alive(*node))?;
-    Some(format!("the move waits for node {dead}, which is down: start it, or say ringkv cluster cancel and repeat the change"))
+    let waits = |dead| format!("the move waits for node {dead}, which is down: start it, or say ringkv cluster cancel");
+    if let Some(dead) = needed.into_iter().find(|node| !cluster.is_alive(*node)) {
+        return Some(waits(dead) + " and repeat the change");
+    }
+    // A group that a cancelled move has taken away from a dead owner cannot go back.
+    let learners = vitals.values().filter_map(|it| it.upkeep.as_ref()).flat_map(|it| it.learners.iter().copied());
+    let is_needed = |node: &u64| crate::moves::awaited_groups(cluster, topology).any(|group| group.destination.contains(node));
+    let dead = learners.filter(|node| !cluster.is_alive(*node)).find(is_needed)?;
+    Some(waits(dead) + ", replace that node or let it leave, and repeat the change")
 }
 
 /// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.

@@ -330,6 +330,15 @@ fn may_need_leaver(cluster: &Cluster, topology: &Topology) -> bool {
         && all.filter(|group| !have_databases_moved(cluster, topology, groups::vnode_of(*group))).count() > 0
 }
 
+/// The groups that must change their voters before the move ends.
+pub(super) fn awaited_groups(cluster: &Cluster, topology: &Topology) -> impl Iterator<Item = databases::Placement> {
+    let has_leaver = topology.nodes().iter().any(|node| node.state == NodeState::Leaving);
+    let vnodes: Vec<u32> = if has_leaver { (0..topology.vnodes()).collect() } else { topology.moving().collect() };
+    vnodes
+        .into_iter()
+        .filter_map(|vnode| unmoved_group(cluster, topology, vnode).and_then(|_| databases::Placement::of_vnode(topology, vnode)))
+}
+
 /// The strict data of an earlier release does not move, so no node that runs may leave before it is converted. A dead one must.
 pub(super) fn waits_for_conversion(cluster: &Cluster, topology: &Topology) -> bool {
     let is_given_up = |node: &Node| node.state == NodeState::Leaving && node.spec.id != cluster.me && !cluster.is_alive(node.spec.id);

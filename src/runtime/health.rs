@@ -125,6 +125,8 @@ pub struct Health {
     standing: Mutex<Standing>,
     activity: Mutex<BTreeMap<u16, Activity>>,
     arrears: Mutex<BTreeMap<u16, Arrears>>,
+    /// By the endpoints of their groups.
+    learners: Mutex<BTreeMap<u16, Vec<u64>>>,
     load: Mutex<Option<Load>>,
     has_new_load: AtomicBool,
     /// Of the other nodes that have replied in the last round.
@@ -140,6 +142,7 @@ impl Health {
     /// The thread of `core` has ended.
     pub fn forget(&self, core: u16) {
         lock(&self.heartbeats).remove(&core);
+        lock(&self.learners).remove(&core);
     }
 
     pub fn publish(&self, standing: Standing) {
@@ -194,6 +197,10 @@ impl Health {
 
     pub fn publish_arrears(&self, core: u16, arrears: Arrears) {
         lock(&self.arrears).insert(core, arrears);
+    }
+
+    pub fn publish_learners(&self, endpoint: u16, nodes: &[u64]) {
+        lock(&self.learners).insert(endpoint, nodes.to_vec());
     }
 
     pub fn publish_activity(&self, core: u16, activity: Activity) {
@@ -261,7 +268,8 @@ pub fn vitals(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vitals {
     let (health, ailments, mut arrears) = (&plan.registry.health, ailments(plan, now, wall_ms), Arrears::default());
     let refuses = ailments.iter().any(|ailment| matches!(ailment.cause, Cause::Stopped | Cause::DiskFull | Cause::DiskHangs));
     lock(&health.arrears).values().for_each(|of_core| arrears.add(of_core));
-    let upkeep = Upkeep::new(refuses, plan.engine.care.as_ref().map(|care| care.condition()).unwrap_or_default(), arrears);
+    let learners = lock(&health.learners).values().flatten().copied().collect();
+    let upkeep = Upkeep::new(refuses, plan.engine.care.as_ref().map(|care| care.condition()).unwrap_or_default(), arrears, learners);
     Vitals { ailment: ailments.into_iter().find(is_own).map(|ailment| ailment.why), load: lock(&health.load).clone(), upkeep: Some(upkeep) }
 }
 

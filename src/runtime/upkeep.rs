@@ -5,7 +5,7 @@ use crate::vitals::Vitals;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_cluster::repair_plan::Arrears;
 use ringkv_engine::Condition;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Of one node.
@@ -21,13 +21,15 @@ pub struct Upkeep {
     pub obstacle: Option<String>,
     pub scrub_percent: Option<u8>,
     pub arrears: Arrears,
+    /// The nodes that must get a copy before a group that this node leads can change its voters.
+    pub learners: BTreeSet<u64>,
 }
 
 impl Upkeep {
-    pub(crate) fn new(refuses_writes: bool, condition: Condition, arrears: Arrears) -> Upkeep {
+    pub(crate) fn new(refuses_writes: bool, condition: Condition, arrears: Arrears, learners: BTreeSet<u64>) -> Upkeep {
         let Condition { damaged_tables, waiting_tables, lost_ranges, first_lost, obstacle, scrub_percent, .. } = condition;
         let first_lost = first_lost.map(|lost| lost.to_string()).unwrap_or_default();
-        Upkeep { refuses_writes, damaged_tables, waiting_tables, lost_ranges, first_lost, obstacle, scrub_percent, arrears }
+        Upkeep { refuses_writes, damaged_tables, waiting_tables, lost_ranges, first_lost, obstacle, scrub_percent, arrears, learners }
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
@@ -37,6 +39,8 @@ impl Upkeep {
         let Arrears { oldest, unseen, owed } = &self.arrears;
         let counts = [self.damaged_tables, self.waiting_tables, self.lost_ranges, oldest.as_secs(), *unseen, owed.len() as u64];
         counts.into_iter().chain(owed.iter().flat_map(|(node, count)| [*node, *count])).for_each(|number| put_varint(out, number));
+        put_varint(out, self.learners.len() as u64);
+        self.learners.iter().for_each(|node| put_varint(out, *node));
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Upkeep, Malformed> {
@@ -54,6 +58,7 @@ impl Upkeep {
                 unseen: reader.varint()?,
                 owed: (0..reader.varint()?).map(|_| Ok((reader.varint()?, reader.varint()?))).collect::<Result<_, Malformed>>()?,
             },
+            learners: (0..if reader.is_empty() { 0 } else { reader.varint()? }).map(|_| reader.varint()).collect::<Result<_, _>>()?,
         })
     }
 

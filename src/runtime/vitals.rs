@@ -82,10 +82,11 @@ mod tests {
         let mut upkeep = Upkeep { refuses_writes: true, obstacle: Some("no".to_owned()), scrub_percent: Some(7), ..Upkeep::default() };
         upkeep.arrears.owed.insert(3, 9);
         for older in [Vitals::default(), Vitals { ailment: Some("why".to_owned()), load: Some(load), upkeep: None }] {
-            let vitals = Vitals { upkeep: Some(upkeep.clone()), ..older.clone() };
+            let old = Vitals { upkeep: Some(upkeep.clone()), ..older.clone() };
+            let vitals = Vitals { upkeep: Some(Upkeep { learners: [4].into(), ..upkeep.clone() }), ..older.clone() };
             let bytes = vitals.encode();
             assert_eq!(Vitals::decode(&[&bytes[..], b"more"].concat()), Ok(vitals));
-            assert_eq!(Vec::from_iter((0..bytes.len()).flat_map(|end| Vitals::decode(&bytes[..end]))), [older]);
+            assert_eq!(Vec::from_iter((0..bytes.len()).flat_map(|end| Vitals::decode(&bytes[..end]))), [older, old]);
         }
     }
 }

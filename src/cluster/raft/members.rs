@@ -17,6 +17,10 @@ pub struct Members {
 }
 
 impl Members {
+    pub fn learners(&self) -> &[NodeId] {
+        &self.learners
+    }
+
     /// A configuration that is not joint and has no learners.
     pub fn new(epoch: u64, voters: &[NodeId]) -> Members {
         Members { epoch, voters: voters.into(), ..Members::default() }

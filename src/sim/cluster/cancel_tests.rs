@@ -1,6 +1,6 @@
-//! A join to a third node is cancelled while the first Raft group still has two voters.
+//! Changes are cancelled while a Raft group and its vnode have different nodes.
 
-use crate::cluster::operator::{CANCEL, Operator};
+use crate::cluster::operator::{ADVISED, CANCEL, LEAVE, Operator};
 use crate::cluster::{CLUSTER, Run, STUCK, VNODES};
 use crate::databases::{Talk, lines};
 use ringkv_cluster::topology::Topology;
@@ -39,4 +39,29 @@ fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
     run.fall(1, true);
     run.world.run_for(Duration::from_secs(5));
     assert_eq!(ask_first_node(&run, "incr count"), ":2");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_move_that_waits_for_a_group_to_return_to_a_dead_owner_says_so() {
+    let is_advised = |cancel_after_ms| {
+        let mut run = Run::without_faults(1, None, 5, 1);
+        run.add_groups(1);
+        run.boot().unwrap();
+        run.look_at_operator();
+        run.world.run_for(Duration::from_secs(3));
+        assert_eq!(ask_first_node(&run, "incr count"), ":1");
+        let owners = Vec::from_iter(run.operator.known().replicas(0, 3).owners.iter().map(|at| usize::from(*at)));
+        run.bury(owners[2]);
+        run.world.run_for(Duration::from_secs(5));
+        run.order(format!("leave {}", owners[2] + 1), LEAVE);
+        run.world.run_until(STUCK, || run.operator.known().moving().len() > 0);
+        run.world.run_for(Duration::from_millis(cancel_after_ms));
+        run.order("cancel".to_owned(), CANCEL);
+        run.world.run_until(STUCK, || run.operator.is_idle());
+        run.order(format!("leave {}", owners[1] + 1), LEAVE);
+        run.await_moves().unwrap();
+        run.outcome.faults.contains_key(ADVISED)
+    };
+    assert!((0..12).any(|step| is_advised(step * 40)), "no cancel came between the group's move and its vnode's");
 }

@@ -47,7 +47,7 @@ pub(crate) const DISK_LOST: &str = "disk lost";
 pub(crate) const TAKER_EMPTIED: &str = "disk lost while vnodes came to it";
 
 /// A node died during a move, and the status advised to cancel that.
-const ADVISED: &str = "cancel advised";
+pub(super) const ADVISED: &str = "cancel advised";
 /// The operator named another node than the dead one, and was refused.
 pub(crate) const MISNAMED: &str = "change without a live majority refused";
 
