@@ -30,6 +30,8 @@ mod cancel_tests;
 #[cfg(test)]
 pub(crate) mod catch_up_tests;
 #[cfg(test)]
+mod damage_tests;
+#[cfg(test)]
 mod directed;
 #[cfg(test)]
 mod founding_tests;
@@ -721,7 +723,7 @@ impl Run {
                 self.cure(node);
             }
             let trouble = self.nodes[node].life.as_ref().and_then(|life| life.plan.registry.trouble());
-            if let Some(why) = trouble.filter(|why| !self.replaces_rotten(node, why)) {
+            if let Some(why) = trouble {
                 if !self.nodes[node].had_errors {
                     return self.fail(format!("a shard of node {} stopped, and its disk never failed: {why}", node + 1));
                 }

@@ -12,7 +12,7 @@ use crate::offline::pieces::{Piece, TablePieces};
 use crate::store::repair::TokenRange;
 use crate::table::{Cause, Table, breathe};
 use crate::{Engine, EngineError};
-use ringkv_base::record::{Kind, NAMESPACE_SYSTEM};
+use ringkv_base::record::{Kind, NAMESPACE_SYSTEM, Version};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
@@ -21,6 +21,8 @@ use std::rc::Rc;
 const FAILURES_MAX: u32 = 5;
 /// Beyond so many lost ranges, each further one takes its whole vnode.
 const RANGES_MAX: usize = 4096;
+/// So many lost namespaces fit into one edit of the manifest.
+const NAMESPACES_MAX: u32 = 1 << 14;
 
 /// The bad blocks of a table.
 #[derive(Default)]
@@ -80,6 +82,13 @@ impl Holes {
         }
         holes.places.push(from..[&record.last[..], &[0]].concat());
         holes
+    }
+
+    /// All namespaces that the holes may touch. None: they are too many.
+    fn whole_namespaces(&self) -> Option<Vec<LostRange>> {
+        let ((first, _), (last, _)) = (position_of(&self.places.first()?.start), position_below(&self.places.last()?.end));
+        let whole = |namespace| LostRange { tokens: TokenRange { namespace, first: 0, last: u64::MAX }, newest: Version::MAX };
+        (last.saturating_sub(first) < NAMESPACES_MAX).then(|| (first..=last).map(whole).collect())
     }
 
     /// Whether this is a piece of a large string that a hole cuts through. It is of no use, and would hide an older, whole string.
@@ -208,7 +217,8 @@ fn report(tables: &Tables, why: &str, lost: &[LostRange]) {
 /// At a start: replaces a table that does not open because of `why`. The next start removes the old file, which other cores may share.
 ///
 /// # Errors
-/// `why` if a block is bad, and so are the index, which finds the others, or the properties, which name its vnodes; of the disk.
+/// `why` if a block is bad, and so are the index, which finds the others, or the properties, which name its vnodes. A replica
+/// of a database goes on even then. Of the disk.
 pub(crate) async fn rebuild(tables: &Tables, record: &TableRecord, why: EngineError) -> Result<Vec<NewTable>, EngineError> {
     let salt = Header::new(tables.manifest().identity(), cache_id(record.id)).salt;
     let Ok(pieces) = TablePieces::read(&tables.io, &tables.config.dir.join(record.id.file_name()), Some(salt)).await else {
@@ -220,10 +230,13 @@ pub(crate) async fn rebuild(tables: &Tables, record: &TableRecord, why: EngineEr
         Ok(properties) if pieces.index.is_ok() && pieces.salt(None) == Some(salt) => {
             tables.lost_with((record, properties), &holes, &|_| true)
         }
-        _ => return Err(why),
+        _ => match holes.whole_namespaces().filter(|_| tables.config.is_replica) {
+            Some(lost) => lost,
+            None => return Err(why),
+        },
     };
     // The node's own records have no other copy.
-    if lost.iter().any(|lost| lost.tokens.namespace == NAMESPACE_SYSTEM) {
+    if !tables.config.is_replica && lost.iter().any(|lost| lost.tokens.namespace == NAMESPACE_SYSTEM) {
         return Err(why);
     }
     let mut output = tables.output((record.level, record.run), record.seqs, record.entries);

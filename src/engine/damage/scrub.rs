@@ -19,6 +19,8 @@ use std::time::Duration;
 const PERIOD_MS: u64 = 6 * 24 * 3_600_000;
 /// How often tables are looked for whose moment has come. A start looks back twice as far, for what the last life has left undone.
 const DUE_EVERY: Duration = Duration::from_secs(1800);
+/// One failed read is no damage.
+const TRIES_OF_A_TAIL: u32 = 4;
 const ORDERS_EVERY: Duration = Duration::from_secs(1);
 
 /// Whether a table's moment lies after `since_ms`, and not after `now_ms`.
@@ -73,10 +75,20 @@ async fn scrub(core: &Core, seat: &Seat, id: TableId) -> Result<(), EngineError>
         EngineError::Io(error) if is_of_the_medium(&error) => table.corrupt(0, Malformed("the disk cannot read its index or deadlines")),
         other => table.marked(other),
     };
-    Table::open_any(&core.io, &file.path, 0, &Rc::default()).await.map_err(marked)?;
-    let mut deadlines = table.expiring(0);
-    while deadlines.next_until(WallMs::MAX).await.map_err(marked)?.is_some() {
-        breathe(&core.io).await;
+    let read_tail = async || {
+        Table::open_any(&core.io, &file.path, 0, &Rc::default()).await?;
+        let mut deadlines = table.expiring(0);
+        while deadlines.next_until(WallMs::MAX).await?.is_some() {
+            breathe(&core.io).await;
+        }
+        Ok(())
+    };
+    for tries_left in (0..TRIES_OF_A_TAIL).rev() {
+        match read_tail().await {
+            Err(EngineError::Io(_)) if tries_left > 0 => {}
+            Err(error) => return Err(marked(error)),
+            Ok(()) => break,
+        }
     }
     let keys = table.key_index.is_some().then(|| table.iter(found.start(), None).without_values());
     for mut iter in keys.into_iter().chain([table.iter(found.start(), None)]).map(|iter| iter.because(Cause::Scrub)) {

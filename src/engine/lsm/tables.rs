@@ -71,6 +71,8 @@ pub(crate) struct TablesConfig {
     pub packs_databases: bool,
     /// As in `EngineConfig`.
     pub care: Option<Arc<Care>>,
+    /// The tables of a database's replica: a copy replaces them all if any range is lost.
+    pub is_replica: bool,
     /// A sync of the folder of tables failed, whichever shard asked for it: names that were waiting are lost, and no later sync says so.
     pub is_folder_lost: Arc<AtomicBool>,
 }
@@ -263,6 +265,11 @@ impl Tables {
         let Underway { level0, held, held_flushes, .. } = self.underway.get();
         let free = self.tree().level0_runs().saturating_sub(level0 + held);
         [free as f64, level0 as f64 * self.merging.part_left().unwrap_or(1.0), held_flushes]
+    }
+
+    /// Level 0 over the size at which its merge is due.
+    pub(crate) fn backlog(&self) -> f64 {
+        self.level0().iter().sum::<f64>() / self.config.policy.level0_runs as f64
     }
 
     /// How far merges are behind, where `in_memory` bytes wait above them; None: no merge is due.

@@ -45,6 +45,7 @@ fn config(dir: &str, table_bytes: u64) -> TablesConfig {
         policy,
         block_bytes: 1024,
         packs_databases: true,
+        is_replica: false,
         is_folder_lost: Default::default(),
     }
 }

@@ -44,7 +44,7 @@ impl AtRest {
             if !manifest::exists(io, &dir).await? {
                 return Ok(None);
             }
-            let tables = open_tables(io, store, &config, Manifest::open_to_read(io, &dir, store.identity()).await?).await?;
+            let tables = open_tables(io, store, &config, Manifest::open_to_read(io, &dir, store.identity()).await?, false).await?;
             let (image, replayed) = (tables.image(), Replayed::new(&config, store.vnodes()));
             let mut reader = WalReader::open_to_read(io, &dir, store.identity(), image.state.released).await?;
             let mut shard = AtRest { store: store.clone(), config, tables, image, full: Vec::new(), replayed };

@@ -238,6 +238,7 @@ impl Salvage<'_> {
             policy: Policy::default(),
             block_bytes: BLOCK_BYTES,
             packs_databases: true,
+            is_replica: false,
             is_folder_lost: Default::default(),
         };
         let cache = Rc::new(BlockCache::new(1 << 20, 0));

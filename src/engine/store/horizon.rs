@@ -81,7 +81,11 @@ impl Engine {
         let horizon = &self.core.tables.expiry().horizon;
         if self.has_namespace(NAMESPACE) {
             for key in self.core.horizon_keys() {
-                self.read(key).await?.cell().inspect(|cell| horizon.note(cell, 0));
+                match self.read(key).await {
+                    // The replica has to start to get a sound copy. It reclaims nothing until then.
+                    Err(error) if error.is_damage() && self.core.wal.kept().is_some() => horizon.in_force_ms.set(0),
+                    found => found?.cell().iter().for_each(|cell| horizon.note(cell, 0)),
+                }
             }
             horizon.logged.set((horizon.in_force_ms.get(), 0));
         }

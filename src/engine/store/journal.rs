@@ -37,7 +37,7 @@ impl Engine {
             room::give_up(io, &dir).await?;
             let manifest = Manifest::open_settled(io, &dir, store.identity()).await?;
             let released = manifest.state().released;
-            let tables = open_tables(io, store, &config, manifest).await?;
+            let tables = open_tables(io, store, &config, manifest, true).await?;
             let replayed = Replayed::new(&config, store.vnodes());
             let above = newest_in_tables(&tables);
             // Records that are still to come may give keys other deadlines, so only time up to the newest stamp has surely passed.

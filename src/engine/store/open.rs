@@ -143,7 +143,7 @@ impl Engine {
             room::give_up(io, &dir).await?;
             let manifest = Manifest::open_settled(io, &dir, store.identity()).await?;
             let released = manifest.state().released;
-            let tables = open_tables(io, store, &config, manifest).await?;
+            let tables = open_tables(io, store, &config, manifest, false).await?;
             report.tables = tables.tree().tables().count();
             let mut reader = WalReader::open(io, &dir, store.identity(), released).await?;
             let mut replayed = Replayed::new(&config, store.vnodes());
@@ -356,11 +356,18 @@ pub(crate) fn tables_config(store: &NodeStore, config: &EngineConfig) -> TablesC
         block_bytes: config.block_bytes,
         packs_databases: config.packs_databases,
         care: config.care.clone(),
+        is_replica: false,
         is_folder_lost: store.is_folder_lost(),
     }
 }
 
-pub(crate) async fn open_tables(io: &Io, store: &Arc<NodeStore>, config: &EngineConfig, manifest: Manifest) -> Result<Tables, EngineError> {
+pub(crate) async fn open_tables(
+    io: &Io,
+    store: &Arc<NodeStore>,
+    config: &EngineConfig,
+    manifest: Manifest,
+    is_replica: bool,
+) -> Result<Tables, EngineError> {
     let cache = Rc::new(Cache::new(config.cache_bytes / 2, config.hash_seed));
-    Tables::open(io, tables_config(store, config), manifest, cache, Rc::default(), |id| store.file(id)).await
+    Tables::open(io, TablesConfig { is_replica, ..tables_config(store, config) }, manifest, cache, Rc::default(), |id| store.file(id)).await
 }

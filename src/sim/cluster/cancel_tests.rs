@@ -8,7 +8,7 @@ use ringkv_io::sim::Faults;
 use std::rc::Rc;
 use std::time::Duration;
 
-fn ask_first_node(run: &Run, line: &'static str) -> String {
+pub(super) fn ask_first_node(run: &Run, line: &'static str) -> String {
     let node = run.redis_ports()()[0];
     run.world.run_task(run.world.add_machine(Faults::default()), STUCK, move |io| async move {
         Talk::open(&io, node).await.unwrap().ask(&lines(&[line])).await.unwrap().concat().concat()

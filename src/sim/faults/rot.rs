@@ -16,7 +16,7 @@ use std::time::Duration;
 /// What runs count.
 pub(crate) const ROT: &str = "tables rotten";
 pub(crate) const MENDED: &str = "damage mended";
-/// A restart met damage in the node's own records, or in both the index and a block of a table, before a scrub did. The message names `replace`.
+/// A restart met damage in the node's own records before a scrub did. The message names `replace`.
 const BEYOND_MENDING: &str = "damaged node replaced";
 
 /// Flips bits in the tables below a folder. Returns false if there are none.
@@ -49,17 +49,6 @@ impl Run {
         self.nodes[node].has_rotted = true;
         self.nodes[node].life.iter_mut().for_each(|life| life.is_scrubbed = false);
         self.happened(ROT);
-    }
-
-    /// Follows the advice of a node whose replica does not start on its rotten tables. Returns false for any other trouble.
-    pub(crate) fn replaces_rotten(&mut self, node: usize, trouble: &str) -> bool {
-        let is_advised = self.nodes[node].has_rotted && trouble.contains("cluster replace");
-        if is_advised {
-            self.note(format!("node {}: {trouble}", node + 1));
-            self.happened(BEYOND_MENDING);
-            self.bury(node);
-        }
-        is_advised
     }
 
     /// A rotten node counts as whole again when a scrub has ended and nothing is left to mend.
