@@ -19,6 +19,7 @@ const SEGMENTS: (usize, usize) = (4, 16);
 pub(super) fn replicas(config: &Config) -> Replicas {
     let node_bytes = config.memory_bytes as usize;
     let (core_bytes, all_bytes) = (node_bytes / config.cores.len(), node_bytes - node_bytes / BUFFERS_PART);
+    let all_bytes = all_bytes - crate::resident::queue_bytes(config.cores.len());
     let cap = config.redis_memory_bytes.map(|bytes| bytes as usize);
     Replicas {
         resources: Arc::new(Resources::new(Budget { all_bytes, replicas_bytes: cap.map_or(all_bytes, |cap| cap.min(all_bytes)) })),

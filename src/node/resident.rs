@@ -9,6 +9,7 @@ use ringkv_base::time::Mono;
 use ringkv_config::Config;
 use ringkv_io::host;
 use ringkv_io::spill::{self, SpillLimits, SpillStats};
+use ringkv_runtime::mailbox;
 use ringkv_runtime::stats::BEYOND_LIMIT_BYTES;
 use std::time::Duration;
 
@@ -25,6 +26,13 @@ const SPILL_BEYOND_BYTES: u64 = 32 << 20;
 const CORE_BYTES_MIN: u64 = 64 << 20;
 const NODE_BYTES_MIN: u64 = 128 << 20;
 const LOG_PAUSE: Duration = Duration::from_secs(60);
+/// So much of the queues between cores lies in the 64 MiB.
+const QUEUE_BYTES_FREE: usize = 8 << 20;
+
+/// What the caches leave of `--memory` to the queues between so many cores.
+pub(super) fn queue_bytes(cores: usize) -> usize {
+    (cores * mailbox::bytes_max(cores)).saturating_sub(QUEUE_BYTES_FREE)
+}
 
 /// Call `turn` often.
 #[derive(Default)]

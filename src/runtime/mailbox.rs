@@ -4,6 +4,9 @@
 //! that the client gets. Those of a turn travel together (`bundle`). The number of forwards in flight is bounded so that no queue can be
 //! full, which is why sending never waits and two cores can never block each other. Wakes are gathered: one for all that a turn sent,
 //! none to a core that is awake.
+//!
+//! A node with many cores has shorter rings and smaller spare buffers, so that their memory does not grow with the square of the cores.
+//! What a short ring cannot take waits at the sender.
 
 use super::conn::{Kept, Promise};
 use super::namespaces::NamespaceTable;
@@ -40,6 +43,24 @@ const BEHIND_EVERY: Duration = Duration::from_millis(1);
 
 /// Bytes of a bundle whose memory is kept for the next one.
 const SPARE_BYTES_MAX: usize = 256 * 1024;
+/// The same for all bundles of a core. It has so many for each other core.
+const CORE_SPARE_BYTES_MAX: usize = 2 << 20;
+const BUNDLES_OF_PEER: usize = 4;
+
+/// The places in each ring of a node with so many cores.
+fn ring_slots(cores: usize) -> usize {
+    1 << (MAILBOX_MAX / (cores - 1).max(1)).ilog2()
+}
+
+fn spare_bytes_max(cores: usize) -> usize {
+    SPARE_BYTES_MAX.min(CORE_SPARE_BYTES_MAX / BUNDLES_OF_PEER / (cores - 1).max(1))
+}
+
+/// What the queues of one of so many cores keep while they are empty.
+pub fn bytes_max(cores: usize) -> usize {
+    let bundle_bytes = spare_bytes_max(cores) + BUNDLE_MAX * size_of::<(RequestRow, usize)>();
+    (cores - 1) * (ring_slots(cores) * size_of::<Mail>() + BUNDLES_OF_PEER * bundle_bytes)
+}
 
 /// How often a message to the other cores that found no room is tried again.
 pub const ROOM_EVERY: Duration = Duration::from_millis(1);
@@ -135,7 +156,8 @@ pub struct Mailbox {
     peers: Vec<Option<Peer>>,
     forwards: RefCell<Vec<Option<Forward>>>,
     free: RefCell<Vec<u32>>,
-    /// Letters wait for room at another core.
+    spare_bytes_max: usize,
+    /// Mail waits for room at another core.
     is_behind: Rc<Cell<bool>>,
 }
 
@@ -158,6 +180,9 @@ pub struct Holds {
 
 struct Peer {
     to: Producer<Mail>,
+    slots: usize,
+    /// What follows the mail in the ring.
+    overflow: RefCell<VecDeque<Mail>>,
     from: Consumer<Mail>,
     outstanding: Cell<usize>,
     /// What the turn has for it so far.
@@ -175,7 +200,9 @@ struct Peer {
 impl Peer {
     fn new((to, from): (Producer<Mail>, Consumer<Mail>)) -> Peer {
         Peer {
+            slots: to.room(),
             to,
+            overflow: RefCell::default(),
             from,
             outstanding: Cell::new(0),
             requests: RefCell::default(),
@@ -189,7 +216,7 @@ impl Peer {
     }
 
     fn has_room_for_others(&self) -> bool {
-        self.to.room() > FORWARDS_MAX * 3 + OTHERS_MAX
+        self.slots - self.to.room() + self.overflow.borrow().len() < MAILBOX_MAX - FORWARDS_MAX * 3 - OTHERS_MAX
     }
 
     /// Sends the letters that there is room for, behind all that was said before. False: some still wait.
@@ -205,8 +232,26 @@ impl Peer {
 
     /// Bounded by what may be under way, so there is always room.
     fn push(&self, mail: Mail) {
-        assert!(self.to.push(mail).is_ok(), "the bounds on forwards keep a mailbox from filling");
+        let overflow = &mut *self.overflow.borrow_mut();
+        if let Err(mail) = if overflow.is_empty() { self.to.push(mail) } else { Err(mail) } {
+            assert!(overflow.len() < MAILBOX_MAX, "the bounds on forwards keep a mailbox from filling");
+            overflow.push_back(mail);
+        }
         self.unwoken.set(true);
+    }
+
+    /// Moves waiting mail into the ring. False: some still waits.
+    fn refill(&self) -> bool {
+        let overflow = &mut *self.overflow.borrow_mut();
+        if overflow.is_empty() {
+            return true;
+        }
+        for mail in overflow.drain(..self.to.room().min(overflow.len())) {
+            assert!(self.to.push(mail).is_ok(), "the ring has that room");
+            self.unwoken.set(true);
+        }
+        overflow.shrink_to(4 * overflow.len());
+        overflow.is_empty()
     }
 
     /// Sends what was gathered.
@@ -225,8 +270,8 @@ pub fn mesh(cores: usize) -> Vec<MailboxEnds> {
     let mut all: Vec<MailboxEnds> = (0..cores).map(|_| MailboxEnds { ends: (0..cores).map(|_| None).collect() }).collect();
     let pairs = (0..cores).flat_map(|one| (one + 1..cores).map(move |two| (one, two)));
     for (one, two) in pairs {
-        let (there, arrives) = spsc::channel(MAILBOX_MAX);
-        let (back, returns) = spsc::channel(MAILBOX_MAX);
+        let (there, arrives) = spsc::channel(ring_slots(cores));
+        let (back, returns) = spsc::channel(ring_slots(cores));
         all[one].ends[two] = Some((there, returns));
         all[two].ends[one] = Some((back, arrives));
     }
@@ -242,8 +287,9 @@ impl MailboxEnds {
 
 impl Mailbox {
     pub fn new(io: Io, ends: MailboxEnds) -> Mailbox {
+        let spare_bytes_max = spare_bytes_max(ends.ends.len());
         let peers = ends.ends.into_iter().map(|end| end.map(Peer::new)).collect();
-        Mailbox { io, peers, forwards: RefCell::default(), free: RefCell::default(), is_behind: Rc::default() }
+        Mailbox { io, peers, forwards: RefCell::default(), free: RefCell::default(), spare_bytes_max, is_behind: Rc::default() }
     }
 
     /// How many cores there are.
@@ -281,7 +327,13 @@ impl Mailbox {
         let peer = self.peer(core);
         peer.letters_bytes.set(peer.letters_bytes.get() + LETTER_BYTES + letter.bytes());
         peer.letters.borrow_mut().push_back(letter);
-        if !peer.post_letters() && !self.is_behind.replace(true) {
+        if !peer.post_letters() {
+            self.keep_turning();
+        }
+    }
+
+    fn keep_turning(&self) {
+        if !self.is_behind.replace(true) {
             let (io, is_behind) = (self.io.clone(), self.is_behind.clone());
             // Each turn sends what there is room for then.
             drop(self.io.spawn(Class::Foreground, async move {
@@ -312,12 +364,12 @@ impl Mailbox {
 
     /// Keeps the buffers of what `core` sent for what is sent there.
     pub fn give_back_requests(&self, core: usize, requests: Bundle<RequestRow>) {
-        self.peer(core).spare_requests.set(requests.emptied(SPARE_BYTES_MAX));
+        self.peer(core).spare_requests.set(requests.emptied(self.spare_bytes_max));
     }
 
     /// The same.
     pub fn give_back_replies(&self, core: usize, replies: Bundle<ReplyRow>) {
-        self.peer(core).spare_replies.set(replies.emptied(SPARE_BYTES_MAX));
+        self.peer(core).spare_replies.set(replies.emptied(self.spare_bytes_max));
     }
 
     /// Another connection may be handed over; what is left then is for forwards and answers.
@@ -378,10 +430,47 @@ impl Mailbox {
             let Some(peer) = peer else { continue };
             peer.post();
             is_behind |= !peer.post_letters();
+            is_behind |= !peer.refill();
             if peer.unwoken.take() {
                 self.io.wake(core);
             }
         }
-        self.is_behind.set(is_behind);
+        if is_behind { self.keep_turning() } else { self.is_behind.set(false) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkv_base::limits::CORES_MAX;
+    use ringkv_io::sim::{Faults, World};
+    use ringkv_io::wakers::Wakers;
+
+    #[test]
+    fn the_queues_of_a_core_stay_small_with_any_number_of_cores() {
+        assert!((1..=CORES_MAX).all(|cores| bytes_max(cores) <= 6 << 20));
+        assert!(112 * bytes_max(112) <= 500 << 20);
+    }
+
+    #[test]
+    fn mail_beyond_a_short_ring_arrives_in_order_from_an_idle_core() {
+        const CORES: usize = 40;
+        let (world, wakers, sent) = (World::new(1), Wakers::new(CORES), 5 * ring_slots(CORES) as u64);
+        let (machine, mut ends) = (world.add_machine(Faults::default()), mesh(CORES));
+        let [sender, receiver] = [0, 1].map(|core| Rc::new(Mailbox::new(world.spawn_core(machine, core, &wakers), ends.remove(0))));
+        (0..sent).for_each(|clock| sender.send(1, Mail::Serve { clock }));
+        sender.io.clone().set_turn_end(Box::new(move |_| {
+            sender.flush();
+            false
+        }));
+        world.wake(machine, 0);
+        let mut arrived = Vec::new();
+        for _ in 0..5 {
+            world.run_for(10 * BEHIND_EVERY);
+            while let Some(Mail::Serve { clock }) = receiver.pop(0) {
+                arrived.push(clock);
+            }
+        }
+        assert_eq!(arrived, Vec::from_iter(0..sent));
     }
 }
