@@ -32,6 +32,7 @@ static TABLE_BYTES: Meaning = gauge("table_bytes", "Bytes of tables.");
 static TABLE_RAW_BYTES: Meaning = gauge("table_raw_bytes", "Bytes of places and cells in tables before any coding or compression.");
 static TABLE_ENTRIES: Meaning = gauge("table_entries", "Cells in tables.");
 static LEVEL0_RUNS: Meaning = peak("level0_runs", "Flushes that wait to be merged.");
+static BACKLOG: Meaning = peak("compaction_backlog_ratio", "Level 0 over the size at which its merge is due. Writes wait before it is 3.");
 static FILTER_INDEX_BYTES: Meaning = gauge("filter_index_bytes", "Memory of filters and indexes.");
 static TABLE_MEMORY_BYTES: Meaning = gauge("table_memory_bytes", "Memory of filters, indexes and version bounds.");
 static VERSION_BYTES: Meaning = gauge("version_index_bytes", "Memory of the versions of native keys in tables.");
@@ -57,6 +58,7 @@ static DISK_KEPT_FREE: Meaning = gauge("disk_kept_free_bytes", "Free bytes of a 
 impl Engine {
     /// Adds this engine's figures.
     pub fn report(&self, report: &mut Report) {
+        report.number(&BACKLOG, &[], self.core.tables.backlog());
         let stats = self.stats();
         let wal = &stats.wal;
         let (version_bytes, wanted_bytes) = self.version_bytes();

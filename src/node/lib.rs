@@ -11,6 +11,7 @@
 //!
 //! This crate is internal to ringkv and has no stable API.
 
+mod about;
 mod check;
 mod cluster;
 mod databases;
@@ -172,6 +173,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let wakers = Wakers::new(config.cores.len());
     let membership = Membership::prepare(config, backend, &wakers, warn)?;
     let plan = Arc::new(plan(config, (secret, password, guard.users.clone()), membership.as_ref(), tell.clone()));
+    plan.registry.about.get_or_init(|| about::lines(config, backend));
     folder::tell_of_redis_files(&plan, warn);
     membership.iter().for_each(|membership| membership.go_on_asking(&tell));
     folder::look_after(held, plan.clone(), tell.clone()).map_err(|error| os("a thread", error))?;
@@ -275,7 +277,9 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
     let cluster = membership.map(|membership| membership.plan(Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
     let cores = config.cores.len();
     let memory_bytes = config.memory_bytes as usize / cores;
+    let usual = EngineConfig::new(0, memory_bytes, host::random_u64());
     let engine = EngineConfig {
+        cache_bytes: usual.cache_bytes.saturating_sub(resident::queue_bytes(cores) / cores),
         // In a cluster others may still bring what is older: there the dead are forgotten by floors alone (rules G1 to G6).
         forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| cluster.is_none()),
         begun_is_over_ms: cluster.as_ref().map(|_| BEGUN_IS_OVER_MS),
@@ -284,7 +288,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
         writer: cluster.as_ref().map_or(0, |cluster| cluster.node as u16),
         packs_databases: config.compresses_databases,
         disk_bytes: host::disk_room(&config.data).ok().map(|(_, bytes)| bytes),
-        ..EngineConfig::new(0, memory_bytes, host::random_u64())
+        ..usual
     };
     let registry = Arc::new(StatsRegistry::default());
     registry.set_memory_limit_bytes(config.memory_bytes);

@@ -70,10 +70,14 @@ impl Redis {
 
     /// Takes what the Redis port of another core has sent.
     pub fn open_letter(self: &Rc<Redis>, core: usize, letter: Box<dyn Any>) {
+        let letter = match letter.downcast() {
+            Ok(dealt) => return drop(self.common.io.spawn(Class::Foreground, accept::enter_dealt(self.clone(), *dealt))),
+            Err(other) => other,
+        };
         match letter.downcast::<Word>() {
             Ok(word) => self.hear(core, *word),
             Err(letter) => {
-                let moved = letter.downcast::<Moved>().expect("it sends two sorts of letters");
+                let moved = letter.downcast::<Moved>().expect("it sends three sorts of letters");
                 drop(self.common.io.spawn(Class::Foreground, accept::adopt(self.clone(), *moved)));
             }
         }

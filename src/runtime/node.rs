@@ -47,11 +47,14 @@ impl NodeInfo {
 
     /// What `ringkv info` begins with. Its state is what `/health` says.
     pub fn info(&self, io: &Io) -> String {
-        let ailments = ailments(&self.plan, io.read_clock(), io.host_wall_ms());
+        let (wall_ms, report) = (io.host_wall_ms(), self.report());
+        let ailments = ailments(&self.plan, io.read_clock(), wall_ms);
         let state = ailments.first().map_or("ok", |ailment| &ailment.why);
-        let (cluster, figures) = (u128::from_be_bytes(self.cluster_id) as u64, self.report().info());
+        let (cluster, figures) = (u128::from_be_bytes(self.cluster_id) as u64, report.info());
+        let (about, took) = (self.plan.registry.about.get().map_or("", String::as_str), report.merged("request_duration_seconds"));
+        let times = format!("server_time_usec:{}\ntimed_requests:{}\ntimed_seconds:{}\n", wall_ms * 1000, took.count(), took.sum);
         format!(
-            "node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\ncluster:{cluster:016x}\n{figures}",
+            "node_id:{:016x}\nvnodes:{}\ncores:{}\nstate:{state}\ncluster:{cluster:016x}\n{about}{times}{figures}",
             self.node_id, self.vnodes, self.cores
         )
     }

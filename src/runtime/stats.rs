@@ -247,6 +247,8 @@ const _: () = {
 /// Where the shards of a node publish what they count, for the control core and `info`.
 #[derive(Default)]
 pub struct StatsRegistry {
+    /// Lines for `info` about the program and its machine.
+    pub about: std::sync::OnceLock<String>,
     rows: Mutex<Rows>,
     rest_us: AtomicU64,
     is_throttled: AtomicBool,

@@ -1,12 +1,13 @@
 //! The first bytes of a connection to a node with TLS: a handshake, or a plain connection that may or may not be allowed.
 //!
 //! Handshakes run behind all requests, and each has a bound in time and bytes. When too many are open, the oldest ends, so those that never
-//! finish keep nobody out.
+//! finish keep nobody out. Core 0 accepts all connections, and deals them out before their handshakes.
 
 use crate::Common;
+use crate::mailbox::Letter;
 use ringkv_base::limits::{HANDSHAKE_MS_MAX, HANDSHAKES_MAX};
 use ringkv_io::tls::NodeTls;
-use ringkv_io::{Class, Socket, SocketAddr};
+use ringkv_io::{Class, Parcel, Socket, SocketAddr};
 use ringkv_tls::session::is_hello;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,7 +19,18 @@ use std::time::Duration;
 pub struct TlsAcceptor {
     open: RefCell<BTreeMap<u64, Socket>>,
     count: Cell<u64>,
+    /// The core that has got the last new connection.
+    dealt_to: Cell<u16>,
 }
+
+/// A new connection on its way to the core that does its handshake. `T` says which port it has come to.
+pub struct Dealt<T> {
+    pub parcel: Parcel,
+    pub from: SocketAddr,
+    pub port: T,
+}
+
+impl<T: Send + 'static> Letter for Dealt<T> {}
 
 /// A connection that can be talked to.
 pub struct Entered {
@@ -29,6 +41,24 @@ pub struct Entered {
 }
 
 impl TlsAcceptor {
+    /// How many connections have begun at this core.
+    pub fn count(&self) -> u64 {
+        self.count.get()
+    }
+
+    /// Sends a connection that has read nothing yet to the next core. It is returned if it stays here.
+    pub async fn deal<T: Send + 'static>(&self, common: &Common, socket: Socket, from: SocketAddr, port: T) -> Option<Socket> {
+        self.dealt_to.update(|core| (core + 1) % common.node.cores);
+        let core = usize::from(self.dealt_to.get());
+        if NodeTls::current().is_none() || !common.mailbox.has_room_for_connections(core) {
+            return Some(socket);
+        }
+        let (parcel, unread) = common.io.detach(socket).await.ok()?;
+        assert!(unread.is_empty(), "a socket receives nothing before its first read");
+        common.mailbox.send_letter(core, Box::new(Dealt { parcel, from, port }));
+        None
+    }
+
     /// None: the connection has failed. Where plain connections are allowed, it may stay silent for as long as it likes.
     pub async fn enter(&self, common: &Common, socket: &Socket, from: SocketAddr) -> Option<Entered> {
         let mut said = Vec::new();

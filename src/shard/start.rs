@@ -779,6 +779,10 @@ fn open_letter(shard: &Rc<Shard>, core: usize, letter: Box<dyn Letter>) {
         Ok(notice) => return shard.peers().expect("all cores have them").hear(core as u16, *notice),
         Err(other) => other,
     };
+    let letter = match letter.downcast() {
+        Ok(dealt) => return drop(shard.common.io.spawn(Class::Foreground, session::greet_dealt(shard.clone(), *dealt))),
+        Err(other) => other,
+    };
     shard.redis.open_letter(core, letter);
 }
 

@@ -1,4 +1,5 @@
 //! A real node ends its TLS connections with `close_notify`: on every port, with both drivers, and however the end comes about.
+//! Its cores share the handshakes.
 
 use crate::common::{Folder, Node, PATIENCE, run};
 use ringkv::io::host::read_pem;
@@ -115,4 +116,23 @@ fn with_the_default_driver() {
 #[test]
 fn with_epoll() {
     every_end_has_close_notify("epoll");
+}
+
+#[test]
+fn all_cores_take_handshakes() {
+    let folder = Folder::new();
+    let (certs, own) = (folder.path().join("certs"), folder.path().join("certs/localhost"));
+    assert_eq!(run(&["certs", "--dir", certs.to_str().unwrap(), "localhost"]).code, 0);
+    let trust = Trust::new(&read_pem("ca", &certs.join("ca.crt")).unwrap(), None).unwrap();
+    let node = Node::start(&folder.data(), &["--tls-dir", own.to_str().unwrap(), "--vnodes", "16", "--cores", "0,1"]);
+    for count in 1..=6 {
+        Secured::connect(&trust, node.redis).ask("incr count\r\n", &format!(":{count}"));
+    }
+    for _ in 0..6 {
+        assert!(Secured::connect(&trust, node.native).ask(&"no frame ".repeat(8), "").ends_in_order());
+    }
+    while node.metric("ringkv_tls_greetings_total") < 12.0 {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    assert!(node.ask("/metrics").1.contains("ringkv_tls_greetings_total{core=\"1\"} 6\n"));
 }

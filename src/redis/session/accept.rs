@@ -18,6 +18,7 @@ use ringkv_runtime::conn::Conn;
 use ringkv_runtime::connections::Counted;
 use ringkv_runtime::mailbox::{Letter, Mail};
 use ringkv_runtime::refusals::Reason;
+use ringkv_runtime::tls_acceptor::Dealt;
 use ringkv_wire::resp::RequestReader;
 use std::rc::Rc;
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub(crate) async fn listen(redis: Rc<Redis>, listener: Listener, port: Port) {
             // A Unix socket has no TLS.
             Ok((socket, UNIX_ADDRESS)) => begin(&redis, socket, (UNIX_ADDRESS, port), Vec::new()),
             Ok((socket, address)) if NodeTls::current().is_some() && redis.common.connections.count() < CORE_CONNECTIONS_MAX => {
-                drop(io.spawn(Class::Foreground, enter(redis.clone(), Counted::new(&redis.common), socket, (address, port))));
+                drop(io.spawn(Class::Foreground, deal_or_enter(redis.clone(), Counted::new(&redis.common), socket, (address, port))));
             }
             Ok((socket, address)) => begin(&redis, socket, (address, port), Vec::new()),
             Err(_) if !redis.common.is_closing() => {
@@ -59,6 +60,24 @@ pub(crate) async fn listen(redis: Rc<Redis>, listener: Listener, port: Port) {
             }
             Err(_) => return,
         }
+    }
+}
+
+/// Only core 0 serves Sentinel's clients.
+async fn deal_or_enter(redis: Rc<Redis>, counted: Counted, socket: Socket, (address, port): (SocketAddr, Port)) {
+    let kept =
+        if port == Port::Sentinel { Some(socket) } else { redis.common.tls_acceptor.deal(&redis.common, socket, address, port).await };
+    if let Some(socket) = kept {
+        enter(redis, counted, socket, (address, port)).await;
+    }
+}
+
+/// A new connection from core 0.
+pub(crate) async fn enter_dealt(redis: Rc<Redis>, Dealt { parcel, from, port }: Dealt<Port>) {
+    match redis.common.io.attach(parcel).await {
+        Ok(socket) if redis.common.connections.count() >= CORE_CONNECTIONS_MAX => deny(redis, socket, port, Reason::Connections).await,
+        Ok(socket) => enter(redis.clone(), Counted::new(&redis.common), socket, (from, port)).await,
+        Err(_) => {}
     }
 }
 
@@ -125,8 +144,12 @@ fn core_for(redis: &Redis, about: &About) -> Option<usize> {
     let (watcher, cores) = (redis.first_watcher().filter(|_| about.port != Port::Sentinel)?, u64::from(redis.common.node.cores));
     let is_plain = about.port != Port::Cluster && watcher.routing().is_none_or(|routing| routing.map(about.database).is_none());
     let is_led = is_plain && watcher.leader().is_some_and(|leader| leader.node == redis.me());
-    // Core 0 accepts all connections, and its ids are one number of cores apart.
-    let core = if is_led { core_of_group(FIRST, redis.common.node.cores) } else { (about.id / cores % cores) as u16 };
+    // The ids of one core are one number of cores apart.
+    let core = if is_led {
+        core_of_group(FIRST, redis.common.node.cores)
+    } else {
+        ((about.id / cores + u64::from(redis.common.core())) % cores) as u16
+    };
     (core != redis.common.core() && redis.common.mailbox.has_room_for_connections(core.into())).then_some(core.into())
 }
 

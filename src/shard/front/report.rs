@@ -38,6 +38,7 @@ static FETCHES: Meaning = counter("crossing_fetches_total", "Round trips of cros
 static FETCHED: Meaning = counter("crossing_fetched_bytes_total", "Bytes of the values that those round trips have brought.");
 static OUTBOX_ROWS: Meaning = gauge("crossing_outbox_rows", "Committed writes for other partitions that these have not acknowledged.");
 static BUSY: Meaning = counter("busy_seconds_total", "Time that the core has worked, without spinning and sleeping.");
+static HANDSHAKES: Meaning = counter("tls_greetings_total", "New connections that this core has greeted, at a node with TLS.");
 static RESTS: Meaning = counter("rests_total", "Short sleeps that no request ended, to keep a throttled node within its CPU quota.");
 static TURNS: Meaning = Meaning {
     name: "turn_duration_seconds",
@@ -139,6 +140,7 @@ pub fn report(shard: &Shard) -> Report {
     let turns = shard.common.io.turn_times();
     report.number(&BUSY, &[], turns.sum);
     report.buckets(&TURNS, &[], turns);
+    report.count(&HANDSHAKES, &[], shard.common.tls_acceptor.count());
     report.count(&RESTS, &[], shard.common.io.rests());
     for (number, keys) in database_keys(shard).into_iter().filter(|(number, _)| *number < DATABASES) {
         let labels = [("database", &*number.to_string())];

@@ -26,7 +26,7 @@ use ringkv_runtime::pressure::{Cut, verdicts};
 use ringkv_runtime::refusals::Reason;
 use ringkv_runtime::stats::Timed;
 use ringkv_runtime::ticket::{Origin, Ticket};
-use ringkv_runtime::tls_acceptor::Entered;
+use ringkv_runtime::tls_acceptor::{Dealt, Entered};
 use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
 use ringkv_wire::frame::{FrameError, FrameReader, Frames};
 use ringkv_wire::native::{Form, decode_request, encode_reply, put_goodbye};
@@ -45,7 +45,11 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
                 let turn = next_core;
                 next_core = (next_core + 1) % shard.common.node.cores;
                 let shard = shard.clone();
-                drop(io.spawn(Class::Foreground, async move { greet(shard, socket, from, turn).await }));
+                drop(io.spawn(Class::Foreground, async move {
+                    if let Some(socket) = shard.common.tls_acceptor.deal(&shard.common, socket, from, NativePort { turn }).await {
+                        greet(shard, socket, from, turn).await;
+                    }
+                }));
             }
             Ok((socket, _)) => {
                 shard.common.stats.refusals.add(Reason::Connections);
@@ -58,6 +62,20 @@ pub(crate) async fn listen(shard: Rc<Shard>, listener: Listener) {
             }
             Err(_) => return,
         }
+    }
+}
+
+pub(crate) struct NativePort {
+    /// See `Caller`.
+    turn: u16,
+}
+
+/// A new connection from core 0.
+pub(crate) async fn greet_dealt(shard: Rc<Shard>, Dealt { parcel, from, port }: Dealt<NativePort>) {
+    if shard.common.connections.count() >= CORE_CONNECTIONS_MAX + CORE_REFUSALS_MAX {
+        shard.common.stats.refusals.add(Reason::Connections);
+    } else if let Ok(socket) = shard.common.io.attach(parcel).await {
+        greet(shard, socket, from, port.turn).await;
     }
 }
 
