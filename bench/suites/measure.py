@@ -84,7 +84,7 @@ def start_load(server: Target, *flags: str) -> Load:
 
 def load(server: Target, *flags: str, seconds_max: int = 600) -> Report:
     """A server that refuses most of an overload is a result, too."""
-    return start_load(server, *flags).report(seconds_max, codes=(0, 5))
+    return start_load(server, *flags).report(seconds_max, codes=(0, 5, 6))
 
 
 def requests(report: Report) -> int:

@@ -45,6 +45,8 @@ pub struct Books<'a> {
     pub window: Window,
     pub values: &'a Values,
     pub ledger: Option<&'a Ledger>,
+    /// Every key must be there.
+    pub needs_all: bool,
     /// When the last answer came.
     pub last_ns: u64,
     /// When the last one came that was not an error.
@@ -64,6 +66,7 @@ impl<'a> Books<'a> {
             window,
             values,
             ledger,
+            needs_all: false,
             last_ns: 0,
             good_ns: 0,
             nodes: Vec::new(),
@@ -106,12 +109,14 @@ impl<'a> Books<'a> {
         match answer {
             Answer::Done => self.finish_write(planned, slot.write, WriteEnd::Acknowledged, ledger_ms),
             Answer::Absent => self.tally.absent += u64::from(self.window.contains(planned.at_ns)),
-            Answer::Value(_) | Answer::Present | Answer::Refused(_) => {}
+            Answer::Value(value) => self.tally.too_short += u64::from(value.len() < self.values.bytes_min()),
+            Answer::Present | Answer::Refused(_) => {}
         }
         if let (Some(ledger), OpKind::Get) = (self.ledger, planned.kind) {
             let verdict = match answer {
                 Answer::Value(value) => ledger.judge(planned.key, slot.read, Some(self.values.read(value)), ledger_ms),
                 Answer::Present => ledger.judge_present(planned.key, slot.read),
+                _ if self.needs_all => Verdict::Lost("a filled key is absent"),
                 _ => ledger.judge(planned.key, slot.read, None, ledger_ms),
             };
             self.found(planned.key, verdict, now_ns);

@@ -1,5 +1,6 @@
 //! How one generator has fared, and whether it was itself the limit of the run.
 
+use crate::evidence::Evidence;
 use crate::share::Share;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,8 @@ pub struct Generator {
     pub share: Share,
     /// The number in its values.
     pub run: u32,
+    /// Of its keys and arrivals. Earlier releases do not tell it.
+    pub seed: Option<String>,
     /// The counted time, in milliseconds since 1970.
     pub counted_unix_ms: (u64, u64),
     pub is_open_loop: bool,
@@ -37,6 +40,8 @@ pub struct Generator {
     pub inflight_max: u64,
     /// The share of requests that waited because `inflight_max` were in flight.
     pub held_back: f64,
+    /// None: it has not asked the nodes.
+    pub evidence: Option<Evidence>,
 }
 
 impl Generator {
@@ -55,6 +60,12 @@ impl Generator {
         } else {
             None
         }
+    }
+
+    /// The counted time by the nodes' clocks, if they have told it.
+    pub fn counted_at_nodes(&self) -> Option<(u64, u64)> {
+        let from_ms = self.evidence.as_ref()?.counted_from_unix_ms()?;
+        Some((from_ms, from_ms + self.counted_unix_ms.1.saturating_sub(self.counted_unix_ms.0)))
     }
 
     pub fn name(&self) -> String {

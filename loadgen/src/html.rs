@@ -2,6 +2,7 @@
 
 use crate::availability::{SLOT_NS, Slot};
 use crate::chart::{Axis, Chart, Line, escape, microseconds, short};
+use crate::evidence::{EQUIPMENT_HEADS, HEADS, Testimony};
 use crate::histogram::Latencies;
 use crate::plan::KINDS;
 use crate::report::Report;
@@ -39,6 +40,8 @@ table.facts td:first-child{color:var(--soft);width:11em;white-space:nowrap}
 /// One colour a kind of request, the same in every drawing.
 const OP_CLASSES: [&str; KINDS.len()] = ["s0", "s1", "s2", "s4"];
 
+const WORK_COLUMNS: usize = 1 + HEADS.len() - EQUIPMENT_HEADS;
+
 /// The page.
 pub fn page(report: &Report) -> String {
     let mut out = String::from("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n");
@@ -46,7 +49,8 @@ pub fn page(report: &Report) -> String {
     let title = escape(&report.title.clone().unwrap_or_else(|| format!("Load on {}", report.target)));
     let _ = writeln!(out, "<title>{title}</title>\n<style>\n{STYLE}</style></head><body>\n<h1>{title}</h1>");
     let (server, workload) = (escape(&report.server), escape(&report.workload));
-    let _ = writeln!(out, "<p class=\"sub\">{server} · {}<br>{workload}</p>", utc(report.started_unix_ms / 1000));
+    let terms = escape(report.evidence().map_or("", |it| &it.terms));
+    let _ = writeln!(out, "<p class=\"sub\">{server} · {}<br>{workload}<br>{terms}</p>", utc(report.started_unix_ms / 1000));
     verdict_section(&mut out, report);
     tiles(&mut out, report);
     if report.search.is_none() {
@@ -56,6 +60,8 @@ pub fn page(report: &Report) -> String {
         out.push_str("<h2>By node</h2>\n");
         node_table(&mut out, report);
     }
+    testimony::<EQUIPMENT_HEADS>(&mut out, "The nodes", report, 1);
+    testimony::<WORK_COLUMNS>(&mut out, "Their work, by their own counts", report, EQUIPMENT_HEADS);
     if let Some(search) = &report.search {
         search_section(&mut out, search);
     }
@@ -79,6 +85,7 @@ pub fn page(report: &Report) -> String {
         out.push_str(&rate_over_time(outage).figure());
         out.push_str(&waits_over_time(outage).figure());
         node_table(&mut out, outage);
+        testimony::<WORK_COLUMNS>(&mut out, "The nodes' work with a node lost", outage, EQUIPMENT_HEADS);
         counts(&mut out, "Counts with a node lost", outage);
     }
     generator_table(&mut out, report);
@@ -121,6 +128,14 @@ fn node_table(out: &mut String, report: &Report) {
         [escape(address), bar, errors, latency(0.5), latency(0.99), latency(0.999), latency(1.0)]
     });
     table(out, ["node asked first", "requests", "errors", "p50", "p99", "p99.9", "max"], rows);
+}
+
+/// The address of each node, and its cells from `first` on.
+fn testimony<const COLUMNS: usize>(out: &mut String, title: &str, report: &Report, first: usize) {
+    let Some(evidence) = report.evidence().filter(|it| it.has_figures()) else { return };
+    let columns: [usize; COLUMNS] = std::array::from_fn(|at| if at == 0 { 0 } else { first + at - 1 });
+    let _ = writeln!(out, "<h2>{title}</h2>");
+    table(out, columns.map(|at| HEADS[at]), evidence.nodes.iter().map(Testimony::cells).map(|cells| columns.map(|at| escape(&cells[at]))));
 }
 
 fn generator_table(out: &mut String, report: &Report) {
@@ -332,7 +347,7 @@ fn facts(out: &mut String, title: &str, rows: &[(&str, String)]) {
 
 /// What was asked for, and on which machines.
 fn settings(report: &Report) -> Vec<(&str, String)> {
-    let inflight: u64 = report.generators.iter().map(|generator| generator.inflight_max).sum();
+    let inflight = report.inflight_max();
     let mut rows = vec![
         ("target", report.target.clone()),
         ("connections", format!("{}, with at most {inflight} requests in flight in all", report.conns)),
@@ -411,7 +426,7 @@ mod tests {
     fn the_page_stands_alone_and_is_well_formed() {
         let options = Options::try_parse_from(["loadgen", "--target", "redis://h:1", "--rate", "100"]).unwrap();
         let mut report = report();
-        (report.settings, report.bounds.max_p99_us) = (crate::settings::rows(&options)[..1].to_vec(), Some(1000.0));
+        (report.settings, report.bounds.max_p99_us) = (crate::settings::rows(&options, 1)[..1].to_vec(), Some(1000.0));
         let page_of = page;
         let page = page_of(&report);
         check(&page);

@@ -9,7 +9,7 @@
 //! | what is measured | `books` (an answer's worth), `progress` (as it goes on), `report` (table, JSON), `html` and `chart` (drawn) |
 //! | how latencies are kept | `histogram`, `interval_log`, `nodes` |
 //! | how several generators make one run | `share`, `resume` (of a fill), `saved` (results read back), `merge`, `compare` |
-//! | whether the run has passed | `verdict`, `generator` (was it the limit itself) |
+//! | whether the run has passed | `verdict`, `generator` (was it the limit itself), `evidence` (what the nodes say) |
 //! | what a caller noticed of a node's failure | `availability` |
 //! | which rate holds a p99 | `search` |
 //! | what can be asked for | `options`, `data_type` (lists, sets, hashes); `settings` describes it |
@@ -21,6 +21,7 @@ pub mod compare;
 pub mod data_type;
 pub mod dialer;
 pub mod draw;
+pub mod evidence;
 pub mod generator;
 pub mod histogram;
 pub mod html;

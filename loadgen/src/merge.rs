@@ -19,7 +19,7 @@ pub fn merge_files(options: &MergeOptions) -> Result<Report, String> {
 }
 
 /// Each part comes with the name of its file.
-fn merge(mut parts: Vec<(String, Report)>) -> Result<Report, String> {
+pub(crate) fn merge(mut parts: Vec<(String, Report)>) -> Result<Report, String> {
     parts.sort_by_key(|(_, part)| part.started_unix_ms);
     let mut parts = parts.into_iter();
     let (_, mut sum) = parts.next().ok_or("there is nothing to merge")?;
@@ -31,6 +31,7 @@ fn merge(mut parts: Vec<(String, Report)>) -> Result<Report, String> {
         sum.log.merge(&part.log, later_ms.saturating_add(500) / 1000);
         sum.seconds = sum.seconds.max(later_ms as f64 / 1e3 + part.warmup_s + part.seconds - sum.warmup_s);
         sum.rate_wanted = sum.rate_wanted.zip(part.rate_wanted).map(|(sum, part)| sum + part);
+        sum.premises.absent_share_max = sum.premises.absent_share_max.max(part.premises.absent_share_max);
         sum.conns += part.conns;
         sum.threads += part.threads;
         sum.spun |= part.spun;
@@ -38,12 +39,17 @@ fn merge(mut parts: Vec<(String, Report)>) -> Result<Report, String> {
         sum.generators.extend(part.generators);
     }
     sum.generators.sort_by_key(|generator| generator.share.number);
+    let seeds = sum.seeds();
+    sum.settings.iter_mut().filter(|(name, _)| name == "seed" && !seeds.is_empty()).for_each(|(_, text)| text.clone_from(&seeds));
     Ok(Report { is_merged: true, course: course(&sum), ..sum })
 }
 
 fn check_fit(sum: &Report, part: &Report) -> Result<(), String> {
     if (part.phase, part.rate_wanted.is_some()) != (sum.phase, sum.rate_wanted.is_some()) {
         return Err("fills, open loops and closed loops cannot be merged with each other".into());
+    }
+    if part.evidence().zip(sum.evidence()).is_some_and(|(new, known)| new.cluster != known.cluster) {
+        return Err("its load went to another cluster".into());
     }
     for (new, known) in part.generators.iter().flat_map(|new| sum.generators.iter().map(move |known| (new, known))) {
         let is_shared = new.share.count > 1;

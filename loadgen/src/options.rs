@@ -3,7 +3,7 @@
 use crate::data_type::DataType;
 use crate::draw::Shape;
 use crate::keys::KeyNames;
-use crate::plan::{KINDS, Mix};
+use crate::plan::{KINDS, Mix, OpKind};
 use crate::protocol::{Protocol, Target};
 use crate::share::Share;
 use crate::sizes::Sizes;
@@ -68,8 +68,9 @@ fn preset_names() -> [PossibleValue; PRESETS.len()] {
 /// back at the end.
 ///
 /// Exit codes: 0 passed, or no bound was given; 1 wrong or lost answers; 2 bad command line or file; 3 the run ended early, because the
-/// server went away or a signal came; 4 the server could not be reached; 5 failed: a bound was missed, most requests of a kind failed, or a
-/// fill left keys out; 6 not shown: the generator was the limit, or the run was too small or incomplete.
+/// server went away or a signal came; 4 the server could not be reached; 5 failed: a bound was missed, most requests of a kind failed, a
+/// fill left keys out, or a search found no rate; 6 not shown: the generator was the limit, the run was too small or incomplete, keys were
+/// absent, or the nodes' figures do not bear it out.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "loadgen", version, about, long_about, max_term_width = 100, args_conflicts_with_subcommands = true)]
 pub struct Options {
@@ -179,10 +180,10 @@ pub struct Options {
     /// Deadline of a request to ringkv or a Redis Cluster, with all its tries
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration_ms)]
     pub deadline: u64,
-    /// Seed of keys, arrivals and kinds; --start-at is mixed in
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub seed: u64,
-    /// Seed that chooses the hot keys, so that runs with different --seed share them [default: --seed]
+    /// Seed of keys, arrivals and kinds; --start-at is mixed in [default: a new one for each run]
+    #[arg(long, value_name = "N")]
+    pub seed: Option<u64>,
+    /// Seed that chooses the hot keys, so that runs with different --seed share them [default: --seed, or 1]
     #[arg(long, value_name = "N")]
     pub hot_seed: Option<u64>,
     /// Namespace to work in, by name or number
@@ -209,6 +210,12 @@ pub struct Options {
     /// With --check: read all tracked keys back at the end (so it is with --reconnect, --share or several addresses)
     #[arg(long, requires = "check")]
     pub verify: bool,
+    /// With --check: read every key of the share at the end, and count an absent one as lost
+    #[arg(long, requires = "check", conflicts_with = "ttl")]
+    pub verify_all: bool,
+    /// Ask the nodes nothing beside the load. Bounds are then not shown for ringkv://
+    #[arg(long)]
+    pub unobserved: bool,
     /// Never sleep between arrivals: less lateness for a whole core
     #[arg(long)]
     pub spin: bool,
@@ -310,6 +317,16 @@ impl Options {
         self.keys.saturating_mul(self.elements())
     }
 
+    /// It stays the same from run to run: the order of a fill and the hot keys follow from it.
+    pub fn lasting_seed(&self) -> u64 {
+        self.seed.unwrap_or(1)
+    }
+
+    /// Whether native requests go to database 0.
+    pub fn uses_database(&self) -> bool {
+        self.data_type != DataType::String && self.namespace_id() == Some(NAMESPACE_DEFAULT)
+    }
+
     /// None: only the server knows it.
     pub fn namespace_id(&self) -> Option<u32> {
         if self.namespace == "default" { Some(NAMESPACE_DEFAULT) } else { self.namespace.parse().ok() }
@@ -382,6 +399,9 @@ impl Options {
         self.validate_data_type()?;
         if self.share.count > self.items().min(self.requests.unwrap_or(u64::MAX)) {
             return Err(format!("--share {} needs a key and a request for each generator", self.share));
+        }
+        if self.verify_all && self.mix.weights[OpKind::Del as usize] > 0 {
+            return Err("--verify-all needs a mix without deletes".into());
         }
         if self.resume.is_some() && !self.fill && !self.preload {
             return Err("--resume is for --fill or --preload".into());

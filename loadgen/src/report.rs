@@ -4,11 +4,13 @@ mod json;
 mod table;
 
 use crate::availability::Availability;
+use crate::evidence::{Evidence, Premises};
 use crate::generator::Generator;
 use crate::histogram::Latencies;
 use crate::interval_log::IntervalLog;
 use crate::options::Bounds;
 use crate::plan::{KINDS, OpKind, RMW};
+use crate::protocol::Protocol;
 use crate::search::Search;
 use crate::verdict::gaps;
 use std::collections::BTreeMap;
@@ -52,6 +54,10 @@ pub struct Tally {
     pub unsent: u64,
     /// Gets that found nothing.
     pub absent: u64,
+    /// Gets that found less than the least size of a value.
+    pub too_short: u64,
+    /// Keys that `--verify-all` has read.
+    pub swept: u64,
     /// Sent to a core that does not own the key.
     pub hops: u64,
     /// Further tries of the native client: after a failed one, and beside a late one.
@@ -99,7 +105,7 @@ macro_rules! sums {
 impl Tally {
     sums! {
         wrong lost checked absent unsent hops retries hedges reconnects unknown
-        answered answers disconnects held_back contested unwritten unread cpu_ns
+        answered answers disconnects held_back contested unwritten unread cpu_ns too_short swept
     }
 
     pub fn merge(&mut self, other: &Tally) {
@@ -122,6 +128,10 @@ impl Tally {
     /// All requests of the counted window, whatever became of them.
     pub fn planned(&self) -> u64 {
         self.ops.iter().map(OpTally::requests).sum::<u64>() + self.unsent
+    }
+
+    pub fn reads(&self) -> u64 {
+        self.ops[OpKind::Get as usize].requests() + self.ops[RMW].requests()
     }
 
     /// What is shown where it is not 0.
@@ -201,6 +211,7 @@ pub struct Report {
     pub resumed: u64,
     pub title: Option<String>,
     pub workload: String,
+    pub premises: Premises,
     pub settings: Vec<(String, String)>,
 }
 
@@ -208,6 +219,24 @@ pub struct Report {
 const RATE_SHARE_MIN: f64 = 0.99;
 
 impl Report {
+    /// What the first generator has learned from the nodes.
+    pub fn evidence(&self) -> Option<&Evidence> {
+        self.generators.first()?.evidence.as_ref()
+    }
+
+    pub fn is_native(&self) -> bool {
+        self.target.starts_with(Protocol::Native.scheme())
+    }
+
+    pub fn inflight_max(&self) -> u64 {
+        self.generators.iter().map(|generator| generator.inflight_max).sum()
+    }
+
+    /// Those of all generators.
+    pub fn seeds(&self) -> String {
+        Vec::from_iter(self.generators.iter().filter_map(|generator| generator.seed.as_deref())).join(", ")
+    }
+
     /// Whether the generators asked for this rate. Their shares add up with a rounding error.
     pub fn offers(&self, rate: f64) -> bool {
         self.rate_wanted.is_none_or(|wanted| wanted + 0.001 * self.generators.len() as f64 >= rate)
@@ -276,8 +305,9 @@ impl Report {
             let count = tally.contested;
             warnings.push(format!("another generator writes the same keys, so {count} answers were not judged; give each a --share"));
         }
-        let reads = tally.ops[OpKind::Get as usize].requests() + tally.ops[RMW].requests();
-        if self.bounds.is_set() && tally.absent > reads / 2 {
+        warnings.extend(self.evidence().into_iter().flat_map(Evidence::warnings));
+        let reads = tally.reads();
+        if (self.bounds.is_set() || self.search.is_some()) && tally.absent > reads / 2 {
             warnings.push(format!("{} of {reads} reads found nothing, which is cheap; --fill the keys first", tally.absent));
         }
         warnings

@@ -3,6 +3,7 @@
 
 use crate::books::{Books, Window};
 use crate::draw::KeyDraw;
+use crate::evidence::observer::Observer;
 use crate::generator::Generator;
 use crate::interval_log::IntervalLog;
 use crate::journal;
@@ -27,6 +28,7 @@ use crate::verdict::{Grade, Verdict};
 use crate::worker::{Outcome, Queue, Shared, Worker};
 use ringkv::base::prng::Prng;
 use ringkv::client::secure::TlsFiles;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -73,8 +75,8 @@ pub fn exit_code(report: &Report) -> u8 {
 #[derive(Clone, Copy, PartialEq)]
 enum Phase {
     Fill,
-    /// At this generator's rate, or as a closed loop.
-    Load(Option<f64>),
+    /// At this generator's rate, or as a closed loop; and with this seed.
+    Load(Option<f64>, u64),
     Verify,
 }
 
@@ -82,9 +84,13 @@ impl Phase {
     fn name(self) -> &'static str {
         match self {
             Phase::Fill => "fill",
-            Phase::Load(_) => "load",
+            Phase::Load(..) => "load",
             Phase::Verify => "check",
         }
+    }
+
+    fn seed(self, options: &Options) -> u64 {
+        if let Phase::Load(_, seed) = self { seed } else { options.lasting_seed() }
     }
 }
 
@@ -134,17 +140,21 @@ fn phases(setup: &Setup, show: &mut dyn FnMut(&Report)) -> Result<Report, Failur
             }
             show(&preload);
         }
+        // A run must not read just the keys that an earlier one has brought into the caches.
+        let given = options.seed.map(|seed| seed ^ options.start_at.map_or(0, |at| at.as_millis() as u64));
+        let seed = given.unwrap_or_else(|| RandomState::new().hash_one(setup.run) >> 24);
         match options.find_p99_us {
-            Some(bound_us) => search(setup, bound_us)?,
-            None => phase(setup, Phase::Load(options.rate.map(|rate| rate / options.share.count as f64)))?,
+            Some(bound_us) => search(setup, bound_us, seed)?,
+            None => phase(setup, Phase::Load(options.rate.map(|rate| rate / options.share.count as f64), seed))?,
         }
     };
     let has_served = report.died.is_none() && !(report.tally.answered == 0 && Verdict::of(&report).result == Some(Grade::Failed));
-    if options.check && (options.verify || options.reconnects() || options.share.count > 1) && has_served {
+    if options.check && (options.verify || options.verify_all || options.reconnects() || options.share.count > 1) && has_served {
         match phase(setup, Phase::Verify) {
             Ok(verified) => {
                 show(&verified);
                 add_findings(&mut report.tally, &verified.tally);
+                report.tally.swept = if options.verify_all { verified.tally.answered } else { 0 };
                 report.died = verified.died;
             }
             Err(Failure::Unreachable(why)) => report.died = Some(format!("the keys could not be read back: {why}")),
@@ -161,17 +171,18 @@ fn phases(setup: &Setup, show: &mut dyn FnMut(&Report)) -> Result<Report, Failur
 }
 
 /// Runs the search; the report is of its last run, which is the one that confirmed the rate found.
-fn search(setup: &Setup, bound_us: f64) -> Result<Report, Failure> {
+fn search(setup: &Setup, bound_us: f64, mut seed: u64) -> Result<Report, Failure> {
     let mut search = Search::new(bound_us, setup.options.rate.unwrap_or(SEARCH_RATE));
     let (mut last, mut tally) = (Report::default(), Tally::default());
     while let Some(rate) = search.next_rate() {
         let stage = search.stage();
-        let report = phase(setup, Phase::Load(Some(rate)))?;
+        let report = phase(setup, Phase::Load(Some(rate), seed))?;
         let step = Step::of(&report, bound_us);
         if !setup.options.quiet {
-            let (p99_us, words) = (step.p99_us, step.verdict.words());
-            tell(&format!("{stage:<7} {rate:>10.0}/s  reached {:>10.0}/s  p99 {p99_us:>9.1} µs  {words}", step.rate_reached));
+            let (p99_us, words, reached) = (step.p99_us, step.verdict.words(), step.rate_reached);
+            tell(&format!("{stage:<7} {rate:>10.0}/s  reached {reached:>10.0}/s  p99 {p99_us:>9.1} µs  {words}, seed {seed}"));
         }
+        seed = Prng::new(seed).next_u64() >> 24;
         add_findings(&mut tally, &report.tally);
         last = report;
         if last.died.is_some() {
@@ -248,7 +259,10 @@ fn prepare(mut options: Options) -> Result<Setup, Failure> {
     let head = Arc::new(AtomicU64::new(options.items() + options.share.range(options.items()).start));
     let checkpoint = options.resume.as_ref().map(|path| {
         let place = server.cluster_id.map_or(options.target.to_string(), |id| format!("cluster {id:032x}, namespace id {namespace}"));
-        Checkpoint::new(path, format!("{}, share {}, seed {}, {place}", settings::data_set(&options), options.share, options.seed))
+        Checkpoint::new(
+            path,
+            format!("{}, share {}, seed {}, {place}", settings::data_set(&options), options.share, options.lasting_seed()),
+        )
     });
     let resumed = checkpoint.as_ref().map_or(Ok(0), Checkpoint::load).map_err(Failure::Usage)?.min(options.share.part(options.items()));
     Ok(Setup { options, credential, values, ledger, shape, run, head, server, checkpoint, resumed })
@@ -318,14 +332,14 @@ fn divide(whole: usize, parts: usize) -> impl Iterator<Item = usize> {
 fn phase_with<C: Client>(setup: &Setup, phase: Phase) -> Result<Report, Failure> {
     let Setup { options, credential, server, .. } = setup;
     let unreachable = |error| unreachable(options, &error);
-    let start_at = options.start_at.filter(|_| if options.fill { phase == Phase::Fill } else { matches!(phase, Phase::Load(_)) });
+    let start_at = options.start_at.filter(|_| if options.fill { phase == Phase::Fill } else { matches!(phase, Phase::Load(..)) });
     if let Some(left) = start_at.and_then(|at| at.checked_sub(unix_now())).filter(|_| !options.quiet) {
         tell(&format!("share {} starts in {:.0} s", options.share, left.as_secs_f64()));
     }
     approach(start_at, CONNECT_AHEAD)?;
     let threads = options.cores.as_ref().map_or(1, |cores| cores.0.len()).min(options.conns);
     let inflight_max = match phase {
-        Phase::Load(_) => options.inflight_max(),
+        Phase::Load(..) => options.inflight_max(),
         Phase::Fill | Phase::Verify => options.pipeline.unwrap_or(EXHAUSTIVE_INFLIGHT).min(4096),
     };
     // A client connects to every core. So connections are rounded up to whole clients, but the requests in flight are not.
@@ -354,9 +368,30 @@ fn phase_with<C: Client>(setup: &Setup, phase: Phase) -> Result<Report, Failure>
         grace: if options.find_p99_us.is_some() { SEARCH_GRACE } else { GRACE },
         stop: AtomicBool::new(false),
     };
-    let (report, saturation) = run_threads(setup, phase, &shared, of_threads)?;
-    let generators = vec![Generator { saturation, inflight_max: (options.conns * inflight_max) as u64, ..generator_of(setup, &report) }];
+    let load = || run_threads(setup, phase, &shared, of_threads);
+    let (ran, evidence) = match observer_of(setup, phase, shared.start) {
+        Some(observer) => {
+            let (ran, evidence) = observer.during(load);
+            (ran, Some(evidence))
+        }
+        None => (load(), None),
+    };
+    let ((report, saturation), seed, inflight_max) = (ran?, Some(phase.seed(options).to_string()), (options.conns * inflight_max) as u64);
+    let generators = vec![Generator { saturation, seed, evidence, inflight_max, ..generator_of(setup, &report) }];
     Ok(Report { conns: start.number * conns_of_client, generators, ..report })
+}
+
+fn observer_of(setup: &Setup, phase: Phase, start: Instant) -> Option<Observer<'_>> {
+    let Setup { options, credential, server, .. } = setup;
+    let Window { from_ns, until_ns } = window_of(options, phase);
+    (matches!(phase, Phase::Load(..)) && !options.unobserved).then(|| Observer {
+        options,
+        credential,
+        server,
+        namespace: setup.shape.namespace,
+        counted_from: start + Duration::from_nanos(from_ns),
+        counted: (until_ns != u64::MAX).then(|| Duration::from_nanos(until_ns - from_ns)),
+    })
 }
 
 fn generator_of(setup: &Setup, report: &Report) -> Generator {
@@ -389,12 +424,13 @@ fn blank_report(setup: &Setup, phase: Phase) -> Report {
         spun: options.spin,
         title: options.outputs.title.clone(),
         workload: settings::workload(options),
-        settings: settings::rows(options),
+        premises: settings::premises(options),
+        settings: settings::rows(options, phase.seed(options)),
         resumed: if phase == Phase::Fill { setup.resumed } else { 0 },
         ..Report::default()
     };
     report.tally.nodes.extend(server.nodes.iter().map(|address| (address.clone(), Default::default())));
-    if let Phase::Load(rate) = phase {
+    if let Phase::Load(rate, _) = phase {
         let min_rate = options.bounds.min_rate.map(|rate| rate / options.share.count as f64);
         (report.rate_wanted, report.bounds) = (rate, Bounds { min_rate, ..options.bounds });
     }
@@ -403,41 +439,40 @@ fn blank_report(setup: &Setup, phase: Phase) -> Report {
 
 fn window_of(options: &Options, phase: Phase) -> Window {
     match phase {
-        Phase::Load(_) if options.requests.is_none() => {
+        Phase::Load(..) if options.requests.is_none() => {
             let from_ns = (options.warmup * 1e9) as u64;
             Window { from_ns, until_ns: from_ns + (options.seconds * 1e9) as u64 }
         }
-        Phase::Load(_) | Phase::Fill | Phase::Verify => Window { from_ns: 0, until_ns: u64::MAX },
+        Phase::Load(..) | Phase::Fill | Phase::Verify => Window { from_ns: 0, until_ns: u64::MAX },
     }
 }
 
 fn source_of(setup: &Setup, phase: Phase, thread: usize, conns: usize, threads: usize) -> Source {
     let options = &setup.options;
     let (share, items) = (options.share, options.items());
-    // A later run must not read just the keys that an earlier one has brought into the caches.
-    let seed = options.seed ^ options.start_at.map_or(0, |at| at.as_millis() as u64);
+    let seed = phase.seed(options);
     let mut random = Prng::new(seed ^ ((share.number - 1) << 16 | (thread as u64 + 1)).wrapping_mul(0x9E37_79B9_7F4A_7C15));
     let work = match phase {
         Phase::Fill => {
-            let permutation = Permutation::new(share.part(items), options.seed ^ 0xF111);
+            let permutation = Permutation::new(share.part(items), seed ^ 0xF111);
             Work::Fill { permutation, next: setup.resumed + thread as u64, step: threads as u64 }
         }
         Phase::Verify => {
-            let end = setup.ledger.as_ref().map_or(0, |ledger| ledger.tracked);
-            Work::Verify { next: thread as u64, step: threads as u64, end }
+            let end = if options.verify_all { share.part(items) } else { setup.ledger.as_ref().map_or(0, |ledger| ledger.tracked) };
+            Work::Verify { is_of_all: options.verify_all, next: thread as u64, step: threads as u64, end }
         }
-        Phase::Load(rate) => match rate {
+        Phase::Load(rate, _) => match rate {
             // A thread's share of the rate is its share of the connections.
             Some(rate) => Work::Open(Arrivals::new(rate * conns as f64 / options.conns as f64, random.fork())),
             None => Work::Closed,
         },
     };
-    let draw = KeyDraw::new(options.dist, items, options.hot_seed.unwrap_or(options.seed), &setup.head);
+    let draw = KeyDraw::new(options.dist, items, options.hot_seed.unwrap_or(options.lasting_seed()), &setup.head);
     // A ledger must know all writes of its keys. Without one, all generators may write the same hot keys.
     let own = if phase == Phase::Fill || options.check { share.range(items) } else { 0..items };
     let source = Source::new(work, options.mix, draw, random, own);
     match (phase, options.requests) {
-        (Phase::Load(_), Some(requests)) => source.limited_to(share.part(requests).saturating_add(thread as u64) / threads as u64),
+        (Phase::Load(..), Some(requests)) => source.limited_to(share.part(requests).saturating_add(thread as u64) / threads as u64),
         _ => source,
     }
 }
@@ -512,7 +547,8 @@ fn run_thread<C: Client>(
         let core = cores.0[thread];
         pin_to_core(core).map_err(|error| std::io::Error::new(error.kind(), format!("--cores: core {core}: {error}")))?;
     }
-    let books = Books::new(window_of(options, phase), &setup.values, setup.ledger.as_ref());
+    let mut books = Books::new(window_of(options, phase), &setup.values, setup.ledger.as_ref());
+    books.needs_all = phase == Phase::Verify && options.verify_all;
     let source = source_of(setup, phase, thread, clients.conns, threads);
     let names = options.key_names().expect("the options were validated");
     Ok(Worker::new(shared, books, source, names, clients.pool, clients.queues).run(intervals))

@@ -103,6 +103,7 @@ pub(crate) fn parse(text: &str) -> Result<Report, String> {
         log: field(json, "interval_log")?,
         generators: field(json, "generators")?,
         workload: field(json, "workload")?,
+        premises: field::<Option<_>>(json, "premises")?.unwrap_or_default(),
         settings: field(json, "settings")?,
         ..Report::default()
     };
@@ -129,7 +130,8 @@ fn tally(json: &Value) -> Result<Tally, String> {
         ..Tally::default()
     };
     for (name, sum) in tally.sums_mut() {
-        *sum = field(json, name)?;
+        let is_later = ["too_short", "swept"].contains(&name) && json["premises"].is_null();
+        *sum = if is_later { 0 } else { field(json, name)? };
     }
     Ok(tally)
 }

@@ -6,6 +6,7 @@
 //! bound allows, the way down is short.
 
 use crate::books::NO_ANSWER;
+use crate::evidence::checks::falls_behind;
 use crate::report::Report;
 
 /// Bisection ends when the failing rate is this many times the holding one.
@@ -34,6 +35,8 @@ pub enum Verdict {
     Errors,
     /// Slow or short, and by the generator's own fault.
     GeneratorLagged,
+    /// It held only because compactions fell ever further behind.
+    Borrowed,
 }
 
 impl Verdict {
@@ -44,6 +47,7 @@ impl Verdict {
             Verdict::Short => "rate not reached",
             Verdict::Errors => "errors",
             Verdict::GeneratorLagged => "the generator lagged",
+            Verdict::Borrowed => "compactions fell behind",
         }
     }
 }
@@ -79,6 +83,8 @@ impl Step {
             Verdict::Short
         } else if is_late {
             Verdict::Slow
+        } else if report.evidence().is_some_and(|it| it.nodes.iter().any(falls_behind)) {
+            Verdict::Borrowed
         } else {
             Verdict::Holds
         };

@@ -2,6 +2,8 @@
 
 use crate::chart::short;
 use crate::data_type::DataType;
+use crate::draw::Shape;
+use crate::evidence::Premises;
 use crate::options::Options;
 use crate::plan::KINDS;
 
@@ -31,8 +33,23 @@ pub fn workload(options: &Options) -> String {
     format!("{}, {}, {}{level}", mix.join(","), format!("{:?}", options.dist).to_lowercase(), data_set(options))
 }
 
+pub fn premises(options: &Options) -> Premises {
+    /// With more absent keys than about half, a run measures an empty store.
+    const ABSENT_MAX: f64 = 0.5;
+    const MARGIN: f64 = 0.05;
+    let [_, puts, dels, rmws] = options.mix.weights.map(f64::from);
+    let absent_share_max = match options.ttl {
+        None if dels == 0.0 => 0.0,
+        None if options.data_type != DataType::List => ABSENT_MAX.min(dels / (dels + puts + rmws)) + MARGIN,
+        _ => ABSENT_MAX + MARGIN,
+    };
+    let is_uniform = options.dist == Shape::Uniform && options.data_type == DataType::String && absent_share_max == 0.0 && !options.incr;
+    let uniform_bytes = if is_uniform { (options.keys as f64 * options.value.bytes_min as f64).min(1e16) } else { 0.0 };
+    Premises { absent_share_max, uniform_bytes, has_counters: options.incr }
+}
+
 /// The rest of what was asked for.
-pub fn rows(options: &Options) -> Vec<(String, String)> {
+pub fn rows(options: &Options, seed: u64) -> Vec<(String, String)> {
     let load = match (options.find_p99_us, options.rate) {
         (Some(bound), _) => format!("open loop, search for p99 ≤ {bound} µs"),
         (None, Some(rate)) => format!("open loop, {}/s", short(rate)),
@@ -40,7 +57,7 @@ pub fn rows(options: &Options) -> Vec<(String, String)> {
         (None, None) => "closed loop".to_owned(),
     };
     let line = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ");
-    [("load", load), ("seed", options.seed.to_string()), ("command line", line)].map(|(name, text)| (name.to_owned(), text)).into()
+    [("load", load), ("seed", seed.to_string()), ("command line", line)].map(|(name, text)| (name.to_owned(), text)).into()
 }
 
 fn read(path: &str) -> String {

@@ -19,8 +19,9 @@ pub enum Work {
         next: u64,
         step: u64,
     },
-    /// Gets of the keys in the ledger's entries from `next` on, every `step`-th.
+    /// Gets of the keys in the ledger's entries, or of all own keys, from `next` on, every `step`-th.
     Verify {
+        is_of_all: bool,
         next: u64,
         step: u64,
         end: u64,
@@ -143,7 +144,8 @@ impl Source {
             Work::Fill { permutation, next, step } => {
                 (self.own.start + permutation.apply(advance(next, *step, self.own.end - self.own.start)?), OpKind::Put)
             }
-            Work::Verify { next, step, end } => {
+            Work::Verify { is_of_all: true, next, step, end } => (self.own.start + advance(next, *step, *end)?, OpKind::Get),
+            Work::Verify { is_of_all: false, next, step, end } => {
                 (std::iter::from_fn(|| advance(next, *step, *end)).find_map(|entry| ledger?.written_key(entry))?, OpKind::Get)
             }
         };
@@ -186,7 +188,7 @@ mod tests {
     fn a_verify_asks_for_written_keys_only() {
         let ledger = Ledger::new(1, 100, 0);
         [3u64, 50, 99].iter().for_each(|&key| _ = ledger.begin_write(key, false, 0));
-        let mut source = source(Work::Verify { next: 0, step: 1, end: 100 }, 100);
+        let mut source = source(Work::Verify { is_of_all: false, next: 0, step: 1, end: 100 }, 100);
         let asked: Vec<u64> = std::iter::from_fn(|| source.next(Some(&ledger), 0)).map(|planned| planned.key).collect();
         assert_eq!(asked, [3, 50, 99]);
     }

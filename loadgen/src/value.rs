@@ -43,6 +43,10 @@ impl Values {
         Values { pool, sizes }
     }
 
+    pub fn bytes_min(&self) -> usize {
+        self.sizes.bytes_min
+    }
+
     /// Replaces what is in `out` by the value of this write.
     pub fn write(&self, stamp: Stamp, out: &mut Vec<u8>) {
         out.clear();

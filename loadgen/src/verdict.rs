@@ -1,12 +1,14 @@
 //! Judges a report by its bounds, and says what bounded the run.
 //!
 //! A check *fails* only if the server is to blame. It *passes* only if the run was whole, had enough requests, and no generator was the
-//! limit. Everything else is *not shown*.
+//! limit. The nodes must bear the run out, too (`evidence`). Everything else is *not shown*.
 
 use crate::books::NO_ANSWER;
 use crate::chart::{microseconds, short};
+use crate::evidence::{cause, checks};
 use crate::protocol::TIMED_OUT;
 use crate::report::{OpTally, Report};
+use crate::search::{self, Search};
 use serde::Serialize;
 
 /// A p99 needs so many requests.
@@ -53,6 +55,11 @@ impl Check {
         Check { name: name.to_owned(), bound, measured, result: if holds { Grade::Passed } else { Grade::Failed }, reason: None }
     }
 
+    /// A condition of the run itself. It does not hold if there is a reason.
+    pub(crate) fn premise(name: &str, bound: &str, measured: String, reason: Option<String>) -> Check {
+        Check::new(name, bound.to_owned(), measured, true).doubt(reason)
+    }
+
     /// With a reason, neither a pass nor a failure stands.
     fn doubt(self, reason: Option<String>) -> Check {
         if reason.is_some() && self.reason.is_none() { Check { result: Grade::NotShown, reason, ..self } } else { self }
@@ -80,10 +87,14 @@ impl Verdict {
             }
         }
         checks.extend(service(report));
+        checks.extend(report.search.as_ref().filter(|it| it.found().is_none() && report.died.is_none()).map(fruitless));
+        checks.extend(checks::of_load(report).filter(|_| report.bounds.is_set()));
         if let Some(outage) = &report.outage {
-            let no_outage = (outage.tally.disconnects == 0).then(|| "no connection broke or fell silent in the outage run".to_owned());
-            let named = service(outage).map(|check| Check { name: format!("{} with a node lost", check.name), ..check });
-            checks.extend(named.map(|check| check.doubt_pass(no_outage.clone())));
+            let premise = checks::of_outage(report, outage).doubt(incompleteness(outage));
+            let served = service(outage).map(|check| check.doubt_pass(premise.reason.clone()));
+            let doubts = checks::of_load(outage).filter(|check| check.result != Grade::Passed || check.name == "keys");
+            checks.push(premise.clone());
+            checks.extend(served.chain(doubts).map(|check| Check { name: format!("{} with a node lost", check.name), ..check }));
         }
         if !report.bounds.is_set() {
             checks.retain(|check| check.result != Grade::Passed);
@@ -102,6 +113,12 @@ impl Verdict {
 /// The checks that hold during an outage, too.
 fn service(report: &Report) -> impl Iterator<Item = Check> {
     [report.bounds.min_availability.map(|percent| availability(report, percent)), breakdown(report), data(report)].into_iter().flatten()
+}
+
+fn fruitless(search: &Search) -> Check {
+    let has_lagged = search.limit() == Some(search::Verdict::GeneratorLagged);
+    Check::new("search", format!("a rate with a p99 of {}", microseconds(search.bound_us)), "none".into(), false)
+        .doubt(has_lagged.then(|| "the search has found no rate, and the generator was the limit".to_owned()))
 }
 
 fn rate(report: &Report, bound: f64) -> Check {
@@ -187,12 +204,16 @@ pub fn gaps(report: &Report) -> Option<String> {
     if let Some(number) = (1..=count).find(|number| generators.iter().all(|generator| generator.share.number != *number)) {
         return Some(format!("the result of share {number}/{count} is missing"));
     }
-    let windows = || generators.iter().map(|generator| generator.counted_unix_ms);
+    // A generator's own clock may be wrong.
+    let at_nodes: Option<Vec<_>> = generators.iter().map(|generator| generator.counted_at_nodes()).collect();
+    let windows = at_nodes.unwrap_or_else(|| generators.iter().map(|generator| generator.counted_unix_ms).collect());
+    let windows = || windows.iter().copied();
     let together_ms = windows().map(|(_, until)| until).min()?.saturating_sub(windows().map(|(from, _)| from).max()?) as f64;
-    let apart_ms = (report.seconds * 1e3 - together_ms) / 2.0;
+    let span_ms = windows().map(|(_, until)| until).max()?.saturating_sub(windows().map(|(from, _)| from).min()?) as f64;
+    let apart_ms = (span_ms.max(report.seconds * 1e3) - together_ms) / 2.0;
     (report.phase == "load" && apart_ms > APART_MS_NOTED.max(report.seconds * 1e3 * APART_SHARE_MAX)).then(|| {
         let (together_s, seconds) = (together_ms / 1e3, report.seconds);
-        format!("the generators ran together for only {together_s:.1} of {seconds:.1} s; give all the same --start-at and --seconds")
+        format!("the generators ran together for only {together_s:.1} of {seconds:.1} s; they need equal clocks, --start-at and --seconds")
     })
 }
 
@@ -200,15 +221,17 @@ pub fn gaps(report: &Report) -> Option<String> {
 pub fn bounded_by(report: &Report) -> String {
     let (tally, reached) = (&report.tally, short(report.rate_reached()));
     let error = tally.errors.iter().filter(|(kind, _)| *kind != NO_ANSWER).max_by_key(|(_, count)| **count);
+    let is_miss = |check: &Check| check.result == Grade::Failed && check.name != "data" && !check.name.ends_with("lost");
+    let is_slow = report.bounds.max_p99_us.is_some_and(|bound_us| report.p99_us() > bound_us);
+    let (likely, has_missed) = (cause::of(report), is_slow || !report.kept_up() || Verdict::of(report).checks.iter().any(is_miss));
     let cause = match (error.filter(|(_, count)| **count > tally.planned() / 100), report.generator_limit(), report.rate_wanted) {
         (Some((kind, count)), ..) => format!("errors: {count} requests ended with \"{kind}\""),
         (_, Some(limit), _) => return limit,
+        _ if likely.is_some() && has_missed => format!("probably {}", likely.unwrap_or_default()),
+        (.., Some(_)) if report.kept_up() && has_missed => "the latency of the server or the network".to_owned(),
         (.., Some(_)) if report.kept_up() => "the offered rate: the server kept up".to_owned(),
         (.., Some(wanted)) => format!("the server or the network: {reached}/s of {}/s were answered", short(wanted)),
-        (.., None) => {
-            let inflight: u64 = report.generators.iter().map(|generator| generator.inflight_max).sum();
-            format!("the server's latency, with {inflight} requests in flight")
-        }
+        (.., None) => format!("the server's latency, with {} requests in flight", report.inflight_max()),
     };
     let slowest = outlier(report, "p99", |node| node.latencies.quantile_us(0.99));
     let busiest = outlier(report, "number of requests", |node| node.requests() as f64);
@@ -245,7 +268,7 @@ mod tests {
     fn grades(errors: u64, change: impl FnOnce(&mut Report)) -> Vec<Grade> {
         let mut report = report(errors);
         change(&mut report);
-        Verdict::of(&report).checks.iter().map(|check| check.result).collect()
+        Verdict::of(&report).checks.iter().filter(|check| check.name != "keys").map(|check| check.result).collect()
     }
 
     #[test]
@@ -273,10 +296,10 @@ mod tests {
 
     #[test]
     fn an_outage_run_needs_an_outage() {
-        for (errors, disconnects, grade) in [(0, 0, NotShown), (0, 1, Passed), (2, 1, Failed)] {
+        for (errors, grade) in [(0, NotShown), (2, Failed)] {
             let mut outage = report(errors);
-            outage.tally.disconnects = disconnects;
-            assert_eq!(grades(0, |report| report.outage = Some(Box::new(outage))), [Passed, Passed, Passed, grade]);
+            outage.tally.disconnects = 1;
+            assert_eq!(grades(0, |report| report.outage = Some(Box::new(outage)))[..5], [Passed, Passed, Passed, NotShown, grade]);
         }
     }
 

@@ -50,7 +50,8 @@ class Load(Process):
 
     def __init__(self, target: str, *flags: object, cpu: int | None = None) -> None:
         self.json = new_path("load").with_suffix(".json")
-        super().__init__("load", *on_cpu(cpu), built("loadgen"), "--target", target, "--quiet", "--json", self.json, *flags)
+        usual = ["--target", target, "--quiet", "--unobserved", "--json", self.json, *([] if "--seed" in flags else ["--seed", 1])]
+        super().__init__("load", *on_cpu(cpu), built("loadgen"), *usual, *flags)
 
     def report(self, seconds_max: float = 3600, codes: tuple[int, ...] = (0,)) -> Report:
         """Waits for the end, which must have one of these codes."""

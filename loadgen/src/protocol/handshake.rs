@@ -11,6 +11,7 @@ use std::time::Duration;
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A hello's answer is shorter than this.
 const HELLO_BYTES_MAX: usize = 64 * 1024;
+const INFO: &[u8] = b"*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n";
 /// The name of a node of a Redis Cluster ends with this.
 pub(super) const CLUSTER_MARK: &str = " cluster";
 
@@ -39,6 +40,11 @@ pub fn connect(target: &Target, address: &str, credential: &[u8]) -> io::Result<
     Ok(Greeted { stream, server })
 }
 
+/// What a server of Redis or memcached says of itself.
+pub(crate) fn info(stream: &mut Stream, protocol: Protocol) -> io::Result<String> {
+    if protocol.is_memcached() { greet_memcached(stream) } else { Ok(String::from_utf8_lossy(&ask(stream, INFO, resp_len)?).into_owned()) }
+}
+
 fn invalid(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
@@ -62,7 +68,7 @@ fn greet_resp(stream: &mut Stream, credential: &[u8]) -> io::Result<String> {
             return Err(invalid(format!("the server refused the credential: {}", name(&answer).trim_end())));
         }
     }
-    let info = ask(stream, b"*2\r\n$4\r\nINFO\r\n$6\r\nserver\r\n", resp_len)?;
+    let info = ask(stream, INFO, resp_len)?;
     if info.starts_with(b"-NOAUTH") || info.starts_with(b"-NOPERM") {
         return Err(invalid(format!("the server wants a --secret-file: {}", name(&info).trim_end())));
     }

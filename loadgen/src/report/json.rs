@@ -58,7 +58,7 @@ impl Report {
     }
 
     /// The verdict, and what a merge needs to give one.
-    fn json_of_verdict(&self) -> [(&'static str, String); 12] {
+    fn json_of_verdict(&self) -> [(&'static str, String); 13] {
         let nodes = self.tally.nodes.iter().map(|(address, node)| {
             format!("{{\"address\": {}, {}, \"histogram\": \"{}\"}}", quoted(address), op_json(node), node.latencies.pack().encode())
         });
@@ -70,6 +70,7 @@ impl Report {
             ("warmup_s", number(self.warmup_s)),
             ("is_cluster", self.is_cluster.to_string()),
             ("workload", quoted(&self.workload)),
+            ("premises", to_json(&self.premises)),
             ("settings", to_json(&self.settings)),
             ("generators", to_json(&self.generators)),
             ("nodes", format!("[{}]", nodes.collect::<Vec<_>>().join(", "))),

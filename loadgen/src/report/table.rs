@@ -1,6 +1,7 @@
 //! A report as text. The first word of a line says what it is about.
 
 use super::Report;
+use crate::evidence::{EQUIPMENT_HEADS, HEADS};
 use crate::verdict::{Verdict, bounded_by};
 use std::fmt::Write as _;
 
@@ -64,6 +65,20 @@ impl Report {
         }
     }
 
+    fn table_evidence(&self, out: &mut String) {
+        if self.phase == "load" && !self.seeds().is_empty() {
+            let _ = writeln!(out, "seed      {}", self.seeds());
+        }
+        let Some(evidence) = self.evidence().filter(|it| it.has_figures()) else { return };
+        let _ = writeln!(out, "terms     {}", evidence.terms);
+        for (word, columns) in [("server", 1..EQUIPMENT_HEADS), ("work", EQUIPMENT_HEADS..HEADS.len())] {
+            for cells in evidence.nodes.iter().map(|node| node.cells()) {
+                let named = Vec::from_iter(columns.clone().map(|at| format!("{} {}", HEADS[at], cells[at])));
+                let _ = writeln!(out, "{word:<9} {}: {}", cells[0], named.join("; "));
+            }
+        }
+    }
+
     fn table_verdict(&self, out: &mut String) {
         if self.phase == "load" && self.search.is_none() {
             let _ = writeln!(out, "limit     {}", bounded_by(self));
@@ -119,6 +134,7 @@ impl Report {
             }
         }
         self.table_nodes(out);
+        self.table_evidence(out);
         self.table_troubles(out);
         if tally.checked + tally.wrong + tally.lost > 0 {
             let _ = writeln!(out, "check     {} answers judged, {} wrong, {} lost", tally.checked, tally.wrong, tally.lost);

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 fn try_load(address: SocketAddr, flags: &str) -> Result<Report, Failure> {
     let target = format!("native://{address}");
-    let flags = ["loadgen", "--target", &target, "--quiet"].into_iter().chain(flags.split_whitespace());
+    let flags = ["loadgen", "--target", &target, "--quiet", "--seed", "1", "--unobserved"].into_iter().chain(flags.split_whitespace());
     run(Options::try_parse_from(flags).unwrap(), &mut |_| {})
 }
 

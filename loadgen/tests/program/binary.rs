@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 fn start(server: &Server, flags: &str) -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
-    command.arg("--target").arg(format!("native://{}", server.address)).args(flags.split_whitespace());
+    command.arg("--target").arg(format!("native://{}", server.address)).args(["--seed", "1"]).args(flags.split_whitespace());
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
@@ -121,7 +121,9 @@ fn a_search_prints_its_steps_and_draws_them() {
     let flags =
         format!("--find-p99-us 60000000 --rate 500 --warmup 0.05 --seconds 0.2 --keys 100 --conns 2 --dist hotspot:0.1,0.9 {files}");
     let (code, out, err) = finish(start(&server, &flags));
-    assert_eq!(code, Some(0), "{out}{err}");
+    assert_eq!(code == Some(0), !out.contains("\nfound     no rate"), "{out}{err}");
+    let seeds = Vec::from_iter(err.lines().filter_map(|line| Some(line.split_once(", seed ")?.1)));
+    assert!(seeds.len() > 1 && std::collections::BTreeSet::from_iter(&seeds).len() == seeds.len(), "{err}");
     assert!(out.contains("\nstep ") && out.contains("\nfound ") && err.lines().any(|line| line.starts_with("bracket ")), "{out}{err}");
     let text = std::fs::read_to_string(&json).unwrap();
     assert!(text.contains("\"find\": {\"p99_us\": 60000000.000") && text.contains("\"steps\": [{"), "{text}");

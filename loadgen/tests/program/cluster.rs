@@ -18,7 +18,10 @@ fn three(fault: Fault) -> Vec<Server> {
 fn load(servers: &[Server], flags: &str) -> Report {
     let addresses: Vec<String> = servers.iter().map(|server| server.address.to_string()).collect();
     let target = &format!("ringkv://{}", addresses.join(","));
-    let line = ["loadgen", "--target", target, "--quiet"].into_iter().chain(LOAD.split(' ')).chain(flags.split_whitespace());
+    let line = ["loadgen", "--target", target, "--quiet", "--seed", "1", "--unobserved"]
+        .into_iter()
+        .chain(LOAD.split(' '))
+        .chain(flags.split_whitespace());
     run(Options::try_parse_from(line).unwrap(), &mut |_| {}).unwrap()
 }
 

@@ -75,7 +75,7 @@ impl Peer {
 
     fn load(&self, protocol: Protocol, flags: &str) -> Report {
         let target = format!("{}://127.0.0.1:{}", protocol.scheme(), self.port);
-        let flags = ["loadgen", "--target", &target, "--quiet"].into_iter().chain(flags.split_whitespace());
+        let flags = ["loadgen", "--target", &target, "--quiet", "--seed", "1", "--unobserved"].into_iter().chain(flags.split_whitespace());
         run(Options::try_parse_from(flags).unwrap(), &mut |_| {}).unwrap()
     }
 }

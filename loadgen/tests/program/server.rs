@@ -190,6 +190,9 @@ impl State {
         if let Command::Ping = command {
             return encode_reply(out, id, &Reply::Pong);
         }
+        if let Command::Info = command {
+            return encode_reply(out, id, &Reply::Text(""));
+        }
         let number = self.requests.fetch_add(1, Ordering::SeqCst) + 1;
         let strikes = number.is_multiple_of(50);
         match self.fault {
