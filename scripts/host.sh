@@ -128,13 +128,54 @@ whole_disks() {
     case " ${disks[*]} " in *" $name "*) ;; *) disks+=("$name") ;; esac
 }
 
+# unused_drives: the drives under no mount and no swap area, as the array $unused.
+unused_drives() {
+    local name folder flag line mount_device mount_source
+    local -a disks=() in_use=()
+    unused=()
+    while read -r _ _ mount_device line; do
+        read -r _ mount_source _ <<<"${line#* - }"
+        [[ $mount_source != /dev/* ]] || { disks_of_mount; in_use+=("${disks[@]}"); }
+    done <"$sysroot/proc/self/mountinfo"
+    if [ -r "$sysroot/proc/swaps" ]; then
+        while read -r name _; do whole_disks "${name#/dev/}"; done <"$sysroot/proc/swaps"
+    fi
+    for folder in "$sysroot"/sys/class/block/*; do
+        name=${folder##*/}
+        [[ -e $folder/device && " ${in_use[*]} ${disks[*]} " != *" $name "* ]] || continue
+        if ! first_line "$folder/size" || [ "$REPLY" = 0 ]; then continue; fi
+        # A drive with several paths has a hidden entry for each.
+        for flag in removable hidden ro; do
+            if first_line "$folder/$flag" && [ "$REPLY" = 1 ]; then continue 2; fi
+        done
+        unused+=("$name")
+    done
+}
+
+# service_group: the number of the service's group, in $REPLY.
+service_group() {
+    if [ -n "$sysroot" ]; then REPLY=$(grep -s '^ringkv:' "$sysroot/etc/group"); else REPLY=$(getent group ringkv); fi
+    IFS=: read -r _ _ REPLY _ <<<"$REPLY"
+    [ -n "$REPLY" ]
+}
+
 # settings: calls `setting NAME FILE FOUND WANTED` for each file of the run-time settings that this host has.
 # Needs $disks and divide_cpus.
 settings() {
+    settings_of_rings
     settings_of_cpus
     settings_of_memory
     settings_of_disks
     settings_of_interrupts
+}
+
+# RHEL and Rocky switch io_uring off. The value 1 allows it to one group, which must not be taken from another program.
+settings_of_rings() {
+    local switch=$sysroot/proc/sys/kernel/io_uring_disabled group=$sysroot/proc/sys/kernel/io_uring_group found ours
+    first_line "$switch" && [ "$REPLY" != 0 ] && found=$REPLY && service_group && ours=$REPLY && first_line "$group" || return 0
+    [ "$REPLY" = -1 ] || [ "$REPLY" = "$ours" ] || return 0
+    setting io_uring "$group" "$REPLY" "$ours"
+    setting io_uring "$switch" "$found" 1
 }
 
 settings_of_cpus() {
@@ -257,23 +298,64 @@ divide_cpus() {
     [ ${#irq_cpus[@]} -gt 0 ] || for cpu in "${free[@]}"; do irq_cpus[cpu]=1; done
 }
 
+# map_sockets: the NUMA node and the socket of each CPU, as the arrays $node_of and $socket_of. A socket may have several nodes.
+map_sockets() {
+    local folder cpu
+    node_of=() socket_of=()
+    for folder in "$sysroot"/sys/devices/system/node/node[0-9]*; do
+        cpus_in "$folder/cpulist" || continue
+        for cpu in "${numbers[@]}"; do node_of[cpu]=${folder##*/node}; done
+    done
+    for cpu in "${online_cpus[@]}"; do
+        for folder in "$sysroot/sys/devices/system/cpu/cpu$cpu"/node[0-9]*; do [ ! -e "$folder" ] || node_of[cpu]=${folder##*/node}; done
+    done
+    # A virtual machine may show a socket for each CPU, so the first CPU of a node speaks for all.
+    local -a of_node=()
+    for cpu in "${!node_of[@]}"; do
+        first_line "$sysroot/sys/devices/system/cpu/cpu$cpu/topology/physical_package_id" && [ "$REPLY" -ge 0 ] || REPLY=${node_of[cpu]}
+        socket_of[cpu]=${of_node[node_of[cpu]]:=$REPLY}
+    done
+}
+
+# socket_of_device FOLDER: the socket of a card or a disk, in $REPLY. Fails where the firmware does not say. Needs map_sockets.
+socket_of_device() {
+    first_line "$1/device/numa_node" && [ "$REPLY" -ge 0 ] || return 1
+    local node=$REPLY
+    cpus_in "$1/device/local_cpulist" || cpus_in "$sysroot/sys/devices/system/node/node$node/cpulist" || return 1
+    REPLY=${socket_of[${numbers[0]:-0}]:-0}
+}
+
+# home_socket: the socket of the fastest network card, in $REPLY. Fails if no card names its socket.
+home_socket() {
+    local card socket home="" fastest=-2
+    for card in "$sysroot"/sys/class/net/*; do
+        if ! is_card "$card" || ! socket_of_device "$card"; then continue; fi
+        socket=$REPLY
+        first_line "$card/speed" || REPLY=-1
+        if [ "$REPLY" -gt "$fastest" ]; then fastest=$REPLY home=$socket; fi
+    done
+    REPLY=$home
+    [ -n "$home" ]
+}
+
 # suggest_cores: data cores that leave one in eight physical cores of each NUMA node to interrupts, as a list in $REPLY.
-# A machine with fewer than four physical cores cannot spare one. Needs $online_cpus.
+# A machine with fewer than four physical cores cannot spare one. Of several sockets it takes the network's, and there one thread of
+# each core. Needs $online_cpus.
 suggest_cores() {
-    local cpu node core
-    local -a is_spare=() suggested=()
-    local -A cores_of_node=()
+    local cpu node core home=""
+    local -a is_spare=() suggested=() usable=() cores_of_node=() sockets=()
+    map_sockets
+    for cpu in "${online_cpus[@]}"; do sockets[${socket_of[cpu]:-0}]=1; done
+    if [ ${#sockets[@]} -gt 1 ]; then home_socket && home=$REPLY || home=${socket_of[online_cpus[0]]:-0}; fi
     for cpu in "${online_cpus[@]}"; do
         threads_of "$cpu"
-        core=${numbers[0]}
-        if [ -z "${is_spare[core]:-}" ]; then
-            for node in "$sysroot/sys/devices/system/cpu/cpu$cpu"/node[0-9]*; do node=${node##*/}; done
-            is_spare[core]=$((${cores_of_node[$node]:-0} % 8 == 0))
-            cores_of_node[$node]=$((${cores_of_node[$node]:-0} + 1))
-        fi
+        core=${numbers[0]} node=${node_of[cpu]:-0}
+        [[ -z $home || (${socket_of[cpu]:-0} == "$home" && $cpu == "$core") ]] || continue
+        usable+=("$cpu")
+        [ -n "${is_spare[core]:-}" ] || is_spare[core]=$((cores_of_node[node]++ % 8 == 0))
         [ "${is_spare[core]}" = 1 ] || suggested+=("$cpu")
     done
-    if [ ${#is_spare[@]} -lt 4 ] || [ ${#suggested[@]} -eq 0 ]; then suggested=("${online_cpus[@]}"); fi
+    if [ ${#is_spare[@]} -lt 4 ] || [ ${#suggested[@]} -eq 0 ]; then suggested=("${usable[@]}"); fi
     list_of "${suggested[@]}"
 }
 
@@ -304,15 +386,26 @@ settings_of_interrupts() {
     mask_setting new-irqs "$sysroot/proc/irq/default_smp_affinity" "${!irq_cpus[@]}"
 }
 
+# cpus_near DEVICE: the CPUs for its interrupts, as the array $near. They are spare cores on its NUMA node, or else free hyperthreads
+# there. Fails if that node has only data cores, so that they lie on another one.
+cpus_near() {
+    local cpu
+    near=()
+    cpus_in "$1/local_cpulist" || true
+    for cpu in "${numbers[@]}"; do [ -z "${irq_cpus[cpu]:-}" ] || near+=("$cpu"); done
+    [ ${#near[@]} -gt 0 ] || for cpu in "${numbers[@]}"; do [ -n "${data_cpus[cpu]:-}" ] || near+=("$cpu"); done
+    [ ${#near[@]} -eq 0 ] || return 0
+    near=("${!irq_cpus[@]}")
+    [ ${#numbers[@]} -eq 0 ]
+}
+
 # settings_of_card FOLDER: its interrupts take turns on the nearest of $irq_cpus. Takes them out of $movable, and advances $next_cpu.
 settings_of_card() {
-    local device=$1/device cpu irq file
+    local device=$1/device irq file
     local -a near=() irqs=()
     # The interrupts of a virtio card belong to its parent.
     [ -d "$device/msi_irqs" ] || [ -e "$device/irq" ] || device+=/..
-    cpus_in "$device/local_cpulist" || true
-    for cpu in "${numbers[@]}"; do [ -z "${irq_cpus[cpu]:-}" ] || near+=("$cpu"); done
-    [ ${#near[@]} -gt 0 ] || near=("${!irq_cpus[@]}")
+    cpus_near "$device" || true
     for file in "$device"/msi_irqs/[0-9]*; do [ ! -e "$file" ] || irqs[${file##*/}]=1; done
     # Transmit interrupts go last. Many cards alternate both kinds, which would leave half of the CPUs without a receive queue.
     local -a receive=() transmit=()

@@ -43,7 +43,6 @@ done
 if [ -z "$cpus" ]; then allowed_cpus || true; cpus=$REPLY; fi
 numbers "$cpus" || { echo "preflight.sh: $cpus is no list of CPUs" >&2; exit 2; }
 cores=${#numbers[@]}
-core_numbers=" ${numbers[*]} "
 divide_cpus "$cpus"
 
 # ----------------------------------------------------------------------------------------------------------------------------------
@@ -97,6 +96,8 @@ kernel() {
     IFS=.- read -r major minor _ <<<"$found"
     if [[ $major =~ ^[0-9]+$ && $minor =~ ^[0-9]+$ ]] && { [ "$major" -gt 6 ] || { [ "$major" -eq 6 ] && [ "$minor" -ge 1 ]; }; }; then
         row ok kernel "$found" "6.1 or later" "$why" ""
+    elif [[ $found == *.el9* ]]; then
+        unseen kernel "6.1 or later" "RHEL 9 takes io_uring from later kernels; the next rows tell"
     else
         row warn kernel "$found" "6.1 or later" "$why; the node serves on epoll here, which costs more a request" "install a newer kernel"
     fi
@@ -106,11 +107,21 @@ rings() {
     local why="without it a node serves on epoll and file threads, which cost more a request and a disk access" mend="sysctl -w kernel.io_uring_disabled=0"
     if ! first_line "$sysroot/proc/sys/kernel/io_uring_disabled"; then
         unseen "io_uring policy" "0" "before Linux 6.6 there is no switch; the next row tells"
+    elif [ -n "${tune_all[io_uring]:-}" ] && [ -z "${tune_off[io_uring]:-}" ]; then
+        row ok "io_uring policy" "1 (for the group ringkv)" 0 "$why" ""
     else
-        case $REPLY in
+        local policy=$REPLY
+        if [ "$policy" != 0 ] && first_line "$sysroot/proc/sys/kernel/io_uring_group"; then
+            if [ "$REPLY" = -1 ] || [ -n "${tune_all[io_uring]:-}" ]; then
+                mend="install the service; then sudo $here/tune.sh --apply allows it to the group ringkv"
+            else
+                mend="sysctl -w kernel.io_uring_disabled=1, and add the user ringkv to the group $REPLY"
+            fi
+        fi
+        case $policy in
             0) row ok "io_uring policy" 0 0 "$why" "" ;;
             1) row warn "io_uring policy" "1 (only for privileged users and one group)" 0 "the service's user may not have it" "$mend" ;;
-            *) row warn "io_uring policy" "$REPLY (off)" 0 "$why" "$mend" ;;
+            *) row warn "io_uring policy" "$policy (off)" 0 "$why" "$mend" ;;
         esac
     fi
     case ${fact[io_uring]:-} in
@@ -198,7 +209,6 @@ tuned() {
 }
 
 tunables() {
-    settings
     tuned governor performance "a CPU that has to speed up first answers late"
     tuned energy performance "the firmware slows a CPU down that it thinks little used"
     tuned c-states "1 (off) where a wake takes over $wake_us_max µs" "a request that finds its core asleep waits for it to wake"
@@ -270,40 +280,46 @@ quota() {
 }
 
 numa() {
-    local why="what lies on another node is farther away for every request" nodes=0 cpu found folder mend="" apart=""
-    local wanted="the data cores on one node, the disk's and the network's"
-    local -a home=()
-    for folder in "$sysroot"/sys/devices/system/node/node[0-9]*; do
-        first_line "$folder/cpulist" || continue
-        nodes=$((nodes + 1))
-        mend="${mend:+$mend or }--cores $REPLY"
-        numbers "$REPLY" || continue
-        for cpu in "${numbers[@]}"; do
-            case $core_numbers in *" $cpu "*) home+=("${folder##*/node}") && break ;; esac
-        done
+    local why="what lies on another socket is farther away for every request" cpu found folder has_card="" is_near="" apart=""
+    local wanted="the data cores and the interrupts on the socket of the network card"
+    local -a home=() nodes=() near
+    map_sockets
+    for cpu in "${!node_of[@]}"; do
+        nodes[node_of[cpu]]=1
+        [ -z "${data_cpus[cpu]:-}" ] || home[socket_of[cpu]]=1
     done
-    case $nodes in
+    case ${#nodes[@]} in
         0) unseen numa "$wanted" "$why"; return ;;
         1) row ok numa "1 node" "$wanted" "$why" ""; return ;;
     esac
-    found="$nodes nodes, data cores on ${home[*]}"
+    found="${#nodes[@]} nodes, data cores on ${!home[*]}"
     [ ${#home[@]} -eq 1 ] || apart=1
+    # A far drive is only named: it adds a microsecond to a read of a hundred, and a stripe has drives on all sockets.
     for folder in "${disks[@]/#/$sysroot/sys/class/block/}" "$sysroot"/sys/class/net/*; do
-        # -1: the firmware does not say.
-        if first_line "$folder/device/numa_node" && [ "$REPLY" -ge 0 ]; then
-            found="$found, ${folder##*/} on $REPLY"
-            [ "$REPLY" = "${home[0]:-}" ] || apart=1
-        fi
+        socket_of_device "$folder" || continue
+        found="$found, ${folder##*/} on $REPLY"
+        local is_home=${home[REPLY]:-}
+        is_card "$folder" || continue
+        has_card=1
+        if [ -n "$is_home" ] && { cpus_near "$folder/device" || [ "$cores" -lt 4 ]; }; then is_near=1; fi
     done
-    if [ -n "$apart" ]; then row warn numa "$found" "$wanted" "$why" "$mend"; else row ok numa "$found" "$wanted" "$why" ""; fi
+    if [ -n "$apart" ] || [ "$has_card" != "$is_near" ]; then
+        suggest_cores
+        row warn numa "$found" "$wanted" "$why" "give the node --cores $REPLY"
+    else
+        row ok numa "$found" "$wanted" "$why" ""
+    fi
 }
 
 network() {
     local why="a queue's interrupts run on one CPU, which then carries all of its traffic" folder name queues queue spread seen=""
-    local count=$((${#irq_cpus[@]} > 0 ? ${#irq_cpus[@]} : cores))
-    local wanted="one for each of $count CPUs that take interrupts"
+    local count wanted="one for each CPU that takes interrupts"
+    local -a near
     for folder in "$sysroot"/sys/class/net/*; do
         is_card "$folder" || continue
+        cpus_near "$folder/device" || true
+        count=$((${#near[@]} > 0 ? ${#near[@]} : cores))
+        wanted="one for each of $count CPUs that take interrupts"
         name=${folder##*/} queues=0 spread="" seen=1
         for queue in "$folder"/queues/rx-*; do
             queues=$((queues + 1))
@@ -332,6 +348,28 @@ file_system() {
         tmpfs | ramfs) row fail "file system" "$mount_type at $mount_point" "ext4 or xfs" "what is acknowledged there is in memory only" "$mend" ;;
         *) row warn "file system" "$mount_type at $mount_point" "ext4 or xfs" "$why" "$mend" ;;
     esac
+}
+
+drives() {
+    local wanted="drives that hold nothing else" why="the system's disk is small and slow, and its other writes delay the log" disk shared=""
+    local mend="mount drives at $data; deploy.yml makes one volume of the empty drives in ringkv_drives"
+    local -a of_data=("${disks[@]}")
+    if ! $mounted; then unseen "data disk" "$wanted" "$why"; return; fi
+    for disk in $(mount_of / && disks_of_mount && echo "${disks[@]}"); do
+        [[ " ${of_data[*]} " != *" $disk "* ]] || shared+=" $disk"
+    done
+    if [ -n "$shared" ] || [ "$mount_point" = / ]; then
+        row warn "data disk" "$data lies on the boot disk$shared" "$wanted" "$why" "$mend"
+    else
+        row ok "data disk" "${of_data[*]:-$mount_source}" "$wanted" "$why" ""
+    fi
+    why="a node has one data folder, so it uses only the drives under that"
+    unused_drives
+    if [ ${#unused[@]} -gt 0 ]; then
+        row warn "unused drives" "${unused[*]}" none "$why" "$mend"
+    else
+        row ok "unused drives" none none "$why" ""
+    fi
 }
 
 mount_flags() {
@@ -447,6 +485,7 @@ show_lines() {
 disks=() mounted=true
 if mount_of "$data"; then disks_of_mount; else mounted=false; fi
 look
+settings
 kernel
 rings
 limits
@@ -458,6 +497,7 @@ quota
 numa
 network
 file_system
+drives
 mount_flags
 block_device
 direct_io

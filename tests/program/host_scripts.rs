@@ -221,11 +221,11 @@ fn a_fit_machine_passes_every_check_and_stays_as_it_is() {
     let fit = machine.preflight(&["--strict", "--json"]);
     assert_is_json(&fit.out);
     assert_eq!(fit.code, 0, "{fit:?}");
-    assert!(fit.out.contains("{\"fit\":true,\"ok\":27,\"warn\":0,\"fail\":0,\"unseen\":0,"), "{fit:?}");
+    assert!(fit.out.contains("{\"fit\":true,\"ok\":29,\"warn\":0,\"fail\":0,\"unseen\":0,"), "{fit:?}");
     assert!(fit.out.contains("2 nodes, data cores on 0, nvme0n1 on 0, eth0 on 0"), "{fit:?}");
     assert_eq!(machine.state(), before);
     let lines = machine.preflight(&[]);
-    assert!(lines.code == 0 && lines.out.ends_with("27 ok, 0 warnings, 0 failed, 0 not visible here\n"), "{lines:?}");
+    assert!(lines.code == 0 && lines.out.ends_with("29 ok, 0 warnings, 0 failed, 0 not visible here\n"), "{lines:?}");
 }
 
 /// Two sockets of ten cores, where CPU n + 20 is the second thread of CPU n. The card eth0 is on the second socket, and has the
@@ -276,7 +276,7 @@ const STEERED: &[(&str, &str, &str)] = &[
 fn interrupts_and_queues_leave_the_configured_data_cores() {
     let machine = server();
     let interrupts = |words: &[&str]| status_of(&machine.preflight(&[&["--json"], words].concat()).out, "interrupts").to_owned();
-    assert_eq!(machine.script("tune.sh", &["--suggest-cores"]).out.trim(), SERVER_CORES);
+    assert_eq!(machine.script("tune.sh", &["--suggest-cores"]).out.trim(), "11-17,19", "the socket of the card");
     assert_eq!(machine.script("tune.sh", &["--apply"]).code, 0);
     STEERED.iter().for_each(|(path, before, _)| assert_eq!(machine.read(path), *before, "all CPUs are data cores: {path}"));
     assert_eq!(interrupts(&["--cores", "0-39"]), "warn");
@@ -293,6 +293,49 @@ fn interrupts_and_queues_leave_the_configured_data_cores() {
     assert_eq!((interrupts(&[]).as_str(), machine.script("tune.sh", &["--check"]).code), ("warn", 1));
     assert_eq!(machine.script("tune.sh", &["--undo"]).code, 0);
     STEERED.iter().for_each(|(path, before, _)| assert_eq!(machine.read(path), *before, "{path}"));
+}
+
+#[test]
+fn on_two_sockets_the_suggested_cores_draw_no_warning_and_interrupts_stay_at_the_card() {
+    for (cores, status, interrupt) in [("11-17,19", "ok", "10"), ("10-19", "ok", "30"), ("1-9", "warn", "10"), ("10-19,30-39", "warn", "0")]
+    {
+        let machine = server();
+        assert_eq!(status_of(&machine.preflight(&["--json", "--cores", cores]).out, "numa"), status, "{cores}");
+        assert_eq!(machine.script("tune.sh", &["--apply", "--cores", cores]).code, 0);
+        assert_eq!(machine.read("proc/irq/99/smp_affinity_list"), interrupt, "{cores}");
+    }
+    let one_socket = server();
+    (0..40).for_each(|cpu| one_socket.write(&format!("sys/devices/system/cpu/cpu{cpu}/topology/physical_package_id"), "0"));
+    assert_eq!(one_socket.script("tune.sh", &["--suggest-cores"]).out.trim(), SERVER_CORES);
+    assert_eq!(status_of(&one_socket.preflight(&["--json", "--cores", SERVER_CORES]).out, "numa"), "ok");
+}
+
+#[test]
+fn io_uring_is_allowed_to_the_group_of_the_service_unless_another_one_has_it() {
+    for (group, after, status) in [("-1", ["1", "991"], "ok"), ("50", ["2", "50"], "warn")] {
+        let (machine, files) = (Machine::new(), ["proc/sys/kernel/io_uring_disabled", "proc/sys/kernel/io_uring_group"]);
+        machine.write("etc/group", "root:x:0:\nringkv:x:991:");
+        files.iter().zip(["2", group]).for_each(|(path, text)| machine.write(path, text));
+        assert_eq!(status_of(&machine.preflight(&["--json"]).out, "io_uring policy"), "warn");
+        assert_eq!(machine.script("tune.sh", &["--apply"]).code, 0);
+        assert_eq!(files.map(|path| machine.read(path)), after);
+        assert_eq!(status_of(&machine.preflight(&["--json"]).out, "io_uring policy"), status);
+        assert_eq!(machine.script("tune.sh", &["--undo"]).code, 0);
+        assert_eq!(files.map(|path| machine.read(path)), ["2", group]);
+    }
+}
+
+#[test]
+fn a_volume_on_the_boot_disk_and_a_drive_without_a_mount_are_named() {
+    let machine = Machine::new();
+    machine.write("proc/self/mountinfo", &MOUNTS.replace("/dev/sda1", "/dev/nvme0n1p1"));
+    for drive in ["nvme0n1", "nvme1n1", "sr0"] {
+        machine.write(&format!("sys/class/block/{drive}/size"), "7501476528");
+        machine.write(&format!("sys/class/block/{drive}/device/model"), "any");
+    }
+    machine.write("sys/class/block/sr0/removable", "1");
+    let said = machine.preflight(&[]).out;
+    assert!(said.contains("lies on the boot disk nvme0n1;") && said.contains("WARN  unused drives       nvme1n1;"), "{said}");
 }
 
 #[test]
