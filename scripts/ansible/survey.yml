@@ -12,6 +12,15 @@
         quiet: true
       when: inventory_hostname == ansible_play_hosts[0]
 
+    # An earlier playbook of the same command has checked them, and has left variables of its own.
+    - name: Refuse unknown variables and bad values
+      ansible.builtin.fail:
+        msg: "{{ found | join('\n') }}"
+      vars:
+        given: "{{ query('varnames', '(?i)^ringkv[_-]') }}"
+        found: "{{ dict(given | zip(query('vars', *given, default=none))) | ringkv_mistakes(groups.nodes) }}"
+      when: groups.nodes | map('extract', hostvars) | selectattr('ringkv_node.endpoint', 'defined') | list == [] and found != []
+
 - name: Survey the nodes
   hosts: nodes
   become: true

@@ -27,6 +27,9 @@ REDIS = "REDISCLI_AUTH=$(cat /etc/ringkv/secret) redis-cli -e -p 7379"
 IRQBALANCE = f"""mkdir {SYSROOT}/proc/812; echo irqbalance >{SYSROOT}/proc/812/comm
 printf '[Service]\\nExecStart=sleep infinity\\n' >/lib/systemd/system/irqbalance.service
 systemctl start irqbalance"""
+# The second network lets nothing in.
+FIREWALL = "nft 'table ip wall { chain in { type filter hook input priority 0; iif eth0 ip daddr 10.1.0.0/24 drop; }; }'"
+SECOND_NETWORK = "{{ ansible_host | replace('10.0.', '10.1.') }}"
 SMALL = {
     "ansible_python_interpreter": "/usr/bin/python3",
     "ringkv_memory": "256MiB",
@@ -149,15 +152,16 @@ def three_nodes() -> str:
 
 def quick(fleet: Fleet, _: argparse.Namespace) -> None:
     fleet.describe(three_nodes())
+    fleet.run(f"{PLAY} deploy.yml -e ringkv_data_dir=/srv", fails_with="ringkv_data_dir is not known. The nearest name is ringkv_data")
     fleet.run(f"{PLAY} deploy.yml -vvv --diff")
     assert fleet.hosts.run(1, f"cat {SYSROOT}/proc/irq/9000/smp_affinity_list") == "0", "the interrupt has left data core 1"
     fleet.ringkv(1, "put greeting hello")
     before = fleet.starts(1, 2, 3)
     fleet.changes_nothing("deploy.yml")
 
-    fleet.variables.update(ringkv_proof_keys=200, ringkv_proof_rate=100, ringkv_proof_p99_us=1, ringkv_proof_seconds=2)
+    fleet.variables.update(ringkv_proof_keys=200, ringkv_proof_rate=100, ringkv_proof_p99_us="1us", ringkv_proof_seconds="2s")
     fleet.run(f"{PLAY} prove.yml -vvv --diff", fails_with="verdict (failed|not shown).*The report is")
-    assert (fleet.report()["lost"], fleet.report()["wrong"]) == (0, 0)
+    assert (fleet.report()["lost"], fleet.report()["wrong"], fleet.report()["swept"]) == (0, 0, 200)
     assert fleet.starts(1, 2, 3) == before, "no node stops without the flag"
 
     fleet.release_again()
@@ -213,7 +217,45 @@ def upgrade(fleet: Fleet, given: argparse.Namespace) -> None:
     fleet.changes_nothing("upgrade.yml")
 
 
+def deploy_on_a_closed_network(fleet: Fleet, nodes: range) -> None:
+    """The founders start and never meet. Then the inventory is corrected."""
+    need("nft")
+    for number in nodes:
+        fleet.hosts.run(number, FIREWALL)
+    fleet.variables["ringkv_address"] = SECOND_NETWORK
+    fleet.typed("check.yml", fails_with="does not reach 10.1.0.2 on UDP port 7490")
+    fleet.run(f"{PLAY} deploy.yml -e ringkv_wait_seconds=3s", fails_with="waits until all its founders")
+    fleet.hosts.run(1, "systemctl stop ringkv")
+    del fleet.variables["ringkv_address"]
+
+
+def addresses(fleet: Fleet, _: argparse.Namespace) -> None:
+    def demand_network(net: int) -> None:
+        wait_for("all have moved", lambda: len(re.findall(rf"10\.{net}\.0\.\d:7400.* member", fleet.ringkv(1, "cluster status"))) == 3)
+        assert fleet.ringkv(2, "get greeting --level all") == "hello"
+
+    fleet.describe(three_nodes())
+    deploy_on_a_closed_network(fleet, nodes := range(1, 4))
+    fleet.typed("deploy.yml")
+    fleet.ringkv(1, "put greeting hello")
+    for number in nodes:
+        fleet.hosts.run(number, "nft delete table ip wall")
+    fleet.variables["ringkv_address"] = SECOND_NETWORK
+    fleet.typed("check.yml")
+    fleet.typed("deploy.yml")
+    demand_network(1)
+
+    for number in nodes:
+        fleet.hosts.run(number, f"ip address del 10.1.0.{number}/24 dev eth0")
+    del fleet.variables["ringkv_address"]
+    fleet.typed("deploy.yml")
+    demand_network(0)
+    fleet.prove(f"{typed('ringkv_proof_rate')} -e ringkv_proof_outage=link", "passed")
+
+
 def manual(fleet: Fleet, given: argparse.Namespace) -> None:
+    fleet.describe(INVENTORY)
+    deploy_on_a_closed_network(fleet, range(1, 7))
     upgrade(fleet, given)
     fleet.typed("check.yml")
     fleet.prove(typed("ringkv_proof_rate"), "passed")
@@ -290,7 +332,7 @@ def hard(fleet: Fleet, _: argparse.Namespace) -> None:
 
     fleet.variables.update(ringkv_proof_keys=200, ringkv_proof_rate=100, ringkv_proof_seconds=5)
     before = fleet.starts(3)
-    fleet.interrupt("prove.yml -e ringkv_proof_stop=db3", after=r"Kill the node.*\nchanged")
+    fleet.interrupt("prove.yml -e ringkv_proof_stop=db3", after=r"Take the node away.*\nchanged")
     wait_for("the node comes back", lambda: fleet.starts(3) != before and fleet.hosts.run(3, "systemctl is-active ringkv"), pause_s=2)
     fleet.run(f"{PLAY} prove.yml -vvv --diff -e ringkv_proof_p99_us=1", fails_with="The report is")
 
@@ -305,7 +347,7 @@ def test(given: argparse.Namespace) -> None:
     print(f"[{time.monotonic() - fleet.began:4.0f} s] passed")
 
 
-WALKS = {"quick": quick, "upgrade": upgrade, "manual": manual, "hard": hard}
+WALKS = {"quick": quick, "upgrade": upgrade, "manual": manual, "addresses": addresses, "hard": hard}
 
 if __name__ == "__main__":
     parser = options(__doc__)

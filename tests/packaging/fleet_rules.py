@@ -1,9 +1,12 @@
 """The decisions of the playbooks, without hosts. Run it with `python3 -m unittest tests.packaging.fleet_rules`."""
 
+import re
 import unittest
+from pathlib import Path
 from typing import Any
 
-from scripts.ansible.roles.ringkv.filter_plugins.ringkv_rules import number, plan
+from scripts.ansible.roles.ringkv.filter_plugins.ringkv_rules import number, plan, wrong_clocks
+from scripts.ansible.roles.ringkv.filter_plugins.ringkv_variables import RULES, duration, mistakes
 from scripts.ansible.roles.ringkv.module_utils.ringkv import parse_settings, parse_status
 
 FOUNDERS = "1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400"
@@ -26,6 +29,7 @@ def new(node: int, **changes: object) -> dict[str, Any]:
 def member(node: int, status: str = HEALTHY, **changes: object) -> dict[str, Any]:
     host = new(node, **changes)
     host["found"].update(id=str(node), data="/data", founders=FOUNDERS, cluster=parse_status(status), error=status)
+    host["found"].update(endpoint=f"10.0.0.{node}:7400")
     host["found"].update(is_managed=True, is_active=bool(status), is_serving=bool(status))
     return host
 
@@ -42,6 +46,21 @@ class Rules(unittest.TestCase):
     def test_an_interrupted_founding_keeps_its_list(self) -> None:
         hosts = plan([member(1, ""), new(2), new(3), new(4)], "deploy", 4)["hosts"]
         self.assertEqual([host["settings"].get("founders") for host in hosts.values()], [FOUNDERS] * 3 + [None])
+
+    def test_founders_begin_anew_only_if_none_has_stored_anything(self) -> None:
+        for blank in (2, 3):
+            hosts = [member(node, "", address=f"10.1.0.{node}") for node in (1, 2, 3)]
+            for host in hosts[:blank]:
+                host["found"]["is_unfounded"] = True
+            made = plan(hosts, "deploy", 3)
+            self.assertEqual(made["begins_anew"], blank == 3)
+            self.assertEqual(made["hosts"]["db1"]["settings"]["founders"], FOUNDERS.replace("10.0.", "10.1."))
+            self.assertIn("without --limit", plan(hosts, "deploy", 4)["errors"][0])
+
+    def test_a_node_that_moves_looks_for_the_others_at_both_addresses(self) -> None:
+        hosts = [member(1, address="10.1.0.1"), member(2, address="10.1.0.2"), member(3)]
+        self.assertEqual(plan(hosts, "deploy", 3)["hosts"]["db1"]["settings"]["join"], "10.1.0.2:7400,10.0.0.3:7400,10.0.0.2:7400")
+        self.assertIn("Only deploy.yml moves it", steps("add", *hosts))
 
     def test_part_of_an_inventory_founds_nothing(self) -> None:
         self.assertIn("without --limit", plan([new(1), new(2), new(3)], "deploy", 6)["errors"][0])
@@ -79,3 +98,40 @@ class Rules(unittest.TestCase):
         self.assertEqual([number(it) for it in ("1.1M", "20K", 1e9, "1_000", "many")], [1_100_000, 20_000, 10**9, 1000, 0])
         settings = parse_settings('# port = 1\r\nSecret_File = "/a #b" # c\r\nport = 7500, # d')
         self.assertEqual(settings, {"secret-file": "/a #b", "port": "7500"})
+
+    def test_only_a_clock_beyond_the_time_of_the_asking_is_wrong(self) -> None:
+        self.assertEqual(list(wrong_clocks({"db1": 100.0, "db2": 101.0, "db3": 100.5, "load1": 80.0}, 1.5)), ["load1"])
+
+
+class Variables(unittest.TestCase):
+    def test_the_rules_know_the_defaults_and_the_manual(self) -> None:
+        defaults = re.findall(r'(?m)^(ringkv_\w+): "?([^"\n]*)', Path("scripts/ansible/roles/ringkv/defaults/main.yml").read_text())
+        self.assertEqual(mistakes({name: value.strip("[]") for name, value in defaults if "{{" not in value}, []), [])
+        self.assertEqual(set(re.findall(r"ringkv_(\w+)", Path("docs/operations/fleet.md").read_text())), set(RULES) - {"variant"})
+
+    def test_an_unknown_name_gets_the_nearest_one_and_keeps_its_secret(self) -> None:
+        for name, nearest in [("ringkv_data_dir", "data"), ("ringkv_pasword", "password"), ("RINGKV-Rack", "rack")]:
+            self.assertEqual(mistakes({name: "secret"}, []), [f"{name} is not known. The nearest name is ringkv_{nearest}"])
+
+    def test_bad_values_are_named(self) -> None:
+        for name, good, bad in [
+            ("id", 7, "70000"),
+            ("address", "fd00::1", "10.0.0.1:7400"),
+            ("cores", (0, 2), "all"),
+            ("memory", "1.5 GiB", "175%"),
+            ("tune", False, "flase"),
+            ("drives", "/dev/a, /dev/b", ["nvme0n1"]),
+            ("settings", {"spin-us": 0}, "spin-us=0"),
+            ("proof_keys", 1e9, 0),
+            ("proof_seconds", "5 min", "5 mins"),
+            ("proof_p99_us", "1.5ms", "2m"),
+            ("proof_availability", "99.99 %", 0.9999),
+            ("proof_stop", "db1", "db9"),
+            ("proof_flags", "--key-size 20", "--conns 5 --keys=10"),
+        ]:
+            self.assertEqual(mistakes({f"ringkv_{name}": good}, ["db1"]), [])
+            self.assertIn(f"ringkv_{name} must be", mistakes({f"ringkv_{name}": bad}, ["db1"])[0])
+
+    def test_durations_may_have_units(self) -> None:
+        self.assertEqual([duration(it) for it in (300, "5m", "1.5H", "90 s", "soon")], [300, 300, 5400, 90, -1])
+        self.assertEqual([duration(it, "us") for it in (1000, "1ms", "800µs")], [1000, 1000, 800])

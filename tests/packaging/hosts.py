@@ -1,4 +1,4 @@
-"""Test hosts with real systemd, sshd and sudo. Their network, 10.0.0.0/24, exists only in this process's own namespace."""
+"""Test hosts with real systemd, sshd and sudo. Their networks, 10.0.0.0/24 and 10.1.0.0/24, exist only in this process's namespace."""
 
 import glob
 import os
@@ -51,7 +51,7 @@ def write(path: Path, text: str) -> None:
 
 
 class Hosts:
-    """Host N has the address 10.0.0.N and the name hostN. Call `isolate` first."""
+    """Host N has the addresses 10.0.0.N and 10.1.0.N, and the name hostN. Call `isolate` first."""
 
     def __init__(self, is_in_memory: bool) -> None:
         if os.environ.get("RINGKV_ISOLATED") != str(os.getpid()):
@@ -105,11 +105,11 @@ class Hosts:
         name = f"host{number}"
         output("ip", "netns", "add", name)
         output("ip", "link", "add", name, "up", "master", "switch", "type", "veth", "peer", "name", "eth0", "netns", name)
-        for command in ("link set lo up", "link set eth0 up", f"address add 10.0.0.{number}/24 dev eth0"):
+        for command in ("link set lo up", "link set eth0 up", *(f"address add 10.{net}.0.{number}/24 dev eth0" for net in (0, 1))):
             output("ip", "-n", name, *command.split())
         (disk := folder() / f"disk{number}").mkdir()
         data = "--tmpfs=/var/lib/ringkv" if self.is_in_memory else f"--bind={disk}:/var/lib/ringkv"
-        flags = [f"--network-namespace-path=/run/netns/{name}", data]
+        flags = [f"--network-namespace-path=/run/netns/{name}", "--capability=CAP_NET_ADMIN", data]
         self.running[number] = Process(name, ROOT / "tests/packaging/boot.sh", name, self.files, "test-host.service", *flags)
         defer(lambda: self.power_off(number))
 

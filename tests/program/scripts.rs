@@ -57,6 +57,7 @@ scripts! {
     packages_under_systemd: "tests/packaging/service.sh", [ROOT, "systemd-nspawn", "dpkg-deb"];
     fleet_rules: "python3 -m unittest tests.packaging.fleet_rules", [];
     fleet_playbooks: "python3 -m tests.packaging.fleet quick", [ROOT, "systemd-nspawn", "ip", "sshd", "sudo", "ansible-playbook"];
+    cheated_proofs: "python3 -m tests.faults.verdict", [];
     feed_consumer: "python3 -m tests.faults.feed_consumer", [];
     archive_in_a_folder: "python3 -m tests.faults.archive folder released damage deadlines gap switch runbook", [];
     archive_in_s3: "python3 -m tests.faults.archive s3", ["weed"];
@@ -82,6 +83,15 @@ scripts! {
     flipped_bits: "python3 -m tests.faults.heal", [];
     remedies_for_a_namespace: "python3 -m tests.faults.remedies", [];
     catch_up_after_a_return: "python3 -m tests.faults.catch_up return --short --rate 500", [];
+}
+
+#[test]
+fn data_volume() {
+    if std::path::Path::new("/dev/loop-control").exists() {
+        passes("python3 -m tests.packaging.volume", &[ROOT, "losetup", "mkfs.xfs"]);
+    } else {
+        say_skipped("this machine has no loop devices");
+    }
 }
 
 #[test]

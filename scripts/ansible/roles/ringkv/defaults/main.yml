@@ -6,6 +6,7 @@ ringkv_reports: ringkv-reports
 
 ringkv_address: "{{ ansible_host | default(inventory_hostname) }}"
 ringkv_data: /var/lib/ringkv
+ringkv_drives: []
 ringkv_memory: 75%
 ringkv_cores: ""
 ringkv_settings: {}
@@ -23,6 +24,7 @@ ringkv_proof_warmup: 30
 ringkv_proof_seconds: 300
 ringkv_proof_lead_seconds: 15
 ringkv_proof_stop: ""
+ringkv_proof_outage: kill
 ringkv_proof_cores: ""
 ringkv_proof_flags: ""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import statistics
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -43,6 +44,12 @@ class Host(NamedTuple):
 
     def endpoint(self) -> str:
         return f"{f'[{self.address}]' if ':' in self.address else self.address}:{self.settings.get('port', 7400)}"
+
+    def has_moved(self) -> bool:
+        return bool(self.found["data"]) and self.found.get("endpoint", self.endpoint()) != self.endpoint()
+
+    def emptied(self) -> Host:
+        return self._replace(found={**self.found, "data": None, "founders": "", "cluster": None, "is_active": False})
 
     def core_count(self) -> int:
         return sum(int(last or first) - int(first) + 1 for first, last in re.findall(r"(\d+)(?:-(\d+))?", self.cores))
@@ -86,6 +93,8 @@ def member_errors(host: Host, members: dict[str, Any], action: str) -> Iterator[
         yield f"{found['data']} has the data of node {found['id']}. Keep that ringkv_id, or stop the service and empty the folder"
     elif found["is_managed"] and found["data"] != host.data.rstrip("/"):
         yield f"its data is in {found['data']}. To change ringkv_data, first stop the service and move the folder"
+    if host.has_moved() and found["is_managed"] and action != "deploy":
+        yield f"it is at {found['endpoint']}. Only deploy.yml moves it"
     if member and member["rack"] != host.rack and (member["rack"] != "-" or not found["is_managed"]):
         yield f"the cluster has it in rack {member['rack']}. To move it, run: ringkv cluster rack {host.id} {host.rack}"
     if members and not member and host.replaces:
@@ -120,6 +129,25 @@ def founders_list(hosts: list[Host]) -> str:
     return ",".join(f"{host.id}={host.endpoint()}" for host in sorted(hosts, key=lambda host: int(host.id)))
 
 
+def at_new_addresses(founders: str, hosts: list[Host]) -> str:
+    endpoints = {host.id: host.endpoint() for host in hosts}
+    return ",".join(f"{node}={endpoints.get(node, old)}" for node, old in re.findall(r"(\d+)=([^,]+)", founders))
+
+
+def seeds_of(host: Host, hosts: list[Host], is_in: bool, founders: str, is_renewed: bool) -> dict[str, Any]:
+    """Where a node looks for its cluster. `is_renewed`: the cluster runs, and all its hosts take part in this run."""
+    others = [other for other in hosts if other is not host]
+    # Nodes move one at a time, so the others may be at either address.
+    former = [other.found["endpoint"] for other in others if other.has_moved() and other.found["is_active"]]
+    if host.found["data"] and host.found["founders"] and not (host.has_moved() and former):
+        # A founder's list is renewed only if it names a node that is gone or has moved.
+        is_stale = is_renewed and not set(host.found["founders"].split(",")) <= set(founders_list(hosts).split(","))
+        return {"founders": founders_list(hosts) if is_stale else at_new_addresses(host.found["founders"], hosts)}
+    if is_in and not host.found["data"]:
+        return {"founders": founders}
+    return {"join": ",".join([other.endpoint() for other in others] + former) or host.endpoint(), "standby": True}
+
+
 def first_founders(hosts: list[Host]) -> str:
     """An interrupted founding keeps its list. Founders need equally many cores, so hosts of another size join afterwards."""
     if any(host.found["data"] for host in hosts):
@@ -131,6 +159,10 @@ def first_founders(hosts: list[Host]) -> str:
 def plan(wishes: list[dict[str, Any]], action: str, inventory_size: int) -> dict[str, Any]:
     """Returns `errors`, or for each host its step (start, join or keep) and its settings."""
     hosts = [Host.of(wish) for wish in wishes]
+    # Founders that have never met have stored nothing, so the inventory may still change in any way.
+    started = [host.found.get("is_unfounded") for host in hosts if host.found["data"]]
+    if begins_anew := action == "deploy" and bool(started) and all(started):
+        hosts = [host.emptied() for host in hosts]
     views = [host.found for host in hosts if host.found["cluster"] and host.found["cluster"]["is_founded"]]
     members = max(views, key=lambda found: (found["is_serving"], found["cluster"]["epoch"]))["cluster"]["nodes"] if views else {}
     is_whole = len(hosts) == inventory_size
@@ -144,14 +176,7 @@ def plan(wishes: list[dict[str, Any]], action: str, inventory_size: int) -> dict
             is_in = members.get(host.id, {}).get("state", "joining") != "joining" and host.replaces not in members
         else:
             is_in = bool(host.found["data"]) or host.id in re.findall(r"(\d+)=", founders)
-        if host.found["data"] and host.found["founders"]:
-            # A founder's list is renewed only if it names a node that is gone or has moved.
-            is_stale = members and is_whole and not set(host.found["founders"].split(",")) <= set(founders_list(hosts).split(","))
-            seeds: dict[str, Any] = {"founders": founders_list(hosts) if is_stale else host.found["founders"]}
-        elif is_in and not host.found["data"]:
-            seeds = {"founders": founders}
-        else:
-            seeds = {"join": ",".join(other.endpoint() for other in hosts if other is not host) or host.endpoint(), "standby": True}
+        seeds = seeds_of(host, hosts, is_in, founders, bool(members) and is_whole)
         is_kept = action != "deploy" if is_in else action == "replace" and not host.replaces
         step = "keep" if is_kept else "start" if is_in else "join"
         steps[host.found["name"]] = {"step": step, "is_in": is_in, "endpoint": host.endpoint(), "settings": host.config(seeds)}
@@ -159,11 +184,19 @@ def plan(wishes: list[dict[str, Any]], action: str, inventory_size: int) -> dict
     return {
         "errors": [] if inside else ["--limit must include a member of the cluster"],
         "hosts": steps,
+        "begins_anew": begins_anew,
         "members": [host.endpoint() for host in inside],
         "racks": {host.id: host.rack for host in inside if action == "deploy"},
     }
 
 
+def wrong_clocks(times: dict[str, float], took_s: float) -> dict[str, list[str]]:
+    """The hosts whose clocks are surely off. All were read within `took_s`."""
+    usual = statistics.median_low(times.values())
+    sentence = "its clock is about {:+.0f} s off those of the other hosts; install and start chrony"
+    return {name: [sentence.format(time - usual)] for name, time in times.items() if abs(time - usual) > took_s}
+
+
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        return {"ringkv_plan": plan, "ringkv_text": text, "ringkv_number": number}
+        return {"ringkv_plan": plan, "ringkv_text": text, "ringkv_number": number, "ringkv_wrong_clocks": wrong_clocks}

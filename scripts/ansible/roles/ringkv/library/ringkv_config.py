@@ -83,11 +83,14 @@ def main() -> None:
     os.umask(0o022)
     check(module, settings, keys)
     changed = prepare_data(module, Path(settings["data"]))
-    for name, content in keys.items():
-        changed |= write(folder / name, content)
     old, new = read(CONFIG), render(settings, folder)
     needs_restart = {**parse_settings(old), **SEEDS} != {**parse_settings(new), **SEEDS}
-    if not (needs_restart and module.params["defer"]):
+    is_deferred = needs_restart and module.params["defer"]
+    # A running node takes a new certificate at once, so that of a new address must wait.
+    if not is_deferred or f"={endpoint.rpartition(':')[0]}:" in read(folder / "client.env"):
+        for name, content in keys.items():
+            changed |= write(folder / name, content)
+    if not is_deferred:
         client = f"RINGKV_ADDRESS={endpoint}\nRINGKV_SECRET_FILE={folder}/secret\nRINGKV_TLS_CA={folder}/tls/ca.crt\n"
         changed |= write(folder / "client.env", client.encode())
         snapshot = f"{MANAGED}[Service]\nEnvironmentFile={folder}/client.env\n"

@@ -13,7 +13,9 @@ import time
 from pathlib import Path
 
 from ansible.module_utils.basic import AnsibleModule
-from ansible.module_utils.ringkv import HOME, must, read, run, unit_state
+from ansible.module_utils.ringkv import must, read, run, unit_state
+
+LOGS = Path("/var/log/ringkv-ansible")
 
 
 def stop(name: str) -> bool:
@@ -25,9 +27,9 @@ def stop(name: str) -> bool:
 
 def main() -> None:
     states = {"required": True, "choices": ["started", "finished", "stopped"]}
-    module = AnsibleModule({"name": {"required": True}, "state": states, "command": {}, "folder": {"default": str(HOME)}, "finally": {}})
+    module = AnsibleModule({"name": {"required": True}, "state": states, "command": {}, "folder": {"default": "/"}, "finally": {}})
     given, name = module.params, module.params["name"]
-    log = Path(given["folder"], f"{name}.log")
+    log = LOGS / f"{name}.log"
     if given["state"] == "finished":
         while unit_state(name, "SubState") == "running":
             time.sleep(1)
@@ -40,9 +42,11 @@ def main() -> None:
         module.exit_json(changed=was_running)
     log.parent.mkdir(parents=True, exist_ok=True)
     log.write_text("")
-    properties = ["Type=exec", f"WorkingDirectory={log.parent}", f"StandardOutput=append:{log}", "LimitNOFILE=1048576"]
+    properties = ["Type=exec", f"WorkingDirectory={given['folder']}", "LimitNOFILE=1048576"]
     properties.append(f"ExecStopPost={given['finally']}" if given["finally"] else "RemainAfterExit=yes")
-    must(module, "systemd-run", f"--unit={name}", *(f"--property={it}" for it in properties), *shlex.split(given["command"]))
+    # SELinux confines systemd, and not a shell that it starts. So the shell opens the log and the program.
+    words = ["/bin/sh", "-c", f'exec "$@" >>{log} 2>&1', name, *shlex.split(given["command"])]
+    must(module, "systemd-run", f"--unit={name}", *(f"--property={it}" for it in properties), *words)
     module.exit_json(changed=True)
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import base64
+import ipaddress
 import os
 import re
+import socket
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -12,6 +14,8 @@ from typing import Any
 HOME = Path("/opt/ringkv-ansible")
 CONFIG = Path("/etc/ringkv/node.toml")
 MANAGED = "# Written by deploy.yml. Change the inventory, not this file.\n"
+# The table of namespaces, and the list of the founders.
+FIRST_RECORDS = 2
 LOGIN = {"type": "dict", "required": True, "options": {"user": {}, "password": {"no_log": True}}}
 
 
@@ -47,6 +51,32 @@ def program() -> Path:
 
 def unit_state(unit: str, name: str = "ActiveState") -> str:
     return run("systemctl", "show", "--value", "--property", name, unit)[1]
+
+
+def is_number(address: str) -> bool:
+    try:
+        ipaddress.ip_address(address)
+    except ValueError:
+        return False
+    return True
+
+
+def bound(address: str, port: int, kind: socket.SocketKind) -> socket.socket:
+    """A socket that listens there. It raises OSError."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    if kind == socket.SOCK_STREAM:
+        return socket.create_server((address, port), family=family)
+    (made := socket.socket(family, kind)).bind((address, port))
+    return made
+
+
+def is_blank(data: Path) -> bool:
+    """Whether a stopped node has only its two first records: no key, no user, and no vote for a cluster."""
+    if any(data.glob("**/*.table")) or any(data.glob("snapshots/*")):
+        return False
+    is_sound, said = run(program(), "verify", data)
+    records = [int(count) for count in re.findall(r"last record (\d+)", said)]
+    return is_sound and bool(records) and sum(records) <= FIRST_RECORDS and not re.search(r"up to entry [1-9]", said)
 
 
 def parse_settings(text: str) -> dict[str, str]:

@@ -2,6 +2,9 @@
 - name: Get the scripts
   ansible.builtin.import_tasks: unpack.yml
 
+- name: Prepare the drives
+  ansible.builtin.import_tasks: drives.yml
+
 - name: Choose data cores that leave CPUs to interrupts
   ansible.builtin.command: "{{ ringkv_home }}/package/scripts/tune.sh --suggest-cores"
   when: ringkv_cores | ringkv_text == ''
@@ -13,7 +16,7 @@
 - name: Run preflight.sh
   ansible.builtin.command: >-
     {{ ringkv_home }}/package/scripts/preflight.sh --json --binary {{ ringkv_home }}/package/bin/ringkv
-    --data {{ ringkv_data | quote }} --cores {{ ringkv_suggested.stdout | default(ringkv_cores) | ringkv_text | quote }}
+    --data {{ ringkv_data | quote }} --cores {{ ringkv_chosen_cores | ringkv_text | quote }}
   when: ringkv_action == 'deploy' or not ringkv_node.data
   register: ringkv_preflight
   changed_when: false

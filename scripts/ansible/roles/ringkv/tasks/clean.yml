@@ -10,7 +10,8 @@
   when: "'generators' in group_names"
 
 - name: Remove the generator's secret and results
-  ansible.builtin.file: {path: "{{ ringkv_proof_home }}", state: absent}
+  ansible.builtin.file: {path: "{{ item }}", state: absent}
+  loop: ["{{ ringkv_proof_home }}", /var/log/ringkv-ansible]
   when: "'generators' in group_names"
 
 - name: Remove the proof's namespaces

@@ -5,7 +5,7 @@
     racks: "{{ ringkv_plan.racks }}"
     endpoints: "{{ ringkv_plan.members }}"
     login: "{{ ringkv_login }}"
-    seconds: "{{ ringkv_wait_seconds }}"
+    seconds: "{{ ringkv_wait_seconds | ringkv_duration }}"
   when: ringkv_action == 'deploy'
 
 - name: Start the node on standby
@@ -20,7 +20,7 @@
     dead: "{{ ringkv_replaces | default('') | ringkv_text }}"
     endpoints: "{{ ringkv_plan.members }}"
     login: "{{ ringkv_login }}"
-    seconds: "{{ ringkv_wait_seconds }}"
+    seconds: "{{ ringkv_wait_seconds | ringkv_duration }}"
 
 - name: Wait until the node has its share
   ringkv_cluster:
@@ -28,4 +28,4 @@
     racks: "{{ {ringkv_id | ringkv_text: ringkv_rack | ringkv_text} }}"
     endpoints: ["{{ ringkv_endpoint }}"]
     login: "{{ ringkv_login }}"
-    seconds: "{{ ringkv_wait_seconds }}"
+    seconds: "{{ ringkv_wait_seconds | ringkv_duration }}"

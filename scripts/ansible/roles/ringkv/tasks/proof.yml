@@ -43,8 +43,8 @@
     folder: "{{ ringkv_proof_home }}"
     command: "{{ ringkv_proof_command }} --fill --resume {{ ringkv_proof_namespace }}.fill"
 
-- name: Wait for the fill. Each generator logs its progress in {{ ringkv_proof_home }}
-  ringkv_job: {name: ringkv-proof, state: finished, folder: "{{ ringkv_proof_home }}"}
+- name: Wait for the fill. Each generator logs its progress in /var/log/ringkv-ansible
+  ringkv_job: {name: ringkv-proof, state: finished}
   register: ringkv_fill
   failed_when: ringkv_fill.code != 0
 
@@ -56,7 +56,7 @@
 - name: Run the loads
   ansible.builtin.include_tasks: proof_load.yml
   loop: "{{ ['steady', 'outage'] if ringkv_proof_stop else ['steady'] }}"
-  loop_control: {loop_var: ringkv_phase}
+  loop_control: {loop_var: ringkv_phase, extended: true}
 
 - name: Merge the results
   ansible.builtin.command:
@@ -65,9 +65,10 @@
       {{ ringkv_local_home | quote }}/package/bin/ringkv-loadgen merge
       {% for host in ansible_play_hosts %} steady-{{ host | quote }}.json{% endfor %}
       {% if ringkv_proof_stop %} --outage{% for host in ansible_play_hosts %} outage-{{ host | quote }}.json{% endfor %}{% endif %}
-      --min-rate {{ ringkv_proof_rate | ringkv_number }} --max-p99-us {{ ringkv_proof_p99_us | quote }}
+      --min-rate {{ ringkv_proof_rate | ringkv_number }} --max-p99-us {{ ringkv_proof_p99_us | ringkv_duration('us') }}
       --min-availability {{ ringkv_proof_availability | quote }} --json report.json --html report.html --hdr-log report.hlog
-      --title '{{ ringkv_serving[0].cluster.nodes | length }} nodes, {{ ringkv_proof_stop or "none" }} stopped'
+      --title '{{ ringkv_serving[0].cluster.nodes | length }} nodes, {{ ringkv_proof_stop or "none" }}
+      {{ "cut off" if ringkv_proof_outage == "link" else "stopped" }}'
   delegate_to: localhost
   vars: {ansible_become: false}
   run_once: true

@@ -8,9 +8,7 @@
       {% elif ansible_limit is defined and not query('inventory_hostnames', ansible_limit) | intersect(groups.generators) %}--limit has no generator
       {% elif not ringkv_serving %}no node serves. {{ inventory_hostname }}: {{ ringkv_node.error or 'it sees no majority' }}
       {% elif ringkv_proof_stop and ringkv_proof_stop not in ansible_play_hosts %}ringkv_proof_stop must name a node, such as {{ inventory_hostname }}
-      {% elif not ringkv_proof_keys | ringkv_number %}ringkv_proof_keys must be a number, such as 10M
-      {% elif not ringkv_proof_rate | ringkv_number %}ringkv_proof_rate must be a number, such as 200k
-      {% elif ringkv_proof_flags is search('--(namespace|target)') %}the proof uses only its own namespace
+      {% elif ringkv_proof_stop and ringkv_proof_outage == 'link' and not hostvars[ringkv_proof_stop].ringkv_node.has_nft %}install nftables on that node
       {% endif %}
   when: ringkv_refusal is truthy
   run_once: true

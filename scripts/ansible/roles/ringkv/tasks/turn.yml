@@ -3,9 +3,9 @@
   ringkv_cluster:
     state: stoppable
     node: "{{ ringkv_node.id }}"
-    endpoints: "{{ ([ringkv_node] + ringkv_serving) | map(attribute='endpoint') | unique | list }}"
+    endpoints: "{{ (([ringkv_node] + ringkv_serving) | map(attribute='endpoint') | list + ringkv_plan.members | default([])) | unique }}"
     login: "{{ ringkv_login }}"
-    seconds: "{{ ringkv_wait_seconds }}"
+    seconds: "{{ ringkv_wait_seconds | ringkv_duration }}"
   when: ringkv_node.is_active
 
 - name: Begin the node's turn
@@ -40,7 +40,7 @@
     state: "{{ 'answering' if inventory_hostname in (groups.ringkv_due_down | default([]))[:-1] else 'rejoined' }}"
     endpoints: ["{{ ringkv_endpoint }}"]
     login: "{{ ringkv_login }}"
-    seconds: "{{ ringkv_wait_seconds }}"
+    seconds: "{{ ringkv_wait_seconds | ringkv_duration }}"
 
 - name: End the node's turn
   ansible.builtin.command:

@@ -9,6 +9,11 @@ ringkv_keys_path: "{{ [inventory_dir, ringkv_keys | expanduser] | path_join }}"
 ringkv_reports_path: "{{ [inventory_dir, ringkv_reports | expanduser] | path_join }}"
 ringkv_local_home: "{{ inventory_dir }}/.ringkv"
 
+ringkv_settings_table: "{{ ringkv_settings | from_yaml if ringkv_settings is string else ringkv_settings }}"
+ringkv_volume: "{{ ([ringkv_data] + ringkv_drives | ringkv_words) | map('quote') | join(' ') }}"
+# A member keeps its cores, whatever a later release suggests.
+ringkv_chosen_cores: "{{ ringkv_cores | ringkv_text or ringkv_node.cores or ringkv_suggested.stdout }}"
+
 # Ansible blanks a secret wherever a result has it. Unencoded, the password `ringkv` would damage paths.
 ringkv_login: {user: "{{ ringkv_user }}", password: "{{ ('password:' ~ ringkv_password) | b64encode }}"}
 # The results of the survey. --limit leaves nodes out.
@@ -24,6 +29,22 @@ ringkv_proof_command: >-
   --namespace {{ ringkv_proof_namespace }} --preset {{ ringkv_proof_preset | quote }} --keys {{ ringkv_proof_keys | ringkv_number }}
   --share {{ ansible_play_hosts_all.index(inventory_hostname) + 1 }}/{{ ansible_play_hosts_all | length }}
   --cores {{ (ringkv_proof_cores | ringkv_text or ringkv_online.stdout) | quote }} {{ ringkv_proof_flags }}
+
+# How each kind of outage begins and ends. `link` drops the packets of the node's own ports, so SSH goes on.
+ringkv_outages:
+  kill:
+    begin: systemctl kill --signal=KILL ringkv; systemctl stop ringkv
+    end: /bin/systemctl --no-block start ringkv
+  link:
+    begin: >-
+      nft "add table inet ringkv_outage;
+      {% for hook in ['input', 'output'] %}
+      add chain inet ringkv_outage {{ hook }} { type filter hook {{ hook }} priority -1; };
+      {% for side in ['sport', 'dport'] %}
+      add rule inet ringkv_outage {{ hook }} meta l4proto { tcp, udp } th {{ side }} { {{ ringkv_ports_in_use | join(', ') }} } drop;
+      {% endfor %}{% endfor %}"
+    end: /usr/sbin/nft delete table inet ringkv_outage
+ringkv_ports_in_use: "{{ ringkv_surveyed | map(attribute='ports') | flatten | unique | list }}"
 
 # A running node restarts only when the others can do without it. Before the founding it has nothing to serve.
 ringkv_takes_turns: "{{ ringkv_node.is_active and ringkv_node.cluster.is_founded | default(true) }}"
