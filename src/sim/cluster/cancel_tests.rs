@@ -1,5 +1,6 @@
 //! Changes are cancelled while a Raft group and its vnode have different nodes.
 
+use crate::cluster::air::Air;
 use crate::cluster::operator::{ADVISED, CANCEL, LEAVE, Operator};
 use crate::cluster::{CLUSTER, Run, STUCK, VNODES};
 use crate::databases::{Talk, lines};
@@ -44,24 +45,34 @@ fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
 #[test]
 #[ignore = "full tier"]
 fn a_move_that_waits_for_a_group_to_return_to_a_dead_owner_says_so() {
-    let is_advised = |cancel_after_ms| {
-        let mut run = Run::without_faults(1, None, 5, 1);
-        run.add_groups(1);
-        run.boot().unwrap();
-        run.look_at_operator();
-        run.world.run_for(Duration::from_secs(3));
-        assert_eq!(ask_first_node(&run, "incr count"), ":1");
-        let owners = Vec::from_iter(run.operator.known().replicas(0, 3).owners.iter().map(|at| usize::from(*at)));
-        run.bury(owners[2]);
-        run.world.run_for(Duration::from_secs(5));
-        run.order(format!("leave {}", owners[2] + 1), LEAVE);
-        run.world.run_until(STUCK, || run.operator.known().moving().len() > 0);
-        run.world.run_for(Duration::from_millis(cancel_after_ms));
-        run.order("cancel".to_owned(), CANCEL);
-        run.world.run_until(STUCK, || run.operator.is_idle());
-        run.order(format!("leave {}", owners[1] + 1), LEAVE);
-        run.await_moves().unwrap();
-        run.outcome.faults.contains_key(ADVISED)
-    };
-    assert!((0..12).any(|step| is_advised(step * 40)), "no cancel came between the group's move and its vnode's");
+    let mut run = Run::without_faults(1, None, 5, 1);
+    // Nodes ask for each other's vitals only once gossip has told their releases.
+    run.air = Some(Air::draw(&run.world, &mut run.prng, false));
+    run.add_groups(1);
+    run.boot().unwrap();
+    run.look_at_operator();
+    run.world.run_for(Duration::from_secs(3));
+    assert_eq!(ask_first_node(&run, "incr count"), ":1");
+    let owners = Vec::from_iter(run.operator.known().replicas(0, 3).owners.iter().map(|at| usize::from(*at)));
+    run.bury(owners[2]);
+    run.world.run_for(Duration::from_secs(5));
+    // The group moves with its leader's help alone. The vnode needs both living owners.
+    let status = run.say("status").unwrap();
+    let follower = owners[usize::from(status.contains(&format!("node {} leads the databases", owners[0] + 1)))];
+    let takers = Vec::from_iter((0..5).filter(|node| !owners.contains(node)).map(|node| run.nodes[node].machine));
+    takers.iter().for_each(|taker| run.world.cut(*taker, run.nodes[follower].machine));
+    run.order(format!("leave {}", owners[2] + 1), LEAVE);
+    run.world.run_for(Duration::from_secs(15));
+    assert!(run.operator.known().moving().any(|vnode| vnode == 0));
+    run.order("cancel".to_owned(), CANCEL);
+    run.world.run_until(STUCK, || run.operator.is_idle());
+    takers.iter().for_each(|taker| run.world.heal(*taker, run.nodes[follower].machine));
+    run.world.run_for(Duration::from_secs(5));
+
+    run.order(format!("leave {}", follower + 1), LEAVE);
+    run.world.run_for(Duration::from_secs(30));
+    let status = run.say("status").unwrap();
+    assert!(status.contains("say ringkv cluster cancel, replace that node or let it leave"), "{status}");
+    run.await_moves().unwrap();
+    assert!(run.outcome.faults.contains_key(ADVISED));
 }
