@@ -272,24 +272,30 @@ fn choose_backend(config: &Config, warn: &dyn Fn(&str)) -> Result<Backend, Failu
 /// The credentials of the native port and of the Redis port, and the users.
 type Secrets = (Option<Vec<u8>>, Option<Vec<u8>>, Arc<ringkv_runtime::users::Users>);
 
+/// `node` is None outside a cluster.
+fn engine_config(config: &Config, node: Option<u64>) -> EngineConfig {
+    let cores = config.cores.len();
+    let usual = EngineConfig::new(0, config.memory_bytes as usize / cores, host::random_u64());
+    EngineConfig {
+        cache_bytes: usual.cache_bytes.saturating_sub(resident::queue_bytes(cores) / cores),
+        // In a cluster others may still bring what is older: there the dead are forgotten by floors alone (rules G1 to G6).
+        forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| node.is_none()),
+        begun_is_over_ms: node.map(|_| BEGUN_IS_OVER_MS),
+        doubts_wall_clock: node.is_some(),
+        care: Some(Arc::default()),
+        writer: node.unwrap_or(0) as u16,
+        packs_databases: config.compresses_databases,
+        disk_bytes: host::disk_room(&config.data).ok().map(|(_, bytes)| bytes),
+        ..usual
+    }
+}
+
 fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<&Membership>, tell: mpsc::Sender<News>) -> Plan {
     let say = tell.clone();
     let cluster = membership.map(|membership| membership.plan(Box::new(move |line| drop(say.send(News::Said(line.to_owned()))))));
     let cores = config.cores.len();
     let memory_bytes = config.memory_bytes as usize / cores;
-    let usual = EngineConfig::new(0, memory_bytes, host::random_u64());
-    let engine = EngineConfig {
-        cache_bytes: usual.cache_bytes.saturating_sub(resident::queue_bytes(cores) / cores),
-        // In a cluster others may still bring what is older: there the dead are forgotten by floors alone (rules G1 to G6).
-        forget_after_ms: Some(FORGET_AFTER_MS).filter(|_| cluster.is_none()),
-        begun_is_over_ms: cluster.as_ref().map(|_| BEGUN_IS_OVER_MS),
-        doubts_wall_clock: cluster.is_some(),
-        care: Some(Arc::default()),
-        writer: cluster.as_ref().map_or(0, |cluster| cluster.node as u16),
-        packs_databases: config.compresses_databases,
-        disk_bytes: host::disk_room(&config.data).ok().map(|(_, bytes)| bytes),
-        ..usual
-    };
+    let engine = engine_config(config, cluster.as_ref().map(|cluster| cluster.node));
     let registry = Arc::new(StatsRegistry::default());
     registry.set_memory_limit_bytes(config.memory_bytes);
     Plan {

@@ -122,6 +122,14 @@ fn report_clients(shard: &Shard, report: &mut Report) {
     report.count(&CLIENTS, &[], served as u64);
 }
 
+fn report_core(shard: &Shard, report: &mut Report) {
+    let turns = shard.common.io.turn_times();
+    report.number(&BUSY, &[], turns.sum);
+    report.buckets(&TURNS, &[], turns);
+    report.count(&HANDSHAKES, &[], shard.common.tls_acceptor.count());
+    report.count(&RESTS, &[], shard.common.io.rests());
+}
+
 /// All figures of this core.
 pub fn report(shard: &Shard) -> Report {
     let mut report = Report::new();
@@ -137,11 +145,7 @@ pub fn report(shard: &Shard) -> Report {
     if shard.common.core() == 0 && shard.redis.crossing.groups.is_none() {
         shard.redis.report_feed(&mut report);
     }
-    let turns = shard.common.io.turn_times();
-    report.number(&BUSY, &[], turns.sum);
-    report.buckets(&TURNS, &[], turns);
-    report.count(&HANDSHAKES, &[], shard.common.tls_acceptor.count());
-    report.count(&RESTS, &[], shard.common.io.rests());
+    report_core(shard, &mut report);
     for (number, keys) in database_keys(shard).into_iter().filter(|(number, _)| *number < DATABASES) {
         let labels = [("database", &*number.to_string())];
         report.count(&stats::REDIS_DATABASES, &labels, 1);
