@@ -17,6 +17,7 @@ from typing import Any
 
 from tests.harness.processes import ROOT, Process, built, defer, folder, need, new_path, options, output, run_test, wait_for
 from tests.packaging.hosts import SYSROOT, Hosts, isolate, write
+from tests.packaging.volume import drive
 
 PAGE = (ROOT / "docs/operations/fleet.md").read_text()
 INVENTORY, REPLACEMENT, ADDITION = re.findall(r"(?s)```ini\n(.*?)```", PAGE)
@@ -234,9 +235,11 @@ def addresses(fleet: Fleet, _: argparse.Namespace) -> None:
         wait_for("all have moved", lambda: len(re.findall(rf"10\.{net}\.0\.\d:7400.* member", fleet.ringkv(1, "cluster status"))) == 3)
         assert fleet.ringkv(2, "get greeting --level all") == "hello"
 
-    fleet.describe(three_nodes())
+    fleet.hosts.drives.append(empty := drive(size=2 << 30))
+    fleet.describe(three_nodes().replace("rack=b", f"rack=b ringkv_data=/srv/volume ringkv_drives={empty}"))
     deploy_on_a_closed_network(fleet, nodes := range(1, 4))
     fleet.typed("deploy.yml")
+    assert f"xfs on {empty}" in fleet.ringkv(2, "info")
     fleet.ringkv(1, "put greeting hello")
     for number in nodes:
         fleet.hosts.run(number, "nft delete table ip wall")

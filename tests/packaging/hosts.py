@@ -60,6 +60,8 @@ class Hosts:
         self.files, self.ssh_config = folder() / "files", folder() / "ssh_config"
         self.is_in_memory = is_in_memory
         self.running: dict[int, Process] = {}
+        # Loop devices that the hosts get when they boot.
+        self.drives: list[str] = []
         os.makedirs("/run/netns", exist_ok=True)
         output("mount", "-t", "tmpfs", "tmpfs", "/run/netns")
         for command in ("link set lo up", "link add switch up type bridge", "address add 10.0.0.254/24 dev switch"):
@@ -110,6 +112,7 @@ class Hosts:
         (disk := folder() / f"disk{number}").mkdir()
         data = "--tmpfs=/var/lib/ringkv" if self.is_in_memory else f"--bind={disk}:/var/lib/ringkv"
         flags = [f"--network-namespace-path=/run/netns/{name}", "--capability=CAP_NET_ADMIN", data]
+        flags += [f"--bind={drive}" for drive in self.drives]
         self.running[number] = Process(name, ROOT / "tests/packaging/boot.sh", name, self.files, "test-host.service", *flags)
         defer(lambda: self.power_off(number))
 

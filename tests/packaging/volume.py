@@ -13,9 +13,9 @@ SCRIPT = ROOT / "scripts/ansible/roles/ringkv/files/volume.sh"
 DRIVE_BYTES = 320 << 20
 
 
-def drive(data_at: int | None = None) -> str:
+def drive(data_at: int | None = None, size: int = DRIVE_BYTES) -> str:
     with (image := new_path("drive")).open("wb") as file:
-        file.truncate(DRIVE_BYTES)
+        file.truncate(size)
         if data_at is not None:
             os.pwrite(file.fileno(), b"x", data_at)
     device = output("losetup", "--find", "--show", image).strip()

@@ -38,7 +38,7 @@ fn keys(report: &Report) -> Option<Check> {
     let (tally, premises, reads) = (&report.tally, report.premises, report.tally.reads());
     let (absent, too_short) = (tally.absent, if premises.has_counters { 0 } else { tally.too_short });
     let reason = if absent as f64 > reads as f64 * premises.absent_share_max {
-        Some(format!("{absent} of {reads} reads found nothing: those keys are lost, or were never filled"))
+        Some(format!("{absent} of {reads} reads found nothing: those keys are lost, have expired, or were never filled"))
     } else {
         (too_short > 0).then(|| format!("{too_short} values were shorter than --value; fill the keys with the same flags"))
     };
