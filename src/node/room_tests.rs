@@ -57,10 +57,13 @@ fn a_queue_that_has_filled_the_disks_drains_also_under_new_leaders() {
         machines.iter().for_each(|machine| cluster.world.set_capacity(*machine, cluster.world.disk_bytes(*machine) + (8 << 20)));
         cluster.fill_queue();
         for (lines, part) in REMOVALS {
+            // The removals so far may have made room.
+            if part == "OOM" {
+                cluster.fill_queue();
+            }
             let answer = cluster.say_all(lines.split("; ").map(str::to_owned));
             assert!(answer.contains(part), "{lines}: {answer}");
         }
-        // The removals may have made room.
         cluster.fill_queue();
         assert!(cluster.say(1, "lpush jobs more").contains("OOM"));
         machines.iter().for_each(|machine| cluster.world.kill(*machine));
