@@ -58,10 +58,12 @@ fn counts(report: &Report, evidence: &Evidence) -> Check {
     let (planned, puts_of_rmw) = (tally.planned() - tally.unsent, tally.ops[RMW].requests());
     let excused: u64 = away.iter().filter_map(|node| tally.nodes.get(&node.address)).map(|node| node.requests()).sum();
     let (sent, slack) = ((planned + puts_of_rmw) as f64 / seconds, COUNTS_APART_MAX + STALE_S / seconds);
-    let least = sent * tally.answered.saturating_sub(excused) as f64 / planned.max(1) as f64 * (1.0 - slack);
+    let answered = sent * tally.answered.saturating_sub(excused) as f64 / planned.max(1) as f64;
+    let least = answered * (1.0 - slack);
     let most = (sent + (tally.retries + tally.hedges) as f64 / seconds) * (1.0 + slack);
     let is_whole = report.generators.iter().all(|it| it.share.count as usize <= report.generators.len());
-    let measured = format!("{}/s counted, {}/s sent", short(counted), short(sent));
+    let of_them = if answered < sent * (1.0 - COUNTS_APART_MAX) { format!(", {}/s answered", short(answered)) } else { String::new() };
+    let measured = format!("{}/s counted, {}/s sent{of_them}", short(counted), short(sent));
     let reason = if slack > 0.4 {
         Some("the nodes' counts need a run of 2 s".to_owned())
     } else if let Some(node) =
