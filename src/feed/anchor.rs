@@ -59,6 +59,12 @@ impl Anchor {
         self.id != Id::default()
     }
 
+    /// Whether both name one change. Of a change that is known only by its stamp, only that is compared.
+    pub fn names(self, other: Anchor) -> bool {
+        let is_by_stamp = self.id.max(other.id).host == u16::MAX;
+        if is_by_stamp { self.id.stamp == other.id.stamp } else { self.id == other.id && [0, other.sum].contains(&self.sum) }
+    }
+
     /// The anchor of a reader that has also taken this page.
     #[must_use]
     pub fn after(self, page: &Page) -> Anchor {

@@ -100,6 +100,20 @@ fn an_heir_needs_a_hand_over_and_a_base_unless_it_has_the_data_of_the_last_segme
     assert_eq!(parents.map(|parent| step(parent, u64::MAX, false)), [Step::AwaitHandOver; 4]);
 }
 
+/// The source was set back behind the start of the chain, and its mirror got a new base before the promotion.
+#[test]
+fn an_heir_that_lacks_the_change_before_a_new_chain_begins_another_one() {
+    let last = first_segment().header.with_new_chain(3, Point { history: 7, id: at(110) });
+    let step = |id| {
+        let parent = Point { history: 7, id: at(111) };
+        let state = State { role: Role::Source, history: 8, since: at(112).stamp, parent, ..State::default() };
+        let status = Status { state, first: at(112), run: 2, is_heir: true, anchor: Anchor { id, sum: 1 }, ..Status::default() };
+        writer(WEST).next_step(&last, &status)
+    };
+    let rows = [105, 110].map(|second| Id { host: 0, index: 0, ..at(second) });
+    assert_eq!(rows.map(step), [Step::NewChain, Step::Continue(Point { history: 8, id: at(112) })]);
+}
+
 #[test]
 fn pruning_keeps_the_base_of_every_moment_in_the_range() {
     let outdated = |seconds: [u64; 3], oldest: u64| outdated_bases(&seconds.map(base), 100_000, 100_000 - oldest * 1000);

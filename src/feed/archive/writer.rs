@@ -52,8 +52,7 @@ impl Writer {
         let is_own = self.takes_over || last.cluster == 0 || has_written && is_familiar;
         // The log and the parent each have a stretch without changes at their end. They are equal if those overlap, behind one change.
         let changed = if anchor.is_known() { anchor.id } else { state.parent.id };
-        let is_equal = anchor.id == last.anchor.id && [0, anchor.sum].contains(&last.anchor.sum);
-        let is_one_change = !anchor.is_known() || is_equal || changed.max(last.anchor.id).host == u16::MAX;
+        let is_one_change = !anchor.is_known() || last.anchor.names(anchor);
         let has_same_data = is_child && is_one_change && changed <= last.end.id && last.anchor.id <= state.parent.id;
         if is_readable && (is_own || is_heir) && has_same_data && last.end.id.max(first) <= since {
             return Step::Continue(Point { history: state.history, id: since });
