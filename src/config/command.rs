@@ -687,7 +687,7 @@ enum NsVerb {
         /// Consistency level of requests without --level [default: quorum, but see --on-conflict]
         #[arg(long = "default-level", value_name = "LEVEL")]
         levels: Option<LevelsAsked>,
-        /// Copies of each key: 1, 3 or 5. It is fixed, but a strict namespace follows `cluster replicas` [default: 3, in a cluster]
+        /// Copies of each key: 1, 3 or 5. A strict namespace follows `cluster replicas` [default: 3, in a cluster]
         #[arg(long, value_name = "N", value_parser = parse::replicas)]
         replicas: Option<u8>,
         /// What becomes of concurrent writes: newest (the default), siblings, crdt or merge:NAME. The last three use level `one`
