@@ -61,6 +61,8 @@ pub struct Sample {
     pub busy_s: f64,
     pub memory_hits: f64,
     pub memory_misses: f64,
+    /// Blocks that were read for requests.
+    pub disk_reads: f64,
     pub background_read_bytes: f64,
     pub background_written_bytes: f64,
     pub writes_slowed: f64,

@@ -5,9 +5,9 @@ import json
 from typing import Any
 
 from tests.harness.nodes import Node, cluster
-from tests.harness.processes import Process, attempt, built, new_path, options, run_test
+from tests.harness.processes import Process, attempt, built, new_path, options, run_test, wait_for
 
-KEYS = 500
+KEYS, COLD_GETS = 500, 100
 BOUND = ["--min-rate", 1]
 
 
@@ -62,6 +62,31 @@ def the_nodes_are_described(nodes: list[Node]) -> None:
     assert told and all((it["cores"], it["memory_bytes"], it["io"]) == (1, 64 << 20, "epoll") and " on " in it["disk"] for it in told), told
 
 
+def cold_gets_are_counted(nodes: list[Node]) -> None:
+    """Without these counts, no cluster with more data than memory could pass."""
+
+    def total(name: str) -> float:
+        return sum(node.metrics().sum(name) for node in nodes)
+
+    def count_in(name: str, namespace: str) -> None:
+        before = total(name)
+        Run(nodes[0], "--requests", COLD_GETS, "--mix", "get=1", "--namespace", namespace, "--seed", 1).result()
+        wait_for(f"most gets count in {name}", lambda: total(name) - before > COLD_GETS / 2)
+
+    nodes[0].tool("ns", "create", "carts", "--on-conflict", "siblings")
+    wait_for("all know the namespace", lambda: all("carts" in node.tool("ns", "list") for node in nodes))
+    Run(nodes[0], "--fill", "--namespace", "carts", "--level", "all").result()
+    Run(nodes[0], "--fill", "--level", "all").result()
+    for node in nodes:
+        node.tool("snapshot", "flushed")
+        node.restart().await_answers("all")
+    count_in("disk_reads_total", "carts")
+    count_in("memory_misses_total", "default")
+    least = total("disk_reads_total")
+    told = Run(nodes[0], "--rate", 200, "--seconds", 2).result()["generators"][0]["evidence"]["nodes"]
+    assert sum(node["samples"][-1]["disk_reads"] for node in told) >= least > 0
+
+
 def one_after_the_other(node: Node) -> None:
     """The second result claims the time of the first, as that of a generator with a wrong clock would."""
     first = Run(node, "--rate", 200, "--seconds", 2, "--share", "1/2")
@@ -86,6 +111,7 @@ def test(_: argparse.Namespace) -> None:
     a_write_counts_once(nodes[0])
     absent_and_short_values(nodes[0])
     the_nodes_are_described(nodes)
+    cold_gets_are_counted(nodes)
     one_after_the_other(nodes[0])
     a_node_that_was_lost_before(nodes)
 

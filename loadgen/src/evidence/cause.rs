@@ -41,7 +41,7 @@ fn of_waits(report: &Report, evidence: &Evidence) -> String {
     let inside_us = evidence.rate(|it| it.timed_s) * 1e6 / evidence.rate(|it| it.timed);
     let median_us = report.tally.kinds().map(|(_, op)| op.latencies.quantile_us(0.5)).fold(f64::MAX, f64::min);
     let outside_us = median_us - inside_us;
-    let misses = evidence.rate(|it| it.memory_misses) * report.seconds / report.tally.reads().max(1) as f64;
+    let disk_reads = evidence.rate(|it| it.disk_reads) * report.seconds / report.tally.reads().max(1) as f64;
     let background_mb = evidence.rate(|it| it.background_read_bytes + it.background_written_bytes) / 1e6 / evidence.nodes.len() as f64;
     let beside = format!("beside {background_mb:.1} MB/s of background work at each node");
     let slow_us = bound_us.unwrap_or(report.p99_us() / 2.0);
@@ -53,8 +53,8 @@ fn of_waits(report: &Report, evidence: &Evidence) -> String {
         )
     } else if gets.quantile_us(0.99) <= slow_us && report.p99_us() > slow_us {
         format!("durable writes: only writes were slow, {beside}")
-    } else if misses > TAIL {
-        format!("disk reads: {misses:.2} for each get, {beside}")
+    } else if disk_reads > TAIL {
+        format!("disk reads: {disk_reads:.2} for each get, {beside}")
     } else {
         "pauses of the machines or of the network: the reads came from memory".to_owned()
     }

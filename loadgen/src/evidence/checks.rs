@@ -105,7 +105,7 @@ fn upkeep(report: &Report, evidence: &Evidence) -> Check {
 fn disk_reads(report: &Report, evidence: &Evidence) -> Option<Check> {
     let memory_bytes: Option<f64> = evidence.nodes.iter().map(|node| Some(node.equipment.memory_bytes).filter(|it| *it > 0.0)).sum();
     let (least, reads) = ((1.0 - memory_bytes? / report.premises.uniform_bytes) / 2.0, report.tally.reads() as f64 / report.seconds);
-    let share = evidence.rate(|it| it.memory_misses) / reads;
+    let share = evidence.rate(|it| it.disk_reads) / reads;
     let reason = "too few reads reached the disk for so much data; an earlier run with the same --seed has filled the caches";
     let (bound, measured) = (format!("at least {least:.2} a get"), format!("{share:.2} a get"));
     (least > 0.0 && reads > 0.0).then(|| Check::premise("disk reads", &bound, measured, (share < least).then(|| reason.to_owned())))

@@ -198,6 +198,7 @@ impl Testimony {
             busy_s: number("busy_seconds_total"),
             memory_hits: number("memory_hits_total"),
             memory_misses: number("memory_misses_total"),
+            disk_reads: number("disk_reads_total"),
             background_read_bytes: sum("background_read_bytes_total"),
             background_written_bytes: sum("background_written_bytes_total"),
             writes_slowed: number("writes_slowed_total"),

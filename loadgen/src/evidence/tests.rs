@@ -22,7 +22,7 @@ fn node(address: &str) -> Testimony {
         at_s,
         requests: 200.0 * at_s,
         busy_s: 0.2 * at_s,
-        memory_misses: 150.0 * at_s,
+        disk_reads: 150.0 * at_s,
         timed: at_s,
         timed_s: 0.000_4 * at_s,
         backlog: at_s % 30.0 / 15.0,
@@ -102,7 +102,7 @@ const IN_EITHER_RUN: [Cheat; 14] = [
     ("shorter than --value", |run| run[0].tally.too_short = 5),
     ("data", |run| (run[1].tally.swept, run[1].tally.checked, run[1].tally.lost) = (100, 100, 1)),
     ("could not be read back", |run| run[1].tally.unread = 1),
-    ("too few reads reached the disk", |run| samples(run, |it| it.memory_misses /= 10.0)),
+    ("too few reads reached the disk", |run| samples(run, |it| it.disk_reads /= 10.0)),
     ("ran together for only 60.0", |run| {
         seen(&mut run[1]).nodes.iter_mut().for_each(|it| it.counted_from_unix_ms = Some(START_MS + 20_000))
     }),
@@ -171,7 +171,7 @@ fn a_missed_bound_has_a_likely_cause() {
         ("the nodes' CPU", |run| samples(run, |it| it.busy_s = 0.9 * it.at_s)),
         ("compactions: 7 writes a second", |run| samples(run, |it| it.writes_slowed = 7.0 * it.at_s)),
         ("the network", |run| samples(run, |it| it.timed_s /= 10.0)),
-        ("pauses", |run| samples(run, |it| it.memory_misses = 0.0)),
+        ("pauses", |run| samples(run, |it| it.disk_reads = 0.0)),
         ("c:1 stopped answering after 20.0 s", |run| lose_node(run, 20.0, None)),
     ];
     for (cause, plant) in causes {

@@ -6,6 +6,7 @@ use crate::store::Core;
 use crate::store::repair::{ListMax, TokenRange};
 use crate::store::scan::{Copied, Source, Walk};
 use crate::table::filter::prefix_hash;
+use crate::table::iter::TableIter;
 use crate::{Batch, Cause, Engine, EngineError, KeyRef, Seq};
 use ringkv_base::record::{Body, Kind, NAMESPACE_SYSTEM, NamespaceId, Record, Token, vnode_of};
 
@@ -67,7 +68,8 @@ impl Engine {
             }
         }
         core.tables.tree().lost.check_between(&from, &to)?;
-        core.scan_tables(key.namespace, vnode, (&from, &to), (Some(prefix_hash(&from)), |iter| iter), &mut sources).await?;
+        let as_lookup = |iter: TableIter| iter.because(Cause::Lookup);
+        core.scan_tables(key.namespace, vnode, (&from, &to), (Some(prefix_hash(&from)), as_lookup), &mut sources).await?;
         let (mut walk, damaged) = (Walk::new(sources), |what| EngineError::corrupt("a table", 0, what));
         while walk.next().await? {
             show(parse_place(walk.place()).map_err(damaged)?.element, &parse_cell(walk.cell()).map_err(damaged)?);

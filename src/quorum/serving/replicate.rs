@@ -306,7 +306,10 @@ impl Cluster {
     #[inline]
     pub(crate) fn peek<R>(&self, key: KeyRef<'_>, full: bool, show: impl FnOnce(Option<&Record<'_>>, Seq) -> R) -> Option<R> {
         if full {
-            return self.engine.peek(key, show).ok();
+            // A get asks one replica for the value, so it counts once.
+            let peeked = self.engine.peek(key, show).ok();
+            self.stats.peeked(peeked.is_some());
+            return peeked;
         }
         if self.planted == Some(Planted::DigestSkipsTables)
             && let Some((cell, seq)) = self.engine.held(key, Kind::Head, b"", |cell, seq| (OwnedCell::new(cell), seq))
@@ -754,7 +757,6 @@ impl Cluster {
                 self.show_peer(&ticket, asked, cell.copied(), receipt, deadline);
                 true
             });
-            self.stats.peeked(peeked.is_some());
             if peeked == Some(true) {
                 return;
             }
