@@ -6,6 +6,7 @@
 //! with the next answer.
 
 use super::Now;
+use ringkv_base::limits::GOSSIP_CLOCK_MS_MAX;
 use ringkv_base::time::{Mono, WallMs};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,6 +26,16 @@ pub struct Bounds {
 }
 
 impl Bounds {
+    pub(crate) fn of(now: Mono, wall_ms: WallMs) -> Bounds {
+        let shown = less(wall_ms, now);
+        Bounds { least: shown, most: shown }
+    }
+
+    /// Whether nodes with these two clocks are too far apart for a link.
+    pub(crate) fn is_refused_by(self, other: Bounds) -> bool {
+        self.least.saturating_sub(other.most).max(other.least.saturating_sub(self.most)) > GOSSIP_CLOCK_MS_MAX as i64
+    }
+
     /// How far a wall clock that shows `wall_ms` is ahead of these bounds, at least; negative: behind them; 0: it may be right.
     pub fn lead_ms(self, now: Mono, wall_ms: WallMs) -> i64 {
         let ours = less(wall_ms, now);
@@ -75,8 +86,7 @@ impl PeerClocks {
 
     /// `node` says `wall_ms` unasked. For clocks so far off that the time under way does not matter.
     pub(crate) fn told(&mut self, now: Now, node: u64, wall_ms: WallMs) {
-        let shown = less(wall_ms, now.mono);
-        self.keep(Reading { node, bounds: Bounds { least: shown, most: shown }, at: now.mono });
+        self.keep(Reading { node, bounds: Bounds::of(now.mono, wall_ms), at: now.mono });
     }
 
     fn keep(&mut self, reading: Reading) {

@@ -104,9 +104,18 @@ struct Readings {
     all: Vec<Reading>,
     /// The nodes of the topology, once there is one.
     nodes: Option<Vec<u64>>,
+    /// This node's own clock when another node last accepted a link of it.
+    accepted: Option<Bounds>,
 }
 
 impl Readings {
+    /// A single clock does not outvote this node's own if a link has confirmed that.
+    fn majority(&self) -> Option<Bounds> {
+        let bounds = majority(self.counted())?;
+        let own = self.accepted.filter(|own| self.counted().count() == 1 && own.is_refused_by(bounds));
+        Some(own.map_or(bounds, |own| Bounds { least: own.least.min(bounds.least), most: own.most.max(bounds.most) }))
+    }
+
     /// The last readings of removed nodes must not outvote the nodes that are left.
     fn counted(&self) -> impl Iterator<Item = Reading> {
         self.all.iter().copied().filter(|reading| self.nodes.as_ref().is_none_or(|nodes| nodes.contains(&reading.node)))
@@ -278,10 +287,15 @@ impl MemberRegistry {
         self.change_readings(|readings| readings.nodes = Some(nodes));
     }
 
+    /// Another node has accepted a link, so its clock was close to this one.
+    pub fn set_accepted_clock(&self, now: Mono, wall_ms: WallMs) {
+        self.change_readings(|readings| readings.accepted = Some(Bounds::of(now, wall_ms)));
+    }
+
     fn change_readings(&self, change: impl FnOnce(&mut Readings)) {
         let readings = &mut *lock(&self.readings);
         change(readings);
-        let bounds = majority(readings.counted()).unwrap_or(Bounds { least: i64::MAX, most: i64::MIN });
+        let bounds = readings.majority().unwrap_or(Bounds { least: i64::MAX, most: i64::MIN });
         // Who reads one of the two anew and the other not judges by bounds that both were true a moment ago.
         self.clock_least.store(bounds.least, Ordering::Relaxed);
         self.clock_most.store(bounds.most, Ordering::Relaxed);
@@ -438,6 +452,21 @@ mod tests {
         assert_eq!(said(17_000, &[(1, 9000), (2, 9000)]), [ahead]);
         let behind = "this node's clock is 8.0 s behind those of most other nodes: set it, as with chrony";
         assert_eq!(said(1000, &[(1, 9000), (2, 9000)]), [behind]);
+    }
+
+    #[test]
+    fn one_wrong_clock_does_not_outvote_a_node_that_has_a_link() {
+        const HOUR_MS: u64 = 3_600_000;
+        let lead_ms = |others: &[u64], accepted, ours| {
+            let (registry, mut clocks) = (registry().0, PeerClocks::default());
+            (2..).zip(others).for_each(|(node, hours)| clocks.told(Now { mono: Mono(0), wall_ms: 0 }, node, hours * HOUR_MS));
+            registry.set_clocks(&clocks);
+            registry.set_accepted_clock(Mono(0), accepted * HOUR_MS);
+            registry.clocks().unwrap().lead_ms(Mono(0), ours * HOUR_MS) / HOUR_MS as i64
+        };
+        assert_eq!([lead_ms(&[1], 5, 5), lead_ms(&[9], 5, 5)], [0, 0]);
+        assert_eq!(lead_ms(&[5], 5, 7), 2, "its own clock was set since");
+        assert_eq!(lead_ms(&[1, 1], 5, 5), 4, "two are a majority");
     }
 
     #[test]

@@ -128,6 +128,9 @@ impl Dialler for Cluster {
     }
 
     fn on_up(self: &Rc<Cluster>, link: &Rc<Link>) {
+        if let Some(registry) = self.registry.as_ref().filter(|_| link.at.node != self.me) {
+            registry.set_accepted_clock(self.io.read_clock(), self.io.wall_ms());
+        }
         self.repair.is_back(link.at.node);
         self.catch_up_around(link.at.node);
     }
