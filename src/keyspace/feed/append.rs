@@ -69,7 +69,7 @@ impl Shared {
         Ok(Entry { recorded, ahead: Some((pieces, held)) })
     }
 
-    /// Like `Feed::commit_alone`, for a row of any size. `fill` adds about as many bytes as the row has.
+    /// Commits a row of any size as soon as the log takes it. `fill` adds about as many bytes as the row has.
     pub async fn commit_beside_keys(&self, recorded: &Recorded, fill: impl Fn(&mut Batch, Version)) -> Result<Seq, EngineError> {
         let is_off = self.feed.role() == Role::Off;
         let entry = if is_off { Entry::of(recorded) } else { self.entry_of(recorded, recorded.row.len(), Admission::Data).await? };
@@ -149,10 +149,5 @@ impl Feed {
         let seq = if batch.is_empty() { 0 } else { self.common.engine.write(&batch)? };
         self.stored(entry, stamp);
         Ok(seq)
-    }
-
-    /// The same as soon as the log takes it.
-    pub async fn commit_alone(&self, recorded: Recorded, fill: impl Fn(&mut Batch, Version)) -> Result<Seq, EngineError> {
-        self.when_possible(|| self.try_commit(&Entry::of(&recorded), &fill)).await
     }
 }

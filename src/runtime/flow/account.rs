@@ -21,8 +21,6 @@ const VALUE_COPIES: usize = 7;
 const VALUE_BYTES_USUAL: usize = 3 << 20;
 /// A connection with its session, while that blocks or uses its free allowance.
 const CONNECTION_BYTES: usize = 20 * 1024;
-/// What is reserved for a reply of unknown size while its stage is full.
-const UNKNOWN_BYTES: usize = 64 * 1024;
 
 static HELD: Meaning = gauge("account_held_bytes", "Bytes of requests, replies and messages in flight, by stage.");
 static PEAK: Meaning = gauge("account_peak_bytes", "The most bytes that were in flight.");
@@ -87,16 +85,6 @@ impl Account {
     /// Counts bytes that exist already, whether they fit or not.
     pub fn charge(self: &Rc<Account>, stage: Stage, bytes: usize) -> Lease {
         self.holder(stage).charge(bytes)
-    }
-
-    pub fn has_room_to_publish(&self, bytes: usize) -> bool {
-        !self.is_full(Stage::Reply) && self.fits(Stage::Message, bytes)
-    }
-
-    /// Waits for room for a message, and for its places in the queues of subscribers.
-    pub async fn room_to_publish(self: &Rc<Account>, bytes: usize) -> Lease {
-        self.holder(Stage::Reply).room_for_unknown().await;
-        self.reserve(Stage::Message, bytes).await
     }
 
     pub fn limit(&self) -> usize {
@@ -234,17 +222,6 @@ impl Holder {
         let lease = self.charge(0);
         lease.grow(bytes, bytes).await;
         lease
-    }
-
-    /// Waits while the stage is full. Call it before work whose bytes must be charged afterwards, whatever their number.
-    async fn room_for_unknown(self: &Rc<Holder>) -> Option<Lease> {
-        while self.is_stage_full() {
-            let lease = self.reserve(UNKNOWN_BYTES).await;
-            if self.is_debtor() {
-                return Some(lease);
-            }
-        }
-        None
     }
 }
 
