@@ -2,16 +2,12 @@
 
 use ringkv_base::limits::{FEED_VERSION, GROUP_REPLICAS_VERSION, NEW_TYPES_VERSION, PORT_CHOICE_VERSION, STREAM_INDEXES_VERSION};
 
-/// The oldest release that may run beside this one. It speaks the protocols of all earlier ones, too.
-pub const OLDEST: &str = "0.1.3";
-const OLDEST_COMMIT: &str = "02dbed85";
+/// The oldest release that may run beside this one. Older clusters pass through it.
+pub const OLDEST: &str = "0.1.9";
+const OLDEST_COMMIT: &str = "4de23035";
 
 /// The three numbers of a release.
 pub type Release = [u64; 3];
-/// The first release whose partitions move their keys side by side.
-pub const DIVIDED_MOVES: Release = [0, 1, 4];
-/// The first release that takes cuts and removes namespaces.
-pub const CUTS: Release = [0, 1, 5];
 /// Each cluster version with the first release that knows it.
 const VERSIONS: [(u16, Release); 5] = [
     (NEW_TYPES_VERSION, [0, 1, 6]),
@@ -114,14 +110,14 @@ mod tests {
     fn releases_compare_by_number_and_an_unknown_one_is_neither_old_nor_new() {
         for (release, outdated, are_all_upgraded) in [
             ("0.1.0", vec![2], false),
-            ("0.1.2", vec![2], false),
-            ("0.1.3", vec![], false),
+            ("0.1.8", vec![2], false),
+            ("0.1.9", vec![], false),
             ("", vec![], false),
             ("0.1.10-rc1", vec![], true),
         ] {
             let nodes = [(1, env!("CARGO_PKG_VERSION")), (2, release)];
             let releases = Releases::of(nodes.into_iter());
-            assert_eq!((releases.outdated, releases.oldest.has_reached(DIVIDED_MOVES)), (outdated, are_all_upgraded), "{release}");
+            assert_eq!((releases.outdated, releases.oldest.has_reached(REPLICA_SHARES)), (outdated, are_all_upgraded), "{release}");
         }
     }
 }

@@ -11,7 +11,6 @@ use ringkv_io::Boxed;
 use ringkv_keyspace::crossing::commands::number_of;
 use ringkv_keyspace::parts::Parts;
 use ringkv_keyspace::places::PLACES;
-use ringkv_peers::release::CUTS;
 use ringkv_spread::map::{KeyMap, Kind, Rule};
 use ringkv_wire::resp::{Answer, Args};
 use std::collections::BTreeSet;
@@ -110,9 +109,6 @@ pub fn shown(prefix: &[u8]) -> String {
 
 /// For `ringkv restore`, which sends the keys of each partition together.
 fn show_map(redis: &Redis, number: &[u8], answer: &mut Answer<'_>) -> Done {
-    if redis.crossing.groups.as_ref().is_some_and(|groups| groups.leading.nodes.oldest().is_before(CUTS)) {
-        return Err("ERR some nodes do not know RESTORE-KEYS yet".into());
-    }
     let mut map = Vec::new();
     redis.databases.map(volume_of(redis, number_of(number)?)).encode(&mut map);
     answer.bulk(&map);

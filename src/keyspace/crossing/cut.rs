@@ -23,7 +23,6 @@ use ringkv_feed::id::{Id, Stamp};
 use ringkv_feed::state::{Point, Refusal, Role, Status};
 use ringkv_io::Boxed;
 use ringkv_io::signal::all;
-use ringkv_peers::release::CUTS;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -36,7 +35,6 @@ const TRIES_OF_LIMIT: u32 = 2;
 const QUEUED_MAX: Duration = Duration::from_secs(15);
 const CONFIRM_MAX: Duration = Duration::from_secs(5);
 const KEEP_EVERY: Duration = Duration::from_secs(10);
-pub const NOT_UPGRADED: &str = "ERR one moment of a cluster needs release 0.1.5 or later on all its nodes";
 
 /// A part that may have keys in a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,10 +145,6 @@ impl Crossing {
                     parts: Vec::new(),
                     stamp: is_base.then_some(0),
                 };
-                if cut.hosts.len() > 1 && self.groups.as_ref().is_some_and(|groups| groups.leading.nodes.oldest().is_before(CUTS)) {
-                    cut.leave_open();
-                    return Err(NOT_UPGRADED.into());
-                }
                 let begun = cut.ask_all(Step::Begin).await;
                 let hold_ms = limit.begin(begun.clone().ok());
                 let taken = async {
@@ -189,8 +183,7 @@ impl Crossing {
 
     /// Sends `Step::Keep` or `Step::End` to all hosts, and waits for none.
     pub fn tell_cut(self: &Rc<Crossing>, id: u64, step: &Step) {
-        let is_understood = self.groups.as_ref().is_none_or(|groups| !groups.leading.nodes.oldest().is_before(CUTS));
-        for host in self.other_hosts().into_iter().filter(|_| is_understood) {
+        for host in self.other_hosts() {
             self.send(Part { partition: host, volume: 0 }, Request::Cut(id, step.clone()));
         }
         match step {

@@ -4,8 +4,8 @@
 //! parts the new cursor. So a crash leaves each key in exactly one part.
 //!
 //! In a divided move (`KeyMap`), each source takes its own steps, and locks only itself and its targets. The leader of the move asks the
-//! sources to go on, and collects their cursors. It takes the steps itself, for all parts, if all keys come from it, while a move is
-//! undone, and while a node runs release 0.1.3.
+//! sources to go on, and collects their cursors. It takes the steps itself, for all parts, if all keys come from it, and while a move
+//! is undone.
 
 use super::Crossing;
 use super::draft::Draft;
@@ -21,7 +21,6 @@ use ringkv_command::keys::{Taken, put_copy, take};
 use ringkv_command::roots_of;
 use ringkv_engine::store_scan::Head;
 use ringkv_io::{Boxed, Class};
-use ringkv_peers::release::DIVIDED_MOVES;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::PartitionId;
@@ -133,9 +132,7 @@ impl Crossing {
             if now.plan != map.plan || now.is_undoing != map.is_undoing {
                 return Err(Stop::Again);
             }
-            let divides =
-                !now.is_moving() && self.groups.as_ref().is_none_or(|groups| groups.leading.nodes.oldest().has_reached(DIVIDED_MOVES));
-            transaction.store_map(Vec::new(), &parts, &if divides { next_of(&now).divided() } else { next_of(&now) }).await
+            transaction.store_map(Vec::new(), &parts, &if now.is_moving() { next_of(&now) } else { next_of(&now).divided() }).await
         };
         Transaction::new(self, Mode::Exclusive, Wishes::default()).repeat(each_try).await?;
         self.resume_move(volume);

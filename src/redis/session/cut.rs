@@ -14,10 +14,9 @@ use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
 use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
 use ringkv_feed::state::Point;
-use ringkv_keyspace::crossing::cut::{Cut, NOT_UPGRADED};
+use ringkv_keyspace::crossing::cut::Cut;
 use ringkv_keyspace::moment::{Form, Selection, Step};
 use ringkv_keyspace::run::storage_error;
-use ringkv_peers::release::CUTS;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -142,9 +141,6 @@ impl Session {
             self.executor.take_replies(run(&self.redis, args).await?);
             return Ok(());
         };
-        if watcher.nodes.oldest().is_before(CUTS) {
-            return Err(NOT_UPGRADED.into());
-        }
         // Data comes straight from its host. The first group passes the request on if this node does not know that one yet.
         let host = args.get(3).filter(|_| ["read", "from", "keys"].iter().any(|word| args.is(1, word))).map(number).transpose()?;
         let group = host.filter(|host| watcher.routing().is_some_and(|routing| routing.groups.contains(host))).unwrap_or(FIRST);

@@ -7,7 +7,6 @@ use ringkv_base::drill;
 use ringkv_base::limits::{LATER_NAMESPACE_FIRST, REMEDIES_VERSION, RF_DEFAULT};
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
-use ringkv_peers::release::CUTS;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_quorum::namespace_changes::{Deciders, TableChange};
 use ringkv_redis::first_choice;
@@ -147,7 +146,7 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
         }
         [b"snapshots", ..] => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
         [b"compare", ..] => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
-        [b"remove", _] => remove_namespace(shard, name, deadline).await?,
+        [b"remove", _] => change_catalog(shard, deadline, &|table| table.without(name)).await?,
         [b"database", _, database] => {
             let database = free_database(shard, database).await?;
             change_catalog(shard, deadline, &|table| table.with_database(name, database)).await?;
@@ -231,15 +230,6 @@ async fn keep_port_on_database(shard: &Rc<Shard>, deadline: Mono) -> Result<(), 
 /// A strict namespace follows the size of the groups, so its row has no number of its own.
 fn stored_replicas(shard: &Shard, policy: &Policy, asked: u8) -> u8 {
     if *policy == Policy::Strict && usize::from(asked) == shard.group_size() { RF_DEFAULT as u8 } else { asked }
-}
-
-async fn remove_namespace(shard: &Rc<Shard>, name: &str, deadline: Mono) -> Result<(), Failure> {
-    if shard.peers().is_some_and(|peers| !peers.watcher.nodes.oldest().has_reached(CUTS)) {
-        return Err(
-            "a node is down or runs a release before 0.1.5; a namespace can be removed when all nodes are known to be upgraded".into()
-        );
-    }
-    change_catalog(shard, deadline, &|table| table.without(name)).await
 }
 
 /// The number of a database that has no keys: a namespace would hide them.
