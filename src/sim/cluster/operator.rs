@@ -143,6 +143,13 @@ impl Operator {
         self.promise.take();
     }
 
+    /// Whether the order is refused for want of a node that it does not remove. That node must go first.
+    fn is_held_up_by(&self, dead: usize) -> bool {
+        let id = (dead + 1).to_string();
+        let removes_it = |order: &Order| [LEAVE, REPLACE].contains(&order.kind) && order.words.split(' ').any(|word| word == id);
+        self.waits_for.borrow().contains("this change would leave") && self.order.borrow().as_ref().is_some_and(|order| !removes_it(order))
+    }
+
     /// The operator is not idle until he has seen the epoch that an answer begins with.
     pub(super) fn await_epoch_of(&self, said: &str) {
         let epoch = said.strip_prefix("epoch ").and_then(|rest| rest.split(':').next()?.parse().ok());
@@ -587,9 +594,11 @@ impl Run {
                     None => return Ok(()),
                     Some(dead) => self.see_to(dead),
                 }
-            } else if self.dead_member().is_some() && self.world.now() >= to_ask {
+            } else if let Some(dead) = self.dead_member().filter(|_| self.world.now() >= to_ask) {
                 to_ask = self.world.now().plus(STATUS_EVERY);
-                if self.say("status").is_ok_and(|status| status.contains("say ringkv cluster cancel")) {
+                if self.operator.is_held_up_by(dead) {
+                    self.operator.withdraw();
+                } else if self.say("status").is_ok_and(|status| status.contains("say ringkv cluster cancel")) {
                     self.happened(ADVISED);
                     self.order("cancel".to_owned(), CANCEL);
                 }
