@@ -314,6 +314,11 @@ impl Cluster {
         self.topology.borrow().owns(self.me, vnode, self.rf(namespace))
     }
 
+    /// Whether this node owns the vnode and may answer for it. A founder that has lost its disk knows of no founding (M3).
+    pub(crate) fn has_copy(&self, namespace: NamespaceId, vnode: u32) -> bool {
+        self.borrow_topology().is_founded() && self.is_owner(namespace, vnode)
+    }
+
     /// Which core of `node` owns the vnode of a token.
     pub(crate) fn core_at(&self, node: u64, token: Token) -> Option<u16> {
         self.core_of_vnode(node, vnode_of(token, self.topology.borrow().vnodes()))

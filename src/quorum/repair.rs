@@ -351,7 +351,8 @@ impl Cluster {
         }
         let is_epoch = scope.vnode < topology.vnodes() && scope.epoch == topology.epoch_of(scope.vnode);
         let is_fenced = session.is_none_or(|session| self.forget.serves(&self.engine, &scope, session));
-        let is_whole = is_epoch && !self.engine.has_lost_in(scope.namespace, scope.vnode);
+        // A founder that has lost its disk knows of no founding (M3).
+        let is_whole = is_epoch && topology.is_founded() && !self.engine.has_lost_in(scope.namespace, scope.vnode);
         let is_served = is_whole && is_fenced && head.deadline_ms > 0 && self.planted != Some(Planted::RepairOff);
         let served = self.repair.trees.with(scope.namespace, scope.vnode, |tree| serve(tree, is_served, ask));
         let (pair, deadline) = ((scope.namespace, scope.vnode), self.deadline(head.deadline_ms));

@@ -30,7 +30,7 @@ runs! {
     a_write_whose_replica_leaves: "--conflicts --seed 842709301826010912",
     a_join_that_ends_before_its_node_listens: "--cluster --seed 1886281211961147409",
     an_empty_node_whose_seeds_are_gone: "--conflicts --seed 1886292406258630738",
-    a_leave_that_a_later_death_forbids: "--conflicts --seed 1886366566803570692",
+    a_scan_that_asks_an_emptied_founder: "--cluster --seed 1886366566267748381",
     a_scrub_whose_read_of_a_tail_fails_once: "--cluster --seed 1886330405931450369",
     a_replica_whose_horizon_has_rotted: "--archives --seed 1886330083199680556",
     a_node_that_hears_only_a_wrong_clock: "--cluster --seed 1886352514220032001",

@@ -129,7 +129,7 @@ impl Cluster {
             let vnode = vnode_of(tokens.first, cluster.node.vnodes);
             let is_here = vnode_of(tokens.last, cluster.node.vnodes) == vnode && cluster.owner(tokens.first) == cluster.core();
             let is_known = cluster.namespaces().get(tokens.namespace).is_some() && cluster.topology().epoch_of(vnode) == *epoch;
-            is_here && is_known && cluster.may_mend_from(tokens.namespace, vnode)
+            is_here && is_known && cluster.has_copy(tokens.namespace, vnode)
         };
         let Some(question) = Question::decode(question).ok().filter(|question| is_ours(self, question)) else {
             return self.refuse_peer(&ticket, Refusal::NotReplica);
@@ -146,10 +146,5 @@ impl Cluster {
             }
             cluster.admit.end();
         }));
-    }
-
-    /// A founder that has lost its disk knows of no founding, and has nothing to tell (M3).
-    fn may_mend_from(&self, namespace: u32, vnode: u32) -> bool {
-        self.topology().is_founded() && self.is_owner(namespace, vnode)
     }
 }

@@ -58,7 +58,7 @@ impl Cluster {
     pub fn reads_here(&self, request: &Request<'_>, token: Token) -> bool {
         let level = self.levels(request).read;
         let vnode = || vnode_of(token, self.node.vnodes);
-        level == Level::One && self.is_owner(request.namespace, vnode()) && !self.engine.has_lost_in(request.namespace, vnode())
+        level == Level::One && self.has_copy(request.namespace, vnode()) && !self.engine.has_lost_in(request.namespace, vnode())
     }
 
     /// Begins a get. `room` is the space reserved for its answer on the client's connection.

@@ -169,8 +169,8 @@ impl Cluster {
         let ask = RepairMessage::Ask(Ask { scope, session: None, exchange: 0, turn: 0, question });
         let (head, answer) = self.requests.ask_repair(self, At { node, core: self.core_of_vnode(node, vnode)? }, &ask, deadline).await?;
         let RepairMessage::Answer(Answer { reply: Reply::Diff(diff), .. }) = answer else { return None };
-        // With a newer topology, the node may have dropped the vnode while it listed.
-        if head.epoch > self.epoch() {
+        // With a newer topology, the node may have dropped the vnode while it listed. Without the founding, it may have lost its disk (M3).
+        if head.epoch != self.epoch() || !self.topology().is_founded() {
             return None;
         }
         let places = diff.cells.iter().map(|cell| &cell.place).chain(&diff.until);

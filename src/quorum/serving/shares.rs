@@ -24,7 +24,7 @@ const AT_ONCE: usize = 256;
 impl Cluster {
     /// Whether this node may give dots for a key: it owns the key's vnode, and has its data.
     pub(crate) fn gives_dots(&self, namespace: u32, vnode: u32) -> bool {
-        self.is_owner(namespace, vnode) && self.moves.is_open(vnode, self.rf(namespace)) && self.topology().is_founded()
+        self.has_copy(namespace, vnode) && self.moves.is_open(vnode, self.rf(namespace))
     }
 
     /// Whether a new cell of this version passes the fence (G1).
