@@ -5,7 +5,8 @@
 
 use super::cluster::Cluster;
 use crate::metadata::vitals::Poller;
-use ringkv_base::limits::RF_DEFAULT;
+use crate::repair::mend::needs_copy_of;
+use ringkv_base::limits::{RF_DEFAULT, RF_MAX};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::databases::Placement;
@@ -129,8 +130,21 @@ pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology, vitals: &BT
     // A group that a cancelled move has taken away from a dead owner cannot go back.
     let learners = vitals.values().filter_map(|it| it.upkeep.as_ref()).flat_map(|it| it.learners.iter().copied());
     let is_needed = |node: &u64| crate::moves::awaited_groups(cluster, topology).any(|group| group.destination.contains(node));
-    let dead = learners.filter(|node| !cluster.is_alive(*node)).find(is_needed)?;
+    let learner = learners.filter(|node| !cluster.is_alive(*node)).find(is_needed);
+    let dead = learner.or_else(|| awaited_for_damage(cluster, topology, vitals))?;
     Some(waits(dead) + ", replace that node or let it leave, and repeat the change")
+}
+
+/// A dead node whose copy another owner of a moving vnode needs to mend its damage. A damaged owner hands nothing over, and the dead node
+/// cannot be removed during the move.
+fn awaited_for_damage(cluster: &Cluster, topology: &Topology, vitals: &BTreeMap<u64, Vitals>) -> Option<u64> {
+    let is_awaited = |dead: &u64| {
+        let obstacle = Some(needs_copy_of(*dead));
+        let mut damaged = vitals.iter().filter(|(_, it)| it.upkeep.as_ref().is_some_and(|upkeep| upkeep.obstacle == obstacle));
+        damaged.any(|(node, _)| topology.moving().any(|vnode| topology.owns(*node, vnode, RF_MAX) && topology.owns(*dead, vnode, RF_MAX)))
+    };
+    let staying = topology.nodes().iter().filter(|node| node.state == NodeState::Member).map(|node| node.spec.id);
+    staying.filter(|node| !cluster.is_alive(*node)).find(is_awaited)
 }
 
 /// Why clients should go elsewhere. If all nodes said so for one partition, a load balancer would cut off the other partitions, too.

@@ -18,7 +18,7 @@ pub(crate) mod handoff;
 mod hashing;
 pub mod hints;
 mod intake;
-mod mend;
+pub(crate) mod mend;
 pub(crate) mod trees;
 mod witness;
 

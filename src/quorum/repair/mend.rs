@@ -47,12 +47,17 @@ impl Hitch {
     fn sentence(&self) -> String {
         match self {
             Hitch::Passing => "its tries to fetch the keys fail; it goes on trying".to_owned(),
-            Hitch::Silent(node) => format!("it needs the copy of node {node}: start or upgrade that node, replace it, or let it leave"),
+            Hitch::Silent(node) => needs_copy_of(*node),
             Hitch::NoSoundCopy => NO_SOUND_COPY.to_owned(),
             Hitch::NotReplicated => NOT_REPLICATED.to_owned(),
             Hitch::DiskFull => "its disk has no room for the keys; make room".to_owned(),
         }
     }
+}
+
+/// The obstacle that a node reports while its damage waits for another owner.
+pub(crate) fn needs_copy_of(node: u64) -> String {
+    format!("it needs the copy of node {node}: start or upgrade that node, replace it, or let it leave")
 }
 
 impl From<ringkv_engine::EngineError> for Hitch {

@@ -260,6 +260,12 @@ pub(super) fn ids_of(nodes: &[usize]) -> String {
     Vec::from_iter(nodes.iter().map(|node| (node + 1).to_string())).join(" ")
 }
 
+/// The node that a status advises to remove before a change is repeated.
+fn node_to_remove(status: &str) -> Option<usize> {
+    let advice = status.lines().find(|line| line.contains("replace that node or let it leave, and repeat"))?;
+    advice.strip_prefix("the move waits for node ")?.split(',').next()?.parse::<usize>().ok()?.checked_sub(1)
+}
+
 /// Whether a vnode would have no majority without this node.
 fn is_one_of_two(topology: &Topology, node: u64) -> bool {
     (0..topology.vnodes())
@@ -580,6 +586,7 @@ impl Run {
         // Who came back on an empty disk ends once it hears from the others that it had been one of them.
         let heard = self.world.now().plus(HEARD_MAX);
         let may_end = |run: &Run| (0..run.nodes.len()).any(|node| run.nodes[node].life.is_some() && run.nodes[node].disks_lost > 0);
+        let mut named = None;
         loop {
             self.look_after_nodes();
             self.look_at_operator();
@@ -592,13 +599,14 @@ impl Run {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
                     None if self.rotten_node().is_some() => {}
                     None => return Ok(()),
-                    Some(dead) => self.see_to(dead),
+                    Some(dead) => self.see_to(named.filter(|node: &usize| self.operator.is_member(*node as u64 + 1)).unwrap_or(dead)),
                 }
             } else if let Some(dead) = self.dead_member().filter(|_| self.world.now() >= to_ask) {
                 to_ask = self.world.now().plus(STATUS_EVERY);
                 if self.operator.is_held_up_by(dead) {
                     self.operator.withdraw();
-                } else if self.say("status").is_ok_and(|status| status.contains("say ringkv cluster cancel")) {
+                } else if let Some(status) = self.say("status").ok().filter(|status| status.contains("say ringkv cluster cancel")) {
+                    named = node_to_remove(&status).filter(|node| self.nodes[*node].is_dead);
                     self.happened(ADVISED);
                     self.order("cancel".to_owned(), CANCEL);
                 }
