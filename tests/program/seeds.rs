@@ -32,6 +32,7 @@ runs! {
     an_empty_node_whose_seeds_are_gone: "--conflicts --seed 1886292406258630738",
     a_scan_that_asks_an_emptied_founder: "--cluster --seed 1886366566267748381",
     a_move_whose_damaged_source_waits_for_a_second_dead_node: "--cluster --upgrades --seed 1886368573479190571",
+    a_new_node_after_all_founders_have_gone_or_moved: "--stress --seed 1886368999310098468",
     a_scrub_whose_read_of_a_tail_fails_once: "--cluster --seed 1886330405931450369",
     a_replica_whose_horizon_has_rotted: "--archives --seed 1886330083199680556",
     a_node_that_hears_only_a_wrong_clock: "--cluster --seed 1886352514220032001",

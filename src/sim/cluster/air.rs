@@ -245,13 +245,23 @@ impl Run {
             vnodes: self.founding.vnodes(),
             key: key(),
             me: self.gossip_me(node),
-            seeds: self.founding.nodes().iter().map(|node| at(&node.spec, GOSSIP_PORT)).collect(),
+            seeds: self.seeds_of(node),
             timing: Timing::default(),
             registry,
             figures: Arc::default(),
             warn: Arc::new(move |what| said.lock().unwrap_or_else(PoisonError::into_inner).push(what.to_owned())),
         };
         air.begin(machine, usize::from(self.specs[node].cores), setup);
+    }
+
+    /// The founders' first addresses. If no member is left at any of them, the operator gives a new node those of today's members.
+    fn seeds_of(&self, node: usize) -> Vec<Address> {
+        let (known, founders) = (self.operator.known(), self.founding.nodes());
+        let members = known.nodes().iter().map(|member| member.spec.id as usize - 1).filter(|member| !self.nodes[*member].is_dead);
+        let current = Vec::from_iter(members.map(|member| at(&self.specs[member], GOSSIP_PORT)));
+        let first = Vec::from_iter(founders.iter().map(|founder| at(&founder.spec, GOSSIP_PORT)));
+        let is_new = known.index_of(node as u64 + 1).is_none();
+        if is_new && !first.iter().any(|seed| current.contains(seed)) { current } else { first }
     }
 
     pub(crate) fn gossip_me(&self, node: usize) -> Me {
