@@ -34,11 +34,12 @@ def merged(*words: object) -> Any:
     return json.loads(path.read_text())
 
 
-def a_write_counts_once(node: Node) -> None:
-    """The nodes are new, so all that they have counted is of this run."""
-    result = Run(node, "--rate", 200, "--requests", 400, "--mix", "del=1").result()
+def a_write_counts_once(nodes: list[Node]) -> None:
+    """The nodes are new. Beside this run, they have counted only the gets with which the harness awaited them."""
+    result = Run(nodes[0], "--rate", 200, "--requests", 400, "--mix", "del=1").result()
     counted = sum(sample["requests"] for it in result["generators"][0]["evidence"]["nodes"] for sample in it["samples"][-1:])
-    assert counted <= 400 + result["retries"] + result["hedges"], counted
+    gets = sum(node.metrics().sum("requests_total", 'command="get"') for node in nodes)
+    assert counted - gets <= 400 + result["retries"] + result["hedges"], (counted, gets)
 
 
 def absent_and_short_values(node: Node) -> None:
@@ -108,7 +109,7 @@ def a_node_that_was_lost_before(nodes: list[Node]) -> None:
 
 def test(_: argparse.Namespace) -> None:
     nodes = cluster(3, "--vnodes", 16, "--io", "epoll")
-    a_write_counts_once(nodes[0])
+    a_write_counts_once(nodes)
     absent_and_short_values(nodes[0])
     the_nodes_are_described(nodes)
     cold_gets_are_counted(nodes)
