@@ -74,6 +74,11 @@ def cold_gets_are_counted(nodes: list[Node]) -> None:
         Run(nodes[0], "--requests", COLD_GETS, "--mix", "get=1", "--namespace", namespace, "--seed", 1).result()
         wait_for(f"most gets count in {name}", lambda: total(name) - before > COLD_GETS / 2)
 
+    def last_samples() -> list[Any]:
+        """Empty if a node has not answered during the run."""
+        told = Run(nodes[0], "--rate", 200, "--seconds", 2).result()["generators"][0]["evidence"]["nodes"]
+        return [node["samples"][-1] for node in told] if all(node["samples"] for node in told) else []
+
     nodes[0].tool("ns", "create", "carts", "--on-conflict", "siblings")
     wait_for("all know the namespace", lambda: all("carts" in node.tool("ns", "list") for node in nodes))
     Run(nodes[0], "--fill", "--namespace", "carts", "--level", "all").result()
@@ -84,8 +89,7 @@ def cold_gets_are_counted(nodes: list[Node]) -> None:
     count_in("disk_reads_total", "carts")
     count_in("memory_misses_total", "default")
     least = total("disk_reads_total")
-    told = Run(nodes[0], "--rate", 200, "--seconds", 2).result()["generators"][0]["evidence"]["nodes"]
-    assert sum(node["samples"][-1]["disk_reads"] for node in told) >= least > 0
+    assert sum(sample["disk_reads"] for sample in wait_for("all nodes tell their figures", last_samples)) >= least > 0
 
 
 def one_after_the_other(node: Node) -> None:
