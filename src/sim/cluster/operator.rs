@@ -143,11 +143,11 @@ impl Operator {
         self.promise.take();
     }
 
-    /// Whether the order is refused for want of a node that it does not remove. That node must go first.
-    fn is_held_up_by(&self, dead: usize) -> bool {
-        let id = (dead + 1).to_string();
-        let removes_it = |order: &Order| [LEAVE, REPLACE].contains(&order.kind) && order.words.split(' ').any(|word| word == id);
-        self.waits_for.borrow().contains("this change would leave") && self.order.borrow().as_ref().is_some_and(|order| !removes_it(order))
+    /// Whether the order is refused for want of dead nodes, and does not remove all of them. They must go first.
+    fn is_held_up_by(&self, dead: &[usize]) -> bool {
+        let names = |order: &Order, node: &usize| order.words.split(' ').any(|word| word.parse() == Ok(node + 1));
+        let removes_all = |order: &Order| [LEAVE, REPLACE].contains(&order.kind) && dead.iter().all(|node| names(order, node));
+        self.waits_for.borrow().contains("this change would leave") && self.order.borrow().as_ref().is_some_and(|order| !removes_all(order))
     }
 
     /// The operator is not idle until he has seen the epoch that an answer begins with.
@@ -494,7 +494,11 @@ impl Run {
 
     /// A member that fell for good, and whose place nobody has taken yet.
     pub(crate) fn dead_member(&self) -> Option<usize> {
-        (0..self.nodes.len()).find(|node| self.nodes[*node].is_dead && self.operator.is_member(*node as u64 + 1))
+        self.dead_members().next()
+    }
+
+    fn dead_members(&self) -> impl Iterator<Item = usize> + '_ {
+        (0..self.nodes.len()).filter(|node| self.nodes[*node].is_dead && self.operator.is_member(*node as u64 + 1))
     }
 
     /// What a dead member had comes to another node: a stranger, or where there is none those that are left.
@@ -601,10 +605,11 @@ impl Run {
                     None => return Ok(()),
                     Some(dead) => self.see_to(named.filter(|node: &usize| self.operator.is_member(*node as u64 + 1)).unwrap_or(dead)),
                 }
-            } else if let Some(dead) = self.dead_member().filter(|_| self.world.now() >= to_ask) {
+            } else if self.dead_member().is_some() && self.world.now() >= to_ask {
                 to_ask = self.world.now().plus(STATUS_EVERY);
-                if self.operator.is_held_up_by(dead) {
-                    self.operator.withdraw();
+                let dead = Vec::from_iter(self.dead_members());
+                if self.operator.is_held_up_by(&dead) {
+                    self.order(format!("leave {}", ids_of(&dead)), LEAVE);
                 } else if let Some(status) = self.say("status").ok().filter(|status| status.contains("say ringkv cluster cancel")) {
                     named = node_to_remove(&status).filter(|node| self.nodes[*node].is_dead);
                     self.happened(ADVISED);
