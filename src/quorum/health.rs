@@ -130,9 +130,14 @@ pub(crate) fn waits_for_dead(cluster: &Cluster, topology: &Topology, vitals: &BT
     // A group that a cancelled move has taken away from a dead owner cannot go back.
     let learners = vitals.values().filter_map(|it| it.upkeep.as_ref()).flat_map(|it| it.learners.iter().copied());
     let is_needed = |node: &u64| crate::moves::awaited_groups(cluster, topology).any(|group| group.destination.contains(node));
-    let learner = learners.filter(|node| !cluster.is_alive(*node)).find(is_needed);
-    let dead = learner.or_else(|| awaited_for_damage(cluster, topology, vitals))?;
-    Some(waits(dead) + ", replace that node or let it leave, and repeat the change")
+    if let Some(dead) = learners.filter(|node| !cluster.is_alive(*node)).find(is_needed) {
+        return Some(waits(dead) + ", replace that node or let it leave, and repeat the change");
+    }
+    // Other damage may need the dead nodes that are leaving now, so all must go in one change.
+    let dead = awaited_for_damage(cluster, topology, vitals)?;
+    let leaving = topology.nodes().iter().filter(|node| node.state == NodeState::Leaving).map(|node| node.spec.id);
+    let others: String = leaving.filter(|node| !cluster.is_alive(*node)).map(|node| format!(" {node}")).collect();
+    Some(format!("{} and then ringkv cluster leave {dead}{others}", waits(dead)))
 }
 
 /// A dead node whose copy another owner of a moving vnode needs to mend its damage. A damaged owner hands nothing over, and the dead node

@@ -260,12 +260,6 @@ pub(super) fn ids_of(nodes: &[usize]) -> String {
     Vec::from_iter(nodes.iter().map(|node| (node + 1).to_string())).join(" ")
 }
 
-/// The node that a status advises to remove before a change is repeated.
-fn node_to_remove(status: &str) -> Option<usize> {
-    let advice = status.lines().find(|line| line.contains("replace that node or let it leave, and repeat"))?;
-    advice.strip_prefix("the move waits for node ")?.split(',').next()?.parse::<usize>().ok()?.checked_sub(1)
-}
-
 /// Whether a vnode would have no majority without this node.
 fn is_one_of_two(topology: &Topology, node: u64) -> bool {
     (0..topology.vnodes())
@@ -590,7 +584,7 @@ impl Run {
         // Who came back on an empty disk ends once it hears from the others that it had been one of them.
         let heard = self.world.now().plus(HEARD_MAX);
         let may_end = |run: &Run| (0..run.nodes.len()).any(|node| run.nodes[node].life.is_some() && run.nodes[node].disks_lost > 0);
-        let mut named = None;
+        let mut advised: Option<String> = None;
         loop {
             self.look_after_nodes();
             self.look_at_operator();
@@ -603,7 +597,10 @@ impl Run {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
                     None if self.rotten_node().is_some() => {}
                     None => return Ok(()),
-                    Some(dead) => self.see_to(named.filter(|node: &usize| self.operator.is_member(*node as u64 + 1)).unwrap_or(dead)),
+                    Some(dead) => match advised.take() {
+                        Some(words) => self.order(words, LEAVE),
+                        None => self.see_to(dead),
+                    },
                 }
             } else if self.dead_member().is_some() && self.world.now() >= to_ask {
                 to_ask = self.world.now().plus(STATUS_EVERY);
@@ -611,7 +608,7 @@ impl Run {
                 if self.operator.is_held_up_by(&dead) {
                     self.order(format!("leave {}", ids_of(&dead)), LEAVE);
                 } else if let Some(status) = self.say("status").ok().filter(|status| status.contains("say ringkv cluster cancel")) {
-                    named = node_to_remove(&status).filter(|node| self.nodes[*node].is_dead);
+                    advised = status.lines().find_map(|line| Some(line.split_once("cancel and then ringkv cluster ")?.1.to_owned()));
                     self.happened(ADVISED);
                     self.order("cancel".to_owned(), CANCEL);
                 }
