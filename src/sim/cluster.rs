@@ -30,6 +30,8 @@ mod cancel_tests;
 #[cfg(test)]
 pub(crate) mod catch_up_tests;
 #[cfg(test)]
+mod clock_tests;
+#[cfg(test)]
 mod damage_tests;
 #[cfg(test)]
 mod directed;

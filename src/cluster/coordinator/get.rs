@@ -7,6 +7,8 @@
 //!
 //! Full disks refuse a write-back. The get then begins again without asking the few that hold the cell: any R replicas will do.
 //!
+//! Replicas leave out a value that has expired by the coordinator's clock. So the get also begins again if that clock is set back.
+//!
 //! An absent cell is older than everything above its floor, and all that lies below is forgotten on every replica (G2, G4); so there is
 //! nothing to write back.
 
@@ -14,8 +16,9 @@ use super::{Behind, Effect, From, HEDGE_MAX, Levels, Outcome, PARTY_MAX, Planted
 use crate::quorum::{Access, Need};
 use crate::replica::digest_of;
 use crate::topology::Topology;
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::record::{Record, Version};
-use ringkv_base::time::Mono;
+use ringkv_base::time::{Mono, WallMs};
 use ringkv_wire::peer::{Digest, OwnedCell, Refusal, Road};
 
 /// What a get is made of.
@@ -77,6 +80,8 @@ pub struct Get {
     full: Set,
     /// Replicas that are not asked, because their cell cannot be written back.
     avoided: Set,
+    /// The latest time that a question of this attempt has carried.
+    asked_ms: WallMs,
     behind: Behind,
     answered: bool,
 }
@@ -104,6 +109,7 @@ impl Get {
             gone: Set::default(),
             full: Set::default(),
             avoided: Set::default(),
+            asked_ms: 0,
             behind: Behind::default(),
             answered: false,
         };
@@ -159,7 +165,7 @@ impl Get {
         (self.answering, self.owing, self.tried, self.hedged, self.given, self.acked, self.behind) = Default::default();
         (self.asked, self.cell, self.floor) = (vec![Asked::default(); roster.len], None, Version::ZERO);
         self.gone = roster.everybody().without(alive);
-        (self.tried, self.full) = (self.avoided, Set::default());
+        (self.tried, self.full, self.asked_ms) = (self.avoided, Set::default(), 0);
         if let Some((need, alive)) = roster.lacks(self.need, alive.without(self.avoided)) {
             return self.end(turn, Outcome::Unavailable { need, alive, version: None });
         }
@@ -169,6 +175,13 @@ impl Get {
             self.order[place] = roster.position(*node).expect("ordering keeps the nodes") as u8;
         }
         self.ask_more(turn);
+    }
+
+    /// Ignores all answers so far, and asks any replicas but the `avoided` ones.
+    fn begin_again(&mut self, turn: &mut Turn<'_>, avoided: Set) {
+        self.owing.iter().for_each(|at| self.give_up(turn, at));
+        (self.avoided, self.attempt) = (avoided, self.attempt + 1);
+        self.begin_attempt(turn);
     }
 
     /// As many as the level needs and nobody else answers for.
@@ -195,6 +208,7 @@ impl Get {
         self.owing.add(at);
         self.tried.add(at);
         self.hedged.remove(at);
+        self.asked_ms = self.asked_ms.max(turn.now_ms);
         turn.out.push(Effect::Read { to, full });
     }
 
@@ -306,10 +320,7 @@ impl Get {
     /// A newer topology. Where it changed the vnode, all begins again.
     pub fn on_topology(&mut self, turn: &mut Turn<'_>, topology: &Topology) {
         if self.phase != Phase::Over && self.start.roster.renew(topology) {
-            self.owing.iter().for_each(|at| self.give_up(turn, at));
-            self.attempt += 1;
-            self.avoided = Set::default();
-            self.begin_attempt(turn);
+            self.begin_again(turn, Set::default());
         }
     }
 
@@ -385,9 +396,10 @@ impl Get {
     /// Goes on where enough is known.
     fn settle(&mut self, turn: &mut Turn<'_>) {
         match self.phase {
+            Phase::Over => {}
+            _ if self.asked_ms > turn.now_ms + CLOCK_SKEW_MS_MAX => self.begin_again(turn, self.avoided),
             Phase::Reading => self.settle_reading(turn),
             Phase::WritingBack => self.settle_writing(turn),
-            Phase::Over => {}
         }
     }
 
@@ -447,9 +459,7 @@ impl Get {
             if self.full.is_empty() || self.acked.without(self.avoided).is_empty() {
                 return self.end(turn, Outcome::Unavailable { need, alive, version: None });
             }
-            self.owing.iter().for_each(|at| self.give_up(turn, at));
-            (self.avoided, self.attempt) = (self.avoided.or(self.acked), self.attempt + 1);
-            self.begin_attempt(turn);
+            self.begin_again(turn, self.avoided.or(self.acked));
         }
     }
 

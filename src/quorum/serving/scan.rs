@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::serving::listing::{Held, Listing, PageWanted};
 use crate::serving::replicate::refusal_of;
 use crate::serving::shares::first;
-use ringkv_base::limits::CHUNK_BYTES;
+use ringkv_base::limits::{CHUNK_BYTES, CLOCK_SKEW_MS_MAX};
 use ringkv_base::record::{Body, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{BEHIND_RETRY, Levels, Outcome, Planted};
@@ -46,9 +46,9 @@ impl Cluster {
         Box::pin(async move {
             let (namespace, levels, &Scan { limit, with_values, .. }) = (request.namespace, self.levels(request), scan);
             let (first, after) = (self.first_token(scan.vnode), after.map(<[u8]>::to_vec));
-            let wanted = PageWanted { namespace, first, after, limit, with_values, now_ms: self.now_ms() };
+            let mut wanted = PageWanted { namespace, first, after, limit, with_values, now_ms: 0 };
             let half_time = self.half_way_to(deadline);
-            let Listing { mut keys, mut last } = self.list_at(levels.read, &wanted, deadline).await?;
+            let Listing { mut keys, mut last } = self.list_live(levels.read, &mut wanted, deadline).await?;
             let (mut done, count) = (0, keys.len().min(limit as usize));
             // If many keys need repair, the page ends early and in time.
             while done < count && (done == 0 || self.io.now() < half_time) {
@@ -65,6 +65,19 @@ impl Cluster {
             };
             Ok(Page { entries: keys.into_iter().filter_map(entry).collect(), next: last, settled: 0 })
         })
+    }
+
+    /// Replicas judge deadlines by this node's clock. So they list again if that clock is set while they are asked.
+    async fn list_live(self: &Rc<Cluster>, level: Level, wanted: &mut PageWanted, deadline: Mono) -> Result<Listing, Outcome> {
+        loop {
+            let began = self.io.now();
+            wanted.now_ms = self.now_ms();
+            let listing = self.list_at(level, wanted, deadline).await?;
+            let expected_ms = wanted.now_ms + self.io.now().since(began).as_millis() as u64;
+            if self.now_ms().abs_diff(expected_ms) <= CLOCK_SKEW_MS_MAX {
+                return Ok(listing);
+            }
+        }
     }
 
     pub(crate) fn half_way_to(&self, deadline: Mono) -> Mono {

@@ -533,8 +533,8 @@ impl Task<'_> {
         let coordinator = || shard.cluster.as_ref().filter(|cluster| !cluster.reads_here(self.request, common.first_token(scan.vnode)));
         let (mut page, now_ms) = loop {
             if let Some(cluster) = coordinator() {
-                let now_ms = shard.now_ms();
-                break (cluster.quorum_scan(self.request, &Scan { limit: limit as u32, ..*scan }, after, self.deadline).await?, now_ms);
+                let page = cluster.quorum_scan(self.request, &Scan { limit: limit as u32, ..*scan }, after, self.deadline).await?;
+                break (page, shard.now_ms());
             }
             let _permit = common.admit.read(CHUNK_BYTES * 16).await;
             if self.too_late() {
