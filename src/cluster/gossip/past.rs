@@ -181,6 +181,41 @@ mod tests {
         assert_eq!(asked(&mut again, later, 7490), Some(Memory::Marks(both[1..].to_vec())));
     }
 
+    /// Node 2 tells a mark, and hears what node 1 knows of it.
+    fn tell_mark(one: &mut Gossip, two: &mut Gossip, mark: WallMs) {
+        two.set_mark(mark);
+        let answer = one.on_stream(NOW, me(2, 7490).profile.gossip, &two.sync_request(NOW), &mut Vec::new()).expect("an answer");
+        two.on_stream(NOW, me(1, 7490).profile.gossip, &answer, &mut Vec::new());
+    }
+
+    fn life_from(wall_ms: WallMs) -> Gossip {
+        let mut two = Gossip::new(config(), me(2, 7490), &[], Now { wall_ms, ..NOW }, 2);
+        two.await_past();
+        two
+    }
+
+    #[test]
+    fn the_last_mark_outlives_a_quick_restart_and_a_start_with_a_wrong_clock() {
+        for starts_ms in [[-1_000, 0], [-1_000, 3_600_000], [3_600_000, 0], [-1_000, -600_000]] {
+            let mut one = Gossip::new(config(), me(1, 7490), &[], NOW, 1);
+            let [mut earlier, mut later] = starts_ms.map(|ms| life_from(NOW.wall_ms.saturating_add_signed(ms)));
+            tell_mark(&mut one, &mut earlier, NOW.wall_ms + 1_500);
+            (1..4).for_each(|step| tell_mark(&mut one, &mut later, NOW.wall_ms + 2_000 * step));
+            assert_eq!(asked(&mut one, NOW, 7490), Some(Memory::Marks(vec![NOW.wall_ms + 1_500, NOW.wall_ms + 6_000])), "{starts_ms:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_whose_clock_is_wrong_hears_of_its_past() {
+        let mut one = Gossip::new(config(), me(1, 7490), &[], NOW, 1);
+        tell_mark(&mut one, &mut life_from(NOW.wall_ms), NOW.wall_ms + 1_500);
+        for wall_ms in [NOW.wall_ms - 600_000, NOW.wall_ms + 600_000] {
+            let question = question(&config(), me(2, 7490), Now { wall_ms, ..NOW });
+            let answer = one.on_stream(NOW, me(2, 7490).profile.gossip, &question, &mut Vec::new()).expect("an answer");
+            assert_eq!(memory(&config(), me(2, 7490), &answer), Some(Memory::Marks(vec![NOW.wall_ms + 1_500])));
+        }
+    }
+
     #[test]
     fn a_node_that_runs_is_heard_by_one_that_it_asked() {
         let later = Now { mono: Mono(9_000_000_000), wall_ms: NOW.wall_ms + 8_000 };

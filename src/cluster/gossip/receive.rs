@@ -100,7 +100,7 @@ impl Gossip {
                 self.counters.late += 1;
                 Err(None)
             }
-            // What a node is told before it gossips, its gossip must be told again: that its clock is wrong, above all.
+            // What a node is told before it gossips, its gossip must be told again.
             Some(reason) if past::is_question(&message.sender, &message.body) => Err(Some(reason)),
             Some(reason) => {
                 self.look_at_clock(now, &message, &reason);
@@ -155,7 +155,8 @@ impl Gossip {
         if claimed.ip != from.ip || (exact && claimed.port != from.port) {
             return Some(Reason::NotItsAddress { claimed, seen: from });
         }
-        if head.wall_ms.abs_diff(now.wall_ms) > GOSSIP_CLOCK_MS_MAX {
+        // A machine that was set back to a snapshot often has an old clock too. It must hear of its past before it serves.
+        if head.wall_ms.abs_diff(now.wall_ms) > GOSSIP_CLOCK_MS_MAX && !past::is_question(&message.sender, &message.body) {
             let ahead_ms = (i128::from(head.wall_ms) - i128::from(now.wall_ms)).clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64;
             return Some(Reason::ClockOff { ahead_ms });
         }

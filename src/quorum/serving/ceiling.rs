@@ -105,7 +105,9 @@ impl Cluster {
     /// The other nodes remember how far the ceiling of core 0 was: so a data folder that was set back is known when it starts.
     fn tell_mark(&self) {
         let ceiling_ms = hlc_ms(self.engine.ceiling()).min(self.io.wall_ms() + CEILING_MS);
-        let registry = self.registry.iter().filter(|_| self.core() == 0);
+        // Marks above a life's first one count as its own. So a clock that is behind must not make that first one.
+        let is_clock_right = self.knows_clocks() && self.clock_is_refused(self.io.now(), self.io.wall_ms()).is_none();
+        let registry = self.registry.iter().filter(|it| self.core() == 0 && (is_clock_right || it.first_mark().is_some()));
         registry.for_each(|registry| registry.set_mark(ceiling_ms.saturating_sub(MARK_BELOW_MS)));
     }
 }
