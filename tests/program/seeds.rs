@@ -36,5 +36,6 @@ runs! {
     a_scrub_whose_read_of_a_tail_fails_once: "--cluster --seed 1886330405931450369",
     a_replica_whose_horizon_has_rotted: "--archives --seed 1886330083199680556",
     a_node_that_hears_only_a_wrong_clock: "--cluster --seed 1886352514220032001",
+    a_sweep_whose_garbage_is_merged_late: "--stress --seed 1886380782534024077",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

@@ -13,7 +13,7 @@ const QUIET: Duration = Duration::from_millis(5_500);
 /// A merge that is due has begun after this time.
 const MERGE_DUE: Duration = Duration::from_millis(1_200);
 const WAITS_MAX: u32 = 12;
-/// One survey may find garbage, and the next one judges the merge.
+/// Waits in a row that read tables and change none. A sweep may take one, and a survey that awaits the end of its writes the next.
 const READ_WAITS_MAX: u32 = 3;
 
 struct Watch<'a> {
@@ -60,9 +60,16 @@ pub(crate) fn await_rest(world: &World, machines: &[MachineId], ages: &mut Ages)
         ages.leap(world, span_ms);
         watch.await_quiet(MERGE_DUE)?;
     }
-    for _ in 0..READ_WAITS_MAX {
+    let mut read_waits = 0;
+    for _ in 0..WAITS_MAX {
+        let tables = (watch.bytes().written, watch.stored());
         if watch.await_quiet(QUIET)? == 0 {
             return Ok(());
+        }
+        // Each core flushes and merges at a time of its own, and then surveys the result.
+        read_waits = if (watch.bytes().written, watch.stored()) == tables { read_waits + 1 } else { 0 };
+        if read_waits == READ_WAITS_MAX {
+            break;
         }
     }
     Err("idle nodes do not stop reading tables".to_owned())
