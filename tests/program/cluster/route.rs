@@ -13,6 +13,18 @@ fn connect(cluster: &Cluster, at: usize) -> Typed {
     Typed::connect(cluster.node(at % NODES).redis)
 }
 
+/// A node's port for Redis Cluster refuses until that node has heard of the spread.
+fn spread_on_all_ports() -> Cluster {
+    let cluster = spread_cluster();
+    for at in 0..NODES {
+        eventually(|| match Typed::connect(cluster.node(at).slots).try_ask("pubsub numpat") {
+            got if is_refusal(&got) || got.starts_with("-TRYAGAIN the port") => Err(got),
+            _ => Ok(()),
+        });
+    }
+    cluster
+}
+
 /// Compares the whole reply. In `wanted`, `…` stands for any text. An empty line takes the next message.
 fn expect(client: &mut Typed, line: &str, wanted: &str) -> Scene {
     let got = if line.is_empty() { client.try_answer() } else { client.try_ask(line) };
@@ -103,7 +115,7 @@ fn a_command_that_fails_spoils_no_other_in_its_batch(cluster: &Cluster, round: u
 
 #[test]
 fn a_spread_cluster_behaves_as_one_server() {
-    let cluster = spread_cluster();
+    let cluster = spread_on_all_ports();
     for scene in [
         messages_keep_their_order,
         only_a_writer_ends_a_watch,
@@ -117,7 +129,7 @@ fn a_spread_cluster_behaves_as_one_server() {
 
 #[test]
 fn after_readonly_a_node_answers_from_its_own_replicas_also_when_it_is_alone() {
-    let mut cluster = spread_cluster();
+    let mut cluster = spread_on_all_ports();
     let pairs: String = (0..300).map(|at| format!(" field{at} {at:0>40}")).collect();
     let reads: Vec<_> = (0..9).flat_map(|at| [format!("hgetall h{at}"), format!("lrange l{at} 0 -1"), format!("get key:{at}")]).collect();
     let mut reader = connect(&cluster, 0);
