@@ -11,6 +11,8 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 failed=()
+# Steps that run beside the tests. Alone they would leave CPUs idle.
+beside=()
 
 run() {
     echo "[$SECONDS s] $*"
@@ -53,7 +55,7 @@ api() {
 tests() {
     cargo nextest --version >/dev/null 2>&1 || { echo "the full tier needs: cargo install --locked cargo-nextest" >&2 && exit 1; }
     run cargo test --quiet --locked --no-run --lib --test '*' --benches --examples || return
-    local chosen=(--locked --cargo-quiet --lib --test '*' --run-ignored all "$@") profile
+    local chosen=(--locked --cargo-quiet --lib --test '*' --run-ignored all "$@") part
     [ -n "$(cargo nextest list "${chosen[@]}")" ] || { echo "no test has such a name: $*" >&2 && exit 2; }
     local nextest=(cargo nextest run "${chosen[@]}" --no-tests pass --profile)
     local -A pids
@@ -68,8 +70,12 @@ tests() {
     pids[processes]=$!
     RINGKV_IO=epoll "${nextest[@]}" epoll &
     pids[epoll]=$!
-    for profile in "${!pids[@]}"; do
-        wait "${pids[$profile]}" || failed+=("tests of the profile $profile")
+    for part in "${beside[@]}"; do
+        nice -n 10 scripts/check.sh "$part" &
+        pids[$part]=$!
+    done
+    for part in "${!pids[@]}"; do
+        wait "${pids[$part]}" || failed+=("the part $part")
     done
     grep . "$RINGKV_SKIPPED"
     rm "$RINGKV_SKIPPED"
@@ -88,10 +94,10 @@ search() {
 
 [ "${1:-}" = search ] || source .ci/env
 case ${1:-} in
-    "") lint; tests; api ;;
+    "") lint; beside=(api); tests ;;
     lint | api | tests | search) "$@" ;;
     -h | --help) sed -n '2,/^set/s/^# \?//p' scripts/check.sh && exit ;;
     *) tests "$@" ;;
 esac
 for step in "${failed[@]}"; do echo "FAILED: $step"; done
-[ ${#failed[@]} -eq 0 ] && echo "[$SECONDS s] all passed"
+[ ${#failed[@]} -eq 0 ] && echo "[$SECONDS s] ${1:-all} passed"
