@@ -37,5 +37,6 @@ runs! {
     a_replica_whose_horizon_has_rotted: "--archives --seed 1886330083199680556",
     a_node_that_hears_only_a_wrong_clock: "--cluster --seed 1886352514220032001",
     a_sweep_whose_garbage_is_merged_late: "--stress --seed 1886380782534024077",
+    a_get_whose_last_replica_refuses_late: "--crowds --seed 1886385373963092100",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

@@ -285,7 +285,11 @@ impl Get {
 
     /// A node did not do it.
     pub fn on_refused(&mut self, turn: &mut Turn<'_>, from: From, why: Refusal) {
-        let Some(at) = self.position(from).filter(|_| self.phase != Phase::Over) else { return };
+        let Some(at) = self.position(from) else { return };
+        if self.phase == Phase::Over {
+            // An answered get keeps its value only while a replica may still turn out to be stale.
+            return self.owing.remove(at);
+        }
         self.drop_question(turn, at);
         match why {
             Refusal::EpochOld { epoch } => turn.out.push(Effect::FetchTopology { node: from.node, epoch }),

@@ -374,6 +374,20 @@ fn a_get_goes_on_without_a_replica_that_stalls_between_its_digest_and_its_value(
 }
 
 #[test]
+fn an_answered_get_ends_when_its_last_replica_refuses() {
+    let mut stage = Stage::new();
+    let value = Record::value(Version::put(HLC, 1), b"value");
+    let (mut get, epoch) = (stage.get("get", Level::Quorum), stage.topology.epoch());
+    stage.say("1 has the value", |turn| get.on_full(turn, from(1, epoch), Ok(value)));
+    stage.now_us = 3_000;
+    stage.say("2 is late", |turn| get.on_tick(turn));
+    stage.say("3 has the value", |turn| get.on_digest(turn, from(3, epoch), digest(&value)));
+    assert!(stage.said.ends_with("answer Read\n") && !get.is_over(), "{}", stage.said);
+    stage.say("2 refuses", |turn| get.on_refused(turn, from(2, epoch), Refusal::Overloaded));
+    assert!(get.is_over());
+}
+
+#[test]
 fn a_put_asks_the_third_clock_only_if_the_second_is_late_gone_or_refused() {
     let events: [fn(&mut Put, &mut Turn<'_>); 3] =
         [Put::on_tick, |put, turn| put.on_gone(turn, 2), |put, turn| put.on_refused(turn, from(2, 1), Refusal::NotVoting)];
