@@ -169,6 +169,17 @@ fn a_time_is_exact_or_unclear_whatever_the_clock_has_done() {
     }
 }
 
+/// The clock was 20 s ahead until the step, or 20 s behind after it. The other gap of 20 s is a pause.
+#[test]
+fn a_time_is_unclear_if_a_pause_looks_like_the_leap() {
+    let mut log = vec![first_segment()];
+    for second in [112, 114, 134, 139, 120, 124, 144, 146] {
+        log.push(timed_segment(log[log.len() - 1].header, 7, &[], (at(110), second)));
+    }
+    let is_unclear = |second: u64| matches!(Goal::At(second * 1000).locate(&log, &[base(110)]), Err(Miss::Unclear(_)));
+    assert_eq!([113, 122, 136, 145].map(is_unclear), [false, true, true, false]);
+}
+
 #[test]
 fn a_time_is_unclear_if_only_its_false_crossing_is_kept() {
     let mut log = vec![first_segment()];

@@ -2,7 +2,8 @@
 //!
 //! Stamps never fall, so they stay ahead after a clock was ahead. The log also has the source's wall clock: at the end of each segment, and
 //! in each change. That clock *crosses* a time where it first shows a later one. If it was set back, it may cross a time twice. One of the
-//! two may be a leap of the same size as that step, and then the other one is meant. Otherwise nobody can tell.
+//! two may be a leap of the same size as that step, and then the other one is meant. Otherwise nobody can tell. A pause of
+//! the archiver looks like a leap too, so the step must have only one.
 
 use super::goal::{Log, Miss, first_segment};
 use super::{Header, SILENCE_MS, Segment};
@@ -36,7 +37,7 @@ struct Course<T> {
     steps: Vec<(WallMs, WallMs)>,
 }
 
-impl<T> Course<T> {
+impl<T: PartialEq> Course<T> {
     fn new(time_ms: WallMs) -> Course<T> {
         Course { time_ms, crossings: Vec::new(), steps: Vec::new() }
     }
@@ -50,16 +51,21 @@ impl<T> Course<T> {
         }
     }
 
-    /// The one true crossing, if that is sure.
-    fn choose(&self) -> Option<&T> {
+    /// The one true crossing, if that is sure. `around` gives the course of the same clock around another time.
+    fn choose(&self, around: impl Fn(WallMs) -> Result<Course<T>, Miss>) -> Result<Option<&T>, Miss> {
         let matters = |(from, to): &&(WallMs, WallMs)| from - to > SILENCE_MS || from.abs_diff(self.time_ms) < NEAR_MS;
         let may_be_leap = |gap: u64| self.steps.iter().filter(matters).any(|(from, to)| gap >= from - to);
         let covering = || self.steps.iter().filter(|(from, to)| (*to..*from).contains(&self.time_ms));
         let is_leap = |gap: u64| covering().any(|(from, to)| (from - to..from - to + 2 * SILENCE_MS).contains(&gap));
-        match &Vec::from_iter(self.crossings.iter().filter(|(_, gap)| !is_leap(*gap)))[..] {
+        for edge_ms in covering().flat_map(|(from, to)| [*to, from - 1]) {
+            if around(edge_ms)?.crossings.iter().any(|rival| is_leap(rival.1) && !self.crossings.contains(rival)) {
+                return Ok(None);
+            }
+        }
+        Ok(match &Vec::from_iter(self.crossings.iter().filter(|(_, gap)| !is_leap(*gap)))[..] {
             [(place, gap)] if !may_be_leap(*gap) => Some(place),
             _ => None,
-        }
+        })
     }
 }
 
@@ -117,7 +123,8 @@ fn is_crossed_before(log: &dyn Log, time_ms: WallMs) -> Result<bool, Miss> {
 /// The chain that has a time, and its last position up to then.
 pub(super) fn position_at(log: &dyn Log, time_ms: WallMs) -> Result<(u64, Id), Miss> {
     let course = course_of_log(log, time_ms)?;
-    let (chosen, mut candidates) = (if is_crossed_before(log, time_ms)? { None } else { course.choose() }, Vec::new());
+    let chosen = if is_crossed_before(log, time_ms)? { None } else { course.choose(|ms| course_of_log(log, ms))? };
+    let mut candidates = Vec::new();
     for (before, number) in course.crossings.iter().rev().map(|(pair, _)| pair).filter(|pair| chosen.is_none_or(|it| it == *pair)) {
         let segment = number.map(|number| log.segment_upto(number)).transpose()?.flatten();
         let is_at_end = before.time_ms == time_ms;
@@ -131,7 +138,7 @@ pub(super) fn position_at(log: &dyn Log, time_ms: WallMs) -> Result<(u64, Id), M
             continue;
         };
         let inner = course_of_segment(before.time_ms, &segment, time_ms);
-        match chosen.and(inner.choose()) {
+        match chosen.and(inner.choose(|ms| Ok(course_of_segment(before.time_ms, &segment, ms)))?) {
             Some(place) if !has_false_time(log, &segment.header)? => return Ok((before.chain, *place)),
             _ => candidates.extend(inner.crossings.iter().map(|(place, _)| *place)),
         }
