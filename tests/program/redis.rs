@@ -195,6 +195,8 @@ fn a_cache_stays_within_its_limit_and_keeps_what_is_used() {
     for round in 0..50 {
         (0..100).for_each(|at| client.send(&format!("set {round}:{at} {value}")));
         (0..100).for_each(|_| assert_eq!(client.answer(), "+OK"));
+        // Times of use have steps of 64 ms. A fast machine would fill the whole cache within one.
+        std::thread::sleep(std::time::Duration::from_millis(64));
         assert!(used(&mut client) >= 45);
     }
     let keys = |client: &mut Typed| client.ask("dbsize")[1..].parse::<u64>().expect("a number");
