@@ -231,7 +231,6 @@ impl Table {
     /// False: no cell of the key with this `filter::prefix_hash` is here.
     #[inline]
     pub(crate) fn may_hold(&self, prefix_hash: u64) -> bool {
-        bump(&self.stats.filter_checks, 1);
         self.filter.may_hold(prefix_hash)
     }
 

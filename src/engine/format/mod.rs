@@ -8,6 +8,7 @@ pub(crate) mod key_blocks;
 pub mod layout;
 pub mod lz4;
 pub mod manifest;
+pub(crate) mod search;
 pub mod table;
 pub mod table_index;
 pub mod wal;

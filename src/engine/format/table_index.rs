@@ -13,6 +13,7 @@
 //! ```
 
 use super::block::{common_prefix, leading};
+use super::search::{Ends, partition_near};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::prefetch::prefetch;
 use std::cmp::Ordering;
@@ -192,6 +193,7 @@ struct Guide {
     common: Box<[u8]>,
     /// The eight bytes that follow, big-endian, zeros behind a separator that ends.
     words: Box<[u64]>,
+    ends: Ends,
 }
 
 /// The eight bytes from `at`, big-endian, zeros behind the end. Where two strings that agree before differ in it, their order is its order.
@@ -204,7 +206,8 @@ impl Guide {
     fn new(firsts: &[&[u8]]) -> Guide {
         let Some((first, last)) = firsts.get(1).zip(firsts.last()) else { return Guide::default() };
         let common = common_prefix(first, last);
-        Guide { common: first[..common].into(), words: firsts[1..].iter().map(|first| word_at(first, common)).collect() }
+        let words = Box::from_iter(firsts[1..].iter().map(|first| word_at(first, common)));
+        Guide { common: first[..common].into(), ends: Ends::of(&words), words }
     }
 
     /// Among which groups the last one is whose first separator is not above `place`, both ends included.
@@ -215,7 +218,7 @@ impl Guide {
             Ordering::Greater => (all, all),
             Ordering::Equal => {
                 let word = word_at(place, self.common.len());
-                let below = self.words.partition_point(|first| *first < word);
+                let below = partition_near(&self.words, self.ends.guess(all, word), |first| *first < word);
                 let is_tie = self.words.get(below) == Some(&word);
                 (below, if is_tie { self.words.partition_point(|first| *first <= word) } else { below })
             }

@@ -11,6 +11,7 @@ use crate::damage::LostRanges;
 use crate::format::block::leading;
 use crate::format::manifest::{Level, TableId, TableRecord};
 use crate::lsm::manifest::State;
+use crate::table::filter::Filter;
 use ringkv_base::record::{Record, Version};
 use std::cell::{OnceCell, RefCell};
 use std::cmp::Reverse;
@@ -98,6 +99,8 @@ pub(crate) struct Run<T> {
     pub tables: Vec<Rc<TableRef<T>>>,
     /// The first bytes of each table's start and last place, side by side: a search that seldom touches a table but the one it finds.
     heads: Vec<(u128, u128)>,
+    /// See `find_with_filter`.
+    filters: OnceCell<Vec<Filter>>,
 }
 
 /// A place's first bytes as a number that compares as they do.
@@ -109,11 +112,23 @@ fn head(place: &[u8]) -> u128 {
 impl<T> Run<T> {
     fn new(id: u64, level: Level, tables: Vec<Rc<TableRef<T>>>) -> Run<T> {
         let heads = tables.iter().map(|table| (head(table.start()), head(&table.record.last))).collect();
-        Run { id, level, tables, heads }
+        Run { id, level, tables, heads, filters: OnceCell::new() }
     }
 
     /// The table that may hold a place.
     pub(crate) fn find(&self, place: &[u8]) -> Option<&Rc<TableRef<T>>> {
+        self.position(place).map(|at| &self.tables[at])
+    }
+
+    /// The same with the table's filter. The run keeps those side by side, so that a lookup touches no table whose filter refuses it.
+    #[inline]
+    pub(crate) fn find_with_filter(&self, place: &[u8], filter_of: impl Fn(&T) -> Filter) -> Option<(&Rc<TableRef<T>>, &Filter)> {
+        let filters = self.filters.get_or_init(|| self.tables.iter().map(|table| filter_of(&table.table)).collect());
+        self.position(place).map(|at| (&self.tables[at], &filters[at]))
+    }
+
+    #[inline(always)]
+    fn position(&self, place: &[u8]) -> Option<usize> {
         let head = head(place);
         let mut after = self.heads.partition_point(|&(start, _)| start <= head);
         // Of equal heads the rest decides.
@@ -123,7 +138,7 @@ impl<T> Run<T> {
         let at = after.checked_sub(1)?;
         let ((start, last), table) = (self.heads[at], &self.tables[at]);
         let is_inside = start < head && head < last;
-        (is_inside || head <= last && table.covers(place)).then_some(table)
+        (is_inside || head <= last && table.covers(place)).then_some(at)
     }
 
     /// The tables that may hold places in `from..to` (no `to`: to the end).

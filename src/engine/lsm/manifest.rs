@@ -45,8 +45,10 @@ pub(crate) struct VnodeRecords {
 impl VnodeRecords {
     /// The record of a vnode; all zero where none was ever set.
     pub(crate) fn get(&self, namespace: NamespaceId, vnode: u32) -> VnodeRecord {
-        let below = self.ranges.range((namespace, 0)..=(namespace, vnode)).next_back();
-        below.filter(|(_, (last, _))| *last >= vnode).map_or_else(VnodeRecord::default, |(_, (_, record))| *record)
+        let below = self.ranges.range(..=(namespace, vnode)).next_back();
+        below
+            .filter(|((of, _), (last, _))| *of == namespace && *last >= vnode)
+            .map_or_else(VnodeRecord::default, |(_, (_, record))| *record)
     }
 
     /// Replaces the records of the vnodes `first..=last`.

@@ -8,7 +8,7 @@ use crate::memory::memtable::Memtable;
 use crate::store::batch::{KeyRef, key_prefix};
 use crate::store::{Core, Engine, NeedsDisk, add};
 use crate::table::block::{BlockCache, CellBuf};
-use crate::table::filter::prefix_hash;
+use crate::table::filter::{Filter, prefix_hash};
 use crate::table::version_index::Indexed;
 use crate::table::{Cause, Peeked, Table};
 use crate::{EngineError, FEED_NAMESPACES, Planted, Seq};
@@ -354,13 +354,11 @@ impl<'a> Lookup<'a> {
     /// The next table that may change `found`, newest run first.
     pub(super) fn next_needed(&self, tables: &mut Candidates<'a>, found: Option<Record<'_>>) -> Option<&'a Table> {
         loop {
-            while let Some((run, table)) = tables.ahead.pop() {
+            while let Some((run, (table, filter))) = tables.ahead.pop() {
                 if self.ends_before(run, found) {
                     return None;
                 }
-                if table.table.may_hold(tables.hash)
-                    && table.counts_at(self.place, self.vnode, self.drop_seq)
-                    && self.needs(&table.table, found)
+                if filter.may_hold(tables.hash) && table.counts_at(self.place, self.vnode, self.drop_seq) && self.needs(&table.table, found)
                 {
                     return Some(&table.table);
                 }
@@ -371,8 +369,9 @@ impl<'a> Lookup<'a> {
                 return None;
             }
             tables.next_run = runs.end;
-            tables.ahead.extend(runs.rev().filter_map(|run| Some((run, &**self.tree.runs[run].find(self.place)?))));
-            tables.ahead.iter().rev().for_each(|(_, table)| table.table.filter.prefetch(tables.hash));
+            let find = |run: usize| self.tree.runs[run].find_with_filter(self.place, |table| table.filter.clone());
+            tables.ahead.extend(runs.rev().filter_map(|run| Some((run, find(run)?))));
+            tables.ahead.iter().rev().for_each(|(_, (_, filter))| filter.prefetch(tables.hash));
         }
     }
 
@@ -394,8 +393,10 @@ pub(super) struct Candidates<'a> {
     hash: u64,
     next_run: usize,
     /// Tables of the runs before that, with the numbers of their runs. The next one is last.
-    ahead: ArrayVec<(usize, &'a TableRef<Table>), RUNS_AT_ONCE>,
+    ahead: ArrayVec<(usize, FilteredTable<'a>), RUNS_AT_ONCE>,
 }
+
+type FilteredTable<'a> = (&'a Rc<TableRef<Table>>, &'a Filter);
 
 /// A cell that is looked up soon.
 #[derive(Clone, Copy)]

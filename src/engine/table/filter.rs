@@ -6,6 +6,7 @@
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::Malformed;
 use ringkv_base::prefetch::prefetch;
+use std::rc::Rc;
 
 const PROBES_MAX: u32 = 30;
 const PROBES_PREFETCHED: u32 = 3;
@@ -16,11 +17,11 @@ pub fn prefix_hash(prefix: &[u8]) -> u64 {
     hash64(prefix)
 }
 
-/// A filter in memory.
-#[derive(Debug)]
+/// A filter in memory. Its clones share the bits.
+#[derive(Clone, Debug)]
 pub struct Filter {
     probes: u32,
-    bits: Box<[u8]>,
+    bits: Rc<[u8]>,
 }
 
 /// A filter that is being filled. That takes a while for many keys, so they come in parts.

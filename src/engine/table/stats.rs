@@ -76,8 +76,6 @@ pub(crate) struct TableStats {
     pub has_met_damage: Cell<bool>,
     /// See `Engine::damage_changed`.
     pub damage_changed: Signal,
-    /// Filters asked.
-    pub filter_checks: Cell<u64>,
     /// Lookups that found no cell at the place after the filter let them through. A missing element of a key that is there counts too.
     pub filter_false_positives: Cell<u64>,
 }

@@ -12,10 +12,12 @@
 //! ```
 
 use crate::format::key_blocks::{is_head, is_native, without_payload};
+use crate::format::search::{Ends, partition_near};
 use crate::format::table::{unzigzag, zigzag};
 use crate::format::{key_prefix_len, parse_cell, place_namespace_token, put_cell};
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_varint};
+use ringkv_base::prefetch::prefetch;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, WallMs, hlc_ms};
 
@@ -43,8 +45,8 @@ pub(crate) struct VersionIndex {
     /// The index knows nothing before this place. A merge has consumed that part of the table.
     from: Box<[u8]>,
     base_ms: WallMs,
-    /// Each namespace with its first group.
-    namespaces: Vec<(NamespaceId, usize)>,
+    /// Each namespace with its first group, and the ends of its `tokens`.
+    namespaces: Vec<(NamespaceId, usize, Ends)>,
     /// For each group: its first token, and where it begins in `entries`.
     tokens: Vec<Token>,
     starts: Vec<u32>,
@@ -83,11 +85,13 @@ impl VersionIndex {
         }
         let is_new_namespace = before.is_none_or(|(other, _)| other != namespace);
         if is_new_namespace {
-            self.namespaces.push((namespace, self.tokens.len()));
+            self.namespaces.push((namespace, self.tokens.len(), Ends::default()));
         }
         let start = self.entries.len();
         if is_new_namespace || self.in_group == GROUP_KEYS {
             self.tokens.push(token);
+            let (_, first, ends) = self.namespaces.last_mut().expect("the key's namespace is listed");
+            *ends = Ends::of(&self.tokens[*first..]);
             self.starts.push(u32::try_from(start).map_err(|_| Malformed("a table has too many keys"))?);
             self.in_group = 0;
         }
@@ -146,9 +150,13 @@ impl VersionIndex {
 
     /// The entries of the only group that can have a token.
     fn group(&self, namespace: NamespaceId, token: Token) -> Option<&[u8]> {
-        let at = self.namespaces.binary_search_by_key(&namespace, |(namespace, _)| *namespace).ok()?;
-        let (first, end) = (self.namespaces[at].1, self.namespaces.get(at + 1).map_or(self.tokens.len(), |(_, first)| *first));
-        let group = first + self.tokens[first..end].partition_point(|start| *start <= token).checked_sub(1)?;
+        let at = self.namespaces.binary_search_by_key(&namespace, |(namespace, ..)| *namespace).ok()?;
+        let (first, end) = (self.namespaces[at].1, self.namespaces.get(at + 1).map_or(self.tokens.len(), |(_, first, _)| *first));
+        let near = self.namespaces[at].2.guess(end - first, token);
+        prefetch(&self.starts[first + near..]);
+        // This mostly hits the group's page, whose translation takes longest.
+        prefetch(&self.entries[self.entries.len() * (first + near) / self.starts.len()..]);
+        let group = first + partition_near(&self.tokens[first..end], near, |start| *start <= token).checked_sub(1)?;
         Some(&self.entries[self.starts[group] as usize..self.starts.get(group + 1).map_or(self.entries.len(), |end| *end as usize)])
     }
 
@@ -159,7 +167,7 @@ impl VersionIndex {
             return Indexed::Unknown;
         }
         let (mut group, wanted, mut found) = (self.group(namespace, token).unwrap_or_default(), self.fingerprint(place), None);
-        group.chunks(64).for_each(ringkv_base::prefetch::prefetch);
+        group.chunks(64).for_each(prefetch);
         while let Some(([head, fingerprint @ ..], behind)) = group.split_first_chunk::<{ 1 + FINGERPRINT_BYTES }>() {
             let (rest, next) = behind.split_at(usize::from(head >> FORM_BITS));
             if *fingerprint == wanted && found.replace((head & ((1 << FORM_BITS) - 1), rest)).is_some() {
