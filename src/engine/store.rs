@@ -485,6 +485,7 @@ impl Engine {
     }
 
     /// After a restart, all new versions are above this clock value.
+    #[inline]
     pub fn ceiling(&self) -> u64 {
         self.core.tables.manifest().state().clock_ceiling
     }

@@ -312,6 +312,7 @@ impl Wal {
     }
 
     /// Reports an issued clock value. The ceiling in the next group will not be below it.
+    #[inline]
     pub(crate) fn raise_clock(&self, hlc: u64) {
         let mut state = self.inner.state.borrow_mut();
         if hlc > state.ceiling {

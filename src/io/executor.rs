@@ -560,8 +560,14 @@ impl Executor {
     /// Runs until `main` has ended and everything in flight was cancelled and drained. When a task calls `shutdown`, the other tasks are
     /// dropped, and `main` must end by itself: from then on operations fail, sleeps and `inbox` end at once.
     pub fn run<T: 'static>(&mut self, main: impl Future<Output = T> + 'static) -> T {
-        let inner = self.inner.clone();
-        let main: Task<T> = inner.tasks.spawn_main(main);
+        let main: Task<T> = self.inner.tasks.spawn_main(main);
+        self.run_until(&|| main.is_done());
+        main.take_result().expect("main has ended")
+    }
+
+    /// This is not generic, because the callers' crates are not optimized for speed.
+    fn run_until(&self, is_main_done: &dyn Fn() -> bool) {
+        let inner = &self.inner;
         let (mut idle_since, mut woke_at) = (None, None);
         loop {
             let turn = inner.round();
@@ -576,7 +582,8 @@ impl Executor {
                 inner.driver.borrow_mut().hand_over();
                 std::thread::yield_now();
             }
-            if main.is_done() {
+            let is_done = is_main_done();
+            if is_done {
                 inner.stopping.set(true);
                 if self.is_finished() {
                     break;
@@ -587,8 +594,8 @@ impl Executor {
                 continue;
             };
             let stuck = inner.stopped.get() && inner.driver.borrow().in_flight() == 0 && until.is_none();
-            assert!(!stuck || main.is_done(), "main waits for what shutdown has dropped");
-            if main.is_done() && !inner.stopped.get() {
+            assert!(!stuck || is_done, "main waits for what shutdown has dropped");
+            if is_done && !inner.stopped.get() {
                 continue;
             }
             let now = inner.now.get();
@@ -608,7 +615,6 @@ impl Executor {
             }
             (idle_since, woke_at) = (None, None);
         }
-        main.take_result().expect("main has ended")
     }
 }
 

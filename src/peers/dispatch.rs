@@ -167,6 +167,7 @@ impl Peers {
     }
 
     /// Sends what this turn has left.
+    #[inline]
     pub fn flush(&self) {
         self.switch.flush();
     }

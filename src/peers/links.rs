@@ -123,6 +123,7 @@ impl Link {
         }
     }
 
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.out.borrow().len() + self.sending.get()
     }
@@ -200,6 +201,7 @@ impl Links {
         self.all.borrow().iter().filter(|link| link.state.get() == LinkState::Up).count()
     }
 
+    #[inline]
     pub fn get(&self, at: At) -> Option<Rc<Link>> {
         if let Some(&index) = self.by_place.borrow().get(&(at.node, u64::from(at.core))) {
             return Some(self.all.borrow()[index as usize].clone());
@@ -234,6 +236,7 @@ impl Links {
     }
 
     /// Sends the buffered messages at the end of the turn.
+    #[inline]
     pub fn flush(&self) {
         if self.dirty.borrow().is_empty() {
             return;

@@ -43,6 +43,7 @@ pub struct Answers {
 
 impl Answers {
     /// The next answer of this core's replica to its own coordinator.
+    #[inline]
     pub fn next_local(&self) -> Option<(RequestId, u32, Vec<u8>)> {
         self.local.borrow_mut().pop_front()
     }

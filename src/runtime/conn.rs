@@ -212,6 +212,7 @@ impl Conn {
     }
 
     /// Bytes waiting or being sent.
+    #[inline]
     pub fn out_bytes(&self) -> usize {
         self.out.borrow().len() + self.later.borrow().bytes + self.held_bytes.get() + self.sending.get()
     }
@@ -433,6 +434,7 @@ impl Conn {
         self.pending.set(self.pending.get() + 1);
     }
 
+    #[inline]
     pub fn end_request(&self) {
         assert!(self.pending.get() > 0, "an answer without a request");
         self.pending.set(self.pending.get() - 1);

@@ -274,6 +274,7 @@ impl Common {
     }
 
     /// The levels of a request: what it names, else what its namespace does, else a quorum.
+    #[inline]
     pub fn levels(&self, request: &Request<'_>) -> Levels {
         let asked = match request.levels {
             LevelsAsked { read: Some(_), write: Some(_) } => request.levels,

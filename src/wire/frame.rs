@@ -166,6 +166,7 @@ impl FrameReader {
     }
 
     /// Id and length, header included, of the frame whose rest has not come, once its header has.
+    #[inline]
     pub fn unfinished(&self) -> Option<(u64, usize)> {
         let len = frame_len(&self.partial)?;
         Some((id_field(&self.partial), len))

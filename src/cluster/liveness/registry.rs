@@ -302,6 +302,7 @@ impl MemberRegistry {
     }
 
     /// Where most other clocks stand; None before any is known.
+    #[inline]
     pub fn clocks(&self) -> Option<Bounds> {
         let bounds = Bounds { least: self.clock_least.load(Ordering::Relaxed), most: self.clock_most.load(Ordering::Relaxed) };
         (bounds.least != i64::MAX && bounds.most != i64::MIN).then_some(bounds)
@@ -329,6 +330,7 @@ impl MemberRegistry {
     }
 
     /// Rises whenever there is something new for the shards.
+    #[inline]
     pub fn news(&self) -> u64 {
         self.news.load(Ordering::Acquire)
     }

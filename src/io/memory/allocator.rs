@@ -17,9 +17,11 @@ use std::ptr::null_mut;
 const SMALL_BYTES_MAX: usize = 2048;
 /// Pieces that a thread may keep have a multiple of this size, and this alignment.
 const STEP_BYTES: usize = 16;
-const CLASSES: usize = 64;
-/// Of each class: what a bundle of commands holds at once. All classes together then have about a MiB.
+const CLASSES: usize = SMALL_BYTES_MAX / STEP_BYTES;
+/// Of each class: what a bundle of commands holds at once. All classes together then have about 1.4 MiB.
 const SPARE_MAX: usize = 32;
+/// The same for pieces above 1 KiB.
+const LARGER_SPARE_MAX: usize = 4;
 
 const _: () = assert!(CLASSES * STEP_BYTES <= SMALL_BYTES_MAX && STEP_BYTES >= size_of::<*mut u8>());
 
@@ -91,7 +93,8 @@ impl Growth {
 /// This thread keeps freed pieces from now on. For threads that live long: what they hold at their end is not given back.
 pub(crate) fn keep_spare_pieces() {
     if !KEEPS_SPARE.replace(true) {
-        SPARE.with(|classes| classes.iter().for_each(|spare| spare.room.set(SPARE_MAX)));
+        let room = |class| if class * STEP_BYTES < 1024 { SPARE_MAX } else { LARGER_SPARE_MAX };
+        SPARE.with(|classes| classes.iter().enumerate().for_each(|(class, spare)| spare.room.set(room(class))));
     }
 }
 
@@ -351,7 +354,7 @@ mod tests {
             pieces.iter().for_each(|piece| BySize.dealloc(*piece, layout(33)));
             let again: Vec<*mut u8> = (0..SPARE_MAX).map(|_| BySize.alloc(layout(48))).collect();
             assert!(again.iter().eq(pieces[..SPARE_MAX].iter().rev()));
-            assert!(SPARE.with(|classes| classes.iter().all(|spare| spare.first.get().is_null() && spare.room.get() == SPARE_MAX)));
+            assert!(SPARE.with(|classes| classes.iter().all(|spare| spare.first.get().is_null()) && classes[2].room.get() == SPARE_MAX));
             again.iter().for_each(|piece| BySize.dealloc(*piece, layout(48)));
 
             let zeroed = BySize.alloc_zeroed(layout(33));

@@ -59,12 +59,14 @@ impl Drop for Buf {
 
 impl std::ops::Deref for Buf {
     type Target = [u8];
+    #[inline]
     fn deref(&self) -> &[u8] {
         &self.memory.as_slice()[..self.len]
     }
 }
 
 impl std::ops::DerefMut for Buf {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         &mut self.memory.as_slice_mut()[..self.len]
     }
@@ -108,6 +110,7 @@ impl From<Vec<u8>> for Chunk {
 
 impl std::ops::Deref for Chunk {
     type Target = [u8];
+    #[inline]
     fn deref(&self) -> &[u8] {
         match &self.place {
             Place::Own(bytes) => bytes,

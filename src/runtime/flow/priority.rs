@@ -23,6 +23,7 @@ impl Priority {
     }
 
     /// The class for the next chunk. A chunk without a whole request is part of a large one.
+    #[inline]
     pub fn end_chunk(&mut self) -> Class {
         let is_small = (1..=CHUNK_GETS_MAX).contains(&std::mem::take(&mut self.in_chunk));
         if is_small && self.gets_in_a_row >= GETS_MIN { Class::Read } else { Class::Foreground }
