@@ -1,10 +1,10 @@
 //! How many keys the namespaces have on a core, for the operator's page and the metrics.
 //!
-//! Keys are hashed, so each vnode has about as many as another. A count goes through the core's vnodes until it has seen `KEYS_MAX` keys.
+//! Keys are hashed, so each slot has about as many as another. A count goes through the core's slots until it has seen `KEYS_MAX` keys.
 //! Few keys are counted exactly; many are estimated from these, with an error of one in their root (1.6 %). Databases of Redis clients have
 //! counts of their own (`redis::counts`).
 
-use ringkv_base::record::{NamespaceId, core_of};
+use ringkv_base::record::{NamespaceId, SLOT_BITS, Token, core_of, token_of};
 use ringkv_base::time::Mono;
 use ringkv_engine::{EngineError, Seq};
 use ringkv_quorum::cluster::Cluster;
@@ -13,9 +13,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A count ends after the vnode that brings it here.
+/// A count ends after the slot that brings it here, or within a slot that has this many by itself.
 const KEYS_MAX: u64 = 4096;
-/// The same, in bytes of keys and values: what a count may read.
+/// It also ends after the vnode that brings its keys and values to this size.
 const BYTES_MAX: usize = 64 << 20;
 const PAGE_KEYS: usize = 1024;
 /// Between two counts, at least, and so many times as long as the last one took.
@@ -40,6 +40,30 @@ struct Seen {
     bytes: usize,
     /// Some keys expire, so the number changes without a write.
     any_expires: bool,
+    /// The slot of the last key, and how many keys of it were seen.
+    slot: u64,
+    in_slot: u64,
+    /// Set when enough keys were seen. `keys` is then the count of all slots before this one.
+    end_slot: Option<u64>,
+}
+
+impl Seen {
+    /// Counts the next key. Tokens must rise.
+    fn add(&mut self, token: Token) {
+        let slot = token >> (64 - SLOT_BITS);
+        if self.end_slot.is_some() || slot != self.slot && self.keys >= KEYS_MAX {
+            self.end_slot.get_or_insert(slot);
+            return;
+        }
+        self.in_slot = if slot == self.slot { self.in_slot + 1 } else { 1 };
+        (self.slot, self.keys) = (slot, self.keys + 1);
+        if self.in_slot == KEYS_MAX {
+            // Keys are spread evenly within a slot, even if they share a hash tag.
+            let (passed, whole) = ((token << SLOT_BITS >> 32) + 1, 1 << 32);
+            self.keys += KEYS_MAX * (whole - passed) / passed;
+            self.end_slot = Some(slot + 1);
+        }
+    }
 }
 
 impl Census {
@@ -94,27 +118,28 @@ impl Census {
                 && self.cluster.as_ref().is_none_or(|cluster| cluster.is_owner(namespace, *vnode))
         };
         let vnodes: Vec<u32> = (0..self.common.node.vnodes).filter(is_here).collect();
-        let (mut seen, mut walked) = (Seen::default(), 0);
+        let (mut seen, mut walked, slots) = (Seen::default(), 0, (1 << SLOT_BITS) / u64::from(self.common.node.vnodes));
         for vnode in &vnodes {
             self.count_vnode(namespace, *vnode, &mut seen).await?;
-            walked += 1;
+            walked += seen.end_slot.map_or(slots, |end| end - u64::from(*vnode) * slots);
             if seen.keys >= KEYS_MAX || seen.bytes >= BYTES_MAX {
                 break;
             }
         }
-        Ok(((seen.keys * vnodes.len() as u64).checked_div(walked).unwrap_or(0), seen.any_expires))
+        Ok(((seen.keys * slots * vnodes.len() as u64).checked_div(walked).unwrap_or(0), seen.any_expires))
     }
 
     async fn count_vnode(&self, namespace: NamespaceId, vnode: u32, seen: &mut Seen) -> Result<(), EngineError> {
         let mut from = Some(self.common.first_token(vnode));
         // These count until they are tidied up.
-        while let Some(token) = from.filter(|_| self.common.is_merging(namespace)) {
+        while let Some(token) = from.filter(|_| seen.end_slot.is_none() && self.common.is_merging(namespace)) {
             let (keys, next) = self.common.engine.keys_with_fields(namespace, token).await?;
-            (seen.keys, from) = (seen.keys + keys.len() as u64, next);
+            keys.iter().for_each(|key| seen.add(token_of(key)));
+            from = next;
         }
-        while let Some(token) = from {
+        while let Some(token) = from.filter(|_| seen.end_slot.is_none()) {
             let (heads, next) = self.common.engine.scan_heads(namespace, vnode, token, PAGE_KEYS, self.common.io.wall_ms()).await?;
-            seen.keys += heads.len() as u64;
+            heads.iter().for_each(|head| seen.add(head.token));
             seen.bytes += heads.iter().map(|head| head.bytes).sum::<usize>();
             seen.any_expires |= heads.iter().any(|head| head.deadline_ms != 0);
             if self.common.io.slice_is_over() {
@@ -123,5 +148,33 @@ impl Census {
             from = next;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The count of so many keys with this prefix, and how many of them it has read.
+    fn count(prefix: &str, keys: u64) -> (Seen, u64) {
+        let mut tokens = Vec::from_iter((0..keys).map(|number| token_of(format!("{prefix}{number}").as_bytes())));
+        tokens.sort_unstable();
+        let (mut seen, mut read) = (Seen::default(), 0);
+        for token in tokens {
+            read += u64::from(seen.end_slot.is_none());
+            seen.add(token);
+        }
+        (seen, read)
+    }
+
+    #[test]
+    fn few_keys_are_counted_and_many_are_estimated_from_a_bounded_sample() {
+        let (few, _) = count("key:", KEYS_MAX - 1);
+        assert_eq!((few.keys, few.end_slot), (KEYS_MAX - 1, None));
+        let (many, read) = count("key:", 100_000);
+        let estimate = (many.keys << SLOT_BITS) / many.end_slot.unwrap();
+        assert!(estimate.abs_diff(100_000) < 5_000 && read < 2 * KEYS_MAX, "{estimate} from {read}");
+        let (tagged, read) = count("{tag}", 100_000);
+        assert!(tagged.keys.abs_diff(100_000) < 5_000 && read == KEYS_MAX, "{} from {read}", tagged.keys);
     }
 }
