@@ -263,7 +263,7 @@ impl Cluster {
         differing.collect()
     }
 
-    fn created_rf(&self, namespace: NamespaceId) -> usize {
+    pub(crate) fn created_rf(&self, namespace: NamespaceId) -> usize {
         let factors = self.factors.borrow();
         factors.binary_search_by_key(&namespace, |(id, _)| *id).map_or(RF_DEFAULT, |at| factors[at].1.into())
     }

@@ -19,6 +19,7 @@ mod hashing;
 pub mod hints;
 mod intake;
 pub(crate) mod mend;
+mod page_pace;
 pub(crate) mod trees;
 mod witness;
 
@@ -325,6 +326,14 @@ fn comes_to(cluster: &Cluster, scope: &Scope, node: u64) -> bool {
 type ReadPermit = (ringkv_runtime::flow::admit::Permit, Option<usize>);
 
 impl Cluster {
+    /// A move gives way to clients, unless a copy of the vnode is missing or an operator has set the rate.
+    fn move_duty(&self, scope: &Scope) -> f64 {
+        let (roster, topology) = (self.roster(scope.namespace, self.first_token(scope.vnode)), self.topology());
+        let copies = roster.owners().iter().filter(|node| self.is_alive(**node)).count();
+        let is_whole = copies >= topology.copies_of(scope.namespace, self.created_rf(scope.namespace));
+        if is_whole && !topology.has_rate(Work::Moves) { self.engine.least_duty() } else { 1.0 }
+    }
+
     /// If two lists agree although the hashes did not, a hash may be out of date.
     fn doubt_if_equal(&self, scope: &Scope, listed: &Span, answer: &Answer) {
         if let Reply::Diff(diff) = &answer.reply
@@ -395,11 +404,20 @@ impl Cluster {
                 refused.map(|refused| then.stored(refused)).map_err(|error| refusal_of(&error))
             }
             Serve::List(span, then) => {
-                let max = page_for(then.is_all_wanted() || comes_to(self, scope, from));
+                let is_move = comes_to(self, scope, from);
+                if is_move {
+                    self.io.sleep_until(self.repair.pages.reserve(self.io.now(), self.move_duty(scope))).await;
+                }
+                let (max, began) = (page_for(then.is_all_wanted() || is_move), self.io.now());
                 match list(&self.engine, (scope, &span), max, self.io.wall_ms()).await {
                     Ok((listing, found)) => {
                         let (places, then) = then.listed(listing);
-                        return self.serve_copies(ticket, (scope, &span), (&places, &found), then, deadline).await;
+                        self.serve_copies(ticket, (scope, &span), (&places, &found), then, deadline).await;
+                        if is_move {
+                            let bytes = found.iter().map(|cell| cell.place.len() + cell.bytes.len()).sum();
+                            self.repair.pages.note_page(self.io.read_clock().since(began), bytes);
+                        }
+                        return;
                     }
                     Err(error) => Err(refusal_of(&error)),
                 }

@@ -86,6 +86,11 @@ impl Topology {
         }
     }
 
+    /// Whether an operator has chosen that rate.
+    pub fn has_rate(&self, work: Work) -> bool {
+        self.settings.rates_mib[work as usize] != 0
+    }
+
     /// How many replicas a namespace has now that was created with `created`.
     #[inline]
     pub fn copies_of(&self, namespace: NamespaceId, created: usize) -> usize {

@@ -53,6 +53,11 @@ impl Traffic {
 }
 
 impl Engine {
+    /// The part of the time for background work that no write waits for.
+    pub fn least_duty(&self) -> f64 {
+        self.core.traffic().map_or(1.0, |_| self.core.config.duty_min)
+    }
+
     /// As `flush`, but in small steps with pauses, unless another memtable waits.
     pub async fn flush_gently(&self) -> Result<(), EngineError> {
         self.core.gentle_upto.set(Some(self.core.wal.last()));

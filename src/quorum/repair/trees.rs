@@ -1,6 +1,7 @@
 //! What a core keeps for repair: hash trees, the pairs of replicas that are compared, and what is counted. `repair` compares.
 
 use crate::repair::hashing::Trees;
+use crate::repair::page_pace::PagePace;
 use ringkv_base::metrics::{Meaning, Report, counter, gauge};
 use ringkv_cluster::catch_up::Backlog;
 use ringkv_cluster::repair_plan::RepairPlan;
@@ -57,6 +58,7 @@ pub struct Repair {
     pub trees: Trees,
     pub(crate) plan: RefCell<RepairPlan>,
     pub(crate) catch_up: CatchUp,
+    pub(crate) pages: PagePace,
     /// Copies of other nodes that are being stored.
     taken: Rc<Budget>,
     pub(crate) exchanges: Cell<u64>,
@@ -77,6 +79,7 @@ impl Repair {
             trees: Trees::new(trees_seed, vnodes, bytes_max),
             plan: RefCell::new(RepairPlan::new(seed)),
             catch_up: CatchUp::default(),
+            pages: PagePace::default(),
             taken: Budget::new(bytes_max),
             exchanges: Cell::new(0),
             sent: Cell::new(0),
