@@ -33,6 +33,9 @@ PASSES = 3
 SECONDS = scaled(5, 2)
 AWAY_SECONDS = scaled(60, 5)
 QUIET_SECONDS = scaled(10, 2)
+# The goal for a get's CPU, over the bare servers'.
+CPU_RATIO_MAX = 1.5
+TAILS = ("get p99", "put p99")
 # Each load draws its own keys, or it would find those of the last one in the cache.
 SEEDS = itertools.count(1000)
 
@@ -112,16 +115,24 @@ def latencies(servers: Several, rate: float) -> dict[str, float]:
 
 
 @scope()
-def beside_bare_servers(nodes: list[Node], rate: float, fill_us: float) -> Figures:
-    """A put's background work counts as a whole put of the fill."""
+def beside_bare_servers(nodes: list[Node], rate: float, fill_us: float) -> tuple[Figures, Figures]:
+    """Returns our figures at the rate, and at half of it. A put's background work counts as a whole put of the fill."""
     sides = [Several(nodes), three_bare(VALUE_BYTES, [node.data / "tables" for node in nodes])]
     passes = [[costs(side, KEYS, rate) | latencies(side, rate) for side in sides] for _ in range(PASSES)]
     ours, bare = (by_figure(list(side)) for side in zip(*passes))
-    ratio("µs of CPU a get, over the bare servers'", ours["get"], bare["get"], high=1.5)
+    ratio("µs of CPU a get, over the bare servers'", ours["get"], bare["get"], high=CPU_RATIO_MAX)
     ratio("µs of CPU a put with background work, over theirs", [one + fill_us for one in ours["put"]], bare["put"], high=2.5)
     for name in ("get p50", "get p99", "put p50", "put p99"):
         ratio(f"{name} in µs, over theirs", ours[name], bare[name], high=1.5 if "p99" in name else None)
-    return ours
+    # All servers share one CPU. These passes show what a full CPU does to any server's tail, and the tails while it has room.
+    crowded = by_figure([latencies(sides[1], CPU_RATIO_MAX * rate) for _ in range(PASSES)])
+    passes = [[costs(side, KEYS, rate / 2) | latencies(side, rate / 2) for side in sides] for _ in range(PASSES)]
+    calm, bare_calm = (by_figure(list(side)) for side in zip(*passes))
+    for name in TAILS:
+        ratio(f"the bare servers' {name} at {CPU_RATIO_MAX} times the rate, over their own", crowded[name], bare[name])
+    for name in ("get", "put", *TAILS):
+        ratio(f"at half the rate: µs of {name if name in TAILS else 'CPU a ' + name}, over theirs", calm[name], bare_calm[name])
+    return ours, calm
 
 
 def disk_reads(nodes: list[Node], rate: float) -> None:
@@ -134,10 +145,10 @@ def disk_reads(nodes: list[Node], rate: float) -> None:
     bounded(ROW, "KiB of those reads", size / 1024, high=5.5)
 
 
-def beside_rest(event: str, nodes: list[Node], rate: float, at_rest: Figures) -> None:
+def beside_rest(event: str, nodes: list[Node], rate: float, at_rest: Figures, high: float | None = 2) -> None:
     meanwhile = by_figure([latencies(Several(nodes), rate) for _ in range(PASSES)])
-    for name in ("get p99", "put p99"):
-        ratio(f"{name} while {event}, over that at rest", meanwhile[name], at_rest[name], high=2)
+    for name in TAILS:
+        ratio(f"{name} while {event}, over that at rest", meanwhile[name], at_rest[name], high=high)
 
 
 def node_returns(nodes: list[Node], rate: float, at_rest: Figures) -> None:
@@ -148,10 +159,14 @@ def node_returns(nodes: list[Node], rate: float, at_rest: Figures) -> None:
     beside_rest("a node returns", nodes, rate, at_rest)
 
 
-def node_joins(nodes: list[Node], rate: float, at_rest: Figures) -> None:
+def node_joins(nodes: list[Node], rate: float, at_rest: Figures, calm: Figures) -> None:
     join(nodes, *node_flags(MEMORY_MIB))
     wait_for("the move begins", lambda: nodes[3].metrics().sum("repair_received_total"))
+    began, before = time.monotonic(), nodes[3].metrics().sum("repair_received_total")
     beside_rest("a node joins", nodes[:3], rate, at_rest)
+    beside_rest("a node joins, at half the rate", nodes[:3], rate / 2, calm, high=None)
+    moved_mib = (nodes[3].metrics().sum("repair_received_total") - before) * (KEY_BYTES + VALUE_BYTES) / MIB
+    bounded(ROW, "the move meanwhile", moved_mib / (time.monotonic() - began), unit=" MiB/s", digits=0)
     wait_for("the move ends", lambda: "nothing moves" in nodes[0].tool("cluster", "status"), 3600, pause_s=1)
     bounded(ROW, "the join took", time.monotonic() - nodes[3].began, unit=" s", digits=0)
     merged(nodes[3])
@@ -169,12 +184,12 @@ def full_size() -> tuple[float, list[float], list[float]]:
     rates = highest_rates(nodes[0].target, "--preset", "owner")
     rate = statistics.median(rates) / 2
     bounded(ROW, f"half of the highest rate ({listed(rates)})", rate, unit="/s", digits=0)
-    at_rest = beside_bare_servers(nodes, rate, fill_us)
+    at_rest, calm = beside_bare_servers(nodes, rate, fill_us)
     bounded(ROW, "CPU a get at `one`", cpu_us(Several(nodes), KEYS, "get", rate, "--level", "one"), unit=" µs", digits=0)
     disk_reads(nodes, rate)
     bounded(ROW, "the most memory that a node had", max(node.peak_mib() for node in nodes), unit=" MiB", digits=0)
     node_returns(nodes, rate, at_rest)
-    node_joins(nodes, rate, at_rest)
+    node_joins(nodes, rate, at_rest, calm)
     return rate, request_us(at_rest, fill_us), at_one
 
 
