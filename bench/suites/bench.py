@@ -480,7 +480,7 @@ def memory():
 
 KNOBS = {
     "as it is": [],
-    "--spin-us 0": ["--spin-us", "0"],
+    "--spin-us 20": ["--spin-us", "20"],
     "--spin-us 300": ["--spin-us", "300"],
     "--durability interval": ["--durability", "interval"],
     "--io epoll": ["--io", "epoll"],

@@ -73,7 +73,7 @@ const REDIS_PORT_DEFAULT: u16 = 7379;
 const GOSSIP_PORT_DEFAULT: u16 = 7490;
 /// The address unless another is named.
 const HOST_DEFAULT: &str = "127.0.0.1";
-const SPIN_US_DEFAULT: u64 = 20;
+const SPIN_US_DEFAULT: u64 = 0;
 /// `--rest-us` unless said. KVM polls for up to 200 µs before it lets a CPU sleep, so a shorter rest saves nothing.
 const REST_US_DEFAULT: u64 = 200;
 const REST_US_MAX: u64 = 1_000;
@@ -213,7 +213,7 @@ struct Settings {
     /// When a write of the default namespace is acknowledged: sync (on disk) or interval (on disk within 100 ms) [default: sync]
     #[arg(long, value_name = "WHEN", help_heading = NODE)]
     pub durability: Option<String>,
-    /// Microseconds that an idle data core looks for work before it sleeps [default: 20]
+    /// Microseconds that an idle data core looks for work before it sleeps [default: 0]
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub spin_us: Option<u64>,
     /// Microseconds that a busy data core lets requests gather while it is short of CPU; 0 never does [default: 200]
