@@ -148,15 +148,7 @@ fn a_cursor_gives_each_change_between_base_and_goal_once() {
 #[test]
 fn a_time_is_exact_or_unclear_whatever_the_clock_has_done() {
     for (offset, per_segment) in [-100, -20, 20, 100, 1 << 25].into_iter().flat_map(|offset| [1, 2, 7, 300].map(|count| (offset, count))) {
-        let (mut log, mut id) = (vec![first_segment()], at(110));
-        let changes = Vec::from_iter((111..=400_u64).map(|second| {
-            let shown = second.saturating_add_signed(if (250..255).contains(&second) { offset } else { 0 });
-            id = at(shown).max(Id::end_of(id.stamp + 1));
-            (id, shown)
-        }));
-        for some in changes.chunks(per_segment) {
-            log.push(timed_segment(log[log.len() - 1].header, 7, some, some[some.len() - 1]));
-        }
+        let (log, _) = log_of(&Vec::from_iter(111..=400), offset, per_segment);
         let mut unclear = 0;
         for second in 111..400 {
             match replay(&log, 110, Goal::At(second * 1000)) {
@@ -166,6 +158,48 @@ fn a_time_is_exact_or_unclear_whatever_the_clock_has_done() {
             }
         }
         assert!(unclear <= 21, "{offset}, {per_segment}: {unclear} seconds are unclear");
+    }
+}
+
+/// A log with one change for each of these true seconds. The clock is wrong from 250 to 254. Also returns the changes' ids.
+fn log_of(seconds: &[u64], offset: i64, per_segment: usize) -> (Vec<Segment>, Vec<Id>) {
+    let (mut log, mut id) = (vec![first_segment()], at(110));
+    let changes = Vec::from_iter(seconds.iter().map(|second| {
+        let shown = second.saturating_add_signed(if (250..255).contains(second) { offset } else { 0 });
+        id = at(shown).max(Id::end_of(id.stamp + 1));
+        (id, shown)
+    }));
+    for some in changes.chunks(per_segment) {
+        log.push(timed_segment(log[log.len() - 1].header, 7, some, some[some.len() - 1]));
+    }
+    (log, changes.into_iter().map(|(id, _)| id).collect())
+}
+
+/// The only base may be later than the lost segment, and then no replay misses that.
+#[test]
+#[ignore = "full tier"]
+fn a_time_is_exact_or_refused_whichever_segment_is_lost() {
+    // Changes of a segment, and the seconds of a pause that follows the segment in which the clock is set right.
+    let shapes = [(1, 0), (2, 0), (3, 0), (4, 0), (5, 0), (6, 0), (1, 150), (2, 150), (3, 150), (4, 150), (6, 150)];
+    for (offset, (per_segment, pause)) in [0, -100, -20, 20, 100].into_iter().flat_map(|offset| shapes.map(|shape| (offset, shape))) {
+        let seconds = Vec::from_iter((244..256).chain(256 + pause..262 + pause));
+        let (whole, ids) = log_of(&seconds, offset, per_segment);
+        for (lost, based) in (1..whole.len() - 1).flat_map(|lost| [(lost, 0), (lost, lost)]) {
+            let (log, Header { number, time_ms, end, .. }) = ([&whole[..lost], &whole[lost + 1..]].concat(), whole[based].header);
+            let bases = [Manifest { segment: number, time_ms, point: end, is_in_log: true, ..base(0) }];
+            for second in 240..262 + pause {
+                let Ok((_, Moment { limit, .. })) = Goal::At(second * 1000).locate(&log, &bases) else { continue };
+                if based < lost && limit > whole[lost - 1].header.end.id {
+                    continue;
+                }
+                let [least, most] = [second - 2, second + 2].map(|upto| seconds.partition_point(|ran| *ran <= upto));
+                let count = ids.partition_point(|id| *id <= limit);
+                assert!((least..=most).contains(&count), "{offset}, {per_segment}, {pause}, {lost}, {based}: {second} has {count}");
+            }
+            // With a right clock, the base and the log behind it still give each of their times.
+            let is_found = |ms| Goal::At(ms).locate(&log, &bases).is_ok();
+            assert!(offset != 0 || based < lost || (time_ms..=(261 + pause) * 1000).step_by(1000).all(is_found), "{lost}");
+        }
     }
 }
 

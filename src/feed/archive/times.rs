@@ -51,6 +51,12 @@ impl<T: PartialEq> Course<T> {
         }
     }
 
+    /// Segments are lost where the clock was set back, and `next` follows them. The clock may have crossed any earlier time in them.
+    fn add_lost_step(&mut self, next: &Header, place: T) {
+        self.steps.extend(Some((next.stepped_from_ms, next.time_ms)).filter(|(from_ms, to_ms)| to_ms < from_ms));
+        self.crossings.extend((self.time_ms <= next.stepped_from_ms).then_some((place, 0)));
+    }
+
     /// The one true crossing, if that is sure. `around` gives the course of the same clock around another time.
     fn choose(&self, around: impl Fn(WallMs) -> Result<Course<T>, Miss>) -> Result<Option<&T>, Miss> {
         let matters = |(from, to): &&(WallMs, WallMs)| from - to > SILENCE_MS || from.abs_diff(self.time_ms) < NEAR_MS;
@@ -83,6 +89,9 @@ fn course_of_log(log: &dyn Log, time_ms: WallMs) -> Result<Course<Pair>, Miss> {
         for header in first.into_iter().chain(crossing.filter(|_| crossing != first)) {
             if let Some(before) = log.header_upto(header.number - 1)? {
                 course.add((before.time_ms, header.time_ms), (before, Some(header.number)));
+                if Some(header) == first && header.number > before.number + 1 {
+                    course.add_lost_step(&header, (before, Some(header.number)));
+                }
             }
         }
         end = log.header_upto(last.stepped.saturating_sub(1))?;
@@ -101,6 +110,16 @@ fn course_of_segment(from_ms: WallMs, Segment { header, page, .. }: &Segment, ti
         course.add((std::mem::replace(&mut clock_ms, next_ms), next_ms), place);
     }
     course
+}
+
+/// The clock at the start of a segment. If the segments before it are lost, this is the latest time that their changes may have.
+fn start_of(before: &Header, Segment { header, page, .. }: &Segment) -> WallMs {
+    match () {
+        () if header.number == before.number + 1 => before.time_ms,
+        // Ids do not show the times of a clock that is behind.
+        () if header.stepped > before.number => WallMs::MAX,
+        () => page.after.ms().max(before.time_ms),
+    }
 }
 
 /// Releases before 0.1.15 took the time of a segment from its stamps. The next segments show whether those were ahead.
@@ -137,8 +156,17 @@ pub(super) fn position_at(log: &dyn Log, time_ms: WallMs) -> Result<(u64, Id), M
             }
             continue;
         };
-        let inner = course_of_segment(before.time_ms, &segment, time_ms);
-        match chosen.and(inner.choose(|ms| Ok(course_of_segment(before.time_ms, &segment, ms)))?) {
+        let from_ms = start_of(before, &segment);
+        if time_ms < from_ms {
+            match chosen {
+                // This position needs the lost segments. A later one could fit a base that was taken after the time.
+                Some(_) => return Ok((before.chain, before.end.id.next())),
+                None => candidates.push(before.end.id),
+            }
+            continue;
+        }
+        let inner = course_of_segment(from_ms, &segment, time_ms);
+        match chosen.and(inner.choose(|ms| Ok(course_of_segment(from_ms, &segment, ms)))?) {
             Some(place) if !has_false_time(log, &segment.header)? => return Ok((before.chain, *place)),
             _ => candidates.extend(inner.crossings.iter().map(|(place, _)| *place)),
         }
