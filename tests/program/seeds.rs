@@ -39,5 +39,6 @@ runs! {
     a_sweep_whose_garbage_is_merged_late: "--stress --seed 1886380782534024077",
     a_get_whose_last_replica_refuses_late: "--crowds --seed 1886385373963092100",
     a_restore_whose_time_lies_in_a_lost_object: "--archives --seed 1886415795044483089",
+    a_write_behind_a_ping_on_a_forgotten_connection: "--clients --seed 1886417766280331323",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

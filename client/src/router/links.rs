@@ -295,6 +295,7 @@ impl Router {
         if link.outbox.unsent().is_empty() {
             self.actions.push_back(Action::Send(id));
         }
+        link.note_use(self.now);
         let flight = link.ask(request, purpose, command, self.now, self.config.request_timeout);
         flight.is_quick = purpose == Purpose::Ping;
         if purpose == Purpose::Names {

@@ -72,3 +72,16 @@ fn forgotten_connections_cost_one_quick_retry_and_leave_no_write_unknown() {
         assert!(outcome.is_ok() && took < ms(150), "{outcome:?} after {took:?}");
     }
 }
+
+/// The router pings a node that is down to see whether it has come back.
+#[test]
+fn an_idle_connection_is_stale_although_a_ping_is_its_first_request() {
+    let mut cluster = warm(true);
+    cluster.pass(ms(2000));
+    cluster.forget_connections();
+    for link in Vec::from_iter(cluster.router.links.keys().copied()) {
+        cluster.router.step(cluster.now, |router| router.ping(link));
+    }
+    let (outcome, took) = cluster.ask(data::call(Some(0), &["blpop", "a"]));
+    assert!(outcome.is_ok() && took < ms(150), "{outcome:?} after {took:?}");
+}
