@@ -656,6 +656,11 @@ impl Run {
         self.perhaps_renew(node);
         self.perhaps_set_clock_off(node);
         self.nodes[node].back_at = None;
+        // On an empty disk, an only founder cannot tell this start from its first. The manual gives it `--join`, which refuses its id.
+        if node == 0 && self.founding.nodes().len() == 1 && self.nodes[node].disks_lost > 0 {
+            self.nodes[node].is_dead = true;
+            return self.note("node 1 is refused on its empty disk");
+        }
         if !self.may_start(node) {
             return;
         }
