@@ -4,6 +4,7 @@
 //! A node asks the others whether its folder is the newest before it starts, and afterwards those that did not answer (rule M3). Where the
 //! simulated gossip is blocked nobody could answer, so nothing of this happens there. The others store what they know of it only every two
 //! seconds. If it ran only for moments after the copy and all nodes were down, they may have forgotten that. Then the operator replaces it.
+//! He also does so if nobody answers, and the copy is of a time when its node alone was a quorum.
 
 use crate::cluster::operator::Mistake;
 use crate::cluster::{CLUSTER, Run, STUCK, address, gossip_address, key};
@@ -40,6 +41,8 @@ pub(crate) struct Folders {
     copy: Option<Copy>,
     /// The others may know nothing of what the folder that was set back has lost.
     may_be_forgotten: bool,
+    /// By the topology in that folder, its node needs no other one for a quorum.
+    is_own_quorum: bool,
 }
 
 struct Copy {
@@ -50,6 +53,7 @@ struct Copy {
     started: Option<Mono>,
     longest_life: Duration,
     were_all_down: bool,
+    is_own_quorum: bool,
 }
 
 /// A node that does not know yet whether its folder is the newest.
@@ -128,6 +132,7 @@ impl Run {
             Some(copy) if copy.node == node && now.since(copy.made) > COPY_AGE_MIN && self.may_lose(&self.operator.known()) => {
                 self.folders.sets_back = false;
                 self.folders.may_be_forgotten = copy.were_all_down && copy.longest_life < COPY_AGE_MIN;
+                self.folders.is_own_quorum = copy.is_own_quorum;
                 self.world.set_disk(machine, copy.disk);
                 self.nodes[node].is_set_back = true;
                 self.note(format!("the folder of node {} is set back by {:?}", node + 1, now.since(copy.made)));
@@ -135,7 +140,8 @@ impl Run {
             Some(copy) => self.folders.copy = Some(copy),
             None if self.nodes[node].is_whole() => {
                 let (disk, longest_life) = (self.world.copy_disk(machine), Duration::ZERO);
-                self.folders.copy = Some(Copy { node, disk, made: now, started: None, longest_life, were_all_down: false });
+                let is_own_quorum = self.replicas == 1 || self.operator.known().members().count() == 1;
+                self.folders.copy = Some(Copy { node, disk, made: now, started: None, longest_life, were_all_down: false, is_own_quorum });
             }
             None => {}
         }
@@ -193,6 +199,11 @@ impl Run {
             Judgement::RunsAt(_) if self.nodes[node].life.is_some() => true,
             Judgement::Newest if self.nodes[node].is_set_back && self.folders.may_be_forgotten => {
                 self.note(format!("node {} is replaced: nobody remembers what its folder has lost", node + 1));
+                self.bury(node);
+                false
+            }
+            Judgement::Newest if self.nodes[node].is_set_back && self.folders.is_own_quorum => {
+                self.note(format!("node {} is replaced: nobody can stop it, and it would be a quorum by itself", node + 1));
                 self.bury(node);
                 false
             }
