@@ -399,6 +399,11 @@ impl Topology {
     /// replication factor that is new, and with it what there is of that; or because nodes were given up (`lost`), and who is left owns
     /// it.
     pub fn has_forgotten(&self, newer: &Topology, me: u64, said_yes: bool, has_taken: impl Fn(u32, u64) -> bool) -> bool {
+        // An only node decides who joins, and stores that before anybody hears of it. On an empty disk it has founded the cluster again.
+        let is_mine = |node: &Node| node.spec.id == me;
+        if self.is_founded() && self.nodes.iter().all(is_mine) && !newer.nodes.iter().all(is_mine) {
+            return !said_yes || newer.epoch != self.epoch + 1;
+        }
         if self.is_founded() && era(newer.epoch) > era(self.epoch) {
             return false;
         }

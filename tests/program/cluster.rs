@@ -668,6 +668,20 @@ fn a_node_alone_grows_into_a_cluster_and_the_last_of_it_goes_on_alone() {
 }
 
 #[test]
+fn an_only_founder_on_an_empty_folder_ends_when_the_others_reach_it() {
+    let mut cluster = Cluster::plan(1, &[]);
+    cluster.restart(0);
+    let mut client = cluster.client(0, Level::Quorum);
+    assert!(becomes(PATIENCE, || is_settled(&mut client, 1)), "{}", status(&mut client));
+    let _others = [1, 2].map(|at| cluster.launch(at, &[]));
+    assert!(becomes(PATIENCE, || is_settled(&mut client, 3)), "{}", status(&mut client));
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.data(0)).expect("the folder is there");
+    let ended = cluster.try_launch(BINARY, 0, &[]).map_or_else(|ended| ended, Node::ends);
+    assert!(ended.code == exit::CONFIG && ended.err.contains("ringkv cluster replace 1 NEW"), "{ended:?}");
+}
+
+#[test]
 fn racks_and_weights_of_founders_count() {
     let mut cluster = Cluster::plan(2, &[]);
     for (at, more) in [["--rack", "a", "--weight", "3"], ["--rack", "b", "--weight", "1"]].iter().enumerate() {

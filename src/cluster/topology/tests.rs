@@ -288,6 +288,16 @@ fn whoever_forgot_what_it_had_is_known_by_what_it_knows() {
 }
 
 #[test]
+fn an_only_founder_has_forgotten_a_join_that_it_has_not_just_accepted() {
+    let alone = Topology::found(CLUSTER, VNODES, vec![spec(1)]).unwrap().founded().unwrap();
+    let joining = apply(&alone, Change::Join(spec(2))).unwrap();
+    let joined = settled(&joining);
+    let cases = [(&joining, true), (&joining, false), (&joined, true), (&joined, false)];
+    assert_eq!(cases.map(|(newer, said_yes)| alone.has_forgotten(newer, 1, said_yes, |_, _| false)), [false, true, true, true]);
+    assert!(!alone.has_forgotten(&joining, 2, false, |_, _| false) && !joining.has_forgotten(&joined, 1, true, |_, _| false));
+}
+
+#[test]
 fn the_version_rises_while_vnodes_move_and_nothing_else_changes() {
     THREAD_KNOWS_NEXT_VERSION.set(true);
     let pending = apply(&founded(3), Change::Join(spec(4))).unwrap();
