@@ -57,6 +57,12 @@ class Rules(unittest.TestCase):
             self.assertEqual(made["hosts"]["db1"]["settings"]["founders"], FOUNDERS.replace("10.0.", "10.1."))
             self.assertIn("without --limit", plan(hosts, "deploy", 4)["errors"][0])
 
+    def test_an_only_founder_gets_the_others_once_they_have_joined(self) -> None:
+        first = member(1)
+        first["found"]["founders"] = only = FOUNDERS.split(",")[0]
+        plans = [plan(hosts, "deploy", 3) for hosts in ([first, member(2), member(3)], [first])]
+        self.assertEqual([made["hosts"]["db1"]["settings"]["founders"] for made in plans], [FOUNDERS, only])
+
     def test_a_node_that_moves_looks_for_the_others_at_both_addresses(self) -> None:
         hosts = [member(1, address="10.1.0.1"), member(2, address="10.1.0.2"), member(3)]
         self.assertEqual(plan(hosts, "deploy", 3)["hosts"]["db1"]["settings"]["join"], "10.1.0.2:7400,10.0.0.3:7400,10.0.0.2:7400")

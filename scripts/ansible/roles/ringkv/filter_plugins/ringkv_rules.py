@@ -140,8 +140,11 @@ def seeds_of(host: Host, hosts: list[Host], is_in: bool, founders: str, is_renew
     # Nodes move one at a time, so the others may be at either address.
     former = [other.found["endpoint"] for other in others if other.has_moved() and other.found["is_active"]]
     if host.found["data"] and host.found["founders"] and not (host.has_moved() and former):
-        # A founder's list is renewed only if it names a node that is gone or has moved.
-        is_stale = is_renewed and not set(host.found["founders"].split(",")) <= set(founders_list(hosts).split(","))
+        # A founder's list is renewed if it names a node that is gone or has moved. So is that of an only founder whose cluster has grown,
+        # or it would found a new one on an empty disk.
+        listed = set(host.found["founders"].split(","))
+        has_grown = len(listed) == 1 and any(other.found["data"] for other in others)
+        is_stale = is_renewed and (has_grown or not listed <= set(founders_list(hosts).split(",")))
         return {"founders": founders_list(hosts) if is_stale else at_new_addresses(host.found["founders"], hosts)}
     if is_in and not host.found["data"]:
         return {"founders": founders}
