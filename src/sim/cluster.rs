@@ -210,6 +210,8 @@ pub(super) struct Node {
     pub disks_lost: u32,
     /// Its folder was set back to an older copy.
     pub is_set_back: bool,
+    /// By the topology in that copy, it needs no other node for a quorum.
+    pub is_own_quorum: bool,
     /// Others have yet to say whether its folder is the newest.
     pub asking: Option<Asking>,
     /// Bits have flipped on its disk, and may not be mended yet. It is scrubbed then.
@@ -238,6 +240,7 @@ impl Node {
             life: None,
             disks_lost: 0,
             is_set_back: false,
+            is_own_quorum: false,
             asking: None,
             rotten_until: None,
             has_rotted: false,
@@ -279,6 +282,8 @@ pub(super) struct Run {
     /// Those of the cluster, and some that may join.
     pub nodes: Vec<Node>,
     pub specs: Vec<NodeSpec>,
+    /// The machines of the operator and of the clients of namespaces.
+    pub users: Vec<MachineId>,
     pub operator: Rc<Operator>,
     pub seen_epoch: u64,
     pub seen_version: u16,
@@ -463,6 +468,7 @@ impl Run {
             setup,
             nodes,
             specs,
+            users: Vec::new(),
             operator: Rc::new(Operator::new(founding.clone())),
             seen_epoch: 1,
             seen_version: CLUSTER_VERSION_MIN,
@@ -507,6 +513,13 @@ impl Run {
 
     fn has_failed(&self) -> bool {
         !self.outcome.failures.is_empty() || self.shared.checkers.iter().any(|checker| !checker.borrow().failures.is_empty())
+    }
+
+    /// Adds a machine for clients or for the operator. Its network is quick.
+    pub(super) fn add_user(&mut self) -> MachineId {
+        let machine = self.world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() });
+        self.users.push(machine);
+        machine
     }
 
     /// Starts the nodes and the operator.
@@ -656,14 +669,10 @@ impl Run {
         self.perhaps_renew(node);
         self.perhaps_set_clock_off(node);
         self.nodes[node].back_at = None;
-        // On an empty disk, an only founder cannot tell this start from its first. The manual gives it `--join`, which refuses its id.
-        if node == 0 && self.founding.nodes().len() == 1 && self.nodes[node].disks_lost > 0 {
-            self.nodes[node].is_dead = true;
-            return self.note("node 1 is refused on its empty disk");
-        }
         if !self.may_start(node) {
             return;
         }
+        self.hide_own_quorum(node);
         let ready = Arc::new(AtomicBool::new(false));
         let plan = Arc::new(self.plan(node, &ready));
         let (machine, cores) = (self.nodes[node].machine, usize::from(self.nodes[node].cores));

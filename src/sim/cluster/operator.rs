@@ -16,7 +16,6 @@ use ringkv_cluster::takeover::all_takers;
 use ringkv_cluster::topology::{NodeSpec, NodeState, Topology};
 use ringkv_cluster::topology_codec;
 use ringkv_cluster::words::join_words;
-use ringkv_io::sim::Faults;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr, within};
 use ringkv_wire::command::Command;
@@ -268,8 +267,7 @@ fn is_one_of_two(topology: &Topology, node: u64) -> bool {
 
 impl Run {
     pub(crate) fn start_operator(&mut self) {
-        let quiet = Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() };
-        let machine = self.world.add_machine(quiet);
+        let machine = self.add_user();
         let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
         drop(io.spawn(Class::Foreground, work(io.clone(), self.operator.clone())));
     }

@@ -14,7 +14,6 @@ use ringkv_base::time::{Mono, hlc_ms};
 use ringkv_client::Answer;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::topology::Topology;
-use ringkv_io::sim::Faults;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
@@ -54,8 +53,7 @@ impl Run {
     pub(super) fn start_plain_clients(&mut self) -> Result<(), String> {
         self.make_namespace()?;
         self.resizable = Some((if self.replicas == RF_DEFAULT { "default" } else { "clients" }, self.replicas));
-        let quiet = Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() };
-        let machine = self.world.add_machine(quiet);
+        let machine = self.add_user();
         let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
         let servers: Vec<SocketAddr> = self.nodes.iter().map(|node| address(node.machine)).collect();
         for _ in 0..self.prng.between(3, 7) {

@@ -4,7 +4,6 @@
 //! A node asks the others whether its folder is the newest before it starts, and afterwards those that did not answer (rule M3). Where the
 //! simulated gossip is blocked nobody could answer, so nothing of this happens there. The others store what they know of it only every two
 //! seconds. If it ran only for moments after the copy and all nodes were down, they may have forgotten that. Then the operator replaces it.
-//! He also does so if nobody answers, and the copy is of a time when its node alone was a quorum.
 
 use crate::cluster::operator::Mistake;
 use crate::cluster::{CLUSTER, Run, STUCK, address, gossip_address, key};
@@ -41,8 +40,6 @@ pub(crate) struct Folders {
     copy: Option<Copy>,
     /// The others may know nothing of what the folder that was set back has lost.
     may_be_forgotten: bool,
-    /// By the topology in that folder, its node needs no other one for a quorum.
-    is_own_quorum: bool,
 }
 
 struct Copy {
@@ -132,9 +129,8 @@ impl Run {
             Some(copy) if copy.node == node && now.since(copy.made) > COPY_AGE_MIN && self.may_lose(&self.operator.known()) => {
                 self.folders.sets_back = false;
                 self.folders.may_be_forgotten = copy.were_all_down && copy.longest_life < COPY_AGE_MIN;
-                self.folders.is_own_quorum = copy.is_own_quorum;
                 self.world.set_disk(machine, copy.disk);
-                self.nodes[node].is_set_back = true;
+                (self.nodes[node].is_set_back, self.nodes[node].is_own_quorum) = (true, copy.is_own_quorum);
                 self.note(format!("the folder of node {} is set back by {:?}", node + 1, now.since(copy.made)));
             }
             Some(copy) => self.folders.copy = Some(copy),
@@ -161,6 +157,20 @@ impl Run {
         let silent = (0..self.nodes.len()).filter(|other| *other != node).collect();
         self.nodes[node].asking = Some(Asking { ceiling_ms, silent });
         self.is_newest(node)
+    }
+
+    /// Cuts the users off from a node that has lost data and is a quorum by its own topology. Until another node reaches it, no rule can
+    /// tell it from a new cluster or from the last copy of its keys, and both of those must serve. The other nodes do reach it. It must
+    /// end then, and must never change an answer of theirs.
+    pub(crate) fn hide_own_quorum(&mut self, node: usize) {
+        let founds_again = node == 0 && self.founding.nodes().len() == 1 && self.nodes[node].disks_lost > 0;
+        if !founds_again && !self.nodes[node].is_own_quorum {
+            return;
+        }
+        self.note(format!("node {} is a quorum by itself, and only other nodes reach it", node + 1));
+        for user in &self.users {
+            self.world.cut(*user, self.nodes[node].machine);
+        }
     }
 
     /// How far the folder's clock had got; none where it has nothing yet.
@@ -199,11 +209,6 @@ impl Run {
             Judgement::RunsAt(_) if self.nodes[node].life.is_some() => true,
             Judgement::Newest if self.nodes[node].is_set_back && self.folders.may_be_forgotten => {
                 self.note(format!("node {} is replaced: nobody remembers what its folder has lost", node + 1));
-                self.bury(node);
-                false
-            }
-            Judgement::Newest if self.nodes[node].is_set_back && self.folders.is_own_quorum => {
-                self.note(format!("node {} is replaced: nobody can stop it, and it would be a quorum by itself", node + 1));
                 self.bury(node);
                 false
             }
