@@ -214,9 +214,11 @@ pub const HELLO_MS_MAX: u64 = 10_000;
 pub const DEADLINE_MS_DEFAULT: u32 = 10_000;
 /// The longest deadline of a request.
 pub const DEADLINE_MS_MAX: u32 = 600_000;
-/// A version that a client brings may lie at most this far ahead of the node's clock, which follows it: deadlines may be that much too
-/// late, and no later. Enough for a core that has not looked at the wall clock as lately as the one that gave the version.
+/// How far the wall clocks of sound nodes may differ.
 pub const CLOCK_SKEW_MS_MAX: u64 = 500;
+/// A put's version may lie this far ahead of the wall clock of a node that gets it. Its writer's wall clock may be ahead, and the version
+/// does not record a short lead over that clock. The node's clock follows the version, so a forged one delays deadlines by at most this.
+pub const VERSION_AHEAD_MS_MAX: u64 = CLOCK_SKEW_MS_MAX + super::record::LEAD_MS_MIN;
 
 const _: () = assert!(CORE_CONNECTIONS_MAX * (CONNECTION_OUT_BYTES_FREE + UNFINISHED_BYTES_FREE) <= 160 << 20, "what is free is little");
 const _: () = assert!(CONNECTION_REQUESTS_MAX * 2 <= FORWARDS_MAX, "one connection alone is paced, never refused");

@@ -25,7 +25,7 @@ mod tests;
 
 use super::quorum::{Access, Level, Need, Replicas, majority};
 use super::topology::{Standing, Topology};
-use ringkv_base::limits::{CLOCK_SKEW_MS_MAX, RF_MAX};
+use ringkv_base::limits::{RF_MAX, VERSION_AHEAD_MS_MAX};
 use ringkv_base::record::Version;
 use ringkv_base::record::{NAMESPACE_DEFAULT, NamespaceId};
 use ringkv_base::time::{HybridClock, Mono, WallMs};
@@ -526,5 +526,5 @@ fn look_at_epoch(turn: &mut Turn<'_>, roster: &Roster, from: From, planted: Opti
 fn ahead_ms(turn: &mut Turn<'_>, version: Version) -> Option<u64> {
     turn.clock.look(turn.now_ms);
     let ahead = version.begun_ms().saturating_sub(turn.now_ms);
-    (!turn.clock.may_have_given(version, CLOCK_SKEW_MS_MAX)).then_some(ahead)
+    (!turn.clock.may_have_given(version, VERSION_AHEAD_MS_MAX)).then_some(ahead)
 }

@@ -9,7 +9,7 @@
 
 use super::coordinator::Planted;
 use super::topology::{Standing, Topology};
-use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::limits::VERSION_AHEAD_MS_MAX;
 use ringkv_base::record::{Body, Record, Token, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs};
 use ringkv_wire::peer::{Digest, Head, Holds, Message, Refusal, Road};
@@ -139,7 +139,7 @@ impl Replica<'_> {
         self.clock.look(self.now_ms);
         // A record on any other road is already stored somewhere, so it is accepted whatever its version. Otherwise no read of the key
         // could finish.
-        if road == Road::Put && !self.clock.may_have_given(newest, CLOCK_SKEW_MS_MAX) {
+        if road == Road::Put && !self.clock.may_have_given(newest, VERSION_AHEAD_MS_MAX) {
             let ahead_ms = newest.begun_ms().saturating_sub(self.now_ms);
             return refuse(Refusal::ClockAhead { ms: ahead_ms }, Some(Side::Skewed { ahead_ms }));
         }

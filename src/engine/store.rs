@@ -60,7 +60,7 @@ use crate::store::batch::{Admission, Batch, KeyRef};
 use crate::store::busy::Busy;
 use crate::store::marks::RemnantFloors;
 use crate::wal::log::Log;
-use ringkv_base::limits::{BLOCK_BYTES, CLOCK_SKEW_MS_MAX, TABLE_BYTES_MAX, WAL_SEGMENT_BYTES, is_of_database};
+use ringkv_base::limits::{BLOCK_BYTES, TABLE_BYTES_MAX, VERSION_AHEAD_MS_MAX, WAL_SEGMENT_BYTES, is_of_database};
 use ringkv_base::record::{Body, NAMESPACE_SYSTEM, NamespaceId, Version, vnode_of};
 use ringkv_base::time::{HybridClock, WallMs, hlc_ms};
 use ringkv_io::Io;
@@ -494,7 +494,7 @@ impl Engine {
     pub fn may_have_given(&self, version: Version, now_ms: WallMs) -> bool {
         let mut clock = self.core.clock.borrow_mut();
         clock.look(now_ms);
-        clock.may_have_given(version, CLOCK_SKEW_MS_MAX)
+        clock.may_have_given(version, VERSION_AHEAD_MS_MAX)
     }
 
     /// Advances the clock past `version`, which came from elsewhere.

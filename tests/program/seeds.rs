@@ -42,5 +42,6 @@ runs! {
     a_write_behind_a_ping_on_a_forgotten_connection: "--clients --seed 1886417766280331323",
     an_only_founder_that_loses_its_disk: "--cluster --upgrades --seed 1886419900641050633",
     a_folder_that_is_set_back_to_one_replica: "--cluster --seed 1886420071330349065",
+    a_retry_whose_version_has_a_short_lead: "--cluster --seed 1886429385329737751",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

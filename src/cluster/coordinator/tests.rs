@@ -6,7 +6,8 @@ use crate::coordinator::{Effect, From, Levels, Outcome, Roster, Turn, View};
 use crate::quorum::Level;
 use crate::replica::{Act, Fence, Held, Replica};
 use crate::topology::{Change, NodeSpec, Proposal, Topology};
-use ringkv_base::record::{Record, Version, token_of, vnode_of};
+use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
+use ringkv_base::record::{LEAD_MS_MIN, Record, Version, token_of, vnode_of};
 use ringkv_base::time::{HybridClock, Mono};
 use ringkv_wire::peer::{Digest, Head, Holds, OwnedCell, Refusal, Road};
 use std::fmt::Write;
@@ -291,6 +292,23 @@ fn a_clock_that_is_hours_ahead_is_lived_with() {
     }
     turn(u64::MAX, &mut out, &mut |turn| _ = Put::start(turn, PutStart { version: Some(version), ..start }));
     assert!(!out.iter().any(|effect| matches!(effect, Effect::Answer(_))), "{out:?}");
+}
+
+#[test]
+fn a_version_with_a_short_lead_over_a_fast_clock_is_taken() {
+    let stage = Stage::new();
+    let (roster, levels, deadline) = (stage.roster(), Levels::both(Level::Quorum), Mono(100_000_000));
+    for (skew_ms, is_sound) in [(1, true), (CLOCK_SKEW_MS_MAX, true), (CLOCK_SKEW_MS_MAX + 1, false)] {
+        let version = Version::put_at((NOW_MS + skew_ms + LEAD_MS_MIN) << 16, 3, NOW_MS + skew_ms);
+        let (mut clock, mut out) = (HybridClock::new(0, 0, 1), Vec::new());
+        let mut turn = Turn { now: Mono(0), now_ms: NOW_MS, clock: &mut clock, ceiling: u64::MAX, view: &stage.living, out: &mut out };
+        let start = PutStart { roster, levels, version: Some(version), writer: 1, deadline, stamp_only: false, planted: None };
+        let is_retried = !Put::start(&mut turn, start).is_over();
+        let (mut clock, topology, cell) = (HybridClock::new(0, 0, 1), &stage.topology, Record::value(version, b"v"));
+        let mut replica = Replica { me: 2, topology, rf: 3, votes: true, clock: &mut clock, now_ms: NOW_MS, planted: None };
+        let (act, _) = replica.on_store(Head { epoch: 1, deadline_ms: 50 }, token_of(b"k"), Road::Put, &cell, None, Fence::Open);
+        assert_eq!((is_retried, act == Act::Append), (is_sound, is_sound), "a skew of {skew_ms} ms");
+    }
 }
 
 #[test]
