@@ -22,6 +22,8 @@ pub struct Tally {
     /// The replies of other cores and nodes with values, and their bytes. Only this core's metrics show them.
     pub fetches: u64,
     pub fetched_bytes: u64,
+    /// The changes that this host has replayed as a mirror. Only its own metrics show them, too.
+    pub replayed: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

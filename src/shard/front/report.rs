@@ -36,6 +36,7 @@ static SUGGESTED: Meaning = gauge("together_suggested", "1 for a prefix whose sc
 static CONFLICTS: Meaning = counter("crossing_conflicts_total", "Tries of crossing commands that gave way to an older command.");
 static FETCHES: Meaning = counter("crossing_fetches_total", "Round trips of crossing commands for values of other cores or nodes.");
 static FETCHED: Meaning = counter("crossing_fetched_bytes_total", "Bytes of the values that those round trips have brought.");
+static REPLAYED: Meaning = counter("redis_changes_replayed_total", "Changes of a feed that a mirror or a restore has replayed.");
 static OUTBOX_ROWS: Meaning = gauge("crossing_outbox_rows", "Committed writes for other partitions that these have not acknowledged.");
 static BUSY: Meaning = counter("busy_seconds_total", "Time that the core has worked, without spinning and sleeping.");
 static HANDSHAKES: Meaning = counter("tls_greetings_total", "New connections that this core has greeted, at a node with TLS.");
@@ -102,6 +103,7 @@ fn report_spread(shard: &Shard, report: &mut Report) {
     report.count(&CONFLICTS, &[], crossing.tally.borrow().conflicts);
     report.count(&FETCHES, &[], crossing.tally.borrow().fetches);
     report.count(&FETCHED, &[], crossing.tally.borrow().fetched_bytes);
+    report.count(&REPLAYED, &[], crossing.tally.borrow().replayed);
     report.count(&OUTBOX_ROWS, &[], crossing.outbox_rows() as u64);
 }
 

@@ -19,6 +19,8 @@ pub(super) const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, 
 const TURN: Duration = Duration::from_millis(5);
 /// Work must advance within this time.
 const STUCK: Duration = Duration::from_secs(100);
+/// How often the nodes' metrics are read.
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// Something fails after one in so many advances.
 const FAILS_ONE_IN: u64 = 4;
 
@@ -91,8 +93,17 @@ impl Stage {
         work: impl Future<Output = Result<T, String>> + 'static,
     ) -> Result<T, String> {
         let (task, mut until) = (self.spawn(work), self.world.now().plus(STUCK));
+        let (mut sampled_at, mut replayed) = (self.world.now(), 0);
         while self.world.now() < until {
             self.world.run_for(TURN);
+            // With slow disks in stress mode, one page can take minutes. Its changes show the progress meanwhile.
+            if self.world.now().since(sampled_at) >= SAMPLE_EVERY {
+                let before = std::mem::replace(&mut replayed, regions.iter().map(|region| region.replayed()).sum::<u64>());
+                sampled_at = self.world.now();
+                if replayed > before {
+                    until = sampled_at.plus(STUCK);
+                }
+            }
             for region in regions.iter_mut() {
                 let has_advanced = region.ports.has_advanced.take();
                 region.turn(has_advanced && region.has_faults)?;
@@ -130,6 +141,12 @@ impl Region {
             Servers::Lone(run) => vec![run.node],
             Servers::Cluster(run) => run.nodes.iter().map(|node| node.machine).collect(),
         }
+    }
+
+    /// The changes that a cluster's running nodes have replayed.
+    pub(super) fn replayed(&self) -> u64 {
+        let Servers::Cluster(run) = &self.servers else { return 0 };
+        (0..run.nodes.len()).map(|node| run.figure(node, "redis_changes_replayed_total")).sum()
     }
 
     /// The power of all machines fails, and they start again, with other disks if some are given. Returns copies of the old disks.

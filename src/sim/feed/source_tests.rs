@@ -302,3 +302,15 @@ fn a_burst_above_the_limit_leaves_its_newest_rows() -> Verdict {
         Ok(())
     })
 }
+
+#[test]
+#[ignore = "full tier"]
+fn the_metrics_of_a_mirror_count_each_replayed_change_once() -> Verdict {
+    let mut source = Source::new(1, 0, None)?;
+    source.say_for_keys("set # x")?;
+    let (stretch, mut mirror) = (source.recording()?, calm_region(&source.stage, 3)?);
+    super::mirror::replay(&source.stage, &mut mirror, &stretch, false)?;
+    source.stage.world.run_for(COMPARED);
+    assert_eq!(mirror.replayed(), keys().count() as u64);
+    Ok(())
+}

@@ -77,7 +77,10 @@ impl Runner<'_> {
             let mark = Mark { partition: site.partition, batch: site.slot, window: round, changes: (done + some.len()) as u32 };
             crossing.databases.shared.wait_for_pace(pace::cost(bytes, some.len())).await;
             match self.commit(some, bytes, mark).await {
-                Ok(()) => (done, count) = (done + some.len(), count_max.min(count + count / 8 + 1)),
+                Ok(()) => {
+                    crossing.tally.borrow_mut().replayed += some.len() as u64;
+                    (done, count) = (done + some.len(), count_max.min(count + count / 8 + 1));
+                }
                 Err(Stop::TooLarge) if some.len() > 1 => count = some.len() / 2,
                 Err(Stop::TooLarge) => return Err(format!("ERR the change {} is too large for this mirror; raise --memory", some[0].0)),
                 Err(Stop::Failed(error)) => return Err(crossing.feed_error(&error)),
