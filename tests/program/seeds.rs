@@ -43,5 +43,6 @@ runs! {
     an_only_founder_that_loses_its_disk: "--cluster --upgrades --seed 1886419900641050633",
     a_folder_that_is_set_back_to_one_replica: "--cluster --seed 1886420071330349065",
     a_retry_whose_version_has_a_short_lead: "--cluster --seed 1886429385329737751",
+    a_replacement_that_ends_before_its_node_listens: "--cluster --upgrades --seed 1886431830804004893",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

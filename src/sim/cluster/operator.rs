@@ -594,6 +594,8 @@ impl Run {
                 match self.dead_member() {
                     None if self.world.now() < heard && may_end(self) || known.short_vnodes() > 0 => {}
                     None if self.rotten_node().is_some() => {}
+                    // A change can end before a node that it has let in listens.
+                    None if (0..self.nodes.len()).any(|node| self.nodes[node].life.is_some() && !self.listens(node)) => {}
                     None => return Ok(()),
                     Some(dead) => match advised.take() {
                         Some(words) => self.order(words, LEAVE),
