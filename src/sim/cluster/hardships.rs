@@ -301,7 +301,9 @@ impl Run {
         self.order(format!("weight {} 7", nodes[0] + 1), WEIGHT);
         while self.operator.known().epoch() == epoch {
             if self.world.now() >= until {
-                return Err("disks are full, and no change is decided".to_owned());
+                let status = self.say("status")?;
+                self.note(status);
+                return Err(format!("disks are full, and no change is decided: {}", self.operator.waits_for.take()));
             }
             self.world.run_for(Duration::from_millis(100));
         }

@@ -91,7 +91,7 @@ pub(crate) struct Operator {
     /// Until then, a `cancel` that was sent twice may still undo a later change.
     cancels_until: Cell<Mono>,
     /// Why the order is not decided yet.
-    waits_for: RefCell<String>,
+    pub waits_for: RefCell<String>,
     /// The newest topology that anybody showed.
     known: RefCell<Topology>,
     /// The epoch that the last order made: what is known is older until somebody shows that.
