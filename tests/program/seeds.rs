@@ -44,5 +44,6 @@ runs! {
     a_folder_that_is_set_back_to_one_replica: "--cluster --seed 1886420071330349065",
     a_retry_whose_version_has_a_short_lead: "--cluster --seed 1886429385329737751",
     a_replacement_that_ends_before_its_node_listens: "--cluster --upgrades --seed 1886431830804004893",
+    a_disk_that_fills_while_the_status_is_checked: "--cluster --seed 1886432663947968513",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

@@ -273,7 +273,8 @@ impl Run {
 
     /// Whether a node refuses puts though the status counts it as serving. Clients leave the other nodes.
     fn refuses_where_serving(&mut self, keys: &Keys) -> Result<bool, String> {
-        for node in self.members().1 {
+        // `members` would stop the operator, who has more to order.
+        for node in Vec::from_iter(self.operator.known().nodes().iter().map(|node| node.spec.id as usize - 1)) {
             if self.is_serving(node)? && self.put_others_at(address(self.nodes[node].machine), keys, 1).is_err() && self.is_serving(node)? {
                 return Ok(true);
             }
