@@ -17,7 +17,7 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.harness.nodes import Node, join
-from tests.harness.peers import Peer
+from tests.harness.peers import Peer, stolen_seconds
 from tests.harness.processes import Missing, defer, new_path, scope, wait_for
 from tests.harness.resp import Connection
 
@@ -111,7 +111,13 @@ def request_us(figures: Figures, fill_us: float) -> list[float]:
 
 
 def latencies(servers: Several, rate: float) -> dict[str, float]:
-    return mixed_pass(servers.everyone(), KEYS, rate, next(SEEDS), SECONDS)
+    """A host may pause a busy virtual machine. Those pauses set the tail, so each pass counts them."""
+    before = stolen_seconds()
+    return mixed_pass(servers.everyone(), KEYS, rate, next(SEEDS), SECONDS) | {"stolen": 1000 * (stolen_seconds() - before)}
+
+
+def show_stolen(passes: str, *sides: Figures) -> None:
+    result(ROW, f"ms that the host stole: {passes}", "", "; ".join(listed(side["stolen"]) for side in sides), None)
 
 
 @scope()
@@ -124,14 +130,17 @@ def beside_bare_servers(nodes: list[Node], rate: float, fill_us: float) -> tuple
     ratio("µs of CPU a put with background work, over theirs", [one + fill_us for one in ours["put"]], bare["put"], high=2.5)
     for name in ("get p50", "get p99", "put p50", "put p99"):
         ratio(f"{name} in µs, over theirs", ours[name], bare[name], high=1.5 if "p99" in name else None)
+    show_stolen("ours; the bare servers'", ours, bare)
     # All servers share one CPU. These passes show what a full CPU does to any server's tail, and the tails while it has room.
     crowded = by_figure([latencies(sides[1], CPU_RATIO_MAX * rate) for _ in range(PASSES)])
     passes = [[costs(side, KEYS, rate / 2) | latencies(side, rate / 2) for side in sides] for _ in range(PASSES)]
     calm, bare_calm = (by_figure(list(side)) for side in zip(*passes))
     for name in TAILS:
         ratio(f"the bare servers' {name} at {CPU_RATIO_MAX} times the rate, over their own", crowded[name], bare[name])
+    show_stolen(f"the bare servers' at {CPU_RATIO_MAX} times the rate", crowded)
     for name in ("get", "put", *TAILS):
         ratio(f"at half the rate: µs of {name if name in TAILS else 'CPU a ' + name}, over theirs", calm[name], bare_calm[name])
+    show_stolen("both at half the rate", calm, bare_calm)
     return ours, calm
 
 
@@ -149,6 +158,7 @@ def beside_rest(event: str, nodes: list[Node], rate: float, at_rest: Figures, hi
     meanwhile = by_figure([latencies(Several(nodes), rate) for _ in range(PASSES)])
     for name in TAILS:
         ratio(f"{name} while {event}, over that at rest", meanwhile[name], at_rest[name], high=high)
+    show_stolen(f"while {event}", meanwhile)
 
 
 def node_returns(nodes: list[Node], rate: float, at_rest: Figures) -> None:
