@@ -26,6 +26,8 @@
 mod aging;
 pub(crate) mod air;
 #[cfg(test)]
+mod bulk_tests;
+#[cfg(test)]
 mod cancel_tests;
 #[cfg(test)]
 pub(crate) mod catch_up_tests;

@@ -21,9 +21,10 @@ use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::command::{Command, ErrorCode, LevelsAsked, PutItem, Request, TTL_NEVER};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, decode_request, encode_request};
-use ringkv_wire::peer::OwnedCell;
+use ringkv_wire::peer::{OwnedCell, Refusal};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Why a command of several steps failed.
 pub enum Trouble {
@@ -52,6 +53,8 @@ type OneKey = Result<Option<OwnedCell>, Outcome>;
 const AT_ONCE: usize = 32;
 /// The same for their values. More would overflow the queue to a replica.
 const AT_ONCE_BYTES: usize = 1 << 20;
+/// The time before items are put again that overloaded replicas have refused.
+const OVERLOADED_PAUSE: Duration = Duration::from_millis(10);
 
 impl Cluster {
     /// Whether this is a get at ONE of a key that this node owns, which needs no other node.
@@ -265,6 +268,9 @@ impl Cluster {
 
     /// Puts each item to its own replicas, all with one version. Returns `Done` if all succeeded, and the first failure if certainly none
     /// was stored. Otherwise the outcome is `Unknown`.
+    ///
+    /// The pace admits the items as one write, and they may be more than the replicas' memtables take. So an item that overloaded replicas
+    /// refuse is put again, as a client would retry it.
     pub async fn quorum_puts(
         self: &Rc<Cluster>,
         request: &Request<'_>,
@@ -275,23 +281,34 @@ impl Cluster {
         let levels = self.levels(request);
         let (mut failed, mut certain) = (None, true);
         let largest = items.iter().map(|item| item.key.len() + item.value.len()).max().unwrap_or(0);
+        let begin = |item: &&PutItem<'_>, waiting| {
+            let what = Begin { namespace: request.namespace, token: token_of(item.key), key: item.key, levels, deadline };
+            let stored = Stored::Value { bytes: item.value, ttl_ms: self.ttl_of(request.namespace, item.ttl_ms) };
+            let put = BeginPut { stored, version: Some(version), stamp_only: false };
+            self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
+        };
         for some in items.chunks((AT_ONCE_BYTES / largest.max(1)).clamp(1, AT_ONCE)) {
-            let begin = |item: &PutItem<'_>, waiting| {
-                let what = Begin { namespace: request.namespace, token: token_of(item.key), key: item.key, levels, deadline };
-                let stored = Stored::Value { bytes: item.value, ttl_ms: self.ttl_of(request.namespace, item.ttl_ms) };
-                let put = BeginPut { stored, version: Some(version), stamp_only: false };
-                self.requests.begin_put(self, &what, &put, Then::Wake(waiting));
-            };
-            for outcome in self.all_of(some, begin).await {
-                match outcome {
-                    Outcome::Done { .. } => certain = false,
-                    other @ Outcome::Unknown { .. } => (failed, certain) = (Some(other), false),
-                    other => failed = failed.or(Some(other)),
+            let mut left = Vec::from_iter(some);
+            while !left.is_empty() {
+                let outcomes = self.all_of(&left, begin).await;
+                let has_time = self.io.now().plus(OVERLOADED_PAUSE) < deadline && !self.io.is_shutting_down();
+                for (item, outcome) in std::mem::take(&mut left).into_iter().zip(outcomes) {
+                    certain &= !matches!(outcome, Outcome::Done { .. } | Outcome::Unknown { .. });
+                    match outcome {
+                        Outcome::Done { .. } => {}
+                        Outcome::Unknown { why: Some(Refusal::Overloaded), .. } if has_time => left.push(item),
+                        Outcome::Unknown { .. } => failed = Some(outcome),
+                        _ => failed = failed.or(Some(outcome)),
+                    }
+                }
+                if !left.is_empty() {
+                    self.io.sleep(OVERLOADED_PAUSE).await;
                 }
             }
         }
         match failed {
             None => Outcome::Done { version },
+            Some(outcome @ Outcome::Unknown { .. }) => outcome,
             Some(outcome) if certain => outcome,
             Some(_) => Outcome::Unknown { version, why: None },
         }
