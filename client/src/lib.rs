@@ -6,6 +6,7 @@ mod batch;
 pub mod blocking;
 mod bulk;
 mod cause;
+mod commands;
 mod conflicts;
 mod convert;
 pub mod core;
