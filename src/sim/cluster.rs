@@ -397,12 +397,8 @@ fn shared_of(setup: &Setup, world: &World, nodes: &[Node], pace: Pace, wrong: &W
         stop: Cell::new(false),
         at_work: Cell::new(0),
         errors: RefCell::default(),
-        wall_ms: Box::new(move || {
-            machines.iter().filter(|node| least_but.get() != Some(**node)).map(|node| clock.wall_ms(*node)).min().unwrap_or_default()
-        }),
-        latest_ms: Box::new(move || {
-            all.iter().filter(|node| most_but.get() != Some(**node)).map(|node| latest.wall_ms(*node)).max().unwrap_or_default()
-        }),
+        wall_ms: Box::new(move || least_but.earliest_ms(&clock, &machines)),
+        latest_ms: Box::new(move || most_but.latest_ms(&latest, &all)),
         falls: RefCell::default(),
         // Larger ones fill memtables.
         small_bytes: if prng.one_in(3) { 300 } else { 4_000 },

@@ -45,5 +45,7 @@ runs! {
     a_retry_whose_version_has_a_short_lead: "--cluster --seed 1886429385329737751",
     a_replacement_that_ends_before_its_node_listens: "--cluster --upgrades --seed 1886431830804004893",
     a_disk_that_fills_while_the_status_is_checked: "--cluster --seed 1886432663947968513",
+    an_answer_from_before_a_clock_went_wrong: "--cluster --upgrades --seed 1886450351994831279",
+    clocks_that_drift_apart_by_half_of_the_lag: "--cluster --seed 1886450118194889173",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

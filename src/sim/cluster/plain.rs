@@ -148,6 +148,7 @@ impl Run {
         self.converse("deleting everything", move |io| put_and_delete_all(io, first, space, told))?;
         let (deleted, until) = (self.world.now(), self.world.now().plus(FORGOTTEN_MAX));
         loop {
+            self.correct_drift();
             let passed = self.world.now().since(deleted).as_millis() as u64;
             let lag_ms = |node: &usize| self.figure(*node, "forget_floor_lag_ms");
             let without: u64 = members.iter().map(|node| self.figure(*node, "forget_vnodes_without_floor")).sum();

@@ -6,8 +6,8 @@
 
 use crate::cluster::Run;
 use ringkv_base::prng::Prng;
-use ringkv_base::time::Mono;
-use ringkv_io::sim::MachineId;
+use ringkv_base::time::{Mono, WallMs};
+use ringkv_io::sim::{MachineId, World};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,8 +19,33 @@ pub(crate) const CLOCK_OFF: &str = "clock hours off at a start";
 const OFF_MS_MIN: u64 = 60_000;
 const OFF_MS_MAX: u64 = 4 * 3_600_000;
 
-/// Whose clock is wrong now: what it shows is no time of the cluster.
-pub(crate) type Wrong = Rc<Cell<Option<MachineId>>>;
+pub(crate) type Wrong = Rc<WrongClock>;
+
+/// A wrong clock shows no time of the cluster. But a request may meet that clock before it goes wrong, or after it is set right.
+#[derive(Default)]
+pub(crate) struct WrongClock {
+    /// Whose clock is wrong now, and by how much.
+    off: Cell<Option<(MachineId, i64)>>,
+    /// The most that it showed before it went wrong.
+    last_sound_ms: Cell<WallMs>,
+}
+
+impl WrongClock {
+    fn sound_ms(&self, world: &World, machine: MachineId) -> WallMs {
+        let by_ms = self.off.get().filter(|(wrong, _)| *wrong == machine).map_or(0, |(_, by_ms)| by_ms);
+        world.wall_ms(machine).saturating_add_signed(-by_ms)
+    }
+
+    /// No sound clock will show less.
+    pub(crate) fn earliest_ms(&self, world: &World, machines: &[MachineId]) -> WallMs {
+        machines.iter().map(|machine| self.sound_ms(world, *machine)).min().unwrap_or_default()
+    }
+
+    /// No sound clock has shown more.
+    pub(crate) fn latest_ms(&self, world: &World, machines: &[MachineId]) -> WallMs {
+        machines.iter().map(|machine| self.sound_ms(world, *machine)).fold(self.last_sound_ms.get(), WallMs::max)
+    }
+}
 
 /// See the head of this file.
 pub(crate) struct OffClock {
@@ -53,7 +78,8 @@ impl Run {
         let far_ms = off.prng.between(OFF_MS_MIN, OFF_MS_MAX) as i64;
         let by_ms = if off.prng.one_in(2) { far_ms } else { -far_ms };
         off.until = Some(self.world.now().plus(Duration::from_millis(off.prng.between(50, 3_000))));
-        off.wrong.set(Some(machine));
+        off.wrong.off.set(Some((machine, by_ms)));
+        off.wrong.last_sound_ms.update(|last_ms| last_ms.max(self.world.wall_ms(machine)));
         self.world.set_wall_offset_ms(machine, by_ms);
         self.note(format!("node {} starts with a clock that is {by_ms} ms off", node + 1));
         self.happened(CLOCK_OFF);
@@ -72,11 +98,25 @@ impl Run {
         }
     }
 
+    /// A replica refuses the fence of a leader whose clock leads by half of the lag (G1). The lag is so short here that the drift of a few
+    /// minutes comes to that. So this does a time service's job, and sets such a replica's clock forward.
+    pub(crate) fn correct_drift(&mut self) {
+        let latest_ms = (self.shared.latest_ms)();
+        for node in 0..self.nodes.len() {
+            let machine = self.nodes[node].machine;
+            if self.world.wall_ms(machine) + self.pace.lag_ms / 2 < latest_ms {
+                self.world.set_wall_offset_ms(machine, 0);
+                self.world.set_wall_offset_ms(machine, latest_ms as i64 - self.world.wall_ms(machine) as i64);
+                self.note(format!("the clock of node {} has drifted, and is set forward", node + 1));
+            }
+        }
+    }
+
     pub(crate) fn set_clock_right(&mut self) {
         let Some(off) = self.off_clock.as_mut().filter(|off| off.until.is_some()) else { return };
         off.until = None;
         let node = off.node;
-        off.wrong.set(None);
+        off.wrong.off.set(None);
         self.world.set_wall_offset_ms(self.nodes[node].machine, 0);
         self.note(format!("the clock of node {} is set right", node + 1));
     }
