@@ -38,6 +38,8 @@ mod damage_tests;
 #[cfg(test)]
 mod directed;
 #[cfg(test)]
+mod floor_tests;
+#[cfg(test)]
 mod founding_tests;
 mod hardships;
 pub(crate) mod losses;

@@ -47,5 +47,6 @@ runs! {
     a_disk_that_fills_while_the_status_is_checked: "--cluster --seed 1886432663947968513",
     an_answer_from_before_a_clock_went_wrong: "--cluster --upgrades --seed 1886450351994831279",
     clocks_that_drift_apart_by_half_of_the_lag: "--cluster --seed 1886450118194889173",
+    a_late_delete_whose_key_has_a_newer_deadline: "--cluster --upgrades --seed 1886452616614903873",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

@@ -161,6 +161,8 @@ impl Forgetting {
         let held = held.map(|held| Digest { value: held.version, is_gone: held.is_gone, expiry: held.expiry }).unwrap_or_default();
         let admitted = admits_cell(parts(cell), road.into(), marks, session, held, self.planted);
         match (is_all, admitted) {
+            // A tombstone counts as forgotten only where the key is absent. Memory may have just a deadline, whose value is on disk.
+            (false, (Admit::AckHeld, _)) if held.value < cell.version => Verdict::Look,
             (_, (Admit::AckHeld, Admit::AckHeld)) => Verdict::IsHere,
             (true, (Admit::RefuseFenced, _) | (_, Admit::RefuseFenced)) => Verdict::UnlessHeld,
             (false, (Admit::RefuseFenced, _) | (_, Admit::RefuseFenced)) => Verdict::Look,
