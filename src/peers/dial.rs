@@ -8,6 +8,7 @@ use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX}
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
+use ringkv_cluster::registry::MemberRegistry;
 use ringkv_io::{Boxed, Io, Socket, SocketAddr};
 use ringkv_wire::command::Reply;
 use ringkv_wire::frame::{FrameReader, HEADER_BYTES};
@@ -20,6 +21,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+const GATE_EVERY: Duration = Duration::from_millis(5);
+
 /// What a node says of itself when it calls another.
 #[derive(Clone)]
 pub struct Caller {
@@ -30,6 +33,7 @@ pub struct Caller {
     pub cluster: u64,
     pub vnodes: u32,
     pub epoch: u64,
+    pub registry: Option<Arc<MemberRegistry>>,
 }
 
 /// Each class of streams has its own links, so that leases wait neither for clients nor for copies.
@@ -151,6 +155,13 @@ pub async fn connect_soon(io: &Io, address: SocketAddr) -> Option<Socket> {
     None
 }
 
+/// Holds a new link, whose other end has proven itself, until this node may vote (rule M3).
+pub async fn pass_gate(io: &Io, registry: Option<&MemberRegistry>) {
+    while registry.is_some_and(|registry| registry.gate().holds(io.now())) {
+        io.sleep(GATE_EVERY).await;
+    }
+}
+
 /// Connects and says hello. The error is a sentence where the other refuses, or is not whom it should be.
 pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (u64, u16), wish: Option<LinkWish>) -> Attempt {
     if drill::is_cut_off() {
@@ -208,6 +219,7 @@ pub async fn call(io: &Io, caller: &Caller, address: SocketAddr, (node, core): (
     if granted != wish {
         return Err(Some(release::too_old()));
     }
+    pass_gate(io, caller.registry.as_deref()).await;
     let mut proof = Vec::new();
     peer_hello::encode_proof(&mut proof, &caller.key.prove(&transcript(true, &hello, &welcome.nonce)));
     io.send(&socket, proof).await.map_err(|_| None)?;

@@ -675,6 +675,7 @@ impl Run {
         self.hide_own_quorum(node);
         let ready = Arc::new(AtomicBool::new(false));
         let plan = Arc::new(self.plan(node, &ready));
+        self.close_gate(node, plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_deref()));
         let (machine, cores) = (self.nodes[node].machine, usize::from(self.nodes[node].cores));
         let wakers = Wakers::new(cores);
         let mut tasks = Vec::new();

@@ -48,5 +48,6 @@ runs! {
     an_answer_from_before_a_clock_went_wrong: "--cluster --upgrades --seed 1886450351994831279",
     clocks_that_drift_apart_by_half_of_the_lag: "--cluster --seed 1886450118194889173",
     a_late_delete_whose_key_has_a_newer_deadline: "--cluster --upgrades --seed 1886452616614903873",
+    a_set_back_node_whose_link_comes_before_its_question: "--cluster --seed 1886453007299641618",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
 }

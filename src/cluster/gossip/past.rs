@@ -12,8 +12,12 @@ use super::refusal::Reason;
 use super::wire::{self, Body, Draft, Head, Newest};
 use super::{Config, Gossip, Me, Now};
 use ringkv_base::limits::MEMBERS_MAX;
-use ringkv_base::time::WallMs;
+use ringkv_base::time::{Mono, WallMs};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Links wait this long for the first answer. None may ever come: the others may have new addresses, or a firewall may block the question.
+pub const GATE_MAX: Duration = Duration::from_secs(3);
 
 /// What one other node says.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +72,29 @@ pub fn judge(memories: &[Memory], ceiling_ms: WallMs, own_ms: WallMs) -> Judgeme
         _ if by_ms > 0 => Judgement::Older { by_ms },
         Some(at) => Judgement::RunsAt(at),
         None => Judgement::Newest,
+    }
+}
+
+/// A node that has started without any answer must not vote in the moments between its first link and its next question.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LinkGate {
+    #[default]
+    Open,
+    /// Nobody has answered.
+    Closed,
+    /// Nobody has answered, and links have waited since then.
+    Awaited(Mono),
+}
+
+impl LinkGate {
+    /// Whether a link to another node must wait.
+    pub fn holds(&mut self, now: Mono) -> bool {
+        *self = match *self {
+            LinkGate::Closed => LinkGate::Awaited(now),
+            LinkGate::Awaited(since) if now >= since.plus(GATE_MAX) => LinkGate::Open,
+            same => same,
+        };
+        *self != LinkGate::Open
     }
 }
 

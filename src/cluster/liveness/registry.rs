@@ -7,6 +7,7 @@
 
 use crate::gossip::clocks::{Bounds, PeerClocks, Reading, majority};
 use crate::gossip::member::{Profile, Record, State};
+use crate::gossip::past::LinkGate;
 use crate::gossip::wire::Newest;
 use crate::topology::words;
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
@@ -136,6 +137,7 @@ pub struct MemberRegistry {
     mark: AtomicU64,
     /// The first mark of this life; 0: not known yet.
     first_mark: AtomicU64,
+    gate: Mutex<LinkGate>,
     /// How far the others had got when this node ended, until gossip takes it; and how far they are now.
     remembered: Mutex<Option<Marks>>,
     marks: Mutex<Marks>,
@@ -162,6 +164,7 @@ impl MemberRegistry {
             homes: Mutex::default(),
             mark: AtomicU64::new(0),
             first_mark: AtomicU64::new(0),
+            gate: Mutex::default(),
             remembered: Mutex::default(),
             marks: Mutex::default(),
             clock_least: AtomicI64::new(i64::MAX),
@@ -222,6 +225,11 @@ impl MemberRegistry {
     /// Below it lie the marks of earlier lives alone.
     pub fn first_mark(&self) -> Option<WallMs> {
         Some(self.first_mark.load(Ordering::Acquire)).filter(|mark| *mark > 0)
+    }
+
+    /// Whether links wait until another node has said how far this one had got.
+    pub fn gate(&self) -> MutexGuard<'_, LinkGate> {
+        lock(&self.gate)
     }
 
     /// Gossip is to remember this of the others.

@@ -2,14 +2,14 @@
 //! lacks writes that the node has acknowledged, and promises that it has given, so it must neither vote nor serve (rule M3).
 //!
 //! The other nodes remember how far the node had got (`gossip::past`). They are asked before anything starts. Who does not answer then is
-//! asked again while the node runs, until it has answered once.
+//! asked again while the node runs, until it has answered once. If nobody has answered, links wait for the first answer.
 
 use super::super::News;
 use super::{ClusterConfig, Failure, Membership, run_briefly};
 use ringkv_base::limits::GOSSIP_SYNC_BYTES_MAX;
 use ringkv_base::time::{WallMs, hlc_ms};
 use ringkv_cluster::gossip::member::Address;
-use ringkv_cluster::gossip::past::{self, Judgement, Memory, judge};
+use ringkv_cluster::gossip::past::{self, Judgement, LinkGate, Memory, judge};
 use ringkv_cluster::gossip::{self, Me, Now, Timing};
 use ringkv_cluster::registry::MemberRegistry;
 use ringkv_cluster::words;
@@ -29,6 +29,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 const QUICK_ROUNDS: u32 = 100;
 const QUICK_PAUSE: Duration = Duration::from_millis(100);
 const SLOW_PAUSE: Duration = Duration::from_secs(2);
+/// How often a pause looks whether a link waits for an answer.
+const GATE_PAUSE: Duration = Duration::from_millis(20);
 
 /// A node that knows how far its folder had got, and who has yet to say what they remember.
 #[derive(Clone)]
@@ -38,6 +40,7 @@ pub(super) struct Asking {
     from: SocketAddr,
     silent: Vec<SocketAddr>,
     ceiling_ms: WallMs,
+    has_answer: bool,
 }
 
 /// Asks all others before the node starts. None: the folder is new, or the operator has said that it is a copy.
@@ -64,6 +67,7 @@ pub(super) fn check(
         from,
         silent: membership.seeds(cluster, config.native).into_iter().map(|seed| to_socket(seed, from)).collect(),
         ceiling_ms: hlc_ms(ceiling),
+        has_answer: false,
     };
     for again in (0..TRIES).rev() {
         match asking.round(None) {
@@ -78,6 +82,9 @@ pub(super) fn check(
             older => return Err(asking.failure(&older)),
         }
     }
+    if !asking.has_answer && !asking.silent.is_empty() {
+        *membership.registry.gate() = LinkGate::Closed;
+    }
     Ok(Some(asking))
 }
 
@@ -89,11 +96,14 @@ impl Asking {
                 if self.silent.is_empty() {
                     break;
                 }
-                host::sleep(if round < QUICK_ROUNDS { QUICK_PAUSE } else { SLOW_PAUSE });
+                pause(&registry, if round < QUICK_ROUNDS { QUICK_PAUSE } else { SLOW_PAUSE });
                 let judgement = self.round(Some(&registry));
                 if let Judgement::Older { .. } = judgement {
                     let _ = tell.send(News::Failed(self.failure(&judgement)));
                     break;
+                }
+                if self.has_answer {
+                    *registry.gate() = LinkGate::Open;
                 }
             }
         };
@@ -109,6 +119,7 @@ impl Asking {
         for (from, answer) in answers {
             let Some(memory) = past::memory(&self.config, self.me, &answer) else { continue };
             let is_mark = matches!(memory, Memory::Marks(_));
+            self.has_answer |= is_mark;
             // A port that is drawn anew at each start says nothing.
             let runs_elsewhere = !is_mark && self.me.profile.gossip.port != 0;
             if !runs_elsewhere {
@@ -126,6 +137,19 @@ impl Asking {
     fn failure(&self, judgement: &Judgement) -> Failure {
         let by_ms = if let Judgement::Older { by_ms } = judgement { *by_ms } else { 0 };
         Failure::new(exit::CONFIG, words::is_set_back(self.me.node, by_ms))
+    }
+}
+
+/// Ends early if a link waits for the first answer.
+fn pause(registry: &MemberRegistry, usual: Duration) {
+    let until = host::mono().plus(usual);
+    while host::mono() < until {
+        let gate = *registry.gate();
+        host::sleep(if gate == LinkGate::Open { until.since(host::mono()) } else { GATE_PAUSE });
+        let mut gate = registry.gate();
+        if *gate != LinkGate::Closed && gate.holds(host::mono()) {
+            return;
+        }
     }
 }
 

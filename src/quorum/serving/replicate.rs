@@ -23,6 +23,7 @@ use ringkv_engine::{Cause, EngineError, KeyRef, PREFETCH_MAX, Seq, Wanted};
 use ringkv_io::{Class, Socket, within};
 use ringkv_peers::bridge::group_at;
 use ringkv_peers::dial::LinkWish;
+use ringkv_peers::dial::pass_gate;
 use ringkv_peers::release;
 use ringkv_runtime::answers::shown_after;
 use ringkv_runtime::conn::Conn;
@@ -561,7 +562,10 @@ pub(crate) async fn prove(cluster: &Cluster, socket: &Socket, hello: &PeerHello,
         _ => return Proven::No,
     };
     match proof {
-        Ok(proof) if cluster.key.is_proven(&transcript(true, hello, nonce), &proof) => Proven::Yes(said.split_off(FRAME_BYTES)),
+        Ok(proof) if cluster.key.is_proven(&transcript(true, hello, nonce), &proof) => {
+            pass_gate(&cluster.io, cluster.registry.as_deref()).await;
+            Proven::Yes(said.split_off(FRAME_BYTES))
+        }
         _ => Proven::No,
     }
 }

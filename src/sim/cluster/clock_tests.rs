@@ -6,7 +6,8 @@ use crate::cluster::air::Air;
 use crate::cluster::{Run, VNODES, address};
 use crate::faults::ages::HOUR_MS;
 use ringkv_base::record::{token_of, vnode_of};
-use ringkv_client::Answer;
+use ringkv_client::{Answer, ClientError};
+use ringkv_cluster::gossip::past::GATE_MAX;
 use ringkv_io::Class;
 use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, Put, Scan, WriteOptions};
 use std::time::Duration;
@@ -119,4 +120,34 @@ fn an_old_snapshot_that_starts_cut_off_ends_when_it_reaches_the_others() {
     run.world.run_for(Duration::from_secs(2));
     assert!(!run.is_newest(0));
     run.world.end();
+}
+
+/// No question is answered in this test, so the links come up in the end.
+#[test]
+fn an_old_snapshot_that_starts_cut_off_waits_for_an_answer_before_it_votes() {
+    for coordinator in [0, 1] {
+        let mut run = with_a_machine_set_back();
+        let (world, machines) = (run.world.clone(), [0, 1, 2].map(|node| run.nodes[node].machine));
+        let [old, second, third] = machines;
+        let paths = [(old, second), (second, old), (old, third), (third, old)];
+        paths.iter().for_each(|(from, to)| world.cut(*from, *to));
+        world.set_wall_offset_ms(old, 0);
+        run.start(0);
+        world.run_for(Duration::from_secs(4));
+        let waited = run.learn("reading at all replicas", async move |io| {
+            let mut quiet = Quiet::open(io.clone(), address(machines[coordinator])).await?;
+            quiet.set_levels(LevelsAsked::both(Level::All));
+            paths.iter().for_each(|(from, to)| world.heal(*from, *to));
+            let healed = io.now();
+            loop {
+                match quiet.ask(FIRST_NAMESPACE, Command::Get { key: KEY }).await? {
+                    Ok(Answer::Absent) => return Ok(io.now().since(healed)),
+                    Err(ClientError::Unavailable { .. }) => io.sleep(Duration::from_millis(10)).await,
+                    other => return Err(format!("{other:?}")),
+                }
+            }
+        });
+        assert!(waited.as_ref().is_ok_and(|waited| (GATE_MAX..2 * GATE_MAX).contains(waited)), "{waited:?}");
+        run.world.end();
+    }
 }

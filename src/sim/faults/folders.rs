@@ -10,8 +10,9 @@ use crate::cluster::{CLUSTER, Run, STUCK, address, gossip_address, key};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
 use ringkv_cluster::coordinator::Planted;
-use ringkv_cluster::gossip::past::{self, Judgement, judge};
+use ringkv_cluster::gossip::past::{self, Judgement, LinkGate, judge};
 use ringkv_cluster::gossip::{Config, Now, Timing};
+use ringkv_cluster::registry::MemberRegistry;
 use ringkv_engine::recover::clock_ceiling;
 use ringkv_io::sim::DiskImage;
 use ringkv_io::wakers::Wakers;
@@ -159,6 +160,15 @@ impl Run {
         self.is_newest(node)
     }
 
+    /// A node that nobody has answered holds its links. Only a set-back one does here: a real node asks again as soon as a link waits, and
+    /// this run asks only between its turns.
+    pub(crate) fn close_gate(&self, node: usize, registry: Option<&MemberRegistry>) {
+        let is_unanswered = self.nodes[node].asking.as_ref().is_some_and(|asking| asking.silent.len() + 1 == self.nodes.len());
+        if let Some(registry) = registry.filter(|_| is_unanswered && self.nodes[node].is_set_back) {
+            *registry.gate() = LinkGate::Closed;
+        }
+    }
+
     /// Cuts the users off from a node that has lost data and is a quorum by its own topology. Until another node reaches it, no rule can
     /// tell it from a new cluster or from the last copy of its keys, and both of those must serve. The other nodes do reach it. It must
     /// end then, and must never change an answer of theirs.
@@ -204,7 +214,7 @@ impl Run {
         });
         let life = self.nodes[node].life.as_ref();
         let registry = life.and_then(|life| life.plan.cluster.as_ref()?.registry.clone());
-        let own_ms = registry.and_then(|registry| registry.first_mark()).unwrap_or(WallMs::MAX);
+        let own_ms = registry.as_ref().and_then(|registry| registry.first_mark()).unwrap_or(WallMs::MAX);
         match judge(&memories, asking.ceiling_ms, own_ms) {
             Judgement::RunsAt(_) if self.nodes[node].life.is_some() => true,
             Judgement::Newest if self.nodes[node].is_set_back && self.folders.may_be_forgotten => {
@@ -213,6 +223,9 @@ impl Run {
                 false
             }
             Judgement::Newest => {
+                if let Some(registry) = registry.filter(|_| !memories.is_empty()) {
+                    *registry.gate() = LinkGate::Open;
+                }
                 self.nodes[node].asking = Some(asking).filter(|asking| !asking.silent.is_empty());
                 true
             }
