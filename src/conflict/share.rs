@@ -1,4 +1,15 @@
-//! One replica's share of an item, and its bytes. docs/internals/format.md, "Shares", describes them.
+//! One replica's share of an item, and its bytes.
+//!
+//! An empty share is a tombstone. Any other is the byte 1, the number of entries (varint), the entries, and notes up to its end. An entry
+//! is a dot u64, when it was written in ms (varint), and one of these, by its first byte:
+//!
+//! - 0, value: its own deadline (varint, 0: none), bytes.
+//! - 1, count: the dot of its first increment u64, a total.
+//! - 2, deadline of the key: when it expires (varint, 0: never; 1: a reset, so older deadlines hold only for the writes before it), when it
+//!   last expired (varint).
+//!
+//! A note is another replica's name u64, the dot u64 up to which its writes are replaced, and its total at that dot. A total has 128 bits
+//! in zigzag form: two varints, the low half first.
 
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::time::WallMs;

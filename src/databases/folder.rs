@@ -1,5 +1,22 @@
 //! The folder of a replica. `data-N` has an engine's tables, and `log` has the Raft log since then. The file `START` names the current data
 //! folder and says where the log begins. Replacing `START` is atomic, so it also switches to other data atomically.
+//!
+//! ```text
+//! START = "RKSTART1" | node | times begun | N of the data | last log record that is not needed | term | vote
+//!         | term, index of an entry that the tables have | term, index of the last entry of a copy that was dropped
+//!         | members | checksum u64
+//! ```
+//!
+//! Numbers are varints, and `ringkv_cluster::raft::codec` encodes the vote and the members. The magic is `RKSTART2` while the replica
+//! acknowledges entries from memory (`interval`), and after it was killed until it has caught up. A clean stop writes `RKSTART1` again.
+//!
+//! The folder of a group that has ended is renamed to `databases-N.ended`, and then removed. The first segment of a new replica's log is
+//! sparse behind 8 MiB.
+//!
+//! A lone node that becomes a cluster first links its tables into `databases.new`, and then renames that to `databases/data-0`.
+//!
+//! When a replica starts, the tables have what was decided up to some record. The entries behind it are taken from the log: those that are
+//! decided at once, and the others when the group says that they are.
 
 use super::replica::Replica;
 use ringkv_base::checksum::hash64;

@@ -21,6 +21,33 @@
 //! | `folder` | the files of a replica, its snapshots, and their verification |
 //! | `figures` | metrics, and the leader's summary for other nodes |
 //!
+//! # Rules
+//!
+//! docs/internals/replication.md has the rules that the simulator breaks with a planted bug. These hold, too:
+//!
+//! - Long replies go to the job's sender before the commit, and the entry has their digest. Otherwise a large element is popped, and lost
+//!   with the leader.
+//! - Replies of a few KiB go there, too. If the sender has not confirmed them within 5 ms, the same entry gets them whole. Otherwise a sick
+//!   node delays the writes of all others.
+//! - A follower reads the bases of an entry's deltas before it applies any of its records. Otherwise a reader sees a part of an entry.
+//! - A client gets no reply of a job before the job has ended, so the next leader can run all of it. Otherwise a pop that was answered with
+//!   nil runs again, and its element is lost.
+//! - A new deadline carries the value along if the old one has passed by the entry's own clock. Otherwise a follower has reclaimed the
+//!   value, because stamps run ahead of the wall clock.
+//! - A replica that lacks the base of a delta applies nothing more, and fetches a copy. The key is deleted only if every replica lacks the
+//!   base. Otherwise the replica never starts again.
+//! - Tables hold only decided entries. A deposed leader drops its memory and starts from its disk. Otherwise an undecided write stays on
+//!   one replica.
+//! - Vnode 0 moves only after the group has changed its members. Otherwise a node leaves while the group needs it.
+//! - `cancel` keeps a joining node that has a replica, and is refused while a group may wait for that node. Otherwise a group loses a
+//!   voter, and with one dead owner its majority.
+//! - A group is founded only when all nodes have answered at one epoch; the newest log founds it. Otherwise two groups begin, or an empty
+//!   one hides data.
+//! - A leader whose writes stall while it prepares a copy steps down. Otherwise the copy waits for those writes, and they wait for the
+//!   replica that needs the copy.
+//! - An empty group is not founded while its vnode moves. Otherwise a node that has left stays a voter, and the next failure takes the
+//!   majority.
+//!
 //! This crate is internal to ringkv and has no stable API.
 
 mod copy;

@@ -1,4 +1,7 @@
 //! Rule F11: a position names the change before it. A disk that is set back or cloned keeps its history's id, but not its later changes.
+//!
+//! A consumer has only an id, without a checksum. So the counter of each millisecond's stamps begins at a random number below 16,384, and
+//! two copies of a folder hardly ever give the same id.
 
 use crate::change::changes_of;
 use crate::id::{Id, Stamp};

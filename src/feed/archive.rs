@@ -1,7 +1,30 @@
-//! The objects of an archive, and the rules of writing, pruning and restoring it. docs/internals/format.md describes the bytes.
+//! The objects of an archive, and the rules of writing, pruning and restoring it. docs/internals/format.md lists their names.
 //!
 //! The *log* is numbered segments, each with one page. A *chain* is consecutive segments without a gap in the feed; it can span histories.
 //! A *base* is a backup of one position of a chain. So a chain can be restored from its oldest base to its end.
+//!
+//! # Bytes
+//!
+//! Each object but `ARCHIVE` is `RINGKVAR`, the version 1 or 2 (u8), the length of its body (varint), the body as an LZ4 block, and a
+//! checksum of all that (u64, XXH3, seeded with the XXH3 of the object's name). No object is ever overwritten.
+//!
+//! A *position* is the two numbers of a stream id (varints). A base's manifest has these varints: id, chain, a segment that ends at or
+//! before the base, parts, bytes, things left out, begin and end in ms, history. Then comes its position. Version 2 adds its time, and 1 if
+//! the position is its last change.
+//!
+//! A segment has these fields:
+//!
+//! - The chain's random id, its first segment, the cluster, and a random number (varints).
+//! - The time up to which the chain is complete, and the time of writing (varints, in ms).
+//! - The chain's last change (position).
+//! - A catalog, or nothing if it has not changed (bytes).
+//! - In version 2: 0, the checksum of that change, the source's run, the writer's site, the retention in ms, the last segment whose time
+//!   went back, and the time before it (varints).
+//! - In version 2: the quorum namespaces that have keys (bytes).
+//! - Its page: the bytes 1 and 0, the history (u64), the end of the previous page and its own (positions), and the time up to which it is
+//!   complete, or 0 (varint).
+//! - The rows of the page (bytes). Each has a stamp (u64), a host (u16) and its changes (bytes; see `change`).
+//! - The XXH3 of the page (u64).
 
 mod goal;
 mod times;

@@ -1,4 +1,8 @@
 //! Which rows a host keeps (F7). They fill a ring of segments, and the oldest segment is dropped whole.
+//!
+//! The ring has eight namespaces. Trimming logs the last change of the oldest one as the *floor*, and then voids it. The hosts on one disk
+//! get equal shares of the limit on bytes. A full disk trims first. If the rows of one second exceed a share, they go at once, and even a
+//! current reader can fall below the floor.
 
 use crate::id::Stamp;
 use ringkv_base::time::{WallMs, hlc_ms};

@@ -4,6 +4,40 @@
 //! it expects, so a cluster refuses the order of a run that is out of date.
 //!
 //! A switch has four orders: fence the source, hand its archives to the drained mirror, promote that, and let the old source follow.
+//!
+//! # The command `FEED`
+//!
+//! Tools take these steps with `FEED`, at any node. A history or successor is 16 hexadecimal digits, and an id is `ms-seq`. `state` has the
+//! bytes of a *status*, and `page` those of a *page*. These forms need `role:backup`:
+//!
+//! - `STATUS` answers lines of `name:value`, as in `INFO feed`. `STATE` answers the status.
+//! - `READ history id wait-ms [rows [anchor]]` answers the page after the id, of a few MiB at most. It waits up to 2 s for a change. A
+//!   history of zeros means the present one. The anchor is `id/checksum` of the last change; a source with another one answers `FEEDFORK`.
+//! - `NOTE name` answers `=`, and what `SETNOTE` has stored as `restore`, `former` or `users`.
+//! - `PIECE history stamp host offset` answers the next bytes of the long row that a page names.
+//! - `REPORT kind name [field number]...` answers OK. The kind `archive` has `oldest_ms` and `newest_ms`, and `mirror` has `complete_ms`.
+//!   Both have `progress_percent`.
+//! - `FORGET kind name` removes a report from the metrics, and answers OK.
+//! - `OVERVIEW` answers those metrics, for other nodes.
+//!
+//! These need `role:admin`. Those from `FENCE` to `HOLD` answer the status.
+//!
+//! - `ON [KEEP ms] [BYTES n]` begins a history or sets its limits, and `OFF` ends it. Both answer OK.
+//! - `FENCE history successor`: the source stops taking writes, in favour of that mirror.
+//! - `LOAD history id [REPLACE]`: begins to take the base of that point.
+//! - `LOADED successor`: becomes a mirror.
+//! - `FOLLOW history id base-history base-id`: a fenced source or a mirror at the first point follows the second, which has the same data.
+//! - `PROMOTE successor [FORCE]`: takes writes, in a new history.
+//! - `ANCHOR successor id anchor`: tells a mirror its last change.
+//! - `INHERIT successor`: the promoted cluster may write the archives of its source.
+//! - `HOLD successor id`: the mirror replays nothing behind the id for 30 s.
+//! - `SETNOTE name bytes`: stores up to 64 KiB for a tool.
+//! - `APPLY successor total offset bytes`: takes up to 4 MiB of a page that begins at the mirror's position. The last fragment replays the
+//!   page, and answers the new position.
+//!
+//! Repeat a request after `TRYAGAIN`, `CLUSTERDOWN` or `BUSY`, and `APPLY` from offset 0. After `FEEDPOSITION`, go on from the position in
+//! the status. After `NONAMESPACE name`, create that strict namespace. `FEEDHISTORY`, `NOTEMPTY`, `DIVERGED` and the other errors are
+//! final. All forms answer `NOFEED` while a node runs a release before 0.1.13. Anchors, notes, `INHERIT` and `HOLD` need 0.1.15.
 
 use crate::anchor::Anchor;
 use crate::id::Id;

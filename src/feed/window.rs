@@ -9,6 +9,8 @@
 //! window:  batch …, in the order of their rounds
 //! batch:   round varint | partition u16 | slot u16 | length u64 | (id | change with its length) …
 //! ```
+//!
+//! `FLUSHALL`, `SWAPDB` and changes of functions each get a window alone.
 
 use crate::change::{Change, Effect, Kind, Target};
 use crate::id::Id;

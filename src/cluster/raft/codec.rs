@@ -1,5 +1,11 @@
-//! The encoding of Raft's records and messages. Numbers are varints (`ringkv_base::codec`). `docs/internals/format.md` describes the
-//! records.
+//! The encoding of Raft's records and messages. Numbers are varints (`ringkv_base::codec`).
+//!
+//! A record of the log is a byte 1, then the term, the vote, the index up to which all is decided, and 0. A byte says what follows: 0
+//! nothing, 1 an entry, 2 a new beginning of the log. An entry is its index, its term, and 0 for nothing, 1 for a batch or 2 for members. A
+//! batch is the sequence of its first record, and batch records of the write-ahead log, each with its length. Members are the epoch of the
+//! topology and three lists: voters, those that are to follow, and learners. A vote is a byte 0, or 1 and the node.
+//!
+//! A batch may also have a record that empties namespaces, for `FLUSHDB`: the byte 0x80, a vnode u32, and namespaces u32.
 
 use crate::groups::lease::{Ask, Generation, Grant};
 use crate::raft::members::Members;

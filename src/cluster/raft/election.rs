@@ -1,4 +1,7 @@
 //! Leader election with pre-vote. A replica without a leader first asks whether it would be elected, and only then begins a new term.
+//!
+//! A learner whose log is newer than a candidate's stands for election itself, without a vote of its own, and then hands over. Otherwise a
+//! group whose leader is lost during a change of members may elect nobody.
 
 use super::message::{Body, EntryId, Ignored, NodeId, Refused};
 use super::seal::{Output, Own, OwnPart, Promise};

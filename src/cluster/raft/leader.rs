@@ -1,4 +1,6 @@
 //! The leader's part: log replication, the commit index, membership changes and leadership transfer.
+//!
+//! If a follower says that it lacks an entry that it has acknowledged, the leader believes it and sends the entry again.
 
 use super::interval::AHEAD_MAX;
 use super::members::Members;

@@ -2,6 +2,9 @@
 //!
 //! An announcement costs as many messages as an entry, and only reads at a follower need it soon. So a group with a steady flow of
 //! entries announces only at its ticks, until a follower says that it serves reads.
+//!
+//! If no entry follows a commit within 2 ms, the leader sends a heartbeat; for `WAIT` it does so at once. After a steady flow of entries it
+//! waits for up to 40 ms. An idle replica also logs the commit index, so it recovers all that it had applied.
 
 use super::Replica;
 use super::timers::TICK;

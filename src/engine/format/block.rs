@@ -4,6 +4,13 @@
 //! entry:  shared varint | unshared varint | cell length varint | unshared bytes of the place | cell
 //! block:  entry … | offsets of the restarts but the first u16 … | their number u16 | trailer
 //! ```
+//!
+//! `shared` counts the leading bytes that a place has in common with the one before. It is 0 at the first entry and at each 16th. Those
+//! entries are the restarts.
+//!
+//! A block holds entries in the order of their places, no place twice. It is closed at 4096 bytes. It may grow to 5120 if the two aligned
+//! 4096-byte units in which it begins cover it, so that a point read is at most 8192 bytes. An entry is never split: a larger one makes a
+//! block as large as it needs. Without compression, a head with a string of 512 bytes or more has a block of its own.
 
 use super::lz4::Packer;
 use super::table::{TRAILER_BYTES, seal, seal_packed};

@@ -7,6 +7,12 @@
 //!
 //! The encoder knows nothing of data types. It looks up a few bytes from the middle of the payload in the base, extends that match in both
 //! directions, and does the same with what is left on each side.
+//!
+//! A delta stands for a head or node of a database, of at most 64 KiB. The payload is the string's bytes, or what follows the collection's
+//! floor. The checksum is the low 32 bits of its xxh3.
+//!
+//! The base is the place's value before the record, and may lie in a table. A reader skips the delta if it has a value that is at least as
+//! new. Any other version than the base's is damage, which a replica mends with a copy.
 
 use super::parse_cell;
 use memchr::memmem;

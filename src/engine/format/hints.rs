@@ -1,8 +1,15 @@
-//! The bytes of a log of hints: small records under numbers of their own, which the engine does not look into. `docs/internals/format.md`,
-//! section Hints, is this file in prose.
+//! The bytes of a log of hints: small records under numbers of their own, which the engine does not look into.
 //!
 //! `hints-<n>.log` is one segment: block 0 is its header, then groups of frames, each group from a fresh block on. Nothing is written over,
 //! so a frame whose checksum fits is one that was written here; what does not fit is skipped up to the next block.
+//!
+//! The header has the 48 common bytes with magic `RINGKVHL` and version 1, the segment's number u64, the checksum of these 56 bytes, and
+//! zeros. Each group is filled up with zeros.
+//!
+//! A frame is a checksum, the hint's number u64, its length u32, and the hint (`ringkv_cluster::repair::hints`). The checksum covers the
+//! rest, seeded with the xxh3 of (cluster id, node id, segment number, the frame's offset), u64 each.
+//!
+//! Segments count from 1. One is removed when all its hints are done. A hint may stand in two segments if one of them was being emptied.
 
 use super::Identity;
 use ringkv_base::checksum::hash64_seeded;

@@ -6,6 +6,12 @@
 //! cell of a key block:  length of the value varint | the cell up to its value
 //! key index:            end of the key blocks u64 | index | trailer
 //! ```
+//!
+//! Key blocks repeat the heads of all namespaces from 4096 on. If the properties count *listed* cells, they also repeat all heads and
+//! fields of the lower namespaces, which releases up to 0.1.14 ignore. A table has key blocks if they take at most a fifth of its entries,
+//! which needs values of about 200 bytes. The omitted value has at most 1 MiB.
+//!
+//! In all else they are ordinary blocks. They begin at the properties' end, and may be packed whatever the header says.
 
 use super::lz4::RAW_BYTES_MAX;
 use super::table::Footer;

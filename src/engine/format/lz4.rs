@@ -1,6 +1,14 @@
 //! A table's block under codec 1: the length of its content, then that content as one LZ4 block without a frame.
 //!
 //!   raw length u32 | LZ4 block
+//!
+//! The LZ4 block unpacks to exactly *raw length* bytes: the block without its trailer. Readers refuse a raw length above 1 MiB, or above
+//! 255 times the LZ4 block. A table with such a block has required bit 0 in its header; without the bit the block is damage.
+//!
+//! A block is packed if its namespace has `compression` lz4, if it has at most 128 KiB, and if packing makes it at least an eighth smaller.
+//! Where the next key's namespace has another compression, the block is closed. The sizes at which blocks are closed count raw bytes. The
+//! numbered databases count as lz4, unless `--redis-compression` is `none`. After blocks that did not compress, up to 31 are stored without
+//! a try.
 
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 use ringkv_base::codec::{Malformed, Reader};

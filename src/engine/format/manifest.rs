@@ -1,9 +1,55 @@
 //! The bytes of a manifest: which tables a shard's tree is made of, and the few numbers that must outlive the process.
-//! `docs/internals/format.md`, section Manifest, is this file in prose.
+//! `docs/internals/format.md`, section Manifest, describes the header and the groups.
 //!
 //! `MANIFEST-<n>` is a log: block 0 is its header, then groups of edits, each in whole blocks and durable before the next is written.
 //! `CURRENT` names the manifest in force. A group that is cut short at the end was never acknowledged: a torn tail. A bad group with
 //! a good, later one behind it is rot.
+//!
+//! # Edits
+//!
+//! An edit is one byte for the kind, then its fields. Numbers are varints unless a size is given. A *table* is two varints: the shard that
+//! wrote it, and its number.
+//!
+//! - 1, add a table: table; level (1 byte: 0, 1, or 2 for the last); run; bytes; entries; first place, last place (strings); *from*
+//!   (string: everything below is void); first and last vnode; first and last log sequence; flags (1 byte: 1 shared with another shard, 2
+//!   linked by a snapshot); count of parts; for each part its *from* (string) and its set of vnodes.
+//! - 2, remove a table: table.
+//! - 3, raise a table's *from*: table; *from* (string).
+//! - 4, a snapshot links a table: table.
+//! - 5, the log is released below: sequence.
+//! - 6, ceiling of the clock: hybrid clock.
+//! - 7, vnode records: namespace; first vnode; last vnode; incarnation; drop sequence; fence (version); floor (version); term; lease until.
+//! - 8, numbers in use below: table number; run number.
+//! - 9, a merge begins: level (1 byte); run that it grows; done (string: all places below are merged); count; that many input runs. A merge
+//!   of a run other than the last one may begin within another merge, which then waits. Merges nest no deeper.
+//! - 10, the merge that began last has ended: no fields.
+//! - 11, tokens of one vnode were in a bad block: namespace; first token; last token; the newest version that may be lost (16 bytes).
+//!   Releases before 0.1.15 refuse such a manifest.
+//! - 12, such tokens are served again: namespace; first token; last token.
+//!
+//! # Parts
+//!
+//! After a change of the core list a table may hold vnodes of several shards. Each shard refers to it for its own vnodes only. Without
+//! parts a reference is valid for everything in the table. With parts it is valid for the vnodes in the parts' sets, which do not overlap,
+//! from the greater of the part's *from* and the table's own *from* on. Parts never change; the table's *from* rises for all of them. With
+//! the next core list a shard takes the vnodes that it now owns from each old reference; references of several old shards to one file
+//! become one, with their parts side by side.
+//!
+//! A *set of vnodes* is a varint, the vnode of the first bit (a multiple of 8), and a string, a bitmap with the lowest bit first. No vnode
+//! is above 65,535.
+//!
+//! # Vnode records
+//!
+//! A shard keeps these fields for each vnode of a namespace. They begin as zeros. The log (record 2) and the manifest (edit 7) store them
+//! for a range of vnodes, with both ends included.
+//!
+//! - Incarnation: in namespace 0, the epoch of the topology at which this node began or ceased to hold the vnode. It is 0 if the node has
+//!   held it since the cluster began.
+//! - Drop sequence: cells of log records below it are void.
+//! - Fence and floor: the versions of rules G1 and G3. In namespace 0 the fence's clock is the epoch since which a vnode had moved that
+//!   this node has taken over.
+//! - Term: the highest promised.
+//! - Lease granted until: ms since 1970.
 
 use super::Identity;
 use crate::LostRange;

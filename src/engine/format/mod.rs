@@ -1,5 +1,5 @@
 //! Every byte on disk. Nothing else in the engine builds or takes apart a structure that outlives the process.
-//! `docs/internals/format.md` is this folder in prose.
+//! `docs/internals/format.md` gives the conventions and the main formats. Each file here has the details of its own.
 
 pub mod block;
 pub mod delta;

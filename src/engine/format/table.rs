@@ -1,5 +1,5 @@
 //! The bytes of a table, apart from its blocks (`block`), its index (`table_index`) and its filter (`engine::filter`).
-//! `docs/internals/format.md`, section Tables, is this file in prose.
+//! `docs/internals/format.md`, section Tables, describes the header, the trailers and the footer.
 //!
 //! ```text
 //! header | block … | volatile page … | filter | index | properties | key block … | zeros | key index | footer
@@ -8,6 +8,39 @@
 //! Blocks, pages and sections follow each other without padding and each ends with a trailer: codec, length of the encryption tag, key id,
 //! checksum. The checksum is seeded with the table's salt and the offset, so that a block of another table or another place is not taken
 //! for this one. The footer ends the file, and the file is a whole number of `BLOCK_BYTES`.
+//!
+//! # Volatile pages
+//!
+//! They list all cells with a deadline that are not tombstones, in the order of (deadline, place). A page is closed at 16 KiB, and each
+//! starts anew with deadline 0 and clock 0.
+//!
+//! ```text
+//! deadline minus the deadline before varint | clock minus the clock before, zigzag varint | low varint | place bytes
+//! ```
+//!
+//! The version is the expiry's. *Low* is the version's lower 64 bits (writer, term, seq) rotated left by 16, so that a plain put's takes
+//! one byte.
+//!
+//! # Filter
+//!
+//! The number of probes (u8), then the bits; bit *i* is bit *i* mod 8 of byte *i* / 8. There is one entry a key: h = xxh3 of the place up
+//! to and including `00 01`; step = (h rotated left by 32) × 0x9FB21C651E98DF25 | 1. Probe *n* is the bit ((h + n × step) × bits) >> 64;
+//! the sum wraps at 64 bits.
+//!
+//! # Properties
+//!
+//! As varints: entries, keys, blocks, raw bytes (places and cells uncoded), tombstones, volatile cells, listed cells, a zero, vnodes of the
+//! ring. Then first place and last place (bytes), the version bounds, and the directory of volatile pages: their number, and for each its
+//! first deadline (minus the one before) and its length, as varints.
+//!
+//! Version bounds are a number varint, a base clock varint, then as bytes, for each (namespace, vnode) in order:
+//!
+//! ```text
+//! key varint: namespace << 14 | vnode, minus the key before (whole at each 8th) | least clock minus base varint | low varint
+//! | greatest clock minus least clock varint | low varint
+//! ```
+//!
+//! They are the least and the greatest version over values and expiries of all cells. Parts that say nothing are left out.
 
 use super::Identity;
 use crate::EngineError;

@@ -11,6 +11,8 @@
 //!         5 less and below 10 × 256, its high bits plus 5 are bits 0-3 and a byte follows; else bits 0-3 are 15 and a varint follows
 //! index:  group … | offset of each group u32 … | blocks u32 | groups u32 | trailer
 //! ```
+//!
+//! The separator of the first block is empty. Lengths include trailers.
 
 use super::block::{common_prefix, leading};
 use super::search::{Ends, partition_near};

@@ -1,9 +1,33 @@
 //! The bytes of the write-ahead log: segments, blocks, groups and records. `docs/internals/format.md`,
-//! section Write-ahead log, is this file in prose.
+//! section Write-ahead log, describes the groups and records.
 //!
 //! A segment file is a ring's place: block 0 is its header, the rest is written front to back, once a **lap**. A **group** is what one
 //! durable write carries: whole blocks, each with a header of its own that names the group, so that any subset of them may be missing and
 //! be noticed. The group's payload runs through the blocks behind their headers: a clock ceiling, then records.
+//!
+//! The header of a segment has the 48 common bytes with magic `RINGKVWL`, the segment's number u64, the file's length u64, the checksum of
+//! these 64 bytes, and zeros. Every other block is:
+//!
+//! ```text
+//! offset  bytes   field
+//! 0       8       checksum of bytes 8..4096
+//! 8       4       magic RKWB
+//! 12      1       block version, 1
+//! 13      1       codec, 0
+//! 14      2       payload bytes in this block
+//! 16      4       key id, 0
+//! 20      4       incarnation: rises by one each time the log is opened
+//! 24      8       lap: rises by one each time a segment is begun anew
+//! 32      8       sequence of the group's first record
+//! 40      4       blocks in the group
+//! 44      4       index of this block in the group
+//! 48      4       records in the group
+//! 52      4       zero
+//! 56      16      room for an encryption tag
+//! 72      ≤ 4024  payload, then zeros
+//! ```
+//!
+//! The checksum is seeded with the xxh3 of (cluster id, node id, segment number) XOR block number × 0x9E3779B97F4A7C15.
 
 use super::delta::Delta;
 use super::manifest::VnodeRecord;

@@ -1,4 +1,13 @@
 //! Reads the databases and strict namespaces of one moment into a backup, with the command `CUT`.
+//!
+//! - `CUT BEGIN`: Takes a cut. Answers its id; its parts, each as database, strict namespace, host and index; and the maps of the 16
+//!   databases.
+//! - `CUT BEGIN FEED`: The same for a base. It also answers the history, the position in the feed, and the `FUNCTION DUMP` of that moment.
+//! - `CUT READ id host index n`: Gives chunk `n` of a part, from 0 on and in order. The chunks together are rows as in a backup's record of
+//!   kind 6, and an empty one is the end. The last request may be repeated. `NOCUT` says that the cut is lost.
+//! - `CUT KEEP id`, `CUT END id`: Keeps the cut for five more minutes, or ends it.
+//! - `CUT SNAPSHOT name`: Takes a cut, which each leader stores in its node's unfinished snapshot of that name.
+//! - `DATABASE MAP n`: Answers the map of a database, in its stored form.
 
 use super::calls::{Home, ask, says};
 use super::file::{Part, ROW_BYTES_MAX, Row, Writer};
