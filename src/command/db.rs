@@ -10,6 +10,7 @@
 pub mod current;
 mod default_ttl;
 pub(crate) mod framing;
+pub mod outlet;
 pub mod quota;
 mod running;
 pub(crate) mod slices;
@@ -38,7 +39,7 @@ use std::ops::Range;
 pub const FIRST_SLICE: u32 = 4096;
 
 /// A few copies of this size fit into one slice.
-const COPIED_BYTES_MAX: usize = 16 << 20;
+pub(crate) const COPIED_BYTES_MAX: usize = 16 << 20;
 
 /// Why a command did not finish.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -470,7 +471,7 @@ impl<'a> Db<'a> {
 
     /// A memory quota for a reply, or for the elements that a command collects.
     pub(crate) fn quota(&self) -> Quota {
-        Quota::new(self.writes.quota_bytes)
+        Quota::new(self.writes.quota_bytes).with_outlet(self.writes.outlet.clone())
     }
 
     /// Calls `show` with the current value of a key, or `None` if it is missing or expired.

@@ -106,6 +106,7 @@ pub(crate) fn hmget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Do
         let value = hash.get(db, field)?;
         quota.answer(value.as_ref().map_or(0, Vec::len))?;
         out.bulk_or_null(value.as_deref());
+        quota.pass_on(out);
     }
     Ok(())
 }

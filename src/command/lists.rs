@@ -128,6 +128,7 @@ pub(crate) fn lrange(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> D
         list.walk(db, part.start as u64, false, &mut |value| {
             quota.answer(value.len())?;
             out.bulk(value);
+            quota.pass_on(out);
             left -= 1;
             Ok(left > 0)
         })?;

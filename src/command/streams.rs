@@ -268,12 +268,23 @@ fn range(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>, is_back: bool) -
         return Ok(());
     }
     let (at, mut count, mut quota) = (out.out.len(), 0, db.quota());
+    if quota.is_streamed() {
+        // The header leaves first, so the entries are counted first.
+        stream.each(db, range, is_back, &mut |_, _| {
+            count += 1;
+            Ok(count < most)
+        })?;
+        out.array(std::mem::take(&mut count) as usize);
+    }
     stream.each(db, range, is_back, &mut |id, entry| {
         put_entry(out, &mut quota, id, entry)?;
+        quota.pass_on(out);
         count += 1;
         Ok(count < most)
     })?;
-    out.array_from(at, count as usize);
+    if !quota.is_streamed() {
+        out.array_from(at, count as usize);
+    }
     Ok(())
 }
 

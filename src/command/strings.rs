@@ -12,6 +12,7 @@ use super::db::{Class, CommandError, Content, Db, Done, NOT_FLOAT, NOT_INTEGER, 
 use crate::keys::expiry::{Unit, deadline_of};
 use crate::strings::compare::Comparison;
 use crate::strings::long_strings::{Text, too_long};
+use ringkv_base::record::CollectionType;
 use ringkv_base::time::WallMs;
 use ringkv_wire::number::{add_decimals, parse_f64, parse_i64, put_i64};
 use ringkv_wire::resp::{Answer, Args};
@@ -208,10 +209,17 @@ pub(crate) fn mget(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     let mut quota = db.quota();
     out.array(args.len() - 1);
     for key in args.from(1).iter() {
-        db.look_joined(key, |stored| match stored {
-            Some(Stored { content: Content::String(value), .. }) => quota.answer(value.len()).map(|()| out.bulk(value)),
+        let mut long = None;
+        db.look(key, |stored| match stored.map(|stored| stored.content) {
+            Some(Content::String(value)) => quota.answer(value.len()).map(|()| out.bulk(value)),
+            Some(Content::Collection { of: CollectionType::String, bytes }) => Text::of_head(bytes).map(|text| long = Some(text)),
             _ => quota.answer(0).map(|()| out.null()),
         })??;
+        if let Some(text) = long {
+            quota.answer(text.len)?;
+            text.answer(db, key, 0..text.len, out)?;
+        }
+        quota.pass_on(out);
     }
     Ok(())
 }

@@ -401,13 +401,15 @@ pub static TABLE: &[CommandSpec] = &[
     row("geosearch", -7, "readonly", (1, 1, 1), "geo", "RO access 1 0 1", ("geo", "6.2.0"), Run(geo::geosearch)),
     row("geosearchstore", -8, "write denyoom", (1, 2, 1), "geo",
         "OW update 1 0 1;RO access 2 0 1", ("geo", "6.2.0"), Run(geo::geosearchstore)).recorded_as(Form::Custom),
-    row("get", 2, "readonly fast", (1, 1, 1), "string", "RO access 1 0 1", ("string", "1.0.0"), Run(strings::get)).with(Flag::SmallRead),
+    row("get", 2, "readonly fast", (1, 1, 1), "string", "RO access 1 0 1", ("string", "1.0.0"), Run(strings::get)).with(Flag::SmallRead)
+        .with(Flag::Streams),
     row("getbit", 3, "readonly fast", (1, 1, 1), "bitmap", "RO access 1 0 1", ("bitmap", "2.2.0"), Run(bits::getbit)),
     row("getdel", 2, "write fast", (1, 1, 1), "string", "RW access delete 1 0 1", ("string", "6.2.0"), Run(strings::getdel))
         .with(Flag::CountsHits),
     row("getex", -2, "write fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "6.2.0"), Run(strings::getex))
         .with(Flag::CountsHits),
-    row("getrange", 4, "readonly", (1, 1, 1), "string", "RO access 1 0 1", ("string", "2.4.0"), Run(strings::getrange)).quick(),
+    row("getrange", 4, "readonly", (1, 1, 1), "string", "RO access 1 0 1", ("string", "2.4.0"), Run(strings::getrange)).quick()
+        .with(Flag::Streams),
     row("getset", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::getset))
         .with(Flag::CountsHits),
     row("hdel", -3, "write fast", (1, 1, 1), "hash", "RW delete 1 0 1", ("hash", "2.0.0"), Run(hashes::hdel)).element_at(2),
@@ -420,16 +422,18 @@ pub static TABLE: &[CommandSpec] = &[
     row("hexpiretime", -5, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hexpiretime)),
     row("hget", 3, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hget))
         .element_at(2).with(Flag::SmallRead),
-    row("hgetall", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hgetall)).quick(),
+    row("hgetall", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hgetall)).quick()
+        .with(Flag::Streams),
     row("hgetdel", -5, "write fast", (1, 1, 1), "hash", "RW access delete 1 0 1", ("hash", "8.0.0"), Run(field_values::hgetdel)),
     row("hgetex", -5, "write fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "8.0.0"), Run(field_values::hgetex)),
     row("hincrby", 4, "write denyoom fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "2.0.0"), Run(hashes::hincrby))
         .element_at(2),
     row("hincrbyfloat", 4, "write denyoom fast", (1, 1, 1), "hash", "RW access update 1 0 1", ("hash", "2.6.0"), Run(hashes::hincrbyfloat))
         .element_at(2),
-    row("hkeys", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hkeys)),
+    row("hkeys", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hkeys)).with(Flag::Streams),
     row("hlen", 2, "readonly fast", (1, 1, 1), "hash", "RO 1 0 1", ("hash", "2.0.0"), Run(hashes::hlen)).with(Flag::SmallRead),
-    row("hmget", -3, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hmget)).element_at(2),
+    row("hmget", -3, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hmget)).element_at(2)
+        .with(Flag::Streams),
     row("hmset", -4, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "2.0.0"), Run(hashes::hmset)).element_at(2),
     row("hpersist", -5, "write fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hpersist)),
     row("hpexpire", -6, "write denyoom fast", (1, 1, 1), "hash", "RW update 1 0 1", ("hash", "7.4.0"), Run(field_expiry::hpexpire)),
@@ -443,7 +447,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("hsetnx", 4, "write denyoom fast", (1, 1, 1), "hash", "RW insert 1 0 1", ("hash", "2.0.0"), Run(hashes::hsetnx)).element_at(2),
     row("hstrlen", 3, "readonly fast", (1, 1, 1), "hash", "RO 1 0 1", ("hash", "3.2.0"), Run(hashes::hstrlen)),
     row("httl", -5, "readonly fast", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "7.4.0"), Run(field_expiry::httl)),
-    row("hvals", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hvals)),
+    row("hvals", 2, "readonly", (1, 1, 1), "hash", "RO access 1 0 1", ("hash", "2.0.0"), Run(hashes::hvals)).with(Flag::Streams),
     row("incr", 2, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::incr)),
     row("incrby", 3, "write denyoom fast", (1, 1, 1), "string", "RW access update 1 0 1", ("string", "1.0.0"), Run(strings::incrby)),
     row("incrbyfloat", 3, "write denyoom fast", (1, 1, 1), "string",
@@ -496,7 +500,8 @@ pub static TABLE: &[CommandSpec] = &[
     row("lpos", -3, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "6.0.6"), Run(lists::lpos)),
     row("lpush", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "1.0.0"), Run(lists::lpush)),
     row("lpushx", -3, "write denyoom fast", (1, 1, 1), "list", "RW insert 1 0 1", ("list", "2.2.0"), Run(lists::lpushx)),
-    row("lrange", 4, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "1.0.0"), Run(lists::lrange)).with(Flag::IndexRange),
+    row("lrange", 4, "readonly", (1, 1, 1), "list", "RO access 1 0 1", ("list", "1.0.0"), Run(lists::lrange)).with(Flag::IndexRange)
+        .with(Flag::Streams),
     row("lrem", 4, "write", (1, 1, 1), "list", "RW delete 1 0 1", ("list", "1.0.0"), Run(lists::lrem)),
     row("lset", 4, "write denyoom", (1, 1, 1), "list", "RW update 1 0 1", ("list", "1.0.0"), Run(lists::lset)).quick(),
     row("ltrim", 4, "write", (1, 1, 1), "list", "RW delete 1 0 1", ("list", "1.0.0"), Run(lists::ltrim)),
@@ -508,7 +513,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("memory", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Run(keys::memory)).with_words(),
     row("mend-key", 2, "write", (1, 1, 1), "keyspace dangerous", "RW update 1 0 1", ("generic", "7.4.0"), Run(mend_key))
         .with(Flag::NeedsVersion3).recorded_as(Form::Custom),
-    row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)),
+    row("mget", -2, "readonly fast", (1, -1, 1), "string", "RO access 1 -1 1", ("string", "1.0.0"), Run(strings::mget)).with(Flag::Streams),
     row("migrate", -6, "write movablekeys", (3, 3, 1), "keyspace dangerous",
         "RW access delete 3 0 1;RW access delete incomplete KEYS@-2 -1 1", ("generic", "2.6.0"), Own(Server::Migrate)),
     row("module", -2, "", (0, 0, 0), "", "", ("server", "4.0.0"), Own(Server::Module)).with_words(),
@@ -606,7 +611,7 @@ pub static TABLE: &[CommandSpec] = &[
     row("slaveof", 3, "admin noscript stale no_async_loading", (0, 0, 0), "", "", ("server", "1.0.0"), Own(Server::Replication))
         .does(Action::Replicaof),
     row("slowlog", -2, "", (0, 0, 0), "", "", ("server", "2.2.12"), Own(Server::Slowlog)).with_words().with(Flag::OnClusterPort),
-    row("smembers", 2, "readonly", (1, 1, 1), "set", "RO access 1 0 1", ("set", "1.0.0"), Run(sets::smembers)),
+    row("smembers", 2, "readonly", (1, 1, 1), "set", "RO access 1 0 1", ("set", "1.0.0"), Run(sets::smembers)).with(Flag::Streams),
     row("smismember", -3, "readonly fast", (1, 1, 1), "set", "RO access 1 0 1", ("set", "6.2.0"), Run(sets::smismember)),
     row("smove", 4, "write fast", (1, 2, 1), "set", "RW access delete 1 0 1;RW insert 2 0 1", ("set", "1.0.0"), Run(sets::smove)),
     row("sort", -2, "write denyoom movablekeys", (1, 1, 1), "set sortedset list dangerous",
@@ -624,7 +629,7 @@ pub static TABLE: &[CommandSpec] = &[
         "not_key 1 -1 1", ("pubsub", "7.0.0"), Own(Server::Ssubscribe)),
     row("strlen", 2, "readonly fast", (1, 1, 1), "string", "RO 1 0 1", ("string", "2.2.0"), Run(strings::strlen)),
     row("subscribe", -2, "pubsub noscript loading stale", (0, 0, 0), "", "", ("pubsub", "2.0.0"), Own(Server::Subscribe)),
-    row("substr", 4, "readonly", (1, 1, 1), "string", "RO access 1 0 1", ("string", "1.0.0"), Run(strings::getrange)),
+    row("substr", 4, "readonly", (1, 1, 1), "string", "RO access 1 0 1", ("string", "1.0.0"), Run(strings::getrange)).with(Flag::Streams),
     row("sunion", -2, "readonly", (1, -1, 1), "set", "RO access 1 -1 1", ("set", "1.0.0"), Run(sets::sunion)),
     row("sunionstore", -3, "write denyoom", (1, -1, 1), "set",
         "OW update 1 0 1;RO access 2 -1 1", ("set", "1.0.0"), Run(sets::sunionstore)),
@@ -665,12 +670,14 @@ pub static TABLE: &[CommandSpec] = &[
     row("xlen", 2, "readonly fast", (1, 1, 1), "stream", "RO 1 0 1", ("stream", "5.0.0"), Run(streams::xlen)),
     row("xnack", -7, "write fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "8.8.0"), Run(groups::xnack)),
     row("xpending", -3, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(groups::xpending)),
-    row("xrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrange)).with(Flag::ReadsFeed),
+    row("xrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrange)).with(Flag::ReadsFeed)
+        .with(Flag::Streams),
     row("xread", -4, "readonly blocking movablekeys", (0, 0, 0), "stream",
         "RO access STREAMS@1 -1 1 2", ("stream", "5.0.0"), WaitIf(streams::xread)).with(Flag::ReadsFeed),
     row("xreadgroup", -7, "write blocking movablekeys", (0, 0, 0), "stream",
         "RO access STREAMS@4 -1 1 2", ("stream", "5.0.0"), WaitIf(groups::xreadgroup)),
-    row("xrevrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrevrange)),
+    row("xrevrange", -4, "readonly", (1, 1, 1), "stream", "RO access 1 0 1", ("stream", "5.0.0"), Run(streams::xrevrange))
+        .with(Flag::Streams),
     row("xsetid", -3, "write denyoom fast", (1, 1, 1), "stream", "RW update 1 0 1", ("stream", "5.0.0"), Run(streams::xsetid)),
     row("xtrim", -4, "write", (1, 1, 1), "stream", "RW delete 1 0 1", ("stream", "5.0.0"), Run(streams::xtrim)),
     row("zadd", -4, "write denyoom fast", (1, 1, 1), "sortedset", "RW update 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zadd))
@@ -695,10 +702,11 @@ pub static TABLE: &[CommandSpec] = &[
     row("zpopmin", -2, "write fast", (1, 1, 1), "sortedset", "RW access delete 1 0 1", ("sorted-set", "5.0.0"), Run(sorted_sets::zpopmin)),
     row("zrandmember", -2, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "6.2.0"), Run(sorted_sets::zrandmember)),
     row("zrange", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrange))
-        .with(Flag::IndexRange),
-    row("zrangebylex", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zrangebylex)),
+        .with(Flag::IndexRange).with(Flag::Streams),
+    row("zrangebylex", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zrangebylex))
+        .with(Flag::Streams),
     row("zrangebyscore", -4, "readonly", (1, 1, 1), "sortedset",
-        "RO access 1 0 1", ("sorted-set", "1.0.5"), Run(sorted_sets::zrangebyscore)),
+        "RO access 1 0 1", ("sorted-set", "1.0.5"), Run(sorted_sets::zrangebyscore)).with(Flag::Streams),
     row("zrangestore", -5, "write denyoom", (1, 2, 1), "sortedset",
         "OW update 1 0 1;RO access 2 0 1", ("sorted-set", "6.2.0"), Run(sorted_sets::zrangestore)),
     row("zrank", -3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zrank))
@@ -710,11 +718,11 @@ pub static TABLE: &[CommandSpec] = &[
     row("zremrangebyscore", 4, "write", (1, 1, 1), "sortedset",
         "RW delete 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zremrangebyscore)),
     row("zrevrange", -4, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "1.2.0"), Run(sorted_sets::zrevrange))
-        .with(Flag::IndexRange),
+        .with(Flag::IndexRange).with(Flag::Streams),
     row("zrevrangebylex", -4, "readonly", (1, 1, 1), "sortedset",
-        "RO access 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zrevrangebylex)),
+        "RO access 1 0 1", ("sorted-set", "2.8.9"), Run(sorted_sets::zrevrangebylex)).with(Flag::Streams),
     row("zrevrangebyscore", -4, "readonly", (1, 1, 1), "sortedset",
-        "RO access 1 0 1", ("sorted-set", "2.2.0"), Run(sorted_sets::zrevrangebyscore)),
+        "RO access 1 0 1", ("sorted-set", "2.2.0"), Run(sorted_sets::zrevrangebyscore)).with(Flag::Streams),
     row("zrevrank", -3, "readonly fast", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.0.0"), Run(sorted_sets::zrevrank))
         .element_at(2),
     row("zscan", -3, "readonly", (1, 1, 1), "sortedset", "RO access 1 0 1", ("sorted-set", "2.8.0"), Run(sorted_sets::zscan)),

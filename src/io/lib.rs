@@ -22,7 +22,7 @@ pub use disk::{budget, draft, folder, recording, trouble};
 pub use driver::{epoll, op};
 pub use executor::{signal, spsc, wakers};
 pub use host::{notify, probe, usage};
-pub use memory::{allocator, buffer, large, ledger, pages, spill};
+pub use memory::{allocator, buffer, large, ledger, pages};
 pub use net::{admin, carried, dial, names, paired, tls, unix};
 
 use buffer::Buf;

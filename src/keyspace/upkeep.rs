@@ -75,7 +75,6 @@ async fn keep_sweeping(databases: Rc<Databases>) {
             let _ = sweep(database).await;
             database.watchers.tidy();
         }
-        ringkv_io::allocator::free_spilled_spares();
         host::give_own_memory_back_if_short();
         shared.common.io.tick(LOOK_EVERY).await;
     }

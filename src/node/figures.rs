@@ -23,7 +23,6 @@ use ringkv_control::gossip::GossipFigures;
 use ringkv_control::overview::{Overview, Trouble};
 use ringkv_io::SocketAddr;
 use ringkv_io::host;
-use ringkv_io::spill;
 use ringkv_io::tls::NodeTls;
 use ringkv_peers::view::DatabasesView;
 use ringkv_runtime::health::{self, Ailment, Cause};
@@ -58,10 +57,13 @@ static DISK_USED: Meaning = gauge("disk_used_bytes", "Bytes that the data folder
 static DISK_SIZE: Meaning = gauge("disk_size_bytes", "Bytes of the data folder's file system.");
 static MEMORY_LIMIT: Meaning = gauge("memory_limit_bytes", "The node's memory budget.");
 static MEMORY_RESIDENT: Meaning = gauge("memory_resident_bytes", "Memory that the process has.");
-static CAN_SPILL: Meaning = gauge("spill_available", "1 if the data folder's file system allows a spill file.");
-static SPILL: Meaning = gauge("spill_bytes", "Memory that is in the spill file, because RAM had no room for it.");
-static SPILLED: Meaning = counter("spilled_bytes_total", "Disk space that the spill file has taken.");
-static SPILL_FAILURES: Meaning = counter("spill_failures_total", "Times that the spill file could not grow, so RAM was used instead.");
+/// Dashboards of earlier releases may still ask for these.
+static UNUSED: [Meaning; 4] = [
+    gauge("spill_available", "Always 0."),
+    gauge("spill_bytes", "Always 0."),
+    counter("spilled_bytes_total", "Always 0."),
+    counter("spill_failures_total", "Always 0."),
+];
 
 /// The counters at one moment.
 #[derive(Clone, Debug, Default)]
@@ -219,11 +221,8 @@ impl Figures {
         report.count(&BUILD, &[("version", env!("CARGO_PKG_VERSION"))], 1);
         report.count(&MEMORY_LIMIT, &[], self.memory_bytes);
         host::resident_bytes().iter().for_each(|bytes| report.count(&MEMORY_RESIDENT, &[], *bytes));
-        let spilled = spill::stats().unwrap_or_default();
-        report.count(&CAN_SPILL, &[], spill::stats().is_some().into());
-        report.count(&SPILL, &[], spilled.bytes);
-        report.count(&SPILLED, &[], spilled.total_bytes);
-        report.count(&SPILL_FAILURES, &[], spilled.failures);
+        self.plan.redis.overdraft.report(&mut report);
+        UNUSED.iter().for_each(|meaning| report.count(meaning, &[], 0));
         if let Ok((free, size)) = host::disk_room(&self.data) {
             // What a full disk has left is for flushes and merges.
             report.count(&DISK_FREE, &[], free.saturating_sub(report.total("disk_kept_free_bytes") as u64));

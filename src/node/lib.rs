@@ -168,7 +168,6 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let password = config.redis_password_file.as_deref().filter(|_| has_clients);
     let password = password.map(|path| read_credential("redis-password-file", path)).transpose()?;
     let backend = choose_backend(config, warn)?;
-    let resident = Resident::start(config);
     let (tell, news) = mpsc::channel();
     let wakers = Wakers::new(config.cores.len());
     let membership = Membership::prepare(config, backend, &wakers, warn)?;
@@ -192,7 +191,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
         warn("the data folder has a cluster's databases, which a node by itself does not show: start it with the cluster's flags");
     }
     let watched = Watched { config, is_new, plan: &plan, wakers: &wakers, backend, membership, tell, figures: OnceCell::new() };
-    let outcome = watch(&watched, guard, resident, &news, say, warn);
+    let outcome = watch(&watched, guard, Resident::new(config.memory_bytes), &news, say, warn);
     for thread in threads {
         let _ = thread.join();
     }
@@ -337,6 +336,7 @@ fn plan(config: &Config, (secret, password, users): Secrets, membership: Option<
             unixsocket: config.unixsocket.clone(),
             has_redis_dump: Arc::default(),
             feed_clock: Arc::default(),
+            overdraft: resident::overdraft(config.memory_bytes),
         },
         redis_port: 0.into(),
         publish_every: Duration::from_millis(500),
@@ -383,7 +383,6 @@ fn run_core(
     let mut executor = Executor::new(driver, core, wakers);
     executor.set_spin(how.spin);
     let io = executor.handle();
-    ringkv_io::spill::allow_on_this_thread().map_err(|error| Failure::new(exit::FAILED, format!("a thread: {error}")))?;
     executor.run(ringkv_databases::run_core(io, ends, plan, how.replicas)).map_err(Failure::from)
 }
 
@@ -443,7 +442,7 @@ fn watch(
         plan.registry.set_rest(node.config.rest, throttle.is_on(host::mono(), host::throttled_time));
         guard.turn(host::mono(), warn);
         plan.registry.take_warnings().iter().for_each(|line| warn(line));
-        resident.turn(host::mono(), warn);
+        resident.turn(host::mono(), &plan.redis.overdraft, warn);
         service.turn(host::mono(), || plan.registry.beats(cores));
         node.figures.get().iter().for_each(|figures| figures.turn(host::mono()));
         node.figures.get().iter().for_each(|figures| health_log.look(figures, host::mono(), warn));

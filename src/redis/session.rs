@@ -38,6 +38,7 @@ mod routing;
 mod scatter;
 mod scripting;
 mod sentinel;
+mod stream;
 pub(crate) mod transaction;
 mod users;
 mod whole;
@@ -77,6 +78,7 @@ use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_runtime::flow::account::Lease;
+use ringkv_runtime::flow::overdraft::NO_MEMORY;
 use ringkv_wire::call_id::CallId;
 use ringkv_wire::command::{ErrorCode, ErrorReply, Reply};
 use ringkv_wire::frame::hello_id;
@@ -574,6 +576,10 @@ impl Session {
             return self.refuse(&text);
         }
         if self.transaction.is_open() && !is_never_queued(row) {
+            if self.transaction.is_due_for_check(args) && !Box::pin(self.has_memory_for(args.span_bytes())).await {
+                self.transaction.drop_commands(&self.client);
+                return self.refuse(NO_MEMORY);
+            }
             return self.enqueue(row, args);
         }
         if (row.is_write || matches!(row.how, How::Eval)) && !self.executor.database.turns.admits(true) {
@@ -594,8 +600,9 @@ impl Session {
             _ if self.access.has_databases_elsewhere => return Box::pin(self.forward(row, args)).await,
             How::Run(run) => {
                 self.executor.may_be_older = !row.is_write && self.transaction.watched.is_empty();
+                self.executor.streamed_row = Some(row);
                 let done = self.executor.run(&[Step { run: Work::Pure(run), args }], row.is_write.then_some(args.bytes())).await;
-                self.executor.may_be_older = false;
+                (self.executor.may_be_older, self.executor.streamed_row) = (false, None);
                 done.map(drop)
             }
             How::Eval => self.executor.run(&[Step { run: Work::Script(self.access.user()), args }], Some(args.bytes())).await.map(drop),

@@ -1,5 +1,6 @@
 //! What a node is to be, as its shards are told, and why one did not start.
 
+use super::flow::overdraft::Overdraft;
 use super::namespaces::Durability;
 use super::stats::StatsRegistry;
 use super::strict::StrictNamespaces;
@@ -149,6 +150,8 @@ pub struct RedisPlan {
     pub has_redis_dump: Arc<AtomicBool>,
     /// The highest stamp of the change feed that any thread of the node has given or heard of. 0: the feed has not been on.
     pub feed_clock: Arc<std::sync::atomic::AtomicU64>,
+    /// All threads of the node share it.
+    pub overdraft: Arc<Overdraft>,
 }
 
 /// How the port for Redis Sentinel clients is to be.
@@ -279,6 +282,7 @@ impl RedisPlan {
             unixsocket: None,
             has_redis_dump: Arc::default(),
             feed_clock: Arc::default(),
+            overdraft: Arc::default(),
         }
     }
 }

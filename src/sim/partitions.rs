@@ -60,6 +60,8 @@ mod status_tests;
 #[cfg(test)]
 mod stream_tests;
 #[cfg(test)]
+mod streamed_tests;
+#[cfg(test)]
 mod stutter_tests;
 #[cfg(test)]
 mod sweep_tests;

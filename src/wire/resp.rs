@@ -672,8 +672,14 @@ impl Answer<'_> {
     /// Begins a bulk string. The caller appends exactly `len` bytes to `out`, and calls `end_bulk`.
     #[inline]
     pub fn begin_bulk(&mut self, len: usize) {
+        self.begin_bulk_within(len, usize::MAX);
+    }
+
+    /// The same, but it makes room for at most `room` bytes of the string.
+    #[inline]
+    pub fn begin_bulk_within(&mut self, len: usize, room: usize) {
         self.head(b'$', len as i64);
-        self.out.reserve(len + 2);
+        self.out.reserve(len.min(room) + 2);
     }
 
     #[inline]

@@ -1,7 +1,10 @@
 //! Bounds the memory that one command takes for its answer, or for the elements that it gathers. A collection can be larger than memory,
 //! and a command can name it many times. `Writes` bounds what a command writes.
 
+use crate::db::outlet::{Outlet, piece_bytes};
 use crate::db::{CommandError, Done};
+use ringkv_wire::resp::Answer;
+use std::rc::Rc;
 
 /// What an element takes in an answer beside its own bytes, about.
 const ANSWER_BYTES: usize = 8;
@@ -13,11 +16,32 @@ pub(crate) const HELD_BYTES: usize = 64;
 pub struct Quota {
     left: usize,
     max: usize,
+    outlet: Option<Rc<Outlet>>,
 }
 
 impl Quota {
     pub fn new(max: usize) -> Quota {
-        Quota { left: max, max }
+        Quota { left: max, max, outlet: None }
+    }
+
+    #[inline]
+    pub(super) fn with_outlet(self, outlet: Option<Rc<Outlet>>) -> Quota {
+        Quota { outlet, ..self }
+    }
+
+    #[inline]
+    pub(crate) fn is_streamed(&self) -> bool {
+        self.outlet.is_some()
+    }
+
+    /// If the reply is streamed, this may take all that is written of it. No header may be cut, and no offset into `out` stays valid.
+    #[inline]
+    pub(crate) fn pass_on(&self, out: &mut Answer<'_>) {
+        if let Some(outlet) = &self.outlet
+            && out.out.len() >= piece_bytes()
+        {
+            outlet.push(out.out);
+        }
     }
 
     /// Takes exactly `bytes`, for a limit with an error of its own.

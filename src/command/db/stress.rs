@@ -138,6 +138,13 @@ impl Stress {
         Arc::new(Stress { halvings: Default::default(), one_in, ..Arc::into_inner(Stress::new(0)).expect("it is not shared yet") })
     }
 
+    /// The same, but one kind of size is halved so many times.
+    pub fn only_with(path: Path, size: Size, halvings: u64) -> Arc<Stress> {
+        let mut stress = Arc::into_inner(Stress::only(path)).expect("it is not shared yet");
+        stress.halvings[size as usize] = halvings;
+        Arc::new(stress)
+    }
+
     /// Turns it on for all threads that start from now on.
     pub fn begin_for_process(self: Arc<Stress>) {
         assert!(OF_PROCESS.set(self).is_ok(), "a process has one seed");

@@ -92,6 +92,8 @@ pub struct Writes {
     pub memory_max: usize,
     /// The size of a command's `Quota`.
     pub quota_bytes: usize,
+    /// Set if the reply is streamed.
+    pub(crate) outlet: Option<std::rc::Rc<super::outlet::Outlet>>,
     /// Counts writes of values and nodes: see `Db::run`.
     pub(crate) revision: u32,
     /// The original key of each renamed sorted set, by the id of its rank index.
@@ -144,6 +146,7 @@ impl Writes {
             memory: 0,
             memory_max: usize::MAX,
             quota_bytes: REDIS_ANSWER_BYTES_MAX,
+            outlet: None,
             revision: 0,
             renamed: BTreeMap::new(),
             has_parts: false,

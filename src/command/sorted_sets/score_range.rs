@@ -192,6 +192,7 @@ impl Asked {
             set.walk(db, from, self.is_back, &mut |member, score| {
                 quota.answer(member.len() + if self.with_scores { SCORE_TEXT_BYTES } else { 0 })?;
                 put_member(out, member, self.with_scores.then_some(score));
+                quota.pass_on(out);
                 left -= 1;
                 Ok(left > 0)
             })?;

@@ -157,7 +157,9 @@ pub(crate) fn all(
     members.walk(db, &mut |first, second| {
         let before = out.out.len();
         show(out, first, second);
-        quota.answer(out.out.len() - before).map(|()| true)
+        quota.answer(out.out.len() - before)?;
+        quota.pass_on(out);
+        Ok(true)
     })
 }
 

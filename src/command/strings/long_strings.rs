@@ -4,8 +4,9 @@
 //! A string goes into pieces when it is set with more than `WHOLE_BYTES_MAX`, or when a part of it changes and it has more than one piece.
 //! It stays there until it is replaced. Every change writes its head, so that the key gets a new version.
 
+use crate::db::outlet::piece_bytes;
 use crate::db::stress::{self, Path, Size};
-use crate::db::{CommandError, Content, Db, Done, New, Space, Stored, WRONG_TYPE};
+use crate::db::{COPIED_BYTES_MAX, CommandError, Content, Db, Done, New, Space, Stored, WRONG_TYPE};
 use crate::storage::collection::{COUNTED_LAYOUT, body};
 use crate::storage::pieces::{PIECE_BYTES, Pieces, PiecesBuilder, Show};
 use ringkv_base::limits::{STRING_BYTES_MAX, VALUE_BYTES_MAX};
@@ -55,12 +56,17 @@ impl Text {
             None => Ok(None),
             Some(Stored { content: Content::String(bytes), deadline_ms }) => Ok(Some(Text { len: bytes.len(), deadline_ms, pieces: None })),
             Some(Stored { content: Content::Collection { of: CollectionType::String, bytes }, deadline_ms }) => {
-                pieces_of(bytes).map(|pieces| Some(Text { len: pieces.len(), deadline_ms, pieces: Some(pieces) }))
+                Text::of_head(bytes).map(|text| Some(Text { deadline_ms, ..text }))
             }
             Some(_) => Err(WRONG_TYPE.into()),
         });
         let whole_len = db.keys.set_window(None);
         Ok(found??.map(|text| Text { len: whole_len.unwrap_or(text.len), ..text }))
+    }
+
+    /// The string in pieces that has this head, without its deadline.
+    pub(crate) fn of_head(head: &[u8]) -> Result<Text, CommandError> {
+        pieces_of(head).map(|pieces| Text { len: pieces.len(), deadline_ms: 0, pieces: Some(pieces) })
     }
 
     /// Like `open`, but a missing key is an empty string.
@@ -99,9 +105,18 @@ impl Text {
 
     /// Replies with a range that lies before the end.
     pub(crate) fn answer(&self, db: &mut Db<'_>, key: &[u8], range: Range<usize>, out: &mut Answer<'_>) -> Done {
-        db.quota().value(range.len())?;
-        out.begin_bulk(range.len());
-        self.read(db, key, range, out.out)?;
+        let mut quota = db.quota();
+        quota.value(range.len())?;
+        let step = if quota.is_streamed() { piece_bytes() } else { COPIED_BYTES_MAX };
+        out.begin_bulk_within(range.len(), if quota.is_streamed() { step } else { usize::MAX });
+        for start in range.clone().step_by(step) {
+            // Holes take no lookup, so nothing else would end the slice.
+            if start > range.start {
+                quota.pass_on(out);
+                db.pause()?;
+            }
+            self.read(db, key, start..range.end.min(start + step), out.out)?;
+        }
         out.end_bulk();
         Ok(())
     }

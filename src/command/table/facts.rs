@@ -50,6 +50,8 @@ pub enum Flag {
     ReadsFeed,
     /// It is a read with a small answer, so many of them may be in flight to a namespace with a conflict policy.
     SmallRead,
+    /// It can pass a large reply on in pieces: see `db::outlet`.
+    Streams,
     /// ACL rules treat the word after STORE or STOREDIST as a key that it writes.
     StoreOption,
 }

@@ -16,7 +16,6 @@ use crate::memory::cache::CacheStats;
 use ringkv_base::prefetch::prefetch;
 use ringkv_base::record::{Kind, NamespaceId, Record, Token, vnode_of};
 use ringkv_io::pages::{HUGE_PAGE_BYTES, Pages};
-use ringkv_io::spill;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
@@ -645,9 +644,7 @@ impl State {
 
     fn make_room(&mut self, bytes: usize) {
         let mut kept = 0;
-        // The log grows without the allocator, so it cannot spill. It keeps its size while RAM is short.
-        let ram_bytes = if spill::is_short() { (self.small.bytes + self.main.bytes).max(self.chunk_bytes) } else { usize::MAX };
-        while self.small.bytes + self.main.bytes + bytes > self.log_bytes_max.min(ram_bytes) && self.look_at_oldest(&mut kept) {}
+        while self.small.bytes + self.main.bytes + bytes > self.log_bytes_max && self.look_at_oldest(&mut kept) {}
     }
 
     /// Looks at the oldest entry of the log that has more than its share: it goes, or is kept in the main log. False: both are empty.

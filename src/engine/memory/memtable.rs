@@ -110,7 +110,7 @@ impl Arena {
             let capacity = bytes.max(self.chunk_bytes);
             // An oversized chunk frees spare chunks of the same total size.
             let spare = self.spare.drain(self.spare.len().saturating_sub(capacity.div_ceil(self.chunk_bytes))..).next();
-            let pages = spare.filter(|pages| pages.len() == capacity).unwrap_or_else(|| Pages::to_fill(capacity));
+            let pages = spare.filter(|pages| pages.len() == capacity).unwrap_or_else(|| Pages::new(capacity));
             self.chunks.push(Chunk { pages, used: 0 });
             self.reserved_bytes += capacity;
             // An oversized chunk takes as many chunk numbers as it covers.
@@ -708,7 +708,7 @@ impl Memtable {
         let bytes = self.config.chunk_bytes;
         let chunks = &mut flushed.arena.chunks;
         let wanted = if bytes < HUGE_PAGE_BYTES { 0 } else { chunks.len().saturating_sub(self.arena.spare.len()) };
-        let is_huge_page = |chunk: &mut Chunk| chunk.pages.len() == bytes && !chunk.pages.is_spilled();
+        let is_huge_page = |chunk: &mut Chunk| chunk.pages.len() == bytes;
         self.arena.spare.extend(chunks.extract_if(.., is_huge_page).take(wanted).map(|chunk| chunk.pages));
     }
 

@@ -5,7 +5,8 @@
 
 use crate::EngineError;
 use crate::folder::snapshot::Image;
-use crate::memory::memtable::Memtable;
+use crate::format::parse_cell;
+use crate::memory::memtable::{Memtable, MemtableConfig};
 use crate::store::Engine;
 use crate::store::batch::KeyRef;
 use crate::store::read::{Lookup, ReadCell, Whole, join_memtables, read_chunks};
@@ -15,6 +16,11 @@ use ringkv_base::record::{Body, Kind, NamespaceId, Record, Token};
 use ringkv_base::time::WallMs;
 use ringkv_io::Boxed;
 use std::path::Path;
+use std::rc::Rc;
+
+/// A copy of so many bytes of small cells takes a few milliseconds.
+const COPIED_BYTES_MAX: usize = 1 << 20;
+const COPY_CHUNK_BYTES: usize = 64 * 1024;
 
 /// See the module.
 pub struct Frozen {
@@ -33,9 +39,29 @@ impl Engine {
             Frozen { engine: self.clone(), image: Image { memtables, ..core.tables.image() } }
         })
     }
+
+    /// `freeze` for reads only. A small memtable is copied and not sealed, so that such a read writes nothing to the disk.
+    pub fn freeze_for_reads(&self) -> Option<Frozen> {
+        let (core, last) = (&self.core, self.last());
+        if self.is_voiding() || core.mems.borrow().active.live_bytes() > COPIED_BYTES_MAX {
+            return self.freeze();
+        }
+        let (mems, mut copy) =
+            (core.mems.borrow(), Memtable::new(MemtableConfig { chunk_bytes: COPY_CHUNK_BYTES, ..core.memtable_config() }));
+        for (place, cell) in mems.active.sorted() {
+            copy.insert(place, &parse_cell(cell).expect("a cell that was encoded here"), last);
+        }
+        let memtables = mems.sealed.iter().map(|sealed| (sealed.table.clone(), sealed.last)).chain([(Rc::new(copy), last)]).collect();
+        Some(Frozen { engine: self.clone(), image: Image { memtables, ..core.tables.image() } })
+    }
 }
 
 impl Frozen {
+    /// The memory that it keeps from being freed.
+    pub fn memory_bytes(&self) -> usize {
+        self.memtables().map(Memtable::bytes).sum()
+    }
+
     pub fn engine(&self) -> &Engine {
         &self.engine
     }

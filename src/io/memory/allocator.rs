@@ -3,11 +3,8 @@
 //!
 //! mimalloc goes through a whole page before it gives a freed piece out again, so each new piece misses the processor's nearest cache. A
 //! thread with an executor therefore keeps the pieces that it has freed last, and takes these first.
-//!
-//! A piece of any size comes from the spill file if RAM has no room for it. See `spill`.
 
 use super::ledger;
-use super::spill::{self, Purpose};
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -98,107 +95,16 @@ pub(crate) fn keep_spare_pieces() {
     }
 }
 
-/// Frees this thread's spare pieces if some may be spilled. Those would be used again and again. Cores call this now and then.
-pub fn free_spilled_spares() {
-    if spill::stats().is_none_or(|stats| stats.bytes == 0) {
-        return;
-    }
-    for class in 0..CLASSES {
-        while let Some(piece) = SPARE.with(|classes| classes[class].take()) {
-            // SAFETY: nobody uses a spare piece, and `Small` has made it with the layout of its class.
-            unsafe { Small.dealloc(piece, Layout::from_size_align_unchecked((class + 1) * STEP_BYTES, STEP_BYTES)) };
-        }
-    }
-}
-
-/// A piece of the spill file, if RAM has no room.
-#[inline(always)]
-fn spilled(layout: Layout, purpose: Purpose) -> Option<*mut u8> {
-    if spill::fits_ram(layout.size(), layout.size()) { None } else { spill::allocate(layout, purpose) }
-}
-
-/// mimalloc, or the spill file.
-struct Small;
-
-// SAFETY: the address of a piece tells which of the two has made it.
-unsafe impl GlobalAlloc for Small {
-    // SAFETY: the caller keeps the contract of `GlobalAlloc`.
-    #[inline(never)]
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: `MiMalloc` has the same contract.
-        spilled(layout, Purpose::Plain).unwrap_or_else(|| unsafe { MiMalloc.alloc(layout) })
-    }
-
-    // SAFETY: the caller keeps the contract of `GlobalAlloc`.
-    #[inline(never)]
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as in `alloc`.
-        spilled(layout, Purpose::Zeroed).unwrap_or_else(|| unsafe { MiMalloc.alloc_zeroed(layout) })
-    }
-
-    // SAFETY: the caller keeps the contract of `GlobalAlloc`.
-    #[inline]
-    unsafe fn dealloc(&self, piece: *mut u8, layout: Layout) {
-        // SAFETY: the caller has given the piece up, and it goes back to its maker.
-        unsafe { if spill::contains(piece) { spill::free(piece, layout) } else { MiMalloc.dealloc(piece, layout) } }
-    }
-}
-
-/// The system's allocator, or the spill file. It also reports to the simulator's `ledger`.
+/// The system's allocator. It also reports to `Growth`, and to the simulator's `ledger`.
 struct Large;
 
-fn tracked(piece: *mut u8, bytes: usize) -> *mut u8 {
-    spill::track(piece, bytes);
-    piece
-}
-
-impl Large {
-    /// # Safety
-    /// As for `dealloc`.
-    #[inline]
-    unsafe fn free(piece: *mut u8, layout: Layout) {
-        spill::untrack(piece, layout.size());
-        // SAFETY: the caller has given the piece up, and it goes back to its maker.
-        unsafe { if spill::contains(piece) { spill::free(piece, layout) } else { System.dealloc(piece, layout) } }
-    }
-
-    /// # Safety
-    /// As for `realloc`.
-    #[inline]
-    unsafe fn resize(piece: *mut u8, old: Layout, bytes: usize) -> *mut u8 {
-        // SAFETY: the caller promises that `bytes` with this alignment is a layout. A piece is resized by its maker, or is copied into a
-        // new one, which cannot overlap it, up to the smaller size.
-        unsafe {
-            let new = Layout::from_size_align_unchecked(bytes, old.align());
-            let moved = if spill::contains(piece) {
-                if spill::resize(piece, old, new) {
-                    return piece;
-                }
-                spilled(new, Purpose::Growing).unwrap_or_else(|| tracked(System.alloc(new), bytes))
-            } else if !spill::fits_ram(bytes, bytes.saturating_sub(old.size()))
-                && let Some(moved) = spill::allocate(new, Purpose::Growing)
-            {
-                moved
-            } else {
-                spill::untrack(piece, old.size());
-                return tracked(System.realloc(piece, old, bytes), bytes);
-            };
-            if !moved.is_null() {
-                moved.copy_from_nonoverlapping(piece, old.size().min(bytes));
-                Large::free(piece, old);
-            }
-            moved
-        }
-    }
-}
-
-// SAFETY: the address of a piece tells which of the two has made it. The ledger touches no piece and does not unwind.
+// SAFETY: `System` makes and frees all pieces. The ledger touches no piece and does not unwind.
 unsafe impl GlobalAlloc for Large {
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: `System` has the same contract.
-        let piece = spilled(layout, Purpose::Plain).unwrap_or_else(|| tracked(unsafe { System.alloc(layout) }, layout.size()));
+        let piece = unsafe { System.alloc(layout) };
         ledger::record(null_mut(), piece, layout.size());
         Growth::record(0, layout.size());
         piece
@@ -208,7 +114,7 @@ unsafe impl GlobalAlloc for Large {
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as in `alloc`.
-        let piece = spilled(layout, Purpose::Zeroed).unwrap_or_else(|| tracked(unsafe { System.alloc_zeroed(layout) }, layout.size()));
+        let piece = unsafe { System.alloc_zeroed(layout) };
         ledger::record(null_mut(), piece, layout.size());
         Growth::record(0, layout.size());
         piece
@@ -220,14 +126,14 @@ unsafe impl GlobalAlloc for Large {
         ledger::record(piece, null_mut(), 0);
         Growth::record(layout.size(), 0);
         // SAFETY: as in `alloc`.
-        unsafe { Large::free(piece, layout) }
+        unsafe { System.dealloc(piece, layout) }
     }
 
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
     #[inline(never)]
     unsafe fn realloc(&self, piece: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         // SAFETY: as in `alloc`.
-        let new = unsafe { Large::resize(piece, layout, bytes) };
+        let new = unsafe { System.realloc(piece, layout, bytes) };
         if !new.is_null() {
             ledger::record(piece, new, bytes);
             Growth::record(layout.size(), bytes);
@@ -261,10 +167,10 @@ unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some((class, whole)) = class_of(layout) else {
             // SAFETY: both ask of the layout what our caller promises.
-            return unsafe { if is_small(layout.size()) { Small.alloc(layout) } else { Large.alloc(layout) } };
+            return unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { Large.alloc(layout) } };
         };
         // SAFETY: no class is of size 0.
-        SPARE.with(|classes| classes[class].take()).unwrap_or_else(|| unsafe { Small.alloc(whole) })
+        SPARE.with(|classes| classes[class].take()).unwrap_or_else(|| unsafe { MiMalloc.alloc(whole) })
     }
 
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
@@ -272,7 +178,7 @@ unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let layout = class_of(layout).map_or(layout, |(_, whole)| whole);
         // SAFETY: as in `alloc`.
-        unsafe { if is_small(layout.size()) { Small.alloc_zeroed(layout) } else { Large.alloc_zeroed(layout) } }
+        unsafe { if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { Large.alloc_zeroed(layout) } }
     }
 
     // SAFETY: the caller keeps the contract of `GlobalAlloc`.
@@ -280,12 +186,12 @@ unsafe impl GlobalAlloc for BySize {
     unsafe fn dealloc(&self, piece: *mut u8, layout: Layout) {
         let Some((class, whole)) = class_of(layout) else {
             // SAFETY: the size chooses the allocator that made the piece.
-            return unsafe { if is_small(layout.size()) { Small.dealloc(piece, layout) } else { Large.dealloc(piece, layout) } };
+            return unsafe { if is_small(layout.size()) { MiMalloc.dealloc(piece, layout) } else { Large.dealloc(piece, layout) } };
         };
-        // SAFETY: the caller has given the piece up. `Small` has made it with this layout, and takes it back from any thread.
+        // SAFETY: the caller has given the piece up. mimalloc has made it with this layout, and takes it back from any thread.
         unsafe {
             if !SPARE.with(|classes| classes[class].keep(piece)) {
-                Small.dealloc(piece, whole);
+                MiMalloc.dealloc(piece, whole);
             }
         }
     }

@@ -6,4 +6,3 @@ pub mod large;
 pub mod ledger;
 pub mod pages;
 pub(crate) mod pool;
-pub mod spill;

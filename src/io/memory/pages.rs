@@ -3,7 +3,6 @@
 //! A random access into a few hundred MiB of 4 KiB pages misses the translation cache nearly always, and on a virtual machine such a miss
 //! walks two page tables. With 2 MiB pages it hits. The memory is reserved at once and taken from the host only where it is touched.
 
-use super::spill;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
@@ -39,15 +38,6 @@ impl Pages {
         assert!((LINE_BYTES..=HUGE_PAGE_BYTES).contains(&align));
         let mapped = if bytes >= HUGE_PAGE_BYTES && !cfg!(miri) { Pages::map(bytes) } else { None };
         mapped.unwrap_or_else(|| Pages::on_heap(bytes, align))
-    }
-
-    /// Like `new`, for bytes that will all be written soon. They spill if RAM has no room.
-    pub fn to_fill(bytes: usize) -> Pages {
-        if spill::fits_ram(bytes, bytes) { Pages::new(bytes) } else { Pages::on_heap(bytes, LINE_BYTES) }
-    }
-
-    pub fn is_spilled(&self) -> bool {
-        spill::contains(self.start)
     }
 
     fn on_heap(bytes: usize, align: usize) -> Pages {

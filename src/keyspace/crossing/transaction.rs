@@ -29,6 +29,7 @@ use ringkv_engine::EngineError;
 use ringkv_feed::change::Recorded;
 use ringkv_feed::state::Role;
 use ringkv_runtime::flow::account::{Lease, Stage};
+use ringkv_runtime::flow::overdraft::{Builder, NO_MEMORY, Verdict};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_spread::locks::{Claim, Mode, Owner};
 use ringkv_wire::command::Durability;
@@ -145,6 +146,8 @@ pub struct Transaction {
     pub(super) is_replay: bool,
     reserved: usize,
     reservation: Option<Lease>,
+    /// Set once it has run as a long command.
+    builder: Option<Box<Builder>>,
 }
 
 impl Drop for Transaction {
@@ -177,6 +180,7 @@ impl Transaction {
             is_replay: false,
             reserved: LOADED_BYTES_FREE,
             reservation: None,
+            builder: None,
         }
     }
 
@@ -191,6 +195,7 @@ impl Transaction {
             };
             self.release();
             if !matches!(tried, Err(Stop::Again)) {
+                self.builder = None;
                 return tried;
             }
             begun = Box::pin(self.begin_again()).await;
@@ -230,6 +235,10 @@ impl Transaction {
         }
         if let Some((part, key)) = self.order.take() {
             crossing.ask(part, Request::StoreOrder(key)).await?;
+        }
+        if let Some(builder) = self.builder.as_mut().filter(|builder| builder.is_behind()) {
+            self.reservation = None;
+            builder.wait().await;
         }
         if self.reserved > LOADED_BYTES_FREE && self.reservation.is_none() {
             self.reservation = Some(crossing.common.admit.account.reserve(Stage::Fetch, self.reserved).await);
@@ -432,6 +441,16 @@ impl Transaction {
         Ok(())
     }
 
+    /// See `Builder::check`.
+    async fn check_memory(&mut self, built_bytes: usize, due_bytes: usize) -> Result<(), Stop> {
+        let builder = self.builder.get_or_insert_with(|| Box::new(Builder::new(&self.crossing.common)));
+        match builder.check(built_bytes, due_bytes).await {
+            Verdict::GoOn => Ok(()),
+            Verdict::Wait => Err(Stop::Again),
+            Verdict::Refuse => Err(Stop::Refused(NO_MEMORY.to_owned())),
+        }
+    }
+
     /// Gets everything that a job has stopped for.
     async fn load(&mut self) -> Result<(), Stop> {
         if std::mem::take(&mut self.fetched.borrow_mut().wants_functions)
@@ -513,7 +532,11 @@ impl Transaction {
         }
         let running = CommandCoroutine::begin(move |yielder| run(Some(yielder))).map_err(EngineError::from)?;
         let ran = Box::pin(self.run_long(running)).await?;
-        self.ended(ran)?.ok_or(Stop::Failed(EngineError::Overloaded))
+        let (given, outcome) = self.ended(ran)?.ok_or(Stop::Failed(EngineError::Overloaded))?;
+        // The commit encodes all writes into messages for their hosts.
+        let written_bytes = outcome.shares.iter().map(Share::record_bytes).sum();
+        Box::pin(self.check_memory(written_bytes, written_bytes)).await?;
+        Ok((given, outcome))
     }
 
     /// Returns `None` if the job lacks values or time.
@@ -543,6 +566,7 @@ impl Transaction {
             crossing.ask_all(self.visited.iter().map(busy)).await;
         }
         loop {
+            self.check_memory(running.built_bytes(), 0).await?;
             self.reserve(running.built_bytes().saturating_sub(BUILT_BYTES_FREE))?;
             match running.resume() {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(crossing.common.io.now())) => {

@@ -27,7 +27,8 @@ use ringkv_engine::EngineError;
 use ringkv_io::allocator::Growth;
 use ringkv_io::signal::race;
 use ringkv_io::{Boxed, Class};
-use ringkv_runtime::flow::account::{Lease, Stage};
+use ringkv_runtime::flow::account::{Account, Lease, Stage};
+use ringkv_runtime::flow::overdraft::{Builder, NO_MEMORY, Verdict};
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::Answer;
 use std::cell::RefCell;
@@ -41,6 +42,8 @@ const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const RECORD_ROWS_MAX: usize = 8192;
 /// A long command builds so much without the account. Each database runs one at a time.
 pub(crate) const BUILT_BYTES_FREE: usize = 1 << 20;
+/// A large commit takes about 1 / this of its writes' memory beside them.
+const COMMIT_PART: usize = 2;
 
 /// A running long command, which ends with a `T`.
 pub(crate) struct CommandCoroutine<T: 'static> {
@@ -85,24 +88,69 @@ fn record_bytes(writes: &Writes) -> usize {
     writes.bytes() + CELL_BYTES * writes.len()
 }
 
-/// Makes the lease cover what a long command has built. False: there is no room, and the command must start again.
-fn pay(lease: &Lease, built_bytes: usize, may_restart: bool) -> bool {
-    let more = built_bytes.saturating_sub(BUILT_BYTES_FREE + lease.bytes());
-    if more > 0 && !lease.try_grow(more, more) {
-        if may_restart {
-            return false;
-        }
-        lease.resize(lease.bytes() + more);
+/// What the caller of `run_long` is asked.
+#[derive(Clone, Copy)]
+pub struct Checks<'a> {
+    /// Asked once other writers are kept out. True: the commands do not run.
+    pub is_lost: &'a dyn Fn() -> bool,
+    pub has_room: HasRoom<'a>,
+    /// Asked between slices with the bytes built so far, while other writers are kept out. True: the run ends with `Retry::Room`.
+    pub stops_at: &'a dyn Fn(usize) -> bool,
+}
+
+impl<'a> Checks<'a> {
+    pub fn new(is_lost: &'a dyn Fn() -> bool, has_room: HasRoom<'a>) -> Checks<'a> {
+        Checks { is_lost, has_room, stops_at: &|_| false }
     }
-    true
+}
+
+/// Pays for what a long command builds.
+struct Payer {
+    lease: Lease,
+    /// Upkeep has none, because a command with the overdraft may wait for it.
+    builder: Option<Builder>,
+}
+
+impl Payer {
+    /// See `Builder::check`. False: there is no room, and the command must start again.
+    ///
+    /// # Errors
+    /// The process is at its memory limit.
+    async fn pay(&mut self, built_bytes: usize, due_bytes: usize, may_restart: bool) -> Result<bool, EngineError> {
+        if let Some(builder) = &mut self.builder {
+            match builder.check(built_bytes, due_bytes).await {
+                Verdict::Refuse => return Err(EngineError::Stopped(NO_MEMORY.to_owned())),
+                Verdict::Wait if may_restart => return Ok(false),
+                Verdict::Wait | Verdict::GoOn => {}
+            }
+        }
+        let more = built_bytes.saturating_sub(BUILT_BYTES_FREE + self.lease.bytes());
+        if more > 0 && !self.lease.try_grow(more, more) {
+            if may_restart {
+                return Ok(false);
+            }
+            self.lease.resize(self.lease.bytes() + more);
+        }
+        Ok(true)
+    }
+
+    /// Waits until a command that holds no lock may build `bytes`.
+    async fn wait(&mut self, account: &Rc<Account>, bytes: usize) {
+        self.lease.resize(0);
+        account.count_slowed(Stage::Build);
+        if let Some(builder) = &mut self.builder {
+            builder.wait().await;
+        }
+        self.lease = account.reserve(Stage::Build, bytes).await;
+    }
 }
 
 /// How one run of a long command has ended.
 enum Outcome {
     Committed(Receipt, Vec<u8>),
     Retry(Retry),
-    /// The account has no room for the bytes that it has built.
-    Unpaid(usize),
+    /// There is no room for the bytes that it has built.
+    Unpaid(usize, Payer),
 }
 
 /// While this guard lives, the sweep skips the database's new nodes.
@@ -115,7 +163,7 @@ impl Unfinished {
     }
 
     /// Waits until a commit is stored, and frees its memory in slices. Other writers stay out until then.
-    async fn end(self, storing: Option<Boxed<'static, ()>>, mut writes: Writes, _held: (Option<Held>, Lease)) {
+    async fn end(self, storing: Option<Boxed<'static, ()>>, mut writes: Writes, _held: (Option<Held>, Payer)) {
         if let Some(storing) = storing {
             storing.await;
         }
@@ -140,8 +188,8 @@ struct LongLocks {
 }
 
 impl DatabasePart {
-    /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` without running them if `is_lost` is true once
-    /// other writers are kept out. `is_alone` says that the caller already holds the database exclusively.
+    /// Runs slow commands atomically, and returns their receipt and replies. Returns `None` if `checks.is_lost` says so.
+    /// `is_alone` says that the caller already holds the database exclusively.
     ///
     /// In a cluster, a client's command returns in the turn of its commit, so that its note has its reply. The database may admit nobody
     /// for a while after that.
@@ -153,23 +201,24 @@ impl DatabasePart {
         program: Portion,
         (is_alone, is_resp3): (bool, bool),
         guard: Guard,
-        (is_lost, has_room): (&dyn Fn() -> bool, HasRoom<'_>),
+        checks: Checks<'_>,
     ) -> Result<Option<(Receipt, Vec<u8>)>, RunError> {
         let has_script = program.steps().any(|step| matches!(step.run, Work::Script(_)));
         let account = &self.shared.common.admit.account;
-        let mut lease = account.charge(Stage::Build, 0);
+        let builder = (guard == Guard::Owner).then(|| Builder::new(&self.shared.common));
+        let mut payer = Payer { lease: account.charge(Stage::Build, 0), builder };
         loop {
             let locks = Box::pin(self.lock_for_long(is_alone, has_script)).await.map_err(RunError::Failed)?;
-            if is_lost() {
+            if (checks.is_lost)() {
                 return Ok(None);
             }
-            match self.run_in_slices(program.clone(), is_resp3, guard, has_room, locks, lease).await.map_err(RunError::Failed)? {
+            match self.run_in_slices(program.clone(), is_resp3, guard, checks, locks, payer).await.map_err(RunError::Failed)? {
                 Outcome::Committed(receipt, answers) => return Ok(Some((receipt, answers))),
                 Outcome::Retry(retry) => return Err(RunError::Retry(retry)),
                 // It has no lock now. With twice as much, it starts again only a few times.
-                Outcome::Unpaid(bytes) => {
-                    account.count_slowed(Stage::Build);
-                    lease = Box::pin(account.reserve(Stage::Build, 2 * bytes)).await;
+                Outcome::Unpaid(bytes, unpaid) => {
+                    payer = unpaid;
+                    Box::pin(payer.wait(account, 2 * bytes)).await;
                 }
             }
         }
@@ -200,9 +249,9 @@ impl DatabasePart {
         program: Portion,
         is_resp3: bool,
         guard: Guard,
-        has_room: HasRoom<'_>,
+        checks: Checks<'_>,
         LongLocks { quiet, machine }: LongLocks,
-        lease: Lease,
+        mut payer: Payer,
     ) -> Result<Outcome, EngineError> {
         let io = self.io();
         let mut attempt = Attempt::new(self);
@@ -225,8 +274,10 @@ impl DatabasePart {
         // Its caller's lock cannot be given up here, and a killed script must stay killed.
         let (mut built_bytes, may_restart) = (0, |ended: &Ended| quiet.is_some() && ended.get().is_none());
         let (computed, answers) = loop {
-            if !pay(&lease, running.built_bytes(), may_restart(&running.ended)) {
-                return Ok(Outcome::Unpaid(running.built_bytes()));
+            if (checks.stops_at)(running.built_bytes()) {
+                return Ok(Outcome::Retry(Retry::Room(running.built_bytes())));
+            } else if !payer.pay(running.built_bytes(), 0, may_restart(&running.ended)).await? {
+                return Ok(Outcome::Unpaid(running.built_bytes(), payer));
             }
             match running.resume() {
                 CoroutineResult::Yield(_) if noted.as_ref().is_some_and(|script| script.is_overdue(io.now())) => {
@@ -243,12 +294,12 @@ impl DatabasePart {
             }
         };
         let written_bytes = computed.as_ref().map_or(0, |computed| computed.writes.memory());
-        if !pay(&lease, written_bytes, may_restart(&running.ended)) {
-            return Ok(Outcome::Unpaid(written_bytes));
+        if !payer.pay(written_bytes, written_bytes / COMMIT_PART, may_restart(&running.ended)).await? {
+            return Ok(Outcome::Unpaid(written_bytes, payer));
         }
         drop((running, machine));
         let mut computed = match computed {
-            Ok(_) if lacks_room(has_room, answers.len()) => return Ok(Outcome::Retry(Retry::Room(answers.len()))),
+            Ok(_) if lacks_room(checks.has_room, answers.len()) => return Ok(Outcome::Retry(Retry::Room(answers.len()))),
             Ok(computed) => computed,
             Err(RunError::Failed(error)) => return Err(error),
             Err(RunError::Retry(foreign @ Retry::Barred(Barred::Foreign))) => return Ok(Outcome::Retry(foreign)),
@@ -260,7 +311,7 @@ impl DatabasePart {
         let storing = committed.as_mut().ok().and_then(|committed| committed.storing.take());
         if storing.is_some() || computed.writes.dismantle() {
             let is_noted = quiet.is_some() && guard == Guard::Owner && self.engine().has_journal();
-            let ending = unfinished.end(storing, computed.writes, (quiet, lease));
+            let ending = unfinished.end(storing, computed.writes, (quiet, payer));
             if is_noted { drop(io.spawn(Class::Foreground, ending)) } else { ending.await }
         }
         Ok(Outcome::Committed(committed?.receipt, answers))

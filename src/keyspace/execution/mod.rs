@@ -4,7 +4,7 @@ pub(crate) mod commit;
 pub(crate) mod computed;
 pub mod cut_gate;
 mod load_ahead;
-pub(crate) mod long;
+pub mod long;
 pub(crate) mod pins;
 pub mod program;
 pub(crate) mod queue;

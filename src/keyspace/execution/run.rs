@@ -23,6 +23,7 @@ use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_runtime::flow::account::{Lease, Stage};
+use ringkv_runtime::flow::overdraft::NO_MEMORY;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::resp::{Answer, Args};
 use std::cell::{Cell, RefCell};
@@ -262,12 +263,11 @@ impl From<EngineError> for RunError {
 
 /// The Redis error reply for a storage error. It begins with a code that client libraries know.
 pub fn storage_error(error: &EngineError) -> String {
+    const REPLIES: [&str; 6] = [CLUSTER_DOWN, "BUSY ", READONLY, DIVERGED, TOO_SLOW, NO_MEMORY];
     match error {
         EngineError::DiskFull => DISK_FULL.to_owned(),
         EngineError::TooLarge => format!("{TOO_MUCH} (see --memory), or has run into another bound. Nothing of it has happened"),
-        EngineError::Stopped(why) if [CLUSTER_DOWN, "BUSY ", READONLY, DIVERGED, TOO_SLOW].iter().any(|start| why.starts_with(start)) => {
-            why.clone()
-        }
+        EngineError::Stopped(why) if REPLIES.iter().any(|start| why.starts_with(start)) => why.clone(),
         other => format!("MISCONF {other}"),
     }
 }

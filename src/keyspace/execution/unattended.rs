@@ -1,6 +1,7 @@
 //! Runs commands that have no session on this core: internal ones, and those that another core or node sends to their partition.
 
 use crate::database::DatabasePart;
+use crate::execution::long::Checks;
 use crate::execution::program::{Portion, Program, Step, Work};
 pub use crate::execution::run::LOADS_MAX;
 use crate::execution::run::{Attempt, Barred, Bundle, Retry, RunError, free_reply_bytes, storage_error};
@@ -258,7 +259,7 @@ impl DatabasePart {
                     drop(attempt);
                     let steps: Vec<Step<'_>> = job.program.steps(range.clone()).collect();
                     let has_room = |bytes| bytes <= job.reply_bytes_max();
-                    match self.run_long(Portion::of(&steps), (false, job.is_resp3), guard, (&is_swapped, &has_room)).await {
+                    match self.run_long(Portion::of(&steps), (false, job.is_resp3), guard, Checks::new(&is_swapped, &has_room)).await {
                         Ok(Some((receipt, mut bytes))) => {
                             move_behind(&mut replies.bytes, &mut bytes);
                             replies.receipt = replies.receipt.and(receipt);

@@ -33,6 +33,9 @@ pub struct Forwarded {
     pub allowance: Option<usize>,
 }
 
+/// The allowance of a single read whose sender passes the reply on in pieces. Leaders before release 0.1.15 send it whole.
+pub const TAKES_PIECES: usize = usize::MAX - 1;
+
 #[inline]
 pub(crate) fn may_write(row: &CommandSpec) -> bool {
     row.is_write || matches!(row.how, How::Eval)

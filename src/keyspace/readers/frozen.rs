@@ -72,6 +72,7 @@ struct FrozenView<'a> {
     loaded: &'a RefCell<Loaded>,
     yielder: &'a Yielder<'a>,
     missing: Vec<(Space, Vec<u8>)>,
+    is_declined: bool,
 }
 
 impl Keyspace for FrozenView<'_> {
@@ -104,7 +105,14 @@ impl Keyspace for FrozenView<'_> {
     }
 
     fn new_id(&mut self) -> u64 {
-        unreachable!("a reader writes no nodes")
+        self.is_declined = true;
+        0
+    }
+
+    /// Only the memory of the present has the order of a busy sorted set.
+    fn need_index(&mut self, _: u64) -> Done {
+        self.is_declined = true;
+        Err("ERR the order of this sorted set is not stored".into())
     }
 
     fn has_nodes(&self) -> bool {
@@ -146,7 +154,7 @@ impl FrozenDatabase<'_> {
     /// Runs `read` to its end. `go_on` is awaited whenever the reader yields, and false stops it.
     ///
     /// # Errors
-    /// An error reply: the disk failed, the data makes no sense, or the reader was stopped.
+    /// An error reply: the disk failed, the data makes no sense, or the reader was stopped. `Retry`: `read` needs the live database.
     pub(crate) async fn read<T: 'static>(
         &self,
         read: impl FnOnce(&mut Db<'_>, &Yielder<'_>) -> Result<T, CommandError> + 'static,
@@ -158,8 +166,9 @@ impl FrozenDatabase<'_> {
         let (loaded, now_ms, io) = (Rc::<RefCell<Loaded>>::default(), self.now_ms, self.database.io);
         let shown = loaded.clone();
         let running = CommandCoroutine::begin(move |yielder| {
-            let mut view = FrozenView { loaded: &shown, yielder, missing: Vec::new() };
-            read(&mut Db::new(&mut view, &mut Writes::new(false, 0), &mut Prng::new(0), now_ms), yielder)
+            let mut view = FrozenView { loaded: &shown, yielder, missing: Vec::new(), is_declined: false };
+            let done = read(&mut Db::new(&mut view, &mut Writes::new(false, 0), &mut Prng::new(0), now_ms), yielder);
+            if view.is_declined { Err(CommandError::Retry) } else { done }
         });
         let mut running = running.map_err(|error| failed(error.into()))?;
         while go_on().await {

@@ -7,4 +7,5 @@ mod listing;
 pub mod moment;
 pub mod reading;
 pub mod row_index;
+pub mod streamed;
 pub mod verify;

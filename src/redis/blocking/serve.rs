@@ -21,6 +21,7 @@ use ringkv_command::keys::type_of;
 use ringkv_engine::EngineError;
 use ringkv_io::{Class, Io, within};
 use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::long::Checks;
 use ringkv_keyspace::program::{Portion, Step, Work};
 use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, is_nothing, storage_error};
 use ringkv_keyspace::view::Guard;
@@ -390,7 +391,7 @@ async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Wai
         !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
     };
     let fits = |bytes| has_room(waiter, bytes) && !round.must_wait(redis, waiter, bytes);
-    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, (&is_needless, &fits)).await {
+    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, Checks::new(&is_needless, &fits)).await {
         Ok(done) => done,
         Err(RunError::Retry(Retry::Room(bytes))) if round.must_wait(redis, waiter, bytes) => {
             round.wanted_bytes = bytes;

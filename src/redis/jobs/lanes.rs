@@ -145,7 +145,11 @@ impl Sent {
         Rc::new(Job::new(state.job.commands.clone(), caller))
     }
 
-    /// The next bytes of an export. The leader then sends more.
+    pub(crate) fn has_piece(&self) -> bool {
+        self.state.borrow().piece.is_some()
+    }
+
+    /// The next bytes of an export or a streamed reply. The leader then sends more.
     pub fn take_piece(&self) -> Option<Vec<u8>> {
         let piece = self.state.borrow_mut().piece.take()?;
         self.lane.upgrade()?.tell(ToLeader::More { number: self.number });
@@ -431,7 +435,7 @@ impl Lane {
             FromLeader::Piece { number, bytes } => {
                 let sent = sent(number)?;
                 let state = &mut *sent.state.borrow_mut();
-                // Another leader would begin another file.
+                // Another leader would begin again.
                 (state.piece, state.tries) = (Some(bytes), usize::MAX);
             }
         }

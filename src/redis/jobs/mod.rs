@@ -199,6 +199,6 @@ pub(crate) trait JobOutput {
     fn send_shared(&self, reply: &Rc<Reply>, bytes: &[u8]) -> bool;
     /// Tells the sender again and again that the job blocks. The ids in `words` depend on `seen`. It returns when the job is served.
     fn keep_telling_wait<'a>(&'a self, seen: Receipt, until: Mono, words: Option<Args<'a>>) -> Boxed<'a, ()>;
-    /// Sends bytes of an export, and waits until the sender has taken them. False: the client has gone.
+    /// Sends bytes of an export or a streamed reply, and waits until the sender has taken them. False: the client has gone.
     fn send_piece(&self, bytes: Vec<u8>) -> Boxed<'_, bool>;
 }

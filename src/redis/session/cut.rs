@@ -1,4 +1,4 @@
-//! The command `CUT`, by which `ringkv backup` and `ringkv snapshot` use a cut (`crossing::cut`). docs/reference/protocol.md has its words.
+//! The command `CUT`, by which `ringkv backup` and `ringkv snapshot` use a cut (`crossing::cut`). src/tools/backup/cut.rs has its words.
 //!
 //! The client keeps all state, so each request may go through another node, and may be repeated.
 

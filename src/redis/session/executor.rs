@@ -3,26 +3,29 @@
 use super::gate::Gate;
 use super::output::Output;
 use super::routing::{Habit, Route};
+use super::stream::LargeReply;
 use crate::Redis;
 use crate::client::Client;
 use crate::pubsub::tracking::keys_read_by;
 use ringkv_base::limits::DATABASES;
 use ringkv_base::time::Mono;
 use ringkv_command::db::FIRST_SLICE;
-use ringkv_command::table::{How, Server};
+use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_engine::EngineError;
 use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::long::Checks;
 use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
+use ringkv_keyspace::streamed::{StreamedRead, streamed_from};
 use ringkv_keyspace::turns::Alone;
 use ringkv_keyspace::unattended::LOADS_MAX;
 use ringkv_keyspace::view::Guard;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_wire::call_id::CallId;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
@@ -120,6 +123,8 @@ pub(super) struct CommandRunner {
     pub output: Output,
     /// Set while a read-only command runs for a client that watches no key. It may then see a key's last durable value, not the newest.
     pub may_be_older: bool,
+    /// Set while a single command runs whose reply goes straight to the client. Only such a reply may be streamed.
+    pub streamed_row: Option<&'static CommandSpec>,
     /// The deadline of a native `call`. Blocking commands stop waiting then.
     pub deadline: Option<Mono>,
     /// The id of a native `call`, until its job is sent.
@@ -138,6 +143,7 @@ impl CommandRunner {
             database,
             output,
             may_be_older: false,
+            streamed_row: None,
             deadline: None,
             call_id: None,
             watched: Vec::new(),
@@ -297,13 +303,34 @@ impl CommandRunner {
                 is_swapped.get()
             }
         };
-        let has_room = |bytes| gate.admits(bytes);
-        let run = database.run_long(steps.to_portion(), (is_alone, is_resp3), Guard::Owner, (&is_off, &has_room));
+        let (portion, large, stream) = (steps.to_portion(), self.large_reply(), RefCell::new(None));
+        let streamed_from = streamed_from(&self.redis.common.admit.account);
+        let stops_at = |bytes| match large {
+            LargeReply::Built => false,
+            LargeReply::GivenBack(wanted) => {
+                gate.exceeds_allowance.set(bytes > wanted);
+                bytes > wanted
+            }
+            LargeReply::Streamed => {
+                stream.replace((bytes > streamed_from).then(|| StreamedRead::begin(&database, &portion, is_resp3)).flatten());
+                stream.borrow().is_some()
+            }
+        };
+        let checks = Checks { is_lost: &is_off, has_room: &|bytes| gate.admits(bytes), stops_at: &stops_at };
+        let run = database.run_long(portion.clone(), (is_alone, is_resp3), Guard::Owner, checks);
         let ran = self.redis.tracking.track_slices(&self.client, &database, pin!(run)).await;
+        if let Some(read) = stream.take() {
+            gate.lease.take();
+            if let Some(at) = self.stream(read).await {
+                return Ok(Some(at));
+            }
+            self.streamed_row = None;
+            return Box::pin(self.run_long((is_lost, gate), is_alone, steps, writes)).await;
+        }
         let (receipt, mut answers) = match ran {
             Ok(Some(done)) => done,
             Ok(None) => return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) },
-            Err(RunError::Retry(Retry::Room(bytes))) => return Err(SessionError::NoRoom(bytes)),
+            Err(RunError::Retry(Retry::Room(bytes))) => return Err(SessionError::NoRoom(large.wanted(bytes))),
             Err(RunError::Retry(_)) => return Box::pin(self.run_elsewhere(Route::Crossing, (is_lost, gate), steps, writes)).await,
             Err(RunError::Failed(error)) => return Err(error.into()),
         };

@@ -7,6 +7,7 @@
 
 use super::executor::CommandRunner;
 use super::output::End;
+use super::stream::send;
 use crate::Redis;
 use crate::cores::words::Question;
 use crate::server::alone::NO_REPLICAS;
@@ -19,7 +20,7 @@ use ringkv_io::Boxed;
 use ringkv_io::signal::all;
 use ringkv_io::signal::{Either, either};
 use ringkv_keyspace::crossing::cut::Cut;
-use ringkv_keyspace::moment::{Form, LOST, PIECE_BYTES, Step};
+use ringkv_keyspace::moment::{Form, LOST, Step};
 use ringkv_wire::resp::Args;
 use std::cell::RefCell;
 use std::pin::pin;
@@ -29,11 +30,8 @@ use std::time::Duration;
 
 /// Until the file begins, the client gets an empty line this often, as from Redis.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
-/// A client that takes no piece for this long is disconnected, as by `repl-timeout` of Redis.
-const UNREAD_MAX: Duration = Duration::from_secs(60);
 /// How long it tries to find a moment without a long command.
 const PATIENCE: Duration = Duration::from_secs(60);
-const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
 
 /// What a client has asked for with REPLCONF.
 #[derive(Clone, Copy, Default)]
@@ -187,18 +185,4 @@ async fn send_parts(executor: &mut CommandRunner, cut: &Cut, form: Form, crc: &m
         }
     }
     Ok(())
-}
-
-/// Sends bytes, and waits until few are left unread.
-pub(super) async fn send(executor: &mut CommandRunner, bytes: Vec<u8>) -> Done {
-    if let Some(job) = &executor.client.job {
-        return if job.send_piece(bytes).await { Ok(()) } else { Err(CLIENT_GONE.into()) };
-    }
-    executor.output.bytes = bytes;
-    executor.output.give();
-    let (conn, io) = (&executor.client.conn, &executor.redis.common.io);
-    // The connection is not idle.
-    conn.has_heard.set(true);
-    let has_room = io.within(UNREAD_MAX, conn.drained.until(|| conn.closed.get() || conn.out_bytes() <= PIECE_BYTES)).await.is_some();
-    if has_room && !conn.closed.get() { Ok(()) } else { Err(CLIENT_GONE.into()) }
 }

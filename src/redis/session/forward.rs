@@ -21,7 +21,7 @@ use ringkv_io::signal::{Either, either, race};
 use ringkv_io::within;
 use ringkv_keyspace::crossing::commands::number_of;
 use ringkv_keyspace::figures::Count;
-use ringkv_keyspace::forwarded::Replies;
+use ringkv_keyspace::forwarded::{Replies, TAKES_PIECES};
 use ringkv_keyspace::program::{Program, Step};
 use ringkv_keyspace::run::{CLUSTER_DOWN, is_nothing};
 use ringkv_keyspace::watchers::Touched;
@@ -310,13 +310,18 @@ impl Session {
         let is_about_keys = !matches!(row.how, How::Own(what) if !matches!(what, Server::Watch | Server::Exec));
         for _ in 0..RETURNS_MAX {
             let group = job.pinned_group().or(wished.take()).unwrap_or_else(|| self.redis.group_for(&job.commands));
-            let covered = reserved.as_ref().map(|lease| GROWTH * lease.bytes());
+            let is_streamed = |lease: &Lease| job.commands.rows.len() == 1 && self.executor.asks_for_pieces(row, lease.bytes());
+            let covered = reserved.as_ref().map(|lease| if is_streamed(lease) { TAKES_PIECES } else { GROWTH * lease.bytes() });
             Rc::make_mut(job).commands.allowance = allowance(&self.redis.common.admit, job.may_repeat()).max(covered);
             let may_wait = is_about_keys && until == FOREVER && reserved.is_none();
             let departure = if may_wait { lanes.departure_of(&mut self.writer, [&job.commands]) } else { Departure::AtOnce };
             let sent = lanes.send_at(departure, group, job.clone());
             self.client.conn.begin_request();
-            let outcome = within(&io, until, self.attend(row, group, &sent, &mut reserved)).await;
+            let outcome = if covered == Some(TAKES_PIECES) {
+                Some(Box::pin(self.relay(&sent, &mut reserved)).await)
+            } else {
+                within(&io, until, self.attend(row, group, &sent, &mut reserved)).await
+            };
             self.client.conn.end_request();
             lanes.on_reply(&mut self.writer, departure, &sent);
             match outcome {
@@ -364,7 +369,7 @@ impl Session {
         self.executor.output.give();
         while !sent.is_over() && !is_gone {
             if let Some(piece) = sent.take_piece() {
-                is_gone = super::export::send(&mut self.executor, piece).await.is_err();
+                is_gone = super::stream::send(&mut self.executor, piece).await.is_err();
                 if is_gone {
                     client.cut();
                 }

@@ -33,6 +33,11 @@ impl Session {
         self.client.conn.reserve_input(queued + reader.rest().len(), queued + reader.unfinished()).await;
     }
 
+    /// See `Overdraft::admits`.
+    pub(super) async fn has_memory_for(&self, bytes: usize) -> bool {
+        self.redis.common.node.redis().overdraft.admits(&self.redis.common.io, bytes).await
+    }
+
     /// Called when requests have run.
     #[inline]
     pub(super) fn release_input(&self, reader: &mut RequestReader) {

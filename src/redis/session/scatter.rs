@@ -326,7 +326,8 @@ impl Session {
         if self.executor.output.end == Some(End::Done) || self.client.conn.closed.get() {
             return self.new_share(partition, Err(Unanswered::Unknown), false);
         }
-        let (_, commands) = self.jobs_of(round, reader, (at..round.planned.len()).filter(|at| round.planned[*at].1 == partition)).remove(0);
+        let end = if self.executor.asks_for_pieces(round.planned[at].0, wanted) { at + 1 } else { round.planned.len() };
+        let (_, commands) = self.jobs_of(round, reader, (at..end).filter(|at| round.planned[*at].1 == partition)).remove(0);
         self.redis.profiler.settle(&self.client.meter);
         let mut job = Rc::new(Job::new(commands, self.executor.caller()));
         let outcome = self.outcome_with(&mut job, Some(partition & !APART), room).await;

@@ -24,6 +24,8 @@ use std::rc::Rc;
 const OVERHEAD_BYTES: usize = 8;
 /// The offsets of a `Program` have 32 bits.
 const QUEUED_BYTES_MAX: usize = 3 << 30;
+/// The node's memory is measured each time that a transaction has grown by this much.
+pub(super) const CHECKED_BYTES: usize = 4 << 20;
 
 /// A key whose change makes the next EXEC fail.
 pub(crate) struct Watched {
@@ -128,13 +130,25 @@ impl Transaction {
         if client.job.is_none() && queue.used_bytes > QUEUED_BYTES_MAX.min(redis.common.admit.limits.queued_bytes) {
             return Err("ERR the transaction is too large: it takes more than half of a core's memory, or 1/16 with --strict-memory");
         }
-        queue.used_bytes += args.bytes() + OVERHEAD_BYTES * (1 + args.len());
+        queue.used_bytes += queued_bytes(args);
         queue.checked.get_or_insert(redis.common.users.generation());
         let is_spread = || redis.databases.get(client.about.borrow().database).is_some_and(|database| database.is_spread());
         queue.add(row, args, client.about.borrow().user, is_spread);
         client.queued.set(Some(queue.len()));
         client.tally.queue_bytes.set(queue.bytes());
         Ok(())
+    }
+
+    /// Whether this command takes the open transaction past a multiple of `CHECKED_BYTES`.
+    #[inline]
+    pub(super) fn is_due_for_check(&self, args: Args<'_>) -> bool {
+        self.used_bytes() % CHECKED_BYTES + queued_bytes(args) >= CHECKED_BYTES
+    }
+
+    /// Frees the queued commands. The transaction stays open, and the caller makes it void.
+    pub(super) fn drop_commands(&mut self, client: &Client) {
+        self.begin(client);
+        client.tally.queue_bytes.set(0);
     }
 
     /// Drops the queued commands and the watched keys.
@@ -170,6 +184,11 @@ impl Transaction {
         client.tally.watched.borrow_mut().clear();
         client.about.borrow_mut().has_lost_watch = false;
     }
+}
+
+#[inline]
+fn queued_bytes(args: Args<'_>) -> usize {
+    args.bytes() + OVERHEAD_BYTES * (1 + args.len())
 }
 
 /// Why this command is not allowed in a transaction: it could not be atomic with the other commands.

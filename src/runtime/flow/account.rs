@@ -26,6 +26,7 @@ static HELD: Meaning = gauge("account_held_bytes", "Bytes of requests, replies a
 static PEAK: Meaning = gauge("account_peak_bytes", "The most bytes that were in flight.");
 static LIMIT: Meaning = gauge("account_limit_bytes", "The limit of the bytes in flight.");
 static SLOWED: Meaning = counter("clients_slowed_total", "Times that a client waited for memory, by stage.");
+static STREAMED: Meaning = counter("replies_streamed_total", "Large replies that were streamed from a snapshot.");
 
 /// See the module.
 pub struct Account {
@@ -38,6 +39,7 @@ pub struct Account {
     connections: Cell<usize>,
     peak: Cell<usize>,
     slowed: [Cell<u64>; Stage::ALL.len()],
+    streamed: Cell<u64>,
 }
 
 /// Memory has about so many copies of the bytes of a stage.
@@ -58,8 +60,8 @@ impl Account {
     }
 
     pub fn new(limit: usize, caches: Option<(Io, usize)>) -> Rc<Account> {
-        let (wakers, connections, peak, slowed) = Default::default();
-        Rc::new(Account { ledger: RefCell::new(Ledger::new(limit)), wakers, caches, connections, peak, slowed })
+        let (wakers, connections, peak, slowed, streamed) = Default::default();
+        Rc::new(Account { ledger: RefCell::new(Ledger::new(limit)), wakers, caches, connections, peak, slowed, streamed })
     }
 
     pub fn holder(self: &Rc<Account>, stage: Stage) -> Rc<Holder> {
@@ -94,6 +96,11 @@ impl Account {
     /// The part of the limit that a stage can get.
     pub fn cap(&self, stage: Stage) -> usize {
         self.ledger.borrow().cap(stage)
+    }
+
+    /// What one command may build within the node's bound. Beyond that, it streams its reply or takes the node's `Overdraft`.
+    pub fn command_bytes(&self) -> usize {
+        self.cap(Stage::Reply) / 2
     }
 
     pub fn held(&self) -> usize {
@@ -134,11 +141,16 @@ impl Account {
         self.slowed[stage as usize].update(|count| count + 1);
     }
 
+    pub fn count_streamed(&self) {
+        self.streamed.update(|count| count + 1);
+    }
+
     pub fn report(&self, report: &mut Report) {
         for stage in Stage::ALL {
             report.count(&HELD, &[("stage", stage.name())], self.held_in(stage) as u64);
             report.count(&SLOWED, &[("stage", stage.name())], self.slowed[stage as usize].get());
         }
+        report.count(&STREAMED, &[], self.streamed.get());
         report.count(&PEAK, &[], self.peak.get() as u64);
         report.count(&LIMIT, &[], self.limit() as u64);
     }

@@ -9,6 +9,7 @@ pub mod bundle;
 pub mod commits;
 mod ledger;
 pub mod locks;
+pub mod overdraft;
 pub mod pace;
 pub mod priority;
 pub mod receipt;

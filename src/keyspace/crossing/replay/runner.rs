@@ -10,6 +10,7 @@ use crate::crossing::commands::Commands;
 use crate::crossing::messages::Wishes;
 use crate::crossing::transaction::Stop;
 use crate::database::DatabasePart;
+use crate::execution::long::Checks;
 use crate::execution::program::{Portion, Program};
 use crate::execution::run::{Attempt, Barred, LOADS_MAX, Retry, RunError};
 use crate::execution::view::Guard;
@@ -170,7 +171,8 @@ impl Runner<'_> {
         if !is_one_change {
             return Err(Stop::TooLarge);
         }
-        match Box::pin(database.run_long(portion.clone(), (false, false), Guard::Owner, (&|| self.is_outdated(), &|_| true))).await {
+        let is_lost = || self.is_outdated();
+        match Box::pin(database.run_long(portion.clone(), (false, false), Guard::Owner, Checks::new(&is_lost, &|_| true))).await {
             Ok(ran) => ran.map(|_| true).ok_or_else(outdated),
             Err(RunError::Retry(_)) => Ok(false),
             Err(RunError::Failed(error)) => Err(error.into()),

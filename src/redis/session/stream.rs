@@ -1,0 +1,148 @@
+//! Sends a large reply in pieces, as fast as its client reads: see `ringkv_keyspace::streamed`.
+//!
+//! In a cluster, the leader first gives such a read back, because the replies of a round keep their order. The session then sends it as a job
+//! of its own, with the allowance `TAKES_PIECES`, and passes the pieces on. If that leader is lost meanwhile, the connection ends.
+
+use super::Session;
+use super::executor::CommandRunner;
+use super::gate::GROWTH;
+use super::output::End;
+use crate::client::{Port, Wants};
+use crate::jobs::lanes::Sent;
+use crate::jobs::{Cancel, Outcome, Unanswered};
+use ringkv_command::db::{CommandError, Done};
+use ringkv_command::table::{CommandSpec, Flag};
+use ringkv_keyspace::forwarded::TAKES_PIECES;
+use ringkv_keyspace::moment::PIECE_BYTES;
+use ringkv_keyspace::streamed::{REPLY_END, StreamedRead, streamed_from};
+use ringkv_runtime::flow::account::Lease;
+use std::cell::RefCell;
+use std::time::Duration;
+
+/// A client that takes no piece for this long is disconnected, as by `repl-timeout` of Redis.
+const UNREAD_MAX: Duration = Duration::from_secs(60);
+const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
+
+/// What becomes of a reply that outgrows `streamed_from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LargeReply {
+    /// It is built whole, with the node's overdraft.
+    Built,
+    Streamed,
+    /// Its job goes back, and asks for so many bytes. The sender has no room for it.
+    GivenBack(usize),
+}
+
+impl LargeReply {
+    /// The room to ask for, when a run has ended after `bytes`. A sender that streams the reply needs no more.
+    pub(super) fn wanted(self, bytes: usize) -> usize {
+        if let LargeReply::GivenBack(wanted) = self { wanted.min(bytes) } else { bytes }
+    }
+}
+
+impl CommandRunner {
+    /// Whether the client can take the reply of this command in pieces. A snapshot tells of no misses, and tracks no keys.
+    fn takes_pieces(&self, row: &CommandSpec) -> bool {
+        let client = &self.client;
+        row.has_flag(Flag::Streams)
+            && self.deadline.is_none()
+            && client.wants.get() == Wants::All
+            && !client.keeps_reads()
+            && !matches!(client.about.borrow().port, Port::Memcached { .. })
+            && !self.redis.shared.events.borrow().contains('m')
+    }
+
+    /// Whether a leader is asked to stream a reply for which it has wanted so much room.
+    pub(super) fn asks_for_pieces(&self, row: &CommandSpec, wanted: usize) -> bool {
+        wanted >= streamed_from(&self.redis.common.admit.account) && self.takes_pieces(row)
+    }
+
+    /// For the command that is about to run as a long command.
+    pub(super) fn large_reply(&self) -> LargeReply {
+        let from = streamed_from(&self.redis.common.admit.account);
+        match self.client.job.as_ref().map(|job| job.allowance()) {
+            _ if !self.streamed_row.is_some_and(|row| self.takes_pieces(row)) => LargeReply::Built,
+            None | Some(TAKES_PIECES) => LargeReply::Streamed,
+            Some(allowance) => LargeReply::GivenBack(allowance.saturating_mul(GROWTH).max(from)),
+        }
+    }
+
+    /// Sends the reply of a read, and returns the offset of its end in the output. None: it cannot be streamed, and nothing was sent.
+    pub(super) async fn stream(&mut self, read: StreamedRead) -> Option<usize> {
+        let conn = self.client.conn.clone();
+        let len = match read.measure(&|| !conn.closed.get()).await {
+            Ok(len) => len,
+            Err(CommandError::Retry) => return None,
+            Err(CommandError::Reply(text)) => {
+                let at = self.output.bytes.len();
+                self.output.answer().error(&text);
+                return Some(at);
+            }
+        };
+        let (redis, executor) = (self.redis.clone(), RefCell::new(Some(&mut *self)));
+        let sent = read.send(len, async |piece| {
+            let Some(lent) = executor.take() else { return false };
+            let is_sent = send(lent, piece).await.is_ok();
+            // It stays away if the client has gone.
+            executor.replace(is_sent.then_some(lent));
+            is_sent
+        });
+        let sent = sent.await;
+        let is_client_there = executor.into_inner().is_some();
+        match sent {
+            Ok(()) => self.output.bytes.extend_from_slice(REPLY_END),
+            Err(CommandError::Reply(why)) if is_client_there => {
+                redis.common.node.warn(&format!("a large reply has broken off: {why}"));
+                self.output.end = Some(End::Broken);
+            }
+            Err(_) => self.drop_reader(),
+        }
+        Some(0)
+    }
+
+    /// Disconnects a client that has not taken a piece.
+    fn drop_reader(&mut self) {
+        self.output.end = Some(End::Broken);
+        if self.client.job.is_none() {
+            self.client.cut();
+        }
+    }
+}
+
+impl Session {
+    /// Waits for a job with the allowance `TAKES_PIECES`, and passes its pieces on. They need nothing of the `reserved` room.
+    pub(super) async fn relay(&mut self, sent: &Sent, reserved: &mut Option<Lease>) -> Outcome {
+        let mut has_begun = false;
+        self.executor.output.give();
+        loop {
+            sent.changed.until(|| sent.is_over() || sent.has_piece()).await;
+            let Some(piece) = sent.take_piece() else { break };
+            (has_begun, *reserved) = (true, None);
+            if send(&mut self.executor, piece).await.is_err() {
+                sent.cancel(Cancel::Gone);
+                self.executor.drop_reader();
+                return Err(Unanswered::Unknown);
+            }
+        }
+        match sent.outcome().await {
+            Ok(answered) if answered.replies.bytes == REPLY_END => Ok(answered),
+            // Nothing else may follow a part of a reply.
+            _ if has_begun => Err(Unanswered::Unknown),
+            outcome => outcome,
+        }
+    }
+}
+
+/// Sends bytes, and waits until few are left unread.
+pub(super) async fn send(executor: &mut CommandRunner, bytes: Vec<u8>) -> Done {
+    if let Some(job) = &executor.client.job {
+        return if job.send_piece(bytes).await { Ok(()) } else { Err(CLIENT_GONE.into()) };
+    }
+    executor.take_replies(bytes);
+    executor.output.give();
+    let (conn, io) = (&executor.client.conn, &executor.redis.common.io);
+    // The connection is not idle.
+    conn.has_heard.set(true);
+    let has_room = io.within(UNREAD_MAX, conn.drained.until(|| conn.closed.get() || conn.out_bytes() <= PIECE_BYTES)).await.is_some();
+    if has_room && !conn.closed.get() { Ok(()) } else { Err(CLIENT_GONE.into()) }
+}

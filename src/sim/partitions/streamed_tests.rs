@@ -1,0 +1,96 @@
+//! Large replies cross a cluster in pieces. Stress mode makes replies large from 128 KiB on.
+
+use super::directed::Directed;
+use crate::databases::{Talk, encoded, lines};
+use ringkv_command::stress::{Path, Size, Stress};
+use ringkv_io::Io;
+use std::time::Duration;
+
+/// Twelve calls give each key 2.4 MB. The last key is almost only a hole.
+const FILL: &str = "local pad = string.rep('v', 2000) for at = ARGV[1] * 100 + 1, ARGV[1] * 100 + 100 do \
+    local word = string.format('%04d', at) .. pad \
+    redis.call('append', KEYS[1], word) redis.call('hset', KEYS[2], word, word) redis.call('sadd', KEYS[3], word) \
+    redis.call('rpush', KEYS[4], word) redis.call('zadd', KEYS[5], 0, word) redis.call('xadd', KEYS[6], at .. '-0', 'field', word) end \
+    return redis.call('setrange', KEYS[7], 20000000, 'end')";
+const READS: [&str; 14] = [
+    "get {a}text",
+    "get {a}sparse",
+    "getrange {a}text 7 -7",
+    "mget {a}text {a}missing {a}hash {a}text",
+    "hgetall {a}hash",
+    "hkeys {a}hash",
+    "hvals {a}hash",
+    "smembers {a}set",
+    "lrange {a}list 1 -1",
+    "zrange {a}sorted 0 -1 withscores",
+    "zrevrangebyscore {a}sorted +inf -inf",
+    "zrangebylex {a}sorted - +",
+    "xrange {a}stream - +",
+    "xrevrange {a}stream + - count 1100",
+];
+
+fn talk<T: 'static>(cluster: &Directed, node: usize, talk: impl AsyncFnOnce(Talk, Io) -> Option<T> + 'static) -> T {
+    let address = cluster.redis_port(node);
+    let task = cluster.spawn(async move |io| talk(Talk::open(&io, address).await?, io).await);
+    cluster.run.world.run_until(Duration::from_secs(120), || task.is_done());
+    task.take_result().expect("it ends in time").expect("it stays connected")
+}
+
+fn with_filled_cluster(test: impl FnOnce(Directed)) {
+    let cluster = Directed::spread();
+    let keys = ["text", "hash", "set", "list", "sorted", "stream", "sparse"].map(|key| format!("{{a}}{key}"));
+    for call in 0..12 {
+        let fill = Vec::from_iter(["eval", FILL, "7"].map(str::to_owned).into_iter().chain(keys.clone()).chain([call.to_string()]));
+        assert_eq!(talk(&cluster, 0, async move |talk, _| talk.ask(&[fill]).await), [[":20000003"]]);
+    }
+    Stress::during(Some(Stress::only_with(Path::SliceEnded, Size::Reply, 3)), || test(cluster));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_streamed_reply_equals_that_of_a_transaction_and_keeps_its_place_in_a_pipeline() {
+    with_filled_cluster(|cluster| {
+        for (at, read) in READS.into_iter().enumerate() {
+            let commands = lines(&["strlen {a}text", read, "strlen {a}text", "multi", read, "exec"]);
+            let replies = talk(&cluster, at % 3, async move |talk, _| {
+                talk.send(&commands).await.then_some(())?;
+                talk.receive(commands.len()).await
+            });
+            assert_eq!([&replies[0], &replies[2]], [b":2404800\r\n"; 2], "{read}");
+            assert!(replies[1].len() > 2_000_000 && replies[5] == [b"*1\r\n", &replies[1][..]].concat(), "{read}");
+            cluster.pass(1);
+            assert_eq!(cluster.total("replies_streamed_total"), at as u64 + 1, "{read}");
+        }
+        assert_eq!(cluster.total("account_held_bytes"), 0);
+    });
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_reply_that_loses_its_leader_ends_the_connection_and_nothing_follows_it() {
+    with_filled_cluster(|mut cluster| {
+        let ports = [0, 1, 2].map(|node| cluster.redis_port(node));
+        let open = |port| {
+            cluster.spawn(async move |io| {
+                let socket = io.connect(port).await.unwrap();
+                io.send(&socket, encoded(&lines(&["get {a}sparse", "ping"]))).await.unwrap();
+                io.sleep(Duration::from_secs(10)).await;
+                let mut bytes = Vec::new();
+                while let Ok(Some(chunk)) = io.receive_chunk(&socket).await {
+                    bytes.extend_from_slice(&chunk);
+                }
+                bytes
+            })
+        };
+        let readers = ports.map(open);
+        cluster.pass(5);
+        let leader = (0..3).find(|node| cluster.run.figure(*node, "replies_streamed_total") == 3).expect("one leader streams to all");
+        cluster.kill(leader);
+        cluster.pass(30);
+        for reader in readers.iter().enumerate().filter(|(node, _)| *node != leader).map(|(_, reader)| reader) {
+            let bytes = reader.take_result().expect("the connection has ended");
+            let body = bytes.strip_prefix(b"$20000003\r\n").expect("the reply has begun");
+            assert!(body.len() < 20_000_000 && body.iter().all(|byte| *byte == 0));
+        }
+    });
+}
