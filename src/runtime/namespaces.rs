@@ -1,4 +1,19 @@
 //! Namespaces: what a name means. Kept as cells of the system's namespace by core 0, known to every core as an immutable table.
+//!
+//! The table of namespaces is a format varint, the number of rows varint, and the rows. The lowest format that can hold the rows is
+//! written, and older programs refuse a later one. Each format adds to the one before:
+//!
+//! - 1: the row: number varint, name (bytes), default time to live in ms varint, durability u8 (0 sync, 1 interval).
+//! - 2: compression u8 (0 none, 1 LZ4).
+//! - 3: levels u16, in the bits of a request's flags.
+//! - 4: replicas u8: 1, 3 or 5.
+//! - 5: policy as `--on-conflict` takes it, or `strict` (bytes), and its database u8 (255: none). After the rows: names and texts of merge
+//!   functions (bytes each).
+//! - 6: no field: strict namespaces are databases.
+//! - 7: before the functions, the removed namespaces: their count (varint), and for each its number (varint) and whether it was strict
+//!   (u8).
+//! - 8: after those, the choice of the Redis Cluster port: a namespace's name (bytes), empty for database 0.
+//! - 9: at each row's end, whether its default time to live covers all types (u8). A u8 before the choice says whether there is one.
 
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{

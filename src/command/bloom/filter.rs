@@ -1,7 +1,15 @@
 //! A Bloom filter as it is stored. It scales by adding sub-filters (Almeida and others, "Scalable Bloom filters", 2007).
 //!
 //! The head has the filter's description, and then its bytes: inline if they are few, else as `Pieces`. Only the last sub-filter takes
-//! items, and all others are full. docs/internals/format.md describes the bytes.
+//! items, and all others are full.
+//!
+//! ```text
+//! 3 | items u64 | error rate f64 | capacity varint | expansion varint (0: it does not scale) | sub-filters varint
+//!   | for each: hashes u8, log2 of a block's bytes u8, blocks varint | the bits
+//! ```
+//!
+//! Each sub-filter begins at a multiple of its block size. Up to 768 bytes of bits stand in the head, and more lie in pieces. An item's
+//! block and bits come from its XXH3-128 and SplitMix64.
 
 use super::layer::{BLOCK_BYTES_MAX, BLOCK_BYTES_MIN, Hashed, Layer};
 use crate::db::{CommandError, Db, Done, damaged};

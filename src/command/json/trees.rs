@@ -10,6 +10,14 @@
 //! | `names` | an object's id, `"name"` | the member's slot |
 //!
 //! An id or slot is a byte with its length, and then its bytes, the highest first. So numbers sort as their bytes do.
+//!
+//! The head has these bytes:
+//!
+//! ```text
+//! 2 | first byte of the text | next id varint | bytes of the text varint | sorted tree `entries` (bytes) | hashed tree `names`
+//! ```
+//!
+//! The root has the id 1, and a long string at the root is its only element. A stub is a bracket, a zero byte and the id (u64).
 
 use super::super::db::{CommandError, Db, Done, damaged};
 use crate::db::stress::{self, Path, Size};

@@ -1,8 +1,32 @@
 //! Pieces: the form in which values of any size leave a node (`DUMP-PIECE`) and enter one (`RESTORE-PIECE`). Backups and imports use them.
 //!
 //! A piece is a sequence of items. Each item stands for itself, so a piece can be cut between any two of them, and an item that is stored
-//! twice does no harm. Only the values of a list need their position: see `Progress`. docs/internals/format.md, "Pieces", describes the
-//! bytes.
+//! twice does no harm. Only the values of a list need their position: see `Progress`.
+//!
+//! All items of a piece are of one type. An item begins with its kind. An id is 16 bytes, big-endian. A group is named by the XXH3 hash of
+//! its name (u64). Times are milliseconds since 1970 (varint), and 0 means never.
+//!
+//! - 1, string; 2, value of a list; 3, member of a set: bytes.
+//! - 4, field of a hash: name (bytes), value (bytes), deadline.
+//! - 5, member of a sorted set: score f64, member (bytes).
+//! - 6, counters of a stream: last id, highest deleted id, entries ever added (varint).
+//! - 7, entry of a stream: id, then as bytes: each field and value (bytes).
+//! - 8, consumer group: last delivered id, name (bytes), entries read plus 1 (varint; 0: unknown).
+//! - 9, consumer: group, name (bytes), when it was seen, when it was active.
+//! - 10, pending entry: group, id, consumer (bytes), when it was delivered, deliveries (varint).
+//! - 11, slice of a string: bytes, their offset (varint), the length of the string (varint). Bytes that no slice has are zero.
+//! - 12, Bloom filter: its description (bytes), as `BF.SCANDUMP key 0` gives it. It is the first item of its key.
+//! - 13, slice of a Bloom filter: bytes, their offset (varint).
+//! - 14, JSON document: its text (bytes).
+//! - 15, `IDMP` of a stream: duration in seconds, most ids of a producer, ids ever added, duplicates (varints).
+//! - 16, idempotent id: id of its entry, producer (bytes), idempotent id (bytes).
+//!
+//! An item has at most 66 MiB. A string goes in slices if it has more than 16 MiB, or if holes are more than half of it. The cursor of a
+//! string or a filter becomes void when the value is replaced.
+//!
+//! `DUMP` gives the RDB form. A string with holes is compressed with LZF, and a JSON document has the module type `ReJSON-RL`, version 3. A
+//! Bloom filter has the module type `ringkv-BF`, version 1: its description as a string, then the offset (unsigned) and the bytes (string)
+//! of each slice.
 
 use crate::rdb::{Plain, PlainStream};
 use crate::storage::pieces::{PIECE_BYTES, is_zero};

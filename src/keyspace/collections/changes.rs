@@ -6,6 +6,13 @@
 //!
 //! Before a row is overwritten, the parts that still need it are stored whole; `ring` decides when. `replay` applies the rows after a
 //! restart.
+//!
+//! A change begins with a byte 0 and a node's number (u64 BE), or a byte 1 and a client's key (bytes). Three varints follow: the length
+//! before the change (of the node, or of what follows the collection's floor), the offset of the change, and the length that goes. Last
+//! come the new contents (bytes).
+//!
+//! A reader takes the rows in the order of their cells' versions, not of their numbers. It applies a change if the cell exists and is older
+//! than the row. A salvaged folder may lack rows, so there a cell's changes end at the first one that does not fit its length.
 
 use crate::collections::kept::{CollectionCache, Head, Name, Turn, Whole};
 use crate::collections::ring::{Bounds, Slot};

@@ -1,6 +1,14 @@
-//! The writes of a crossing command for one part, and their bytes in an outbox row. `docs/internals/format.md` has the format.
+//! The writes of a crossing command for one part, and their bytes in an outbox row.
 //!
 //! A row may be delivered long after its commit. So it has whole values, and does not depend on one that may expire meanwhile.
+//!
+//! A row has a share for each volume, and a large row has many: its parcels. A share has these fields:
+//!
+//! - start: volume (1), flags (1: bit 0 all its keys are removed first, bit 1 it is a parcel), a new map or nothing (byte string).
+//! - rows: count (varint). Each has a space (0 keys, 1 remains, 2 times, 3 ends), a kind (128 deleted, 129 string, 130 deadline, or a
+//!   collection's type), key and value (byte strings), the deadline, and the earlier deadline if only that changes (varints). If 128 is
+//!   added to the space, a clock follows (varint): clients know the value by it, wherever it has moved.
+//! - nodes: count (varint). Each has its id (varint), whether it exists (1), whether it is full (1), and a byte string.
 
 use super::draft::Draft;
 use super::fetched::Fetched;

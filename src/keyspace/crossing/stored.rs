@@ -13,7 +13,9 @@
 //! A row in parcels has one such piece, with the index 255. Its bytes are the slots of the pieces that were logged ahead, in their order.
 //! Those have the number 0.
 //!
-//! Numbers are little-endian. The rows lie in the partition's vnode, so they follow it to another core.
+//! Release 0.1.0 wrote only the first list of a roster. A group other than the first one lists itself as ending once it has retired.
+//!
+//! A piece has up to 8 MiB. Numbers are little-endian. The rows lie in the partition's vnode, so they follow it to another core.
 //!
 //! All partitions of a single node start together, without locks. So the node delivers every outbox before it serves or sweeps. The groups
 //! of a cluster start one by one: see `groups`.

@@ -6,6 +6,10 @@
 //!
 //! All jobs of a lane that write in one turn share a note. Its key has a *slot*, which is used again when the sender has all their replies.
 //! So most notes are overwritten before they reach a table.
+//!
+//! A note begins with its number among those of its connection. Each job that wrote in the turn follows: its number, and a byte 0 if it is
+//! in doubt. Else come a byte 1, a list of where its replies end, and the replies in RESP. In a digest all replies are empty but the last,
+//! which is a byte 0 and the xxh3 of their bytes, u64. Notes whose key has no slot are of earlier releases, and nothing reads them.
 
 use super::frames::{Hello, LaneId};
 use super::kept::Digest;

@@ -1,5 +1,21 @@
 //! Reads the strict namespaces of an earlier release. There each vnode was a Raft group, whose log and data lay in the engine of the
-//! vnode's core. `docs/internals/format.md` has the bytes.
+//! vnode's core.
+//!
+//! The key `converted` in 1024 marks a vnode that is done. Strict namespace number n then has its keys in 1024 + 8n, and the next four
+//! namespaces are as for a database. A client's key has its usual token. Any other key has its partition's vnode in the top bits, and below
+//! them its xxh3.
+//!
+//! - In 1024, the empty key: the state of the vnode's Raft group, below.
+//! - In 1024, the key index and term, u64 big-endian each: the batch of that entry, if it has over 2 KiB and is not applied.
+//! - In 1024, the key `starts`: how often the core has started, u32; at least the seconds since 2020.
+//! - In 1025, the key coordinator u64, seat u32: the number u64 of that seat's last write, and its answer's frames if they have at most 64
+//!   KiB. It expires after an hour.
+//!
+//! A moment is a version and a wall clock in ms (u64). A batch is a moment and rows: namespace varint, key (bytes), cell (bytes). A long
+//! string is one cell there. The state is a format u8 (1), u8 1 if it was restored, the applied moment, then as varints the term, the
+//! commit index and the index from which its data is of one moment. Then come the vote, the applied entry's id, the id at which it last
+//! dropped its data, the applied members, and all later entries, each as Raft's codec writes them. An entry whose batch has a cell of its
+//! own has an empty one here.
 
 use ringkv_base::checksum::hash64;
 use ringkv_base::codec::{Malformed, Reader};
