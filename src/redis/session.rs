@@ -422,6 +422,14 @@ impl Session {
         }
     }
 
+    async fn enqueue_if_room(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+        if self.has_memory_for(args.span_bytes()).await {
+            return self.enqueue(row, args);
+        }
+        self.transaction.drop_commands(&self.client);
+        self.refuse(NO_MEMORY);
+    }
+
     fn forget_transaction(&mut self) {
         self.transaction.forget(&self.client);
     }
@@ -576,11 +584,11 @@ impl Session {
             return self.refuse(&text);
         }
         if self.transaction.is_open() && !is_never_queued(row) {
-            if self.transaction.is_due_for_check(args) && !Box::pin(self.has_memory_for(args.span_bytes())).await {
-                self.transaction.drop_commands(&self.client);
-                return self.refuse(NO_MEMORY);
-            }
-            return self.enqueue(row, args);
+            return if self.transaction.is_due_for_check(args) {
+                Box::pin(self.enqueue_if_room(row, args)).await
+            } else {
+                self.enqueue(row, args)
+            };
         }
         if (row.is_write || matches!(row.how, How::Eval)) && !self.executor.database.turns.admits(true) {
             self.executor.output.give();

@@ -257,10 +257,8 @@ impl DatabasePart {
         let mut attempt = Attempt::new(self);
         attempt.set_guard(guard, &self.shared);
         let (attempt, unfinished) = (Rc::new(attempt), Unfinished::begin(self));
-        let script = program.steps().find(|step| matches!(step.run, Work::Script(_)));
-        let is_only = program.range.len() == 1;
-        let words = script.map(|step| step.args.to_owned());
-        let (database, its_attempt) = (self.clone(), attempt.clone());
+        let words = program.steps().find(|step| matches!(step.run, Work::Script(_))).map(|step| step.args.to_owned());
+        let (is_only, database, its_attempt) = (program.range.len() == 1, self.clone(), attempt.clone());
         let mut running = CommandCoroutine::begin(move |yielder| {
             let mut out = Vec::new();
             let computed = database.compute(program.steps(), &its_attempt, Some(yielder), &mut Answer { out: &mut out, is_resp3 });

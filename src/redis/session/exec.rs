@@ -4,7 +4,7 @@
 use super::Session;
 use super::executor::{Carried, SessionError, Steps};
 use super::scripting::yield_between_scripts;
-use super::transaction::{CHECKED_BYTES, Queued, Watched};
+use super::transaction::{Queued, Watched};
 use crate::blocking::serve::serve_all_waiters;
 use crate::client::rights::as_it_came;
 use crate::stats::monitor::Giver;
@@ -15,7 +15,6 @@ use ringkv_feed::state::Role;
 use ringkv_io::Class;
 use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::program::{Portion, Program, Step, Work};
-use ringkv_runtime::flow::overdraft::NO_MEMORY;
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
@@ -129,11 +128,6 @@ impl Session {
             }
         }
         if self.access.has_databases_elsewhere {
-            // The job is a second copy of the commands.
-            if program.word_bytes() > CHECKED_BYTES && !Box::pin(self.has_memory_for(program.word_bytes())).await {
-                self.answer().error(&format!("{ABORTED}{NO_MEMORY}"));
-                return Ok(());
-            }
             Box::pin(self.forward_transaction(program, watching)).await;
             return Ok(());
         }

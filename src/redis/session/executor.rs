@@ -1,9 +1,8 @@
 //! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
 
-use super::gate::Gate;
+use super::gate::{Gate, LargeReply};
 use super::output::Output;
 use super::routing::{Habit, Route};
-use super::stream::LargeReply;
 use crate::Redis;
 use crate::client::Client;
 use crate::pubsub::tracking::keys_read_by;

@@ -3,10 +3,12 @@
 
 use super::Session;
 use super::blocking::FOREVER;
+use super::exec::ABORTED;
 use super::executor::CommandRunner;
 use super::gate::{GROWTH, NO_ROOM_IN_TIME, allowance};
 use super::output::End;
 use super::replica_port::reword_refusals;
+use super::transaction::CHECKED_BYTES;
 use crate::blocking::wait::can_go_back;
 use crate::client::rights::as_it_came;
 use crate::client::{ALL_NODES, About};
@@ -28,6 +30,7 @@ use ringkv_keyspace::watchers::Touched;
 use ringkv_peers::masters::replica_id;
 use ringkv_peers::release::REPLICA_SHARES;
 use ringkv_runtime::flow::account::Lease;
+use ringkv_runtime::flow::overdraft::NO_MEMORY;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::refusals::Reason;
 use ringkv_wire::reply::reply_len;
@@ -192,6 +195,10 @@ impl Session {
 
     /// EXEC. Commands about the connection or the node run after the commit.
     pub(super) async fn forward_transaction(&mut self, program: &mut Rc<Program>, watching: Option<Watching>) {
+        // The job is a second copy of the commands.
+        if program.word_bytes() > CHECKED_BYTES && !Box::pin(self.has_memory_for(program.word_bytes())).await {
+            return self.answer().error(&format!("{ABORTED}{NO_MEMORY}"));
+        }
         let mut job = self.executor.job_of(&[&[b"multi"]]);
         job.caller.watch = watching.as_ref().map(|watching| (watching.name, watching.keys));
         let (mut group, mut left, mut selected) = (watching.as_ref().map(|watching| watching.group), Vec::new(), None);
@@ -318,7 +325,7 @@ impl Session {
             let sent = lanes.send_at(departure, group, job.clone());
             self.client.conn.begin_request();
             let outcome = if covered == Some(TAKES_PIECES) {
-                Some(Box::pin(self.relay(&sent, &mut reserved)).await)
+                Some(Box::pin(self.executor.relay(&sent, &mut reserved)).await)
             } else {
                 within(&io, until, self.attend(row, group, &sent, &mut reserved)).await
             };

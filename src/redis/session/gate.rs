@@ -28,6 +28,23 @@ pub fn allowance(admit: &Admit, may_repeat: bool) -> Option<usize> {
     })
 }
 
+/// What becomes of a reply that outgrows `streamed_from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LargeReply {
+    /// It is built whole, with the node's overdraft.
+    Built,
+    Streamed,
+    /// Its job goes back, and asks for so many bytes. The sender has no room for it.
+    GivenBack(usize),
+}
+
+impl LargeReply {
+    /// The room to ask for, when a run has ended after `bytes`. A sender that streams the reply needs no more.
+    pub(super) fn wanted(self, bytes: usize) -> usize {
+        if let LargeReply::GivenBack(wanted) = self { wanted.min(bytes) } else { bytes }
+    }
+}
+
 /// The room for the reply of one command or transaction. The default admits any reply.
 #[derive(Default)]
 pub(super) struct Gate {

@@ -1,11 +1,10 @@
 //! Sends a large reply in pieces, as fast as its client reads: see `ringkv_keyspace::streamed`.
 //!
-//! In a cluster, the leader first gives such a read back, because the replies of a round keep their order. The session then sends it as a job
-//! of its own, with the allowance `TAKES_PIECES`, and passes the pieces on. If that leader is lost meanwhile, the connection ends.
+//! In a cluster, the leader first gives such a read back, because the replies of a round keep their order. The session then sends it as a
+//! job of its own, with the allowance `TAKES_PIECES`, and passes the pieces on. If that leader is lost meanwhile, the connection ends.
 
-use super::Session;
 use super::executor::CommandRunner;
-use super::gate::GROWTH;
+use super::gate::{GROWTH, LargeReply};
 use super::output::End;
 use crate::client::{Port, Wants};
 use crate::jobs::lanes::Sent;
@@ -22,23 +21,6 @@ use std::time::Duration;
 /// A client that takes no piece for this long is disconnected, as by `repl-timeout` of Redis.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
-
-/// What becomes of a reply that outgrows `streamed_from`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LargeReply {
-    /// It is built whole, with the node's overdraft.
-    Built,
-    Streamed,
-    /// Its job goes back, and asks for so many bytes. The sender has no room for it.
-    GivenBack(usize),
-}
-
-impl LargeReply {
-    /// The room to ask for, when a run has ended after `bytes`. A sender that streams the reply needs no more.
-    pub(super) fn wanted(self, bytes: usize) -> usize {
-        if let LargeReply::GivenBack(wanted) = self { wanted.min(bytes) } else { bytes }
-    }
-}
 
 impl CommandRunner {
     /// Whether the client can take the reply of this command in pieces. A snapshot tells of no misses, and tracks no keys.
@@ -107,20 +89,18 @@ impl CommandRunner {
             self.client.cut();
         }
     }
-}
 
-impl Session {
     /// Waits for a job with the allowance `TAKES_PIECES`, and passes its pieces on. They need nothing of the `reserved` room.
     pub(super) async fn relay(&mut self, sent: &Sent, reserved: &mut Option<Lease>) -> Outcome {
         let mut has_begun = false;
-        self.executor.output.give();
+        self.output.give();
         loop {
             sent.changed.until(|| sent.is_over() || sent.has_piece()).await;
             let Some(piece) = sent.take_piece() else { break };
             (has_begun, *reserved) = (true, None);
-            if send(&mut self.executor, piece).await.is_err() {
+            if send(self, piece).await.is_err() {
                 sent.cancel(Cancel::Gone);
-                self.executor.drop_reader();
+                self.drop_reader();
                 return Err(Unanswered::Unknown);
             }
         }
