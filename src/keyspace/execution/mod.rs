@@ -14,6 +14,7 @@ pub(crate) mod replay;
 pub mod run;
 pub(crate) mod scripting;
 pub(crate) mod stress;
+pub mod task;
 pub mod turns;
 pub mod unattended;
 pub mod view;

@@ -34,7 +34,7 @@ use std::time::Duration;
 pub(crate) const LOADED_BYTES_FREE: usize = 64 * 1024;
 /// After this many loads and waits for locks, a command runs as a long command. That loads in place and blocks other writers meanwhile.
 /// For scale: a new score in a large sorted set that is only on disk takes a dozen loads.
-pub const LOADS_MAX: usize = 24;
+pub(crate) const LOADS_MAX: usize = 24;
 /// A bundle ends once its client has this many bytes of unsent replies.
 const BUNDLE_ANSWERS_BYTES: usize = 64 * 1024;
 /// If the scripts of a bundle take longer in total, they run one by one. Then other clients are served in between, and the slow log gets
@@ -108,6 +108,7 @@ impl Attempt {
     }
 
     /// Only upkeep has another guard than `Owner`. It also works on the expired data that the horizon keeps.
+    #[inline]
     pub(crate) fn set_guard(&mut self, guard: Guard, shared: &Shared) {
         self.guard = guard;
         if guard != Guard::Owner {
@@ -151,7 +152,7 @@ impl Attempt {
     ///
     /// # Errors
     /// A disk has failed.
-    pub async fn prepare(&mut self, database: &Rc<DatabasePart>, retry: Retry) -> Result<usize, EngineError> {
+    pub(crate) async fn prepare(&mut self, database: &Rc<DatabasePart>, retry: Retry) -> Result<usize, EngineError> {
         match retry {
             Retry::Load(missing) => self.load(database, missing).await?,
             Retry::Barred(Barred::Locked { place, writes }) => {
@@ -237,6 +238,14 @@ pub enum Retry {
     /// Wait for memory for a reply of this length.
     Room(usize),
     Barred(Barred),
+}
+
+impl Retry {
+    /// Whether `Attempt::prepare` can wait for it.
+    #[inline]
+    pub(crate) fn is_wait(&self) -> bool {
+        !matches!(self, Retry::Yield | Retry::Room(_) | Retry::Barred(Barred::Foreign))
+    }
 }
 
 /// Why a command may not use a key here and now.

@@ -3,13 +3,13 @@
 use crate::database::DatabasePart;
 use crate::execution::long::Checks;
 use crate::execution::program::{Portion, Program, Step, Work};
-pub use crate::execution::run::LOADS_MAX;
 use crate::execution::run::{Attempt, Barred, Bundle, Retry, RunError, free_reply_bytes, storage_error};
+use crate::execution::task::{Ended, Rules, Task};
 use crate::execution::view::Guard;
 pub use crate::messages::forwarded::{Forwarded, Replies};
 use crate::messages::forwarded::{may_write, steps_of};
-use ringkv_command::db::Space;
-use ringkv_command::db::{CommandError, FIRST_SLICE};
+use ringkv_base::time::Mono;
+use ringkv_command::db::{FIRST_SLICE, Space};
 use ringkv_command::table::{Command, CommandSpec, How};
 use ringkv_command::words::row_of;
 use ringkv_engine::{EngineError, PREFETCH_MAX};
@@ -45,12 +45,6 @@ fn end_of_bundle(job: &Forwarded, at: usize) -> usize {
     at + job.rows[at..].iter().take(PREFETCH_MAX).take_while(is_alike).count()
 }
 
-/// Leaves a unit to the sender of its job.
-fn leave(replies: &mut Replies, why: &Retry) -> Result<(), EngineError> {
-    replies.wanted = if let Retry::Room(bytes) = why { *bytes } else { 0 };
-    Ok(())
-}
-
 impl DatabasePart {
     /// Runs an internal command on what this part stores, however long it takes, and returns its reply.
     ///
@@ -69,31 +63,26 @@ impl DatabasePart {
     /// # Errors
     /// A transaction could not be stored. Independent commands get error replies instead.
     pub async fn run_forwarded(self: &Rc<DatabasePart>, job: &Forwarded) -> Result<Replies, EngineError> {
-        let count = job.program.len();
-        if job.writes {
-            self.shared.wait_for_pace(pace::cost(job.program.word_bytes(), count)).await;
-        }
         let mut replies = Replies::with_room_for(job);
         if job.rows.is_empty() {
+            if job.writes {
+                self.shared.wait_for_pace(pace::cost(job.program.word_bytes(), job.program.len())).await;
+            }
             if job.is_limited && !self.room.is_enough(self.shared.limit.get()) && !Box::pin(self.has_room_for(&job.program)).await? {
                 return Ok(Replies { refusal: Some(self.shared.refuse_write()), ..replies });
             }
-            Box::pin(self.run_range(job, 0..count, job.writes, Guard::Owner, &mut replies)).await?;
+            Box::pin(self.run_range(job, 0..job.program.len(), job.writes, Guard::Owner, &mut replies)).await?;
             self.keep_room();
         }
-        let mut single_until = 0;
-        while replies.ends.len() < job.rows.len() && replies.bytes.len() < REPLIES_BYTES_MAX {
+        while replies.ends.len() < job.rows.len() && replies.bytes.len() < REPLIES_BYTES_MAX && self.number.get() == job.number {
             let at = replies.ends.len();
-            if at >= single_until {
-                let end = end_of_bundle(job, at);
-                if end > at && self.run_bundle(job, at..end, &mut replies) {
-                    continue;
-                }
-                single_until = end;
+            if self.run_next(job, &mut replies, true).is_err() && replies.wanted == 0 {
+                Box::pin(self.run_single(job, at, &mut replies)).await;
             }
-            Box::pin(self.run_single(job, at, &mut replies)).await;
             if replies.ends.len() == at {
                 break;
+            } else if replies.ends.len() < job.rows.len() && self.io().slice_is_over() {
+                self.io().yield_now().await;
             }
         }
         Ok(replies)
@@ -159,6 +148,9 @@ impl DatabasePart {
 
     async fn run_single(self: &Rc<DatabasePart>, job: &Forwarded, at: usize, replies: &mut Replies) {
         let row = job.rows[at];
+        if may_write(row) {
+            self.shared.wait_for_pace(pace::cost(job.program.step(at).args.span_bytes(), 1)).await;
+        }
         let refusal = match if row.may_add { self.make_room().await } else { Ok(true) } {
             Ok(true) => {
                 self.run_range(job, at..at + 1, may_write(row), Guard::Owner, replies).await.err().map(|error| storage_error(&error))
@@ -170,17 +162,11 @@ impl DatabasePart {
             Answer { out: &mut replies.bytes, is_resp3: job.is_resp3 }.error(&text);
             replies.ends.push(replies.bytes.len());
         }
-        if self.io().slice_is_over() {
-            self.io().yield_now().await;
-        }
     }
 
     /// Returns false if none of the commands has run.
     fn run_bundle(self: &Rc<DatabasePart>, job: &Forwarded, range: Range<usize>, replies: &mut Replies) -> bool {
         let writes = may_write(job.rows[range.start]);
-        if self.number.get() != job.number || !self.turns.admits(writes) || writes && !self.room.is_enough(self.shared.limit.get()) {
-            return false;
-        }
         self.prefetch(job.program.steps(range.clone()).map(|step| step.args.likely_key()), writes);
         let mut attempt = Attempt::of_bundle(self, if writes { Bundle::Writes } else { Bundle::Reads }, &job.rows[range.clone()]);
         attempt.ends = Some(RefCell::new(std::mem::take(&mut replies.ends)));
@@ -230,52 +216,60 @@ impl DatabasePart {
         guard: Guard,
         replies: &mut Replies,
     ) -> Result<(), EngineError> {
-        let is_swapped = || guard == Guard::Owner && self.number.get() != job.number;
-        let (mut attempt, mut loads) = (None, 0);
-        let began = loop {
-            if !self.turns.admits(writes) {
-                attempt = None;
-                if writes
-                    && guard == Guard::Owner
-                    && let Err(CommandError::Reply(busy)) = Box::pin(self.wait_for_script()).await
-                {
-                    return Err(EngineError::Stopped(busy.into_owned()));
-                }
-                self.turns.admitted(writes).await;
+        let is_owner = guard == Guard::Owner;
+        // Upkeep must not hold up the writers of a database only because it reads much.
+        let loads_max = if is_owner { Rules::new(writes).loads_max } else { Rules::ANY_LOADS };
+        let rules = Rules { fails_if_busy: writes && is_owner, guard, loads_max, ..Rules::new(writes) };
+        let mut task = RangeTask { database: self, job, range: range.clone(), guard, replies, began: self.io().read_clock() };
+        match self.run_task(&mut task, rules).await? {
+            Ended::Done(true) => {
+                let ns = self.io().read_clock().since(task.began).as_nanos() as u64;
+                replies.ends.push(replies.bytes.len());
+                replies.times.push((range.start, ns));
             }
-            if is_swapped() {
-                return Ok(());
-            }
-            let began = self.io().read_clock();
-            let running = attempt.get_or_insert_with(|| Attempt::new(self));
-            running.set_guard(guard, &self.shared);
-            let tried =
-                if loads > LOADS_MAX { Err(RunError::Retry(Retry::Yield)) } else { self.try_range(job, range.clone(), running, replies) };
-            match tried {
-                Ok(()) => break began,
-                Err(RunError::Retry(retry @ (Retry::Barred(Barred::Foreign) | Retry::Room(_)))) => return leave(replies, &retry),
-                Err(RunError::Failed(error)) => return Err(error),
-                Err(RunError::Retry(Retry::Yield)) => {
-                    drop(attempt);
-                    let steps: Vec<Step<'_>> = job.program.steps(range.clone()).collect();
-                    let has_room = |bytes| bytes <= job.reply_bytes_max();
-                    match self.run_long(Portion::of(&steps), (false, job.is_resp3), guard, Checks::new(&is_swapped, &has_room)).await {
-                        Ok(Some((receipt, mut bytes))) => {
-                            move_behind(&mut replies.bytes, &mut bytes);
-                            replies.receipt = replies.receipt.and(receipt);
-                            break began;
-                        }
-                        Ok(None) => return Ok(()),
-                        Err(RunError::Retry(retry)) => return leave(replies, &retry),
-                        Err(RunError::Failed(error)) => return Err(error),
-                    }
-                }
-                // Upkeep must not hold up the writers of a database only because it reads much.
-                Err(RunError::Retry(retry)) => loads += running.prepare(self, retry).await? * usize::from(guard == Guard::Owner),
-            }
-        };
-        replies.ends.push(replies.bytes.len());
-        replies.times.push((range.start, self.io().read_clock().since(began).as_nanos() as u64));
+            Ended::Done(false) | Ended::Foreign => {}
+            Ended::NoRoom(bytes) => replies.wanted = bytes,
+        }
         Ok(())
+    }
+}
+
+/// Some commands of a job that run atomically. It ends with false if SWAPDB has given the job's number to another database.
+struct RangeTask<'a> {
+    database: &'a Rc<DatabasePart>,
+    job: &'a Forwarded,
+    range: Range<usize>,
+    guard: Guard,
+    replies: &'a mut Replies,
+    /// When the last try began.
+    began: Mono,
+}
+
+impl RangeTask<'_> {
+    fn is_swapped(&self) -> bool {
+        self.guard == Guard::Owner && self.database.number.get() != self.job.number
+    }
+}
+
+impl Task for RangeTask<'_> {
+    type Done = bool;
+
+    fn ends_early(&mut self) -> Option<Ended<bool>> {
+        self.began = self.database.io().read_clock();
+        self.is_swapped().then_some(Ended::Done(false))
+    }
+
+    fn try_now(&mut self, attempt: &Attempt, _loads: usize) -> Result<bool, RunError> {
+        self.database.try_range(self.job, self.range.clone(), attempt, self.replies).map(|()| true)
+    }
+
+    async fn run_long(&mut self) -> Result<bool, RunError> {
+        let (job, portion) = (self.job, Portion::of(&Vec::from_iter(self.job.program.steps(self.range.clone()))));
+        let (is_swapped, has_room) = (|| self.is_swapped(), |bytes| bytes <= job.reply_bytes_max());
+        let ran = self.database.run_long(portion, (false, job.is_resp3), self.guard, Checks::new(&is_swapped, &has_room)).await?;
+        let Some((receipt, mut bytes)) = ran else { return Ok(false) };
+        move_behind(&mut self.replies.bytes, &mut bytes);
+        self.replies.receipt = self.replies.receipt.and(receipt);
+        Ok(true)
     }
 }

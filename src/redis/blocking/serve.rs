@@ -23,7 +23,8 @@ use ringkv_io::{Class, Io, within};
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::long::Checks;
 use ringkv_keyspace::program::{Portion, Step, Work};
-use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, is_nothing, storage_error};
+use ringkv_keyspace::run::{Attempt, Retry, RunError, is_nothing, storage_error};
+use ringkv_keyspace::task::{Ended, Rules, Task};
 use ringkv_keyspace::view::Guard;
 use ringkv_runtime::flow::account::{Lease, Stage};
 use ringkv_runtime::flow::receipt::Receipt;
@@ -39,7 +40,7 @@ const MADE_BYTES_MAX: usize = 4 << 20;
 
 /// Why somebody cannot be served yet.
 enum Obstacle {
-    /// Somebody has the database alone.
+    /// The next try waits for its turn, if another client has the database alone.
     Held,
     NotRun(Rc<Waiter>, RunError),
     /// The next client's node has not answered this yet.
@@ -178,78 +179,118 @@ pub(crate) fn serve_ready(redis: &Rc<Redis>, database: &Rc<DatabasePart>) {
     }
     // What one takes may be pushed to where another waits (BLMOVE).
     while let Some(key) = lines.next_ready() {
-        let (attempt, mut round) = (Attempt::new(database), Round::default());
-        let served =
-            if !database.turns.admits(true) { Err(Obstacle::Held) } else { serve_key(redis, database, &key, &attempt, &mut round) };
+        let mut round = Round::default();
+        let is_free = database.turns.admits(true);
+        let served = if is_free { serve_key(redis, database, &key, &Attempt::new(database), &mut round) } else { Err(Obstacle::Held) };
         if let Err(obstacle) = served {
             lines.begin_loading(&key);
-            drop(redis.common.io.spawn(Class::Foreground, serve_later(redis.clone(), database.clone(), key, attempt, round, obstacle)));
+            let serving = Serving { redis: redis.clone(), database: database.clone(), key, round, stopped: None };
+            drop(redis.common.io.spawn(Class::Foreground, serving.run(obstacle)));
         }
     }
     lines.is_serving.set(false);
 }
 
-/// Serves those who wait at a key once what is in the way is gone.
-async fn serve_later(
+/// Serves the clients at a key whose first try has met an obstacle.
+struct Serving {
     redis: Rc<Redis>,
     database: Rc<DatabasePart>,
     key: Vec<u8>,
-    mut attempt: Attempt,
-    mut round: Round,
-    mut obstacle: Obstacle,
-) {
-    let waiters = &redis.waiters;
-    let lines = waiters.of(database.index);
-    loop {
+    round: Round,
+    /// The client whose command has not run in the last try.
+    stopped: Option<Rc<Waiter>>,
+}
+
+impl Serving {
+    async fn run(mut self, first: Obstacle) {
+        let (redis, database, mut next) = (self.redis.clone(), self.database.clone(), Some(first));
+        while let Some(obstacle) = next {
+            self.wait_out(obstacle).await;
+            // The loads are those of many clients. Some only decide on an offer, so they must not lead to a long command.
+            let ended = database.run_task(&mut self, Rules { loads_max: Rules::ANY_LOADS, ..Rules::new(true) }).await;
+            next = match (ended, self.stopped.take()) {
+                (Ok(Ended::Done(next)), _) => next,
+                (ended, waiter) => {
+                    self.deal_with(&waiter.expect("only a client's command fails"), ended);
+                    Some(Obstacle::Held)
+                }
+            };
+        }
+        redis.waiters.of(database.index).end_loading(&self.key);
+        serve_ready(&redis, &database);
+    }
+
+    async fn wait_out(&mut self, obstacle: Obstacle) {
+        let (redis, round) = (&self.redis, &mut self.round);
         match obstacle {
-            Obstacle::Held => {}
+            // `run_task` meets these again, and waits for them.
+            Obstacle::Held | Obstacle::NotRun(..) => return,
+            Obstacle::Offered(offer) => return round.await_answer(&redis.common.io, &offer).await,
             Obstacle::LongTurn => {
                 round.made_bytes = 0;
                 redis.common.io.yield_now().await;
-                round.forget_old_answers(redis.common.io.now());
             }
-            Obstacle::NoRoom => {
-                drop(attempt);
-                round.lease = Some(redis.common.admit.account.reserve(reply_stage(&redis), round.wanted_bytes).await);
-                round.forget_old_answers(redis.common.io.now());
-                attempt = Attempt::new(&database);
-            }
-            Obstacle::Offered(offer) => {
-                drop(attempt);
-                round.await_answer(&redis.common.io, &offer).await;
-                attempt = Attempt::new(&database);
-            }
-            Obstacle::NotRun(waiter, RunError::Retry(Retry::Yield)) => match serve_long(&redis, &database, &waiter, &mut round).await {
-                Ok(true) => {}
-                Ok(false) => round.passed.push(waiter),
-                Err(error) => give_error(&redis, &database, &waiter, &error),
-            },
-            // The client keeps its place, and the line waits for room.
-            Obstacle::NotRun(waiter, RunError::Retry(Retry::Room(bytes))) if round.must_wait(&redis, &waiter, bytes) => {
-                round.wanted_bytes = bytes;
-            }
-            Obstacle::NotRun(waiter, RunError::Retry(Retry::Barred(Barred::Foreign) | Retry::Room(_))) => {
-                send_away(&redis, &database, &waiter)
-            }
-            Obstacle::NotRun(waiter, RunError::Retry(retry)) => {
-                if let Err(error) = attempt.prepare(&database, retry).await {
-                    give_error(&redis, &database, &waiter, &error);
-                }
-            }
-            Obstacle::NotRun(waiter, RunError::Failed(error)) => give_error(&redis, &database, &waiter, &error),
+            Obstacle::NoRoom => round.lease = Some(redis.common.admit.account.reserve(reply_stage(redis), round.wanted_bytes).await),
         }
-        database.turns.admitted(true).await;
-        lines.is_serving.set(true);
-        let served = serve_key(&redis, &database, &key, &attempt, &mut round);
-        lines.is_serving.set(false);
-        match served {
-            Ok(()) => break,
-            Err(next) => obstacle = next,
-        }
-        serve_ready(&redis, &database);
+        round.forget_old_answers(redis.common.io.now());
     }
-    lines.end_loading(&key);
-    serve_ready(&redis, &database);
+
+    /// Called when a client's command cannot run here.
+    fn deal_with(&mut self, waiter: &Waiter, ended: Result<Ended<Option<Obstacle>>, EngineError>) {
+        match ended {
+            // The client keeps its place, and the line waits for room.
+            Ok(Ended::NoRoom(bytes)) if self.round.must_wait(&self.redis, waiter, bytes) => self.round.wanted_bytes = bytes,
+            Ok(_) => send_away(&self.redis, &self.database, waiter),
+            Err(error) => give_error(&self.redis, &self.database, waiter, &error),
+        }
+    }
+}
+
+impl Task for Serving {
+    /// The next obstacle. None: all clients have what there is for them.
+    type Done = Option<Obstacle>;
+
+    fn try_now(&mut self, attempt: &Attempt, _loads: usize) -> Result<Self::Done, RunError> {
+        let lines = self.redis.waiters.of(self.database.index);
+        lines.is_serving.set(true);
+        let served = serve_key(&self.redis, &self.database, &self.key, attempt, &mut self.round);
+        lines.is_serving.set(false);
+        if served.is_err() {
+            serve_ready(&self.redis, &self.database);
+        }
+        match served {
+            Err(Obstacle::NotRun(waiter, error)) => {
+                self.stopped = Some(waiter);
+                Err(error)
+            }
+            served => Ok(served.err()),
+        }
+    }
+
+    /// The client may go meanwhile.
+    async fn run_long(&mut self) -> Result<Self::Done, RunError> {
+        let (redis, database, round) = (&self.redis, &self.database, &mut self.round);
+        let waiter = self.stopped.as_ref().expect("only a client's command is long");
+        let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
+        let is_resp3 = waiter.client.about.borrow().is_resp3;
+        let (lines, changes) = (redis.waiters.of(database.index), Cell::new(None));
+        // Called when it has its turn.
+        let is_needless = || {
+            changes.set(Some(lines.changes.get()));
+            !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
+        };
+        let fits = |bytes| has_room(waiter, bytes) && !round.must_wait(redis, waiter, bytes);
+        let done = database.run_long(program, (false, is_resp3), Guard::Owner, Checks::new(&is_needless, &fits)).await?;
+        match done.filter(|(_, answer)| !is_nothing(answer)) {
+            Some(reply) if waiter.is_in_line.get() => round.give(redis, database, waiter, changes.get().unwrap_or(0), reply),
+            Some((_, answer)) => put_back(redis, database, (waiter.action, waiter.args.args()), &answer).await.map_err(RunError::Failed)?,
+            None => {
+                waiter.empty_at.set(changes.get());
+                round.passed.push(waiter.clone());
+            }
+        }
+        Ok(Some(Obstacle::Held))
+    }
 }
 
 /// Serves those who wait at a key, as long as there is something for them.
@@ -377,40 +418,6 @@ fn serve(
         return Ok(false);
     }
     round.give(redis, database, waiter, changes, (receipt, out));
-    Ok(true)
-}
-
-/// The same for a command that takes long. Its client may go meanwhile.
-async fn serve_long(redis: &Rc<Redis>, database: &Rc<DatabasePart>, waiter: &Waiter, round: &mut Round) -> Result<bool, EngineError> {
-    let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
-    let is_resp3 = waiter.client.about.borrow().is_resp3;
-    let (lines, changes) = (redis.waiters.of(database.index), Cell::new(None));
-    // Called when it has its turn.
-    let is_needless = || {
-        changes.set(Some(lines.changes.get()));
-        !waiter.is_in_line.get() || waiter.empty_at.get() == changes.get()
-    };
-    let fits = |bytes| has_room(waiter, bytes) && !round.must_wait(redis, waiter, bytes);
-    let done = match database.run_long(program, (false, is_resp3), Guard::Owner, Checks::new(&is_needless, &fits)).await {
-        Ok(done) => done,
-        Err(RunError::Retry(Retry::Room(bytes))) if round.must_wait(redis, waiter, bytes) => {
-            round.wanted_bytes = bytes;
-            return Ok(true);
-        }
-        Err(RunError::Failed(error)) => return Err(error),
-        Err(RunError::Retry(_)) => {
-            send_away(redis, database, waiter);
-            return Ok(true);
-        }
-    };
-    match done.filter(|(_, answer)| !is_nothing(answer)) {
-        Some(reply) if waiter.is_in_line.get() => round.give(redis, database, waiter, changes.get().unwrap_or(0), reply),
-        Some((_, answer)) => put_back(redis, database, (waiter.action, waiter.args.args()), &answer).await?,
-        None => {
-            waiter.empty_at.set(changes.get());
-            return Ok(false);
-        }
-    }
     Ok(true)
 }
 

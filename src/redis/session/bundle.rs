@@ -169,7 +169,7 @@ impl Pipeline {
         }
         let (attempt, gate) = (Attempt::of_bundle(&database, kind, rows), executor.gate(false));
         executor.may_be_older = kind == Bundle::Reads && transaction.watched.is_empty();
-        let done = executor.try_steps(&database, Steps::Few(&steps), (&attempt, &gate), 0);
+        let done = executor.try_steps(Steps::Few(&steps), (&attempt, &gate), 0);
         executor.may_be_older = false;
         let Ok(receipt) = done else { return 0 };
         executor.pass(&gate, executor.output.bytes.len() - at);

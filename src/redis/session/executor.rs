@@ -16,10 +16,10 @@ use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::long::Checks;
 use ringkv_keyspace::program::{Portion, Program, Step, Work};
-use ringkv_keyspace::run::{Attempt, Barred, Retry, RunError, storage_error};
+use ringkv_keyspace::run::{Attempt, Retry, RunError, storage_error};
 use ringkv_keyspace::streamed::{StreamedRead, streamed_from};
+use ringkv_keyspace::task::{Ended, Rules, Task};
 use ringkv_keyspace::turns::Alone;
-use ringkv_keyspace::unattended::LOADS_MAX;
 use ringkv_keyspace::view::Guard;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -192,19 +192,13 @@ impl CommandRunner {
     }
 
     /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.
-    pub(super) fn try_steps(
-        &mut self,
-        database: &Rc<DatabasePart>,
-        steps: Steps<'_>,
-        (attempt, gate): (&Attempt, &Gate),
-        loads: usize,
-    ) -> Result<Receipt, RunError> {
+    pub(super) fn try_steps(&mut self, steps: Steps<'_>, (attempt, gate): (&Attempt, &Gate), loads: usize) -> Result<Receipt, RunError> {
         self.begin_reads(steps);
         attempt.may_be_older.set(self.may_be_older && loads == 0 && self.sees_durable());
+        let database = &self.database;
         database.room.is_untouched.set(self.client.tally.is_no_touch.get());
         let has_room = &|bytes| gate.admits(bytes);
         let tried = match steps {
-            _ if loads > LOADS_MAX => Err(RunError::Retry(Retry::Yield)),
             Steps::Few(steps) => database.run_if(has_room, steps.iter().copied(), attempt, &mut self.output.answer()),
             Steps::Many(portion) if portion.range.len() > STEPS_AT_ONCE => Err(RunError::Retry(Retry::Yield)),
             Steps::Many(portion) => database.run_if(has_room, portion.steps(), attempt, &mut self.output.answer()),
@@ -233,122 +227,22 @@ impl CommandRunner {
         let (gate, writes) = (self.gate(is_alone), bytes.is_some());
         loop {
             let ran = 'ran: {
-                if self.database.is_spread()
-                    && let route @ (Route::There(_) | Route::Crossing) = self.route(steps)
-                {
-                    break 'ran Box::pin(self.run_elsewhere(route, (is_lost, &gate), steps, writes)).await;
+                let mut route = if self.database.is_spread() { self.route(steps) } else { Route::Here };
+                if route == Route::Here {
+                    let (database, mut task) = (self.database.clone(), StepsTask { runner: self, steps, is_lost, gate: &gate, is_alone });
+                    match database.run_task(&mut task, Rules { is_alone, ..Rules::new(writes) }).await? {
+                        Ended::Done(done) => break 'ran done,
+                        Ended::NoRoom(bytes) => break 'ran Err(SessionError::NoRoom(bytes)),
+                        Ended::Foreign => route = Route::Crossing,
+                    }
                 }
-                let database = self.database.clone();
-                let (mut attempt, mut loads) = (Attempt::new(&database), 0);
-                let is_long = loop {
-                    // Check in each round: another client may have locked the database while this one waited for the disk.
-                    if !is_alone && !database.turns.admits(writes) {
-                        drop(attempt);
-                        self.output.give();
-                        Box::pin(database.turns.admitted(writes)).await;
-                        attempt = Attempt::new(&database);
-                    }
-                    if is_lost() {
-                        return Ok(None);
-                    } else if !is_alone && self.is_swapped() {
-                        return Err(SessionError::Swapped);
-                    } else if !self.watched.is_empty() && !self.are_watched_at_hand() {
-                        break false;
-                    }
-                    let at = self.output.bytes.len();
-                    match self.try_steps(&database, steps, (&attempt, &gate), loads) {
-                        Ok(receipt) => {
-                            self.output.depend_on(receipt);
-                            break 'ran Ok(Some(at));
-                        }
-                        Err(RunError::Retry(Retry::Yield)) => break true,
-                        Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => break false,
-                        Err(RunError::Retry(Retry::Room(bytes))) => break 'ran Err(SessionError::NoRoom(bytes)),
-                        Err(RunError::Retry(retry)) => loads += Box::pin(self.prepare(&mut attempt, retry)).await?,
-                        Err(RunError::Failed(error)) => return Err(error.into()),
-                    }
-                };
-                drop(attempt);
-                if is_long {
-                    break 'ran Box::pin(self.run_long((is_lost, &gate), is_alone, steps, writes)).await;
-                }
-                Box::pin(self.run_elsewhere(Route::Crossing, (is_lost, &gate), steps, writes)).await
+                Box::pin(self.run_elsewhere(route, (is_lost, &gate), steps, writes)).await
             };
             match ran {
                 Err(SessionError::NoRoom(bytes)) => Box::pin(self.wait_at(&gate, bytes)).await?,
                 ran => return Ok(ran?.inspect(|at| self.pass(&gate, self.output.bytes.len() - at))),
             }
         }
-    }
-
-    async fn run_long(
-        &mut self,
-        (is_lost, gate): (&dyn Fn() -> bool, &Gate),
-        is_alone: bool,
-        steps: Steps<'_>,
-        writes: bool,
-    ) -> Result<Option<usize>, SessionError> {
-        self.output.give();
-        let database = self.database.clone();
-        let is_resp3 = self.client.about.borrow().is_resp3;
-        let is_swapped = Cell::new(false);
-        // Called once other writers are kept out.
-        let is_off = || {
-            if let Some(reads) = database.reads.borrow_mut().as_mut() {
-                *reads = keys_read_by((0..steps.len()).map(|at| steps.get(at)));
-            }
-            is_lost() || {
-                is_swapped.set(!is_alone && self.is_swapped());
-                is_swapped.get()
-            }
-        };
-        let (portion, large, stream) = (steps.to_portion(), self.large_reply(), RefCell::new(None));
-        let streamed_from = streamed_from(&self.redis.common.admit.account);
-        let stops_at = |bytes| match large {
-            LargeReply::Built => false,
-            LargeReply::GivenBack(wanted) => {
-                gate.exceeds_allowance.set(bytes > wanted);
-                bytes > wanted
-            }
-            LargeReply::Streamed => {
-                stream.replace((bytes > streamed_from).then(|| StreamedRead::begin(&database, &portion, is_resp3)).flatten());
-                stream.borrow().is_some()
-            }
-        };
-        let checks = Checks { is_lost: &is_off, has_room: &|bytes| gate.admits(bytes), stops_at: &stops_at };
-        let run = database.run_long(portion.clone(), (is_alone, is_resp3), Guard::Owner, checks);
-        let ran = self.redis.tracking.track_slices(&self.client, &database, pin!(run)).await;
-        if let Some(read) = stream.take() {
-            gate.lease.take();
-            if let Some(at) = self.stream(read).await {
-                return Ok(Some(at));
-            }
-            self.streamed_row = None;
-            return Box::pin(self.run_long((is_lost, gate), is_alone, steps, writes)).await;
-        }
-        let (receipt, mut answers) = match ran {
-            Ok(Some(done)) => done,
-            Ok(None) => return if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) },
-            Err(RunError::Retry(Retry::Room(bytes))) => return Err(SessionError::NoRoom(large.wanted(bytes))),
-            Err(RunError::Retry(_)) => return Box::pin(self.run_elsewhere(Route::Crossing, (is_lost, gate), steps, writes)).await,
-            Err(RunError::Failed(error)) => return Err(error.into()),
-        };
-        self.output.depend_on(receipt);
-        let at = self.output.bytes.len();
-        if at == 0 {
-            self.output.bytes = answers
-        } else {
-            self.output.bytes.append(&mut answers)
-        }
-        Ok(Some(at))
-    }
-
-    /// Earlier replies do not wait for another client's script.
-    async fn prepare(&mut self, attempt: &mut Attempt, retry: Retry) -> Result<usize, EngineError> {
-        if matches!(retry, Retry::Machine) {
-            self.output.give();
-        }
-        attempt.prepare(&self.database, retry).await
     }
 
     /// Called before the steps run. With client-side caching, the keys that they read are tracked.
@@ -397,5 +291,91 @@ impl CommandRunner {
                 return Ok(Some(alone));
             }
         }
+    }
+}
+
+/// A client's commands in the selected part. It ends as `CommandRunner::run_unless` does.
+struct StepsTask<'a> {
+    runner: &'a mut CommandRunner,
+    steps: Steps<'a>,
+    is_lost: &'a dyn Fn() -> bool,
+    gate: &'a Gate,
+    is_alone: bool,
+}
+
+impl Task for StepsTask<'_> {
+    type Done = Result<Option<usize>, SessionError>;
+
+    #[inline]
+    fn ends_early(&mut self) -> Option<Ended<Self::Done>> {
+        if (self.is_lost)() {
+            Some(Ended::Done(Ok(None)))
+        } else if !self.is_alone && self.runner.is_swapped() {
+            Some(Ended::Done(Err(SessionError::Swapped)))
+        } else {
+            (!self.runner.watched.is_empty() && !self.runner.are_watched_at_hand()).then_some(Ended::Foreign)
+        }
+    }
+
+    #[inline]
+    fn try_now(&mut self, attempt: &Attempt, loads: usize) -> Result<Self::Done, RunError> {
+        let at = self.runner.output.bytes.len();
+        let receipt = self.runner.try_steps(self.steps, (attempt, self.gate), loads)?;
+        self.runner.output.depend_on(receipt);
+        Ok(Ok(Some(at)))
+    }
+
+    async fn run_long(&mut self) -> Result<Self::Done, RunError> {
+        let StepsTask { runner, steps, is_lost, gate, is_alone } = self;
+        runner.output.give();
+        let (database, is_resp3, is_swapped) = (runner.database.clone(), runner.client.about.borrow().is_resp3, Cell::new(false));
+        // Called once other writers are kept out.
+        let is_off = || {
+            if let Some(reads) = database.reads.borrow_mut().as_mut() {
+                *reads = keys_read_by((0..steps.len()).map(|at| steps.get(at)));
+            }
+            is_lost() || {
+                is_swapped.set(!*is_alone && runner.is_swapped());
+                is_swapped.get()
+            }
+        };
+        let (portion, large, stream) = (steps.to_portion(), runner.large_reply(), RefCell::new(None));
+        let streamed_from = streamed_from(&runner.redis.common.admit.account);
+        let stops_at = |bytes| match large {
+            LargeReply::Built => false,
+            LargeReply::GivenBack(wanted) => {
+                gate.exceeds_allowance.set(bytes > wanted);
+                bytes > wanted
+            }
+            LargeReply::Streamed => {
+                stream.replace((bytes > streamed_from).then(|| StreamedRead::begin(&database, &portion, is_resp3)).flatten());
+                stream.borrow().is_some()
+            }
+        };
+        let checks = Checks { is_lost: &is_off, has_room: &|bytes| gate.admits(bytes), stops_at: &stops_at };
+        let run = database.run_long(portion.clone(), (*is_alone, is_resp3), Guard::Owner, checks);
+        let ran = runner.redis.tracking.track_slices(&runner.client, &database, pin!(run)).await;
+        if let Some(read) = stream.take() {
+            gate.lease.take();
+            if let Some(at) = runner.stream(read).await {
+                return Ok(Ok(Some(at)));
+            }
+            runner.streamed_row = None;
+            return Box::pin(self.run_long()).await;
+        }
+        let (receipt, answers) = match ran {
+            Err(RunError::Retry(Retry::Room(bytes))) => return Err(RunError::Retry(Retry::Room(large.wanted(bytes)))),
+            Ok(None) => return Ok(if is_swapped.get() { Err(SessionError::Swapped) } else { Ok(None) }),
+            ran => ran?.expect("it has run"),
+        };
+        runner.output.depend_on(receipt);
+        let at = runner.output.bytes.len();
+        runner.take_replies(answers);
+        Ok(Ok(Some(at)))
+    }
+
+    /// Earlier replies do not wait for another client.
+    fn before_wait(&mut self) {
+        self.runner.output.give();
     }
 }

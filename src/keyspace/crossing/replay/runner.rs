@@ -12,7 +12,8 @@ use crate::crossing::transaction::Stop;
 use crate::database::DatabasePart;
 use crate::execution::long::Checks;
 use crate::execution::program::{Portion, Program};
-use crate::execution::run::{Attempt, Barred, LOADS_MAX, Retry, RunError};
+use crate::execution::run::{Attempt, Retry, RunError};
+use crate::execution::task::{Ended, Rules, Task};
 use crate::execution::view::Guard;
 use crate::messages::coded::coded_struct;
 use crate::places::Part;
@@ -35,7 +36,7 @@ const CROSSING_CHANGES_MAX: usize = 256;
 /// A longer change has a commit alone.
 const COMMIT_BYTES_MAX: usize = 128 << 10;
 /// All changes of a commit begin again after each load. After this many, fewer run together.
-const SHARED_LOADS_MAX: usize = 4;
+const SHARED_LOADS_MAX: u16 = 4;
 /// So many keys of a commit are prefetched.
 const KEYS_AHEAD_MAX: usize = 256;
 /// How many effects are copied between two checks of the time slice.
@@ -141,41 +142,15 @@ impl Runner<'_> {
         &self,
         database: &Rc<DatabasePart>,
         portion: &Portion,
-        mut keys: Vec<(&[u8], Found)>,
+        keys: Vec<(&[u8], Found)>,
         is_one_change: bool,
     ) -> Result<bool, Stop> {
         keys.chunks(PREFETCH_MAX).for_each(|some| database.prefetch(some.iter().map(|(key, _)| *key), true));
-        let (mut attempt, mut loads) = (Attempt::new(database), 0);
-        while loads <= if is_one_change { LOADS_MAX } else { SHARED_LOADS_MAX } {
-            if !database.turns.admits(true) {
-                drop(attempt);
-                database.turns.admitted(true).await;
-                attempt = Attempt::new(database);
-            }
-            if self.is_outdated() {
-                return Err(outdated());
-            }
-            let mut retry = match database.run(portion.steps(), &attempt, &mut Answer { out: &mut Vec::new(), is_resp3: false }) {
-                Ok(_) => return Ok(true),
-                Err(RunError::Retry(Retry::Barred(Barred::Foreign))) => return Ok(false),
-                Err(RunError::Retry(Retry::Yield)) => break,
-                Err(RunError::Retry(retry)) => retry,
-                Err(RunError::Failed(error)) => return Err(error.into()),
-            };
-            if let Retry::Load(missing) = &mut retry {
-                add_cold_keys(database, std::mem::take(&mut keys), missing);
-            }
-            loads += attempt.prepare(database, retry).await?;
-        }
-        drop(attempt);
-        if !is_one_change {
-            return Err(Stop::TooLarge);
-        }
-        let is_lost = || self.is_outdated();
-        match Box::pin(database.run_long(portion.clone(), (false, false), Guard::Owner, Checks::new(&is_lost, &|_| true))).await {
-            Ok(ran) => ran.map(|_| true).ok_or_else(outdated),
-            Err(RunError::Retry(_)) => Ok(false),
-            Err(RunError::Failed(error)) => Err(error.into()),
+        let loads_max = if is_one_change { Rules::new(true).loads_max } else { SHARED_LOADS_MAX };
+        let mut task = Replay { runner: self, database, portion, keys, is_one_change };
+        match database.run_task(&mut task, Rules { loads_max, ..Rules::new(true) }).await? {
+            Ended::Done(done) => done.map(|()| true),
+            Ended::Foreign | Ended::NoRoom(_) => Ok(false),
         }
     }
 
@@ -184,6 +159,41 @@ impl Runner<'_> {
         change.effects().filter(|effect| effect.kind == Kind::Command).flat_map(|effect| effect.words()).for_each(|word| words.push(word));
         let observer = self.crossing.databases.shared.observer().ok_or(EngineError::Overloaded)?;
         observer.replay_own(words, mark).await.map_err(Stop::Refused)
+    }
+}
+
+/// The changes of one commit, in the part that has their keys.
+struct Replay<'a> {
+    runner: &'a Runner<'a>,
+    database: &'a Rc<DatabasePart>,
+    portion: &'a Portion,
+    /// The first load takes these along.
+    keys: Vec<(&'a [u8], Found)>,
+    is_one_change: bool,
+}
+
+impl Task for Replay<'_> {
+    type Done = Result<(), Stop>;
+
+    fn ends_early(&mut self) -> Option<Ended<Self::Done>> {
+        self.runner.is_outdated().then(|| Ended::Done(Err(outdated())))
+    }
+
+    fn try_now(&mut self, attempt: &Attempt, _loads: usize) -> Result<Self::Done, RunError> {
+        let mut ran = self.database.run(self.portion.steps(), attempt, &mut Answer { out: &mut Vec::new(), is_resp3: false });
+        if let Err(RunError::Retry(Retry::Load(missing))) = &mut ran {
+            add_cold_keys(self.database, std::mem::take(&mut self.keys), missing);
+        }
+        ran.map(|_| Ok(()))
+    }
+
+    async fn run_long(&mut self) -> Result<Self::Done, RunError> {
+        if !self.is_one_change {
+            return Ok(Err(Stop::TooLarge));
+        }
+        let is_lost = || self.runner.is_outdated();
+        let ran = self.database.run_long(self.portion.clone(), (false, false), Guard::Owner, Checks::new(&is_lost, &|_| true)).await?;
+        Ok(ran.map(drop).ok_or_else(outdated))
     }
 }
 
