@@ -63,12 +63,11 @@ use ringkv_command::table::{CommandSpec, Flag};
 use ringkv_io::signal::Signal;
 use ringkv_io::usage::wall_us;
 use ringkv_keyspace::crossing::Crossing;
-use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::databases::Databases;
 use ringkv_keyspace::figures::{Count, Figures};
 use ringkv_keyspace::follower::Follower;
 use ringkv_keyspace::leading::Leading;
-use ringkv_keyspace::places::{Part, volume_of};
+use ringkv_keyspace::places::volume_of;
 use ringkv_keyspace::shared::Shared;
 use ringkv_peers::masters::RecentScans;
 use ringkv_peers::watcher::LeaderWatcher;
@@ -265,12 +264,6 @@ impl Redis {
     /// A leader on this core follows its monitors.
     pub(crate) fn show_scripts_of_leaders(&self) {
         self.leaders().iter().for_each(|leader| leader.monitors.set_elsewhere(HOST, self.monitors.is_on().into()));
-    }
-
-    /// A part of a database, if this core has one. In a cluster that is an empty one, so clients stay on their cores.
-    fn database_of_session(&self, number: u8) -> Option<&Rc<DatabasePart>> {
-        let empty = || self.databases.part(Part { partition: self.common.core(), volume: number });
-        self.databases.get(number).or_else(|| self.lanes.is_some().then(empty))
     }
 
     /// CONFIG RESETSTAT.

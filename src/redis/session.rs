@@ -11,6 +11,7 @@ mod caching;
 pub mod call;
 mod cluster_view;
 pub(crate) mod cut;
+mod entry;
 mod exec;
 mod executor;
 mod export;
@@ -18,7 +19,7 @@ mod far;
 mod feed;
 mod forward;
 pub mod gate;
-mod headless;
+pub(crate) mod job;
 mod login;
 mod merging;
 mod messages;
@@ -28,15 +29,18 @@ mod moving;
 mod near;
 mod operate;
 mod output;
+mod own;
 mod plan;
 mod publishing;
 mod queueing;
 mod replica_port;
+mod responder;
 mod room;
 mod round_size;
 mod routing;
 mod scatter;
 mod scripting;
+mod selecting;
 mod sentinel;
 mod stream;
 pub(crate) mod transaction;
@@ -44,38 +48,30 @@ mod users;
 mod whole;
 mod woken;
 
+use crate::Redis;
 use crate::calls::commands::{CallCommands, aborted, is_transaction};
-use crate::client::{Client, Topic, Wants};
-use crate::cores::words::Question;
-use crate::functions::script_word;
-use crate::functions::stored_scripts::store_scripts;
+use crate::client::rights::as_it_came;
+use crate::client::{Client, Wants};
 use crate::jobs::waves::Writer;
 use crate::routing::slot_map::NO_SELECT;
-use crate::server::clients::client_word;
-use crate::server::config::config_command;
 use crate::server::cut;
-use crate::stats::monitor::Giver;
 use crate::swap::find_database;
-use crate::{Redis, server};
 use access::Access;
 pub(crate) use blocking::wait_seconds;
 use blocking::{Behind, Blocking};
 use bundle::Pipeline;
-use executor::{Carried, CommandRunner, SessionError};
-use messages::{stop_listening, subscribe, unsubscribe};
+use entry::Pending;
+use executor::{CommandRunner, Selected};
+use messages::stop_listening;
 use output::End;
+use responder::{Carried, Responder};
 use ringkv_acl::DEFAULT;
 use ringkv_base::time::Mono;
-use ringkv_command::db::{CommandError, Done};
-use ringkv_command::docs::help;
-use ringkv_command::streams;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server, left_out};
 use ringkv_command::words::row_of;
 use ringkv_io::{Io, Socket};
-use ringkv_keyspace::database::DatabasePart;
 use ringkv_keyspace::figures::Count;
 use ringkv_keyspace::places::is_strict;
-use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::CLUSTER_DOWN;
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::overdraft::NO_MEMORY;
@@ -112,28 +108,32 @@ fn small<F>(handled: F) -> F {
     handled
 }
 
-/// One connection on one core. The session dispatches; its parts hold the state and do the work.
+/// One client of the port on one core: a connection, or a native call.
 ///
-/// `read` is the loop. It passes each request to `handle`, then `is_allowed` and `carry_out` follow. Commands on keys go to the
-/// `CommandRunner`, and all others to `own`.
+/// `read` is the loop of a connection. It passes each request to `handle`, and `carry_out` checks it. Then it goes to the partitions of
+/// this core (`CommandRunner::execute`), or as a job to a leader (`forward`).
 struct Session {
     redis: Rc<Redis>,
     client: Rc<Client>,
     access: Access,
-    executor: CommandRunner,
+    responder: Responder,
+    /// None in a cluster, whose databases lie at their leaders.
+    selected: Option<Selected>,
     transaction: Transaction,
     pipeline: Pipeline,
     round: plan::Round,
     writer: Writer,
     moved: moved::MovedSlots,
     blocking: Blocking,
-    export: export::Wish,
     /// Pays for pipelined requests that were received ahead.
     read_ahead: Option<Lease>,
 }
 
 impl Session {
-    fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<DatabasePart>) -> Session {
+    /// The error is the core that has the client's database.
+    async fn open(redis: Rc<Redis>, client: Rc<Client>) -> Result<Session, u16> {
+        let number = client.about.borrow().database;
+        let selected = if redis.has_databases_elsewhere() { None } else { Some(Selected::new(find_database(&redis, number).await?)) };
         let names = client.about.borrow().all_names();
         for (kind, name) in &names {
             redis.channels.listen_to(&client, *kind, name);
@@ -141,9 +141,10 @@ impl Session {
         redis.tracking.void_after_move(&client);
         let is_monitor = client.about.borrow().is_monitor;
         redis.monitors.set(&client, is_monitor);
-        Session {
+        Ok(Session {
             access: Access::new(&redis, client.clone()),
-            executor: CommandRunner::new(redis.clone(), client.clone(), database),
+            responder: Responder::new(redis.clone(), client.clone()),
+            selected,
             transaction: Transaction::default(),
             pipeline: Pipeline::default(),
             round: plan::Round::default(),
@@ -151,10 +152,15 @@ impl Session {
             moved: moved::MovedSlots::default(),
             blocking: Blocking::default(),
             read_ahead: None,
-            export: export::Wish::default(),
             redis,
             client,
-        }
+        })
+    }
+
+    /// Only for a session whose databases lie on this node.
+    #[inline]
+    fn runner(&mut self) -> CommandRunner<'_> {
+        CommandRunner::new(&mut self.responder, self.selected.as_mut().expect("the databases are here"))
     }
 
     /// Runs one command of a native `call`, and returns the receipt and the answer. Returns `None`, with nothing done, if another core owns
@@ -166,10 +172,9 @@ impl Session {
         id: Option<CallId>,
         args: &OwnedArgs,
     ) -> Option<output::Output> {
-        let number = client.about.borrow().database;
-        let mut session = Session::new(redis.clone(), client, find_database(redis, number).await.ok()?);
-        session.executor.deadline = Some(deadline);
-        session.executor.call_id = id.map(Box::new);
+        let mut session = Session::open(redis.clone(), client).await.ok()?;
+        session.responder.deadline = Some(deadline);
+        session.responder.call_id = id.map(Box::new);
         if !is_transaction(args.args()) {
             session.handle(args.args()).await;
         } else if let Err(text) = Box::pin(session.handle_transaction(args)).await {
@@ -177,23 +182,23 @@ impl Session {
             session.answer().error(&text);
         }
         while let Some(again) = session.blocking.again.take() {
-            if session.executor.output.end.is_some() {
+            if session.responder.output.end.is_some() {
                 return None;
             }
             session.blocking.resumed = Some(again.until);
             session.handle(again.words.args()).await;
         }
-        session.deliver_published().await;
-        Some(session.executor.output)
+        session.responder.deliver_published().await;
+        Some(session.responder.output)
     }
 
     /// Runs the transaction of a native call. Only the reply to EXEC stays in the output.
     async fn handle_transaction(&mut self, words: &OwnedArgs) -> Result<(), String> {
         let commands = CallCommands::parse(words.args().to_owned())?;
-        self.executor.output.is_kept = true;
+        self.responder.output.is_kept = true;
         for args in std::iter::once(words.args().first(1)).chain(commands.iter().map(|(_, args)| args)) {
             self.handle(args).await;
-            match std::mem::take(&mut self.executor.output.bytes).split_first() {
+            match std::mem::take(&mut self.responder.output.bytes).split_first() {
                 Some((b'+', _)) => self.client.take_turns(1).await,
                 Some((_, error)) => return Err(aborted(&String::from_utf8_lossy(error.trim_ascii_end()))),
                 None => {
@@ -214,26 +219,28 @@ impl Session {
                 if is_far && let Some(count) = self.run_ahead(reader).await {
                     self.release_input(reader);
                     self.client.take_turns(count).await;
-                    match self.executor.output.end_or_give().await {
+                    match self.responder.output.end_or_give().await {
                         Some(end) => return end,
                         None => continue,
                     }
                 }
-                if (self.access.is_merging() || self.access.shows_slots || self.executor.database.is_spread() && self.is_due(reader))
+                let is_spread = self.selected.as_ref().is_some_and(|selected| selected.database.is_spread());
+                if (self.access.is_merging() || self.access.shows_slots || is_spread && self.is_due(reader))
                     && let Some(end) = Box::pin(self.ask_ahead(reader)).await
                 {
                     return end;
                 }
                 let again = self.blocking.again.take();
                 self.blocking.resumed = again.as_ref().map(|again| again.until);
-                if again.is_none() && !self.access.has_databases_elsewhere {
-                    prefetched = self.pipeline.prefetch(&self.executor.database, reader, prefetched);
-                    let bundled = self.pipeline.run_bundle(&mut self.executor, &self.access, &self.transaction, reader, prefetched + 1);
+                if let (None, Some(selected)) = (&again, &mut self.selected) {
+                    prefetched = self.pipeline.prefetch(&selected.database, reader, prefetched);
+                    let runner = &mut CommandRunner::new(&mut self.responder, selected);
+                    let bundled = self.pipeline.run_bundle(runner, &self.access, &self.transaction, reader, prefetched + 1);
                     if bundled > 0 {
                         prefetched = prefetched + 1 - bundled;
                         self.release_input(reader);
                         self.client.take_turns(bundled).await;
-                        if let Some(end) = self.executor.output.end_or_give().await {
+                        if let Some(end) = self.responder.output.end_or_give().await {
                             return end;
                         }
                         continue;
@@ -251,7 +258,7 @@ impl Session {
                     Ok(None) => break,
                     Err(error) => return self.refuse_protocol(socket, error.0).await,
                 }
-                if let Some(end) = self.executor.output.end_or_give().await {
+                if let Some(end) = self.responder.output.end_or_give().await {
                     return end;
                 }
             }
@@ -270,9 +277,9 @@ impl Session {
         if self.refuses_native(reader.rest()) {
             return Some(End::Done);
         }
-        self.deliver_published().await;
+        self.responder.deliver_published().await;
         self.redis.profiler.settle(&self.client.meter);
-        self.executor.output.give();
+        self.responder.output.give();
         self.redis.common.io.expect_value(reader.unfinished());
         self.client.room().await;
         if !self.is_input_free(reader) {
@@ -285,7 +292,7 @@ impl Session {
     /// Passes on what has arrived while a command blocked. If the command restarts here, that stays under the bound of `Behind`.
     #[inline]
     fn take_input_behind(&mut self, reader: &mut RequestReader) {
-        if self.blocking.again.is_none() || self.executor.output.end.is_some() {
+        if self.blocking.again.is_none() || self.responder.output.end.is_some() {
             let Behind { bytes, .. } = std::mem::take(&mut self.blocking.behind);
             if !bytes.is_empty() {
                 self.redis.figures.add(Count::BytesIn, bytes.len() as u64);
@@ -297,7 +304,7 @@ impl Session {
     /// Answers a request that is not valid RESP. The session ends, because it cannot find the start of the next request.
     async fn refuse_protocol(&mut self, socket: &Socket, why: impl Display) -> End {
         self.answer().error(&format!("ERR Protocol error: {why}"));
-        self.executor.output.give();
+        self.responder.output.give();
         listen_on(&self.redis.common.io, socket).await;
         End::Done
     }
@@ -305,7 +312,7 @@ impl Session {
     /// Whether the client of a spread database is to move to another core now, or its next commands are to be scattered.
     #[inline(never)]
     fn is_due(&mut self, reader: &RequestReader) -> bool {
-        !self.access.has_databases_elsewhere && self.blocking.again.is_none() && (self.next_core().is_some() || self.plan_round(reader))
+        self.blocking.again.is_none() && (self.next_core().is_some() || self.plan_round(reader))
     }
 
     /// Runs the next requests of a client whose database lies elsewhere, and returns how many they were. None: the next needs `handle`.
@@ -330,17 +337,8 @@ impl Session {
         count
     }
 
-    /// See `Redis::deliver_published`.
-    #[inline]
-    async fn deliver_published(&mut self) {
-        if std::mem::take(&mut self.executor.output.may_have_published) && self.redis.channels.is_owing() {
-            self.redis.profiler.settle(&self.client.meter);
-            Box::pin(self.redis.deliver_published(Some(&self.client.conn))).await;
-        }
-    }
-
     fn next_core(&self) -> Option<u16> {
-        self.executor.habit.wanted.filter(|_| !self.transaction.is_open() && self.executor.can_move())
+        self.selected.as_ref()?.habit.wanted.filter(|_| !self.transaction.is_open() && self.responder.can_move())
     }
 
     /// Runs the next pipelined commands concurrently, for a client whose keys are in a namespace or a spread database.
@@ -358,7 +356,7 @@ impl Session {
             let count = self.scatter(reader).await;
             self.release_input(reader);
             self.client.take_turns(count).await;
-            let end = self.executor.output.end_or_give().await;
+            let end = self.responder.output.end_or_give().await;
             if end.is_some() || !self.plan_round(reader) {
                 return end;
             }
@@ -395,14 +393,14 @@ impl Session {
     fn refuses_native(&mut self, said: &[u8]) -> bool {
         let Some(id) = hello_id(said) else { return false };
         let why = format!("this port is for Redis clients; connect to port {}", self.redis.common.node.port());
-        encode_reply(&mut self.executor.output.bytes, id, &Reply::Error(ErrorReply::new(ErrorCode::BadRequest, &why)));
-        self.executor.output.give();
+        encode_reply(&mut self.responder.output.bytes, id, &Reply::Error(ErrorReply::new(ErrorCode::BadRequest, &why)));
+        self.responder.output.give();
         true
     }
 
     #[inline]
     fn answer(&mut self) -> Answer<'_> {
-        self.executor.output.answer()
+        self.responder.output.answer()
     }
 
     /// Answers with an error. Inside a transaction this also makes EXEC fail.
@@ -422,12 +420,20 @@ impl Session {
         }
     }
 
-    async fn enqueue_if_room(&mut self, row: &'static CommandSpec, args: Args<'_>) {
-        if self.has_memory_for(args.span_bytes()).await {
-            return self.enqueue(row, args);
+    /// False: the command is refused, or restarts on another core.
+    async fn prepare_to_enqueue(&mut self, row: &CommandSpec, args: Args<'_>) -> bool {
+        if let Some(selected) = &mut self.selected {
+            let mut pending = Pending { blocking: &mut self.blocking, transaction: &mut self.transaction };
+            if !CommandRunner::new(&mut self.responder, selected).prepare(&mut pending, row, args).await {
+                return false;
+            }
         }
-        self.transaction.drop_commands(&self.client);
-        self.refuse(NO_MEMORY);
+        let has_memory = !self.transaction.is_due_for_check(args) || self.has_memory_for(args.span_bytes()).await;
+        if !has_memory {
+            self.transaction.drop_commands(&self.client);
+            self.refuse(NO_MEMORY);
+        }
+        has_memory
     }
 
     fn forget_transaction(&mut self) {
@@ -439,9 +445,9 @@ impl Session {
         self.client.last.set(self.redis.common.io.now());
         if self.client.wants.get() != Wants::All {
             // The client wanted the earlier answers. They may be sent while this command waits.
-            self.executor.output.give();
+            self.responder.output.give();
         }
-        self.executor.output.begun = self.executor.output.bytes.len();
+        self.responder.output.begun = self.responder.output.bytes.len();
         self.client.begin_answer();
         let (redis, client) = (self.redis.clone(), self.client.clone());
         // Clients often repeat a command, so try the last row before the table.
@@ -450,7 +456,7 @@ impl Session {
             _ if self.access.is_sentinel => Box::pin(self.answer_as_sentinel(args)).await,
             Some(row) => {
                 redis.profiler.measured(&client, row, args, pin!(self.carry_out(row, args))).await;
-                if self.executor.output.bytes.get(self.executor.output.begun) == Some(&b'-') {
+                if self.responder.output.bytes.get(self.responder.output.begun) == Some(&b'-') {
                     redis.profiler.times.failed(row);
                 }
             }
@@ -459,31 +465,31 @@ impl Session {
         }
         if self.blocking.again.is_some() {
             // The command will restart, and has no answer yet.
-            return self.executor.output.end_answer(self.transaction.is_open());
+            return self.responder.output.end_answer(self.transaction.is_open());
         }
         // If the output was handed over while the command ran, `begun` was reset with it.
-        let at = self.executor.output.begun.min(self.executor.output.bytes.len());
-        self.redis.figures.answered(&self.executor.output.bytes[at..]);
+        let at = self.responder.output.begun.min(self.responder.output.bytes.len());
+        self.redis.figures.answered(&self.responder.output.bytes[at..]);
         let is_push = self.client.answers_by_push.take();
         match self.client.wants.get() {
             Wants::All => {}
             Wants::SkipNext => self.client.wants.set(Wants::Skip),
             wants => {
                 if !is_push {
-                    self.executor.output.bytes.truncate(at);
+                    self.responder.output.bytes.truncate(at);
                 }
                 if wants == Wants::Skip {
                     self.client.wants.set(Wants::All);
                 }
             }
         }
-        self.executor.output.end_answer(self.transaction.is_open());
+        self.responder.output.end_answer(self.transaction.is_open());
     }
 
     fn refuse_unknown(&mut self, args: Args<'_>) {
         // This is an HTTP request, which a hostile web page can make a browser send. Its body must not run as commands.
-        if self.executor.deadline.is_none() && (args.is(0, "post") || args.is(0, "host:")) {
-            self.executor.output.end = Some(End::Broken);
+        if self.responder.deadline.is_none() && (args.is(0, "post") || args.is(0, "host:")) {
+            self.responder.output.end = Some(End::Broken);
             return;
         }
         if let Some(error) = left_out(&args[0]) {
@@ -546,7 +552,7 @@ impl Session {
 
     fn refuse_for_rights(&mut self, row: &CommandSpec, args: Args<'_>) {
         if self.redis.common.users.table().get(self.access.user()).is_none() {
-            self.executor.output.end = Some(End::Broken);
+            self.responder.output.end = Some(End::Broken);
         }
         let why = self.access.denial(row, args, self.transaction.is_open());
         if matches!(row.how, How::Own(Server::Exec)) {
@@ -565,230 +571,78 @@ impl Session {
             return;
         }
         if self.redis.pause.is_on() {
-            Box::pin(self.blocking.wait_out_pause(&mut self.executor, &self.transaction, row)).await;
-            if self.executor.output.end.is_some() {
+            Box::pin(self.blocking.wait_out_pause(&mut self.responder, &self.transaction, row)).await;
+            if self.responder.output.end.is_some() {
                 return;
             }
         }
-        if moving::needs_database(row) && self.executor.is_swapped() && !Box::pin(self.follow_swap(args)).await {
-            return;
-        }
-        if matches!(row.how, How::Own(Server::Exec)) && !Box::pin(self.can_exec()).await {
-            return;
-        }
-        if row.may_add
-            && !self.executor.database.room.is_enough(self.redis.shared.limit.get())
-            && !self.access.has_databases_elsewhere
-            && let Err(text) = Box::pin(self.executor.find_room(&self.executor.database.clone(), matches!(row.how, How::Eval))).await
-        {
-            return self.refuse(&text);
-        }
-        if self.transaction.is_open() && !is_never_queued(row) {
-            return if self.transaction.is_due_for_check(args) {
-                Box::pin(self.enqueue_if_room(row, args)).await
-            } else {
-                self.enqueue(row, args)
-            };
-        }
-        if (row.is_write || matches!(row.how, How::Eval)) && !self.executor.database.turns.admits(true) {
-            self.executor.output.give();
-            if let Err(CommandError::Reply(text)) = Box::pin(self.executor.database.wait_for_script()).await {
-                return self.refuse(&text);
+        if self.transaction.is_open() {
+            if !is_never_queued(row) {
+                let is_plain = self.selected.is_none() || self.runner().is_ready_for(row);
+                if is_plain && !self.transaction.is_due_for_check(args) || Box::pin(self.prepare_to_enqueue(row, args)).await {
+                    self.enqueue(row, args);
+                }
+                return;
+            } else if matches!(row.how, How::Own(Server::Exec)) && !self.keeps_rights() {
+                return;
             }
         }
-        // Monitors see EXEC after the commands of its transaction. A monitor does not see its own RESET or QUIT.
-        let is_shown_later = matches!(row.how, How::Own(Server::Exec | Server::Reset | Server::Quit));
-        if self.redis.monitors.is_on() && !is_shown_later {
-            self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
-        }
-        self.executor.output.may_have_published |=
-            matches!(row.how, How::Eval | How::Own(Server::Publish | Server::Spublish | Server::Exec));
-        let done = match row.how {
-            How::Own(what) => Box::pin(self.own_when_room(what, row, args)).await,
-            _ if self.access.has_databases_elsewhere => return Box::pin(self.forward(row, args)).await,
-            How::Run(run) => {
-                self.executor.may_be_older = !row.is_write && self.transaction.watched.is_empty();
-                self.executor.streamed_row = Some(row);
-                let done = self.executor.run(&[Step { run: Work::Pure(run), args }], row.is_write.then_some(args.bytes())).await;
-                (self.executor.may_be_older, self.executor.streamed_row) = (false, None);
-                done.map(drop)
+        match &mut self.selected {
+            Some(selected) if !is_about_session(row, &self.transaction) => {
+                let mut pending = Pending { blocking: &mut self.blocking, transaction: &mut self.transaction };
+                CommandRunner::new(&mut self.responder, selected).execute(&mut pending, row, args).await;
             }
-            How::Eval => self.executor.run(&[Step { run: Work::Script(self.access.user()), args }], Some(args.bytes())).await.map(drop),
-            How::Wait(..) | How::WaitIf(_) => Box::pin(self.run_blocking(row, args)).await,
-            How::Between(run) => Box::pin(far::between(&mut self.executor, row, run, args)).await,
-        };
-        if let Err(error) = done {
-            if let (SessionError::NoRoom(bytes), Some(job)) = (&error, &self.client.job) {
-                return job.give_back(*bytes);
-            }
-            let Some(text) = error.text() else { return self.blocking.begin_anew(args) };
-            self.answer().error(&text);
-        }
-        let monitors = &self.redis.monitors;
-        if is_shown_later && monitors.is_on() && !monitors.has(&self.client) {
-            self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
+            _ => Box::pin(self.carry_out_at_port(row, args)).await,
         }
     }
 
-    async fn run_blocking(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Carried {
-        // A pop over several partitions would be refused only once it finds data.
-        if row.is_write && !self.redis.shared.feed.role().takes_writes() {
-            return Err(SessionError::Refused(ringkv_command::effects::READONLY.into()));
+    /// Whether the user may still run all queued commands. If not, the transaction is discarded and the client gets the error.
+    fn keeps_rights(&mut self) -> bool {
+        let Some(queue) = self.transaction.queue.as_ref().filter(|queue| !queue.is_void) else { return true };
+        let unchecked = if queue.checked == Some(self.redis.common.users.generation()) { 0 } else { queue.program.len() };
+        let lost = queue.program.steps(0..unchecked).find_map(|step| {
+            let (row, words) = as_it_came(step.args)?;
+            (!self.access.has_rights(row, words.args())).then(|| self.access.denial(row, words.args(), true))
+        });
+        if let Some(why) = lost {
+            self.forget_transaction();
+            self.answer().error(&why);
+            return false;
         }
-        let (run, seconds, asked) = match row.how {
-            How::Wait(run, 0) => (run, wait_seconds(&args[args.len() - 1]).map(Some), args.to_owned()),
-            // The non-blocking form has no timeout in front of its keys.
-            How::Wait(run, place) => (run, wait_seconds(&args[place]).map(Some), without(args, place)),
-            How::WaitIf(run) => (run, streams::wait_seconds(args), args.to_owned()),
-            _ => unreachable!("no other command blocks"),
-        };
-        self.blocking.run_or_wait(&mut self.executor, row, run, seconds, (args, asked)).await
+        true
     }
 
-    // Commands about the connection, the server or a whole database.
-
-    async fn own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
-        // Many of these commands send mail to other cores, so wait until none of them is far behind.
-        while (0..self.redis.common.mailbox.cores()).any(|core| self.redis.common.mailbox.is_far_behind(core)) {
-            self.redis.common.io.sleep(Duration::from_millis(1)).await;
-        }
-        yield_between_scripts(&self.redis.common.io, Some(row)).await;
-        if matches!(what, Server::Publish | Server::Spublish | Server::Pubsub) {
-            self.redis.call_visitors().await;
-        } else if self.access.has_databases_elsewhere
-            && !self.access.is_merging()
-            && !self.access.shows_slots
-            && Box::pin(self.forward_own(what, row, args)).await
-        {
-            return Ok(());
-        }
-        if let Some(node) = self.access.slots_node
-            && let Some(done) = Box::pin(self.own_for_cluster(node, what, row, args)).await
-        {
-            return done;
-        }
-        self.own_here(what, row, args).await
-    }
-
-    async fn own_here(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
-        let (redis, client) = (&self.redis, &self.client);
+    /// Runs a command that is about the session itself, or any command if the databases lie elsewhere.
+    async fn carry_out_at_port(&mut self, row: &'static CommandSpec, args: Args<'_>) {
+        self.responder.begin_command(row, args);
+        let How::Own(what) = row.how else { return Box::pin(self.forward(row, args)).await };
+        self.responder.wait_to_publish(&self.transaction, what, args).await;
+        let mut done = Ok(());
         match what {
             Server::Multi if self.transaction.is_open() => self.answer().error("ERR MULTI calls can not be nested"),
+            Server::Watch if self.transaction.is_open() => self.answer().error("ERR WATCH inside MULTI is not allowed"),
+            Server::Discard if !self.transaction.is_open() => self.answer().error("ERR DISCARD without MULTI"),
             Server::Multi => {
                 self.transaction.begin(&self.client);
                 self.answer().ok();
             }
-            Server::Discard if !self.transaction.is_open() => self.answer().error("ERR DISCARD without MULTI"),
-            Server::Discard => {
+            Server::Discard | Server::Unwatch => {
                 self.forget_transaction();
                 self.answer().ok();
             }
-            Server::Exec => return self.exec().await,
-            Server::Acl => users::acl(&mut self.executor, &self.access, row, args).await,
-            Server::Watch if self.transaction.is_open() => self.answer().error("ERR WATCH inside MULTI is not allowed"),
-            Server::Watch => return self.transaction.watch(&mut self.executor, args).await,
-            Server::Unwatch => {
-                self.transaction.unwatch(&self.client);
-                self.answer().ok();
-            }
-            Server::Select => self.select(args),
-            Server::Replication if row.action == Action::Sync => export::sync(&mut self.executor, &mut self.export, args).await,
-            Server::Migrate => return migrate::migrate(&mut self.executor, args).await,
-            Server::Swapdb => return moving::swap_databases(&mut self.executor, args).await,
             Server::Reset => self.reset(),
-            Server::Subscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Channel).await,
-            Server::Psubscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Pattern).await,
-            Server::Ssubscribe => subscribe(redis, client, &mut self.executor.output, args, Topic::Shard).await,
-            Server::Unsubscribe => unsubscribe(redis, client, &mut self.executor.output, args, Topic::Channel),
-            Server::Punsubscribe => unsubscribe(redis, client, &mut self.executor.output, args, Topic::Pattern),
-            Server::Sunsubscribe => unsubscribe(redis, client, &mut self.executor.output, args, Topic::Shard),
-            Server::Client if args.is(1, "tracking") && args.len() > 2 => {
-                return caching::tracking(redis, client, &mut self.executor.output, args).await;
-            }
-            Server::Client if args.is(1, "trackinginfo") && args.len() == 2 => caching::tracking_info(client, &mut self.executor.output),
-            Server::Client if args.is(1, "getredir") && args.len() == 2 => caching::redirection(client, &mut self.executor.output),
-            Server::Cut => {
-                if let Err(CommandError::Reply(text)) = Box::pin(self.cut(row, args)).await {
-                    self.answer().error(&text);
-                }
-            }
-            Server::Feed => Box::pin(self.feed(args)).await,
-            Server::Database => return far::database(&mut self.executor, args).await,
-            Server::Flushdb | Server::Flushall => return far::across(&mut self.executor, row, args).await,
-            Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey | Server::Info => {
-                self.executor.output.give();
-                return whole::whole(&mut self.executor, what, args, None).await;
-            }
-            Server::Config if args.len() == 4 && args.is(1, "set") && args.is(2, "requirepass") => {
-                users::require_password(&mut self.executor, &self.access, &args[3]).await
-            }
-            Server::Config => config_command(redis, client, args, &mut self.executor.output.answer()).await?,
-            Server::Script if args.is(1, "kill") && args.len() == 2 => return scripting::function(&mut self.executor, args).await,
-            Server::Function => return scripting::function(&mut self.executor, args).await,
-            Server::Client if matches!(row.action, Action::ClientList | Action::ClientKill | Action::ClientUnblock) => {
-                return far::clients(&mut self.executor, args).await;
-            }
-            Server::Wait | Server::Waitaof => return self.blocking.wait_for_copies(&mut self.executor, args).await,
-            _ if operate::operate(&mut self.executor, what, row, args).await? => {}
-            _ => self.without_keys(what, row, args).await,
+            _ => done = Box::pin(self.own(what, row, args)).await,
         }
-        Ok(())
+        self.responder.end_command(&mut self.blocking, row, args, done);
     }
 
-    async fn without_keys(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) {
-        let at = self.executor.output.bytes.len();
-        if let Err(CommandError::Reply(text)) = self.at_once(what, row, args) {
-            self.executor.output.bytes.truncate(at);
-            self.answer().error(&text);
+    /// Runs a command about the connection or the server without a database of this core.
+    async fn own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+        self.responder.prepare_own(what, row).await;
+        if self.access.has_databases_elsewhere && Box::pin(self.forward_own(what, row, args)).await {
+            return Ok(());
         }
-        // The program may call its script over another connection next, which may be on another core.
-        if what == Server::Script && (self.executor.database.is_spread() || self.redis.crossing.has_other_groups()) {
-            self.redis.ask_others(Question::Nothing).await;
-        }
-    }
-
-    /// Runs a command that needs no keys and waits for nothing.
-    fn at_once(&mut self, what: Server, row: &CommandSpec, args: Args<'_>) -> Done {
-        let (redis, client, output) = (&self.redis, &self.client, &mut self.executor.output);
-        match what {
-            Server::Ping => login::ping(client, output, args),
-            Server::Auth => login::auth(&self.access, client, output, args),
-            Server::Hello => login::hello(&self.access, client, output, args, redis.is_read_only()),
-            Server::Role if redis.is_read_only() => {
-                server::role_of_replica(("", 0), "unknown", &mut output.answer());
-                Ok(())
-            }
-            Server::Client if args.is(1, "caching") && args.len() == 3 => caching::caching(client, output, args),
-            Server::Client => client_word(redis, client, args, &mut output.answer()),
-            Server::Command => server::command(row, args, &mut output.answer()),
-            Server::Help => {
-                help(row, &mut output.answer());
-                Ok(())
-            }
-            Server::Publish | Server::Spublish => {
-                let kind = if what == Server::Spublish { Topic::Shard } else { Topic::Channel };
-                let heard = redis.channels.publish_as(kind, &args[1], &args[2], output.all_needed());
-                output.answer().count(heard);
-                Ok(())
-            }
-            Server::Quit => {
-                output.answer().ok();
-                output.end = Some(End::Done);
-                Ok(())
-            }
-            Server::Pubsub => messages::pubsub(redis, client, output, args),
-            Server::Time => {
-                server::time(redis.time_us(), &mut output.answer());
-                Ok(())
-            }
-            Server::Script => {
-                script_word(redis, args, &mut output.answer())?;
-                store_scripts(redis);
-                self.executor.wait_for_all();
-                Ok(())
-            }
-            _ => server::small_talk(what, row.action, args, redis.common.io.wall_ms(), &mut output.answer()),
-        }
+        self.responder.own(&self.blocking, what, row, args).await
     }
 
     fn reset(&mut self) {
@@ -821,6 +675,13 @@ fn is_never_queued(row: &CommandSpec) -> bool {
     matches!(row.how, How::Own(Server::Exec | Server::Discard | Server::Multi | Server::Watch | Server::Quit | Server::Reset))
 }
 
+/// Whether a command only changes the state of the session.
+#[inline]
+fn is_about_session(row: &CommandSpec, transaction: &Transaction) -> bool {
+    let How::Own(what) = row.how else { return false };
+    matches!(what, Server::Multi | Server::Discard | Server::Unwatch | Server::Reset) || what == Server::Watch && transaction.is_open()
+}
+
 /// Whether a command would take a client of a strict namespace to other data.
 pub fn leaves_namespace(row: &CommandSpec, args: Args<'_>) -> bool {
     match row.how {
@@ -828,11 +689,4 @@ pub fn leaves_namespace(row: &CommandSpec, args: Args<'_>) -> bool {
         How::Between(_) => args.is(0, "move") || (3..args.len()).any(|at| args.is(at, "db")),
         _ => row.action == Action::Sync,
     }
-}
-
-/// The words of a command, without the one at `place`.
-fn without(args: Args<'_>, place: usize) -> OwnedArgs {
-    let mut rest = OwnedArgs::default();
-    args.iter().enumerate().filter(|(at, _)| *at != place).for_each(|(_, word)| rest.push(word));
-    rest
 }

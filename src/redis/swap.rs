@@ -8,7 +8,7 @@
 //! 4. It lets go of both volumes.
 //!
 //! So no client sees one database swapped and the other not. A session looks before each command whether its database has another volume
-//! now (`Session::find_database`), and a command that has waited for the volume begins anew with the other one.
+//! now (`CommandRunner::follow_swap`), and a command that has waited for the volume begins anew with the other one.
 
 use crate::Redis;
 use crate::cores::words::{Question, SwapQuestion, Told, Word};
@@ -24,7 +24,7 @@ const IS_SPREAD: &str = "ERR a cluster cannot swap a spread database; gather it 
 pub(crate) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<DatabasePart>, u16> {
     let swaps = &redis.swaps;
     swaps.over.until(|| swaps.held.borrow().is_empty()).await;
-    redis.database_of_session(number).cloned().ok_or_else(|| redis.databases.core_of(number))
+    redis.databases.get(number).cloned().ok_or_else(|| redis.databases.core_of(number))
 }
 
 pub(crate) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Result<Told, EngineError> {

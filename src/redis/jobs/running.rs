@@ -1,6 +1,6 @@
 //! A job that has to wait at its leader: for the disk, a lock, another partition, or another client.
 //!
-//! Its commands run in a session without a socket, whose `Client` stands for the caller.
+//! Its commands go to the partition's entry, with a `Client` that stands for the caller.
 
 use super::frames::FromLeader;
 use super::lanes::LocalGuest;
@@ -98,7 +98,7 @@ impl Running {
     }
 
     async fn run(self: &Rc<Running>, mut halt: Result<(), Halt>) {
-        let (mut session, mut loaded_at) = (None, None);
+        let (mut state, mut loaded_at) = (None, None);
         // Writes wait for the disk anyway. A read of a hot key must not wait for another client's cold one.
         let may_load = !self.job.is_shared() || self.job.commands.writes;
         while let Err(why) = halt
@@ -118,13 +118,13 @@ impl Running {
                 }
                 Halt::Crosses | Halt::Loads | Halt::Waits if self.job.is_shared() => return,
                 Halt::Waits if self.run_ready_pop().await => {}
-                Halt::Crosses | Halt::Loads | Halt::Waits => Box::pin(self.run_in_session(&mut session)).await,
+                Halt::Crosses | Halt::Loads | Halt::Waits => Box::pin(self.run_waiting(&mut state)).await,
             }
             halt = self.guest.run_from_memory(&self.redis, self.number, &self.job, &mut self.progress.borrow_mut());
         }
     }
 
-    /// False: the job needs a session.
+    /// False: the job must wait like any other.
     async fn run_ready_pop(self: &Rc<Running>) -> bool {
         let (redis, commands) = (&self.redis, &self.job.commands);
         let Some(ReadyPop { database, keys }) = ReadyPop::of(redis, &self.job).filter(|_| !self.is_gone()) else { return false };

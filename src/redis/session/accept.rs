@@ -6,7 +6,6 @@ use super::moving::SessionState;
 use super::output::End;
 use crate::Redis;
 use crate::client::{About, Client, Port};
-use crate::swap::find_database;
 use ringkv_base::limits::CORE_CONNECTIONS_MAX;
 use ringkv_cluster::groups::{FIRST, core_of_group};
 use ringkv_command::memcached::Translator;
@@ -183,10 +182,8 @@ async fn serve(redis: Rc<Redis>, _counted: Counted, socket: Socket, (about, sess
     let mut reader = RequestReader::new(redis.common.node.request_bytes_max());
     reader.feed(&rest);
     drop(rest);
-    let number = client.about.borrow().database;
-    let (end, mut session_state) = match find_database(&redis, number).await {
-        Ok(database) => {
-            let mut session = Session::new(redis.clone(), client.clone(), database);
+    let (end, mut session_state) = match Session::open(redis.clone(), client.clone()).await {
+        Ok(mut session) => {
             session.unpack(session_state);
             let end = session.read(&socket, &mut reader).await;
             stop_listening(&redis, &client);

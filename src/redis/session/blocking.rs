@@ -1,8 +1,9 @@
 //! Blocking commands (BLPOP and the like, XREAD and XREADGROUP with BLOCK), WAIT, and waiting for the end of CLIENT PAUSE.
 
-use super::executor::{Carried, CommandRunner, SessionError, Steps};
+use super::executor::{CommandRunner, Steps};
 use super::output::End;
 use super::queueing::{Queueing, Tried};
+use super::responder::{Carried, Responder, SessionError};
 use super::routing::Route;
 use super::transaction::Transaction;
 use crate::blocking::claims::keep_claiming;
@@ -54,7 +55,7 @@ pub(crate) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
 }
 
 /// Replaces `$` and `+` in XREAD by ids, so that entries added during the wait come after them.
-async fn with_last_ids(executor: &mut CommandRunner, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
+async fn with_last_ids(executor: &mut CommandRunner<'_>, args: Args<'_>) -> Result<OwnedArgs, SessionError> {
     let at = executor.run(&[Step { run: Work::Pure(streams::last_ids), args }], None).await?;
     let said = executor.output.bytes.split_off(at);
     if !said.starts_with(b"*") {
@@ -103,7 +104,7 @@ impl Blocking {
     /// form.
     pub(super) async fn run_or_wait(
         &mut self,
-        executor: &mut CommandRunner,
+        executor: &mut CommandRunner<'_>,
         row: &CommandSpec,
         run: Command,
         seconds: Result<Option<f64>, &'static str>,
@@ -170,7 +171,7 @@ impl Blocking {
 
     /// Decides how a command waits in a spread database. If its keys lie in one partition, it waits in line there, and its connection
     /// moves to that core. Otherwise this returns true, and it waits in `blocking::queues`.
-    fn crosses(&self, executor: &mut CommandRunner, steps: &[Step<'_>]) -> Result<bool, SessionError> {
+    fn crosses(&self, executor: &mut CommandRunner<'_>, steps: &[Step<'_>]) -> Result<bool, SessionError> {
         // While keys move, a line in one partition could miss them.
         let is_moving = executor.redis.databases.map(executor.database.volume).is_moving();
         match executor.route(Steps::Few(steps)) {
@@ -186,7 +187,7 @@ impl Blocking {
     /// Runs the form of a command that does not wait, in the partition that has all its keys.
     async fn try_here(
         &self,
-        executor: &mut CommandRunner,
+        executor: &mut CommandRunner<'_>,
         row: &CommandSpec,
         (run, args): (Command, Args<'_>),
         wishes: &[(Vec<u8>, Wish)],
@@ -216,7 +217,13 @@ impl Blocking {
     }
 
     /// Waits until the client is served and its answer is durable. It keeps reading the socket, to notice when the client leaves.
-    async fn wait(&mut self, executor: &CommandRunner, waiter: &Waiter, waiting: Waiting<'_>, ticket: &mut Option<Rc<Ticket>>) -> WaitEnd {
+    async fn wait(
+        &mut self,
+        executor: &CommandRunner<'_>,
+        waiter: &Waiter,
+        waiting: Waiting<'_>,
+        ticket: &mut Option<Rc<Ticket>>,
+    ) -> WaitEnd {
         let (redis, client) = (executor.redis.clone(), executor.client.clone());
         let until = (waiting.until < FOREVER).then_some(waiting.until);
         let mut telling = pin!(waiting.keep_telling(executor));
@@ -282,26 +289,26 @@ impl Blocking {
     }
 
     /// WAIT and WAITAOF. They do not wait for more replicas than there are, so a node by itself waits only for its own disk.
-    pub(super) async fn wait_for_copies(&self, executor: &mut CommandRunner, args: Args<'_>) -> Carried {
+    pub(super) async fn wait_for_copies(&self, responder: &mut Responder, args: Args<'_>) -> Carried {
         let copies = match Copies::parse(args) {
             Ok(copies) => copies,
             Err(error) => {
                 if let CommandError::Reply(text) = error {
-                    executor.output.answer().error(&text);
+                    responder.output.answer().error(&text);
                 }
                 return Ok(());
             }
         };
-        let redis = executor.redis.clone();
-        let (engine, io, conn) = (&redis.common.engine, &redis.common.io, executor.client.conn.clone());
+        let redis = responder.redis.clone();
+        let (engine, io, conn) = (&redis.common.engine, &redis.common.io, responder.client.conn.clone());
         let (mut receipt, mut has_all) = (Receipt::of_all(engine), copies.replicas == 0);
         if copies.local.is_some() {
-            executor.output.give();
+            responder.output.give();
         }
-        if copies.local == Some(true) && executor.database.is_spread() && !redis.databases.spans_nodes() {
+        if copies.local == Some(true) && responder.is_in_spread() && !redis.databases.spans_nodes() {
             redis.ask_others(Question::Operator(OperatorQuestion::Save)).await;
         }
-        let asks_others = || redis.crossing.has_other_groups() && executor.client.about.borrow().id != Caller::ONE_GROUP;
+        let asks_others = || redis.crossing.has_other_groups() && responder.client.about.borrow().id != Caller::ONE_GROUP;
         // The fewest replicas that have the writes of another group, once all have synced them.
         let elsewhere = Cell::new((!asks_others()).then_some(usize::MAX));
         let copied = async {
@@ -330,38 +337,38 @@ impl Blocking {
         let limit = until.min(io.now().plus(Duration::from_secs_f64(SECONDS_MAX)));
         let telling = async {
             let waiting = Waiting { until, words: None };
-            executor.client.apply_cancel();
-            waiting.keep_telling(executor).await;
+            responder.client.apply_cancel();
+            waiting.keep_telling(responder).await;
         };
         if let Some(Either::One(copied)) = within(io, limit, either(copied, telling)).await {
             copied?;
         }
         let replicas = if has_all { receipt.copies(engine).0.min(elsewhere.get().unwrap_or(0)) } else { 0 };
-        copies.put(receipt.is_synced(engine) && elsewhere.get().is_some(), replicas, &mut executor.output.answer());
+        copies.put(receipt.is_synced(engine) && elsewhere.get().is_some(), replicas, &mut responder.output.answer());
         Ok(())
     }
 
     /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.
-    pub(super) async fn wait_out_pause(&mut self, executor: &mut CommandRunner, transaction: &Transaction, row: &CommandSpec) {
-        let (redis, client) = (executor.redis.clone(), executor.client.clone());
+    pub(super) async fn wait_out_pause(&mut self, responder: &mut Responder, transaction: &Transaction, row: &CommandSpec) {
+        let (redis, client) = (responder.redis.clone(), responder.client.clone());
         let has_writes = matches!(row.how, How::Own(Server::Exec)) && transaction.queue.as_ref().is_some_and(|queue| queue.may_write);
         let held = || redis.pause.holds(row, has_writes, redis.common.io.now());
         if held().is_none() {
             return;
         }
-        executor.output.give();
+        responder.output.give();
         client.tally.is_paused.set(true);
         client.conn.begin_request();
         redis.pause.waiting.set(redis.pause.waiting.get() + 1);
         let is_gone = Cell::new(false);
         while let Some(until) = held() {
-            let is_late = executor.deadline.is_some_and(|until| redis.common.io.now() >= until);
+            let is_late = responder.deadline.is_some_and(|until| redis.common.io.now() >= until);
             if is_late || is_gone.get() || client.conn.has_ended() || redis.common.is_closing() {
                 // Nobody waits for the command any more, so it is not carried out.
-                executor.output.end = Some(End::Done);
+                responder.output.end = Some(End::Done);
                 break;
             }
-            let until = until.min(executor.deadline.unwrap_or(until));
+            let until = until.min(responder.deadline.unwrap_or(until));
             let changed = race(redis.pause.changed.wait(), client.conn.drained.wait());
             let taking_in = async {
                 self.behind.take_in(&redis.common, &client.conn).await;
@@ -377,10 +384,10 @@ impl Blocking {
 
 /// Takes the reply at `at` out of the output, if it is that of a pop that is not durable yet. Until then the pop is undone if the client
 /// leaves, just as for a client that has blocked.
-fn undurable_pop(executor: &mut CommandRunner, row: &CommandSpec, at: usize) -> Option<(Receipt, Given)> {
-    let output = &mut executor.output;
-    let is_popped = can_go_back(row.action) && executor.deadline.is_none() && !output.bytes[at..].starts_with(b"-");
-    if !is_popped || output.needed.is_fulfilled(&executor.redis.common.engine) {
+fn undurable_pop(executor: &mut CommandRunner<'_>, row: &CommandSpec, at: usize) -> Option<(Receipt, Given)> {
+    let Responder { redis, output, deadline, .. } = executor.responder;
+    let is_popped = can_go_back(row.action) && deadline.is_none() && !output.bytes[at..].starts_with(b"-");
+    if !is_popped || output.needed.is_fulfilled(&redis.common.engine) {
         return None;
     }
     let reply = output.bytes.split_off(at);
@@ -388,7 +395,7 @@ fn undurable_pop(executor: &mut CommandRunner, row: &CommandSpec, at: usize) -> 
     Some((output.needed, Given::Own(reply, output.reservations.pop())))
 }
 
-async fn end_wait(executor: &mut CommandRunner, waiter: &Waiter, end: WaitEnd) -> Carried {
+async fn end_wait(executor: &mut CommandRunner<'_>, waiter: &Waiter, end: WaitEnd) -> Carried {
     executor.client.asked.set(executor.redis.common.io.now());
     executor.client.begin_answer();
     executor.client.conn.end_request();
@@ -410,7 +417,7 @@ async fn end_wait(executor: &mut CommandRunner, waiter: &Waiter, end: WaitEnd) -
             executor.output.end = Some(End::Done);
             if let Some((_, Given::Own(taken, _))) = waiter.take() {
                 executor.client.note_doubt();
-                Box::pin(put_back(&executor.redis, &executor.database, (waiter.action, waiter.args.args()), &taken)).await?;
+                Box::pin(put_back(&executor.redis, executor.database, (waiter.action, waiter.args.args()), &taken)).await?;
             }
         }
     }
@@ -427,9 +434,9 @@ struct Waiting<'a> {
 
 impl Waiting<'_> {
     /// Tells the sender of a job that it waits. It never returns.
-    async fn keep_telling(self, executor: &CommandRunner) {
-        if let Some(job) = &executor.client.job {
-            job.keep_telling_wait(executor.output.all_seen(), self.until, self.words).await;
+    async fn keep_telling(self, responder: &Responder) {
+        if let Some(job) = &responder.client.job {
+            job.keep_telling_wait(responder.output.all_seen(), self.until, self.words).await;
         }
         std::future::pending().await
     }

@@ -6,9 +6,10 @@
 
 use super::access::Access;
 use super::executor::{CommandRunner, Steps};
+use super::responder::Responder;
 use super::transaction::Transaction;
 use crate::Redis;
-use crate::client::Wants;
+use crate::client::{About, Wants};
 use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::tree::is_same;
 use ringkv_command::words::row_of;
@@ -37,10 +38,16 @@ fn kind_of(row: &CommandSpec) -> Option<Bundle> {
 
 /// Whether the client may run such commands now, and nobody could tell that they ran as a bundle. That excludes transactions and monitors.
 #[inline]
-pub(super) fn may_bundle(executor: &CommandRunner, access: &Access, transaction: &Transaction, kind: Bundle) -> bool {
-    let (client, database, redis) = (&executor.client, &executor.database, &executor.redis);
+pub(super) fn may_bundle(
+    (responder, database): (&Responder, &DatabasePart),
+    access: &Access,
+    transaction: &Transaction,
+    kind: Bundle,
+) -> bool {
+    let (client, redis) = (&responder.client, &responder.redis);
     let is_plain = !transaction.is_open() && client.wants.get() == Wants::All && !client.conn.is_listening();
-    let is_served = client.about.borrow().is_known && !access.is_elsewhere() && !executor.is_swapped();
+    let About { is_known, database: number, .. } = *client.about.borrow();
+    let is_served = is_known && !access.is_elsewhere() && database.number.get() == number;
     let is_free = !redis.monitors.is_on() && !redis.pause.is_on() && database.turns.admits(kind == Bundle::Writes);
     let may_write = || database.room.is_enough(redis.shared.limit.get());
     is_plain && is_served && is_free && (kind == Bundle::Reads || may_write())
@@ -82,7 +89,7 @@ impl Pipeline {
     /// Runs up to `count` of the next requests as a bundle, and returns how many ran. 0 means that the next one must run by itself.
     pub(super) fn run_bundle(
         &mut self,
-        executor: &mut CommandRunner,
+        executor: &mut CommandRunner<'_>,
         access: &Access,
         transaction: &Transaction,
         reader: &mut RequestReader,
@@ -100,7 +107,7 @@ impl Pipeline {
         let rows = self.look_ahead(&executor.redis, access, reader, &mut ahead, count.min(COMMANDS_MAX));
         let kind = rows.first().and_then(|row| kind_of(row));
         let ran = match kind {
-            Some(kind) if rows.len() > 1 && may_bundle(executor, access, transaction, kind) => {
+            Some(kind) if rows.len() > 1 && may_bundle((executor, executor.database), access, transaction, kind) => {
                 self.run_these(executor, access, transaction, (reader, &ahead), &rows, kind)
             }
             _ => 0,
@@ -145,7 +152,7 @@ impl Pipeline {
     /// Runs the bundle, and returns how many of its commands ran.
     fn run_these(
         &mut self,
-        executor: &mut CommandRunner,
+        executor: &mut CommandRunner<'_>,
         access: &Access,
         transaction: &Transaction,
         (reader, ahead): (&RequestReader, &Ahead),
@@ -170,9 +177,8 @@ impl Pipeline {
         let (attempt, gate) = (Attempt::of_bundle(&database, kind, rows), executor.gate(false));
         executor.may_be_older = kind == Bundle::Reads && transaction.watched.is_empty();
         let done = executor.try_steps(Steps::Few(&steps), (&attempt, &gate), 0);
-        executor.may_be_older = false;
         let Ok(receipt) = done else { return 0 };
-        executor.pass(&gate, executor.output.bytes.len() - at);
+        executor.responder.pass(&gate, executor.responder.output.bytes.len() - at);
         executor.output.depend_on(receipt);
         let rows = &rows[..attempt.ran.get()];
         executor.output.may_have_published |= redis.channels.is_owing() && rows.iter().any(|row| matches!(row.how, How::Eval));

@@ -1,8 +1,8 @@
 //! CLIENT TRACKING, CACHING, TRACKINGINFO and GETREDIR.
 
-use super::executor::Carried;
 use super::messages::be_known;
 use super::output::Output;
+use super::responder::Carried;
 use crate::Redis;
 use crate::client::{Client, Keeps, Mode, Topic};
 use crate::cores::words::Question;

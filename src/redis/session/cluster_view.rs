@@ -2,17 +2,15 @@
 
 use super::Session;
 use super::access::Access;
-use super::executor::Carried;
 use super::output::End;
-use super::{scripting, whole};
+use super::responder::{Carried, Responder};
+use super::scripting;
 use crate::client::{ALL_NODES, Port};
 use crate::functions::know_functions;
 use crate::routing::port_choice::{self, shown_database};
-use crate::routing::slot_map::{NO_MAP, NO_SELECT, answer_cluster};
+use crate::routing::slot_map::{NO_SELECT, answer_cluster};
 use crate::server::info::{in_cluster_mode, info_text};
-use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::{Action, CommandSpec, Flag, How, Server};
-use ringkv_peers::masters::{Masters, SlotShare};
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 impl Session {
@@ -26,16 +24,18 @@ impl Session {
         self.client.about.borrow_mut().port = Port::Slots { node: self.redis.me() };
         self.access = Access::new(&self.redis, self.client.clone());
         self.go_to(number);
-        self.executor.output.end_or_give().await
+        self.responder.output.end_or_give().await
     }
 
     /// Until then. Returns false for a command about the connection or the node, which runs as usual.
     pub(super) async fn answer_without_database(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         let is_question = matches!(row.how, How::Own(Server::Help | Server::Role)) || args.is(0, "config") && args.is(1, "get");
         match row.how {
-            How::Own(what @ (Server::Cluster | Server::Select)) => _ = self.own_for_cluster(self.redis.me(), what, row, args).await,
+            How::Own(what @ (Server::Cluster | Server::Select)) => {
+                _ = self.responder.own_for_cluster(self.redis.me(), what, row, args).await
+            }
             // `ask_info` would wait for the sizes of databases that a cluster has elsewhere.
-            How::Own(Server::Info) => self.executor.output.answer().text(&in_cluster_mode(&info_text(&self.redis, args.from(1), &[]))),
+            How::Own(Server::Info) => self.responder.output.answer().text(&in_cluster_mode(&info_text(&self.redis, args.from(1), &[]))),
             How::Own(Server::Discard) => return false,
             _ if is_question || row.has_flag(Flag::InConnectionGroup) || row.has_flag(Flag::OnClusterPort) => return false,
             _ => {
@@ -45,33 +45,21 @@ impl Session {
         }
         true
     }
+}
 
+impl Responder {
     /// Runs a command about the server that differs for a client of Redis Cluster at `node`. None: it is as for other clients.
     pub(super) async fn own_for_cluster(&mut self, node: u64, what: Server, row: &CommandSpec, args: Args<'_>) -> Option<Carried> {
         match (what, row.action) {
-            (_, Action::Asking) if self.access.has_databases_elsewhere && !self.access.shows_slots => {
+            (_, Action::Asking) if self.redis.has_databases_elsewhere() && self.client.about.borrow().port != Port::Cluster => {
                 self.client.about.borrow_mut().port = Port::Slots { node: ALL_NODES };
                 self.answer().ok();
             }
             (Server::Select, _) if &args[1] == b"0" => self.answer().ok(),
             (Server::Select, _) => self.answer().error(NO_SELECT),
             (Server::Cluster, _) => {
-                let node = if self.access.has_databases_elsewhere { self.redis.me() } else { node };
-                answer_cluster(&self.redis, &self.client, node, (row, args), &mut self.executor.output.answer()).await;
-            }
-            (Server::Keys | Server::Scan | Server::Dbsize, _) if self.redis.crossing.groups.is_some() && node != ALL_NODES => {
-                match self.share_of(node).await {
-                    Some(mut share) => {
-                        if what == Server::Scan
-                            && let Ok(options) = ScanOptions::parse(args, 1)
-                        {
-                            self.redis.scans.borrow_mut().note(&mut share, options.cursor, self.redis.common.io.now());
-                        }
-                        self.executor.output.give();
-                        return Some(whole::whole(&mut self.executor, what, args, Some(&share)).await);
-                    }
-                    None => self.answer().error(NO_MAP),
-                }
+                let node = if self.redis.has_databases_elsewhere() { self.redis.me() } else { node };
+                answer_cluster(&self.redis, &self.client, node, (row, args), &mut self.output.answer()).await;
             }
             (Server::Function, _) => return Some(self.function_at_each_master(args).await),
             _ => return None,
@@ -79,28 +67,24 @@ impl Session {
         Some(Ok(()))
     }
 
-    async fn share_of(&self, node: u64) -> Option<SlotShare> {
-        Some(Masters::of(&self.redis.crossing.groups.as_ref()?.watcher, self.executor.database.number.get()).await?.share_of(node))
-    }
-
     /// Clients load and delete a library at each master, and all masters share the functions. So a repeat is no error.
     async fn function_at_each_master(&mut self, args: Args<'_>) -> Carried {
-        self.executor.output.give();
-        let at = self.executor.output.bytes.len();
-        scripting::function(&mut self.executor, args).await?;
-        if !self.executor.output.bytes[at..].starts_with(b"-ERR Library ") {
+        self.output.give();
+        let at = self.output.bytes.len();
+        scripting::function(self, args).await?;
+        if !self.output.bytes[at..].starts_with(b"-ERR Library ") {
             return Ok(());
         }
         if args.is(1, "delete") {
-            self.executor.output.bytes.truncate(at);
+            self.output.bytes.truncate(at);
             self.answer().ok();
         } else if args.is(1, "load") && args.len() == 3 {
             know_functions(&self.redis).await?;
             let libraries = self.redis.scripts().ok().and_then(|scripts| scripts.libraries()).unwrap_or_default();
             if libraries.codes().any(|code| **code == args[2]) {
-                self.executor.output.bytes.truncate(at);
+                self.output.bytes.truncate(at);
                 let again: OwnedArgs = [&args[0], &args[1], b"replace", &args[2]].into_iter().collect();
-                return scripting::function(&mut self.executor, again.args()).await;
+                return scripting::function(self, again.args()).await;
             }
         }
         Ok(())

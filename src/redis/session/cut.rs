@@ -2,21 +2,21 @@
 //!
 //! The client keeps all state, so each request may go through another node, and may be repeated.
 
-use super::Session;
+use super::responder::Responder;
 use crate::Redis;
 use crate::cores::words::Question;
 use crate::functions::know_functions;
 use ringkv_acl::{UserId, selector::AclRequest};
 use ringkv_base::codec::{put_bytes, put_varint};
 use ringkv_base::limits::{ANCHORS_VERSION, DATABASES};
-use ringkv_cluster::groups::FIRST;
+use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
-use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
 use ringkv_feed::state::Point;
 use ringkv_keyspace::crossing::cut::Cut;
 use ringkv_keyspace::moment::{Form, Selection, Step};
 use ringkv_keyspace::run::storage_error;
+use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
@@ -133,22 +133,18 @@ async fn run(redis: &Rc<Redis>, args: Args<'_>) -> Result<Vec<u8>, CommandError>
     Ok(if out.is_empty() { b"+OK\r\n".to_vec() } else { out })
 }
 
-impl Session {
-    pub(super) async fn cut(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Done {
-        check_rights(&self.redis, self.access.user(), args)?;
-        self.executor.output.give();
-        let Some(watcher) = self.redis.first_watcher() else {
-            self.executor.take_replies(run(&self.redis, args).await?);
-            return Ok(());
-        };
-        // Data comes straight from its host. The first group passes the request on if this node does not know that one yet.
-        let host = args.get(3).filter(|_| ["read", "from", "keys"].iter().any(|word| args.is(1, word))).map(number).transpose()?;
-        let group = host.filter(|host| watcher.routing().is_some_and(|routing| routing.groups.contains(host))).unwrap_or(FIRST);
-        let mut job = self.executor.job_of(&[]);
-        job.commands.push(row, args, job.caller.user);
-        if let Some(replies) = self.run_job(job, Some(group)).await {
-            self.executor.take_replies(replies.bytes);
-        }
+impl Responder {
+    pub(super) async fn cut(&mut self, args: Args<'_>) -> Done {
+        check_rights(&self.redis, self.user(), args)?;
+        self.output.give();
+        let reply = run(&self.redis, args).await?;
+        self.take_replies(reply);
         Ok(())
     }
+}
+
+/// Data comes straight from its host. The first group passes the request on if this node does not know that one yet.
+pub(super) fn group_for(watcher: &LeaderWatcher, args: Args<'_>) -> Result<GroupId, CommandError> {
+    let host = args.get(3).filter(|_| ["read", "from", "keys"].iter().any(|word| args.is(1, word))).map(number).transpose()?;
+    Ok(host.filter(|host| watcher.routing().is_some_and(|routing| routing.groups.contains(host))).unwrap_or(FIRST))
 }

@@ -1,19 +1,15 @@
 //! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
 
-use super::gate::{Gate, LargeReply};
-use super::output::Output;
+use super::gate::{GROWTH, Gate, LargeReply};
+use super::responder::{Carried, Responder, SessionError};
 use super::routing::{Habit, Route};
-use crate::Redis;
-use crate::client::Client;
 use crate::pubsub::tracking::keys_read_by;
 use ringkv_base::limits::DATABASES;
-use ringkv_base::time::Mono;
 use ringkv_command::db::FIRST_SLICE;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
-use ringkv_engine::EngineError;
-use ringkv_keyspace::crossing::transaction::Stop;
 use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::forwarded::TAKES_PIECES;
 use ringkv_keyspace::long::Checks;
 use ringkv_keyspace::program::{Portion, Program, Step, Work};
 use ringkv_keyspace::run::{Attempt, Retry, RunError, storage_error};
@@ -23,55 +19,14 @@ use ringkv_keyspace::turns::Alone;
 use ringkv_keyspace::view::Guard;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::flow::receipt::Receipt;
-use ringkv_wire::call_id::CallId;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::pin::pin;
 use std::rc::Rc;
 
 /// A transaction with more steps runs as a long command, in slices.
 const STEPS_AT_ONCE: usize = 4096;
-
-/// Why a command did not run. It has had no effect.
-#[derive(Debug)]
-pub(super) enum SessionError {
-    Failed(EngineError),
-    /// A crossing command has failed.
-    Stopped(Box<Stop>),
-    /// The part that has its keys has no room.
-    Refused(Box<str>),
-    /// There is no memory for its reply of this length: see `gate`.
-    NoRoom(usize),
-    /// SWAPDB gave the client another database meanwhile, or its keys have moved. The command restarts.
-    Swapped,
-}
-
-impl SessionError {
-    /// The error reply, unless the command restarts.
-    pub(super) fn text(&self) -> Option<String> {
-        match self {
-            SessionError::Failed(error) => Some(storage_error(error)),
-            SessionError::Stopped(stop) => Some(stop.text()),
-            SessionError::Refused(text) => Some(text.to_string()),
-            SessionError::NoRoom(bytes) => Some(Stop::NoRoom(*bytes).text()),
-            SessionError::Swapped => None,
-        }
-    }
-}
-
-impl From<Stop> for SessionError {
-    fn from(stop: Stop) -> SessionError {
-        if let Stop::NoRoom(bytes) = stop { SessionError::NoRoom(bytes) } else { SessionError::Stopped(Box::new(stop)) }
-    }
-}
-
-impl From<EngineError> for SessionError {
-    fn from(error: EngineError) -> SessionError {
-        SessionError::Failed(error)
-    }
-}
-
-pub(super) type Carried = Result<(), SessionError>;
 
 /// Commands that run atomically.
 #[derive(Clone, Copy)]
@@ -113,41 +68,58 @@ fn may_be_long(program: &Program) -> bool {
     program.len() > FIRST_SLICE as usize || program.steps(0..program.len()).any(is_slow)
 }
 
-/// The part of a session that commands run in. `run` is the usual entry; it calls `try_steps` until nothing is missing.
-pub(super) struct CommandRunner {
-    pub redis: Rc<Redis>,
-    pub client: Rc<Client>,
-    /// The selected database, or a part of it on this core.
+/// A client's database on this core.
+pub(super) struct Selected {
+    /// The database, or one of its parts.
     pub database: Rc<DatabasePart>,
-    pub output: Output,
-    /// Set while a read-only command runs for a client that watches no key. It may then see a key's last durable value, not the newest.
-    pub may_be_older: bool,
-    /// Set while a single command runs whose reply goes straight to the client. Only such a reply may be streamed.
-    pub streamed_row: Option<&'static CommandSpec>,
-    /// The deadline of a native `call`. Blocking commands stop waiting then.
-    pub deadline: Option<Mono>,
-    /// The id of a native `call`, until its job is sent.
-    pub call_id: Option<Box<CallId>>,
-    /// Set during EXEC: the watched keys, with their volumes.
-    pub watched: Vec<(u8, Vec<u8>)>,
     pub habit: Habit,
 }
 
-impl CommandRunner {
-    pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>, database: Rc<DatabasePart>) -> CommandRunner {
-        let output = Output::new(client.clone(), &redis.common.engine);
-        CommandRunner {
-            redis,
-            client,
-            database,
-            output,
-            may_be_older: false,
-            streamed_row: None,
-            deadline: None,
-            call_id: None,
-            watched: Vec::new(),
-            habit: Habit::default(),
-        }
+impl Selected {
+    pub(super) fn new(database: Rc<DatabasePart>) -> Selected {
+        Selected { database, habit: Habit::default() }
+    }
+}
+
+/// Runs one command of a client at the partitions of this core. `execute` is the entry. It derefs to the client's `Responder`.
+pub(super) struct CommandRunner<'a> {
+    pub responder: &'a mut Responder,
+    pub database: &'a mut Rc<DatabasePart>,
+    pub habit: &'a mut Habit,
+    /// Set for a read-only command of a client that watches no key. It may then see a key's last durable value, not the newest.
+    pub may_be_older: bool,
+    /// Set for a single command whose reply goes straight to the client. Only such a reply may be streamed.
+    pub streamed_row: Option<&'static CommandSpec>,
+    /// Set during EXEC: the watched keys, with their volumes.
+    pub watched: &'a [(u8, Vec<u8>)],
+}
+
+impl Deref for CommandRunner<'_> {
+    type Target = Responder;
+
+    #[inline]
+    fn deref(&self) -> &Responder {
+        self.responder
+    }
+}
+
+impl DerefMut for CommandRunner<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Responder {
+        self.responder
+    }
+}
+
+impl<'a> CommandRunner<'a> {
+    #[inline]
+    pub(super) fn new(responder: &'a mut Responder, Selected { database, habit }: &'a mut Selected) -> CommandRunner<'a> {
+        CommandRunner { responder, database, habit, may_be_older: false, streamed_row: None, watched: &[] }
+    }
+
+    /// The runner for a transaction that watches these keys.
+    pub(super) fn watching<'b>(&'b mut self, watched: &'b [(u8, Vec<u8>)]) -> CommandRunner<'b> {
+        let CommandRunner { responder, database, habit, .. } = self;
+        CommandRunner { responder, database, habit, may_be_older: false, streamed_row: None, watched }
     }
 
     /// Evicts keys from a database that has reached its memory limit. Callers on the hot path check `room.is_enough` first. A script may
@@ -199,9 +171,9 @@ impl CommandRunner {
         database.room.is_untouched.set(self.client.tally.is_no_touch.get());
         let has_room = &|bytes| gate.admits(bytes);
         let tried = match steps {
-            Steps::Few(steps) => database.run_if(has_room, steps.iter().copied(), attempt, &mut self.output.answer()),
+            Steps::Few(steps) => database.run_if(has_room, steps.iter().copied(), attempt, &mut self.responder.answer()),
             Steps::Many(portion) if portion.range.len() > STEPS_AT_ONCE => Err(RunError::Retry(Retry::Yield)),
-            Steps::Many(portion) => database.run_if(has_room, portion.steps(), attempt, &mut self.output.answer()),
+            Steps::Many(portion) => database.run_if(has_room, portion.steps(), attempt, &mut self.responder.answer()),
         };
         database.room.is_untouched.set(false);
         self.redis.tracking.end(database);
@@ -218,9 +190,9 @@ impl CommandRunner {
         bytes: Option<usize>,
     ) -> Result<Option<usize>, SessionError> {
         if let Some(bytes) = bytes {
-            let (common, cost) = (&self.redis.common, pace::cost(bytes, steps.len()));
+            let (common, cost) = (&self.responder.redis.common, pace::cost(bytes, steps.len()));
             if !common.may_write(cost) {
-                self.output.give();
+                self.responder.output.give();
                 Box::pin(common.pace.join(cost, common.io.now(), &common.engine).come()).await;
             }
         }
@@ -240,8 +212,18 @@ impl CommandRunner {
             };
             match ran {
                 Err(SessionError::NoRoom(bytes)) => Box::pin(self.wait_at(&gate, bytes)).await?,
-                ran => return Ok(ran?.inspect(|at| self.pass(&gate, self.output.bytes.len() - at))),
+                ran => return Ok(ran?.inspect(|at| self.responder.pass(&gate, self.responder.output.bytes.len() - at))),
             }
+        }
+    }
+
+    /// For the command that is about to run as a long command.
+    fn large_reply(&self) -> LargeReply {
+        let from = streamed_from(&self.redis.common.admit.account);
+        match self.client.job.as_ref().map(|job| job.allowance()) {
+            _ if !self.streamed_row.is_some_and(|row| self.takes_pieces(row)) => LargeReply::Built,
+            None | Some(TAKES_PIECES) => LargeReply::Streamed,
+            Some(allowance) => LargeReply::GivenBack(allowance.saturating_mul(GROWTH).max(from)),
         }
     }
 
@@ -249,14 +231,9 @@ impl CommandRunner {
     fn begin_reads(&self, steps: Steps<'_>) {
         let tracking = &self.redis.tracking;
         match steps {
-            Steps::Few(steps) => tracking.begin(&self.client, &self.database, steps.iter().copied()),
-            Steps::Many(portion) => tracking.begin(&self.client, &self.database, portion.steps()),
+            Steps::Few(steps) => tracking.begin(&self.client, self.database, steps.iter().copied()),
+            Steps::Many(portion) => tracking.begin(&self.client, self.database, portion.steps()),
         }
-    }
-
-    /// Holds the answer back until no other leader can contradict what the command may have read or written.
-    pub(super) fn wait_for_all(&mut self) {
-        self.output.depend_on(Receipt::of_shown(&self.redis.common.engine));
     }
 
     /// Whether SWAPDB has given the client's database number to another database than the one held here.
@@ -271,7 +248,7 @@ impl CommandRunner {
             let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);
             let Some(databases) = numbers().map(|number| redis.databases.get(number)).collect::<Option<Vec<_>>>() else { return Ok(None) };
             // Lock in the order of volumes, as SWAPDB does, to avoid deadlock.
-            let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&self.database]).map(|found| (found.volume, found)).collect();
+            let in_order: BTreeMap<u8, _> = databases.into_iter().chain([&*self.database]).map(|found| (found.volume, found)).collect();
             let (mut alone, age) = (Vec::new(), redis.common.io.wall_ms());
             for database in in_order.values().rev() {
                 database.turns.wait_for_older(age).await?;
@@ -295,15 +272,15 @@ impl CommandRunner {
 }
 
 /// A client's commands in the selected part. It ends as `CommandRunner::run_unless` does.
-struct StepsTask<'a> {
-    runner: &'a mut CommandRunner,
+struct StepsTask<'a, 'r> {
+    runner: &'a mut CommandRunner<'r>,
     steps: Steps<'a>,
     is_lost: &'a dyn Fn() -> bool,
     gate: &'a Gate,
     is_alone: bool,
 }
 
-impl Task for StepsTask<'_> {
+impl Task for StepsTask<'_, '_> {
     type Done = Result<Option<usize>, SessionError>;
 
     #[inline]

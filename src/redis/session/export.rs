@@ -5,8 +5,8 @@
 //!
 //! The file lacks Bloom filters. If there are any, only a client that reports them gets it: one that has said `REPLCONF capa left-out`.
 
-use super::executor::CommandRunner;
 use super::output::End;
+use super::responder::Responder;
 use super::stream::send;
 use crate::Redis;
 use crate::cores::words::Question;
@@ -57,16 +57,16 @@ impl Wish {
 }
 
 /// SYNC, PSYNC or REPLCONF.
-pub(super) async fn sync(executor: &mut CommandRunner, wish: &mut Wish, args: Args<'_>) {
+pub(super) async fn sync(responder: &mut Responder, args: Args<'_>) {
     let done = if args.is(0, "replconf") {
-        configure(wish, args).map(|()| executor.output.answer().ok())
-    } else if args.is(0, "sync") && wish.is_file_only && executor.deadline.is_none() {
-        Box::pin(export(executor, *wish)).await
+        configure(&mut responder.export, args).map(|()| responder.output.answer().ok())
+    } else if args.is(0, "sync") && responder.export.is_file_only && responder.deadline.is_none() {
+        Box::pin(export(responder, responder.export)).await
     } else {
         Err(NO_REPLICAS.into())
     };
     if let Err(CommandError::Reply(text)) = done {
-        executor.output.answer().error(&text);
+        responder.output.answer().error(&text);
     }
 }
 
@@ -91,21 +91,21 @@ fn configure(wish: &mut Wish, args: Args<'_>) -> Done {
 ///
 /// # Errors
 /// The file has not begun.
-async fn export(executor: &mut CommandRunner, wish: Wish) -> Done {
-    executor.output.give();
-    let redis = executor.redis.clone();
+async fn export(responder: &mut Responder, wish: Wish) -> Done {
+    responder.output.give();
+    let redis = responder.redis.clone();
     let mut prepared = pin!(prepare(&redis, wish));
     let export = loop {
         match either(prepared.as_mut(), redis.common.io.sleep(KEEP_ALIVE_EVERY)).await {
             Either::One(prepared) => break prepared?,
-            Either::Other(()) => send(executor, b"\n".to_vec()).await?,
+            Either::Other(()) => send(responder, b"\n".to_vec()).await?,
         }
     };
-    executor.output.end = Some(End::Done);
-    if let Err(CommandError::Reply(why)) = send_file(executor, wish, export).await {
+    responder.output.end = Some(End::Done);
+    if let Err(CommandError::Reply(why)) = send_file(responder, wish, export).await {
         redis.common.node.warn(&format!("an export has ended early: {}", why.trim_start_matches("ERR ")));
-        executor.output.end = Some(End::Broken);
-        executor.client.cut();
+        responder.output.end = Some(End::Broken);
+        responder.client.cut();
     }
     Ok(())
 }
@@ -159,21 +159,21 @@ async fn keeping<T>(cut: &Cut, work: impl Future<Output = T>) -> Result<T, Comma
     }
 }
 
-async fn send_file(executor: &mut CommandRunner, wish: Wish, Export { cut, survey, libraries }: Export) -> Done {
-    let io = executor.redis.common.io.clone();
+async fn send_file(responder: &mut Responder, wish: Wish, Export { cut, survey, libraries }: Export) -> Done {
+    let io = responder.redis.common.io.clone();
     let mark = format!("{:016x}{:016x}{:08x}", io.random_u64(), io.random_u64(), io.random_u64() as u32);
-    send(executor, format!("$EOF:{mark}\r\n").into_bytes()).await?;
+    send(responder, format!("$EOF:{mark}\r\n").into_bytes()).await?;
     let mut start = header(&survey, wish.field_deadlines, io.wall_ms());
     libraries.iter().for_each(|code| put_library(&mut start, code));
     let mut crc = crc64_after(0, &start);
-    send(executor, start).await?;
+    send(responder, start).await?;
     if let Some(cut) = cut {
-        keeping(&cut, send_parts(executor, &cut, Form::Rdb(wish.field_deadlines), &mut crc)).await??;
+        keeping(&cut, send_parts(responder, &cut, Form::Rdb(wish.field_deadlines), &mut crc)).await??;
     }
-    send(executor, [footer(crc), mark.into_bytes()].concat()).await
+    send(responder, [footer(crc), mark.into_bytes()].concat()).await
 }
 
-async fn send_parts(executor: &mut CommandRunner, cut: &Cut, form: Form, crc: &mut u64) -> Done {
+async fn send_parts(responder: &mut Responder, cut: &Cut, form: Form, crc: &mut u64) -> Done {
     for part in &cut.parts {
         for piece in 0.. {
             let bytes = cut.ask(part.host, Step::Read { index: part.index, form, piece }).await?;
@@ -181,7 +181,7 @@ async fn send_parts(executor: &mut CommandRunner, cut: &Cut, form: Form, crc: &m
                 break;
             }
             *crc = crc64_after(*crc, &bytes);
-            send(executor, bytes).await?;
+            send(responder, bytes).await?;
         }
     }
     Ok(())

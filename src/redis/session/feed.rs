@@ -3,10 +3,10 @@
 use super::Session;
 use super::blocking::FOREVER;
 use super::output::End;
+use super::responder::Responder;
 use crate::feed::NO_ANSWER;
 use crate::feed::serve::{check_size, is_for_readers};
 use crate::feed::stream::{FeedReader, Query, Start, is_transient};
-use crate::stats::monitor::Giver;
 use ringkv_acl::selector::AclRequest;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done, TOO_NEW};
@@ -21,14 +21,14 @@ use std::time::Duration;
 /// A native call stops blocking at its deadline. The last reply of the first host may take this long on top.
 const WAY_BACK: Duration = Duration::from_secs(1);
 
-impl Session {
+impl Responder {
     fn feed_reader(&self) -> FeedReader {
         FeedReader::new(&self.redis, &self.client.conn, self.client.about.borrow().is_resp3)
     }
 
     /// The feed shows all keys, as a backup does.
     fn check_feed_reader(&self) -> Done {
-        super::cut::check_rights(&self.redis, self.access.user(), OwnedArgs::default().args())
+        super::cut::check_rights(&self.redis, self.user(), OwnedArgs::default().args())
             .map_err(|_| "NOPERM the change feed shows all keys, so it needs role:backup".into())
     }
 
@@ -36,7 +36,7 @@ impl Session {
     fn check_administrator(&self) -> Done {
         let words: OwnedArgs = [&b"acl"[..], b"setuser", b"name"].into_iter().collect();
         let request = AclRequest { row: row_of(words.args()).expect("the command exists"), args: words.args(), namespace: None };
-        self.redis.common.users.check(self.access.user(), request).map_err(|_| "NOPERM this form of FEED needs role:admin".into())
+        self.redis.common.users.check(self.user(), request).map_err(|_| "NOPERM this form of FEED needs role:admin".into())
     }
 
     /// FEED.
@@ -45,7 +45,7 @@ impl Session {
             self.answer().error(&text);
         }
         if self.client.job.is_some() {
-            self.executor.wait_for_all();
+            self.wait_for_all();
         }
     }
 
@@ -55,8 +55,8 @@ impl Session {
         }
         self.check_feed_reader()?;
         check_size(args)?;
-        self.executor.output.give();
-        let (mut reader, until) = (self.feed_reader(), self.executor.deadline.unwrap_or(FOREVER));
+        self.output.give();
+        let (mut reader, until) = (self.feed_reader(), self.deadline.unwrap_or(FOREVER));
         self.client.conn.begin_request();
         let reply = within(&self.redis.common.io, until, reader.fetch(Arc::new(args.to_owned()))).await;
         self.client.conn.end_request();
@@ -64,12 +64,14 @@ impl Session {
             [] => self.answer().ok(),
             bytes => {
                 self.answer().bulk(bytes);
-                self.executor.output.cover(bytes.len(), reader.lease);
+                self.output.cover(bytes.len(), reader.lease);
             }
         }
         Ok(())
     }
+}
 
+impl Session {
     /// For a command of which `Redis::needs_session` holds. False: it runs as usual.
     pub(super) async fn answer_in_session(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         if self.redis.is_too_new(row) {
@@ -77,15 +79,15 @@ impl Session {
             return true;
         }
         // In a transaction, the partition decides whether the key is an ordinary one.
-        if self.transaction.is_open() || self.client.job.is_some() || !self.access.has_databases_elsewhere && !self.redis.has_feed() {
+        if self.transaction.is_open() || !self.access.has_databases_elsewhere && !self.redis.has_feed() {
             return false;
         }
-        self.executor.output.give();
-        let mut reader = self.feed_reader();
-        match self.read_feed(&mut reader, args).await.and_then(|()| self.check_feed_reader()) {
+        self.responder.output.give();
+        let mut reader = self.responder.feed_reader();
+        match self.read_feed(&mut reader, args).await.and_then(|()| self.responder.check_feed_reader()) {
             Ok(()) => {
-                self.executor.output.cover(reader.out.len(), reader.lease);
-                self.executor.take_replies(reader.out);
+                self.responder.output.cover(reader.out.len(), reader.lease);
+                self.responder.take_replies(reader.out);
             }
             Err(CommandError::Reply(text)) => {
                 if !reader.has_feed && (text.starts_with("NOFEED") || is_transient(&text) && !self.redis.has_feed()) {
@@ -95,16 +97,14 @@ impl Session {
             }
             Err(_) => unreachable!("it uses no partition"),
         }
-        if self.redis.monitors.is_on() {
-            self.redis.monitors.show(Giver::Client(&self.client), self.executor.database.number.get(), row, args);
-        }
+        self.responder.show(row, args);
         true
     }
 
     /// Leaves the reply in `reader`.
     async fn read_feed(&mut self, reader: &mut FeedReader, args: Args<'_>) -> Done {
-        let (io, client, deadline) = (self.redis.common.io.clone(), self.client.clone(), self.executor.deadline);
-        let query = self.check_feed_reader().and_then(|()| Query::parse(args));
+        let (io, client, deadline) = (self.redis.common.io.clone(), self.client.clone(), self.responder.deadline);
+        let query = self.responder.check_feed_reader().and_then(|()| Query::parse(args));
         let reading = async {
             match query {
                 // The request may be right for an ordinary key.
@@ -136,8 +136,8 @@ impl Session {
         let _counted = self.redis.feed.blocked.clone();
         client.unblocked.set(None);
         client.is_waiting.set(true);
-        self.executor.output.end_answer(false);
-        self.executor.output.give();
+        self.responder.output.end_answer(false);
+        self.responder.output.give();
         let gone = race(self.blocking.behind.take_in(&common, &client.conn), client.conn.drained.until(|| client.conn.closed.get()));
         let interrupted = race(gone, client.woken.until(|| client.unblocked.get().is_some()));
         if let Either::One(done) = either(reader.read(start, count, until), interrupted).await {
@@ -147,7 +147,7 @@ impl Session {
         match client.unblocked.take() {
             Some(true) => return Err("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()),
             Some(false) => reader.answer().null_array(),
-            None => self.executor.output.end = Some(End::Done),
+            None => self.responder.output.end = Some(End::Done),
         }
         Ok(())
     }

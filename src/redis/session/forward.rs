@@ -3,12 +3,12 @@
 
 use super::Session;
 use super::blocking::FOREVER;
-use super::exec::ABORTED;
-use super::executor::CommandRunner;
+use super::cut;
 use super::gate::{GROWTH, NO_ROOM_IN_TIME, allowance};
 use super::output::End;
 use super::replica_port::reword_refusals;
-use super::transaction::CHECKED_BYTES;
+use super::responder::Responder;
+use super::transaction::{ABORTED, CHECKED_BYTES, NO_MULTI, free_program};
 use crate::blocking::wait::can_go_back;
 use crate::client::rights::as_it_came;
 use crate::client::{ALL_NODES, About};
@@ -17,6 +17,7 @@ use crate::jobs::lanes::{Lanes, Sent, Watching};
 use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
+use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{Action, CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_io::signal::{Either, either, race};
@@ -71,7 +72,7 @@ pub(super) fn place_of(row: &CommandSpec, args: Args<'_>) -> Place {
     }
 }
 
-impl CommandRunner {
+impl Responder {
     pub(super) fn lanes(&self) -> Rc<Lanes> {
         self.redis.lanes.clone().expect("the databases lie elsewhere")
     }
@@ -146,16 +147,16 @@ fn push_words(job: &mut Job, words: &[&[u8]]) {
 impl Session {
     /// Waits until some partition has a leader. Otherwise it refuses the command, so that clients and balancers choose another node.
     pub(super) async fn admit(&mut self, row: &CommandSpec) -> bool {
-        let (watcher, io) = (self.executor.lanes().watcher.clone(), self.redis.common.io.clone());
+        let (watcher, io) = (self.responder.lanes().watcher.clone(), self.redis.common.io.clone());
         if !watcher.has_any_leader() {
-            self.executor.output.give();
-            within(&io, self.executor.deadline.unwrap_or(FOREVER), watcher.find_any()).await;
+            self.responder.output.give();
+            within(&io, self.responder.deadline.unwrap_or(FOREVER), watcher.find_any()).await;
         }
         // Only EXEC is refused, or the rest of a transaction could run without its beginning.
         let is_transaction = self.transaction.is_open() || matches!(row.how, How::Own(Server::Multi | Server::Watch | Server::Unwatch));
         if !self.is_admitted() && !is_transaction {
             self.refuse(&format!("{CLUSTER_DOWN}{}", watcher.trouble()));
-            self.executor.note_refusal();
+            self.responder.note_refusal();
             return false;
         }
         true
@@ -177,32 +178,42 @@ impl Session {
 
     /// Runs a command at a partition.
     pub(super) async fn forward(&mut self, row: &'static CommandSpec, args: Args<'_>) {
-        let mut job = self.executor.job_of(&[]);
+        let mut job = self.responder.job_of(&[]);
         job.commands.push(row, args, job.caller.user);
         let mut group = (place_of(row, args) == Place::FirstGroup).then_some(FIRST);
         if matches!(row.how, How::Own(Server::Watch)) {
             // All watched keys are known at one leader, which also runs EXEC.
-            let begin = || self.executor.lanes().watch(self.redis.group_for(&job.commands));
+            let begin = || self.responder.lanes().watch(self.redis.group_for(&job.commands));
             let watching = self.transaction.watching.get_or_insert_with(begin);
             (group, job.caller.watch) = (Some(watching.group), Some((watching.name, watching.keys)));
             watching.keys += args.len() - 1;
             self.client.tally.watched.borrow_mut().resize(watching.keys, Touched::default());
         }
         if let Some(replies) = self.run_job(job, group).await {
-            self.executor.take_replies(replies.bytes);
+            self.responder.take_replies(replies.bytes);
         }
     }
 
-    /// EXEC. Commands about the connection or the node run after the commit.
-    pub(super) async fn forward_transaction(&mut self, program: &mut Rc<Program>, watching: Option<Watching>) {
+    /// EXEC.
+    async fn forward_exec(&mut self) {
+        let Some(mut queue) = self.transaction.queue.take() else { return self.answer().error(NO_MULTI) };
+        let (mut program, watching) = (Rc::new(std::mem::take(&mut queue.program)), self.transaction.watching.take());
+        if self.transaction.end(&mut self.responder, (&queue, &program), false) {
+            self.forward_transaction(&mut program, watching).await;
+        }
+        free_program(&self.redis, program);
+    }
+
+    /// Commands about the connection or the node run after the commit.
+    async fn forward_transaction(&mut self, program: &mut Rc<Program>, watching: Option<Watching>) {
         // The job is a second copy of the commands.
         if program.word_bytes() > CHECKED_BYTES && !Box::pin(self.has_memory_for(program.word_bytes())).await {
             return self.answer().error(&format!("{ABORTED}{NO_MEMORY}"));
         }
-        let mut job = self.executor.job_of(&[&[b"multi"]]);
+        let mut job = self.responder.job_of(&[&[b"multi"]]);
         job.caller.watch = watching.as_ref().map(|watching| (watching.name, watching.keys));
         let (mut group, mut left, mut selected) = (watching.as_ref().map(|watching| watching.group), Vec::new(), None);
-        group = group.or(self.executor.call_id.as_ref().map(|id| group_of(id.partition)));
+        group = group.or(self.responder.call_id.as_ref().map(|id| group_of(id.partition)));
         for (at, Step { args, .. }) in program.steps(0..program.len()).enumerate() {
             let (row, words) = as_it_came(args).expect("only known commands are queued");
             let goes = match (row.how, place_of(row, args)) {
@@ -221,7 +232,7 @@ impl Session {
             self.client.take_turns(1).await;
         }
         let count = program.len();
-        self.free_program(std::mem::take(program));
+        free_program(&self.redis, std::mem::take(program));
         push_words(&mut job, &[b"exec"]);
         let Some(Replies { bytes, .. }) = self.run_job(job, group).await else { return };
         let has_run = bytes.starts_with(b"*") && !is_nothing(&bytes);
@@ -233,19 +244,21 @@ impl Session {
             self.go_to(number);
         }
         if left.is_empty() || !has_run {
-            return self.executor.take_replies(bytes);
+            return self.responder.take_replies(bytes);
         }
         self.answer().array(count);
         let (mut rest, mut next) = (bytes.splitn(2, |byte| *byte == b'\n').nth(1).unwrap_or_default(), 0);
         for (at, row, args) in left {
             for _ in std::mem::replace(&mut next, at + 1)..at {
-                self.executor.add_replies(rest.split_off(..reply_len(rest).unwrap_or(0)).unwrap_or_default());
+                self.responder.add_replies(rest.split_off(..reply_len(rest).unwrap_or(0)).unwrap_or_default());
             }
-            if let Some(text) = self.own_queued(row, args.args()).await.err().and_then(|error| error.text()) {
+            if let How::Own(what) = row.how
+                && let Some(text) = Box::pin(self.own(what, row, args.args())).await.err().and_then(|error| error.text())
+            {
                 self.answer().error(&text);
             }
         }
-        self.executor.add_replies(rest);
+        self.responder.add_replies(rest);
     }
 
     /// INFO.
@@ -253,7 +266,7 @@ impl Session {
         let words: Vec<&[u8]> = [&b"info"[..]].into_iter().chain(sections_of_data(sections)).collect();
         let mut of_data = Vec::new();
         if words.len() > 1 {
-            let mut job = self.executor.job_of(&[&words]);
+            let mut job = self.responder.job_of(&[&words]);
             job.commands.is_resp3 = false;
             of_data = self.outcome_with(&mut Rc::new(job), Some(FIRST), None).await.unwrap_or_default().replies.bytes;
         }
@@ -267,16 +280,23 @@ impl Session {
     /// Runs a command about the server that needs a partition. False: it needs none.
     pub(super) async fn forward_own(&mut self, what: Server, row: &'static CommandSpec, args: Args<'_>) -> bool {
         match what {
+            Server::Exec => self.forward_exec().await,
+            _ if self.access.is_merging() || self.access.shows_slots => return false,
+            Server::Cut => {
+                if let Err(CommandError::Reply(text)) = self.forward_cut(row, args).await {
+                    self.answer().error(&text);
+                }
+            }
             Server::Cluster if matches!(row.action, Action::Readonly | Action::Readwrite) => {
                 self.client.about.borrow_mut().set_readonly(row.action == Action::Readonly);
                 self.answer().ok();
             }
             Server::Info => self.info_of_node(args.from(1)).await,
             Server::Role if self.access.is_at_replica_port => self.role_as_replica().await,
-            Server::Watch if self.transaction.is_open() => return false,
-            Server::Replication if args.is(0, "sync") && self.executor.deadline.is_none() => {
-                if let Some(replies) = self.run_job(self.executor.job_of(&[&self.export.words(), &[b"sync"]]), Some(FIRST)).await {
-                    self.executor.add_replies(replies.get(1).unwrap_or_default());
+            Server::Replication if args.is(0, "sync") && self.responder.deadline.is_none() => {
+                if let Some(replies) = self.run_job(self.responder.job_of(&[&self.responder.export.words(), &[b"sync"]]), Some(FIRST)).await
+                {
+                    self.responder.add_replies(replies.get(1).unwrap_or_default());
                 }
             }
             _ if place_of(row, args) != Place::Connection => self.forward(row, args).await,
@@ -285,19 +305,30 @@ impl Session {
         true
     }
 
+    async fn forward_cut(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Done {
+        cut::check_rights(&self.redis, self.access.user(), args)?;
+        self.responder.output.give();
+        let (group, mut job) = (cut::group_for(&self.responder.lanes().watcher, args)?, self.responder.job_of(&[]));
+        job.commands.push(row, args, job.caller.user);
+        if let Some(replies) = self.run_job(job, Some(group)).await {
+            self.responder.take_replies(replies.bytes);
+        }
+        Ok(())
+    }
+
     /// Runs a job at a group, or where its keys lie. None: the client has its error, or the session ends.
     pub(super) async fn run_job(&mut self, mut job: Job, group: Option<GroupId>) -> Option<Replies> {
-        self.deliver_published().await;
+        self.responder.deliver_published().await;
         let former_rows = self.make_scripts_read_only(&mut job);
-        job.ids.extend(self.executor.call_id.take().map(|id| (job.commands.rows.len() - 1, *id)));
+        job.ids.extend(self.responder.call_id.take().map(|id| (job.commands.rows.len() - 1, *id)));
         let mut job = Rc::new(job);
         let outcome = self.outcome_with(&mut job, group, None).await;
-        let answered = outcome.inspect_err(|why| self.executor.say_unanswered(why)).ok()?;
+        let answered = outcome.inspect_err(|why| self.responder.say_unanswered(why)).ok()?;
         for (at, row) in job.commands.rows.iter().enumerate() {
             self.note_leader_reply(row, || job.commands.program.step(at).args);
         }
         self.client.meter.add(Duration::from_nanos(answered.shared_ns + answered.replies.times.iter().map(|(_, ns)| ns).sum::<u64>()));
-        let mut replies = self.executor.take_answered(answered);
+        let mut replies = self.responder.take_answered(answered);
         if let Some(rows) = former_rows {
             reword_refusals(&rows, &mut replies);
         }
@@ -306,18 +337,18 @@ impl Session {
 
     /// An answer has at least one reply. The replies are paid for until the next `Output::give`. `reserved` is room for them.
     pub(super) async fn outcome_with(&mut self, job: &mut Rc<Job>, mut wished: Option<GroupId>, mut reserved: Option<Lease>) -> Outcome {
-        let (lanes, io) = (self.executor.lanes(), self.redis.common.io.clone());
+        let (lanes, io) = (self.responder.lanes(), self.redis.common.io.clone());
         let row = *job.commands.rows.last().expect("a job has a command");
         if can_go_back(row.action) && self.client.conn.has_ended() {
             return Err(Unanswered::Unknown);
         }
         let way_back = if matches!(row.how, How::Wait(..) | How::WaitIf(_)) { WAY_BACK } else { Duration::ZERO };
-        let until = self.executor.deadline.map_or(FOREVER, |deadline| deadline.plus(way_back));
+        let until = self.responder.deadline.map_or(FOREVER, |deadline| deadline.plus(way_back));
         let no_room = || Unanswered::Refused(NO_ROOM_IN_TIME.to_owned());
         let is_about_keys = !matches!(row.how, How::Own(what) if !matches!(what, Server::Watch | Server::Exec));
         for _ in 0..RETURNS_MAX {
             let group = job.pinned_group().or(wished.take()).unwrap_or_else(|| self.redis.group_for(&job.commands));
-            let is_streamed = |lease: &Lease| job.commands.rows.len() == 1 && self.executor.asks_for_pieces(row, lease.bytes());
+            let is_streamed = |lease: &Lease| job.commands.rows.len() == 1 && self.responder.asks_for_pieces(row, lease.bytes());
             let covered = reserved.as_ref().map(|lease| if is_streamed(lease) { TAKES_PIECES } else { GROWTH * lease.bytes() });
             Rc::make_mut(job).commands.allowance = allowance(&self.redis.common.admit, job.may_repeat()).max(covered);
             let may_wait = is_about_keys && until == FOREVER && reserved.is_none();
@@ -325,7 +356,7 @@ impl Session {
             let sent = lanes.send_at(departure, group, job.clone());
             self.client.conn.begin_request();
             let outcome = if covered == Some(TAKES_PIECES) {
-                Some(Box::pin(self.executor.relay(&sent, &mut reserved)).await)
+                Some(Box::pin(self.responder.relay(&sent, &mut reserved)).await)
             } else {
                 within(&io, until, self.attend(row, group, &sent, &mut reserved)).await
             };
@@ -334,7 +365,7 @@ impl Session {
             match outcome {
                 Some(Ok(Answered { replies: Replies { ends, wanted: wanted @ 1.., .. }, .. })) if ends.is_empty() => {
                     drop(reserved);
-                    reserved = Some(Box::pin(self.executor.reserve(wanted)).await.ok_or_else(no_room)?);
+                    reserved = Some(Box::pin(self.responder.reserve(wanted)).await.ok_or_else(no_room)?);
                     wished = Some(group);
                 }
                 Some(Ok(answered)) if answered.replies.ends.is_empty() => {
@@ -345,11 +376,11 @@ impl Session {
                 }
                 Some(Ok(answered)) => {
                     let bytes = answered.replies.bytes.len();
-                    if self.executor.output.settle(bytes, reserved.take(), || job.may_repeat()) {
+                    if self.responder.output.settle(bytes, reserved.take(), || job.may_repeat()) {
                         return Ok(answered);
                     }
-                    drop(self.executor.take_answered(answered));
-                    reserved = Some(Box::pin(self.executor.reserve(bytes)).await.ok_or_else(no_room)?);
+                    drop(self.responder.take_answered(answered));
+                    reserved = Some(Box::pin(self.responder.reserve(bytes)).await.ok_or_else(no_room)?);
                     wished = Some(group);
                 }
                 Some(outcome) => return outcome,
@@ -370,13 +401,13 @@ impl Session {
         if !takes && !matches!(row.how, How::Own(Server::Wait | Server::Waitaof | Server::Replication)) {
             return sent.outcome().await;
         }
-        let (redis, client, watcher) = (self.redis.clone(), self.client.clone(), self.executor.lanes().watcher.of(group));
+        let (redis, client, watcher) = (self.redis.clone(), self.client.clone(), self.responder.lanes().watcher.of(group));
         let (mut is_gone, mut is_recalled) = (false, false);
         client.unblocked.set(None);
-        self.executor.output.give();
+        self.responder.output.give();
         while !sent.is_over() && !is_gone {
             if let Some(piece) = sent.take_piece() {
-                is_gone = super::stream::send(&mut self.executor, piece).await.is_err();
+                is_gone = super::stream::send(&mut self.responder, piece).await.is_err();
                 if is_gone {
                     client.cut();
                 }
@@ -384,8 +415,8 @@ impl Session {
             }
             if takes && sent.has_blocked() && !client.is_waiting.replace(true) {
                 *reserved = None;
-                self.executor.output.end_answer(false);
-                self.executor.output.give();
+                self.responder.output.end_answer(false);
+                self.responder.output.give();
             }
             if let Some(is_error) = client.unblocked.take() {
                 is_recalled = false;
@@ -407,7 +438,7 @@ impl Session {
         }
         let mut outcome = sent.outcome().await;
         if takes && let Ok(answered) = &mut outcome {
-            self.executor.share_leader_reply(&mut answered.replies, sent.take_shared());
+            self.responder.share_leader_reply(&mut answered.replies, sent.take_shared());
         }
         outcome
             .map(|answered| if is_recalled && answered.replies.bytes.starts_with(b"-UNBLOCKED") { Answered::default() } else { answered })

@@ -54,7 +54,7 @@ impl Session {
             }
             reader.skip(&ahead, asked.len());
             redis.figures.add(Count::Commands, asked.len() as u64);
-            match self.executor.output.end_or_give().await {
+            match self.responder.output.end_or_give().await {
                 None if !asked.is_empty() => self.client.last.set(self.redis.common.io.now()),
                 end => return end,
             }
@@ -129,12 +129,12 @@ impl Session {
             self.refuse(&needs_order(b"multi"));
         } else {
             let is_about_node = row.has_flag(Flag::InConnectionGroup) || row.has_flag(Flag::AboutNode);
-            let is_keyless = matches!(row.how, How::Own(_)) && row.has_flag(Flag::Loading) && !super::moving::needs_database(row);
+            let is_keyless = matches!(row.how, How::Own(_)) && row.has_flag(Flag::Loading) && !super::selecting::needs_database(row);
             if is_about_node || is_keyless && !is_away || matches!(row.how, How::Own(Server::Exec | Server::Discard)) {
                 return false;
             }
-            self.blocking.wait_out_pause(&mut self.executor, &self.transaction, row).await;
-            if self.executor.output.end.is_none() {
+            self.blocking.wait_out_pause(&mut self.responder, &self.transaction, row).await;
+            if self.responder.output.end.is_none() {
                 self.merge_own(args).await;
             }
         }

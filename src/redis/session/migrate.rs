@@ -3,7 +3,8 @@
 //! From the first key that is read to the last one that is deleted, nobody writes to the database, so what is deleted is what was sent.
 //! Reads go on. Should the connection break, the target may have keys that stay here, too; none is lost.
 
-use super::executor::{Carried, CommandRunner, SessionError, Steps};
+use super::executor::{CommandRunner, Steps};
+use super::responder::{Carried, SessionError};
 use crate::target::{Lost, Target};
 use ringkv_command::db::CommandError;
 use ringkv_command::keys::{del, exists};
@@ -35,7 +36,7 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-pub(super) async fn migrate(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
+pub(super) async fn migrate(executor: &mut CommandRunner<'_>, args: Args<'_>) -> Carried {
     let asked = match Migrate::parse(args) {
         Ok(asked) => asked,
         Err(CommandError::Reply(text)) => {
@@ -57,14 +58,14 @@ pub(super) async fn migrate(executor: &mut CommandRunner, args: Args<'_>) -> Car
     Ok(())
 }
 
-async fn has_any(executor: &mut CommandRunner, keys: Args<'_>) -> Result<bool, SessionError> {
+async fn has_any(executor: &mut CommandRunner<'_>, keys: Args<'_>) -> Result<bool, SessionError> {
     let words = words(b"exists", keys.iter());
     let at = executor.run(&[Step { run: Work::Pure(exists), args: words.args() }], None).await?;
     Ok(executor.output.bytes.split_off(at) != b":0\r\n")
 }
 
 /// Sends keys, and deletes those that the target has taken: the first error, if there was one.
-async fn send_keys(executor: &mut CommandRunner, asked: &Migrate<'_>) -> Result<Result<Option<String>, Lost>, SessionError> {
+async fn send_keys(executor: &mut CommandRunner<'_>, asked: &Migrate<'_>) -> Result<Result<Option<String>, Lost>, SessionError> {
     let redis = executor.redis.clone();
     let mut target = match Target::connect(&redis.common.io, asked.host, asked.port, asked.patience).await {
         Ok(target) => target,
@@ -110,7 +111,7 @@ async fn send_keys(executor: &mut CommandRunner, asked: &Migrate<'_>) -> Result<
 }
 
 /// The request that stores a key at the target. None: there is no such key. An error: it cannot be sent.
-async fn packed(executor: &mut CommandRunner, key: &[u8], replaces: bool) -> Result<Result<Option<Vec<u8>>, String>, SessionError> {
+async fn packed(executor: &mut CommandRunner<'_>, key: &[u8], replaces: bool) -> Result<Result<Option<Vec<u8>>, String>, SessionError> {
     let words = words(b"migrate", [key].into_iter().chain(replaces.then_some(&b"REPLACE"[..])));
     executor.run_alone(Steps::Few(&[Step { run: Work::Pure(depart), args: words.args() }]), None).await?;
     Ok(request_in(std::mem::take(&mut executor.output.bytes)))
@@ -127,11 +128,11 @@ fn request_in(said: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
 
 /// `send_keys` for a spread database. Each key stays locked until the target has answered.
 async fn send_spread_keys(
-    executor: &mut CommandRunner,
+    executor: &mut CommandRunner<'_>,
     asked: &Migrate<'_>,
     target: &mut Target,
 ) -> Result<Result<Option<String>, Lost>, SessionError> {
-    let (number, mut refused) = (executor.client.about.borrow().database, None);
+    let (redis, number, mut refused) = (executor.redis.clone(), executor.client.about.borrow().database, None);
     for key in asked.keys.iter() {
         let one = |run, words: OwnedArgs| Commands::one(number, Step { run: Work::Pure(run), args: words.args() });
         let each_try = async |transaction: &mut Transaction| {
@@ -147,7 +148,7 @@ async fn send_spread_keys(
             }
             Ok(ended)
         };
-        if let Err(lost) = Transaction::new(&executor.redis.crossing, Mode::Exclusive, Wishes::default()).repeat(each_try).await? {
+        if let Err(lost) = Transaction::new(&redis.crossing, Mode::Exclusive, Wishes::default()).repeat(each_try).await? {
             return Ok(refused.map_or(Err(lost), |text| Ok(Some(text))));
         }
     }

@@ -59,7 +59,7 @@ impl Session {
         if count == 0 || self.client.about.borrow().port.slots_node().is_none_or(|node| node == ALL_NODES) {
             return false;
         }
-        let (is_last, lanes) = (self.round.ahead.range(count - 1).end == reader.rest().len(), self.executor.lanes());
+        let (is_last, lanes) = (self.round.ahead.range(count - 1).end == reader.rest().len(), self.responder.lanes());
         if self.redis.common.io.now().since(self.moved.last.get()) > REMEMBERED {
             self.moved.slots.clear();
         }

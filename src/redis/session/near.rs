@@ -75,7 +75,7 @@ impl Session {
         } else if rows.len() > 1 {
             database.prefetch(steps.clone().map(|step| step.args.likely_key()), false);
         }
-        let (attempt, output, looks) = (Attempt::of_bundle(database, Bundle::Reads, &rows), &mut self.executor.output, looks_of(&leader));
+        let (attempt, output, looks) = (Attempt::of_bundle(database, Bundle::Reads, &rows), &mut self.responder.output, looks_of(&leader));
         // All that this client has seen is durable. EXEC promises that the reads since WATCH were current.
         attempt.may_be_older.set(self.transaction.watching.is_none() && database.may_show_older());
         let begun = output.bytes.len();
@@ -123,9 +123,9 @@ impl Session {
         let (args, number) = (reader.args_ahead(&self.round.ahead, 0), self.client.about.borrow().database);
         let may_read =
             matches!(row.how, How::Run(_)) && !row.has_words && self.transaction.watching.is_none() && self.access.has_rights(row, args);
-        let begun = self.executor.output.bytes.len();
-        let has_read = may_read && follower.read_at_once(number, self.freshness(), (row, args), &mut self.executor.output.answer());
-        (has_read && self.executor.output.cover_or_drop(begun)).then(|| self.take_reads(reader, &[row]))
+        let begun = self.responder.output.bytes.len();
+        let has_read = may_read && follower.read_at_once(number, self.freshness(), (row, args), &mut self.responder.output.answer());
+        (has_read && self.responder.output.cover_or_drop(begun)).then(|| self.take_reads(reader, &[row]))
     }
 
     /// After READONLY: lets a replica answer the next reads, and returns how many they were.
@@ -133,7 +133,7 @@ impl Session {
         let About { database, is_resp3, .. } = *self.client.about.borrow();
         // EXEC promises that the reads since WATCH were current.
         self.transaction.watching.is_none().then_some(())?;
-        let (redis, lanes) = (self.redis.clone(), self.executor.lanes());
+        let (redis, lanes) = (self.redis.clone(), self.responder.lanes());
         let routing = lanes.watcher.routing();
         let rows = self.rows_ahead(reader, PREFETCH_MAX, |row, args| {
             let choice = || {
@@ -148,11 +148,11 @@ impl Session {
         let replies = loop {
             let replies = nearest::read(&redis, &lanes.watcher, (group, database), freshness, is_resp3, &requests).await;
             let bytes = replies.iter().flatten().map(Vec::len).sum();
-            if self.executor.output.settle(bytes, reserved, || true) {
+            if self.responder.output.settle(bytes, reserved, || true) {
                 break replies;
             }
             drop(replies);
-            reserved = Some(self.executor.output.reserve(bytes).await?);
+            reserved = Some(self.responder.output.reserve(bytes).await?);
         };
         let is_refused = matches!(replies.first(), Some(None))
             && redis.settings.values.serves_stale.get() == 0
@@ -162,7 +162,7 @@ impl Session {
             self.answer().error(MASTER_DOWN);
             return Some(self.take_reads(reader, &rows[..1]));
         }
-        let count = replies.into_iter().map_while(|reply| Some(self.executor.add_replies(&reply?))).count();
+        let count = replies.into_iter().map_while(|reply| Some(self.responder.add_replies(&reply?))).count();
         (count > 0).then(|| self.take_reads(reader, &rows[..count]))
     }
 }

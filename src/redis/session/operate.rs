@@ -1,8 +1,8 @@
 //! Commands by which operators look at the node and steer it: those that wait for other cores or for the disk.
 
-use super::executor::{CommandRunner, SessionError};
 use super::messages::be_known;
 use super::output::End;
+use super::responder::{Responder, SessionError};
 use crate::cores::operate::tell_all;
 use crate::cores::words::{OperatorQuestion, OperatorWord, Question};
 use crate::server::alone::timeout_of;
@@ -12,10 +12,8 @@ use crate::stats::facts::Facts;
 use crate::stats::measure::KEEPER;
 use crate::stats::times::add_times;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
-use ringkv_command::describe::describe;
 use ringkv_command::table::{Action, CommandSpec, Server};
 use ringkv_io::host::{Nudge, nudge};
-use ringkv_keyspace::program::{Step, Work};
 use ringkv_wire::number::parse_f64;
 use ringkv_wire::resp::{Args, OwnedArgs};
 use std::sync::Arc;
@@ -28,68 +26,68 @@ const OLD_DUMP: &str = "ERR the dump.rdb in the data folder is not updated by th
                         export FILE` for an RDB backup, and move dump.rdb away";
 
 /// Carries out commands of this file. False: it is another one.
-pub(super) async fn operate(executor: &mut CommandRunner, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, SessionError> {
+pub(super) async fn operate(responder: &mut Responder, what: Server, row: &CommandSpec, args: Args<'_>) -> Result<bool, SessionError> {
     let done = match what {
-        Server::Monitor => monitor(executor).await?,
-        Server::Slowlog => ask_log(executor, args).await?,
-        Server::Latency if row.action == Action::LatencyHistogram => histogram(executor, args).await?,
-        Server::Latency => ask_log(executor, args).await?,
-        Server::Client if matches!(row.action, Action::ClientPause | Action::ClientUnpause) => pause(executor, args).await?,
-        Server::Save | Server::Bgsave => save(executor, args).await?,
-        Server::Shutdown => shut_down(executor, args).await?,
-        Server::Debug => debug(executor, args).await?,
-        Server::Memory => node_memory(executor, args).await?,
+        Server::Monitor => monitor(responder).await?,
+        Server::Slowlog => ask_log(responder, args).await?,
+        Server::Latency if row.action == Action::LatencyHistogram => histogram(responder, args).await?,
+        Server::Latency => ask_log(responder, args).await?,
+        Server::Client if matches!(row.action, Action::ClientPause | Action::ClientUnpause) => pause(responder, args).await?,
+        Server::Save | Server::Bgsave => save(responder, args).await?,
+        Server::Shutdown => shut_down(responder, args).await?,
+        Server::Debug => debug(responder, args).await?,
+        Server::Memory => node_memory(responder, args).await?,
         Server::Lolwut => {
-            let (seed, mut answer) = (executor.redis.common.io.random_u64(), executor.output.answer());
+            let (seed, mut answer) = (responder.redis.common.io.random_u64(), responder.output.answer());
             lolwut::draw(args, seed, &mut answer)
         }
         _ => return Ok(false),
     };
     if let Err(CommandError::Reply(text)) = done {
-        executor.output.answer().error(&text);
+        responder.output.answer().error(&text);
     }
     Ok(true)
 }
 
-async fn monitor(executor: &mut CommandRunner) -> Result<Done, SessionError> {
-    executor.output.give();
-    let (redis, client) = (executor.redis.clone(), executor.client.clone());
+async fn monitor(responder: &mut Responder) -> Result<Done, SessionError> {
+    responder.output.give();
+    let (redis, client) = (responder.redis.clone(), responder.client.clone());
     client.about.borrow_mut().is_monitor = true;
     client.conn.set_listening(true);
     redis.monitors.set(&client, true);
     // What others do from the answer on is shown.
     redis.show_scripts_of_leaders();
     be_known(&redis).await;
-    executor.output.answer().ok();
+    responder.output.answer().ok();
     Ok(Ok(()))
 }
 
 /// SLOWLOG and LATENCY: the core that keeps them for the node answers.
-async fn ask_log(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
-    executor.redis.profiler.settle(&executor.client.meter);
-    executor.output.give();
-    let is_resp3 = executor.client.about.borrow().is_resp3;
+async fn ask_log(responder: &mut Responder, args: Args<'_>) -> Result<Done, SessionError> {
+    responder.redis.profiler.settle(&responder.client.meter);
+    responder.output.give();
+    let is_resp3 = responder.client.about.borrow().is_resp3;
     let question = OperatorQuestion::Log(Arc::new(args.to_owned()), is_resp3);
-    let told = executor.redis.ask_core(KEEPER, Question::Operator(question)).await?;
-    executor.output.bytes.extend_from_slice(&told.text);
+    let told = responder.redis.ask_core(KEEPER, Question::Operator(question)).await?;
+    responder.output.bytes.extend_from_slice(&told.text);
     Ok(Ok(()))
 }
 
 /// LATENCY HISTOGRAM, of all cores together.
-async fn histogram(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
-    executor.redis.profiler.settle(&executor.client.meter);
-    executor.output.give();
-    let told = executor.redis.ask_cores(Question::Operator(OperatorQuestion::Times)).await?;
+async fn histogram(responder: &mut Responder, args: Args<'_>) -> Result<Done, SessionError> {
+    responder.redis.profiler.settle(&responder.client.meter);
+    responder.output.give();
+    let told = responder.redis.ask_cores(Question::Operator(OperatorQuestion::Times)).await?;
     let mut all = Vec::new();
     add_times(&mut all, told.times);
     let is_asked = |name: &str| {
         let command = name.split('|').next().unwrap_or_default();
         args.len() == 2 || args.from(2).iter().any(|asked| [name, command].iter().any(|name| asked.eq_ignore_ascii_case(name.as_bytes())))
     };
-    let is_tracked = executor.redis.settings.values.latency_tracking.get() != 0;
+    let is_tracked = responder.redis.settings.values.latency_tracking.get() != 0;
     all.retain(|(name, figure)| is_tracked && figure.calls > 0 && is_asked(name));
     all.sort_by_key(|(name, _)| *name);
-    let mut answer = executor.output.answer();
+    let mut answer = responder.output.answer();
     answer.map(all.len());
     for (name, figure) in all {
         answer.bulk(name.as_bytes());
@@ -99,7 +97,7 @@ async fn histogram(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done,
 }
 
 /// CLIENT PAUSE and UNPAUSE. Clients of all cores have stopped when it answers.
-async fn pause(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
+async fn pause(responder: &mut Responder, args: Args<'_>) -> Result<Done, SessionError> {
     let word = if args.is(1, "unpause") {
         OperatorWord::Unpause
     } else {
@@ -114,33 +112,33 @@ async fn pause(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, Ses
             Err(error) => return Ok(Err(error)),
         }
     };
-    executor.output.give();
-    tell_all(&executor.redis, word).await?;
-    executor.output.answer().ok();
+    responder.output.give();
+    tell_all(&responder.redis, word).await?;
+    responder.output.answer().ok();
     Ok(Ok(()))
 }
 
 /// SAVE and BGSAVE. All is in the log anyway; SAVE waits until it is on the disk, too.
-async fn save(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
+async fn save(responder: &mut Responder, args: Args<'_>) -> Result<Done, SessionError> {
     // After an answer of success, a backup job would copy the old file.
-    if executor.redis.common.node.redis().has_redis_dump.load(Ordering::Relaxed) {
+    if responder.redis.common.node.redis().has_redis_dump.load(Ordering::Relaxed) {
         return Ok(Err(OLD_DUMP.into()));
     }
     if args.is(0, "bgsave") {
         if args.len() > 2 || args.len() == 2 && !args.is(1, "schedule") {
             return Ok(Err(SYNTAX.into()));
         }
-        executor.output.answer().status("Background saving started");
+        responder.output.answer().status("Background saving started");
         return Ok(Ok(()));
     }
-    executor.output.give();
-    executor.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
-    executor.output.answer().ok();
+    responder.output.give();
+    responder.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+    responder.output.answer().ok();
     Ok(Ok(()))
 }
 
 /// SHUTDOWN: the process ends as after SIGTERM. Its data is on disk with SAVE, and with NOSAVE, too.
-async fn shut_down(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
+async fn shut_down(responder: &mut Responder, args: Args<'_>) -> Result<Done, SessionError> {
     let is_said = |word: &str| (1..args.len()).any(|at| args.is(at, word));
     let known = ["nosave", "save", "now", "force", "abort"];
     let is_odd = (1..args.len()).any(|at| !known.iter().any(|word| args.is(at, word)));
@@ -150,19 +148,19 @@ async fn shut_down(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done,
     if is_said("abort") {
         return Ok(Err("ERR No shutdown in progress.".into()));
     }
-    executor.output.give();
-    executor.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+    responder.output.give();
+    responder.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
     match nudge(std::process::id(), Nudge::Terminate) {
-        Ok(()) => executor.output.end = Some(End::Done),
+        Ok(()) => responder.output.end = Some(End::Done),
         Err(error) => return Ok(Err(format!("ERR the node cannot end itself: {error}").into())),
     }
     Ok(Ok(()))
 }
 
 /// The words of MEMORY about the whole node.
-async fn node_memory(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
-    executor.output.give();
-    let redis = executor.redis.clone();
+async fn node_memory(responder: &mut Responder, args: Args<'_>) -> Result<Done, SessionError> {
+    responder.output.give();
+    let redis = responder.redis.clone();
     let mut all = OwnedArgs::default();
     ["client", "list"].into_iter().for_each(|word| all.push(word.as_bytes()));
     let lines = redis.ask_cores(Question::Clients(Arc::new(all))).await?.text;
@@ -172,25 +170,23 @@ async fn node_memory(executor: &mut CommandRunner, args: Args<'_>) -> Result<Don
     if args.is(1, "stats") {
         redis.ask_cores(Question::Facts { needs_sizes: true }).await?.facts.iter().for_each(|of_core| facts.add(of_core));
     }
-    Ok(memory(&redis, args, &facts, clients, &mut executor.output.answer()))
+    Ok(memory(&redis, args, &facts, clients, &mut responder.output.answer()))
 }
 
-async fn debug(executor: &mut CommandRunner, args: Args<'_>) -> Result<Done, SessionError> {
+async fn debug(responder: &mut Responder, args: Args<'_>) -> Result<Done, SessionError> {
     if args.is(1, "sleep") && args.len() == 3 {
         let pause = Duration::from_secs_f64(parse_f64(&args[2]).unwrap_or(0.0).clamp(0.0, SLEEP_S_MAX));
-        executor.output.give();
-        executor.redis.common.io.sleep(pause).await;
+        responder.output.give();
+        responder.redis.common.io.sleep(pause).await;
         // It stands for a command that keeps the core busy for so long.
-        executor.client.meter.add(pause);
-        executor.output.answer().ok();
-    } else if args.is(1, "object") && args.len() >= 3 {
-        return executor.run(&[Step { run: Work::Pure(describe), args }], None).await.map(|_| Ok(()));
+        responder.client.meter.add(pause);
+        responder.output.answer().ok();
     } else if args.is(1, "reload") || args.is(1, "loadaof") && args.len() == 2 {
-        executor.output.give();
-        executor.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
-        executor.output.answer().ok();
+        responder.output.give();
+        responder.redis.ask_cores(Question::Operator(OperatorQuestion::Save)).await?;
+        responder.output.answer().ok();
     } else {
-        return Ok(debug::at_once(args, &mut executor.output.answer()));
+        return Ok(debug::at_once(args, &mut responder.output.answer()));
     }
     Ok(Ok(()))
 }

@@ -6,6 +6,7 @@
 use super::Session;
 use super::access::Access;
 use super::bundle::may_bundle;
+use super::executor::Selected;
 use super::round_size::RoundSize;
 use crate::client::Wants;
 use crate::routing::coordinator::{Choice, only_key};
@@ -109,7 +110,7 @@ impl Session {
             return false;
         }
         let (number, routing) = (self.client.about.borrow().database, self.redis.lanes.as_ref().and_then(|lanes| lanes.watcher.routing()));
-        let own = (!is_far).then(|| self.redis.databases.map(self.executor.database.volume));
+        let own = self.selected.as_ref().map(|selected| self.redis.databases.map(selected.database.volume));
         let map = own.as_deref().or_else(|| routing.as_ref()?.map(number));
         let round = &mut self.round;
         // In a cluster, `group_of_read` has just begun to look ahead.
@@ -143,8 +144,9 @@ impl Session {
     }
 
     fn may_scatter_here(&self) -> bool {
-        may_bundle(&self.executor, &self.access, &self.transaction, Bundle::Reads)
-            && self.executor.database.turns.admits(true)
+        let Some(Selected { database, .. }) = &self.selected else { return false };
+        may_bundle((&self.responder, database), &self.access, &self.transaction, Bundle::Reads)
+            && database.turns.admits(true)
             && !self.redis.profiler.wants_each_time()
     }
 
@@ -165,7 +167,7 @@ impl Session {
 
     /// Consecutive quick reads of several keys, such as MGET, share their messages.
     fn plan_reads(&mut self, reader: &RequestReader) {
-        let round = &mut self.round;
+        let (partition, round) = (self.runner().database.part().partition, &mut self.round);
         while round.planned.len() < CROSSING_READS_MAX
             && let Some((row, args)) = round.request(reader, round.planned.len(), &self.access, None)
             && only_key(row, args).is_none()
@@ -173,7 +175,7 @@ impl Session {
             && !row.is_write
             && self.redis.profiler.may_be_quick(row, args)
         {
-            round.planned.push((row, self.executor.database.part().partition));
+            round.planned.push((row, partition));
         }
     }
 

@@ -1,7 +1,8 @@
 //! A blocking command over several partitions, from its arrival until it blocks. It runs only when its ticket is called: see
 //! `blocking::queues`.
 
-use super::executor::{CommandRunner, SessionError, Steps};
+use super::executor::{CommandRunner, Steps};
+use super::responder::SessionError;
 use crate::blocking::consumers::record_poll;
 use crate::blocking::probes::{enqueue, with_permits};
 use crate::blocking::queues::{READERS_MAX, Request, Ticket};
@@ -30,8 +31,8 @@ pub(super) enum Tried {
     Silent,
 }
 
-pub(super) struct Queueing<'a> {
-    pub executor: &'a mut CommandRunner,
+pub(super) struct Queueing<'a, 'r> {
+    pub executor: &'a mut CommandRunner<'r>,
     pub row: &'a CommandSpec,
     pub run: Command,
     /// The form that does not wait. Each `$` in it is replaced before the command blocks.
@@ -42,7 +43,7 @@ pub(super) struct Queueing<'a> {
     pub has_accepted: bool,
 }
 
-impl Queueing<'_> {
+impl Queueing<'_, '_> {
     /// Returns a ticket if the command blocks. `had` is the ticket with which it has blocked before.
     pub(super) async fn run(
         mut self,

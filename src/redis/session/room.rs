@@ -5,10 +5,10 @@
 
 use super::Session;
 use super::blocking::FOREVER;
-use super::executor::{CommandRunner, SessionError};
 use super::gate::{Gate, NO_ROOM_IN_TIME};
 use super::output::Output;
 use super::plan;
+use super::responder::{Responder, SessionError};
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
 use ringkv_io::signal::either;
 use ringkv_io::within;
@@ -135,7 +135,7 @@ impl Output {
     }
 }
 
-impl CommandRunner {
+impl Responder {
     /// The holder of a database's lock must not wait for other clients to free memory.
     #[inline]
     pub(super) fn gate(&self, is_alone: bool) -> Gate {

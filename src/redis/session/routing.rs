@@ -3,8 +3,9 @@
 //! Commands whose keys lie in one partition run there. All others are crossing commands. That is always right, so a wrong guess only costs
 //! time.
 
-use super::executor::{CommandRunner, SessionError, Steps};
+use super::executor::{CommandRunner, Steps};
 use super::gate::Gate;
+use super::responder::SessionError;
 use ringkv_command::table::Flag;
 use ringkv_command::words::row_of;
 use ringkv_keyspace::crossing::commands::{Commands, Ran};
@@ -16,7 +17,6 @@ use ringkv_keyspace::program::{Step, Work};
 use ringkv_keyspace::run::storage_error;
 use ringkv_keyspace::run::{HasRoom, lacks_room};
 use ringkv_keyspace::unattended::Forwarded;
-use ringkv_runtime::conn::move_behind;
 use ringkv_spread::locks::Mode;
 use ringkv_spread::map::Kind;
 
@@ -43,7 +43,7 @@ pub(super) struct Habit {
     pub wanted: Option<u16>,
 }
 
-impl CommandRunner {
+impl CommandRunner<'_> {
     /// Decides where commands run. For `Route::Here` it selects the part.
     pub(super) fn route(&mut self, steps: Steps<'_>) -> Route {
         let (databases, volume) = (self.redis.databases.clone(), self.database.volume);
@@ -66,7 +66,7 @@ impl CommandRunner {
         if !is_one {
             Route::Crossing
         } else if databases.is_here(partition) {
-            self.database = databases.part(part).clone();
+            *self.database = databases.part(part).clone();
             Route::Here
         } else if self.redis.databases.spans_nodes() {
             // The note of a job must lie in the same log as its write.
@@ -81,10 +81,10 @@ impl CommandRunner {
     /// Counts a command, with its core if it has only one. A connection goes where nearly all its commands run. The others are dealt out.
     #[inline]
     pub(super) fn note_use(&mut self, core: Option<u16>, key: &[u8]) {
-        let habit = &mut self.habit;
+        let habit = &mut *self.habit;
         habit.commands += 1;
         match core {
-            Some(core) if core == self.redis.common.core() => habit.here += 1,
+            Some(core) if core == self.responder.redis.common.core() => habit.here += 1,
             Some(core) if core == habit.other => habit.there += 1,
             Some(core) => (habit.other, habit.there) = (core, 1),
             None => {}
@@ -95,8 +95,8 @@ impl CommandRunner {
     }
 
     fn place(&mut self, core: Option<u16>, key: &[u8]) {
-        let (habit, databases, common) = (std::mem::take(&mut self.habit), &self.redis.databases, &self.redis.common);
-        let (map, mut about) = (databases.map(self.database.volume), self.client.about.borrow_mut());
+        let (habit, databases, common) = (std::mem::take(self.habit), &self.responder.redis.databases, &self.responder.redis.common);
+        let (map, mut about) = (databases.map(self.database.volume), self.responder.client.about.borrow_mut());
         let partitions = map.target().partitions();
         // Core 0 accepts all connections, and its ids are one number of cores apart.
         let dealt = databases.core_of_partition(partitions[(about.id / u64::from(common.node.cores)) as usize % partitions.len()]);
@@ -112,39 +112,11 @@ impl CommandRunner {
         self.habit.wanted = (wanted != common.core()).then_some(wanted);
     }
 
-    /// Whether the client would not notice a move to another core. One with unsent replies may not be reading them yet.
-    pub(super) fn can_move(&self) -> bool {
-        let client = &self.client;
-        let has_state = client.conn.is_listening() || client.about.borrow().is_monitor || !client.tally.watched.borrow().is_empty();
-        !has_state && self.deadline.is_none() && self.output.bytes.is_empty() && client.is_quiet()
-    }
-
     /// Whether the flags of the watched keys are right without a lock.
     pub(super) fn are_watched_at_hand(&self) -> bool {
         self.watched.iter().all(|(volume, key)| {
             self.redis.databases.parts_of(*volume).any(|part| part.owns(key) && !part.turns.blocks(part.place(key), false))
         })
-    }
-
-    /// Waits until all that the client has done on this core is durable. A crash must not keep a later write without it.
-    pub(super) async fn settle_here(&mut self) -> Result<(), SessionError> {
-        let engine = &self.redis.common.engine;
-        if !self.output.is_all_durable(engine) {
-            self.output.all_seen().fulfilled(engine).await?;
-        }
-        Ok(())
-    }
-
-    /// An empty job for another part.
-    pub(super) fn job(&self) -> Forwarded {
-        let about = self.client.about.borrow();
-        Forwarded {
-            number: about.database,
-            is_resp3: about.is_resp3,
-            is_untouched: self.client.tally.is_no_touch.get(),
-            sees_newest: !self.client.tally.watched.borrow().is_empty(),
-            ..Forwarded::default()
-        }
     }
 
     /// `run_unless` for commands that do not run in this part.
@@ -184,19 +156,6 @@ impl CommandRunner {
         Ok(self.add_replies(&ran.unwrap_or_default().replies))
     }
 
-    /// `add_replies` without a copy.
-    pub(super) fn take_replies(&mut self, mut replies: Vec<u8>) {
-        move_behind(&mut self.output.bytes, &mut replies);
-    }
-
-    /// Returns their offset in the output.
-    #[inline]
-    pub(super) fn add_replies(&mut self, replies: &[u8]) -> usize {
-        let at = self.output.bytes.len();
-        self.output.bytes.extend_from_slice(replies);
-        at
-    }
-
     /// Runs commands as a crossing command. The caller adds the replies to the output.
     pub(super) async fn cross(
         &mut self,
@@ -208,7 +167,7 @@ impl CommandRunner {
         let client = self.client.about.borrow().id;
         let Forwarded { number, is_resp3, is_untouched, .. } = self.job();
         let commands =
-            Commands { portion: steps.to_portion(), number, is_resp3, client, watched: &self.watched, is_lost, has_room, units: &[] };
+            Commands { portion: steps.to_portion(), number, is_resp3, client, watched: self.watched, is_lost, has_room, units: &[] };
         let reads =
             |step: Step<'_>| matches!(step.run, Work::Script(_)) || row_of(step.args).is_some_and(|row| row.has_flag(Flag::ReadOnly));
         let reader = (self.client.keeps_reads() && commands.portion.steps().any(reads)).then_some(client);

@@ -1,6 +1,6 @@
 //! Commands about scripts and functions that other cores take part in.
 
-use super::executor::{Carried, CommandRunner};
+use super::responder::{Carried, Responder};
 use crate::functions::{function_word, kill_script};
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
@@ -17,17 +17,17 @@ pub(super) async fn yield_between_scripts(io: &Io, row: Option<&CommandSpec>) {
 }
 
 /// FUNCTION, and SCRIPT KILL.
-pub(super) async fn function(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
-    executor.output.give();
-    let (redis, at) = (executor.redis.clone(), executor.output.bytes.len());
+pub(super) async fn function(responder: &mut Responder, args: Args<'_>) -> Carried {
+    responder.output.give();
+    let (redis, at) = (responder.redis.clone(), responder.output.bytes.len());
     let done = if args.is(0, "script") {
-        kill_script(&redis, false).await?.map(|()| executor.output.answer().ok())
+        kill_script(&redis, false).await?.map(|()| responder.output.answer().ok())
     } else {
-        function_word(&redis, args, &mut executor.output.answer()).await?
+        function_word(&redis, args, &mut responder.output.answer()).await?
     };
     if let Err(CommandError::Reply(text)) = done {
-        executor.output.bytes.truncate(at);
-        executor.output.answer().error(&text);
+        responder.output.bytes.truncate(at);
+        responder.output.answer().error(&text);
     }
     Ok(())
 }

@@ -3,8 +3,8 @@
 //! Whoever may log in at the Redis port may ask and subscribe here, whatever the user's rules. `SENTINEL FAILOVER` needs `+failover`.
 
 use super::Session;
-use super::executor::SessionError;
 use super::output::End;
+use super::responder::SessionError;
 use crate::sentinel::answers::Sentinel;
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
@@ -41,7 +41,7 @@ impl Session {
         // No answer makes every library try the next Sentinel. Lettuce does so only if its handshake fails.
         let is_for_operators = args.is(0, "info") || args.is(0, "sentinel") && args.is(1, "ckquorum");
         if !is_for_operators && !Sentinel::new(&self.redis, &self.client).has_master() {
-            self.executor.output.end = Some(End::Done);
+            self.responder.output.end = Some(End::Done);
             return;
         }
         let known = self.pipeline.last_row.and_then(|row| Some((row, offered(row, args)?)));

@@ -3,15 +3,13 @@
 //! In a cluster, the leader first gives such a read back, because the replies of a round keep their order. The session then sends it as a
 //! job of its own, with the allowance `TAKES_PIECES`, and passes the pieces on. If that leader is lost meanwhile, the connection ends.
 
-use super::executor::CommandRunner;
-use super::gate::{GROWTH, LargeReply};
 use super::output::End;
+use super::responder::Responder;
 use crate::client::{Port, Wants};
 use crate::jobs::lanes::Sent;
 use crate::jobs::{Cancel, Outcome, Unanswered};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{CommandSpec, Flag};
-use ringkv_keyspace::forwarded::TAKES_PIECES;
 use ringkv_keyspace::moment::PIECE_BYTES;
 use ringkv_keyspace::streamed::{REPLY_END, StreamedRead, streamed_from};
 use ringkv_runtime::flow::account::Lease;
@@ -22,9 +20,9 @@ use std::time::Duration;
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
 
-impl CommandRunner {
+impl Responder {
     /// Whether the client can take the reply of this command in pieces. A snapshot tells of no misses, and tracks no keys.
-    fn takes_pieces(&self, row: &CommandSpec) -> bool {
+    pub(super) fn takes_pieces(&self, row: &CommandSpec) -> bool {
         let client = &self.client;
         row.has_flag(Flag::Streams)
             && self.deadline.is_none()
@@ -39,16 +37,6 @@ impl CommandRunner {
         wanted >= streamed_from(&self.redis.common.admit.account) && self.takes_pieces(row)
     }
 
-    /// For the command that is about to run as a long command.
-    pub(super) fn large_reply(&self) -> LargeReply {
-        let from = streamed_from(&self.redis.common.admit.account);
-        match self.client.job.as_ref().map(|job| job.allowance()) {
-            _ if !self.streamed_row.is_some_and(|row| self.takes_pieces(row)) => LargeReply::Built,
-            None | Some(TAKES_PIECES) => LargeReply::Streamed,
-            Some(allowance) => LargeReply::GivenBack(allowance.saturating_mul(GROWTH).max(from)),
-        }
-    }
-
     /// Sends the reply of a read, and returns the offset of its end in the output. None: it cannot be streamed, and nothing was sent.
     pub(super) async fn stream(&mut self, read: StreamedRead) -> Option<usize> {
         let conn = self.client.conn.clone();
@@ -61,16 +49,16 @@ impl CommandRunner {
                 return Some(at);
             }
         };
-        let (redis, executor) = (self.redis.clone(), RefCell::new(Some(&mut *self)));
+        let (redis, responder) = (self.redis.clone(), RefCell::new(Some(&mut *self)));
         let sent = read.send(len, async |piece| {
-            let Some(lent) = executor.take() else { return false };
+            let Some(lent) = responder.take() else { return false };
             let is_sent = send(lent, piece).await.is_ok();
             // It stays away if the client has gone.
-            executor.replace(is_sent.then_some(lent));
+            responder.replace(is_sent.then_some(lent));
             is_sent
         });
         let sent = sent.await;
-        let is_client_there = executor.into_inner().is_some();
+        let is_client_there = responder.into_inner().is_some();
         match sent {
             Ok(()) => self.output.bytes.extend_from_slice(REPLY_END),
             Err(CommandError::Reply(why)) if is_client_there => {
@@ -114,13 +102,13 @@ impl CommandRunner {
 }
 
 /// Sends bytes, and waits until few are left unread.
-pub(super) async fn send(executor: &mut CommandRunner, bytes: Vec<u8>) -> Done {
-    if let Some(job) = &executor.client.job {
+pub(super) async fn send(responder: &mut Responder, bytes: Vec<u8>) -> Done {
+    if let Some(job) = &responder.client.job {
         return if job.send_piece(bytes).await { Ok(()) } else { Err(CLIENT_GONE.into()) };
     }
-    executor.take_replies(bytes);
-    executor.output.give();
-    let (conn, io) = (&executor.client.conn, &executor.redis.common.io);
+    responder.take_replies(bytes);
+    responder.output.give();
+    let (conn, io) = (&responder.client.conn, &responder.redis.common.io);
     // The connection is not idle.
     conn.has_heard.set(true);
     let has_room = io.within(UNREAD_MAX, conn.drained.until(|| conn.closed.get() || conn.out_bytes() <= PIECE_BYTES)).await.is_some();

@@ -1,7 +1,8 @@
 //! The state of MULTI and WATCH: the commands that a client has queued, and the keys that it watches. `exec` runs them.
 
-use super::executor::{Carried, CommandRunner};
+use super::executor::CommandRunner;
 use super::messages::yield_within;
+use super::responder::{Carried, Responder};
 use crate::Redis;
 use crate::client::Client;
 use crate::jobs::Job;
@@ -11,6 +12,8 @@ use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
 use ringkv_command::server::publish;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
+use ringkv_command::words::row_of;
+use ringkv_io::Class;
 use ringkv_keyspace::crossing::commands::{number_of, target_of};
 use ringkv_keyspace::crossing::flags::Watch;
 use ringkv_keyspace::database::DatabasePart;
@@ -20,6 +23,10 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 use std::ops::Range;
 use std::rc::Rc;
 
+pub(super) const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+pub(super) const NO_MULTI: &str = "ERR EXEC without MULTI";
+/// A larger transaction is freed in pieces, in the background.
+const LARGE_BYTES: usize = 4 * 1024 * 1024;
 /// The memory of a queued command, and of each of its words, beside their bytes.
 const OVERHEAD_BYTES: usize = 8;
 /// The offsets of a `Program` have 32 bits.
@@ -159,7 +166,23 @@ impl Transaction {
         client.queued.set(None);
     }
 
-    pub(super) async fn watch(&mut self, executor: &mut CommandRunner, args: Args<'_>) -> Carried {
+    /// EXEC has taken the queue. This ends the rest, and returns whether the commands are to run. If not, the client has its reply.
+    pub(super) fn end(&mut self, responder: &mut Responder, (queue, program): (&Queued, &Program), is_changed: bool) -> bool {
+        let is_lost = is_changed || responder.client.about.borrow().has_lost_watch;
+        self.forget(&responder.client);
+        if queue.is_void {
+            responder.answer().error("EXECABORT Transaction discarded because of previous errors.");
+        } else if is_lost {
+            responder.answer().null_array();
+        } else if responder.redis.monitors.is_on() {
+            for Step { args, .. } in program.steps(0..program.len()) {
+                row_of(args).inspect(|row| responder.show(row, args));
+            }
+        }
+        !queue.is_void && !is_lost
+    }
+
+    pub(super) async fn watch(&mut self, executor: &mut CommandRunner<'_>, args: Args<'_>) -> Carried {
         for key in args.from(1).iter() {
             let watch = executor.database.is_spread().then(|| executor.redis.crossing.new_watch());
             let touched = watch.as_ref().map_or_else(|| executor.database.watchers.watch(Space::Keys, key), |watch| watch.touched.clone());
@@ -171,7 +194,7 @@ impl Transaction {
             };
             let said = executor.output.bytes.split_off(at);
             executor.client.tally.watched.borrow_mut().push(touched.clone());
-            self.watched.push(Watched::new(&executor.database, key, &said, touched, watch));
+            self.watched.push(Watched::new(executor.database, key, &said, touched, watch));
             yield_within(&executor.redis, args).await;
         }
         executor.output.answer().ok();
@@ -183,6 +206,17 @@ impl Transaction {
         self.watching = None;
         client.tally.watched.borrow_mut().clear();
         client.about.borrow_mut().has_lost_watch = false;
+    }
+}
+
+pub(super) fn free_program(redis: &Redis, program: Rc<Program>) {
+    if let Some(mut program) = Rc::into_inner(program).filter(|program| program.bytes() > LARGE_BYTES) {
+        let io = redis.common.io.clone();
+        drop(redis.common.io.spawn(Class::Foreground, async move {
+            while program.dismantle() {
+                io.yield_now().await;
+            }
+        }));
     }
 }
 

@@ -1,8 +1,8 @@
 //! The command ACL. A change is answered when it is on disk, in a cluster at most nodes.
 
 use super::access::Access;
-use super::executor::CommandRunner;
 use super::output::End;
+use super::responder::Responder;
 use crate::Redis;
 use crate::client::rights::{end_forbidden, may_stay};
 use crate::server::cut;
@@ -74,29 +74,29 @@ fn password(bits: i64) -> Result<Vec<u8>, &'static str> {
     Ok(digits.into_iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
 }
 
-pub(super) async fn acl(executor: &mut CommandRunner, access: &Access, row: &CommandSpec, args: Args<'_>) {
+pub(super) async fn acl(responder: &mut Responder, access: &Access, row: &CommandSpec, args: Args<'_>) {
     let done = match row.action {
-        Action::AclSetuser | Action::AclDeluser | Action::AclLoad | Action::AclSave => change_users(executor, row, args).await,
-        _ => show_users(executor, access, row, args),
+        Action::AclSetuser | Action::AclDeluser | Action::AclLoad | Action::AclSave => change_users(responder, row, args).await,
+        _ => show_users(responder, access, row, args),
     };
     if let Err(CommandError::Reply(text)) = done {
-        executor.output.answer().error(&text);
+        responder.output.answer().error(&text);
     }
 }
 
 /// `CONFIG SET requirepass`: the user `default` has this password and no other. An empty one lets everybody in.
-pub(super) async fn require_password(executor: &mut CommandRunner, access: &Access, password: &[u8]) {
+pub(super) async fn require_password(responder: &mut Responder, access: &Access, password: &[u8]) {
     if access.password().is_some() {
         let why = "the password comes from a file; change that, and restart the node";
-        return executor.output.answer().error(&format!("ERR CONFIG SET failed (possibly related to argument 'requirepass') - {why}"));
+        return responder.output.answer().error(&format!("ERR CONFIG SET failed (possibly related to argument 'requirepass') - {why}"));
     }
     let rule = if password.is_empty() { b"nopass".to_vec() } else { [b">", password].concat() };
     let words: OwnedArgs = [&b"acl"[..], b"setuser", b"default", b"resetpass", &rule].into_iter().collect();
-    acl(executor, access, row_of(words.args()).expect("there is ACL SETUSER"), words.args()).await;
+    acl(responder, access, row_of(words.args()).expect("there is ACL SETUSER"), words.args()).await;
 }
 
-fn show_users(executor: &mut CommandRunner, access: &Access, row: &CommandSpec, args: Args<'_>) -> Done {
-    let (redis, table, text) = (executor.redis.clone(), executor.redis.common.users.table(), |at| cut(&args[at]));
+fn show_users(responder: &mut Responder, access: &Access, row: &CommandSpec, args: Args<'_>) -> Done {
+    let (redis, table, text) = (responder.redis.clone(), responder.redis.common.users.table(), |at| cut(&args[at]));
     // The password of the port's file is one of the user `default`.
     let shown = |user: &User| {
         let mut user = user.clone();
@@ -109,30 +109,30 @@ fn show_users(executor: &mut CommandRunner, access: &Access, row: &CommandSpec, 
     match (row.action, args.len()) {
         (Action::AclWhoami, _) => {
             let name = redis.common.users.name(access.user());
-            executor.output.answer().bulk(&name);
+            responder.output.answer().bulk(&name);
         }
-        (Action::AclUsers, _) => put_list(table.all().iter().map(|user| &user.name), &mut executor.output.answer()),
-        (Action::AclList, _) => put_list(table.all().iter().map(|user| shown(user).line()), &mut executor.output.answer()),
+        (Action::AclUsers, _) => put_list(table.all().iter().map(|user| &user.name), &mut responder.output.answer()),
+        (Action::AclList, _) => put_list(table.all().iter().map(|user| shown(user).line()), &mut responder.output.answer()),
         (Action::AclGetuser, _) => match table.named(&args[2]) {
-            Some((_, user)) => put_user(&shown(user), &mut executor.output.answer()),
-            None => executor.output.answer().null(),
+            Some((_, user)) => put_user(&shown(user), &mut responder.output.answer()),
+            None => responder.output.answer().null(),
         },
-        (Action::AclCat, 2) => put_list(CATEGORIES.split(' '), &mut executor.output.answer()),
+        (Action::AclCat, 2) => put_list(CATEGORIES.split(' '), &mut responder.output.answer()),
         (Action::AclCat, 3) => {
             let name = CATEGORIES.split(' ').find(|name| args.is(2, name)).ok_or_else(|| format!("ERR Unknown category '{}'", text(2)))?;
             put_list(
                 commands::all().filter(|row| row.categories().any(|has| has == name)).map(|row| row.name),
-                &mut executor.output.answer(),
+                &mut responder.output.answer(),
             );
         }
-        (Action::AclGenpass, 2 | 3) => executor.output.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
+        (Action::AclGenpass, 2 | 3) => responder.output.answer().bulk(&password(args.get(2).map_or(Ok(256), integer)?)?),
         (Action::AclLog, 3) if args.is(2, "reset") => {
             redis.common.users.known().log.clear();
-            executor.output.answer().ok();
+            responder.output.answer().ok();
         }
         (Action::AclLog, 2 | 3) => {
             let count = args.get(2).map_or(Ok(10), integer)?.max(0) as usize;
-            redis.common.users.known().log.answer(count, redis.common.io.wall_ms(), &mut executor.output.answer());
+            redis.common.users.known().log.answer(count, redis.common.io.wall_ms(), &mut responder.output.answer());
         }
         (Action::AclDryrun, _) => {
             let (_, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
@@ -143,8 +143,8 @@ fn show_users(executor: &mut CommandRunner, access: &Access, row: &CommandSpec, 
             match access.with_acl_request(tried, args.from(3), |acl_request| {
                 user.check(acl_request).map_err(|denial| denial.sentence(&user.name, acl_request, true))
             }) {
-                Ok(()) => executor.output.answer().ok(),
-                Err(why) => executor.output.answer().bulk(why.as_bytes()),
+                Ok(()) => responder.output.answer().ok(),
+                Err(why) => responder.output.answer().bulk(why.as_bytes()),
             }
         }
         _ => return Err(format!("ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.", text(1)).into()),
@@ -174,20 +174,20 @@ async fn fetch_users(redis: &Redis) -> Done {
     Err("ERR most nodes do not answer, so the aclfile may be out of date. Nothing has changed".into())
 }
 
-async fn change_users(executor: &mut CommandRunner, row: &CommandSpec, args: Args<'_>) -> Done {
-    if row.action == Action::AclLoad && executor.redis.common.users.file.is_some() {
-        fetch_users(&executor.redis).await?;
+async fn change_users(responder: &mut Responder, row: &CommandSpec, args: Args<'_>) -> Done {
+    if row.action == Action::AclLoad && responder.redis.common.users.file.is_some() {
+        fetch_users(&responder.redis).await?;
     }
-    let redis = executor.redis.clone();
+    let redis = responder.redis.clone();
     let deleted = changed_users(&redis, row, args).map_err(|why| format!("ERR {why}"))?;
     let generation = redis.common.users.generation();
-    executor.client.tally.changes_users.set(true);
+    responder.client.tally.changes_users.set(true);
     end_forbidden(&redis);
     let is_settled = await_users(&redis, |known| known.settled >= generation).await;
-    if !may_stay(&redis, &executor.client) {
-        executor.output.end = Some(End::Done);
+    if !may_stay(&redis, &responder.client) {
+        responder.output.end = Some(End::Done);
     }
-    executor.client.tally.changes_users.set(executor.output.end.is_some());
+    responder.client.tally.changes_users.set(responder.output.end.is_some());
     if !is_settled {
         return Err("ERR the change holds at this node, but it is not on the disks of most nodes yet".into());
     }
@@ -195,9 +195,9 @@ async fn change_users(executor: &mut CommandRunner, row: &CommandSpec, args: Arg
         return Err(format!("ERR {why}").into());
     }
     if row.action == Action::AclDeluser {
-        executor.output.answer().count(deleted)
+        responder.output.answer().count(deleted)
     } else {
-        executor.output.answer().ok()
+        responder.output.answer().ok()
     }
     Ok(())
 }

@@ -1,21 +1,38 @@
-//! Commands about a whole database or all of them: KEYS, SCAN, DBSIZE, RANDOMKEY and INFO.
+//! Commands about a whole database: KEYS, SCAN, DBSIZE and RANDOMKEY.
 
-use super::executor::{Carried, CommandRunner, SessionError};
-use crate::server::info::{ask_info, in_cluster_mode};
+use super::executor::CommandRunner;
+use super::responder::{Carried, SessionError};
+use crate::client::ALL_NODES;
+use crate::routing::slot_map::NO_MAP;
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_base::record::CollectionType;
 use ringkv_command::db::{CommandError, NOT_INTEGER};
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::Server;
 use ringkv_keyspace::places::PLACES;
-use ringkv_peers::masters::SlotShare;
+use ringkv_peers::masters::Masters;
 use ringkv_runtime::replies::remaining;
 use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 
-/// With a `share`, KEYS, SCAN and DBSIZE cover only that.
-pub(super) async fn whole(executor: &mut CommandRunner, what: Server, args: Args<'_>, share: Option<&SlotShare>) -> Carried {
-    let (redis, database) = (executor.redis.clone(), executor.database.clone());
+/// For a client of Redis Cluster, KEYS, SCAN and DBSIZE cover only the slots of the node that it has called.
+pub(super) async fn whole(executor: &mut CommandRunner<'_>, what: Server, args: Args<'_>) -> Carried {
+    let (redis, database, mut share) = (executor.redis.clone(), executor.database.clone(), None);
+    let node = executor.client.about.borrow().port.slots_node().filter(|node| *node != ALL_NODES);
+    if let (Server::Keys | Server::Scan | Server::Dbsize, Some(node), Some(groups)) = (what, node, &redis.crossing.groups) {
+        let Some(masters) = Masters::of(&groups.watcher, database.number.get()).await else {
+            executor.answer().error(NO_MAP);
+            return Ok(());
+        };
+        let share = share.insert(masters.share_of(node));
+        if what == Server::Scan
+            && let Ok(options) = ScanOptions::parse(args, 1)
+        {
+            redis.scans.borrow_mut().note(share, options.cursor, redis.common.io.now());
+        }
+    }
+    let share = share.as_ref();
+    executor.output.give();
     match what {
         Server::Keys => database.keys(&args[1], share, &mut executor.output.answer()).await?,
         Server::Scan => match ScanOptions::parse(args, 1) {
@@ -28,18 +45,13 @@ pub(super) async fn whole(executor: &mut CommandRunner, what: Server, args: Args
             Some(size) => executor.output.answer().int(size.keys as i64),
             None => executor.output.answer().error("MISCONF the keys cannot be counted, because reads of the disk fail or hang"),
         },
-        Server::Randomkey => {
+        _ => {
             let key = database.random_key().await?;
             executor.output.answer().bulk_or_null(key.as_deref());
         }
-        _ => {
-            let text = ask_info(&redis, args.from(1)).await;
-            let is_cluster = executor.client.about.borrow().port.is_for_cluster_clients();
-            executor.output.answer().text(&if is_cluster { in_cluster_mode(&text) } else { text });
-        }
     }
     executor.wait_for_all();
-    if matches!(what, Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey) && executor.is_swapped() {
+    if executor.is_swapped() {
         // It may have read what others have written since then.
         executor.output.bytes.clear();
         return Err(SessionError::Swapped);
@@ -49,7 +61,7 @@ pub(super) async fn whole(executor: &mut CommandRunner, what: Server, args: Args
 
 /// `NATIVE-SCAN from end limit` lists the keys at some places. The reply has the next place or 0, and then for each key its name, its
 /// clock, its milliseconds to live, and 1 if it is a string.
-async fn native_scan(executor: &mut CommandRunner, args: Args<'_>) -> Carried {
+async fn native_scan(executor: &mut CommandRunner<'_>, args: Args<'_>) -> Carried {
     let number = |at: usize| parse_i64(&args[at]).and_then(|number| u64::try_from(number).ok()).filter(|number| *number <= PLACES);
     let Some(((from, end), limit)) = number(1).zip(number(2)).zip(number(3)).filter(|((from, end), limit)| from < end && *limit > 0) else {
         executor.output.answer().error(NOT_INTEGER);

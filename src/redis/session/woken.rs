@@ -1,6 +1,6 @@
 //! Hands a shared reply (`blocking::replies`) to one of its clients.
 
-use super::executor::CommandRunner;
+use super::responder::Responder;
 use crate::blocking::replies::{Buffer, Reply, is_large};
 use crate::client::Wants;
 use ringkv_keyspace::forwarded::Replies;
@@ -8,7 +8,7 @@ use ringkv_runtime::conn::SharedBytes;
 use ringkv_runtime::flow::account::Stage;
 use std::rc::Rc;
 
-impl CommandRunner {
+impl Responder {
     /// Whether the reply of the running command goes to a socket as it is.
     fn replies_directly(&self) -> bool {
         self.client.job.is_none() && self.deadline.is_none() && self.client.wants.get() == Wants::All

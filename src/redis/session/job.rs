@@ -1,7 +1,10 @@
-//! Runs one command or transaction of a job at its leader, in a session without a socket.
+//! Runs the units of a job that cannot run from memory. The caller's own node has checked the login, the rights and the arguments.
 
-use super::Session;
-use super::exec::ABORTED;
+use super::blocking::Blocking;
+use super::entry::Pending;
+use super::executor::{CommandRunner, Selected};
+use super::responder::Responder;
+use super::transaction::{ABORTED, Transaction};
 use crate::client::{About, Client, Mode, Port};
 use crate::jobs::lanes::after_ms;
 use crate::jobs::running::Running;
@@ -18,15 +21,20 @@ use std::ops::Range;
 use std::pin::pin;
 use std::rc::Rc;
 
-/// The session of a job, from its first command that needs one.
-pub(crate) struct Headless(Box<Session>);
+/// What a partition keeps for a job, from its first unit that must wait.
+pub(crate) struct JobState {
+    responder: Responder,
+    selected: Selected,
+    blocking: Blocking,
+    transaction: Transaction,
+}
 
-async fn open(running: &Rc<Running>) -> Headless {
+async fn open(running: &Rc<Running>) -> Box<JobState> {
     let (redis, Job { commands, caller, .. }) = (&running.redis, &*running.job);
     let about = About {
         is_resp3: commands.is_resp3,
-        is_known: true,
         is_placed: true,
+        tracking: (caller.tracking == Some(true)).then(Mode::default),
         user: caller.user,
         database: commands.number,
         port: caller.slots_node.map_or(Port::Redis, |node| Port::Slots { node }),
@@ -36,32 +44,29 @@ async fn open(running: &Rc<Running>) -> Headless {
     client.job = Some(running.clone());
     client.tally.is_no_touch.set(commands.is_untouched);
     let database = find_database(redis, commands.number).await.expect("a group has a part of each database");
-    let mut session = Session::new(redis.clone(), Rc::new(client), database);
-    if caller.tracking == Some(true) {
-        session.client.about.borrow_mut().tracking = Some(Mode::default());
-        session.client.conn.set_listening(true);
-    }
-    session.executor.deadline = caller.patience_ms.map(|ms| after_ms(redis.common.io.now(), ms));
-    session.blocking.resumed = caller.left_ms.map(|ms| after_ms(redis.common.io.now(), ms));
-    running.client.replace(Rc::downgrade(&session.client));
+    client.conn.set_listening(caller.tracking == Some(true));
+    let (mut responder, mut blocking) = (Responder::new(redis.clone(), Rc::new(client)), Blocking::default());
+    responder.deadline = caller.patience_ms.map(|ms| after_ms(redis.common.io.now(), ms));
+    blocking.resumed = caller.left_ms.map(|ms| after_ms(redis.common.io.now(), ms));
+    running.client.replace(Rc::downgrade(&responder.client));
     running.apply_cancel();
-    Headless(Box::new(session))
+    Box::new(JobState { responder, selected: Selected::new(database), blocking, transaction: Transaction::default() })
 }
 
 impl Running {
     /// Runs the next unit of a job, and adds its reply.
-    pub(crate) async fn run_in_session(self: &Rc<Running>, session: &mut Option<Headless>) {
-        let Headless(session) = match session {
-            Some(session) => session,
-            None => session.insert(open(self).await),
+    pub(crate) async fn run_waiting(self: &Rc<Running>, state: &mut Option<Box<JobState>>) {
+        let state = match state {
+            Some(state) => state,
+            None => state.insert(open(self).await),
         };
-        let (redis, client, unit) = (session.redis.clone(), session.client.clone(), self.next_unit());
-        // Units may have run from memory since this session had its last one. A read must not skip their writes.
-        session.executor.output.depend_on(self.progress.borrow().answered.replies.receipt);
+        let (redis, client, unit) = (self.redis.clone(), state.responder.client.clone(), self.next_unit());
+        // Units may have run from memory since the last one that waited. A read must not skip their writes.
+        state.responder.output.depend_on(self.progress.borrow().answered.replies.receipt);
         let (io, shared) = (&redis.common.io, &redis.shared);
         let (mut has_written, mut ns) = (false, 0);
         {
-            let mut run = pin!(session.run_unit(self, &unit));
+            let mut run = pin!(state.run_unit(self, &unit));
             // A write must be noted in its turn: with its reply, or as in doubt.
             poll_fn(|context| {
                 let (commits, began, looks) = (shared.commits(), io.read_clock(), looks_of(&redis));
@@ -81,7 +86,7 @@ impl Running {
             })
             .await;
         }
-        let output = &mut session.executor.output;
+        let output = &mut state.responder.output;
         self.progress.borrow_mut().reservations.append(&mut output.reservations);
         output.give();
         self.progress.borrow_mut().answered.closes = output.end.is_some();
@@ -93,36 +98,39 @@ impl Running {
         }
         if has_written || client.is_served.get() {
             // A commit in parcels is still being stored, and commands about all keys would miss it.
-            session.executor.database.turns.admitted(false).await;
+            state.selected.database.turns.admitted(false).await;
         }
     }
 }
 
-impl Session {
+impl JobState {
     async fn run_unit(&mut self, running: &Running, unit: &Range<usize>) {
-        let commands = &running.job.commands;
-        let watched = running.take_watched();
-        self.client.about.borrow_mut().has_lost_watch = watched.is_none();
-        self.transaction.watched = watched.unwrap_or_default();
+        let JobState { responder, selected, blocking, transaction } = self;
+        let (commands, watched) = (&running.job.commands, running.take_watched());
+        responder.client.about.borrow_mut().has_lost_watch = watched.is_none();
+        transaction.watched = watched.unwrap_or_default();
         let is_plain = || commands.rows[steps_of(unit)].iter().all(|row| matches!(row.how, How::Run(_) | How::Eval));
-        if unit.len() > 1 && is_plain() && !self.redis.monitors.is_on() {
-            self.transaction.adopt(&running.job, steps_of(unit));
+        if unit.len() > 1 && is_plain() {
+            transaction.adopt(&running.job, steps_of(unit));
         } else if unit.len() > 1 {
-            self.transaction.begin(&self.client);
+            transaction.begin(&responder.client);
             for at in steps_of(unit) {
-                if let Err(why) = self.transaction.enqueue(&self.redis, &self.client, commands.rows[at], commands.program.step(at).args) {
-                    self.forget_transaction();
-                    return self.answer().error(&format!("{ABORTED}{why}"));
+                if let Err(why) =
+                    transaction.enqueue(&responder.redis, &responder.client, commands.rows[at], commands.program.step(at).args)
+                {
+                    transaction.forget(&responder.client);
+                    return responder.answer().error(&format!("{ABORTED}{why}"));
                 }
-                self.client.take_turns(1).await;
+                responder.client.take_turns(1).await;
             }
         }
         let (row, mut again) = (commands.rows[unit.end - 1], None::<OwnedArgs>);
         loop {
-            self.carry_out(row, again.as_ref().map_or(commands.program.step(unit.end - 1).args, OwnedArgs::args)).await;
-            let Some(restart) = self.blocking.again.take().filter(|_| self.executor.output.end.is_none()) else { break };
-            (again, self.blocking.resumed) = (Some(restart.words), Some(restart.until));
+            let args = again.as_ref().map_or(commands.program.step(unit.end - 1).args, OwnedArgs::args);
+            CommandRunner::new(responder, selected).execute(&mut Pending { blocking, transaction }, row, args).await;
+            let Some(restart) = blocking.again.take().filter(|_| responder.output.end.is_none()) else { break };
+            (again, blocking.resumed) = (Some(restart.words), Some(restart.until));
         }
-        running.keep_watched(std::mem::take(&mut self.transaction.watched));
+        running.keep_watched(std::mem::take(&mut transaction.watched));
     }
 }
