@@ -74,9 +74,6 @@ const GOSSIP_PORT_DEFAULT: u16 = 7490;
 /// The address unless another is named.
 const HOST_DEFAULT: &str = "127.0.0.1";
 const SPIN_US_DEFAULT: u64 = 0;
-/// `--rest-us` unless said. KVM polls for up to 200 µs before it lets a CPU sleep, so a shorter rest saves nothing.
-const REST_US_DEFAULT: u64 = 200;
-const REST_US_MAX: u64 = 1_000;
 /// Beyond a second nobody would call it spinning.
 const SPIN_US_MAX: u64 = 1_000_000;
 const DATA_DEFAULT: &str = "./ringkv-data";
@@ -171,8 +168,6 @@ pub struct Config {
     pub quiet: bool,
     /// How long an idle data core looks for work before it sleeps.
     pub spin: Duration,
-    /// How long a busy core sleeps between requests while its host throttles it.
-    pub rest: Duration,
     /// What carries the I/O; `None`: what the host has.
     pub io: Option<Backend>,
     /// Equal arcs of the ring, if said. Fixed when the data folder is made; another number later is a contradiction.
@@ -216,7 +211,7 @@ struct Settings {
     /// Microseconds that an idle data core looks for work before it sleeps [default: 0]
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub spin_us: Option<u64>,
-    /// Microseconds that a busy data core lets requests gather while it is short of CPU; 0 never does [default: 200]
+    /// Has no effect
     #[arg(long, value_name = "N", help_heading = NODE)]
     pub rest_us: Option<u64>,
     /// I/O driver: uring, epoll, or auto, which prefers uring [default: auto]
@@ -517,7 +512,6 @@ impl Settings {
             strict_memory: self.strict_memory.unwrap_or(false),
             quiet: self.quiet.unwrap_or(false),
             spin: check_micros("spin-us", self.spin_us.unwrap_or(SPIN_US_DEFAULT), SPIN_US_MAX)?,
-            rest: check_micros("rest-us", self.rest_us.unwrap_or(REST_US_DEFAULT), REST_US_MAX)?,
             io: self.io.as_deref().map_or(Ok(None), parse::backend).map_err(|why| Refusal::config(format!("io: {why}")))?,
             vnodes: self.vnodes.map(check_vnodes).transpose()?,
             cluster,

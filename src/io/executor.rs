@@ -9,7 +9,6 @@
 
 pub(crate) mod alarm;
 pub(crate) mod ready;
-pub(crate) mod rest;
 pub(crate) mod scope;
 pub mod signal;
 pub mod spsc;
@@ -23,7 +22,6 @@ use super::{Class, FileHandle, Io, OnSent};
 use crate::disk::budget::Permit;
 use crate::driver::op::{Completion, Done, Fd, Op, OpId};
 use crate::driver::stream::{Arrival, Arrivals, Next};
-use crate::executor::rest::Rest;
 use crate::executor::scope::{ROOT, Scope, ScopeId};
 use crate::executor::tasks::{Task, Tasks};
 use crate::executor::turn_times::TurnTimes;
@@ -157,7 +155,6 @@ pub(super) struct Inner {
     asleep: Cell<bool>,
     /// Whether the last round has run a task or taken a completion.
     has_worked: Cell<bool>,
-    pub(super) rest: Rest,
     pub(super) large: Large,
     /// Durable writes and syncs in flight.
     pub(super) syncing: Cell<usize>,
@@ -383,8 +380,7 @@ impl Inner {
                 // `shutdown` was called in this round: the next one begins with it.
                 return true;
             }
-            let background_waits = without_background || self.rest.background_waits(self.now.get());
-            let Some(class) = self.tasks.next_class(background_waits) else { return polls > 0 };
+            let Some(class) = self.tasks.next_class(without_background) else { return polls > 0 };
             if class == Class::Background && polls > 0 {
                 return true;
             }
@@ -393,9 +389,6 @@ impl Inner {
             self.tasks.poll_one(class);
             let end = self.read_clock();
             self.tasks.charge(class, end.since(start));
-            if class == Class::Background {
-                self.rest.background_ran(start, end);
-            }
             if end.since(begin) > Duration::from_micros(SLICE_US) {
                 return true;
             }
@@ -440,12 +433,11 @@ impl Inner {
         self.has_worked.set(has_worked);
         if has_worked {
             self.turn_times.has_worked(began);
-            self.rest.empty.set(0);
         }
         // What the scopes leave to send goes out with the root's hook.
         let mut goes_on = !self.scopes.borrow().is_empty() && self.end_scopes(has_worked);
         goes_on |= self.root.end_turn(has_worked);
-        if goes_on || self.tasks.any_ready(self.rest.background_waits(self.now.get())) || (self.stopping.get() && !self.stopped.get()) {
+        if goes_on || self.tasks.any_ready(false) || (self.stopping.get() && !self.stopped.get()) {
             return Turn::Busy;
         }
         let until = self.timers.borrow().by_time.first_key_value().map(|(key, _)| key.0);
@@ -512,7 +504,6 @@ impl Executor {
             dead: Cell::new(false),
             asleep: Cell::new(false),
             has_worked: Cell::new(false),
-            rest: Rest::default(),
             large: Large::default(),
             syncing: Cell::new(0),
             completions: RefCell::default(),
@@ -599,14 +590,7 @@ impl Executor {
                 continue;
             }
             let now = inner.now.get();
-            if inner.rest.is_due(|| inner.tasks.any_ready(false)) {
-                // Only the next round hands the operations of this one to the kernel.
-                if !inner.has_worked.get() {
-                    std::thread::sleep(inner.rest.begin());
-                }
-                continue;
-            }
-            if !inner.rest.is_on() && now.since(*idle_since.get_or_insert(now)) < self.spin {
+            if now.since(*idle_since.get_or_insert(now)) < self.spin {
                 std::hint::spin_loop();
                 continue;
             }

@@ -116,19 +116,6 @@ fn group_limits() -> GroupLimits {
     crate::host::cgroup::limits(&|path| std::fs::read_to_string(path).ok())
 }
 
-/// How long the hypervisor and control groups have kept a CPU from running so far. It is the mean over all CPUs that the process may use.
-pub fn throttled_time() -> Duration {
-    let read = |path: &Path| std::fs::read_to_string(path).ok();
-    let cpus = allowed_cpus();
-    // The eighth number of a CPU's line is its steal time, in hundredths of a second (proc_stat(5)).
-    let stolen = |line: &str| {
-        let mut words = line.strip_prefix("cpu")?.split(' ');
-        words.next()?.parse().ok().filter(|cpu| cpus.contains(cpu))?;
-        words.nth(7)?.parse::<u64>().ok().map(|ticks| Duration::from_millis(10 * ticks))
-    };
-    let stolen: Duration = read(Path::new("/proc/stat")).unwrap_or_default().lines().filter_map(stolen).sum();
-    (stolen + crate::host::cgroup::throttled(&read)) / cpus.len().max(1) as u32
-}
 
 /// How many descriptors this process may open now.
 pub(crate) fn nofile() -> u64 {

@@ -231,14 +231,6 @@ impl Io {
     pub fn set_class(&self, class: Class) {
         self.inner.tasks.new_class.set(Some(class));
     }
-    /// Unless `rest` is zero, a real core sleeps that long when it runs out of work, and nothing wakes it sooner.
-    pub fn set_rest(&self, rest: Duration) {
-        self.inner.rest.length.set(rest);
-    }
-    /// How often the core has rested.
-    pub fn rests(&self) -> u64 {
-        self.inner.rest.count.get()
-    }
     /// Waits at least so long; ends at once after `shutdown`.
     pub async fn sleep(&self, pause: Duration) {
         Sleep::new(&self.inner, self.now().plus(pause)).await;

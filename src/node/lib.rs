@@ -31,7 +31,6 @@ mod security;
 mod service;
 #[cfg(test)]
 mod simulated;
-mod throttle;
 
 pub use check::check_files;
 pub use cluster::names::NETWORK;
@@ -437,9 +436,7 @@ fn watch(
         }
     };
     let (mut is_full, mut health_log) = (false, HealthLog::default());
-    let mut throttle = throttle::Throttle::default();
     while ended < cores {
-        plan.registry.set_rest(node.config.rest, throttle.is_on(host::mono(), host::throttled_time));
         guard.turn(host::mono(), warn);
         plan.registry.take_warnings().iter().for_each(|line| warn(line));
         resident.turn(host::mono(), &plan.redis.overdraft, warn);

@@ -116,11 +116,6 @@ impl Redis {
         self.figures.note_memory(core_memory(self).total());
     }
 
-    /// The commands of its clients, and those that have come as jobs.
-    pub fn commands(&self) -> u64 {
-        self.figures.total(Count::Commands) + self.guests.commands.get()
-    }
-
     /// The setting `timeout`.
     pub fn idle_seconds(&self) -> u64 {
         self.settings.values.idle_seconds.get() as u64

@@ -9,7 +9,6 @@ use ringkv_peers::bridge::{group_at, name_of};
 use ringkv_wire::command::{COMMANDS, ErrorCode};
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -101,11 +100,6 @@ impl Stats {
     #[inline]
     pub fn request(&self, kind: u16) {
         bump(&self.requests[if usize::from(kind) < KINDS { usize::from(kind) } else { 0 }]);
-    }
-
-    /// All native requests so far.
-    pub fn requests(&self) -> u64 {
-        self.requests.iter().map(Cell::get).sum()
     }
 
     /// A request was answered so long after it came.
@@ -250,8 +244,6 @@ pub struct StatsRegistry {
     /// Lines for `info` about the program and its machine.
     pub about: std::sync::OnceLock<String>,
     rows: Mutex<Rows>,
-    rest_us: AtomicU64,
-    is_throttled: AtomicBool,
     pub health: super::health::Health,
 }
 
@@ -312,16 +304,6 @@ impl StatsRegistry {
     /// The same of all cores, since this was asked last.
     pub fn take_longest(&self) -> Duration {
         std::mem::take(&mut self.rows().longest)
-    }
-
-    /// How long busy cores may let requests gather, and whether the host throttles the node (`flow::rests`).
-    pub fn set_rest(&self, rest: Duration, is_throttled: bool) {
-        self.is_throttled.store(is_throttled, Ordering::Relaxed);
-        self.rest_us.store(rest.as_micros() as u64, Ordering::Relaxed);
-    }
-
-    pub fn rest(&self) -> (Duration, bool) {
-        (Duration::from_micros(self.rest_us.load(Ordering::Relaxed)), self.is_throttled.load(Ordering::Relaxed))
     }
 
     /// What the data folder takes on its disk.

@@ -47,12 +47,10 @@ use ringkv_runtime::conn::Conn;
 use ringkv_runtime::errand::Errand;
 use ringkv_runtime::flow::account::Account;
 use ringkv_runtime::flow::admit::{Admit, CommandLimits};
-use ringkv_runtime::flow::rests::{self, Rests};
 use ringkv_runtime::mailbox::{self, Letter, Mail, Mailbox, MailboxEnds};
 use ringkv_runtime::namespaces::{Durability, NamespaceTable};
 use ringkv_runtime::node::NodeInfo;
 use ringkv_runtime::plan::{Plan, StartFailure};
-use ringkv_runtime::stats::StatsRegistry;
 use ringkv_runtime::table_key;
 use std::any::Any;
 use std::cell::Cell;
@@ -508,9 +506,6 @@ fn spawn_services(shard: &Rc<Shard>, plan: &Arc<Plan>) {
         welcome::start(shard);
     }
     drop(io.spawn(Class::Foreground, tick(shard.clone())));
-    if !shard.common.engine.has_journal() {
-        drop(io.spawn(Class::Foreground, keep_resting(shard.clone(), plan.registry.clone())));
-    }
     if shard.common.engine.lendable_bytes().is_none() {
         drop(io.spawn(Class::Control, shard.common.engine.clone().keep_room_for_values()));
     }
@@ -549,21 +544,6 @@ async fn tick(shard: Rc<Shard>) {
         }
         shard.redis.tick();
         shard.common.engine.look_at_clock(shard.common.io.wall_ms());
-    }
-}
-
-/// Lets the core rest while its host throttles it. The requests of the groups that it leads count too.
-async fn keep_resting(shard: Rc<Shard>, registry: Arc<StatsRegistry>) {
-    let (mut rests, mut counted) = (Rests::default(), 0);
-    while !shard.common.is_closing() {
-        shard.common.io.tick(rests::WINDOW).await;
-        let ports = [vec![shard.redis.clone()], shard.redis.leaders()].concat();
-        let all: u64 = ports.iter().map(|it| it.common.stats.requests() + it.commands()).sum();
-        let (rest, is_throttled) = registry.rest();
-        let is_resting = rests.after_window(all.saturating_sub(std::mem::replace(&mut counted, all)), is_throttled);
-        // Rests slow flushes and merges down.
-        let has_headroom = ports.iter().fold(true, |all, it| all & it.common.pace.has_headroom(rests::WINDOW, &it.common.engine));
-        shard.common.io.set_rest(if is_resting && has_headroom { rest } else { Duration::ZERO });
     }
 }
 

@@ -5,7 +5,6 @@
 //! and it is the right one. Version 2 has one tree (Linux's `cgroup-v2.rst`), version 1 one for each kind of limit (`cgroup-v1/`).
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// `None` where no group sets a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,20 +38,6 @@ pub(crate) fn limits(read: &dyn Fn(&Path) -> Option<String>) -> GroupLimits {
         }
     }
     least
-}
-
-/// How long quotas have stopped the calling process's groups, summed over all CPUs.
-pub(crate) fn throttled(read: &dyn Fn(&Path) -> Option<String>) -> Duration {
-    let own = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    let groups = own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let of_cpu = groups.filter_map(|(controllers, group)| Some((controllers.split(',').find(|name| ["", "cpu"].contains(name))?, group)));
-    let time = |line: &str| match line.split_once(' ')? {
-        ("throttled_usec", us) => us.parse().ok().map(Duration::from_micros),
-        ("throttled_time", ns) => ns.parse().ok().map(Duration::from_nanos),
-        _ => None,
-    };
-    let all = of_cpu.flat_map(|(controller, group)| folders(controller, group));
-    all.filter_map(|folder| read(&folder.join("cpu.stat"))?.lines().find_map(time)).sum()
 }
 
 /// Where a group of these controllers, and those above it, may have their files.
@@ -121,18 +106,5 @@ mod tests {
         for text in ["", "0", "5 0", "x 100", "18446744073709551615 1"] {
             assert_eq!(share(text), None, "{text:?}");
         }
-    }
-
-    #[test]
-    fn throttled_time_is_read_in_both_versions() {
-        for (own, file, stat) in [
-            ("0::/pod/node\n", "/sys/fs/cgroup/pod/cpu.stat", "usage_usec 9\nthrottled_usec 7000\n"),
-            ("5:cpuset:/\n4:cpu,cpuacct:/node\n", "/sys/fs/cgroup/cpu/node/cpu.stat", "nr_throttled 9\nthrottled_time 7000000\n"),
-        ] {
-            let files = [("/proc/self/cgroup", own), (file, stat)];
-            let read = |path: &Path| files.iter().find(|(name, _)| path == Path::new(name)).map(|(_, text)| text.to_string());
-            assert_eq!(throttled(&read), Duration::from_millis(7));
-        }
-        assert_eq!(throttled(&|_| None), Duration::ZERO);
     }
 }

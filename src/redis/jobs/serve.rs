@@ -110,8 +110,6 @@ pub(crate) struct Guests {
     is_closed: Cell<bool>,
     pub(super) together: Together,
     claimed: Claimed,
-    /// How many have come from other cores and nodes.
-    pub commands: Cell<u64>,
 }
 
 impl Guests {
@@ -308,7 +306,6 @@ impl LocalGuest for Guest {
                     slots.pop_front();
                 }
                 drop(slots);
-                redis.guests.commands.update(|all| all + if self.lane.is_none() { job.commands.rows.len() as u64 } else { 0 });
                 self.begin(redis, number, job, is_repeated);
             }
             ToLeader::Cancel { number, why } => running(number)?.cancel(why),

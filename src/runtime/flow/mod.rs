@@ -13,4 +13,3 @@ pub mod overdraft;
 pub mod pace;
 pub mod priority;
 pub mod receipt;
-pub mod rests;

@@ -41,7 +41,6 @@ pub struct Pace<W> {
     /// Somebody has joined the line.
     joined: Signal,
     waited: Cell<u64>,
-    wanted_bytes: Cell<usize>,
     /// Nobody waits any more.
     is_over: Cell<bool>,
     is_paused: Cell<bool>,
@@ -98,7 +97,6 @@ impl<W> Default for Pace<W> {
             looked_late,
             joined: Signal::default(),
             waited: Cell::new(0),
-            wanted_bytes: Cell::new(0),
             is_over: Cell::new(false),
             is_paused: Cell::new(false),
         }
@@ -108,7 +106,6 @@ impl<W> Default for Pace<W> {
 impl<W: Later> Pace<W> {
     /// A write of `bytes` may be carried out now, before anything else is: nobody waits, and there is credit, which it takes.
     pub fn try_take(&self, bytes: usize, now: Mono, engine: &Engine) -> bool {
-        self.wanted_bytes.update(|sum| sum.saturating_add(bytes));
         if self.is_over.get() {
             return true;
         }
@@ -263,12 +260,6 @@ impl<W: Later> Pace<W> {
     /// Bytes a second at which writes go in now; 0: as they come.
     pub fn rate(&self) -> u64 {
         self.bucket.get().rate.unwrap_or(0.0) as u64
-    }
-
-    /// Whether flushes and merges could keep up with twice the writes since the last call, which was `since` ago.
-    pub fn has_headroom(&self, since: Duration, engine: &Engine) -> bool {
-        let wanted = self.wanted_bytes.take() as f64;
-        self.line.borrow().is_empty() && engine.write_rate().is_none_or(|rate| rate * since.as_secs_f64() >= 2.0 * wanted)
     }
 
     /// How many writes have waited, and how many wait.

@@ -40,7 +40,7 @@ static REPLAYED: Meaning = counter("redis_changes_replayed_total", "Changes of a
 static OUTBOX_ROWS: Meaning = gauge("crossing_outbox_rows", "Committed writes for other partitions that these have not acknowledged.");
 static BUSY: Meaning = counter("busy_seconds_total", "Time that the core has worked, without spinning and sleeping.");
 static HANDSHAKES: Meaning = counter("tls_greetings_total", "New connections that this core has greeted, at a node with TLS.");
-static RESTS: Meaning = counter("rests_total", "Short sleeps that no request ended, to keep a throttled node within its CPU quota.");
+static RESTS: Meaning = counter("rests_total", "Always 0.");
 static TURNS: Meaning = Meaning {
     name: "turn_duration_seconds",
     help: "How long the core worked before it looked for new requests again.",
@@ -129,7 +129,7 @@ fn report_core(shard: &Shard, report: &mut Report) {
     report.number(&BUSY, &[], turns.sum);
     report.buckets(&TURNS, &[], turns);
     report.count(&HANDSHAKES, &[], shard.common.tls_acceptor.count());
-    report.count(&RESTS, &[], shard.common.io.rests());
+    report.count(&RESTS, &[], 0);
 }
 
 /// All figures of this core.

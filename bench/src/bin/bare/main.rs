@@ -24,7 +24,6 @@ const USAGE: &str = "usage: bare PORT BYTES [FLAG VALUE]...
   --read FOLDER      a get waits for one random read of the files there
   --read-pages N     a read has so many pages of 4 KiB (1)
   --read-percent N   only so many of 100 gets do (100)
-  --rest-us N        the core rests, as that of a throttled node does
   --log FILE         a put waits for a durable write to this new file
   --groups N         that file also gets N durable writes of 12 KiB a second
   --replica PORT     gets and puts go to a quorum that includes the bare server there; may be repeated";
@@ -36,7 +35,6 @@ struct Options {
     folder: Option<PathBuf>,
     read_percent: u64,
     read_pages: u8,
-    rest: Duration,
     log: Option<PathBuf>,
     groups_a_second: u32,
     replicas: Vec<u16>,
@@ -50,7 +48,6 @@ fn parse(words: &[&str]) -> Result<Options, Box<dyn Error>> {
             ["--read", folder] => options.folder = Some(folder.into()),
             ["--read-percent", percent] => options.read_percent = percent.parse()?,
             ["--read-pages", pages] => options.read_pages = pages.parse::<NonZeroU8>()?.get(),
-            ["--rest-us", us] => options.rest = Duration::from_micros(us.parse()?),
             ["--log", file] => options.log = Some(file.into()),
             ["--groups", count] => options.groups_a_second = count.parse()?,
             ["--replica", port] => options.replicas.push(port.parse()?),
@@ -95,7 +92,7 @@ async fn open_all(io: &Io, folder: &Path) -> io::Result<Vec<(File, u64)>> {
 }
 
 async fn listen(io: Io, options: Options) -> io::Result<()> {
-    let Options { port, value_bytes, folder, read_percent, read_pages, rest, log, groups_a_second, replicas } = options;
+    let Options { port, value_bytes, folder, read_percent, read_pages, log, groups_a_second, replicas } = options;
     let answer = format!("${value_bytes}\r\n{}\r\n", "x".repeat(value_bytes.into())).into_bytes();
     let files = if let Some(folder) = folder { open_all(&io, &folder).await? } else { Vec::new() };
     let log = if let Some(path) = log { Some(Log::create(&io, &path, value_bytes.into()).await?) } else { None };
@@ -107,7 +104,6 @@ async fn listen(io: Io, options: Options) -> io::Result<()> {
     let server = Rc::new(Server { io: io.clone(), answer, files, read_percent, read_pages, quorum });
     let connecting = server.clone();
     quorum::spawn(&io, async move { connecting.quorum.connect(&replicas).await });
-    io.set_rest(rest);
     loop {
         let (socket, _) = io.accept(&listener).await?;
         drop(io.spawn(Class::Foreground, server.clone().serve(socket)));
