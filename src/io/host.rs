@@ -116,7 +116,6 @@ fn group_limits() -> GroupLimits {
     crate::host::cgroup::limits(&|path| std::fs::read_to_string(path).ok())
 }
 
-
 /// How many descriptors this process may open now.
 pub(crate) fn nofile() -> u64 {
     limits(libc::RLIMIT_NOFILE).map_or(1024, |limits| limits.rlim_cur)

@@ -2,7 +2,6 @@
 
 use super::announce::Contacts;
 use crate::release;
-use crate::release::Oldest;
 use ringkv_base::drill;
 use ringkv_base::limits::{HELLO_BYTES_MAX, LINK_ATTEMPT_MS, LINK_CONNECT_MS_MAX};
 use ringkv_cluster::databases::Placement;
@@ -126,10 +125,6 @@ pub trait Network {
     /// Whether a node is known to run a release that this one cannot work with.
     fn is_outdated(&self, _node: u64) -> bool {
         false
-    }
-    /// The oldest release among the other nodes.
-    fn oldest(&self) -> Oldest {
-        Oldest::default()
     }
     /// Whether every node knows this cluster version.
     fn has_version(&self, _version: u16) -> bool {

@@ -4,7 +4,6 @@ use super::announce::Contacts;
 use super::dial::{TrafficClass, Unreached};
 use super::stream::Stream;
 use super::switch::Switch;
-use crate::release::Oldest;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{GroupId, PlacementPlan};
 use ringkv_io::Boxed;
@@ -58,10 +57,6 @@ impl Nodes {
 
     pub fn contacts(&self) -> Option<Arc<Contacts>> {
         self.switch.network.contacts()
-    }
-
-    pub fn oldest(&self) -> Oldest {
-        self.switch.network.oldest()
     }
 
     pub fn has_version(&self, version: u16) -> bool {

@@ -3,7 +3,6 @@
 use super::announce::Contacts;
 use super::bridge::{DatabasesBridge, Directory, endpoint_of};
 use super::dial::{Attempt, LinkWish, Network, call};
-use crate::release::Oldest;
 use ringkv_cluster::databases::Placement;
 use ringkv_cluster::groups::{FIRST, GroupId, PlacementPlan, vnode_of};
 use ringkv_io::{Boxed, Io, SocketAddr};
@@ -72,14 +71,9 @@ impl Network for Published {
         self.directory().is_some_and(|directory| directory.releases.outdated.contains(&node))
     }
 
-    fn oldest(&self) -> Oldest {
-        let unknown = Oldest { has_unknown: true, ..Oldest::default() };
-        self.directory().map_or(unknown, |directory| directory.releases.oldest.at_version(directory.topology.version()))
-    }
-
     /// The cluster's version rises up to a second after the last node has started. Clients need not wait for that.
     fn has_version(&self, version: u16) -> bool {
-        self.directory().is_some_and(|directory| directory.topology.version() >= version) || self.oldest().knows(version)
+        self.directory().is_some_and(|directory| directory.topology.version().max(directory.releases.version) >= version)
     }
 
     fn call(&self, node: u64, wish: LinkWish) -> Boxed<'_, Attempt> {

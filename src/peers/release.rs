@@ -1,6 +1,8 @@
 //! Which releases of other nodes this one works with.
 
-use ringkv_base::limits::{FEED_VERSION, GROUP_REPLICAS_VERSION, NEW_TYPES_VERSION, PORT_CHOICE_VERSION, STREAM_INDEXES_VERSION};
+use ringkv_base::limits::{
+    CLUSTER_VERSION, FEED_VERSION, GROUP_REPLICAS_VERSION, NEW_TYPES_VERSION, PORT_CHOICE_VERSION, STREAM_INDEXES_VERSION,
+};
 
 /// The oldest release that may run beside this one. Older clusters pass through it.
 pub const OLDEST: &str = "0.1.9";
@@ -16,45 +18,12 @@ const VERSIONS: [(u16, Release); 5] = [
     (FEED_VERSION, [0, 1, 13]),
     (PORT_CHOICE_VERSION, [0, 1, 15]),
 ];
-/// The first release that knows `masters::replica_id`.
-pub const REPLICA_SHARES: Release = [0, 1, 10];
-/// The first release whose leaders deduplicate native calls by their ids.
-pub const CALL_IDS: Release = [0, 1, 12];
-/// The first release that reports its load and health to other nodes.
+/// The first release that reports its load and health to other nodes. Status asks each such node, also during an upgrade.
 pub const VITALS: Release = [0, 1, 12];
 
-/// The first release whose followers load their caches before a hand-over.
-pub const WARM_UPS: Release = [0, 1, 12];
-
-/// The oldest release among the other nodes. A node that has been down since this one started has an unknown release.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Oldest {
-    pub known: Option<Release>,
-    pub has_unknown: bool,
-    /// No node runs an earlier release, also none that is down: the cluster's version refuses those.
-    pub floor: Release,
-}
-
-impl Oldest {
-    pub(crate) fn at_version(self, version: u16) -> Oldest {
-        let floor = VERSIONS.iter().rfind(|(known, _)| *known <= version).map(|(_, release)| *release);
-        Oldest { floor: floor.unwrap_or_default(), ..self }
-    }
-
-    /// Whether a node is known to run an earlier release. Check this before sending a new message.
-    pub fn is_before(self, release: Release) -> bool {
-        self.known.is_some_and(|known| known < release)
-    }
-
-    /// Whether all nodes are known to run this release or a later one. Check this before writing a new format.
-    pub fn has_reached(self, release: Release) -> bool {
-        (!self.has_unknown || self.floor >= release) && !self.is_before(release)
-    }
-
-    /// Whether all nodes are known to run a release that has this cluster version.
-    pub(crate) fn knows(self, version: u16) -> bool {
-        VERSIONS.iter().any(|(known, release)| *known >= version && self.has_reached(*release))
-    }
+/// The newest cluster version that a release knows. An unknown release may know only the first.
+fn version_of(release: &str) -> u16 {
+    VERSIONS.iter().rfind(|(_, first)| Some(*first) <= numbers_of(release)).map_or(1, |(version, _)| *version)
 }
 
 /// None: the release is not known.
@@ -79,19 +48,16 @@ pub fn too_old() -> String {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Releases {
     pub outdated: Vec<u64>,
-    pub oldest: Oldest,
+    /// All of them know this cluster version. A node that has been down since this one started has an unknown release.
+    pub version: u16,
 }
 
 impl Releases {
     /// A release that is not known is empty.
-    pub fn of<'a>(mut nodes: impl Iterator<Item = (u64, &'a str)> + Clone) -> Releases {
+    pub fn of<'a>(nodes: impl Iterator<Item = (u64, &'a str)> + Clone) -> Releases {
         Releases {
             outdated: nodes.clone().filter(|(_, release)| is_outdated(release)).map(|(node, _)| node).collect(),
-            oldest: Oldest {
-                known: nodes.clone().filter_map(|(_, release)| numbers_of(release)).min(),
-                has_unknown: nodes.any(|(_, release)| numbers_of(release).is_none()),
-                floor: Release::default(),
-            },
+            version: nodes.map(|(_, release)| version_of(release)).min().unwrap_or(CLUSTER_VERSION),
         }
     }
 }
@@ -102,7 +68,7 @@ mod tests {
 
     #[test]
     fn a_version_is_known_from_its_first_release_on() {
-        let known = |release| [2, 3].map(|version| Releases::of([(1, release)].into_iter()).oldest.knows(version));
+        let known = |release| [2, 3].map(|version| Releases::of([(1, release)].into_iter()).version >= version);
         assert_eq!(["", "0.1.5", "0.1.9", "0.1.10"].map(known), [[false, false], [false, false], [true, false], [true, true]]);
     }
 
@@ -117,7 +83,7 @@ mod tests {
         ] {
             let nodes = [(1, env!("CARGO_PKG_VERSION")), (2, release)];
             let releases = Releases::of(nodes.into_iter());
-            assert_eq!((releases.outdated, releases.oldest.has_reached(REPLICA_SHARES)), (outdated, are_all_upgraded), "{release}");
+            assert_eq!((releases.outdated, releases.version >= STREAM_INDEXES_VERSION), (outdated, are_all_upgraded), "{release}");
         }
     }
 }

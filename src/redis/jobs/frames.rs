@@ -164,7 +164,7 @@ impl Coded for Job {
         self.caller.put(out);
         self.commands.put(out);
         self.commands.allowance.or((!self.ids.is_empty()).then_some(usize::MAX)).inspect(|allowance| allowance.put(out));
-        // A job ends its message. Only leaders from `release::CALL_IDS` on get ids.
+        // A job ends its message. Ids need cluster version 4.
         for (position, id) in &self.ids {
             position.put(out);
             id.put(out);

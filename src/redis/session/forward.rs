@@ -16,6 +16,7 @@ use crate::jobs::gathering::Departure;
 use crate::jobs::lanes::{Lanes, Sent, Watching};
 use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
+use ringkv_base::limits::STREAM_INDEXES_VERSION;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::table::{Action, CommandSpec, How, Server};
@@ -29,7 +30,6 @@ use ringkv_keyspace::program::{Program, Step};
 use ringkv_keyspace::run::{CLUSTER_DOWN, is_nothing};
 use ringkv_keyspace::watchers::Touched;
 use ringkv_peers::masters::replica_id;
-use ringkv_peers::release::REPLICA_SHARES;
 use ringkv_runtime::flow::account::Lease;
 use ringkv_runtime::flow::overdraft::NO_MEMORY;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -79,7 +79,7 @@ impl Responder {
 
     /// What a leader is told of a client at this node's replica port. An older leader knows no replicas, so it must show all keys.
     fn replica_id(&self, node: u64) -> u64 {
-        if node == ALL_NODES || self.lanes().watcher.nodes.oldest().is_before(REPLICA_SHARES) { ALL_NODES } else { replica_id(node) }
+        if node == ALL_NODES || !self.lanes().watcher.nodes.has_version(STREAM_INDEXES_VERSION) { ALL_NODES } else { replica_id(node) }
     }
 
     pub(super) fn caller(&self) -> Caller {

@@ -3,11 +3,10 @@
 use super::leaders::maps::{map_of, watcher_of};
 use super::shard::Shard;
 use super::welcome::{address_of, announced};
-use ringkv_base::limits::{DATABASES, RF_MAX};
+use ringkv_base::limits::{DATABASES, GROUP_REPLICAS_VERSION, RF_MAX};
 use ringkv_cluster::groups::{core_of_group, group_of};
 use ringkv_conflict::policy::Policy;
 use ringkv_io::{Class, IpAddr};
-use ringkv_peers::release::CALL_IDS;
 use ringkv_redis::calls::commands::table_for_clients;
 use ringkv_runtime::answers::TOO_MANY_WAIT;
 use ringkv_runtime::ticket::Ticket;
@@ -85,7 +84,7 @@ fn answer_routes(shard: &Shard, ticket: &Ticket, known: Option<u64>) {
 fn routes_without_vnodes(shard: &Shard, client: IpAddr) -> Routes {
     let (mut routes, table) = (Routes::default(), shard.common.namespaces());
     routes.epoch = shard.cluster.as_ref().map_or(1, |cluster| cluster.epoch());
-    routes.takes_call_ids = watcher_of(shard).is_some_and(|watcher| watcher.nodes.oldest().has_reached(CALL_IDS));
+    routes.takes_call_ids = watcher_of(shard).is_some_and(|watcher| watcher.nodes.has_version(GROUP_REPLICAS_VERSION));
     routes.nodes = nodes(shard, client);
     for row in table.rows() {
         let kind = match row.policy {

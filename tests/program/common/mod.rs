@@ -228,8 +228,7 @@ impl Node {
     pub fn command(program: &str, data: &Path, flags: &[&str]) -> Command {
         let (core, io) = (one_core(), std::env::var("RINGKV_IO").unwrap_or_default());
         let vnodes = if data.join("LAYOUT").exists() { String::new() } else { VNODES.to_string() };
-        let flags =
-            with_defaults(flags, &[["--port", "0"], ["--admin-port", "0"], ["--redis-port", "0"], ["--io", &io]]);
+        let flags = with_defaults(flags, &[["--port", "0"], ["--admin-port", "0"], ["--redis-port", "0"], ["--io", &io]]);
         let mut flags = with_defaults(&flags, &[["--memory", "64MiB"], ["--cores", &core], ["--spin-us", "0"], ["--vnodes", &vnodes]]);
         while let Some(at) = flags.iter().position(|value| value.is_empty()) {
             flags.drain(at - 1..=at);

@@ -8,10 +8,9 @@ use super::translate::Shape;
 use crate::front::shard::Shard;
 use ringkv_acl::{DEFAULT, NODE, UserId};
 use ringkv_base::checksum::hash64;
-use ringkv_base::limits::DATABASES;
+use ringkv_base::limits::{DATABASES, GROUP_REPLICAS_VERSION};
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
 use ringkv_command::table::{How, Server};
-use ringkv_peers::release::CALL_IDS;
 use ringkv_peers::routing::RoutingTable;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_redis::calls::Terms;
@@ -132,7 +131,7 @@ impl Intake<'_> {
             return Ok(None);
         };
         let watcher = watcher_of(self.shard).filter(|_| commands.takes_call_id()).ok_or(Failure::new(ErrorCode::BadRequest, NO_CALL_ID))?;
-        if watcher.nodes.oldest().is_before(CALL_IDS) {
+        if !watcher.nodes.has_version(GROUP_REPLICAS_VERSION) {
             return Err(Failure::new(ErrorCode::Overloaded, "a node runs a release without call ids; fetch the routes again"));
         }
         let group = group_of(id.partition);
