@@ -8,7 +8,8 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `life`, `node` | what a core calls here; what is called there |
-//! | `session`, `client` | connections: requests, replies, transactions, rights |
+//! | `session`, `client` | the port: connections, requests, replies, rights |
+//! | `partition` | where commands run on data, whoever has sent them |
 //! | `blocking` | clients that wait for data, and how they get it |
 //! | `pubsub` | Pub/Sub, keyspace notifications and client-side caching |
 //! | `jobs`, `routing` | in a cluster: how commands reach the leader of a partition, and which leader or replica serves them |
@@ -28,6 +29,7 @@ mod functions;
 pub mod jobs;
 mod life;
 pub mod node;
+mod partition;
 mod pubsub;
 mod routing;
 mod sentinel;

@@ -1,51 +1,40 @@
 //! One connection of the Redis port. The session reads requests, runs them one after the other, and answers in the same order.
 //!
 //! A session runs on the core that owns its database. The connection moves to another core when the client selects a database there. For a
-//! spread database, see `routing`. In a cluster it stays where it is, and sends jobs (`plan`, `forward`).
+//! spread database, see `partition::routing`. In a cluster it stays where it is, and sends jobs (`plan`, `forward`).
 
 pub(crate) mod accept;
 mod access;
-mod blocking;
 mod bundle;
 mod caching;
 pub mod call;
 mod cluster_view;
 pub(crate) mod cut;
-mod entry;
-mod exec;
-mod executor;
 mod export;
 mod far;
 mod feed;
 mod forward;
 pub mod gate;
-pub(crate) mod job;
 mod login;
 mod merging;
-mod messages;
-mod migrate;
+pub(crate) mod messages;
 mod moved;
 mod moving;
 mod near;
 mod operate;
-mod output;
+pub(crate) mod output;
 mod own;
 mod plan;
 mod publishing;
-mod queueing;
 mod replica_port;
-mod responder;
+pub(crate) mod responder;
 mod room;
 mod round_size;
-mod routing;
 mod scatter;
-mod scripting;
-mod selecting;
+pub(crate) mod scripting;
 mod sentinel;
 mod stream;
-pub(crate) mod transaction;
 mod users;
-mod whole;
 mod woken;
 
 use crate::Redis;
@@ -53,15 +42,15 @@ use crate::calls::commands::{CallCommands, aborted, is_transaction};
 use crate::client::rights::as_it_came;
 use crate::client::{Client, Wants};
 use crate::jobs::waves::Writer;
+use crate::partition::blocking::{Behind, Blocking};
+use crate::partition::entry::Pending;
+use crate::partition::executor::{CommandRunner, Selected};
+use crate::partition::transaction::Transaction;
 use crate::routing::slot_map::NO_SELECT;
 use crate::server::cut;
 use crate::swap::find_database;
 use access::Access;
-pub(crate) use blocking::wait_seconds;
-use blocking::{Behind, Blocking};
 use bundle::Pipeline;
-use entry::Pending;
-use executor::{CommandRunner, Selected};
 use messages::stop_listening;
 use output::End;
 use responder::{Carried, Responder};
@@ -85,7 +74,6 @@ use std::fmt::Display;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
-use transaction::Transaction;
 
 /// After a protocol error, input is drained for at most 10 s, or until the client is silent for 100 ms.
 const LISTEN_ON_MAX: Duration = Duration::from_secs(10);

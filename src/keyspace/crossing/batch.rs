@@ -18,7 +18,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Longer replies need a session, which counts their memory.
+/// A command with a longer reply runs by itself, which counts that memory.
 const REPLIES_BYTES_MAX: usize = 1 << 20;
 /// A run does not yield. Beyond the work of one command, it takes no further unit after this long, or after this much work.
 const RUN_MAX: Duration = Duration::from_millis(4);

@@ -10,7 +10,7 @@
 //! | `waves`, `trial` | how long such a job waits for more writes |
 //! | `serve`, `running` | the leader: jobs that run from memory, and those that must wait |
 //! | `together` | crossing commands of several jobs share their locks and one commit |
-//! | `watches`, `ready_pops` | WATCH, and blocking commands that need not block, without a session |
+//! | `watches`, `ready_pops` | WATCH, and blocking commands that need not block, straight from memory |
 //! | `notes` | what the log keeps, so that each job runs once |
 //! | `call_ids` | the same for a native client that repeats a write at another node |
 //! | `clock` | the clock of the change feed travels with jobs and replies |

@@ -6,7 +6,7 @@
 use super::{Caller, Job};
 use crate::Redis;
 use crate::blocking::wait::wishes_of;
-use crate::session::wait_seconds;
+use crate::partition::blocking::wait_seconds;
 use ringkv_command::table::How;
 use ringkv_keyspace::database::DatabasePart;
 use ringkv_runtime::flow::pace;

@@ -13,7 +13,7 @@ use crate::blocking::put_back::put_back;
 use crate::blocking::replies::Reply;
 use crate::blocking::wait::can_go_back;
 use crate::client::Client;
-use crate::session::transaction::Watched;
+use crate::partition::transaction::Watched;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_NOTE_MS};
 use ringkv_base::time::Mono;
 use ringkv_command::table::How;

@@ -13,7 +13,7 @@ use super::shortened::{Backoff, LOGGED_BYTES_MAX, REPLY_BYTES_MIN, Shortened, WA
 use super::together::Together;
 use super::{Answered, Cancel, Job};
 use crate::Redis;
-use crate::session::transaction::Watched;
+use crate::partition::transaction::Watched;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, ROUND_ANSWER_BYTES_MAX, ROUND_BYTES_MAX, ROUND_NOTE_MS, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
 use ringkv_command::stress::{self, Size};

@@ -65,7 +65,7 @@ pub(super) struct Together {
     shortened: Cell<usize>,
 }
 
-/// Runs the next commands of a job. False: the next one needs a session.
+/// Runs the next commands of a job. False: the next one must run by itself.
 pub(super) async fn run(running: &Rc<Running>) -> bool {
     let (redis, commands) = (&running.redis, &running.job.commands);
     let member = member_of(running);

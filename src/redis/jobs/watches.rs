@@ -1,8 +1,8 @@
-//! WATCH and EXEC at a leader that has all watched keys in memory. They need no session then.
+//! WATCH and EXEC at a leader that has all watched keys in memory. They need no task then.
 
 use super::Job;
 use super::serve::Guest;
-use crate::session::transaction::Watched;
+use crate::partition::transaction::Watched;
 use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
 use ringkv_command::table::{How, Server};
@@ -13,7 +13,7 @@ use ringkv_keyspace::unattended::Replies;
 use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 
-/// More keys need a session, which lets others run meanwhile.
+/// More keys need a task, which lets others run meanwhile.
 const KEYS_MAX: usize = 64;
 
 impl Guest {

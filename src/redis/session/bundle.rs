@@ -5,11 +5,11 @@
 //! first such read. Scripts count as writes.
 
 use super::access::Access;
-use super::executor::{CommandRunner, Steps};
 use super::responder::Responder;
-use super::transaction::Transaction;
 use crate::Redis;
 use crate::client::{About, Wants};
+use crate::partition::executor::{CommandRunner, Steps};
+use crate::partition::transaction::Transaction;
 use ringkv_command::table::{CommandSpec, How};
 use ringkv_command::tree::is_same;
 use ringkv_command::words::row_of;

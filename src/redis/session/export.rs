@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What a client has asked for with REPLCONF.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Wish {
+pub(crate) struct Wish {
     is_file_only: bool,
     is_functions_only: bool,
     reports_left_out: bool,
@@ -44,7 +44,7 @@ pub(super) struct Wish {
 
 impl Wish {
     /// The REPLCONF that asks for the same.
-    pub(super) fn words(self) -> Vec<&'static [u8]> {
+    pub(crate) fn words(self) -> Vec<&'static [u8]> {
         let deadlines = ["redis", "valkey"].into_iter().find(|word| FieldDeadlines::of(word.as_bytes()) == Some(self.field_deadlines));
         let words = ["replconf", "rdb-only", if self.is_file_only { "1" } else { "0" }, "field-deadlines", deadlines.unwrap_or("drop")];
         words
@@ -57,7 +57,7 @@ impl Wish {
 }
 
 /// SYNC, PSYNC or REPLCONF.
-pub(super) async fn sync(responder: &mut Responder, args: Args<'_>) {
+pub(crate) async fn sync(responder: &mut Responder, args: Args<'_>) {
     let done = if args.is(0, "replconf") {
         configure(&mut responder.export, args).map(|()| responder.output.answer().ok())
     } else if args.is(0, "sync") && responder.export.is_file_only && responder.deadline.is_none() {

@@ -1,12 +1,12 @@
 //! The command `FEED` and the stream `__feed__` in a session: rights, and watching the client while it waits. See `crate::feed`.
 
 use super::Session;
-use super::blocking::FOREVER;
 use super::output::End;
 use super::responder::Responder;
 use crate::feed::NO_ANSWER;
 use crate::feed::serve::{check_size, is_for_readers};
 use crate::feed::stream::{FeedReader, Query, Start, is_transient};
+use crate::partition::blocking::FOREVER;
 use ringkv_acl::selector::AclRequest;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done, TOO_NEW};

@@ -2,19 +2,19 @@
 //! pipelines.
 
 use super::Session;
-use super::blocking::FOREVER;
 use super::cut;
 use super::gate::{GROWTH, NO_ROOM_IN_TIME, allowance};
 use super::output::End;
 use super::replica_port::reword_refusals;
 use super::responder::Responder;
-use super::transaction::{ABORTED, CHECKED_BYTES, NO_MULTI, free_program};
 use crate::blocking::wait::can_go_back;
 use crate::client::rights::as_it_came;
 use crate::client::{ALL_NODES, About};
 use crate::jobs::gathering::Departure;
 use crate::jobs::lanes::{Lanes, Sent, Watching};
 use crate::jobs::{Answered, Caller, Cancel, Job, Outcome, Unanswered};
+use crate::partition::blocking::FOREVER;
+use crate::partition::transaction::{ABORTED, CHECKED_BYTES, NO_MULTI, free_program};
 use crate::server::info::{ask_info_of_node, in_cluster_mode, sections_of_data};
 use ringkv_base::limits::STREAM_INDEXES_VERSION;
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};

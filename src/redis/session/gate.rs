@@ -16,7 +16,7 @@ use std::rc::Rc;
 pub const GROWTH: usize = 2;
 /// The reply of a read can be dropped when it arrives. So it may take 1 / this of all memory for replies.
 const READ_PART: usize = 8;
-pub(super) const NO_ROOM_IN_TIME: &str = "TRYAGAIN there was no memory for the reply in time";
+pub(crate) const NO_ROOM_IN_TIME: &str = "TRYAGAIN there was no memory for the reply in time";
 
 /// The longest reply that a job may get without a reservation.
 #[inline]
@@ -30,7 +30,7 @@ pub fn allowance(admit: &Admit, may_repeat: bool) -> Option<usize> {
 
 /// What becomes of a reply that outgrows `streamed_from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LargeReply {
+pub(crate) enum LargeReply {
     /// It is built whole, with the node's overdraft.
     Built,
     Streamed,
@@ -40,14 +40,14 @@ pub(super) enum LargeReply {
 
 impl LargeReply {
     /// The room to ask for, when a run has ended after `bytes`. A sender that streams the reply needs no more.
-    pub(super) fn wanted(self, bytes: usize) -> usize {
+    pub(crate) fn wanted(self, bytes: usize) -> usize {
         if let LargeReply::GivenBack(wanted) = self { wanted.min(bytes) } else { bytes }
     }
 }
 
 /// The room for the reply of one command or transaction. The default admits any reply.
 #[derive(Default)]
-pub(super) struct Gate {
+pub(crate) struct Gate {
     pub client: Option<Rc<Client>>,
     pub lease: RefCell<Option<Lease>>,
     /// Why it has refused. The allowance may have risen since, by the memory that the command itself has freed.
@@ -56,12 +56,12 @@ pub(super) struct Gate {
 
 impl Gate {
     #[inline]
-    pub(super) fn of(client: &Rc<Client>) -> Gate {
+    pub(crate) fn of(client: &Rc<Client>) -> Gate {
         Gate { client: Some(client.clone()), ..Gate::default() }
     }
 
     /// Whether a reply of this length has room. It reserves that room.
-    pub(super) fn admits(&self, bytes: usize) -> bool {
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
         let (Some(client), lease) = (&self.client, &mut *self.lease.borrow_mut()) else { return true };
         self.exceeds_allowance.set(bytes > client.allowance());
         if self.exceeds_allowance.get() {
@@ -72,7 +72,7 @@ impl Gate {
     }
 
     /// The allowance for a command that another core of this node runs.
-    pub(super) fn allowance(&self, admit: &Admit, may_repeat: bool) -> Option<usize> {
+    pub(crate) fn allowance(&self, admit: &Admit, may_repeat: bool) -> Option<usize> {
         self.client.as_ref()?;
         allowance(admit, may_repeat).max(self.lease.borrow().as_ref().map(|lease| GROWTH * lease.bytes()))
     }

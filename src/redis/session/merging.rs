@@ -129,7 +129,8 @@ impl Session {
             self.refuse(&needs_order(b"multi"));
         } else {
             let is_about_node = row.has_flag(Flag::InConnectionGroup) || row.has_flag(Flag::AboutNode);
-            let is_keyless = matches!(row.how, How::Own(_)) && row.has_flag(Flag::Loading) && !super::selecting::needs_database(row);
+            let is_keyless =
+                matches!(row.how, How::Own(_)) && row.has_flag(Flag::Loading) && !crate::partition::selecting::needs_database(row);
             if is_about_node || is_keyless && !is_away || matches!(row.how, How::Own(Server::Exec | Server::Discard)) {
                 return false;
             }

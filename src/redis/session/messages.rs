@@ -33,7 +33,7 @@ pub(super) async fn subscribe(redis: &Rc<Redis>, client: &Rc<Client>, output: &m
 }
 
 /// Called between the names of a command. If they are many, other clients go on when the slice is over.
-pub(super) async fn yield_within(redis: &Rc<Redis>, args: Args<'_>) {
+pub(crate) async fn yield_within(redis: &Rc<Redis>, args: Args<'_>) {
     if args.len() > NAMES_AT_ONCE && redis.common.io.slice_is_over() {
         redis.common.io.yield_now().await;
     }

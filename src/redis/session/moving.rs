@@ -1,10 +1,10 @@
 //! What a connection takes along when it moves to the core of its database.
 
 use super::Session;
-use super::blocking::Restart;
-use super::executor::CommandRunner;
-use super::transaction::Queued;
 use crate::client::{Client, Wants};
+use crate::partition::blocking::Restart;
+use crate::partition::executor::CommandRunner;
+use crate::partition::transaction::Queued;
 
 /// What goes along with a connection beside `About`.
 pub(super) struct SessionState {

@@ -13,7 +13,7 @@ const GATHERED_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a session ends on this core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(crate) enum End {
     /// The connection closes after the pending answers are sent.
     Done,
     /// The same, and the client may still be sending.
@@ -25,7 +25,7 @@ pub(super) enum End {
 }
 
 /// A command writes with `answer` and names the commits that it saw with `depend_on`. Later `give` hands all of it to the client.
-pub(super) struct Output {
+pub(crate) struct Output {
     pub client: Rc<Client>,
     pub bytes: Vec<u8>,
     /// The bytes must not be sent before this receipt is fulfilled.
@@ -47,7 +47,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(client: Rc<Client>, engine: &Engine) -> Output {
+    pub(crate) fn new(client: Rc<Client>, engine: &Engine) -> Output {
         // The client may have written on this core in an earlier session.
         let earlier = Receipt::of_all(engine);
         Output {
@@ -66,25 +66,25 @@ impl Output {
 
     /// A writer for the next answer, in the client's version of RESP.
     #[inline]
-    pub(super) fn answer(&mut self) -> Answer<'_> {
+    pub(crate) fn answer(&mut self) -> Answer<'_> {
         let is_resp3 = self.client.about.borrow().is_resp3;
         Answer { out: &mut self.bytes, is_resp3 }
     }
 
     /// Holds the answers back until this receipt is fulfilled, too.
     #[inline]
-    pub(super) fn depend_on(&mut self, receipt: Receipt) {
+    pub(crate) fn depend_on(&mut self, receipt: Receipt) {
         self.needed = self.needed.and(receipt);
     }
 
     /// Whether all that the client has read or written so far is durable.
     #[inline]
-    pub(super) fn is_all_durable(&self, engine: &Engine) -> bool {
+    pub(crate) fn is_all_durable(&self, engine: &Engine) -> bool {
         self.all_seen().is_fulfilled(engine)
     }
 
     /// Hands the answers to the client, which sends them when their receipt is fulfilled.
-    pub(super) fn give(&mut self) {
+    pub(crate) fn give(&mut self) {
         if self.is_kept {
             return;
         }
@@ -104,18 +104,18 @@ impl Output {
 
     /// The receipt of all that the client has read or written so far.
     #[inline]
-    pub(super) fn all_seen(&self) -> Receipt {
+    pub(crate) fn all_seen(&self) -> Receipt {
         self.earlier.and(self.all_needed())
     }
 
     /// The receipt of all answers of this session, which a message must not overtake.
     #[inline]
-    pub(super) fn all_needed(&self) -> Receipt {
+    pub(crate) fn all_needed(&self) -> Receipt {
         self.seen.and(self.needed)
     }
 
     /// Called after a command. Hands the answers over if they are many or the session ends, and says whether it ends.
-    pub(super) async fn end_or_give(&mut self) -> Option<End> {
+    pub(crate) async fn end_or_give(&mut self) -> Option<End> {
         if self.end.is_some() {
             self.give();
             return self.end;
@@ -129,7 +129,7 @@ impl Output {
 
     /// Called when an answer is complete, or before a command blocks. Appends the push messages that arrived while the command ran.
     #[inline]
-    pub(super) fn end_answer(&mut self, is_in_transaction: bool) {
+    pub(crate) fn end_answer(&mut self, is_in_transaction: bool) {
         let (receipt, mut pushed) = self.client.end_answer();
         self.depend_on(receipt);
         self.bytes.append(&mut pushed);

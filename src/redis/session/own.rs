@@ -1,16 +1,17 @@
 //! Commands about the connection or the server that need no database. The port and the partition both end here.
 
 use super::access::Access;
-use super::blocking::Blocking;
 use super::messages::{subscribe, unsubscribe};
 use super::output::End;
 use super::responder::{Carried, Responder, SessionError};
 use super::scripting::yield_between_scripts;
-use super::{caching, export, far, login, messages, operate, scripting, selecting, users};
+use super::{caching, export, far, login, messages, operate, scripting, users};
 use crate::client::Topic;
 use crate::cores::words::Question;
 use crate::functions::script_word;
 use crate::functions::stored_scripts::store_scripts;
+use crate::partition::blocking::Blocking;
+use crate::partition::selecting;
 use crate::server;
 use crate::server::clients::client_word;
 use crate::server::config::config_command;
@@ -30,7 +31,7 @@ fn is_shown_later(row: &CommandSpec) -> bool {
 impl Responder {
     /// Called before any command that has passed all checks.
     #[inline]
-    pub(super) fn begin_command(&mut self, row: &CommandSpec, args: Args<'_>) {
+    pub(crate) fn begin_command(&mut self, row: &CommandSpec, args: Args<'_>) {
         if self.redis.monitors.is_on() && !is_shown_later(row) {
             self.show(row, args);
         }
@@ -39,7 +40,7 @@ impl Responder {
 
     /// Called after it. A command that has failed gets its error, restarts, or goes back to the sender of its job.
     #[inline]
-    pub(super) fn end_command(&mut self, blocking: &mut Blocking, row: &CommandSpec, args: Args<'_>, done: Carried) {
+    pub(crate) fn end_command(&mut self, blocking: &mut Blocking, row: &CommandSpec, args: Args<'_>, done: Carried) {
         if let Err(error) = done {
             if let (SessionError::NoRoom(bytes), Some(job)) = (&error, &self.client.job) {
                 return job.give_back(*bytes);
@@ -53,7 +54,7 @@ impl Responder {
     }
 
     /// Called before each command of the kind `How::Own`, also in a transaction.
-    pub(super) async fn prepare_own(&self, what: Server, row: &CommandSpec) {
+    pub(crate) async fn prepare_own(&self, what: Server, row: &CommandSpec) {
         // Many of these commands send mail to other cores, so wait until none of them is far behind.
         while (0..self.redis.common.mailbox.cores()).any(|core| self.redis.common.mailbox.is_far_behind(core)) {
             self.redis.common.io.sleep(Duration::from_millis(1)).await;
@@ -64,7 +65,7 @@ impl Responder {
         }
     }
 
-    pub(super) async fn own(&mut self, blocking: &Blocking, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+    pub(crate) async fn own(&mut self, blocking: &Blocking, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         let slots_node = self.client.about.borrow().port.slots_node();
         if let Some(node) = slots_node
             && let Some(done) = Box::pin(self.own_for_cluster(node, what, row, args)).await

@@ -6,9 +6,9 @@
 use super::Session;
 use super::access::Access;
 use super::bundle::may_bundle;
-use super::executor::Selected;
 use super::round_size::RoundSize;
 use crate::client::Wants;
+use crate::partition::executor::Selected;
 use crate::routing::coordinator::{Choice, only_key};
 use ringkv_base::limits::VNODES_MAX;
 use ringkv_base::record::{SLOT_BITS, slot_of};

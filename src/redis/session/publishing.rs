@@ -1,14 +1,14 @@
 //! A publisher's wait before its command runs. `pubsub::window` has the rules.
 
 use super::responder::Responder;
-use super::transaction::Transaction;
+use crate::partition::transaction::Transaction;
 use ringkv_command::table::Server;
 use ringkv_runtime::flow::account::Stage;
 use ringkv_wire::resp::Args;
 
 impl Responder {
     /// A command that publishes much first waits for room in the window. No database may be locked meanwhile.
-    pub(super) async fn wait_to_publish(&mut self, transaction: &Transaction, what: Server, args: Args<'_>) {
+    pub(crate) async fn wait_to_publish(&mut self, transaction: &Transaction, what: Server, args: Args<'_>) {
         let post = self.redis.post.clone();
         let flow = post.flow();
         if !flow.window().may_publish(usize::MAX)

@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 /// Why a command did not run. It has had no effect.
 #[derive(Debug)]
-pub(super) enum SessionError {
+pub(crate) enum SessionError {
     Failed(EngineError),
     /// A crossing command has failed.
     Stopped(Box<Stop>),
@@ -34,7 +34,7 @@ pub(super) enum SessionError {
 
 impl SessionError {
     /// The error reply, unless the command restarts.
-    pub(super) fn text(&self) -> Option<String> {
+    pub(crate) fn text(&self) -> Option<String> {
         match self {
             SessionError::Failed(error) => Some(storage_error(error)),
             SessionError::Stopped(stop) => Some(stop.text()),
@@ -57,10 +57,10 @@ impl From<EngineError> for SessionError {
     }
 }
 
-pub(super) type Carried = Result<(), SessionError>;
+pub(crate) type Carried = Result<(), SessionError>;
 
 /// A client, and the replies that it has not got yet. The port and the partition both write to it.
-pub(super) struct Responder {
+pub(crate) struct Responder {
     pub redis: Rc<Redis>,
     pub client: Rc<Client>,
     pub output: Output,
@@ -72,29 +72,29 @@ pub(super) struct Responder {
 }
 
 impl Responder {
-    pub(super) fn new(redis: Rc<Redis>, client: Rc<Client>) -> Responder {
+    pub(crate) fn new(redis: Rc<Redis>, client: Rc<Client>) -> Responder {
         let output = Output::new(client.clone(), &redis.common.engine);
         Responder { redis, client, output, deadline: None, call_id: None, export: Wish::default() }
     }
 
     #[inline]
-    pub(super) fn answer(&mut self) -> Answer<'_> {
+    pub(crate) fn answer(&mut self) -> Answer<'_> {
         self.output.answer()
     }
 
     #[inline]
-    pub(super) fn user(&self) -> UserId {
+    pub(crate) fn user(&self) -> UserId {
         self.client.about.borrow().user
     }
 
     /// Whether this core has a part of the client's database, and that is spread.
-    pub(super) fn is_in_spread(&self) -> bool {
+    pub(crate) fn is_in_spread(&self) -> bool {
         self.redis.databases.get(self.client.about.borrow().database).is_some_and(|database| database.is_spread())
     }
 
     /// Shows a command to the monitors, if there are any.
     #[inline]
-    pub(super) fn show(&self, row: &CommandSpec, args: Args<'_>) {
+    pub(crate) fn show(&self, row: &CommandSpec, args: Args<'_>) {
         if self.redis.monitors.is_on() {
             let number = self.client.about.borrow().database;
             self.redis.monitors.show(Giver::Client(&self.client), number, row, args);
@@ -102,25 +102,25 @@ impl Responder {
     }
 
     /// `add_replies` without a copy.
-    pub(super) fn take_replies(&mut self, mut replies: Vec<u8>) {
+    pub(crate) fn take_replies(&mut self, mut replies: Vec<u8>) {
         move_behind(&mut self.output.bytes, &mut replies);
     }
 
     /// Returns their offset in the output.
     #[inline]
-    pub(super) fn add_replies(&mut self, replies: &[u8]) -> usize {
+    pub(crate) fn add_replies(&mut self, replies: &[u8]) -> usize {
         let at = self.output.bytes.len();
         self.output.bytes.extend_from_slice(replies);
         at
     }
 
     /// Holds the answer back until no other leader can contradict what the command may have read or written.
-    pub(super) fn wait_for_all(&mut self) {
+    pub(crate) fn wait_for_all(&mut self) {
         self.output.depend_on(Receipt::of_shown(&self.redis.common.engine));
     }
 
     /// Waits until all that the client has done on this core is durable. A crash must not keep a later write without it.
-    pub(super) async fn settle_here(&mut self) -> Result<(), SessionError> {
+    pub(crate) async fn settle_here(&mut self) -> Result<(), SessionError> {
         let engine = &self.redis.common.engine;
         if !self.output.is_all_durable(engine) {
             self.output.all_seen().fulfilled(engine).await?;
@@ -129,14 +129,14 @@ impl Responder {
     }
 
     /// Whether the client would not notice a move to another core. One with unsent replies may not be reading them yet.
-    pub(super) fn can_move(&self) -> bool {
+    pub(crate) fn can_move(&self) -> bool {
         let client = &self.client;
         let has_state = client.conn.is_listening() || client.about.borrow().is_monitor || !client.tally.watched.borrow().is_empty();
         !has_state && self.deadline.is_none() && self.output.bytes.is_empty() && client.is_quiet()
     }
 
     /// An empty job for another part.
-    pub(super) fn job(&self) -> Forwarded {
+    pub(crate) fn job(&self) -> Forwarded {
         let about = self.client.about.borrow();
         Forwarded {
             number: about.database,
@@ -149,7 +149,7 @@ impl Responder {
 
     /// See `Redis::deliver_published`.
     #[inline]
-    pub(super) async fn deliver_published(&mut self) {
+    pub(crate) async fn deliver_published(&mut self) {
         if std::mem::take(&mut self.output.may_have_published) && self.redis.channels.is_owing() {
             self.redis.profiler.settle(&self.client.meter);
             Box::pin(self.redis.deliver_published(Some(&self.client.conn))).await;

@@ -4,11 +4,11 @@
 //! leader. A read whose reply finds no room then is dropped, and runs again when there is room.
 
 use super::Session;
-use super::blocking::FOREVER;
 use super::gate::{Gate, NO_ROOM_IN_TIME};
 use super::output::Output;
 use super::plan;
 use super::responder::{Responder, SessionError};
+use crate::partition::blocking::FOREVER;
 use ringkv_base::limits::{CONNECTION_OUT_BYTES_FREE, UNFINISHED_BYTES_FREE};
 use ringkv_io::signal::either;
 use ringkv_io::within;
@@ -77,7 +77,7 @@ pub(super) fn free_consumed(reader: &mut RequestReader) {
 impl Output {
     /// Pays for a reply of `bytes` if there is room.
     #[inline]
-    pub(super) fn try_cover(&mut self, bytes: usize) -> bool {
+    pub(crate) fn try_cover(&mut self, bytes: usize) -> bool {
         if bytes <= CONNECTION_OUT_BYTES_FREE {
             return true;
         }
@@ -87,7 +87,7 @@ impl Output {
     }
 
     /// Pays for a reply that cannot be dropped. `reserved` is what the session has waited for.
-    pub(super) fn cover(&mut self, bytes: usize, reserved: Option<Lease>) {
+    pub(crate) fn cover(&mut self, bytes: usize, reserved: Option<Lease>) {
         match reserved {
             Some(_) if bytes <= CONNECTION_OUT_BYTES_FREE => {}
             Some(lease) => {
@@ -101,7 +101,7 @@ impl Output {
 
     /// Pays for a reply. False: there is no room, so the caller drops it, calls `reserve`, and runs the command again.
     #[inline]
-    pub(super) fn settle(&mut self, bytes: usize, reserved: Option<Lease>, may_repeat: impl FnOnce() -> bool) -> bool {
+    pub(crate) fn settle(&mut self, bytes: usize, reserved: Option<Lease>, may_repeat: impl FnOnce() -> bool) -> bool {
         if reserved.is_none() {
             if self.try_cover(bytes) {
                 return true;
@@ -115,7 +115,7 @@ impl Output {
 
     /// Pays for the replies of reads from `at` on. If there is no room, it drops them and returns false.
     #[inline]
-    pub(super) fn cover_or_drop(&mut self, at: usize) -> bool {
+    pub(crate) fn cover_or_drop(&mut self, at: usize) -> bool {
         let is_covered = self.try_cover(self.bytes.len() - at);
         if !is_covered {
             self.drop_from(at);
@@ -124,12 +124,12 @@ impl Output {
     }
 
     /// Drops replies, and frees their memory.
-    pub(super) fn drop_from(&mut self, at: usize) {
+    pub(crate) fn drop_from(&mut self, at: usize) {
         self.bytes = self.bytes[..at].to_vec();
     }
 
     /// Waits for room for a reply. None: the connection is closed.
-    pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
+    pub(crate) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
         self.give();
         self.client.conn.reserve_reply(bytes).await
     }
@@ -138,7 +138,7 @@ impl Output {
 impl Responder {
     /// The holder of a database's lock must not wait for other clients to free memory.
     #[inline]
-    pub(super) fn gate(&self, is_alone: bool) -> Gate {
+    pub(crate) fn gate(&self, is_alone: bool) -> Gate {
         if is_alone { Gate::default() } else { Gate::of(&self.client) }
     }
 
@@ -146,7 +146,7 @@ impl Responder {
     ///
     /// # Errors
     /// See `reserve`. Or the job goes back to its sender.
-    pub(super) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
+    pub(crate) async fn wait_at(&mut self, gate: &Gate, bytes: usize) -> Result<(), SessionError> {
         gate.lease.take();
         if gate.exceeds_allowance.get() {
             return Err(SessionError::NoRoom(bytes));
@@ -157,14 +157,14 @@ impl Responder {
     }
 
     /// Waits for room for a reply. None: the client has gone, or the deadline of its native call has passed.
-    pub(super) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
+    pub(crate) async fn reserve(&mut self, bytes: usize) -> Option<Lease> {
         let until = self.deadline.filter(|_| self.client.job.is_none()).unwrap_or(FOREVER);
         within(&self.redis.common.io, until, self.output.reserve(bytes)).await?
     }
 
     /// Hands the room to the output, which has the reply of `bytes` by now.
     #[inline]
-    pub(super) fn pass(&mut self, gate: &Gate, bytes: usize) {
+    pub(crate) fn pass(&mut self, gate: &Gate, bytes: usize) {
         if bytes > CONNECTION_OUT_BYTES_FREE && gate.client.is_some() {
             self.output.cover(bytes, gate.lease.take());
         }

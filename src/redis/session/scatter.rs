@@ -3,16 +3,16 @@
 //! Each partition runs its commands in their order, and the replies keep the order of the requests.
 
 use super::Session;
-use super::executor::Steps;
 use super::gate::{Gate, allowance};
 use super::output::End;
 use super::plan::{APART, BYTES_MAX, REDIRECTED, Round};
 use super::responder::SessionError;
 use super::room::free_consumed;
-use super::routing::Route;
 use crate::client::Wants;
 use crate::jobs::lanes::Sent;
 use crate::jobs::{Answered, Job, Unanswered};
+use crate::partition::executor::Steps;
+use crate::partition::routing::Route;
 use crate::routing::coordinator::Choice;
 use ringkv_base::limits::CONNECTION_OUT_BYTES_FREE;
 use ringkv_base::time::Mono;

@@ -9,7 +9,7 @@ use ringkv_wire::resp::Args;
 
 /// Lets others work if a command runs or compiles Lua and the slice is over. Each such command may take milliseconds without a pause,
 /// and a pipeline or a transaction may have thousands.
-pub(super) async fn yield_between_scripts(io: &Io, row: Option<&CommandSpec>) {
+pub(crate) async fn yield_between_scripts(io: &Io, row: Option<&CommandSpec>) {
     let is_lua = row.is_some_and(|row| matches!(row.how, How::Eval | How::Own(Server::Script | Server::Function)));
     if is_lua && io.slice_is_over() {
         io.yield_now().await;

@@ -22,7 +22,7 @@ const CLIENT_GONE: &str = "ERR the client has gone, or does not read";
 
 impl Responder {
     /// Whether the client can take the reply of this command in pieces. A snapshot tells of no misses, and tracks no keys.
-    pub(super) fn takes_pieces(&self, row: &CommandSpec) -> bool {
+    pub(crate) fn takes_pieces(&self, row: &CommandSpec) -> bool {
         let client = &self.client;
         row.has_flag(Flag::Streams)
             && self.deadline.is_none()
@@ -38,7 +38,7 @@ impl Responder {
     }
 
     /// Sends the reply of a read, and returns the offset of its end in the output. None: it cannot be streamed, and nothing was sent.
-    pub(super) async fn stream(&mut self, read: StreamedRead) -> Option<usize> {
+    pub(crate) async fn stream(&mut self, read: StreamedRead) -> Option<usize> {
         let conn = self.client.conn.clone();
         let len = match read.measure(&|| !conn.closed.get()).await {
             Ok(len) => len,

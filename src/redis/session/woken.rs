@@ -21,7 +21,7 @@ impl Responder {
     }
 
     /// Adds a reply by reference if it can. Otherwise it waits for room, and copies it.
-    pub(super) async fn add_shared_reply(&mut self, reply: Rc<Reply>) {
+    pub(crate) async fn add_shared_reply(&mut self, reply: Rc<Reply>) {
         let (client, is_call) = (self.client.clone(), self.deadline.is_some());
         match &reply.buffer {
             Buffer::Small(bytes) => self.output.bytes.extend_from_slice(bytes),
@@ -37,7 +37,7 @@ impl Responder {
 
     /// At the client's node: gives out a leader's large reply to a blocking command, and leaves an empty one in its place. `carried` is
     /// set if the lane has carried it apart. A reply for which there is no room stays in `replies`.
-    pub(super) fn share_leader_reply(&mut self, replies: &mut Replies, carried: Option<Rc<Vec<u8>>>) {
+    pub(crate) fn share_leader_reply(&mut self, replies: &mut Replies, carried: Option<Rc<Vec<u8>>>) {
         let (redis, bytes) = (self.redis.clone(), carried.as_deref().unwrap_or(&replies.bytes));
         let (account, len) = (&redis.common.admit.account, bytes.len());
         if !is_large(len) || replies.ends.len() != 1 || bytes.starts_with(b"-") {

@@ -3,10 +3,10 @@
 
 use super::blocking::Blocking;
 use super::executor::{CommandRunner, Steps};
-use super::responder::{Carried, SessionError};
-use super::scripting::yield_between_scripts;
 use super::transaction::{ABORTED, NO_MULTI, Queued, Transaction, free_program};
 use crate::blocking::serve::serve_all_waiters;
+use crate::session::responder::{Carried, SessionError};
+use crate::session::scripting::yield_between_scripts;
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
@@ -29,7 +29,7 @@ struct Run<'a> {
 impl CommandRunner<'_> {
     /// Whether the transaction may run: its databases have room, and no busy script holds them. If not, the transaction is discarded and
     /// the client gets the error.
-    pub(super) async fn can_exec(&mut self, transaction: &mut Transaction) -> bool {
+    pub(crate) async fn can_exec(&mut self, transaction: &mut Transaction) -> bool {
         let Some(queue) = transaction.queue.as_ref().filter(|queue| !queue.is_void) else { return true };
         let may_add = queue.may_add;
         let needs_all = queue.is_write || !queue.own.is_empty();
@@ -62,7 +62,7 @@ impl CommandRunner<'_> {
         true
     }
 
-    pub(super) async fn exec(&mut self, blocking: &Blocking, transaction: &mut Transaction) -> Carried {
+    pub(crate) async fn exec(&mut self, blocking: &Blocking, transaction: &mut Transaction) -> Carried {
         let Some(mut queue) = transaction.queue.take() else {
             self.answer().error(NO_MULTI);
             return Ok(());

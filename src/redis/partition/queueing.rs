@@ -2,12 +2,12 @@
 //! `blocking::queues`.
 
 use super::executor::{CommandRunner, Steps};
-use super::responder::SessionError;
 use crate::blocking::consumers::record_poll;
 use crate::blocking::probes::{enqueue, with_permits};
 use crate::blocking::queues::{READERS_MAX, Request, Ticket};
 use crate::blocking::replies::{Reply, is_large, reply_stage};
 use crate::blocking::wait::{Wish, signature_of, wishes_of};
+use crate::session::responder::SessionError;
 use ringkv_base::time::Mono;
 use ringkv_command::blocking::fails_without_keys;
 use ringkv_command::streams::Reading;
@@ -20,7 +20,7 @@ use ringkv_wire::resp::OwnedArgs;
 use std::rc::Rc;
 
 /// What a command has come to without blocking.
-pub(super) enum Tried {
+pub(crate) enum Tried {
     /// Its reply is at this offset of the output, unless it is shared.
     Answered(usize),
     /// It has found nothing.
@@ -31,7 +31,7 @@ pub(super) enum Tried {
     Silent,
 }
 
-pub(super) struct Queueing<'a, 'r> {
+pub(crate) struct Queueing<'a, 'r> {
     pub executor: &'a mut CommandRunner<'r>,
     pub row: &'a CommandSpec,
     pub run: Command,
@@ -45,7 +45,7 @@ pub(super) struct Queueing<'a, 'r> {
 
 impl Queueing<'_, '_> {
     /// Returns a ticket if the command blocks. `had` is the ticket with which it has blocked before.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         mut self,
         had: Option<Rc<Ticket>>,
         wishes: Vec<(Vec<u8>, Wish)>,

@@ -1,9 +1,9 @@
 //! Runs a client's commands against its database, and waits for what they need: the disk, memory, write pacing, or the database's lock.
 
-use super::gate::{GROWTH, Gate, LargeReply};
-use super::responder::{Carried, Responder, SessionError};
 use super::routing::{Habit, Route};
 use crate::pubsub::tracking::keys_read_by;
+use crate::session::gate::{GROWTH, Gate, LargeReply};
+use crate::session::responder::{Carried, Responder, SessionError};
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::FIRST_SLICE;
 use ringkv_command::table::{CommandSpec, How, Server};
@@ -30,27 +30,27 @@ const STEPS_AT_ONCE: usize = 4096;
 
 /// Commands that run atomically.
 #[derive(Clone, Copy)]
-pub(super) enum Steps<'a> {
+pub(crate) enum Steps<'a> {
     Few(&'a [Step<'a>]),
     Many(&'a Portion),
 }
 
 impl<'a> Steps<'a> {
-    pub(super) fn get(self, at: usize) -> Step<'a> {
+    pub(crate) fn get(self, at: usize) -> Step<'a> {
         match self {
             Steps::Few(steps) => steps[at],
             Steps::Many(portion) => portion.program().step(portion.range.start + at),
         }
     }
 
-    pub(super) fn to_portion(self) -> Portion {
+    pub(crate) fn to_portion(self) -> Portion {
         match self {
             Steps::Few(steps) => Portion::of(steps),
             Steps::Many(portion) => portion.clone(),
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Steps::Few(steps) => steps.len(),
             Steps::Many(portion) => portion.range.len(),
@@ -69,20 +69,20 @@ fn may_be_long(program: &Program) -> bool {
 }
 
 /// A client's database on this core.
-pub(super) struct Selected {
+pub(crate) struct Selected {
     /// The database, or one of its parts.
     pub database: Rc<DatabasePart>,
     pub habit: Habit,
 }
 
 impl Selected {
-    pub(super) fn new(database: Rc<DatabasePart>) -> Selected {
+    pub(crate) fn new(database: Rc<DatabasePart>) -> Selected {
         Selected { database, habit: Habit::default() }
     }
 }
 
 /// Runs one command of a client at the partitions of this core. `execute` is the entry. It derefs to the client's `Responder`.
-pub(super) struct CommandRunner<'a> {
+pub(crate) struct CommandRunner<'a> {
     pub responder: &'a mut Responder,
     pub database: &'a mut Rc<DatabasePart>,
     pub habit: &'a mut Habit,
@@ -112,12 +112,12 @@ impl DerefMut for CommandRunner<'_> {
 
 impl<'a> CommandRunner<'a> {
     #[inline]
-    pub(super) fn new(responder: &'a mut Responder, Selected { database, habit }: &'a mut Selected) -> CommandRunner<'a> {
+    pub(crate) fn new(responder: &'a mut Responder, Selected { database, habit }: &'a mut Selected) -> CommandRunner<'a> {
         CommandRunner { responder, database, habit, may_be_older: false, streamed_row: None, watched: &[] }
     }
 
     /// The runner for a transaction that watches these keys.
-    pub(super) fn watching<'b>(&'b mut self, watched: &'b [(u8, Vec<u8>)]) -> CommandRunner<'b> {
+    pub(crate) fn watching<'b>(&'b mut self, watched: &'b [(u8, Vec<u8>)]) -> CommandRunner<'b> {
         let CommandRunner { responder, database, habit, .. } = self;
         CommandRunner { responder, database, habit, may_be_older: false, streamed_row: None, watched }
     }
@@ -127,7 +127,7 @@ impl<'a> CommandRunner<'a> {
     ///
     /// # Errors
     /// The database is full and no key may be evicted, or the disk failed.
-    pub(super) async fn find_room(&mut self, database: &Rc<DatabasePart>, is_script: bool) -> Result<(), String> {
+    pub(crate) async fn find_room(&mut self, database: &Rc<DatabasePart>, is_script: bool) -> Result<(), String> {
         if database.room.is_enough(self.redis.shared.limit.get()) {
             return Ok(());
         }
@@ -145,12 +145,12 @@ impl<'a> CommandRunner<'a> {
     /// Runs commands atomically, and waits for what they need. `bytes` is the size of a write, and `None` for a read.
     ///
     /// Returns the offset of the answer in `output.bytes`. Earlier answers may have been handed to the client meanwhile.
-    pub(super) async fn run(&mut self, steps: &[Step<'_>], bytes: Option<usize>) -> Result<usize, SessionError> {
+    pub(crate) async fn run(&mut self, steps: &[Step<'_>], bytes: Option<usize>) -> Result<usize, SessionError> {
         self.run_unless(&|| false, false, Steps::Few(steps), bytes).await.map(Option::unwrap_or_default)
     }
 
     /// `run` for a caller that holds the database's lock.
-    pub(super) async fn run_alone(&mut self, steps: Steps<'_>, bytes: Option<usize>) -> Carried {
+    pub(crate) async fn run_alone(&mut self, steps: Steps<'_>, bytes: Option<usize>) -> Carried {
         self.run_unless(&|| false, true, steps, bytes).await.map(drop)
     }
 
@@ -164,7 +164,7 @@ impl<'a> CommandRunner<'a> {
     }
 
     /// Tries to run the steps from memory alone. `loads` counts the loads from disk that were done for them.
-    pub(super) fn try_steps(&mut self, steps: Steps<'_>, (attempt, gate): (&Attempt, &Gate), loads: usize) -> Result<Receipt, RunError> {
+    pub(crate) fn try_steps(&mut self, steps: Steps<'_>, (attempt, gate): (&Attempt, &Gate), loads: usize) -> Result<Receipt, RunError> {
         self.begin_reads(steps);
         attempt.may_be_older.set(self.may_be_older && loads == 0 && self.sees_durable());
         let database = &self.database;
@@ -182,7 +182,7 @@ impl<'a> CommandRunner<'a> {
 
     /// Like `run`, but asks `is_lost` just before each try, and returns `None` without running if that says true. `is_alone` means that the
     /// caller holds the database's lock.
-    pub(super) async fn run_unless(
+    pub(crate) async fn run_unless(
         &mut self,
         is_lost: &dyn Fn() -> bool,
         is_alone: bool,
@@ -237,12 +237,12 @@ impl<'a> CommandRunner<'a> {
     }
 
     /// Whether SWAPDB has given the client's database number to another database than the one held here.
-    pub(super) fn is_swapped(&self) -> bool {
+    pub(crate) fn is_swapped(&self) -> bool {
         self.database.number.get() != self.client.about.borrow().database
     }
 
     /// Locks the client's database and the `selected` ones. Returns `None` if SWAPDB has moved one of those to another core.
-    pub(super) async fn take_all(&self, selected: &[u8], program: &Program) -> Result<Option<Vec<Alone>>, SessionError> {
+    pub(crate) async fn take_all(&self, selected: &[u8], program: &Program) -> Result<Option<Vec<Alone>>, SessionError> {
         let (redis, mut ignores_cuts) = (&self.redis, false);
         loop {
             let numbers = || selected.iter().copied().filter(|number| *number < DATABASES);

@@ -4,8 +4,8 @@
 //! time.
 
 use super::executor::{CommandRunner, Steps};
-use super::gate::Gate;
-use super::responder::SessionError;
+use crate::session::gate::Gate;
+use crate::session::responder::SessionError;
 use ringkv_command::table::Flag;
 use ringkv_command::words::row_of;
 use ringkv_keyspace::crossing::commands::{Commands, Ran};
@@ -24,7 +24,7 @@ use ringkv_spread::map::Kind;
 const WINDOW: u32 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(crate) enum Route {
     /// In `CommandRunner::database`.
     Here,
     There(Part),
@@ -33,7 +33,7 @@ pub(super) enum Route {
 
 /// Which cores the last commands of a client have used.
 #[derive(Default)]
-pub(super) struct Habit {
+pub(crate) struct Habit {
     commands: u32,
     here: u32,
     /// The other core that was used last, and how often since a third one was.
@@ -45,7 +45,7 @@ pub(super) struct Habit {
 
 impl CommandRunner<'_> {
     /// Decides where commands run. For `Route::Here` it selects the part.
-    pub(super) fn route(&mut self, steps: Steps<'_>) -> Route {
+    pub(crate) fn route(&mut self, steps: Steps<'_>) -> Route {
         let (databases, volume) = (self.redis.databases.clone(), self.database.volume);
         let map = databases.map(volume);
         let (mut first, mut is_one) = (None, true);
@@ -80,7 +80,7 @@ impl CommandRunner<'_> {
 
     /// Counts a command, with its core if it has only one. A connection goes where nearly all its commands run. The others are dealt out.
     #[inline]
-    pub(super) fn note_use(&mut self, core: Option<u16>, key: &[u8]) {
+    pub(crate) fn note_use(&mut self, core: Option<u16>, key: &[u8]) {
         let habit = &mut *self.habit;
         habit.commands += 1;
         match core {
@@ -113,14 +113,14 @@ impl CommandRunner<'_> {
     }
 
     /// Whether the flags of the watched keys are right without a lock.
-    pub(super) fn are_watched_at_hand(&self) -> bool {
+    pub(crate) fn are_watched_at_hand(&self) -> bool {
         self.watched.iter().all(|(volume, key)| {
             self.redis.databases.parts_of(*volume).any(|part| part.owns(key) && !part.turns.blocks(part.place(key), false))
         })
     }
 
     /// `run_unless` for commands that do not run in this part.
-    pub(super) async fn run_elsewhere(
+    pub(crate) async fn run_elsewhere(
         &mut self,
         route: Route,
         (is_lost, gate): (&dyn Fn() -> bool, &Gate),
@@ -151,13 +151,13 @@ impl CommandRunner<'_> {
     }
 
     /// `run` as a crossing command that leaves a flag on its keys.
-    pub(super) async fn run_watching(&mut self, watch: &Watch, steps: &[Step<'_>], writes: bool) -> Result<usize, SessionError> {
+    pub(crate) async fn run_watching(&mut self, watch: &Watch, steps: &[Step<'_>], writes: bool) -> Result<usize, SessionError> {
         let ran = self.cross((&|| false, &|_| true), Steps::Few(steps), writes, Some(watch.flag)).await?;
         Ok(self.add_replies(&ran.unwrap_or_default().replies))
     }
 
     /// Runs commands as a crossing command. The caller adds the replies to the output.
-    pub(super) async fn cross(
+    pub(crate) async fn cross(
         &mut self,
         (is_lost, has_room): (&dyn Fn() -> bool, HasRoom<'_>),
         steps: Steps<'_>,
@@ -183,7 +183,7 @@ impl CommandRunner<'_> {
     }
 
     /// `find_room` for a database of any core.
-    pub(super) async fn find_room_in(&mut self, number: u8) -> Result<(), String> {
+    pub(crate) async fn find_room_in(&mut self, number: u8) -> Result<(), String> {
         let redis = self.redis.clone();
         let Some(volume) = redis.databases.volumes().of(number).filter(|_| redis.shared.limit.get().bytes_max > 0) else { return Ok(()) };
         let (fits, _) = redis.crossing.clone().make_room(volume, 0).await.map_err(|error| storage_error(&error))?;

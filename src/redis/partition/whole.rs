@@ -1,9 +1,9 @@
 //! Commands about a whole database: KEYS, SCAN, DBSIZE and RANDOMKEY.
 
 use super::executor::CommandRunner;
-use super::responder::{Carried, SessionError};
 use crate::client::ALL_NODES;
 use crate::routing::slot_map::NO_MAP;
+use crate::session::responder::{Carried, SessionError};
 use ringkv_base::limits::SCAN_ENTRIES_MAX;
 use ringkv_base::record::CollectionType;
 use ringkv_command::db::{CommandError, NOT_INTEGER};
@@ -16,7 +16,7 @@ use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 
 /// For a client of Redis Cluster, KEYS, SCAN and DBSIZE cover only the slots of the node that it has called.
-pub(super) async fn whole(executor: &mut CommandRunner<'_>, what: Server, args: Args<'_>) -> Carried {
+pub(crate) async fn whole(executor: &mut CommandRunner<'_>, what: Server, args: Args<'_>) -> Carried {
     let (redis, database, mut share) = (executor.redis.clone(), executor.database.clone(), None);
     let node = executor.client.about.borrow().port.slots_node().filter(|node| *node != ALL_NODES);
     if let (Server::Keys | Server::Scan | Server::Dbsize, Some(node), Some(groups)) = (what, node, &redis.crossing.groups) {

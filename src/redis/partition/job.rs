@@ -3,13 +3,13 @@
 use super::blocking::Blocking;
 use super::entry::Pending;
 use super::executor::{CommandRunner, Selected};
-use super::responder::Responder;
 use super::transaction::{ABORTED, Transaction};
 use crate::client::{About, Client, Mode, Port};
 use crate::jobs::lanes::after_ms;
 use crate::jobs::running::Running;
 use crate::jobs::serve::{add_looks, looks_of};
 use crate::jobs::{Job, JobOutput};
+use crate::session::responder::Responder;
 use crate::swap::find_database;
 use ringkv_command::table::How;
 use ringkv_io::SocketAddr;

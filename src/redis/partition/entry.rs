@@ -2,12 +2,12 @@
 
 use super::blocking::{Blocking, wait_seconds};
 use super::executor::{CommandRunner, Steps};
-use super::gate::Gate;
-use super::responder::{Carried, SessionError};
 use super::routing::Route;
 use super::selecting::needs_database;
 use super::transaction::Transaction;
 use super::{migrate, whole};
+use crate::session::gate::Gate;
+use crate::session::responder::{Carried, SessionError};
 use ringkv_command::db::CommandError;
 use ringkv_command::describe::describe;
 use ringkv_command::streams;
@@ -17,14 +17,14 @@ use ringkv_keyspace::program::{Step, Work};
 use ringkv_wire::resp::{Args, OwnedArgs};
 
 /// What a client keeps from one command to the next.
-pub(super) struct Pending<'a> {
+pub(crate) struct Pending<'a> {
     pub blocking: &'a mut Blocking,
     pub transaction: &'a mut Transaction,
 }
 
 impl CommandRunner<'_> {
     /// Runs a command, and adds its reply to the output. A command that must restart is in `Blocking::again` afterwards.
-    pub(super) async fn execute(&mut self, pending: &mut Pending<'_>, row: &'static CommandSpec, args: Args<'_>) {
+    pub(crate) async fn execute(&mut self, pending: &mut Pending<'_>, row: &'static CommandSpec, args: Args<'_>) {
         if !self.is_ready_for(row) && !Box::pin(self.prepare(pending, row, args)).await {
             return;
         }
@@ -54,12 +54,12 @@ impl CommandRunner<'_> {
 
     /// Whether the command needs no `prepare`.
     #[inline]
-    pub(super) fn is_ready_for(&self, row: &CommandSpec) -> bool {
+    pub(crate) fn is_ready_for(&self, row: &CommandSpec) -> bool {
         !self.is_swapped() && (!row.may_add || self.database.room.is_enough(self.redis.shared.limit.get()))
     }
 
     /// Finds the client's database after SWAPDB, and makes room there. False: the command is refused, or restarts on another core.
-    pub(super) async fn prepare(&mut self, pending: &mut Pending<'_>, row: &CommandSpec, args: Args<'_>) -> bool {
+    pub(crate) async fn prepare(&mut self, pending: &mut Pending<'_>, row: &CommandSpec, args: Args<'_>) -> bool {
         if needs_database(row) && self.is_swapped() && !self.follow_swap().await {
             pending.blocking.begin_anew(args);
             return false;
@@ -88,7 +88,7 @@ impl CommandRunner<'_> {
     }
 
     /// Runs a command about a whole database or the server, by itself or in a transaction.
-    pub(super) async fn own(&mut self, blocking: &Blocking, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
+    pub(crate) async fn own(&mut self, blocking: &Blocking, what: Server, row: &'static CommandSpec, args: Args<'_>) -> Carried {
         match what {
             Server::Select if self.client.about.borrow().port.slots_node().is_none() => {
                 self.select(args).inspect(|number| self.go_to(*number));

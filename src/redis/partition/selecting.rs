@@ -2,9 +2,9 @@
 //! connection must move there.
 
 use super::executor::CommandRunner;
-use super::output::End;
-use super::responder::{Carried, Responder};
 use crate::cores::words::{Question, SwapQuestion};
+use crate::session::output::End;
+use crate::session::responder::{Carried, Responder};
 use crate::swap::find_database;
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::NOT_INTEGER;
@@ -14,7 +14,7 @@ use ringkv_wire::number::parse_i64;
 use ringkv_wire::resp::Args;
 
 /// Whether a command is about the client's database. A connection does not move for others: a subscriber would miss messages.
-pub(super) fn needs_database(row: &CommandSpec) -> bool {
+pub(crate) fn needs_database(row: &CommandSpec) -> bool {
     use Server::{Dbsize, Debug, Exec, Flushdb, Keys, Migrate, NativeScan, Randomkey, Scan, Watch};
     let How::Own(what) = row.how else { return true };
     matches!(what, Dbsize | Debug | Exec | Flushdb | Keys | Migrate | NativeScan | Randomkey | Scan | Watch)
@@ -22,7 +22,7 @@ pub(super) fn needs_database(row: &CommandSpec) -> bool {
 
 impl Responder {
     /// SELECT. Returns the client's new number.
-    pub(super) fn select(&mut self, args: Args<'_>) -> Option<u8> {
+    pub(crate) fn select(&mut self, args: Args<'_>) -> Option<u8> {
         let number = integer(&args[1]).inspect_err(|_| self.answer().error(NOT_INTEGER)).ok()?;
         let Some(number) = u8::try_from(number).ok().filter(|number| *number < DATABASES) else {
             self.answer().error("ERR DB index is out of range");
@@ -36,14 +36,14 @@ impl Responder {
 
 impl CommandRunner<'_> {
     /// Selects the database that the client has now. False: another core has it, so the connection moves there.
-    pub(super) async fn follow_swap(&mut self) -> bool {
+    pub(crate) async fn follow_swap(&mut self) -> bool {
         self.output.give();
         let number = self.client.about.borrow().database;
         find_database(&self.redis, number).await.map(|database| *self.database = database).map_err(|core| self.leave_for(core)).is_ok()
     }
 
     /// Works with another database from now on: here, or on the core that has it.
-    pub(super) fn go_to(&mut self, number: u8) {
+    pub(crate) fn go_to(&mut self, number: u8) {
         self.client.about.borrow_mut().database = number;
         match self.responder.redis.databases.get(number) {
             Some(database) => *self.database = database.clone(),
@@ -57,7 +57,7 @@ impl CommandRunner<'_> {
     }
 }
 
-pub(super) async fn swap_databases(responder: &mut Responder, args: Args<'_>) -> Carried {
+pub(crate) async fn swap_databases(responder: &mut Responder, args: Args<'_>) -> Carried {
     let numbers = match numbers_of(args) {
         Ok(numbers) => numbers,
         Err(text) => {

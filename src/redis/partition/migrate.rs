@@ -4,7 +4,7 @@
 //! Reads go on. Should the connection break, the target may have keys that stay here, too; none is lost.
 
 use super::executor::{CommandRunner, Steps};
-use super::responder::{Carried, SessionError};
+use crate::session::responder::{Carried, SessionError};
 use crate::target::{Lost, Target};
 use ringkv_command::db::CommandError;
 use ringkv_command::keys::{del, exists};
@@ -36,7 +36,7 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-pub(super) async fn migrate(executor: &mut CommandRunner<'_>, args: Args<'_>) -> Carried {
+pub(crate) async fn migrate(executor: &mut CommandRunner<'_>, args: Args<'_>) -> Carried {
     let asked = match Migrate::parse(args) {
         Ok(asked) => asked,
         Err(CommandError::Reply(text)) => {

@@ -1,12 +1,12 @@
 //! The state of MULTI and WATCH: the commands that a client has queued, and the keys that it watches. `exec` runs them.
 
 use super::executor::CommandRunner;
-use super::messages::yield_within;
-use super::responder::{Carried, Responder};
 use crate::Redis;
 use crate::client::Client;
 use crate::jobs::Job;
 use crate::jobs::lanes::Watching;
+use crate::session::messages::yield_within;
+use crate::session::responder::{Carried, Responder};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
@@ -23,8 +23,8 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 use std::ops::Range;
 use std::rc::Rc;
 
-pub(super) const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
-pub(super) const NO_MULTI: &str = "ERR EXEC without MULTI";
+pub(crate) const ABORTED: &str = "EXECABORT Transaction discarded because of: ";
+pub(crate) const NO_MULTI: &str = "ERR EXEC without MULTI";
 /// A larger transaction is freed in pieces, in the background.
 const LARGE_BYTES: usize = 4 * 1024 * 1024;
 /// The memory of a queued command, and of each of its words, beside their bytes.
@@ -32,7 +32,7 @@ const OVERHEAD_BYTES: usize = 8;
 /// The offsets of a `Program` have 32 bits.
 const QUEUED_BYTES_MAX: usize = 3 << 30;
 /// The node's memory is measured each time that a transaction has grown by this much.
-pub(super) const CHECKED_BYTES: usize = 4 << 20;
+pub(crate) const CHECKED_BYTES: usize = 4 << 20;
 
 /// A key whose change makes the next EXEC fail.
 pub(crate) struct Watched {
@@ -60,7 +60,7 @@ impl Watched {
         Watched { touched, deadline_ms: deadline_ms.unwrap_or(0), volume: database.volume, key: key.to_vec(), watch }
     }
 
-    pub(super) fn is_changed(&self, now_ms: WallMs) -> bool {
+    pub(crate) fn is_changed(&self, now_ms: WallMs) -> bool {
         self.touched.get() || self.deadline_ms != 0 && self.deadline_ms <= now_ms
     }
 
@@ -73,7 +73,7 @@ impl Watched {
 
 /// The part of a session that holds its transaction. The methods also keep the figures that CLIENT LIST shows up to date.
 #[derive(Default)]
-pub(super) struct Transaction {
+pub(crate) struct Transaction {
     /// Set from MULTI until EXEC or DISCARD.
     pub queue: Option<Queued>,
     /// At a leader: the queued commands, if they stay in their job.
@@ -85,31 +85,31 @@ pub(super) struct Transaction {
 
 impl Transaction {
     #[inline]
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
     /// What the session pays for the queued commands.
     #[inline]
-    pub(super) fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| queue.used_bytes)
     }
 
     /// MULTI.
-    pub(super) fn begin(&mut self, client: &Client) {
+    pub(crate) fn begin(&mut self, client: &Client) {
         (self.queue, self.of_job) = (Some(Queued::default()), None);
         client.queued.set(Some(0));
     }
 
     /// Queues these rows of a job without a copy. None of them may need the session.
-    pub(super) fn adopt(&mut self, job: &Rc<Job>, range: Range<usize>) {
+    pub(crate) fn adopt(&mut self, job: &Rc<Job>, range: Range<usize>) {
         let queue = self.queue.insert(Queued::default());
         job.commands.rows[range.clone()].iter().for_each(|row| queue.add_flags(row));
         self.of_job = Some(Portion { source: job.clone(), range });
     }
 
     /// Makes EXEC fail, if a transaction is open.
-    pub(super) fn void(&mut self) {
+    pub(crate) fn void(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.is_void = true;
         }
@@ -119,7 +119,7 @@ impl Transaction {
     ///
     /// # Errors
     /// The command is not allowed in a transaction, or the transaction is too large.
-    pub(super) fn enqueue(
+    pub(crate) fn enqueue(
         &mut self,
         redis: &Redis,
         client: &Client,
@@ -148,18 +148,18 @@ impl Transaction {
 
     /// Whether this command takes the open transaction past a multiple of `CHECKED_BYTES`.
     #[inline]
-    pub(super) fn is_due_for_check(&self, args: Args<'_>) -> bool {
+    pub(crate) fn is_due_for_check(&self, args: Args<'_>) -> bool {
         self.used_bytes() % CHECKED_BYTES + queued_bytes(args) >= CHECKED_BYTES
     }
 
     /// Frees the queued commands. The transaction stays open, and the caller makes it void.
-    pub(super) fn drop_commands(&mut self, client: &Client) {
+    pub(crate) fn drop_commands(&mut self, client: &Client) {
         self.begin(client);
         client.tally.queue_bytes.set(0);
     }
 
     /// Drops the queued commands and the watched keys.
-    pub(super) fn forget(&mut self, client: &Client) {
+    pub(crate) fn forget(&mut self, client: &Client) {
         self.queue = None;
         self.unwatch(client);
         client.tally.queue_bytes.set(0);
@@ -167,7 +167,7 @@ impl Transaction {
     }
 
     /// EXEC has taken the queue. This ends the rest, and returns whether the commands are to run. If not, the client has its reply.
-    pub(super) fn end(&mut self, responder: &mut Responder, (queue, program): (&Queued, &Program), is_changed: bool) -> bool {
+    pub(crate) fn end(&mut self, responder: &mut Responder, (queue, program): (&Queued, &Program), is_changed: bool) -> bool {
         let is_lost = is_changed || responder.client.about.borrow().has_lost_watch;
         self.forget(&responder.client);
         if queue.is_void {
@@ -182,7 +182,7 @@ impl Transaction {
         !queue.is_void && !is_lost
     }
 
-    pub(super) async fn watch(&mut self, executor: &mut CommandRunner<'_>, args: Args<'_>) -> Carried {
+    pub(crate) async fn watch(&mut self, executor: &mut CommandRunner<'_>, args: Args<'_>) -> Carried {
         for key in args.from(1).iter() {
             let watch = executor.database.is_spread().then(|| executor.redis.crossing.new_watch());
             let touched = watch.as_ref().map_or_else(|| executor.database.watchers.watch(Space::Keys, key), |watch| watch.touched.clone());
@@ -201,7 +201,7 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) fn unwatch(&mut self, client: &Client) {
+    pub(crate) fn unwatch(&mut self, client: &Client) {
         self.watched.clear();
         self.watching = None;
         client.tally.watched.borrow_mut().clear();
@@ -209,7 +209,7 @@ impl Transaction {
     }
 }
 
-pub(super) fn free_program(redis: &Redis, program: Rc<Program>) {
+pub(crate) fn free_program(redis: &Redis, program: Rc<Program>) {
     if let Some(mut program) = Rc::into_inner(program).filter(|program| program.bytes() > LARGE_BYTES) {
         let io = redis.common.io.clone();
         drop(redis.common.io.spawn(Class::Foreground, async move {
@@ -236,7 +236,7 @@ fn cannot_join(row: &CommandSpec) -> Option<&'static str> {
 
 /// The commands that a transaction has queued so far.
 #[derive(Default)]
-pub(super) struct Queued {
+pub(crate) struct Queued {
     pub program: Program,
     /// The memory that the program has touched.
     used_bytes: usize,

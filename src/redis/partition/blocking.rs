@@ -1,9 +1,7 @@
 //! Blocking commands (BLPOP and the like, XREAD and XREADGROUP with BLOCK), WAIT, and waiting for the end of CLIENT PAUSE.
 
 use super::executor::{CommandRunner, Steps};
-use super::output::End;
 use super::queueing::{Queueing, Tried};
-use super::responder::{Carried, Responder, SessionError};
 use super::routing::Route;
 use super::transaction::Transaction;
 use crate::blocking::claims::keep_claiming;
@@ -16,6 +14,8 @@ use crate::blocking::wait::{Waiter, Wish, wishes_of};
 use crate::cores::words::{OperatorQuestion, Question};
 use crate::jobs::Caller;
 use crate::server::alone::Copies;
+use crate::session::output::End;
+use crate::session::responder::{Carried, Responder, SessionError};
 use ringkv_base::limits::{REDIS_REQUEST_BYTES_MAX, UNFINISHED_BYTES_FREE};
 use ringkv_base::time::Mono;
 use ringkv_command::db::CommandError;
@@ -43,7 +43,7 @@ const WAITED_KEYS_MAX: usize = 32_768;
 /// Timeouts are capped at this, so that the clock cannot overflow.
 const SECONDS_MAX: f64 = 1e9;
 /// The deadline of a wait without a timeout.
-pub(super) const FOREVER: Mono = Mono(u64::MAX);
+pub(crate) const FOREVER: Mono = Mono(u64::MAX);
 
 /// Parses the timeout of a blocking command.
 pub(crate) fn wait_seconds(text: &[u8]) -> Result<f64, &'static str> {
@@ -71,7 +71,7 @@ async fn with_last_ids(executor: &mut CommandRunner<'_>, args: Args<'_>) -> Resu
 }
 
 /// A command that restarts, for example in another database.
-pub(super) struct Restart {
+pub(crate) struct Restart {
     pub words: OwnedArgs,
     /// A blocking command times out then, whatever its own timeout says.
     pub until: Mono,
@@ -79,7 +79,7 @@ pub(super) struct Restart {
 
 /// The part of a session that waits: for data, for the end of CLIENT PAUSE, or to restart a command in another database.
 #[derive(Default)]
-pub(super) struct Blocking {
+pub(crate) struct Blocking {
     pub behind: Behind,
     /// The command that runs next, before any further request.
     pub again: Option<Restart>,
@@ -93,7 +93,7 @@ pub(super) struct Blocking {
 
 impl Blocking {
     /// Makes this command the next one to run.
-    pub(super) fn begin_anew(&mut self, args: Args<'_>) {
+    pub(crate) fn begin_anew(&mut self, args: Args<'_>) {
         let until = self.resumed.unwrap_or(FOREVER);
         self.again.get_or_insert_with(|| Restart { words: args.to_owned(), until });
     }
@@ -102,7 +102,7 @@ impl Blocking {
     ///
     /// `seconds` is the timeout; 0 means none, and `None` means that it does not block. `args` is the request, `asked` its non-blocking
     /// form.
-    pub(super) async fn run_or_wait(
+    pub(crate) async fn run_or_wait(
         &mut self,
         executor: &mut CommandRunner<'_>,
         row: &CommandSpec,
@@ -211,7 +211,7 @@ impl Blocking {
     }
 
     /// When a command that blocks from now on times out. 0 seconds mean never. A restarted command keeps its first timeout.
-    pub(super) fn end_of_wait(&self, now: Mono, seconds: f64) -> Mono {
+    pub(crate) fn end_of_wait(&self, now: Mono, seconds: f64) -> Mono {
         let until = if seconds > 0.0 { now.plus(Duration::from_secs_f64(seconds.min(SECONDS_MAX))) } else { FOREVER };
         until.min(self.resumed.unwrap_or(FOREVER))
     }
@@ -289,7 +289,7 @@ impl Blocking {
     }
 
     /// WAIT and WAITAOF. They do not wait for more replicas than there are, so a node by itself waits only for its own disk.
-    pub(super) async fn wait_for_copies(&self, responder: &mut Responder, args: Args<'_>) -> Carried {
+    pub(crate) async fn wait_for_copies(&self, responder: &mut Responder, args: Args<'_>) -> Carried {
         let copies = match Copies::parse(args) {
             Ok(copies) => copies,
             Err(error) => {
@@ -349,7 +349,7 @@ impl Blocking {
     }
 
     /// Waits while CLIENT PAUSE holds this command back. If its client leaves meanwhile, the session ends.
-    pub(super) async fn wait_out_pause(&mut self, responder: &mut Responder, transaction: &Transaction, row: &CommandSpec) {
+    pub(crate) async fn wait_out_pause(&mut self, responder: &mut Responder, transaction: &Transaction, row: &CommandSpec) {
         let (redis, client) = (responder.redis.clone(), responder.client.clone());
         let has_writes = matches!(row.how, How::Own(Server::Exec)) && transaction.queue.as_ref().is_some_and(|queue| queue.may_write);
         let held = || redis.pause.holds(row, has_writes, redis.common.io.now());
@@ -457,7 +457,7 @@ enum WaitEnd {
 
 /// The input that arrives while a command blocks.
 #[derive(Default)]
-pub(super) struct Behind {
+pub(crate) struct Behind {
     pub bytes: Vec<u8>,
     /// Its part of the core's memory budget, if it is large.
     reservation: Option<Lease>,
@@ -465,7 +465,7 @@ pub(super) struct Behind {
 
 impl Behind {
     /// Buffers input as far as the budget allows, and returns when the client's stream ends.
-    pub(super) async fn take_in(&mut self, common: &Common, conn: &Conn) {
+    pub(crate) async fn take_in(&mut self, common: &Common, conn: &Conn) {
         if self.bytes.len() < UNFINISHED_BYTES_FREE
             && self.reservation.is_none()
             && conn.take_in(&mut self.bytes, UNFINISHED_BYTES_FREE).await
