@@ -187,7 +187,7 @@ pub(crate) async fn tell_functions(redis: &Rc<Redis>) -> Result<Told, EngineErro
 /// Carries out FUNCTION LOAD and the like, where the functions are: the answer.
 /// With a mark, a mirror replays the command.
 pub(crate) async fn change_functions(redis: &Rc<Redis>, words: &OwnedArgs, mark: Option<Mark>) -> Result<Vec<u8>, EngineError> {
-    let _turn = redis.function_changes.turn().await;
+    let _turn = redis.partition.function_changes.turn().await;
     know_functions(redis).await?;
     let (mut out, args) = (Vec::new(), words.args());
     let mut answer = Answer { out: &mut out, is_resp3: false };

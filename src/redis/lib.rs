@@ -8,7 +8,7 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `life`, `node` | what a core calls here; what is called there |
-//! | `session`, `client` | the port: connections, requests, replies, rights |
+//! | `session`, `client`, `port` | the port: connections, requests, replies, rights |
 //! | `partition` | where commands run on data, whoever has sent them |
 //! | `blocking` | clients that wait for data, and how they get it |
 //! | `pubsub` | Pub/Sub, keyspace notifications and client-side caching |
@@ -30,6 +30,7 @@ pub mod jobs;
 mod life;
 pub mod node;
 mod partition;
+mod port;
 mod pubsub;
 mod routing;
 mod sentinel;
@@ -53,7 +54,6 @@ use client::Clients;
 use cores::words::Pairs;
 use jobs::lanes::Lanes;
 use jobs::lanes::LocalLeader;
-use jobs::serve::Guests;
 use pubsub::channels::Channels;
 use pubsub::post::{HOST, Post};
 use ringkv_base::limits::STREAM_INDEXES_VERSION;
@@ -62,7 +62,6 @@ use ringkv_base::time::WallMs;
 use ringkv_cluster::groups::GroupId;
 use ringkv_command::db::CommandError;
 use ringkv_command::table::{CommandSpec, Flag};
-use ringkv_io::signal::Signal;
 use ringkv_io::usage::wall_us;
 use ringkv_keyspace::crossing::Crossing;
 use ringkv_keyspace::databases::Databases;
@@ -71,49 +70,37 @@ use ringkv_keyspace::follower::Follower;
 use ringkv_keyspace::leading::Leading;
 use ringkv_keyspace::places::volume_of;
 use ringkv_keyspace::shared::Shared;
-use ringkv_peers::masters::RecentScans;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::Common;
 use ringkv_script::Scripts;
 use ringkv_wire::resp::Args;
-use routing::coordinator::Contended;
 use settings::Source;
-use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::{Cell, OnceCell};
 use std::rc::{Rc, Weak};
 
-/// One core's part of the Redis port: its databases, its clients, and what they wait for or subscribe to.
+/// One core's part of the Redis port, or the leader of one group. A single node uses both `port` and `partition`. In a cluster, a core
+/// uses only its `port`, and a leader only its `partition`. The other fields serve both.
 pub struct Redis {
     pub common: Rc<Common>,
     pub databases: Rc<Databases>,
     pub shared: Rc<Shared>,
     pub crossing: Rc<Crossing>,
-    pub(crate) swaps: cores::changes::Swaps,
+    port: port::PortState,
+    partition: partition::state::Partition,
     pub(crate) clients: Rc<Clients>,
     pub(crate) channels: Rc<Channels>,
     /// Which clients cache which keys.
     pub(crate) tracking: pubsub::tracking::Tracking,
-    pub(crate) waiters: blocking::wait::Waiters,
-    /// Calls of native clients.
-    pub(crate) calls: calls::Calls,
+    pub(crate) pause: client::pause::Pause,
     pub(crate) settings: settings::Settings,
     pub figures: Rc<Figures>,
     /// The last answer to TIME.
     told_us: Cell<u64>,
-    /// The Sentinel port has named this node for want of a leader, and subscribers have not heard of one since.
-    is_stand_in: Cell<bool>,
     pub(crate) started_ms: WallMs,
-    function_changes: cores::changes::Changes,
-    /// Expired keys, with the indexes of their databases, of which clients have not been notified yet.
-    expired: RefCell<Vec<(u16, Vec<u8>)>>,
-    has_expired: Signal,
-    pub(crate) pause: client::pause::Pause,
     pub(crate) monitors: stats::monitor::Monitors,
     pub(crate) profiler: stats::measure::Profiler,
     /// Open questions to other cores.
     pub(crate) asked: cores::words::Questions,
-    /// At a node of a cluster: its streams for reads at level `one`.
-    pools: nearest::Pools,
     /// How often the first group has said that the functions have changed.
     functions_forgotten: Cell<u64>,
     /// How many scripts its clients have brought.
@@ -121,20 +108,7 @@ pub struct Redis {
     pub(crate) post: Rc<Post>,
     /// Set at a node of a cluster, whose databases lie at the leaders of their groups.
     pub lanes: Option<Rc<Lanes>>,
-    /// The client sides of the groups that this core leads. Each of them has this one as its host.
-    leaders: RefCell<BTreeMap<GroupId, Weak<Redis>>>,
-    /// At the leader of a group: the lanes that lead here.
-    guests: Guests,
-    /// How many rounds of this core were one read: see `session::round_size`.
-    single_reads: Cell<u64>,
     node: OnceCell<Weak<dyn node::Node>>,
-    host: OnceCell<Weak<Redis>>,
-    contended: Contended,
-    sampler: stats::sampler::Sampler,
-    queues: Rc<blocking::queues::Queues>,
-    consumers: blocking::consumers::Consumers,
-    recent_replies: blocking::replies::Recent,
-    scans: RefCell<RecentScans>,
     feed: feed::Feed,
 }
 
@@ -149,40 +123,24 @@ impl Redis {
         let redis = Redis {
             common: shared.common.clone(),
             crossing: Crossing::new(&databases, leading),
-            swaps: Default::default(),
+            port: Default::default(),
+            partition: Default::default(),
             tracking: pubsub::tracking::Tracking::new(&clients, &channels),
+            pause: Default::default(),
             clients,
             channels,
-            waiters: blocking::wait::Waiters::new(),
-            calls: Default::default(),
             settings: settings::Settings::new(&databases),
             figures: shared.figures.clone(),
             told_us: Cell::new(0),
-            is_stand_in: Cell::new(false),
             started_ms: now_ms,
-            function_changes: Default::default(),
-            expired: RefCell::default(),
-            has_expired: Signal::default(),
-            pause: Default::default(),
             monitors: stats::monitor::Monitors::new(&shared, &post),
             profiler: stats::measure::Profiler::new(&shared),
             asked: cores::words::Questions::default(),
-            pools: nearest::Pools::default(),
             functions_forgotten: Cell::new(0),
             learned: Cell::new(0),
             post,
             lanes,
-            leaders: RefCell::default(),
-            host: OnceCell::new(),
-            guests: Guests::default(),
-            single_reads: Cell::new(0),
             node: OnceCell::new(),
-            contended: Contended::default(),
-            sampler: stats::sampler::Sampler::default(),
-            queues: Rc::default(),
-            consumers: Default::default(),
-            recent_replies: Default::default(),
-            scans: RefCell::default(),
             feed: feed::Feed::default(),
             databases,
             shared,
@@ -194,15 +152,15 @@ impl Redis {
     /// Says who takes the jobs of a group on this core.
     pub fn set_leader(self: &Rc<Redis>, group: GroupId, leader: Option<&Rc<Redis>>) {
         let Some(lanes) = &self.lanes else { return };
-        self.leaders.borrow_mut().remove(&group);
+        self.port.leaders.borrow_mut().remove(&group);
         if let Some(leader) = leader {
-            self.leaders.borrow_mut().insert(group, Rc::downgrade(leader));
-            let host = leader.host.get_or_init(|| Rc::downgrade(self));
+            self.port.leaders.borrow_mut().insert(group, Rc::downgrade(leader));
+            let host = leader.partition.host.get_or_init(|| Rc::downgrade(self));
             leader.post.host.get_or_init(|| host.clone());
         }
         lanes
             .leaders
-            .replace(self.leaders.borrow().iter().map(|(group, leader)| (*group, leader.clone() as Weak<dyn LocalLeader>)).collect());
+            .replace(self.port.leaders.borrow().iter().map(|(group, leader)| (*group, leader.clone() as Weak<dyn LocalLeader>)).collect());
         self.show_scripts_of_leaders();
     }
 
@@ -214,7 +172,7 @@ impl Redis {
     }
 
     fn leader_of(&self, group: GroupId) -> Option<Rc<Redis>> {
-        self.leaders.borrow().get(&group)?.upgrade()
+        self.port.leaders.borrow().get(&group)?.upgrade()
     }
 
     fn node(&self) -> Rc<dyn node::Node> {
@@ -256,11 +214,11 @@ impl Redis {
     }
 
     pub fn leaders(&self) -> Vec<Rc<Redis>> {
-        self.leaders.borrow().values().filter_map(Weak::upgrade).collect()
+        self.port.leaders.borrow().values().filter_map(Weak::upgrade).collect()
     }
 
     fn host(&self) -> Option<Rc<Redis>> {
-        self.host.get()?.upgrade()
+        self.partition.host.get()?.upgrade()
     }
 
     /// A leader on this core follows its monitors.
@@ -299,9 +257,9 @@ impl Redis {
         }
         self.shared.kept.borrow_mut().expire_head(index, key, self.shared.reclaim_ms());
         let is_tracked = || self.tracking.is_on();
-        if self.shared.events.borrow().contains('x') || self.waiters.of(index).has_group_at(key) || is_tracked() {
-            self.expired.borrow_mut().push((index, key.to_vec()));
-            self.has_expired.raise();
+        if self.shared.events.borrow().contains('x') || self.partition.waiters.of(index).has_group_at(key) || is_tracked() {
+            self.partition.expired.borrow_mut().push((index, key.to_vec()));
+            self.partition.has_expired.raise();
         }
     }
 }

@@ -19,7 +19,6 @@ use crate::{Redis, sentinel};
 use ringkv_engine::EngineError;
 use ringkv_engine::Seq;
 use ringkv_io::{Boxed, Class, Listener};
-use ringkv_keyspace::figures::Count;
 use ringkv_peers::Peers;
 use ringkv_runtime::conn::Conn;
 use std::any::Any;
@@ -88,7 +87,7 @@ impl Redis {
         self.clients.on_fulfilled(failure);
         self.channels.send_held();
         match failure {
-            None => self.guests.on_fulfilled(&self.common.engine),
+            None => self.partition.guests.on_fulfilled(&self.common.engine),
             Some(_) => self.stop_leading(),
         }
         self.crossing.on_durable(failure);
@@ -108,7 +107,7 @@ impl Redis {
     /// The number of a native connection among those that have sent calls.
     #[inline]
     pub fn number_of(&self, conn: &Conn) -> u32 {
-        self.calls.number_of(conn)
+        self.port.calls.number_of(conn)
     }
 
     /// Samples the memory in use, for its peak in INFO.
@@ -130,18 +129,18 @@ impl Redis {
     /// record that may be proposed.
     pub fn store_notes(&self, room_bytes: &dyn Fn() -> usize) -> Seq {
         store_scripts(self);
-        self.guests.store_notes(&self.common, room_bytes());
-        self.guests.settle_shortened(&self.common, room_bytes)
+        self.partition.guests.store_notes(&self.common, room_bytes());
+        self.partition.guests.settle_shortened(&self.common, room_bytes)
     }
 
     /// Whether the writes so far may be committed now.
     pub fn may_commit(&self) -> bool {
-        self.guests.may_commit(self.common.io.now())
+        self.partition.guests.may_commit(self.common.io.now())
     }
 
     /// Ends all lanes that lead here.
     pub fn stop_leading(&self) {
-        self.guests.close();
+        self.partition.guests.close();
         self.channels.drop_uncommitted();
     }
 }

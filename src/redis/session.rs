@@ -372,7 +372,7 @@ impl Session {
         client.conn.has_heard.set(true);
         client.asked.set(redis.common.io.now());
         redis.figures.add(Count::BytesIn, bytes as u64);
-        redis.sampler.note(client, reader);
+        redis.port.sampler.note(client, reader);
         client.meter.begin(redis.common.io.now());
         Ok(())
     }

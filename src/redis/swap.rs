@@ -22,13 +22,13 @@ const IS_SPREAD: &str = "ERR a cluster cannot swap a spread database; gather it 
 
 /// A database of this core, or the core that has it. Waits for the end of a swap.
 pub(crate) async fn find_database(redis: &Redis, number: u8) -> Result<Rc<DatabasePart>, u16> {
-    let swaps = &redis.swaps;
+    let swaps = &redis.partition.swaps;
     swaps.over.until(|| swaps.held.borrow().is_empty()).await;
     redis.databases.get(number).cloned().ok_or_else(|| redis.databases.core_of(number))
 }
 
 pub(crate) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Result<Told, EngineError> {
-    let swaps = &redis.swaps;
+    let swaps = &redis.partition.swaps;
     match question {
         SwapQuestion::Swap(one, other) => return Ok(Told { text: swap(redis, one, other, None).await?, ..Told::default() }),
         SwapQuestion::Hold(volume) => {
@@ -47,7 +47,7 @@ pub(crate) async fn answer_swap(redis: &Rc<Redis>, question: SwapQuestion) -> Re
 
 /// Returns the error reply, if there is one. With a mark, a mirror replays the command.
 pub(crate) async fn swap(redis: &Rc<Redis>, one: u8, other: u8, mark: Option<Mark>) -> Result<Vec<u8>, EngineError> {
-    let swaps = &redis.swaps;
+    let swaps = &redis.partition.swaps;
     let _turn = swaps.turns.turn().await;
     let before = redis.databases.volumes();
     let mut both = [one, other].map(|number| before.of(number).expect("the session has checked the numbers"));
@@ -109,7 +109,7 @@ fn tell_volumes(redis: &Redis, volumes: Volumes) {
 /// The databases have these volumes from now on. Who watches a key of a database that was swapped, or waits for one, finds another
 /// database: the transaction fails, and the waiting command begins anew.
 pub(crate) fn adopt_volumes(redis: &Redis, volumes: Volumes) {
-    redis.databases.set_volumes(volumes, |database| redis.waiters.send_away(database.index));
+    redis.databases.set_volumes(volumes, |database| redis.partition.waiters.send_away(database.index));
 }
 
 /// Takes up the table that was stored. Core 0 does so before it serves.

@@ -45,7 +45,7 @@ pub(crate) async fn record_poll(redis: &Rc<Redis>, ticket: &Ticket, (group, cons
             drop(io.spawn(Class::Foreground, keep_storing(redis.clone(), queue.name.clone())));
             Rc::default()
         };
-        let batch = redis.consumers.0.borrow_mut().entry(queue.name.clone()).or_insert_with(begin).clone();
+        let batch = redis.partition.consumers.0.borrow_mut().entry(queue.name.clone()).or_insert_with(begin).clone();
         let exists = queue.summary.borrow().as_ref().and_then(|it| it.0.group(group)).is_some_and(|it| it.consumers.contains(consumer));
         batch.polls.borrow_mut().insert((group.to_vec(), consumer.to_vec()), exists.then(|| io.wall_ms()));
         if !exists {
@@ -64,7 +64,7 @@ pub(crate) async fn record_poll(redis: &Rc<Redis>, ticket: &Ticket, (group, cons
 }
 
 async fn keep_storing(redis: Rc<Redis>, name: KeyName) {
-    let (io, all) = (&redis.common.io, &redis.consumers.0);
+    let (io, all) = (&redis.common.io, &redis.partition.consumers.0);
     loop {
         let batch = all.borrow()[&name].clone();
         if batch.polls.borrow().is_empty() {

@@ -35,22 +35,22 @@ pub(crate) async fn with_permits<P, T>(io: &Io, permits: P, work: impl Future<Ou
 
 /// Puts a client into the queues of its keys.
 pub(crate) fn enqueue(redis: &Rc<Redis>, request: Request) -> Rc<Ticket> {
-    if !redis.queues.has_prober.replace(true) {
+    if !redis.partition.queues.has_prober.replace(true) {
         drop(redis.common.io.spawn(Class::Foreground, keep_probing(redis.clone())));
     }
-    redis.queues.join(request)
+    redis.partition.queues.join(request)
 }
 
 /// Runs as long as a client waits.
 async fn keep_probing(redis: Rc<Redis>) {
-    let (io, queues, permits) = (&redis.common.io, &redis.queues, Budget::new(PROBES_MAX));
+    let (io, queues, permits) = (&redis.common.io, &redis.partition.queues, Budget::new(PROBES_MAX));
     loop {
         let (permit, redis) = (permits.take(1).await, redis.clone());
         match queues.begin_probe() {
             Some(probe) => drop(io.spawn(Class::Foreground, async move {
                 let probed = with_permits(&redis.common.io, permit, Box::pin(run_probe(&redis, &probe.queue))).await;
                 let failed = |stop: Stop| Probed::Failed(Reply::error(&stop.text()));
-                redis.queues.end_probe(probe, probed.unwrap_or_else(failed));
+                redis.partition.queues.end_probe(probe, probed.unwrap_or_else(failed));
             })),
             None if queues.is_empty() => return queues.has_prober.set(false),
             None => queues.work.wait().await,
@@ -72,7 +72,7 @@ async fn run_probe(redis: &Redis, queue: &Rc<Queue>) -> Result<Probed, Stop> {
     let wishes = Wishes { is_silent: true, flag: Some(watch.flag), ..Wishes::default() };
     let ran = Box::pin(redis.crossing.run(&commands, Mode::Shared, wishes)).await?.unwrap_or_default();
     let Ok((summary, has_deadline)) = Summary::decode(&ran.replies) else { return Ok(Probed::Failed(Reply::small(ran.replies))) };
-    let (queues, watched) = (Rc::downgrade(&redis.queues), Rc::downgrade(queue));
+    let (queues, watched) = (Rc::downgrade(&redis.partition.queues), Rc::downgrade(queue));
     watch.touched.on_raise(move || {
         if let Some((queues, queue)) = queues.upgrade().zip(watched.upgrade()) {
             queues.key_changed(&queue);

@@ -77,7 +77,7 @@ impl Round {
             self.wanted_bytes = len;
         }
         if !is_large(len) {
-            return redis.waiters.give(database.index, waiter, receipt, Given::Own(bytes, None));
+            return redis.partition.waiters.give(database.index, waiter, receipt, Given::Own(bytes, None));
         }
         self.made_bytes += len;
         let given = if let Some(signature) = signature_of(&waiter.client, waiter.args.args()) {
@@ -89,7 +89,7 @@ impl Round {
             lease.resize(len);
             Given::Own(bytes, Some(lease))
         };
-        redis.waiters.give(database.index, waiter, receipt, given);
+        redis.partition.waiters.give(database.index, waiter, receipt, given);
     }
 
     /// The reply of an equal reader, if no key has changed since.
@@ -156,7 +156,7 @@ impl Round {
 
 /// Something was written: whoever waits for it takes it now.
 pub(crate) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes) {
-    let lines = redis.waiters.of(database.index);
+    let lines = redis.partition.waiters.of(database.index);
     if lines.is_empty() {
         return;
     }
@@ -168,12 +168,12 @@ pub(crate) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>, writ
 
 /// The same after a change to a whole database.
 pub(crate) fn serve_all_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>) {
-    redis.waiters.of(database.index).all_changed();
+    redis.partition.waiters.of(database.index).all_changed();
     serve_ready(redis, database);
 }
 
 pub(crate) fn serve_ready(redis: &Rc<Redis>, database: &Rc<DatabasePart>) {
-    let lines = redis.waiters.of(database.index);
+    let lines = redis.partition.waiters.of(database.index);
     if lines.is_serving.replace(true) {
         return;
     }
@@ -216,7 +216,7 @@ impl Serving {
                 }
             };
         }
-        redis.waiters.of(database.index).end_loading(&self.key);
+        redis.partition.waiters.of(database.index).end_loading(&self.key);
         serve_ready(&redis, &database);
     }
 
@@ -251,7 +251,7 @@ impl Task for Serving {
     type Done = Option<Obstacle>;
 
     fn try_now(&mut self, attempt: &Attempt, _loads: usize) -> Result<Self::Done, RunError> {
-        let lines = self.redis.waiters.of(self.database.index);
+        let lines = self.redis.partition.waiters.of(self.database.index);
         lines.is_serving.set(true);
         let served = serve_key(&self.redis, &self.database, &self.key, attempt, &mut self.round);
         lines.is_serving.set(false);
@@ -273,7 +273,7 @@ impl Task for Serving {
         let waiter = self.stopped.as_ref().expect("only a client's command is long");
         let program = Portion::of(&[Step { run: Work::Waiting(waiter.run), args: waiter.args.args() }]);
         let is_resp3 = waiter.client.about.borrow().is_resp3;
-        let (lines, changes) = (redis.waiters.of(database.index), Cell::new(None));
+        let (lines, changes) = (redis.partition.waiters.of(database.index), Cell::new(None));
         // Called when it has its turn.
         let is_needless = || {
             changes.set(Some(lines.changes.get()));
@@ -295,7 +295,7 @@ impl Task for Serving {
 
 /// Serves those who wait at a key, as long as there is something for them.
 fn serve_key(redis: &Rc<Redis>, database: &Rc<DatabasePart>, key: &[u8], attempt: &Attempt, round: &mut Round) -> Result<(), Obstacle> {
-    let lines = redis.waiters.of(database.index);
+    let lines = redis.partition.waiters.of(database.index);
     // Several groups may wait at a stream. Their offers are under way together.
     let mut awaited = None;
     for wish in lines.wishes(key) {
@@ -308,7 +308,7 @@ fn serve_key(redis: &Rc<Redis>, database: &Rc<DatabasePart>, key: &[u8], attempt
                 break;
             }
             if let Some((receipt, reply)) = round.reply_for(lines, &waiter) {
-                redis.waiters.give(database.index, &waiter, receipt, Given::Shared(reply));
+                redis.partition.waiters.give(database.index, &waiter, receipt, Given::Shared(reply));
                 continue;
             }
             if round.made_bytes > MADE_BYTES_MAX {
@@ -389,7 +389,7 @@ fn serve(
     attempt: &Attempt,
     round: &mut Round,
 ) -> Result<bool, RunError> {
-    let changes = redis.waiters.of(database.index).changes.get();
+    let changes = redis.partition.waiters.of(database.index).changes.get();
     if waiter.empty_at.get() == Some(changes) {
         return Ok(false);
     }
@@ -429,14 +429,14 @@ fn has_room(waiter: &Waiter, bytes: usize) -> bool {
 
 /// The command needs a key of another partition or room for its reply, or its offer has lapsed. Its session runs it again.
 fn send_away(redis: &Redis, database: &DatabasePart, waiter: &Waiter) {
-    redis.waiters.remove(database.index, waiter);
+    redis.partition.waiters.remove(database.index, waiter);
     waiter.send_away();
 }
 
 fn give_error(redis: &Redis, database: &DatabasePart, waiter: &Waiter, error: &EngineError) {
     // It may have given up meanwhile.
     if waiter.is_in_line.get() {
-        redis.waiters.give(
+        redis.partition.waiters.give(
             database.index,
             waiter,
             Receipt::FULFILLED,

@@ -198,11 +198,13 @@ impl AtKey {
     }
 }
 
-impl Waiters {
-    pub(crate) fn new() -> Waiters {
+impl Default for Waiters {
+    fn default() -> Waiters {
         Waiters { databases: (0..INDEXES).map(|_| OnceCell::new()).collect(), last_turn: Cell::new(0), count: Cell::new(0) }
     }
+}
 
+impl Waiters {
     #[inline]
     pub(crate) fn of(&self, index: u16) -> &Lines {
         self.databases[usize::from(index)].get_or_init(Box::default)

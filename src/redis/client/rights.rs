@@ -41,7 +41,7 @@ pub fn end_forbidden(redis: &Redis) {
         let namespace = redis.common.node.redis().strict.name_of(about.database);
         redis.common.users.check(about.user, AclRequest { row, args: words.args(), namespace: namespace.as_deref() }).is_err()
     };
-    redis.databases.all().for_each(|database| redis.waiters.send_away_if(database.index, is_forbidden));
+    redis.databases.all().for_each(|database| redis.partition.waiters.send_away_if(database.index, is_forbidden));
 }
 
 /// The client's user exists, and may have all that the client has subscribed to.

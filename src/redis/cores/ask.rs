@@ -30,7 +30,7 @@ impl Redis {
             Word::Ask { ticket, question } => self.answer_core(from, ticket, question),
             Word::Told { ticket, told } => self.asked.told(ticket, told),
             Word::Operator(word) => hear_operator(self, from, word),
-            Word::Ended { connection } => self.calls.end_waiting(from as u16, connection),
+            Word::Ended { connection } => self.port.calls.end_waiting(from as u16, connection),
             Word::Message { kind, channel, text } => drop(self.channels.deliver(kind, &channel, &text, Receipt::FULFILLED)),
             Word::Missed => self.on_gap(true),
             Word::For(visitor, word) => self.hear_for(visitor, *word),

@@ -30,8 +30,8 @@ impl<'a> ReadyPop<'a> {
         (is_pop && is_new_and_plain && wait_seconds(&args[args.len() - 1]).is_ok()).then_some(())?;
         let database = redis.databases.get(commands.number).filter(|database| database.is_spread() && database.turns.admits(true))?;
         let keys: Vec<_> = wishes_of(row, args, args).into_iter().map(|(key, _)| key).collect();
-        let is_ready = redis.queues.has_backlog(commands.number, keys.iter().map(Vec::as_slice))
-            && !keys.iter().any(|key| redis.waiters.of(database.index).has_line_at(key))
+        let is_ready = redis.partition.queues.has_backlog(commands.number, keys.iter().map(Vec::as_slice))
+            && !keys.iter().any(|key| redis.partition.waiters.of(database.index).has_line_at(key))
             && database.room.is_enough(redis.shared.limit.get())
             && redis.common.may_write(pace::cost(args.span_bytes(), 1));
         is_ready.then_some(ReadyPop { database, keys })

@@ -129,7 +129,7 @@ impl Running {
         let (redis, commands) = (&self.redis, &self.job.commands);
         let Some(ReadyPop { database, keys }) = ReadyPop::of(redis, &self.job).filter(|_| !self.is_gone()) else { return false };
         if !together::run(self).await || self.progress.borrow().answered.replies.ends.is_empty() {
-            redis.queues.end_backlog(keys.iter().map(Vec::as_slice));
+            redis.partition.queues.end_backlog(keys.iter().map(Vec::as_slice));
             return self.guest.is_closed();
         }
         let (action, receipt) = (commands.rows[0].action, self.progress.borrow().answered.replies.receipt);

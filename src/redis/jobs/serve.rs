@@ -339,18 +339,18 @@ impl LocalGuest for Guest {
 
 impl Guest {
     fn open(redis: &Rc<Redis>, hello: Hello, lane: Option<Weak<Lane>>) -> Option<Rc<Guest>> {
-        (!redis.guests.is_closed.get()).then_some(())?;
+        (!redis.partition.guests.is_closed.get()).then_some(())?;
         let (notes, clock) = (RefCell::new(Notes::new(hello.id)), LaneClock::at_leader(&redis.shared));
         let guest = Rc::new(Guest { redis: Rc::downgrade(redis), lane, notes, clock, ..Guest::default() });
         let earlier: Vec<_> =
-            redis.guests.all.borrow().iter().filter(|guest| hello.earlier.contains(&guest.notes.borrow().id)).cloned().collect();
+            redis.partition.guests.all.borrow().iter().filter(|guest| hello.earlier.contains(&guest.notes.borrow().id)).cloned().collect();
         earlier.iter().for_each(|guest| guest.close());
-        redis.guests.all.borrow_mut().retain(|guest| !guest.is_closed() || redis.guests.is_at_work(guest));
-        redis.guests.all.borrow_mut().push(guest.clone());
+        redis.partition.guests.all.borrow_mut().retain(|guest| !guest.is_closed() || redis.partition.guests.is_at_work(guest));
+        redis.partition.guests.all.borrow_mut().push(guest.clone());
         let (common, loading) = (redis.common.clone(), guest.clone());
         drop(redis.common.io.spawn(Class::Foreground, async move {
             // The notes of this leader's own connections are complete once their jobs have ended.
-            while earlier.iter().any(|guest| guest.redis.upgrade().is_some_and(|redis| redis.guests.is_at_work(guest))) {
+            while earlier.iter().any(|guest| guest.redis.upgrade().is_some_and(|redis| redis.partition.guests.is_at_work(guest))) {
                 common.io.sleep(AT_WORK_PAUSE).await;
             }
             match notes::load(&common, &hello).await {
@@ -368,7 +368,7 @@ impl Guest {
             return self.start(redis, number, job, progress, is_repeated);
         }
         if !is_repeated
-            && let claims = Claims::new(&redis.guests.claimed, &redis.common, &job)
+            && let claims = Claims::new(&redis.partition.guests.claimed, &redis.common, &job)
             && let Some(verdicts) = claims.peek(&redis.common)
         {
             return self.start_screened(redis.clone(), number, claims.screen(job, &verdicts, &redis.common), progress);
@@ -382,7 +382,7 @@ impl Guest {
         if self.noted.borrow().as_ref().is_some_and(|noted| noted.contains_key(&number)) {
             return self.start(redis, number, job, progress, true);
         }
-        let claims = Claims::new(&redis.guests.claimed, &redis.common, &job);
+        let claims = Claims::new(&redis.partition.guests.claimed, &redis.common, &job);
         match claims.load(&redis.common).await {
             Ok(verdicts) if !self.is_closed() => {
                 self.start_screened(redis.clone(), number, claims.screen(job, &verdicts, &redis.common), progress)
@@ -469,7 +469,7 @@ impl Guest {
         last: &'a mut LastNote,
     ) {
         if !self.notes.borrow().is_due() {
-            redis.guests.noting.borrow_mut().push(self.clone());
+            redis.partition.guests.noting.borrow_mut().push(self.clone());
         }
         let logged_bytes_max = stress::size(Size::Reply, if self.lane.is_some() { NEAR_NOTE_BYTES_MAX } else { ROUND_ANSWER_BYTES_MAX });
         if let Some((ends, bytes)) = replies
@@ -505,7 +505,7 @@ impl Guest {
         let (time, owed) = (time_to_send(replies.bytes.len()), self.unconfirmed.replies());
         self.unconfirmed.add_replies();
         self.send(FromLeader::Keep { number, replies });
-        let (awaited, until) = (&mut *redis.guests.awaited.borrow_mut(), &redis.guests.awaited_until);
+        let (awaited, until) = (&mut *redis.partition.guests.awaited.borrow_mut(), &redis.partition.guests.awaited_until);
         if awaited.is_empty() {
             until.set(redis.common.io.now().plus(CONFIRMED_WITHIN));
         }
@@ -545,7 +545,7 @@ impl Guest {
             return self.send_done(number, progress);
         }
         if self.held.borrow().is_empty() {
-            redis.guests.holding.borrow_mut().push(self.clone());
+            redis.partition.guests.holding.borrow_mut().push(self.clone());
         }
         self.held.borrow_mut().push((number, progress));
     }

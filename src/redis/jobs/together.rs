@@ -85,14 +85,14 @@ fn queue_of(redis: &Rc<Redis>, sort: Sort) -> RefMut<'_, VecDeque<Member>> {
         drop(redis.common.io.spawn(Class::Foreground, keep_running(redis.clone(), sort)));
         VecDeque::new()
     };
-    RefMut::map(redis.guests.together.waiting.borrow_mut(), |all| all.entry(sort).or_insert_with(begin))
+    RefMut::map(redis.partition.guests.together.waiting.borrow_mut(), |all| all.entry(sort).or_insert_with(begin))
 }
 
 /// The next commands, up to one that is large or names a partition without a leader.
 fn member_of(running: &Rc<Running>) -> Member {
     let (redis, commands, first) = (&running.redis, &running.job.commands, running.next_unit().start);
     let mut member = Member { running: Rc::downgrade(running), rows: first..first, bytes: 0 };
-    let rows_max = ROWS_MAX - running.redis.guests.together.shortened.get();
+    let rows_max = ROWS_MAX - running.redis.partition.guests.together.shortened.get();
     while member.rows.end < commands.rows.len() {
         let unit = commands.unit_at(member.rows.end);
         let steps = commands.program.steps(steps_of(&unit));
@@ -119,14 +119,14 @@ fn work_of(work: Work, commands: usize) -> Work {
 }
 
 async fn keep_running(redis: Rc<Redis>, sort: Sort) {
-    let (io, together, restarts) = (&redis.common.io, &redis.guests.together, Rc::new(Cell::new(0)));
+    let (io, together, restarts) = (&redis.common.io, &redis.partition.guests.together, Rc::new(Cell::new(0)));
     while let Some(members) = together.next_batch(sort) {
         let (redis, ended) = (redis.clone(), Rc::new(Signal::new()));
         let (end, raised, restarts) = (ended.wait(), ended.clone(), restarts.clone());
         drop(io.spawn(Class::Foreground, async move {
             let outcome = run_batch(&redis, sort, &members, restarts.get() < RESTARTS_MAX).await;
             restarts.update(|count| if matches!(outcome, Ended::Outgrown) { count + 1 } else { 0 });
-            redis.guests.together.settle(&redis, sort, members, outcome);
+            redis.partition.guests.together.settle(&redis, sort, members, outcome);
             // Until then, the next batch would only meet the locks of this one.
             if let Ended::Ran { receipt, .. } = outcome
                 && sort.writes
@@ -225,7 +225,7 @@ async fn run_batch(redis: &Redis, sort @ Sort { number, is_resp3, writes }: Sort
     let (account, allowances) = (&redis.common.admit.account, members.iter().map(|(running, _)| running.job.commands.reply_bytes_max()));
     let allowance = allowances.fold(units.len().saturating_sub(members.len()) * free_reply_bytes(), usize::saturating_add);
     let has_room = &|bytes| bytes <= allowance && account.fits(Stage::JobReply, bytes);
-    let is_lost = &|| may_grow && writes && redis.guests.together.would_double(sort, (count, bytes));
+    let is_lost = &|| may_grow && writes && redis.partition.guests.together.would_double(sort, (count, bytes));
     let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost, has_room, units: &units };
     let mut crossing = pin!(redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, Wishes::default()));
     let (mut ns, mut has_effect) = (0, false);

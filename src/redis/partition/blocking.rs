@@ -150,19 +150,19 @@ impl Blocking {
             waiter.give(receipt, answer);
         } else {
             client.apply_cancel();
-            redis.waiters.add(database.index, &waiter);
+            redis.partition.waiters.add(database.index, &waiter);
             // The command may have run in another partition, where something has come since.
             let has_moved = !crosses && (database.map().epoch != epoch || !waiter.keys().all(|key| database.owns(key)));
             waiter.is_sent_away.set(has_moved || matches!(tried, Tried::Silent));
         }
         if matches!(tried, Tried::Behind) {
-            redis.waiters.of(database.index).these_changed(&waiter);
+            redis.partition.waiters.of(database.index).these_changed(&waiter);
             serve_ready(&redis, &database);
         }
         let (waiting, held) = (Waiting { until, words: args.is(0, "xread").then(|| words.args()) }, ticket.clone());
         let claiming = keep_claiming(&redis, &database, &waiter, held.as_deref());
         let Either::One(end) = either(self.wait(executor, &waiter, waiting, &mut ticket), claiming).await;
-        redis.waiters.remove(database.index, &waiter);
+        redis.partition.waiters.remove(database.index, &waiter);
         if matches!(end, WaitEnd::SentAway) {
             (self.again, self.ticket) = (Some(Restart { words, until }), ticket);
         }
@@ -193,7 +193,7 @@ impl Blocking {
         wishes: &[(Vec<u8>, Wish)],
     ) -> Result<Tried, SessionError> {
         let (redis, bytes) = (executor.redis.clone(), row.is_write.then_some(args.bytes()));
-        let lines = redis.waiters.of(executor.database.index);
+        let lines = redis.partition.waiters.of(executor.database.index);
         // Clients that blocked earlier are served first. A reader takes nothing from them.
         let has_others_before = || row.is_write && !self.has_accepted && lines.are_loading(wishes);
         let ran = executor.run_unless(&has_others_before, false, Steps::Few(&[Step { run: Work::Pure(run), args }]), bytes).await?;

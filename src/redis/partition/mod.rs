@@ -5,6 +5,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `entry`, `executor` | what each kind of command needs; how commands on keys run |
+//! | `state` | blocked clients, expired keys, and the lanes that lead here |
 //! | `job` | the units of a job that must wait |
 //! | `routing`, `selecting` | which part has the keys; which database the client has |
 //! | `transaction`, `exec` | the state of MULTI and WATCH; EXEC |
@@ -20,5 +21,6 @@ mod migrate;
 mod queueing;
 pub(crate) mod routing;
 pub(crate) mod selecting;
+pub(crate) mod state;
 pub(crate) mod transaction;
 mod whole;

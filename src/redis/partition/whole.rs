@@ -28,7 +28,7 @@ pub(crate) async fn whole(executor: &mut CommandRunner<'_>, what: Server, args: 
         if what == Server::Scan
             && let Ok(options) = ScanOptions::parse(args, 1)
         {
-            redis.scans.borrow_mut().note(share, options.cursor, redis.common.io.now());
+            redis.partition.scans.borrow_mut().note(share, options.cursor, redis.common.io.now());
         }
     }
     let share = share.as_ref();

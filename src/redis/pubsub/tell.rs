@@ -53,7 +53,7 @@ impl Observer for Redis {
 
     fn moved(&self, database: &DatabasePart, places: &Range<u64>) {
         self.tracking.moved(places, |key| !database.owns(key));
-        self.waiters.send_away_if(database.index, |waiter| !waiter.keys().all(|key| database.owns(key)));
+        self.partition.waiters.send_away_if(database.index, |waiter| !waiter.keys().all(|key| database.owns(key)));
     }
 
     fn has_read(&self, client: u64, key: &[u8]) {
@@ -61,7 +61,7 @@ impl Observer for Redis {
     }
 
     fn is_awaited(&self, index: u16, writes: &Writes) -> bool {
-        let lines = self.waiters.of(index);
+        let lines = self.partition.waiters.of(index);
         !lines.is_empty() && writes.rows().iter().any(|write| write.space == Space::Keys && lines.has_line_at(&write.key))
     }
 
@@ -142,20 +142,24 @@ fn publish_commit(redis: &Redis, number: u8, writes: &Writes, receipt: Receipt) 
 /// Notifies clients of expired keys, until the core ends.
 pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
     while !redis.common.is_ending() {
-        redis.has_expired.until(|| !redis.expired.borrow().is_empty()).await;
+        redis.partition.has_expired.until(|| !redis.partition.expired.borrow().is_empty()).await;
         // CLIENT PAUSE also holds these notifications back, unless there are too many.
-        let are_few = |_: &Mono| redis.expired.borrow().len() < EXPIRED_MAX;
+        let are_few = |_: &Mono| redis.partition.expired.borrow().len() < EXPIRED_MAX;
         let paused = redis.host().unwrap_or_else(|| redis.clone());
         while let Some(until) = paused.pause.until(redis.common.io.now()).filter(are_few) {
-            let changed = race(paused.pause.changed.wait(), redis.has_expired.wait());
+            let changed = race(paused.pause.changed.wait(), redis.partition.has_expired.wait());
             race(changed, redis.common.io.sleep_until(until)).await;
         }
         let flow = redis.post.flow();
-        for (index, key) in redis.expired.take() {
-            race(flow.until(|window| !window.is_full()), redis.has_expired.until(|| redis.expired.borrow().len() >= EXPIRED_MAX)).await;
+        for (index, key) in redis.partition.expired.take() {
+            race(
+                flow.until(|window| !window.is_full()),
+                redis.partition.has_expired.until(|| redis.partition.expired.borrow().len() >= EXPIRED_MAX),
+            )
+            .await;
             redis.tracking.changed(vec![key.clone()], 0, Receipt::FULFILLED);
             if let Some(database) = redis.databases.at(index) {
-                redis.waiters.of(index).changed(&key, false);
+                redis.partition.waiters.of(index).changed(&key, false);
                 serve_ready(redis, database);
                 tell_events(redis, database.number.get(), &[Event { class: Class::Expired, name: "expired", key }], Receipt::FULFILLED);
             }

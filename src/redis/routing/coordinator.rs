@@ -118,7 +118,7 @@ impl Redis {
             let own = lanes.led_group_of(map);
             let is_led =
                 |group| map.target().partitions().iter().any(|one| group_of(*one) == group) && lanes.watcher.of(group).leader().is_some();
-            let contended = writes.then(|| self.contended.group_for(&keys, |key| group_of_key(&key), is_led)).flatten();
+            let contended = writes.then(|| self.port.contended.group_for(&keys, |key| group_of_key(&key), is_led)).flatten();
             let heavy = || self.leader_of(own?)?.crossing.heavy_keys.borrow_mut().heaviest(&keys).as_ref().map(group_of_key);
             let near =
                 || own.filter(|_| !writes).or_else(|| first.into_iter().chain(second).chain(groups).find(|group| lanes.leads(*group)));

@@ -97,7 +97,7 @@ pub fn read<'a>(
 
 async fn ask(redis: &Redis, first: &Rc<LeaderWatcher>, (group, node): (GroupId, u64), question: &[u8]) -> Option<Vec<u8>> {
     let new = || Rc::new(Pool { turns: Budget::new(STREAMS_MAX), idle: RefCell::default() });
-    let pool = redis.pools.borrow_mut().entry((group, node)).or_insert_with(new).clone();
+    let pool = redis.port.pools.borrow_mut().entry((group, node)).or_insert_with(new).clone();
     let _turn = pool.turns.take(1).await;
     let idle = std::iter::from_fn(|| pool.idle.borrow_mut().pop()).find(|line| !first.io.has_ended(&line.socket));
     let mut line = match idle {

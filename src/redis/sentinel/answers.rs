@@ -130,7 +130,7 @@ impl<'a> Sentinel<'a> {
     /// The master, for a client that will connect to it.
     fn name_master(&self) -> Result<&Instance, String> {
         if self.view.leader.is_none() {
-            self.redis.is_stand_in.set(true);
+            self.redis.port.is_stand_in.set(true);
         }
         self.view.master.as_ref().map_err(|why| format!("MASTERDOWN {why}"))
     }

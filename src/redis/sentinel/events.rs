@@ -50,7 +50,7 @@ pub(crate) async fn keep_telling(redis: Rc<Redis>) {
     let (mut told, mut had_master) = (Told::default(), false);
     while !redis.common.is_closing() {
         let view = View::of(&redis, redis.common.node.listen_ip());
-        let was_stand_in = view.leader.is_some() && redis.is_stand_in.take();
+        let was_stand_in = view.leader.is_some() && redis.port.is_stand_in.take();
         let events = told.update(&redis.common.node.redis().sentinel.name, &view, was_stand_in);
         if !events.is_empty() {
             subscribers(&redis).for_each(|client| tell(&client, &events));

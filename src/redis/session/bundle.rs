@@ -170,7 +170,7 @@ impl Pipeline {
             return 0;
         }
         // The keyspace refuses a bundle that writes an awaited key. The likely keys show most of those without running it.
-        let lines = redis.waiters.of(database.index);
+        let lines = redis.partition.waiters.of(database.index);
         if kind == Bundle::Writes && !lines.is_empty() && steps.iter().any(|step| lines.has_line_at(step.args.likely_key())) {
             return 0;
         }

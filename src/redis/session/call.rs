@@ -87,7 +87,7 @@ pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call
             return redis.common.fail(&ticket, ErrorCode::Unauthorized, NO_PASSWORD);
         }
         origin => {
-            let connection = if let Origin::Connection(conn) = origin { redis.calls.number_of(conn) } else { 0 };
+            let connection = if let Origin::Connection(conn) = origin { redis.port.calls.number_of(conn) } else { 0 };
             let owner = core_for(redis, origin, database);
             if owner != redis.common.core() {
                 let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
@@ -101,7 +101,7 @@ pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call
     if let [CANCEL, id] = words
         && let Ok(id) = <[u8; 8]>::try_from(*id)
     {
-        let was_waiting = redis.calls.cancel(lane, u64::from_le_bytes(id));
+        let was_waiting = redis.port.calls.cancel(lane, u64::from_le_bytes(id));
         return redis.common.answer(&ticket, &Reply::Called(vec![Item::Number(was_waiting.into())].into()));
     }
     let args: OwnedArgs = words.iter().copied().collect();
@@ -118,7 +118,7 @@ fn core_for(redis: &Redis, origin: &Origin, database: u8) -> u16 {
         return here;
     }
     let (Origin::Connection(conn), Some(part)) = (origin, redis.databases.get(database)) else { return home };
-    let (mut staying, name) = (redis.calls.staying.borrow_mut(), (conn.calls_as.get(), database));
+    let (mut staying, name) = (redis.port.calls.staying.borrow_mut(), (conn.calls_as.get(), database));
     if conn.pending() <= 1 {
         _ = if part.is_spread() { staying.insert(name) } else { staying.remove(&name) };
     }
@@ -157,7 +157,7 @@ fn pass_call_on(redis: &Redis, owner: u16, ticket: Ticket, (form, body): (Form, 
 }
 
 fn begin_call(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
-    let is_first = !redis.calls.lanes.borrow().contains_key(&lane);
+    let is_first = !redis.port.calls.lanes.borrow().contains_key(&lane);
     if is_first {
         run_at_once(redis, lane.database, &mut job);
         if show_at_once(redis, &job) {
@@ -172,12 +172,12 @@ fn begin_call(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
         };
     }
     job._bytes = redis.common.keep(&job.ticket, job.args.args().bytes());
-    redis.calls.lanes.borrow_mut().entry(lane).or_default().push_back(job);
+    redis.port.calls.lanes.borrow_mut().entry(lane).or_default().push_back(job);
     if is_first {
         let (io, redis) = (&redis.common.io, redis.clone());
         drop(io.spawn(Class::Foreground, async move {
-            while let Some(job) = redis.calls.next(lane) {
-                work_off(&redis, lane, job, &|| redis.calls.has_ended(lane)).await;
+            while let Some(job) = redis.port.calls.next(lane) {
+                work_off(&redis, lane, job, &|| redis.port.calls.has_ended(lane)).await;
                 redis.common.admit.end();
             }
         }));
@@ -270,7 +270,7 @@ async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job, has_ended: &dyn F
         if has_ended() {
             client.conn.close();
         }
-        let mut patient = redis.calls.patient.borrow_mut();
+        let mut patient = redis.port.calls.patient.borrow_mut();
         patient.retain(|(.., client)| client.strong_count() > 0);
         patient.push((lane, id, Rc::downgrade(&client)));
         drop(redis.common.io.spawn(Class::Foreground, running));
@@ -370,7 +370,7 @@ async fn show(redis: &Rc<Redis>, mut job: Job) {
             Ok(_room) => redis.common.answer_frame(&job.ticket, frames, true),
         };
     };
-    let calls = &redis.calls;
+    let calls = &redis.port.calls;
     let number = calls.last_kept.get() + 1;
     calls.last_kept.set(number);
     let bytes = frames.len();
@@ -386,8 +386,8 @@ async fn show(redis: &Rc<Redis>, mut job: Job) {
 /// The connection of another core has room for an answer that waits here.
 fn give_kept(redis: &Redis, ticket: &Ticket, call: &Call<'_>) {
     let number = call.words.first().and_then(|name| Some(u64::from_le_bytes((*name).try_into().ok()?)));
-    let frames = number.and_then(|number| redis.calls.kept.borrow_mut().remove(&number));
-    redis.calls.fetched.raise();
+    let frames = number.and_then(|number| redis.port.calls.kept.borrow_mut().remove(&number));
+    redis.port.calls.fetched.raise();
     match frames {
         Some(frames) => redis.common.answer_frame(ticket, frames, true),
         None => redis.common.unknown(ticket, Version::ZERO, NO_ROOM),
@@ -400,8 +400,8 @@ pub fn end_calls(redis: &Redis, conn: &Conn) {
     if connection == 0 {
         return;
     }
-    redis.calls.staying.borrow_mut().extract_if((connection, 0)..=(connection, u8::MAX), |_| true).for_each(drop);
-    redis.calls.end_waiting(redis.common.core(), connection);
+    redis.port.calls.staying.borrow_mut().extract_if((connection, 0)..=(connection, u8::MAX), |_| true).for_each(drop);
+    redis.port.calls.end_waiting(redis.common.core(), connection);
     for core in (0..redis.common.mailbox.cores()).filter(|core| *core != usize::from(redis.common.core())) {
         Word::Ended { connection }.send(&redis.common, core);
     }

@@ -50,7 +50,7 @@ pub(super) fn check_rights(redis: &Redis, user: UserId, args: Args<'_>) -> Done 
 
 /// At the first host: `CUT BEGIN FEED`. The functions do not change meanwhile.
 pub(crate) async fn begin_base(redis: &Rc<Redis>) -> Result<Vec<u8>, CommandError> {
-    let (_turn, mut out) = (redis.function_changes.turn().await, Vec::new());
+    let (_turn, mut out) = (redis.partition.function_changes.turn().await, Vec::new());
     know_functions(redis).await.map_err(|error| storage_error(&error))?;
     let functions = redis.scripts()?.libraries().unwrap_or_default().dump();
     let maps = redis.databases.changed_maps();

@@ -119,7 +119,7 @@ impl Session {
         }
         round.planned.clear();
         round.begins_crossing = false;
-        round.size.begin(self.redis.single_reads.get());
+        round.size.begin(self.redis.port.single_reads.get());
         while !round.is_full()
             && let Some((row, args)) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)
             && let Some(key) = only_key(row, args)
@@ -138,8 +138,8 @@ impl Session {
             }
         }
         let is_single_read = is_far && matches!(self.round.planned[..], [(row, _)] if row.has_flag(Flag::ReadOnly));
-        self.redis.single_reads.update(|reads| reads + u64::from(is_single_read));
-        self.round.size.end(self.redis.single_reads.get());
+        self.redis.port.single_reads.update(|reads| reads + u64::from(is_single_read));
+        self.round.size.end(self.redis.port.single_reads.get());
         self.round.planned.len() > usize::from(!is_far)
     }
 

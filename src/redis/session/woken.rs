@@ -43,13 +43,13 @@ impl Responder {
         if !is_large(len) || replies.ends.len() != 1 || bytes.starts_with(b"-") {
             return;
         }
-        let known = redis.recent_replies.find(bytes).filter(|_| self.replies_directly());
+        let known = redis.port.recent_replies.find(bytes).filter(|_| self.replies_directly());
         if let Some(carried) = carried.filter(|_| known.is_none()) {
             (replies.bytes, replies.ends[0]) = (Rc::unwrap_or_clone(carried), len);
         }
         let add = || {
             let lease = account.try_reserve(Stage::Reply, len)?;
-            Some(redis.recent_replies.add(std::mem::take(&mut replies.bytes), lease))
+            Some(redis.port.recent_replies.add(std::mem::take(&mut replies.bytes), lease))
         };
         if self.replies_directly()
             && let Some(shared) = known.or_else(add)

@@ -23,11 +23,11 @@ pub(crate) fn core_facts(redis: &Redis) -> Facts {
     let memory = core_memory(redis);
     let (figures, databases) = (&redis.figures, &redis.databases);
     let clients = redis.clients.all();
-    let blocked_here = redis.waiters.count() + redis.feed.blocked_count();
+    let blocked_here = redis.partition.waiters.count() + redis.feed.blocked_count();
     let waiting = if redis.lanes.is_some() { clients.iter().filter(|it| it.is_waiting.get()).count() } else { blocked_here };
     figures.note_memory(memory.total());
     let (tracked_keys, tracked_items) = redis.tracking.sizes();
-    let (blocking_keys, group_keys) = redis.waiters.keys();
+    let (blocking_keys, group_keys) = redis.partition.waiters.keys();
     let mut facts = Facts {
         core: databases.here(),
         crossings: redis.crossing.tally.borrow().clone(),

@@ -63,7 +63,7 @@ impl Sampler {
 impl Redis {
     /// The core calls this each time that it publishes its figures.
     pub fn activity(&self) -> Activity {
-        let (sampler, now) = (&self.sampler, self.common.io.now());
+        let (sampler, now) = (&self.port.sampler, self.common.io.now());
         if now.since(sampler.faded_at.get()) >= FADE_EVERY {
             sampler.faded_at.set(now);
             sampler.activity.borrow_mut().fade();
