@@ -10,12 +10,13 @@ use crate::feed::Recorder;
 use ringkv_base::prng::Prng;
 use ringkv_io::sim::{CrashSite, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, Io, Socket, SocketAddr, within};
+use ringkv_io::{Class, Io, Socket, SocketAddr};
 use ringkv_wire::call::AnswerEnds;
 use ringkv_wire::resp::Answer;
 use shapes::Shape;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -235,18 +236,35 @@ impl Talk {
 
     /// The bytes of so many replies, or none if the connection ended before all had come.
     pub(super) async fn receive(&self, count: usize) -> Option<Vec<Vec<u8>>> {
-        let (mut bytes, mut answers, mut at, mut ends) = (self.unread.take(), Vec::new(), 0, AnswerEnds::default());
-        while answers.len() < count {
+        let mut bytes = self.unread.take();
+        let replies = self.read_into(&mut bytes, count, Some(PATIENCE)).await?;
+        self.unread.set(bytes.split_off(replies.last().map_or(0, |last| last.end)));
+        Some(replies.into_iter().map(|reply| bytes[reply].to_vec()).collect())
+    }
+
+    /// Sends any bytes, and waits for so many replies. Returns all that has come meanwhile, also beyond them.
+    pub(super) async fn exchange(&self, request: &[u8], count: usize, patience: Option<Duration>) -> Option<Vec<u8>> {
+        self.io.send(&self.socket, request.to_vec()).await.ok()?;
+        let mut bytes = Vec::new();
+        self.read_into(&mut bytes, count, patience).await.map(|_| bytes)
+    }
+
+    /// Receives until `bytes` hold so many replies, and returns their places. `patience` limits the wait for each chunk.
+    async fn read_into(&self, bytes: &mut Vec<u8>, count: usize, patience: Option<Duration>) -> Option<Vec<Range<usize>>> {
+        let (mut replies, mut at, mut ends) = (Vec::new(), 0, AnswerEnds::default());
+        while replies.len() < count {
             if let Some(len) = ends.next(&bytes[at..]) {
-                answers.push(bytes[at..at + len].to_vec());
+                replies.push(at..at + len);
                 at += len;
                 continue;
             }
-            let chunk = within(&self.io, self.io.now().plus(PATIENCE), self.io.receive_chunk(&self.socket)).await?.ok()??;
-            bytes.extend_from_slice(&chunk);
+            let chunk = match patience {
+                Some(patience) => self.io.within(patience, self.io.receive_chunk(&self.socket)).await?,
+                None => self.io.receive_chunk(&self.socket).await,
+            };
+            bytes.extend_from_slice(&chunk.ok()??);
         }
-        self.unread.set(bytes.split_off(at));
-        Some(answers)
+        Some(replies)
     }
 }
 
@@ -311,20 +329,18 @@ async fn work(io: Io, address: SocketAddr, shared: Rc<Shared>, mut prng: Prng, s
 /// anything meanwhile. In the next it adds one to a number that it watches, unless the other one was first.
 async fn transact(io: Io, address: SocketAddr, shared: Rc<Shared>, mut prng: Prng) {
     let Some(talk) = Talk::open(&io, address).await else { return };
-    let asked = |number: u64| ["multi", &format!("dump k{number}"), "dbsize", &format!("dump k{number}"), "exec"].map(str::to_owned);
     loop {
-        let lines = asked(prng.below(KEYS));
-        let sent: Vec<Vec<String>> = lines.iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect();
+        let dump = format!("dump k{}", prng.below(KEYS));
+        let sent = lines(&["multi", &dump, "dbsize", &dump, "exec"]);
         let Some(seen) = talk.ask(&sent).await.and_then(|mut answers| answers.pop()) else { return };
         // An absent key has no strings.
         if seen.len() == 2 || seen.len() == 3 && seen[0] != seen[2] {
-            shared.torn.replace(Some(format!("{} gives two answers in one transaction", lines[1])));
+            shared.torn.replace(Some(format!("{dump} gives two answers in one transaction")));
         }
-        let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<String>>();
-        let Some(mut seen) = talk.ask(&[words("watch sum"), words("get sum")]).await else { return };
+        let Some(mut seen) = talk.ask(&lines(&["watch sum", "get sum"])).await else { return };
         let sum: u64 = seen.pop().and_then(|strings| strings.first()?.parse().ok()).unwrap_or(0);
         shared.sum_doubts.set(shared.sum_doubts.get() + 1);
-        let add = ["multi", &format!("set sum {}", sum + 1), &lines[1], "exec"].map(words);
+        let add = lines(&["multi", &format!("set sum {}", sum + 1), &dump, "exec"]);
         let Some(mut seen) = talk.ask(&add).await else { return };
         shared.sum_doubts.set(shared.sum_doubts.get() - 1);
         // Nothing: the other one was first.
@@ -380,7 +396,7 @@ fn rows(shown: &[String], columns: usize) -> Result<std::slice::ChunksExact<'_, 
 async fn read_all(io: Io, address: SocketAddr) -> Result<(Model, u64), String> {
     let talk = Talk::open(&io, address).await.ok_or("no connection at rest")?;
     let ask = async |line: &str| {
-        let answers = talk.ask(&[line.split(' ').map(str::to_owned).collect()]).await;
+        let answers = talk.ask(&lines(&[line])).await;
         answers.and_then(|mut answers| answers.pop()).ok_or_else(|| format!("no answer to {line}"))
     };
     Ok((read_model(ask).await?, ask("get sum").await?.join("").parse().unwrap_or(0)))

@@ -16,9 +16,9 @@ mod sessions;
 #[cfg(test)]
 mod year_tests;
 
-use super::port::Connection;
+use super::port;
 use crate::databases::shapes::Shape;
-use crate::databases::{Model, apply, draw, encoded, lines, read_model, strings};
+use crate::databases::{Model, Talk, apply, draw, encoded, lines, read_model, strings};
 use crate::faults::ages::Calendar;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
@@ -102,7 +102,7 @@ struct Talker {
     history: Rc<History>,
     prng: Prng,
     database: u8,
-    connection: Option<Connection>,
+    connection: Option<Talk>,
 }
 
 impl Talker {
@@ -112,11 +112,11 @@ impl Talker {
         !self.history.is_over.get()
     }
 
-    async fn connect(&mut self) -> Connection {
+    async fn connect(&mut self) -> Talk {
         loop {
-            let connection = Connection::open(&self.watcher.io).await;
+            let connection = port::connect(&self.watcher.io).await;
             if connection
-                .ask(format!("select {}\r\nping\r\n", self.database).as_bytes(), 2)
+                .exchange(format!("select {}\r\nping\r\n", self.database).as_bytes(), 2, None)
                 .await
                 .is_some_and(|said| said.ends_with(b"PONG\r\n"))
             {
@@ -138,10 +138,10 @@ impl Talker {
         let (first, second) = bytes.split_at(if self.prng.one_in(4) { self.prng.below(bytes.len() as u64) as usize } else { 0 });
         add(&self.history.commands, commands.len());
         if !first.is_empty() {
-            connection.ask(first, 0).await;
+            connection.exchange(first, 0, None).await;
             self.watcher.io.sleep(Duration::from_millis(1)).await;
         }
-        let said = connection.ask(second, commands.len()).await;
+        let said = connection.exchange(second, commands.len(), None).await;
         let Some(said) = said.filter(|said| !said.windows(12).any(|word| word == b"-CLUSTERDOWN")) else {
             add(&self.history.unknown, 1);
             return None;

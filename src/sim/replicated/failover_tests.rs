@@ -4,9 +4,8 @@
 //! A dialogue is written as two lines. `;` separates requests and answers, and `@` is the client's own key. An answer is given by its
 //! strings; `?` stands for any answer, and an empty one is nil.
 
-use super::port::Connection;
-use super::{Run, Setup};
-use crate::databases::{encoded, lines};
+use super::{Run, Setup, port};
+use crate::databases::{Talk, encoded, lines};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_base::limits::ROUND_NOTE_MS;
 use ringkv_io::{Class, Task};
@@ -31,7 +30,7 @@ type Verdict = Result<(), String>;
 
 struct Client {
     watcher: Rc<LeaderWatcher>,
-    connection: Connection,
+    connection: Talk,
     key: String,
     /// Requests during which the leader has changed.
     repeats: usize,
@@ -45,7 +44,7 @@ impl Client {
 
     async fn send(&mut self, requests: &[Vec<String>]) -> Result<Vec<String>, String> {
         let leader = self.watcher.leader();
-        let bytes = self.connection.ask(&encoded(requests), requests.len()).await.ok_or(ENDED)?;
+        let bytes = self.connection.exchange(&encoded(requests), requests.len(), None).await.ok_or(ENDED)?;
         self.repeats += usize::from(self.watcher.leader() != leader);
         Ok(answers_of(&bytes))
     }
@@ -104,7 +103,7 @@ impl Cluster {
     fn start(&mut self, name: &str, is_resp3: bool, talk: impl AsyncFnOnce(&mut Client) -> Verdict + 'static) {
         let (watcher, key) = (self.watcher.clone(), name.to_owned());
         let task = self.watcher.io.spawn(Class::Foreground, async move {
-            let mut client = Client { connection: Connection::open(&watcher.io).await, watcher, key, repeats: 0 };
+            let mut client = Client { connection: port::connect(&watcher.io).await, watcher, key, repeats: 0 };
             client.say(if is_resp3 { "hello 3" } else { "ping" }).await?;
             talk(&mut client).await
         });

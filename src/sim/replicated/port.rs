@@ -1,12 +1,12 @@
 //! The Redis port of a site, and connections to it. A site has no replica, so all commands of its clients become jobs.
 
+use crate::databases::Talk;
 use crate::scenario::small_engine;
 use ringkv_base::prng::Prng;
-use ringkv_io::{Class, Io, Socket, SocketAddr};
+use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::plan::Plan;
 use ringkv_shard::start;
-use ringkv_wire::call::AnswerEnds;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,39 +27,12 @@ pub(super) fn open(watcher: &Rc<LeaderWatcher>) {
     }));
 }
 
-pub(super) struct Connection {
-    io: Io,
-    socket: Socket,
-}
-
-impl Connection {
-    pub(super) async fn open(io: &Io) -> Connection {
-        loop {
-            match io.connect(address()).await {
-                Ok(socket) => return Connection { io: io.clone(), socket },
-                Err(_) => io.sleep(CONNECT_PAUSE).await,
-            }
+/// Waits until the port is open.
+pub(super) async fn connect(io: &Io) -> Talk {
+    loop {
+        match Talk::open(io, address()).await {
+            Some(talk) => return talk,
+            None => io.sleep(CONNECT_PAUSE).await,
         }
-    }
-
-    /// Sends bytes, and receives so many replies. None: the connection has ended.
-    pub(super) async fn ask(&self, bytes: &[u8], replies: usize) -> Option<Vec<u8>> {
-        self.io.send(&self.socket, bytes.to_vec()).await.ok()?;
-        let (mut said, mut at, mut ends) = (Vec::new(), 0, AnswerEnds::default());
-        for _ in 0..replies {
-            at += loop {
-                match ends.next(&said[at..]) {
-                    Some(len) => break len,
-                    None => said.extend_from_slice(&self.io.receive_chunk(&self.socket).await.ok()??),
-                }
-            };
-        }
-        Some(said)
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.io.close(&self.socket);
     }
 }

@@ -1,7 +1,6 @@
 //! Clients that cannot be served are told why, and soon.
 
-use super::port::Connection;
-use super::{Planted, Run, Setup};
+use super::{Planted, Run, Setup, port};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_io::{Class, Task};
 use ringkv_peers::watcher::LeaderWatcher;
@@ -69,7 +68,7 @@ fn a_node_whose_clock_is_far_off_says_so_at_once() {
 /// Sends a request over a new connection. The task ends with the reply, unless the connection ends first.
 pub(super) fn ask_once(watcher: &Rc<LeaderWatcher>, request: String) -> Task<Option<Vec<u8>>> {
     let io = watcher.io.clone();
-    watcher.io.spawn(Class::Foreground, async move { Connection::open(&io).await.ask(request.as_bytes(), 1).await })
+    watcher.io.spawn(Class::Foreground, async move { port::connect(&io).await.exchange(request.as_bytes(), 1, None).await })
 }
 
 /// The node is started again at once.

@@ -29,13 +29,9 @@ fn items_of(rows: &[u8]) -> Result<Vec<(String, Option<usize>)>, Malformed> {
 impl Client {
     /// The bytes and the strings of the answer to `CUT`. Only a cluster may lose a cut, or fail to take one.
     async fn ask_cut(&self, words: &str) -> Option<(Vec<u8>, Vec<String>)> {
-        let (io, socket, mut bytes) = (&self.talk.io, &self.talk.socket, Vec::new());
-        io.send(socket, encoded(&lines(&[&format!("cut {words}")]))).await.ok()?;
+        let bytes = self.talk.exchange(&encoded(&lines(&[&format!("cut {words}")])), 1, Some(PATIENCE)).await?;
         let mut found = Vec::new();
-        while strings(&bytes, &mut 0, &mut found).is_none() {
-            found.clear();
-            bytes.extend_from_slice(&io.within(PATIENCE, io.receive_chunk(socket)).await?.ok()??);
-        }
+        strings(&bytes, &mut 0, &mut found)?;
         if bytes[0] == b'-' {
             let is_trouble = TROUBLES.iter().chain(&["-BUSY", "-NOCUT"]).any(|code| found[0].starts_with(code));
             return self.expect(is_trouble && self.shared.is_in_cluster, || format!("cut {words} got {found:?}")).and(None);
