@@ -56,7 +56,7 @@ pub(crate) mod run;
 mod scan_tests;
 pub(crate) mod shape;
 
-use super::scenario::{redis_plan, small_engine};
+use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
 use crate::checks::checker::Checker;
 use crate::clients::workload::{FIRST_NAMESPACE, REQUEST_PATIENCE, Shared};
@@ -69,6 +69,7 @@ use crate::faults::estranged::Estranged;
 use crate::faults::fates::{Fates, any_of, draw_latencies};
 use crate::faults::folders::{Asking, Folders};
 use crate::faults::off_clocks::{OffClock, Wrong};
+use crate::node::{self, Life};
 use ringkv_base::limits::{CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_version};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
@@ -80,19 +81,13 @@ use ringkv_databases::{Replicas, run_core};
 use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Io, SocketAddr, Task};
-use ringkv_peers::announce::Announcements;
-use ringkv_runtime::mailbox;
+use ringkv_io::{Io, SocketAddr};
 use ringkv_runtime::plan::ClusterPlan;
 use ringkv_runtime::plan::ForgetTimes;
 use ringkv_runtime::plan::Late;
 use ringkv_runtime::plan::{Plan, StartFailure};
-use ringkv_runtime::stats::StatsRegistry;
-use ringkv_wire::command::Durability;
 use std::cell::{Cell, RefCell};
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -193,16 +188,6 @@ impl Pace {
     fn begun_is_over_ms(&self) -> u64 {
         self.patience.as_millis() as u64 + 3 * self.skew_ms
     }
-}
-
-/// A node that runs.
-pub(super) struct Life {
-    pub plan: Arc<Plan>,
-    tasks: Vec<Task<Result<(), StartFailure>>>,
-    pub ready: Arc<AtomicBool>,
-    /// A scrub was ordered since bits flipped last.
-    pub is_scrubbed: bool,
-    _wakers: Wakers,
 }
 
 pub(super) struct Node {
@@ -604,7 +589,7 @@ impl Run {
 
     // Nodes.
 
-    fn plan(&mut self, node: usize, ready: &Arc<AtomicBool>) -> Plan {
+    fn plan(&mut self, node: usize) -> Plan {
         let (id, machine, cores, hash_seed) =
             (node as u64 + 1, self.nodes[node].machine, self.nodes[node].cores, self.nodes[node].hash_seed);
         let mut engine =
@@ -616,7 +601,6 @@ impl Run {
         if self.is_merging_often {
             (engine.policy.level0_runs, engine.policy.direct_share) = (1, 0.0);
         }
-        let ready = ready.clone();
         let registry = self.air.is_some().then(|| Arc::new(MemberRegistry::new(Box::new(|| {}))));
         let said = self.said.clone();
         let cluster = ClusterPlan {
@@ -634,29 +618,14 @@ impl Run {
             late: Some(self.late.clone()),
             bridge: self.databases.is_some().then(Arc::default),
         };
+        let lone = node::plan(machine, self.nodes[node].data().into(), engine, self.databases.is_some(), self.account_bytes);
         Plan {
-            data: PathBuf::from(self.nodes[node].data()),
-            listen: address(machine),
-            announcements: Announcements::at(World::ip(machine)),
             cores,
             vnodes: Some(self.founding.vnodes()),
-            durability: Durability::Sync,
-            secret: None,
-            memory_bytes: self.memory_bytes.unwrap_or(4 << 20),
-            engine,
-            registry: Arc::new(StatsRegistry::default()),
+            memory_bytes: self.memory_bytes.unwrap_or(lone.memory_bytes),
             cluster: Some(cluster),
-            redis: redis_plan(machine, self.databases.is_some(), self.account_bytes.is_some()),
-            redis_port: 0.into(),
             publish_every: Duration::from_millis(200),
-            port: 0.into(),
-            stop: false.into(),
-            warmed: 0.into(),
-            drained: 0.into(),
-            ready: Box::new(move |_| ready.store(true, Ordering::Release)),
-            has_census: false,
-            account_bytes: self.account_bytes,
-            strict_memory: false,
+            ..lone
         }
     }
 
@@ -673,34 +642,28 @@ impl Run {
             return;
         }
         self.hide_own_quorum(node);
-        let ready = Arc::new(AtomicBool::new(false));
-        let plan = Arc::new(self.plan(node, &ready));
+        let plan = self.plan(node);
         self.close_gate(node, plan.cluster.as_ref().and_then(|cluster| cluster.registry.as_deref()));
-        let (machine, cores) = (self.nodes[node].machine, usize::from(self.nodes[node].cores));
-        let wakers = Wakers::new(cores);
-        let mut tasks = Vec::new();
         let engine = self.replica_engine().unwrap_or_else(|| plan.engine.clone());
         let replicas = Replicas::alike(
             &plan,
             EngineConfig { forget_after_ms: Some(10_000), reclaim_after_ms: ringkv_base::limits::RECLAIM_AFTER_MS, ..engine },
         );
-        for (core, ends) in mailbox::mesh(cores).into_iter().enumerate() {
-            tasks.push(self.world.start(machine, core, &wakers, |io| run_core(io, ends, plan.clone(), replicas.clone())));
-        }
-        self.begin_gossip(node, &plan);
-        self.nodes[node].life = Some(Life { plan, tasks, ready, is_scrubbed: false, _wakers: wakers });
+        let life = Life::start(&self.world, self.nodes[node].machine, plan, |io, ends, plan| run_core(io, ends, plan, replicas.clone()));
+        self.begin_gossip(node, &life.plan);
+        self.nodes[node].life = Some(life);
         self.nodes[node].had_errors = false;
     }
 
     fn await_ready(&mut self) -> bool {
         let (world, nodes) = (self.world.clone(), &self.nodes);
-        let is_ready = |node: &Node| node.life.as_ref().is_none_or(|life| life.ready.load(Ordering::Acquire));
+        let is_ready = |node: &Node| node.life.as_ref().is_none_or(Life::is_ready);
         world.run_until(STUCK, || nodes.iter().all(is_ready));
         self.nodes.iter().all(is_ready)
     }
 
     pub(crate) fn listens(&self, node: usize) -> bool {
-        self.nodes[node].life.as_ref().is_some_and(|life| life.ready.load(Ordering::Acquire))
+        self.nodes[node].life.as_ref().is_some_and(Life::is_ready)
     }
 
     /// Nodes that fell at a disk operation are noticed; those whose time has come are started.
@@ -714,9 +677,8 @@ impl Run {
                 self.fell(node);
             }
             if self.nodes[node].life.is_some() && self.world.cores(machine) == 0 {
-                let tasks = self.nodes[node].life.take().map(|life| life.tasks).unwrap_or_default();
                 // Where it is another core that failed, the first says only what that one told it.
-                let mut whys: Vec<_> = tasks.into_iter().filter_map(|task| task.take_result()?.err()).collect();
+                let mut whys: Vec<_> = self.nodes[node].life.take().iter().flat_map(Life::failures).collect();
                 whys.sort_by_key(|why| matches!(why, StartFailure::Other(_)));
                 let why = whys.into_iter().next();
                 let is_meant = match &why {

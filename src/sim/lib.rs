@@ -18,7 +18,7 @@
 //! | `applications` | programs on the real clients' routing core, at a cluster and a lone node |
 //! | `feed` | the change feed of those runs: a reader, and a mirror that replays it |
 //! | `gossip` | membership alone, for clusters of any size |
-//! | `faults`, `clients`, `checks` | the parts that these runs share |
+//! | `node`, `faults`, `clients`, `checks` | the parts that these runs share |
 //!
 //! This crate is internal to ringkv and has no stable API.
 
@@ -32,6 +32,7 @@ mod databases;
 mod faults;
 mod feed;
 pub mod gossip;
+mod node;
 pub mod partitions;
 pub mod replicated;
 pub mod scenario;

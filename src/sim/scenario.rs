@@ -13,26 +13,22 @@ use super::seeds::{self, Outcome};
 use crate::checks::checker::Checker;
 use crate::checks::{final_look, rest};
 use crate::clients::workload::{FIRST_NAMESPACE, INTERVAL_NAMESPACE, REQUEST_PATIENCE, Shared, SimClient, key_name};
+use crate::cluster::address;
 use crate::faults::ages::{Ages, DAYS, MINUTE_MS, Turn};
+use crate::node::{self, Life};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{core_of, token_of, vnode_of};
 use ringkv_engine::pick::Policy;
 use ringkv_engine::{EngineConfig, EngineError};
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
-use ringkv_io::{Class, SocketAddr, Task};
-use ringkv_peers::announce::Announcements;
-use ringkv_runtime::mailbox;
-use ringkv_runtime::plan::RedisPlan;
+use ringkv_io::{Class, SocketAddr};
 use ringkv_runtime::plan::{Plan, StartFailure};
-use ringkv_runtime::stats::StatsRegistry;
 use ringkv_shard::start;
-use ringkv_wire::command::Durability;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A run whose lives end early has more of them, up to this many.
@@ -41,7 +37,6 @@ const LIVES_MAX: u64 = 24;
 const CRASHES_MIN: u64 = 3;
 /// Simulated time after which a run that does not come forward counts as stuck.
 const STUCK: Duration = Duration::from_secs(120);
-const PORT: u16 = 7400;
 pub(crate) const MEMCACHED_PORT: u16 = 11_211;
 /// Few, so that each holds several keys.
 pub(super) const VNODES: u32 = 16;
@@ -92,15 +87,6 @@ pub(super) struct Run {
     /// If it is set, each core has a memory account of this size, and the memcached port is open.
     pub(super) account_bytes: Option<usize>,
     pub(super) ages: Option<Ages>,
-}
-
-/// A node that was started.
-pub(super) struct Life {
-    pub plan: Arc<Plan>,
-    wakers: Wakers,
-    cores: u16,
-    tasks: Vec<Task<Result<(), StartFailure>>>,
-    ready: Arc<AtomicBool>,
 }
 
 /// Runs one seed to its end.
@@ -209,7 +195,7 @@ impl Run {
     }
 
     pub(super) fn address(&self) -> SocketAddr {
-        SocketAddr::new(World::ip(self.node), PORT)
+        address(self.node)
     }
 
     fn go(&mut self) {
@@ -302,62 +288,28 @@ impl Run {
         }
     }
 
-    fn plan(&mut self, cores: u16, ready: &Arc<AtomicBool>) -> Plan {
-        let ready = ready.clone();
-        Plan {
-            data: self.data(),
-            listen: SocketAddr::new(World::ip(self.node), PORT),
-            announcements: Announcements::at(World::ip(self.node)),
-            cores,
-            vnodes: Some(VNODES),
-            durability: Durability::Sync,
-            secret: None,
-            memory_bytes: 4 << 20,
-            engine: EngineConfig { duty_min: 0.25, ..small_engine(&mut self.prng, self.hash_seed) },
-            registry: Arc::new(StatsRegistry::default()),
-            cluster: None,
-            redis: redis_plan(self.node, self.has_databases, self.account_bytes.is_some()),
-            redis_port: 0.into(),
-            publish_every: Duration::from_millis(8),
-            port: 0.into(),
-            stop: false.into(),
-            warmed: 0.into(),
-            drained: 0.into(),
-            ready: Box::new(move |_| ready.store(true, Ordering::Release)),
-            has_census: false,
-            account_bytes: self.account_bytes,
-            strict_memory: false,
-        }
-    }
-
     /// Starts the node's cores.
     pub(super) fn start(&mut self, cores: u16) -> Life {
-        let ready = Arc::new(AtomicBool::new(false));
-        let plan = Arc::new(self.plan(cores, &ready));
-        let wakers = Wakers::new(usize::from(cores));
-        let mut tasks = Vec::new();
-        for (core, ends) in mailbox::mesh(usize::from(cores)).into_iter().enumerate() {
-            let plan = plan.clone();
-            tasks.push(self.world.start(self.node, core, &wakers, move |io| start::run(io, ends, plan)));
-        }
-        Life { plan, wakers, cores, tasks, ready }
+        let engine = EngineConfig { duty_min: 0.25, ..small_engine(&mut self.prng, self.hash_seed) };
+        let plan = node::plan(self.node, self.data(), engine, self.has_databases, self.account_bytes);
+        let plan = Plan { cores, vnodes: Some(VNODES), publish_every: Duration::from_millis(8), ..plan };
+        Life::start(&self.world, self.node, plan, start::run)
     }
 
     /// Starts the node and waits until it serves. Err: why it did not; None in it: the power failed meanwhile.
     pub(super) fn boot(&mut self) -> Result<Life, Option<StartFailure>> {
         let cores = self.cores;
-        let mut life = self.start(cores);
-        let (ready, world, node) = (life.ready.clone(), self.world.clone(), self.node);
-        self.world.run_until(STUCK, || ready.load(Ordering::Acquire) || !world.is_up(node) || world.cores(node) == 0);
-        if ready.load(Ordering::Acquire) && self.world.is_up(self.node) {
+        let life = self.start(cores);
+        let (world, node) = (self.world.clone(), self.node);
+        self.world.run_until(STUCK, || life.is_ready() || !world.is_up(node) || world.cores(node) == 0);
+        if life.is_ready() && self.world.is_up(self.node) {
             if self.is_moving() {
                 self.happened(CORES_CHANGED);
                 self.served = cores;
             }
             return Ok(life);
         }
-        let said = life.tasks.drain(..).filter_map(|task| task.take_result()).filter_map(Result::err);
-        let cause = said.reduce(|first, next| if matches!(first, StartFailure::Other(_)) { next } else { first });
+        let cause = life.failures().reduce(|first, next| if matches!(first, StartFailure::Other(_)) { next } else { first });
         if cause.is_none() && self.world.is_up(self.node) {
             return Err(Some(StartFailure::Other("the node neither serves nor says why".to_owned())));
         }
@@ -541,7 +493,7 @@ impl Run {
     pub(super) fn shut_down(&mut self, life: Life) {
         self.note("shuts down");
         life.plan.stop.store(true, Ordering::Release);
-        (0..usize::from(life.cores)).for_each(|core| self.world.wake(self.node, core));
+        (0..usize::from(life.plan.cores)).for_each(|core| self.world.wake(self.node, core));
         let (world, node) = (self.world.clone(), self.node);
         self.world.run_until(STUCK, || world.cores(node) == 0 || !world.is_up(node));
         self.count(&life);
@@ -557,7 +509,6 @@ impl Run {
             self.note(format!("a shard stopped while it shut down: {trouble}"));
             self.power_lost();
         }
-        drop(life.wakers);
     }
 
     /// Adds up what the shards published.
@@ -585,13 +536,6 @@ impl Run {
         self.world.end();
         self.outcome
     }
-}
-
-pub(super) fn redis_plan(machine: MachineId, has_redis: bool, has_memcached: bool) -> RedisPlan {
-    let mut plan = RedisPlan::off();
-    plan.listen = has_redis.then(|| SocketAddr::new(World::ip(machine), databases::REDIS_PORT));
-    plan.memcached.listen = has_memcached.then(|| SocketAddr::new(World::ip(machine), MEMCACHED_PORT));
-    plan
 }
 
 /// Sizes small enough that a few hundred writes flush and compact.

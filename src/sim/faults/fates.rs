@@ -9,7 +9,6 @@ use crate::faults::estranged::Estranged;
 use crate::feed::DISK_FULL;
 use ringkv_base::prng::Prng;
 use ringkv_io::sim::{CrashSite, Faults};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Of these one is drawn for each fate of a seed, that it comes so many times as often as it would. Never is as likely as often.
@@ -213,7 +212,7 @@ impl Run {
     /// Something is wrong with a node's disk for a while, if nothing is already.
     fn sicken(&mut self, node: usize, how: fn(&mut Run, usize)) {
         // One that is still starting would end, and have to be started again.
-        let serves = self.nodes[node].life.as_ref().is_some_and(|life| life.ready.load(Ordering::Acquire));
+        let serves = self.listens(node);
         if serves && self.nodes[node].sick_until.is_none() {
             self.nodes[node].sick_until = Some(self.world.now().plus(Duration::from_millis(self.prng.between(20, 1_500))));
             how(self, node);

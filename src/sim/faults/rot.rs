@@ -10,7 +10,6 @@ use ringkv_engine::Care;
 use ringkv_io::sim::{MachineId, World};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// What runs count.
@@ -36,7 +35,7 @@ pub(crate) fn flip_bits(world: &World, machine: MachineId, folder: &str, prng: &
 
 impl Run {
     pub(crate) fn care(&self, node: usize) -> Option<Arc<Care>> {
-        self.nodes[node].life.as_ref().filter(|life| life.ready.load(Ordering::Acquire))?.plan.engine.care.clone()
+        self.nodes[node].life.as_ref().filter(|life| life.is_ready())?.plan.engine.care.clone()
     }
 
     pub(crate) fn rot_tables(&mut self, node: usize) {
