@@ -59,6 +59,7 @@ pub(crate) mod shape;
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
 use crate::checks::checker::Checker;
+use crate::clients::run_client;
 use crate::clients::workload::{FIRST_NAMESPACE, REQUEST_PATIENCE, Shared};
 use crate::cluster::air::Air;
 use crate::cluster::operator::Operator;
@@ -80,7 +81,6 @@ use ringkv_cluster::topology::{NodeSpec, Topology};
 use ringkv_databases::{Replicas, run_core};
 use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Io, SocketAddr};
 use ringkv_runtime::plan::ClusterPlan;
 use ringkv_runtime::plan::ForgetTimes;
@@ -803,21 +803,11 @@ impl Run {
     }
 
     /// A conversation with nodes at rest, on a machine of its own.
-    pub(super) fn converse<F>(&mut self, what: &str, talk: impl FnOnce(Io) -> F + 'static) -> Result<(), String>
+    pub(super) fn converse<T: 'static, F>(&mut self, what: &str, talk: impl FnOnce(Io) -> F + 'static) -> Result<T, String>
     where
-        F: Future<Output = Result<(), String>> + 'static,
+        F: Future<Output = Result<T, String>> + 'static,
     {
-        let machine = self.world.add_machine(Faults::default());
-        let done: Rc<RefCell<Option<Result<(), String>>>> = Rc::default();
-        let told = done.clone();
-        let task = self.world.start(machine, 0, &Wakers::new(1), move |io| async move {
-            let outcome = talk(io).await;
-            *told.borrow_mut() = Some(outcome);
-        });
-        let seen = done.clone();
-        self.world.run_until(STUCK, || seen.borrow().is_some());
-        drop(task);
-        done.take().unwrap_or_else(|| Err(format!("{what} does not end")))
+        run_client(&self.world, STUCK, talk).unwrap_or_else(|| Err(format!("{what} does not end")))
     }
 
     pub(super) fn finish(mut self) -> Outcome {

@@ -10,6 +10,7 @@ mod memory;
 #[cfg(test)]
 mod tests;
 
+use crate::clients::run_client;
 use crate::cluster::air::Air;
 use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet, STUCK};
@@ -128,11 +129,8 @@ fn total(nodes: &[Node], metric: &str) -> u64 {
 /// Waits until the database serves and its leaders stay. Returns the sum of all Raft terms.
 fn prepare(world: &World, nodes: &[Node], is_spread: bool) -> Checked<u64> {
     let (first, command) = (nodes[0].machine, if is_spread { "database spread 0" } else { "del blob" });
-    let task = world.start(world.add_machine(Faults::default()), 0, &Wakers::new(1), |io| async move {
-        Connection::open(&io, first, Port::Redis).await?.ask(command, None).await
-    });
-    world.run_until(STUCK, || task.is_done());
-    let reply = task.take_result().ok_or(format!("`{command}` got no reply"))??;
+    let ask = move |io| async move { Connection::open(&io, first, Port::Redis).await?.ask(command, None).await };
+    let reply = run_client(world, STUCK, ask).ok_or(format!("`{command}` got no reply"))??;
     if reply.starts_with(b"-") {
         return Err(format!("`{command}` got `{}`", shown(&reply)));
     }

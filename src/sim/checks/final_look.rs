@@ -1,6 +1,7 @@
 //! Quiet conversations with a node at rest: making a namespace at the start, reading everything at the end.
 
 use crate::checks::checker::Span;
+use crate::clients::run_client;
 use crate::clients::workload::{key_name, reads_value};
 use crate::scenario::Run;
 use ringkv_base::limits::RF_DEFAULT;
@@ -10,14 +11,11 @@ use ringkv_base::record::{NamespaceId, Version, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_client::core::Core;
 use ringkv_client::{Answer, ClientError};
-use ringkv_io::sim::Faults;
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Io, SocketAddr, within};
 use ringkv_wire::command::{
     CORE_ANY, Command, Compression, Durability, Hello, HelloWants, LevelsAsked, NamespaceChange, NamespaceSpec, PROTOCOL_VERSION,
     PROTOCOL_VERSION_MIN, Scan,
 };
-use std::rc::Rc;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -110,18 +108,9 @@ pub(crate) fn converse<T: 'static, F>(run: &mut Run, talk: impl FnOnce(Io, Socke
 where
     F: Future<Output = Result<T, String>> + 'static,
 {
-    let machine = run.world.add_machine(Faults::default());
     let address = run.address();
-    let done = Rc::new(std::cell::RefCell::new(None));
-    let told = done.clone();
-    let task = run.world.start(machine, 0, &Wakers::new(1), move |io| async move {
-        let outcome = talk(io, address).await;
-        *told.borrow_mut() = Some(outcome);
-    });
-    let seen = done.clone();
-    run.world.run_until(Duration::from_secs(300), || seen.borrow().is_some());
-    drop(task);
-    done.take().unwrap_or_else(|| Err("a quiet conversation does not end".to_owned()))
+    let outcome = run_client(&run.world, Duration::from_secs(300), move |io| talk(io, address));
+    outcome.unwrap_or_else(|| Err("a quiet conversation does not end".to_owned()))
 }
 
 /// Makes the namespace under `interval`. Which of the two namespaces have their tables packed is drawn.

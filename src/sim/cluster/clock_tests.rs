@@ -27,7 +27,7 @@ fn read_through_a_step([before, after]: [i64; 2], read: Command<'static>) -> Res
         let put = Put { key: KEY, value: b"value", ttl_ms: HOUR_MS, condition: Condition::Always, write: WriteOptions::default() };
         quiet.insist(FIRST_NAMESPACE, || Command::Put(put.clone())).await.map(drop)
     })?;
-    let answer = run.learn("reading", async move |io| {
+    let answer = run.converse("reading", async move |io| {
         let mut quiet = Quiet::open(io.clone(), address(reader)).await?;
         quiet.set_levels(LevelsAsked::both(Level::All));
         world.cut(reader, second);
@@ -134,7 +134,7 @@ fn an_old_snapshot_that_starts_cut_off_waits_for_an_answer_before_it_votes() {
         world.set_wall_offset_ms(old, 0);
         run.start(0);
         world.run_for(Duration::from_secs(4));
-        let waited = run.learn("reading at all replicas", async move |io| {
+        let waited = run.converse("reading at all replicas", async move |io| {
             let mut quiet = Quiet::open(io.clone(), address(machines[coordinator])).await?;
             quiet.set_levels(LevelsAsked::both(Level::All));
             paths.iter().for_each(|(from, to)| world.heal(*from, *to));

@@ -93,7 +93,7 @@ impl Run {
         self.note(format!("{it:?}, counted from 0"));
         self.resume_operator();
         let node = self.any_member();
-        let space = self.learn("making a namespace", async move |io| create(io, node, RF_DEFAULT).await)?;
+        let space = self.converse("making a namespace", async move |io| create(&io, node, RF_DEFAULT).await)?;
         let keys = &mut Keys { space, known: vec![None; space.keys as usize] };
         self.world.run_for(COMPARED);
         for _ in 0..3 {
@@ -142,7 +142,7 @@ impl Run {
     /// A member's answer to some words, or its refusal.
     pub(super) fn say(&mut self, words: &'static str) -> Result<String, String> {
         let node = self.any_member();
-        self.learn(words, async move |io| match orders::send(&mut Quiet::open(io.clone(), node).await?, words).await? {
+        self.converse(words, async move |io| match orders::send(&mut Quiet::open(io.clone(), node).await?, words).await? {
             Ok(Answer::Text(text)) => Ok(text),
             other => Ok(format!("{other:?}")),
         })
@@ -164,7 +164,7 @@ impl Run {
         let (node, namespace, topology, mut prng) = (self.any_member(), keys.space.namespace, self.operator.known(), self.prng.fork());
         let is_served = |key| count_among(&topology, vnode_of(token_of(&key_name(key)), topology.vnodes()), RF_DEFAULT, gone).0 < 2;
         let chosen = Vec::from_iter((0..keys.space.keys).filter(|key| prng.one_in(2) && is_served(*key)));
-        let written = self.learn("writing keys", async move |io| {
+        let written = self.converse("writing keys", async move |io| {
             let (mut quiet, mut written) = (Quiet::open(io.clone(), node).await?, Vec::new());
             for number in chosen {
                 let (key, condition, write) = (&key_name(number), Condition::Always, WriteOptions::default());
@@ -186,7 +186,7 @@ impl Run {
     fn read(&mut self, keys: &Keys, (node, level): (SocketAddr, Level), is_meant: impl Fn(&[u8]) -> bool) -> Result<(), String> {
         let (namespace, known) = (keys.space.namespace, (0..).zip(keys.known.clone()));
         let known = Vec::from_iter(known.filter(|(key, _)| is_meant(&key_name(*key))));
-        self.learn("reading keys", async move |io| {
+        self.converse("reading keys", async move |io| {
             let mut quiet = Quiet::open(io.clone(), node).await?;
             quiet.set_levels(LevelsAsked::both(level));
             for (key, last) in known {
@@ -246,7 +246,7 @@ impl Run {
 
     fn put_others_at(&mut self, node: SocketAddr, keys: &Keys, bytes: usize) -> Result<(), String> {
         let (namespace, salt) = (keys.space.namespace, self.prng.next_u64());
-        self.learn("writing other keys", async move |io| {
+        self.converse("writing other keys", async move |io| {
             let (mut quiet, value) = (Quiet::open(io.clone(), node).await?, &vec![1; bytes]);
             for key in (0..48).map(|number| format!("other {salt} {number}")) {
                 let put = Put { key: key.as_bytes(), value, ttl_ms: 0, condition: Condition::Always, write: WriteOptions::default() };

@@ -18,9 +18,7 @@ use ringkv_client::Answer;
 use ringkv_cluster::topology::Topology;
 use ringkv_io::{Io, SocketAddr};
 use ringkv_wire::command::{Command, Condition, Put, WriteOptions};
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// What runs count.
@@ -86,18 +84,6 @@ impl Run {
         self.setup.faults.crash && self.air.is_some() && self.operator.known().nodes().len() > 1 && self.prng.one_in(2)
     }
 
-    /// Like `converse`, with a result.
-    pub(super) fn learn<T: 'static>(
-        &mut self,
-        what: &str,
-        talk: impl AsyncFnOnce(&Io) -> Result<T, String> + 'static,
-    ) -> Result<T, String> {
-        let learnt = Rc::new(RefCell::new(None));
-        let told = learnt.clone();
-        self.converse(what, move |io| async move { talk(&io).await.map(|found| *told.borrow_mut() = Some(found)) })?;
-        Ok(learnt.take().expect("the conversation has ended well"))
-    }
-
     fn addresses(&self, nodes: &[usize]) -> BTreeMap<u64, SocketAddr> {
         nodes.iter().map(|node| (*node as u64 + 1, address(self.nodes[*node].machine))).collect()
     }
@@ -156,11 +142,11 @@ impl Run {
         let writer = address(self.nodes[lost[0]].machine);
         let mut spaces = Vec::new();
         for replicas in factors {
-            spaces.push(self.learn("making a namespace", async move |io| create(io, writer, replicas).await)?);
+            spaces.push(self.converse("making a namespace", async move |io| create(&io, writer, replicas).await)?);
         }
         self.world.run_for(COMPARED);
         let (old, new) = (spaces.clone(), spaces.clone());
-        self.learn("writing old keys", async move |io| put(io, writer, &old, 1).await)?;
+        self.converse("writing old keys", async move |io| put(&io, writer, &old, 1).await)?;
         self.leap(DAY_MS);
         self.world.run_for(FLOORS_RISE);
         if !is_calm && self.prng.one_in(2) {
@@ -169,7 +155,7 @@ impl Run {
             }
             self.world.run_for(Duration::from_secs(1));
             // Keys without a quorum are refused.
-            drop(self.learn("writing new keys", async move |io| put(io, writer, &new, 2).await));
+            drop(self.converse("writing new keys", async move |io| put(&io, writer, &new, 2).await));
         } else if !is_calm && self.prng.one_in(2) {
             let (node, weight) = (self.prng.pick(left).expect("one is left") + 1, self.prng.between(1, 9));
             self.order(format!("weight {node} {weight}"), WEIGHT);
@@ -186,7 +172,7 @@ impl Run {
     ) -> Result<Vec<Vec<Option<Version>>>, String> {
         let of_space = |space: &Keyspace| {
             let (nodes, topology, space) = (nodes.clone(), topology.clone(), *space);
-            self.learn("asking the survivors", async move |io| newest_copies(io, &nodes, &topology, space).await)
+            self.converse("asking the survivors", async move |io| newest_copies(&io, &nodes, &topology, space).await)
         };
         spaces.iter().map(of_space).collect()
     }
@@ -196,9 +182,9 @@ impl Run {
         let asked = address(self.nodes[*self.prng.pick(left).expect("one is left")].machine);
         let words = format!("lost {}", ids_of(lost));
         self.note(format!("ordered: {words}"));
-        let (plan, done) = self.learn("giving nodes up", async move |io| {
-            let plan = say(io, asked, &format!("plan {words}")).await?;
-            Ok((plan, say(io, asked, &words).await?))
+        let (plan, done) = self.converse("giving nodes up", async move |io| {
+            let plan = say(&io, asked, &format!("plan {words}")).await?;
+            Ok((plan, say(&io, asked, &words).await?))
         })?;
         match (plan, done) {
             (Ok(plan), Ok(done)) => {

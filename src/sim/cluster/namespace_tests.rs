@@ -7,8 +7,6 @@ use ringkv_client::Answer;
 use ringkv_io::signal::all;
 use ringkv_io::{Io, SocketAddr};
 use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 /// The names and ids of the namespaces in the answer to a command.
@@ -27,13 +25,10 @@ fn make(name: &str) -> Command<'_> {
 /// Sends all commands at once, each to its node, and returns the namespaces of all answers.
 fn ask(run: &mut Run, commands: Vec<(usize, Command<'static>)>) -> Result<Vec<(String, u32)>, String> {
     let commands: Vec<_> = commands.into_iter().map(|(node, command)| (address(run.nodes[node].machine), command)).collect();
-    let found = Rc::new(RefCell::new(Vec::new()));
-    let rows = found.clone();
     run.converse("namespaces", move |io| async move {
         let answers = all(commands.into_iter().map(|(node, command)| namespaces(io.clone(), node, command)).collect()).await;
-        answers.into_iter().try_for_each(|answer| answer.map(|some| rows.borrow_mut().extend(some)))
-    })?;
-    Ok(found.take())
+        Ok(answers.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+    })
 }
 
 fn kill(run: &mut Run, node: usize) {
