@@ -59,8 +59,8 @@ pub(crate) mod shape;
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};
 use crate::checks::checker::Checker;
-use crate::clients::run_client;
 use crate::clients::workload::{FIRST_NAMESPACE, REQUEST_PATIENCE, Shared};
+use crate::clients::{add_quick_core, run_client};
 use crate::cluster::air::Air;
 use crate::cluster::operator::Operator;
 use crate::cluster::shape::Shape;
@@ -500,11 +500,11 @@ impl Run {
         !self.outcome.failures.is_empty() || self.shared.checkers.iter().any(|checker| !checker.borrow().failures.is_empty())
     }
 
-    /// Adds a machine for clients or for the operator. Its network is quick.
-    pub(super) fn add_user(&mut self) -> MachineId {
-        let machine = self.world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() });
+    /// Adds a machine for clients or for the operator, and returns its core. Its network is quick.
+    pub(super) fn add_user(&mut self) -> Io {
+        let (machine, io) = add_quick_core(&self.world);
         self.users.push(machine);
-        machine
+        io
     }
 
     /// Starts the nodes and the operator.

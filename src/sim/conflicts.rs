@@ -12,7 +12,6 @@ use crate::faults::ages::MINUTE_MS;
 use ringkv_client::{ClientError, Data};
 use ringkv_cluster::coordinator::Planted;
 use ringkv_config::SimRun;
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::command::{Command, Level, LevelsAsked};
 use std::cell::RefCell;
@@ -76,8 +75,7 @@ fn begin(run: &mut Run, ledger: &Rc<RefCell<Ledger>>) -> Result<(), String> {
         )?;
     }
     run.world.run_for(COMPARED);
-    let machine = run.add_user();
-    let io = run.world.spawn_core(machine, 0, &Wakers::new(1));
+    let io = run.add_user();
     for number in 0..run.prng.between(5, 9) {
         let level = if run.setup.faults.moves || number % 3 == 2 { Level::Quorum } else { Level::One };
         let (nodes, shared, ledger, prng) = (nodes.clone(), run.shared.clone(), ledger.clone(), run.prng.fork());

@@ -72,6 +72,7 @@ use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::conflicts::{make, until_true};
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use crate::checks::final_look::Quiet;
+use crate::clients::add_quick_core;
 use crate::clients::tellers::{Books, Teller, judge_all, same_everywhere};
 use crate::cluster::run::few_switches;
 use crate::faults::ages::MINUTE_MS;
@@ -80,8 +81,6 @@ use ringkv_base::limits::RF_DEFAULT;
 use ringkv_config::SimRun;
 use ringkv_databases::Planted;
 use ringkv_io::Class;
-use ringkv_io::sim::Faults;
-use ringkv_io::wakers::Wakers;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -146,8 +145,7 @@ fn begin(run: &mut Run, books: &Rc<RefCell<Books>>, feed: &Rc<Recorder>) -> Resu
     )?;
     run.world.run_for(COMPARED);
     feed.start_in_cluster(run)?;
-    let machine = run.world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() });
-    let io = run.world.spawn_core(machine, 0, &Wakers::new(1));
+    let (_, io) = add_quick_core(&run.world);
     for _ in 0..run.prng.between(6, 12) {
         let (nodes, shared, books, prng) = (nodes.clone(), run.shared.clone(), books.clone(), run.prng.fork());
         drop(io.spawn(Class::Foreground, Teller { io: io.clone(), nodes, shared, books, prng }.run()));

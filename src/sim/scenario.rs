@@ -12,6 +12,7 @@ use super::databases;
 use super::seeds::{self, Outcome};
 use crate::checks::checker::Checker;
 use crate::checks::{final_look, rest};
+use crate::clients::add_quick_core;
 use crate::clients::workload::{FIRST_NAMESPACE, INTERVAL_NAMESPACE, REQUEST_PATIENCE, Shared, SimClient, key_name};
 use crate::cluster::address;
 use crate::faults::ages::{Ages, DAYS, MINUTE_MS, Turn};
@@ -278,9 +279,7 @@ impl Run {
     }
 
     fn start_clients(&mut self) {
-        let quiet = Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() };
-        let machine = self.world.add_machine(quiet);
-        let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
+        let (_, io) = add_quick_core(&self.world);
         for _ in 0..self.prng.between(2, 7) {
             let pipeline = self.prng.between(1, 24) as usize;
             let client = SimClient::new(io.clone(), vec![self.address()], self.shared.clone(), self.prng.fork(), pipeline);

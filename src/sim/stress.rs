@@ -13,7 +13,7 @@ pub(crate) mod reply;
 mod tests;
 pub(crate) mod writer;
 
-use crate::clients::workload;
+use crate::clients::{add_quick_core, workload};
 use crate::cluster::air::Air;
 use crate::cluster::run::few_switches;
 use crate::cluster::{self, COMPARED, FaultSet, STUCK};
@@ -28,7 +28,7 @@ use ringkv_base::prng::Prng;
 use ringkv_command::stress::{self, PATHS, Stress};
 use ringkv_config::SimRun;
 use ringkv_engine::verify_folder::FolderReport;
-use ringkv_io::sim::{CrashSite, Faults, MachineId, World};
+use ringkv_io::sim::{CrashSite, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io};
 use ringkv_keyspace::leading::Planted;
@@ -113,7 +113,7 @@ struct Crowd {
 impl Crowd {
     /// Starts the clients. They count their commands in `shared`, and work until it says stop.
     fn begin(self: &Rc<Crowd>, world: &World, nodes: Nodes, shared: &Rc<workload::Shared>, prng: &mut Prng) {
-        let io = world.spawn_core(world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() }), 0, &Wakers::new(1));
+        let (_, io) = add_quick_core(world);
         self.clients.set(prng.between(2, 7));
         for number in 0..self.clients.get() {
             let client = Client::new(number, &io, &nodes, shared.in_cluster, prng.fork());

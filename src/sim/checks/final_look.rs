@@ -1,8 +1,8 @@
 //! Quiet conversations with a node at rest: making a namespace at the start, reading everything at the end.
 
 use crate::checks::checker::Span;
-use crate::clients::run_client;
 use crate::clients::workload::{key_name, reads_value};
+use crate::clients::{greeting, run_client};
 use crate::scenario::Run;
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::map::{Map, Seeded};
@@ -12,10 +12,7 @@ use ringkv_base::time::Mono;
 use ringkv_client::core::Core;
 use ringkv_client::{Answer, ClientError};
 use ringkv_io::{Io, SocketAddr, within};
-use ringkv_wire::command::{
-    CORE_ANY, Command, Compression, Durability, Hello, HelloWants, LevelsAsked, NamespaceChange, NamespaceSpec, PROTOCOL_VERSION,
-    PROTOCOL_VERSION_MIN, Scan,
-};
+use ringkv_wire::command::{CORE_ANY, Command, Compression, Durability, LevelsAsked, NamespaceChange, NamespaceSpec, Scan};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -38,15 +35,7 @@ impl Quiet {
     pub(crate) async fn open_on(io: Io, address: SocketAddr, core: u16) -> Result<Quiet, String> {
         let socket = io.connect(address).await.map_err(|error| error.to_string())?;
         let mut quiet = Quiet { io, socket, core: Core::new(4) };
-        let hello = Hello {
-            version_min: PROTOCOL_VERSION_MIN,
-            version_max: PROTOCOL_VERSION,
-            core,
-            credential: b"",
-            client_name: "quiet",
-            wants: HelloWants::default(),
-        };
-        quiet.ask(0, Command::Hello(hello)).await?.map_err(|error| error.to_string())?;
+        quiet.ask(0, greeting(core, "quiet")).await?.map_err(|error| error.to_string())?;
         Ok(quiet)
     }
 

@@ -7,8 +7,9 @@ pub(crate) mod workload;
 pub(crate) mod writers;
 
 use ringkv_io::Io;
-use ringkv_io::sim::{Faults, World};
+use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
+use ringkv_wire::command::{Command, Hello, HelloWants, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN};
 use std::time::Duration;
 
 /// Runs a client on a new machine. `None`: it has not ended within `time`.
@@ -19,4 +20,16 @@ where
     let task = world.start(world.add_machine(Faults::default()), 0, &Wakers::new(1), |io| async move { client(io).await });
     world.run_until(time, || task.is_done());
     task.take_result()
+}
+
+/// Adds a machine with a quick network, and starts a core on it.
+pub(crate) fn add_quick_core(world: &World) -> (MachineId, Io) {
+    let machine = world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() });
+    (machine, world.spawn_core(machine, 0, &Wakers::new(1)))
+}
+
+/// The first request of a native connection.
+pub(crate) fn greeting(core: u16, client_name: &str) -> Command<'_> {
+    let (version_min, version_max) = (PROTOCOL_VERSION_MIN, PROTOCOL_VERSION);
+    Command::Hello(Hello { version_min, version_max, core, credential: b"", client_name, wants: HelloWants::default() })
 }

@@ -1,6 +1,7 @@
 //! Simulated clients: each with a connection, random commands, and the checker's ear for every answer.
 
 use crate::checks::checker::{Checker, Effect, Shown, Span, WriteId};
+use crate::clients::greeting;
 use crate::faults::ages::{Calendar, draw_span_ms};
 use crate::scenario::VNODES;
 use ringkv_base::prng::Prng;
@@ -10,8 +11,7 @@ use ringkv_client::ClientError;
 use ringkv_client::core::{Core, Event};
 use ringkv_io::{Io, Socket, SocketAddr, within};
 use ringkv_wire::command::{
-    CORE_ANY, Command, Condition, Delete, ErrorCode, Hello, HelloWants, List, MultiPut, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Page, Put,
-    PutItem, Reply, Scan, WriteOptions,
+    CORE_ANY, Command, Condition, Delete, ErrorCode, List, MultiPut, Page, Put, PutItem, Reply, Scan, WriteOptions,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -193,16 +193,8 @@ impl SimClient {
         let io = self.io.clone();
         let mut core = Core::new(self.pipeline + 1);
         let mut asked = BTreeMap::new();
-        let hello = Hello {
-            version_min: PROTOCOL_VERSION_MIN,
-            version_max: PROTOCOL_VERSION,
-            core: CORE_ANY,
-            credential: b"",
-            client_name: "sim",
-            wants: HelloWants::default(),
-        };
         let now = io.now();
-        let Ok(hello) = core.submit(now, now.plus(self.shared.patience), 0, Command::Hello(hello)) else { return };
+        let Ok(hello) = core.submit(now, now.plus(self.shared.patience), 0, greeting(CORE_ANY, "sim")) else { return };
         let (mut welcome, mut leaves) = (false, false);
         loop {
             if std::mem::take(&mut self.is_cut_off) {

@@ -16,7 +16,6 @@ use ringkv_cluster::takeover::all_takers;
 use ringkv_cluster::topology::{NodeSpec, NodeState, Topology};
 use ringkv_cluster::topology_codec;
 use ringkv_cluster::words::join_words;
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr, within};
 use ringkv_wire::command::Command;
 use std::cell::{Cell, RefCell};
@@ -267,8 +266,7 @@ fn is_one_of_two(topology: &Topology, node: u64) -> bool {
 
 impl Run {
     pub(crate) fn start_operator(&mut self) {
-        let machine = self.add_user();
-        let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
+        let io = self.add_user();
         drop(io.spawn(Class::Foreground, work(io.clone(), self.operator.clone())));
     }
 

@@ -14,7 +14,6 @@ use ringkv_base::time::{Mono, hlc_ms};
 use ringkv_client::Answer;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::topology::Topology;
-use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_wire::command::{Command, Compression, Durability, LevelsAsked, NamespaceSpec};
 use std::time::Duration;
@@ -53,8 +52,7 @@ impl Run {
     pub(super) fn start_plain_clients(&mut self) -> Result<(), String> {
         self.make_namespace()?;
         self.resizable = Some((if self.replicas == RF_DEFAULT { "default" } else { "clients" }, self.replicas));
-        let machine = self.add_user();
-        let io = self.world.spawn_core(machine, 0, &Wakers::new(1));
+        let io = self.add_user();
         let servers: Vec<SocketAddr> = self.nodes.iter().map(|node| address(node.machine)).collect();
         for _ in 0..self.prng.between(3, 7) {
             let pipeline = self.prng.between(1, 12) as usize;

@@ -1,5 +1,6 @@
 //! A client's connection to the Redis, memcached or native port. Each request is queued together with the reply that it must get.
 
+use crate::clients::greeting;
 use crate::clients::workload::FIRST_NAMESPACE;
 use crate::cluster::PORT;
 use crate::databases::{REDIS_PORT, encoded};
@@ -9,9 +10,7 @@ use ringkv_client::core::Core;
 use ringkv_io::sim::{MachineId, World};
 use ringkv_io::{Io, Socket, SocketAddr};
 use ringkv_wire::call::{AnswerEnds, Item};
-use ringkv_wire::command::{
-    CORE_ANY, Call, Command, Condition, ErrorCode, Hello, HelloWants, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Put, Reply, WriteOptions,
-};
+use ringkv_wire::command::{CORE_ANY, Call, Command, Condition, ErrorCode, Put, Reply, WriteOptions};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
@@ -93,10 +92,9 @@ impl Connection {
     }
 
     fn submit(&mut self, request: Native) {
-        let (version_min, version_max, wants) = (PROTOCOL_VERSION_MIN, PROTOCOL_VERSION, HelloWants::default());
         let (condition, write) = (Condition::Always, WriteOptions::default());
         let command = match &request {
-            Native::Hello => Command::Hello(Hello { version_min, version_max, core: CORE_ANY, credential: b"", client_name: "", wants }),
+            Native::Hello => greeting(CORE_ANY, ""),
             Native::Put(key, value) => Command::Put(Put { key: key.as_bytes(), value, ttl_ms: 0, condition, write }),
             Native::Call(line, _) => Command::Call(Call { database: 0, words: Vec::from_iter(line.split(' ').map(str::as_bytes)).into() }),
             Native::Get(key, _) => Command::Get { key: key.as_bytes() },

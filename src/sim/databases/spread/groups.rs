@@ -5,14 +5,14 @@
 
 use super::super::{ANSWERED, REDIS_PORT, Talk, lines};
 use super::{Client, LARGE, ROLES, Shared, has_bulk};
+use crate::clients::add_quick_core;
 use crate::cluster::run::few_switches;
 use crate::cluster::{self, FaultSet, Run};
 use crate::feed::{REPLAYED, Recorder};
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use ringkv_base::prng::Prng;
 use ringkv_config::SimRun;
-use ringkv_io::sim::{Faults, World};
-use ringkv_io::wakers::Wakers;
+use ringkv_io::sim::World;
 use ringkv_io::{Class, Io, SocketAddr};
 use ringkv_keyspace::leading::Planted;
 use std::rc::Rc;
@@ -113,8 +113,7 @@ fn begin(run: &mut Run, shared: &Rc<Shared>, feed: &Rc<Recorder>) -> Result<(), 
     };
     run.converse("filling the databases", move |io| insist(io, founders, its, fill))?;
     feed.start_in_cluster(run)?;
-    let machine = run.world.add_machine(Faults { net_us: 20, net_jitter_us: 5, ..Faults::default() });
-    let io = run.world.spawn_core(machine, 0, &Wakers::new(1));
+    let (_, io) = add_quick_core(&run.world);
     for role in 0..ROLES {
         let (nodes, shared, counted, mut prng) = (addresses(run, 0..run.nodes.len()), shared.clone(), run.shared.clone(), run.prng.fork());
         let (io, mut client) = (io.clone(), None);
