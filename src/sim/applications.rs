@@ -10,7 +10,6 @@ mod strangers;
 mod waits;
 
 use crate::clients::routed::Routed;
-use crate::cluster::air::Air;
 use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet, address};
 use crate::conflicts::until_true;
@@ -19,7 +18,6 @@ use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use ringkv_base::prng::Prng;
 use ringkv_client::router::Options;
 use ringkv_client::{Answer, Command, Routing};
-use ringkv_cluster::forget::FORGET_LAG_MS;
 use ringkv_config::SimRun;
 use ringkv_io::sim::{Faults, MachineId};
 use ringkv_io::wakers::Wakers;
@@ -113,9 +111,7 @@ impl Stage {
     fn new(setup: &Setup<Applications>) -> Stage {
         let mut prng = Prng::new(setup.seed ^ 0xA995);
         let mut run = cluster::Run::of_shape(&setup.with_faults(FaultSet::NONE), Shape::of(prng.between(3, 4) as usize));
-        run.pace.lag_ms = FORGET_LAG_MS;
-        run.add_groups(setup.seed);
-        run.air.iter().for_each(Air::clear);
+        run.add_groups_at_real_pace(setup.seed);
         run.late.is_over.store(true, Ordering::Relaxed);
         let clients = run.world.add_machine(Faults::default());
         Stage { io: run.world.spawn_core(clients, 0, &Wakers::new(1)), run, clients, prng, pauses: false }

@@ -75,6 +75,7 @@ use ringkv_base::limits::{CLUSTER_VERSION_MIN, RF_DEFAULT, RF_MAX, cluster_versi
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::Planted;
+use ringkv_cluster::forget::FORGET_LAG_MS;
 use ringkv_cluster::gossip::wire::Key;
 use ringkv_cluster::registry::MemberRegistry;
 use ringkv_cluster::topology::{NodeSpec, Topology};
@@ -317,7 +318,7 @@ pub(super) struct Run {
 /// Runs one seed to its end.
 pub fn run(setup: &Setup) -> Outcome {
     let mut run = Run::of_any_shape(setup);
-    run.found_with_vnodes(shape::draw_vnodes(setup.seed));
+    run.found_with(run.founding.nodes().len(), shape::draw_vnodes(setup.seed));
     run.let_time_pass(MINUTE_MS);
     run.go(Run::start_plain_clients, Run::judge_plain_values);
     run.finish()
@@ -632,6 +633,13 @@ impl Run {
     /// Gives the nodes their databases and strict namespaces.
     pub(super) fn add_groups(&mut self, seed: u64) {
         (self.replicas, self.databases) = (RF_DEFAULT, Some(small_engine(&mut self.prng, seed)));
+    }
+
+    /// The same for runs that do not test the quorum rules: gossip loses nothing, and tombstones stay as long as on a real node.
+    pub(super) fn add_groups_at_real_pace(&mut self, seed: u64) {
+        self.add_groups(seed);
+        self.air.iter().for_each(Air::clear);
+        self.pace.lag_ms = FORGET_LAG_MS;
     }
 
     pub(super) fn start(&mut self, node: usize) {

@@ -68,11 +68,7 @@ impl Kind for Conflicts {
 fn begin(run: &mut Run, ledger: &Rc<RefCell<Ledger>>) -> Result<(), String> {
     let (nodes, replicas): (Vec<_>, _) = (run.nodes.iter().map(|node| address(node.machine)).collect(), run.replicas);
     for policy in POLICIES {
-        let first = nodes[0];
-        run.converse(
-            "making a namespace",
-            move |io| async move { until_true(&io, async || make(&io, first, policy, replicas).await).await },
-        )?;
+        create_namespace(run, policy, replicas)?;
     }
     run.world.run_for(COMPARED);
     let io = run.add_user();
@@ -82,6 +78,12 @@ fn begin(run: &mut Run, ledger: &Rc<RefCell<Ledger>>) -> Result<(), String> {
         drop(io.spawn(Class::Foreground, Writer { io: io.clone(), nodes, shared, ledger, prng, level }.run()));
     }
     Ok(())
+}
+
+/// Makes a namespace through the first node, as soon as the cluster takes it.
+pub(super) fn create_namespace(run: &mut Run, policy: &'static str, replicas: usize) -> Result<(), String> {
+    let first = address(run.nodes[0].machine);
+    run.converse("making a namespace", move |io| async move { until_true(&io, async || make(&io, first, policy, replicas).await).await })
 }
 
 pub(super) async fn make(io: &Io, first: SocketAddr, policy: &str, replicas: usize) -> Result<(), String> {

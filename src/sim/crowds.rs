@@ -11,7 +11,6 @@ mod memory;
 mod tests;
 
 use crate::clients::run_client;
-use crate::cluster::air::Air;
 use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet, STUCK};
 use crate::scenario;
@@ -20,7 +19,6 @@ use connection::{Checked, Connection, Port, shown};
 use habits::{Crowd, Habit};
 use memory::Node;
 use ringkv_base::prng::Prng;
-use ringkv_cluster::forget::FORGET_LAG_MS;
 use ringkv_config::SimRun;
 use ringkv_io::ledger::HeapLedger;
 use ringkv_io::sim::{Faults, World};
@@ -111,9 +109,8 @@ fn on_a_cluster(setup: &Setup<Crowds>, account_bytes: Option<usize>, prng: &mut 
     let calm = cluster::Setup { commands: 0, ..setup.with_faults(FaultSet::NONE) };
     // With four nodes, each group has a node that holds no replica of it.
     let mut run = cluster::Run::of_shape(&calm, Shape::of(if prng.one_in(4) { 4 } else { 3 }));
-    (run.account_bytes, run.pace.lag_ms) = (account_bytes, FORGET_LAG_MS);
-    run.add_groups(setup.seed);
-    run.air.iter().for_each(Air::clear);
+    run.account_bytes = account_bytes;
+    run.add_groups_at_real_pace(setup.seed);
     run.late.is_over.store(true, Ordering::Relaxed);
     run.go(cluster::Run::await_version, |run| {
         let running = run.nodes.iter().filter_map(|node| Some(Node { machine: node.machine, plan: node.life.as_ref()?.plan.clone() }));

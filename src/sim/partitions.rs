@@ -69,7 +69,7 @@ mod sweep_tests;
 mod turn_tests;
 
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
-use super::conflicts::{make, until_true};
+use super::conflicts::{create_namespace, until_true};
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use crate::checks::final_look::Quiet;
 use crate::clients::add_quick_core;
@@ -138,11 +138,7 @@ impl Kind for Partitions {
 
 fn begin(run: &mut Run, books: &Rc<RefCell<Books>>, feed: &Rc<Recorder>) -> Result<(), String> {
     let nodes: Vec<_> = run.nodes.iter().map(|node| address(node.machine)).collect();
-    let first = nodes[0];
-    run.converse(
-        "making a namespace",
-        move |io| async move { until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await },
-    )?;
+    create_namespace(run, "strict", RF_DEFAULT)?;
     run.world.run_for(COMPARED);
     feed.start_in_cluster(run)?;
     let (_, io) = add_quick_core(&run.world);

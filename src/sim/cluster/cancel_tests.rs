@@ -1,12 +1,10 @@
 //! Changes are cancelled while a Raft group and its vnode have different nodes.
 
 use crate::cluster::air::Air;
-use crate::cluster::operator::{ADVISED, CANCEL, LEAVE, Operator};
-use crate::cluster::{CLUSTER, Run, STUCK, VNODES};
+use crate::cluster::operator::{ADVISED, CANCEL, LEAVE};
+use crate::cluster::{Run, STUCK, VNODES};
 use crate::databases::{Talk, lines};
-use ringkv_cluster::topology::Topology;
 use ringkv_io::sim::Faults;
-use std::rc::Rc;
 use std::time::Duration;
 
 pub(super) fn ask_first_node(run: &Run, line: &'static str) -> String {
@@ -20,12 +18,8 @@ pub(super) fn ask_first_node(run: &Run, line: &'static str) -> String {
 #[ignore = "full tier"]
 fn the_missing_copies_are_made_and_the_group_then_survives_a_lost_node() {
     let mut run = Run::without_faults(1, None, 3, 1);
-    run.founding = Topology::found(CLUSTER, VNODES, run.specs[..2].to_vec()).unwrap();
-    run.operator = Rc::new(Operator::new(run.founding.clone()));
-    run.add_groups(1);
-    run.boot().unwrap();
-    run.look_at_operator();
-    run.world.run_for(Duration::from_secs(3));
+    run.found_with(2, VNODES);
+    run.boot_with_groups();
     assert_eq!(ask_first_node(&run, "incr count"), ":1");
     run.order_join(2);
     // The newcomer's disk is so slow that the group moves last.
@@ -48,10 +42,7 @@ fn a_move_that_waits_for_a_group_to_return_to_a_dead_owner_says_so() {
     let mut run = Run::without_faults(1, None, 5, 1);
     // Nodes ask for each other's vitals only once gossip has told their releases.
     run.air = Some(Air::draw(&run.world, &mut run.prng, false));
-    run.add_groups(1);
-    run.boot().unwrap();
-    run.look_at_operator();
-    run.world.run_for(Duration::from_secs(3));
+    run.boot_with_groups();
     assert_eq!(ask_first_node(&run, "incr count"), ":1");
     let owners = Vec::from_iter(run.operator.known().replicas(0, 3).owners.iter().map(|at| usize::from(*at)));
     run.bury(owners[2]);

@@ -3,7 +3,7 @@
 
 use crate::checks::final_look::Quiet;
 use crate::cluster::{COMPARED, Run, address};
-use crate::conflicts::{make, until_true};
+use crate::conflicts::create_namespace;
 use ringkv_base::limits::VNODES_DEFAULT;
 use ringkv_client::{Answer, Data};
 use ringkv_wire::command::Command;
@@ -17,10 +17,9 @@ const CAUGHT_UP: Duration = Duration::from_secs(3);
 /// Three nodes with a `crdt` namespace and no faults.
 pub(crate) fn three_nodes() -> Run {
     let mut run = Run::without_faults(1, None, 3, 1);
-    run.found_with_three(VNODES_DEFAULT);
+    run.found_with(3, VNODES_DEFAULT);
     (0..3).for_each(|node| run.start(node));
-    let first = address(run.nodes[0].machine);
-    run.converse("a namespace", move |io| async move { until_true(&io, async || make(&io, first, "crdt", 3).await).await }).unwrap();
+    create_namespace(&mut run, "crdt", 3).unwrap();
     run.world.run_for(COMPARED);
     run
 }
@@ -70,8 +69,7 @@ fn a_node_that_restarts_hands_on_the_writes_that_only_it_has() {
     write_and_die(&mut run, &[1, 2]);
     // The bytes that were on their way are lost with the connections.
     for node in [1, 2] {
-        run.world.kill(run.nodes[node].machine);
-        run.nodes[node].life = None;
+        run.kill(node);
         run.world.heal(run.nodes[0].machine, run.nodes[node].machine);
     }
     (0..3).for_each(|node| run.start(node));

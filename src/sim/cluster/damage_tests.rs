@@ -10,10 +10,7 @@ use std::time::Duration;
 #[ignore = "full tier"]
 fn it_fetches_a_copy_and_then_carries_the_loss_of_another_node() {
     let mut run = Run::without_faults(1, None, 3, 1);
-    run.add_groups(1);
-    run.boot().unwrap();
-    run.look_at_operator();
-    run.world.run_for(Duration::from_secs(3));
+    run.boot_with_groups();
     for _ in 0..40 {
         ask_first_node(&run, "eval return(redis.call('rpush','list',string.rep('x',50000))) 0");
     }

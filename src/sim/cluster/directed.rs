@@ -1,14 +1,12 @@
 //! The cluster that directed tests begin with.
 
-use crate::cluster::operator::Operator;
 use crate::cluster::shape::Shape;
 use crate::cluster::{FaultSet, Run, Setup};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_cluster::forget::FORGET_LAG_MS;
-use ringkv_cluster::topology::Topology;
-use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 impl Run {
     /// No node runs yet. There is no gossip, no message is late, and no tombstone is dropped.
@@ -19,9 +17,17 @@ impl Run {
         run
     }
 
-    /// Makes the first three nodes the only founders.
-    pub(super) fn found_with_three(&mut self, vnodes: u32) {
-        self.founding = Topology::found(super::CLUSTER, vnodes, self.specs[..3].to_vec()).unwrap();
-        self.operator = Rc::new(Operator::new(self.founding.clone()));
+    /// Starts the nodes with their databases, and gives them time to elect a leader.
+    pub(super) fn boot_with_groups(&mut self) {
+        self.add_groups(1);
+        self.boot().unwrap();
+        self.look_at_operator();
+        self.world.run_for(Duration::from_secs(3));
+    }
+
+    /// Kills a node's process. Only the test starts it again.
+    pub(crate) fn kill(&mut self, node: usize) {
+        self.world.kill(self.nodes[node].machine);
+        self.nodes[node].life = None;
     }
 }

@@ -32,8 +32,7 @@ fn ask(run: &mut Run, commands: Vec<(usize, Command<'static>)>) -> Result<Vec<(S
 }
 
 fn kill(run: &mut Run, node: usize) {
-    run.world.kill(run.nodes[node].machine);
-    run.nodes[node].life = None;
+    run.kill(node);
     run.world.run_for(Duration::from_millis(100));
 }
 

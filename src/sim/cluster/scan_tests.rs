@@ -2,7 +2,7 @@
 
 use crate::checks::final_look::Quiet;
 use crate::cluster::{COMPARED, Run, VNODES, address};
-use crate::conflicts::{make, until_true};
+use crate::conflicts::create_namespace;
 use ringkv_client::Answer;
 use ringkv_cluster::coordinator::Planted;
 use ringkv_wire::command::{Command, Condition, Delete, Level, LevelsAsked, Put, Scan, WriteOptions};
@@ -28,9 +28,7 @@ impl Scanned {
         }
         (0..NODES).for_each(|node| run.start(node));
         if let Some(policy) = policy {
-            let first = address(run.nodes[0].machine);
-            run.converse("a namespace", move |io| async move { until_true(&io, async || make(&io, first, policy, 3).await).await })
-                .unwrap();
+            create_namespace(&mut run, policy, 3).unwrap();
         }
         run.world.run_for(3 * COMPARED);
         Scanned { run, namespace: 1 + u32::from(policy.is_some()), model: BTreeMap::new() }
@@ -77,8 +75,7 @@ impl Scanned {
     }
 
     fn kill(&mut self, node: usize) {
-        self.run.world.kill(self.run.nodes[node].machine);
-        self.run.nodes[node].life = None;
+        self.run.kill(node);
         self.run.world.run_for(Duration::from_secs(3));
     }
 }

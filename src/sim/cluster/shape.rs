@@ -30,10 +30,9 @@ pub(crate) fn draw_vnodes(seed: u64) -> u32 {
 }
 
 impl Run {
-    /// Call it before any node starts.
-    pub(super) fn found_with_vnodes(&mut self, vnodes: u32) {
-        let founders = self.specs[..self.founding.nodes().len()].to_vec();
-        self.founding = Topology::found(CLUSTER, vnodes, founders).expect("a sound cluster");
+    /// Makes the first nodes the only founders. Call it before any node starts.
+    pub(super) fn found_with(&mut self, founders: usize, vnodes: u32) {
+        self.founding = Topology::found(CLUSTER, vnodes, self.specs[..founders].to_vec()).expect("a sound cluster");
         self.operator = Rc::new(Operator::new(self.founding.clone()));
     }
 }

@@ -1,14 +1,12 @@
 //! A lone node or a cluster, with the faults that its own runs have. Several regions can share a world.
 
 use super::link::{Link, Ports};
-use crate::cluster::air::Air;
 use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet};
 use crate::databases::Nodes;
 use crate::faults::fates::any_of;
 use crate::scenario;
 use crate::seeds::{Outcome, Setup};
-use ringkv_cluster::forget::FORGET_LAG_MS;
 use ringkv_io::sim::{CrashSite, DiskImage, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Task};
@@ -61,10 +59,8 @@ impl Stage {
     pub(super) fn plan(&self, founders: usize, cores: Option<u16>, faults: FaultSet) -> cluster::Run {
         let setup = Setup { cores, faults, ..Setup::of(self.world.random_u64(), None) };
         let mut run = cluster::Run::in_world(Some(&self.world), &setup, Shape::of(founders));
-        run.add_groups(setup.seed);
-        run.air.iter().for_each(Air::clear);
         // Nobody uses quorum namespaces here.
-        run.pace.lag_ms = FORGET_LAG_MS;
+        run.add_groups_at_real_pace(setup.seed);
         (run.keeps_disks, run.pace.fails_one_in) = (true, FAILS_ONE_IN);
         run
     }

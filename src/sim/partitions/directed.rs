@@ -3,7 +3,7 @@
 use crate::checks::final_look::Quiet;
 use crate::cluster::shape::Shape;
 use crate::cluster::{CLUSTER, COMPARED, FaultSet, Run, Setup, VNODES, address};
-use crate::conflicts::{make, until_true};
+use crate::conflicts::create_namespace;
 use crate::databases::{REDIS_PORT, Talk, lines};
 use ringkv_base::limits::RF_DEFAULT;
 use ringkv_base::record::NamespaceId;
@@ -87,9 +87,7 @@ impl Directed {
 
     fn with_namespace(mut run: Run) -> Directed {
         let (founders, cores) = (run.founding.nodes().len(), run.specs[0].cores);
-        let first = address(run.nodes[0].machine);
-        let create = move |io| async move { until_true(&io, async || make(&io, first, "strict", RF_DEFAULT).await).await };
-        run.converse("making a namespace", create).unwrap();
+        create_namespace(&mut run, "strict", RF_DEFAULT).unwrap();
         let cluster = Directed::of(run);
         cluster.await_that("each core leads a partition", |it| (0..founders).all(|node| it.leading(node) == u64::from(cores)));
         cluster.pass(2);
@@ -179,8 +177,7 @@ impl Directed {
 
     /// Kills a node's process.
     pub(super) fn kill(&mut self, node: usize) {
-        self.run.world.kill(self.machine(node));
-        self.run.nodes[node].life = None;
+        self.run.kill(node);
         self.run.world.run_for(Duration::from_millis(1));
     }
 
