@@ -6,9 +6,10 @@
 use super::scenario::{Run, Setup};
 use super::seeds::Outcome;
 use crate::checks::final_look::converse;
+use crate::faults::fates::{CRASH_SITES, any_of};
 use crate::feed::Recorder;
 use ringkv_base::prng::Prng;
-use ringkv_io::sim::{CrashSite, World};
+use ringkv_io::sim::World;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Socket, SocketAddr};
 use ringkv_wire::call::AnswerEnds;
@@ -511,7 +512,7 @@ fn live(run: &mut Run, shape: Shape, lives: u64, feed: &Rc<Recorder>) -> Result<
         if shape.is_spread {
             drop(io.spawn(Class::Foreground, keep_operating(io.clone(), address, run.prng.fork())));
         }
-        let site = [CrashSite::Before, CrashSite::During, CrashSite::After][run.prng.below(3) as usize];
+        let site = any_of(&mut run.prng, &CRASH_SITES);
         run.world.crash_at_op(run.node, run.world.disk_ops(run.node) + run.prng.between(50, 3_000), site);
         let (world, node) = (run.world.clone(), run.node);
         run.world.run_until(Duration::from_secs(120), || !world.is_up(node));

@@ -20,6 +20,7 @@ mod sick_tests;
 use super::seeds::{self, Kind, Outcome, Summary, Switch};
 use crate::checks::rest;
 use crate::faults::ages::{Ages, DAY_MS, DAYS, MINUTE_MS, Turn};
+use crate::faults::fates::{CRASH_SITES, any_of};
 use crate::feed::{DISK_FULL, Ports, REPLAYED, Recorder};
 use clients::History;
 use machines::{Machine, Node};
@@ -28,7 +29,7 @@ use ringkv_base::prng::Prng;
 use ringkv_cluster::databases::Placement;
 use ringkv_config::SimRun;
 use ringkv_databases::Planted;
-use ringkv_io::sim::{CrashSite, World};
+use ringkv_io::sim::World;
 use ringkv_io::{Class, Task};
 use ringkv_keyspace::compare::compare;
 use ringkv_peers::watcher::LeaderWatcher;
@@ -372,7 +373,7 @@ impl Run {
             11 | 12 if faults.crash && faults.cut => return self.lose_one_holder(long_ms),
             0..3 if faults.crash => {
                 self.note("power", format!("node {me} loses power at an operation of its disk"));
-                let site = [CrashSite::Before, CrashSite::During, CrashSite::After][self.prng.below(3) as usize];
+                let site = any_of(&mut self.prng, &CRASH_SITES);
                 world.crash_at_op(machine.id, world.disk_ops(machine.id) + self.prng.between(1, 30), site);
                 world.run_until(Duration::from_secs(1), || !world.is_up(machine.id));
                 self.outcome.crashes += 1;

@@ -16,6 +16,7 @@ use crate::clients::add_quick_core;
 use crate::clients::workload::{FIRST_NAMESPACE, INTERVAL_NAMESPACE, REQUEST_PATIENCE, Shared, SimClient, key_name};
 use crate::cluster::address;
 use crate::faults::ages::{Ages, DAYS, MINUTE_MS, Turn};
+use crate::faults::fates::{CRASH_SITES, any_of};
 use crate::node::{self, Life};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{core_of, token_of, vnode_of};
@@ -381,7 +382,7 @@ impl Run {
 
     fn draw_crash(&mut self, fate: u64) {
         if fate < 2 {
-            let site = [CrashSite::Before, CrashSite::During, CrashSite::After][self.prng.below(3) as usize];
+            let site = any_of(&mut self.prng, &CRASH_SITES);
             let at = self.prng.between(20, 1_500);
             let from = self.world.disk_ops(self.node);
             // Manifests are written rarely.
@@ -433,7 +434,7 @@ impl Run {
         self.world.crash_at_op(self.node, u64::MAX, CrashSite::Before);
         for _ in 0..self.prng.below(4) {
             let (is_moving, cores) = (self.is_moving(), self.cores);
-            let site = [CrashSite::Before, CrashSite::During, CrashSite::After][self.prng.below(3) as usize];
+            let site = any_of(&mut self.prng, &CRASH_SITES);
             let at = self.prng.between(1, if is_moving { 300 } else { 60 });
             let from = self.world.disk_ops(self.node);
             self.world.crash_at_op(self.node, from + at, site);

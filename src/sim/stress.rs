@@ -19,7 +19,7 @@ use crate::cluster::run::few_switches;
 use crate::cluster::{self, COMPARED, FaultSet, STUCK};
 use crate::databases::{Nodes, Talk, lines};
 use crate::faults::ages::{Ages, DAY_MS, DAYS};
-use crate::faults::fates::any_of;
+use crate::faults::fates::{CRASH_SITES, any_of};
 use crate::feed::{REPLAYED, Recorder};
 use crate::scenario;
 use crate::seeds::{Kind, Outcome, Setup, Summary, Switch};
@@ -28,7 +28,7 @@ use ringkv_base::prng::Prng;
 use ringkv_command::stress::{self, PATHS, Stress};
 use ringkv_config::SimRun;
 use ringkv_engine::verify_folder::FolderReport;
-use ringkv_io::sim::{CrashSite, MachineId, World};
+use ringkv_io::sim::{MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io};
 use ringkv_keyspace::leading::Planted;
@@ -224,7 +224,7 @@ fn live(run: &mut scenario::Run, setup: &Setup<Stressed>, crowd: &Crowd) -> Resu
         }
         if number < lives {
             run.let_time_pass();
-            let site = [CrashSite::Before, CrashSite::During, CrashSite::After][run.prng.below(3) as usize];
+            let site = any_of(&mut run.prng, &CRASH_SITES);
             world.crash_at_op(node, world.disk_ops(node) + run.prng.between(1, 40), site);
             world.run_until(Duration::from_secs(1), || !world.is_up(node));
         } else {

@@ -10,6 +10,7 @@ pub(crate) mod groups;
 use super::appends::{History, Seen};
 use super::{ANSWERED, REDIS_PORT, Talk, lines};
 use crate::checks::final_look::converse;
+use crate::faults::fates::{CRASH_SITES, any_of};
 use crate::feed::Recorder;
 use crate::scenario::{Run, Setup};
 use crate::seeds::Outcome;
@@ -24,7 +25,6 @@ use std::time::Duration;
 
 const LARGE: &str = "large commits";
 const LIVES: u64 = 5;
-const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::After];
 /// The lists: the last ones are in database 1, and the others in database 0.
 const LISTS: usize = 10;
 const LISTS_AT_0: usize = 8;
@@ -277,7 +277,7 @@ fn alone(run: &mut Run, shared: &Rc<Shared>, talk: impl AsyncFnOnce(&mut Client)
 /// Runs the seed; what went wrong is among the outcome's failures.
 pub(crate) fn run(setup: &Setup) -> Outcome {
     let (mut run, feed) = (Run::with_databases(setup), Recorder::of(setup));
-    let cuts: Vec<_> = (0..setup.scaled(LIVES)).map(|_| (run.prng.between(5, 600), SITES[run.prng.below(3) as usize])).collect();
+    let cuts: Vec<_> = (0..setup.scaled(LIVES)).map(|_| (run.prng.between(5, 600), any_of(&mut run.prng, &CRASH_SITES))).collect();
     if let Err(why) = live(&mut run, &cuts, Duration::from_millis(50), has_bulk(setup.seed), &feed) {
         run.fail(format!("spread databases: {why}"));
     }
@@ -292,7 +292,7 @@ fn live(run: &mut Run, cuts: &[(u64, CrashSite)], last: Duration, has_bulk: bool
         run.draw_cores();
         if life > 0 && run.prng.one_in(3) {
             // The power fails during the recovery, too.
-            world.crash_at_op(node, world.disk_ops(node) + run.prng.between(1, 200), SITES[run.prng.below(3) as usize]);
+            world.crash_at_op(node, world.disk_ops(node) + run.prng.between(1, 200), any_of(&mut run.prng, &CRASH_SITES));
             drop(run.boot());
             world.crash(node);
         }
@@ -338,7 +338,7 @@ mod tests {
     fn the_power_may_fail_at_each_operation_of_a_move_and_of_commits() {
         for operation in 1..=60 {
             let mut run = Run::with_databases(&Setup { cores: Some(3), ..Setup::of(1, None) });
-            let site = SITES[operation as usize % SITES.len()];
+            let site = CRASH_SITES[operation as usize % CRASH_SITES.len()];
             assert_eq!(live(&mut run, &[(operation, site)], Duration::ZERO, false, &Rc::default()), Ok(()), "operation {operation}");
             assert_eq!(run.finish().failures, Vec::<String>::new(), "operation {operation}");
         }

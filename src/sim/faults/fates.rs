@@ -11,6 +11,8 @@ use ringkv_base::prng::Prng;
 use ringkv_io::sim::{CrashSite, Faults};
 use std::time::Duration;
 
+pub(crate) const CRASH_SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::After];
+
 /// Of these one is drawn for each fate of a seed, that it comes so many times as often as it would. Never is as likely as often.
 const SHARES: [u64; 5] = [0, 1, 1, 2, 6];
 
@@ -156,7 +158,7 @@ impl Run {
             Fate::PowerFails => self.fall(one, true),
             Fate::Killed => self.fall(one, false),
             Fate::PowerFailsAtAnOperation if self.nodes[one].life.is_some() => {
-                let site = [CrashSite::Before, CrashSite::During, CrashSite::After][self.prng.below(3) as usize];
+                let site = any_of(&mut self.prng, &CRASH_SITES);
                 let at = self.world.disk_ops(self.nodes[one].machine) + self.prng.between(1, 200);
                 self.world.crash_at_op(self.nodes[one].machine, at, site);
             }

@@ -4,8 +4,8 @@ use super::directed::{Source, Verdict, calm_region, keys};
 use super::image::Image;
 use super::mirror::{follow, load};
 use super::probes::Probes;
-use super::region::SITES;
 use crate::checks::planted::assert_breaks;
+use crate::faults::fates::CRASH_SITES;
 use crate::stress::reply::Reply;
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_feed::Planted;
@@ -163,7 +163,7 @@ fn crash_in_windows(source: &mut Source, nodes: usize, operations: u64) -> Verdi
     let successor = stage.talk(&mut mirror, async move |link| load(link, &its.bases[0]).await)?;
     for at in 1..=operations {
         for node in mirror.machines() {
-            stage.world.crash_at_op(node, stage.world.disk_ops(node) + at, SITES[2]);
+            stage.world.crash_at_op(node, stage.world.disk_ops(node) + at, CRASH_SITES[2]);
         }
         let stretch = Rc::clone(&stretch);
         stage.talk(&mut mirror, async move |link| {

@@ -4,16 +4,15 @@ use super::link::{Link, Ports};
 use crate::cluster::shape::Shape;
 use crate::cluster::{self, FaultSet};
 use crate::databases::Nodes;
-use crate::faults::fates::any_of;
+use crate::faults::fates::{CRASH_SITES, any_of};
 use crate::scenario;
 use crate::seeds::{Outcome, Setup};
-use ringkv_io::sim::{CrashSite, DiskImage, Faults, MachineId, World};
+use ringkv_io::sim::{DiskImage, Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, Task};
 use std::rc::Rc;
 use std::time::Duration;
 
-pub(super) const SITES: [CrashSite; 3] = [CrashSite::Before, CrashSite::During, CrashSite::After];
 const TURN: Duration = Duration::from_millis(5);
 /// Work must advance within this time.
 const STUCK: Duration = Duration::from_secs(100);
@@ -164,7 +163,7 @@ impl Region {
             }
             Servers::Lone(run) => {
                 if may_fail && run.prng.one_in(FAILS_ONE_IN) {
-                    let (at, site) = (run.prng.between(1, 30), any_of(&mut run.prng, &SITES));
+                    let (at, site) = (run.prng.between(1, 30), any_of(&mut run.prng, &CRASH_SITES));
                     run.world.crash_at_op(run.node, run.world.disk_ops(run.node) + at, site);
                 }
             }

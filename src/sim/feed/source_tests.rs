@@ -2,9 +2,10 @@
 
 use super::directed::{Source, Verdict, calm_region, keys};
 use super::link::{Link, transaction};
-use super::region::{SITES, Servers, Stage};
+use super::region::{Servers, Stage};
 use super::stretch::Stretch;
 use crate::cluster::COMPARED;
+use crate::faults::fates::CRASH_SITES;
 use crate::stress::reply::Reply;
 use crate::stress::writer::command;
 use ringkv_base::checksum::hash64;
@@ -26,7 +27,7 @@ fn noise(world: &World, bytes: usize) -> String {
 fn doom(source: &Source, operations: u64) {
     let world = &source.stage.world;
     for node in source.region.machines() {
-        world.crash_at_op(node, world.disk_ops(node) + operations, SITES[operations as usize % SITES.len()]);
+        world.crash_at_op(node, world.disk_ops(node) + operations, CRASH_SITES[operations as usize % CRASH_SITES.len()]);
     }
 }
 
