@@ -353,6 +353,12 @@ pub(super) fn lines(lines: &[&str]) -> Vec<Vec<String>> {
     lines.iter().map(|line| line.split(' ').map(str::to_owned).collect()).collect()
 }
 
+/// Commands with `; ` between them.
+#[cfg(test)]
+pub(super) fn pipeline(commands: &str) -> Vec<Vec<String>> {
+    lines(&Vec::from_iter(commands.split("; ")))
+}
+
 /// Swaps databases 2 and 3 again and again. Each has its number as a name, by which they are known.
 async fn swap(io: Io, address: SocketAddr, shared: Rc<Shared>) {
     let Some(talk) = Talk::open(&io, address).await else { return };

@@ -1,25 +1,19 @@
 //! Clients that fill a core's account: the others go on, memory stays bounded, and only stalled clients are disconnected.
 
 use super::directed::Directed;
-use crate::databases::{Talk, encoded, lines};
-use ringkv_io::{Io, Socket, Task};
+use crate::databases::{encoded, lines};
+use ringkv_io::{Socket, Task};
 use std::time::Duration;
 
 const VALUE_BYTES: usize = 400_000;
 
-fn start<T: 'static>(cluster: &Directed, talk: impl AsyncFnOnce(Talk, Io) -> Option<T> + 'static) -> Task<Option<T>> {
-    let node = cluster.redis_port(0);
-    cluster.spawn(async move |io| talk(Talk::open(&io, node).await?, io).await)
-}
-
 fn finish<T>(cluster: &Directed, seconds: u64, task: &Task<Option<T>>) -> T {
-    cluster.run.world.run_until(Duration::from_secs(seconds), || task.is_done());
-    task.take_result().expect("it ends in time").expect("it stays connected")
+    cluster.finish(seconds, task).expect("it stays connected")
 }
 
 /// The last reply, which must come before any stalled client is disconnected.
 fn ask(cluster: &Directed, commands: Vec<Vec<String>>) -> Vec<String> {
-    finish(cluster, 3, &start(cluster, async move |talk, _| talk.ask(&commands).await?.pop()))
+    finish(cluster, 3, &cluster.connect(0, async move |talk, _| talk.ask(&commands).await?.pop()))
 }
 
 fn set(key: &str, bytes: usize) -> Vec<String> {
@@ -69,7 +63,7 @@ fn stalled_uploads_pay_for_what_has_arrived_and_go_when_others_wait() {
 fn an_unread_pipeline_slows_only_itself() {
     let cluster = Directed::spread();
     ask(&cluster, vec![set("page", VALUE_BYTES)]);
-    let _greedy = finish(&cluster, 1, &start(&cluster, async |talk, _| talk.send(&lines(&["get page"; 200])).await.then_some(talk)));
+    let _greedy = finish(&cluster, 1, &cluster.connect(0, async |talk, _| talk.send(&lines(&["get page"; 200])).await.then_some(talk)));
     cluster.await_that("the pipeline is slowed", |it| has_logged(it, "is slowed"));
     assert_eq!(ask(&cluster, lines(&["get page"; 3]))[0].len(), VALUE_BYTES);
     assert_eq!(ask(&cluster, lines(&["client list"]))[0].matches("slowed=reply").count(), 1);
@@ -84,7 +78,7 @@ fn a_crowd_of_late_readers_gets_all_replies_within_the_limit() {
     let cluster = Directed::spread();
     ["a", "b", "c"].into_iter().for_each(|key| _ = ask(&cluster, vec![set(key, VALUE_BYTES)]));
     let read = |commands: &'static [&str]| {
-        start(&cluster, async move |talk, io| {
+        cluster.connect(0, async move |talk, io| {
             talk.send(&lines(commands)).await;
             io.sleep(Duration::from_secs(3)).await;
             Some(talk.receive(commands.len()).await?.last()?.len())
@@ -103,7 +97,7 @@ fn concurrent_transactions_wait_for_room_and_only_one_that_is_too_large_is_refus
     let cluster = Directed::spread();
     let queue = |count: usize| [lines(&["multi", "incr {t}runs"]), vec![vec!["echo".to_owned(), "e".repeat(100_000)]; count]].concat();
     let run = |_| {
-        start(&cluster, async move |talk, io| {
+        cluster.connect(0, async move |talk, io| {
             talk.ask(&queue(15)).await?;
             io.sleep(Duration::from_millis(200)).await;
             Some(talk.ask(&lines(&["exec"])).await?[0].len())

@@ -1,7 +1,7 @@
 //! Crowds of blocked clients: their number must not raise the cost of any one of them, or the memory of a node.
 
 use super::directed::Directed;
-use crate::databases::{Talk, lines};
+use crate::databases::{Talk, lines, pipeline};
 use ringkv_io::Task;
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -12,17 +12,12 @@ type Client = Task<Option<String>>;
 
 /// Sends commands, with `; ` between them. The task gives the last reply.
 pub(super) fn send(cluster: &Directed, node: usize, commands: &str) -> Client {
-    let (port, commands) = (cluster.redis_port(node), lines(&Vec::from_iter(commands.split("; "))));
-    cluster.spawn(async move |io| Some(Talk::open(&io, port).await?.ask(&commands).await?.pop()?.join(" ")))
-}
-
-pub(super) fn reply(cluster: &Directed, client: &Client) -> String {
-    cluster.await_that("a client has its reply", |_| client.is_done());
-    client.take_result().flatten().expect("the connection stays")
+    let commands = pipeline(commands);
+    cluster.connect(node, async move |talk, _| Some(talk.ask(&commands).await?.pop()?.join(" ")))
 }
 
 pub(super) fn ask(cluster: &Directed, commands: &str) -> String {
-    reply(cluster, &send(cluster, 0, commands))
+    cluster.await_client(&send(cluster, 0, commands))
 }
 
 pub(super) fn pass_ms(cluster: &Directed, ms: u64) {
@@ -55,7 +50,7 @@ fn a_storm_of_workers_blocks_without_lock_conflicts_and_a_job_runs_one_command()
         ask(&cluster, &format!("lpush {key} job"));
         pass_ms(&cluster, 50);
     }
-    assert_eq!(reply(&cluster, &first), "k0 job");
+    assert_eq!(cluster.await_client(&first), "k0 job");
     assert_eq!((workers.iter().filter(|worker| worker.is_done()).count(), info(&cluster, "crossing_commands")), (5, 6));
 }
 
@@ -78,7 +73,7 @@ fn commands_that_need_not_block_get_their_replies() {
     assert!(!ask(&cluster, &format!("xread block 50 streams {KEYS} s $ $ $ $ $ $ 1-1")).contains("f v"));
     // The wait for a turn does not count as a timeout.
     for worker in Vec::from_iter((0..30).map(|at| send(&cluster, at % 3, &format!("blpop {KEYS} full 0.001")))) {
-        assert_eq!(reply(&cluster, &worker), "full job");
+        assert_eq!(cluster.await_client(&worker), "full job");
     }
 }
 
@@ -118,9 +113,9 @@ fn a_crowd_outlives_a_failover_and_each_job_is_done_once() {
         ask(&cluster, &push(0));
         cluster.kill(killed);
         ask(&cluster, &(push(30) + "; xadd s3 1-1 f v"));
-        let done = BTreeSet::from_iter(workers.iter().map(|worker| reply(&cluster, worker)));
+        let done = BTreeSet::from_iter(workers.iter().map(|worker| cluster.await_client(worker)));
         assert_eq!(done, BTreeSet::from_iter((0..60).map(|job| format!("k{} {job}", 3 + job % 3))));
-        assert_eq!(reply(&cluster, &reader), "s3 1-1 f v");
+        assert_eq!(cluster.await_client(&reader), "s3 1-1 f v");
     }
 }
 
@@ -134,7 +129,7 @@ fn readers_of_a_large_entry_share_one_buffer() {
         pass_ms(&cluster, 200);
         ask(&cluster, &format!("xadd k0 {id}-1 f {value}"));
         for reader in &readers {
-            assert!(reply(&cluster, reader) == format!("k0 {id}-1 f {value}"));
+            assert!(cluster.await_client(reader) == format!("k0 {id}-1 f {value}"));
         }
         // Cores publish their metrics now and then.
         cluster.pass(2);
@@ -158,7 +153,7 @@ fn many_groups_get_a_large_entry_as_the_leader_has_room() {
     pass_ms(&cluster, 200);
     ask(&cluster, &format!("xadd k0 1-1 f {value}"));
     for reader in &readers {
-        assert!(reply(&cluster, reader) == format!("k0 1-1 f {value}"));
+        assert!(cluster.await_client(reader) == format!("k0 1-1 f {value}"));
     }
     cluster.pass(2);
     assert_eq!(cluster.total("account_held_bytes"), 0);

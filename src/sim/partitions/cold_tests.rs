@@ -2,20 +2,17 @@
 
 use super::directed::Directed;
 use super::sharing_tests::{replies, send_together};
-use crate::databases::{Talk, lines};
+use crate::databases::lines;
 use std::sync::atomic::Ordering;
 
 fn run(cluster: &Directed, commands: Vec<String>) {
-    let node = cluster.redis_port(0);
-    let task = cluster.spawn(async move |io| {
-        let talk = Talk::open(&io, node).await?;
+    let task = cluster.connect(0, async move |talk, _| {
         for some in commands.chunks(50) {
             talk.ask(&lines(&Vec::from_iter(some.iter().map(String::as_str)))).await?;
         }
         Some(())
     });
-    cluster.await_that("all are answered", |_| task.is_done());
-    task.take_result().flatten().expect("the connection holds");
+    cluster.await_client(&task);
     cluster.pass(1);
 }
 

@@ -1,8 +1,8 @@
 //! How many flushes and messages ordinary uses cost.
 
-use super::blocked_tests::{KEYS, ask, pass_ms, reply, send};
+use super::blocked_tests::{KEYS, ask, pass_ms, send};
 use super::directed::{Directed, keys};
-use crate::databases::{Talk, lines};
+use crate::databases::{Talk, pipeline};
 use ringkv_io::Task;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn cost(cluster: &Directed, work: impl FnOnce()) -> (u64, u64) {
 /// One client for each key repeats some round trips, with a pause in between. Its key stands in the place of `@`.
 fn repeat(cluster: &Directed, keys: &[String], trips: &[&str], rounds: u64, pause: Duration) {
     let start = |key: &String| {
-        let trips = Vec::from_iter(trips.iter().map(|trip| lines(&Vec::from_iter(trip.replace('@', key).split("; ")))));
+        let trips = Vec::from_iter(trips.iter().map(|trip| pipeline(&trip.replace('@', key))));
         let node = cluster.redis_port(0);
         cluster.spawn(async move |io| {
             let talk = Talk::open(&io, node).await.unwrap();
@@ -56,7 +56,7 @@ fn a_steady_flow_has_no_announcements_until_a_follower_is_read() {
     let unread = sends();
     pass_ms(&cluster, 45);
     for node in 0..3 {
-        assert_eq!(reply(&cluster, &send(&cluster, node, "readonly; get k0")), "200");
+        assert_eq!(cluster.await_client(&send(&cluster, node, "readonly; get k0")), "200");
     }
     // An announcement and its reply for each of two followers.
     let read = sends();

@@ -1,7 +1,7 @@
 //! A change logs about what it changes: deltas of values, and replies that their senders keep.
 
 use super::directed::Directed;
-use crate::databases::{Talk, lines};
+use crate::databases::lines;
 use ringkv_base::prng::Prng;
 use ringkv_io::Task;
 use std::time::Duration;
@@ -10,9 +10,8 @@ const LOGGED: &str = "databases_logged_bytes_total";
 
 /// Sends one command after another.
 fn begin(cluster: &Directed, node: usize, commands: Vec<String>) -> Task<Option<Vec<String>>> {
-    let node = cluster.redis_port(node);
-    cluster.spawn(async move |io| {
-        let (talk, mut replies) = (Talk::open(&io, node).await?, Vec::new());
+    cluster.connect(node, async move |talk, _| {
+        let mut replies = Vec::new();
         for command in commands {
             replies.push(talk.ask(&lines(&[&command])).await?.concat().join(" "));
         }
@@ -21,8 +20,7 @@ fn begin(cluster: &Directed, node: usize, commands: Vec<String>) -> Task<Option<
 }
 
 fn replies(cluster: &Directed, client: &Task<Option<Vec<String>>>) -> Vec<String> {
-    cluster.await_that("the client is done", |_| client.is_done());
-    let replies = client.take_result().flatten().expect("the node answers");
+    let replies = cluster.await_client(client);
     assert_eq!(replies.iter().find(|reply| reply.starts_with('-')), None);
     replies
 }

@@ -128,8 +128,7 @@ impl Directed {
     }
 
     pub(super) fn with_spread_database(self) -> Directed {
-        let node = self.redis_port(0);
-        drop(self.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["database spread 0"])).await));
+        drop(self.send(0, lines(&["database spread 0"])));
         self.pass(5);
         self
     }
@@ -184,9 +183,7 @@ impl Directed {
     /// Runs a conversation with a node to its end.
     fn talk<T: 'static>(&self, node: usize, talk: impl AsyncFnOnce(&mut Quiet) -> Result<T, String> + 'static) -> Result<T, String> {
         let node = address(self.machine(node));
-        let task = self.spawn(async move |io| talk(&mut Quiet::open(io, node).await?).await);
-        self.run.world.run_until(Duration::from_secs(60), || task.is_done());
-        task.take_result().expect("a node answers in time")
+        self.finish(60, &self.spawn(async move |io| talk(&mut Quiet::open(io, node).await?).await))
     }
 
     /// One command. `read`: its level; none is the namespace's.
@@ -204,6 +201,31 @@ impl Directed {
         let task = self.io.spawn(Class::Foreground, async move { work(io).await });
         self.run.world.wake(self.clients, 0);
         task
+    }
+
+    /// Starts a Redis client with a new connection to a node. `None`: the connection has failed or ended.
+    pub(super) fn connect<T: 'static>(&self, node: usize, client: impl AsyncFnOnce(Talk, Io) -> Option<T> + 'static) -> Task<Option<T>> {
+        let port = self.redis_port(node);
+        self.spawn(async move |io| client(Talk::open(&io, port).await?, io).await)
+    }
+
+    /// Sends Redis commands over a new connection, and does not wait for their replies.
+    pub(super) fn send(&self, node: usize, commands: Vec<Vec<String>>) -> Task<Option<Vec<Vec<String>>>> {
+        self.connect(node, async move |talk, _| talk.ask(&commands).await)
+    }
+
+    /// Runs the world until the very moment at which a task ends. That must be within so many seconds.
+    #[track_caller]
+    pub(super) fn finish<T>(&self, seconds: u64, task: &Task<T>) -> T {
+        self.run.world.run_until(Duration::from_secs(seconds), || task.is_done());
+        task.take_result().expect("the task ends in time")
+    }
+
+    /// Waits for a client in the steps of `await_that`. The client must stay connected.
+    #[track_caller]
+    pub(super) fn await_client<T>(&self, client: &Task<Option<T>>) -> T {
+        self.await_that("a client is done", |_| client.is_done());
+        client.take_result().flatten().expect("the connection stays")
     }
 
     /// Sends a command, and does not wait for it.

@@ -1,8 +1,8 @@
 //! How much crossing commands fetch from other leaders, and in how many round trips.
 
-use super::blocked_tests::{KEYS, ask, pass_ms, reply, send};
+use super::blocked_tests::{KEYS, ask, pass_ms, send};
 use super::directed::Directed;
-use crate::databases::{Talk, lines};
+use crate::databases::{Talk, lines, pipeline};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
@@ -75,7 +75,7 @@ pub(super) fn read_another_key_after_the_unlock(cluster: Directed) -> Result<(),
     let writer = cluster.spawn(async move |io| {
         let talk = Talk::open(&io, node).await.unwrap();
         for _ in 0..600 {
-            talk.ask(&lines(&Vec::from_iter(format!("multi; {}; exec", for_all("incr @")).split("; ")))).await.unwrap();
+            talk.ask(&pipeline(&format!("multi; {}; exec", for_all("incr @")))).await.unwrap();
         }
     });
     ask(&cluster, &format!("rpush names {KEYS}"));
@@ -123,7 +123,7 @@ fn workers_of_a_backlog_share_their_commits_and_block_when_it_is_gone() {
         pass_ms(&cluster, 200);
         assert_eq!(workers.iter().filter(|worker| worker.is_done()).count(), 60);
         ask(&cluster, "rpush queue a b c d");
-        assert_eq!(BTreeSet::from_iter(workers.iter().map(|worker| reply(&cluster, worker))).len(), 64);
+        assert_eq!(BTreeSet::from_iter(workers.iter().map(|worker| cluster.await_client(worker))).len(), 64);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Groups change between three and five replicas while clients write. With five, they survive any two nodes.
 
 use super::directed::{Counter, Directed, keys};
-use crate::databases::{Talk, lines};
+use crate::databases::lines;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,10 +28,7 @@ fn assert_served(cluster: &Directed, counters: &[Rc<Counter>]) {
 }
 
 fn followers_with_a_write(cluster: &Directed) -> String {
-    let node = cluster.redis_port(LAST);
-    let task = cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&lines(&["incr a", "wait 4 500"])).await);
-    cluster.await_that("WAIT answers", |_| task.is_done());
-    task.take_result().flatten().unwrap()[1][0].clone()
+    cluster.await_client(&cluster.send(LAST, lines(&["incr a", "wait 4 500"])))[1][0].clone()
 }
 
 #[test]

@@ -1,12 +1,10 @@
 //! A mirror replays changes that are two days old (F8). All their deadlines have passed by its own clock.
 
 use super::directed::Directed;
-use crate::databases::Talk;
 use ringkv_feed::change::{Found, Kind, Target, begin_change, end_change, put_effect};
 use ringkv_feed::id::Id;
 use ringkv_feed::page::{Page, Row};
 use ringkv_feed::state::Status;
-use std::time::Duration;
 
 const HISTORY: u64 = 7;
 const BASE_MS: u64 = 1_703_894_400_000;
@@ -34,14 +32,12 @@ impl Mirror {
     }
 
     fn send(&self, line: &str, last: Option<Vec<u8>>) -> Vec<u8> {
-        let (node, words) = (self.cluster.redis_port(0), line.split(' ').map(Vec::from).chain(last).collect());
-        let task = self.cluster.spawn(async move |io| {
-            let talk = Talk::open(&io, node).await?;
+        let words = line.split(' ').map(Vec::from).chain(last).collect();
+        let task = self.cluster.connect(0, async move |talk, _| {
             talk.send(&[words]).await;
             talk.receive(1).await
         });
-        self.cluster.run.world.run_until(Duration::from_secs(60), || task.is_done());
-        task.take_result().flatten().expect("a node answers").concat()
+        self.cluster.finish(60, &task).expect("a node answers").concat()
     }
 
     fn ask(&self, line: &str) -> String {

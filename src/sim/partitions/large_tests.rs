@@ -1,7 +1,7 @@
 //! Large jobs of a queue through failovers. Their replies are too long for a note, and some commits are too large for a log record.
 
 use super::directed::Directed;
-use crate::databases::{Talk, lines};
+use crate::databases::{Talk, lines, pipeline};
 use ringkv_base::limits::ROUND_ANSWER_BYTES_MAX;
 use ringkv_io::{Io, SocketAddr, Task};
 use std::cell::Cell;
@@ -27,7 +27,7 @@ const CYCLE: [(&str, &str); 8] = [
 async fn work(io: Io, node: SocketAddr, key: String, job_bytes: usize) -> Result<(), String> {
     let (talk, job) = (Talk::open(&io, node).await.ok_or("no connection")?, "j".repeat(job_bytes) + &key);
     for (commands, wanted) in CYCLE {
-        let mut requests = lines(&Vec::from_iter(commands.replace('@', &key).split("; ")));
+        let mut requests = pipeline(&commands.replace('@', &key));
         requests.iter_mut().flatten().filter(|word| *word == "#").for_each(|word| word.clone_from(&job));
         let replies = talk.ask(&requests).await.ok_or(format!("`{commands}` got no reply"))?.concat();
         if replies.last() != Some(&wanted.replace('#', &job)) {
@@ -76,14 +76,12 @@ fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
     let cluster = Directed::new(3, 1);
     let said = cluster.order(0, "databases");
     let leader = (0..3).find(|node| said.lines().any(|line| line.starts_with(&format!("node {} leads", node + 1)))).expect(&said);
-    let (near, far) = (cluster.redis_port(leader), cluster.redis_port((leader + 1) % 3));
     let push = lines(&[&format!("lpush q {}", "j".repeat(LONG_BYTES))]);
     // Each worker asks for a job when the producer has begun its round.
     let round = Rc::new(Cell::new(0));
     let worker = |number| {
         let (push, round) = (push.clone(), round.clone());
-        cluster.spawn(async move |io| {
-            let talk = Talk::open(&io, far).await?;
+        cluster.connect((leader + 1) % 3, async move |talk, io| {
             talk.ask(&push).await?;
             while round.get() < number {
                 io.sleep(Duration::from_millis(1)).await;
@@ -94,8 +92,8 @@ fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
     let workers: Vec<_> = (1..=4).map(worker).collect();
     cluster.pass(1);
     cluster.run.world.cut(cluster.machine(leader), cluster.machine((leader + 1) % 3));
-    let producer = cluster.spawn(async move |io| {
-        let (talk, mut waits) = (Talk::open(&io, near).await?, Vec::new());
+    let producer = cluster.connect(leader, async move |talk, io| {
+        let mut waits = Vec::new();
         for number in 1..=4 {
             round.set(number);
             io.sleep(Duration::from_millis(10)).await;
@@ -106,8 +104,7 @@ fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
         }
         Some(waits)
     });
-    cluster.run.world.run_until(Duration::from_secs(1), || producer.is_done());
-    assert_eq!(producer.take_result().flatten().unwrap(), [true, false, false, false]);
+    assert_eq!(cluster.finish(1, &producer).unwrap(), [true, false, false, false]);
     cluster.run.world.heal(cluster.machine(leader), cluster.machine((leader + 1) % 3));
     cluster.pass(2);
     assert!(workers.iter().all(|worker| worker.take_result().flatten().is_some_and(|replies| replies[0][1].len() == LONG_BYTES)));

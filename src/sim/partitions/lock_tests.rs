@@ -1,7 +1,7 @@
 //! Crossing commands and their hosts: nodes that are guessed.
 
 use super::directed::{Directed, keys};
-use crate::databases::{Talk, lines};
+use crate::databases::lines;
 use std::time::Duration;
 
 #[test]
@@ -10,9 +10,8 @@ fn the_nodes_that_were_used_last_come_with_their_key() {
     const TRIP: Duration = Duration::from_millis(5);
     let cluster = Directed::steady();
     (1..3).for_each(|node| cluster.run.world.faults(cluster.machine(node), |faults| faults.net_us = TRIP.as_micros() as u64));
-    let node = cluster.redis_port(0);
-    let client = cluster.spawn(async move |io| {
-        let (talk, queues, mut times) = (Talk::open(&io, node).await?, &keys()[..8], Vec::new());
+    let client = cluster.connect(0, async move |talk, io| {
+        let (queues, mut times) = (&keys()[..8], Vec::new());
         let for_all = |command: &str| Vec::from_iter(queues.iter().flat_map(|key| lines(&[&command.replace('@', key)])));
         talk.ask(&for_all(&format!("rpush @ {}", Vec::from_iter((0..600).map(|at| format!("{at:0100}"))).join(" ")))).await?;
         let calls = Vec::from_iter(queues.iter().map(|key| format!("redis.call('lindex','{key}',100)")));

@@ -10,10 +10,9 @@ use std::time::Duration;
 fn a_deposed_leaders_own_clients_get_the_replies_that_its_notes_lack() {
     let cluster = Directed::spread();
     let (world, own, others) = (&cluster.run.world, cluster.machine(0), [1, 2].map(|node| cluster.machine(node)));
-    let node = cluster.redis_port(0);
     let start = |key: String| {
-        cluster.spawn(async move |io| {
-            let (talk, value) = (Talk::open(&io, node).await?, |round: u32| format!("{round:0600}"));
+        cluster.connect(0, async move |talk, io| {
+            let value = |round: u32| format!("{round:0600}");
             talk.ask(&lines(&[&format!("mset {key} {} {key}.read same", value(0))])).await?;
             for round in 1..10 {
                 io.sleep(Duration::from_millis(100)).await;
@@ -89,17 +88,16 @@ fn a_busy_leader_goes_on_while_any_one_disk_hangs() {
 #[ignore = "full tier"]
 fn a_read_shows_the_writes_of_its_own_pipeline_on_any_path() {
     let cluster = Directed::steady();
-    let (node, mut count) = (cluster.redis_port(0), 0);
+    let mut count = 0;
     for seed in 1..=8 {
-        let reader = cluster.spawn(async move |io| {
-            let talk = Talk::open(&io, node).await?;
+        let reader = cluster.connect(0, async move |talk, _| {
             for _ in 0..300 {
                 talk.ask(&lines(&["get busy"])).await?;
             }
             Some(())
         });
-        let writer = cluster.spawn(async move |io| {
-            let (talk, mut replies) = (Talk::open(&io, node).await?, Vec::new());
+        let writer = cluster.connect(0, async move |talk, _| {
+            let mut replies = Vec::new();
             for _ in 0..100 {
                 replies.extend(talk.ask(&lines(&["get busy", "incr busy", "get busy"])).await?.pop()?);
             }

@@ -104,25 +104,23 @@ async fn rounds_in_a_cut(talk: &Talk) -> Option<Vec<String>> {
 fn cut_under_writer(cluster: Directed) -> Verdict {
     let cluster = cluster.with_spread_database();
     let write = |node, round: usize| {
-        let (port, pairs) = (cluster.redis_port(node), Vec::from_iter(keys().iter().map(|key| format!("{key} round-{round:06}"))));
-        drop(cluster.spawn(async move |io| Talk::open(&io, port).await?.ask(&lines(&[&format!("mset {}", pairs.join(" "))])).await));
+        let pairs = Vec::from_iter(keys().iter().map(|key| format!("{key} round-{round:06}")));
+        drop(cluster.send(node, lines(&[&format!("mset {}", pairs.join(" "))])));
         cluster.run.world.run_for(MOMENT);
     };
     let world = &cluster.run.world;
     let set_hanging = |hangs| (0..3).for_each(|node| world.faults(cluster.machine(node), |faults| faults.disk_hangs = hangs));
     for node in 0..3 {
         let [coordinator, host] = [node, (node + 1) % 3].map(|node| cluster.machine(node));
-        let port = cluster.redis_port((node + 2) % 3);
         write(node, 0);
         set_hanging(true);
         write(node, 1);
         world.cut(coordinator, host);
         set_hanging(false);
-        let reader = cluster.spawn(async move |io| rounds_in_a_cut(&Talk::open(&io, port).await?).await);
+        let reader = cluster.connect((node + 2) % 3, async |talk, _| rounds_in_a_cut(&talk).await);
         world.run_for(MOMENT);
         world.heal(coordinator, host);
-        cluster.await_that("the cut is read", |_| reader.is_done());
-        let rounds = reader.take_result().flatten().expect("no connection ends");
+        let rounds = cluster.await_client(&reader);
         assert_eq!(rounds.len(), keys().len());
         if rounds.iter().any(|round| *round != rounds[0]) {
             return Err(format!("a cut has a part of a command: {rounds:?}"));

@@ -12,8 +12,7 @@ struct Client(Rc<Talk>);
 
 #[track_caller]
 fn finish<T>(cluster: &Directed, task: Task<T>) -> T {
-    cluster.run.world.run_until(Duration::from_secs(120), || task.is_done());
-    task.take_result().expect("the task ends")
+    cluster.finish(120, &task)
 }
 
 /// The lines of a reply, without the lengths of strings.
@@ -24,8 +23,7 @@ fn text_of(reply: &[u8]) -> String {
 impl Client {
     /// Connects, and runs some commands.
     fn open(cluster: &Directed, node: usize, commands: &[&str]) -> Client {
-        let address = cluster.redis_port(node);
-        let client = Client(Rc::new(finish(cluster, cluster.spawn(async move |io| Talk::open(&io, address).await)).unwrap()));
+        let client = Client(Rc::new(finish(cluster, cluster.connect(node, async |talk, _| Some(talk))).unwrap()));
         for command in commands {
             assert!(!client.ask(cluster, command).starts_with('-'), "{command}");
         }

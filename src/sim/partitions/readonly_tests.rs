@@ -10,14 +10,12 @@ use std::time::Duration;
 struct Client(Rc<Talk>);
 
 fn finish<T>(cluster: &Directed, task: Task<Option<T>>) -> T {
-    cluster.run.world.run_until(Duration::from_secs(60), || task.is_done());
-    task.take_result().flatten().expect("the node answers")
+    cluster.finish(60, &task).expect("the node answers")
 }
 
 impl Client {
     fn open(cluster: &Directed, node: usize, database: u8) -> Client {
-        let address = cluster.redis_port(node);
-        let client = Client(Rc::new(finish(cluster, cluster.spawn(async move |io| Talk::open(&io, address).await))));
+        let client = Client(Rc::new(finish(cluster, cluster.connect(node, async |talk, _| Some(talk)))));
         assert_eq!(client.ask(cluster, &format!("select {database}")), "+OK");
         client
     }

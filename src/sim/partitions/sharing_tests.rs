@@ -1,7 +1,7 @@
 //! Many clients of one node that send single commands: shared jobs, and waves.
 
 use super::directed::{Directed, keys};
-use crate::databases::{Talk, lines};
+use crate::databases::{lines, pipeline};
 use ringkv_io::Task;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,10 +11,9 @@ const SHARED: &str = "redis_commands_shared_total";
 
 /// Sends each command over a connection of its own, all at one moment.
 pub(super) fn send_together(cluster: &Directed, commands: &[String]) -> Vec<Task<Option<String>>> {
-    let (node, at) = (cluster.redis_port(0), cluster.run.world.now().plus(Duration::from_millis(20)));
+    let at = cluster.run.world.now().plus(Duration::from_millis(20));
     let start = |command: String| {
-        cluster.spawn(async move |io| {
-            let talk = Talk::open(&io, node).await?;
+        cluster.connect(0, async move |talk, io| {
             io.sleep_until(at).await;
             Some(talk.ask(&lines(&[&command])).await?.concat().join(" "))
         })
@@ -109,16 +108,14 @@ fn a_read_beside_an_uncommitted_write_misses_no_acknowledged_edit() {
 #[ignore = "full tier"]
 fn the_writes_of_a_wave_run_once_when_a_leader_is_killed() {
     let mut cluster = Directed::steady();
-    let node = cluster.redis_port(0);
     for victim in [1, 2] {
         let is_killed = Rc::new(Cell::new(false));
         let start = |(key, form): (String, &'static str)| {
             let (is_killed, mut rounds_after) = (is_killed.clone(), 0);
-            cluster.spawn(async move |io| {
-                let talk = Talk::open(&io, node).await?;
+            cluster.connect(0, async move |talk, _| {
                 for round in 0.. {
                     let commands = form.replace('@', &format!("{key}.{victim}.{}", round % 5));
-                    let replies = talk.ask(&lines(&Vec::from_iter(commands.split("; ")))).await?;
+                    let replies = talk.ask(&pipeline(&commands)).await?;
                     assert_eq!(replies.concat().pop(), Some(format!(":{}", round / 5 + 1)));
                     rounds_after += u32::from(is_killed.get());
                     if rounds_after == 30 {

@@ -46,10 +46,8 @@ impl Queues {
     }
 
     fn ask(&self, node: usize, commands: Vec<String>) {
-        let (node, commands) = (self.cluster.redis_port(node), lines(&commands.iter().map(String::as_str).collect::<Vec<_>>()));
-        let task = self.cluster.spawn(async move |io| Talk::open(&io, node).await?.ask(&commands).await);
-        self.cluster.await_that("the commands are answered", |_| task.is_done());
-        let answers = task.take_result().flatten().expect("the connection stays");
+        let commands = lines(&commands.iter().map(String::as_str).collect::<Vec<_>>());
+        let answers = self.cluster.await_client(&self.cluster.send(node, commands));
         assert!(answers.iter().all(|answer| !answer[0].starts_with('-')), "{answers:?}");
     }
 

@@ -1,17 +1,13 @@
 //! `XREADGROUP CLAIM` and `XADD IDMP` in a cluster.
 
+use super::blocked_tests;
 use super::directed::{Directed, keys};
-use crate::databases::{Talk, lines};
 use ringkv_io::Task;
 use std::time::Duration;
 
 /// Sends commands, with `; ` between them, and lets 500 ms pass. The task gives the last reply.
 fn send(cluster: &Directed, commands: String) -> Task<Option<String>> {
-    let node = cluster.redis_port(0);
-    let client = cluster.spawn(async move |io| {
-        let commands: Vec<&str> = commands.split("; ").collect();
-        Some(Talk::open(&io, node).await?.ask(&lines(&commands)).await?.pop()?.join(" "))
-    });
+    let client = blocked_tests::send(cluster, 0, &commands);
     cluster.run.world.run_for(Duration::from_millis(500));
     client
 }
@@ -50,9 +46,7 @@ fn idempotent_ids_outlive_moves_between_partitions_and_a_lost_leader() {
     let mut cluster = Directed::steady();
     let adds = |key: &str| (0..60).map(|at| format!("xadd {key} idmp p message{at} * f v; ")).collect::<String>() + &format!("xlen {key}");
     let expect_all = |cluster: &Directed, commands: String| {
-        let client = send(cluster, commands);
-        cluster.await_that("the replies have come", |_| client.is_done());
-        assert_eq!(reply(client), ":60");
+        assert_eq!(cluster.await_client(&send(cluster, commands)), ":60");
     };
     let names = &keys()[..8];
     expect_all(&cluster, format!("select 1; {}", adds("k0")));

@@ -30,10 +30,7 @@ const READS: [&str; 14] = [
 ];
 
 fn talk<T: 'static>(cluster: &Directed, node: usize, talk: impl AsyncFnOnce(Talk, Io) -> Option<T> + 'static) -> T {
-    let address = cluster.redis_port(node);
-    let task = cluster.spawn(async move |io| talk(Talk::open(&io, address).await?, io).await);
-    cluster.run.world.run_until(Duration::from_secs(120), || task.is_done());
-    task.take_result().expect("it ends in time").expect("it stays connected")
+    cluster.finish(120, &cluster.connect(node, talk)).expect("it stays connected")
 }
 
 fn with_filled_cluster(test: impl FnOnce(Directed)) {

@@ -22,8 +22,7 @@ fn a_collection_that_is_the_first_write_of_its_group_is_swept() {
             let text = client.ask(&lines(&["info memory"])).await?.concat().concat();
             text.lines().find_map(|line| line.strip_prefix("lazyfreed_objects:"))?.parse::<u64>().ok()
         });
-        cluster.await_that("INFO is answered", |_| freed.is_done());
-        freed.take_result().flatten().unwrap() > 0
+        cluster.await_client(&freed) > 0
     });
     assert_eq!(are_swept, [true; 3]);
 }

@@ -1,7 +1,7 @@
 //! Long scripts take turns with all that waits for them.
 
 use super::directed::Directed;
-use crate::databases::{Talk, lines};
+use crate::databases::lines;
 use ringkv_base::stopwatch;
 use ringkv_base::time::Mono;
 use ringkv_io::Task;
@@ -29,20 +29,18 @@ fn slow_cluster() -> Directed {
 impl Directed {
     /// Starts a client that sends one command, and returns the first word of the reply.
     fn send_in(&self, database: u8, line: &str) -> Task<Option<String>> {
-        let (node, commands) = (self.redis_port(0), lines(&[&format!("select {database}"), line]));
-        self.spawn(async move |io| Talk::open(&io, node).await?.ask(&commands).await?.pop()?.first()?.split(' ').next().map(str::to_owned))
+        let commands = lines(&[&format!("select {database}"), line]);
+        self.connect(0, async move |talk, _| talk.ask(&commands).await?.pop()?.first()?.split(' ').next().map(str::to_owned))
     }
 
     fn reply_to(&self, task: &Task<Option<String>>) -> String {
-        self.run.world.run_until(Duration::from_secs(5), || task.is_done());
-        task.take_result().flatten().expect("the command is answered")
+        self.finish(5, task).expect("the command is answered")
     }
 
     /// Starts a client that repeats commands, and counts its rounds in `runs`.
     fn repeat_in(&self, database: u8, commands: &[&str], runs: &Rc<Cell<u32>>) {
-        let (node, commands, runs) = (self.redis_port(0), lines(commands), runs.clone());
-        drop(self.spawn(async move |io| {
-            let talk = Talk::open(&io, node).await?;
+        let (commands, runs) = (lines(commands), runs.clone());
+        drop(self.connect(0, async move |talk, _| {
             talk.ask(&lines(&[&format!("select {database}")])).await?;
             while let Some(replies) = talk.ask(&commands).await {
                 assert!(replies.concat().iter().all(|reply| !reply.starts_with('-')), "{replies:?}");

@@ -5,7 +5,7 @@
 //! strings; `?` stands for any answer, and an empty one is nil.
 
 use super::{Run, Setup, port};
-use crate::databases::{Talk, encoded, lines};
+use crate::databases::{Talk, encoded, lines, pipeline};
 use crate::partitions::deadly_tests::{DEADLY_SCRIPT, next_victim};
 use ringkv_base::limits::ROUND_NOTE_MS;
 use ringkv_io::{Class, Task};
@@ -39,7 +39,7 @@ struct Client {
 impl Client {
     async fn say(&mut self, requests: &str) -> Result<Vec<String>, String> {
         let requests = requests.replace('@', &self.key);
-        self.send(&lines(&requests.split("; ").collect::<Vec<_>>())).await
+        self.send(&pipeline(&requests)).await
     }
 
     async fn send(&mut self, requests: &[Vec<String>]) -> Result<Vec<String>, String> {
