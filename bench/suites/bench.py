@@ -14,21 +14,20 @@ import statistics
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from functools import partial
 
 from tests.harness.nodes import Node, leader_of
 from tests.harness.peers import Peer, redis_tls
-from tests.harness.processes import Missing, built, folder, output, scope
+from tests.harness.processes import CPUS, Missing, built, folder, output, prepare, scope
 
 from . import (
     bench_apps, bench_backup, bench_clients, bench_cold, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_fleet,
     bench_groups, bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis,
-    bench_route, bench_spread, bench_tail, feed, figures, heal, measure, owner,
+    bench_route, bench_spread, bench_tail, feed, feed_regions, figures, heal, measure, owner,
 )
-from .measure import (
-    KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, bounded, disk_usage, load, requests, result, run_rows, say, scaled,
-    start_load,
-)
+from .measure import KEY_BYTES, LOAD_CPU, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, disk_usage, load, requests, scaled, start_load
+from .report import bounded, note, result, results, say, table
 from .servers import (
     Several, bare_server, founded, merged, start_kvrocks, start_memcached, start_node, start_redis, three_bare, three_redis, version_of,
 )
@@ -50,7 +49,7 @@ def cpu_of(server, *flags):
     report = load(server, *flags)
     spent = server.cpu_seconds() - before
     if report["errors"]:
-        say("             errors: %s" % report["errors"])
+        note("errors: %s" % report["errors"])
     return 1e6 * spent / requests(report), report["rate_reached"]
 
 
@@ -77,7 +76,7 @@ def cpu():
         try:
             servers[version_of(name)] = start()
         except Missing as why:
-            say("             %s" % why)
+            note(why)
     servers["ringkv"] = start_node("--memory", "2GiB")
     for server in servers.values():
         load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", str(scaled(1_000_000, 10_000)), *CPU_KEYS)
@@ -327,7 +326,7 @@ def disk():
         rocks["reads"] = db_bench("--benchmarks=readrandom", "--use_existing_db=true", "--threads=32", "--reads=" + reads)
         rocks["missing"] = db_bench("--benchmarks=readmissing", "--use_existing_db=true", "--reads=%d" % scaled(2_000_000, 20_000))
     except Missing as why:
-        say("             %s" % why)
+        note(why)
     shutil.rmtree(str(folder() / "rocksdb"), ignore_errors=True)
     node = start_node("--memory", "%dMiB" % DISK_MEMORY_MIB)
     before = node.cpu_seconds()
@@ -387,7 +386,7 @@ def disk_gets(node, keys, rocks):
         try:
             bare.append(fio_reads(os.path.join(node.data, "tables"), seconds))
         except Missing as why:
-            say("             %s" % why)
+            note(why)
         for shape, shaped in shapes.items():
             for pages in (1, 2):
                 server = bare_server(VALUE_BYTES, "--read", os.path.join(node.data, "tables"), "--read-pages", str(pages))
@@ -553,7 +552,7 @@ def cluster():
     try:
         peers = three_redis()
     except Missing as why:
-        peers = say("             %s" % why)
+        peers = note(why)
     nodes, alone = three_nodes(), start_node("--memory", "1GiB", "--spin-us", "0")
     for server in (nodes, alone):
         load(server, "--fill", "--conns", "50", "--pipeline", "16", "--keys", "100000", *CPU_KEYS)
@@ -695,24 +694,81 @@ def conflicts() -> None:
     bounded("conflicts", "halves with 100,000 writes are equal and read back after", time.monotonic() - begun, high=10, unit=" s")
 
 
-USUAL = [machine, cpu, hop, million, durable, memory, disk]
-BY_NAME = [cluster, share, knobs, larger, strict, conflicts, partitions, tls, bench_growing.growing, bench_instructions.instructions]
-BY_NAME += [bench_overview.overview, bench_commands.commands, owner.owner, heal.heal]
-PARTS = {"groups": bench_groups.PARTS + bench_cores.PARTS + bench_route.PARTS + bench_backup.PARTS, "earlier": bench_earlier.PARTS}
-PARTS |= {"clients": bench_clients.PARTS, "fleet": bench_fleet.PARTS, "feed": feed.PARTS}
+Rows = dict[str, Callable[[], object]]
+
+
+def named(*rows: Callable[[], object], prefix: str = "") -> Rows:
+    return {prefix + row.__name__: row for row in rows}
+
+
+USUAL = named(machine, cpu, hop, million, durable, memory, disk)
+# A word before a hyphen names all rows that begin with it. They run in this order.
+ROWS: Rows = {
+    **USUAL,
+    **named(cluster, strict, conflicts, partitions),
+    **named(share, knobs, larger, tls, bench_growing.growing, bench_instructions.instructions),
+    **named(bench_overview.overview, bench_commands.commands, owner.owner, heal.heal),
+    "redis": redis_port,
+    "memcached": memcached_port,
+    "import": partial(bench_import.run, []),
+    "json": bench_json.row,
+    "overwrite": bench_overwrite.run,
+    "spread": bench_spread.run,
+    "tail": bench_tail.run,
+    "crowds-256MiB": partial(bench_crowds.run, "crowds-256MiB", 256),
+    "crowds-2GiB": partial(bench_crowds.run, "crowds-2GiB", 2048),
+    **named(bench_apps.spread, bench_apps.unspread, prefix="apps-"),
+    "cold-nodes": bench_cold.run,
+    **named(bench_cold.compression, bench_cold.logs, prefix="cold-"),
+    **named(bench_groups.three, bench_groups.masters, bench_groups.growth, bench_groups.scaling, prefix="groups-"),
+    **named(bench_cores.size, bench_cores.simulated, bench_cores.tail, bench_cores.resident, bench_cores.away, prefix="groups-"),
+    **named(bench_route.unpipelined, bench_route.readonly, bench_route.queues, bench_route.joins, prefix="groups-"),
+    **named(bench_backup.backup, bench_backup.bulk, prefix="groups-"),
+    **named(bench_earlier.lone, bench_earlier.cores, bench_earlier.nodes, prefix="earlier-"),
+    **named(bench_clients.routing, bench_clients.cpu, prefix="clients-"),
+    **named(bench_fleet.balance, bench_fleet.latency, bench_fleet.costs, prefix="fleet-"),
+    **named(feed.instructions, feed.build, feed.costs, feed.lag, feed.loss, feed.replay, feed.restore, prefix="feed-"),
+    # It comes last, since it cuts this process off from the network.
+    "feed-regions": feed_regions.regions,
+}
+FIGURES = named(figures.dsync, figures.fill, figures.reads, figures.restart, figures.expiry, figures.slow_reader, figures.sim)
+
+
+def run_rows(rows: Rows, wanted: list[str], json_name: str) -> int:
+    """Runs the wanted rows, prints the table and writes it as JSON. Returns the exit code."""
+    unknown = [name for name in wanted if name not in rows]
+    if unknown:
+        say("no row is called %s; there are %s" % (unknown[0], ", ".join(rows)))
+        return 2
+    prepare()
+    built()
+    os.makedirs(WORK, exist_ok=True)
+    say("node on CPU %s, load on CPU %s, scale %g, data in %s" % (NODE_CPU, LOAD_CPU, SCALE, WORK))
+    for name in wanted:
+        begun = time.monotonic()
+        with scope(WORK):
+            try:
+                rows[name]()
+            except Exception as error:  # noqa: BLE001 - a row that fails does not take the others along
+                result(name, "the row could not be measured", "", "%s: %s" % (type(error).__name__, error), False)
+            except (KeyboardInterrupt, SystemExit):
+                # The row's data may fill the disk, so it must not stay.
+                return 1
+        say("%-12s took %.0f s" % (name, time.monotonic() - begun))
+    table()
+    with open(os.path.join(WORK, json_name), "w") as out:
+        json.dump({"scale": SCALE, "cpus": CPUS, "results": results}, out, indent=1)
+    return 0 if all(line["ok"] is not False for line in results) else 1
 
 
 def main(words: list[str]) -> int:
     if words[:1] == ["figures"]:
-        return figures.main(words[1:])
+        wanted = words[1:] or list(FIGURES)
+        # The row `reads` begins with `fill`.
+        return run_rows(FIGURES, [name for name in wanted if name != "fill" or "reads" not in wanted], "figures.json")
     sizes = [word for word in words if "import" in words and bench_import.SIZE.fullmatch(word)]
-    rows = {row.__name__: row for row in USUAL + BY_NAME}
-    rows |= {"redis": redis_port, "memcached": memcached_port, "import": partial(bench_import.run, sizes), "json": bench_json.row}
-    rows |= {"overwrite": bench_overwrite.run, "spread": bench_spread.run, "tail": bench_tail.run, **bench_crowds.ROWS}
-    rows |= bench_apps.ROWS | bench_cold.ROWS
-    rows |= {f"{name}-{part.__name__}": part for name, parts in PARTS.items() for part in parts}
-    wanted = [name for word in words if word not in sizes for name in [row for row in rows if row.startswith(f"{word}-")] or [word]]
-    return run_rows(rows, wanted or [row.__name__ for row in USUAL], "bench.json")
+    wanted = [name for word in words if word not in sizes for name in [row for row in ROWS if row.startswith(f"{word}-")] or [word]]
+    return run_rows(ROWS | {"import": partial(bench_import.run, sizes)}, wanted or list(USUAL), "bench.json")
 
 
 if __name__ == "__main__":

@@ -12,13 +12,13 @@ import statistics
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 
 from tests.harness.processes import CPUS, defer, scope
 from tests.harness.resp import encoded
 
 from .bench_crowds import Side, spread_nodes
-from .measure import LOAD_CPU, bounded, scaled
+from .measure import LOAD_CPU, scaled
+from .report import bounded
 from .servers import founded, three_redis
 
 CLIENTS = 20
@@ -126,7 +126,9 @@ def run(row: str, start: Callable[[], Side]) -> None:
     bounded(row, "CPU over Redis's: the median", statistics.median(ratios), high=1.8, unit=" ×")
 
 
-ROWS = {
-    "apps-spread": partial(run, "apps-spread", lambda: spread_nodes(1024, "--spin-us", "0")),
-    "apps-unspread": partial(run, "apps-unspread", lambda: Side(founded(3, "--spin-us", "0"))),
-}
+def spread() -> None:
+    run("apps-spread", lambda: spread_nodes(1024, "--spin-us", "0"))
+
+
+def unspread() -> None:
+    run("apps-unspread", lambda: Side(founded(3, "--spin-us", "0")))

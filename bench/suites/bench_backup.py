@@ -13,7 +13,8 @@ from tests.harness.resp import encoded
 
 from .bench_groups import IDLE_SECONDS, cpu_of, longest_waits, spread, start_cluster
 from .bench_redis import pipe
-from .measure import MIB, Sampler, bounded, pinned, scaled
+from .measure import MIB, Sampler, pinned, scaled
+from .report import bounded
 
 KEYS = scaled(500_000, 10_000)
 PASSES = 5
@@ -89,6 +90,3 @@ def bulk() -> None:
             bounded("groups", f"backup of {added.stop:,} keys: memory of {whose}", used / MIB, high=goal, unit=" MiB", digits=0)
     small, large = seconds
     bounded("groups", f"backup of ten times the data: time ({large:.1f} and {small:.1f} s)", large / small, high=12, unit=" ×")
-
-
-PARTS = [backup, bulk]

@@ -19,7 +19,8 @@ from tests.harness.peers import Peer
 from tests.harness.processes import CPUS, PATIENCE_S, ROOT, Process, free_ports, install, new_path, output, wait_for
 from tests.harness.resp import Connection
 
-from .measure import NODE_CPU, bounded, pinned, result, say, scaled
+from .measure import NODE_CPU, pinned, scaled
+from .report import bounded, note, result
 from .servers import start_redis, version_of
 
 SOURCES = ROOT / "bench/clients"
@@ -72,7 +73,7 @@ def probe(node: Node, kinds: list[Kind], seconds: int, meanwhile: Callable[[], o
             raise process.failure()
         _, *errors, report = process.said().splitlines()
         if errors:
-            say(f"             {KINDS[kind][0]}: {errors[0]}")
+            note(f"{KINDS[kind][0]}: {errors[0]}")
         reports.setdefault(kind, []).append(json.loads(report))
     return reports
 
@@ -170,6 +171,3 @@ def cpu() -> None:
                 ratio, ours, theirs = statistics.median_low((us[level] / us["redis"], us[level], us["redis"]) for us in rounds)
                 what = f"{language}, {style}: CPU a get at {level} ({ours:.1f} over {theirs:.1f} µs)"
                 bounded("clients", what, ratio, high=goal, unit=" ×")
-
-
-PARTS = [routing, cpu]

@@ -10,7 +10,7 @@ import json
 import random
 import statistics
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from tests.harness.nodes import Node
 from tests.harness.processes import Process, scope
@@ -18,7 +18,8 @@ from tests.harness.resp import Connection, encoded
 
 from .bench_groups import keys_at_rest
 from .bench_redis import Server, bench
-from .measure import MIB, bounded, disk_usage, pinned, scaled
+from .measure import MIB, disk_usage, pinned, scaled
+from .report import bounded
 from .servers import Several, founded, merged, start_node
 
 KEYS = scaled(1_200_000, 20_000)
@@ -139,6 +140,3 @@ def logs() -> None:
         time.sleep(pause_s)
         taken = sum(sum(disk_usage(node.data)) for node in nodes)
         bounded("cold", f"disk of three nodes with 13 MB of data, {when}", taken / MIB, unit=" MiB", digits=0)
-
-
-ROWS: dict[str, Callable[[], object]] = {"cold-nodes": run, "cold-compression": compression, "cold-logs": logs}

@@ -15,7 +15,8 @@ from pathlib import Path
 from tests.harness.resp import Connection, encoded
 
 from .bench_redis import Server, redis_with_log
-from .measure import SCALE, bounded, result
+from .measure import SCALE
+from .report import bounded, result
 from .servers import start_node
 
 # Elements of a collection. A string has 20 bytes for each.

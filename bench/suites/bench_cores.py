@@ -1,5 +1,4 @@
-"""What the replicas of a spread database take of their nodes. The row `groups` of scripts/bench.sh runs all of it, and each function of
-`PARTS` is a row, too.
+"""What the replicas of a spread database take of their nodes. These are parts of the row `groups` of scripts/bench.sh.
 
 Packets and bytes are counted on loopback, so nothing else should use it meanwhile.
 """
@@ -20,7 +19,8 @@ from tests.harness.processes import CPUS, ROOT, scope
 from . import bench_tail
 from .bench_groups import IDLE_SECONDS, add_node, cpu_of, keys_at_rest, spread, start_cluster
 from .bench_tail import Side
-from .measure import KEY_BYTES, MIB, bounded, disk_usage, load, result, scaled
+from .measure import KEY_BYTES, MIB, disk_usage, load, scaled
+from .report import bounded, result
 from .servers import three_redis
 
 SMALL_MEMORY_MIB, SLACK_MIB = 128, 64
@@ -175,6 +175,3 @@ def away() -> None:
     seconds = time.monotonic() - began
     what = f"a node has missed {MISSED_BYTES / 1e9:g} GB of {DATA_BYTES / 1e9:g} GB: bytes sent in its {seconds:.0f} s of catching up"
     bounded("groups", what, (loopback("tx_bytes") - sent) / 1e9, high=1.5 * MISSED_BYTES / 1e9, unit=" GB")
-
-
-PARTS = [size, simulated, tail, resident, away]

@@ -23,7 +23,8 @@ from tests.harness.processes import CPUS, Missing, defer, scope, wait_for
 from tests.harness.resp import Connection, Request, encoded
 
 from .bench_groups import keys_at_rest
-from .measure import LOAD_CPU, bounded, result, scaled
+from .measure import LOAD_CPU, scaled
+from .report import bounded, result
 from .servers import Several, founded, start_redis, version_of
 
 CROWD = scaled(10_000, 30)
@@ -270,6 +271,3 @@ def run(row: str, memory_mib: int) -> None:
             bounded(row, name + beside, ours.value, high=None if ours.is_relative else ours.goal, unit=ours.unit)
             if theirs and ours.is_relative:
                 bounded(row, f"{name} over Redis's", ours.value / theirs.value, high=ours.goal, unit=" ×")
-
-
-ROWS = {row: partial(run, row, memory_mib) for row, memory_mib in (("crowds-256MiB", 256), ("crowds-2GiB", 2048))}

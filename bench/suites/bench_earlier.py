@@ -18,7 +18,8 @@ from tests.harness.processes import Missing, built, scope
 from . import bench_redis, bench_spread
 from .bench_groups import GET, as_cluster_clients, cpu_of, spread, start_cluster
 from .bench_redis import KEYS, WRITES, Server, bench
-from .measure import bounded, scaled
+from .measure import scaled
+from .report import bounded
 from .servers import start_node
 
 ROUNDS = scaled(24, 4)
@@ -123,6 +124,3 @@ def nodes() -> None:
         fill(builds, load_of(WRITES["SET"]))
         race(builds, f"three nodes, {kind}, SET", load_of(WRITES["SET"]))
         race(builds, f"three nodes, {kind}, GET", load_of(GET), 2 * REQUESTS)
-
-
-PARTS = [lone, cores, nodes]

@@ -10,7 +10,8 @@ from tests.harness.nodes import Node, await_whole
 from tests.harness.peers import Load, Report
 from tests.harness.processes import scope
 
-from .measure import KEY_BYTES, LOAD_CPU, MIB, VALUE_BYTES, bounded, requests, result, scaled
+from .measure import KEY_BYTES, LOAD_CPU, MIB, VALUE_BYTES, requests, scaled
+from .report import bounded, result
 from .servers import Several, founded, merged, three_bare
 
 ROW = "fleet"
@@ -106,6 +107,3 @@ def costs() -> None:
     report_cost("database: put of a fill, with its compactions", nodes, fill)
     for seed, kind in enumerate(("get", "put"), 2):
         report_cost(f"database: lone {kind}", nodes, partial(lone, kind, "--seed", seed))
-
-
-PARTS = [balance, latency, costs]

@@ -18,7 +18,8 @@ from tests.harness.processes import scope, wait_for, workers
 from tests.harness.resp import Connection
 
 from .bench_redis import KEYS, PASSES, REQUESTS, WRITES, Server, bench
-from .measure import KEY_BYTES, NODE_CPU, bounded, load, requests, scaled
+from .measure import KEY_BYTES, NODE_CPU, load, requests, scaled
+from .report import bounded
 from .servers import Several, founded, start_node, three_redis
 
 FLAGS = ("--redis-cluster-port", "0")
@@ -227,6 +228,3 @@ def three() -> None:
     time.sleep(IDLE_SECONDS / 2)
     costs(nodes, keys)
     failures(nodes, keys)
-
-
-PARTS = [three, masters, growth, scaling]

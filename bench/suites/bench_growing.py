@@ -14,7 +14,8 @@ from contextlib import closing
 from tests.harness.resp import Connection, encoded
 
 from .bench_redis import SECONDS_MAX, Server, bench
-from .measure import bounded, say, scaled
+from .measure import scaled
+from .report import bounded, note
 from .servers import start_node
 
 MEMORY_MIB = 64
@@ -56,7 +57,7 @@ def growing() -> None:
         bench(Server("ringkv", node.redis_port, node.cpu_seconds), short, 16, SHORT, NUMBERS)
         add_long(node.redis_port, front, element)
         peak = node.peak_mib()
-        say(f"             {name}: {time.monotonic() - began:.0f} s")
+        note(f"{name}: {time.monotonic() - began:.0f} s")
         figure = f"{name} of 10 × {MEMORY_MIB} MiB: highest resident memory"
         bounded("growing", figure, peak, high=MEMORY_MIB + SLACK_MIB, unit=" MiB", digits=0)
         node.stop()

@@ -19,7 +19,8 @@ from tests.harness.nodes import Node
 from tests.harness.processes import Process, built, folder, scope, workers
 from tests.harness.resp import Connection
 
-from .measure import Sampler, bounded, pinned, result, scaled
+from .measure import Sampler, pinned, scaled
+from .report import bounded, result
 from .servers import start_node, start_redis
 
 SIZES = ["100M", "1G"]

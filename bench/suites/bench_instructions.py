@@ -17,7 +17,8 @@ from tests.harness.nodes import Node
 from tests.harness.processes import built, need, scope
 
 from .bench_redis import WRITES, Server, bench
-from .measure import WORK, bounded, load, scaled
+from .measure import WORK, load, scaled
+from .report import bounded
 from .servers import start_node
 
 KEYS = scaled(10_000, 1_000)

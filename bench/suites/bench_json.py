@@ -15,7 +15,8 @@ from itertools import count, cycle, islice
 from tests.harness.nodes import Node
 from tests.harness.resp import encoded
 
-from .measure import SCALE, bounded, scaled
+from .measure import SCALE, scaled
+from .report import bounded
 from .servers import start_node
 
 PIPELINE = 64

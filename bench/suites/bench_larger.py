@@ -12,7 +12,7 @@ from contextlib import closing
 from tests.harness.resp import Connection, encoded
 
 from .bench_redis import KEYS, REQUESTS, SECONDS_MAX, Server, bench, race
-from .measure import bounded, say
+from .report import bounded, note
 
 # Of each type; the first one is used.
 COLLECTIONS = 10
@@ -72,5 +72,5 @@ def compare(ours: Server, theirs: Server) -> None:
             bench(server, command, 16, requests, keys)
         got = race([ours, theirs], command, 16, requests, keys)
         here, there = got[ours.name].rate, got[theirs.name].rate
-        say(f"             a second: ringkv {here:.0f}, Kvrocks {there:.0f}")
+        note(f"a second: ringkv {here:.0f}, Kvrocks {there:.0f}")
         bounded("larger", f"{name}, data of 4 × memory, P=16: rate over Kvrocks", here / there, low=2, unit=" ×", ours=here, theirs=there)

@@ -15,7 +15,8 @@ from tests.harness.processes import scope
 from .bench_groups import FLAGS, IDLE_SECONDS, MEMORY, cpu_of, spread, start_cluster
 from .bench_redis import KEYS, LIMITER, REQUESTS, WRITES, Pass, Server, bench, redis_with_log
 from .bench_spread import GET, MGET, MSET, SET
-from .measure import WORK, bounded
+from .measure import WORK
+from .report import bounded
 from .servers import start_node, three_redis
 
 ROUNDS = 5

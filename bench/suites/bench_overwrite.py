@@ -12,7 +12,8 @@ from tests.harness.nodes import Node
 from tests.harness.peers import Report, stolen_seconds
 from tests.harness.processes import need
 
-from .measure import KEY_BYTES, MIB, SCALE, VALUE_BYTES, WORK, Target, bounded, load, result, scaled, start_load
+from .measure import KEY_BYTES, MIB, SCALE, VALUE_BYTES, WORK, Target, load, scaled, start_load
+from .report import bounded, result
 from .servers import bare_server, merged, start_node
 
 

@@ -10,7 +10,8 @@ import subprocess
 
 from tests.harness.processes import install
 
-from .measure import bounded, scaled
+from .measure import scaled
+from .report import bounded
 
 RQ = """
 import sys, time, redis, rq

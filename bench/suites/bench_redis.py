@@ -22,7 +22,8 @@ from tests.harness.nodes import Node
 from tests.harness.processes import Process, need, scope, workers
 from tests.harness.resp import Connection, encoded
 
-from .measure import MIB, bounded, pinned, result, say, scaled
+from .measure import MIB, pinned, scaled
+from .report import bounded, note, result
 from .servers import start_node, start_redis
 
 PASSES = 3
@@ -190,7 +191,7 @@ def report(what: str, got: dict[str, Pass], goal: float) -> None:
 
 
 def report_cost(what: str, ours: float, theirs: float, goal: float) -> None:
-    say("             µs of CPU: ringkv %.2f, Redis %.2f" % (ours, theirs))
+    note("µs of CPU: ringkv %.2f, Redis %.2f" % (ours, theirs))
     bounded("redis", what + ": CPU over Redis", ours / theirs, high=goal, unit=" ×", ours_us=ours, theirs_us=theirs)
 
 
@@ -302,7 +303,7 @@ def contended(servers: list[Server]) -> None:
         for server in servers:
             ratios[server.name].append(busy_over_quiet(server))
     ours, theirs = (sorted(ratios[name])[PASSES // 2] for name in ("ringkv", "redis"))
-    say("             the same of Redis: %.2f ×" % theirs)
+    note("the same of Redis: %.2f ×" % theirs)
     what = "GET of a key that another client writes all the time: p99 over a quiet one"
     bounded("redis", what, ours, high=1.2, unit=" ×", theirs=theirs, passes=ratios)
 

@@ -16,7 +16,8 @@ from . import bench_queues
 from .bench_groups import FLAGS, IDLE_SECONDS, MEMORY, add_node, cpu_of, keys_at_rest, longest_waits, spread, start_cluster
 from .bench_redis import LIMITER, PASSES, REQUESTS, Server, bench, pipe
 from .bench_spread import EVAL_TRANSFER, GET, MGET, MSET, SET, TRANSFER
-from .measure import bounded, scaled
+from .measure import scaled
+from .report import bounded
 from .servers import start_node, three_redis
 
 KEYS = 50_000
@@ -117,6 +118,3 @@ def join_seconds(keys: int) -> float:
 def joins() -> None:
     small, large = (join_seconds(times * scaled(1_000_000, READ_KEYS)) for times in (1, 10))
     bounded("groups", f"a join with ten times the keys: time ({large:.0f} and {small:.0f} s)", large / small, high=12, unit=" ×")
-
-
-PARTS = [unpipelined, readonly, queues, joins]

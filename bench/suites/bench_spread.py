@@ -15,7 +15,8 @@ from tests.harness.processes import CPUS, Missing, built, scope
 
 from . import bench_queues
 from .bench_redis import KEYS, REQUESTS, Server, bench, pipe, race, redis_with_log
-from .measure import bounded, scaled
+from .measure import scaled
+from .report import bounded
 from .servers import start_node
 
 MOVED_KEYS = scaled(10_000_000, 100_000)

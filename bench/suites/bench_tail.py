@@ -18,7 +18,8 @@ from dataclasses import astuple, dataclass, fields
 from tests.harness.peers import stolen_seconds
 from tests.harness.processes import CPUS, built, scope
 
-from .measure import KEY_BYTES, MIB, VALUE_BYTES, WORK, bounded, load, result, scaled
+from .measure import KEY_BYTES, MIB, VALUE_BYTES, WORK, load, scaled
+from .report import bounded, result
 from .servers import bare_server, founded, start_node, start_redis, three_redis
 from .tail_picture import Panel, draw
 

@@ -18,9 +18,10 @@ from tests.harness.nodes import Node
 from tests.harness.peers import Load
 from tests.harness.processes import ROOT, Process, built, folder, need, scope, wait_for, workers
 
-from . import bench_instructions, feed_regions
+from . import bench_instructions
 from .bench_groups import cpu_of
-from .measure import LOAD_CPU, MIB, Sampler, answered, bounded, pinned, requests, result, scaled
+from .measure import LOAD_CPU, MIB, Sampler, answered, pinned, requests, scaled
+from .report import bounded, result
 from .servers import founded, start_node
 
 ROW = "feed"
@@ -204,7 +205,3 @@ def restore() -> None:
     (short, _, small), (long, _, large) = (restored(archive, 1, moment) for moment in moments)
     bounded(ROW, f"restore of {10 * count:,} changes ({long:.1f} s) over a tenth: time", long / short, high=12, unit=" ×")
     bounded(ROW, f"  the tool's memory ({small:.0f} MiB for a tenth)", large, high=256, unit=" MiB", digits=0)
-
-
-# `regions` comes last, since it cuts this process off from the network.
-PARTS = [instructions, build, costs, lag, loss, replay, restore, feed_regions.regions]

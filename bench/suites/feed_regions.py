@@ -10,7 +10,8 @@ from tests.harness.peers import Load
 from tests.harness.processes import wait_for, workers
 from tests.harness.regions import Region, distant_machines, spread_region
 
-from .measure import LOAD_CPU, answered, bounded, scaled
+from .measure import LOAD_CPU, answered, scaled
+from .report import bounded
 
 ROW, ROUND_TRIP_MS, LOSS, NODES = "regions", 70, 0.0001, 3
 SECONDS = scaled(20, 2)

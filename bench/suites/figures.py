@@ -16,10 +16,8 @@ from tests.harness.nodes import Node
 from tests.harness.processes import CPUS, built, scope
 from tests.ringkv_client import encode
 
-from .measure import (
-    KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, answered, bounded, disk_usage, load, pinned, result, run_rows, say, scaled,
-    start_load,
-)
+from .measure import KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, answered, disk_usage, load, pinned, scaled, start_load
+from .report import bounded, note, result
 from .servers import start_node
 
 
@@ -239,7 +237,7 @@ def expire_all(figure, memory, value_bytes, ttl_s):
     answered(report)
     took = time.monotonic() - begun
     if took > ttl_s:
-        say("             the fill took %.0f s of a time to live of %d s: some keys expired before all were there" % (took, ttl_s))
+        note("the fill took %.0f s of a time to live of %d s: some keys expired before all were there" % (took, ttl_s))
     left = max(1.0, ttl_s - took)
     probes = Probes(node, 500, 1000, int(left * 1000) + 4000)
     end = time.monotonic() + left + took + 90
@@ -341,14 +339,3 @@ def sim():
     if not found:
         raise RuntimeError("the simulator names no commands: %s" % done.stdout[-500:])
     bounded("sim", "commands a CPU second", int(found[1]) / seconds, low=100_000, digits=0, commands=int(found[1]), cpu_seconds=seconds)
-
-
-# ----------------------------------------------------------------------------------------------------------------------------------
-
-ROWS = {row.__name__: row for row in (dsync, fill, reads, restart, expiry, slow_reader, sim)}
-
-
-def main(words: list[str]) -> int:
-    wanted = words or list(ROWS)
-    # The row `reads` begins with `fill`.
-    return run_rows(ROWS, [name for name in wanted if name != "fill" or "reads" not in wanted], "figures.json")

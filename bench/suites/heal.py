@@ -11,8 +11,9 @@ from tests.harness.nodes import Node, cluster
 from tests.harness.processes import scope, workers
 
 from .bench_fleet import counts, finish, start
-from .measure import NODE_CPU, bounded, result, scaled
+from .measure import NODE_CPU, scaled
 from .owner import SEEDS, listed
+from .report import bounded, result
 from .servers import merged
 
 ROW = "heal"

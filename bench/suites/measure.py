@@ -3,25 +3,22 @@
 The node runs on the first CPU and the load on the second, where there are two. Every load is bounded in requests and in time, and goes to
 this machine's loopback only.
 """
-import json
 import os
 import re
-import sys
 import threading
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from tests.harness.peers import Load, Report
-from tests.harness.processes import CPUS, TARGET, built, on_cpu, prepare, scope
+from tests.harness.processes import CPUS, TARGET, on_cpu
+
+from .report import note
 
 WORK = Path(os.environ.get("RINGKV_FIGURES") or TARGET / "figures").absolute()
 SCALE = float(os.environ.get("RINGKV_SCALE", "1"))
 MIB = 1 << 20
 KEY_BYTES, VALUE_BYTES = 16, 1024
-
-results: list[dict[str, Any]] = []
 
 
 def disk_cpu() -> int | None:
@@ -50,25 +47,6 @@ def scaled(count: int, least: int = 1) -> int:
     return max(least, int(count * SCALE))
 
 
-def say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
-
-
-def result(row: str, figure: str, wanted: str, got: str, ok: bool | None, **details: object) -> None:
-    """One line of the table. `ok` None: there is no goal."""
-    results.append({"row": row, "figure": figure, "wanted": wanted, "got": got, "ok": ok, **details})
-    say("%-12s %-58s wanted %-16s got %-18s %s" % (row, figure, wanted or "-", got, {True: "ok", False: "MISSED", None: ""}[ok]))
-
-
-def bounded(
-    row: str, figure: str, got: float, low: float | None = None, high: float | None = None, unit: str = "", digits: int = 2, **details: Any
-) -> None:
-    """A number with its bounds."""
-    wanted = " and ".join(f"{sign} {bound:g}" for sign, bound in (("≥", low), ("≤", high)) if bound is not None)
-    ok = None if not wanted else (low is None or got >= low) and (high is None or got <= high)
-    result(row, figure, wanted + unit if wanted else "", "%.*f%s" % (digits, got, unit), ok, value=got, **details)
-
-
 class Target(Protocol):
     @property
     def target(self) -> str: ...
@@ -95,7 +73,7 @@ def answered(report: Report) -> dict[str, int]:
     """The counts of a load, and a complaint where requests failed."""
     counts = {kind: op["count"] for kind, op in report["ops"].items()}
     if report["errors"]:
-        say("             errors: %s" % report["errors"])
+        note("errors: %s" % report["errors"])
     return counts
 
 
@@ -136,37 +114,3 @@ def disk_usage(folder: Path) -> tuple[int, int]:
                 else:
                     rest += stat.st_blocks * 512
     return log, rest
-
-
-def table() -> None:
-    print("\n%-12s %-62s %-18s %-26s" % ("row", "figure", "wanted", "got"))
-    for line in results:
-        mark = {True: "ok", False: "MISSED", None: ""}[line["ok"]]
-        print("%-12s %-62s %-18s %-26s %s" % (line["row"], line["figure"], line["wanted"], line["got"], mark))
-
-
-def run_rows(rows: Mapping[str, Callable[[], object]], wanted: list[str], json_name: str) -> int:
-    """Runs the wanted rows, prints the table and writes it as JSON. Returns the exit code."""
-    unknown = [name for name in wanted if name not in rows]
-    if unknown:
-        say("no row is called %s; there are %s" % (unknown[0], ", ".join(rows)))
-        return 2
-    prepare()
-    built()
-    os.makedirs(WORK, exist_ok=True)
-    say("node on CPU %s, load on CPU %s, scale %g, data in %s" % (NODE_CPU, LOAD_CPU, SCALE, WORK))
-    for name in wanted:
-        begun = time.monotonic()
-        with scope(WORK):
-            try:
-                rows[name]()
-            except Exception as error:  # noqa: BLE001 - a row that fails does not take the others along
-                result(name, "the row could not be measured", "", "%s: %s" % (type(error).__name__, error), False)
-            except (KeyboardInterrupt, SystemExit):
-                # The row's data may fill the disk, so it must not stay.
-                return 1
-        say("%-12s took %.0f s" % (name, time.monotonic() - begun))
-    table()
-    with open(os.path.join(WORK, json_name), "w") as out:
-        json.dump({"scale": SCALE, "cpus": CPUS, "results": results}, out, indent=1)
-    return 0 if all(line["ok"] is not False for line in results) else 1

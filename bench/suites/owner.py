@@ -22,7 +22,8 @@ from tests.harness.processes import Missing, defer, new_path, scope, wait_for
 from tests.harness.resp import Connection
 
 from .bench_fleet import GETS_PER_PUT, counts, finish, mixed_pass, start
-from .measure import KEY_BYTES, MIB, NODE_CPU, VALUE_BYTES, bounded, requests, result, say, scaled
+from .measure import KEY_BYTES, MIB, NODE_CPU, VALUE_BYTES, requests, scaled
+from .report import bounded, note, result
 from .servers import Several, founded, merged, start_kvrocks, three_bare
 
 ROW = "owner"
@@ -269,7 +270,7 @@ def kvrocks_rates() -> list[float]:
         assert isinstance(peer, Peer)
         limit_memory(peer)
         drop_page_cache(folder)
-    say(f"             Kvrocks while its caches fill: {listed(highest_rates(peers.everyone(), '--mix', 'get=1'))}")
+    note(f"Kvrocks while its caches fill: {listed(highest_rates(peers.everyone(), '--mix', 'get=1'))}")
     return highest_rates(peers.everyone(), "--mix", "get=1")
 
 

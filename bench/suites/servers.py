@@ -11,7 +11,8 @@ from tests.harness.peers import Peer, memcached_server, redis_server
 from tests.harness.processes import Missing, attempt, built, free_ports, need, wait_for
 from tests.harness.resp import Connection
 
-from .measure import MIB, NODE_CPU, say
+from .measure import MIB, NODE_CPU
+from .report import note
 
 
 def start_node(*flags: str, program: Sequence[str] = ()) -> Node:
@@ -29,7 +30,7 @@ def merged(node: Node) -> None:
         time.sleep(3)
         if node.written_bytes() - before < MIB:
             return
-    say("             merges still run after ten minutes")
+    note("merges still run after ten minutes")
 
 
 class Several:
