@@ -26,16 +26,15 @@ from . import (
     bench_groups, bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_overview, bench_overwrite, bench_redis,
     bench_route, bench_spread, bench_tail, feed, feed_regions, figures, heal, measure, owner,
 )
-from .measure import KEY_BYTES, LOAD_CPU, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, disk_usage, load, requests, scaled, start_load
+from .loadgen import SECONDS, load, requests, start_load
+from .measure import KEY_BYTES, LOAD_CPU, MIB, NODE_CPU, PASSES, SCALE, VALUE_BYTES, WORK, Sampler, disk_usage, scaled
 from .report import bounded, note, result, results, say, table
 from .servers import (
     Several, bare_server, founded, merged, start_kvrocks, start_memcached, start_node, start_redis, three_bare, three_redis, version_of,
 )
 
-PASSES = 3
 # By the depth of the pipeline: CPU, rate and p99 of strict writes over Redis's.
 STRICT_GOALS = {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}
-SECONDS = max(0.5, 4 * min(1, SCALE))
 
 
 def bounded_seconds(seconds):

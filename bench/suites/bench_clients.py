@@ -19,7 +19,7 @@ from tests.harness.peers import Peer
 from tests.harness.processes import CPUS, PATIENCE_S, ROOT, Process, free_ports, install, new_path, output, wait_for
 from tests.harness.resp import Connection
 
-from .measure import NODE_CPU, pinned, scaled
+from .measure import NODE_CPU, PASSES, pinned, scaled
 from .report import bounded, note, result
 from .servers import start_redis, version_of
 
@@ -28,7 +28,6 @@ PROGRAM = str(BUILDS / "release/bench-clients")
 # As in those programs.
 KEYS = [f"key:{number:012}" for number in range(1000)]
 VALUE = "x" * 100
-PASSES = 3
 PAUSE_S = 0.3
 # The default, and the level at which one node answers by itself, as in Redis.
 LEVELS = ("quorum", "one")

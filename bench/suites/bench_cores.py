@@ -17,11 +17,11 @@ from tests.harness.nodes import Node, await_whole
 from tests.harness.processes import CPUS, ROOT, scope
 
 from . import bench_tail
-from .bench_groups import IDLE_SECONDS, add_node, cpu_of, keys_at_rest, spread, start_cluster
-from .bench_tail import Side
-from .measure import KEY_BYTES, MIB, disk_usage, load, scaled
-from .report import bounded, result
-from .servers import three_redis
+from .bench_groups import IDLE_SECONDS, add_node, keys_at_rest, spread, start_cluster
+from .loadgen import keys_of, load
+from .measure import MIB, VALUE_BYTES, Meter, disk_usage, scaled
+from .report import bounded, compared, result
+from .servers import over_resp, three_redis
 
 SMALL_MEMORY_MIB, SLACK_MIB = 128, 64
 DATA_BYTES, MISSED_BYTES = scaled(10**10, 10**9), scaled(10**9, 10**8)
@@ -42,10 +42,6 @@ class Idle:
 
 def loopback(counter: str) -> int:
     return int(Path("/sys/class/net/lo/statistics", counter).read_text())
-
-
-def side_of(node: Node) -> Side:
-    return Side("ringkv", f"redis://127.0.0.1:{node.redis_port}")
 
 
 def sockets_of(node: Node) -> set[str]:
@@ -75,13 +71,13 @@ def idle(count: int) -> Idle:
     time.sleep(count)
     nodes[0].tool("database", "spread", 0)
     for node in nodes:
-        load(side_of(node), "--conns", "16", "--requests", "3000", "--value", "10", "--mix", "get=50,put=50")
+        load(over_resp([node]), "--conns", "16", "--requests", "3000", "--value", "10", "--mix", "get=50,put=50")
     time.sleep(IDLE_SECONDS / 2)
-    packets, cpu = loopback("tx_packets"), cpu_of(nodes)()
+    packets, meter = loopback("tx_packets"), Meter(*nodes)
     time.sleep(IDLE_SECONDS)
     got = Idle(
         packets=(loopback("tx_packets") - packets) / IDLE_SECONDS / count,
-        cpu_percent=100 * (cpu_of(nodes)() - cpu) / IDLE_SECONDS / count,
+        cpu_percent=100 * meter.seconds() / IDLE_SECONDS / count,
         threads=sum(map(data_threads, nodes)) / count,
         sockets=sum(len(sockets_of(node)) for node in nodes) / count,
         self_sockets=sum(map(self_sockets, nodes)) / count,
@@ -95,8 +91,7 @@ def size() -> None:
     bounded("groups", "12 × 2: threads that serve data, a core", large.threads / 2, low=1, high=1)
     bounded("groups", "12 × 2: sockets from a node to itself", large.self_sockets, high=0)
     bounded("groups", f"12 × 2: sockets of a node (3 × 2: {small.sockets:.0f})", large.sockets, high=160, digits=0)
-    what = f"packets of an idle node, 12 × 2 over 3 × 2 ({large.packets:.0f} and {small.packets:.0f} a second)"
-    bounded("groups", what, large.packets / small.packets, high=1.5, unit=" ×")
+    compared("groups", "packets of an idle node, 12 × 2 over 3 × 2", (large.packets, small.packets), 1.5, "a second", digits=0)
     bounded("groups", f"12 × 2: CPU of an idle node (3 × 2: {small.cpu_percent:.1f} %)", large.cpu_percent, unit=" %", digits=1)
     bounded("groups", "disk of an empty node, a core", max(small.disk_mib, large.disk_mib) / 2, high=100, unit=" MiB", digits=0)
 
@@ -114,12 +109,11 @@ def tail() -> None:
     """The load of the row `tail`, from plain clients of one node."""
     nodes, keys = start_cluster(3), bench_tail.FEW_KEYS
     spread(nodes)
-    sides = [bench_tail.fill(side, keys) for side in (side_of(nodes[0]), Side(bench_tail.PEER, three_redis().target))]
+    sides = bench_tail.filled({"ringkv": over_resp(nodes), bench_tail.PEER: three_redis()}, keys)
     for rate in (10_000, 20_000):
-        rounds = [[bench_tail.one_pass(side, keys, rate, rate + number) for side in sides] for number in range(bench_tail.PASSES)]
-        ours, theirs = (bench_tail.median_of(list(passes)) for passes in zip(*rounds, strict=True))
-        for what, one, two, goal in [("p50", ours.get_p50, theirs.get_p50, None), ("p99", ours.get_p99, theirs.get_p99, 0.5)]:
-            bounded("groups", f"{rate}/s: {what} of GET over Redis's ({one:.0f} and {two:.0f} µs)", one / two, high=goal, unit=" ×")
+        ours, theirs = bench_tail.median_points(sides.values(), keys, rate, first_seed=rate)
+        compared("groups", f"{rate}/s: p50 of GET over Redis's", (ours.get_p50, theirs.get_p50), None, digits=0)
+        compared("groups", f"{rate}/s: p99 of GET over Redis's", (ours.get_p99, theirs.get_p99), 0.5, digits=0)
 
 
 def resident() -> None:
@@ -134,8 +128,9 @@ def resident() -> None:
         for node in running:
             Path(f"/proc/{node.pid}/clear_refs").write_text("5")
 
-    load(side_of(nodes[0]), "--fill", "--pipeline", "4", *bench_tail.keys_of(scaled(200_000, 20_000)))
-    load(side_of(nodes[0]), "--requests", "200k", "--mix", "get=100", *bench_tail.keys_of(scaled(200_000, 20_000)))
+    keys = [*keys_of(scaled(200_000, 20_000), VALUE_BYTES), "--conns", 50]
+    load(over_resp(nodes), "--fill", "--pipeline", "4", *keys)
+    load(over_resp(nodes), "--requests", "200k", "--mix", "get=100", *keys)
     for at, count in enumerate(large):
         client.call(("set", f"large{at}", os.urandom(count)))
     # A command takes more while it runs: see --memory in tuning.md.
@@ -164,11 +159,11 @@ def resident() -> None:
 def away() -> None:
     nodes = start_cluster(3)
     spread(nodes)
-    flags = ["--keys", str(DATA_BYTES // AWAY_VALUE_BYTES), "--key-size", str(KEY_BYTES), "--value", str(AWAY_VALUE_BYTES), "--conns", "32"]
-    load(side_of(nodes[0]), "--fill", *flags, seconds_max=3600)
+    flags = [*keys_of(DATA_BYTES // AWAY_VALUE_BYTES, AWAY_VALUE_BYTES), "--conns", "32"]
+    load(over_resp(nodes), "--fill", *flags, seconds_max=3600)
     await_whole(nodes[:1])
     nodes[2].kill()
-    load(side_of(nodes[0]), "--mix", "put=100", "--dist", "uniform", "--requests", str(MISSED_BYTES // AWAY_VALUE_BYTES), *flags)
+    load(over_resp(nodes), "--mix", "put=100", "--dist", "uniform", "--requests", str(MISSED_BYTES // AWAY_VALUE_BYTES), *flags)
     sent, began = loopback("tx_bytes"), time.monotonic()
     nodes[2].restart()
     await_whole(nodes[:1])

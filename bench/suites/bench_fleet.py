@@ -7,12 +7,13 @@ from collections.abc import Callable
 from functools import partial
 
 from tests.harness.nodes import Node, await_whole
-from tests.harness.peers import Load, Report
+from tests.harness.peers import Load
 from tests.harness.processes import scope
 
-from .measure import KEY_BYTES, LOAD_CPU, MIB, VALUE_BYTES, requests, scaled
+from .loadgen import finish, keys_of, requests, start_load
+from .measure import KEY_BYTES, MIB, VALUE_BYTES, Meter, scaled
 from .report import bounded, result
-from .servers import Several, founded, merged, three_bare
+from .servers import Several, counts, founded, merged, over_resp, three_bare
 
 ROW = "fleet"
 PASSES = 5
@@ -24,19 +25,7 @@ MANY_KEYS = scaled(3 * MEMORY_MIB * MIB // (KEY_BYTES + VALUE_BYTES), FEW_KEYS)
 
 def start(target: str, keys: int, *flags: object) -> Load:
     copies = ["--any"] if target.startswith("redis://") and "," in target else []
-    return Load(target, "--keys", keys, "--key-size", KEY_BYTES, "--value", VALUE_BYTES, *copies, *flags, cpu=LOAD_CPU)
-
-
-def finish(load: Load) -> Report:
-    report = load.report()
-    if report["errors"]:
-        raise RuntimeError(f"requests failed: {report['errors']}")
-    return report
-
-
-def counts(nodes: list[Node], metric: str) -> list[float]:
-    nodes[0].settled_metrics()
-    return [node.metrics().sum(metric) for node in nodes]
+    return start_load(target, *keys_of(keys, VALUE_BYTES), *copies, *flags)
 
 
 def balance() -> None:
@@ -44,7 +33,7 @@ def balance() -> None:
     nodes = founded(20, "--memory", f"{MEMORY_MIB}MiB")
     await_whole(nodes[:1])
     before = counts(nodes, "native_routed_total")
-    report = finish(Load(nodes[0].target, cpu=LOAD_CPU))
+    report = finish(start_load(nodes[0]))
     served = [after - first for first, after in zip(before, counts(nodes, "native_routed_total"), strict=True)]
     bounded(ROW, "20 nodes: requests of the busiest over the idlest", max(served) / min(served), high=1.2, unit=" ×", served=served)
     # Clients avoid slow nodes, so stalls of the machine raise the ratio.
@@ -80,10 +69,9 @@ def latency() -> None:
 def report_cost(name: str, nodes: list[Node], work: Callable[[], int]) -> None:
     """`work` returns its number of requests. The nodes' background work counts, too."""
     reads = sum(counts(nodes, "disk_reads_total"))
-    cpu_s, written = Several(nodes).cpu_seconds(), sum(node.written_bytes() for node in nodes)
+    meter, written = Meter(*nodes), Several(nodes).written_bytes()
     count = work()
-    cpu_us = 1e6 * (Several(nodes).cpu_seconds() - cpu_s) / count
-    written = sum(node.written_bytes() for node in nodes) - written
+    cpu_us, written = meter.us_each(count), Several(nodes).written_bytes() - written
     reads = sum(counts(nodes, "disk_reads_total")) - reads
     result(ROW, name, "", f"{cpu_us:.0f} µs, {reads / count:.1f} disk reads, {written / count / 1000:.0f} kB written", None, value=cpu_us)
 
@@ -103,7 +91,7 @@ def costs() -> None:
 
     nodes = founded(3, "--memory", f"{MEMORY_MIB}MiB", "--rest-us", "0")
     nodes[0].tool("database", "spread", 0)
-    target = f"redis://{nodes[0].host}:{nodes[0].redis_port}"
+    target = over_resp(nodes).target
     report_cost("database: put of a fill, with its compactions", nodes, fill)
     for seed, kind in enumerate(("get", "put"), 2):
         report_cost(f"database: lone {kind}", nodes, partial(lone, kind, "--seed", seed))

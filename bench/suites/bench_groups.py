@@ -17,10 +17,11 @@ from tests.harness.nodes import Node, join, leader_of
 from tests.harness.processes import scope, wait_for, workers
 from tests.harness.resp import Connection
 
-from .bench_redis import KEYS, PASSES, REQUESTS, WRITES, Server, bench
-from .measure import KEY_BYTES, NODE_CPU, load, requests, scaled
+from .bench_redis import KEYS, REQUESTS, WRITES, Server, bench
+from .loadgen import closed, keys_of, medians_of
+from .measure import NODE_CPU, PASSES, scaled
 from .report import bounded
-from .servers import Several, founded, start_node, three_redis
+from .servers import founded, over_resp, start_node, three_redis
 
 FLAGS = ("--redis-cluster-port", "0")
 MEMORY = "1GiB"
@@ -57,15 +58,8 @@ def keys_at_rest(client: Connection, partitions: int) -> list[int]:
 @scope()
 def against_redis(nodes: list[Node]) -> list[float]:
     """µs of all servers' CPU for a SET at the first node, and the same for Redis with two replicas."""
-    sides = [Several(nodes), three_redis()]
-    sides[0].target = f"redis://127.0.0.1:{nodes[0].redis_port}"
-    flags = f"--keys 100k --key-size {KEY_BYTES} --value 100 --warmup 0 --closed --conns 50 --pipeline 16 --mix put=100".split()
-
-    def cost(side: Several) -> float:
-        before, report = side.cpu_seconds(), load(side, *flags, "--seconds", str(scaled(4)))
-        return 1e6 * (side.cpu_seconds() - before) / requests(report)
-
-    return [statistics.median(column) for column in zip(*([cost(side) for side in sides] for _ in range(PASSES)))]
+    got = medians_of({"ringkv": over_resp(nodes), "Redis": three_redis()}, *keys_of(100_000), *closed("put", 16, 0, scaled(4)))
+    return [one.cpu_us for one in got.values()]
 
 
 def cpu_of(nodes: list[Node]) -> Callable[[], float]:

@@ -17,7 +17,8 @@ from tests.harness.nodes import Node
 from tests.harness.processes import built, need, scope
 
 from .bench_redis import WRITES, Server, bench
-from .measure import WORK, load, scaled
+from .loadgen import load
+from .measure import WORK, scaled
 from .report import bounded
 from .servers import start_node
 

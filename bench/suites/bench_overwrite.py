@@ -12,19 +12,15 @@ from tests.harness.nodes import Node
 from tests.harness.peers import Report, stolen_seconds
 from tests.harness.processes import need
 
-from .measure import KEY_BYTES, MIB, SCALE, VALUE_BYTES, WORK, Target, load, scaled, start_load
+from .loadgen import keys_of, load, put_all, start_load
+from .measure import MIB, VALUE_BYTES, WORK, scaled, shortened
 from .report import bounded, result
-from .servers import bare_server, merged, start_node
-
-
-def seconds(full: int, least: int) -> int:
-    return max(least, int(full * min(1, SCALE)))
-
+from .servers import Server, bare_server, merged, start_node
 
 # Merges take tens of seconds. A shorter time shows no steady state, however few the keys.
-SETTLE_SECONDS, HIGHEST_SECONDS = seconds(120, 30), seconds(240, 90)
-OVERLOAD_SECONDS, STEADY_SECONDS, QUIET_SECONDS = seconds(60, 5), seconds(600, 5), 10
-KEYS = ["--keys", str(scaled(4_000_000, 50_000)), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES)]
+SETTLE_SECONDS, HIGHEST_SECONDS = shortened(120, 30), shortened(240, 90)
+OVERLOAD_SECONDS, STEADY_SECONDS, QUIET_SECONDS = shortened(60, 5), shortened(600, 5), 10
+KEYS = keys_of(scaled(4_000_000, 50_000), VALUE_BYTES)
 WRITERS = ["--conns", "50", "--pipeline", "16", "--mix", "get=5,put=95", "--rest-us", "4000", *KEYS]
 READERS = ["--rate", "2000", "--conns", "20", "--pipeline", "16", "--mix", "get=100", *KEYS]
 
@@ -36,11 +32,11 @@ def with_readers(node: Node, loop: list[str], warmup: int, length: int) -> tuple
     return load(node, *loop, *WRITERS, *times, seconds_max=seconds_max), readers.report(seconds_max)
 
 
-def get_p99_us(server: Target) -> float:
+def get_p99_us(server: Server) -> float:
     return float(load(server, *READERS, "--warmup", "1", "--seconds", str(QUIET_SECONDS))["ops"]["get"]["p99_us"])
 
 
-def bound(bare: Target, bytes_a_second: int) -> None:
+def bound(bare: Server, bytes_a_second: int) -> None:
     """The same readers at a bare server, while fio writes as many bytes as the node did."""
     need("fio")
     quiet = get_p99_us(bare)
@@ -61,7 +57,7 @@ def show(what: str, report: Report) -> None:
 
 def run() -> None:
     node = start_node("--memory", "512MiB")
-    load(node, "--fill", "--conns", "50", "--pipeline", "16", *KEYS, seconds_max=3600)
+    put_all(node, *KEYS)
     highest, _ = with_readers(node, ["--closed"], SETTLE_SECONDS, HIGHEST_SECONDS)
     show(f"closed loop, {HIGHEST_SECONDS} s after {SETTLE_SECONDS} s of it", highest)
     over, _ = with_readers(node, ["--rate", str(int(2 * highest["rate_reached"]))], 2, OVERLOAD_SECONDS)

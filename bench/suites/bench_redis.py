@@ -22,11 +22,10 @@ from tests.harness.nodes import Node
 from tests.harness.processes import Process, need, scope, workers
 from tests.harness.resp import Connection, encoded
 
-from .measure import MIB, pinned, scaled
+from .measure import MIB, PASSES, pinned, scaled
 from .report import bounded, note, result
 from .servers import start_node, start_redis
 
-PASSES = 3
 ROUNDS = 7
 PASSES_OF_ROW = 14
 SECONDS_MAX = 600

@@ -14,9 +14,9 @@ from tests.harness.processes import scope
 
 from . import bench_queues
 from .bench_groups import FLAGS, IDLE_SECONDS, MEMORY, add_node, cpu_of, keys_at_rest, longest_waits, spread, start_cluster
-from .bench_redis import LIMITER, PASSES, REQUESTS, Server, bench, pipe
+from .bench_redis import LIMITER, REQUESTS, Server, bench, pipe
 from .bench_spread import EVAL_TRANSFER, GET, MGET, MSET, SET, TRANSFER
-from .measure import scaled
+from .measure import PASSES, scaled
 from .report import bounded
 from .servers import start_node, three_redis
 

@@ -6,21 +6,20 @@ each point is the median of five passes. All passes have the same hot keys. `tai
 
 from __future__ import annotations
 
-import json
 import math
 import mmap
 import os
-import statistics
-import subprocess
 import time
-from dataclasses import astuple, dataclass, fields
+from collections.abc import Collection
+from typing import NamedTuple
 
 from tests.harness.peers import stolen_seconds
-from tests.harness.processes import CPUS, built, scope
+from tests.harness.processes import CPUS, scope
 
-from .measure import KEY_BYTES, MIB, VALUE_BYTES, WORK, load, scaled
+from .loadgen import keys_of, load, put_all
+from .measure import KEY_BYTES, MIB, VALUE_BYTES, WORK, gaps_of, medians, scaled, watch_gaps
 from .report import bounded, result
-from .servers import bare_server, founded, start_node, start_redis, three_redis
+from .servers import Server, Several, bare_server, founded, over_resp, start_node, start_redis, three_redis
 from .tail_picture import Panel, draw
 
 # Keys that all fit into a large memory, and keys of four times a small one. Redis always has all of them in memory.
@@ -36,20 +35,10 @@ BOUND_US = 1000
 # A server that has a p99 of this much is not tried at higher rates.
 OVERLOADED_US = 50_000
 PEER, BARE = "Redis", "bare I/O"
+MIX = "get=91,put=9"
 
 
-@dataclass(frozen=True)
-class Side:
-    """A server as the load generator sees it."""
-
-    name: str
-    target: str
-    flags: tuple[str, ...] = ()
-    mix: str = "get=91,put=9"
-
-
-@dataclass(frozen=True)
-class Point:
+class Point(NamedTuple):
     """Latencies in µs, and what the machine did meanwhile."""
 
     get_p50: float
@@ -65,40 +54,38 @@ def flushes() -> int:
         return sum(int(row[18]) for row in map(str.split, table) if len(row) > 18 and os.path.exists(f"/sys/block/{row[2]}/device"))
 
 
-def keys_of(count: int) -> list[str]:
-    return ["--keys", str(count), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES), "--conns", "50"]
-
-
-def one_pass(side: Side, keys: int, rate: int, seed: int, seconds: int = SECONDS) -> Point:
-    flags = [*side.flags, *keys_of(keys), "--mix", side.mix, "--dist", "zipf:0.99", "--rate", str(rate), "--seed", str(seed)]
+def one_pass(side: Server, keys: int, rate: int, seed: int, seconds: int = SECONDS, mix: str = MIX) -> Point:
+    flags = [*keys_of(keys, VALUE_BYTES), "--conns", 50, "--mix", mix, "--dist", "zipf:0.99", "--rate", rate, "--seed", seed]
     flushed, stolen = flushes(), stolen_seconds()
     ops = load(side, *flags, "--hot-seed", "1", "--warmup", "1", "--seconds", str(seconds))["ops"]
     machine = (flushes() - flushed) / (seconds + 1), 100 * (stolen_seconds() - stolen) / (seconds + 1)
     return Point(ops["get"]["p50_us"], ops["get"]["p99_us"], ops["put"]["p99_us"] if "put" in ops else math.nan, *machine)
 
 
-def median_of(passes: list[Point]) -> Point:
-    return Point(*(statistics.median(astuple(point)[at] for point in passes) for at in range(len(fields(Point)))))
+def median_points(sides: Collection[Server], keys: int, rate: int, first_seed: int, mix: str = MIX) -> list[Point]:
+    """The sides take turns. Each round has the next seed."""
+    rounds = [[one_pass(side, keys, rate, first_seed + number, mix=mix) for side in sides] for number in range(PASSES)]
+    return [Point(*medians(passes)) for passes in zip(*rounds, strict=True)]
 
 
-def fill(side: Side, keys: int) -> Side:
-    """Stores all keys, and warms the server's caches."""
-    load(side, "--fill", "--pipeline", "16", *side.flags, *keys_of(keys))
-    one_pass(side, keys, RATES[2], 1, SECONDS if side.name == PEER else WARM_SECONDS)
-    return side
+def filled(sides: dict[str, Server], keys: int) -> dict[str, Server]:
+    """Stores all keys, and warms the servers' caches."""
+    for name, side in sides.items():
+        put_all(side, *keys_of(keys, VALUE_BYTES))
+        one_pass(side, keys, RATES[2], 1, SECONDS if name == PEER else WARM_SECONDS)
+    return sides
 
 
-def sweep(title: str, sides: list[Side], keys: int) -> dict[str, dict[int, Point]]:
+def sweep(title: str, sides: dict[str, Server], keys: int, mix: str = MIX) -> dict[str, dict[int, Point]]:
     """Measures each server at rising rates until it is overloaded."""
-    points: dict[str, dict[int, Point]] = {side.name: {} for side in sides}
+    points: dict[str, dict[int, Point]] = {name: {} for name in sides}
     for step, rate in enumerate(RATES):
-        sides = [side for side in sides if all(point.get_p99 < OVERLOADED_US for point in points[side.name].values())]
-        rounds = [[one_pass(side, keys, rate, 2 + step * PASSES + number) for side in sides] for number in range(PASSES)]
-        for side, passes in zip(sides, zip(*rounds, strict=True), strict=True):
-            point = points[side.name][rate] = median_of(list(passes))
-            got = "get p50 {:.0f} µs, p99 {:.0f} µs; put p99 {:.0f} µs; {:.0f} flushes/s; {:.0f} % stolen".format(*astuple(point))
+        sides = {name: side for name, side in sides.items() if all(point.get_p99 < OVERLOADED_US for point in points[name].values())}
+        for name, point in zip(sides, median_points(sides.values(), keys, rate, 2 + step * PASSES, mix), strict=True):
+            points[name][rate] = point
+            got = "get p50 {:.0f} µs, p99 {:.0f} µs; put p99 {:.0f} µs; {:.0f} flushes/s; {:.0f} % stolen".format(*point)
             got = got.replace("put p99 nan µs", "no puts")
-            result("tail", f"{title}, {rate}/s: {side.name}", "", got, None)
+            result("tail", f"{title}, {rate}/s: {name}", "", got, None)
     for name, curve in points.items():
         held = max((rate for rate, point in curve.items() if point.get_p99 < BOUND_US), default=0)
         result("tail", f"{title}: highest rate with a get p99 under 1 ms: {name}", "", f"{held}/s", None)
@@ -116,16 +103,15 @@ def judge(points: dict[str, dict[int, Point]]) -> None:
 def bare_bound(title: str, tables: str, read_percent: int) -> dict[str, dict[int, Point]]:
     """A bare server that rests, reads its disk as often as the node did, and makes 400 durable writes a second."""
     reads = ["--read", tables, "--read-percent", str(read_percent)] if read_percent else []
-    target = bare_server(VALUE_BYTES, *reads, "--rest-us", "200", "--log", "wal", "--groups", "400").target
-    return sweep(f"{title}, {read_percent} % disk reads", [Side(BARE, target, mix="get=100")], MANY_KEYS)
+    bare = bare_server(VALUE_BYTES, *reads, "--rest-us", "200", "--log", "wal", "--groups", "400")
+    return sweep(f"{title}, {read_percent} % disk reads", {BARE: bare}, MANY_KEYS, "get=100")
 
 
 @scope()
 def on_one_node(title: str, keys: int, memory_mib: int) -> dict[str, dict[int, Point]]:
     native, resp = (start_node("--memory", f"{memory_mib}MiB") for _ in range(2))
     redis = start_redis(fsync="always")
-    sides = [Side("ringkv, native", native.target), Side("ringkv, Redis port", f"redis://127.0.0.1:{resp.redis_port}")]
-    points = sweep(title, [fill(side, keys) for side in [*sides, Side(PEER, redis.target)]], keys)
+    points = sweep(title, filled({"ringkv, native": native, "ringkv, Redis port": over_resp([resp]), PEER: redis}, keys), keys)
     metrics = native.settled_metrics()
     native.stop()
     resp.stop()
@@ -138,8 +124,7 @@ def on_one_node(title: str, keys: int, memory_mib: int) -> dict[str, dict[int, P
 def on_three_nodes(title: str) -> dict[str, dict[int, Point]]:
     """Gets are at `one`, because Redis answers them from one copy, too."""
     nodes = founded(3, "--memory", f"{MEMORY_MIB}MiB", "--redis-port", "off")
-    ours = Side("ringkv, native", nodes[0].target, ("--level", "one,quorum"))
-    return sweep(title, [fill(side, MANY_KEYS) for side in (ours, Side(PEER, three_redis().target))], MANY_KEYS)
+    return sweep(title, filled({"ringkv, native": Several(nodes, "--level", "one,quorum"), PEER: three_redis()}, MANY_KEYS), MANY_KEYS)
 
 
 def bound() -> None:
@@ -149,15 +134,14 @@ def bound() -> None:
     os.unlink(path)
     os.pwrite(file, mmap.mmap(-1, file_bytes), 0)
     for rate, block_bytes in ((0, 0), (400, 12_288), (2_400, 4_096)):
-        words = [built("gaps"), str(2 * SECONDS)]
-        threads = [subprocess.Popen(["taskset", "-c", str(cpu), *words], stdout=subprocess.PIPE) for cpu in CPUS[:2]]
+        threads = watch_gaps(CPUS[:2], 2 * SECONDS)
         began, flushed = time.monotonic(), flushes()
         for number in range(2 * SECONDS * rate):
             if threads[0].poll() is not None:
                 break
             time.sleep(max(0, began + number / rate - time.monotonic()))
             os.pwrite(file, mmap.mmap(-1, block_bytes), number % (file_bytes // block_bytes) * block_bytes)
-        lost = max(json.loads(thread.communicate(timeout=60)[0])["lost_percent"] for thread in threads)
+        lost = max(gaps_of(thread)["lost_percent"] for thread in threads)
         what = f"no server, {(flushes() - flushed) / (2 * SECONDS):.0f} flushes/s: a busy thread stands still for over 0.5 ms"
         result("tail", what, "", f"{lost:.1f} % of the time", None)
     os.close(file)

@@ -19,15 +19,16 @@ from tests.harness.peers import Load
 from tests.harness.processes import ROOT, Process, built, folder, need, scope, wait_for, workers
 
 from . import bench_instructions
-from .bench_groups import cpu_of
-from .measure import LOAD_CPU, MIB, Sampler, answered, pinned, requests, scaled
+from .loadgen import answered, requests, start_load
+from .measure import MIB, PASSES, Meter, Sampler, pinned, scaled
 from .report import bounded, result
-from .servers import founded, start_node
+from .servers import Several, founded, merged, over_resp, start_node
 
 ROW = "feed"
-PASSES = 3
 SHAPES = {1: "one node", 3: "three nodes"}
 SECONDS = scaled(8, 2)
+# Flushes and compactions have ended when nothing is written for this time.
+SETTLE_S = 0.5
 
 
 def start(count: int, has_feed: bool = True) -> list[Node]:
@@ -43,21 +44,12 @@ def start(count: int, has_feed: bool = True) -> list[Node]:
 def start_sets(node: Node, *flags: object, value_bytes: int = 100) -> Load:
     usual = f"--mix put=100 --keys 1M --dist uniform --value {value_bytes} --conns 50 --seed {random.randrange(1 << 30)}"
     usual += " --warmup 0" if "--seconds" in flags else ""
-    return Load(f"redis://{node.host}:{node.redis_port}", *usual.split(), *flags, cpu=LOAD_CPU)
+    return start_load(over_resp([node]), *usual.split(), *flags)
 
 
 def sets(nodes: list[Node], count: int, value_bytes: int = 100, pipeline: int = 16) -> None:
     report = start_sets(nodes[0], "--closed", "--pipeline", pipeline, "--requests", count, value_bytes=value_bytes).report(600)
     assert requests(report) >= count and not report["errors"], report["errors"]
-
-
-def settle(nodes: list[Node]) -> int:
-    """Waits until flushes and compactions have ended. Returns the bytes that the nodes have written."""
-    before = -MIB
-    while (written := sum(node.written_bytes() for node in nodes)) - before >= MIB:
-        before = written
-        time.sleep(0.5)
-    return written
 
 
 def instructions() -> None:
@@ -93,13 +85,13 @@ def costs() -> None:
             cpu, disk = [0.0, 0.0], [0.0, 0.0]
             for number in range(1 + PASSES):
                 for side, nodes in enumerate(sides):
-                    written, spent = sum(node.written_bytes() for node in nodes), cpu_of(nodes)()
+                    written, meter = Several(nodes).written_bytes(), Meter(*nodes)
                     sets(nodes, count, 1024, pipeline)
-                    written = settle(nodes) - written
+                    written = merged(*nodes, pause_s=SETTLE_S) - written
                     # The first pass makes the files of the WAL.
                     if number > 0:
                         disk[side] += written
-                        cpu[side] += 1e6 * (cpu_of(nodes)() - spent)
+                        cpu[side] += 1e6 * meter.seconds()
             for what, unit, (off, on), goal in [("CPU", "µs", cpu, 1.3), ("disk", "B", disk, 2.2)]:
                 figure = f"{shape}, SET of 1 KiB, P={pipeline}: {what}, on over off ({off / count / PASSES:.1f} {unit})"
                 bounded(ROW, figure, on / off, high=goal, unit=" ×")
@@ -166,28 +158,28 @@ def archived(archive: Archive, nodes: list[Node], count: int) -> tuple[float, fl
     wait_for("the archive has a base", archive.ranges)
     archiver.await_line("archiving to")
     archiver.stop()
-    begun = cpu_of(nodes)()
+    meter = Meter(*nodes)
     sets(nodes, count)
-    settle(nodes)
-    written = cpu_of(nodes)()
+    merged(*nodes, pause_s=SETTLE_S)
+    writing = meter.seconds()
     archiver.spawn()
     moment = archive.await_now(nodes[0])
     archiver.stop()
-    return written - begun, cpu_of(nodes)() - written, moment
+    return writing, meter.seconds() - writing, moment
 
 
 @scope()
 def restored(archive: Archive, size: int, moment: int) -> tuple[float, float, float]:
     """Returns the seconds of the restore, those of the nodes' CPU, and the tool's highest memory in MiB."""
     nodes = start(size, False)
-    before = cpu_of(nodes)()
+    meter = Meter(*nodes)
     tool = Process("restore", *pinned([built(), "restore", *archive.words]), "--port", nodes[0].port, "--at", moment, "--quorum", "keep")
     memory = Sampler(tool.peak_mib)
     if tool.process.wait() != 0:
         raise tool.failure()
     seconds = time.monotonic() - tool.began
-    settle(nodes)
-    return seconds, cpu_of(nodes)() - before, memory.finish()
+    merged(*nodes, pause_s=SETTLE_S)
+    return seconds, meter.seconds(), memory.finish()
 
 
 def replay() -> None:

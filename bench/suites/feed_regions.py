@@ -10,8 +10,10 @@ from tests.harness.peers import Load
 from tests.harness.processes import wait_for, workers
 from tests.harness.regions import Region, distant_machines, spread_region
 
-from .measure import LOAD_CPU, answered, scaled
+from .loadgen import answered, start_load
+from .measure import scaled
 from .report import bounded
+from .servers import over_resp
 
 ROW, ROUND_TRIP_MS, LOSS, NODES = "regions", 70, 0.0001, 3
 SECONDS = scaled(20, 2)
@@ -19,7 +21,7 @@ WRITES = ["--mix", "put=100", "--keys", "100k", "--value", "100", "--conns", "50
 
 
 def start_writes(region: Region, *flags: str) -> Load:
-    return Load(f"redis://{region.nodes[0].host}:{region.nodes[0].redis_port}", *WRITES, *flags, cpu=LOAD_CPU)
+    return start_load(over_resp(region.nodes), *WRITES, *flags)
 
 
 def lags_s(source: Region, mirror: Region) -> list[float]:

@@ -5,7 +5,6 @@ import json
 import os
 import random
 import re
-import resource
 import socket
 import statistics
 import subprocess
@@ -16,7 +15,8 @@ from tests.harness.nodes import Node
 from tests.harness.processes import CPUS, built, scope
 from tests.ringkv_client import encode
 
-from .measure import KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, answered, disk_usage, load, pinned, scaled, start_load
+from .loadgen import answered, closed, keys_of, load, put_all, requests, start_load
+from .measure import KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, children_seconds, disk_usage, pinned, scaled
 from .report import bounded, note, result
 from .servers import start_node
 
@@ -50,9 +50,7 @@ def dsync():
         words = [built("dsync"), WORK, str(seconds)]
         disk.append(json.loads(subprocess.run(pinned(words), check=True, capture_output=True, timeout=120).stdout))
         before, flushes_before = node.settled_metrics(), device_flushes()
-        flags = ["--closed", "--spin", "--pipeline", "1", "--conns", "1", "--mix", "put=100", "--keys", "100k", "--value", "100"]
-        report = load(node, *flags, "--warmup", "0.2", "--seconds", str(seconds))
-        answered(report)
+        report = answered(load(node, *closed("put", 1, 0.2, seconds, conns=1), "--spin", *keys_of(100_000)))
         put.append(report["ops"]["put"])
         groups += node.settled_metrics().sum("wal_groups_total") - before.sum("wal_groups_total")
         flushes += (device_flushes() or 0) - (flushes_before or 0)
@@ -75,21 +73,16 @@ BUDGET_MIB = 256
 FILLED_KEYS = scaled(4_000_000, 20_000)
 
 
-def fill_flags(keys):
-    return ["--keys", str(keys), "--key-size", str(KEY_BYTES), "--value", str(VALUE_BYTES)]
-
-
 def fill():
     keys = FILLED_KEYS
     node = start_node("--memory", "%dMiB" % BUDGET_MIB)
     before, written_before = node.settled_metrics(), node.written_bytes()
     memory, filters = Sampler(node.rss_bytes), Sampler(lambda: node.metrics().sum("filter_index_bytes"))
-    report = load(node, "--fill", "--conns", "50", "--pipeline", "16", *fill_flags(keys), seconds_max=3600)
+    report = put_all(node, *keys_of(keys, VALUE_BYTES))
     log, rest = disk_usage(node.data)
     written = node.written_bytes() - written_before
     after, put = node.settled_metrics(), keys * (KEY_BYTES + VALUE_BYTES)
-    counts = answered(report)
-    lost = keys - counts.get("put", 0)
+    lost = keys - requests(answered(report))
     result("fill", "%d keys put, not acknowledged" % keys, "0", str(lost), lost == 0)
     wal = sum(after.sum(name) - before.sum(name) for name in ("wal_written_bytes_total", "wal_prepared_bytes_total"))
     p = report["ops"]["put"]
@@ -109,16 +102,14 @@ def fill():
 def reads():
     keys, node = FILLED_KEYS, fill().restart()
     memory = Sampler(node.rss_bytes)
-    seconds = str(max(2, 20 * min(1, SCALE * 5)))
-    flags = ["--closed", "--conns", "16", "--pipeline", "1", "--mix", "get=100", "--warmup", "0", "--seconds", seconds]
-    absent = ["--keys", str(keys), "--key-size", str(KEY_BYTES + 1)]
-    for name, more, high in (("present", fill_flags(keys), 1.05), ("absent", absent, 0.01)):
+    flags = closed("get", 1, 0, max(2, 20 * min(1, SCALE * 5)), conns=16)
+    for name, more, high in (("present", keys_of(keys, VALUE_BYTES), 1.05), ("absent", keys_of(keys, key_bytes=KEY_BYTES + 1), 0.01)):
         # The cache fills before anything is counted; by another draw of keys, for of the same the cache would hold every block.
         load(node, *flags, *more, "--seed", "11")
         before = node.settled_metrics()
         report = load(node, *flags, *more, "--seed", "12")
         after = node.settled_metrics()
-        gets = answered(report)["get"]
+        gets = requests(answered(report))
         reads, misses = after.sum("disk_reads_total") - before.sum("disk_reads_total"), after.sum("memory_misses_total") - before.sum("memory_misses_total")
         # An absent key is mostly known to be so without a disk: its lookups are the gets themselves.
         lookups = misses if name == "present" else after.sum("requests_total", 'command="get"') - before.sum("requests_total", 'command="get"')
@@ -139,8 +130,7 @@ def full_log(cores):
     """A node under a load of new values until its log is as full as it gets, killed there; its site, live bytes of the log and its files' size."""
     node = start_node("--memory", "2GiB" if SCALE >= 1 else "1GiB", "--cores", cores)
     # Puts of one key range over and over, so that it is the log that fills and not the disk.
-    flags = ["--closed", "--conns", "50", "--pipeline", "16", "--mix", "put=100", "--keys", "400k", "--value", str(VALUE_BYTES)]
-    process = start_load(node, *flags, "--warmup", "0", "--seconds", "120")
+    process = start_load(node, *closed("put", 16, 0, 120), *keys_of(400_000, VALUE_BYTES))
     learn, end = time.monotonic() + max(3, 15 * min(1, SCALE * 3)), time.monotonic() + 90
     peak, live = 0, 0
     while time.monotonic() < end:
@@ -232,9 +222,7 @@ def expire_all(figure, memory, value_bytes, ttl_s):
     keys = scaled(1_000_000, 20_000)
     node = start_node("--memory", memory)
     begun = time.monotonic()
-    flags = ["--fill", "--conns", "50", "--pipeline", "16", "--keys", str(keys), "--value", str(value_bytes), "--ttl", "%ds" % ttl_s]
-    report = load(node, *flags, seconds_max=1200)
-    answered(report)
+    answered(put_all(node, *keys_of(keys, value_bytes), "--ttl", "%ds" % ttl_s))
     took = time.monotonic() - begun
     if took > ttl_s:
         note("the fill took %.0f s of a time to live of %d s: some keys expired before all were there" % (took, ttl_s))
@@ -307,16 +295,16 @@ def slow_reader():
     seconds = max(2, 8 * min(1, SCALE * 5))
     flags = ["--rate", "20k", "--conns", str(conns), "--mix", "get=91,put=9", "--keys", str(keys), "--value", "100", "--warmup", "1"]
     alone, beside, rss = [], [], 0
+
+    def get_p99_us() -> float:
+        return answered(load(node, *flags, "--seconds", seconds))["ops"]["get"]["p99_us"]
+
     for _ in range(5):
-        report = load(node, *flags, "--seconds", str(seconds))
-        answered(report)
-        alone.append(report["ops"]["get"]["p99_us"])
+        alone.append(get_p99_us())
         deaf = Deaf(node)
-        report = load(node, *flags, "--seconds", str(seconds))
+        beside.append(get_p99_us())
         rss = max(rss, node.rss_bytes())
         deaf.finish()
-        answered(report)
-        beside.append(report["ops"]["get"]["p99_us"])
     node.stop()
     a, b = statistics.median(alone), statistics.median(beside)
     result("slow_reader", "p99 of %d connections at 20k/s: alone / beside it" % conns, "", "%.0f / %.0f µs" % (a, b), None)
@@ -330,10 +318,9 @@ def slow_reader():
 
 def sim():
     seeds = scaled(200, 5)
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    before = children_seconds()
     done = subprocess.run([built(), "sim", "--seeds", str(seeds)], capture_output=True, text=True, timeout=1800)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    seconds = after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+    seconds = children_seconds() - before
     found = re.search(r"(\d+) commands", done.stdout)
     result("sim", "%d seeds: exit code" % seeds, "0", str(done.returncode), done.returncode == 0)
     if not found:

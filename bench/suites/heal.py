@@ -10,11 +10,12 @@ from tests.faults.heal import check_all, fill, flip, keep_checking, largest, scr
 from tests.harness.nodes import Node, cluster
 from tests.harness.processes import scope, workers
 
-from .bench_fleet import counts, finish, start
+from .bench_fleet import start
+from .loadgen import finish
 from .measure import NODE_CPU, scaled
 from .owner import SEEDS, listed
 from .report import bounded, result
-from .servers import merged
+from .servers import counts, merged
 
 ROW = "heal"
 KEYS = scaled(200_000, 10_000)

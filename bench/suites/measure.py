@@ -1,24 +1,30 @@
-"""What the benchmarks measure with: a load, and a table of results.
+"""What the benchmarks measure with: their settings, meters, and passes in turns.
 
 The node runs on the first CPU and the load on the second, where there are two. Every load is bounded in requests and in time, and goes to
 this machine's loopback only.
 """
+import json
 import os
 import re
+import resource
+import statistics
+import subprocess
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Protocol
+from typing import Concatenate, ParamSpec, Protocol, TypeVar
 
-from tests.harness.peers import Load, Report
-from tests.harness.processes import CPUS, TARGET, on_cpu
-
-from .report import note
+from tests.harness.processes import CPUS, TARGET, built, defer, on_cpu
 
 WORK = Path(os.environ.get("RINGKV_FIGURES") or TARGET / "figures").absolute()
 SCALE = float(os.environ.get("RINGKV_SCALE", "1"))
 MIB = 1 << 20
 KEY_BYTES, VALUE_BYTES = 16, 1024
+PASSES = 3
+
+Side = TypeVar("Side")
+Got = TypeVar("Got")
+Words = ParamSpec("Words")
 
 
 def disk_cpu() -> int | None:
@@ -47,34 +53,72 @@ def scaled(count: int, least: int = 1) -> int:
     return max(least, int(count * SCALE))
 
 
-class Target(Protocol):
-    @property
-    def target(self) -> str: ...
+def shortened(seconds: int, least: int = 1) -> int:
+    """A time shrinks with the scale, but does not grow with it."""
+    return max(least, int(seconds * min(1, SCALE)))
 
 
 def pinned(words: list[str]) -> list[str]:
     return [*on_cpu(LOAD_CPU), *words]
 
 
-def start_load(server: Target, *flags: str) -> Load:
-    return Load(server.target, *flags, cpu=LOAD_CPU)
+def become_load() -> None:
+    """Moves this process to the load's CPU until the scope ends. Servers would inherit that CPU, so they must start first."""
+    if LOAD_CPU is not None:
+        os.sched_setaffinity(0, {LOAD_CPU})
+        defer(lambda: os.sched_setaffinity(0, CPUS))
 
 
-def load(server: Target, *flags: str, seconds_max: int = 600) -> Report:
-    """A server that refuses most of an overload is a result, too."""
-    return start_load(server, *flags).report(seconds_max, codes=(0, 5, 6))
+class Running(Protocol):
+    def cpu_seconds(self) -> float: ...
 
 
-def requests(report: Report) -> int:
-    return sum(op["count"] for op in report["ops"].values())
+class Meter:
+    """Counts the CPU time of these servers from now on."""
+
+    def __init__(self, *servers: Running) -> None:
+        self.starts = [(server, server.cpu_seconds()) for server in servers]
+
+    def seconds(self) -> float:
+        return sum(server.cpu_seconds() - start for server, start in self.starts)
+
+    def us_each(self, count: float) -> float:
+        return 1e6 * self.seconds() / count
 
 
-def answered(report: Report) -> dict[str, int]:
-    """The counts of a load, and a complaint where requests failed."""
-    counts = {kind: op["count"] for kind, op in report["ops"].items()}
-    if report["errors"]:
-        note("errors: %s" % report["errors"])
-    return counts
+def children_seconds() -> float:
+    """The CPU time of all programs that have ended."""
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def in_turns(
+    rounds: int, sides: Iterable[Side], one_pass: Callable[Concatenate[Side, Words], Got], *words: Words.args, **named: Words.kwargs
+) -> list[list[Got]]:
+    """Returns the passes of each side. The sides take turns, because the machine's speed drifts."""
+    passes = [(side, list[Got]()) for side in sides]
+    for side, own in rounds * passes:
+        own.append(one_pass(side, *words, **named))
+    return [own for _, own in passes]
+
+
+def medians(passes: Iterable[Sequence[float]]) -> list[float]:
+    """The median of each figure of these passes."""
+    return [statistics.median(column) for column in zip(*passes, strict=True)]
+
+
+def middle_round(rounds: Iterable[Sequence[float]]) -> tuple[float, float]:
+    """The two figures of the round with the median ratio. The machine's speed drifts less within one round."""
+    return statistics.median_low((one / other, one, other) for one, other in rounds)[1:]
+
+
+def watch_gaps(cpus: Iterable[int], seconds: float) -> list[subprocess.Popen[bytes]]:
+    """Starts a thread on each CPU that only reads the clock. `gaps_of` has its report."""
+    return [subprocess.Popen([*on_cpu(cpu), built("gaps"), str(seconds)], stdout=subprocess.PIPE) for cpu in cpus]
+
+
+def gaps_of(watcher: subprocess.Popen[bytes]) -> dict[str, float]:
+    return dict(json.loads(watcher.communicate(timeout=60)[0]))
 
 
 class Sampler(threading.Thread):

@@ -21,10 +21,11 @@ from tests.harness.peers import Peer, stolen_seconds
 from tests.harness.processes import Missing, defer, new_path, scope, wait_for
 from tests.harness.resp import Connection
 
-from .bench_fleet import GETS_PER_PUT, counts, finish, mixed_pass, start
-from .measure import KEY_BYTES, MIB, NODE_CPU, VALUE_BYTES, requests, scaled
+from .bench_fleet import GETS_PER_PUT, mixed_pass, start
+from .loadgen import finish, requests
+from .measure import KEY_BYTES, MIB, NODE_CPU, VALUE_BYTES, Meter, scaled
 from .report import bounded, note, result
-from .servers import Several, founded, merged, start_kvrocks, three_bare
+from .servers import Several, counts, founded, merged, start_kvrocks, three_bare
 
 ROW = "owner"
 KEYS, MEMORY_MIB = scaled(9_400_000, 100_000), scaled(512, 64)
@@ -91,10 +92,10 @@ def highest_rates(target: str, *flags: object) -> list[float]:
 
 def cpu_us(servers: Several, keys: int, kind: str, rate: float, *flags: object) -> float:
     """The CPU of all servers for one request, in an open loop."""
-    before = servers.cpu_seconds()
+    meter = Meter(servers)
     timing = ["--rate", round(rate), "--warmup", 0, "--seconds", SECONDS, "--seed", next(SEEDS), "--pipeline", 2]
     count = requests(finish(start(servers.everyone(), keys, "--mix", f"{kind}=1", *timing, *flags)))
-    return 1e6 * (servers.cpu_seconds() - before) / count
+    return meter.us_each(count)
 
 
 def costs(servers: Several, keys: int, rate: float, *flags: object) -> dict[str, float]:

@@ -1,6 +1,7 @@
 """The table of results. Each line is shown when it is measured, and again at the end."""
 
 import sys
+from collections.abc import Sequence
 from typing import Any
 
 MARKS = {True: "ok", False: "MISSED", None: ""}
@@ -30,6 +31,12 @@ def bounded(
     wanted = " and ".join(f"{sign} {bound:g}" for sign, bound in (("≥", low), ("≤", high)) if bound is not None)
     ok = None if not wanted else (low is None or got >= low) and (high is None or got <= high)
     result(row, figure, wanted + unit if wanted else "", "%.*f%s" % (digits, got, unit), ok, value=got, **details)
+
+
+def compared(row: str, figure: str, pair: Sequence[float], high: float | None, unit: str = "µs", digits: int = 1) -> None:
+    """The ratio of two numbers. The line shows both."""
+    one, other = pair
+    bounded(row, f"{figure} ({one:.{digits}f} and {other:.{digits}f} {unit})", one / other, high=high, unit=" ×")
 
 
 def table() -> None:

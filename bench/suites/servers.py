@@ -23,21 +23,28 @@ def founded(count: int, *flags: str, program: Sequence[str] = ()) -> list[Node]:
     return cluster(count, "--cores", NODE_CPU, "--memory", "1GiB", *flags, program=program)
 
 
-def merged(node: Node) -> None:
-    """Waits until merges have ended: the node writes nothing more."""
-    for _ in range(200):
-        before = node.written_bytes()
-        time.sleep(3)
-        if node.written_bytes() - before < MIB:
-            return
+def merged(*nodes: Node, pause_s: float = 3) -> int:
+    """Waits until merges have ended: the nodes write nothing more. Returns the bytes that they have written."""
+    written_bytes = Several(nodes).written_bytes
+    for _ in range(round(600 / pause_s)):
+        before = written_bytes()
+        time.sleep(pause_s)
+        if (written := written_bytes()) - before < MIB:
+            return written
     note("merges still run after ten minutes")
+    return written
+
+
+def counts(nodes: list[Node], metric: str) -> list[float]:
+    nodes[0].settled_metrics()
+    return [node.metrics().sum(metric) for node in nodes]
 
 
 class Several:
-    """Servers that are measured as one. The first one gets the load."""
+    """Servers that are measured as one. A load goes to `target`, or else to the first one, and its program gets `flags`."""
 
-    def __init__(self, servers: Sequence[Node | Peer]) -> None:
-        self.servers, self.target, self.port = servers, servers[0].target, servers[0].port
+    def __init__(self, servers: Sequence[Node | Peer], *flags: str, target: str = "") -> None:
+        self.servers, self.flags, self.target, self.port = servers, flags, target or servers[0].target, servers[0].port
 
     def everyone(self) -> str:
         """The target of a load on all of them. Servers outside a cluster also need `--any`."""
@@ -46,9 +53,21 @@ class Several:
     def cpu_seconds(self) -> float:
         return sum(server.cpu_seconds() for server in self.servers)
 
+    def written_bytes(self) -> int:
+        return sum(server.written_bytes() for server in self.servers)
+
     def kill(self) -> None:
         for server in self.servers:
             server.kill()
+
+
+Server = Node | Peer | Several
+
+
+def over_resp(nodes: Sequence[Node], *flags: str, front: Node | None = None) -> Several:
+    """Nodes whose load goes to the Redis port of `front`, or else of the first one."""
+    front = front or nodes[0]
+    return Several(nodes, *flags, target=f"redis://{front.host}:{front.redis_port}")
 
 
 def version_of(program: str) -> str:
