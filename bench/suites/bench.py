@@ -18,8 +18,8 @@ from collections.abc import Callable
 from functools import partial
 
 from tests.harness.nodes import Node, leader_of
-from tests.harness.peers import Peer, redis_tls
-from tests.harness.processes import CPUS, Missing, built, folder, output, prepare, scope
+from tests.harness.peers import Peer
+from tests.harness.processes import CPUS, Missing, built, folder, prepare, scope
 
 from . import (
     bench_apps, bench_backup, bench_clients, bench_cold, bench_commands, bench_cores, bench_crowds, bench_earlier, bench_fleet,
@@ -28,10 +28,9 @@ from . import (
 )
 from .loadgen import SECONDS, load, requests, start_load
 from .measure import KEY_BYTES, LOAD_CPU, MIB, NODE_CPU, PASSES, SCALE, VALUE_BYTES, WORK, Sampler, disk_usage, scaled
+from .redis_loads import GET, REQUESTS, SET, race
 from .report import bounded, note, result, results, say, table
-from .servers import (
-    Several, bare_server, founded, merged, start_kvrocks, start_memcached, start_node, start_redis, three_bare, three_redis, version_of,
-)
+from .servers import Several, bare_server, founded, merged, start_memcached, start_node, start_redis, three_bare, three_redis, version_of
 
 # By the depth of the pipeline: CPU, rate and p99 of strict writes over Redis's.
 STRICT_GOALS = {1: (0.7, None, None), 16: (0.4, 2.5, 0.5)}
@@ -583,22 +582,6 @@ def cluster():
     result("cluster", "the same get at three bare servers", "", "%s µs" % spread(costs["bare"]), None)
 
 
-def redis_port() -> None:
-    """What Redis programs get: see bench_redis.py."""
-    bench_redis.redis_port()
-    larger()
-
-
-def larger() -> None:
-    """Collections of four times the memory, beside Kvrocks: see bench_larger.py."""
-    memory = bench_larger.MEMORY_MIB
-    # Each column family has memtables of its own.
-    peer = start_kvrocks({"rocksdb.block_cache_size": memory * 5 // 8, "rocksdb.write_buffer_size": memory // 8})
-    node = start_node("--memory", "%dMiB" % memory, "--redis-durability", "interval")
-    bench_larger.compare(bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("kvrocks", peer.port, peer.cpu_seconds))
-    node.stop()
-
-
 def strict() -> None:
     """The databases of three nodes, against Redis with two replicas that it waits for, and against a node by itself."""
     peers, nodes = three_redis(), three_nodes("--redis-memory", "75%")
@@ -617,12 +600,11 @@ def strict() -> None:
         judge_puts("strict", "SET at the leader", middle["leader"], middle["Redis"], pipeline)
     peers.kill()
     alone = start_node("--memory", "1GiB", "--spin-us", "0")
-    leader = bench_redis.Server("leader", ports["leader"], nodes.servers[first].cpu_seconds)
-    both, requests = [leader, bench_redis.Server("alone", alone.redis_port, alone.cpu_seconds)], bench_redis.REQUESTS
-    sets, gets = (bench_redis.race(both, command, 16, 2 * requests) for command in (bench_redis.WRITES["SET"], "get key:__rand_int__"))
-    bounded("strict", "GET at the leader, P=16: CPU over a lone node's", gets["leader"].cpu_us / gets["alone"].cpu_us, high=1.15, unit=" ×")
-    busy = bench_redis.race([leader], "incr busy", 16, requests)["leader"]
-    bounded("strict", "INCR of one key over SET of many, P=16: rate", busy.rate / sets["leader"].rate, low=0.5, unit=" ×")
+    leader = nodes.servers[first]
+    sets, gets = (race([leader, alone], command, 16, 2 * REQUESTS) for command in (SET, GET))
+    bounded("strict", "GET at the leader, P=16: CPU over a lone node's", gets[0].cpu_us / gets[1].cpu_us, high=1.15, unit=" ×")
+    busy = race([leader], "incr busy", 16, REQUESTS)[0]
+    bounded("strict", "INCR of one key over SET of many, P=16: rate", busy.rate / sets[0].rate, low=0.5, unit=" ×")
     alone.stop()
 
 
@@ -648,17 +630,6 @@ def partitions() -> None:
         before = nodes.cpu_seconds()
         report = load(nodes, *flags, *more, "--keys", "100000", "--mix", "get=100", "--pipeline", "16")
         result("partitions", "get, P=16, %s" % name, "", "%.1f µs" % (1e6 * (nodes.cpu_seconds() - before) / requests(report)), None)
-
-
-def tls() -> None:
-    """TLS beside that of Redis, with the same certificate; and a user's rules."""
-    output(built(), "certs", "--dir", folder())
-    own = f"{folder()}/localhost"
-    node = start_node("--memory", "2GiB", "--tls-dir", own)
-    peer = start_redis(*redis_tls(own), "--tls-auth-clients", "no")
-    ours, theirs = bench_redis.Server("ringkv", node.redis_port, node.cpu_seconds), bench_redis.Server("redis", peer.port, peer.cpu_seconds)
-    bench_redis.secured(ours, theirs, own + "/ca.crt")
-    node.stop()
 
 
 def conflicts() -> None:
@@ -705,9 +676,9 @@ USUAL = named(machine, cpu, hop, million, durable, memory, disk)
 ROWS: Rows = {
     **USUAL,
     **named(cluster, strict, conflicts, partitions),
-    **named(share, knobs, larger, tls, bench_growing.growing, bench_instructions.instructions),
+    **named(share, knobs, bench_larger.larger, bench_redis.tls, bench_growing.growing, bench_instructions.instructions),
     **named(bench_overview.overview, bench_commands.commands, owner.owner, heal.heal),
-    "redis": redis_port,
+    "redis": bench_redis.redis_port,
     "memcached": memcached_port,
     "import": partial(bench_import.run, []),
     "json": bench_json.row,

@@ -6,18 +6,17 @@ replies. A figure is the median over the three nodes.
 
 from __future__ import annotations
 
-import os
 import random
 import statistics
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from tests.harness.processes import CPUS, defer, scope
+from tests.harness.processes import scope
 from tests.harness.resp import encoded
 
 from .bench_crowds import Side, spread_nodes
-from .measure import LOAD_CPU, scaled
+from .measure import become_load, scaled
+from .redis_loads import repeat
 from .report import bounded
 from .servers import founded, three_redis
 
@@ -88,31 +87,31 @@ def collections() -> Iterator[Use]:
     yield Use("HSETEX", lambda _: f"hsetex d{below(20)} px 1500 fields 1 {below(10**6)} x")
 
 
+@scope()
 def cost(side: Side, server: int, use: Use) -> tuple[float, float]:
     """The CPU and the written bytes of one use, on all servers."""
-    with scope():
-        clients, uses = [side.connect(server) for _ in range(CLIENTS)], 0
-        cpu, written = side.cpu_seconds(), sum(one.written_bytes() for one in side.servers)
-        until = time.monotonic() + scaled(800, 50) / 1000
-        while time.monotonic() < until:
-            for texts in zip(*(use.requests(number).split(" | ") for number in range(CLIENTS)), strict=True):
-                trips = [[encoded(*command.split(" ")) for command in text.split("; ")] for text in texts]
-                for client, trip in zip(clients, trips, strict=True):
-                    client.socket.sendall(b"".join(trip))
-                for reply in (client.read() for client, trip in zip(clients, trips, strict=True) for _ in trip):
-                    if reply.is_error or any(part.is_error for part in reply.parts or ()):
-                        raise RuntimeError(f"{use.name}: {reply.raw!r:.200}")
-            uses += CLIENTS
-        return (side.cpu_seconds() - cpu) / uses, (sum(one.written_bytes() for one in side.servers) - written) / uses
+    clients = [side.connect(server) for _ in range(CLIENTS)]
+
+    def send() -> int:
+        for texts in zip(*(use.requests(number).split(" | ") for number in range(CLIENTS)), strict=True):
+            trips = [[encoded(*command.split(" ")) for command in text.split("; ")] for text in texts]
+            for client, trip in zip(clients, trips, strict=True):
+                client.socket.sendall(b"".join(trip))
+            for reply in (client.read() for client, trip in zip(clients, trips, strict=True) for _ in trip):
+                if reply.is_error or any(part.is_error for part in reply.parts or ()):
+                    raise RuntimeError(f"{use.name}: {reply.raw!r:.200}")
+        return CLIENTS
+
+    written = side.written_bytes()
+    uses, cpu_us = repeat(side, scaled(800, 50) / 1000, send)
+    return cpu_us, (side.written_bytes() - written) / uses
 
 
 def run(row: str, start: Callable[[], Side]) -> None:
     theirs, ours, ratios = Side(three_redis().servers), start(), []
     for control in theirs.controls:
         control.call("config set auto-aof-rewrite-percentage 0")
-    if LOAD_CPU is not None:
-        os.sched_setaffinity(0, {LOAD_CPU})
-        defer(lambda: os.sched_setaffinity(0, CPUS))
+    become_load()
     for use in (*caches(), *collections()):
         for side in (ours, theirs):
             if any(reply.is_error for reply in side.control.pipeline([command.split(" ") for command in use.data])):

@@ -11,10 +11,11 @@ from tests.harness.nodes import Node
 from tests.harness.processes import built, folder
 from tests.harness.resp import encoded
 
-from .bench_groups import IDLE_SECONDS, cpu_of, longest_waits, spread, start_cluster
-from .bench_redis import pipe
-from .measure import MIB, Sampler, pinned, scaled
-from .report import bounded
+from .bench_groups import IDLE_SECONDS, longest_waits, spread, start_cluster
+from .measure import MIB, Meter, Sampler, pinned, scaled
+from .redis_loads import pipe
+from .report import bounded, compared
+from .servers import Several
 
 KEYS = scaled(500_000, 10_000)
 PASSES = 5
@@ -39,9 +40,9 @@ def tool(node: Node, *words: str) -> int:
 
 
 def cost(nodes: list[Node], *words: str) -> float:
-    before = cpu_of(nodes)()
+    meter = Meter(*nodes)
     tool(nodes[0], *words)
-    return 1e6 * (cpu_of(nodes)() - before) / KEYS
+    return meter.us_each(KEYS)
 
 
 def pauses(nodes: list[Node], keys: list[str]) -> None:
@@ -71,10 +72,9 @@ def backup() -> None:
         if is_spread:
             pauses(nodes, keys)
         costs.append([statistics.median(cost(nodes, verb, str(file)) for _ in range(PASSES)) for verb in ("backup", "restore")])
-        for node in nodes:
-            node.kill()
-    for verb, goal, one, two in zip(("backup", "restore"), (1.5, 2), *costs, strict=True):
-        bounded("groups", f"{verb}: nodes' CPU, spread over not spread ({one:.2f} and {two:.2f} µs a key)", one / two, high=goal, unit=" ×")
+        Several(nodes).kill()
+    for verb, goal, pair in zip(("backup", "restore"), (1.5, 2), zip(*costs), strict=True):
+        compared("groups", f"{verb}: nodes' CPU, spread over not spread", pair, goal, "µs a key", digits=2)
 
 
 def bulk() -> None:
@@ -88,5 +88,4 @@ def bulk() -> None:
         seconds.append(time.monotonic() - began)
         for whose, used, goal in [("the tool", tool_bytes, 128), ("a node", sampler.finish(), MEMORY_MIB + 64)]:
             bounded("groups", f"backup of {added.stop:,} keys: memory of {whose}", used / MIB, high=goal, unit=" MiB", digits=0)
-    small, large = seconds
-    bounded("groups", f"backup of ten times the data: time ({large:.1f} and {small:.1f} s)", large / small, high=12, unit=" ×")
+    compared("groups", "backup of ten times the data: time", seconds[::-1], 12, "s")

@@ -14,14 +14,14 @@ from functools import partial
 
 from tests.harness.clients import BUILDS, build, install_wheel
 from tests.harness.faults import cause
-from tests.harness.nodes import Node, await_whole, cluster
+from tests.harness.nodes import Node, await_whole
 from tests.harness.peers import Peer
 from tests.harness.processes import CPUS, PATIENCE_S, ROOT, Process, free_ports, install, new_path, output, wait_for
 from tests.harness.resp import Connection
 
 from .measure import NODE_CPU, PASSES, pinned, scaled
 from .report import bounded, note, result
-from .servers import start_redis, version_of
+from .servers import founded, start_redis, version_of
 
 SOURCES = ROOT / "bench/clients"
 PROGRAM = str(BUILDS / "release/bench-clients")
@@ -48,7 +48,7 @@ KINDS = {
 
 
 def six_nodes(cpus: list[int]) -> list[Node]:
-    nodes = cluster(6, "--cores", ",".join(map(str, cpus)), "--memory", "256MiB", racks="abcabc")
+    nodes = founded(6, "--cores", ",".join(map(str, cpus)), "--memory", "256MiB", racks="abcabc")
     await_whole(nodes)
     client = nodes[0].client()
     for key in KEYS:

@@ -17,10 +17,11 @@ from tests.harness.processes import Process, scope
 from tests.harness.resp import Connection, encoded
 
 from .bench_groups import keys_at_rest
-from .bench_redis import Server, bench
+from .loadgen import Pass
 from .measure import MIB, disk_usage, pinned, scaled
+from .redis_loads import GET, SET, bench
 from .report import bounded
-from .servers import Several, founded, merged, start_node
+from .servers import Server, founded, merged, over_resp, start_node
 
 KEYS = scaled(1_200_000, 20_000)
 REQUESTS = scaled(20_000, 2_000)
@@ -52,7 +53,11 @@ def fill(client: Connection, values: Sequence[bytes], numbers: range) -> None:
 def start_spread(*flags: str) -> tuple[list[Node], Server]:
     nodes = founded(3, "--spread", "0", *flags)
     keys_at_rest(nodes[0].redis(), len(nodes))
-    return nodes, Server("ringkv", nodes[0].redis_port, Several(nodes).cpu_seconds, has_worker=False)
+    return nodes, over_resp(nodes)
+
+
+def unpipelined(server: Server, command: str, requests: int, keys: int, conns: int = 32) -> Pass:
+    return bench(server, command, 1, requests, keys, conns, has_worker=False)
 
 
 def hot_p99(client: Connection) -> float:
@@ -106,7 +111,7 @@ def run() -> None:
     stored = KEYS * statistics.fmean(map(len, values))
     bounded("cold", "a node's disk over the JSON texts", sum(disk_usage(nodes[0].data)) / stored, high=0.5, unit=" ×")
     script = "eval \"redis.call('set', KEYS[1], redis.call('get', KEYS[1]))\" 1"
-    gets, scripts = (bench(server, f"{command} {ANY_KEY}", 1, REQUESTS, KEYS, 32).rate for command in ("get", script))
+    gets, scripts = (unpipelined(server, f"{command} {ANY_KEY}", REQUESTS, KEYS).rate for command in ("get", script))
     bounded("cold", "cold GET a second, over a script that changes a cold key", gets / scripts, high=2.5, unit=" ×")
     neighbours(nodes[0])
     clean_stop(nodes)
@@ -123,8 +128,7 @@ def compare(name: str, values: list[bytes], write_goal: float | None) -> None:
     for node in nodes:
         merged(node)
     bounded("cold", f"{name}: CPU of the fill, LZ4 over none", nodes[0].cpu_seconds() / nodes[1].cpu_seconds(), high=write_goal, unit=" ×")
-    servers = [Server(name, node.redis_port, node.cpu_seconds, has_worker=False) for node in nodes]
-    rounds = [[bench(server, f"get {ANY_KEY}", 1, REQUESTS // 2, keys, 32).cpu_us for server in servers] for _ in range(ROUNDS)]
+    rounds = [[unpipelined(node, GET, REQUESTS // 2, keys).cpu_us for node in nodes] for _ in range(ROUNDS)]
     bounded("cold", f"{name}: CPU of a cold GET, LZ4 over none", statistics.median(lz4 / raw for lz4, raw in rounds), high=1.1, unit=" ×")
 
 
@@ -135,7 +139,7 @@ def compression() -> None:
 
 def logs() -> None:
     nodes, server = start_spread("--memory", "2GiB")
-    bench(server, f"set {ANY_KEY} __data__", 1, 6 * REQUESTS, 10**9)
+    unpipelined(server, SET, 6 * REQUESTS, 10**9, conns=50)
     for pause_s, when in ((0, "at once"), (45, "after 45 s")):
         time.sleep(pause_s)
         taken = sum(sum(disk_usage(node.data)) for node in nodes)

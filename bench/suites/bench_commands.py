@@ -9,15 +9,15 @@ import json
 import os
 import statistics
 import subprocess
-import time
+from itertools import count, islice
 from pathlib import Path
 
-from tests.harness.resp import Connection, encoded
+from tests.harness.resp import encoded
 
-from .bench_redis import Server, redis_with_log
 from .measure import SCALE
+from .redis_loads import connect, repeat
 from .report import bounded, result
-from .servers import start_node
+from .servers import Server, redis_with_log, resp_port, start_lazy_node
 
 # Elements of a collection. A string has 20 bytes for each.
 SIZES = (10, 5_000, 50_000)
@@ -57,22 +57,24 @@ class Side:
     """A server with keys of one size. Each use gets copies of them."""
 
     def __init__(self, server: Server, size: int) -> None:
-        self.server, self.size, self.link = server, size, Connection(server.port, timeout_s=120)
+        self.server, self.size, self.link = server, size, connect(server)
         self.link.bulk(encoded("flushall"))
         for key, fill in FILLS.items():
             self.link.bulk(encoded("eval", f"local k, n = KEYS[1], {size} {fill}", "1", f"{key}:model"))
 
     def cost(self, use: str) -> float:
         """µs of CPU. The first pass warms the caches."""
-        commands, count = [part.split() for part in use.replace("MID", str(self.size // 2)).split(";")], 0
+        commands, numbers = [part.split() for part in use.replace("MID", str(self.size // 2)).split(";")], map(str, count())
         keys = sorted({word for words in commands for word in words[1:]} & FILLS.keys())
         self.link.bulk(encoded("del", "new", "new2") + b"".join(encoded("copy", f"{key}:model", key, "replace") for key in keys))
-        for seconds in (SECONDS / 2, SECONDS):
-            first, before, until = count, self.server.cpu_seconds(), time.monotonic() + seconds
-            while count == first or time.monotonic() < until:
-                numbers, count = map(str, range(count, count + 4)), count + 4
-                self.link.bulk(b"".join(encoded(*(word.replace("SEQ", at) for word in words)) for at in numbers for words in commands))
-        return 1e6 * (self.server.cpu_seconds() - before) / (count - first)
+
+        def send() -> int:
+            four = islice(numbers, 4)
+            self.link.bulk(b"".join(encoded(*(word.replace("SEQ", at) for word in words)) for at in four for words in commands))
+            return 4
+
+        repeat(self.server, SECONDS / 2, send)
+        return repeat(self.server, SECONDS, send)[1]
 
 
 def compared(one: Side, peer: Side, use: str) -> tuple[float, float]:
@@ -84,13 +86,12 @@ def compared(one: Side, peer: Side, use: str) -> tuple[float, float]:
 
 
 def data_commands(server: Server) -> set[str]:
-    said = subprocess.run(["redis-cli", "-p", str(server.port), "--json", "command", "docs"], capture_output=True, check=True).stdout
+    said = subprocess.run(["redis-cli", "-p", str(resp_port(server)), "--json", "command", "docs"], capture_output=True, check=True).stdout
     return {name for name, docs in json.loads(said).items() if docs.get("group") in GROUPS}
 
 
 def commands() -> None:
-    node = start_node("--memory", "2GiB", "--spin-us", "0", "--redis-durability", "interval")
-    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis_with_log("everysec")]
+    servers: list[Server] = [start_lazy_node("2GiB", "--spin-us", "0"), redis_with_log("everysec")]
     lines = Path(__file__).with_suffix(".txt").read_text(encoding="ascii").splitlines()
     uses = {line.split()[1]: line for line in lines if not line.startswith("#")}
     names = set.intersection(*map(data_commands, servers)) - UNMEASURED

@@ -19,13 +19,13 @@ from functools import cache, partial
 
 from tests.harness.nodes import Node
 from tests.harness.peers import Peer
-from tests.harness.processes import CPUS, Missing, defer, scope, wait_for
+from tests.harness.processes import Missing, defer, scope, wait_for
 from tests.harness.resp import Connection, Request, encoded
 
 from .bench_groups import keys_at_rest
-from .measure import LOAD_CPU, scaled
+from .measure import Meter, become_load, scaled
 from .report import bounded, result
-from .servers import Several, founded, start_redis, version_of
+from .servers import Several, founded, resp_port, start_redis, version_of
 
 CROWD = scaled(10_000, 30)
 QUEUES = ["critical", "high", "default", "low"]
@@ -54,7 +54,7 @@ class Figure:
 class Side(Several):
     def __init__(self, servers: Sequence[Node | Peer]) -> None:
         super().__init__(servers)
-        self.ports = [server.redis_port if isinstance(server, Node) else server.port for server in servers]
+        self.ports = [resp_port(server) for server in servers]
         self.controls = [self.connect(at) for at in range(len(servers))]
         self.control = self.controls[0]
 
@@ -161,17 +161,17 @@ def workers(side: Side) -> Iterator[Figure]:
     for count in (CROWD // 10, CROWD):
         side.await_blocked(0)
         with scope():
-            before, clients = side.cpu_seconds(), side.crowd(count, pop)
+            meter, clients = Meter(side), side.crowd(count, pop)
             side.await_blocked(count)
             if count == CROWD:
-                yield Figure(f"{count:,} workers connect and block: CPU", 1e3 * (side.cpu_seconds() - before), " ms", 3, is_relative=True)
-            selector, before = selector_of(clients, selectors.EVENT_READ), side.cpu_seconds()
+                yield Figure(f"{count:,} workers connect and block: CPU", 1e3 * meter.seconds(), " ms", 3, is_relative=True)
+            selector, meter = selector_of(clients, selectors.EVENT_READ), Meter(side)
             for job in range(jobs):
                 side.control.call(f"lpush {QUEUES[job % len(QUEUES)]} {job}")
                 worker = selector.select()[0][0].data
                 check(worker.read().leaves()[1:] == [b"%d" % job], f"no worker got job {job}")
                 worker.send([pop])
-            costs.append((side.cpu_seconds() - before) / jobs)
+            costs.append(meter.seconds() / jobs)
             yield Figure(f"CPU a job with {count:,} blocked workers", 1e6 * costs[-1], " µs")
     yield Figure(f"CPU a job with {CROWD:,} workers, over {CROWD // 10:,}", costs[1] / costs[0], " ×", 1.5)
 
@@ -180,10 +180,10 @@ def subscribers(side: Side) -> Iterator[Figure]:
     clients, costs = side.crowd(CROWD, "subscribe news"), []
     transfer(clients, selectors.EVENT_READ, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
     for _ in range(7):
-        message, before = os.urandom(100), side.cpu_seconds()
+        message, meter = os.urandom(100), Meter(side)
         side.control.call(["publish", "news", message])
         transfer(clients, selectors.EVENT_READ, encoded("message", "news", message))
-        costs.append(side.cpu_seconds() - before)
+        costs.append(meter.seconds())
     yield Figure(f"a message to {CROWD:,} subscribers: CPU", 1e3 * statistics.median(costs), " ms", 1, is_relative=True)
 
 
@@ -194,10 +194,10 @@ def channels(side: Side) -> Iterator[Figure]:
             names = [f"user:{number}" for number in range(at, min(at + 1000, end))]
             gateway.send([["subscribe", *names]])
             check(not any(gateway.read().is_error for _ in names), "SUBSCRIBE failed")
-        before = side.cpu_seconds()
+        meter = Meter(side)
         for at in range(scaled(2000, 100)):
             check(side.control.ask(f"pubsub numsub user:{at % 100}").leaves()[1:] == [b"1"], "PUBSUB NUMSUB is wrong")
-        costs.append(side.cpu_seconds() - before)
+        costs.append(meter.seconds())
     yield Figure(f"PUBSUB NUMSUB among {many:,} channels, over 100: CPU", costs[1] / costs[0], " ×", 2)
 
 
@@ -228,15 +228,13 @@ def figures_of(row: str, scenario: Scenario, start: Callable[[], Side], peak_mib
         try:
             signal.alarm(SCENARIO_S_MAX)
             side = start()
-            # Servers would inherit this, so they start first.
-            os.sched_setaffinity(0, CPUS if LOAD_CPU is None else [LOAD_CPU])
+            become_load()
             for figure in scenario(side):
                 figures[figure.name] = figure
         except (TooSlow, OSError, RuntimeError) as error:
             result(row, f"{name}: the scenario failed", "", str(error), False)
         finally:
             signal.alarm(0)
-            os.sched_setaffinity(0, CPUS)
         if side:
             peak = Figure(f"{name}: peak resident memory", max(server.peak_mib() for server in side.servers), " MiB", peak_mib_max)
             figures[peak.name] = peak

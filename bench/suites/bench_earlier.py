@@ -16,11 +16,11 @@ from tests.harness.nodes import Node, leader_of
 from tests.harness.processes import Missing, built, scope
 
 from . import bench_redis, bench_spread
-from .bench_groups import GET, as_cluster_clients, cpu_of, spread, start_cluster
-from .bench_redis import KEYS, WRITES, Server, bench
-from .measure import scaled
+from .bench_groups import as_cluster_clients, spread, start_cluster
+from .measure import Meter, scaled
+from .redis_loads import GET, KEYS, SET, WRITES, bench
 from .report import bounded
-from .servers import start_node
+from .servers import over_resp, start_lazy_node, two_cores
 
 ROUNDS = scaled(24, 4)
 REQUESTS = scaled(48_000, 8_000)
@@ -41,18 +41,11 @@ def programs() -> list[list[str]]:
 def plain(command: str, pipeline: int = 16) -> Load:
     """Clients that know one node. Each round takes the next node."""
     passes = count()
-
-    def load(nodes: list[Node], requests: int) -> None:
-        node = nodes[next(passes) // 2 % len(nodes)]
-        bench(Server("ringkv", node.redis_port, node.cpu_seconds), command, pipeline, requests)
-
-    return load
+    return lambda nodes, requests: bench(nodes[next(passes) // 2 % len(nodes)], command, pipeline, requests)
 
 
 def unspread(command: str) -> Load:
-    return lambda nodes, requests: bench(
-        Server("leader", leader_of(nodes).redis_port, cpu_of(nodes), ("--dbnum", "1")), command, 16, requests
-    )
+    return lambda nodes, requests: bench(over_resp(nodes, "--dbnum", "1", front=leader_of(nodes)), command, 16, requests)
 
 
 def at_masters(command: str) -> Load:
@@ -68,10 +61,10 @@ def race(builds: list[list[Node]], what: str, load: Load, requests: int = REQUES
     """What one build flushes and merges during the other's turn counts, too."""
     rounds = []
     for at in range(ROUNDS):
-        before = [cpu_of(nodes)() for nodes in builds]
+        meters = [Meter(*nodes) for nodes in builds]
         for nodes in builds[:: 1 if at % 2 else -1]:
             load(nodes, requests)
-        rounds.append([1e6 * (cpu_of(nodes)() - had) / requests for nodes, had in zip(builds, before, strict=True)])
+        rounds.append([meter.us_each(requests) for meter in meters])
     ours, theirs = (statistics.mean(column) for column in zip(*rounds, strict=True))
     error = statistics.stdev(one - other * ours / theirs for one, other in rounds) / theirs / math.sqrt(ROUNDS)
     figure = f"{what}: {ours:.2f} over {theirs:.2f} µs, ± {error:.2f}"
@@ -79,14 +72,13 @@ def race(builds: list[list[Node]], what: str, load: Load, requests: int = REQUES
 
 
 def single_nodes(*flags: str) -> list[list[Node]]:
-    flags += ("--memory", "2GiB", "--redis-durability", "interval")
-    return [[start_node(*flags, program=program)] for program in programs()]
+    return [[start_lazy_node("2GiB", *flags, program=program)] for program in programs()]
 
 
 @scope()
 def strings() -> None:
     builds = single_nodes()
-    fill(builds, plain(WRITES["SET"]))
+    fill(builds, plain(SET))
     for pipeline in (16, 100):
         race(builds, f"GET, P={pipeline}", plain(GET, pipeline))
     for what, command in WRITES.items():
@@ -109,8 +101,8 @@ def lone() -> None:
 
 
 def cores() -> None:
-    builds = single_nodes("--spread", "0", "--cores", bench_spread.two_cores())
-    fill(builds, plain(WRITES["SET"]))
+    builds = single_nodes("--spread", "0", "--cores", two_cores())
+    fill(builds, plain(SET))
     for what, (command, _goal, weight) in bench_spread.COSTS.items():
         race(builds, f"two cores, {what}", plain(command), REQUESTS // weight)
 
@@ -121,6 +113,6 @@ def nodes() -> None:
         spread(three)
     clients: dict[str, Callable[[str], Load]] = {"plain clients": plain, "cluster clients": at_masters, "not spread": unspread}
     for kind, load_of in clients.items():
-        fill(builds, load_of(WRITES["SET"]))
-        race(builds, f"three nodes, {kind}, SET", load_of(WRITES["SET"]))
+        fill(builds, load_of(SET))
+        race(builds, f"three nodes, {kind}, SET", load_of(SET))
         race(builds, f"three nodes, {kind}, GET", load_of(GET), 2 * REQUESTS)

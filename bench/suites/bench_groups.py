@@ -17,21 +17,25 @@ from tests.harness.nodes import Node, join, leader_of
 from tests.harness.processes import scope, wait_for, workers
 from tests.harness.resp import Connection
 
-from .bench_redis import KEYS, REQUESTS, WRITES, Server, bench
 from .loadgen import closed, keys_of, medians_of
-from .measure import NODE_CPU, PASSES, scaled
-from .report import bounded
-from .servers import founded, over_resp, start_node, three_redis
+from .measure import NODE_CPU, PASSES, Meter, medians, middle_round, scaled
+from .redis_loads import GET, KEYS, REQUESTS, SET, bench, set_all
+from .report import bounded, compared
+from .servers import Several, founded, over_resp, start_node, three_redis
 
 FLAGS = ("--redis-cluster-port", "0")
 MEMORY = "1GiB"
-GET = "get key:__rand_int__"
 IDLE_SECONDS = scaled(20, 2)
 MASTER_CONNECTIONS = 16
 
 
 def start_cluster(count: int, memory: str = MEMORY, cores: str = str(NODE_CPU), program: Sequence[str] = ()) -> list[Node]:
     return founded(count, *FLAGS, "--memory", memory, "--cores", cores, program=program)
+
+
+def start_lone(*flags: str) -> Node:
+    """A node by itself, with the settings of a cluster's."""
+    return start_node(*FLAGS, "--memory", MEMORY, "--spin-us", "0", *flags)
 
 
 def add_node(nodes: list[Node], memory: str = MEMORY) -> None:
@@ -62,23 +66,19 @@ def against_redis(nodes: list[Node]) -> list[float]:
     return [one.cpu_us for one in got.values()]
 
 
-def cpu_of(nodes: list[Node]) -> Callable[[], float]:
-    return lambda: float(sum(node.cpu_seconds() for node in nodes))
-
-
 def as_cluster_clients(nodes: list[Node], command: str, requests: int, masters: list[Node] | None = None) -> list[float]:
     """µs of each node's CPU for a request. Each master gets the requests for its keys over `MASTER_CONNECTIONS`."""
 
     def load(node: Node) -> None:
         client, count = Connection(node.slots_port), len(masters or nodes)
         tag = next(tag for tag in range(1000) if not client.ask(f"get {{{tag}}}").is_error)
-        master = Server("master", node.slots_port, node.cpu_seconds, ("--dbnum", "0"))
+        master = Several([node], "--dbnum", "0", target=f"redis://{node.host}:{node.slots_port}")
         bench(master, command.replace("key:", f"{{{tag}}}:"), 16, requests // count, KEYS // 3, MASTER_CONNECTIONS)
 
-    before = [node.cpu_seconds() for node in nodes]
+    meters = [Meter(node) for node in nodes]
     with ThreadPoolExecutor(len(nodes)) as threads:
         list(threads.map(load, masters or nodes))
-    return [1e6 * (node.cpu_seconds() - had) / requests for node, had in zip(nodes, before, strict=True)]
+    return [meter.us_each(requests) for meter in meters]
 
 
 def spread(nodes: list[Node]) -> list[str]:
@@ -94,14 +94,12 @@ def spread(nodes: list[Node]) -> list[str]:
 
 
 def costs(nodes: list[Node], keys: list[str]) -> None:
-    leader, alone = leader_of(nodes), start_node(*FLAGS, "--memory", MEMORY, "--spin-us", "0")
-    ours = Server("spread", leader.redis_port, cpu_of(nodes), ("--dbnum", "0"))
-    plain = Server("plain", leader.redis_port, cpu_of(nodes), ("--dbnum", "1"))
-    lone = Server("lone", alone.redis_port, alone.cpu_seconds, ("--dbnum", "0"))
-    for server in (ours, plain, lone):
-        bench(server, WRITES["SET"], 16, 3 * KEYS)
-    as_cluster_clients(nodes, WRITES["SET"], 3 * KEYS)
-    races = [("SET: CPU over an unspread database's", plain, WRITES["SET"], 2), ("GET: CPU over a lone node's", lone, GET, 1.2)]
+    leader, alone = leader_of(nodes), start_lone()
+    ours, plain = (over_resp(nodes, "--dbnum", database, front=leader) for database in "01")
+    lone = over_resp([alone], "--dbnum", "0")
+    set_all(ours, plain, lone)
+    as_cluster_clients(nodes, SET, 3 * KEYS)
+    races = [("SET: CPU over an unspread database's", plain, SET, 2), ("GET: CPU over a lone node's", lone, GET, 1.2)]
     for what, other, command, goal in races:
         sides: dict[str, Callable[[str], float]] = {
             "plain": lambda command: bench(ours, command, 16, REQUESTS).cpu_us,
@@ -109,17 +107,14 @@ def costs(nodes: list[Node], keys: list[str]) -> None:
         }
         for kind, cost in sides.items():
             rounds = [(cost(command), bench(other, command, 16, REQUESTS).cpu_us) for _ in range(PASSES)]
-            one, two = sorted(rounds, key=lambda pair: pair[0] / pair[1])[PASSES // 2]
             high = 1.3 if (kind, command) == ("plain", GET) else goal
-            bounded("groups", f"P=16, {kind} clients, {what} ({one:.1f} and {two:.1f} µs)", one / two, high=high, unit=" ×")
+            compared("groups", f"P=16, {kind} clients, {what}", middle_round(rounds), high)
     alone.stop()
-    one, two = against_redis(nodes)
-    bounded("groups", f"P=16, SET: CPU over that of Redis with two replicas ({one:.1f} and {two:.1f} µs)", one / two, high=0.5, unit=" ×")
+    compared("groups", "P=16, SET: CPU over that of Redis with two replicas", against_redis(nodes), 0.5)
     client = nodes[0].redis()
     pairs = [(keys[at % 3], keys[(at + 1) % 3]) for at in range(scaled(900, 90))]
     times = [(seconds_of(client, f"mset {a} 1 {b} 2"), seconds_of(client, f"set {a} 1")) for a, b in pairs]
-    one, two = (1000 * statistics.median(column) for column in zip(*times, strict=True))
-    bounded("groups", f"MSET over two nodes: median time over a SET's ({one:.1f} and {two:.1f} ms)", one / two, high=2.5, unit=" ×")
+    compared("groups", "MSET over two nodes: median time over a SET's", [1000 * seconds for seconds in medians(times)], 2.5, "ms")
 
 
 def longest_waits(node: Node, keys: list[str], event: Callable[[], object]) -> list[float]:
@@ -163,7 +158,7 @@ def failures(nodes: list[Node], keys: list[str]) -> None:
 
 def set_costs(nodes: list[Node], masters: list[Node]) -> list[float]:
     """µs of each node's CPU for a SET of cluster clients at these masters. Each master gets the same load."""
-    return as_cluster_clients(nodes, WRITES["SET"], REQUESTS // 2 * len(masters), masters)
+    return as_cluster_clients(nodes, SET, REQUESTS // 2 * len(masters), masters)
 
 
 def scaling() -> None:
@@ -180,38 +175,41 @@ def scaling() -> None:
         # Leaders go to their places, and the new nodes hash their data.
         time.sleep(IDLE_SECONDS)
         rounds = [(cost(set_costs(large, large)), cost(set_costs(small, busy))) for _ in range(PASSES + 2)]
-        ratio, one, two = statistics.median_low((one / two, one, two) for one, two in rounds)
-        bounded("groups", f"SET, P=16, CPU: {what} ({one:.1f} and {two:.1f} µs)", ratio, high=goal, unit=" ×")
-        for node in large:
-            node.kill()
+        compared("groups", f"SET, P=16, CPU: {what}", middle_round(rounds), goal)
+        Several(large).kill()
 
 
 def masters() -> None:
     """Three processes on one CPU cost more than one, whatever they do. So here the same load also goes to three lone nodes."""
-    nodes, flags = start_cluster(3), (*FLAGS, "--memory", MEMORY, "--spin-us", "0", "--redis-cluster-database", "0")
-    lone = [start_node(*flags) for _ in range(3)]
+    nodes, lone = start_cluster(3), [start_lone("--redis-cluster-database", "0") for _ in range(3)]
     spread(nodes)
     time.sleep(IDLE_SECONDS / 2)
     for side in (nodes, lone):
-        as_cluster_clients(side, WRITES["SET"], 3 * KEYS)
+        as_cluster_clients(side, SET, 3 * KEYS)
     time.sleep(IDLE_SECONDS)
     rounds = [[sum(as_cluster_clients(side, GET, 2 * REQUESTS)) for side in (nodes, lone)] for _ in range(3 * PASSES)]
-    ratio, one, two = statistics.median_low((one / two, one, two) for one, two in rounds)
-    bounded("groups", f"P=16, cluster clients, GET: CPU over three lone nodes' ({one:.1f} and {two:.1f} µs)", ratio, high=1.2, unit=" ×")
+    compared("groups", "P=16, cluster clients, GET: CPU over three lone nodes'", middle_round(rounds), 1.2)
+
+
+def grow(nodes: list[Node], keys: list[str]) -> tuple[float, list[int], float]:
+    """A node joins while writers count on these keys. Returns their longest wait in ms, each partition's keys, and the join's seconds."""
+    shares, took = list[int](), list[float]()
+
+    def event() -> None:
+        began = time.monotonic()
+        add_node(nodes)
+        shares.extend(keys_at_rest(nodes[0].redis(), len(nodes)))
+        took.append(time.monotonic() - began)
+
+    return max(longest_waits(nodes[0], keys, event)), shares, took[0]
 
 
 def growth() -> None:
     nodes = start_cluster(3)
     keys = spread(nodes)
-    shares = list[int]()
-    bench(Server("spread", nodes[0].redis_port, cpu_of(nodes), ("--dbnum", "0")), WRITES["SET"], 16, KEYS)
-
-    def grow() -> None:
-        add_node(nodes)
-        shares[:] = keys_at_rest(nodes[0].redis(), len(nodes))
-
-    waits = longest_waits(nodes[0], keys, grow)
-    bounded("groups", "a fourth node joins under load, without an error: longest wait", max(waits), unit=" ms", digits=0)
+    bench(over_resp(nodes, "--dbnum", "0"), SET, 16, KEYS)
+    wait_ms, shares, _ = grow(nodes, keys)
+    bounded("groups", "a fourth node joins under load, without an error: longest wait", wait_ms, unit=" ms", digits=0)
     off = max(abs(share / statistics.mean(shares) - 1) for share in shares)
     bounded("groups", "the partition that is furthest from its fair share of keys", 100 * off, high=10, unit=" %", digits=1)
 

@@ -11,12 +11,12 @@ import shutil
 import time
 from contextlib import closing
 
-from tests.harness.resp import Connection, encoded
+from tests.harness.resp import encoded
 
-from .bench_redis import SECONDS_MAX, Server, bench
 from .measure import scaled
+from .redis_loads import bench, connect
 from .report import bounded, note
-from .servers import start_node
+from .servers import Server, start_lazy_node
 
 MEMORY_MIB = 64
 SLACK_MIB = 64
@@ -40,8 +40,8 @@ TYPES = {
 SINGLE = ("hsetex", "xadd")
 
 
-def add_long(port: int, front: str, element: str) -> None:
-    with closing(Connection(port, timeout_s=SECONDS_MAX)) as link:
+def add_long(node: Server, front: str, element: str) -> None:
+    with closing(connect(node)) as link:
         for first in range(0, LONG, AT_ONCE):
             numbers = [str(at * 7_919_993 % NUMBERS) for at in range(first, first + AT_ONCE)]
             elements = [element.replace("#", number).replace("@", number.ljust(LONG_BYTES, "x")).split() for number in numbers]
@@ -51,11 +51,11 @@ def add_long(port: int, front: str, element: str) -> None:
 
 def growing() -> None:
     for name, (front, element) in TYPES.items():
-        node = start_node("--memory", f"{MEMORY_MIB}MiB", "--redis-durability", "interval")
+        node = start_lazy_node(f"{MEMORY_MIB}MiB")
         began = time.monotonic()
         short = f"{front} {re.sub('[#@]', '__rand_int__', element)}"
-        bench(Server("ringkv", node.redis_port, node.cpu_seconds), short, 16, SHORT, NUMBERS)
-        add_long(node.redis_port, front, element)
+        bench(node, short, 16, SHORT, NUMBERS)
+        add_long(node, front, element)
         peak = node.peak_mib()
         note(f"{name}: {time.monotonic() - began:.0f} s")
         figure = f"{name} of 10 × {MEMORY_MIB} MiB: highest resident memory"

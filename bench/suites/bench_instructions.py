@@ -16,9 +16,9 @@ from pathlib import Path
 from tests.harness.nodes import Node
 from tests.harness.processes import built, need, scope
 
-from .bench_redis import WRITES, Server, bench
 from .loadgen import load
 from .measure import WORK, scaled
+from .redis_loads import GET, SET, WRITES, bench
 from .report import bounded
 from .servers import start_node
 
@@ -41,7 +41,7 @@ def redis(command: str) -> Load:
     def send(node: Node, count: int, has_worker: bool) -> None:
         # Two runs of redis-benchmark may draw the same numbers. The elements must be new all the same.
         words = re.sub("(member|field):", rf"\g<1>{count}:", command)
-        bench(Server("ringkv", node.redis_port, node.cpu_seconds, has_worker=has_worker), words, PIPELINE, count, KEYS, CONNECTIONS)
+        bench(node, words, PIPELINE, count, KEYS, CONNECTIONS, has_worker)
 
     return send
 
@@ -50,8 +50,8 @@ def redis(command: str) -> Load:
 LOADS = {
     "put": native("put=100"),
     "get": native("get=100"),
-    "SET": redis("set key:__rand_int__ __data__"),
-    "GET": redis("get key:__rand_int__"),
+    "SET": redis(SET),
+    "GET": redis(GET),
     "LPUSH": redis("lpush queue __data__"),
     "ZADD": redis("zadd board __rand_int__ player:__rand_int__"),
     "HINCRBY": redis("hincrby user:__rand_int__ a 1"),

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import random
-import time
 from collections.abc import Iterable, Iterator
 from itertools import count, cycle, islice
 
@@ -16,6 +15,7 @@ from tests.harness.nodes import Node
 from tests.harness.resp import encoded
 
 from .measure import SCALE, scaled
+from .redis_loads import repeat
 from .report import bounded
 from .servers import start_node
 
@@ -47,11 +47,12 @@ class Side:
 
     def run(self, batches: Iterator[bytes]) -> tuple[int, float]:
         """The number of requests in one pass, and the µs of CPU for each."""
-        sent, before, until = 0, self.node.cpu_seconds(), time.monotonic() + SECONDS
-        while time.monotonic() < until:
+
+        def send() -> int:
             self.ask(next(batches))
-            sent += PIPELINE
-        return sent, 1e6 * (self.node.cpu_seconds() - before) / sent
+            return PIPELINE
+
+        return repeat(self.node, SECONDS, send)
 
     def ratio(self, figure: str, ours: Iterator[bytes], base: Iterator[bytes], high: float) -> None:
         passes = [(self.run(ours)[1], self.run(base)[1]) for _ in range(PASSES)]

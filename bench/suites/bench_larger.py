@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 
-from tests.harness.resp import Connection, encoded
+from tests.harness.resp import encoded
 
-from .bench_redis import KEYS, REQUESTS, SECONDS_MAX, Server, bench, race
+from .redis_loads import KEYS, REQUESTS, bench, connect, race
 from .report import bounded, note
+from .servers import Server, start_kvrocks, start_lazy_node
 
 # Of each type; the first one is used.
 COLLECTIONS = 10
@@ -56,13 +57,15 @@ def pipelines() -> Iterator[list[list[str]]]:
 
 
 def fill(server: Server) -> None:
-    with closing(Connection(server.port, timeout_s=SECONDS_MAX)) as link:
+    with closing(connect(server)) as link:
         for commands in pipelines():
             link.bulk(b"".join(encoded(*words) for words in commands))
 
 
-def compare(ours: Server, theirs: Server) -> None:
-    """Both servers are empty, and have `MEMORY_MIB` each."""
+def larger() -> None:
+    # Each column family has memtables of its own.
+    theirs = start_kvrocks({"rocksdb.block_cache_size": MEMORY_MIB * 5 // 8, "rocksdb.write_buffer_size": MEMORY_MIB // 8})
+    ours = start_lazy_node(f"{MEMORY_MIB}MiB")
     for server in (ours, theirs):
         fill(server)
     for name, (command, keys) in ROWS.items():
@@ -70,7 +73,7 @@ def compare(ours: Server, theirs: Server) -> None:
         requests = REQUESTS // (30 if name.startswith("ZREVRANGE") else 3)
         for server in (ours, theirs):
             bench(server, command, 16, requests, keys)
-        got = race([ours, theirs], command, 16, requests, keys)
-        here, there = got[ours.name].rate, got[theirs.name].rate
+        here, there = (one.rate for one in race([ours, theirs], command, 16, requests, keys))
         note(f"a second: ringkv {here:.0f}, Kvrocks {there:.0f}")
         bounded("larger", f"{name}, data of 4 × memory, P=16: rate over Kvrocks", here / there, low=2, unit=" ×", ours=here, theirs=there)
+    ours.stop()

@@ -5,19 +5,18 @@ Both servers have each write on disk before they answer. They take turns, and ea
 
 from __future__ import annotations
 
-import statistics
 import time
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 
 from tests.harness.processes import scope
 
-from .bench_groups import FLAGS, IDLE_SECONDS, MEMORY, cpu_of, spread, start_cluster
-from .bench_redis import KEYS, LIMITER, REQUESTS, WRITES, Pass, Server, bench, redis_with_log
-from .bench_spread import GET, MGET, MSET, SET
-from .measure import WORK
+from .bench_groups import IDLE_SECONDS, spread, start_cluster, start_lone
+from .loadgen import median_pass
+from .measure import WORK, in_turns
+from .redis_loads import EVAL_LIMITER, GET, MGET, MSET, REQUESTS, SET, WRITES, bench, set_all
 from .report import bounded
-from .servers import start_node, three_redis
+from .servers import Server, over_resp, redis_with_log, three_redis
 
 ROUNDS = 5
 HEAD = "| use | a second | Redis | p99 in ms | Redis | CPU in µs | Redis | CPU ratio |\n" + "| --- " * 8 + "|"
@@ -39,7 +38,7 @@ EVERYWHERE = [
     Use("SET, P=16", SET, 2, 16),
     Use("MGET of 10", MGET),
     Use("MSET of 10", MSET, 40),
-    Use("a rate limiter in Lua", f'eval "{LIMITER}" 1 limit:__rand_int__', 16),
+    Use("a rate limiter in Lua", EVAL_LIMITER, 16),
 ]
 ALONE = [
     *(Use(name, WRITES[name]) for name in ("INCR", "LPUSH", "HSET", "SADD", "ZADD")),
@@ -53,26 +52,22 @@ def rate(value: float) -> str:
 
 
 def compare(where: str, sides: list[Server], uses: list[Use]) -> list[str]:
-    for side in sides:
-        bench(side, SET, 16, 3 * KEYS)
+    set_all(*sides)
     lines = []
     for use in uses:
-        rounds = [[astuple(bench(side, use.command, use.pipeline, REQUESTS // use.weight)) for side in sides] for _ in range(ROUNDS)]
-        ours, peer = (Pass(*map(statistics.median, zip(*passes, strict=True))) for passes in zip(*rounds, strict=True))
+        ours, peer = map(median_pass, in_turns(ROUNDS, sides, bench, use.command, use.pipeline, REQUESTS // use.weight))
         name, ratio = f"{where}: {use.name}", ours.cpu_us / peer.cpu_us
         bounded("overview", f"{name}: CPU over Redis's", ratio, unit=" ×")
-        figures = [f"{figure:.1f}" for figure in (ours.p99_ms, peer.p99_ms, ours.cpu_us, peer.cpu_us, ratio)]
+        figures = [f"{figure:.1f}" for figure in (ours.p99_us / 1000, peer.p99_us / 1000, ours.cpu_us, peer.cpu_us, ratio)]
         lines.append(f"| {' | '.join([name, rate(ours.rate), rate(peer.rate), *figures])} |")
     return lines
 
 
 def overview() -> None:
     with scope():
-        node = start_node(*FLAGS, "--memory", MEMORY, "--spin-us", "0")
-        lines = compare("one node", [Server("ringkv", node.redis_port, node.cpu_seconds), redis_with_log("always")], EVERYWHERE + ALONE)
+        lines = compare("one node", [start_lone(), redis_with_log("always")], EVERYWHERE + ALONE)
     nodes, peers = start_cluster(3), three_redis()
     spread(nodes)
     time.sleep(IDLE_SECONDS / 2)
-    sides = [Server("ringkv", nodes[0].redis_port, cpu_of(nodes)), Server("redis", peers.port, peers.cpu_seconds)]
-    lines += compare("three nodes", sides, EVERYWHERE)
+    lines += compare("three nodes", [over_resp(nodes), peers], EVERYWHERE)
     Path(WORK, "overview.md").write_text("\n".join([HEAD, *lines, ""]), encoding="utf-8")

@@ -6,19 +6,17 @@ The peer is Redis with two replicas and `appendfsync always`. It does not wait f
 from __future__ import annotations
 
 import random
-import statistics
 import time
 
 from tests.harness.nodes import Node
 from tests.harness.processes import scope
 
 from . import bench_queues
-from .bench_groups import FLAGS, IDLE_SECONDS, MEMORY, add_node, cpu_of, keys_at_rest, longest_waits, spread, start_cluster
-from .bench_redis import LIMITER, REQUESTS, Server, bench, pipe
-from .bench_spread import EVAL_TRANSFER, GET, MGET, MSET, SET, TRANSFER
-from .measure import PASSES, scaled
-from .report import bounded
-from .servers import start_node, three_redis
+from .bench_groups import IDLE_SECONDS, grow, spread, start_cluster, start_lone
+from .measure import PASSES, Meter, in_turns, middle_round, scaled
+from .redis_loads import EVAL_LIMITER, EVAL_TRANSFER, GET, MGET, MSET, REQUESTS, SET, TRANSFER, bench, pipe
+from .report import bounded, compared
+from .servers import Several, over_resp, three_redis
 
 KEYS = 50_000
 # The command, its goal, and by how much it gets fewer requests.
@@ -27,7 +25,7 @@ COSTS = {
     "GET": (GET, 1.3, 5),
     "MGET of 10": (MGET, 2.0, 20),
     "MSET of 10": (MSET, 3.0, 60),
-    "a script on one key": (f'eval "{LIMITER}" 1 limit:__rand_int__', 1.5, 20),
+    "a script on one key": (EVAL_LIMITER, 1.5, 20),
     "a script on two keys": (EVAL_TRANSFER, 3.0, 40),
     "the same, and all share one of them": (f'eval "{TRANSFER}" 2 account:__rand_int__ total', 3.0, 40),
     "PUBLISH": ("publish channel:__rand_int__ __data__", 1.3, 10),
@@ -37,11 +35,6 @@ READ_KEYS = 10_000
 READERS = 50
 
 
-def report(what: str, rounds: list[tuple[float, float]], goal: float) -> None:
-    ratio, one, two = statistics.median_low((one / two, one, two) for one, two in rounds)
-    bounded("groups", f"{what} ({one:.1f} and {two:.1f} µs)", ratio, high=goal, unit=" ×")
-
-
 def unpipelined() -> None:
     """Each node takes the clients in turn."""
     nodes, peers = start_cluster(3), three_redis()
@@ -49,11 +42,10 @@ def unpipelined() -> None:
     time.sleep(IDLE_SECONDS / 2)
     for database, kind in enumerate(["spread", "not spread"]):
         flags = ("--dbnum", str(database))
-        redis = Server("redis", peers.port, peers.cpu_seconds, flags)
+        pairs = [(over_resp(nodes, *flags, front=node), Several(peers.servers, *flags)) for node in nodes]
         for name, (command, goal, weight) in COSTS.items():
-            sides = [side for node in nodes for side in (Server(kind, node.redis_port, cpu_of(nodes), flags), redis)]
-            costs = [bench(side, command, 1, REQUESTS // weight, KEYS).cpu_us for side in sides]
-            report(f"{kind}, {name}: CPU over Redis's", list(zip(costs[::2], costs[1::2], strict=True)), goal)
+            rounds = [[bench(side, command, 1, REQUESTS // weight, KEYS).cpu_us for side in pair] for pair in pairs]
+            compared("groups", f"{kind}, {name}: CPU over Redis's", middle_round(rounds), goal)
 
 
 def read_cost(nodes: list[Node], command: bytes, key: bytes, last_line: bytes) -> float:
@@ -61,18 +53,18 @@ def read_cost(nodes: list[Node], command: bytes, key: bytes, last_line: bytes) -
     clients, draw = [nodes[0].redis() for _ in range(READERS)], random.Random(1)
     for client in clients:
         client.ask("readonly")
-    before, rounds = cpu_of(nodes)(), REQUESTS // 5 // READERS
+    meter, rounds = Meter(*nodes), REQUESTS // 5 // READERS
     for _ in range(rounds):
         for client in clients:
             client.send([(command, b"%b:%012d" % (key, draw.randrange(READ_KEYS)))])
         for client in clients:
             if not (reply := client.socket.recv(4096)).endswith(last_line):
                 raise RuntimeError(f"{command!r}: {reply!r}")
-    return 1e6 * (cpu_of(nodes)() - before) / (rounds * READERS)
+    return meter.us_each(rounds * READERS)
 
 
 def readonly() -> None:
-    nodes, alone = start_cluster(3), start_node(*FLAGS, "--memory", MEMORY, "--spin-us", "0")
+    nodes, alone = start_cluster(3), start_lone()
     spread(nodes)
     value = "x" * 100
     lines = "".join(f"set key:{at:012} {value}\r\nhset hash:{at:012} a 1 b 2 c {value}\r\n" for at in range(READ_KEYS))
@@ -80,9 +72,8 @@ def readonly() -> None:
         pipe(node, [lines.encode()])
     time.sleep(IDLE_SECONDS / 2)
     for command, key in [(b"GET", b"key"), (b"HGETALL", b"hash")]:
-        load = (command, key, f"{value}\r\n".encode())
-        rounds = [(read_cost(nodes, *load), read_cost([alone], *load)) for _ in range(PASSES)]
-        report(f"{command.decode()} after READONLY: CPU over a lone node's", rounds, 1.2)
+        passes = in_turns(PASSES, (nodes, [alone]), read_cost, command, key, f"{value}\r\n".encode())
+        compared("groups", f"{command.decode()} after READONLY: CPU over a lone node's", middle_round(zip(*passes)), 1.2)
 
 
 def queues() -> None:
@@ -100,21 +91,13 @@ def join_seconds(keys: int) -> float:
     probes = spread(nodes)
     pipe(nodes[0], (b"set key:%012d %032d\r\n" % (at, at) for at in range(keys)))
     time.sleep(IDLE_SECONDS / 2)
-    took = list[float]()
-
-    def grow() -> None:
-        began = time.monotonic()
-        add_node(nodes)
-        keys_at_rest(nodes[0].redis(), len(nodes))
-        took.append(time.monotonic() - began)
-
-    waits = longest_waits(nodes[0], probes, grow)
-    bounded("groups", f"a join with {keys:,} keys, without an error: longest wait", max(waits), unit=" ms", digits=0)
+    wait_ms, _, seconds = grow(nodes, probes)
+    bounded("groups", f"a join with {keys:,} keys, without an error: longest wait", wait_ms, unit=" ms", digits=0)
     client = nodes[-1].redis()
     assert all(client.call(f"get key:{at:012}") == b"%032d" % at for at in range(0, keys, keys // READ_KEYS))
-    return took[0]
+    return seconds
 
 
 def joins() -> None:
     small, large = (join_seconds(times * scaled(1_000_000, READ_KEYS)) for times in (1, 10))
-    bounded("groups", f"a join with ten times the keys: time ({large:.0f} and {small:.0f} s)", large / small, high=12, unit=" ×")
+    compared("groups", "a join with ten times the keys: time", (large, small), 12, "s", digits=0)

@@ -11,21 +11,15 @@ import time
 from collections.abc import Callable
 
 from tests.harness.nodes import Node
-from tests.harness.processes import CPUS, Missing, built, scope
+from tests.harness.processes import built, scope
 
 from . import bench_queues
-from .bench_redis import KEYS, REQUESTS, Server, bench, pipe, race, redis_with_log
 from .measure import scaled
+from .redis_loads import EVAL_TRANSFER, GET, MGET, MSET, REQUESTS, SET, pipe, race, set_all
 from .report import bounded
-from .servers import start_node
+from .servers import redis_with_log, start_lazy_node, two_cores
 
 MOVED_KEYS = scaled(10_000_000, 100_000)
-TRANSFER = "redis.call('decrby', KEYS[1], 1) return redis.call('incrby', KEYS[2], 1)"
-SET = "set key:__rand_int__ __data__"
-GET = "get key:__rand_int__"
-MGET = "mget" + 10 * " key:__rand_int__"
-MSET = "mset" + 10 * " key:__rand_int__ __data__"
-EVAL_TRANSFER = f'eval "{TRANSFER}" 2 account:__rand_int__ account:__rand_int__'
 # The command, its goal, and what it costs in simple requests.
 COSTS = {
     "SET": (SET, 0.8, 1),
@@ -36,14 +30,8 @@ COSTS = {
 }
 
 
-def two_cores() -> str:
-    if len(CPUS) < 2:
-        raise Missing("two CPUs")
-    return f"{CPUS[0]},{CPUS[1]}"
-
-
 def start(*flags: str) -> Node:
-    return start_node("--memory", "2GiB", "--redis-durability", "interval", *flags, "--cores", two_cores())
+    return start_lazy_node("2GiB", *flags, "--cores", two_cores())
 
 
 def busy_seconds(node: Node) -> list[float]:
@@ -53,13 +41,11 @@ def busy_seconds(node: Node) -> list[float]:
 @scope()
 def costs() -> None:
     node = start("--spread", "0")
-    servers = [Server("ringkv", node.redis_port, node.cpu_seconds), redis_with_log("everysec")]
-    for server in servers:
-        bench(server, SET, 16, 3 * KEYS)
+    servers = node, redis_with_log("everysec")
+    set_all(*servers)
     for what, (command, goal, weight) in COSTS.items():
         before = busy_seconds(node)
-        got = race(servers, command, 16, REQUESTS // weight)
-        ours, theirs = got["ringkv"].cpu_us, got["redis"].cpu_us
+        ours, theirs = (one.cpu_us for one in race(servers, command, 16, REQUESTS // weight))
         bounded("spread", f"{what}, P=16: CPU over Redis's ({ours:.2f} and {theirs:.2f} µs)", ours / theirs, high=goal)
         if weight == 1:
             spent = [has - had for has, had in zip(busy_seconds(node), before, strict=True)]

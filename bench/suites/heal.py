@@ -7,15 +7,15 @@ import statistics
 import time
 
 from tests.faults.heal import check_all, fill, flip, keep_checking, largest, scrub, tables_of
-from tests.harness.nodes import Node, cluster
+from tests.harness.nodes import Node
 from tests.harness.processes import scope, workers
 
 from .bench_fleet import start
 from .loadgen import finish
-from .measure import NODE_CPU, scaled
+from .measure import scaled
 from .owner import SEEDS, listed
 from .report import bounded, result
-from .servers import counts, merged
+from .servers import counts, founded, merged
 
 ROW = "heal"
 KEYS = scaled(200_000, 10_000)
@@ -71,7 +71,7 @@ def many_bits(nodes: list[Node]) -> None:
 
 @scope()
 def heal() -> None:
-    nodes = cluster(6, "--vnodes", VNODES, "--cores", NODE_CPU, "--rest-us", 0, racks="abcabc")
+    nodes = founded(6, "--vnodes", VNODES, "--memory", "64MiB", "--rest-us", 0, racks="abcabc")
     finish(start(nodes[0].target, KEYS, "--fill", "--pipeline", 32, "--conns", 6))
     fill(nodes, KEYS)
     for node in nodes:

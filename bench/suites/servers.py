@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.harness.nodes import Node, cluster
 from tests.harness.peers import Peer, memcached_server, redis_server
-from tests.harness.processes import Missing, attempt, built, free_ports, need, wait_for
+from tests.harness.processes import CPUS, Missing, attempt, built, free_ports, need, wait_for
 from tests.harness.resp import Connection
 
 from .measure import MIB, NODE_CPU
@@ -19,8 +19,19 @@ def start_node(*flags: str, program: Sequence[str] = ()) -> Node:
     return Node("--cores", NODE_CPU, *flags, program=program).ready()
 
 
-def founded(count: int, *flags: str, program: Sequence[str] = ()) -> list[Node]:
-    return cluster(count, "--cores", NODE_CPU, "--memory", "1GiB", *flags, program=program)
+def start_lazy_node(memory: str, *flags: str, program: Sequence[str] = ()) -> Node:
+    """Its Redis port answers first, and writes the log in the background."""
+    return start_node("--memory", memory, "--redis-durability", "interval", *flags, program=program)
+
+
+def two_cores() -> str:
+    if len(CPUS) < 2:
+        raise Missing("two CPUs")
+    return f"{CPUS[0]},{CPUS[1]}"
+
+
+def founded(count: int, *flags: object, program: Sequence[str] = (), racks: str = "") -> list[Node]:
+    return cluster(count, "--cores", NODE_CPU, "--memory", "1GiB", *flags, program=program, racks=racks)
 
 
 def merged(*nodes: Node, pause_s: float = 3) -> int:
@@ -44,7 +55,7 @@ class Several:
     """Servers that are measured as one. A load goes to `target`, or else to the first one, and its program gets `flags`."""
 
     def __init__(self, servers: Sequence[Node | Peer], *flags: str, target: str = "") -> None:
-        self.servers, self.flags, self.target, self.port = servers, flags, target or servers[0].target, servers[0].port
+        self.servers, self.flags, self.target = servers, flags, target or servers[0].target
 
     def everyone(self) -> str:
         """The target of a load on all of them. Servers outside a cluster also need `--any`."""
@@ -70,6 +81,10 @@ def over_resp(nodes: Sequence[Node], *flags: str, front: Node | None = None) -> 
     return Several(nodes, *flags, target=f"redis://{front.host}:{front.redis_port}")
 
 
+def resp_port(server: Server) -> int:
+    return server.redis_port if isinstance(server, Node) else int(server.target.rpartition(":")[2])
+
+
 def version_of(program: str) -> str:
     """A peer's name and version. Raises Missing if it is left out or not installed."""
     if os.environ.get("RINGKV_PEERS") == "no":
@@ -82,6 +97,10 @@ def version_of(program: str) -> str:
 def start_redis(*flags: object, fsync: str = "", scheme: str = "redis") -> Peer:
     version_of("redis-server")
     return redis_server(*(["--appendonly", "yes", "--appendfsync", fsync] if fsync else []), *flags, scheme=scheme, cpu=NODE_CPU)
+
+
+def redis_with_log(fsync: str) -> Peer:
+    return start_redis("--auto-aof-rewrite-percentage", 0, fsync=fsync)
 
 
 def three_redis() -> Several:
