@@ -1,5 +1,6 @@
-"""Measures the figures of docs/reference/performance.md, section "Storage". The page says what a figure means and why it is measured like this.
-`scripts/bench.sh figures` calls this.
+"""Measures the figures of docs/reference/performance.md, section "Storage".
+
+The page says what a figure means and why it is measured like this. `scripts/bench.sh figures` calls this.
 """
 import json
 import os
@@ -110,9 +111,10 @@ def reads():
         report = load(node, *flags, *more, "--seed", "12")
         after = node.settled_metrics()
         gets = requests(answered(report))
-        reads, misses = after.sum("disk_reads_total") - before.sum("disk_reads_total"), after.sum("memory_misses_total") - before.sum("memory_misses_total")
+        reads, misses = (after.sum(metric) - before.sum(metric) for metric in ("disk_reads_total", "memory_misses_total"))
         # An absent key is mostly known to be so without a disk: its lookups are the gets themselves.
-        lookups = misses if name == "present" else after.sum("requests_total", 'command="get"') - before.sum("requests_total", 'command="get"')
+        asked = after.sum("requests_total", 'command="get"') - before.sum("requests_total", 'command="get"')
+        lookups = misses if name == "present" else asked
         p = report["ops"]["get"]
         rate = "%.0f/s; %.0f / %.0f µs" % (report["rate_reached"], p["p50_us"], p["p99_us"])
         result("reads", "uniform gets, keys %s: rate; p50 / p99" % name, "", rate, None)
@@ -127,7 +129,10 @@ def reads():
 
 
 def full_log(cores):
-    """A node under a load of new values until its log is as full as it gets, killed there; its site, live bytes of the log and its files' size."""
+    """A node under a load of new values until its log is as full as it gets, killed there.
+
+    Returns its site, the live bytes of the log, and the size of the log's files.
+    """
     node = start_node("--memory", "2GiB" if SCALE >= 1 else "1GiB", "--cores", cores)
     # Puts of one key range over and over, so that it is the log that fills and not the disk.
     process = start_load(node, *closed("put", 16, 0, 120), *keys_of(400_000, VALUE_BYTES))
@@ -235,7 +240,8 @@ def expire_all(figure, memory, value_bytes, ttl_s):
     after = node.settled_metrics()
     if probes.error:
         raise probes.error
-    result("expiry", "%s: %d keys, expired and counted" % (figure, keys), "all", "%.0f" % after.sum("expired_total"), after.sum("expired_total") >= keys)
+    expired = after.sum("expired_total")
+    result("expiry", "%s: %d keys, expired and counted" % (figure, keys), "all", "%.0f" % expired, expired >= keys)
     wrong = probes.late + probes.early
     text = "%d late, %d early" % (probes.late, probes.early)
     result("expiry", "  %d reads around 500 deadlines, wrong" % probes.reads, "0", text, wrong == 0)

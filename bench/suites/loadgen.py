@@ -74,6 +74,10 @@ def measured(server: Server, *flags: object) -> Pass:
     return Pass(meter.us_each(requests(report)), report["rate_reached"], max(op["p99_us"] for op in report["ops"].values()))
 
 
+def rate_and_p99(one: Pass) -> str:
+    return f"{one.rate:.0f}/s, p99 {one.p99_us:.0f} µs"
+
+
 def median_pass(passes: Sequence[Pass]) -> Pass:
     return Pass(*medians(passes))
 

@@ -1,5 +1,6 @@
 """The table of results. Each line is shown when it is measured, and again at the end."""
 
+import statistics
 import sys
 from collections.abc import Sequence
 from typing import Any
@@ -37,6 +38,10 @@ def compared(row: str, figure: str, pair: Sequence[float], high: float | None, u
     """The ratio of two numbers. The line shows both."""
     one, other = pair
     bounded(row, f"{figure} ({one:.{digits}f} and {other:.{digits}f} {unit})", one / other, high=high, unit=" ×")
+
+
+def spread_of(passes: Sequence[float]) -> str:
+    return f"{statistics.median(passes):.2f} ({min(passes):.2f} to {max(passes):.2f})"
 
 
 def table() -> None:

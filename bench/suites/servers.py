@@ -3,7 +3,8 @@
 import os
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.harness.nodes import Node, cluster
@@ -92,6 +93,15 @@ def version_of(program: str) -> str:
     need(program)
     found = re.search(r"\d+\.\d+(\.\d+)?", attempt(program, "--version").stdout)
     return f"{program.replace('redis-server', 'Redis')} {found[0] if found else '?'}"
+
+
+@contextmanager
+def if_installed() -> Iterator[None]:
+    """A peer that is missing ends the block with a note, and the row goes on."""
+    try:
+        yield
+    except Missing as why:
+        note(why)
 
 
 def start_redis(*flags: object, fsync: str = "", scheme: str = "redis") -> Peer:
