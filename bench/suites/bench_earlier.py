@@ -18,7 +18,7 @@ from tests.harness.processes import Missing, built, scope
 from . import bench_redis, bench_spread
 from .bench_groups import as_cluster_clients, spread, start_cluster
 from .measure import Meter, scaled
-from .redis_loads import GET, KEYS, SET, WRITES, bench
+from .redis_loads import GET, KEYS, SET, WRITES, Use, bench
 from .report import bounded
 from .servers import over_resp, start_lazy_node, two_cores
 
@@ -86,12 +86,12 @@ def strings() -> None:
 
 
 @scope()
-def collections(rows: list[bench_redis.Row]) -> None:
+def collections(rows: list[Use]) -> None:
     builds = single_nodes()
     for row in rows:
         if row.fill[0]:
             fill(builds, plain(row.fill[1]), row.fill[0])
-        race(builds, row.what, plain(row.command))
+        race(builds, row.name, plain(row.command))
 
 
 def lone() -> None:
@@ -103,8 +103,8 @@ def lone() -> None:
 def cores() -> None:
     builds = single_nodes("--spread", "0", "--cores", two_cores())
     fill(builds, plain(SET))
-    for what, (command, _goal, weight) in bench_spread.COSTS.items():
-        race(builds, f"two cores, {what}", plain(command), REQUESTS // weight)
+    for use in bench_spread.COSTS:
+        race(builds, f"two cores, {use.name}", plain(use.command), REQUESTS // use.weight)
 
 
 def nodes() -> None:

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 
 from tests.harness.resp import encoded
 
-from .redis_loads import KEYS, REQUESTS, bench, connect, race
+from .redis_loads import KEYS, Use, connect
 from .report import bounded, note
 from .servers import Server, start_kvrocks, start_lazy_node
 
@@ -24,19 +25,20 @@ MEMORY_MIB = max(32, TYPES * COLLECTIONS * KEYS * ELEMENT_BYTES // 4 >> 20)
 PADDING = "m" * (ELEMENT_BYTES - 12)
 MEMBER = "__rand_int__" + PADDING
 AT_ONCE = 100
-# What is measured, and the range of its random numbers.
-ROWS = {
-    "LPUSH": ("lpush queue:0 __data__", KEYS),
-    "RPOP": ("rpop queue:0", KEYS),
-    "ZADD": (f"zadd board:0 __rand_int__ {MEMBER}", KEYS),
-    "ZINCRBY": (f"zincrby board:0 3 {MEMBER}", KEYS),
-    "ZREVRANGE of 10": ("zrevrange board:0 0 9 withscores", KEYS),
-    "SADD": (f"sadd set:0 {MEMBER}", KEYS),
-    "SISMEMBER": (f"sismember set:0 {MEMBER}", KEYS),
-    "XADD": ("xadd stream:0 * field __data__", KEYS),
-    "HSET": ("hset hash:__rand_int__ field3 __data__", KEYS // COLLECTIONS),
-    "HGETALL": ("hgetall hash:__rand_int__", KEYS // COLLECTIONS),
-}
+usual = partial(Use, weight=3)
+USES = [
+    usual("LPUSH", "lpush queue:0 __data__"),
+    usual("RPOP", "rpop queue:0"),
+    usual("ZADD", f"zadd board:0 __rand_int__ {MEMBER}"),
+    usual("ZINCRBY", f"zincrby board:0 3 {MEMBER}"),
+    # Kvrocks steps over the tombstones of old scores, so a range can take it milliseconds.
+    usual("ZREVRANGE of 10", "zrevrange board:0 0 9 withscores", weight=30),
+    usual("SADD", f"sadd set:0 {MEMBER}"),
+    usual("SISMEMBER", f"sismember set:0 {MEMBER}"),
+    usual("XADD", "xadd stream:0 * field __data__"),
+    usual("HSET", "hset hash:__rand_int__ field3 __data__", keys=KEYS // COLLECTIONS),
+    usual("HGETALL", "hgetall hash:__rand_int__", keys=KEYS // COLLECTIONS),
+]
 
 
 def pipelines() -> Iterator[list[list[str]]]:
@@ -68,12 +70,11 @@ def larger() -> None:
     ours = start_lazy_node(f"{MEMORY_MIB}MiB")
     for server in (ours, theirs):
         fill(server)
-    for name, (command, keys) in ROWS.items():
-        # Kvrocks steps over the tombstones of old scores, so a range can take it milliseconds.
-        requests = REQUESTS // (30 if name.startswith("ZREVRANGE") else 3)
+    for use in USES:
         for server in (ours, theirs):
-            bench(server, command, 16, requests, keys)
-        here, there = (one.rate for one in race([ours, theirs], command, 16, requests, keys))
+            use.run(server)
+        here, there = (one.rate for one in use.race(ours, theirs))
         note(f"a second: ringkv {here:.0f}, Kvrocks {there:.0f}")
-        bounded("larger", f"{name}, data of 4 × memory, P=16: rate over Kvrocks", here / there, low=2, unit=" ×", ours=here, theirs=there)
+        what = f"{use.name}, data of 4 × memory, P=16: rate over Kvrocks"
+        bounded("larger", what, here / there, low=2, unit=" ×", ours=here, theirs=there)
     ours.stop()

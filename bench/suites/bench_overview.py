@@ -6,7 +6,7 @@ Both servers have each write on disk before they answer. They take turns, and ea
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from tests.harness.processes import scope
@@ -14,36 +14,27 @@ from tests.harness.processes import scope
 from .bench_groups import IDLE_SECONDS, spread, start_cluster, start_lone
 from .loadgen import median_pass
 from .measure import WORK, in_turns
-from .redis_loads import EVAL_LIMITER, GET, MGET, MSET, REQUESTS, SET, WRITES, bench, set_all
+from .redis_loads import EVAL_LIMITER, GET, MGET, MSET, SET, WRITES, Use, set_all
 from .report import bounded
 from .servers import Server, over_resp, redis_with_log, three_redis
 
 ROUNDS = 5
 HEAD = "| use | a second | Redis | p99 in ms | Redis | CPU in µs | Redis | CPU ratio |\n" + "| --- " * 8 + "|"
 
-
-@dataclass(frozen=True)
-class Use:
-    name: str
-    command: str
-    # It gets this many times fewer requests.
-    weight: int = 8
-    pipeline: int = 1
-
-
+single = partial(Use, weight=8, pipeline=1)
 EVERYWHERE = [
-    Use("GET", GET, 4),
-    Use("SET", SET),
-    Use("GET, P=16", GET, 1, 16),
-    Use("SET, P=16", SET, 2, 16),
-    Use("MGET of 10", MGET),
-    Use("MSET of 10", MSET, 40),
-    Use("a rate limiter in Lua", EVAL_LIMITER, 16),
+    single("GET", GET, weight=4),
+    single("SET", SET),
+    Use("GET, P=16", GET),
+    Use("SET, P=16", SET, weight=2),
+    single("MGET of 10", MGET),
+    single("MSET of 10", MSET, weight=40),
+    single("a rate limiter in Lua", EVAL_LIMITER, weight=16),
 ]
 ALONE = [
-    *(Use(name, WRITES[name]) for name in ("INCR", "LPUSH", "HSET", "SADD", "ZADD")),
-    Use("SCAN of 100", "scan 0 count 100", 20),
-    Use("SETBIT in 1 MB", "eval \"return redis.call('setbit', KEYS[1], 7e6 + ARGV[1], 1)\" 1 bits __rand_int__", 20),
+    *(single(name, WRITES[name]) for name in ("INCR", "LPUSH", "HSET", "SADD", "ZADD")),
+    single("SCAN of 100", "scan 0 count 100", weight=20),
+    single("SETBIT in 1 MB", "eval \"return redis.call('setbit', KEYS[1], 7e6 + ARGV[1], 1)\" 1 bits __rand_int__", weight=20),
 ]
 
 
@@ -55,7 +46,7 @@ def compare(where: str, sides: list[Server], uses: list[Use]) -> list[str]:
     set_all(*sides)
     lines = []
     for use in uses:
-        ours, peer = map(median_pass, in_turns(ROUNDS, sides, bench, use.command, use.pipeline, REQUESTS // use.weight))
+        ours, peer = map(median_pass, in_turns(ROUNDS, sides, use.run))
         name, ratio = f"{where}: {use.name}", ours.cpu_us / peer.cpu_us
         bounded("overview", f"{name}: CPU over Redis's", ratio, unit=" ×")
         figures = [f"{figure:.1f}" for figure in (ours.p99_us / 1000, peer.p99_us / 1000, ours.cpu_us, peer.cpu_us, ratio)]

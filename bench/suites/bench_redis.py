@@ -10,7 +10,6 @@ import random
 import statistics
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from functools import partial
 
 from tests.harness.peers import redis_tls
@@ -20,7 +19,7 @@ from tests.harness.resp import Connection, encoded
 from .bench_larger import larger
 from .loadgen import Pass
 from .measure import MIB, PASSES, Meter, in_turns, scaled
-from .redis_loads import EVAL_LIMITER, GET, KEYS, REQUESTS, SET, WRITES, bench, connect, race, set_all
+from .redis_loads import EVAL_LIMITER, GET, KEYS, REQUESTS, SET, WRITES, Use, bench, connect, race, set_all
 from .report import bounded, note, result
 from .servers import Server, Several, over_resp, redis_with_log, resp_port, start_lazy_node, start_node, start_redis
 
@@ -29,51 +28,42 @@ MEMBERS = scaled(2_000_000, 20_000)
 # Commands of one pipeline or transaction, and elements that are restored.
 TOGETHER = scaled(1_000_000, 20_000)
 
-GET_GOALS = {1: 0.9, 16: 0.65, 100: 0.45}
+SMALL = [
+    Use("GET of 100 B, P=1", GET, 0.9, weight=4, pipeline=1),
+    Use("GET of 100 B, P=16", GET, 0.65),
+    Use("GET of 100 B, P=100", GET, 0.45, pipeline=100),
+    *(Use(f"{name}, P=16, on disk within a second", command, 0.9, weight=2) for name, command in WRITES.items()),
+]
+ZADD = "zadd board __rand_int__ player:__rand_int__"
+QUEUE = [Use("LPUSH on one queue of 100 B", "lpush queue __data__", 1.0), Use("RPOP from it", "rpop queue", 1.0)]
+BOARD = [
+    Use("ZADD on a board of %d" % KEYS, ZADD, 0.8, fill=(4, ZADD)),
+    Use("ZINCRBY on it", "zincrby board 3 player:__rand_int__", 0.8),
+    Use("ZRANK on it", "zrank board player:__rand_int__", 0.8),
+    Use("ZREVRANGE of its first 10", "zrevrange board 0 9 withscores", 0.7),
+]
+MEMBERS_OF_SET = [
+    Use("SADD to a set of %d" % KEYS, "sadd members member:__rand_int__", 0.9, fill=(4, "sadd members member:__rand_int__")),
+    Use("SISMEMBER in it", "sismember members member:__rand_int__", 0.9),
+]
+STREAM = [Use("XADD to one stream", "xadd stream * field __data__", 1.0)]
+HASHES = [
+    Use("HINCRBY on small hashes", "hincrby user:__rand_int__ a 1", 0.8, fill=(3, "hset user:__rand_int__ a 1 b 2 c 3 d 4")),
+    Use("HGETALL of small hashes", "hgetall user:__rand_int__", 0.5),
+]
+SCRIPT = [Use("a rate limiter in Lua", EVAL_LIMITER, 1.0)]
+COLLECTIONS = (QUEUE, BOARD, MEMBERS_OF_SET, STREAM, HASHES, SCRIPT)
+FIELDS, FIELDS_TOGETHER = 18, 6
 
 
 def costs(servers: list[Server]) -> None:
     """CPU of a request over that of Redis."""
     set_all(*servers)
-    for pipeline, goal in GET_GOALS.items():
-        report("GET of 100 B, P=%d" % pipeline, race(servers, GET, pipeline, REQUESTS if pipeline > 1 else REQUESTS // 4), goal)
-    for name, command in WRITES.items():
-        report("%s, P=16, on disk within a second" % name, race(servers, command, 16, REQUESTS // 2), 0.9)
+    for use in SMALL:
+        report(use.name, use.race(*servers), use.goal)
 
 
-@dataclass(frozen=True)
-class Row:
-    """A command on collections that its fill has made. `fill` has the requests for each of `KEYS`."""
-
-    what: str
-    command: str
-    goal: float
-    fill: tuple[int, str] = (0, "")
-
-
-ZADD = "zadd board __rand_int__ player:__rand_int__"
-QUEUE = [Row("LPUSH on one queue of 100 B", "lpush queue __data__", 1.0), Row("RPOP from it", "rpop queue", 1.0)]
-BOARD = [
-    Row("ZADD on a board of %d" % KEYS, ZADD, 0.8, (4, ZADD)),
-    Row("ZINCRBY on it", "zincrby board 3 player:__rand_int__", 0.8),
-    Row("ZRANK on it", "zrank board player:__rand_int__", 0.8),
-    Row("ZREVRANGE of its first 10", "zrevrange board 0 9 withscores", 0.7),
-]
-MEMBERS_OF_SET = [
-    Row("SADD to a set of %d" % KEYS, "sadd members member:__rand_int__", 0.9, (4, "sadd members member:__rand_int__")),
-    Row("SISMEMBER in it", "sismember members member:__rand_int__", 0.9),
-]
-STREAM = [Row("XADD to one stream", "xadd stream * field __data__", 1.0)]
-HASHES = [
-    Row("HINCRBY on small hashes", "hincrby user:__rand_int__ a 1", 0.8, (3, "hset user:__rand_int__ a 1 b 2 c 3 d 4")),
-    Row("HGETALL of small hashes", "hgetall user:__rand_int__", 0.5),
-]
-SCRIPT = [Row("a rate limiter in Lua", EVAL_LIMITER, 1.0)]
-COLLECTIONS = (QUEUE, BOARD, MEMBERS_OF_SET, STREAM, HASHES, SCRIPT)
-FIELDS, FIELDS_TOGETHER = 18, 6
-
-
-def whole_cost(servers: list[Server], what: str, commands: list[str], goal: float) -> None:
+def whole_cost(servers: list[Server], what: str, commands: list[str], goal: float | None) -> None:
     """CPU over that of Redis for a pass of each command. What a server flushes and merges while the other has its turn counts, too."""
     meters = [Meter(server) for server in servers]
     for command in commands:
@@ -83,13 +73,13 @@ def whole_cost(servers: list[Server], what: str, commands: list[str], goal: floa
     report_cost(what, ours, theirs, goal)
 
 
-def collections(rows: list[Row], servers: list[Server]) -> None:
+def collections(rows: list[Use], servers: list[Server]) -> None:
     """CPU of a request over that of Redis where collections are large, or many."""
     for row in rows:
         for server in servers:
             if row.fill[0]:
                 bench(server, row.fill[1], 16, row.fill[0] * KEYS)
-        whole_cost(servers, "%s, P=16" % row.what, [row.command] * PASSES_OF_ROW, row.goal)
+        whole_cost(servers, "%s, P=16" % row.name, [row.command] * PASSES_OF_ROW, row.goal)
 
 
 def growing(servers: list[Server]) -> None:
@@ -110,11 +100,11 @@ def growing_board() -> None:
         bounded("redis", what, rate / rates[2], low=goal, unit=" ×")
 
 
-def report(what: str, got: tuple[Pass, ...], goal: float) -> None:
+def report(what: str, got: tuple[Pass, ...], goal: float | None) -> None:
     report_cost(what, got[0].cpu_us, got[1].cpu_us, goal)
 
 
-def report_cost(what: str, ours: float, theirs: float, goal: float) -> None:
+def report_cost(what: str, ours: float, theirs: float, goal: float | None) -> None:
     note("µs of CPU: ringkv %.2f, Redis %.2f" % (ours, theirs))
     bounded("redis", what + ": CPU over Redis", ours / theirs, high=goal, unit=" ×", ours_us=ours, theirs_us=theirs)
 

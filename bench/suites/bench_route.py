@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import random
 import time
+from functools import partial
 
 from tests.harness.nodes import Node
 from tests.harness.processes import scope
@@ -14,23 +15,22 @@ from tests.harness.processes import scope
 from . import bench_queues
 from .bench_groups import IDLE_SECONDS, grow, spread, start_cluster, start_lone
 from .measure import PASSES, Meter, in_turns, middle_round, scaled
-from .redis_loads import EVAL_LIMITER, EVAL_TRANSFER, GET, MGET, MSET, REQUESTS, SET, TRANSFER, bench, pipe
+from .redis_loads import EVAL_LIMITER, EVAL_TRANSFER, GET, MGET, MSET, REQUESTS, SET, TRANSFER, Use, pipe
 from .report import bounded, compared
 from .servers import Several, over_resp, three_redis
 
-KEYS = 50_000
-# The command, its goal, and by how much it gets fewer requests.
-COSTS = {
-    "SET": (SET, 1.5, 10),
-    "GET": (GET, 1.3, 5),
-    "MGET of 10": (MGET, 2.0, 20),
-    "MSET of 10": (MSET, 3.0, 60),
-    "a script on one key": (EVAL_LIMITER, 1.5, 20),
-    "a script on two keys": (EVAL_TRANSFER, 3.0, 40),
-    "the same, and all share one of them": (f'eval "{TRANSFER}" 2 account:__rand_int__ total', 3.0, 40),
-    "PUBLISH": ("publish channel:__rand_int__ __data__", 1.3, 10),
-    "connect and GET": ("-k 0 get key:__rand_int__", 1.5, 80),
-}
+single = partial(Use, pipeline=1, keys=50_000)
+COSTS = [
+    single("SET", SET, 1.5, weight=10),
+    single("GET", GET, 1.3, weight=5),
+    single("MGET of 10", MGET, 2.0, weight=20),
+    single("MSET of 10", MSET, 3.0, weight=60),
+    single("a script on one key", EVAL_LIMITER, 1.5, weight=20),
+    single("a script on two keys", EVAL_TRANSFER, 3.0, weight=40),
+    single("the same, and all share one of them", f'eval "{TRANSFER}" 2 account:__rand_int__ total', 3.0, weight=40),
+    single("PUBLISH", "publish channel:__rand_int__ __data__", 1.3, weight=10),
+    single("connect and GET", f"-k 0 {GET}", 1.5, weight=80),
+]
 READ_KEYS = 10_000
 READERS = 50
 
@@ -43,9 +43,9 @@ def unpipelined() -> None:
     for database, kind in enumerate(["spread", "not spread"]):
         flags = ("--dbnum", str(database))
         pairs = [(over_resp(nodes, *flags, front=node), Several(peers.servers, *flags)) for node in nodes]
-        for name, (command, goal, weight) in COSTS.items():
-            rounds = [[bench(side, command, 1, REQUESTS // weight, KEYS).cpu_us for side in pair] for pair in pairs]
-            compared("groups", f"{kind}, {name}: CPU over Redis's", middle_round(rounds), goal)
+        for use in COSTS:
+            rounds = [[use.run(side).cpu_us for side in pair] for pair in pairs]
+            compared("groups", f"{kind}, {use.name}: CPU over Redis's", middle_round(rounds), use.goal)
 
 
 def read_cost(nodes: list[Node], command: bytes, key: bytes, last_line: bytes) -> float:

@@ -15,19 +15,18 @@ from tests.harness.processes import built, scope
 
 from . import bench_queues
 from .measure import scaled
-from .redis_loads import EVAL_TRANSFER, GET, MGET, MSET, REQUESTS, SET, pipe, race, set_all
+from .redis_loads import EVAL_TRANSFER, GET, MGET, MSET, SET, Use, pipe, set_all
 from .report import bounded
 from .servers import redis_with_log, start_lazy_node, two_cores
 
 MOVED_KEYS = scaled(10_000_000, 100_000)
-# The command, its goal, and what it costs in simple requests.
-COSTS = {
-    "SET": (SET, 0.8, 1),
-    "GET": (GET, 0.8, 1),
-    "MGET of 10 keys": (MGET, 1.5, 5),
-    "MSET of 10 keys": (MSET, 2.0, 10),
-    "a transfer in Lua": (EVAL_TRANSFER, 3.0, 10),
-}
+COSTS = [
+    Use("SET", SET, 0.8),
+    Use("GET", GET, 0.8),
+    Use("MGET of 10 keys", MGET, 1.5, weight=5),
+    Use("MSET of 10 keys", MSET, 2.0, weight=10),
+    Use("a transfer in Lua", EVAL_TRANSFER, 3.0, weight=10),
+]
 
 
 def start(*flags: str) -> Node:
@@ -43,13 +42,13 @@ def costs() -> None:
     node = start("--spread", "0")
     servers = node, redis_with_log("everysec")
     set_all(*servers)
-    for what, (command, goal, weight) in COSTS.items():
+    for use in COSTS:
         before = busy_seconds(node)
-        ours, theirs = (one.cpu_us for one in race(servers, command, 16, REQUESTS // weight))
-        bounded("spread", f"{what}, P=16: CPU over Redis's ({ours:.2f} and {theirs:.2f} µs)", ours / theirs, high=goal)
-        if weight == 1:
+        ours, theirs = (one.cpu_us for one in use.race(*servers))
+        bounded("spread", f"{use.name}, P=16: CPU over Redis's ({ours:.2f} and {theirs:.2f} µs)", ours / theirs, high=use.goal)
+        if use.weight == 1:
             spent = [has - had for has, had in zip(busy_seconds(node), before, strict=True)]
-            bounded("spread", f"{what}: the busiest core's share", 100 * max(spent) / sum(spent), high=60, unit=" %", digits=0)
+            bounded("spread", f"{use.name}: the busiest core's share", 100 * max(spent) / sum(spent), high=60, unit=" %", digits=0)
 
 
 @scope()

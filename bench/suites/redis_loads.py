@@ -6,6 +6,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, nullcontext
+from dataclasses import dataclass
 from subprocess import PIPE
 
 from tests.harness.nodes import Node
@@ -36,6 +37,29 @@ WRITES = {
     "SADD": "sadd set:__rand_int__ member:__rand_int__",
     "ZADD": "zadd scores:__rand_int__ __rand_int__ member:__rand_int__",
 }
+
+
+@dataclass(frozen=True)
+class Use:
+    """A row in a table of commands."""
+
+    name: str
+    command: str
+    # For its ratio to the peer's.
+    goal: float | None = None
+    # It gets this many times fewer requests.
+    weight: int = 1
+    pipeline: int = 16
+    # The range of its random numbers.
+    keys: int = KEYS
+    # The command that makes its data, and its requests for each of `KEYS`.
+    fill: tuple[int, str] = (0, "")
+
+    def run(self, server: Server) -> Pass:
+        return bench(server, self.command, self.pipeline, REQUESTS // self.weight, self.keys)
+
+    def race(self, *servers: Server) -> tuple[Pass, ...]:
+        return race(servers, self.command, self.pipeline, REQUESTS // self.weight, self.keys)
 
 
 def connect(server: Server) -> Connection:
