@@ -12,7 +12,7 @@ from tests.harness.processes import built, folder
 from tests.harness.resp import encoded
 
 from .bench_groups import IDLE_SECONDS, longest_waits, spread, start_cluster
-from .measure import MIB, Meter, Sampler, pinned, scaled
+from .measure import MIB, SLACK_MIB, Meter, Sampler, pinned, scaled, seconds_of
 from .redis_loads import pipe
 from .report import bounded, compared
 from .servers import Several
@@ -50,9 +50,7 @@ def pauses(nodes: list[Node], keys: list[str]) -> None:
     client, seconds = nodes[0].redis(), list[float]()
 
     def cut() -> None:
-        began = time.monotonic()
-        client.call(("cut", "end", client.ask("cut begin").leaves()[0]))
-        seconds.append(time.monotonic() - began)
+        seconds.append(seconds_of(lambda: client.call(("cut", "end", client.ask("cut begin").leaves()[0]))))
 
     def rest() -> None:
         time.sleep(seconds[-1])
@@ -86,6 +84,6 @@ def bulk() -> None:
         sampler, began = Sampler(lambda: max(node.rss_bytes() for node in nodes)), time.monotonic()
         tool_bytes = tool(nodes[0], "backup", "-")
         seconds.append(time.monotonic() - began)
-        for whose, used, goal in [("the tool", tool_bytes, 128), ("a node", sampler.finish(), MEMORY_MIB + 64)]:
+        for whose, used, goal in [("the tool", tool_bytes, 128), ("a node", sampler.finish(), MEMORY_MIB + SLACK_MIB)]:
             bounded("groups", f"backup of {added.stop:,} keys: memory of {whose}", used / MIB, high=goal, unit=" MiB", digits=0)
     compared("groups", "backup of ten times the data: time", seconds[::-1], 12, "s")

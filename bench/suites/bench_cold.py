@@ -16,12 +16,11 @@ from tests.harness.nodes import Node
 from tests.harness.processes import Process, scope
 from tests.harness.resp import Connection, encoded
 
-from .bench_groups import keys_at_rest
 from .loadgen import Pass
-from .measure import MIB, disk_usage, pinned, scaled
+from .measure import MIB, disk_usage, pinned, scaled, seconds_of
 from .redis_loads import GET, SET, bench
 from .report import bounded
-from .servers import Server, founded, merged, over_resp, start_node
+from .servers import Server, founded, keys_at_rest, merged, over_resp, start_node
 
 KEYS = scaled(1_200_000, 20_000)
 REQUESTS = scaled(20_000, 2_000)
@@ -64,9 +63,7 @@ def hot_p99(client: Connection) -> float:
     times = []
     for at in range(scaled(3_000, 300)):
         time.sleep(0.001)
-        began = time.perf_counter()
-        client.call(f"get {key(at % 100)}")
-        times.append(time.perf_counter() - began)
+        times.append(seconds_of(client.call, f"get {key(at % 100)}"))
     return statistics.quantiles(times, n=100)[-1]
 
 

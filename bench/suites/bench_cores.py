@@ -17,13 +17,13 @@ from tests.harness.nodes import Node, await_whole
 from tests.harness.processes import CPUS, ROOT, scope
 
 from . import bench_tail
-from .bench_groups import IDLE_SECONDS, add_node, keys_at_rest, spread, start_cluster
+from .bench_groups import IDLE_SECONDS, add_node, spread, start_cluster
 from .loadgen import keys_of, load
-from .measure import MIB, VALUE_BYTES, Meter, disk_usage, scaled
+from .measure import MIB, SLACK_MIB, VALUE_BYTES, Meter, disk_usage, scaled
 from .report import bounded, compared, result
-from .servers import over_resp, three_redis
+from .servers import keys_at_rest, over_resp, three_redis
 
-SMALL_MEMORY_MIB, SLACK_MIB = 128, 64
+SMALL_MEMORY_MIB = 128
 DATA_BYTES, MISSED_BYTES = scaled(10**10, 10**9), scaled(10**9, 10**8)
 AWAY_VALUE_BYTES = 16_000
 

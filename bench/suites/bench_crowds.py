@@ -22,10 +22,9 @@ from tests.harness.peers import Peer
 from tests.harness.processes import Missing, defer, scope, wait_for
 from tests.harness.resp import Connection, Request, encoded
 
-from .bench_groups import keys_at_rest
-from .measure import Meter, become_load, scaled
+from .measure import SLACK_MIB, Meter, become_load, scaled
 from .report import bounded, result
-from .servers import Several, founded, resp_port, start_redis, version_of
+from .servers import Several, founded, keys_at_rest, resp_port, start_redis, version_of
 
 CROWD = scaled(10_000, 30)
 QUEUES = ["critical", "high", "default", "low"]
@@ -33,7 +32,6 @@ QUEUES = ["critical", "high", "default", "low"]
 SCENARIO_S_MAX = 60
 SLOW_BYTES_PER_S = 1_000_000
 LARGE_BYTES = 3_000_000
-OVERHEAD_MIB = 64
 
 
 class TooSlow(Exception):
@@ -263,7 +261,7 @@ def run(row: str, memory_mib: int) -> None:
         result(row, "Redis is not compared", "", str(why), None)
     for scenario in (neighbours, workers, subscribers, channels, large_values):
         of_redis = figures_of_redis(scenario) if redis else {}
-        for name, ours in figures_of(row, scenario, partial(spread_nodes, memory_mib), memory_mib + OVERHEAD_MIB).items():
+        for name, ours in figures_of(row, scenario, partial(spread_nodes, memory_mib), memory_mib + SLACK_MIB).items():
             theirs = of_redis.get(name)
             beside = f" ({redis}: {theirs.value:.2f})" if theirs else ""
             bounded(row, name + beside, ours.value, high=None if ours.is_relative else ours.goal, unit=ours.unit)

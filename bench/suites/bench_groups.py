@@ -6,7 +6,6 @@ cluster client sends each command to its slot's master.
 
 from __future__ import annotations
 
-import re
 import signal
 import statistics
 import time
@@ -14,14 +13,14 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.harness.nodes import Node, join, leader_of
-from tests.harness.processes import scope, wait_for, workers
+from tests.harness.processes import scope, workers
 from tests.harness.resp import Connection
 
 from .loadgen import closed, keys_of, medians_of
-from .measure import NODE_CPU, PASSES, Meter, medians, middle_round, scaled
+from .measure import NODE_CPU, PASSES, Meter, medians, middle_round, scaled, seconds_of
 from .redis_loads import GET, KEYS, REQUESTS, SET, bench, set_all
 from .report import bounded, compared
-from .servers import Several, founded, over_resp, start_node, three_redis
+from .servers import Several, founded, keys_at_rest, over_resp, start_node, three_redis
 
 FLAGS = ("--redis-cluster-port", "0")
 MEMORY = "1GiB"
@@ -40,23 +39,6 @@ def start_lone(*flags: str) -> Node:
 
 def add_node(nodes: list[Node], memory: str = MEMORY) -> None:
     join(nodes, *FLAGS, "--memory", memory, "--cores", NODE_CPU)
-
-
-def seconds_of(client: Connection, line: str) -> float:
-    began = time.monotonic()
-    client.call(line)
-    return time.monotonic() - began
-
-
-def keys_at_rest(client: Connection, partitions: int) -> list[int]:
-    """Waits until database 0 lies on so many partitions, and returns the keys of each."""
-
-    def at_rest() -> list[int] | None:
-        shown = client.ask("database show 0").raw.decode()
-        keys = [int(count) for count in re.findall(r"^partition \d+:(\d+) keys", shown, re.MULTILINE)]
-        return keys if "state:spread" in shown and len(keys) == partitions else None
-
-    return wait_for("the database comes to rest", at_rest, pause_s=0.2)
 
 
 @scope()
@@ -113,7 +95,7 @@ def costs(nodes: list[Node], keys: list[str]) -> None:
     compared("groups", "P=16, SET: CPU over that of Redis with two replicas", against_redis(nodes), 0.5)
     client = nodes[0].redis()
     pairs = [(keys[at % 3], keys[(at + 1) % 3]) for at in range(scaled(900, 90))]
-    times = [(seconds_of(client, f"mset {a} 1 {b} 2"), seconds_of(client, f"set {a} 1")) for a, b in pairs]
+    times = [(seconds_of(client.call, f"mset {a} 1 {b} 2"), seconds_of(client.call, f"set {a} 1")) for a, b in pairs]
     compared("groups", "MSET over two nodes: median time over a SET's", [1000 * seconds for seconds in medians(times)], 2.5, "ms")
 
 

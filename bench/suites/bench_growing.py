@@ -13,13 +13,12 @@ from contextlib import closing
 
 from tests.harness.resp import encoded
 
-from .measure import scaled
+from .measure import SLACK_MIB, scaled
 from .redis_loads import bench, connect
 from .report import bounded, note
 from .servers import Server, start_lazy_node
 
 MEMORY_MIB = 64
-SLACK_MIB = 64
 SHORT = scaled(600_000, 10_000)
 LONG_BYTES = 2_000
 LONG = scaled(10 * MEMORY_MIB * 2**20 // LONG_BYTES, 1_000)

@@ -18,7 +18,7 @@ from tests.harness.resp import Connection, encoded
 
 from .bench_larger import larger
 from .loadgen import Pass
-from .measure import MIB, PASSES, Meter, in_turns, scaled
+from .measure import MIB, PASSES, Meter, in_turns, scaled, seconds_of
 from .redis_loads import EVAL_LIMITER, GET, KEYS, REQUESTS, SET, WRITES, Use, bench, connect, race, set_all
 from .report import bounded, note, result
 from .servers import Server, Several, over_resp, redis_with_log, resp_port, start_lazy_node, start_node, start_redis
@@ -142,9 +142,7 @@ def large() -> None:
 
 
 def wait_ms(link: Connection, line: str) -> float:
-    begun = time.monotonic()
-    link.bulk(f"{line}\r\n".encode())
-    return 1000 * (time.monotonic() - begun)
+    return 1000 * seconds_of(link.bulk, f"{line}\r\n".encode())
 
 
 def p99_ms(server: Server, command: Callable[[int], str]) -> float:
@@ -170,9 +168,7 @@ def at_once(server: Server, requests: bytes) -> tuple[float, float]:
     another client meanwhile."""
     link = connect(server)
     with watched(server) as waits:
-        begun = time.monotonic()
-        link.bulk(requests)
-        seconds = time.monotonic() - begun
+        seconds = seconds_of(link.bulk, requests)
     return seconds, max(waits)
 
 

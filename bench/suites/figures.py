@@ -12,12 +12,11 @@ import subprocess
 import threading
 import time
 
-from tests.harness.nodes import Node
 from tests.harness.processes import CPUS, built, scope
 from tests.ringkv_client import encode
 
 from .loadgen import answered, closed, keys_of, load, put_all, requests, start_load
-from .measure import KEY_BYTES, MIB, NODE_CPU, SCALE, VALUE_BYTES, WORK, Sampler, children_seconds, disk_usage, pinned, scaled
+from .measure import KEY_BYTES, MIB, NODE_CPU, SCALE, SLACK_MIB, VALUE_BYTES, WORK, Sampler, children_seconds, disk_usage, pinned, scaled
 from .report import bounded, note, result
 from .servers import start_node
 
@@ -95,7 +94,7 @@ def fill():
     bounded("fill", "disk used over live bytes, with the WAL ring (%d MiB)" % (log / MIB), (rest + log) / put)
     at_once = after.sum("filter_index_bytes") / keys
     bounded("fill", "filters and index, bytes a key, highest", max(filters.finish() / keys, at_once), high=4.1, at_once=at_once)
-    bounded("fill", "resident memory, highest, MiB (budget %d)" % BUDGET_MIB, memory.finish() / MIB, high=BUDGET_MIB + 64, digits=0)
+    bounded("fill", "resident memory, highest, MiB (budget %d)" % BUDGET_MIB, memory.finish() / MIB, high=BUDGET_MIB + SLACK_MIB, digits=0)
     node.stop()
     return node
 
@@ -120,7 +119,7 @@ def reads():
         result("reads", "uniform gets, keys %s: rate; p50 / p99" % name, "", rate, None)
         figure = "disk reads a %s, keys %s" % ("cache miss" if name == "present" else "get", name)
         bounded("reads", figure, reads / max(1, lookups), high=high, digits=4, gets=gets, misses=misses, reads=reads)
-    bounded("reads", "resident memory, highest, MiB (budget %d)" % BUDGET_MIB, memory.finish() / MIB, high=BUDGET_MIB + 64, digits=0)
+    bounded("reads", "resident memory, highest, MiB (budget %d)" % BUDGET_MIB, memory.finish() / MIB, high=BUDGET_MIB + SLACK_MIB, digits=0)
     node.stop()
 
 
@@ -158,7 +157,7 @@ def restart():
             result("restart", "kill -9, then %s" % figure, "≤ %d s" % bound, "only one CPU here", None)
             continue
         site, live, ring = full_log(every)
-        node = Node("--memory", "2GiB" if SCALE >= 1 else "1GiB", "--cores", cores, site=site).ready()
+        node = start_node("--memory", "2GiB" if SCALE >= 1 else "1GiB", "--cores", cores, site=site)
         found = node.client().get(b"no such key")
         assert found is None
         title = "kill -9, then %s: seconds to the ready line" % figure

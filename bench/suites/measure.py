@@ -10,6 +10,7 @@ import resource
 import statistics
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Concatenate, ParamSpec, Protocol, TypeVar
@@ -21,6 +22,8 @@ SCALE = float(os.environ.get("RINGKV_SCALE", "1"))
 MIB = 1 << 20
 KEY_BYTES, VALUE_BYTES = 16, 1024
 PASSES = 3
+# tuning.md promises that resident memory stays within `--memory` plus this much.
+SLACK_MIB = 64
 
 Side = TypeVar("Side")
 Got = TypeVar("Got")
@@ -84,6 +87,12 @@ class Meter:
 
     def us_each(self, count: float) -> float:
         return 1e6 * self.seconds() / count
+
+
+def seconds_of(action: Callable[Words, object], *words: Words.args, **named: Words.kwargs) -> float:
+    began = time.monotonic()
+    action(*words, **named)
+    return time.monotonic() - began
 
 
 def children_seconds() -> float:

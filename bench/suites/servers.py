@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.harness.nodes import Node, cluster
+from tests.harness.nodes import Node, Site, cluster
 from tests.harness.peers import Peer, memcached_server, redis_server
 from tests.harness.processes import CPUS, Missing, attempt, built, free_ports, need, wait_for
 from tests.harness.resp import Connection
@@ -16,8 +16,8 @@ from .measure import MIB, NODE_CPU
 from .report import note
 
 
-def start_node(*flags: str, program: Sequence[str] = ()) -> Node:
-    return Node("--cores", NODE_CPU, *flags, program=program).ready()
+def start_node(*flags: str, program: Sequence[str] = (), site: Site | None = None) -> Node:
+    return Node("--cores", NODE_CPU, *flags, program=program, site=site).ready()
 
 
 def start_lazy_node(memory: str, *flags: str, program: Sequence[str] = ()) -> Node:
@@ -45,6 +45,17 @@ def merged(*nodes: Node, pause_s: float = 3) -> int:
             return written
     note("merges still run after ten minutes")
     return written
+
+
+def keys_at_rest(client: Connection, partitions: int) -> list[int]:
+    """Waits until database 0 lies on so many partitions, and returns the keys of each."""
+
+    def at_rest() -> list[int] | None:
+        shown = client.ask("database show 0").raw.decode()
+        keys = [int(count) for count in re.findall(r"^partition \d+:(\d+) keys", shown, re.MULTILINE)]
+        return keys if "state:spread" in shown and len(keys) == partitions else None
+
+    return wait_for("the database comes to rest", at_rest, pause_s=0.2)
 
 
 def counts(nodes: list[Node], metric: str) -> list[float]:
