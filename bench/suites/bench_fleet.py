@@ -89,7 +89,7 @@ def costs() -> None:
         """A single connection has one request in flight, so nothing is batched."""
         return requests(finish(start(target, MANY_KEYS, "--mix", f"{kind}=1", "--conns", 1, "--warmup", 0, "--seconds", scaled(4), *flags)))
 
-    nodes = founded(3, "--memory", f"{MEMORY_MIB}MiB", "--rest-us", "0")
+    nodes = founded(3, "--memory", f"{MEMORY_MIB}MiB")
     nodes[0].tool("database", "spread", 0)
     target = over_resp(nodes).target
     report_cost("database: put of a fill, with its compactions", nodes, fill)

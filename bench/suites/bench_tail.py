@@ -101,9 +101,9 @@ def judge(points: dict[str, dict[int, Point]]) -> None:
 
 
 def bare_bound(title: str, tables: str, read_percent: int) -> dict[str, dict[int, Point]]:
-    """A bare server that rests, reads its disk as often as the node did, and makes 400 durable writes a second."""
+    """A bare server that reads its disk as often as the node did, and makes 400 durable writes a second."""
     reads = ["--read", tables, "--read-percent", str(read_percent)] if read_percent else []
-    bare = bare_server(VALUE_BYTES, *reads, "--rest-us", "200", "--log", "wal", "--groups", "400")
+    bare = bare_server(VALUE_BYTES, *reads, "--log", "wal", "--groups", "400")
     return sweep(f"{title}, {read_percent} % disk reads", {BARE: bare}, MANY_KEYS, "get=100")
 
 

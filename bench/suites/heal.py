@@ -71,7 +71,7 @@ def many_bits(nodes: list[Node]) -> None:
 
 @scope()
 def heal() -> None:
-    nodes = founded(6, "--vnodes", VNODES, "--memory", "64MiB", "--rest-us", 0, racks="abcabc")
+    nodes = founded(6, "--vnodes", VNODES, "--memory", "64MiB", racks="abcabc")
     finish(start(nodes[0].target, KEYS, "--fill", "--pipeline", 32, "--conns", 6))
     fill(nodes, KEYS)
     for node in nodes:

@@ -46,7 +46,7 @@ Figures = dict[str, list[float]]
 
 
 def node_flags(memory_mib: int) -> list[str]:
-    return ["--cores", str(NODE_CPU), "--memory", f"{memory_mib}MiB", "--rest-us", "0"]
+    return ["--cores", str(NODE_CPU), "--memory", f"{memory_mib}MiB"]
 
 
 def listed(passes: list[float]) -> str:
