@@ -2,7 +2,7 @@
 //!
 //! One new score in a leaderboard of 100,000 players changes about ten nodes by a few bytes each. Storing them whole would write a hundred
 //! times the changed bytes. So a commit stores its edits of parts in memory (`kept`) as change rows, usually one. Each part is stored whole
-//! only once for many edits.
+//! only once for many edits. The deltas of the log cannot replace this, because they still copy each whole part into the memtable.
 //!
 //! Before a row is overwritten, the parts that still need it are stored whole; `ring` decides when. `replay` applies the rows after a
 //! restart.

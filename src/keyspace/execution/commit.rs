@@ -130,6 +130,8 @@ impl DatabasePart {
     /// Commits writes that are too large for one log record. They are durable when this returns. The caller must keep other writers out of
     /// the database.
     ///
+    /// Parcels could store them, too. But those write the bytes several times, and keep readers out until all are stored.
+    ///
     /// # Errors
     /// Nothing was stored.
     pub(crate) async fn commit_large(self: &Rc<DatabasePart>, computed: &Computed, now_ms: WallMs) -> Result<Receipt, EngineError> {

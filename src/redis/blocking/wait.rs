@@ -1,6 +1,8 @@
 //! Clients that wait for something to come under a key: who they are, what each wants, and in which order they came.
 //!
 //! `serve` gives them what comes. A write finds those whom it serves by its keys, so it costs nothing however many others wait.
+//!
+//! These lines serve clients whose keys lie in one partition. `queues` could serve them, too, but each pop would need a probe and a lock.
 
 use crate::blocking::replies::Given;
 use crate::client::Client;
