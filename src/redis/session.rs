@@ -4,7 +4,7 @@
 //! spread database, see `partition::routing`. In a cluster it stays where it is, and sends jobs (`plan`, `forward`).
 
 pub(crate) mod accept;
-mod access;
+pub(crate) mod access;
 mod bundle;
 mod caching;
 pub mod call;
@@ -539,10 +539,7 @@ impl Session {
     }
 
     fn refuse_for_rights(&mut self, row: &CommandSpec, args: Args<'_>) {
-        if self.redis.common.users.table().get(self.access.user()).is_none() {
-            self.responder.output.end = Some(End::Broken);
-        }
-        let why = self.access.denial(row, args, self.transaction.is_open());
+        let why = self.access.deny(&mut self.responder.output, row, args, self.transaction.is_open());
         if matches!(row.how, How::Own(Server::Exec)) {
             self.forget_transaction();
             return self.refuse(&format!("EXECABORT Transaction discarded because of: {why}"));

@@ -9,6 +9,7 @@ use crate::jobs::lanes::after_ms;
 use crate::jobs::running::Running;
 use crate::jobs::serve::{add_looks, looks_of};
 use crate::jobs::{Job, JobOutput};
+use crate::session::access::Access;
 use crate::session::responder::Responder;
 use crate::swap::find_database;
 use ringkv_command::table::How;
@@ -125,8 +126,16 @@ impl JobState {
             }
         }
         let (row, mut again) = (commands.rows[unit.end - 1], None::<OwnedArgs>);
+        let access = Access::new(&responder.redis, responder.client.clone());
         loop {
             let args = again.as_ref().map_or(commands.program.step(unit.end - 1).args, OwnedArgs::args);
+            // A blocked command restarts when its user loses a right, and comes again after a failover.
+            if unit.len() == 1 && !access.has_rights(row, args) {
+                let why = access.deny(&mut responder.output, row, args, false);
+                responder.answer().error(&why);
+                blocking.ticket = None;
+                break;
+            }
             CommandRunner::new(responder, selected).execute(&mut Pending { blocking, transaction }, row, args).await;
             let Some(restart) = blocking.again.take().filter(|_| responder.output.end.is_none()) else { break };
             (again, blocking.resumed) = (Some(restart.words), Some(restart.until));

@@ -1,5 +1,6 @@
 //! Who a client is, where its keys are, and which commands it may run on them.
 
+use super::output::{End, Output};
 use crate::Redis;
 use crate::client::{About, Client, Port};
 use crate::server::clients::line_of;
@@ -12,7 +13,7 @@ use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
 /// The part of a session that authenticates the client and checks its commands against the ACL.
-pub(super) struct Access {
+pub(crate) struct Access {
     redis: Rc<Redis>,
     client: Rc<Client>,
     /// The client came through the port for Redis Cluster clients, and that shows it no database.
@@ -29,7 +30,7 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) fn new(redis: &Rc<Redis>, client: Rc<Client>) -> Access {
+    pub(crate) fn new(redis: &Rc<Redis>, client: Rc<Client>) -> Access {
         let About { port, is_at_replica_port, .. } = *client.about.borrow();
         let (shows_slots, is_sentinel) = (port == Port::Cluster, port == Port::Sentinel);
         let (slots_node, has_databases_elsewhere) = (port.slots_node(), redis.has_databases_elsewhere());
@@ -91,7 +92,7 @@ impl Access {
     }
 
     #[inline(always)]
-    pub(super) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
+    pub(crate) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
         self.redis.common.users.is_unbounded(self.user()) || self.passes_rules(row, args)
     }
 
@@ -115,6 +116,14 @@ impl Access {
             let why = users.deny(self.user(), acl_request, denial, (context, &self.line_for_log()), self.redis.common.io.wall_ms());
             format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
         })
+    }
+
+    /// `denial` that also ends the connection of a deleted user.
+    pub(crate) fn deny(&self, output: &mut Output, row: &CommandSpec, args: Args<'_>, is_in_transaction: bool) -> String {
+        if self.redis.common.users.table().get(self.user()).is_none() {
+            output.end = Some(End::Broken);
+        }
+        self.denial(row, args, is_in_transaction)
     }
 
     /// Returns the user with this name and password. A failure is recorded in ACL LOG.

@@ -158,3 +158,22 @@ fn many_groups_get_a_large_entry_as_the_leader_has_room() {
     cluster.pass(2);
     assert_eq!(cluster.total("account_held_bytes"), 0);
 }
+
+#[test]
+#[ignore = "full tier"]
+fn a_blocked_worker_takes_nothing_once_its_user_has_lost_the_right() {
+    let cluster = Directed::steady();
+    for (node, keys) in [(0, "k0"), (1, "k0"), (2, "k0"), (1, KEYS)] {
+        ask(&cluster, "del k0; acl setuser app on nopass ~* +@all");
+        pass_ms(&cluster, 3_000);
+        let worker = send(&cluster, node, &format!("auth app x; brpop {keys} 0"));
+        pass_ms(&cluster, 100);
+        assert!(!worker.is_done());
+        ask(&cluster, "acl setuser app -brpop");
+        pass_ms(&cluster, 3_000);
+        ask(&cluster, "lpush k0 job");
+        let reply = cluster.await_client(&worker);
+        assert!(reply.starts_with("-NOPERM"), "{keys} at node {node}: {reply}");
+        assert_eq!(ask(&cluster, "llen k0"), ":1");
+    }
+}
