@@ -137,7 +137,7 @@ impl Conn {
         Conn::with_stage(admit, None, Stage::JobReply)
     }
 
-    /// Stands for the connection of a native call while that runs in a session.
+    /// Stands for the connection of a native call while a dispatcher runs it.
     pub fn of_call(admit: &Rc<Admit>) -> Conn {
         Conn::with_stage(admit, None, Stage::Call)
     }

@@ -90,7 +90,7 @@ impl CallCommands {
         self.iter().any(|(row, _)| matches!(row.how, How::Eval))
     }
 
-    /// Whether the commands need no session.
+    /// Whether the commands need no dispatcher.
     pub fn are_plain(&self) -> bool {
         let may_queue = |row: &CommandSpec| self.queued.is_empty() || !row.has_flag(Flag::NoMulti);
         self.iter().all(|(row, _)| matches!(row.how, How::Run(_) | How::Eval) && !row.has_words && may_queue(row))

@@ -1,20 +1,20 @@
 //! `call` of the native protocol: commands of this port for clients of the other one.
 //!
 //! The core that has the database carries a call out, with the same rows of the table as for its own clients: at once where memory can
-//! answer, else as a session of one command. The calls of one connection to one database are a lane: they take effect in the order in which
+//! answer, else through a `Dispatcher`. The calls of one connection to one database are a lane: they take effect in the order in which
 //! they came, so what comes behind one that waits for a disk waits, too. A command that waits for others (BLPOP) lets its lane go on.
 //!
-//! In a cluster, the shard queues calls by partition. Only those that need a session come here, through `run_in_session`.
+//! In a cluster, the shard queues calls by partition. Only those that need a dispatcher come here, through `dispatch_call`.
 //!
 //! An answer that is too large to be made unasked waits until its client's connection has room, and so does its lane. Where the connection
 //! lies on another core, that core fetches the answer when there is room.
 
-use super::Session;
+use super::dispatch::Dispatcher;
 use super::forward::RETURNED;
 use super::gate::NO_ROOM_IN_TIME;
 use super::output::Output;
 use crate::Redis;
-use crate::calls::commands::{connection_error, is_transaction};
+use crate::calls::commands::{CallCommands, aborted, connection_error, is_transaction};
 use crate::calls::replicas::TOO_FEW_REPLICAS;
 use crate::calls::{Job, Lane, NO_ANSWER, Ran, Terms};
 use crate::client::{About, Client};
@@ -41,6 +41,7 @@ use ringkv_runtime::mailbox::{Holds, Mail};
 use ringkv_runtime::stats::DataKind;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_wire::call::{CANCEL, Item};
+use ringkv_wire::call_id::CallId;
 use ringkv_wire::command::{Call, Command, ErrorCode, LevelsAsked, List, Reply, Request};
 use ringkv_wire::frame::HEADER_BYTES;
 use ringkv_wire::native::{Form, encode_request};
@@ -184,10 +185,10 @@ fn begin_call(redis: &Rc<Redis>, lane: Lane, mut job: Job) {
     }
 }
 
-/// Runs a call if that needs nothing but memory. Else nothing has happened, and a session finds out what is in the way.
+/// Runs a call if that needs nothing but memory. Else nothing has happened, and a dispatcher finds out what is in the way.
 fn run_at_once(redis: &Rc<Redis>, number: u8, job: &mut Job) {
     let (args, Some(database)) = (job.args.args(), redis.databases.get(number)) else { return };
-    // A session waits for the end of a pause, and shows what it does to monitors.
+    // A dispatcher waits for the end of a pause, and shows what it does to monitors.
     if redis.is_paused_or_monitored() {
         return;
     }
@@ -205,7 +206,7 @@ fn run_at_once(redis: &Rc<Redis>, number: u8, job: &mut Job) {
         How::Eval => Work::Script(job.user),
         _ => return,
     };
-    // A session makes room in a database that has reached its limit, or says that there is none.
+    // A dispatcher makes room in a database that has reached its limit, or says that there is none.
     if row.may_add && !database.room.is_enough(redis.shared.limit.get()) {
         return;
     }
@@ -240,7 +241,7 @@ fn show_at_once(redis: &Redis, job: &Job) -> bool {
 }
 
 /// In a cluster: runs and answers a call of a connection of this core. It returns early if the call blocks.
-pub fn run_in_session<'a>(redis: &'a Rc<Redis>, connection: u32, job: Job, has_ended: &'a dyn Fn() -> bool) -> Boxed<'a, ()> {
+pub fn dispatch_call<'a>(redis: &'a Rc<Redis>, connection: u32, job: Job, has_ended: &'a dyn Fn() -> bool) -> Boxed<'a, ()> {
     Box::pin(work_off(redis, Lane { core: redis.common.core(), connection, database: job.database }, job, has_ended))
 }
 
@@ -284,7 +285,7 @@ async fn run_and_answer(redis: Rc<Redis>, client: Rc<Client>, mut job: Job) {
         within(&common.io, job.deadline, watcher.find_any()).await;
     }
     let Some(Output { needed: receipt, bytes: answer, reservations, .. }) =
-        Session::run_call(&redis, client.clone(), job.deadline, job.terms.id, &job.args).await
+        Dispatcher::run_call(&redis, client.clone(), job.deadline, job.terms.id, &job.args).await
     else {
         return common.fail(&job.ticket, ErrorCode::Overloaded, SWAPPED);
     };
@@ -318,7 +319,51 @@ async fn run_and_answer(redis: Rc<Redis>, client: Rc<Client>, mut job: Job) {
     show(&redis, job).await;
 }
 
-/// Runs one command or transaction of a user in a database of this core, in a session of its own. See `Session::run_call`.
+impl Dispatcher {
+    /// Runs one command of a native `call`, and returns the receipt and the answer. Returns `None`, with nothing done, if another core owns
+    /// the database now.
+    async fn run_call(redis: &Rc<Redis>, client: Rc<Client>, deadline: Mono, id: Option<CallId>, args: &OwnedArgs) -> Option<Output> {
+        let mut call = Dispatcher::open(redis.clone(), client).await.ok()?;
+        call.responder.deadline = Some(deadline);
+        call.responder.call_id = id.map(Box::new);
+        if !is_transaction(args.args()) {
+            call.handle(&mut None, args.args()).await;
+        } else if let Err(text) = Box::pin(call.handle_transaction(args)).await {
+            call.forget_transaction();
+            call.answer().error(&text);
+        }
+        while let Some(again) = call.blocking.again.take() {
+            if call.responder.output.end.is_some() {
+                return None;
+            }
+            call.blocking.resumed = Some(again.until);
+            call.handle(&mut None, again.words.args()).await;
+        }
+        call.responder.deliver_published().await;
+        Some(call.responder.output)
+    }
+
+    /// Runs the transaction of a native call. Only the reply to EXEC stays in the output.
+    async fn handle_transaction(&mut self, words: &OwnedArgs) -> Result<(), String> {
+        let commands = CallCommands::parse(words.args().to_owned())?;
+        self.responder.output.is_kept = true;
+        for args in std::iter::once(words.args().first(1)).chain(commands.iter().map(|(_, args)| args)) {
+            self.handle(&mut None, args).await;
+            match std::mem::take(&mut self.responder.output.bytes).split_first() {
+                Some((b'+', _)) => self.client.take_turns(1).await,
+                Some((_, error)) => return Err(aborted(&String::from_utf8_lossy(error.trim_ascii_end()))),
+                None => {
+                    self.blocking.again = None;
+                    return Err(aborted("TRYAGAIN the database was swapped or paused"));
+                }
+            }
+        }
+        self.handle(&mut None, OwnedArgs::from_iter([&b"exec"[..]]).args()).await;
+        Ok(())
+    }
+}
+
+/// Runs one command or transaction of a user in a database of this core, however long it waits. See `Dispatcher::run_call`.
 pub fn run_apart<'a>(
     redis: &'a Rc<Redis>,
     (database, user): (u8, UserId),
@@ -326,12 +371,12 @@ pub fn run_apart<'a>(
     args: &'a OwnedArgs,
 ) -> Boxed<'a, Option<(Receipt, Vec<u8>)>> {
     Box::pin(async move {
-        let output = Session::run_call(redis, client_of_call(redis, database, user), until, None, args).await?;
+        let output = Dispatcher::run_call(redis, client_of_call(redis, database, user), until, None, args).await?;
         Some((output.needed, output.bytes))
     })
 }
 
-/// Stands for the client in a session of one command. Nothing is sent on its connection: the answer is taken out.
+/// The client of one call. Nothing is sent on its connection: the answer is taken out.
 fn client_of_call(redis: &Redis, database: u8, user: UserId) -> Rc<Client> {
     let about = About {
         is_resp3: true,

@@ -2,6 +2,7 @@
 
 use super::Session;
 use super::access::Access;
+use super::dispatch::Dispatcher;
 use super::output::End;
 use super::responder::{Carried, Responder};
 use super::scripting;
@@ -16,17 +17,19 @@ use ringkv_wire::resp::{Args, OwnedArgs};
 impl Session {
     /// Called before each request of a client of that port, until the port shows it a database.
     pub(super) async fn look_for_database(&mut self) -> Option<End> {
-        if self.transaction.is_open() {
+        if self.dispatcher.transaction.is_open() {
             return None;
         }
         port_choice::store(&self.redis).await;
         let number = shown_database(&self.redis).ok()?;
         self.client.about.borrow_mut().port = Port::Slots { node: self.redis.me() };
-        self.access = Access::new(&self.redis, self.client.clone());
-        self.go_to(number);
-        self.responder.output.end_or_give().await
+        self.dispatcher.access = Access::new(&self.redis, self.client.clone());
+        self.dispatcher.go_to(number);
+        self.dispatcher.responder.output.end_or_give().await
     }
+}
 
+impl Dispatcher {
     /// Until then. Returns false for a command about the connection or the node, which runs as usual.
     pub(super) async fn answer_without_database(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         let is_question = matches!(row.how, How::Own(Server::Help | Server::Role)) || args.is(0, "config") && args.is(1, "get");

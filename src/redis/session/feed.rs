@@ -1,6 +1,6 @@
 //! The command `FEED` and the stream `__feed__` in a session: rights, and watching the client while it waits. See `crate::feed`.
 
-use super::Session;
+use super::dispatch::Dispatcher;
 use super::output::End;
 use super::responder::Responder;
 use crate::feed::NO_ANSWER;
@@ -71,7 +71,7 @@ impl Responder {
     }
 }
 
-impl Session {
+impl Dispatcher {
     /// For a command of which `Redis::needs_session` holds. False: it runs as usual.
     pub(super) async fn answer_in_session(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
         if self.redis.is_too_new(row) {

@@ -1,8 +1,8 @@
 //! Sends one command or transaction to a partition as a job, where no database lies on the session's core. `scatter` does that for
 //! pipelines.
 
-use super::Session;
 use super::cut;
+use super::dispatch::Dispatcher;
 use super::gate::{GROWTH, NO_ROOM_IN_TIME, allowance};
 use super::output::End;
 use super::replica_port::reword_refusals;
@@ -144,7 +144,16 @@ fn push_words(job: &mut Job, words: &[&[u8]]) {
     job.commands.push(row_of(words.args()).expect("the command exists"), words.args(), job.caller.user);
 }
 
-impl Session {
+impl Dispatcher {
+    /// Call it before the client gets a leader's reply. After READONLY, no later read may be older than that.
+    #[inline]
+    pub(super) fn note_leader_reply<'a>(&self, row: &CommandSpec, args: impl FnOnce() -> Args<'a>) {
+        let About { reads_anywhere, database, .. } = *self.client.about.borrow();
+        if reads_anywhere {
+            self.redis.channels.exposure.of_reply(database, row, args());
+        }
+    }
+
     /// Waits until some partition has a leader. Otherwise it refuses the command, so that clients and balancers choose another node.
     pub(super) async fn admit(&mut self, row: &CommandSpec) -> bool {
         let (watcher, io) = (self.responder.lanes().watcher.clone(), self.redis.common.io.clone());

@@ -3,6 +3,7 @@
 //! In a cluster such a client needs no leader.
 
 use super::Session;
+use super::dispatch::Dispatcher;
 use super::output::End;
 use crate::client::Wants;
 use crate::client::rights::row_for_rules;
@@ -20,15 +21,10 @@ use std::rc::Rc;
 const AHEAD_MAX: usize = 128;
 const AHEAD_BYTES_MAX: usize = 256 * 1024;
 
-/// A command that only such namespaces have.
-pub(super) fn is_own(args: Args<'_>) -> bool {
-    commands::named(&args[0]).is_some()
-}
-
 impl Session {
     /// Carries out the commands of one key that come next, side by side. Those of the same key keep their order.
     pub(super) async fn merge_ahead(&mut self, reader: &mut RequestReader) -> Option<End> {
-        if self.blocking.again.is_some() || self.transaction.is_open() || self.client.is_subscribed() {
+        if self.dispatcher.blocking.again.is_some() || self.dispatcher.transaction.is_open() || self.client.is_subscribed() {
             return None;
         }
         let redis = self.redis.clone();
@@ -44,24 +40,26 @@ impl Session {
                 let args = reader.args_ahead(&ahead, asked.len());
                 let (Some(own), Some(row)) = (args.get(0).and_then(commands::named), row_of(args)) else { break };
                 let is_small = own.is_write && own.takes(args.len()) || row.has_flag(Flag::SmallRead);
-                if !is_small || !self.access.has_rights(row, args) {
+                if !is_small || !self.dispatcher.access.has_rights(row, args) {
                     break;
                 }
-                asked.push(self.ask_namespace(args));
+                asked.push(self.dispatcher.ask_namespace(args));
             }
             for (at, request) in asked.iter().enumerate() {
-                self.answer_from(request, reader.args_ahead(&ahead, at)).await;
+                self.dispatcher.answer_from(request, reader.args_ahead(&ahead, at)).await;
             }
             reader.skip(&ahead, asked.len());
             redis.figures.add(Count::Commands, asked.len() as u64);
-            match self.responder.output.end_or_give().await {
+            match self.dispatcher.responder.output.end_or_give().await {
                 None if !asked.is_empty() => self.client.last.set(self.redis.common.io.now()),
                 end => return end,
             }
         }
         None
     }
+}
 
+impl Dispatcher {
     fn ask_namespace(&self, args: Args<'_>) -> Rc<dyn NamespaceCall> {
         let namespace = self.redis.common.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
         self.redis.node().call_namespace(namespace, args)

@@ -3,7 +3,6 @@
 use super::Session;
 use crate::client::{Client, Wants};
 use crate::partition::blocking::Restart;
-use crate::partition::executor::CommandRunner;
 use crate::partition::transaction::Queued;
 
 /// What goes along with a connection beside `About`.
@@ -25,8 +24,8 @@ impl SessionState {
 impl Session {
     pub(super) fn pack(self, client: &Client) -> SessionState {
         SessionState {
-            again: self.blocking.again,
-            queue: self.transaction.queue,
+            again: self.dispatcher.blocking.again,
+            queue: self.dispatcher.transaction.queue,
             wants: client.wants.get(),
             is_no_evict: client.tally.is_no_evict.get(),
             is_no_touch: client.tally.is_no_touch.get(),
@@ -34,21 +33,13 @@ impl Session {
     }
 
     pub(super) fn unpack(&mut self, session_state: SessionState) {
-        self.blocking.again = session_state.again;
-        self.transaction.queue = session_state.queue;
-        let (client, queue) = (&self.client, self.transaction.queue.as_ref());
+        self.dispatcher.blocking.again = session_state.again;
+        self.dispatcher.transaction.queue = session_state.queue;
+        let (client, queue) = (&self.client, self.dispatcher.transaction.queue.as_ref());
         client.queued.set(queue.map(Queued::len));
         client.tally.queue_bytes.set(queue.map_or(0, Queued::bytes));
         client.wants.set(session_state.wants);
         client.tally.is_no_evict.set(session_state.is_no_evict);
         client.tally.is_no_touch.set(session_state.is_no_touch);
-    }
-
-    /// The client has another database from now on.
-    pub(super) fn go_to(&mut self, number: u8) {
-        match &mut self.selected {
-            Some(selected) => CommandRunner::new(&mut self.responder, selected).go_to(number),
-            None => self.client.about.borrow_mut().database = number,
-        }
     }
 }

@@ -47,7 +47,7 @@ impl Session {
         while rows.len() < count_max && (rows.len() < ahead.count() || reader.look_ahead(ahead, BYTES_MAX)) {
             let args = reader.args_ahead(ahead, rows.len());
             match rows.last().copied().or(self.pipeline.last_row).filter(|row| row.is_named(args)).or_else(|| row_of(args)) {
-                Some(row) if row.takes(args.len()) && is_taken(row, args) && self.access.has_rights(row, args) => rows.push(row),
+                Some(row) if row.takes(args.len()) && is_taken(row, args) && self.dispatcher.access.has_rights(row, args) => rows.push(row),
                 _ => break,
             }
         }
@@ -61,7 +61,8 @@ impl Session {
         let database = leader.databases.get(self.client.about.borrow().database).filter(|database| database.turns.admits(false))?;
         let is_quick = redis.profiler.may_be_quick(self.pipeline.last_row?, reader.args_ahead(&self.round.ahead, 0));
         // The pipeline of a plain client has keys of all partitions, and a round serves it better.
-        let is_mixed = self.access.slots_node.is_none() && database.is_spread() && self.round.ahead.range(0).end < reader.rest().len();
+        let is_mixed =
+            self.dispatcher.access.slots_node.is_none() && database.is_spread() && self.round.ahead.range(0).end < reader.rest().len();
         (!is_mixed || self.client.about.borrow().reads_anywhere).then_some(())?;
         let rows = self.rows_ahead(reader, if is_quick && !is_mixed { PREFETCH_MAX } else { 1 }, |row, args| {
             matches!(row.how, How::Run(_)) && !row.is_write && !row.has_words && (!is_quick || redis.profiler.may_be_quick(row, args))
@@ -75,9 +76,10 @@ impl Session {
         } else if rows.len() > 1 {
             database.prefetch(steps.clone().map(|step| step.args.likely_key()), false);
         }
-        let (attempt, output, looks) = (Attempt::of_bundle(database, Bundle::Reads, &rows), &mut self.responder.output, looks_of(&leader));
+        let (attempt, output, looks) =
+            (Attempt::of_bundle(database, Bundle::Reads, &rows), &mut self.dispatcher.responder.output, looks_of(&leader));
         // All that this client has seen is durable. EXEC promises that the reads since WATCH were current.
-        attempt.may_be_older.set(self.transaction.watching.is_none() && database.may_show_older());
+        attempt.may_be_older.set(self.dispatcher.transaction.watching.is_none() && database.may_show_older());
         let begun = output.bytes.len();
         let receipt = database.run(steps, &attempt, &mut output.answer()).ok()?;
         // A fulfilled receipt includes the leader's lease.
@@ -108,32 +110,26 @@ impl Session {
         if self.redis.settings.serves_stale() { Freshness::Monotonic } else { Freshness::Recent }
     }
 
-    /// Call it before the client gets a leader's reply. After READONLY, no later read may be older than that.
-    #[inline]
-    pub(super) fn note_leader_reply<'a>(&self, row: &CommandSpec, args: impl FnOnce() -> Args<'a>) {
-        let About { reads_anywhere, database, .. } = *self.client.about.borrow();
-        if reads_anywhere {
-            self.redis.channels.exposure.of_reply(database, row, args());
-        }
-    }
-
     /// After READONLY: answers the next read from the memory of a replica on this core.
     pub(super) fn read_own_replica(&mut self, reader: &mut RequestReader, group: GroupId) -> Option<usize> {
         let (follower, row) = (self.redis.lanes.as_ref()?.followers.borrow().get(&group)?.upgrade()?, self.pipeline.last_row?);
         let (args, number) = (reader.args_ahead(&self.round.ahead, 0), self.client.about.borrow().database);
-        let may_read =
-            matches!(row.how, How::Run(_)) && !row.has_words && self.transaction.watching.is_none() && self.access.has_rights(row, args);
-        let begun = self.responder.output.bytes.len();
-        let has_read = may_read && follower.read_at_once(number, self.freshness(), (row, args), &mut self.responder.output.answer());
-        (has_read && self.responder.output.cover_or_drop(begun)).then(|| self.take_reads(reader, &[row]))
+        let may_read = matches!(row.how, How::Run(_))
+            && !row.has_words
+            && self.dispatcher.transaction.watching.is_none()
+            && self.dispatcher.access.has_rights(row, args);
+        let begun = self.dispatcher.responder.output.bytes.len();
+        let has_read =
+            may_read && follower.read_at_once(number, self.freshness(), (row, args), &mut self.dispatcher.responder.output.answer());
+        (has_read && self.dispatcher.responder.output.cover_or_drop(begun)).then(|| self.take_reads(reader, &[row]))
     }
 
     /// After READONLY: lets a replica answer the next reads, and returns how many they were.
     pub(super) async fn read_nearest(&mut self, reader: &mut RequestReader, group: GroupId) -> Option<usize> {
         let About { database, is_resp3, .. } = *self.client.about.borrow();
         // EXEC promises that the reads since WATCH were current.
-        self.transaction.watching.is_none().then_some(())?;
-        let (redis, lanes) = (self.redis.clone(), self.responder.lanes());
+        self.dispatcher.transaction.watching.is_none().then_some(())?;
+        let (redis, lanes) = (self.redis.clone(), self.dispatcher.responder.lanes());
         let routing = lanes.watcher.routing();
         let rows = self.rows_ahead(reader, PREFETCH_MAX, |row, args| {
             let choice = || {
@@ -148,21 +144,21 @@ impl Session {
         let replies = loop {
             let replies = nearest::read(&redis, &lanes.watcher, (group, database), freshness, is_resp3, &requests).await;
             let bytes = replies.iter().flatten().map(Vec::len).sum();
-            if self.responder.output.settle(bytes, reserved, || true) {
+            if self.dispatcher.responder.output.settle(bytes, reserved, || true) {
                 break replies;
             }
             drop(replies);
-            reserved = Some(self.responder.output.reserve(bytes).await?);
+            reserved = Some(self.dispatcher.responder.output.reserve(bytes).await?);
         };
         let is_refused = matches!(replies.first(), Some(None))
             && redis.settings.values.serves_stale.get() == 0
             && lanes.watcher.of(group).find().await.is_none();
         self.client.meter.begin(redis.common.io.now());
         if is_refused {
-            self.answer().error(MASTER_DOWN);
+            self.dispatcher.answer().error(MASTER_DOWN);
             return Some(self.take_reads(reader, &rows[..1]));
         }
-        let count = replies.into_iter().map_while(|reply| Some(self.responder.add_replies(&reply?))).count();
+        let count = replies.into_iter().map_while(|reply| Some(self.dispatcher.responder.add_replies(&reply?))).count();
         (count > 0).then(|| self.take_reads(reader, &rows[..count]))
     }
 }

@@ -105,12 +105,12 @@ impl Round {
 impl Session {
     /// Looks at the next requests. Returns true if `scatter` is to run them.
     pub(super) fn plan_round(&mut self, reader: &RequestReader) -> bool {
-        let is_far = self.access.has_databases_elsewhere;
+        let is_far = self.dispatcher.access.has_databases_elsewhere;
         if reader.rest().is_empty() || !if is_far { self.may_send_rounds() } else { self.may_scatter_here() } {
             return false;
         }
         let (number, routing) = (self.client.about.borrow().database, self.redis.lanes.as_ref().and_then(|lanes| lanes.watcher.routing()));
-        let own = self.selected.as_ref().map(|selected| self.redis.databases.map(selected.database.volume));
+        let own = self.dispatcher.selected.as_ref().map(|selected| self.redis.databases.map(selected.database.volume));
         let map = own.as_deref().or_else(|| routing.as_ref()?.map(number));
         let round = &mut self.round;
         // In a cluster, `group_of_read` has just begun to look ahead.
@@ -121,7 +121,7 @@ impl Session {
         round.begins_crossing = false;
         round.size.begin(self.redis.port.single_reads.get());
         while !round.is_full()
-            && let Some((row, args)) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)
+            && let Some((row, args)) = round.request(reader, round.planned.len(), &self.dispatcher.access, self.pipeline.last_row)
             && let Some(key) = only_key(row, args)
         {
             let owner = map.map_or(FIRST, |map| map.owner(key));
@@ -144,8 +144,8 @@ impl Session {
     }
 
     fn may_scatter_here(&self) -> bool {
-        let Some(Selected { database, .. }) = &self.selected else { return false };
-        may_bundle((&self.responder, database), &self.access, &self.transaction, Bundle::Reads)
+        let Some(Selected { database, .. }) = &self.dispatcher.selected else { return false };
+        may_bundle((&self.dispatcher.responder, database), &self.dispatcher.access, &self.dispatcher.transaction, Bundle::Reads)
             && database.turns.admits(true)
             && !self.redis.profiler.wants_each_time()
     }
@@ -155,21 +155,22 @@ impl Session {
         let (client, about) = (&self.client, self.client.about.borrow());
         let may_use_keys =
             about.is_known && about.port.shows_databases() && !about.is_monitor && (about.is_resp3 || !client.is_subscribed());
-        let is_plain = !self.transaction.is_open() && matches!(client.wants.get(), Wants::All | Wants::None) && !client.names_kept.get();
+        let is_plain =
+            !self.dispatcher.transaction.is_open() && matches!(client.wants.get(), Wants::All | Wants::None) && !client.names_kept.get();
         let reads_anywhere = about.reads_anywhere;
         drop(about);
         may_use_keys
             && is_plain
             && !self.redis.pause.is_on()
-            && !self.access.is_merging()
-            && (reads_anywhere || !self.access.is_at_replica_port && self.is_admitted())
+            && !self.dispatcher.access.is_merging()
+            && (reads_anywhere || !self.dispatcher.access.is_at_replica_port && self.dispatcher.is_admitted())
     }
 
     /// Consecutive quick reads of several keys, such as MGET, share their messages.
     fn plan_reads(&mut self, reader: &RequestReader) {
-        let (partition, round) = (self.runner().database.part().partition, &mut self.round);
+        let (partition, round) = (self.dispatcher.runner().database.part().partition, &mut self.round);
         while round.planned.len() < CROSSING_READS_MAX
-            && let Some((row, args)) = round.request(reader, round.planned.len(), &self.access, None)
+            && let Some((row, args)) = round.request(reader, round.planned.len(), &self.dispatcher.access, None)
             && only_key(row, args).is_none()
             && matches!(row.how, How::Run(_))
             && !row.is_write
@@ -189,7 +190,7 @@ impl Session {
             let first = before.first().map_or(group, |(_, first)| *first);
             let suits =
                 (group == first || is_crossing || goes_along(round.planned[start].0)) && before.iter().all(|(_, other)| *other == first);
-            (suits && unit().all(|(row, args)| self.redirection(row, args).is_none())).then_some((first, is_crossing))
+            (suits && unit().all(|(row, args)| self.dispatcher.redirection(row, args).is_none())).then_some((first, is_crossing))
         });
         self.round.begins_crossing |= start == 0 && matches!(group, Some((_, true)));
         match group {
@@ -203,10 +204,10 @@ impl Session {
     fn read_unit(&mut self, reader: &RequestReader) -> Option<()> {
         let (round, mut is_in_multi) = (&mut self.round, false);
         loop {
-            let (row, args) = round.request(reader, round.planned.len(), &self.access, self.pipeline.last_row)?;
+            let (row, args) = round.request(reader, round.planned.len(), &self.dispatcher.access, self.pipeline.last_row)?;
             match row.how {
                 How::Run(_) | How::Eval if !row.has_flag(Flag::NoMulti) => {}
-                How::Own(Server::Multi) if !is_in_multi && self.transaction.watching.is_none() => is_in_multi = true,
+                How::Own(Server::Multi) if !is_in_multi && self.dispatcher.transaction.watching.is_none() => is_in_multi = true,
                 How::Own(Server::Publish) if is_in_multi => {}
                 How::WaitIf(_) if !(1..args.len()).any(|at| args.is(at, "block")) => {}
                 _ if goes_along(row)

@@ -1,6 +1,6 @@
 //! A client at the replica port sees a replica of Redis Cluster: it has a master, and sends writes there.
 
-use super::Session;
+use super::dispatch::Dispatcher;
 use crate::jobs::Job;
 use crate::routing::slot_map::NO_MAP;
 use ringkv_base::record::slot_of;
@@ -47,7 +47,7 @@ pub(super) fn reword_refusals(rows: &[&CommandSpec], replies: &mut Replies) {
     replies.bytes = bytes;
 }
 
-impl Session {
+impl Dispatcher {
     fn is_read_only_replica(&self) -> bool {
         self.access.is_at_replica_port && self.redis.settings.text_of("replica-read-only") == "yes"
     }

@@ -24,25 +24,20 @@ impl Session {
     /// Whether the incomplete request and the open transaction need nothing of the account.
     #[inline]
     pub(super) fn is_input_free(&self, reader: &RequestReader) -> bool {
-        reader.unfinished() + self.transaction.used_bytes() <= UNFINISHED_BYTES_FREE && self.client.conn.input.bytes() == 0
+        reader.unfinished() + self.dispatcher.transaction.used_bytes() <= UNFINISHED_BYTES_FREE && self.client.conn.input.bytes() == 0
     }
 
     /// Waits until more of them may arrive.
     pub(super) async fn reserve_input(&self, reader: &RequestReader) {
-        let queued = self.transaction.used_bytes();
+        let queued = self.dispatcher.transaction.used_bytes();
         self.client.conn.reserve_input(queued + reader.rest().len(), queued + reader.unfinished()).await;
-    }
-
-    /// See `Overdraft::admits`.
-    pub(super) async fn has_memory_for(&self, bytes: usize) -> bool {
-        self.redis.common.node.redis().overdraft.admits(&self.redis.common.io, bytes).await
     }
 
     /// Called when requests have run.
     #[inline]
     pub(super) fn release_input(&self, reader: &mut RequestReader) {
         let input = &self.client.conn.input;
-        if input.bytes() > 0 && !self.transaction.is_open() && self.blocking.again.is_none() {
+        if input.bytes() > 0 && !self.dispatcher.transaction.is_open() && self.dispatcher.blocking.again.is_none() {
             if input.bytes() > LARGE_BYTES {
                 free_consumed(reader);
             }
@@ -53,9 +48,9 @@ impl Session {
     /// A round may take a commit, so it gets the requests that have arrived.
     pub(super) async fn read_ahead(&mut self, reader: &mut RequestReader) {
         let bytes_max = self.read_ahead_bytes();
-        either(self.client.conn.take_in(&mut self.blocking.behind.bytes, bytes_max), async {}).await;
-        if !self.blocking.behind.bytes.is_empty() {
-            self.read_ahead = Some(self.redis.common.admit.account.charge(Stage::Request, self.blocking.behind.bytes.len()));
+        either(self.client.conn.take_in(&mut self.dispatcher.blocking.behind.bytes, bytes_max), async {}).await;
+        if !self.dispatcher.blocking.behind.bytes.is_empty() {
+            self.read_ahead = Some(self.redis.common.admit.account.charge(Stage::Request, self.dispatcher.blocking.behind.bytes.len()));
         }
         self.take_input_behind(reader);
     }

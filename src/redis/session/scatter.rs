@@ -91,9 +91,9 @@ impl Session {
     pub(super) async fn scatter(&mut self, reader: &mut RequestReader) -> usize {
         let (mut round, redis) = (std::mem::take(&mut self.round), self.redis.clone());
         for (at, (row, _)) in round.planned.iter().enumerate().take_while(|_| redis.monitors.is_on()) {
-            self.responder.show(row, reader.args_ahead(&round.ahead, at));
+            self.dispatcher.responder.show(row, reader.args_ahead(&round.ahead, at));
         }
-        self.responder.deliver_published().await;
+        self.dispatcher.responder.deliver_published().await;
         self.client.conn.begin_request();
         self.client.begin_answer();
         if round.is_crossing {
@@ -101,11 +101,11 @@ impl Session {
         } else if self.run_shared(&round, reader).await.is_none() {
             Box::pin(self.run_in_parts(&round, reader)).await
         }
-        self.responder.output.end_answer(false);
+        self.dispatcher.responder.output.end_answer(false);
         self.client.conn.end_request();
         let count = round.planned.len();
         reader.skip(&round.ahead, count);
-        if !self.blocking.behind.bytes.is_empty() {
+        if !self.dispatcher.blocking.behind.bytes.is_empty() {
             free_consumed(reader);
             self.take_input_behind(reader);
             self.read_ahead = Some(redis.common.admit.account.charge(Stage::Request, reader.rest().len()));
@@ -128,7 +128,7 @@ impl Session {
         let rows: Vec<_> = round.planned.iter().map(|(row, _)| *row).collect();
         let steps: Vec<_> = rows.iter().enumerate().map(|(at, row)| step_of(row, reader.args_ahead(&round.ahead, at))).collect();
         self.redis.profiler.settle(&self.client.meter);
-        if self.runner().run(&steps, None).await.is_ok() {
+        if self.dispatcher.runner().run(&steps, None).await.is_ok() {
             self.client.meter.before_ns.take();
             self.client.meter.begin(self.redis.common.io.now());
             return self.redis.profiler.measured_together(&self.client, &rows);
@@ -143,29 +143,29 @@ impl Session {
         let [(row, group @ ..APART)] = round.planned[..] else { return None };
         let (lanes, args) = (self.redis.lanes.clone()?, reader.args_ahead(&round.ahead, 0));
         let choice = Choice { group, is_crossing: round.begins_crossing };
-        let mut empty = self.responder.job_of(&[]);
+        let mut empty = self.dispatcher.responder.job_of(&[]);
         empty.commands.allowance = allowance(&self.redis.common.admit, row.has_flag(Flag::ReadOnly));
-        let seat = lanes.share(&mut self.writer, choice, empty, (row, args))?;
+        let seat = lanes.share(&mut self.dispatcher.writer, choice, empty, (row, args))?;
         self.redis.profiler.settle(&self.client.meter);
         seat.sent.changed.until(|| seat.sent.is_over()).await;
         self.client.meter.begin(lanes.watcher.io.now());
         let is_left = seat.sent.shared_outcome().as_ref().is_ok_and(|answered| answered.replies.ends.len() <= seat.position);
-        lanes.leave(&mut self.writer, &seat, is_left);
-        let begun = self.responder.output.bytes.len();
+        lanes.leave(&mut self.dispatcher.writer, &seat, is_left);
+        let begun = self.dispatcher.responder.output.bytes.len();
         let ns = match &mut *seat.sent.shared_outcome() {
             Ok(answered) => {
                 if seat.position == 0 {
-                    self.responder.note_answered(answered);
+                    self.dispatcher.responder.note_answered(answered);
                 }
                 let Answered { replies, shared_ns, .. } = answered;
                 let reply = replies.get(seat.position)?;
-                self.responder.output.settle(reply.len(), None, || row.has_flag(Flag::ReadOnly)).then_some(())?;
-                self.note_leader_reply(row, || args);
-                replies.pass_on(seat.position, &mut self.responder.output.bytes);
+                self.dispatcher.responder.output.settle(reply.len(), None, || row.has_flag(Flag::ReadOnly)).then_some(())?;
+                self.dispatcher.note_leader_reply(row, || args);
+                replies.pass_on(seat.position, &mut self.dispatcher.responder.output.bytes);
                 replies.time_of(seat.position).unwrap_or(*shared_ns / replies.ends.len() as u64)
             }
             Err(why) => {
-                self.responder.say_unanswered(why);
+                self.dispatcher.responder.say_unanswered(why);
                 0
             }
         };
@@ -184,41 +184,41 @@ impl Session {
             let index = shares.iter().position(|share| share.partition == *partition);
             if let Some(index) = index.filter(|index| shares[*index].is_used_up()) {
                 self.prepare_to_wait(&mut shares, index);
-                if !self.access.has_databases_elsewhere {
+                if !self.dispatcher.access.has_databases_elsewhere {
                     Box::pin(self.run_left_over(row, args())).await;
                     continue;
                 }
                 shares[index] = Box::pin(self.run_rest(round, reader, at, shares[index].dropped)).await;
             }
-            let (begun, mut ns) = (self.responder.output.bytes.len(), None);
+            let (begun, mut ns) = (self.dispatcher.responder.output.bytes.len(), None);
             let was_in_multi = is_in_multi;
             is_in_multi = matches!(row.how, How::Own(Server::Multi)) || is_in_multi && !matches!(row.how, How::Own(Server::Exec));
             if is_in_multi {
-                self.answer().status(if was_in_multi { "QUEUED" } else { "OK" });
+                self.dispatcher.answer().status(if was_in_multi { "QUEUED" } else { "OK" });
             }
             match index.map(|index| &mut shares[index]) {
-                None => self.answer().error(redirections.next().expect("a command without a job is redirected")),
+                None => self.dispatcher.answer().error(redirections.next().expect("a command without a job is redirected")),
                 Some(Share { replies: Ok(replies), next, .. }) => {
-                    self.note_leader_reply(row, args);
-                    replies.pass_on(*next, &mut self.responder.output.bytes).expect("the rest was sent again");
-                    self.responder.output.depend_on(replies.receipt);
+                    self.dispatcher.note_leader_reply(row, args);
+                    replies.pass_on(*next, &mut self.dispatcher.responder.output.bytes).expect("the rest was sent again");
+                    self.dispatcher.responder.output.depend_on(replies.receipt);
                     ns = replies.time_of(*next);
                     *next += 1;
                 }
-                Some(Share { replies: Err(Unanswered::Unknown), .. }) => return self.responder.output.end = Some(End::Done),
+                Some(Share { replies: Err(Unanswered::Unknown), .. }) => return self.dispatcher.responder.output.end = Some(End::Done),
                 Some(_) if is_in_multi => {}
-                Some(Share { replies: Err(why), .. }) => self.responder.say_unanswered(why),
+                Some(Share { replies: Err(why), .. }) => self.dispatcher.responder.say_unanswered(why),
             }
             self.count_reply(row, begun, ns.map(|ns| (ns, args())));
         }
-        self.responder.output.reservations.extend(shares.into_iter().filter_map(|share| share.lease));
+        self.dispatcher.responder.output.reservations.extend(shares.into_iter().filter_map(|share| share.lease));
     }
 
     /// Frees the replies that the client has got. If there is no room for the next ones, it also frees those that can be made again.
     fn prepare_to_wait(&mut self, shares: &mut [Share], next: usize) {
         let is_short = shares[next].dropped > 0;
         if shares.iter().any(|share| share.lease.is_some()) {
-            self.responder.output.give();
+            self.dispatcher.responder.output.give();
         }
         for share in shares.iter_mut().filter(|share| share.is_used_up() || is_short && share.may_repeat && share.lease.is_some()) {
             share.drop_replies();
@@ -228,7 +228,7 @@ impl Session {
     /// A command that ran by itself comes with its nanoseconds, and with its words for the slow log.
     #[inline]
     fn count_reply(&mut self, row: &'static CommandSpec, begun: usize, timed: Option<(u64, Args<'_>)>) {
-        let (redis, bytes) = (&self.redis, &mut self.responder.output.bytes);
+        let (redis, bytes) = (&self.redis, &mut self.dispatcher.responder.output.bytes);
         if bytes.get(begun) == Some(&b'-') {
             redis.figures.answered(&bytes[begun..]);
             redis.profiler.times.failed(row);
@@ -244,21 +244,24 @@ impl Session {
 
     /// The jobs for some requests of a round.
     fn jobs_of(&mut self, round: &Round, reader: &RequestReader, requests: impl Iterator<Item = usize>) -> Vec<(Part, Forwarded)> {
-        let (mut jobs, user) = (Vec::<(Part, Forwarded)>::new(), self.access.user());
+        let (mut jobs, user) = (Vec::<(Part, Forwarded)>::new(), self.dispatcher.access.user());
         // A leader finds the volume by the job's number.
-        let volume = self.selected.as_ref().map_or(0, |selected| selected.database.volume);
+        let volume = self.dispatcher.selected.as_ref().map_or(0, |selected| selected.database.volume);
         for at in requests.filter(|at| round.planned[*at].1 != REDIRECTED) {
             let ((row, partition), args) = (round.planned[at], reader.args_ahead(&round.ahead, at));
             let index = jobs.iter().position(|(known, _)| known.partition == partition).unwrap_or_else(|| {
                 let count = round.planned[at..].iter().filter(|(_, other)| *other == partition).count();
                 let program = Program::with_capacity(count, count * args.len(), (count * args.span_bytes()).min(BYTES_MAX));
-                jobs.push((Part { partition, volume }, Forwarded { program, rows: Vec::with_capacity(count), ..self.responder.job() }));
+                jobs.push((
+                    Part { partition, volume },
+                    Forwarded { program, rows: Vec::with_capacity(count), ..self.dispatcher.responder.job() },
+                ));
                 jobs.len() - 1
             });
             jobs[index].1.push(row, args, user);
-            if !self.access.has_databases_elsewhere {
+            if !self.dispatcher.access.has_databases_elsewhere {
                 let core = self.redis.databases.core_of_partition(partition);
-                self.runner().note_use(Some(core), &args[1]);
+                self.dispatcher.runner().note_use(Some(core), &args[1]);
             }
         }
         for (_, job) in &mut jobs {
@@ -272,8 +275,8 @@ impl Session {
         let (redis, mut shares, mut ns) = (self.redis.clone(), Vec::with_capacity(jobs.len()), 0);
         redis.profiler.settle(&self.client.meter);
         if let Some(lanes) = &redis.lanes {
-            let caller = self.responder.caller();
-            let departure = lanes.departure_of(&mut self.writer, jobs.iter().map(|(_, commands)| commands));
+            let caller = self.dispatcher.responder.caller();
+            let departure = lanes.departure_of(&mut self.dispatcher.writer, jobs.iter().map(|(_, commands)| commands));
             let send = |(part, commands): (Part, Forwarded)| {
                 let job = Job::new(commands, caller);
                 (part.partition, job.may_repeat(), lanes.send_at(departure, part.partition & !APART, Rc::new(job)))
@@ -282,21 +285,22 @@ impl Session {
             while !open.is_empty() {
                 if receives {
                     let bytes_max = self.read_ahead_bytes();
-                    Box::pin(either(first_over(&open), self.client.conn.take_in(&mut self.blocking.behind.bytes, bytes_max))).await;
+                    Box::pin(either(first_over(&open), self.client.conn.take_in(&mut self.dispatcher.blocking.behind.bytes, bytes_max)))
+                        .await;
                 }
                 // Replies are paid for as they arrive.
                 let (partition, may_repeat, sent) = open.swap_remove(first_over(&open).await);
                 if open.is_empty() {
-                    lanes.on_reply(&mut self.writer, departure, &sent);
+                    lanes.on_reply(&mut self.dispatcher.writer, departure, &sent);
                 }
                 let outcome = sent.outcome().await.inspect(|answered| ns += answered.shared_ns);
-                let replies = outcome.map(|answered| self.responder.take_answered(answered));
+                let replies = outcome.map(|answered| self.dispatcher.responder.take_answered(answered));
                 shares.push(self.new_share(partition, replies, may_repeat));
             }
         } else {
             shares.extend(jobs.iter().map(|(part, job)| Share::new(part.partition, Ok(Replies::default()), !job.writes)));
             // If the log has failed, each command finds that out by itself.
-            let is_settled = self.responder.settle_here().await.is_ok();
+            let is_settled = self.dispatcher.responder.settle_here().await.is_ok();
             for (part, replies) in if is_settled { Box::pin(redis.crossing.forward(jobs)).await } else { Vec::new() } {
                 let share = shares.iter_mut().find(|share| share.partition == part.partition).expect("it was asked");
                 *share = self.new_share(part.partition, Ok(replies.unwrap_or_default()), share.may_repeat);
@@ -323,19 +327,19 @@ impl Session {
     /// Sends the requests from `at` on again that their partition has left, once the client has room for more replies.
     async fn run_rest(&mut self, round: &Round, reader: &RequestReader, at: usize, wanted: usize) -> Share {
         let partition = round.planned[at].1;
-        self.responder.output.give();
+        self.dispatcher.responder.output.give();
         self.client.room().await;
-        let room = if wanted > 0 { self.responder.output.reserve(wanted).await } else { None };
-        if self.responder.output.end == Some(End::Done) || self.client.conn.closed.get() {
+        let room = if wanted > 0 { self.dispatcher.responder.output.reserve(wanted).await } else { None };
+        if self.dispatcher.responder.output.end == Some(End::Done) || self.client.conn.closed.get() {
             return self.new_share(partition, Err(Unanswered::Unknown), false);
         }
-        let end = if self.responder.asks_for_pieces(round.planned[at].0, wanted) { at + 1 } else { round.planned.len() };
+        let end = if self.dispatcher.responder.asks_for_pieces(round.planned[at].0, wanted) { at + 1 } else { round.planned.len() };
         let (_, commands) = self.jobs_of(round, reader, (at..end).filter(|at| round.planned[*at].1 == partition)).remove(0);
         self.redis.profiler.settle(&self.client.meter);
-        let mut job = Rc::new(Job::new(commands, self.responder.caller()));
-        let outcome = self.outcome_with(&mut job, Some(partition & !APART), room).await;
+        let mut job = Rc::new(Job::new(commands, self.dispatcher.responder.caller()));
+        let outcome = self.dispatcher.outcome_with(&mut job, Some(partition & !APART), room).await;
         self.client.meter.begin(self.redis.common.io.now());
-        let replies = outcome.map(|answered| self.responder.take_answered(answered));
+        let replies = outcome.map(|answered| self.dispatcher.responder.take_answered(answered));
         // The output pays for the first reply. Others may stay here for longer.
         let later = replies.as_ref().map_or(0, |replies| replies.bytes.len() - replies.ends.iter().find(|end| **end > 0).unwrap_or(&0));
         let lease = (later > CONNECTION_OUT_BYTES_FREE).then(|| self.redis.common.admit.account.charge(Stage::Reply, later));
@@ -346,7 +350,7 @@ impl Session {
     async fn run_left_over(&mut self, row: &'static CommandSpec, args: Args<'_>) {
         let steps = [step_of(row, args)];
         let number = self.client.about.borrow().database;
-        let mut runner = self.runner();
+        let mut runner = self.dispatcher.runner();
         if runner.output.end_or_give().await.is_some() {
             return;
         }

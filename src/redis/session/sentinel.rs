@@ -2,7 +2,7 @@
 //!
 //! Whoever may log in at the Redis port may ask and subscribe here, whatever the user's rules. `SENTINEL FAILOVER` needs `+failover`.
 
-use super::Session;
+use super::dispatch::Dispatcher;
 use super::output::End;
 use super::responder::SessionError;
 use crate::sentinel::answers::Sentinel;
@@ -35,16 +35,16 @@ fn is_for_subscribers(what: Server) -> bool {
     matches!(what, Server::Subscribe | Server::Psubscribe | Server::Unsubscribe | Server::Punsubscribe | Server::Ping | Server::Quit)
 }
 
-impl Session {
+impl Dispatcher {
     /// Answers any request of such a client.
-    pub(super) async fn answer_as_sentinel(&mut self, args: Args<'_>) {
+    pub(super) async fn answer_as_sentinel(&mut self, row: Option<&'static CommandSpec>, args: Args<'_>) {
         // No answer makes every library try the next Sentinel. Lettuce does so only if its handshake fails.
         let is_for_operators = args.is(0, "info") || args.is(0, "sentinel") && args.is(1, "ckquorum");
         if !is_for_operators && !Sentinel::new(&self.redis, &self.client).has_master() {
             self.responder.output.end = Some(End::Done);
             return;
         }
-        let known = self.pipeline.last_row.and_then(|row| Some((row, offered(row, args)?)));
+        let known = row.and_then(|row| Some((row, offered(row, args)?)));
         if known.is_none() && !args.is(0, "sentinel") {
             return self.refuse_unknown(args);
         }

@@ -1,5 +1,5 @@
 //! Runs the jobs of a lane in batches, by the ways that the clients of the Redis port use: `Crossing::forward` on a single node, and
-//! `redis::jobs` in a cluster. On a single node, a job that its partition hands back runs apart, in a session.
+//! `redis::jobs` in a cluster. On a single node, a job that its partition hands back runs apart, through a dispatcher.
 
 use super::queue::{Job, Lane};
 use super::translate::{Shape, frames_of};
@@ -22,7 +22,7 @@ use ringkv_redis::calls::replicas::{Confirmation, TOO_FEW_REPLICAS, Wanted};
 use ringkv_redis::jobs::lanes::Sent;
 use ringkv_redis::jobs::{self, Caller, Unanswered};
 use ringkv_redis::nearest;
-use ringkv_redis::session::call::{run_apart, run_in_session};
+use ringkv_redis::session::call::{dispatch_call, run_apart};
 use ringkv_redis::session::gate::{GROWTH, allowance};
 use ringkv_runtime::flow::account::Stage;
 use ringkv_runtime::refusals::Reason;
@@ -89,7 +89,7 @@ impl Worker {
                 batch = next;
             }
             match self.watcher().filter(|_| self.lane.is_nearest) {
-                _ if self.needs_session(&batch[0]) => Box::pin(self.run_in_session(batch)).await,
+                _ if self.needs_dispatcher(&batch[0]) => Box::pin(self.dispatch_call(batch)).await,
                 Some(watcher) => Box::pin(self.read_nearest(watcher, batch)).await,
                 None => self.run_at_leader(batch).await,
             }
@@ -111,8 +111,8 @@ impl Worker {
         self.shard.cluster.as_ref()?.watcher.as_ref()
     }
 
-    /// Whether a call to a database runs in a session on this core. Only that waits for the end of a pause, and feeds monitors.
-    fn needs_session(&self, job: &Job) -> bool {
+    /// Whether a call to a database passes a dispatcher on this core. Only that waits for the end of a pause, and feeds monitors.
+    fn needs_dispatcher(&self, job: &Job) -> bool {
         job.shape == Shape::Database && (job.is_apart || self.shard.redis.is_paused_or_monitored())
     }
 
@@ -127,7 +127,7 @@ impl Worker {
             let (first, mut bytes) = (jobs.front()?, 0);
             let joins = |job: &&Job| {
                 bytes += job.commands.words.args().span_bytes();
-                !job.is_apart && job.wanted == 0 && !self.needs_session(job) && job.user == first.user && bytes <= ROUND_BYTES_MAX / 2
+                !job.is_apart && job.wanted == 0 && !self.needs_dispatcher(job) && job.user == first.user && bytes <= ROUND_BYTES_MAX / 2
             };
             let count = jobs.iter().take(BATCH_JOBS_MAX).take_while(joins).count().max(1);
             Some(jobs.drain(..count).collect())
@@ -219,12 +219,12 @@ impl Worker {
     }
 
     /// The lane goes on when the call has its answer, or blocks.
-    async fn run_in_session(&self, mut batch: Vec<Job>) {
+    async fn dispatch_call(&self, mut batch: Vec<Job>) {
         batch[0].room.take();
         let Job { ticket, commands, user, deadline, terms, position, _bytes: bytes, .. } = batch.remove(0);
         let call = calls::Job::new(ticket, (self.lane.volume, user), commands.words, deadline, terms, bytes);
         let has_ended = || position.as_ref().is_some_and(|position| position.order.has_ended.get());
-        self.await_batch(&[], run_in_session(&self.shard.redis, self.lane.connection, call, &has_ended), || false).await;
+        self.await_batch(&[], dispatch_call(&self.shard.redis, self.lane.connection, call, &has_ended), || false).await;
         self.shard.common.admit.end();
     }
 
@@ -255,7 +255,7 @@ impl Worker {
     async fn answer_all(&self, batch: Vec<Job>, replies: &Replies) -> Vec<Job> {
         let (mut rows, mut left, mut confirming) = (0, Vec::new(), None);
         for job in batch {
-            // A session of a single node gives one reply, also for a transaction.
+            // A dispatcher of a single node gives one reply, also for a transaction.
             rows += if self.watcher().is_some() { job.commands.rows() } else { 1 };
             match replies.get(rows - 1) {
                 None => left.push(job),

@@ -37,7 +37,7 @@ pub(super) struct Job {
     pub terms: Terms,
     /// The node's own requests have none.
     pub position: Option<Position<Lane>>,
-    /// It needs a session of its own.
+    /// It runs by itself, and may need a dispatcher.
     pub is_apart: bool,
     /// It is a read at level `one`, and has not been to the leader yet.
     pub may_go_back: bool,
