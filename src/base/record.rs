@@ -59,6 +59,8 @@ pub struct Version(pub u128);
 const TERM_BITS: u32 = 20;
 const SEQ_BITS: u32 = 28;
 const MOVED_BIT: u32 = TERM_BITS + SEQ_BITS - 1;
+/// The term of a put in a linked namespace is this, plus the number of its region.
+const REGION_TERM: u32 = 1 << 18;
 const _: () = assert!(64 + 16 + TERM_BITS + SEQ_BITS == 128);
 
 /// A put keeps the lead of its clock over the wall clock if it is longer than this. Shorter leads are ordinary: clocks of nodes differ.
@@ -95,8 +97,28 @@ impl Version {
     /// When a put with this version began, in milliseconds since 1970: a time to live counts from here.
     pub fn begun_ms(self) -> WallMs {
         let (shift, lead) = (self.seq() >> LEAD_BITS, u64::from(self.seq()) & ((1 << LEAD_BITS) - 1));
-        let lead_ms = if self.term() == 0 { lead << shift } else { 0 };
+        let lead_ms = if self.is_of_put() { lead << shift } else { 0 };
         hlc_ms(self.hlc()).saturating_sub(lead_ms)
+    }
+
+    /// The same put's version in this region. Writers of two regions may have the same number, so their versions differ by this.
+    #[inline]
+    #[must_use]
+    pub fn in_region(self, region: u16) -> Version {
+        let term = if region == 0 { 0 } else { REGION_TERM | u32::from(region) };
+        Version(self.0 & !(((1 << TERM_BITS) - 1) << SEQ_BITS) | u128::from(term) << SEQ_BITS)
+    }
+
+    /// The region of a put. It is 0 in a namespace that was never linked, and in the region that began the link.
+    #[inline]
+    pub fn region(self) -> u16 {
+        if self.term() >> u16::BITS == REGION_TERM >> u16::BITS { self.term() as u16 } else { 0 }
+    }
+
+    /// Whether a put in some region can have this version.
+    #[inline]
+    pub fn is_of_put(self) -> bool {
+        self.term() == 0 || self.region() != 0
     }
 
     /// A read-modify-write's version: the clock and writer of what it read, and the leader's term and next seq.
@@ -351,6 +373,17 @@ mod tests {
             let moved = Version::put(7, u16::MAX).moved_from(first);
             assert_eq!((moved.hlc(), moved.first_hlc(), Version::put_at(first, u16::MAX, 1).first_hlc()), (7, first, first));
         }
+    }
+
+    #[test]
+    fn a_region_changes_only_the_order_of_equal_versions() {
+        let put = Version::put_at(1_800_000_900_000 << 16, 3, 1_800_000_000_000);
+        for region in [0, 1, 2, u16::MAX] {
+            let ours = put.in_region(7).in_region(region);
+            assert_eq!((ours.region(), ours.hlc(), ours.writer(), ours.begun_ms()), (region, put.hlc(), 3, 1_800_000_000_000));
+            assert!(ours.is_of_put() && (ours == put) == (region == 0) && ours < Version::put(put.hlc(), 4));
+        }
+        assert!(!Version::rmw(put, 2, 7).is_of_put() && !put.moved_from(5).is_of_put());
     }
 
     #[test]

@@ -47,7 +47,7 @@ impl Replicas<'_> {
     /// What `level` needs of each group. A read at ONE promises nothing about later reads, so it needs no pending owner; unless the one
     /// is all there are, and so a quorum.
     pub(crate) fn need(&self, level: Level, access: Access) -> Need {
-        let of = |group: &[u16]| match level {
+        let of = |group: &[u16]| match level.local() {
             Level::One => 1,
             Level::Quorum => majority(group.len()),
             Level::All => group.len(),

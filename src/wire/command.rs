@@ -72,6 +72,20 @@ pub enum Level {
     Exactly(u8),
 }
 
+impl Level {
+    /// For writes: a quorum in this region, and one in every linked region. Without links, and for reads, it is [`Level::Quorum`].
+    ///
+    /// It is a constant, because programs match on all variants. No number of replicas is as high as its count.
+    pub const EACH_QUORUM: Level = Level::Exactly(13);
+
+    /// What the level asks of the region that takes the request.
+    #[inline]
+    #[must_use]
+    pub fn local(self) -> Level {
+        if self == Level::EACH_QUORUM { Level::Quorum } else { self }
+    }
+}
+
 /// The levels that a request names: R and W. `None` takes the namespace's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LevelsAsked {
@@ -95,15 +109,16 @@ impl LevelsAsked {
 impl std::str::FromStr for LevelsAsked {
     type Err = String;
 
-    /// As people write it: `one`, `quorum`, `all`, a number of replicas, or two of these for reading and writing, as in `one,all`.
+    /// As people write it: `one`, `quorum`, `all`, `each_quorum`, a number, or two of these for reading and writing, as in `one,all`.
     fn from_str(text: &str) -> Result<LevelsAsked, String> {
         let level = |word: &str| match word {
             "one" | "1" => Ok(Level::One),
             "quorum" => Ok(Level::Quorum),
             "all" => Ok(Level::All),
+            "each_quorum" | "each-quorum" => Ok(Level::EACH_QUORUM),
             number => match number.parse() {
                 Ok(count) if (2..=limits::RF_MAX).contains(&usize::from(count)) => Ok(Level::Exactly(count)),
-                _ => Err(format!("a level is one, quorum, all or a number of replicas up to {}, and `{word}` is none", limits::RF_MAX)),
+                _ => Err(format!("a level is one, quorum, all, each_quorum or a number up to {}, and `{word}` is none", limits::RF_MAX)),
             },
         };
         match text.split_once(',') {
@@ -120,6 +135,7 @@ impl fmt::Display for LevelsAsked {
             Some(Level::One) => f.write_str("one"),
             Some(Level::Quorum) | None => f.write_str("quorum"),
             Some(Level::All) => f.write_str("all"),
+            Some(Level::EACH_QUORUM) => f.write_str("each_quorum"),
             Some(Level::Exactly(count)) => write!(f, "{count}"),
         };
         level(self.read, f)?;

@@ -655,7 +655,7 @@ impl From<&Request<'_>> for Form {
     }
 }
 
-/// Where the levels lie in a request's flags: 0 none, 1 to `RF_MAX` so many, 14 quorum, 15 all.
+/// Where the levels lie in a request's flags: 0 none, 1 to `RF_MAX` so many, 13 each quorum, 14 quorum, 15 all.
 const READ_LEVEL_SHIFT: u32 = 4;
 const WRITE_LEVEL_SHIFT: u32 = 8;
 /// Where a namespace's number of replicas does; 0 is the usual one.
@@ -710,7 +710,7 @@ pub fn levels_of(flags: u16) -> Result<LevelsAsked, WireError> {
         1 => Ok(Some(Level::One)),
         LEVEL_QUORUM => Ok(Some(Level::Quorum)),
         LEVEL_ALL => Ok(Some(Level::All)),
-        count if usize::from(count) <= RF_MAX => Ok(Some(Level::Exactly(count as u8))),
+        count if usize::from(count) <= RF_MAX || count == LEVEL_QUORUM - 1 => Ok(Some(Level::Exactly(count as u8))),
         _ => Err(bad("a level of more replicas than there may be")),
     };
     Ok(LevelsAsked { read: level(READ_LEVEL_SHIFT)?, write: level(WRITE_LEVEL_SHIFT)? })

@@ -112,7 +112,7 @@ impl Merging {
                 cluster.why_not_stamp().map_or(Ok(()), Err)?;
                 cluster.roster(work.key.namespace, work.key.token).lacks_writers(level, |node| cluster.is_alive(node))
             }
-            (None, Level::Exactly(need @ 2..)) => Some((need.into(), 1)),
+            (None, Level::Exactly(need @ 2..)) if level != Level::EACH_QUORUM => Some((need.into(), 1)),
             (None, _) => None,
         };
         lacking.map_or(Ok(()), |lacking| Err(Failure::unavailable(lacking)))?;

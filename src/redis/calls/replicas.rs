@@ -26,7 +26,7 @@ impl Wanted {
     /// # Errors
     /// Too few replicas of a group are alive: how many are needed, and how many there are.
     pub fn of(redis: &Redis, level: Level, groups: impl FnOnce() -> Vec<GroupId>) -> Result<Wanted, (u16, u16)> {
-        let mut wanted = Wanted::default();
+        let (mut wanted, level) = (Wanted::default(), level.local());
         let first = match (level, redis.first_watcher()) {
             (Level::Exactly(count @ 2..), None) => return Err((count.into(), 1)),
             (Level::One | Level::Quorum, _) | (_, None) => return Ok(wanted),

@@ -262,7 +262,7 @@ impl Shard {
             Access::Write => write,
             _ => None,
         };
-        match level {
+        match level.map(Level::local) {
             Some(Level::Exactly(count)) if count > 1 => Some(u16::from(count)),
             _ => None,
         }

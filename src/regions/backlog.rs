@@ -1,0 +1,378 @@
+//! Rules S3 and S5: what one core owes to the sinks of its namespaces.
+//!
+//! Each sink has a *lane* for each vnode. A lane has a queue of cells, and *marks* that stand for cells which only the tables have. Each
+//! debt has a number, so a *barrier* is the last number at some moment. A mark has the number of the oldest debt that it stands for.
+//!
+//! Call `set_lanes` when sinks or owners change, and `owe` for each stored cell. A reader's turn is `confirm`, `scans`, and `take`.
+
+use crate::Planted;
+use crate::cell::Cell;
+use crate::ties::SinkKind;
+use crate::wire::Bytes;
+use crate::words::{Claim, Parcel, Standing, Take};
+use ringkv_base::record::{Body, NamespaceId, Version};
+use ringkv_base::time::{HLC_COUNTER_BITS, WallMs};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+
+/// The memory of a debt beside its cell.
+const DEBT_BYTES: usize = 96;
+
+struct Debt {
+    number: u64,
+    stored_ms: WallMs,
+    /// The log record that must be durable before the cell leaves.
+    seq: u64,
+    version: Version,
+    is_tombstone: bool,
+    cell: Rc<[u8]>,
+}
+
+/// An amount of debts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Owed {
+    pub bytes: u64,
+    pub tombstones: u64,
+    /// Vnodes that must be scanned. The other two do not include what a scan after a start or a move will find.
+    pub scans: u64,
+}
+
+/// All cells from a version on are owed.
+#[derive(Clone, Copy)]
+struct Mark {
+    version: Version,
+    number: u64,
+    stored_ms: WallMs,
+    owed: Owed,
+}
+
+impl Mark {
+    /// It lies before every barrier.
+    fn of_all_from(version: Version) -> Mark {
+        Mark { version, number: 0, stored_ms: 0, owed: Owed::default() }
+    }
+}
+
+struct Scan {
+    mark: Mark,
+    /// Names the next page, so that a late confirmation of an earlier one does nothing.
+    page: u64,
+    after: Option<Bytes>,
+    newest_ms: WallMs,
+}
+
+/// The next page of a scan.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScanStep {
+    pub vnode: u32,
+    pub page: u64,
+    pub from: Version,
+    pub after: Option<Bytes>,
+}
+
+#[derive(Default)]
+struct Lane {
+    /// How many owners the vnode has.
+    owners: usize,
+    queue: VecDeque<Debt>,
+    scan: Option<Scan>,
+    /// A scan under way may have passed these cells, so they get the next one.
+    waiting: Option<Mark>,
+    exact_ms: WallMs,
+}
+
+impl Lane {
+    fn add_mark(&mut self, new: Mark) {
+        self.waiting = Some(self.waiting.map_or(new, |old| Mark {
+            version: old.version.min(new.version),
+            number: old.number.min(new.number),
+            stored_ms: old.stored_ms.min(new.stored_ms),
+            owed: Owed { bytes: old.owed.bytes + new.owed.bytes, tombstones: old.owed.tombstones + new.owed.tombstones, scans: 0 },
+        }));
+    }
+
+    fn marks(&self) -> impl Iterator<Item = &Mark> {
+        self.scan.iter().map(|scan| &scan.mark).chain(&self.waiting)
+    }
+
+    /// The number and the time of the oldest debt, if the first `taken` cells of the queue are confirmed.
+    fn oldest(&self, taken: usize) -> Option<(u64, WallMs)> {
+        let queued = self.queue.get(taken).map(|debt| (debt.number, debt.stored_ms));
+        self.marks().map(|mark| (mark.number, mark.stored_ms)).chain(queued).min()
+    }
+
+    fn queued_bytes(&self) -> usize {
+        self.queue.iter().map(|debt| DEBT_BYTES + debt.cell.len()).sum()
+    }
+
+    /// Turns the queue into a mark, and returns the bytes that this frees.
+    fn spill(&mut self, planted: Option<Planted>, now_ms: WallMs) -> usize {
+        let bytes = self.queued_bytes();
+        for Debt { number, stored_ms, mut version, is_tombstone, cell, .. } in std::mem::take(&mut self.queue) {
+            if planted == Some(Planted::OverflowFromNow) {
+                version = Version::put(now_ms << HLC_COUNTER_BITS, 0);
+            }
+            let owed = Owed { bytes: cell.len() as u64, tombstones: is_tombstone.into(), scans: 0 };
+            self.add_mark(Mark { version, number, stored_ms, owed });
+        }
+        bytes
+    }
+}
+
+struct Account {
+    namespace: NamespaceId,
+    sink: u64,
+    kind: SinkKind,
+    lanes: BTreeMap<u32, Lane>,
+    /// The lanes that have cells in their queues, and those that have marks.
+    queued: BTreeSet<u32>,
+    marked: BTreeSet<u32>,
+    /// A full batch has ended before this vnode, so the next one begins there.
+    turn: u32,
+    bytes: usize,
+}
+
+impl Account {
+    fn spill(&mut self, is_due: impl Fn(&Lane) -> bool, planted: Option<Planted>, now_ms: WallMs) {
+        for vnode in self.queued.clone() {
+            if let Some(lane) = self.lanes.get_mut(&vnode).filter(|lane| is_due(lane)) {
+                self.bytes -= lane.spill(planted, now_ms);
+                self.queued.remove(&vnode);
+                self.marked.insert(vnode);
+            }
+        }
+    }
+}
+
+/// The cells of the queues for one batch.
+#[derive(Debug, Default)]
+pub struct Taken {
+    /// Their fences are not filled in.
+    pub parcels: Vec<Parcel>,
+    pub standings: Vec<Standing>,
+    pub time_ms: WallMs,
+    pub seq: u64,
+    pub bytes: usize,
+    pub is_full: bool,
+}
+
+/// See the module.
+pub struct Backlog {
+    accounts: Vec<Account>,
+    bytes_max: usize,
+    last: u64,
+    /// It never goes back, so the times in a queue are in order.
+    clock_ms: WallMs,
+    scratch: Vec<u8>,
+    planted: Option<Planted>,
+}
+
+impl Backlog {
+    pub fn new(bytes_max: usize, planted: Option<Planted>) -> Backlog {
+        Backlog { accounts: Vec::new(), bytes_max, last: 0, clock_ms: 0, scratch: Vec::new(), planted }
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.accounts.is_empty()
+    }
+
+    /// A barrier behind all debts so far.
+    pub fn barrier(&self) -> u64 {
+        self.last
+    }
+
+    pub fn retain_namespaces(&mut self, is_kept: impl Fn(NamespaceId) -> bool) {
+        self.accounts.retain(|account| is_kept(account.namespace));
+    }
+
+    /// Sets the sinks of a namespace, and the vnodes that this core owns, each with its number of owners. A new lane owes all from
+    /// `mark(sink, vnode)` on. So does one whose number of owners has changed, because its replica now stands for others.
+    pub fn set_lanes(
+        &mut self,
+        namespace: NamespaceId,
+        sinks: &[(u64, SinkKind)],
+        vnodes: &[(u32, usize)],
+        mark: impl Fn(u64, u32) -> Option<Version>,
+    ) {
+        self.accounts.retain(|account| account.namespace != namespace || sinks.contains(&(account.sink, account.kind)));
+        for &(sink, kind) in sinks {
+            if self.account(namespace, sink).is_none() {
+                let (lanes, queued, marked) = Default::default();
+                self.accounts.push(Account { namespace, sink, kind, lanes, queued, marked, turn: 0, bytes: 0 });
+            }
+            let account = self.account(namespace, sink).expect("just added");
+            let mut before = std::mem::take(&mut account.lanes);
+            for &(vnode, owners) in vnodes {
+                let lane = account.lanes.entry(vnode).or_insert(before.remove(&vnode).unwrap_or_default());
+                if std::mem::replace(&mut lane.owners, owners) != owners
+                    && let Some(version) = mark(sink, vnode)
+                {
+                    lane.add_mark(Mark::of_all_from(version));
+                    account.marked.insert(vnode);
+                }
+            }
+            for (vnode, gone) in before {
+                account.bytes -= gone.queued_bytes();
+                account.queued.remove(&vnode);
+                account.marked.remove(&vnode);
+            }
+        }
+    }
+
+    fn account(&mut self, namespace: NamespaceId, sink: u64) -> Option<&mut Account> {
+        self.accounts.iter_mut().find(|account| (account.namespace, account.sink) == (namespace, sink))
+    }
+
+    fn read_clock(&mut self, now_ms: WallMs) -> WallMs {
+        self.clock_ms = self.clock_ms.max(now_ms);
+        self.clock_ms
+    }
+
+    /// Rule S3: a cell was stored as log record `seq`.
+    pub fn owe(&mut self, (namespace, vnode): (NamespaceId, u32), cell: &Cell<'_>, seq: u64, now_ms: WallMs) {
+        let (stored_ms, mut encoded) = (self.read_clock(now_ms), None::<Rc<[u8]>>);
+        let (version, is_tombstone) = (cell.record.newest(), cell.record.body == Body::Tombstone);
+        self.last += 1;
+        for account in self.accounts.iter_mut().filter(|account| account.namespace == namespace) {
+            let Some(lane) = account.lanes.get_mut(&vnode) else { continue };
+            let cell = encoded.get_or_insert_with(|| {
+                self.scratch.clear();
+                cell.put(&mut self.scratch);
+                self.scratch[..].into()
+            });
+            if lane.queue.is_empty() {
+                account.queued.insert(vnode);
+            }
+            account.bytes += DEBT_BYTES + cell.len();
+            lane.queue.push_back(Debt { number: self.last, stored_ms, seq, version, is_tombstone, cell: cell.clone() });
+        }
+        self.scratch.shrink_to(1 << 16);
+        while self.accounts.iter().map(|account| account.bytes).sum::<usize>() > self.bytes_max {
+            let largest = self.accounts.iter_mut().max_by_key(|account| account.bytes).expect("it has bytes");
+            largest.spill(|_| true, self.planted, now_ms);
+        }
+    }
+
+    /// Cells of a vnode were stored in bulk. All from `mark(sink)` on are owed.
+    pub fn owe_all(&mut self, (namespace, vnode): (NamespaceId, u32), mark: impl Fn(u64) -> Version) {
+        for account in self.accounts.iter_mut().filter(|account| account.namespace == namespace) {
+            if let Some(lane) = account.lanes.get_mut(&vnode) {
+                lane.add_mark(Mark::of_all_from(mark(account.sink)));
+                account.marked.insert(vnode);
+            }
+        }
+    }
+
+    /// A region needs only the newest cell of a key. So its queues become marks when they have waited since `stale_ms`.
+    pub fn spill_stale(&mut self, stale_ms: WallMs, now_ms: WallMs) {
+        for account in self.accounts.iter_mut().filter(|account| account.kind == SinkKind::Region) {
+            account.spill(|lane| lane.queue.front().is_some_and(|debt| debt.stored_ms <= stale_ms), self.planted, now_ms);
+        }
+    }
+
+    /// The sink has these parcels.
+    pub fn confirm(&mut self, namespace: NamespaceId, sink: u64, claims: &[Claim]) {
+        self.last += 1;
+        let (next_page, is_exact) = (self.last, self.planted == Some(Planted::ScanCountsAsHistory));
+        let Some(account) = self.account(namespace, sink) else { return };
+        for claim in claims {
+            let Some(lane) = account.lanes.get_mut(&claim.vnode) else { continue };
+            while lane.queue.front().is_some_and(|debt| debt.number <= claim.upto) {
+                account.bytes -= lane.queue.pop_front().map_or(0, |debt| DEBT_BYTES + debt.cell.len());
+            }
+            if lane.queue.is_empty() && account.queued.remove(&claim.vnode) {
+                lane.queue.shrink_to(4);
+            }
+            let Some(scan) = lane.scan.take_if(|scan| scan.page == claim.page) else { continue };
+            let newest_ms = scan.newest_ms.max(claim.newest_ms);
+            if claim.next.is_some() {
+                lane.scan = Some(Scan { page: next_page, after: claim.next.clone(), newest_ms, ..scan });
+                continue;
+            }
+            lane.exact_ms = if is_exact { 0 } else { lane.exact_ms.max(newest_ms) };
+            if lane.waiting.is_none() {
+                account.marked.remove(&claim.vnode);
+            }
+        }
+    }
+
+    /// The next pages of at most `count` scans.
+    pub fn scans(&mut self, take: &Take, count: usize) -> Vec<ScanStep> {
+        self.last += 1;
+        let page = self.last;
+        let Some(Account { marked, lanes, .. }) = self.account(take.namespace, take.sink) else { return Vec::new() };
+        let step = |&vnode: &u32| {
+            let lane = lanes.get_mut(&vnode)?;
+            if lane.scan.is_none() {
+                lane.scan = Some(Scan { mark: lane.waiting.take()?, page, after: None, newest_ms: 0 });
+            }
+            lane.scan.as_ref().map(|scan| ScanStep { vnode, page: scan.page, from: scan.mark.version, after: scan.after.clone() })
+        };
+        marked.iter().filter(|vnode| is_wanted(take, **vnode)).take(count).filter_map(step).collect()
+    }
+
+    /// The oldest cells of the queues, and where the lanes will stand once the sink has them. `None`: there is no such sink.
+    pub fn take(&mut self, take: &Take, now_ms: WallMs) -> Option<Taken> {
+        let mut taken = Taken { time_ms: self.read_clock(now_ms), ..Taken::default() };
+        let account = self.account(take.namespace, take.sink)?;
+        let (turn, mut counts) = (account.turn, BTreeMap::new());
+        for &vnode in account.queued.range(turn..).chain(account.queued.range(..turn)).filter(|vnode| is_wanted(take, **vnode)) {
+            let mut parcel = Parcel { claim: Claim { vnode, ..Claim::default() }, ..Parcel::default() };
+            for debt in &account.lanes[&vnode].queue {
+                taken.is_full = taken.bytes > 0 && taken.bytes + debt.cell.len() > take.bytes_max as usize;
+                if taken.is_full {
+                    break;
+                }
+                parcel.cells.0.extend_from_slice(&debt.cell);
+                (parcel.claim.upto, taken.seq, taken.bytes) = (debt.number, taken.seq.max(debt.seq), taken.bytes + debt.cell.len());
+                *counts.entry(vnode).or_insert(0) += 1;
+            }
+            account.turn = vnode + u32::from(parcel.claim.upto > 0);
+            taken.parcels.extend((parcel.claim.upto > 0).then_some(parcel));
+            if taken.is_full {
+                break;
+            }
+        }
+        let wants_exact = account.kind == SinkKind::Archive;
+        let listed = if wants_exact { Vec::from_iter(account.lanes.keys()) } else { account.queued.union(&account.marked).collect() };
+        for &vnode in listed.into_iter().filter(|vnode| take.part.has(**vnode)) {
+            let lane = &account.lanes[&vnode];
+            let (oldest, exact_ms) = (lane.oldest(counts.get(&vnode).copied().unwrap_or(0)), if wants_exact { lane.exact_ms } else { 0 });
+            if oldest.is_some() || exact_ms > 0 {
+                taken.standings.push(Standing { vnode, passed_ms: oldest.map_or(taken.time_ms, |(_, ms)| ms), exact_ms });
+            }
+        }
+        Some(taken)
+    }
+
+    fn lanes_of(&self, (namespace, vnode): (NamespaceId, u32), kind: Option<SinkKind>) -> impl Iterator<Item = Option<&Lane>> {
+        let is_meant = move |account: &&Account| account.namespace == namespace && kind.is_none_or(|kind| kind == account.kind);
+        self.accounts.iter().filter(is_meant).map(move |account| account.lanes.get(&vnode))
+    }
+
+    /// Whether this replica owns the vnode, and has passed a barrier for all sinks, or for those of one kind.
+    pub fn has_passed(&self, pair: (NamespaceId, u32), barrier: u64, kind: Option<SinkKind>) -> bool {
+        self.lanes_of(pair, kind).all(|lane| lane.is_some_and(|lane| lane.oldest(0).is_none_or(|(number, _)| number > barrier)))
+    }
+
+    /// All sinks have what this replica stored of a vnode before this time.
+    pub fn passed_ms(&self, pair: (NamespaceId, u32)) -> WallMs {
+        self.lanes_of(pair, None).filter_map(|lane| Some(lane?.oldest(0)?.1)).min().unwrap_or(WallMs::MAX)
+    }
+
+    pub fn owed(&self, namespace: NamespaceId, sink: u64) -> Owed {
+        let mut owed = Owed::default();
+        for account in self.accounts.iter().filter(|account| (account.namespace, account.sink) == (namespace, sink)) {
+            (owed.bytes, owed.scans) = (account.bytes as u64, account.marked.len() as u64);
+            for mark in account.marked.iter().flat_map(|vnode| account.lanes[vnode].marks()) {
+                (owed.bytes, owed.tombstones) = (owed.bytes + mark.owed.bytes, owed.tombstones + mark.owed.tombstones);
+            }
+        }
+        owed
+    }
+}
+
+fn is_wanted(take: &Take, vnode: u32) -> bool {
+    take.part.has(vnode) && take.skipped.binary_search(&vnode).is_err()
+}

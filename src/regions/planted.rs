@@ -1,0 +1,58 @@
+//! Bugs that `ringkv sim --regions` must find. They reach nodes only through `Io::planted`, so a serving node has none.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Planted {
+    VersionWithoutRegion,
+    ClockNotRaised,
+    OnlyFirstReplicaOwes,
+    NoRelay,
+    ConfirmedByOne,
+    OverflowFromNow,
+    RestartOwesNothing,
+    NewOwnerOwesNothing,
+    ResolvedByOne,
+    FloorWithoutRegions,
+    RefusalConfirms,
+    ShippedPassesFence,
+    FenceUsedTwice,
+    ComparesBeforeDrained,
+    TidiesAboveFloor,
+    ScanCountsAsHistory,
+    EachQuorumDoesNotWait,
+}
+
+impl Planted {
+    /// Each with its name in docs/internals/regions.md.
+    pub const NAMED: [(Planted, &str); 17] = [
+        (Planted::VersionWithoutRegion, "version_without_region"),
+        (Planted::ClockNotRaised, "clock_not_raised"),
+        (Planted::OnlyFirstReplicaOwes, "only_first_replica_owes"),
+        (Planted::NoRelay, "no_relay"),
+        (Planted::ConfirmedByOne, "confirmed_by_one"),
+        (Planted::OverflowFromNow, "overflow_from_now"),
+        (Planted::RestartOwesNothing, "restart_owes_nothing"),
+        (Planted::NewOwnerOwesNothing, "new_owner_owes_nothing"),
+        (Planted::ResolvedByOne, "resolved_by_one"),
+        (Planted::FloorWithoutRegions, "floor_without_regions"),
+        (Planted::RefusalConfirms, "refusal_confirms"),
+        (Planted::ShippedPassesFence, "shipped_passes_fence"),
+        (Planted::FenceUsedTwice, "fence_used_twice"),
+        (Planted::ComparesBeforeDrained, "compares_before_drained"),
+        (Planted::TidiesAboveFloor, "tidies_above_floor"),
+        (Planted::ScanCountsAsHistory, "scan_counts_as_history"),
+        (Planted::EachQuorumDoesNotWait, "each_quorum_does_not_wait"),
+    ];
+
+    pub const ALL: [Planted; 17] = {
+        let (mut all, mut at) = ([Planted::NoRelay; 17], 0);
+        while at < all.len() {
+            all[at] = Planted::NAMED[at].0;
+            at += 1;
+        }
+        all
+    };
+
+    pub fn name(self) -> &'static str {
+        Planted::NAMED[self as usize].1
+    }
+}
