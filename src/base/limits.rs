@@ -26,6 +26,8 @@ pub const REMEDIES_VERSION: u16 = 6;
 pub const ALL_TYPES_VERSION: u16 = 6;
 /// The feed checks the anchors of consumers, and a base can go on in another cut.
 pub const ANCHORS_VERSION: u16 = 6;
+/// From this version on, quorum namespaces may have regions, archives and consumers.
+pub const REGIONS_VERSION: u16 = 6;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.

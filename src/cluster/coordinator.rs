@@ -194,6 +194,13 @@ pub struct Levels {
 }
 
 impl Levels {
+    /// What they ask of this region.
+    #[inline]
+    #[must_use]
+    pub fn local(self) -> Levels {
+        Levels { read: self.read.local(), write: self.write.local() }
+    }
+
     /// The same level for reads and writes.
     pub fn both(level: Level) -> Levels {
         Levels { read: level, write: level }

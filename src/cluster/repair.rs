@@ -31,7 +31,7 @@ pub(crate) mod tests;
 #[cfg(test)]
 pub(crate) mod world;
 
-use crate::repair::forget::{Session, is_rmw_on};
+use crate::repair::forget::Session;
 use crate::repair::merkle::{Digest, STEP_LOG2, Tree};
 use ringkv_base::limits::{LEAVES_LOG2_MAX, LEVEL_NODES_MAX};
 use ringkv_base::record::{Token, Version};
@@ -96,7 +96,7 @@ pub enum Outcome {
 /// what is at or below `up_to` has to be replaced by something newer everywhere: whoever holds nothing above it is given what is newer.
 fn lacks(theirs: Option<Digest>, absent: Version, ours: Digest, up_to: Version) -> Option<Version> {
     let theirs = theirs.unwrap_or_default();
-    let part = |theirs, ours| (ours > theirs && theirs <= up_to && (ours > absent || is_rmw_on(ours, theirs))).then_some(ours);
+    let part = |theirs, ours| (ours > theirs && theirs <= up_to && ours > absent).then_some(ours);
     let is_tie = ours.value == theirs.value && !ours.is_gone && theirs.is_gone && ours.value <= up_to && ours.value > Version::ZERO;
     let parts = [part(theirs.value, ours.value), part(theirs.expiry, ours.expiry), is_tie.then_some(ours.value)];
     parts.into_iter().flatten().min()

@@ -101,7 +101,7 @@ impl Three {
     /// One replica tidies what all have alike. The others do not hear of it yet.
     fn tidy(&mut self, at: usize) {
         let version = self.stamp();
-        let (mut rewrites, _) = tidy::plan(&self.states[at], 0, version, self.now_ms);
+        let (mut rewrites, _) = tidy::plan(&self.states[at], 0, version, self.now_ms, None);
         let is_same = |range: &_| self.states.iter().all(|state| state.sum(range) == self.states[at].sum(range));
         rewrites.retain(|rewrite| is_same(&rewrite.range) && is_same(&(0..=0)));
         for rewrite in rewrites {

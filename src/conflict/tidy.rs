@@ -7,7 +7,7 @@ use super::share::{Dot, Entry, Payload, RESET, Replaced};
 use super::state::{Expiry, ShareCell, Sort, State, WHOLE};
 use ringkv_base::limits::CLOCK_SKEW_MS_MAX;
 use ringkv_base::record::Version;
-use ringkv_base::time::WallMs;
+use ringkv_base::time::{WallMs, hlc_ms};
 use std::ops::RangeInclusive;
 
 /// Items that are looked at in one step, and about the bytes that it writes.
@@ -20,10 +20,23 @@ pub struct Rewrite {
     pub cells: Vec<ShareCell>,
 }
 
+/// Rule S9: what a region may tidy of a linked namespace. It cannot ask the other regions, but all have the shares up to its floor.
+#[derive(Clone, Copy)]
+pub struct Linked<'a> {
+    pub floor: Version,
+    /// Whether it rewrites the shares that this region has written.
+    pub tidies: &'a dyn Fn(u16) -> bool,
+}
+
 /// What can go from the items from a hash on, under `version`; and the hash to go on at.
-pub fn plan(state: &State, from: u64, version: Version, now_ms: WallMs) -> (Vec<Rewrite>, Option<u64>) {
+pub fn plan(state: &State, from: u64, version: Version, now_ms: WallMs, linked: Option<Linked<'_>>) -> (Vec<Rewrite>, Option<u64>) {
+    let is_settled = |range: &RangeInclusive<u64>| {
+        linked
+            .is_none_or(|linked| state.range(range).flat_map(|(_, packed)| &packed.shares).all(|(_, version, _)| *version <= linked.floor))
+    };
     // Expired by every clock.
-    let now_ms = now_ms.saturating_sub(2 * CLOCK_SKEW_MS_MAX);
+    let now_ms = linked.map_or(now_ms, |linked| now_ms.min(hlc_ms(linked.floor.hlc()))).saturating_sub(2 * CLOCK_SKEW_MS_MAX);
+    let is_deadline_settled = is_settled(&(0..=0));
     let Expiry { expired_ms, deadline_ms, older } = state.expiry(now_ms);
     let will_expire = deadline_ms != 0 || older.is_some();
     let (horizon, mut rewrites, mut bytes) = (Horizon { now_ms, expired_ms }, Vec::new(), 0);
@@ -35,7 +48,10 @@ pub fn plan(state: &State, from: u64, version: Version, now_ms: WallMs) -> (Vec<
         let is_idle = name.sort == Sort::Deadline && is_deadline_idle(state, horizon, will_expire);
         // Remove the winning deadline last; otherwise a losing one would take effect in between.
         let holding = item.entries().max_by_key(strength).filter(|_| is_idle && item.entries().count() > 1);
-        for (replica, _, share) in &item.shares {
+        let range = if is_idle { WHOLE } else { name.hash..=name.hash };
+        let may_rewrite = is_deadline_settled && is_settled(&range);
+        let is_ours = |version: &Version| may_rewrite && linked.is_none_or(|linked| (linked.tidies)(version.region()));
+        for (replica, _, share) in item.shares.iter().filter(|(_, version, _)| is_ours(version)) {
             let mut kept = item.kept(*replica, horizon);
             kept.entries.retain(|entry| !is_idle || Some(*entry) == holding);
             kept.replaced.retain(|replaced| is_needed(&item, replaced, state.floor()));
@@ -45,7 +61,7 @@ pub fn plan(state: &State, from: u64, version: Version, now_ms: WallMs) -> (Vec<
         }
         if !cells.is_empty() {
             bytes += cells.iter().map(|cell| cell.element.len() + cell.bytes.len()).sum::<usize>();
-            rewrites.push(Rewrite { range: if is_idle { WHOLE } else { name.hash..=name.hash }, cells });
+            rewrites.push(Rewrite { range, cells });
         }
     }
     (rewrites, None)

@@ -226,6 +226,8 @@ pub(super) struct Core {
     pub(super) clock: RefCell<HybridClock>,
     /// Namespaces that were ever written here, sorted.
     pub(super) namespaces: RefCell<Vec<NamespaceId>>,
+    /// Namespaces whose floors a lone node does not raise.
+    pub(super) unforgotten: RefCell<Vec<NamespaceId>>,
     pub(super) has_floors: Cell<bool>,
     pub(super) remnant_floors: RemnantFloors,
     pub(super) room: Room,

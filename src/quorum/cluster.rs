@@ -5,6 +5,7 @@
 
 use crate::metadata::reach::Reach;
 use crate::moves::takeovers::Moves;
+use crate::regions::Sinks;
 use crate::repair::forgetting::Forgetting;
 use crate::repair::hints::Handoff;
 use crate::repair::trees::Repair;
@@ -59,6 +60,7 @@ pub struct Cluster {
     pub repair: Repair,
     pub moves: Moves,
     pub forget: Forgetting,
+    pub(crate) sinks: Sinks,
     pub late: Option<Late>,
     /// The way to the replicas of the databases, and the first group's watcher. Simulated nodes for plain values have neither.
     pub peers: Option<Rc<Peers>>,
@@ -127,6 +129,7 @@ impl Cluster {
         Cluster {
             watcher: peers.as_ref().map(|peers| peers.watcher.clone()),
             requests: Requests::new(&common.io, seed),
+            sinks: Sinks::new(&common.io, seed, memory_bytes),
             common,
             me: plan.node,
             key: plan.key.clone(),

@@ -9,6 +9,7 @@ pub(crate) mod health;
 pub mod merging;
 mod metadata;
 pub(crate) mod moves;
+mod regions;
 pub(crate) mod repair;
 mod serving;
 pub mod status;

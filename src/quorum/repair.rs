@@ -112,6 +112,7 @@ impl Cluster {
                 pairs.extend(ours.map(|peer| Pair { namespace, vnode, peer }));
             }
         }
+        self.set_lanes(&ids);
         self.forget.set_pairs(&ids, &all);
         self.repair.trees.set_pairs(&self.engine, &ids, trees);
         self.repair.plan.borrow_mut().set_pairs(self.io.now(), &ids, pairs);
@@ -359,7 +360,9 @@ impl Cluster {
             self.fetch_topology(from);
         }
         let is_epoch = scope.vnode < topology.vnodes() && scope.epoch == topology.epoch_of(scope.vnode);
-        let is_fenced = session.is_none_or(|session| self.forget.serves(&self.engine, &scope, session));
+        let is_fenced = session.is_none_or(|session| {
+            self.forget.serves(&self.engine, &scope, session) && self.fits_ties((scope.namespace, scope.vnode), session.up_to)
+        });
         // A founder that has lost its disk knows of no founding (M3).
         let is_whole = is_epoch && topology.is_founded() && !self.engine.has_lost_in(scope.namespace, scope.vnode);
         let is_served = is_whole && is_fenced && head.deadline_ms > 0 && self.planted != Some(Planted::RepairOff);

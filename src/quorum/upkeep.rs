@@ -6,7 +6,7 @@ use crate::metadata::{announce, bridge, past};
 use crate::repair::{catch_up, forget};
 use crate::serving::peers;
 use crate::serving::replicate::serve_proven;
-use crate::{health, moves, repair};
+use crate::{health, moves, regions, repair};
 use ringkv_io::Class;
 use std::rc::Rc;
 
@@ -36,6 +36,7 @@ pub fn begin(cluster: &Rc<Cluster>) {
     }
     cluster.engine.keep_versions();
     repair::start(cluster);
+    regions::start(cluster);
     catch_up::start(cluster);
     moves::start(cluster);
     forget::start(cluster);

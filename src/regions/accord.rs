@@ -124,7 +124,7 @@ impl Accord {
 
     /// Whether another region waits for a session of this one.
     pub fn is_awaited(&self, pair: Pair, ties: &Ties, fence: Version) -> bool {
-        self.highest(pair, ties) > self.used(pair, fence)
+        self.highest(pair, ties) > self.used(pair, fence) || self.refused.contains(&pair)
     }
 
     /// Rule S7: the fence of a session that may begin now.

@@ -89,6 +89,8 @@ wire_enum! {
         3 Enrol { kind: SinkKind, key: u64, name: String, owes_all: bool },
         /// Makes the namespace anew for a restore, unless that restore has done so.
         4 Load { id: u64 },
+        /// Removes the sinks of `Ties::silent`.
+        5 DropSilent,
     }
 }
 
@@ -165,6 +167,7 @@ impl Ties {
                 ties.link(others, &new)?;
             }
             Change::Drop { id } => ties.sinks.retain(|sink| sink.id != *id),
+            Change::DropSilent => ties.sinks.retain(|sink| self.silent(now_ms).all(|silent| silent.id != sink.id)),
             Change::Enrol { kind: kind @ (SinkKind::Archive | SinkKind::Consumer), key, name, owes_all } => {
                 let is_it = |sink: &Sink| (sink.kind, sink.key) == (*kind, *key);
                 ties.sinks.retain(|sink| !is_it(sink) || sink.lineage == lineage);

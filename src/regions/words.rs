@@ -34,6 +34,18 @@ wire_enum! {
     }
 }
 
+impl Ask {
+    /// Whether these are the first bytes of a `Change`.
+    pub fn is_change(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&1)
+    }
+
+    /// The same for a `Deliver`.
+    pub fn is_delivery(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&3)
+    }
+}
+
 wire_struct! {
     /// The vnodes whose number is `index` modulo `count`. A count of 0 stands for all.
     #[derive(Copy, PartialOrd, Ord)]
@@ -247,6 +259,6 @@ wire_enum! {
         0 Store { namespace: NamespaceId, from: u64, epoch: u64, bundles: Vec<Bundle> },
         1 Hear { namespace: NamespaceId, from: u64, news: News },
         /// Answered once all other regions have what the replica holds of a vnode now.
-        2 AwaitRegions { namespace: NamespaceId, vnode: u32 },
+        2 AwaitRegions { namespace: NamespaceId, vnode: u32, stamp: u64 },
     }
 }

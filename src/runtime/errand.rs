@@ -39,6 +39,8 @@ pub enum Errand<'a> {
     Vitals,
     /// List or read a range that the asker has lost to damage (`ringkv_quorum::repair::witness`). An older program refuses.
     Mend { question: &'a [u8] },
+    /// A `ringkv_regions::words::Errand`. An older program refuses.
+    Cells { question: &'a [u8] },
 }
 
 impl Errand<'_> {
@@ -54,6 +56,7 @@ impl Errand<'_> {
             Errand::HandOver => vec![9],
             Errand::Vitals => vec![11],
             Errand::Mend { question } => [&[12], question].concat(),
+            Errand::Cells { question } => [&[13], question].concat(),
             Errand::List { question } => [&[10], question].concat(),
             Errand::Compare { namespace, key, above, question } => {
                 let mut out = [&[1][..], &namespace.to_le_bytes(), &above.to_le_bytes()].concat();
@@ -81,6 +84,7 @@ impl Errand<'_> {
             10 => Errand::List { question: reader.rest() },
             11 => Errand::Vitals,
             12 => Errand::Mend { question: reader.rest() },
+            13 => Errand::Cells { question: reader.rest() },
             1 => Errand::Compare { namespace: reader.u32()?, above: reader.u64()?, key: reader.bytes()?, question: reader.rest() },
             2 => Errand::Forward { form: Form { kind: reader.u16()?, flags: reader.u16()? }, id: reader.u64()?, body: reader.rest() },
             _ => return Err(Malformed("an unknown errand")),

@@ -43,6 +43,7 @@ use ringkv_cluster::coordinator::Levels;
 use ringkv_conflict::policy::Policy;
 use ringkv_engine::{Batch, Engine, EngineError, KeyRef, Seq};
 use ringkv_io::Io;
+use ringkv_regions::ties::SinkKind;
 use ringkv_wire::command::{Durability, Level, LevelsAsked, Request};
 use stats::Stats;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -290,6 +291,7 @@ impl Common {
     /// In a cluster, `Cluster::set_namespaces` does this.
     pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
         self.engine.set_packed(&table.packed());
+        self.engine.set_unforgotten(table.rows().iter().filter(|row| row.has_sink(SinkKind::Loader)).map(|row| row.id).collect());
         *self.namespaces.borrow_mut() = table;
     }
 

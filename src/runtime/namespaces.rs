@@ -14,7 +14,9 @@
 //!   (u8).
 //! - 8: after those, the choice of the Redis Cluster port: a namespace's name (bytes), empty for database 0.
 //! - 9: at each row's end, whether its default time to live covers all types (u8). A u8 before the choice says whether there is one.
+//! - 10: after that, whether the row has ties (u8), and those as `ringkv_regions::ties` writes them.
 
+use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::limits::{
     DATABASE_NAMESPACE_FIRST, DATABASES, LATER_NAMESPACE_FIRST, MERGE_FUNCTION_BYTES_MAX, MERGE_FUNCTIONS_MAX, NAMESPACE_NAME_BYTES_MAX,
@@ -23,10 +25,13 @@ use ringkv_base::limits::{
 use ringkv_base::record::{NAMESPACE_DEFAULT, NAMESPACE_SYSTEM, NamespaceId};
 use ringkv_conflict::merge::BUILT_IN;
 use ringkv_conflict::policy::Policy;
+use ringkv_regions::ties::{SinkKind, Ties};
+use ringkv_regions::wire::Wire;
 use ringkv_wire::command::{LevelsAsked, NamespaceChange, NamespaceSpec};
 use ringkv_wire::native::{level_flags, levels_of};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// How its tables are kept.
 pub use ringkv_wire::command::Compression;
@@ -49,6 +54,20 @@ pub struct Namespace {
     pub policy: Policy,
     /// The number under which the Redis port shows it; only with a conflict policy.
     pub database: Option<u8>,
+    /// Its regions, archives and consumers. It is `None` until it has had one.
+    pub ties: Option<Arc<Ties>>,
+}
+
+impl Namespace {
+    /// What the contexts of a conflict policy are bound to. It is the same in all regions.
+    pub fn realm(&self) -> u64 {
+        let shared = self.ties.as_ref().map(|ties| ties.realm).filter(|realm| *realm != 0);
+        shared.unwrap_or_else(|| hash64_seeded(self.name.as_bytes(), self.id.into()))
+    }
+
+    pub fn has_sink(&self, kind: SinkKind) -> bool {
+        self.ties.as_ref().is_some_and(|ties| ties.of_kind(kind).next().is_some())
+    }
 }
 
 /// The namespaces of the engine in which a strict namespace lies, by its volume. Some are spare.
@@ -137,6 +156,9 @@ const ROW_FORMAT_REMOVED: u64 = 7;
 const ROW_FORMAT_PORT: u64 = 8;
 /// Rows also end with whether their default time to live covers all types. A byte says whether the port's choice follows.
 const ROW_FORMAT_TTL: u64 = 9;
+/// Rows also end with their ties. Written only if one has some.
+const ROW_FORMAT_TIES: u64 = 10;
+const DEFAULT_NAME: &str = "default";
 pub const PAUSED: &str = "strict namespaces pause until all nodes are upgraded and their data is converted";
 const NO_DATABASE: u8 = u8::MAX;
 /// A replica that lost its last writes would overwrite them at the others (C1).
@@ -147,9 +169,9 @@ pub(crate) const TABLE_KEY: &[u8] = b"namespaces";
 impl NamespaceTable {
     /// What a fresh node has: the default namespace.
     pub fn fresh(durability: Durability) -> NamespaceTable {
-        let (id, name, compression, levels) = (NAMESPACE_DEFAULT, "default".to_owned(), Compression::None, LevelsAsked::default());
+        let (id, name, compression, levels) = (NAMESPACE_DEFAULT, DEFAULT_NAME.to_owned(), Compression::None, LevelsAsked::default());
         let (replicas, policy) = (RF_DEFAULT as u8, Policy::Newest);
-        let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None };
+        let row = Namespace { id, name, default_ttl_ms: 0, durability, compression, levels, replicas, policy, database: None, ties: None };
         let (functions, removed, ttl_covers_all) = Default::default();
         NamespaceTable { rows: vec![row], functions, is_converted: false, removed, port_choice: None, ttl_covers_all }
     }
@@ -167,6 +189,34 @@ impl NamespaceTable {
         self.rows.iter().find(|row| row.name == name)
     }
 
+    /// The namespace that a request means by this number. Clients keep the first number of `default`, also when it is made anew.
+    pub fn meant_by(&self, id: NamespaceId) -> Option<&Namespace> {
+        self.get(id).or_else(|| self.by_name(DEFAULT_NAME).filter(|_| id == NAMESPACE_DEFAULT))
+    }
+
+    /// The table with other ties of a namespace. `anew` removes it, and makes an empty one like it with so many replicas.
+    pub fn with_ties(&self, name: &str, ties: Ties, anew: Option<u8>) -> Result<NamespaceTable, NamespaceError> {
+        let mut row = Namespace { ties: Some(Arc::new(ties)), ..self.by_name(name).ok_or(NamespaceError::Missing)?.clone() };
+        if self.is_paused() {
+            return Err(NamespaceError::Refused(PAUSED));
+        }
+        let mut table = self.converted();
+        if let Some(replicas) = anew {
+            table.remove(&row);
+            (row.id, row.replicas) = (self.next_id()?, replicas);
+        }
+        table.rows.retain(|other| other.id != row.id);
+        table.rows.insert(table.rows.partition_point(|other| other.id < row.id), row);
+        Ok(table)
+    }
+
+    fn next_id(&self) -> Result<NamespaceId, NamespaceError> {
+        match self.last_id() {
+            last if last as usize == NAMESPACES_MAX => Ok(LATER_NAMESPACE_FIRST),
+            last => last.checked_add(1).filter(|id| *id < NamespaceId::MAX).ok_or(NamespaceError::TooMany),
+        }
+    }
+
     /// The table with one more namespace.
     pub fn with(&self, spec: &NamespaceSpec<'_>) -> Result<NamespaceTable, NamespaceError> {
         let NamespaceSpec { name, default_ttl_ms, durability, compression, levels, replicas } = *spec;
@@ -182,13 +232,21 @@ impl NamespaceTable {
         if !RFS.contains(&usize::from(replicas)) {
             return Err(NamespaceError::BadReplicas);
         }
-        let id = match self.last_id() {
-            last if last as usize == NAMESPACES_MAX => LATER_NAMESPACE_FIRST,
-            last => last.checked_add(1).filter(|id| *id < NamespaceId::MAX).ok_or(NamespaceError::TooMany)?,
-        };
+        let id = self.next_id()?;
         let mut table = self.clone();
         let (name, policy) = (name.to_owned(), Policy::Newest);
-        table.rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database: None });
+        table.rows.push(Namespace {
+            id,
+            name,
+            default_ttl_ms,
+            durability,
+            compression,
+            levels,
+            replicas,
+            policy,
+            database: None,
+            ties: None,
+        });
         Ok(table)
     }
 
@@ -330,18 +388,26 @@ impl NamespaceTable {
     /// The table without a namespace.
     pub fn without(&self, name: &str) -> Result<NamespaceTable, NamespaceError> {
         let row = self.by_name(name).ok_or(NamespaceError::Missing)?;
-        if row.id == NAMESPACE_DEFAULT {
+        if row.name == DEFAULT_NAME {
             return Err(NamespaceError::Refused("the namespace default cannot be removed"));
+        }
+        if row.has_sink(SinkKind::Region) {
+            return Err(NamespaceError::Refused("the namespace is linked to other regions; `ringkv region unlink` comes first"));
         }
         if self.is_paused() {
             return Err(NamespaceError::Refused(PAUSED));
         }
         let mut table = self.converted();
-        table.rows.retain(|other| other.id != row.id);
-        table.ttl_covers_all.remove(&row.id);
-        table.removed.insert(row.id, row.policy == Policy::Strict);
-        table.removed.retain(|id, is_strict| *is_strict || *id < LATER_NAMESPACE_FIRST || *id == self.last_id());
+        table.remove(row);
         Ok(table)
+    }
+
+    fn remove(&mut self, row: &Namespace) {
+        let last_id = self.last_id();
+        self.rows.retain(|other| other.id != row.id);
+        self.ttl_covers_all.remove(&row.id);
+        self.removed.insert(row.id, row.policy == Policy::Strict);
+        self.removed.retain(|id, is_strict| *is_strict || *id < LATER_NAMESPACE_FIRST || *id == last_id);
     }
 
     pub fn volume_of(&self, id: NamespaceId) -> Option<u8> {
@@ -374,6 +440,7 @@ impl NamespaceTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let format = match self {
+            _ if self.rows.iter().any(|row| row.ties.is_some()) => ROW_FORMAT_TIES,
             _ if !self.ttl_covers_all.is_empty() => ROW_FORMAT_TTL,
             _ if self.port_choice.is_some() => ROW_FORMAT_PORT,
             _ if !self.removed.is_empty() => ROW_FORMAT_REMOVED,
@@ -405,6 +472,9 @@ impl NamespaceTable {
                 out.push(row.database.unwrap_or(NO_DATABASE));
             }
             out.extend((format >= ROW_FORMAT_TTL).then_some(u8::from(self.ttl_covers_all(row.id))));
+            if format >= ROW_FORMAT_TIES {
+                row.ties.as_deref().cloned().put(&mut out);
+            }
         }
         if format >= ROW_FORMAT_REMOVED {
             put_varint(&mut out, self.removed.len() as u64);
@@ -427,7 +497,7 @@ impl NamespaceTable {
     pub fn decode(bytes: &[u8]) -> Result<NamespaceTable, Malformed> {
         let mut reader = Reader::new(bytes);
         let format = reader.varint()?;
-        if !(ROW_FORMAT..=ROW_FORMAT_TTL).contains(&format) {
+        if !(ROW_FORMAT..=ROW_FORMAT_TIES).contains(&format) {
             return Err(Malformed("unknown format of the namespace table"));
         }
         let count = reader.varint()?;
@@ -461,7 +531,8 @@ impl NamespaceTable {
                 database = Some(reader.u8()?).filter(|number| *number < DATABASES);
             }
             ttl_covers_all.extend((format >= ROW_FORMAT_TTL && reader.u8()? != 0).then_some(id));
-            rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database });
+            let ties = if format >= ROW_FORMAT_TIES { Option::<Ties>::read(&mut reader)?.map(Arc::new) } else { None };
+            rows.push(Namespace { id, name, default_ttl_ms, durability, compression, levels, replicas, policy, database, ties });
         }
         let mut removed = BTreeMap::new();
         for _ in 0..if format >= ROW_FORMAT_REMOVED { reader.varint()? } else { 0 } {

@@ -10,7 +10,7 @@ use crate::front::report::report;
 use crate::front::route::carry_out_forwarded;
 use crate::front::shard::Shard;
 use crate::front::strict::{convert, opening};
-use crate::front::{for_redis, session, welcome};
+use crate::front::{cells, for_redis, session, welcome};
 use crate::warm_ups::WarmUps;
 use ringkv_base::limits::{IDLE_TICK_MS, VNODES_DEFAULT, cluster_version};
 use ringkv_base::record::core_of;
@@ -551,6 +551,7 @@ async fn tick(shard: Rc<Shard>) {
 fn spawn_errands(shard: &Rc<Shard>) {
     if shard.common.core() == 0 {
         drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::users::keep(shard.common.clone(), shard.cluster.clone())));
+        drop(shard.common.io.spawn(Class::Background, cells::keep_dropping_silent(shard.clone())));
     }
     drop(shard.common.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
     drop(shard.common.io.spawn(Class::Foreground, convert::keep_converting(shard.clone())));
@@ -572,6 +573,9 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::Vitals) => shard.cluster.iter().for_each(|cluster| ringkv_quorum::vitals::give(cluster, &ticket)),
                     Ok(Errand::Mend { question }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.give_remains(ticket.clone(), head, question))
+                    }
+                    Ok(Errand::Cells { question }) => {
+                        shard.cluster.iter().for_each(|cluster| cluster.answer_about_cells(ticket.clone(), head, question))
                     }
                     Ok(Errand::HandOver) => shard.cluster.iter().for_each(|cluster| for_redis::hand_over_for_peer(cluster, &ticket)),
                     Ok(Errand::List { question }) => shard.cluster.iter().for_each(|cluster| cluster.give_listing(&ticket, head, question)),

@@ -20,6 +20,8 @@ pub struct PutStart {
     pub version: Option<Version>,
     /// The id of the coordinating node, which becomes part of the version.
     pub writer: u16,
+    /// The region that the version names (S2). `None`: no version of the namespace names one.
+    pub region: Option<u16>,
     pub deadline: Mono,
     /// Stop once the version is chosen, and store nothing. This is for several puts that share one version.
     pub stamp_only: bool,
@@ -91,7 +93,7 @@ impl Put {
         };
         if let Some(version) = put.version {
             let ahead = ahead_ms(turn, version);
-            if version.term() != 0 || ahead.is_some() {
+            if !(version.term() == 0 || start.region.is_some() && version.is_of_put()) || ahead.is_some() {
                 put.end(turn, Outcome::BadVersion { ahead_ms: ahead.unwrap_or(0) });
                 return put;
             }
@@ -189,6 +191,7 @@ impl Put {
             return;
         }
         let version = Version::put_at(turn.clock.stamp(turn.now_ms), self.start.writer, turn.now_ms);
+        let version = self.start.region.map_or(version, |region| version.in_region(region));
         self.version = Some(version);
         if self.start.stamp_only {
             return self.end(turn, Outcome::Stamped { version });

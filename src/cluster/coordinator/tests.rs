@@ -121,7 +121,9 @@ impl Stage {
     fn put(&mut self, event: &str, version: Option<Version>, writer: u16) -> Put {
         let (roster, deadline) = (self.roster(), Mono(100_000_000));
         let levels = Levels::both(Level::Quorum);
-        self.say(event, |turn| Put::start(turn, PutStart { roster, levels, version, writer, deadline, stamp_only: false, planted: None }))
+        self.say(event, |turn| {
+            Put::start(turn, PutStart { region: None, roster, levels, version, writer, deadline, stamp_only: false, planted: None })
+        })
     }
 
     fn get(&mut self, event: &str, level: Level) -> Get {
@@ -261,7 +263,7 @@ fn a_clock_that_is_hours_ahead_is_lived_with() {
     let mut stage = Stage::new();
     let (hour, deadline) = (3_600_000 << 16, Mono(100_000_000));
     let (roster, levels) = (stage.roster(), Levels::both(Level::Quorum));
-    let start = PutStart { roster, levels, version: None, writer: 1, deadline, stamp_only: false, planted: None };
+    let start = PutStart { region: None, roster, levels, version: None, writer: 1, deadline, stamp_only: false, planted: None };
     let mut out = Vec::new();
     let mut turn = |ceiling: u64, out: &mut Vec<Effect>, act: &mut dyn FnMut(&mut Turn<'_>)| {
         out.clear();
@@ -302,7 +304,8 @@ fn a_version_with_a_short_lead_over_a_fast_clock_is_taken() {
         let version = Version::put_at((NOW_MS + skew_ms + LEAD_MS_MIN) << 16, 3, NOW_MS + skew_ms);
         let (mut clock, mut out) = (HybridClock::new(0, 0, 1), Vec::new());
         let mut turn = Turn { now: Mono(0), now_ms: NOW_MS, clock: &mut clock, ceiling: u64::MAX, view: &stage.living, out: &mut out };
-        let start = PutStart { roster, levels, version: Some(version), writer: 1, deadline, stamp_only: false, planted: None };
+        let start =
+            PutStart { region: None, roster, levels, version: Some(version), writer: 1, deadline, stamp_only: false, planted: None };
         let is_retried = !Put::start(&mut turn, start).is_over();
         let (mut clock, topology, cell) = (HybridClock::new(0, 0, 1), &stage.topology, Record::value(version, b"v"));
         let mut replica = Replica { me: 2, topology, rf: 3, votes: true, clock: &mut clock, now_ms: NOW_MS, planted: None };
@@ -365,7 +368,7 @@ fn an_answered_put_keeps_hints_for_the_right_nodes_when_its_vnode_changes_hands(
     for vnode in vnodes {
         let (roster, after) = (Roster::new(&pending, vnode, 3), Roster::new(&flipped, vnode, 3));
         let (levels, deadline) = (Levels::both(Level::One), Mono(100_000_000));
-        let start = PutStart { roster, levels, version: None, writer: 1, deadline, stamp_only: false, planted: None };
+        let start = PutStart { region: None, roster, levels, version: None, writer: 1, deadline, stamp_only: false, planted: None };
         let mut put = stage.say("put", |turn| Put::start(turn, start));
         let stored = [roster.owners()[0], 4];
         for node in stored {

@@ -20,7 +20,7 @@
 //! and others, which have forgotten the value, cannot, remnants are forgotten later than tombstones, when everything that was begun while
 //! the value was alive has a version below the fence, and so was compared (`engine::store_marks`).
 //!
-//! Where the rules live: G1 and G1a `admits`, G2 `Leader::next_peer`, G3 `Follower::on_floor`, G4 `Marks::absent`, G5 `Leader::void`,
+//! Where the rules live: G1 `admits`, G2 `Leader::next_peer`, G3 `Follower::on_floor`, G4 `Marks::absent`, G5 `Leader::void`,
 //! G6 nothing but `on_floor_durable` and `Marks::inherit` (M2) raises a floor.
 
 use crate::coordinator;
@@ -103,6 +103,10 @@ pub enum Road {
     Stream,
     /// Of a comparison within this session.
     Repair(SessionId),
+    /// From a replica in another region, which had this fence.
+    Shipped {
+        fence: Version,
+    },
 }
 
 impl From<peer::Road> for Road {
@@ -126,7 +130,7 @@ pub enum Admit {
     AckHeld,
 }
 
-/// The one function that every road asks (G1, G1a, G3), after the leader's term was asked (L4). `session` is the one that the replica has
+/// The one function that every road asks (G1, G3, S7), after the leader's term was asked (L4). `session` is the one that the replica has
 /// fenced for; `held` the version of the same part at the place, `Version::ZERO` where it is absent: below the floor, absence is no reason
 /// to acknowledge.
 pub(crate) fn admits(
@@ -140,17 +144,20 @@ pub(crate) fn admits(
     if held >= version {
         return Admit::AckHeld;
     }
+    if let Road::Shipped { fence } = road {
+        // All regions were drained at the floor, so what is absent below it was replaced and forgotten.
+        return match () {
+            () if version <= marks.floor => Admit::AckHeld,
+            () if version > marks.fence || fence >= marks.fence => Admit::Store,
+            () => Admit::RefuseFenced,
+        };
+    }
     let is_repair = matches!(road, Road::Repair(id) if session == Some(id));
     if planted == Some(Planted::RepairCopyBelowFloor) && matches!(road, Road::Repair(_)) {
         return Admit::Store;
     }
-    let is_admitted = version > marks.fence || is_rmw_on(version, held) || is_repair && version > marks.floor;
+    let is_admitted = version > marks.fence || is_repair && version > marks.floor;
     if is_admitted { Admit::Store } else { Admit::RefuseFenced }
-}
-
-/// G1a: a read-modify-write of a cell that is held keeps its clock, however old, and may follow it.
-pub(crate) fn is_rmw_on(version: Version, held: Version) -> bool {
-    version.term() != 0 && held < version && (held.hlc(), held.writer()) == (version.hlc(), version.writer()) && held != Version::ZERO
 }
 
 /// `admits` of both parts of a cell: each is judged by its own version, since a copy of a new deadline may carry an old value along. Of a
@@ -358,6 +365,8 @@ pub enum LeaderEffect {
 enum Phase {
     /// Waits for these to be fenced.
     Fencing(Vec<u64>),
+    /// Waits for `Leader::compare`.
+    Fenced,
     Comparing {
         pass: u32,
         /// Which replica is compared with.
@@ -379,6 +388,8 @@ pub struct Plan {
     pub session: Session,
     /// All replicas of the vnode, pending owners and the leader included.
     pub replicas: Vec<u64>,
+    /// The session pauses when all are fenced, because it must hear of other regions before it compares (S8).
+    pub pauses: bool,
     pub planted: Option<Planted>,
 }
 
@@ -421,7 +432,7 @@ impl Leader {
         let (waiting, body) = match &self.phase {
             Phase::Fencing(waiting) => (waiting, Body::Fence),
             Phase::Flooring(waiting) => (waiting, Body::Floor),
-            Phase::Comparing { .. } | Phase::Over => return,
+            Phase::Fenced | Phase::Comparing { .. } | Phase::Over => return,
         };
         self.sent = now;
         let message = Message { scope: self.plan.scope, session: self.plan.session, body };
@@ -471,12 +482,30 @@ impl Leader {
             Phase::Fencing(waiting) if waiting.is_empty() && self.plan.planted == Some(Planted::FloorLocalOnly) => {
                 self.floor(now, vec![self.plan.me], out)
             }
+            Phase::Fencing(waiting) if waiting.is_empty() && self.plan.pauses => self.phase = Phase::Fenced,
             Phase::Fencing(waiting) if waiting.is_empty() => self.next_peer(now, (0, 0, 0), leaves_log2, out),
             Phase::Flooring(waiting) if waiting.is_empty() => {
                 self.phase = Phase::Over;
                 out.push(LeaderEffect::Done);
             }
             _ => {}
+        }
+    }
+
+    /// Whether it waits for replicas to be fenced.
+    pub fn is_fencing(&self) -> bool {
+        matches!(self.phase, Phase::Fencing(_))
+    }
+
+    /// Whether it pauses, with all replicas fenced.
+    pub fn is_paused(&self) -> bool {
+        matches!(self.phase, Phase::Fenced)
+    }
+
+    /// Ends the pause.
+    pub fn compare(&mut self, now: Mono, leaves_log2: u8, out: &mut Vec<LeaderEffect>) {
+        if self.is_paused() {
+            self.next_peer(now, (0, 0, 0), leaves_log2, out);
         }
     }
 
@@ -548,7 +577,7 @@ impl Leader {
                     self.send_waiting(now, out);
                 }
             }
-            Phase::Over => {}
+            Phase::Fenced | Phase::Over => {}
         }
     }
 }

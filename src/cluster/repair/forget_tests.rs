@@ -39,17 +39,11 @@ fn every_road_is_fenced_but_the_sessions_own_and_the_floor_refuses_that_too() {
 }
 
 #[test]
-fn an_rmw_follows_what_is_held_however_old_and_nothing_else() {
-    for (hlc, road) in [(15, Road::Put), (5, Road::Put), (5, Road::Copy), (15, Road::Repair(OTHER))] {
-        let (base, next) = (Version::rmw(put(hlc), 2, 3), Version::rmw(put(hlc), 2, 4));
-        assert_eq!(asked(base, road, put(hlc)), Admit::Store);
-        assert_eq!(asked(next, road, base), Admit::Store);
-        assert_eq!(asked(base, road, next), Admit::AckHeld);
-        assert_eq!(asked(next, road, Version::ZERO), Admit::RefuseFenced);
-        assert_eq!(asked(next, road, put(hlc - 1)), Admit::RefuseFenced);
-        assert_eq!(asked(next, road, Version::put(hlc, 8)), Admit::RefuseFenced);
+fn a_shipped_cell_passes_only_a_fence_that_its_sender_had() {
+    for (hlc, fence, admit) in [(25, 0, Admit::Store), (15, 19, Admit::RefuseFenced), (15, 20, Admit::Store), (5, 30, Admit::AckHeld)] {
+        assert_eq!(asked(put(hlc), Road::Shipped { fence: put(fence) }, Version::ZERO), admit);
+        assert_eq!(asked(put(hlc), Road::Shipped { fence: put(fence) }, put(hlc)), Admit::AckHeld);
     }
-    assert_eq!(asked(Version::rmw(Version::ZERO, 2, 3), Road::Put, Version::ZERO), Admit::RefuseFenced);
 }
 
 #[test]

@@ -443,7 +443,7 @@ impl World {
         let id = SessionId { number: self.now_ms << HLC_COUNTER_BITS | self.prng.below(1 << HLC_COUNTER_BITS), leader: at as u64 + 1 };
         let session = Session { id, up_to: up_to(self.now_ms, LAG_MS) };
         let replicas = self.everybody().iter().map(|node| *node as u64 + 1).collect();
-        let plan = Plan { me: at as u64 + 1, scope: self.scope(), session, replicas, planted: self.planted };
+        let plan = Plan { me: at as u64 + 1, scope: self.scope(), session, replicas, pauses: false, planted: self.planted };
         let mut out = Vec::new();
         let mut leader = Leader::new(self.now(), plan, LEAVES_LOG2, &mut out);
         self.lead_on(at, &mut leader, out);

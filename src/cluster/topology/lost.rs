@@ -52,6 +52,11 @@ impl fmt::Display for Damage {
 }
 
 impl Topology {
+    /// How often the cluster has gone on without nodes that were lost.
+    pub fn era(&self) -> u64 {
+        era(self.epoch)
+    }
+
     /// What follows where nodes `lost` never come back, as node `asked` has it, and what that costs.
     ///
     /// # Errors

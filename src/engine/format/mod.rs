@@ -36,7 +36,7 @@ pub(crate) const PLACE_HEADER_BYTES: usize = 12;
 
 /// A place, taken apart. The key is still escaped where it holds zeros (`unescape`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place<'a> {
+pub struct Place<'a> {
     pub namespace: NamespaceId,
     pub token: Token,
     pub escaped_key: &'a [u8],
@@ -99,7 +99,7 @@ pub(crate) fn behind_key(place: &[u8]) -> Result<Vec<u8>, Malformed> {
 
 /// Takes an encoded place apart.
 #[inline]
-pub(crate) fn parse_place(place: &[u8]) -> Result<Place<'_>, Malformed> {
+pub fn parse_place(place: &[u8]) -> Result<Place<'_>, Malformed> {
     let prefix = key_prefix_len(place)?;
     let mut reader = Reader::new(place);
     let namespace = NamespaceId::from_be_bytes(reader.array()?);
@@ -124,7 +124,7 @@ pub(crate) fn lead_of(place: &[u8]) -> u128 {
 
 /// The key itself.
 #[inline]
-pub(crate) fn unescape(escaped: &[u8]) -> Vec<u8> {
+pub fn unescape(escaped: &[u8]) -> Vec<u8> {
     if escaped.iter().all(|byte| *byte != 0) {
         return escaped.to_vec();
     }

@@ -69,7 +69,14 @@ impl Engine {
         }
         core.tables.tree().lost.check_between(&from, &to)?;
         let as_lookup = |iter: TableIter| iter.because(Cause::Lookup);
-        core.scan_tables(key.namespace, vnode, (&from, &to), (Some(prefix_hash(&from)), as_lookup), &mut sources).await?;
+        core.scan_tables(
+            key.namespace,
+            vnode,
+            (&from, &to),
+            (crate::store::scan::Wanted::Key(prefix_hash(&from)), as_lookup),
+            &mut sources,
+        )
+        .await?;
         let (mut walk, damaged) = (Walk::new(sources), |what| EngineError::corrupt("a table", 0, what));
         while walk.next().await? {
             show(parse_place(walk.place()).map_err(damaged)?.element, &parse_cell(walk.cell()).map_err(damaged)?);

@@ -11,7 +11,7 @@ use crate::format::{PLACE_HEADER_BYTES, behind_key, key_prefix_len, parse_cell, 
 use crate::memory::memtable::expired_form;
 use crate::store::batch::{Batch, KeyRef};
 use crate::store::read::ReadCell;
-use crate::store::scan::{Copied, Source, Walk};
+use crate::store::scan::{Copied, Source, Walk, Wanted};
 use crate::store::{Core, Engine};
 use crate::table::iter::TableIter;
 use crate::{Cause, EngineError, Seq};
@@ -52,12 +52,14 @@ pub struct ListMax {
     /// It ends with those: whoever asks wants everything. But the first cell may be a large string, which is never given so.
     pub ends_with_found: bool,
     pub cause: Cause,
+    /// Tables without a cell of this version or a newer one are skipped. So older cells may be listed wrongly, or not at all.
+    pub from: Version,
 }
 
 impl ListMax {
     /// Versions only, for repair. Such a list reads key blocks.
     pub fn of(bytes: usize) -> ListMax {
-        ListMax { bytes, found: 0, ends_with_found: false, cause: Cause::Repair }
+        ListMax { bytes, found: 0, ends_with_found: false, cause: Cause::Repair, from: Version::ZERO }
     }
 }
 
@@ -263,7 +265,7 @@ impl Engine {
             let iter = iter.because(max.cause).through(core.tables.cache.clone());
             if max.found == 0 { iter.without_values() } else { iter.without_chunks() }
         };
-        core.scan_tables(range.namespace, vnode, (&from, &to), (None, reading), &mut memory.sources).await?;
+        core.scan_tables(range.namespace, vnode, (&from, &to), (Wanted::From(max.from), reading), &mut memory.sources).await?;
         let (mut walk, bound, mut seq) = (Walk::new(memory.sources), memory.bound, memory.seq);
         let (mut list, mut key, mut looked_at, mut bytes) = (CellList::default(), Key::default(), 0, 0);
         let (mut found_bytes, mut finds) = (0, max.found > 0);

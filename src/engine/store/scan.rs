@@ -196,18 +196,34 @@ fn scan_memory<'m>(
     found
 }
 
+/// Which tables a scan reads.
+#[derive(Clone, Copy)]
+pub(crate) enum Wanted {
+    All,
+    /// Those that may hold the key with this hash for filters.
+    Key(u64),
+    /// Those with a cell of this version or a newer one.
+    From(Version),
+}
+
 /// Adds the tables of a tree that hold something between two places of a vnode. See `Core::scan_tables`.
 async fn scan_tree(
     (tree, drop_seq): (&Tree<Table>, Seq),
     vnode: u32,
     (from, to): (&[u8], &[u8]),
-    (one_key, reading): (Option<u64>, impl Fn(TableIter) -> TableIter),
+    (wanted, reading): (Wanted, impl Fn(TableIter) -> TableIter),
     sources: &mut Vec<Source>,
 ) -> Result<(), EngineError> {
     let mut begun = Vec::new();
     for run in &tree.runs {
         for table in run.overlapping(from, Some(to)).iter().filter(|table| !table.is_void(drop_seq)) {
-            if one_key.is_some_and(|hash| !table.table.may_hold(hash)) {
+            let bounds = || table.table.version_bounds(place_namespace_token(from).0, vnode);
+            let is_wanted = match wanted {
+                Wanted::All | Wanted::From(Version::ZERO) => true,
+                Wanted::Key(hash) => table.table.may_hold(hash),
+                Wanted::From(version) => bounds().is_none_or(|(_, newest)| newest >= version),
+            };
+            if !is_wanted {
                 continue;
             }
             let Some(start) = table.record.start_of(vnode).map(|start| start.max(from)) else { continue };
@@ -260,7 +276,7 @@ impl HeadScan {
         // A walk over all vnodes finds most of them empty. Each would cost a block of every table.
         let (namespace, _) = place_namespace_token(&from);
         if tree.tables().any(|table| table.table.version_bounds(namespace, vnode).is_some()) {
-            scan_tree((&tree, drop_seq), vnode, (&from, &to), (None, reading), &mut sources).await?;
+            scan_tree((&tree, drop_seq), vnode, (&from, &to), (Wanted::All, reading), &mut sources).await?;
         }
         // Only a page that reaches a lost range fails.
         let lost = tree.lost.clone();
@@ -298,14 +314,13 @@ impl HeadScan {
 
 impl Core {
     /// What lies in tables between two places of a vnode, read as `reading` says. The tree is looked at before anything is waited for,
-    /// so in one instant with what the caller has just taken from memory. `one_key`: the filters' hash of the only key between them.
-    /// The caller checks for lost ranges.
+    /// so in one instant with what the caller has just taken from memory. The caller checks for lost ranges.
     pub(crate) async fn scan_tables(
         &self,
         namespace: NamespaceId,
         vnode: u32,
         between: (&[u8], &[u8]),
-        how: (Option<u64>, impl Fn(TableIter) -> TableIter),
+        how: (Wanted, impl Fn(TableIter) -> TableIter),
         sources: &mut Vec<Source>,
     ) -> Result<(), EngineError> {
         let drop_seq = self.tables.manifest().state().vnodes.get(namespace, vnode).drop_seq;
@@ -427,7 +442,7 @@ impl Engine {
         let need = if with_values { Need::Values } else { Need::Heads };
         let InMemory { mut sources, bound, seq } = scan_memory(core.mems.borrow().all(), (namespace, vnode), &from, (limit, need), now_ms);
         core.tables.tree().lost.check_between(&from, &to)?;
-        core.scan_tables(namespace, vnode, (&from, &to), (None, |iter| need.reading(core, iter)), &mut sources).await?;
+        core.scan_tables(namespace, vnode, (&from, &to), (Wanted::All, |iter| need.reading(core, iter)), &mut sources).await?;
         let mut walk = Walk::new(sources);
         let mut page = Page { settled: if seq > core.wal.durable() { seq } else { 0 }, ..Page::default() };
         let (mut keys, mut bytes, mut last) = (0, 0, None);

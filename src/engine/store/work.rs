@@ -257,7 +257,7 @@ fn expire_in_memory(core: &Core) -> bool {
 
 /// Raises the floors of all vnodes.
 async fn raise_floors(core: &Core, floor: Version) -> Result<(), EngineError> {
-    let namespaces = core.namespaces.borrow().clone();
+    let namespaces = Vec::from_iter(core.namespaces.borrow().iter().copied().filter(|id| !core.unforgotten.borrow().contains(id)));
     if namespaces.is_empty() {
         return Ok(());
     }
@@ -279,6 +279,11 @@ fn raised(state: &State, namespace: NamespaceId, vnodes: u32, floor: Version) ->
 }
 
 impl Engine {
+    /// Keeps the tombstones of these namespaces on a lone node, because a restore stores old cells there.
+    pub fn set_unforgotten(&self, namespaces: Vec<NamespaceId>) {
+        *self.core.unforgotten.borrow_mut() = namespaces;
+    }
+
     /// Writes everything that is in memory as tables.
     ///
     /// # Errors

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! entry:       length of the rest << 2 | form, u8 | fingerprint 6 | rest
-//! short rest:  ms since the first entry's, zigzag varint | counter varint | writer varint | [ms until the deadline varint]
+//! short rest:  ms since the first entry's, zigzag varint | counter varint | region << 16 | writer, varint | [ms until the deadline varint]
 //! other rest:  the cell without its value
 //! ```
 
@@ -108,7 +108,8 @@ impl VersionIndex {
     /// Appends the rest of an entry, and returns its form.
     fn pack(&mut self, cell: &Record<'_>) -> u8 {
         let (version, deadline_ms, ms) = (cell.version, cell.expiry.deadline_ms, hlc_ms(cell.version.hlc()));
-        let is_plain_put = version == Version::put(version.hlc(), version.writer()) && cell.expiry.version == version;
+        let is_plain_put =
+            version == Version::put(version.hlc(), version.writer()).in_region(version.region()) && cell.expiry.version == version;
         let is_short = is_plain_put && (deadline_ms == 0 || deadline_ms >= ms);
         let form = match cell.body {
             Body::Bytes(_) if is_short => SHORT_VALUE,
@@ -118,7 +119,8 @@ impl VersionIndex {
                 return WHOLE;
             }
         };
-        for number in [zigzag(self.base_ms, ms), version.hlc() - (ms << HLC_COUNTER_BITS), version.writer().into()] {
+        let writer = u64::from(version.region()) << u16::BITS | u64::from(version.writer());
+        for number in [zigzag(self.base_ms, ms), version.hlc() - (ms << HLC_COUNTER_BITS), writer] {
             put_varint(&mut self.entries, number);
         }
         if deadline_ms > 0 {
@@ -133,7 +135,8 @@ impl VersionIndex {
         }
         let mut reader = Reader::new(rest);
         let ms = unzigzag(self.base_ms, reader.varint()?);
-        let version = Version::put(ms << HLC_COUNTER_BITS | reader.varint()?, reader.varint()? as u16);
+        let (hlc, writer) = (ms << HLC_COUNTER_BITS | reader.varint()?, reader.varint()?);
+        let version = Version::put(hlc, writer as u16).in_region((writer >> u16::BITS) as u16);
         let deadline_ms = if reader.is_empty() { 0 } else { ms + reader.varint()? };
         Ok(if form == SHORT_VALUE { Record::value(version, b"") } else { Record::tombstone(version) }.with_deadline(deadline_ms))
     }

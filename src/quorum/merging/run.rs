@@ -5,7 +5,7 @@ use super::failure::Failure;
 use super::sync::Work;
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::limits::{ALL_TYPES_VERSION, CHUNK_BYTES};
-use ringkv_base::record::Version;
+use ringkv_base::record::{NamespaceId, Version};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{self, Levels};
 use ringkv_conflict::commands::{Reads, Run, find};
@@ -46,8 +46,8 @@ impl Merging {
         let prepare = async {
             let open = self.keys.open(self, key).await?;
             open.was_used.set(true);
-            if matches!(row.name, "lpush" | "rpush" | "multi") && !self.has_all_types() {
-                Box::pin(self.await_all_types(deadline)).await;
+            if matches!(row.name, "lpush" | "rpush" | "multi") && !self.has_version(ALL_TYPES_VERSION) {
+                Box::pin(self.await_version(ALL_TYPES_VERSION, deadline)).await;
             }
             if let Some(cluster) = self.cluster.as_ref().filter(|_| row.reads != Reads::Nothing && levels.read != Level::One) {
                 let ranges = row.ranges(args, &open.state.borrow());
@@ -79,23 +79,35 @@ impl Merging {
             if has_written && self.check_tenure(key, &open).is_err() {
                 return Err(Failure::unknown());
             }
+            if let Some(cluster) =
+                self.cluster.as_ref().filter(|it| ran.is_over && row.is_write && it.awaits_regions(key.namespace, levels.write))
+                && !Box::pin(cluster.reach_regions(key.namespace, key.token, deadline)).await
+            {
+                return Err(Failure::unknown());
+            }
             if ran.is_over {
                 return Ok(ran);
             }
         }
     }
 
-    fn has_all_types(&self) -> bool {
-        self.cluster.as_ref().map_or_else(|| self.engine.format(), |cluster| cluster.topology().version()) >= ALL_TYPES_VERSION
+    fn has_version(&self, version: u16) -> bool {
+        self.cluster.as_ref().map_or_else(|| self.engine.format(), |cluster| cluster.topology().version()) >= version
     }
 
-    /// Whether the cluster is at `ALL_TYPES_VERSION`. A new cluster gets the time to decide that.
-    pub async fn await_all_types(&self, deadline: Mono) -> bool {
+    /// Whether the cluster is at this version. A new cluster gets the time to decide that.
+    pub async fn await_version(&self, version: u16, deadline: Mono) -> bool {
         let until = self.io.now().plus(VERSION_WAIT_MAX.min(deadline.since(self.io.now()) / 2));
-        while !self.has_all_types() && self.cluster.is_some() && self.io.now() < until {
+        while !self.has_version(version) && self.cluster.is_some() && self.io.now() < until {
             self.io.sleep(coordinator::BEHIND_RETRY).await;
         }
-        self.has_all_types()
+        self.has_version(version)
+    }
+
+    /// A new version for shares of a namespace (S2).
+    pub(super) fn stamp(&self, namespace: NamespaceId) -> Version {
+        let region = self.cluster.as_ref().and_then(|cluster| cluster.sinks.region(namespace));
+        self.engine.stamp(self.now_ms()).in_region(region.unwrap_or(0))
     }
 
     /// Waits until merges keep up and stamps may be given. Refuses a write that cannot reach its level.
@@ -128,15 +140,17 @@ impl Merging {
         let merger = |values: &[&[u8]]| merge(function, table.functions().get(function).map(Vec::as_slice), key.key, values);
         let (now_ms, mut answer) = (self.now_ms(), Vec::new());
         let may_write = is_write || !function.is_empty();
-        let version = if may_write { self.engine.stamp(now_ms) } else { Version::ZERO };
+        let version = if may_write { self.stamp(key.namespace) } else { Version::ZERO };
+        // Nodes of two regions may have the same id, and so may the node whose shares a restore brings.
+        let apart = namespace.ties.as_ref().map_or(0, |ties| ties.own.id ^ u64::from(key.namespace).rotate_left(32));
         let writer = Writer {
             key: key.key,
-            realm: hash64_seeded(namespace.name.as_bytes(), key.namespace.into()),
-            replica: hash64_seeded(&self.node.node_id.to_le_bytes(), open.tenure.incarnation),
+            realm: namespace.realm(),
+            replica: hash64_seeded(&(self.node.node_id ^ apart).to_le_bytes(), open.tenure.incarnation),
             version,
             now_ms,
             default_ttl_ms: namespace.default_ttl_ms,
-            has_lists: self.has_all_types(),
+            has_lists: self.has_version(ALL_TYPES_VERSION),
             merger: (!function.is_empty()).then_some(&merger as Merger<'_>),
             planted: self.planted(),
         };

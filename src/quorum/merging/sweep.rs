@@ -4,10 +4,12 @@
 
 use super::Merging;
 use super::sync::Work;
-use ringkv_base::record::{NamespaceId, core_of};
+use ringkv_base::record::{NamespaceId, Version, core_of};
 use ringkv_cluster::forget::leads;
 use ringkv_conflict::tidy;
 use ringkv_engine::KeyRef;
+use ringkv_regions::Planted;
+use ringkv_regions::ties::{SinkKind, stamp_of};
 use ringkv_wire::command::Level;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -87,11 +89,19 @@ impl Merging {
     async fn tidy(&self, key: KeyRef<'_>, from: u64, has_work: &mut bool) -> Option<u64> {
         let open = self.keys.open(self, key).await.ok()?;
         let others = self.witnesses(key.namespace, self.engine.vnode_of(key))?;
-        let (work, version) = (Work { key, open: &open, deadline: self.deadline(ANSWER_MS_MAX) }, self.engine.stamp(self.now_ms()));
-        let (rewrites, next) = tidy::plan(&open.state.borrow(), from, version, self.now_ms());
+        let (work, version) = (Work { key, open: &open, deadline: self.deadline(ANSWER_MS_MAX) }, self.stamp(key.namespace));
+        let ties = self.namespace(key.namespace).filter(|row| !row.has_sink(SinkKind::Loader))?.ties.filter(|ties| ties.stamp() != 0);
+        let floor = ties.as_ref().map(|ties| match self.engine.marks(key.namespace, self.engine.vnode_of(key)).floor {
+            _ if self.io.planted() == Some(Planted::TidiesAboveFloor) => Version::MAX,
+            floor if stamp_of(floor) == ties.stamp() => floor,
+            _ => Version::ZERO,
+        });
+        let tidies = |region| ties.as_ref().is_some_and(|ties| ties.tidies(region));
+        let linked = floor.map(|floor| tidy::Linked { floor, tidies: &tidies });
+        let (rewrites, next) = tidy::plan(&open.state.borrow(), from, version, self.now_ms(), linked);
         open.was_used.update(|was_used| was_used || next.is_some());
         if rewrites.is_empty() {
-            *has_work = !tidy::plan(&open.state.borrow(), from, version, self.now_ms() + CLEAN_MS).0.is_empty();
+            *has_work = !tidy::plan(&open.state.borrow(), from, version, self.now_ms() + CLEAN_MS, None).0.is_empty();
             return next;
         }
         let ranges: Vec<_> = rewrites.iter().map(|rewrite| rewrite.range.clone()).chain([0..=0]).collect();

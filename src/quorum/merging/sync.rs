@@ -13,6 +13,7 @@ use ringkv_conflict::compare::{self, Differences, RANGES_MAX};
 use ringkv_conflict::state::ShareCell;
 use ringkv_engine::KeyRef;
 use ringkv_io::within;
+use ringkv_regions::cell::Cell;
 use ringkv_runtime::errand::Errand;
 use ringkv_wire::command::{ErrorCode, Level};
 use ringkv_wire::peer::{Head, Refusal};
@@ -40,7 +41,11 @@ impl Merging {
         let written = self.engine.write(&batch);
         self.engine.give_back(batch);
         self.cluster.iter().for_each(|cluster| cluster.repair.trees.mark_dirty(key.namespace, key.token));
-        Ok(written.map(drop)?)
+        let seq = written?;
+        for (cluster, cell) in self.cluster.iter().cycle().zip(cells) {
+            cluster.owe(key, &Cell { key: key.key, element: Some(&cell.element), record: cell.cell() }, seq);
+        }
+        Ok(())
     }
 
     /// The vnode has not left this node since the key was opened.

@@ -10,7 +10,7 @@ use ringkv_cluster::merkle::{Digest, is_compared};
 use ringkv_cluster::repair;
 use ringkv_cluster::repair::{CellCopy, Entry, Listing, Scope, Span, tokens_of};
 use ringkv_engine::store_repair::{FoundCell, ListMax, TokenRange, check_copy};
-use ringkv_engine::{Cause, Engine, EngineError};
+use ringkv_engine::{Cause, Engine, EngineError, Seq};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -112,17 +112,24 @@ pub(crate) async fn admit<'c>(
     Ok((admitted, refused))
 }
 
-/// Stores what `admit` has just given. It is durable when this returns.
+/// Stores what `admit` has just given. `stored` is called in the same turn, and all is durable when this returns.
 ///
 /// # Errors
 /// As `Engine::write` and `Engine::wait_durable`: nothing is promised, and the question may be asked again.
-pub(crate) async fn write(engine: &Engine, trees: &Trees, admitted: &[(&[u8], Record<'_>)], now_ms: WallMs) -> Result<(), EngineError> {
+pub(crate) async fn write(
+    engine: &Engine,
+    trees: &Trees,
+    admitted: &[(&[u8], Record<'_>)],
+    now_ms: WallMs,
+    stored: impl FnOnce(Seq),
+) -> Result<(), EngineError> {
     if admitted.is_empty() {
         return Ok(());
     }
     let changes = Vec::from_iter(admitted.iter().map(|(place, cell)| trees.change_of(engine, place, cell, now_ms)));
     let seq = engine.store_copies(admitted)?;
     changes.into_iter().for_each(|change| trees.apply(change, seq));
+    stored(seq);
     engine.wait_durable(seq).await
 }
 

@@ -83,7 +83,7 @@ impl Side {
     async fn take(&self, cells: &[ringkv_cluster::repair::CellCopy]) -> u32 {
         let judge = |cell, held| admits_cell(cell, Road::Copy, marks(&self.engine, 1, VNODE), None, held, None);
         let (admitted, refused) = admit(&self.engine, &self.trees, &SCOPE, cells, judge).await.unwrap();
-        write(&self.engine, &self.trees, &admitted, self.io.wall_ms()).await.unwrap();
+        write(&self.engine, &self.trees, &admitted, self.io.wall_ms(), drop).await.unwrap();
         refused
     }
 

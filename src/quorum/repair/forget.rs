@@ -3,7 +3,8 @@
 //! Of the vnodes that this core leads (`forget::leads`) one at a time has a session, one after the other, each of them once in the lag. A
 //! session where all replicas hold the same costs a few messages and two writes of the manifest, so there is no need to know where there is
 //! something to forget. It begins only while every replica can be reached: a fence refuses what background repair would bring, and until a
-//! session comes to its end only that session may bring it; so a fence that leads to nothing is dear.
+//! session comes to its end only that session may bring it; so a fence that leads to nothing is dear. The sessions of a namespace with sinks
+//! wait for those, so they run side by side (`regions::sessions`).
 //!
 //! As a replica, this core keeps a `Follower` for each vnode that a leader has asked about, and answers when fence or floor is durable.
 //! Every cell that comes in, on whatever road, is judged here by what the follower says in the turn in which it is stored: a write of a
@@ -25,6 +26,8 @@ use ringkv_cluster::repair_plan::Pair as Compared;
 use ringkv_cluster::topology::settings::Work;
 use ringkv_io::Class;
 use ringkv_peers::links::At;
+use ringkv_regions::Planted;
+use ringkv_regions::ties::stamp_of;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::peer;
 use ringkv_wire::peer::{Head, encode_repair};
@@ -71,18 +74,39 @@ async fn lead(cluster: &Rc<Cluster>) {
         if cluster.io.is_shutting_down() || cluster.is_closing() {
             return;
         }
+        cluster.awaited_vnodes().into_iter().for_each(|pair| sit_apart(cluster, pair, true));
         let Some(pair) = forget.next(cluster.io.now()) else { continue };
-        let is_done = match Sitting::begin(cluster, pair) {
-            Some(_) if !is_compared(cluster, pair).await || !is_linked(cluster, pair) => None,
-            // Meanwhile a replica may have gone.
-            Some(_) => match Sitting::begin(cluster, pair) {
-                Some(sitting) => Some(sitting.run().await),
-                None => None,
-            },
-            None => None,
-        };
-        forget.ended(cluster.io.now(), pair, is_done);
+        if cluster.has_sinks(pair) {
+            forget.ended(cluster.io.now(), pair, None);
+            sit_apart(cluster, pair, false);
+        } else {
+            let is_done = sit(cluster, pair).await;
+            forget.ended(cluster.io.now(), pair, is_done);
+        }
     }
+}
+
+fn sit_apart(cluster: &Rc<Cluster>, pair: Pair, is_awaited: bool) {
+    if cluster.take_sitting(pair, is_awaited) {
+        let (io, cluster) = (cluster.io.clone(), cluster.clone());
+        drop(io.spawn(Class::Background, async move {
+            let is_done = sit(&cluster, pair).await;
+            cluster.end_sitting(pair, is_done.is_some());
+            if is_done.is_some() {
+                cluster.forget.ended(cluster.io.now(), pair, is_done);
+            }
+        }));
+    }
+}
+
+/// Leads a session to its end: whether all have floored. None: it could not begin.
+async fn sit(cluster: &Rc<Cluster>, pair: Pair) -> Option<bool> {
+    Sitting::begin(cluster, pair)?;
+    if !is_compared(cluster, pair).await || !is_linked(cluster, pair) {
+        return None;
+    }
+    // Meanwhile a replica may have gone.
+    Some(Sitting::begin(cluster, pair)?.run().await)
 }
 
 /// Compares a vnode with every other replica, to the end: a node that was away lacks what it missed, and from the fence on only the session
@@ -119,14 +143,15 @@ impl<'a> Sitting<'a> {
         let (forget, now_ms) = (&cluster.forget, cluster.now_ms());
         let replicas = cluster.party(namespace, vnode);
         let (marks, _) = forget.marks(&cluster.engine, (namespace, vnode));
-        let up_to = up_to(now_ms, forget.times.lag_ms);
+        let up_to = cluster.next_fence((namespace, vnode), up_to(now_ms, forget.times.lag_ms), marks.fence)?;
         if !cluster.may_stamp() || up_to <= marks.floor || up_to < marks.fence || !replicas.iter().all(|node| cluster.is_alive(*node)) {
             return None;
         }
         let number = cluster.engine.with_clock(|clock| clock.stamp(now_ms));
         let scope = Scope { namespace, vnode, epoch: cluster.topology().epoch_of(vnode) };
         let session = Session { id: SessionId { number, leader: cluster.me }, up_to };
-        Some(Sitting { cluster, plan: Plan { me: cluster.me, scope, session, replicas, planted: forget.planted } })
+        let pauses = stamp_of(up_to) != 0;
+        Some(Sitting { cluster, plan: Plan { me: cluster.me, scope, session, replicas, pauses, planted: forget.planted } })
     }
 
     fn depth(&self) -> Option<u8> {
@@ -140,7 +165,19 @@ impl<'a> Sitting<'a> {
         let mut out = Vec::new();
         let mut leader = Leader::new(io.now(), self.plan.clone(), depth, &mut out);
         let (mut credited, mut allowance, mut has_dwelt) = (io.now(), BURST_BYTES, false);
+        let (pair, fence) = ((self.plan.scope.namespace, self.plan.scope.vnode), self.plan.session.up_to);
+        let compares_early = cluster.sinks.planted == Some(Planted::ComparesBeforeDrained);
+        cluster.say_fence(pair, fence, false);
         loop {
+            if leader.is_paused() {
+                cluster.say_fence(pair, fence, true);
+                if !compares_early && !cluster.await_drained_regions(pair, fence).await {
+                    return false;
+                }
+                leader.compare(io.now(), depth, &mut out);
+            } else if leader.is_fencing() && cluster.is_outdone(pair, fence) {
+                return false;
+            }
             leader.on_epoch(cluster.topology().epoch_of(self.plan.scope.vnode), &mut out);
             for node in self.plan.replicas.iter().filter(|node| !cluster.is_alive(**node)) {
                 leader.on_gone(*node, &mut out);
@@ -169,6 +206,9 @@ impl<'a> Sitting<'a> {
                 continue;
             }
             if is_floor(&out[0]) && !std::mem::replace(&mut has_dwelt, true) {
+                if compares_early && !cluster.await_drained_regions(pair, fence).await {
+                    return false;
+                }
                 io.sleep(cluster.forget.times.dwell).await;
                 continue;
             }
@@ -201,7 +241,7 @@ impl<'a> Sitting<'a> {
     async fn send(&self, leader: &mut Leader, to: u64, message: Message, out: &mut Vec<LeaderEffect>) -> Option<()> {
         let cluster = self.cluster;
         let answer = if to == self.plan.me {
-            Some(cluster.take_part(&message).await?)
+            cluster.unless_undrained(cluster.take_part(&message).await?).await
         } else {
             let deadline = cluster.io.now().plus(Duration::from_millis(REPAIR_ANSWER_MS_MAX));
             match cluster.requests.ask_repair(cluster, self.at(to)?, &RepairMessage::Forget(message), deadline).await {
@@ -254,6 +294,9 @@ impl Cluster {
     /// What this core says to a leader, which may be itself, when that is durable. None: the disk does not take it.
     async fn take_part(&self, message: &Message) -> Option<Message> {
         let (forget, pair, now_ms) = (&self.forget, (message.scope.namespace, message.scope.vnode), self.now_ms());
+        if let Some(why) = self.refusal_of_ties(pair, message) {
+            return Some(Message { body: Says::Refused(why), ..message.clone() });
+        }
         let asked = forget.with_follower(&self.engine, pair, |follower| follower.on_message(now_ms, message));
         let no_copy = || FollowerEffect::Answer(Message { body: Says::Refused(Refusal::Epoch { ours: 0 }), ..message.clone() });
         let effect = match asked.unwrap_or_else(|| Some(no_copy()))? {
@@ -276,6 +319,12 @@ impl Cluster {
         }
     }
 
+    /// A replica counts as fenced only when its sinks have all that it had then (S8). Until then the leader gets no answer.
+    async fn unless_undrained(&self, answer: Message) -> Option<Message> {
+        (answer.body != Says::Fenced || self.is_drained((answer.scope.namespace, answer.scope.vnode), answer.session).await)
+            .then_some(answer)
+    }
+
     /// A leader of another node asks this core to take part.
     pub(crate) fn handle_forget(self: &Rc<Cluster>, ticket: Ticket, from: u64, head: Head, message: Message) {
         if head.epoch > self.epoch() {
@@ -289,7 +338,8 @@ impl Cluster {
         }
         let cluster = self.clone();
         drop(self.io.spawn(Class::Background, async move {
-            match cluster.take_part(&message).await {
+            let answer = async { cluster.unless_undrained(cluster.take_part(&message).await?).await };
+            match answer.await {
                 Some(answer) => cluster.say_part(&ticket, answer),
                 None => cluster.refuse_peer(&ticket, peer::Refusal::Overloaded),
             }

@@ -206,6 +206,15 @@ impl Forgetting {
         Some(step(self.followers.borrow_mut().entry(pair).or_insert_with(fresh)))
     }
 
+    pub(crate) fn leads(&self, pair: Pair) -> bool {
+        self.due.borrow().contains_key(&pair)
+    }
+
+    /// The vnodes of a namespace whose sessions this core leads.
+    pub(crate) fn led(&self, namespace: NamespaceId) -> Vec<Pair> {
+        self.due.borrow().range((namespace, 0)..=(namespace, u32::MAX)).map(|(pair, _)| *pair).collect()
+    }
+
     /// The vnode whose turn it is, if it is due.
     pub(crate) fn next(&self, now: Mono) -> Option<Pair> {
         let due = self.due.borrow();

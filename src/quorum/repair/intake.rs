@@ -66,7 +66,7 @@ impl<'a> Intake<'a> {
         };
         let (admitted, refused) = admit(engine, &repair.trees, &self.scope, copies, judge).await?;
         if !self.add_to_table(&admitted).await? {
-            write(engine, &repair.trees, &admitted, cluster.io.wall_ms()).await?;
+            write(engine, &repair.trees, &admitted, cluster.io.wall_ms(), |seq| cluster.owe_copies(&admitted, seq)).await?;
         }
         self.stored_bytes += bytes as u64;
         add(&repair.received, copies.len().saturating_sub(refused as usize));
@@ -103,6 +103,7 @@ impl<'a> Intake<'a> {
             return Err(EngineError::Superseded);
         }
         ingest.show().await?;
+        self.cluster.owe_vnode((self.scope.namespace, self.scope.vnode));
         self.cluster.repair.trees.mark_filled((self.scope.namespace, self.scope.vnode), (first, token_in(&last)), cells);
         Ok(())
     }

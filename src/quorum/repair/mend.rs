@@ -136,6 +136,7 @@ impl Pass<'_> {
             if is_mended {
                 job.check()?;
                 cluster.repair.trees.mark_filled((namespace, vnode), (tokens.first, last), 0);
+                cluster.owe_vnode((namespace, vnode));
                 cluster.engine.end_loss(vec![TokenRange { last, ..tokens }], self.losses).await?;
                 cluster.repair.forgive();
             } else {

@@ -44,7 +44,7 @@ impl Requests {
             return refuse(cluster, then);
         }
         let roster = cluster.roster(what.namespace, what.token);
-        let start = GetStart { roster, levels: what.levels, deadline: what.deadline, planted: cluster.planted };
+        let start = GetStart { roster, levels: what.levels.local(), deadline: what.deadline, planted: cluster.planted };
         let mut out = self.spare.take();
         let bytes = what.key.to_vec();
         let running = cluster.turn(&mut out, |turn| what.running(Machine::Get(Get::start(turn, start)), What::Tombstone, bytes, then));
@@ -57,9 +57,10 @@ impl Requests {
         }
         let start = PutStart {
             roster: cluster.roster(what.namespace, what.token),
-            levels: what.levels,
+            levels: what.levels.local(),
             version: put.version,
             writer: cluster.me as u16,
+            region: cluster.sinks.region(what.namespace),
             deadline: what.deadline,
             stamp_only: put.stamp_only,
             planted: cluster.planted,
@@ -328,8 +329,15 @@ impl Requests {
                     ticket.note_write(running.token, Receipt::of_all(&cluster.engine));
                 }
                 drop(held);
-                cluster.admit.end();
-                cluster.answer_outcome(&ticket, outcome);
+                match outcome {
+                    Outcome::Done { version } if cluster.awaits_regions(running.namespace, running.levels.write) => {
+                        cluster.answer_after_regions(ticket, (running.namespace, running.token), version, running.deadline);
+                    }
+                    _ => {
+                        cluster.admit.end();
+                        cluster.answer_outcome(&ticket, outcome);
+                    }
+                }
             }
         }
         if matches!(running.machine, Machine::Put(_)) && !running.is_over() {

@@ -11,6 +11,7 @@ use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{Levels, Outcome};
 use ringkv_cluster::quorum::Level;
 use ringkv_engine::EngineError;
+use ringkv_io::signal::all;
 use ringkv_io::{Class, within};
 use ringkv_runtime::answers::{TOO_LATE, TOO_MANY_WAIT};
 use ringkv_runtime::conn::Promise;
@@ -305,6 +306,12 @@ impl Cluster {
                     self.io.sleep(OVERLOADED_PAUSE).await;
                 }
             }
+        }
+        if failed.is_none() && self.awaits_regions(request.namespace, levels.write) {
+            let tokens = items.iter().map(|item| token_of(item.key));
+            let vnodes = BTreeMap::from_iter(tokens.map(|token| (vnode_of(token, self.node.vnodes), token)));
+            let reached = all(vnodes.into_values().map(|token| self.reach_regions(request.namespace, token, deadline)).collect()).await;
+            failed = reached.contains(&false).then_some(Outcome::Unknown { version, why: None });
         }
         match failed {
             None => Outcome::Done { version },

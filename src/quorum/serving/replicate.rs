@@ -241,6 +241,9 @@ impl Cluster {
                 self.engine.give_back(batch);
                 match written {
                     Ok(seq) => {
+                        // A deadline travels with its value, even if this replica had that.
+                        let element = (place.kind == Kind::Field).then_some(place.element);
+                        self.owe(key, &ringkv_regions::cell::Cell { key: place.key, element, record: *cell }, seq);
                         if self.planted != Some(Planted::LeafKeepsHash) || !change.is_overwrite() {
                             self.repair.trees.apply(change, seq);
                         }

@@ -1,10 +1,11 @@
 //! Changes of the table of namespaces, and the `catalog` command, which is about conflict policies and merge functions. Core 0 does both.
 
+use super::cells;
 use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
 use ringkv_base::drill;
-use ringkv_base::limits::{LATER_NAMESPACE_FIRST, REMEDIES_VERSION, RF_DEFAULT};
+use ringkv_base::limits::{ALL_TYPES_VERSION, LATER_NAMESPACE_FIRST, REMEDIES_VERSION, RF_DEFAULT};
 use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
 use ringkv_quorum::merging::failure::Failure;
@@ -55,7 +56,7 @@ pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Ta
             return Err("no more namespaces fit; removed ones count until all nodes run 0.1.15 or later".into());
         }
         // Whoever moves vnodes has to know how many replicas a namespace has before there is a key of it.
-        for new in after.rows().iter().skip(before.rows().len()) {
+        for new in after.rows().iter().filter(|row| row.id > before.last_id()) {
             cluster.decide_factor(new.replicas.into(), deadline).await?;
         }
     }
@@ -109,6 +110,9 @@ async fn probe_partitions(shard: &Shard, deadline: Mono) -> Result<(), Failure> 
 }
 
 pub(super) async fn answer_catalog(shard: &Rc<Shard>, ticket: &Ticket, words: &[&[u8]], deadline: Mono) {
+    if cells::core_for(shard, words).is_some() {
+        return Box::pin(cells::answer(shard, ticket, words, deadline)).await.unwrap_or_else(|failure| failure.tell(&shard.common, ticket));
+    }
     let (mut out, mut frames) = (Vec::new(), Vec::new());
     match catalog(shard, words, deadline, &mut Answer { out: &mut out, is_resp3: true }).await {
         Ok(()) => {
@@ -186,7 +190,7 @@ async fn create(shard: &Rc<Shard>, name: &str, terms: &[&[u8]], deadline: Mono) 
         levels: optional(levels)?.unwrap_or(usual),
         replicas: stored_replicas(shard, &policy, parsed(replicas)?),
     };
-    let covers_all = policy == Policy::Strict && shorter.is_some() && shard.merging.await_all_types(deadline).await;
+    let covers_all = policy == Policy::Strict && shorter.is_some() && shard.merging.await_version(ALL_TYPES_VERSION, deadline).await;
     if policy == Policy::Strict {
         keep_port_on_database(shard, deadline).await?;
     }

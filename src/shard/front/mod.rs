@@ -1,6 +1,7 @@
 //! The top layer of a core: connections, and the requests of their clients. It imports all other layers, and none of them imports it.
 
 mod catalog;
+pub(crate) mod cells;
 pub(crate) mod census;
 pub(crate) mod clustered;
 mod compare;

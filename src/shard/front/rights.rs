@@ -73,7 +73,7 @@ pub(super) fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<
     }
     let table = shard.common.namespaces();
     let namespace =
-        if let Command::Call(call) = &request.command { table.behind(call.database as u8) } else { table.get(request.namespace) };
+        if let Command::Call(call) = &request.command { table.behind(call.database as u8) } else { table.meant_by(request.namespace) };
     let check = |words: OwnedArgs| {
         let Some(row) = row_for_rules(words.args()) else { return Ok(()) };
         let (users, now_ms) = (&shard.common.users, shard.common.io.wall_ms());
@@ -86,6 +86,9 @@ pub(super) fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<
             // A transaction that cannot be split is refused later.
             let mut commands = split(words).unwrap_or_default().into_iter().chain([&words[..1], &[b"exec"]]);
             commands.try_for_each(|words| check(words.iter().copied().collect()))
+        }
+        Command::Catalog { words } if super::cells::only_reads(&table, words) => {
+            [&[&b"save"[..]][..], &[b"scan", b"0", b"values"]].into_iter().try_for_each(|words| check(words.iter().copied().collect()))
         }
         command => words_of(command).map_or(Ok(()), check),
     }

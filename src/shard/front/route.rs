@@ -95,7 +95,10 @@ impl Shard {
             Err(error) => return self.common.fail(&ticket, error.code, error.what),
         };
         if let Err((code, message)) = self.check(&ticket, request) {
-            return self.common.fail(&ticket, code, message);
+            return match self.common.namespaces().meant_by(request.namespace).filter(|_| code == ErrorCode::NoSuchNamespace) {
+                Some(row) => self.handle_own(ticket, &Request { namespace: row.id, ..request.clone() }),
+                None => self.common.fail(&ticket, code, message),
+            };
         }
         let owner = match &request.command {
             command if self.common.is_strict(request.namespace) && command.row().has_keys => {
@@ -113,8 +116,9 @@ impl Shard {
                 _ => return stamp::serve(self, ticket, form, body),
             },
             Command::Catalog { words } if is_for_routing(words) => return answer_routing(self, ticket, words),
+            Command::Catalog { words } => super::cells::core_for(self, words).unwrap_or(0),
             // Core 0 handles what concerns the whole node.
-            Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::Catalog { .. } => 0,
+            Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } => 0,
             Command::NamespaceMake(_) | Command::NamespaceChange(_) | Command::Snapshot { .. } | Command::Cluster { .. } => 0,
             command if command.key().is_none() => self.common.core(),
             _ => {
