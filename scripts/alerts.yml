@@ -258,3 +258,21 @@ groups:
         annotations:
           summary: "The cluster is fenced, and takes no writes"
           remedy: "A switch has not finished. Run ringkv mirror switch again."
+      - alert: RingkvSinkLags
+        expr: min by (job, namespace, kind, sink) (ringkv_sink_lag_seconds) > 60
+        for: 2m
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.sink }} is {{ $value | humanizeDuration }} behind the namespace {{ $labels.namespace }}"
+          remedy: "Start ringkv region ship, the archiver or the consumer, or read its log."
+      - alert: RingkvSinkUnresolved
+        expr: min by (job, namespace, kind, sink) (ringkv_sink_unresolved) > 0
+        for: 15m
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.sink }} has not caught up with the namespace {{ $labels.namespace }}"
+          remedy: "While ringkv_sink_scans falls, the first copy goes on. Otherwise start its tool, or read its log."
+      - alert: RingkvTombstonesWait
+        expr: sum by (job, namespace, kind, sink) (ringkv_sink_waiting_tombstones) > 0 and min by (job, namespace, kind, sink) (ringkv_sink_lag_seconds + 86400 * ringkv_sink_unresolved or 86400 * ringkv_sink_unresolved) > 3600
+        for: 1h
+        annotations:
+          summary: "{{ $value | humanize }} deletes in the namespace {{ $labels.namespace }} stay on disk until {{ $labels.sink }} has them"
+          remedy: "Watch the disks. If the sink is gone for good, run ringkv region unlink."

@@ -327,6 +327,9 @@ pub struct SimRun {
     /// An archive, a mirror and a consumer, with disks that are set back, wrong clocks, and an operator who rehearses
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients"])]
     pub archives: bool,
+    /// Two or three linked regions that all take writes, with cuts of days
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients", "archives", "feed"])]
+    pub regions: bool,
     /// Turn the change feed on in every seed, and replay it into a cluster of another shape [default: the seed decides]
     #[arg(long, conflicts_with_all = ["cluster", "conflicts", "crowds", "planted"])]
     pub feed: bool,

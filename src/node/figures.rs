@@ -7,6 +7,7 @@ mod cores;
 mod feed;
 mod partitions;
 mod ports;
+mod sinks;
 mod tables;
 mod upkeep;
 
@@ -348,6 +349,7 @@ impl Figures {
             tell("Writes wait for the disk.".into(), "It does not keep up with merging. Add a node, or write less at once.".into());
         }
         all.extend(upkeep::troubles(self.own_id(), &self.all_vitals(now)));
+        all.extend(sinks::troubles(report));
         all.extend(feed::troubles(report).into_iter().filter(|_| !is_minority));
         all
     }
@@ -443,6 +445,7 @@ impl Figures {
             tables: vec![
                 partitions::table(&databases),
                 feed::table(&report),
+                sinks::table(&report),
                 activity::hot_keys(&activity),
                 activity::slow_commands(&activity, host::wall_ms() / 1000),
                 cores::table(&self.history.all(), &report, self.plan.cluster.is_none()),

@@ -7,7 +7,7 @@ use crate::Planted;
 use crate::ties::{Ties, stamp_of};
 use crate::words::{News, Notice, PARTS_MAX, Part};
 use ringkv_base::record::{NamespaceId, Version};
-use ringkv_base::time::{Mono, WallMs, hlc_ms};
+use ringkv_base::time::{HLC_COUNTER_BITS, Mono, WallMs, hlc_ms};
 use std::collections::{BTreeMap, BTreeSet};
 
 type Pair = (NamespaceId, u32);
@@ -59,6 +59,7 @@ pub struct Situation {
     /// The fence that the clock gives now.
     pub fresh: Version,
     pub fence: Version,
+    pub floor: Version,
     /// See `Backlog::passed_ms`.
     pub passed_ms: WallMs,
 }
@@ -129,18 +130,21 @@ impl Accord {
 
     /// Rule S7: the fence of a session that may begin now.
     ///
-    /// A fence refuses repair below it until its session ends. So a session begins only if cells older than the fence have arrived in both
-    /// directions, or if they cannot arrive without it.
-    pub fn next_fence(&self, pair: Pair, ties: &Ties, Situation { fresh, fence, passed_ms }: Situation) -> Option<Version> {
-        let (highest, used, fresh) = (self.highest(pair, ties), self.used(pair, fence), Version(fresh.0 | u128::from(ties.stamp())));
-        if self.planted == Some(Planted::FenceUsedTwice) && highest == used && used > Version::ZERO && self.said.contains_key(&pair) {
+    /// A fence refuses repair below it until its session ends. So it lies where all cells have arrived in both directions, unless
+    /// some cannot arrive without a higher one.
+    pub fn next_fence(&self, pair: Pair, ties: &Ties, Situation { fresh, fence, floor, passed_ms }: Situation) -> Option<Version> {
+        let (highest, used) = (self.highest(pair, ties), self.used(pair, fence));
+        let resolved_ms = |sink: u64| self.heard.get(&(pair.0, sink)).map_or(0, |heard| heard.resolved.of(pair.1));
+        let mut limit_ms = hlc_ms(fresh.hlc());
+        if !self.refused.contains(&pair) && self.planted != Some(Planted::FloorWithoutRegions) {
+            limit_ms = limit_ms.min(ties.regions().map(|sink| resolved_ms(sink.id)).fold(passed_ms, WallMs::min).checked_sub(1)?);
+        }
+        let limit = Version(Version::put(limit_ms << HLC_COUNTER_BITS, 0).0 | u128::from(ties.stamp()));
+        if self.planted == Some(Planted::FenceUsedTwice) && highest <= used && used > floor && stamp_of(used) == ties.stamp() {
             return Some(used);
         }
-        let next = if highest > used { highest } else { fresh };
-        let resolved_ms = |sink: u64| self.heard.get(&(pair.0, sink)).map_or(0, |heard| heard.resolved.of(pair.1));
-        let arrived_ms = ties.regions().map(|sink| resolved_ms(sink.id)).fold(passed_ms, WallMs::min);
-        let is_cheap = arrived_ms > hlc_ms(next.hlc()) || self.planted == Some(Planted::FloorWithoutRegions);
-        (next > used && next <= fresh && (is_cheap || self.refused.contains(&pair))).then_some(next)
+        let next = if highest > used { highest } else { limit };
+        (next > used && next <= limit).then_some(next)
     }
 
     /// A session has begun, or is drained.

@@ -25,6 +25,8 @@ pub mod resolved;
 pub mod shipper;
 pub mod source;
 pub mod tap;
+#[cfg(test)]
+mod tests;
 pub mod ties;
 pub mod wire;
 pub mod words;

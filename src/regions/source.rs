@@ -219,6 +219,11 @@ impl Source {
         self.lines.values().flat_map(|line| &line.notices).copied().collect()
     }
 
+    /// Those of one core's last batch.
+    pub fn notices_of(&self, core: Core) -> &[Notice] {
+        self.lines.get(&core).map_or(&[], |line| &line.notices)
+    }
+
     /// How many replicas of vnodes have yet to be scanned.
     pub fn scans(&self) -> u64 {
         self.lines.values().map(|line| u64::from(line.scans)).sum()

@@ -165,18 +165,18 @@ impl FaultSet {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
     /// How far clocks lie apart at most.
-    skew_ms: u64,
+    pub skew_ms: u64,
     pub lag_ms: u64,
-    patience: Duration,
+    pub patience: Duration,
     /// A session takes so long.
-    dwell: Duration,
+    pub dwell: Duration,
     /// Something fails in one of so many turns.
     pub fails_one_in: u64,
-    thought_us_max: u64,
+    pub thought_us_max: u64,
 }
 
 impl Pace {
-    fn draw(prng: &mut Prng) -> Pace {
+    pub(super) fn draw(prng: &mut Prng) -> Pace {
         let (is_slow, dwell) = (prng.one_in(3), Duration::from_millis(prng.below(2) * prng.below(300)));
         // A node that falls is away for a second or two, and without it nothing is forgotten.
         let (fails_one_in, thought_us_max) = if prng.one_in(2) { (10, 20_000) } else { (50, 150_000) };

@@ -6,7 +6,7 @@
 use super::cluster::{self, COMPARED, FaultSet, Run, address};
 use super::seeds::{Kind, Outcome, Setup, Summary, Switch};
 use crate::checks::final_look::Quiet;
-use crate::clients::writers::{Key, Ledger, POLICIES, Writer, call, read};
+use crate::clients::writers::{Home, Key, Ledger, POLICIES, Writer, call, open_at, read};
 use crate::cluster::run::few_switches;
 use crate::faults::ages::MINUTE_MS;
 use ringkv_client::{ClientError, Data};
@@ -75,7 +75,7 @@ fn begin(run: &mut Run, ledger: &Rc<RefCell<Ledger>>) -> Result<(), String> {
     for number in 0..run.prng.between(5, 9) {
         let level = if run.setup.faults.moves || number % 3 == 2 { Level::Quorum } else { Level::One };
         let (nodes, shared, ledger, prng) = (nodes.clone(), run.shared.clone(), ledger.clone(), run.prng.fork());
-        drop(io.spawn(Class::Foreground, Writer { io: io.clone(), nodes, shared, ledger, prng, level }.run()));
+        drop(io.spawn(Class::Foreground, Writer { io: io.clone(), nodes, shared, ledger, prng, level, home: None }.run()));
     }
     Ok(())
 }
@@ -115,15 +115,20 @@ enum Look {
 
 fn judge(run: &mut Run, ledger: &Rc<RefCell<Ledger>>) -> Result<(), String> {
     let members = run.members().1;
-    let nodes: Vec<_> = members.iter().map(|node| address(run.nodes[*node].machine)).collect();
+    let nodes: Vec<_> = members.iter().map(|node| (address(run.nodes[*node].machine), None)).collect();
     let tidied = members.iter().map(|node| run.figure(*node, "conflict_tidied_total")).sum();
     run.outcome.counts.insert(TIDIED, tidied);
+    judge_nodes(run, &nodes, ledger)
+}
+
+/// The nodes agree, show what the ledger says, and keep nothing of the keys once those are deleted.
+pub(super) fn judge_nodes(run: &mut Run, nodes: &[(SocketAddr, Option<Home>)], ledger: &Rc<RefCell<Ledger>>) -> Result<(), String> {
     for what in [Look::Agreement, Look::Contents, Look::Emptiness] {
-        let (nodes, ledger) = (nodes.clone(), ledger.clone());
+        let (nodes, ledger) = (nodes.to_vec(), ledger.clone());
         run.converse(&format!("{what:?}"), move |io| async move {
             let (mut connected, mut keys) = (Vec::new(), ledger.borrow().keys());
-            for node in nodes {
-                connected.push(Quiet::open(io.clone(), node).await?);
+            for (node, home) in nodes {
+                connected.push(open_at(&io, node, home.as_ref()).await?);
             }
             until_true(&io, async || {
                 let mut last = Ok(());

@@ -17,6 +17,7 @@
 //! | `crowds` | those nodes and clusters with hundreds of slow, frozen, blocked and large clients |
 //! | `applications` | programs on the real clients' routing core, at a cluster and a lone node |
 //! | `feed` | the change feed of those runs: a reader, and a mirror that replays it |
+//! | `regions` | linked clusters with quorum namespaces, their shippers, and an archive |
 //! | `gossip` | membership alone, for clusters of any size |
 //! | `node`, `faults`, `clients`, `checks` | the parts that these runs share |
 //!
@@ -34,6 +35,7 @@ mod feed;
 pub mod gossip;
 mod node;
 pub mod partitions;
+pub mod regions;
 pub mod replicated;
 pub mod scenario;
 pub mod seeds;
@@ -51,6 +53,9 @@ pub fn run(asked: &SimRun, say: &mut dyn FnMut(&str)) -> i32 {
     }
     if asked.archives {
         return seeds::run::<feed::archives::Archives>(asked, say);
+    }
+    if asked.regions {
+        return seeds::run::<regions::Regions>(asked, say);
     }
     if asked.clients {
         return seeds::run::<applications::Applications>(asked, say);

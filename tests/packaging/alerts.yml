@@ -29,3 +29,22 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="RingkvArchiveOld", job="one archiver dead", name="b"}', value: 1}
+  - interval: 5m
+    input_series:
+      - {series: 'ringkv_sink_lag_seconds{job="cut", instance="1", namespace="n", kind="region", sink="west"}', values: 1+300x36}
+      - {series: 'ringkv_sink_unresolved{job="cut", instance="1", namespace="n", kind="region", sink="west"}', values: 0x36}
+      - {series: 'ringkv_sink_waiting_tombstones{job="cut", instance="1", namespace="n", kind="region", sink="west"}', values: 0+9x36}
+      - {series: 'ringkv_sink_unresolved{job="restarted", instance="1", namespace="n", kind="region", sink="west"}', values: 1x36}
+      - {series: 'ringkv_sink_waiting_tombstones{job="restarted", instance="1", namespace="n", kind="region", sink="west"}', values: 9x36}
+      - {series: 'ringkv_sink_lag_seconds{job="well", instance="1", namespace="n", kind="region", sink="west"}', values: 1x36}
+      - {series: 'ringkv_sink_lag_seconds{job="well", instance="away", namespace="n", kind="region", sink="west"}', values: 1+300x36}
+      - {series: 'ringkv_sink_unresolved{job="well", instance="1", namespace="n", kind="region", sink="west"}', values: 0x36}
+      - {series: 'ringkv_sink_waiting_tombstones{job="well", instance="away", namespace="n", kind="region", sink="west"}', values: 9x36}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 3h
+        exp_samples:
+          - {labels: '{alertname="RingkvSinkLags", job="cut"}', value: 1}
+          - {labels: '{alertname="RingkvTombstonesWait", job="cut"}', value: 1}
+          - {labels: '{alertname="RingkvSinkUnresolved", job="restarted"}', value: 1}
+          - {labels: '{alertname="RingkvTombstonesWait", job="restarted"}', value: 1}

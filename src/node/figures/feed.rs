@@ -34,7 +34,7 @@ const TOOLS: [Tool; 2] = [
     },
 ];
 
-fn span(seconds: f64) -> String {
+pub(super) fn span(seconds: f64) -> String {
     age(Duration::from_secs(seconds as u64))
 }
 

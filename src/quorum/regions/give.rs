@@ -10,6 +10,7 @@ use ringkv_engine::store_repair::{ListMax, TokenRange};
 use ringkv_engine::{Cause, EngineError};
 use ringkv_regions::accord::Told;
 use ringkv_regions::backlog::ScanStep;
+use ringkv_regions::cell::{Cell, cells_of};
 use ringkv_regions::ties::{Sink, SinkKind};
 use ringkv_regions::wire::Bytes;
 use ringkv_regions::words::{BATCH_BYTES_MAX, Batch, Claim, Description, NodeShape, Page, Parcel, Progress, Seats, Spot, Take};
@@ -87,6 +88,9 @@ impl Cluster {
         let has_more = taken.is_full || !scanned.is_empty();
         // A scan of a vnode that has left meanwhile may have read nothing, and its claim finds no lane.
         let mut parcels = [taken.parcels, scanned].concat();
+        for parcel in parcels.iter_mut().filter(|parcel| kind == SinkKind::Region && parcel.claim.page == 0) {
+            self.add_extended(namespace, &mut parcel.cells.0).await.map_err(|error| error.to_string())?;
+        }
         parcels.iter_mut().for_each(|parcel| parcel.fence = self.engine.marks(namespace, parcel.claim.vnode).fence);
         self.engine.wait_durable(taken.seq).await.map_err(|error| error.to_string())?;
         Ok(Batch {
@@ -100,6 +104,24 @@ impl Cluster {
             scans: sinks.backlog.borrow().owed(namespace, take.sink).scans as u32,
             has_more,
         })
+    }
+
+    /// A new deadline carries the value that its writer has read, but it holds for the newest value. This adds that one, because it may
+    /// have expired in the other region.
+    async fn add_extended(&self, namespace: NamespaceId, cells: &mut Vec<u8>) -> Result<(), EngineError> {
+        let (mut more, now_ms) = (Vec::new(), self.now_ms());
+        for cell in cells_of(cells).expect("encoded here").into_iter().filter(|cell| cell.record.expiry.version > cell.record.version) {
+            let place = self.key(namespace, cell.key).place(cell.kind(), cell.element.unwrap_or_default());
+            let held = self.engine.read_versions(&place, Cause::Repair).await?.cell;
+            if held.is_some_and(|held| held.is_live(now_ms) && (cell.record.version..cell.record.expiry.version).contains(&held.version))
+                && (held.map(|held| held.version) > Some(cell.record.version) || !matches!(cell.record.body, Body::Bytes(_)))
+            {
+                let found = self.engine.cells_at(&[place], 0, now_ms).await?.1;
+                found.iter().for_each(|found| Cell { record: found.cell(), ..cell }.put(&mut more));
+            }
+        }
+        cells.append(&mut more);
+        Ok(())
     }
 
     /// The next page of some scans. They take half of a batch's bytes, beside those of the queues.
@@ -145,7 +167,7 @@ impl Cluster {
         let mut listed = Listed { stopped_at: list.stopped_at, ..Listed::default() };
         for (at, entry) in list.cells.iter().enumerate().filter(|(_, entry)| entry.cell.newest() >= from) {
             // A large string is not in the list, and the value of a deadline may lie in a table that it has skipped.
-            let (mut found, read) = (list.found.get(at).filter(|_| entry.cell.body != Body::Silent), &mut Vec::new());
+            let (mut found, read) = (list.found.get(at).filter(|_| entry.cell.expiry.version == entry.cell.version), &mut Vec::new());
             if found.is_none() {
                 *read = self.engine.cells_at(std::slice::from_ref(&entry.place), bytes, now_ms).await?.1;
                 found = read.first();

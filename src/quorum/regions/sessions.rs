@@ -4,7 +4,7 @@ use super::Pair;
 use crate::cluster::Cluster;
 use ringkv_base::limits::REPAIR_ANSWER_MS_MAX;
 use ringkv_base::record::Version;
-use ringkv_cluster::forget::{Body, Message, Refusal, Session};
+use ringkv_cluster::forget::{Body, Marks, Message, Refusal, Session};
 use ringkv_regions::Planted;
 use ringkv_regions::accord::Situation;
 use ringkv_regions::ties::{SinkKind, stamp_of};
@@ -54,9 +54,9 @@ impl Cluster {
     }
 
     /// The fence of a session that begins now. `fresh` is the one that the clock gives.
-    pub(crate) fn next_fence(&self, pair: Pair, fresh: Version, fence: Version) -> Option<Version> {
+    pub(crate) fn next_fence(&self, pair: Pair, fresh: Version, Marks { fence, floor }: Marks) -> Option<Version> {
         let Some(ties) = self.sinks.ties(pair.0).filter(|ties| !ties.sinks.is_empty()) else { return Some(fresh) };
-        let situation = Situation { fresh, fence, passed_ms: self.sinks.backlog.borrow().passed_ms(pair) };
+        let situation = Situation { fresh, fence, floor, passed_ms: self.sinks.backlog.borrow().passed_ms(pair) };
         self.sinks.accord.borrow().next_fence(pair, &ties, situation).filter(|next| self.fits_ties(pair, *next))
     }
 

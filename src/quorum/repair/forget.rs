@@ -143,7 +143,7 @@ impl<'a> Sitting<'a> {
         let (forget, now_ms) = (&cluster.forget, cluster.now_ms());
         let replicas = cluster.party(namespace, vnode);
         let (marks, _) = forget.marks(&cluster.engine, (namespace, vnode));
-        let up_to = cluster.next_fence((namespace, vnode), up_to(now_ms, forget.times.lag_ms), marks.fence)?;
+        let up_to = cluster.next_fence((namespace, vnode), up_to(now_ms, forget.times.lag_ms), marks)?;
         if !cluster.may_stamp() || up_to <= marks.floor || up_to < marks.fence || !replicas.iter().all(|node| cluster.is_alive(*node)) {
             return None;
         }

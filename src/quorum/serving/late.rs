@@ -38,6 +38,12 @@ pub(crate) fn is_held_up(cluster: &Rc<Cluster>, ticket: &Ticket, from: u64, head
             cluster.refuse_peer(ticket, Refusal::NotReplica);
             return true;
         }
+        AnyMessage::Plain(message @ Message::Errand { bytes: errand })
+            if matches!(Errand::decode(errand), Ok(Errand::Cells { .. })) && one_in(late.cells_one_in.max(8)) =>
+        {
+            is_held_up = one_in(2);
+            encode(&mut bytes, 0, head, message);
+        }
         _ => return false,
     }
     let ms_max = if is_held_up { late.puts_ms_max } else { late.again_ms_max };

@@ -24,6 +24,10 @@ pub(crate) struct Quiet {
     io: Io,
     socket: ringkv_io::Socket,
     core: Core,
+    /// The deadline of each request.
+    patience: Duration,
+    /// The numbers that the namespaces from 1 on have at this node, if they are others.
+    pub numbers: Vec<NamespaceId>,
 }
 
 impl Quiet {
@@ -34,7 +38,7 @@ impl Quiet {
     /// A connection to one core of the node.
     pub(crate) async fn open_on(io: Io, address: SocketAddr, core: u16) -> Result<Quiet, String> {
         let socket = io.connect(address).await.map_err(|error| error.to_string())?;
-        let mut quiet = Quiet { io, socket, core: Core::new(4) };
+        let mut quiet = Quiet { io, socket, core: Core::new(4), patience: PATIENCE, numbers: Vec::new() };
         quiet.ask(0, greeting(core, "quiet")).await?.map_err(|error| error.to_string())?;
         Ok(quiet)
     }
@@ -44,10 +48,15 @@ impl Quiet {
         self.core.set_levels(levels);
     }
 
+    pub(crate) fn set_patience(&mut self, patience: Duration) {
+        self.patience = patience;
+    }
+
     /// Sends a command, and returns its id. `ask` skips its answer.
     pub(crate) async fn send(&mut self, namespace: NamespaceId, command: Command<'_>) -> Result<u64, String> {
         let now = self.io.now();
-        let id = self.core.submit(now, now.plus(PATIENCE), namespace, command).map_err(|error| error.to_string())?;
+        let namespace = namespace.checked_sub(1).and_then(|at| self.numbers.get(at as usize)).copied().unwrap_or(namespace);
+        let id = self.core.submit(now, now.plus(self.patience), namespace, command).map_err(|error| error.to_string())?;
         let out = self.core.output().to_vec();
         let bytes = out.len();
         self.io.send(&self.socket, out).await.map_err(|error| error.to_string())?;

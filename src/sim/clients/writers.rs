@@ -35,7 +35,7 @@ pub(crate) type Key = (Sort, usize);
 enum Fate {
     Never,
     Perhaps,
-    /// Acknowledged at ONE.
+    /// Acknowledged at ONE, or by one of several regions.
     Done,
     AtQuorum,
 }
@@ -77,6 +77,12 @@ impl Ledger {
         writes.filter(|(number, _)| shown.contains(number)).for_each(|(_, (_, removed))| *removed = Fate::AtQuorum);
     }
 
+    /// A region is gone, and with it perhaps the writes that only it had acknowledged.
+    pub(crate) fn doubt_unsure(&mut self) {
+        let fates = self.writes.values_mut().flatten().flat_map(|(added, removed)| [added, removed]);
+        fates.filter(|fate| **fate == Fate::Done).for_each(|fate| *fate = Fate::Perhaps);
+    }
+
     /// The same when all replicas agree.
     pub(crate) fn judge_at_rest(&mut self, key: Key, shown: &[usize]) {
         self.judge(key, shown, &self.writes[&key].clone(), Fate::Done);
@@ -113,6 +119,24 @@ pub(crate) async fn read(node: &mut Quiet, key: Key) -> Result<(String, Vec<usiz
     ))
 }
 
+/// One of several linked regions.
+#[derive(Clone)]
+pub(crate) struct Home {
+    /// See `Quiet::numbers`.
+    pub numbers: Vec<NamespaceId>,
+    pub patience: Duration,
+}
+
+/// Connects to a node, which may be of a linked region.
+pub(crate) async fn open_at(io: &Io, address: SocketAddr, home: Option<&Home>) -> Result<Quiet, String> {
+    let mut node = Quiet::open(io.clone(), address).await?;
+    if let Some(home) = home {
+        node.numbers.clone_from(&home.numbers);
+        node.set_patience(home.patience);
+    }
+    Ok(node)
+}
+
 /// A client that stays with one node for a while.
 pub(crate) struct Writer {
     pub io: Io,
@@ -121,6 +145,7 @@ pub(crate) struct Writer {
     pub ledger: Rc<RefCell<Ledger>>,
     pub prng: Prng,
     pub level: Level,
+    pub home: Option<Home>,
 }
 
 impl Writer {
@@ -129,7 +154,7 @@ impl Writer {
         let mut contexts = BTreeMap::new();
         while !self.shared.stop.get() {
             let address = *self.prng.pick(&self.nodes).expect("there are nodes");
-            if let Some(Ok(mut node)) = self.io.within(Duration::from_secs(1), Quiet::open(self.io.clone(), address)).await {
+            if let Some(Ok(mut node)) = self.io.within(Duration::from_secs(1), open_at(&self.io, address, self.home.as_ref())).await {
                 node.set_levels(LevelsAsked::both(self.level));
                 while !self.shared.stop.get() && !self.prng.one_in(30) {
                     let _step = self.shared.calendar.step(&self.io).await;
@@ -149,7 +174,7 @@ impl Writer {
     fn fate(&self, outcome: &Result<Data, ClientError>) -> Fate {
         self.ledger.borrow_mut().acknowledged += u64::from(outcome.is_ok());
         match outcome {
-            Ok(_) if self.level == Level::One => Fate::Done,
+            Ok(_) if self.level == Level::One || self.home.is_some() && self.level != Level::EACH_QUORUM => Fate::Done,
             Ok(_) => Fate::AtQuorum,
             Err(ClientError::Failed { .. } | ClientError::Unavailable { .. }) => Fate::Never,
             Err(_) => Fate::Perhaps,

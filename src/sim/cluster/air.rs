@@ -3,7 +3,7 @@
 //! A datagram is lost, repeated and delayed for itself; what a cut link or a fallen node would have to take in is lost, streams included.
 //! As in life a node's gossip ends with its process and knows nobody when that begins again.
 
-use crate::cluster::{CLUSTER, GOSSIP_PORT, PORT, Run, gossip_address, key};
+use crate::cluster::{GOSSIP_PORT, PORT, Run, gossip_address, key};
 use ringkv_base::limits::CLUSTER_VERSION_MIN;
 use ringkv_base::prng::Prng;
 use ringkv_base::time::Mono;
@@ -241,7 +241,7 @@ impl Run {
         let (machine, said) = (self.nodes[node].machine, self.said.clone());
         let setup = GossipSetup {
             listen: gossip_address(machine),
-            cluster: CLUSTER,
+            cluster: self.founding.cluster(),
             vnodes: self.founding.vnodes(),
             key: key(),
             me: self.gossip_me(node),

@@ -427,7 +427,7 @@ fn write_conflicts(run: &mut Run, sort: Sort, steps: impl AsyncFnOnce(&Writer, K
         }
         io.sleep(LINKED).await;
         let mut nodes = [Quiet::open(io.clone(), first).await.unwrap(), Quiet::open(io.clone(), second).await.unwrap()];
-        let writer = Writer { io, nodes: Vec::new(), shared, ledger: Rc::default(), prng: Prng::new(0), level: Level::One };
+        let writer = Writer { io, nodes: Vec::new(), shared, ledger: Rc::default(), prng: Prng::new(0), level: Level::One, home: None };
         steps(&writer, key, &mut nodes).await;
         nodes[0].set_levels(LevelsAsked::both(Level::All));
         let shown = read(&mut nodes[0], key).await.unwrap().1;

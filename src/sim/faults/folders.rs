@@ -6,7 +6,7 @@
 //! seconds. If it ran only for moments after the copy and all nodes were down, they may have forgotten that. Then the operator replaces it.
 
 use crate::cluster::operator::Mistake;
-use crate::cluster::{CLUSTER, Run, STUCK, address, gossip_address, key};
+use crate::cluster::{Run, STUCK, address, gossip_address, key};
 use ringkv_base::prng::Prng;
 use ringkv_base::time::{Mono, WallMs, hlc_ms};
 use ringkv_cluster::coordinator::Planted;
@@ -201,7 +201,7 @@ impl Run {
     pub(crate) fn is_newest(&mut self, node: usize) -> bool {
         let Some((air, mut asking)) = self.air.clone().zip(self.nodes[node].asking.take()) else { return true };
         let (me, machine) = (self.gossip_me(node), self.nodes[node].machine);
-        let config = Config { cluster: CLUSTER, vnodes: self.founding.vnodes(), key: key(), timing: Timing::default() };
+        let config = Config { cluster: self.founding.cluster(), vnodes: self.founding.vnodes(), key: key(), timing: Timing::default() };
         let now = Now { mono: self.world.now(), wall_ms: self.world.wall_ms(machine) };
         let question = past::question(&config, me, now);
         let mut memories = Vec::new();

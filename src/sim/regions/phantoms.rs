@@ -1,0 +1,68 @@
+//! Cells that outlive their replica. A replica stores a write that nobody acknowledges, a shipper takes it and freezes, and the replica loses
+//! its disk. The cell then arrives once, at any time, and nobody owes it. Rule S7 must still leave all regions equal.
+//!
+//! Real runs meet that too rarely, so this makes such deliveries up. Each carries a fence that its replica can have had.
+
+use super::carriers::deliver_later;
+use super::network::Network;
+use super::values::Ledger;
+use ringkv_base::record::{Record, Version};
+use ringkv_base::time::{HLC_COUNTER_BITS, hlc_ms};
+use ringkv_regions::cell::Cell;
+use ringkv_regions::source::{Core, Source};
+use ringkv_regions::wire::Bytes;
+use ringkv_regions::words::{Ask, Bundle, Delivery, Notice};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+pub(super) const PHANTOM: &str = "cell of a lost disk delivered";
+/// The writer in their versions. No node has this id.
+const WRITER: u16 = 999;
+/// So many are made of one failed session, because they do harm only within a moment of a later one.
+const OF_SESSION: u64 = 40;
+
+/// What the shippers have seen of sessions.
+#[derive(Default)]
+pub(super) struct Phantoms {
+    /// For each region and vnode: the fence that a session is not drained at yet, and the core and the life that lead it.
+    undrained: BTreeMap<(usize, u32), (Version, Core, u64)>,
+    /// The fences of vnodes that some region has been drained at.
+    drained: BTreeSet<(u32, Version)>,
+}
+
+/// Looks at the batch that a core has just given.
+pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way): (&str, (usize, usize)), source: &Source, core: Core) {
+    let Some(batch) = source.batch(core).filter(|_| network.is_rough.get()) else { return };
+    let (mut seen, notices) = (network.phantoms.borrow_mut(), source.notices_of(core));
+    let (region, lag_ms) = (source.map.ties.own.region, network.pace.lag_ms);
+    let send = |(vnode, fence): (u32, Version), ms: u64, after_ms_max: u64| {
+        let version = Version::put(ms << HLC_COUNTER_BITS, WRITER).in_region(region);
+        let (key, value) = ledger.borrow_mut().add_phantom((vnode, source.map.vnodes.len() as u32), version);
+        let mut cells = Bytes::default();
+        Cell { key: &key, element: None, record: Record::value(version, &value) }.put(&mut cells.0);
+        let (from, to) = (source.map.ties.own.id, network.sites[way.1].linked.borrow()[name]);
+        let delivery = Delivery { name: name.to_owned(), from, to, bundles: vec![Bundle { fence, is_offer: false, cells }], news: None };
+        network.happened(PHANTOM, true);
+        deliver_later(network, way, Duration::from_millis(network.below(after_ms_max)), Ask::Deliver { delivery });
+    };
+    for parcel in &batch.parcels {
+        let (vnode, fence) = (parcel.claim.vnode, parcel.fence);
+        // A leader has started again, and shows the fence of a session that was never drained. The cell came just before that fence.
+        let has_failed = |(said, at, life): &(Version, Core, u64)| (*said, *at) == (fence, core) && *life != batch.life;
+        let is_over = notices.iter().all(|notice| notice.vnode != vnode) && !seen.drained.contains(&(vnode, fence));
+        if is_over && seen.undrained.get(&(way.0, vnode)).is_some_and(has_failed) {
+            seen.undrained.remove(&(way.0, vnode));
+            (0..OF_SESSION).for_each(|_| send((vnode, fence), hlc_ms(fence.hlc()) - 1, 1_000 + lag_ms));
+        } else if network.one_in(10) {
+            send((vnode, fence), batch.time_ms, 1_500 + 2 * lag_ms);
+        }
+    }
+    for &Notice { vnode, fence, is_drained } in notices {
+        match is_drained {
+            true => _ = seen.drained.insert((vnode, fence)),
+            false => _ = seen.undrained.insert((way.0, vnode), (fence, core, batch.life)),
+        }
+    }
+}
