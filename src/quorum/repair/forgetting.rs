@@ -215,17 +215,16 @@ impl Forgetting {
         self.due.borrow().range((namespace, 0)..=(namespace, u32::MAX)).map(|(pair, _)| *pair).collect()
     }
 
-    /// The vnode whose turn it is, if it is due.
+    /// The vnode whose turn it is, if it is due. The turn passes on.
     pub(crate) fn next(&self, now: Mono) -> Option<Pair> {
         let due = self.due.borrow();
         let behind = self.last.get().map_or(Bound::Unbounded, Bound::Excluded);
         let is_due = |(_, at): &(&Pair, &Mono)| **at <= now;
         let next = due.range((behind, Bound::Unbounded)).find(is_due).or_else(|| due.iter().find(is_due));
-        next.map(|(pair, _)| *pair)
+        next.map(|(pair, _)| *pair).inspect(|pair| self.last.set(Some(*pair)))
     }
 
     pub(crate) fn ended(&self, now: Mono, pair: Pair, is_done: Option<bool>) {
-        self.last.set(Some(pair));
         let again_ms = match is_done {
             Some(true) => self.times.lag_ms,
             // Its fence stands, and nothing but a session brings what lies below it.
