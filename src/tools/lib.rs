@@ -17,6 +17,7 @@
 
 pub mod archive;
 pub mod backup;
+mod cells;
 pub mod config;
 pub mod export;
 pub mod feed;
