@@ -52,6 +52,11 @@ impl Resolver {
         self.reports.insert(core, report);
     }
 
+    /// The sink has reached this cover with an earlier reader. Replicas that have its history since then keep it unbroken.
+    pub fn resume(&mut self, map: &Description, cover: Cover) {
+        self.covers = vec![cover; map.vnodes.len()];
+    }
+
     /// A report counts only if its core knew the same replicas of the vnode.
     fn standing(&self, map: &Description, (vnode, seats): (u32, &Seats), seat: u16) -> Option<Standing> {
         let node = map.nodes.get(usize::from(seat)).filter(|node| node.cores > 0)?;

@@ -53,6 +53,11 @@ impl Tap {
         Tap { source: Source::new(name, map, reading, now), arrived: Arrived::default() }
     }
 
+    /// Goes on from the cover of an earlier tap of the same sink.
+    pub fn resume(&mut self, cover: Cover) {
+        self.source.resolver.resume(&self.source.map, cover);
+    }
+
     /// Later copies of the cells so far are passed on again.
     pub fn forget_cells(&mut self) {
         self.arrived = Arrived::default();
