@@ -31,11 +31,13 @@
 //! | `context` | what a client has read, as text |
 //! | `policy`, `merge` | what a namespace does with concurrent values |
 //! | `compare` | how two replicas find what differs in a key |
+//! | `describe` | a share as an entry of a feed |
 //! | `tidy` | removing obsolete shares |
 
 pub mod commands;
 pub mod compare;
 mod context;
+pub mod describe;
 pub mod edit;
 pub mod export;
 mod item;

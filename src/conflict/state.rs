@@ -66,7 +66,7 @@ impl ItemName {
         [&[self.sort as u8][..], &self.bytes, &replica.to_be_bytes()].concat()
     }
 
-    fn of_element(element: &[u8]) -> Result<(ItemName, ReplicaName), Malformed> {
+    pub(crate) fn of_element(element: &[u8]) -> Result<(ItemName, ReplicaName), Malformed> {
         match element.split_last_chunk() {
             Some(([sort, bytes @ ..], replica)) => Ok((ItemName::decode(*sort, bytes)?, u64::from_be_bytes(*replica))),
             _ => Err(Malformed("the place of a share is too short")),

@@ -3,6 +3,8 @@
 mod copy;
 pub(crate) mod link;
 pub(crate) mod service;
+pub(crate) mod tapping;
+pub(crate) mod values;
 
 use crate::local::Screen;
 use link::{Failure, Link};

@@ -48,6 +48,9 @@ pub enum FeedTask {
 pub struct CopyFlags {
     /// The key of the stream. The copy resumes after its last id
     pub stream: OsString,
+    /// Copy the values of this quorum namespace instead, with their versions, at least once; the present ones come first
+    #[arg(long, value_name = "NAME")]
+    pub namespace: Option<String>,
     /// Copy only changes with a key that matches this pattern, as in KEYS
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,

@@ -24,14 +24,17 @@ const WAIT: Duration = Duration::from_secs(1);
 /// The stream's last id is raised this often, even if nothing matches. Otherwise the feed would be trimmed beyond it.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(10);
 /// A batch and one more entry fit into a native request.
-const BATCH_BYTES: usize = 2 << 20;
-const ENTRY_BYTES_MAX: usize = 12 << 20;
+pub(super) const BATCH_BYTES: usize = 2 << 20;
+pub(super) const ENTRY_BYTES_MAX: usize = 12 << 20;
 /// What a field counts beside its name and value. This also bounds the number of arguments.
-const FIELD_BYTES: usize = 512;
+pub(super) const FIELD_BYTES: usize = 512;
 const _: () = assert!(2 * ENTRY_BYTES_MAX + 4 * BATCH_BYTES <= FIELD_BYTES * ringkv_base::limits::CALL_WORDS_MAX);
 
 pub(super) fn run(flags: &CopyFlags, config: &ClientConfig, screen: Screen) -> Result<(), Failure> {
     flags.pattern.iter().try_for_each(|pattern| glob::check(pattern.as_encoded_bytes())).map_err(|why| Failure::Refused(why.into()))?;
+    if let Some(namespace) = &flags.namespace {
+        return super::values::run(flags, namespace, config, screen);
+    }
     let mut copier = Copier {
         flags,
         config,
@@ -187,16 +190,20 @@ impl Copier<'_> {
         self.commit(&batch)
     }
 
-    /// In a pipeline, an entry could overtake one that was refused, and leave a gap.
     fn commit(&mut self, batch: &Batch) -> Result<(), Failure> {
-        for reply in self.link.client.database(self.flags.database).transaction(batch)? {
-            match reply {
-                Data::Error(why) if !why.contains("smaller than") => return Err(Failure::Refused(why)),
-                _ => {}
-            }
-        }
-        Ok(())
+        commit(&mut self.link, self.flags, batch)
     }
+}
+
+/// In a pipeline, an entry could overtake one that was refused, and leave a gap.
+pub(super) fn commit(link: &mut Link, flags: &CopyFlags, batch: &Batch) -> Result<(), Failure> {
+    for reply in link.client.database(flags.database).transaction(batch)? {
+        match reply {
+            Data::Error(why) if !why.contains("smaller than") => return Err(Failure::Refused(why)),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 fn is_wanted(flags: &CopyFlags, effect: &Effect<'_>) -> bool {
