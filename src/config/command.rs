@@ -506,7 +506,7 @@ enum Verb {
     },
     /// Copy all changes into a folder or into S3, so that any moment can be restored
     ///
-    /// It needs `ringkv feed on`, and runs until it is stopped. Quorum namespaces are only in its daily backups.
+    /// It needs `ringkv feed on`, and runs until it is stopped. Without --namespace, quorum namespaces are only in its daily backups.
     Archive {
         #[command(flatten)]
         run: ArchiveRun,

@@ -1,12 +1,13 @@
-//! The objects of an archive, and the rules of writing, pruning and restoring it. docs/internals/format.md lists their names.
+//! The objects of an archive, and the rules of writing, pruning and restoring it. `tools/archive/storage.rs` lists their names.
 //!
 //! The *log* is numbered segments, each with one page. A *chain* is consecutive segments without a gap in the feed; it can span histories.
 //! A *base* is a backup of one position of a chain. So a chain can be restored from its oldest base to its end.
 //!
 //! # Bytes
 //!
-//! Each object but `ARCHIVE` is `RINGKVAR`, the version 1 or 2 (u8), the length of its body (varint), the body as an LZ4 block, and a
-//! checksum of all that (u64, XXH3, seeded with the XXH3 of the object's name). No object is ever overwritten.
+//! Each object but `ARCHIVE` is `RINGKVAR`, the version 1, 2 or 3 (u8), the length of its body (varint), the body as an LZ4 block, and a
+//! checksum of all that (u64, XXH3, seeded with the XXH3 of the object's name). No object is ever overwritten. Only a segment with tracks
+//! and the manifest of a base with cells have version 3, which is version 2 otherwise. So earlier programs refuse just those archives.
 //!
 //! A *position* is the two numbers of a stream id (varints). A base's manifest has these varints: id, chain, a segment that ends at or
 //! before the base, parts, bytes, things left out, begin and end in ms, history. Then comes its position. Version 2 adds its time, and 1 if
@@ -20,7 +21,8 @@
 //! - A catalog, or nothing if it has not changed (bytes).
 //! - In version 2: 0, the checksum of that change, the source's run, the writer's site, the retention in ms, the last segment whose time
 //!   went back, and the time before it (varints).
-//! - In version 2: the quorum namespaces that have keys (bytes).
+//! - In version 2: the quorum namespaces that have keys and no track (bytes).
+//! - In version 3: 0, the number of tracks (varints), and the tracks (see `tracks`).
 //! - Its page: the bytes 1 and 0, the history (u64), the end of the previous page and its own (positions), and the time up to which it is
 //!   complete, or 0 (varint).
 //! - The rows of the page (bytes). Each has a stamp (u64), a host (u16) and its changes (bytes; see `change`).
@@ -28,6 +30,7 @@
 
 mod goal;
 mod times;
+mod tracks;
 mod writer;
 
 use crate::anchor::Anchor;
@@ -38,7 +41,9 @@ pub use goal::{Cursor, Goal, Log, Miss, Moment, Plan, Request, end_of_chain, is_
 use ringkv_base::checksum::{hash64, hash64_seeded};
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
 use ringkv_base::time::{WallMs, hlc_ms};
+use ringkv_regions::wire::Wire;
 pub use times::time_of;
+pub use tracks::{Course, Gap, Survey, Track, as_of, nearest};
 pub use writer::{Step, Writer};
 
 /// An idle cluster gets one segment in this time.
@@ -49,11 +54,17 @@ pub const LATER_RELEASE: Malformed = Malformed("a later release wrote it");
 const MAGIC: [u8; 8] = *b"RINGKVAR";
 /// Releases before 0.1.15 wrote 1.
 const FORMAT: u8 = 2;
+const FORMAT_WITH_CELLS: u8 = 3;
 const LZ4_RATIO_MAX: u64 = 255;
 
 /// Compresses an object. The checksum covers its name, so it is valid in one place only.
 pub fn pack(name: &str, body: &[u8]) -> Vec<u8> {
-    let mut out = [&MAGIC[..], &[FORMAT]].concat();
+    pack_as(name, body, false)
+}
+
+/// As `pack`, for a segment or a manifest that may stand for cells.
+pub fn pack_as(name: &str, body: &[u8], has_cells: bool) -> Vec<u8> {
+    let mut out = [&MAGIC[..], &[if has_cells { FORMAT_WITH_CELLS } else { FORMAT }]].concat();
     put_varint(&mut out, body.len() as u64);
     out.extend_from_slice(&lz4_flex::block::compress(body));
     out.extend(hash64_seeded(&out, hash64(name.as_bytes())).to_le_bytes());
@@ -63,7 +74,7 @@ pub fn pack(name: &str, body: &[u8]) -> Vec<u8> {
 pub fn unpack(name: &str, object: &[u8]) -> Result<Vec<u8>, Malformed> {
     let is_sound = |(bytes, sum): &(&[u8], &[u8; 8])| hash64_seeded(bytes, hash64(name.as_bytes())).to_le_bytes() == **sum;
     let mut reader = Reader::new(object.split_last_chunk().filter(is_sound).ok_or(Malformed("its checksum is wrong"))?.0);
-    if !matches!((reader.array()?, reader.u8()?), (MAGIC, 1..=FORMAT)) {
+    if !matches!((reader.array()?, reader.u8()?), (MAGIC, 1..=FORMAT_WITH_CELLS)) {
         return Err(LATER_RELEASE);
     }
     let len = reader.varint()?;
@@ -112,8 +123,9 @@ pub struct Segment {
     /// A backup without keys: users, settings and namespaces. It is empty if they have not changed.
     pub catalog: Vec<u8>,
     pub page: Page,
-    /// The names of the quorum namespaces that have had keys. Format 1 does not tell.
+    /// The names of the quorum namespaces that have had keys, and have no track. Format 1 does not tell.
     pub unlogged: Option<String>,
+    pub tracks: Vec<Track>,
     /// Random, so that a writer whose reply was lost knows its own object.
     pub nonce: u64,
 }
@@ -179,6 +191,10 @@ impl Segment {
             put_varint(&mut out, number);
         }
         put_bytes(&mut out, self.unlogged.as_deref().unwrap_or_default().as_bytes());
+        if !self.tracks.is_empty() {
+            out.push(0);
+            self.tracks.put(&mut out);
+        }
         out.extend_from_slice(&self.page.encode());
         out
     }
@@ -191,14 +207,18 @@ impl Segment {
             [0, ..] => (read_numbers(reader)?, Some(String::from_utf8_lossy(reader.bytes()?).into_owned())),
             _ => ([0; 7], None),
         };
+        let tracks = match reader.rest() {
+            [0, ..] => reader.u8().and_then(|_| Vec::<Track>::read(reader))?,
+            _ => Vec::new(),
+        };
         let page = Page::decode(reader.rest())?;
-        if !(1..=number).contains(&chain_start) || stepped > number {
+        if !(1..=number).contains(&chain_start) || stepped > number || tracks.iter().any(|track| track.first > number) {
             return Err(Malformed("it lies outside its chain"));
         }
         let (anchor, end) = (Anchor { id, sum }, Point { history: page.history, id: page.end });
         let header =
             Header { number, chain, chain_start, cluster, run, site, keep_ms, stepped, stepped_from_ms, time_ms, written_ms, anchor, end };
-        Ok(Segment { header, catalog, page, unlogged, nonce })
+        Ok(Segment { header, catalog, page, unlogged, tracks, nonce })
     }
 }
 
@@ -261,7 +281,7 @@ impl Manifest {
 /// How many of the oldest bases no moment of the last `keep_ms` needs. `bases` are in the order of their segments. The log is needed from
 /// the segment of the next base on. A base had a wrong clock if it lies in the future, or before an earlier base. The next one decides.
 pub fn outdated_bases(bases: &[Manifest], now_ms: WallMs, keep_ms: u64) -> usize {
-    let is_old = |base: &Manifest| base.begun_ms.max(base.time_ms).saturating_add(keep_ms) <= now_ms;
+    let is_old = |base: &Manifest| base.begun_ms.max(base.ended_ms).max(base.time_ms).saturating_add(keep_ms) <= now_ms;
     let candidates = bases.iter().take_while(|base| is_old(base) || base.time_ms > now_ms + SILENCE_MS).count();
     (0..candidates).filter(|at| is_old(&bases[*at])).max_by_key(|at| bases[*at].time_ms).unwrap_or(0)
 }

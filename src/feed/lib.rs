@@ -18,6 +18,22 @@
 //! | `archive` | the objects of an archive, and which ones a restore needs |
 //!
 //! This crate is internal to ringkv and has no stable API.
+//!
+//! # On disk
+//!
+//! These cells exist from cluster version 5 on, and only once the feed was used. Each lies in the vnode of its partition.
+//!
+//! | namespace | key | value |
+//! | --- | --- | --- |
+//! | 8000 to 8007 | stamp (8 bytes, big-endian) | a row (`change.rs`) |
+//! | | stamp; then ticket, length and size of a piece, as varints | nothing: the row was logged ahead |
+//! | | ticket and offset (8 bytes each), at place 0 | a piece of such a row |
+//! | 4196 | `state` | the state (`state.rs`), the host's last term, and whether it has lost data |
+//! | | `ring` | the floor and the segments (`retention.rs`) |
+//! | | `mark`, batch (2 bytes) | a mark |
+//! | | `replay`; `window`, index | a mirror's position and window (`keyspace/crossing/replay/stored.rs`) |
+//! | | `note NAME` | what a tool has stored |
+//! | 7999 | empty | the horizon in milliseconds (8 bytes). A lone node has a copy in each of its first 256 vnodes |
 
 pub mod anchor;
 pub mod archive;

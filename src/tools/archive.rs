@@ -4,16 +4,20 @@
 //! | --- | --- |
 //! | `storage` | the names of objects; reading and writing them |
 //! | `archiver` | appends the feed to the log |
+//! | `tracker` | gathers the cells of quorum namespaces for the archiver |
 //! | `upkeep` | takes bases and prunes, beside the archiver |
 //! | `restore` | loads a base, and replays the log |
+//! | `namespaces` | the part of a restore that loads cells |
 //! | `inspect` | `--list`, `--find` and `verify` |
 //! | `progress` | lines about long work |
 
 mod archiver;
 mod inspect;
+mod namespaces;
 mod progress;
 mod restore;
 mod storage;
+mod tracker;
 mod upkeep;
 
 use crate::local::Screen;

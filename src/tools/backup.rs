@@ -13,6 +13,7 @@
 //! | `rules` | how databases are spread |
 //! | `server` | function libraries, users and settings |
 //! | `base` | the same for archives and mirrors, at a point of the feed |
+//! | `cells` | quorum namespaces with their versions, for an archive that logs them |
 //! | `resume` | the keys that have changed since a base lost its cut |
 //!
 //! `compare` compares the cuts of two clusters.
@@ -20,6 +21,7 @@
 mod base;
 mod calls;
 mod catalog;
+mod cells;
 mod check;
 mod compare;
 mod cut;
@@ -35,10 +37,12 @@ mod resume;
 mod rules;
 pub(crate) mod server;
 
-pub use base::{Base, Contents, empty, load_base, load_catalog, quorum_keys, save_catalog};
+pub use base::{Base, Contents, define_namespace, empty, load_base, load_catalog, quorum_keys, quorum_namespaces, save_catalog};
 use calls::Home;
 pub(crate) use calls::{free_databases, is_transient};
 pub(crate) use catalog::make_way;
+pub use cells::each_cell;
+pub(crate) use cells::{CellLoader, check_unlinked};
 pub use check::{check, quorum_namespaces_of};
 pub use compare::{Image, compare};
 pub use cut::Origin;

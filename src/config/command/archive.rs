@@ -28,6 +28,12 @@ pub struct ArchiveRun {
     /// The time between full backups
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = with_unit)]
     pub base_every: Duration,
+    /// Also log this quorum namespace, so that it can be restored to any moment; may be repeated
+    #[arg(long = "namespace", value_name = "NAME", conflicts_with_all = ["list", "find"])]
+    pub namespaces: Vec<String>,
+    /// Log all quorum namespaces, also later ones
+    #[arg(long, conflicts_with_all = ["namespaces", "list", "find"])]
+    pub all_namespaces: bool,
     /// Go on with an archive that another cluster has written, or whose last changes this cluster lacks
     #[arg(long)]
     pub take_over: bool,
@@ -62,8 +68,8 @@ pub struct Recovery {
     /// Delete all keys of databases and strict namespaces, and all functions, before an archive is restored
     #[arg(long)]
     pub replace: bool,
-    /// Keep the keys of quorum namespaces as they are, or restore those of the archive's base over them [default: restore, if empty]
-    #[arg(long, value_name = "WHAT", value_parser = ["keep", "restore"])]
+    /// Keep all quorum namespaces, replace the logged ones, or also put the base's keys over the others [default: restore, if empty]
+    #[arg(long, value_name = "WHAT", value_parser = ["keep", "logged", "restore"])]
     pub quorum: Option<String>,
     /// Begin with this base of the archive [default: the last one before the moment]
     #[arg(long, value_name = "NAME")]

@@ -5,6 +5,7 @@
 
 use super::inspect::show_span;
 use super::storage::{Archive, Tail};
+use super::tracker::{Gathered, Tracker};
 use super::upkeep::{Notes, Upkeep};
 use crate::backup::{quorum_keys, with_all_nodes};
 use crate::feed::link::{Failure, Link};
@@ -15,7 +16,7 @@ use ringkv_base::time::Mono;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::{ArchiveRun, moment};
 use ringkv_feed::anchor::Anchor;
-use ringkv_feed::archive::{Header, Segment, Step, Writer};
+use ringkv_feed::archive::{Header, Segment, Step, Track, Writer};
 use ringkv_feed::page::Page;
 use ringkv_feed::state::{Point, Role, Status};
 use ringkv_io::host;
@@ -46,8 +47,12 @@ struct Task<T> {
 }
 
 impl<T: Send + 'static> Task<T> {
+    fn is_due(&self) -> bool {
+        self.thread.is_none() && host::mono() >= self.due
+    }
+
     fn start_if_due(&mut self, every: Duration, work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<(), String> {
-        if self.thread.is_none() && host::mono() >= self.due {
+        if self.is_due() {
             self.thread = Some(host::spawn_thread("archive", work).map_err(|error| format!("a thread cannot start: {error}"))?);
             self.due = host::mono().plus(every);
         }
@@ -81,6 +86,11 @@ fn read_catalog(shared: &Upkeep, config: &ClientConfig) -> Result<Catalog, Strin
     Ok((shared.read_catalog(config)?, Vec::from_iter(quorum_keys(config, 1)?.into_iter().map(|(name, _)| name)).join(", ")))
 }
 
+/// A list of names without some.
+fn without(names: &str, is_left_out: impl Fn(&str) -> bool) -> String {
+    Vec::from_iter(names.split_terminator(", ").filter(|name| !is_left_out(name))).join(", ")
+}
+
 /// An archive of an earlier release has not stored what it keeps, so it keeps as much as it has.
 fn first_keep_ms(archive: &Archive, last: &Header) -> Result<u64, String> {
     let range_ms = archive.bases()?.complete.first().map_or(0, |oldest| last.written_ms.saturating_sub(oldest.time_ms));
@@ -110,6 +120,9 @@ struct Archiver {
     is_catalog_stored: bool,
     reading_catalog: Task<Catalog>,
     upkeep: Task<()>,
+    tracker: Tracker,
+    /// The logs of all quorum namespaces have their writes up to this time.
+    tracked_ms: u64,
 }
 
 /// Runs until a signal comes. Failures at the start end it; later ones are waited out.
@@ -152,8 +165,13 @@ impl Archiver {
         let name = place.to_string_lossy().trim_end_matches('/').replace(char::is_control, "?");
         let shared = Arc::new(Upkeep { archive, flags: flags.clone(), screen, notes: Notes { readings, ..Notes::default() }.into() });
         let (catalog, site) = (read_catalog(&shared, config)?, hash64((host::machine_marks() + &config.addresses.join(",")).as_bytes()));
-        if !catalog.1.is_empty() {
-            (screen.warn)(&format!("the feed leaves out these quorum namespaces: {}; the archive has them in its bases only", catalog.1));
+        let mut tracker = Tracker::new(flags, config, &name, screen);
+        tracker.check(tail.number == 0)?;
+        let unlogged = without(&catalog.1, |name| tracker.is_wanted(name));
+        if !unlogged.is_empty() {
+            (screen.warn)(&format!(
+                "the feed leaves out these quorum namespaces: {unlogged}; without --namespace, only the bases have them"
+            ));
         }
         Ok(Archiver {
             config: config.clone(),
@@ -171,6 +189,8 @@ impl Archiver {
             is_catalog_stored: false,
             reading_catalog: Task { due: host::mono().plus(TASK_EVERY), ..Task::default() },
             upkeep: Task::default(),
+            tracker,
+            tracked_ms: u64::MAX,
             shared,
         })
     }
@@ -211,17 +231,35 @@ impl Archiver {
             Err(failure) if failure.is_outdated() => return Ok(Outcome::Waiting("the state of the feed is changing".to_owned())),
             page => page?,
         };
-        let outcome = if page.complete_ms == 0 { Outcome::Behind } else { Outcome::UpToDate };
-        let Some(header) = self.store(&tail, last, page, &status)? else {
+        self.append(tail, last, page, &status)
+    }
+
+    /// Adds the cells of quorum namespaces to a page, and stores both.
+    fn append(&mut self, tail: Tail, last: Header, page: Page, status: &Status) -> Result<Outcome, String> {
+        let mut gathered = self.tracker.gather(&mut self.link.client, &tail, last.chain, status.now_ms)?;
+        if gathered.has_other_sinks {
+            // A read that is under way may be older.
+            self.reading_catalog.thread = None;
+            (self.catalog, self.is_catalog_stored) = (read_catalog(&self.shared, &self.for_thread().1)?, false);
+        }
+        let (is_behind, tracks) =
+            (page.complete_ms == 0 || gathered.has_more, Vec::from_iter(gathered.tracks.iter().map(Track::without_cells)));
+        let Some(header) = self.store(&tail, last, (page, &mut gathered), status)? else {
             // The other archiver writes again before the next round, so it stays the leader.
             self.is_leading = false;
             self.tail = Some(self.shared.archive.tail()?);
             return Ok(Outcome::UpToDate);
         };
-        self.tail = Some(Tail { number: header.number, header, damage: None });
+        self.tracker.keep(gathered, &tail, &header);
+        self.tracked_ms = tracks.iter().map(|track| track.covered().end.max(track.portion.since_ms)).min().unwrap_or(u64::MAX);
+        let tracks = if header.number == tail.number { tail.tracks } else { tracks };
+        self.tail = Some(Tail { number: header.number, header, damage: None, tracks: tracks.clone() });
         (self.writer.takes_over, self.keep_ms, self.shared.notes().last) = (false, None, header);
-        self.start_upkeep(header, &status)?;
-        Ok(outcome)
+        if self.tracker.is_enrolling() {
+            return Ok(Outcome::Behind);
+        }
+        self.start_upkeep((header, tracks), status)?;
+        Ok(if is_behind { Outcome::Behind } else { Outcome::UpToDate })
     }
 
     fn for_thread(&self) -> (Arc<Upkeep>, ClientConfig) {
@@ -244,6 +282,7 @@ impl Archiver {
         // A mirror must not raise an alert about the age of the archive.
         if self.is_leading && status.state.role == Role::Mirror {
             self.link.forget("archive", &self.name)?;
+            self.tracker.leave_all();
             self.is_leading = false;
         }
         Ok(Outcome::Waiting(match status.state.role {
@@ -265,13 +304,21 @@ impl Archiver {
     }
 
     /// Writes a segment if there is a reason. Returns the log's last header, or None if the log does not end at `tail` any more.
-    fn store(&mut self, tail: &Tail, last: Header, page: Page, status: &Status) -> Result<Option<Header>, String> {
+    fn store(
+        &mut self,
+        tail: &Tail,
+        last: Header,
+        (page, gathered): (Page, &mut Gathered),
+        status: &Status,
+    ) -> Result<Option<Header>, String> {
         let catalog = if self.is_catalog_stored { Vec::new() } else { self.catalog.0.clone() };
         let keep_ms = self.keep_ms.or(Some(last.keep_ms).filter(|ms| *ms > 0)).unwrap_or(KEEP_MS_DEFAULT);
         let (next, archive) = (Header { keep_ms, ..last }.next(&self.writer, status, page), &self.shared.archive);
-        let segment = Segment { catalog, unlogged: Some(self.catalog.1.clone()), nonce: host::random_u64(), ..next };
+        let tracks = std::mem::take(&mut gathered.tracks);
+        let unlogged = Some(without(&self.catalog.1, |name| tracks.iter().any(|track| track.portion.name == name)));
+        let segment = Segment { catalog, unlogged, tracks, nonce: host::random_u64(), ..next };
         let (header, is_new_chain) = (segment.header, last.chain != tail.header.chain);
-        if !header.is_news_after(&tail.header) && self.is_catalog_stored && !self.shared.notes().is_ending {
+        if !header.is_news_after(&tail.header) && !gathered.is_news && self.is_catalog_stored && !self.shared.notes().is_ending {
             self.newest_ms = header.time_ms;
             return Ok(Some(last));
         }
@@ -296,19 +343,24 @@ impl Archiver {
         Ok(Some(header))
     }
 
-    fn start_upkeep(&mut self, last: Header, &Status { state, now_ms, .. }: &Status) -> Result<(), String> {
+    fn start_upkeep(&mut self, (last, tracks): (Header, Vec<Track>), &Status { state, now_ms, .. }: &Status) -> Result<(), String> {
         if !self.is_leading || state.role != Role::Source || self.shared.notes().is_ending {
             return Ok(());
         }
         let (shared, config) = self.for_thread();
-        self.upkeep.start_if_due(TASK_EVERY.min(shared.flags.base_every / 4), move || shared.run(&config, last, now_ms))
+        if self.upkeep.is_due() {
+            self.tracker.begin_base();
+            let every = TASK_EVERY.min(shared.flags.base_every / 4);
+            self.upkeep.start_if_due(every, move || shared.run(&config, (last, &tracks), now_ms))?;
+        }
+        Ok(())
     }
 
     /// A chain without a base cannot be restored, so it reports no times. The cluster then keeps the last ones, and its alert fires.
     fn report(&mut self, outcome: &Result<Outcome, String>) {
         let Notes { oldest, percent, .. } = *self.shared.notes();
         let oldest = oldest.filter(|base| self.tail.as_ref().is_some_and(|tail| tail.header.chain == base.chain));
-        let (oldest_ms, newest_ms) = oldest.map_or((0, 0), |base| (base.time_ms, self.newest_ms));
+        let (oldest_ms, newest_ms) = oldest.map_or((0, 0), |base| (base.time_ms, self.newest_ms.min(self.tracked_ms)));
         let fields = [("oldest_ms", oldest_ms), ("newest_ms", newest_ms), ("progress_percent", percent.unwrap_or(100))];
         // A source that is not archived must raise the alert. A mistyped place must not.
         let is_missed = self.is_source && matches!(outcome, Err(_) | Ok(Outcome::Waiting(_) | Outcome::Refused(FORKED)));

@@ -1,8 +1,10 @@
 //! `ringkv restore` of an archive. The cluster becomes a mirror, loads a base, replays the log up to the goal, and is promoted.
 //!
-//! The cluster's state tells how far an earlier run has come, and it keeps that run's goal. Clients cannot write until the end.
+//! The cluster's state tells how far an earlier run has come, and it keeps that run's goal. Clients cannot write until the end,
+//! except to quorum namespaces. Those with a log are loaded last, before the promotion.
 
 use super::inspect::{check_base, ranges, unlogged};
+use super::namespaces::{Namespaces, refusal};
 use super::progress::Progress;
 use super::storage::{Archive, Unreadable, base_name, damaged, segment_name};
 use crate::backup::{self, Contents, Extras, with_all_nodes};
@@ -10,7 +12,7 @@ use crate::feed::link::{Failure, Link, create_strict};
 use ringkv_base::checksum::hash64;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::{Recovery, moment::show};
-use ringkv_feed::archive::{Cursor, Goal, Header, IDLE_MS, Manifest, Miss, Moment, Plan, Request, Segment, is_restoring};
+use ringkv_feed::archive::{Cursor, Gap, Goal, Header, IDLE_MS, Manifest, Miss, Moment, Plan, Request, Segment, Survey, is_restoring};
 use ringkv_feed::id::Id;
 use ringkv_feed::page::Page;
 use ringkv_feed::state::{Note, Order, Role, State, Status};
@@ -33,6 +35,7 @@ struct Restore<'a> {
     bases: Vec<Manifest>,
     flags: &'a Recovery,
     plan: Plan,
+    namespaces: Namespaces,
     warn: fn(&str),
 }
 
@@ -51,7 +54,7 @@ pub fn restore(place: &Path, flags: &Recovery, extras: Extras, config: &ClientCo
     let archive = Archive::open(place, &flags.endpoint)?;
     let bases = archive.bases()?;
     bases.damaged.iter().for_each(|why| warn(why));
-    let mut restore = Restore { archive, bases: bases.complete, flags, plan: Plan::default(), warn };
+    let mut restore = Restore { archive, bases: bases.complete, flags, plan: Plan::default(), namespaces: Namespaces::default(), warn };
     let link = &mut Link::connect(config)?;
     let (config, found) = (&with_all_nodes(config, &link.client), link.status()?);
     let base = &restore.fix_plan(link, config, &found)?;
@@ -107,12 +110,59 @@ impl Restore<'_> {
         Err(format!("{why}; the archive is {}", ranges(&self.archive, &self.bases)?.join(", and ")))
     }
 
-    /// Finds the moment and its base. It waits for a running archiver.
-    fn locate(&self, goal: Goal) -> Result<(Manifest, Moment), String> {
+    /// The bases that the flags allow.
+    fn allowed_bases(&self) -> Result<&[Manifest], String> {
         let named = self.flags.base.as_ref().map(|name| {
             self.bases.iter().find(|base| base_name(base) == *name).ok_or(format!("there is no base {name}; see `ringkv archive --list`"))
         });
-        let (bases, began_ms, mut has_waited) = (named.transpose()?.map_or(&self.bases[..], std::slice::from_ref), host::wall_ms(), false);
+        Ok(named.transpose()?.map_or(&self.bases[..], std::slice::from_ref))
+    }
+
+    /// `--find` gives a change of a quorum namespace the id `ms-0`. That is only a time, which the feed of idle databases never reaches.
+    fn locate_once<'b>(&self, goal: Goal, bases: &'b [Manifest]) -> Result<(&'b Manifest, Moment), Miss> {
+        if let Goal::Before(id) = goal
+            && id.sequence() == 0
+            && let Ok((base, moment)) = Goal::At(id.ms().saturating_sub(1)).locate(&self.archive, bases)
+            && self.archive.tail_of(base).is_ok_and(|tail| !tail.tracks.is_empty() || tail.header.end.id < id.previous())
+        {
+            return Ok((base, moment));
+        }
+        goal.locate(&self.archive, bases)
+    }
+
+    /// Finds the cells of a moment, and a base that was complete by then. It waits for a running archiver.
+    fn survey(&self, mut base: Manifest, moment: Moment) -> Result<(Manifest, Namespaces), String> {
+        let time_ms = match request_of(self.flags).goal {
+            Goal::Newest => None,
+            Goal::Before(id) => Some(id.ms().saturating_sub(1)),
+            _ => Some(moment.time_ms),
+        };
+        let bases = Vec::from_iter(self.allowed_bases()?.iter().filter(|other| other.chain == base.chain).copied());
+        let (began, mut has_waited) = (host::mono(), false);
+        loop {
+            let tail = self.archive.tail_of(&base)?;
+            let mut survey = Survey::new(&self.archive, tail.number);
+            let may_wait = is_live(&tail.header) && host::mono().since(began) < Duration::from_millis(IDLE_MS + 2 * LAG_MS);
+            match (survey.courses(&base, time_ms), bases.iter().take_while(|older| **older != base).last()) {
+                (Ok(mut courses), _) => {
+                    courses.retain(|course| course.until_ms.is_some() || !self.keeps_unlogged());
+                    return Ok((base, Namespaces { courses, time_ms }));
+                }
+                (Err(Gap::BeforeBase), Some(older)) => base = *older,
+                (Err(Gap::Beyond(name)), _) if may_wait && self.archive.tail()?.header.chain == base.chain => {
+                    if !std::mem::replace(&mut has_waited, true) {
+                        (self.warn)(&format!("waiting until the log of the namespace {name} has this moment"));
+                    }
+                    host::sleep(POLL_EVERY);
+                }
+                (Err(gap), _) => return Err(refusal(&mut survey, &bases, gap, time_ms)?),
+            }
+        }
+    }
+
+    /// Finds the moment and its base. It waits for a running archiver.
+    fn locate(&self, goal: Goal) -> Result<(Manifest, Moment), String> {
+        let (bases, began_ms, mut has_waited) = (self.allowed_bases()?, host::wall_ms(), false);
         let goal_ms = match goal {
             Goal::At(time_ms) | Goal::Fixed(Moment { time_ms, .. }) => time_ms,
             Goal::Before(id) => id.ms(),
@@ -120,7 +170,7 @@ impl Restore<'_> {
         };
         loop {
             let (newest, time) = (self.archive.tail()?, show(goal_ms));
-            let chain = match goal.locate(&self.archive, bases) {
+            let chain = match self.locate_once(goal, bases) {
                 Ok((base, _)) if goal == Goal::Newest && newest.damage.is_some() => base.chain,
                 Ok((base, moment)) => return Ok((*base, moment)),
                 Err(Miss::Beyond(chain)) => chain,
@@ -177,7 +227,11 @@ impl Restore<'_> {
         if earlier.is_none() && is_relative && (self.is_begun(state) || *run == 0 && is_restoring(state)) {
             return Err("an interrupted restore has not stored its goal, so --at must name the date and the time".to_owned());
         }
-        let (base, moment) = self.locate(goal)?;
+        let (mut base, moment) = self.locate(goal)?;
+        if !self.keeps_quorum() {
+            (base, self.namespaces) = self.survey(base, moment)?;
+            self.namespaces.check_target(config).map_err(|why| format!("{why}; nothing was deleted"))?;
+        }
         let is_own_source = state.role == Role::Source && state.history == base.point.history;
         if !self.is_begun(state) && !self.flags.replace && (is_own_source || !state.role.takes_writes()) {
             return Err(format!("the role of this cluster is {}; {REPLACE}; nothing was deleted", state.role.name()));
@@ -197,10 +251,12 @@ impl Restore<'_> {
             }
         };
         if before.had_quorum_keys && self.flags.quorum.is_none() && (earlier.is_some() || !self.is_begun(state)) {
-            let time = show(base.begun_ms);
-            return Err(format!(
-                "quorum namespaces have keys; add --quorum keep, or --quorum restore for their values of {time}; nothing was deleted"
-            ));
+            let (time, names) = (show(base.begun_ms), self.namespaces.names().join(", "));
+            let choice = match names.is_empty() {
+                true => format!("--quorum restore for their values of {time}"),
+                false => format!("--quorum logged to replace {names}, or --quorum restore to also give the others their values of {time}"),
+            };
+            return Err(format!("quorum namespaces have keys; add --quorum keep, or {choice}; nothing was deleted"));
         }
         self.plan = Plan { words: request.words, moment, ..before };
         link.set_note(Note::Restore, &self.plan.encode())?;
@@ -212,10 +268,11 @@ impl Restore<'_> {
     /// Makes the cluster ready for a base, and returns its successor.
     fn begin(&self, link: &mut Link, state: &State, (base, last): (&Manifest, u64)) -> Result<u64, String> {
         let is_begun = self.is_begun(state);
-        if !is_begun && self.flags.replace {
+        if !is_begun && (self.flags.replace || self.plan.had_quorum_keys && !self.namespaces.courses.is_empty()) {
             check_base(&self.archive, base, self.warn).map_err(|why| self.without_base(base, why))?;
             self.read_log(base, last, "checking", &mut |_| Ok(()))?;
-            if state.role == Role::Source {
+            self.namespaces.read_log(&self.archive, ("checking", self.warn), &mut |_, _| Ok(()))?;
+            if state.role == Role::Source && self.flags.replace {
                 self.fence(link, state.history, base.alias().history)?;
             }
         }
@@ -262,9 +319,14 @@ impl Restore<'_> {
         self.flags.quorum.as_deref() == Some("keep")
     }
 
+    fn keeps_unlogged(&self) -> bool {
+        matches!(self.flags.quorum.as_deref(), Some("keep" | "logged"))
+    }
+
     fn load(&self, config: &ClientConfig, base: &Manifest) -> Result<(), String> {
         backup::empty(config)?;
-        let (contents, mut missed) = (Contents { extras: Extras { users: false, settings: false }, quorum_keys: !self.keeps_quorum() }, 0);
+        let (extras, logged) = (Extras { users: false, settings: false }, &self.namespaces.names());
+        let (contents, mut missed) = (Contents { extras, quorum_keys: !self.keeps_unlogged(), logged }, 0);
         let loaded = self.archive.read_base(base, Progress::new(self.warn), |file| {
             backup::load_base(config, contents, file, &mut |why| {
                 missed += 1;
@@ -333,7 +395,7 @@ impl Restore<'_> {
             return Err(OTHER_RUN.to_owned());
         }
         // The source has removed a quorum namespace before it made a strict one of that name.
-        let may_delete: fn(&str) -> bool = if self.plan.had_quorum_keys || self.keeps_quorum() { |_| false } else { |_| true };
+        let may_delete: fn(&str) -> bool = if self.plan.had_quorum_keys || self.keeps_unlogged() { |_| false } else { |_| true };
         let mut create = |client: &mut _, name: &str| {
             backup::make_way(config, client, (name, "strict"), may_delete).map_err(Failure::Unavailable)?;
             create_strict(client, name)
@@ -344,6 +406,7 @@ impl Restore<'_> {
             }
             Ok(())
         })?;
+        self.namespaces.load(&self.archive, base, &replayed.catalog, config, self.warn)?;
         let point = replayed.cursor.point;
         if link.status()?.position != point.id {
             return Err(OTHER_RUN.to_owned());
@@ -369,8 +432,9 @@ impl Restore<'_> {
             warn(&format!("the archive also has {} users; --users restores them", tally.users_not_asked));
         }
         let read = format!("are as the base read them between {} and {}", show(base.begun_ms), show(base.ended_ms));
-        let fate = if self.keeps_quorum() { "stay as they were" } else { &read };
-        let names = unlogged(&self.archive, base, &[base.segment, replayed.number, u64::MAX])?;
+        let fate = if self.keeps_unlogged() { "stay as they were" } else { &read };
+        let (names, restored) = (unlogged(&self.archive, base, &[base.segment, replayed.number, u64::MAX])?, self.namespaces.names());
+        let names = Vec::from_iter(names.split_terminator(", ").filter(|name| restored.iter().all(|it| it != name))).join(", ");
         if !names.is_empty() {
             warn(&format!("the log leaves out these quorum namespaces, so they {fate}: {names}"));
         }

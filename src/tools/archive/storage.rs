@@ -1,11 +1,19 @@
 //! The names of an archive's objects, and how they are read and written in bounded memory.
 //!
 //! A folder of the log has 1,000 segments, so no listing is long. A base is stored in parts, so no upload is.
+//!
+//! | object | body |
+//! | --- | --- |
+//! | `ARCHIVE` | a line of plain text |
+//! | `log/FOLDER/NUMBER` | a segment. Numbers have 12 digits and begin at 1. The folder is the number over 1,000, in 9 digits |
+//! | `bases/TIME-ID/00000000` | the catalog of a base: a backup file without keys and function libraries |
+//! | `bases/TIME-ID/00000001`, ... | a backup file without users and settings, in parts of 8 MiB. A key's later row replaces its earlier |
+//! | `bases/TIME-ID.manifest` | the base's position in the feed, and its size. It is written last |
 
 use super::progress::Progress;
 use ringkv_base::codec::Malformed;
 use ringkv_config::command::{Endpoint, moment};
-use ringkv_feed::archive::{Header, LATER_RELEASE, Log, Manifest, Segment, pack, unpack};
+use ringkv_feed::archive::{Header, LATER_RELEASE, Log, Manifest, Segment, Track, pack_as, unpack};
 use ringkv_objects::{Store, is_url};
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -110,6 +118,8 @@ pub(super) struct Tail {
     pub(super) header: Header,
     /// Why these two differ.
     pub(super) damage: Option<String>,
+    /// Of the last sound segment, without their cells.
+    pub(super) tracks: Vec<Track>,
 }
 
 pub(super) struct Archive(Store);
@@ -139,8 +149,8 @@ impl Archive {
         Ok(Archive(store))
     }
 
-    fn put(&self, name: &str, body: &[u8]) -> Result<bool, String> {
-        self.0.create(name, pack(name, body))
+    fn put(&self, name: &str, body: &[u8], has_cells: bool) -> Result<bool, String> {
+        self.0.create(name, pack_as(name, body, has_cells))
     }
 
     fn get(&self, name: &str) -> Result<Vec<u8>, Unreadable> {
@@ -149,7 +159,7 @@ impl Archive {
 
     /// False: its number is taken.
     pub(super) fn append(&self, segment: &Segment) -> Result<bool, String> {
-        self.put(&segment_name(segment.header.number), &segment.encode())
+        self.put(&segment_name(segment.header.number), &segment.encode(), !segment.tracks.is_empty())
     }
 
     pub(super) fn segment(&self, number: u64) -> Result<Segment, Unreadable> {
@@ -181,7 +191,10 @@ impl Archive {
             for (number, _) in self.listed(folder)?.into_iter().rev().filter(|(number, _)| *number <= number_max) {
                 tail.number = tail.number.max(number);
                 match self.segment(number) {
-                    Ok(segment) => return Ok((Tail { header: segment.header, ..tail }, Some(segment))),
+                    Ok(segment) => {
+                        let tracks = segment.tracks.iter().map(Track::without_cells).collect();
+                        return Ok((Tail { header: segment.header, tracks, ..tail }, Some(segment)));
+                    }
                     Err(Unreadable::Lost(why)) => tail.damage = Some(why),
                     Err(Unreadable::Failed(why)) => return Err(why),
                 }
@@ -236,12 +249,12 @@ impl Archive {
 
     /// The name of a base is random, so nobody else takes it.
     pub(super) fn put_part(&self, base: &Manifest, part: u64, bytes: &[u8]) -> Result<(), String> {
-        self.put(&part_name(base, part), bytes).map(drop)
+        self.put(&part_name(base, part), bytes, false).map(drop)
     }
 
     /// False: it lacks a part.
-    pub(super) fn complete_base(&self, base: &Manifest) -> Result<bool, String> {
-        Ok(self.first_missing(base, 0)?.is_none() && self.put(&manifest_name(&base_name(base)), &base.encode())?)
+    pub(super) fn complete_base(&self, base: &Manifest, has_cells: bool) -> Result<bool, String> {
+        Ok(self.first_missing(base, 0)?.is_none() && self.put(&manifest_name(&base_name(base)), &base.encode(), has_cells)?)
     }
 
     /// The first object that a restore from this base up to a segment needs, and that is not listed.

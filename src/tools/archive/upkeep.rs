@@ -10,7 +10,7 @@ use ringkv_base::time::Mono;
 use ringkv_base::units;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::{ArchiveRun, moment};
-use ringkv_feed::archive::{Header, Manifest, SILENCE_MS, outdated_bases, passes};
+use ringkv_feed::archive::{Header, Manifest, SILENCE_MS, Track, outdated_bases, passes};
 use ringkv_feed::state::{Role, Status};
 use ringkv_io::host;
 use std::io::{self, Write};
@@ -59,8 +59,8 @@ impl Upkeep {
         backup::save_catalog(config, extras, &mut |why| (self.screen.warn)(&why))
     }
 
-    /// `last` is a stored segment, and `now_ms` the cluster's time.
-    pub(super) fn run(&self, config: &ClientConfig, last: Header, now_ms: u64) -> Result<(), String> {
+    /// `last` is a stored segment with these tracks, and `now_ms` the cluster's time.
+    pub(super) fn run(&self, config: &ClientConfig, (last, tracks): (Header, &[Track]), now_ms: u64) -> Result<(), String> {
         let bases = self.archive.bases()?;
         let wall_ms = now_ms.min(host::wall_ms());
         self.audit(bases.complete.last().filter(|base| base.chain == last.chain), last, wall_ms)?;
@@ -76,9 +76,10 @@ impl Upkeep {
         if let Err(why) = self.prune(&bases, outdated, kept.first(), last.keep_ms) {
             (self.screen.warn)(&format!("old objects cannot be removed: {why}"));
         }
-        if kept.iter().rfind(of_chain).is_none_or(|base| u128::from(now_ms.abs_diff(base.begun_ms)) >= self.flags.base_every.as_millis()) {
+        let is_old = |base: &Manifest| u128::from(now_ms.abs_diff(base.begun_ms)) >= self.flags.base_every.as_millis();
+        if kept.iter().rfind(of_chain).is_none_or(|base| is_old(base) || tracks.iter().any(|track| !track.fits(base))) {
             self.notes().percent = Some(0);
-            let taken = self.take_base(config, last);
+            let taken = self.take_base(config, last, &Vec::from_iter(tracks.iter().map(|track| track.portion.name.clone())));
             self.notes().percent = None;
             self.notes().oldest.get_or_insert(taken.map_err(|why| format!("a base cannot be taken: {why}"))?);
         }
@@ -144,7 +145,7 @@ impl Upkeep {
         if is_in_log { Ok(()) } else { Err("the log does not have its last change".to_owned()) }
     }
 
-    fn take_base(&self, config: &ClientConfig, last: Header) -> Result<Manifest, String> {
+    fn take_base(&self, config: &ClientConfig, last: Header, logged: &[String]) -> Result<Manifest, String> {
         let (base, Screen { say, warn, .. }) = (Base::begin(config)?, self.screen);
         let (Status { state, now_ms, .. }, began) = (Link::connect(config)?.status()?, host::mono());
         // After a fence, the position of a base could lie among the changes of the next history.
@@ -166,7 +167,7 @@ impl Upkeep {
             // A full folder needs the room of this base for its log.
             if ringkv_objects::is_url(&self.flags.archive) { self.insist(put) } else { put() }
         };
-        let contents = Contents { extras: Extras { users: false, settings: false }, quorum_keys: true };
+        let contents = Contents { extras: Extras { users: false, settings: false }, quorum_keys: true, logged };
         let mut miss = |why: String| {
             left_out += 1;
             warn(&why);
@@ -180,7 +181,7 @@ impl Upkeep {
         });
         // Pruning removes the parts later if this fails too.
         let (tally, manifest) = checked.inspect_err(|_| drop(self.archive.remove_base(&base_name(&manifest))))?;
-        if !self.insist(|| self.archive.complete_base(&manifest))? {
+        if !self.insist(|| self.archive.complete_base(&manifest, !logged.is_empty()))? {
             return Err("some of its parts were removed meanwhile".to_owned());
         }
         say(&format!("saved a base of {}: {} keys, {}", moment::show(manifest.time_ms), tally.keys, units::bytes(tally.bytes as f64)));

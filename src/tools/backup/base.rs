@@ -6,8 +6,8 @@ use super::cut::{Cut, Origin};
 use super::file::Writer;
 use super::restore::{Mode, restore_as};
 use super::resume::{Stop, catch_up};
-use super::{Extras, Job, Namespace, Tally, cannot_write, catalog, connect, plain, say, server};
-use ringkv_client::ClientConfig;
+use super::{Extras, Job, Namespace, Tally, cannot_write, catalog, cells, connect, plain, say, server};
+use ringkv_client::{Client, ClientConfig};
 use ringkv_config::command::Selection;
 use ringkv_io::host::{self, wall_ms};
 use std::io::{Read, Write};
@@ -21,10 +21,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// What is copied beside databases, strict namespaces and functions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Contents {
+pub struct Contents<'a> {
     pub extras: Extras,
     /// False: quorum namespaces come without their keys, and only if they can be created.
     pub quorum_keys: bool,
+    /// These quorum namespaces are saved as cells. `load_base` leaves out their keys.
+    pub logged: &'a [String],
 }
 
 /// A base that is not read yet. Dropping it ends its cut.
@@ -73,7 +75,7 @@ impl Base {
     /// Writes a backup file, and returns its moment, which is later after a failover. `miss` gets a sentence for each thing that it lacks.
     pub fn save(
         mut self,
-        contents: Contents,
+        contents: Contents<'_>,
         out: &mut dyn Write,
         miss: &mut dyn FnMut(String),
         warn: fn(&str),
@@ -95,7 +97,9 @@ impl Base {
         drop(cut);
         for namespace in &others {
             namespace.begin(job, &mut writer)?;
-            if contents.quorum_keys {
+            if contents.logged.contains(&namespace.row.name) {
+                cells::save(job, &namespace.row.name, &mut writer)?;
+            } else if contents.quorum_keys {
                 namespace.save_at_quorum(job, &mut writer)?;
             }
         }
@@ -104,8 +108,13 @@ impl Base {
 }
 
 /// Puts a base into a cluster whose role is `loading`. Expired keys are loaded too, since later changes may need them (F8).
-pub fn load_base(config: &ClientConfig, contents: Contents, from: &mut dyn Read, miss: &mut dyn FnMut(String)) -> Result<Tally, String> {
-    let mode = Mode::Base { quorum_keys: contents.quorum_keys };
+pub fn load_base(
+    config: &ClientConfig,
+    contents: Contents<'_>,
+    from: &mut dyn Read,
+    miss: &mut dyn FnMut(String),
+) -> Result<Tally, String> {
+    let mode = Mode::Base { quorum_keys: contents.quorum_keys, logged: contents.logged };
     restore_as(Job::new(config, &wall_ms, miss), mode, (contents.extras, &Selection::default()), from)
 }
 
@@ -140,6 +149,18 @@ pub fn save_catalog(config: &ClientConfig, extras: Extras, miss: &mut dyn FnMut(
 /// Creates what is missing, and gives strict namespaces their options. It removes no key.
 pub fn load_catalog(config: &ClientConfig, extras: Extras, mut catalog: &[u8], miss: &mut dyn FnMut(String)) -> Result<Tally, String> {
     restore_as(Job::new(config, &wall_ms, miss), Mode::Catalog, (extras, &Selection::default()), &mut catalog)
+}
+
+/// Creates one quorum namespace of a catalog. It removes a namespace of this name that has another policy.
+pub fn define_namespace(config: &ClientConfig, name: &str, mut catalog: &[u8]) -> Result<(), String> {
+    let (selection, mut failure) = (Selection { namespace: Some(name.to_owned()), ..Selection::default() }, None);
+    let wanted = (Extras { users: false, settings: false }, &selection);
+    restore_as(Job::new(config, &wall_ms, &mut |why| failure = Some(why)), Mode::Definition, wanted, &mut catalog)?;
+    failure.map_or(Ok(()), Err)
+}
+
+pub fn quorum_namespaces(client: &mut Client) -> Result<Vec<String>, String> {
+    Ok(Namespace::list(client)?.1.into_iter().map(|it| it.row.name).collect())
 }
 
 /// The quorum namespaces that have keys, with their numbers up to `keys_max`. One that cannot be scanned has None.

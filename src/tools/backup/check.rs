@@ -1,5 +1,6 @@
 //! `ringkv verify` of a backup: reads every record and every piece, without a cluster.
 
+use super::cells::Counter;
 use super::file::{Opened, Part, Record};
 use super::restore::damaged;
 use super::show;
@@ -28,12 +29,13 @@ pub fn quorum_namespaces_of(from: &mut dyn Read) -> Result<Vec<String>, String> 
 pub fn check(from: &mut dyn Read) -> Result<Vec<String>, String> {
     let (mut file, mut places) = (Opened::new(from)?, Vec::<(String, u64)>::new());
     let (mut rows_read, mut merging, mut is_merging) = (0, None, false);
+    let mut counter = Counter::default();
     loop {
         let mut keys = 0;
         match file.read()? {
             Record::Policy { policy, .. } => merging = (!policy.is_strict()).then_some(policy.namespace),
             Record::Namespace { name, .. } => {
-                is_merging = merging.as_ref() == Some(&name);
+                (is_merging, counter) = (merging.as_ref() == Some(&name), Counter::default());
                 places.push((format!("namespace {}", show(name.as_bytes())), 0));
             }
             Record::Database { number } => {
@@ -59,6 +61,7 @@ pub fn check(from: &mut dyn Read) -> Result<Vec<String>, String> {
                     keys += u64::from(matches!(part, Part::Whole | Part::Last));
                 }
             }
+            Record::Cells(record) => keys = record.cells().map_err(damaged)?.iter().map(|cell| counter.count(cell)).sum(),
             Record::End { rows } if rows == rows_read => {
                 return Ok(places.iter().map(|(name, keys)| format!("{name}: {keys} keys")).collect());
             }

@@ -1,7 +1,8 @@
 //! The bytes of a backup file: a header, then records, each with its length and a checksum, the last of them an end. A file without an end
 //! was cut off. Integers are little-endian; docs/internals/format.md, "Backup files", describes every byte.
 //!
-//! Nothing in it depends on the cluster that wrote it: no vnodes, no versions, no node ids.
+//! Nothing in it depends on the cluster that wrote it: no vnodes, no versions, no node ids. Only the base of an archive may have
+//! versions, in records of kind 14. Each has cells of the last namespace, in the bytes of `ringkv_regions::cell`. They count as no rows.
 
 use ringkv_base::checksum::hash64_seeded;
 use ringkv_base::codec::{Malformed, Reader, put_bytes, put_varint};
@@ -9,6 +10,7 @@ use ringkv_base::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use ringkv_client::{Field, NamespaceInfo, NamespaceOptions, PolicyInfo};
 use ringkv_command::migrate::piece::ITEM_BYTES_MAX;
 use ringkv_command::migrate::rows::read_row;
+use ringkv_regions::cell::{Cell, cells_of};
 use ringkv_spread::map::{Kind, Rule};
 use ringkv_wire::command::{Compression, Durability, LevelsAsked};
 use std::io::{self, Read, Write};
@@ -40,6 +42,7 @@ const SETTINGS: u8 = 10;
 const RULES: u8 = 11;
 const PORT_CHOICE: u8 = 12;
 const TTL_COVERS_ALL: u8 = 13;
+const CELLS: u8 = 14;
 
 /// A record, opened.
 #[derive(Debug)]
@@ -63,6 +66,8 @@ pub(crate) enum Record {
     Keys(Keys),
     /// Keys of a database or a strict namespace.
     Pieces(Pieces),
+    /// Of a quorum namespace that an archive logs.
+    Cells(Cells),
     MergeFunction {
         name: String,
         lua: Vec<u8>,
@@ -100,6 +105,16 @@ pub(crate) struct Pieces(Vec<u8>);
 impl Pieces {
     pub(crate) fn rows(&self) -> Result<Vec<(Part, Row<'_>)>, Malformed> {
         all(&mut Reader::new(&self.0[1..]), read_row)
+    }
+}
+
+/// The body of a record of cells.
+#[derive(Debug)]
+pub(crate) struct Cells(Vec<u8>);
+
+impl Cells {
+    pub(crate) fn cells(&self) -> Result<Vec<Cell<'_>>, Malformed> {
+        cells_of(&self.0[1..])
     }
 }
 
@@ -186,6 +201,10 @@ impl<'a> Writer<'a> {
         self.row(PIECES, Some(part), row)
     }
 
+    pub(crate) fn cell(&mut self, cell: &Cell<'_>) -> io::Result<()> {
+        self.add(CELLS, |body| cell.put(body))
+    }
+
     /// Whether the output has refused some bytes.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
@@ -210,13 +229,19 @@ impl<'a> Writer<'a> {
     }
 
     fn row(&mut self, kind: u8, part: Option<Part>, row: Row<'_>) -> io::Result<()> {
+        self.rows += 1;
+        self.add(kind, |body| {
+            body.extend(part.map(|part| part as u8));
+            row.put(body);
+        })
+    }
+
+    fn add(&mut self, kind: u8, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         if self.body.first() != Some(&kind) {
             self.flush()?;
             self.body.push(kind);
         }
-        self.body.extend(part.map(|part| part as u8));
-        row.put(&mut self.body);
-        self.rows += 1;
+        put(&mut self.body);
         if self.body.len() >= RECORD_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -313,6 +338,7 @@ fn open(body: Vec<u8>) -> Result<Record, Malformed> {
             Record::Policy { policy: PolicyInfo { namespace, policy, redis_database }, lua: reader.bytes()?.to_vec() }
         }
         PIECES => return Ok(Record::Pieces(Pieces(body))),
+        CELLS => return Ok(Record::Cells(Cells(body))),
         MERGE_FUNCTION => {
             Record::MergeFunction { name: String::from_utf8_lossy(reader.bytes()?).into_owned(), lua: reader.bytes()?.to_vec() }
         }

@@ -24,19 +24,23 @@ enum Target {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mode {
+pub(super) enum Mode<'a> {
     Backup,
     /// The cluster lives in the time of the file, and evicts nothing.
     Base {
         quorum_keys: bool,
+        /// See `Contents::logged`.
+        logged: &'a [String],
     },
     /// A base without keys, for a cluster that has its own.
     Catalog,
+    /// A namespace of a catalog, whose cells follow.
+    Definition,
 }
 
 struct Restore<'a, 'j> {
     job: Job<'j>,
-    mode: Mode,
+    mode: Mode<'a>,
     extras: Extras,
     selection: &'a Selection,
     /// Whether the file has named the selected database or namespace.
@@ -81,7 +85,7 @@ pub fn restore_some(
 
 pub(super) fn restore_as(
     job: Job<'_>,
-    mode: Mode,
+    mode: Mode<'_>,
     (extras, selection): (Extras, &Selection),
     from: &mut dyn Read,
 ) -> Result<Tally, String> {
@@ -168,6 +172,11 @@ impl Restore<'_, '_> {
                         _ => return Err(damaged(Malformed("pieces of no database"))),
                     }
                 }
+                Record::Cells(_) => {
+                    if !matches!(std::mem::replace(&mut self.target, Target::Skipped), Target::Skipped) {
+                        self.job.fail("a quorum namespace", "the base has its cells, and the log does not say how they go on");
+                    }
+                }
                 Record::End { rows } if rows == rows_read => return Ok(()),
                 Record::End { .. } => return Err(damaged(Malformed("keys are missing"))),
             }
@@ -207,7 +216,11 @@ impl Restore<'_, '_> {
         self.has_selected = true;
         let policy = self.policy.take().filter(|policy| policy.namespace == name);
         let is_strict = policy.as_ref().is_some_and(PolicyInfo::is_strict);
-        let has_keys = is_strict || matches!(self.mode, Mode::Backup | Mode::Base { quorum_keys: true });
+        let has_keys = match self.mode {
+            Mode::Backup | Mode::Definition => true,
+            Mode::Base { quorum_keys, logged } => is_strict || quorum_keys && !logged.contains(&name),
+            Mode::Catalog => is_strict,
+        };
         let covers_all = self.ttl_covers_all.iter().any(|known| known == name.as_bytes());
         let wanted = (&*name, policy.as_ref().map_or("newest", |it| &it.policy));
         let freed = match self.mode {
@@ -215,6 +228,7 @@ impl Restore<'_, '_> {
             // All strict namespaces were emptied for the base.
             Mode::Base { .. } => catalog::make_way(config, &mut self.client, wanted, |has| has == "strict"),
             Mode::Catalog => catalog::make_way(config, &mut self.client, wanted, |_| false),
+            Mode::Definition => catalog::make_way(config, &mut self.client, wanted, |_| true),
         };
         let made = freed.and_then(|()| catalog::make_namespace(config, &mut self.client, &name, options, policy.as_ref(), covers_all));
         let client = match made.and_then(|()| connect(config, &name)) {

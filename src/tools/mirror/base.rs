@@ -16,7 +16,7 @@ use std::time::Duration;
 const RENEW_EVERY: Duration = Duration::from_millis(100);
 /// A loader first waits this long for the last writes of any previous one.
 const LEASE: Duration = Duration::from_secs(3);
-const CONTENTS: Contents = Contents { extras: Extras { users: false, settings: false }, quorum_keys: false };
+const CONTENTS: Contents<'_> = Contents { extras: Extras { users: false, settings: false }, quorum_keys: false, logged: &[] };
 
 /// Sets `loading` to the successor of this base, once the mirror has begun it.
 pub(super) fn take(pair: &mut Pair, replaces: bool, loading: &mut Option<u64>, reports: &Reports) -> Result<(), Failure> {
