@@ -231,7 +231,7 @@ def runbook() -> None:
     section = (ROOT / "docs/operations/archive.md").read_text().split("## Undo a bad deploy")[1].split("\n## ")[0]
     script = "".join(re.findall(r"(?s)```sh\n(.*?)```", section))
     names = [f"ARCHIVE={archive.folder}", f"RINGKV_ADDRESS=127.0.0.1:{node.port}", f"SPARE=127.0.0.1:{spare.port}", f"PROGRAM={built()}"]
-    print(output("env", *names, "bash", "-euc", f'exec 2>&1; ringkv() {{ "$PROGRAM" "$@"; }}\n{script}'))
+    print(output("env", *names, "BAD=flushall", "bash", "-euc", f'exec 2>&1; ringkv() {{ "$PROGRAM" "$@"; }}\n{script}'))
     assert [one.redis().ask("keys *").leaves() for one in (node, spare)] == [[b"order:1"]] * 2
     assert node.tool("get", "session").strip() == "new"
     archiver.await_line(r"(?s)new history.*saved a base")

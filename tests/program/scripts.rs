@@ -64,6 +64,8 @@ scripts! {
     archives_on_bad_days: "python3 -m tests.faults.bad_days set_back rehearsals switches goals differences", [];
     base_through_failures: "python3 -m tests.faults.bad_days store", ["weed"];
     archive_of_transfers: "python3 -m tests.faults.archive_transfers --moments 4 --kills 1", [];
+    history_of_namespaces: "python3 -m tests.faults.namespace_history moments sample --moments 5", [];
+    uses_of_namespace_history: "python3 -m tests.faults.namespace_history policies runbook consumer", [];
     move_to_tls: "python3 -m tests.faults.secured", [ROOT, "ip", "redis-server"];
     mirror_data: "python3 -m tests.faults.mirrors data", [];
     mirror_refusals: "python3 -m tests.faults.mirrors refusals", [];
