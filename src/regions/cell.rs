@@ -59,7 +59,7 @@ impl<'a> Cell<'a> {
             Body::Bytes(_) => 2,
             Body::Chunked { .. } | Body::Collection { .. } => unreachable!("cells leave a node whole, and databases have no sinks"),
         };
-        out.push(form | u8::from(self.element.is_some()) * HAS_ELEMENT | u8::from(expiry.version != version) * HAS_EXPIRY_VERSION);
+        out.push(form | (u8::from(self.element.is_some()) * HAS_ELEMENT) | (u8::from(expiry.version != version) * HAS_EXPIRY_VERSION));
         [Some(self.key), self.element].into_iter().flatten().for_each(|bytes| put_bytes(out, bytes));
         out.extend_from_slice(&version.to_bytes());
         if expiry.version != version {

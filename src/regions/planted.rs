@@ -16,7 +16,7 @@ pub enum Planted {
     ShippedPassesFence,
     FenceUsedTwice,
     ComparesBeforeDrained,
-    TidiesAboveFloor,
+    TidiesAsOneRegion,
     ScanCountsAsHistory,
     EachQuorumDoesNotWait,
 }
@@ -38,7 +38,7 @@ impl Planted {
         (Planted::ShippedPassesFence, "shipped_passes_fence"),
         (Planted::FenceUsedTwice, "fence_used_twice"),
         (Planted::ComparesBeforeDrained, "compares_before_drained"),
-        (Planted::TidiesAboveFloor, "tidies_above_floor"),
+        (Planted::TidiesAsOneRegion, "tidies_as_one_region"),
         (Planted::ScanCountsAsHistory, "scan_counts_as_history"),
         (Planted::EachQuorumDoesNotWait, "each_quorum_does_not_wait"),
     ];

@@ -134,7 +134,8 @@ fn a_full_queue_becomes_a_scan_from_its_lowest_version_which_misses_no_cell_that
 #[test]
 fn a_time_is_resolved_by_a_majority_of_the_present_owners() {
     let nodes = Vec::from_iter((1..=3).map(|id| NodeShape { id, cores: 1 }));
-    let map = Description { epoch: 5, nodes, vnodes: vec![Seats { since: 4, owners: vec![0, 1, 2], pending: vec![] }], ..Description::default() };
+    let map =
+        Description { epoch: 5, nodes, vnodes: vec![Seats { since: 4, owners: vec![0, 1, 2], pending: vec![] }], ..Description::default() };
     let mut resolver = Resolver::default();
     let mut told = |node, epoch, time_ms, exact_ms| {
         let standings = [(0, Standing { vnode: 0, passed_ms: time_ms, exact_ms })].into();
@@ -153,7 +154,8 @@ fn a_fence_lies_where_all_has_arrived_follows_a_higher_one_and_is_never_used_twi
     let (ties, other, mut accord) = (&all[0].map.ties, all[1].map.ties.own.id, Accord::default());
     let fence = |ms: u64| Version(Version::put(ms << 16, 0).0 | u128::from(ties.stamp()));
     let situation = Situation { fresh: Version::put(1_000 << 16, 0), fence: Version::ZERO, floor: Version::ZERO, passed_ms: 900 };
-    let news = |resolved_ms, fence, is_drained| News { part: Part::default(), resolved_ms, notices: vec![Notice { vnode: 0, fence, is_drained }] };
+    let news =
+        |resolved_ms, fence, is_drained| News { part: Part::default(), resolved_ms, notices: vec![Notice { vnode: 0, fence, is_drained }] };
     assert_eq!(accord.next_fence(PAIR, ties, situation), None);
     accord.hear((PAIR.0, other), ties, &news(500, at(400), true));
     assert_eq!(accord.next_fence(PAIR, ties, situation), Some(fence(499)), "a fence of other regions counts for nothing");
@@ -171,14 +173,20 @@ fn a_fence_lies_where_all_has_arrived_follows_a_higher_one_and_is_never_used_twi
 fn cells_and_requests_read_back_and_no_change_of_their_bytes_panics() {
     let extended = Record { expiry: Expiry { version: at(9), deadline_ms: 77 }, ..Record::value(at(3).in_region(2), b"value") };
     let records = [extended, Record::tombstone(at(4)), Record::expire(at(5), 0)];
-    let cells = Vec::from_iter(records.into_iter().zip([None, Some(&b"share"[..]), None]).map(|(record, element)| Cell { key: b"k", element, record }));
+    let cells = Vec::from_iter(records.into_iter().zip([None, Some(&b"share"[..]), None]).map(|(record, element)| Cell {
+        key: b"k",
+        element,
+        record,
+    }));
     let mut bytes = Vec::new();
     cells.iter().for_each(|cell| cell.put(&mut bytes));
     assert_eq!(cells_of(&bytes).unwrap(), cells);
     let bundles = vec![Bundle { fence: at(1), is_offer: true, cells: Bytes(bytes.clone()) }];
     let deliver = Ask::Deliver { delivery: Delivery { name: "carts".to_owned(), from: 1, to: 2, bundles, news: Some(News::default()) } };
     let change = Ask::Change { name: "carts".to_owned(), change: Change::Drop { id: 3 } };
-    assert!(Ask::decode(&deliver.encode()) == Ok(deliver.clone()) && Ask::is_delivery(&deliver.encode()) && Ask::is_change(&change.encode()));
+    assert!(
+        Ask::decode(&deliver.encode()) == Ok(deliver.clone()) && Ask::is_delivery(&deliver.encode()) && Ask::is_change(&change.encode())
+    );
     let mut prng = Prng::new(1);
     for sample in [bytes, deliver.encode(), change.encode(), clusters(1)[0].map.encode()].iter().cycle().take(20_000) {
         let mut changed = sample[..prng.between(1, sample.len() as u64) as usize].to_vec();

@@ -284,6 +284,14 @@ impl Story {
                 self.ages.iter_mut().filter(|_| is_long).for_each(|ages| ages.begin(&self.world));
             }
             0 | 1 => self.network.restart_tools(),
+            2 => {
+                let (site, until) = (&self.network.sites[region], self.world.now().plus(Duration::from_millis(1_500)));
+                let node = self.prng.pick(&site.members.borrow()).copied().unwrap_or(1);
+                *site.unseen.borrow_mut() =
+                    site.members.borrow().iter().filter(|other| **other != node).map(|other| (*other, until)).collect();
+                self.runs[region].cut_off(node as usize - 1);
+                self.note(format!("the tools reach only node {node} of region {}", region + 1));
+            }
             _ => {
                 let (site, time): (&Site, _) = (&self.network.sites[region], Duration::from_millis(self.prng.between(100, 3_000)));
                 let node = self.prng.pick(&site.members.borrow()).copied().unwrap_or(1);

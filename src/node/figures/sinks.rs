@@ -71,7 +71,9 @@ mod tests {
         static LAG: Meaning = gauge("sink_lag_seconds", "");
         static UNRESOLVED: Meaning = gauge("sink_unresolved", "");
         let mut report = Report::new();
-        for (meaning, name, value) in [(&LAG, "west", 90), (&LAG, "west", 1), (&LAG, "east", 1), (&LAG, "north", 1), (&UNRESOLVED, "east", 1)] {
+        for (meaning, name, value) in
+            [(&LAG, "west", 90), (&LAG, "west", 1), (&LAG, "east", 1), (&LAG, "north", 1), (&UNRESOLVED, "east", 1)]
+        {
             report.count(meaning, &[("namespace", "carts"), ("kind", "region"), ("sink", name)], value);
         }
         let said = Vec::from_iter(troubles(&report).into_iter().map(|trouble| trouble.what));

@@ -92,12 +92,12 @@ impl Merging {
         let (work, version) = (Work { key, open: &open, deadline: self.deadline(ANSWER_MS_MAX) }, self.stamp(key.namespace));
         let ties = self.namespace(key.namespace).filter(|row| !row.has_sink(SinkKind::Loader))?.ties.filter(|ties| ties.stamp() != 0);
         let floor = ties.as_ref().map(|ties| match self.engine.marks(key.namespace, self.engine.vnode_of(key)).floor {
-            _ if self.io.planted() == Some(Planted::TidiesAboveFloor) => Version::MAX,
             floor if stamp_of(floor) == ties.stamp() => floor,
             _ => Version::ZERO,
         });
         let tidies = |region| ties.as_ref().is_some_and(|ties| ties.tidies(region));
-        let linked = floor.map(|floor| tidy::Linked { floor, tidies: &tidies });
+        let linked =
+            floor.filter(|_| self.io.planted() != Some(Planted::TidiesAsOneRegion)).map(|floor| tidy::Linked { floor, tidies: &tidies });
         let (rewrites, next) = tidy::plan(&open.state.borrow(), from, version, self.now_ms(), linked);
         open.was_used.update(|was_used| was_used || next.is_some());
         if rewrites.is_empty() {

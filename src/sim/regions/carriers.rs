@@ -109,7 +109,8 @@ async fn enrol(network: &Network, name: &str) -> Result<(Description, u64), Stri
 pub(super) async fn keep_archiving(network: Rc<Network>, name: &'static str, ledger: Rc<RefCell<Ledger>>) {
     let mut known = None;
     loop {
-        network.io.sleep(AGAIN).await;
+        let is_away = known.is_some() && network.is_rough.get() && network.one_in(2);
+        network.io.sleep(if is_away { Duration::from_millis(network.below(LATE_MS_MAX)) } else { AGAIN }).await;
         let Ok((map, sink)) = enrol(&network, name).await else { continue };
         if known.replace(sink) != Some(sink) {
             network.happened(DROPPED, !ledger.borrow().history.is_empty());

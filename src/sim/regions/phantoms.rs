@@ -23,11 +23,22 @@ const WRITER: u16 = 999;
 /// So many are made of one failed session, because they do harm only within a moment of a later one.
 const OF_SESSION: u64 = 40;
 
+/// A session that is not drained yet.
+struct Undrained {
+    fence: Version,
+    /// Its leader.
+    core: Core,
+    life: u64,
+    /// Some replica is known to have that fence.
+    is_set: bool,
+}
+
 /// What the shippers have seen of sessions.
 #[derive(Default)]
 pub(super) struct Phantoms {
-    /// For each region and vnode: the fence that a session is not drained at yet, and the core and the life that lead it.
-    undrained: BTreeMap<(usize, u32), (Version, Core, u64)>,
+    /// By region and vnode.
+    undrained: BTreeMap<(usize, u32), Undrained>,
+    highest: BTreeMap<(usize, u32), Version>,
     /// The fences of vnodes that some region has been drained at.
     drained: BTreeSet<(u32, Version)>,
 }
@@ -47,22 +58,25 @@ pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way):
         network.happened(PHANTOM, true);
         deliver_later(network, way, Duration::from_millis(network.below(after_ms_max)), Ask::Deliver { delivery });
     };
-    for parcel in &batch.parcels {
-        let (vnode, fence) = (parcel.claim.vnode, parcel.fence);
-        // A leader has started again, and shows the fence of a session that was never drained. The cell came just before that fence.
-        let has_failed = |(said, at, life): &(Version, Core, u64)| (*said, *at) == (fence, core) && *life != batch.life;
-        let is_over = notices.iter().all(|notice| notice.vnode != vnode) && !seen.drained.contains(&(vnode, fence));
-        if is_over && seen.undrained.get(&(way.0, vnode)).is_some_and(has_failed) {
-            seen.undrained.remove(&(way.0, vnode));
+    // A leader has started again, so its sessions have failed. A cell may have come just before their fences.
+    let has_failed = |(of, _): &(usize, u32), session: &mut Undrained| (*of, session.core) == (way.0, core) && session.life != batch.life;
+    for ((_, vnode), Undrained { fence, is_set, .. }) in Vec::from_iter(seen.undrained.extract_if(.., has_failed)) {
+        if is_set && !seen.drained.contains(&(vnode, fence)) {
             (0..OF_SESSION).for_each(|_| send((vnode, fence), hlc_ms(fence.hlc()) - 1, 1_000 + lag_ms));
-        } else if network.one_in(10) {
-            send((vnode, fence), batch.time_ms, 1_500 + 2 * lag_ms);
+        }
+    }
+    for parcel in &batch.parcels {
+        let highest = seen.highest.entry((way.0, parcel.claim.vnode)).or_default();
+        *highest = parcel.fence.max(*highest);
+        if network.one_in(20) {
+            send((parcel.claim.vnode, parcel.fence), batch.time_ms, 1_500 + 2 * lag_ms);
         }
     }
     for &Notice { vnode, fence, is_drained } in notices {
+        let is_set = seen.highest.get(&(way.0, vnode)) == Some(&fence);
         match is_drained {
             true => _ = seen.drained.insert((vnode, fence)),
-            false => _ = seen.undrained.insert((way.0, vnode), (fence, core, batch.life)),
+            false => _ = seen.undrained.insert((way.0, vnode), Undrained { fence, core, life: batch.life, is_set }),
         }
     }
 }

@@ -248,7 +248,8 @@ impl Client {
     async fn step(&mut self, node: &mut Quiet) -> Result<(), String> {
         let oldest = (self.ledger.borrow().count / WRITES_A_KEY) as u64;
         let is_read = self.prng.one_in(2);
-        let number = (oldest + self.prng.below(KEYS)).saturating_sub(if is_read { self.prng.below(2 * KEYS) } else { 0 });
+        let number =
+            (oldest + self.prng.below(KEYS)).saturating_sub(if is_read || self.prng.one_in(8) { self.prng.below(2 * KEYS) } else { 0 });
         let key = format!("key {number}").into_bytes();
         if is_read {
             return self.read(node, &key).await.map(drop);
