@@ -61,6 +61,7 @@ fn run() -> i32 {
         Ok(Command::Feed(run)) => whole(&run.target)
             .map_or_else(|code| code, |config| ringkv_tools::feed::run(run.task, config, Screen { say, show, warn: complain })),
         Ok(Command::Mirror(run)) => mirror(run).unwrap_or_else(|code| code),
+        Ok(Command::Region(run)) => region(run).unwrap_or_else(|code| code),
         Ok(Command::Config(ConfigRun { check: Some(file), .. })) => check_config(&file),
         Ok(Command::Config(run)) => ringkv::config_files::from_redis(&run.from_redis, &print, &complain),
         Ok(Command::Probe { dir, json }) => ringkv::probe::run(dir.as_deref(), json, &print),
@@ -291,9 +292,21 @@ fn places(tally: &backup::Tally) -> String {
     format!("{} namespaces{databases}", tally.namespaces)
 }
 
+/// One configuration for several nodes of another cluster. They have the same login.
+fn any_of(nodes: &[config::Whole]) -> Result<ClientConfig, i32> {
+    let each = nodes.iter().map(whole).collect::<Result<Vec<_>, _>>()?;
+    let addresses = each.iter().flat_map(|node| node.addresses.clone()).collect();
+    Ok(ClientConfig { addresses, ..each.into_iter().next().unwrap_or_default() })
+}
+
 fn mirror(run: config::command::MirrorRun) -> Result<i32, i32> {
-    let (own, sources) = (whole(&run.target)?, run.sources.iter().map(whole).collect::<Result<Vec<_>, _>>()?);
-    Ok(ringkv_tools::mirror::run(run.task, &own, &sources, Screen { say, show, warn: complain }, std::io::stdout().is_terminal()))
+    let (own, source) = (whole(&run.target)?, any_of(&run.sources)?);
+    Ok(ringkv_tools::mirror::run(run.task, &own, &source, Screen { say, show, warn: complain }, std::io::stdout().is_terminal()))
+}
+
+fn region(run: config::command::RegionRun) -> Result<i32, i32> {
+    let (own, others) = (whole(&run.target)?, run.others.iter().map(|nodes| any_of(nodes)).collect::<Result<Vec<_>, _>>()?);
+    Ok(ringkv_tools::region::run(run.task, &own, &others, Screen { say, show, warn: complain }, std::io::stdout().is_terminal()))
 }
 
 fn import(run: &config::ImportRun) -> i32 {

@@ -79,7 +79,7 @@ pub struct Options {
     /// Where the server listens, and what it speaks
     #[arg(long, value_name = "SCHEME://HOST:PORT,…", default_value = "native://127.0.0.1:7400", value_parser = parse_target)]
     pub target: Target,
-    /// How many replicas must answer: one, quorum, all or a number; or two of these for reading and writing, as in one,all
+    /// How many replicas must answer: one, quorum, all, each_quorum or a number; or two of these for reads and writes, as in one,all
     #[arg(long, value_name = "R[,W]")]
     pub level: Option<LevelsAsked>,
     /// Give a silent node up after this time (in a cluster 30ms after a ping; with --any and several addresses 500ms)

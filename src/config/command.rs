@@ -26,6 +26,7 @@ mod from_redis;
 pub(crate) mod help;
 mod mirror;
 pub mod moment;
+mod region;
 
 /// What the process is to do.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,6 +58,7 @@ pub enum Command {
     Export(ExportRun),
     Feed(FeedRun),
     Mirror(MirrorRun),
+    Region(RegionRun),
     /// Check a configuration file, or make one of those of Redis.
     Config(ConfigRun),
     /// Read every byte of a data folder that no node holds, and check it.
@@ -120,6 +122,7 @@ pub use export::ExportRun;
 pub use feed::{CopyFlags, FeedRun, FeedTask};
 pub use from_redis::{Converted, Files, convert};
 pub use mirror::{FollowFlags, MirrorRun, MirrorTask, SourceFlags};
+pub use region::{OtherLogin, PARTS_MAX, RegionRun, RegionTask};
 
 /// One request of the shell client and the node it goes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -542,6 +545,8 @@ enum Verb {
     Feed(feed::FeedFlags),
     /// Keep a copy in another region, and switch or fail over to it
     Mirror(mirror::MirrorFlags),
+    /// Link quorum namespaces between regions that all take writes
+    Region(region::RegionFlags),
     /// Check a node's configuration file, or make one of a redis.conf
     Config(ConfigRun),
     /// Spread or gather a Redis database, mend its collections, or compare its replicas
@@ -790,14 +795,15 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Parsed, 
             return Ok(Parsed::Done(Command::Restore { file, users, settings, selection, recovery, target: whole(target)? }));
         }
         Verb::Archive { run, target } => return Ok(Parsed::Done(Command::Archive(run, whole(target)?))),
-        Verb::Completion { shell } => return Err(completion(shell)),
-        Verb::Man { command } => return Err(manual(command.as_deref())),
+        Verb::Completion { shell } => return Err(help::completion(shell)),
+        Verb::Man { command } => return Err(help::manual(command.as_deref())),
         Verb::Import(run) => {
             return Ok(Parsed::Done(Command::Import(ImportRun { access: run.access.or(|name| std::env::var_os(name)), ..run })));
         }
         Verb::Export(flags) => return Ok(Parsed::Done(Command::Export(flags.resolve()?))),
         Verb::Feed(flags) => return Ok(Parsed::Done(Command::Feed(flags.resolve()?))),
         Verb::Mirror(flags) => return Ok(Parsed::Done(Command::Mirror(flags.resolve()?))),
+        Verb::Region(flags) => return Ok(Parsed::Done(Command::Region(flags.resolve()?))),
         Verb::Config(run) => return Ok(Parsed::Done(Command::Config(run))),
         Verb::Certs(run) => return Ok(Parsed::Done(Command::Certs(run))),
         Verb::Sim(run) => return Ok(Parsed::Done(Command::Sim(run))),
@@ -886,34 +892,6 @@ fn input(value: OsString, is_literal: bool) -> Result<Input, Refusal> {
         }
         _ => Input::Bytes(bytes),
     })
-}
-
-/// What a command that only prints gives; no node is asked.
-fn printed(text: &[u8]) -> Refusal {
-    Refusal { text: String::from_utf8_lossy(text).trim_end().to_owned(), code: super::exit::CLEAN }
-}
-
-fn completion(shell: clap_complete::Shell) -> Refusal {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut <Line as clap::CommandFactory>::command(), "ringkv", &mut script);
-    printed(&script)
-}
-
-fn manual(command: Option<&str>) -> Refusal {
-    let mut whole = <Line as clap::CommandFactory>::command();
-    whole.build();
-    let page = match command {
-        None => whole,
-        Some(name) => match whole.find_subcommand(name) {
-            Some(found) => found.clone(),
-            None => return Refusal::config(format!("there is no command `{name}`; ringkv help lists all")),
-        },
-    };
-    let mut text = Vec::new();
-    match clap_mangen::Man::new(page).render(&mut text) {
-        Ok(()) => printed(&text),
-        Err(error) => Refusal::config(format!("the manual cannot be written: {error}")),
-    }
 }
 
 fn namespaces(verb: NsVerb, json: &mut bool) -> Result<(TargetFlags, Word), Refusal> {

@@ -54,7 +54,7 @@ pub(super) struct TargetFlags {
     /// Namespace
     #[arg(long, value_name = "NAME", default_value = "default")]
     namespace: String,
-    /// How many replicas must answer: one, quorum, all or a number; one,all sets reads and writes [default: the namespace's]
+    /// How many replicas must answer: one, quorum, all, each_quorum or a number; one,all sets reads and writes [default: the namespace's]
     #[arg(long, value_name = "R[,W]")]
     level: Option<LevelsAsked>,
 }

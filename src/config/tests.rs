@@ -400,7 +400,7 @@ fn giving_the_defaults_that_the_help_shows_changes_nothing() {
             "" => "--sentinel-port 1 --memcached-port 2 --tls-dir d --node-id 1 --founders 1=localhost:7400".to_owned(),
             "ns remove" | "ns empty" => "name --yes".to_owned(),
             "ns alter" => "name --ttl 1s".to_owned(),
-            "feed" => "status".to_owned(),
+            "feed" | "region" => "status".to_owned(),
             "mirror" => "promote".to_owned(),
             _ => "1 ".repeat(command.get_positionals().count()),
         };

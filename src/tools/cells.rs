@@ -5,7 +5,7 @@
 
 use crate::feed::link::Failure;
 use ringkv_base::time::Mono;
-use ringkv_client::{Answer as Reply, Client, ClientConfig, Data, Routing};
+use ringkv_client::{Answer as Reply, Client, ClientConfig, ClientError, Data, NodeInfo, Routing};
 use ringkv_io::host;
 use ringkv_regions::source::{Answer, Core, Target};
 use ringkv_regions::wire::Wire;
@@ -78,9 +78,8 @@ impl Cluster {
         if *known.id.get_or_insert(server.cluster()) != server.cluster() {
             return Err(Failure::Refused("the given addresses belong to different clusters".to_owned()));
         }
-        let address = |host: &str, port| if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let nodes = server.nodes.iter().filter(|_| server.nodes.len() > 1);
-        known.nodes = nodes.map(|node| (node.id, address(&node.host, node.port))).collect();
+        known.nodes = nodes.map(|node| (node.id, address_of(node))).collect();
         Ok(client)
     }
 }
@@ -96,13 +95,29 @@ pub(crate) struct Caller {
 impl Caller {
     /// Asks one core, or any node. It repeats the call while the cluster is unavailable, for at most 15 s.
     pub(crate) fn ask<T: Wire>(&mut self, core: Option<Core>, ask: &Ask) -> Result<T, Failure> {
+        self.repeat(|caller| caller.ask_once(core, ask))
+    }
+
+    /// Makes other requests to any node, with the patience of `ask`.
+    pub(crate) fn with_client<T>(&mut self, call: impl Fn(&mut Client) -> Result<T, ClientError>) -> Result<T, Failure> {
+        self.repeat(|caller| {
+            let outcome = call(&mut caller.client()?.with_deadline(CALL_TIMEOUT));
+            outcome.inspect_err(|_| caller.move_on()).map_err(Failure::from)
+        })
+    }
+
+    fn repeat<T>(&mut self, call: impl Fn(&mut Caller) -> Result<T, Failure>) -> Result<T, Failure> {
         let began = host::mono();
         loop {
-            match self.ask_once(core, ask) {
+            match call(self) {
                 Err(Failure::Unavailable(_)) if host::mono().since(began) < PATIENCE => host::sleep(RETRY_AFTER),
                 outcome => return outcome,
             }
         }
+    }
+
+    fn move_on(&mut self) {
+        (self.client, self.turn) = (None, self.turn.wrapping_add(1));
     }
 
     /// As `ask`, with one try.
@@ -132,10 +147,12 @@ impl Caller {
         let outcome = match core {
             // The client connects again by itself.
             Some((node, _)) if client.server().node_id != node => Err(moved(node)),
+            // The client takes every request of the catalog for a write. These can all be repeated.
+            _ if matches!(reply, Err(ClientError::Unknown { .. })) => Err(Failure::Unavailable("no answer".to_owned())),
             _ => reply.map_err(Failure::from).and_then(joined),
         };
         if matches!(&outcome, Err(failure) if core.is_none() && !failure.is(NO_SINK) || matches!(failure, Failure::Unavailable(_))) {
-            (self.client, self.turn) = (None, self.turn.wrapping_add(1));
+            self.move_on();
         }
         outcome
     }
@@ -182,6 +199,10 @@ impl Caller {
         }
         address(&self.cluster).filter(|new| Some(new) != tried.as_ref()).map_or(Err(failure), |new| at(&self.cluster, &new))
     }
+}
+
+pub(crate) fn address_of(NodeInfo { host, port, .. }: &NodeInfo) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 fn moved(node: u64) -> Failure {

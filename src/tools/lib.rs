@@ -7,7 +7,7 @@
 //! | [`shell`] | `run`, for `put`, `get`, `cluster` and the like | a node, through the client |
 //! | [`backup`] | `save_with`, `restore` | a node, through the client |
 //! | [`archive`] | `run`, `restore`, `verify` | a node, through the client; S3 or a folder |
-//! | [`feed`], [`mirror`] | `run` | one cluster or two, through the client |
+//! | [`feed`], [`mirror`], [`region`] | `run` | one cluster or several, through the client |
 //! | [`import`] | `run` | a Redis server or its files, and a node, over RESP |
 //! | [`local`] | `run` | the node processes that it starts |
 //! | [`verify`] | `run`, `salvage`, `inspect` | a data folder, through the engine |
@@ -25,5 +25,6 @@ pub mod import;
 pub mod local;
 pub mod mirror;
 pub mod probe;
+pub mod region;
 pub mod shell;
 pub mod verify;

@@ -22,15 +22,15 @@ use crate::backup::Extras;
 use crate::feed::service::{exit_code, until_signal};
 use crate::local::Screen;
 use pair::Clusters;
+pub(crate) use pair::show_every;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::{MirrorTask, SourceFlags};
 
-/// `own` leads to the mirror, and each of `sources` to a node of the other cluster. Returns the exit code.
-pub fn run(task: MirrorTask, own: &ClientConfig, sources: &[ClientConfig], screen: Screen, is_terminal: bool) -> i32 {
+/// `own` leads to the mirror, and `source` to some nodes of the other cluster. Returns the exit code.
+pub fn run(task: MirrorTask, own: &ClientConfig, source: &ClientConfig, screen: Screen, is_terminal: bool) -> i32 {
     let clusters = |flags: SourceFlags| {
-        let addresses = sources.iter().flat_map(|source| source.addresses.clone()).collect();
-        let other = ClientConfig { addresses, ..sources.first().cloned().unwrap_or_default() };
-        Clusters { own: own.clone(), other, extras: Extras { users: !flags.no_users, settings: !flags.no_settings }, screen, is_terminal }
+        let extras = Extras { users: !flags.no_users, settings: !flags.no_settings };
+        Clusters { own: own.clone(), other: source.clone(), extras, screen, is_terminal }
     };
     match task {
         MirrorTask::Follow { flags, source } => {

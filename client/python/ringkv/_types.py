@@ -14,7 +14,7 @@ Items: TypeAlias = Mapping[Any, Any] | Iterable[tuple[Encodable, Encodable]]
 Seconds: TypeAlias = float | timedelta
 """A duration above zero."""
 
-_Level: TypeAlias = Literal["one", "quorum", "all"] | int
+_Level: TypeAlias = Literal["one", "quorum", "all", "each_quorum"] | int
 Level: TypeAlias = _Level | tuple[_Level, _Level]
 """How many replicas must answer. A pair has one level for reads and one for writes."""
 

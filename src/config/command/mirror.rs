@@ -1,8 +1,8 @@
 //! The arguments of `ringkv mirror`.
 
-use super::path;
+use super::{OtherLogin, path};
 use crate::target::{NodeFlags, Whole};
-use crate::{Access, Refusal, parse};
+use crate::{Refusal, parse};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,12 +29,13 @@ pub enum MirrorTask {
     },
     /// Swap the roles of SOURCE and of its mirror at --host; no write of databases or strict namespaces is lost
     ///
-    /// It catches up, fences the source, replays the rest, and promotes the mirror. After a failure, run it again.
+    /// It catches up, fences the source, replays the rest, and promotes the mirror. It also waits until linked namespaces have
+    /// arrived. After a failure, run it again.
     Switch {
         /// Give up if the mirror has not caught up by then
         #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse::duration)]
         timeout: Duration,
-        /// Switch although quorum namespaces have keys, which stay in the old region
+        /// Switch although quorum namespaces without a link have keys, which stay in the old region
         #[arg(long)]
         leave_quorum_keys: bool,
         #[command(flatten)]
@@ -106,17 +107,14 @@ pub struct SourceFlags {
 impl SourceFlags {
     /// What is not set for the source is as for the mirror.
     fn resolve(&self, mirror: &Whole) -> Result<Vec<Whole>, Refusal> {
-        let mut access = Access { user: self.source_user.clone().or_else(|| mirror.access.user.clone()), ..mirror.access.clone() };
-        if self.source_tls || self.source_plain || self.source_tls_ca.is_some() {
-            (access.tls, access.tls_ca) = (!self.source_plain, self.source_tls_ca.clone());
-        }
-        let secret_file = self.source_secret_file.as_ref().or(mirror.secret_file.as_ref());
-        let node = |address: &str| {
-            let flags = NodeFlags { host: Some(address.to_owned()), port: None, secret_file: secret_file.cloned(), access: access.clone() };
-            let node = flags.resolve(|_| None).ok().filter(|_| !address.contains('/'));
-            node.ok_or_else(|| Refusal::config(format!("the source `{address}` is no address; write 10.1.0.5 or db1:7400")))
+        let login = OtherLogin {
+            other_user: self.source_user.clone(),
+            other_secret_file: self.source_secret_file.clone(),
+            other_tls: self.source_tls,
+            other_tls_ca: self.source_tls_ca.clone(),
+            other_plain: self.source_plain,
         };
-        self.source.split(',').map(str::trim).map(node).collect()
+        login.nodes("source", &self.source, mirror)
     }
 }
 

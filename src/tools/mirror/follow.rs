@@ -80,7 +80,7 @@ pub(super) fn run(clusters: &Clusters, flags: FollowFlags) -> i32 {
 impl Follower<'_> {
     fn start(clusters: &Clusters, flags: FollowFlags) -> Result<Follower<'_>, Stop> {
         let pair = Pair::connect(clusters)?;
-        pair.other.left_out().inspect(|line| (clusters.screen.warn)(line));
+        pair.clusters().warn_of_unlinked();
         let first_node = pair.own.client.server().nodes.first().map(|node| format!("{}:{}", node.host, node.port));
         let reports = Reports::new(flags.name.clone().or(first_node).unwrap_or_default());
         let started = reports.start(&pair.clusters()).and_then(|()| if flags.once { Ok(()) } else { Copier::start(pair.clusters()) });

@@ -3,6 +3,7 @@
 use crate::backup::{self, Extras};
 use crate::feed::link::{Failure, Link, create_strict};
 use crate::local::Screen;
+use crate::region::{Region, arrival};
 use ringkv_base::time::{Mono, WallMs};
 use ringkv_client::{Client, ClientConfig};
 use ringkv_feed::anchor::Anchor;
@@ -23,6 +24,10 @@ const READ_EVERY: Duration = Duration::from_millis(40);
 const SHOW_EVERY: Duration = Duration::from_millis(500);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
+pub(crate) fn show_every(is_terminal: bool) -> Duration {
+    if is_terminal { SHOW_EVERY } else { LOG_EVERY }
+}
+
 #[derive(Clone)]
 pub(super) struct Clusters {
     pub(super) own: ClientConfig,
@@ -35,9 +40,36 @@ pub(super) struct Clusters {
 impl Clusters {
     /// Shows a line of progress, if that is due.
     pub(super) fn show(&self, shown_at: &mut Mono, line: impl FnOnce() -> String) {
-        if host::mono().since(*shown_at) >= if self.is_terminal { SHOW_EVERY } else { LOG_EVERY } {
+        if host::mono().since(*shown_at) >= show_every(self.is_terminal) {
             *shown_at = host::mono();
             (self.screen.show)(&line());
+        }
+    }
+
+    /// The quorum namespaces that are linked between both clusters, each with the mirror's id in it.
+    pub(super) fn linked(&self) -> Result<Vec<(String, u64)>, Failure> {
+        arrival::shared(&Region::new(&self.other), &Region::new(&self.own))
+    }
+
+    /// The other cluster's quorum namespaces that have keys and no link to the mirror. See `backup::quorum_keys`.
+    pub(super) fn unlinked(&self, keys_max: usize) -> Result<Vec<(String, Option<usize>)>, Failure> {
+        let linked = self.linked()?;
+        let unlinked = |keys_max| {
+            let found = backup::quorum_keys(&self.other, keys_max).map_err(|why| at_other(Failure::Unavailable(why)))?;
+            Ok(Vec::from_iter(found.into_iter().filter(|(name, _)| linked.iter().all(|(known, _)| known != name))))
+        };
+        // Counting takes long, and is not needed if all keys are linked.
+        unlinked(1).and_then(|found| if found.is_empty() || keys_max == 1 { Ok(found) } else { unlinked(keys_max) })
+    }
+
+    pub(super) fn warn_of_unlinked(&self) {
+        match self.unlinked(1) {
+            Ok(found) if found.is_empty() => {}
+            Ok(found) => {
+                let names = Vec::from_iter(found.into_iter().map(|(name, _)| name)).join(", ");
+                (self.screen.warn)(&format!("the feed leaves out these quorum namespaces: {names}; `ringkv region link` carries them"));
+            }
+            Err(why) => (self.screen.warn)(&format!("the feed leaves out quorum namespaces, which cannot be listed: {why}")),
         }
     }
 }

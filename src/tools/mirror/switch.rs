@@ -2,9 +2,10 @@
 
 use super::catalog::Copier;
 use super::pair::{Clusters, Pair, at_other, explain_need, explain_obstacle};
-use crate::backup;
+use crate::backup::with_all_nodes;
 use crate::feed::link::{Failure, Link};
 use crate::local::Screen;
+use crate::region::{Region, arrival};
 use ringkv_base::time::Mono;
 use ringkv_client::ClientConfig;
 use ringkv_config::command::moment;
@@ -38,7 +39,7 @@ struct Switch<'a> {
 }
 
 fn check_quorum_keys(clusters: &Clusters, may_leave: bool) -> Result<(), Failure> {
-    let found = backup::quorum_keys(&clusters.other, COUNTED_MAX).map_err(|why| at_other(Failure::Unavailable(why)))?;
+    let found = clusters.unlinked(COUNTED_MAX)?;
     let counts = found.iter().map(|(name, count)| match count {
         Some(COUNTED_MAX) => format!("at least {COUNTED_MAX} keys of {name}"),
         Some(count) => format!("{count} keys of {name}"),
@@ -48,9 +49,21 @@ fn check_quorum_keys(clusters: &Clusters, may_leave: bool) -> Result<(), Failure
     match found.is_empty() {
         true => {}
         false if may_leave => (clusters.screen.warn)(&line),
-        false => return Err(Failure::Refused(format!("{line}; nothing was switched; --leave-quorum-keys goes on"))),
+        false => {
+            let advice = "--leave-quorum-keys goes on, and `ringkv region link` carries them";
+            return Err(Failure::Refused(format!("{line}; nothing was switched; {advice}")));
+        }
     }
     Ok(())
+}
+
+/// Waits until the mirror has all that the other cluster has acknowledged in linked namespaces. `state` is for the error.
+fn await_linked(clusters: &Clusters, until: Mono, state: &str) -> Result<(), Failure> {
+    let (linked, mut shown_at) = (clusters.linked()?, host::mono());
+    let mut show = |name: &str| clusters.show(&mut shown_at, || format!("waiting for the linked namespace {name}"));
+    let Some(late) = arrival::await_all(&Region::new(&clusters.other), &linked, until, &mut show)? else { return Ok(()) };
+    let advice = "start `ringkv region ship` in the other region, and run this command again";
+    Err(Failure::Refused(format!("the linked namespace {late} has not arrived in time; {state}; {advice}")))
 }
 
 pub(super) fn run(clusters: &Clusters, timeout: Duration, may_leave_keys: bool) -> Result<(), Failure> {
@@ -59,6 +72,7 @@ pub(super) fn run(clusters: &Clusters, timeout: Duration, may_leave_keys: bool) 
     // Writers are waiting if an earlier run has fenced the source.
     if (own.state.role, other.state.role) == (Role::Mirror, Role::Source) {
         check_quorum_keys(&all, may_leave_keys)?;
+        await_linked(&all, host::mono().plus(timeout), "nothing was switched")?;
         pair.own.set_note(Note::Former, format!("{:016x},{}", other.state.history, all.other.addresses.join(",")).as_bytes())?;
     }
     let mut switch = Switch { clusters, pair, began: host::mono(), timeout, fenced_at: None, has_catalog: false };
@@ -81,7 +95,7 @@ pub(super) fn run(clusters: &Clusters, timeout: Duration, may_leave_keys: bool) 
         return Err(failure);
     }
     (screen.say)("this cluster is the source, and the other one is its mirror");
-    Ok(())
+    await_linked(&all, host::mono().plus(timeout), "the roles are switched")
 }
 
 impl Switch<'_> {
@@ -203,6 +217,10 @@ pub(super) fn promote(config: &ClientConfig, is_forced: bool, takes_archive: boo
         0 => "this cluster takes writes; it has only a part of its last changes".to_owned(),
         ms => format!("this cluster takes writes; it has the changes up to {parent}, of {}", moment::show(ms)),
     });
+    match arrival::received(&Region::new(&with_all_nodes(config, &link.client))) {
+        Ok(lines) => lines.iter().for_each(|line| (screen.say)(line)),
+        Err(why) => (screen.warn)(&format!("linked namespaces cannot be listed: {why}; see `ringkv region status`")),
+    }
     if state.role == Role::Mirror {
         (screen.warn)("keep clients away from the old source, until `ringkv mirror follow` there has fenced it");
     }

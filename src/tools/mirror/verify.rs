@@ -40,7 +40,7 @@ pub(super) fn run(clusters: &Clusters) -> Result<(), Failure> {
     let mut show = |percent| clusters.show(&mut shown_at, || format!("compared {percent} %"));
     let found = compare(both, source_ms.max(released?.now_ms) + 2 * CLOCK_SKEW_MS_MAX, &mut show).map_err(Failure::Refused)?;
     found.lines.iter().for_each(|line| (screen.say)(line));
-    pair.other.left_out().inspect(|line| (screen.warn)(line));
+    pair.clusters().warn_of_unlinked();
     if found.differing > 0 {
         let advice = "for a new base, run `mirror promote --rehearse`, `feed off` and `mirror follow --replace` here";
         return refused(&format!("the mirror differs from its source in at least {} things; {advice}", found.differing));
