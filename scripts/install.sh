@@ -120,7 +120,7 @@ install_all() {
     done
     for script in preflight.sh tune.sh; do install -D -m 0755 -- "$here/$script" "$lib/$script"; done
     install -D -m 0644 -- "$here/host.sh" "$lib/host.sh"
-    for unit in ringkv{,-tune,-archive,-mirror}.service ringkv-snapshot.{service,timer}; do
+    for unit in ringkv{,-tune,-archive,-mirror,-ship}.service ringkv-snapshot.{service,timer}; do
         sed "s|/usr/local/|$prefix/|" "$here/systemd/$unit" | put "$units/$unit"
     done
     install_help
@@ -147,7 +147,7 @@ uninstall_all() {
     if [ -e "$units/ringkv.service" ]; then manager disable --now ringkv.service; fi
     if [ -e "$units/ringkv-tune.service" ]; then manager disable --now ringkv-tune.service; fi
     if [ -e "$units/ringkv-snapshot.timer" ]; then manager disable --now ringkv-snapshot.timer; fi
-    for unit in ringkv-{archive,mirror}.service; do
+    for unit in ringkv-{archive,mirror,ship}.service; do
         if [ -e "$units/$unit" ]; then manager disable --now "$unit"; fi
         rm -f -- "$units/$unit"
     done

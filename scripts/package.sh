@@ -57,7 +57,8 @@ copy_manual() {
     while IFS= read -r file; do
         install -D -m 0644 "$top/$file" "$1/$file"
     done < <(cd "$top" && find ./*.md LICENSE-* Dockerfile docs {client,fuzz}/README.md client/examples tests/ringkv_client*.py -type f &&
-        find scripts/ansible/{ansible.cfg,roles,{add,check,clean,deploy,survey,prove,replace,restart,upgrade}.yml} -type f ! -name '*.pyc')
+        find scripts/ansible/{ansible.cfg,roles,{add,check,clean,deploy,link,survey,prove,replace,restart,upgrade}.yml} \
+            -type f ! -name '*.pyc')
     install -D -m 0644 -t "$1/scripts" "$top/scripts/alerts.yml"
     install -D -m 0644 -t "$1/scripts/deploy" "$top"/scripts/deploy/{compose.yaml,statefulset.yaml,haproxy.cfg,grafana.json}
 }

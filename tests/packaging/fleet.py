@@ -340,6 +340,30 @@ def hard(fleet: Fleet, _: argparse.Namespace) -> None:
     fleet.run(f"{PLAY} prove.yml -vvv --diff -e ringkv_proof_p99_us=1", fails_with="The report is")
 
 
+def link(fleet: Fleet, _: argparse.Namespace) -> None:
+    """Two regions, each with its own keys."""
+    east, west = (re.sub(rf"(?m)^(db[{numbers}]|load\d) .*\n", "", INVENTORY) for numbers in ("456", "123"))
+    fleet.describe(west)
+    shutil.copytree(fleet.home, folder() / "west")
+    fleet.describe(east)
+    write(folder() / "west/group_vars/all.json", json.dumps(fleet.variables))
+    fleet.typed("deploy.yml")
+    fleet.run(typed("deploy.yml").replace("~/fleet", "~/west"))
+    fleet.ringkv(1, "put greeting hello")
+    fleet.run(f"{PLAY} link.yml", fails_with="needs ringkv_other")
+    fleet.run(f"{typed('link.yml')} -vvv --diff")
+    fleet.run(re.sub("~/(fleet|west)", lambda found: "~/west" if found[1] == "fleet" else "~/fleet", typed("link.yml")))
+    fleet.changes_nothing(again := typed("link.yml").removeprefix(PLAY))
+    fleet.passwords.append(password := "the-password-of-ops")
+    fleet.hosts.run(4, f"{REDIS} -h 10.0.0.4 acl setuser ops on '>{password}' role:admin")
+    fleet.variables.update(ringkv_other_user="ops", ringkv_other_password=password)
+    fleet.run(f"{PLAY} {again} -e ringkv_shippers=db2,db3 -vvv --diff")
+    assert [fleet.hosts.run(number, "systemctl show -P ActiveState ringkv-ship") for number in (1, 2, 3)] == ["inactive", *["active"] * 2]
+    for here, there in [(1, 4), (5, 2)]:
+        wait_for("a write reaches both regions", lambda: fleet.ringkv(here, f"put from {here} --level each_quorum"))  # noqa: B023
+        assert [fleet.ringkv(there, f"get {key}") for key in ("from", "greeting")] == [str(here), "hello"]
+
+
 def test(given: argparse.Namespace) -> None:
     fleet = Fleet(given.walk)
     if given.reports:
@@ -350,7 +374,7 @@ def test(given: argparse.Namespace) -> None:
     print(f"[{time.monotonic() - fleet.began:4.0f} s] passed")
 
 
-WALKS = {"quick": quick, "upgrade": upgrade, "manual": manual, "addresses": addresses, "hard": hard}
+WALKS = {"quick": quick, "upgrade": upgrade, "manual": manual, "addresses": addresses, "link": link, "hard": hard}
 
 if __name__ == "__main__":
     parser = options(__doc__)

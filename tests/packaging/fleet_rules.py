@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from scripts.ansible.roles.ringkv.filter_plugins.ringkv_rules import number, plan, wrong_clocks
-from scripts.ansible.roles.ringkv.filter_plugins.ringkv_variables import RULES, duration, mistakes
+from scripts.ansible.roles.ringkv.filter_plugins.ringkv_variables import RULES, duration, mistakes, region
 from scripts.ansible.roles.ringkv.module_utils.ringkv import parse_settings, parse_status
 
 FOUNDERS = "1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400"
@@ -118,6 +118,13 @@ class Variables(unittest.TestCase):
     def test_an_unknown_name_gets_the_nearest_one_and_keeps_its_secret(self) -> None:
         for name, nearest in [("ringkv_data_dir", "data"), ("ringkv_pasword", "password"), ("RINGKV-Rack", "rack")]:
             self.assertEqual(mistakes({name: "secret"}, []), [f"{name} is not known. The nearest name is ringkv_{nearest}"])
+
+    def test_another_inventory_gives_its_nodes_and_keys(self) -> None:
+        hosts = {"a": {"ansible_host": "10.0.0.1"}, "b": {"ringkv_address": "fd00::2", "ringkv_settings": {"admin-port": 1, "port": 7}}}
+        listed = {"nodes": {"hosts": ["a"], "children": ["rack"]}, "rack": {"hosts": ["b", "c"]}, "_meta": {"hostvars": hosts}}
+        self.assertEqual(region(listed, "/west/hosts.ini"), {"nodes": "10.0.0.1:7400,[fd00::2]:7,c:7400", "keys_path": "/west/ringkv-keys"})
+        for bad in ({}, {**listed, "_meta": {"hostvars": {"a": {"ringkv_address": "{{ lan }}"}}}}):
+            self.assertRaises(ValueError, region, bad, "/west/hosts.ini")
 
     def test_bad_values_are_named(self) -> None:
         for name, good, bad in [

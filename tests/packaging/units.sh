@@ -8,7 +8,7 @@ RINGKV=$(realpath "${RINGKV:-${CARGO_TARGET_DIR:-target}/release/ringkv}")
 folder=$(mktemp -d "${TMPDIR:-/tmp}/ringkv-units.XXXXXX")
 trap 'rm -rf "$folder"' EXIT
 scripts/install.sh --binary "$RINGKV" --root "$folder/root" >/dev/null
-for unit in ringkv{,-tune,-archive,-mirror}.service ringkv-snapshot.{service,timer}; do
+for unit in ringkv{,-tune,-archive,-mirror,-ship}.service ringkv-snapshot.{service,timer}; do
     # systemd looks whether the program is there.
     sed "s|=\(-\{0,1\}\)/usr/local/|=\1$folder/root/usr/local/|" "$folder/root/etc/systemd/system/$unit" >"$folder/$unit"
 done

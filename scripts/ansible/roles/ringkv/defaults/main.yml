@@ -15,6 +15,12 @@ ringkv_user: ""
 ringkv_password: ""
 ringkv_wait_seconds: 600
 
+ringkv_other: ""
+ringkv_other_user: ""
+ringkv_other_password: ""
+ringkv_linked: []
+ringkv_shippers: []
+
 ringkv_proof_preset: owner
 ringkv_proof_keys: 1G
 ringkv_proof_rate: 1.1M

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import os
 import re
 import shlex
 from collections.abc import Callable
@@ -64,6 +65,11 @@ RULES: dict[str, Rule] = {
     "user": ANY,
     "password": ANY,
     "wait_seconds": SECONDS,
+    "other": ANY,
+    "other_user": ANY,
+    "other_password": ANY,
+    "linked": ANY,
+    "shippers": ANY,
     "variant": (matches(r"add|replace|restart"), "left to the playbooks"),
     "proof_preset": (matches(r"owner|ycsb-[abcdf]"), "owner, or ycsb- with one of the letters a, b, c, d and f"),
     "proof_keys": COUNT,
@@ -93,6 +99,26 @@ def mistakes(variables: dict[str, Any], nodes: list[str]) -> list[str]:
     return found
 
 
+def region(listed: dict[str, Any], path: str) -> dict[str, str]:
+    """The nodes and the folder of keys of another inventory, from the output of `ansible-inventory --list`. That expands no templates."""
+
+    def hosts(group: str) -> list[str]:
+        found = listed.get(group, {})
+        return [*found.get("hosts", []), *(host for child in found.get("children", []) for host in hosts(child))]
+
+    nodes, keys = [], "ringkv-keys"
+    for host in hosts("nodes"):
+        own = listed["_meta"]["hostvars"].get(host, {})
+        address, keys = str(own.get("ringkv_address") or own.get("ansible_host") or host), str(own.get("ringkv_keys", keys))
+        if not RULES["address"][0](address) or "{{" in keys:
+            raise ValueError(f"{path}: the address of {host}, and ringkv_keys, must be plain values")
+        port = re.search(r"""(?<![\w-])port["']?: *["']?(\d+)""", str(own.get("ringkv_settings", "")))
+        nodes.append(f"{f'[{address}]' if ':' in address else address}:{port[1] if port else 7400}")
+    if not nodes:
+        raise ValueError(f"{path} has no host in the group [nodes]")
+    return {"nodes": ",".join(nodes), "keys_path": os.path.join(os.path.dirname(path), os.path.expanduser(keys))}
+
+
 class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
-        return {"ringkv_mistakes": mistakes, "ringkv_duration": duration, "ringkv_words": words}
+        return {"ringkv_mistakes": mistakes, "ringkv_duration": duration, "ringkv_words": words, "ringkv_region": region}

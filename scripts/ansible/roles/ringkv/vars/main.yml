@@ -51,3 +51,16 @@ ringkv_takes_turns: "{{ ringkv_node.is_active and ringkv_node.cluster.is_founded
 # A deployment may change the port.
 ringkv_endpoint: "{{ ringkv_plan.hosts[inventory_hostname].endpoint if ringkv_plan is defined else ringkv_node.endpoint }}"
 ringkv_is_new_round: "{{ ringkv_action == 'restart' and 'restart' not in ringkv_surveyed | map(attribute='due') | flatten }}"
+
+# link.yml. A file has the password if there is one, and else a copy from a folder of keys.
+ringkv_other_path: "{{ [inventory_dir, ringkv_other | expanduser] | path_join }}"
+ringkv_shipper_hosts: "{{ ringkv_shippers | ringkv_words or groups.nodes[:1] }}"
+ringkv_ship_home: /etc/ringkv/ship
+ringkv_ship_files:
+  own.secret: {password: "{{ ringkv_password }}", file: "{{ ringkv_keys_path }}/secret"}
+  other.secret: {password: "{{ ringkv_other_password }}", file: "{{ ringkv_other_region.keys_path }}/secret"}
+  other-ca.crt: {password: "", file: "{{ ringkv_other_region.keys_path }}/ca.crt"}
+ringkv_ship_flags: >-
+  --host {{ ringkv_node.endpoint }} --tls-ca /etc/ringkv/tls/ca.crt --other-tls-ca {{ ringkv_ship_home }}/other-ca.crt
+  --user {{ ringkv_user | default('default', true) | quote }} --secret-file {{ ringkv_ship_home }}/own.secret
+  --other-user {{ ringkv_other_user | default('default', true) | quote }} --other-secret-file {{ ringkv_ship_home }}/other.secret
