@@ -118,11 +118,11 @@ def switches(given: argparse.Namespace) -> None:
     assert sum(follower.log.read_text().count("the base is complete") for follower in followers) == 1
 
 
-def typed(nodes: dict[str, Node]) -> list[list[str]]:
+def typed(nodes: dict[str, Node], title: str = "mirror") -> list[list[str]]:
     """A command for each block of the page that names its region."""
     (programs := new_path("bin")).mkdir()
     (programs / "ringkv").symlink_to(built())
-    page, commands = (ROOT / "docs/operations/mirror.md").read_text(), []
+    page, commands = (ROOT / f"docs/operations/{title}.md").read_text(), []
     for name, node in nodes.items():
         page = re.sub(rf"{name}\d:7400", f"{node.host}:{node.port}", page).replace(f"{name}1 -p 7379", f"{node.host} -p {node.redis_port}")
     for name, lines in re.findall(r"(?s)```sh\n *# in (\w+)\n(.*?) *```", page):

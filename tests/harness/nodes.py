@@ -136,9 +136,9 @@ def cluster(sites: int | list[Site], *flags: object, program: Sequence[str] = ()
     return nodes
 
 
-def join(nodes: list[Node], *flags: object) -> None:
-    """Adds a node on loopback. Data still moves when this returns."""
-    nodes.append(member(len(nodes) + 1, Site(), "--join", f"{nodes[0].host}:{nodes[0].port}", *flags).ready())
+def join(nodes: list[Node], *flags: object, site: Site | None = None) -> None:
+    """Adds a node on loopback, or at this site. Data still moves when this returns."""
+    nodes.append(member(len(nodes) + 1, site or Site(), "--join", f"{nodes[0].host}:{nodes[0].port}", *flags).ready())
 
 
 def leader_of(nodes: list[Node]) -> Node:

@@ -42,6 +42,9 @@ class Region:
     def follow(self, source: "Region", *flags: object) -> Process:
         return Process("follower", *self.command("mirror", "follow", source.seeds, "--unreplayed-dir", folder(), *flags))
 
+    def ship(self, other: "Region", *flags: object) -> Process:
+        return Process("shipper", *self.command("region", "ship", other.seeds, *flags))
+
 
 def distant_machines(round_trip_ms: float, loss: float) -> tuple[list[Machine], Process]:
     """Two machines, and the relay between them. SIGSTOP for the relay cuts them off from each other."""

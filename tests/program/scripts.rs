@@ -74,6 +74,11 @@ scripts! {
     feed_copies: "python3 -m tests.faults.mirrors copies", [];
     region_switches: "python3 -m tests.faults.regions switches --count 2 --nodes 3 3", [ROOT, "ip", "nsenter"];
     lose_a_region: "python3 -m tests.faults.regions runbook", [ROOT, "ip", "nsenter", "redis-cli"];
+    links_under_faults: "python3 -m tests.faults.links faults --rounds 50", [ROOT, "ip", "nsenter"];
+    lose_a_linked_region: "python3 -m tests.faults.links runbook", [ROOT, "ip", "nsenter"];
+    link_refusals: "python3 -m tests.faults.links refusals", [];
+    link_users: "python3 -m tests.faults.links users", [];
+    links_of_a_mirror: "python3 -m tests.faults.links mirror", [];
     late_names: "python3 -m tests.faults.names", [ROOT, "ip", "nsenter"];
     kills_under_load: "python3 -m tests.faults.crash 4 --seed 1", [];
     native_failover: "python3 -m tests.faults.failover --short --rate 500", [];
