@@ -23,6 +23,7 @@
 #                                  are fleet-balance, -latency and -costs),
 #                                  feed (the change feed, archives and mirrors; its parts are feed-instructions, -build, -costs,
 #                                  -lag, -loss, -replay, -restore and -regions),
+#                                  regions (linked namespaces, and their archive; it needs root),
 #                                  owner (three cores of docs/operations/sizing.md at their full size, beside bare servers and
 #                                  Kvrocks; 55 GB of disk, nearly an hour; the limit on Kvrocks's memory needs root),
 #                                  heal (six nodes scrub, and mend flipped bits),
@@ -38,7 +39,7 @@
 #   RINGKV           the program, with loadgen, bare, gaps and dsync beside it; without it, cargo builds a release
 #   RINGKV_SCALE     shrinks keys and times for a quick look: 0.02 is enough to see every row run (1)
 #   RINGKV_PEERS     no leaves the peers out
-#   RINGKV_EARLIER   another ringkv program, with which `earlier`, `instructions` and `feed-instructions` compare
+#   RINGKV_EARLIER   another ringkv program, with which `earlier`, `instructions`, `feed-instructions` and `regions` compare
 #   RINGKV_EARLIER_TREE   a checkout of another release; `feed-build` then builds both from nothing
 #   RINGKV_FIGURES   folder for the data (target/figures); it must lie on the disk that is to be measured, with some 40 GiB free
 set -euo pipefail

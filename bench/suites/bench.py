@@ -16,7 +16,7 @@ from . import (
     bench_apps, bench_backup, bench_clients, bench_cluster, bench_cold, bench_commands, bench_cores, bench_crowds, bench_disk,
     bench_earlier, bench_fleet, bench_groups, bench_growing, bench_import, bench_instructions, bench_json, bench_larger, bench_memcached,
     bench_node, bench_overview, bench_overwrite, bench_redis, bench_route, bench_spread, bench_tail, feed, feed_regions, figures, heal,
-    owner,
+    owner, regions,
 )
 from .measure import LOAD_CPU, NODE_CPU, SCALE, WORK
 from .report import result, results, say, table
@@ -56,8 +56,9 @@ ROWS: Rows = {
     **named(bench_clients.routing, bench_clients.cpu, prefix="clients-"),
     **named(bench_fleet.balance, bench_fleet.latency, bench_fleet.costs, prefix="fleet-"),
     **named(feed.instructions, feed.build, feed.costs, feed.lag, feed.loss, feed.replay, feed.restore, prefix="feed-"),
-    # It comes last, since it cuts this process off from the network.
+    # They come last, since they cut this process off from the network.
     "feed-regions": feed_regions.regions,
+    "regions": regions.regions,
 }
 FIGURES = named(figures.dsync, figures.fill, figures.reads, figures.restart, figures.expiry, figures.slow_reader, figures.sim)
 

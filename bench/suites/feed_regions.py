@@ -4,6 +4,7 @@ import signal
 import statistics
 import threading
 import time
+from collections.abc import Callable
 
 from tests.faults.regions import begin_mirror, switch_under_load
 from tests.harness.peers import Load
@@ -24,22 +25,22 @@ def start_writes(region: Region, *flags: str) -> Load:
     return start_load(over_resp(region.nodes), *WRITES, *flags)
 
 
-def lags_s(source: Region, mirror: Region) -> list[float]:
-    """From the acknowledgement of each write until the mirror shows it."""
-    writer, reader, written, seen = source.nodes[0].redis(), mirror.nodes[0].redis(), list[float](), list[float]()
+def lags_of(write: Callable[[int], object], read: Callable[[], int], seconds: float) -> list[float]:
+    """Writes the numbers from 1 on. Returns the seconds from the acknowledgement of each until the other region shows it."""
+    written, seen = list[float](), list[float]()
 
     def watch(is_over: threading.Event) -> None:
         while not is_over.wait(0.005):
-            count = int(reader.call("get lag") or 0)
+            count = read()
             seen.extend([time.monotonic()] * (count - len(seen)))
 
     with workers(1) as (threads, is_over):
-        watcher, until = threads.submit(watch, is_over), time.monotonic() + SECONDS
+        watcher, until = threads.submit(watch, is_over), time.monotonic() + seconds
         while time.monotonic() < until:
-            writer.call("incr lag")
+            write(len(written) + 1)
             written.append(time.monotonic())
             time.sleep(0.01)
-        wait_for("the mirror catches up", lambda: len(seen) == len(written) or watcher.done())
+        wait_for("the other region catches up", lambda: len(seen) == len(written) or watcher.done())
     watcher.result()
     return [there - here for here, there in zip(written, seen)]
 
@@ -51,7 +52,9 @@ def regions() -> None:
     rate = int(start_writes(east, "--closed").report(600)["rate_reached"] / 2)
     west.run("mirror", "follow", east.seeds, "--once")
     load = start_writes(east, "--rate", str(rate))
-    lags = statistics.quantiles(lags_s(east, west), n=100, method="inclusive")
+    writer, reader = east.nodes[0].redis(), west.nodes[0].redis()
+    seen = lags_of(lambda _: writer.call("incr lag"), lambda: int(reader.call("get lag") or 0), SECONDS)
+    lags = statistics.quantiles(seen, n=100, method="inclusive")
     answered(load.report(600))
     bounded(ROW, f"mirror lag at {rate} SET/s, half of the highest rate: p99", lags[98], high=1, unit=" s", p50=lags[49])
     pauses = switch_under_load([east, west], followers, 2 * scaled(5), has_faults=False)
