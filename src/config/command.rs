@@ -331,7 +331,8 @@ pub struct SimRun {
     #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients"])]
     pub archives: bool,
     /// Two or three linked regions that all take writes, with cuts of days
-    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients", "archives", "feed"])]
+    #[arg(long, conflicts_with_all = ["cluster", "databases", "conflicts", "strict", "spread", "stress", "crowds", "clients"])]
+    #[arg(conflicts_with_all = ["archives", "feed"])]
     pub regions: bool,
     /// Turn the change feed on in every seed, and replay it into a cluster of another shape [default: the seed decides]
     #[arg(long, conflicts_with_all = ["cluster", "conflicts", "crowds", "planted"])]

@@ -1,7 +1,7 @@
 //! A cell outside its cluster. It has no namespace id and no token, because those differ between clusters.
 //!
 //! ```text
-//! cell:  flags u8 | key (bytes) | [element (bytes)] | version 16 | [version of the deadline 16] | deadline in ms (varint) | [value (bytes)]
+//! cell:  flags u8 | key (bytes) | [element (bytes)] | version 16 | [version of the deadline 16] | deadline (varint) | [value (bytes)]
 //! flags: 0 only a deadline, 1 tombstone, 2 value; + 4 with an element; + 8 if the deadline has its own version
 //! ```
 

@@ -1,4 +1,4 @@
-//! `ringkv sim --regions`: two or three clusters of different shapes that share namespaces. Each has the faults and the operator of `cluster`.
+//! `ringkv sim --regions`: two or three clusters of different shapes that share namespaces, with the faults and operator of `cluster`.
 //!
 //! The production shippers and an archive's tap run between them (`carriers`), over a network with delay (`network`). A region is cut off
 //! for moments or for days. Shippers die, lose sight of a node, reach a stranger, and send old deliveries again. Lost disks have left cells

@@ -23,6 +23,7 @@ runs! {
     all_commands: "--stress --seeds 40",
     slow_clients: "--crowds --seeds 16",
     native_clients: "--clients --seeds 12",
+    regions: "--regions --seeds 6",
     large_pops_of_many_rounds: "--crowds --seed 1886230143769247823",
     followers_whose_logs_wait_for_a_flush: "--crowds --seed 1886303656047804536",
     long_strings_that_wait_for_their_pieces: "--crowds --seed 1886292121765281988",

@@ -7,8 +7,8 @@ use ringkv_control::overview::{Cell, Table, Trouble};
 use std::collections::BTreeMap;
 
 const LAG_S_MAX: f64 = 60.0;
-const REMEDY: &str = "Start `ringkv region ship`, the archiver or the consumer, or read its log. Deleted keys stay on disk meanwhile. If the \
-                      sink is gone for good, run `ringkv region unlink`.";
+const REMEDY: &str = "Start `ringkv region ship`, the archiver or the consumer, or read its log. Deleted keys stay on disk meanwhile. \
+                      If the sink is gone for good, run `ringkv region unlink`.";
 
 /// One sink, over all cores of this node.
 #[derive(Default)]

@@ -3,8 +3,8 @@
 //! Of the vnodes that this core leads (`forget::leads`) one at a time has a session, one after the other, each of them once in the lag. A
 //! session where all replicas hold the same costs a few messages and two writes of the manifest, so there is no need to know where there is
 //! something to forget. It begins only while every replica can be reached: a fence refuses what background repair would bring, and until a
-//! session comes to its end only that session may bring it; so a fence that leads to nothing is dear. The sessions of a namespace with sinks
-//! wait for those, so they run side by side (`regions::sessions`).
+//! session comes to its end only that session may bring it; so a fence that leads to nothing is dear. The sessions of a namespace with
+//! sinks wait for those, so they run side by side (`regions::sessions`).
 //!
 //! As a replica, this core keeps a `Follower` for each vnode that a leader has asked about, and answers when fence or floor is durable.
 //! Every cell that comes in, on whatever road, is judged here by what the follower says in the turn in which it is stored: a write of a

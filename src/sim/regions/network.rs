@@ -163,7 +163,7 @@ impl Network {
     }
 }
 
-/// Links the namespaces of the first `count` regions, and waits until each has all that the others had. `replaces`: the last one joins anew.
+/// Links the namespaces of the first `count` regions, and waits until each has what the others had. `replaces`: the last one joins anew.
 pub(super) async fn link(network: Rc<Network>, names: Vec<&'static str>, count: usize, replaces: bool) -> Result<(), String> {
     for &name in &names {
         let mut all = Vec::new();

@@ -1,5 +1,5 @@
-//! Cells that outlive their replica. A replica stores a write that nobody acknowledges, a shipper takes it and freezes, and the replica loses
-//! its disk. The cell then arrives once, at any time, and nobody owes it. Rule S7 must still leave all regions equal.
+//! Cells that outlive their replica. A replica stores a write that nobody acknowledges, a shipper takes it and freezes, and the replica
+//! loses its disk. The cell then arrives once, at any time, and nobody owes it. Rule S7 must still leave all regions equal.
 //!
 //! Real runs meet that too rarely, so this makes such deliveries up. Each carries a fence that its replica can have had.
 
