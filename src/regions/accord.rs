@@ -140,7 +140,8 @@ impl Accord {
             limit_ms = limit_ms.min(ties.regions().map(|sink| resolved_ms(sink.id)).fold(passed_ms, WallMs::min).checked_sub(1)?);
         }
         let limit = Version(Version::put(limit_ms << HLC_COUNTER_BITS, 0).0 | u128::from(ties.stamp()));
-        if self.planted == Some(Planted::FenceUsedTwice) && highest <= used && used > floor && stamp_of(used) == ties.stamp() {
+        let has_failed = used > floor && stamp_of(used) == ties.stamp() && !self.tried.contains_key(&pair);
+        if self.planted == Some(Planted::FenceUsedTwice) && highest <= used && has_failed {
             return Some(used);
         }
         let next = if highest > used { highest } else { limit };

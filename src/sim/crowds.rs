@@ -3,6 +3,14 @@
 //! The seed draws a lone node of `scenario` or a cluster of `cluster`, whether the database is spread, and how many clients have each
 //! habit. No machine fails, so any harm comes from another client. The clients check their replies and how long these take. `memory` checks
 //! the account against its limit and against the allocator. No group may elect a leader meanwhile.
+//!
+//! The account has 2 to 6 MiB a core, and every fourth seed has a cluster. `--without` takes the names of habits.
+//!
+//! - All but frozen clients get the right replies and stay connected.
+//! - A small request takes at most 1 s of simulated time. A large one may take 5 s, and 7 s more for each frozen client.
+//! - The account stays within its limit and overdraft, and returns to zero.
+//! - A node's heap grows by at most twice the account's peak, plus an allowance for engines and connections. Only allocations above 2 KiB
+//!   are counted.
 
 mod connection;
 mod habits;

@@ -1,5 +1,9 @@
 //! The change feed in the simulator. Runs with databases or strict namespaces have it on if `Setup::has_feed` says so.
 //!
+//! A reader follows it through all faults. Each acknowledged write must be there once and in order, and only a full disk excuses `FEEDGAP`.
+//! After the loss of a majority the old history must be refused. Then a mirror replays the feed, up to twelve minutes late. Its comparison
+//! leaves out what expires within a second. A feed with `SWAPDB` goes only to a lone node.
+//!
 //! | module | contents |
 //! | --- | --- |
 //! | `link` | a connection that repeats its requests, and the command `FEED` |

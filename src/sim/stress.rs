@@ -3,6 +3,10 @@
 //! The seed draws a lone node of `scenario` or a cluster of `cluster`, with their faults, and whether the database is spread. Each `client`
 //! gets its commands from a `writer`, and compares each reply with its `oracle`. All data is compared at the end, and again after the
 //! power of all nodes has failed. If the feed is on, a cluster of another shape then replays it (`feed`).
+//!
+//! Every fourth seed has one to seven nodes. Each client owns its keys, and draws pipelines, transactions and scripts from `commands.txt`.
+//! `VERIFY-KEY` compares each count with its elements. A run of many seeds fails if a named path was never taken. The planted bug is
+//! `pin_hides_head`.
 
 mod client;
 #[cfg(test)]
