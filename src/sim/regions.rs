@@ -214,12 +214,13 @@ impl Story {
     fn start_clients(&mut self, region: usize) -> Result<(), String> {
         let home = self.home_of(region)?;
         let (io, shared) = (self.network.io.clone(), self.runs[0].shared.clone());
-        for _ in 0..self.prng.between(2, 4) {
+        for highest in [Level::EACH_QUORUM, Level::Quorum, Level::Quorum, Level::Quorum].into_iter().take(self.prng.between(2, 4) as usize)
+        {
             let namespace = if self.names[0] == "default" { NAMESPACE_DEFAULT } else { home.numbers[0] };
             let (network, ledger, prng) = (self.network.clone(), self.values.clone(), self.prng.fork());
-            drop(
-                self.spawn(values::Client { network, shared: shared.clone(), ledger, prng, region, name: self.names[0], namespace }.run()),
-            );
+            drop(self.spawn(
+                values::Client { network, shared: shared.clone(), ledger, prng, region, name: self.names[0], namespace, highest }.run(),
+            ));
         }
         for level in [Level::Quorum, Level::EACH_QUORUM].into_iter().filter(|_| self.names.len() > 1) {
             let (io, shared, ledger, prng) = (io.clone(), shared.clone(), self.conflicts.clone(), self.prng.fork());

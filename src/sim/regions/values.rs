@@ -205,6 +205,8 @@ pub(super) struct Client {
     pub region: usize,
     pub name: &'static str,
     pub namespace: NamespaceId,
+    /// Its highest level. A client at `each_quorum` stands still during a cut, so most do not use that.
+    pub highest: Level,
 }
 
 impl Client {
@@ -276,7 +278,7 @@ impl Client {
     }
 
     async fn write(&mut self, node: &mut Quiet, key: &[u8], deed: Deed) -> Result<(), String> {
-        let level = any_of(&mut self.prng, &[Level::One, Level::One, Level::Quorum, Level::Quorum, Level::Quorum, Level::EACH_QUORUM]);
+        let level = any_of(&mut self.prng, &[Level::One, Level::One, Level::Quorum, Level::Quorum, self.highest, self.highest]);
         let is_put = matches!(deed, Deed::Put { .. });
         let seen = if level != Level::One && self.prng.one_in(2) { self.read(node, key).await?.map(|(version, _)| version) } else { None };
         let (least, mut write) = (seen.max(self.promised(key)).filter(|_| level != Level::One), WriteOptions::default());
