@@ -272,6 +272,10 @@ impl Story {
         if self.cut_turns == 0 && self.network.cut.take().is_some() {
             self.note("the regions reach each other again");
         }
+        if self.setup.faults.0.crash && self.setup.seed.is_multiple_of(2) && self.prng.one_in(MISHAP_ONE_IN) {
+            let doomed = self.network.phantoms.borrow_mut().doom();
+            doomed.into_iter().for_each(|(region, node)| self.runs[region].fall(node as usize - 1, false));
+        }
         if !self.setup.faults.0.cut || !self.prng.one_in(MISHAP_ONE_IN) {
             return;
         }

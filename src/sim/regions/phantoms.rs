@@ -31,6 +31,8 @@ struct Undrained {
     life: u64,
     /// Some replica is known to have that fence.
     is_set: bool,
+    /// Its leader was killed before any region was drained at that fence, so no floor has risen to it.
+    has_failed: bool,
 }
 
 /// What the shippers have seen of sessions.
@@ -41,6 +43,17 @@ pub(super) struct Phantoms {
     highest: BTreeMap<(usize, u32), Version>,
     /// The fences of vnodes that some region has been drained at.
     drained: BTreeSet<(u32, Version)>,
+}
+
+impl Phantoms {
+    /// Picks a leader in the middle of a session, as a region and a node. The caller kills it.
+    pub(super) fn doom(&mut self) -> Option<(usize, u64)> {
+        let is_open =
+            |vnode: u32, session: &Undrained| session.is_set && !session.has_failed && !self.drained.contains(&(vnode, session.fence));
+        let ((region, _), session) = self.undrained.iter_mut().find(|((_, vnode), session)| is_open(*vnode, session))?;
+        session.has_failed = true;
+        Some((*region, session.core.0))
+    }
 }
 
 /// Looks at the batch that a core has just given.
@@ -58,10 +71,10 @@ pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way):
         network.happened(PHANTOM, true);
         deliver_later(network, way, Duration::from_millis(network.below(after_ms_max)), Ask::Deliver { delivery });
     };
-    // A leader has started again, so its sessions have failed. A cell may have come just before their fences.
-    let has_failed = |(of, _): &(usize, u32), session: &mut Undrained| (*of, session.core) == (way.0, core) && session.life != batch.life;
-    for ((_, vnode), Undrained { fence, is_set, .. }) in Vec::from_iter(seen.undrained.extract_if(.., has_failed)) {
-        if is_set && !seen.drained.contains(&(vnode, fence)) {
+    // A leader has started again. A cell may have come just before the fence of its failed session.
+    let is_over = |(of, _): &(usize, u32), session: &mut Undrained| (*of, session.core) == (way.0, core) && session.life != batch.life;
+    for ((_, vnode), Undrained { fence, has_failed, .. }) in Vec::from_iter(seen.undrained.extract_if(.., is_over)) {
+        if has_failed {
             (0..OF_SESSION).for_each(|_| send((vnode, fence), hlc_ms(fence.hlc()) - 1, 1_000 + lag_ms));
         }
     }
@@ -75,8 +88,8 @@ pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way):
     for &Notice { vnode, fence, is_drained } in notices {
         let is_set = seen.highest.get(&(way.0, vnode)) == Some(&fence);
         match is_drained {
-            true => _ = seen.drained.insert((vnode, fence)),
-            false => _ = seen.undrained.insert((way.0, vnode), Undrained { fence, core, life: batch.life, is_set }),
+            true => _ = (seen.drained.insert((vnode, fence)), seen.undrained.remove(&(way.0, vnode))),
+            false => _ = seen.undrained.insert((way.0, vnode), Undrained { fence, core, life: batch.life, is_set, has_failed: false }),
         }
     }
 }
