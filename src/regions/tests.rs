@@ -86,6 +86,16 @@ fn a_region_that_has_lost_data_joins_anew_under_another_id_and_number() {
 }
 
 #[test]
+fn no_floor_counts_as_drained_for_a_reader_until_a_second_decision_has_dated_it() {
+    let enrol = Change::Enrol { kind: SinkKind::Consumer, key: 5, name: "a".to_owned(), owes_all: true };
+    let first = Ties::default().changed(&enrol, occasion(10)).unwrap().0;
+    let second = first.changed(&enrol, occasion(500)).unwrap().0;
+    let third = second.changed(&enrol, occasion(900)).unwrap().0;
+    let marks = |ties: &Ties| [400, 600].map(|ms| ties.mark(&ties.sinks[0], at(ms)));
+    assert_eq!([&first, &second, &third].map(marks), [[Version::ZERO; 2], [Version::ZERO, at(600)], [Version::ZERO, at(600)]]);
+}
+
+#[test]
 fn only_readers_that_were_silent_for_a_day_are_dropped() {
     let enrol = Change::Enrol { kind: SinkKind::Archive, key: 5, name: "a".to_owned(), owes_all: false };
     let ties = Ties::default().changed(&enrol, occasion(10)).unwrap().0.changed(&enrol, occasion(20)).unwrap().0;

@@ -62,6 +62,8 @@ wire_struct! {
         owes_all: bool,
         /// The cluster's `lineage` when the sink was made. After a restore or `cluster lost`, the sink has data that the cluster may lack.
         lineage: u64,
+        /// Of an archive or a consumer, it is 0 until a second `Enrol`. A decision may take effect long after it was proposed, so only
+        /// that one knows a time at which the cluster had the sink.
         since_ms: WallMs,
         renewed_ms: WallMs,
     }
@@ -137,7 +139,7 @@ impl Ties {
     pub fn mark(&self, sink: &Sink, floor: Version) -> Version {
         let is_drained = match sink.kind {
             SinkKind::Region => stamp_of(floor) == self.stamp(),
-            _ => !sink.owes_all || hlc_ms(floor.hlc()) > sink.since_ms,
+            _ => !sink.owes_all || (1..hlc_ms(floor.hlc())).contains(&sink.since_ms),
         };
         if is_drained { floor } else { Version::ZERO }
     }
@@ -172,8 +174,16 @@ impl Ties {
                 let is_it = |sink: &Sink| (sink.kind, sink.key) == (*kind, *key);
                 ties.sinks.retain(|sink| !is_it(sink) || sink.lineage == lineage);
                 match ties.sinks.iter_mut().find(|sink| is_it(sink)) {
-                    Some(sink) => sink.renewed_ms = now_ms,
-                    None => ties.sinks.push(Sink { kind: *kind, id: random, key: *key, name: name.clone(), owes_all: *owes_all, ..new }),
+                    Some(sink) => (sink.since_ms, sink.renewed_ms) = (if sink.since_ms == 0 { now_ms } else { sink.since_ms }, now_ms),
+                    None => ties.sinks.push(Sink {
+                        kind: *kind,
+                        id: random,
+                        key: *key,
+                        name: name.clone(),
+                        owes_all: *owes_all,
+                        since_ms: 0,
+                        ..new
+                    }),
                 }
             }
             Change::Enrol { .. } => return Err("only archives and consumers enrol"),

@@ -68,7 +68,7 @@ impl Kind for Regions {
     const SEEDS: u64 = 50;
     const COMMANDS: u64 = 3_000;
     const CRASHES_MIN: u64 = 0;
-    const COUNTS: &'static [(&'static str, u64)] = &[(SHIPPED, 100), (FLOORS, 1), (DAYS_CUT, 0), (PROMISED, 1), (MOMENTS, 0)];
+    const COUNTS: &'static [(&'static str, u64)] = &[(SHIPPED, 1), (FLOORS, 1), (DAYS_CUT, 0), (PROMISED, 0), (MOMENTS, 0)];
     const PLANTED: &'static [Planted] = &Planted::ALL;
     const FAULTS: Regions = Regions(FaultSet::FAULTS);
     const SWITCHES: &'static [Switch<Regions>] = &few_switches();
@@ -89,7 +89,8 @@ impl Kind for Regions {
         let rare =
             if all.is_long() { &[THREE, LATE_JOIN, LOST, carriers::STRANGER, carriers::DROPPED, phantoms::PHANTOM][..] } else { &[] };
         let mut lacks = all.missing(["crash", CUT].iter().chain(rare));
-        lacks.extend((all.is_long() && all.counts[DAYS_CUT].0 == 0).then(|| "no cut has lasted for days".to_owned()));
+        let unseen = [DAYS_CUT, PROMISED, MOMENTS].into_iter().filter(|name| all.is_long() && all.counts[name].0 == 0);
+        lacks.extend(unseen.map(|name| format!("there were no {name}")));
         lacks
     }
 }
@@ -111,6 +112,8 @@ struct Story {
     /// The turns until the cut heals.
     cut_turns: u64,
     ms_cut: u64,
+    /// The link of a region that joins late. Faults go on meanwhile.
+    joining: Option<Task<Result<(), String>>>,
 }
 
 fn draw_region(world: &World, setup: &Setup<Regions>, (vnodes, pace): (u32, Pace), prng: &mut Prng) -> Run {
@@ -144,7 +147,21 @@ impl Story {
         let calendar = &runs[0].shared.calendar;
         let ages = setup.faults.0.time.then(|| Ages::new(setup.seed, calendar, MINUTE_MS).with_gossip());
         let (values, conflicts) = (Rc::new(RefCell::new(values::Ledger::new(pace.skew_ms))), Rc::default());
-        Story { setup: setup.clone(), world, prng, runs, machine, network, names, values, conflicts, ages, cut_turns: 0, ms_cut: 0 }
+        Story {
+            setup: setup.clone(),
+            world,
+            prng,
+            runs,
+            machine,
+            network,
+            names,
+            values,
+            conflicts,
+            ages,
+            cut_turns: 0,
+            ms_cut: 0,
+            joining: None,
+        }
     }
 
     fn note(&mut self, what: impl Into<String>) {
@@ -253,9 +270,11 @@ impl Story {
             self.disturb_links();
             self.age();
             if joins_at.take_if(|at| *at <= shared.answered.get()).is_some() {
-                self.heal();
                 self.note(format!("region {count} joins"));
-                self.complete("linking", network::link(self.network.clone(), self.names.clone(), count, false))?;
+                self.joining = Some(self.spawn(network::link(self.network.clone(), self.names.clone(), count, false)));
+            }
+            if let Some(joined) = self.joining.take_if(|task| task.is_done()) {
+                joined.take_result().expect("it is done")?;
                 self.start_clients(count - 1)?;
             }
             quiet_turns = if std::mem::replace(&mut seen, shared.answered.get()) < seen { 0 } else { quiet_turns + 1 };

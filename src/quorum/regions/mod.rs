@@ -129,7 +129,13 @@ impl Cluster {
             let is_ours = |vnode: &u32| self.owner(self.first_token(*vnode)) == self.core() && self.has_copy(namespace, *vnode);
             let with_owners = |vnode| (vnode, topology.replicas(vnode, self.rf(namespace)).owners.len());
             let vnodes = Vec::from_iter((0..topology.vnodes()).filter(is_ours).map(with_owners));
-            let mark = |sink, vnode| Some(ties.mark(ties.sink(sink)?, self.engine.marks(namespace, vnode).floor)).filter(|_| !forgets);
+            let before = sinks.ties(namespace);
+            let mark = |id, vnode| {
+                let sink = ties.sink(id).filter(|_| !forgets)?;
+                // No session has waited for a sink that this replica did not know.
+                let is_new = sinks.has_started.get() && before.as_ref().is_none_or(|before| before.sink(id).is_none());
+                Some(if is_new && sink.owes_all { Version::ZERO } else { ties.mark(sink, self.engine.marks(namespace, vnode).floor) })
+            };
             backlog.set_lanes(namespace, &owed, &vnodes, mark);
         }
         *sinks.ties.borrow_mut() = all;

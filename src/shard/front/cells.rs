@@ -10,7 +10,7 @@ use ringkv_base::time::Mono;
 use ringkv_conflict::policy::Policy;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_regions::cell::cells_of;
-use ringkv_regions::ties::{Change, Occasion, SinkKind};
+use ringkv_regions::ties::{Change, Occasion, SinkKind, Ties};
 use ringkv_regions::wire::{Bytes, Wire};
 use ringkv_regions::words::{Ask, Bundle, CELLS, Delivery, Description, Fate, NO_SINK, PIECE_BYTES, Seats};
 use ringkv_runtime::namespaces::{Namespace, NamespaceError, NamespaceTable};
@@ -114,15 +114,23 @@ async fn change_ties(shard: &Rc<Shard>, name: &str, change: &Change, deadline: M
     }
     row_of(&shard.common.namespaces(), name)?;
     let lineage = shard.cluster.as_ref().map_or(0, |cluster| cluster.lineage());
-    let occasion = Occasion { lineage, now_ms: shard.now_ms(), random: shard.common.io.random_u64().max(1) };
-    let change = |table: &NamespaceTable| {
+    let random = shard.common.io.random_u64().max(1);
+    let changed = |table: &NamespaceTable| {
+        let occasion = Occasion { lineage, now_ms: shard.now_ms(), random };
         let row = table.by_name(name).filter(|row| row.policy != Policy::Strict).ok_or(NamespaceError::Missing)?;
         let (ties, is_anew) =
             row.ties.as_deref().cloned().unwrap_or_default().changed(change, occasion).map_err(NamespaceError::Refused)?;
         let replicas = shard.cluster.as_ref().map_or(row.replicas, |cluster| cluster.copies(row));
         table.with_ties(name, ties, is_anew.then_some(replicas))
     };
-    change_catalog(shard, deadline, &change).await
+    change_catalog(shard, deadline, &changed).await?;
+    // See `Sink::since_ms`.
+    let is_new =
+        |ties: &Ties| matches!(change, Change::Enrol { key, .. } if ties.sinks.iter().any(|it| (it.key, it.since_ms) == (*key, 0)));
+    if shard.common.namespaces().by_name(name).and_then(|row| row.ties.as_deref()).is_some_and(is_new) {
+        change_catalog(shard, deadline, &changed).await?;
+    }
+    Ok(())
 }
 
 async fn deliver(shard: &Rc<Shard>, delivery: Delivery, deadline: Mono) -> Result<Vec<Fate>, Failure> {

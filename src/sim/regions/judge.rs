@@ -94,7 +94,7 @@ impl Story {
 
     fn end_faults(&mut self) -> Result<(), String> {
         let (shared, count) = (self.runs[0].shared.clone(), self.runs.len());
-        let is_lost = self.setup.faults.0.cut && self.prng.one_in(4);
+        let is_lost = self.setup.faults.0.cut && self.prng.one_in(4) && self.joining.is_none();
         self.heal();
         // What the region acknowledges from now on never leaves it.
         self.network.cut.set(is_lost.then_some(count - 1));
@@ -109,6 +109,10 @@ impl Story {
             run.await_moves()?;
         }
         self.turn(true);
+        self.network.is_calm.set(true);
+        if let Some(joining) = self.joining.take() {
+            self.complete("linking", joining)?;
+        }
         if is_lost {
             self.note(format!("region {count} is lost, and joins anew"));
             self.network.happened(LOST, true);

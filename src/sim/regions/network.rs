@@ -44,6 +44,8 @@ pub(super) struct Network {
     delay: Duration,
     /// Whether deliveries still go astray, and come again.
     pub is_rough: Cell<bool>,
+    /// All clusters have recovered from their faults.
+    pub is_calm: Cell<bool>,
     /// A tool ends when this changes.
     pub generation: Cell<u64>,
     pub prng: RefCell<Prng>,
@@ -59,9 +61,26 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(io: Io, world: &World, regions: usize, pace: Pace, mut prng: Prng) -> Network {
         let (sites, delay) = ((0..regions).map(|_| Site::default()).collect(), Duration::from_millis(prng.between(1, 40)));
-        let (cut, generation, shipped, resolved, phantoms, timeline, faults, failures) = Default::default();
+        let (cut, is_calm, generation, shipped, resolved, phantoms, timeline, faults, failures) = Default::default();
         let (world, is_rough, prng) = (world.clone(), Cell::new(true), RefCell::new(prng));
-        Network { io, world, pace, sites, cut, delay, is_rough, generation, prng, shipped, resolved, phantoms, timeline, faults, failures }
+        Network {
+            io,
+            world,
+            pace,
+            sites,
+            cut,
+            delay,
+            is_rough,
+            is_calm,
+            generation,
+            prng,
+            shipped,
+            resolved,
+            phantoms,
+            timeline,
+            faults,
+            failures,
+        }
     }
 
     pub(super) fn note(&self, what: String) {
@@ -151,12 +170,13 @@ impl Network {
         if knows_all { Ok(map) } else { Err("the node does not know the last link".to_owned()) }
     }
 
-    /// Tries until it works, for as long as a cluster may take to recover.
+    /// Tries until it works. It gives up only in calm times.
     pub(super) async fn insist<T>(&self, mut work: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
-        let until = self.io.now().plus(STUCK);
+        let mut until = self.io.now().plus(STUCK);
         loop {
+            until = if self.is_calm.get() { until } else { self.io.now().plus(STUCK) };
             match work().await {
-                Err(_) if self.io.now() < until => self.io.sleep(AGAIN).await,
+                Err(_) if self.io.now() < until || !self.is_calm.get() => self.io.sleep(AGAIN).await,
                 last => return last,
             }
         }
