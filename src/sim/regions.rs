@@ -44,11 +44,13 @@ const PROMISED: &str = "reads of promised foreign writes";
 const MOMENTS: &str = "moments of the archive checked";
 const THREE: &str = "three regions";
 const CUT: &str = "region cut off";
+const LEADER_KILLED: &str = "leader of a session killed";
 const LATE_JOIN: &str = "region joined late";
 const LOST: &str = "region lost and joined anew";
 /// Something befalls the links in one of so many turns, and an age begins in one of so many.
 const MISHAP_ONE_IN: u64 = 40;
 const AGE_ONE_IN: u64 = 250;
+const LONG_LAG_MS: u64 = 6_000;
 
 /// The groups of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +118,11 @@ struct Story {
     joining: Option<Task<Result<(), String>>>,
 }
 
+/// In these seeds a session waits for longer than a node takes to restart, as real ones do. Its leader is often killed meanwhile.
+fn has_long_sessions(seed: u64) -> bool {
+    seed % 6 == 2
+}
+
 fn draw_region(world: &World, setup: &Setup<Regions>, (vnodes, pace): (u32, Pace), prng: &mut Prng) -> Run {
     let shape = Shape { founders: Some(any_of(prng, &[1, 3, 3, 3, 4, 4, 5])), racks: prng.one_in(3).then_some(3) };
     let cores = setup.cores.or(Some(any_of(prng, &[1, 1, 2])));
@@ -136,6 +143,7 @@ impl Story {
     fn new(setup: &Setup<Regions>) -> Story {
         let mut prng = Prng::new(setup.seed ^ 0x4E61_0175);
         let (world, pace, vnodes) = (setup.new_world(&mut prng), Pace::draw(&mut prng), draw_vnodes(setup.seed));
+        let pace = if has_long_sessions(setup.seed) { Pace { lag_ms: LONG_LAG_MS, ..pace } } else { pace };
         let count = any_of(&mut prng, &[2, 2, 3]);
         let mut runs = Vec::from_iter((0..count).map(|_| draw_region(&world, setup, (vnodes, pace), &mut prng)));
         // `default` keeps its number for clients when a link makes it anew.
@@ -291,8 +299,12 @@ impl Story {
         if self.cut_turns == 0 && self.network.cut.take().is_some() {
             self.note("the regions reach each other again");
         }
-        if self.setup.faults.0.crash && self.setup.seed.is_multiple_of(2) && self.prng.one_in(MISHAP_ONE_IN) {
+        let are_all_up = |run: &Run| {
+            (0..run.nodes.len()).all(|node| run.listens(node) || run.nodes[node].life.is_none() && run.nodes[node].back_at.is_none())
+        };
+        if self.setup.faults.0.crash && has_long_sessions(self.setup.seed) && self.runs.iter().all(are_all_up) {
             let doomed = self.network.phantoms.borrow_mut().doom();
+            self.network.happened(LEADER_KILLED, doomed.is_some());
             doomed.into_iter().for_each(|(region, node)| self.runs[region].fall(node as usize - 1, false));
         }
         if !self.setup.faults.0.cut || !self.prng.one_in(MISHAP_ONE_IN) {

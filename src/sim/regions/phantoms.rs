@@ -21,7 +21,7 @@ pub(super) const PHANTOM: &str = "cell of a lost disk delivered";
 /// The writer in their versions. No node has this id.
 const WRITER: u16 = 999;
 /// So many are made of one failed session, because they do harm only within a moment of a later one.
-const OF_SESSION: u64 = 40;
+const OF_SESSION: u64 = 60;
 
 /// A session that is not drained yet.
 struct Undrained {
@@ -75,14 +75,14 @@ pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way):
     let is_over = |(of, _): &(usize, u32), session: &mut Undrained| (*of, session.core) == (way.0, core) && session.life != batch.life;
     for ((_, vnode), Undrained { fence, has_failed, .. }) in Vec::from_iter(seen.undrained.extract_if(.., is_over)) {
         if has_failed {
-            (0..OF_SESSION).for_each(|_| send((vnode, fence), hlc_ms(fence.hlc()) - 1, 1_000 + lag_ms));
+            (0..OF_SESSION).for_each(|_| send((vnode, fence), hlc_ms(fence.hlc()) - 1, 2_000));
         }
     }
     for parcel in &batch.parcels {
         let highest = seen.highest.entry((way.0, parcel.claim.vnode)).or_default();
         *highest = parcel.fence.max(*highest);
         if network.one_in(20) {
-            send((parcel.claim.vnode, parcel.fence), batch.time_ms, 1_500 + 2 * lag_ms);
+            send((parcel.claim.vnode, parcel.fence), batch.time_ms, 1_500 + 2 * lag_ms.min(1_500));
         }
     }
     for &Notice { vnode, fence, is_drained } in notices {
