@@ -130,6 +130,10 @@ struct Account {
     /// A full batch has ended before this vnode, so the next one begins there.
     turn: u32,
     bytes: usize,
+    /// When a reader last took a batch.
+    taken_ms: WallMs,
+    /// The region has no reader, so new cells only join the marks.
+    is_away: bool,
 }
 
 impl Account {
@@ -199,7 +203,18 @@ impl Backlog {
         for &(sink, kind) in sinks {
             if self.account(namespace, sink).is_none() {
                 let (lanes, queued, marked) = Default::default();
-                self.accounts.push(Account { namespace, sink, kind, lanes, queued, marked, turn: 0, bytes: 0 });
+                self.accounts.push(Account {
+                    namespace,
+                    sink,
+                    kind,
+                    lanes,
+                    queued,
+                    marked,
+                    turn: 0,
+                    bytes: 0,
+                    taken_ms: 0,
+                    is_away: false,
+                });
             }
             let account = self.account(namespace, sink).expect("just added");
             let mut before = std::mem::take(&mut account.lanes);
@@ -236,6 +251,14 @@ impl Backlog {
         self.last += 1;
         for account in self.accounts.iter_mut().filter(|account| account.namespace == namespace) {
             let Some(lane) = account.lanes.get_mut(&vnode) else { continue };
+            if account.is_away {
+                if lane.waiting.is_none() {
+                    account.marked.insert(vnode);
+                }
+                let owed = Owed { bytes: cell.bytes() as u64, tombstones: is_tombstone.into(), scans: 0 };
+                lane.add_mark(Mark { version, number: self.last, stored_ms, owed });
+                continue;
+            }
             let cell = encoded.get_or_insert_with(|| {
                 self.scratch.clear();
                 cell.put(&mut self.scratch);
@@ -267,7 +290,9 @@ impl Backlog {
     /// A region needs only the newest cell of a key. So its queues become marks when they have waited since `stale_ms`.
     pub fn spill_stale(&mut self, stale_ms: WallMs, now_ms: WallMs) {
         for account in self.accounts.iter_mut().filter(|account| account.kind == SinkKind::Region) {
+            let before = account.bytes;
             account.spill(|lane| lane.queue.front().is_some_and(|debt| debt.stored_ms <= stale_ms), self.planted, now_ms);
+            account.is_away |= account.bytes < before && account.taken_ms <= stale_ms;
         }
     }
 
@@ -300,26 +325,32 @@ impl Backlog {
     /// The next pages of at most `count` scans.
     pub fn scans(&mut self, take: &Take, count: usize) -> Vec<ScanStep> {
         self.last += 1;
-        let page = self.last;
+        let (page, sent) = (self.last, BTreeSet::from_iter(take.under_way.iter().map(|claim| (claim.vnode, claim.page))));
         let Some(Account { marked, lanes, .. }) = self.account(take.namespace, take.sink) else { return Vec::new() };
         let step = |&vnode: &u32| {
             let lane = lanes.get_mut(&vnode)?;
             if lane.scan.is_none() {
                 lane.scan = Some(Scan { mark: lane.waiting.take()?, page, after: None, newest_ms: 0 });
             }
-            lane.scan.as_ref().map(|scan| ScanStep { vnode, page: scan.page, from: scan.mark.version, after: scan.after.clone() })
+            let scan = lane.scan.as_ref().filter(|scan| !sent.contains(&(vnode, scan.page)))?;
+            Some(ScanStep { vnode, page: scan.page, from: scan.mark.version, after: scan.after.clone() })
         };
-        marked.iter().filter(|vnode| is_wanted(take, **vnode)).take(count).filter_map(step).collect()
+        marked.iter().filter(|vnode| is_wanted(take, **vnode)).filter_map(step).take(count).collect()
     }
 
-    /// The oldest cells of the queues, and where the lanes will stand once the sink has them. `None`: there is no such sink.
+    /// The oldest cells that are not under way, and where the lanes will stand once the sink has both. `None`: there is no such sink.
     pub fn take(&mut self, take: &Take, now_ms: WallMs) -> Option<Taken> {
         let mut taken = Taken { time_ms: self.read_clock(now_ms), ..Taken::default() };
         let account = self.account(take.namespace, take.sink)?;
         let (turn, mut counts) = (account.turn, BTreeMap::new());
+        (account.taken_ms, account.is_away) = (taken.time_ms, false);
+        for Claim { vnode, upto, .. } in &take.under_way {
+            let sent = account.lanes.get(vnode).map_or(0, |lane| lane.queue.partition_point(|debt| debt.number <= *upto));
+            counts.entry(*vnode).and_modify(|count| *count = sent.max(*count)).or_insert(sent);
+        }
         for &vnode in account.queued.range(turn..).chain(account.queued.range(..turn)).filter(|vnode| is_wanted(take, **vnode)) {
             let mut parcel = Parcel { claim: Claim { vnode, ..Claim::default() }, ..Parcel::default() };
-            for debt in &account.lanes[&vnode].queue {
+            for debt in account.lanes[&vnode].queue.range(counts.get(&vnode).copied().unwrap_or(0)..) {
                 taken.is_full = taken.bytes > 0 && taken.bytes + debt.cell.len() > take.bytes_max as usize;
                 if taken.is_full {
                     break;

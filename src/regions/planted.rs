@@ -19,11 +19,12 @@ pub enum Planted {
     TidiesAsOneRegion,
     ScanCountsAsHistory,
     EachQuorumDoesNotWait,
+    LaterBatchConfirms,
 }
 
 impl Planted {
     /// Each with its name in docs/internals/regions.md.
-    pub const NAMED: [(Planted, &str); 17] = [
+    pub const NAMED: [(Planted, &str); 18] = [
         (Planted::VersionWithoutRegion, "version_without_region"),
         (Planted::ClockNotRaised, "clock_not_raised"),
         (Planted::OnlyFirstReplicaOwes, "only_first_replica_owes"),
@@ -41,10 +42,11 @@ impl Planted {
         (Planted::TidiesAsOneRegion, "tidies_as_one_region"),
         (Planted::ScanCountsAsHistory, "scan_counts_as_history"),
         (Planted::EachQuorumDoesNotWait, "each_quorum_does_not_wait"),
+        (Planted::LaterBatchConfirms, "later_batch_confirms"),
     ];
 
-    pub const ALL: [Planted; 17] = {
-        let (mut all, mut at) = ([Planted::NoRelay; 17], 0);
+    pub const ALL: [Planted; 18] = {
+        let (mut all, mut at) = ([Planted::NoRelay; 18], 0);
         while at < all.len() {
             all[at] = Planted::NAMED[at].0;
             at += 1;

@@ -1,14 +1,18 @@
 //! Reads what all replicas of a namespace owe to one sink. The shipper and the tap are built on it.
 //!
-//! Each core has a *line*, which is idle, asking, or holds a batch. `poll` gives the calls that are due, and `on_answer` takes their
-//! answers. `settle` ends a batch, and the line's next call confirms it. So one slow node delays no other.
+//! Each core has a *line*, so one slow node delays no other. `poll` gives the calls that are due, and `on_answer` takes their answers.
+//! `settle` ends a batch, and the line's next call confirms it.
+//!
+//! A line asks on while earlier batches are under way, so that no cell waits for a round trip before its own. A claim covers all earlier
+//! cells of its vnode. So batches count in their order, and a vnode that fails in one fails in all that were asked for behind it.
 
+use crate::Planted;
 use crate::resolved::{Cover, Report, Resolver};
 use crate::wire::Wire;
 use crate::words::{Ask, Batch, Claim, Description, NO_SINK, Notice, Part, Standing, Take};
 use ringkv_base::record::core_of;
 use ringkv_base::time::Mono;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The pause after a failure, and the least time between two requests for the topology.
@@ -18,6 +22,8 @@ const DESCRIBE_EVERY: Duration = Duration::from_secs(10);
 
 /// A node's id and one of its cores.
 pub type Core = (u64, u16);
+/// A number that rises with each batch, and its core.
+pub type BatchId = (u64, Core);
 
 /// Where a call goes. Each target has one call at a time, so it names the answer too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +31,8 @@ pub enum Target {
     /// Any node of the source.
     Source,
     Replica(Core),
-    /// Any node of the sink, for the cells of this core, or for news.
-    Sink(Option<Core>),
+    /// Any node of the sink, on the connection with this number, or on that for news.
+    Sink(Option<u16>),
 }
 
 /// The bytes of an answer, or why there is none.
@@ -38,17 +44,40 @@ pub struct Reading {
     pub sink: u64,
     pub part: Part,
     pub batch_bytes: u32,
+    /// A line holds at most this many batches. It asks for none while they have `batch_bytes` together.
+    pub window: usize,
     /// The least time between two calls to a core, while it has cells and while it has none.
     pub busy_pause: Duration,
     pub idle_pause: Duration,
 }
 
+struct Held {
+    number: u64,
+    batch: Batch,
+    bytes: usize,
+    failed: BTreeSet<u32>,
+    is_settled: bool,
+}
+
+impl Held {
+    fn claims(&self) -> impl Iterator<Item = Claim> {
+        self.batch.parcels.iter().map(|parcel| parcel.claim.clone()).filter(|claim| !self.failed.contains(&claim.vnode))
+    }
+}
+
+/// A call for a batch.
+struct Asking {
+    at: Mono,
+    /// It confirms this many of the line's claims.
+    claims: usize,
+    failed: BTreeSet<u32>,
+}
+
 #[derive(Default)]
 struct Line {
-    is_asking: bool,
-    asked: Mono,
+    asking: Option<Asking>,
     due: Mono,
-    batch: Option<Batch>,
+    held: VecDeque<Held>,
     life: u64,
     claims: Vec<Claim>,
     /// Vnodes that have failed, and until when they are left out.
@@ -58,12 +87,20 @@ struct Line {
     scans: u32,
 }
 
+impl Line {
+    fn has_room(&self, reading: &Reading) -> bool {
+        let bytes = || self.held.iter().map(|held| held.bytes).sum::<usize>();
+        self.asking.is_none() && self.held.len() < reading.window && bytes() < reading.batch_bytes as usize
+    }
+}
+
 /// See the module.
 pub struct Source {
     name: String,
     reading: Reading,
     pub map: Description,
     lines: BTreeMap<Core, Line>,
+    batches: u64,
     pub resolver: Resolver,
     cover: Cover,
     has_reports: bool,
@@ -85,6 +122,7 @@ impl Source {
             reading,
             map,
             lines,
+            batches: 0,
             resolver,
             cover,
             has_reports: false,
@@ -99,7 +137,7 @@ impl Source {
 
     fn set_lines(&mut self) {
         let cores = Vec::from_iter(self.map.nodes.iter().flat_map(|node| (0..node.cores).map(|core| (node.id, core))));
-        self.lines.retain(|core, line| line.is_asking || line.batch.is_some() || cores.contains(core));
+        self.lines.retain(|core, line| line.asking.is_some() || !line.held.is_empty() || cores.contains(core));
         cores.into_iter().for_each(|core| _ = self.lines.entry(core).or_default());
     }
 
@@ -113,35 +151,39 @@ impl Source {
             calls.push((Target::Source, Ask::Describe { name: self.name.clone() }));
         }
         let Reading { sink, part, batch_bytes: bytes_max, .. } = self.reading;
-        for (core, line) in self.lines.iter_mut().filter(|(_, line)| !line.is_asking && line.batch.is_none() && line.due <= now) {
+        for (core, line) in self.lines.iter_mut().filter(|(_, line)| line.due <= now && line.has_room(&self.reading)) {
             line.skipped.retain(|_, until| now < *until);
-            (line.is_asking, line.asked) = (true, now);
+            line.asking = Some(Asking { at: now, claims: line.claims.len(), failed: BTreeSet::new() });
+            let under_way = line.held.iter().filter(|held| held.batch.life == line.life).flat_map(Held::claims).collect();
             let (skipped, fenced, claims) = (line.skipped.keys().copied().collect(), std::mem::take(&mut line.fenced), line.claims.clone());
             let (namespace, life, resolved_ms) = (self.map.namespace, line.life, self.cover.until_ms);
-            let take = Take { namespace, sink, part, bytes_max, life, claims, skipped, fenced, resolved_ms };
+            let take = Take { namespace, sink, part, bytes_max, life, claims, under_way, skipped, fenced, resolved_ms };
             calls.push((Target::Replica(*core), Ask::Take { take }));
         }
     }
 
     /// When `poll` has calls next, unless an answer comes first.
     pub fn next_due(&self) -> Option<Mono> {
-        self.lines.values().filter(|line| !line.is_asking && line.batch.is_none()).map(|line| line.due).chain(self.describe_at).min()
+        self.lines.values().filter(|line| line.has_room(&self.reading)).map(|line| line.due).chain(self.describe_at).min()
     }
 
     pub fn is_asking(&self) -> bool {
-        self.lines.values().any(|line| line.is_asking)
+        self.lines.values().any(|line| line.asking.is_some())
     }
 
     pub fn on_answer(&mut self, now: Mono, target: Target, answer: Answer) {
         let Target::Replica(core) = target else { return self.on_description(now, answer) };
-        let Some(line) = self.lines.get_mut(&core) else { return };
-        line.is_asking = false;
+        let Some((asking, line)) = self.lines.get_mut(&core).and_then(|line| Some((line.asking.take()?, line))) else { return };
         match answer.and_then(|bytes| Batch::decode(&bytes).map_err(|why| why.to_string())) {
             Ok(mut batch) => {
                 let is_newer = batch.epoch > self.map.epoch;
-                (line.life, line.claims, line.notices, line.scans) =
-                    (batch.life, Vec::new(), std::mem::take(&mut batch.notices), batch.scans);
-                line.batch = Some(batch);
+                line.claims.drain(..if batch.life == line.life { asking.claims } else { line.claims.len() });
+                (line.life, line.notices, line.scans) = (batch.life, std::mem::take(&mut batch.notices), batch.scans);
+                let pause = if batch.parcels.is_empty() { self.reading.idle_pause } else { self.reading.busy_pause };
+                line.due = if batch.has_more { now } else { asking.at.plus(pause) };
+                let bytes = batch.parcels.iter().map(|parcel| parcel.cells.0.len()).sum();
+                self.batches += 1;
+                line.held.push_back(Held { number: self.batches, batch, bytes, failed: asking.failed, is_settled: false });
                 if is_newer {
                     self.describe_soon();
                 }
@@ -172,27 +214,37 @@ impl Source {
         }
     }
 
-    /// The cores that hold a batch.
-    pub fn held(&self) -> Vec<Core> {
-        self.lines.iter().filter(|(_, line)| line.batch.is_some()).map(|(core, _)| *core).collect()
+    /// The batches that are not settled, the oldest first.
+    pub fn held(&self) -> Vec<BatchId> {
+        let all = self.lines.iter().flat_map(|(core, line)| line.held.iter().map(move |held| (held, *core)));
+        let mut open = Vec::from_iter(all.filter(|(held, _)| !held.is_settled).map(|(held, core)| (held.number, core)));
+        open.sort_unstable();
+        open
     }
 
-    pub fn batch(&self, core: Core) -> Option<&Batch> {
-        self.lines.get(&core)?.batch.as_ref()
+    pub fn batch(&self, (number, core): BatchId) -> Option<&Batch> {
+        self.lines.get(&core)?.held.iter().find(|held| held.number == number).map(|held| &held.batch)
     }
 
-    /// Ends a core's batch. The sink has all its parcels, except those of the `failed` vnodes.
-    pub fn settle(&mut self, now: Mono, core: Core, failed: &[u32]) {
-        let Some((batch, line)) = self.lines.get_mut(&core).and_then(|line| Some((line.batch.take()?, line))) else { return };
-        let Batch { epoch, cores, time_ms, standings, parcels, has_more, .. } = batch;
-        let pause = if parcels.is_empty() { self.reading.idle_pause } else { self.reading.busy_pause };
-        line.due = if has_more { now } else { line.asked.plus(pause) };
-        line.claims = parcels.into_iter().map(|parcel| parcel.claim).filter(|claim| !failed.contains(&claim.vnode)).collect();
+    /// Ends a batch. The sink has all its parcels, except those of the `failed` vnodes.
+    pub fn settle(&mut self, now: Mono, (number, core): BatchId, failed: &[u32]) {
+        let Some(line) = self.lines.get_mut(&core) else { return };
+        let last = if self.resolver.planted == Some(Planted::LaterBatchConfirms) { number } else { u64::MAX };
+        for held in line.held.iter_mut().filter(|held| (number..=last).contains(&held.number)) {
+            held.is_settled |= held.number == number;
+            held.failed.extend(failed);
+        }
+        line.asking.iter_mut().for_each(|asking| asking.failed.extend(failed));
         line.skipped.extend(failed.iter().map(|vnode| (*vnode, now.plus(RETRY_AFTER))));
-        let stuck = failed.iter().map(|&vnode| Standing { vnode, passed_ms: 0, exact_ms: 0 });
-        let standings = standings.into_iter().chain(stuck).map(|standing| (standing.vnode, standing)).collect();
-        self.resolver.add(core, Report { epoch, cores, time_ms, standings });
-        self.has_reports = true;
+        let count = line.held.iter().take_while(|held| held.is_settled).count();
+        for held in line.held.drain(..count) {
+            line.claims.extend(held.claims().filter(|_| held.batch.life == line.life));
+            let Batch { epoch, cores, time_ms, standings, .. } = held.batch;
+            let stuck = held.failed.into_iter().map(|vnode| Standing { vnode, passed_ms: 0, exact_ms: 0 });
+            let standings = standings.into_iter().chain(stuck).map(|standing| (standing.vnode, standing)).collect();
+            self.resolver.add(core, Report { epoch, cores, time_ms, standings });
+            self.has_reports = true;
+        }
     }
 
     /// Tells the owners of a vnode that the sink's fence refuses its cells. One of them then begins a session (S7).

@@ -49,7 +49,8 @@ impl Tap {
     pub fn new(name: &str, map: Description, sink: u64, now: Mono) -> Tap {
         let cores: u32 = map.nodes.iter().map(|node| u32::from(node.cores)).sum();
         let batch_bytes = (HARVEST_BYTES / cores.max(1)).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX);
-        let reading = Reading { sink, part: Part::default(), batch_bytes, busy_pause: Duration::ZERO, idle_pause: Duration::ZERO };
+        let pause = Duration::ZERO;
+        let reading = Reading { sink, part: Part::default(), batch_bytes, window: 1, busy_pause: pause, idle_pause: pause };
         Tap { source: Source::new(name, map, reading, now), arrived: Arrived::default() }
     }
 
@@ -65,8 +66,8 @@ impl Tap {
 
     pub fn harvest(&mut self, now: Mono) -> Harvest {
         let (mut harvest, mut scratch) = (Harvest::default(), Vec::new());
-        for core in self.source.held() {
-            let (batch, mut failed) = (self.source.batch(core).expect("it is held"), Vec::new());
+        for held in self.source.held() {
+            let (batch, mut failed) = (self.source.batch(held).expect("it is held"), Vec::new());
             harvest.has_more |= batch.has_more;
             for parcel in &batch.parcels {
                 let Ok(cells) = cells_of(&parcel.cells.0) else {
@@ -81,7 +82,7 @@ impl Tap {
                     }
                 }
             }
-            self.source.settle(now, core, &failed);
+            self.source.settle(now, held, &failed);
         }
         Harvest { cover: self.source.advance(), ..harvest }
     }

@@ -5,11 +5,14 @@ use crate::backlog::Backlog;
 use crate::cell::{Cell, cells_of};
 use crate::link::{Candidate, plan};
 use crate::resolved::{Cover, Report, Resolver};
+use crate::source::{Reading, Source, Target};
 use crate::ties::{Change, Occasion, SILENCE_MS, SinkKind, Ties};
 use crate::wire::{Bytes, Wire};
 use crate::words::{Ask, Batch, Bundle, Claim, Delivery, Description, Errand, News, NodeShape, Notice, Part, Seats, Standing, Take};
 use ringkv_base::prng::Prng;
 use ringkv_base::record::{Expiry, Record, Version};
+use ringkv_base::time::Mono;
+use std::time::Duration;
 
 const PAIR: (u32, u32) = (2, 0);
 const SINK: u64 = 7;
@@ -139,6 +142,51 @@ fn a_full_queue_becomes_a_scan_from_its_lowest_version_which_misses_no_cell_that
         assert_eq!((backlog.scans(&take, 9)[0].from, backlog.passed_ms(PAIR)), (at(40), 40), "a late confirmation ends no later scan");
     }
     assert_eq!(backlog.take(&take, 50).unwrap().standings, [Standing { vnode: PAIR.1, passed_ms: 40, exact_ms: 41 }]);
+}
+
+#[test]
+fn cells_for_a_region_without_a_reader_only_lower_the_mark_until_one_returns() {
+    let (mut backlog, take) = backlog(1 << 20, SinkKind::Region);
+    owe(&mut backlog, at(30), 30);
+    backlog.spill_stale(30, 40);
+    owe(&mut backlog, at(5), 41);
+    assert_eq!((backlog.scans(&take, 9)[0].from, backlog.take(&take, 42).unwrap().parcels.len()), (at(5), 0));
+    owe(&mut backlog, at(43), 43);
+    assert_eq!(backlog.take(&take, 44).unwrap().parcels.len(), 1);
+}
+
+/// Stores a cell, and lets the source ask once. Returns the times of the cells in its batch.
+fn read_on(source: &mut Source, backlog: &mut Backlog, ms: u64) -> Vec<u64> {
+    let (now, mut calls) = (Mono::default().plus(Duration::from_millis(ms)), Vec::new());
+    owe(backlog, at(ms), ms);
+    source.poll(now, &mut calls);
+    let Some((target @ Target::Replica(_), Ask::Take { take })) = calls.pop() else { return Vec::new() };
+    backlog.confirm(PAIR.0, SINK, &take.claims);
+    let taken = backlog.take(&take, ms).unwrap();
+    let cells = taken.parcels.iter().flat_map(|parcel| cells_of(&parcel.cells.0).unwrap());
+    let times = cells.map(|cell| cell.record.version.begun_ms()).collect();
+    let batch = Batch { life: 1, cores: 1, time_ms: ms, standings: taken.standings, parcels: taken.parcels, ..Batch::default() };
+    source.on_answer(now, target, Ok(batch.encode()));
+    times
+}
+
+#[test]
+fn batches_follow_each_other_count_in_their_order_and_confirm_nothing_behind_a_failure() {
+    let (nodes, vnodes) = (vec![NodeShape { id: 1, cores: 1 }], vec![Seats { owners: vec![0], ..Seats::default() }]);
+    let (map, now, pause) = (Description { namespace: PAIR.0, nodes, vnodes, ..Description::default() }, Mono::default(), Duration::ZERO);
+    let reading = Reading { sink: SINK, part: Part::default(), batch_bytes: 1 << 20, window: 3, busy_pause: pause, idle_pause: pause };
+    let (mut source, mut backlog) = (Source::new("carts", map, reading, now), backlog(1 << 20, SinkKind::Region).0);
+    let read = [4_001, 4_002, 4_003, 4_004].map(|ms| read_on(&mut source, &mut backlog, ms));
+    assert_eq!(read, [vec![4_001], vec![4_002], vec![4_003], vec![]]);
+    let held = source.held();
+    source.settle(now, held[2], &[]);
+    source.settle(now, held[1], &[PAIR.1]);
+    assert_eq!(source.advance().until_ms, 0);
+    source.settle(now, held[0], &[]);
+    assert!(source.advance().until_ms <= 4_001);
+    assert_eq!(read_on(&mut source, &mut backlog, 4_005), [4_002, 4_003, 4_004, 4_005]);
+    source.settle(now, source.held()[0], &[]);
+    assert_eq!(source.advance().until_ms, 4_005);
 }
 
 #[test]

@@ -142,7 +142,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Confirms the last batch of a core, and asks for the next one.
+    /// Confirms earlier batches of a core, and asks for the next one.
     Take {
         namespace: NamespaceId,
         sink: u64,
@@ -151,6 +151,8 @@ wire_struct! {
         /// The `Batch::life` of the claims.
         life: u64,
         claims: Vec<Claim>,
+        /// The claims of batches that are still under way. The next one goes on behind them.
+        under_way: Vec<Claim>,
         /// Vnodes that cannot be delivered now.
         skipped: Vec<u32>,
         /// Vnodes whose cells the sink has refused by its fence.
@@ -197,7 +199,7 @@ wire_struct! {
         life: u64,
         epoch: u64,
         cores: u16,
-        /// Once all parcels have arrived, the core's vnodes have passed this time, except those in `standings`.
+        /// Once these parcels and those under way have arrived, the core's vnodes have passed this time, except those in `standings`.
         time_ms: WallMs,
         standings: Vec<Standing>,
         parcels: Vec<Parcel>,

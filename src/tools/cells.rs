@@ -25,7 +25,7 @@ const FAILOVER_AFTER: Duration = Duration::from_secs(5);
 /// `Caller::ask` repeats a call for this long, which is longer than an election.
 const PATIENCE: Duration = Duration::from_secs(15);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// A shipper needs two threads for each core of its source.
+/// A shipper needs a thread for each core of its source, and a few for its sink.
 const THREADS_MAX: usize = 4096;
 /// A pool ends the thread of a target that has had no call for this long.
 const IDLE_MAX: Duration = Duration::from_secs(2 * CALL_TIMEOUT_MAX.as_secs());

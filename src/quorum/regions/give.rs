@@ -66,7 +66,7 @@ impl Cluster {
         if sink.lineage == self.lineage() { Ok(sink.kind) } else { Err(LOST) }
     }
 
-    /// Confirms a reader's last batch, and gives the next one.
+    /// Confirms a reader's earlier batches, and gives the next one.
     ///
     /// # Errors
     /// A sentence for the operator.
@@ -75,7 +75,9 @@ impl Cluster {
         let kind = self.check_sink(namespace, take.sink)?;
         take.bytes_max = take.bytes_max.min(BATCH_BYTES_MAX);
         take.skipped.sort_unstable();
-        if take.life == sinks.life && !take.claims.is_empty() {
+        if take.life != sinks.life {
+            take.under_way.clear();
+        } else if !take.claims.is_empty() {
             sinks.backlog.borrow_mut().confirm(namespace, take.sink, &take.claims);
             sinks.confirmed.raise();
         }

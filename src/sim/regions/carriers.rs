@@ -88,8 +88,9 @@ pub(super) async fn keep_shipping(
             let pause = shipper.next_due(network.io.now()).since(network.io.now());
             network.io.within(pause, inbox.has_more.until(|| !inbox.answers.borrow().is_empty())).await;
             for (target, answer) in inbox.answers.take() {
+                let values = values.as_ref().filter(|_| answer.is_ok());
                 shipper.on_answer(network.io.now(), target, answer);
-                if let (Target::Replica(core), Some(values)) = (target, &values) {
+                if let (Target::Replica(core), Some(values)) = (target, values) {
                     super::phantoms::look(&network, values, (name, way), &shipper.source, core);
                 }
             }

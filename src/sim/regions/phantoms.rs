@@ -58,7 +58,8 @@ impl Phantoms {
 
 /// Looks at the batch that a core has just given.
 pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way): (&str, (usize, usize)), source: &Source, core: Core) {
-    let Some(batch) = source.batch(core).filter(|_| network.is_rough.get()) else { return };
+    let newest = source.held().pop().filter(|(_, of)| *of == core && network.is_rough.get());
+    let Some(batch) = newest.and_then(|held| source.batch(held)) else { return };
     let (mut seen, notices) = (network.phantoms.borrow_mut(), source.notices_of(core));
     let (region, lag_ms) = (source.map.ties.own.region, network.pace.lag_ms);
     let send = |(vnode, fence): (u32, Version), ms: u64, after_ms_max: u64| {
