@@ -10,6 +10,7 @@ use ringkv_base::record::{Record, Version};
 use ringkv_base::time::{HLC_COUNTER_BITS, hlc_ms};
 use ringkv_regions::cell::Cell;
 use ringkv_regions::source::{Core, Source};
+use ringkv_regions::ties::stamp_of;
 use ringkv_regions::wire::Bytes;
 use ringkv_regions::words::{Ask, Bundle, Delivery, Notice};
 use std::cell::RefCell;
@@ -86,7 +87,8 @@ pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way):
             send((parcel.claim.vnode, parcel.fence), batch.time_ms, 1_500 + 2 * lag_ms.min(1_500));
         }
     }
-    for &Notice { vnode, fence, is_drained } in notices {
+    // A session from before the link waits for no region, so its floor may have risen without a notice.
+    for &Notice { vnode, fence, is_drained } in notices.iter().filter(|notice| stamp_of(notice.fence) == source.map.ties.stamp()) {
         let is_set = seen.highest.get(&(way.0, vnode)) == Some(&fence);
         match is_drained {
             true => _ = (seen.drained.insert((vnode, fence)), seen.undrained.remove(&(way.0, vnode))),
