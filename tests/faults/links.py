@@ -4,6 +4,7 @@
     runbook     the commands of docs/operations/regions.md, as typed; and writes at each_quorum outlive their region
     refusals    mistakes, strangers, and three regions
     users       each region has its own CA and passwords
+    set_back    a region that was restored from old folders, or has lost most nodes, sends nothing until it joins anew
     mirror      a switch waits for linked namespaces
 """
 
@@ -280,6 +281,55 @@ def users(_: argparse.Namespace) -> None:
     assert not sinks_of(west, "--user", "backup", "--secret-file", theirs["backup"], "--tls-ca", theirs["ca"])
 
 
+def set_back(_: argparse.Namespace) -> None:
+    east, west = Region(cluster(3, *VNODES)), small()
+    east.run("ns", "create", "carts")
+    east.run("region", "link", west.seeds, "--namespace", "carts")
+    shippers = [east.ship(west), west.ship(east)]
+
+    def write(*words: str) -> None:
+        west.run(*words, "--namespace", "carts", "--level", "each_quorum")
+
+    def restart_east(between: Callable[[Node], object]) -> None:
+        for node in east.nodes:
+            node.kill()
+        for node in east.nodes:
+            between(node)
+            node.spawn()
+        for node in [node.ready() for node in east.nodes]:
+            node.await_answers("all")
+
+    def put_back(node: Node) -> None:
+        shutil.rmtree(node.data)
+        copies[node.number].rename(node.data)
+        node.flags.append("--restored")
+
+    def rejoin(name: str) -> None:
+        wait_for("east sees that its link is broken", lambda: sinks_of(east)[0]["broken"])
+        east.run("put", "astray", name, "--namespace", "carts")
+        west.run("put", "meanwhile", name, "--namespace", "carts")
+        refuses(east, f"region link {west.seeds} --namespace carts", 1, "--replace")
+        east.run("region", "link", west.seeds, "--namespace", "carts", "--replace")
+        await_arrival(west, east, "carts")
+        await_arrival(east, west, "carts")
+        for region in (east, west):
+            assert [get(region, key) for key in ("kept", "meanwhile", "deleted", "astray")] == ["1", name, None, None]
+
+    write("put", "kept", "1")
+    write("put", "deleted", "1")
+    copies = {node.number: new_path("copy") for node in east.nodes}
+    restart_east(lambda node: shutil.copytree(node.data, copies[node.number]))
+    write("del", "deleted")
+    restart_east(put_back)
+    rejoin("restored")
+    for node in east.nodes[1:]:
+        node.kill()
+    wait_for("the nodes are given up", lambda: east.run("cluster", "lost", 2, 3))
+    rejoin("lost")
+    for shipper in shippers:
+        shipper.stop()
+
+
 def mirror(_: argparse.Namespace) -> None:
     east, west = small(), small()
     east.run("feed", "on")
@@ -298,7 +348,7 @@ def mirror(_: argparse.Namespace) -> None:
     assert f"carts has the writes of {west.seeds} up to" in east.run("mirror", "promote")
 
 
-CASES = {case.__name__: case for case in (faults, runbook, refusals, users, mirror)}
+CASES = {case.__name__: case for case in (faults, runbook, refusals, users, set_back, mirror)}
 
 if __name__ == "__main__":
     parser = options(__doc__)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from tests.harness.archives import Archive, ms_of, now_ms
+from tests.harness.archives import Archive, S3Archive, ms_of, now_ms
 from tests.harness.nodes import Node, cluster
 from tests.harness.processes import CPUS, ROOT, Process, attempt, built, options, output, run_test, scope, wait_for, workers
 from tests.ringkv_client import Client, Error
@@ -146,6 +146,36 @@ def scans(nodes: list[Node], archive: Archive, archiver: Process, spare: Node) -
     for moment, value in [(before, None), (after, b"last")]:
         restore(archive, spare, "--at", moment)
         assert keys_of(spare).get(b"scanned") == value
+
+
+def pruned(_: argparse.Namespace) -> None:
+    """An archive in S3 prunes its first bases. Keys that were last written before them stay, and so do deletions."""
+    nodes, archive, spare, history = start(), S3Archive(), start_spare(), []
+    client, keys = nodes[0].client(), dict[bytes, bytes]()
+    nodes[0].tool("feed", "on")
+    archiver = archive.archiver(nodes[0], "--namespace", "default", "--keep", "2s", "--base-every", "1s")
+    await_now(archive, nodes[0])
+    for key in (b"kept", b"deleted"):
+        client.put(key, keys.setdefault(key, b"first"))
+    first = await_now(archive, nodes[0])
+    client.delete(b"deleted")
+    del keys[b"deleted"]
+
+    def is_pruned() -> bool:
+        before, keys[b"count"] = dict(keys), b"%d" % len(history)
+        history.append((ms_in(insist(client.put, b"count", keys[b"count"])) - 1, before))
+        return stretches(archive, "default")[0][0] > max(first, history[0][0])
+
+    wait_for("old bases are pruned", is_pruned, pause_s=0.05)
+    history.append((await_now(archive, nodes[0]), keys))
+    archiver.stop()
+    listed = stretches(archive, "default")
+    good = [(moment, state) for moment, state in history if any(low <= moment <= high for low, high in listed)]
+    for moment, state in (good[0], good[-1]):
+        restore(archive, spare, "--at", moment)
+        assert keys_of(spare) == state, moment
+    restore(archive, spare, "--at", first, code=1)
+    assert "the archive is sound" in run_alone(archive, "verify")
 
 
 def policies(_: argparse.Namespace) -> None:
@@ -301,7 +331,7 @@ def consumer(_: argparse.Namespace) -> None:
     assert {entry[b"name"] for entry in entries if (entry[b"event"], entry[b"item"]) == (b"merge", b"member")} == {b"0", b"1"}
 
 
-CASES = {case.__name__: case for case in (moments, policies, runbook, sample, loss, consumer)}
+CASES = {case.__name__: case for case in (moments, pruned, policies, runbook, sample, loss, consumer)}
 
 
 def main(given: argparse.Namespace) -> None:

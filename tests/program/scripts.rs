@@ -65,6 +65,7 @@ scripts! {
     base_through_failures: "python3 -m tests.faults.bad_days store", ["weed"];
     archive_of_transfers: "python3 -m tests.faults.archive_transfers --moments 4 --kills 1", [];
     history_of_namespaces: "python3 -m tests.faults.namespace_history moments sample --moments 5", [];
+    pruned_history_in_s3: "python3 -m tests.faults.namespace_history pruned", ["weed"];
     uses_of_namespace_history: "python3 -m tests.faults.namespace_history policies runbook consumer", [];
     move_to_tls: "python3 -m tests.faults.secured", [ROOT, "ip", "redis-server"];
     mirror_data: "python3 -m tests.faults.mirrors data", [];
@@ -78,6 +79,7 @@ scripts! {
     lose_a_linked_region: "python3 -m tests.faults.links runbook", [ROOT, "ip", "nsenter"];
     link_refusals: "python3 -m tests.faults.links refusals", [];
     link_users: "python3 -m tests.faults.links users", [];
+    links_of_a_region_that_is_set_back: "python3 -m tests.faults.links set_back", [];
     links_of_a_mirror: "python3 -m tests.faults.links mirror", [];
     late_names: "python3 -m tests.faults.names", [ROOT, "ip", "nsenter"];
     kills_under_load: "python3 -m tests.faults.crash 4 --seed 1", [];
