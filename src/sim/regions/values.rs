@@ -156,8 +156,10 @@ impl Ledger {
             if shown.is_none() && is_kept && writes.iter().filter(|write| write.is_of_value()).count() == 1 {
                 self.fail(&key, "a value has expired although one region took its deadline away in time");
             }
-            let archived =
-                self.history.get(&key).and_then(|all| all.last_key_value()).and_then(|(version, number)| Some((*version, (*number)?)));
+            // A write that nobody acknowledged may have reached the archive from a replica that has since lost it, or its vnode.
+            let is_acknowledged = |version| writes.iter().any(|write| write.version == Some(version) && write.acked_ms.is_some());
+            let mut history = self.history.get(&key).into_iter().flatten().rev().map(|(at, number)| (*at, number.map(|it| (*at, it))));
+            let archived = history.find(|(version, value)| *value == shown || is_acknowledged(*version)).and_then(|(_, value)| value);
             if archived != shown && (shown.is_some() || !writes.iter().any(Write::has_deadline)) {
                 self.fail(&key, &format!("the archive ends with {archived:?}, and the regions with {shown:?}"));
             }
