@@ -127,7 +127,8 @@ def catch_up(east: Region, west: Region, machine: Machine, relay: Process) -> No
 
 def latency_in_a_cut(east: Region, west: Region, relay: Process, rate: int) -> None:
     relay.process.send_signal(signal.SIGSTOP)
-    rounds = [[run(east, name, "--rate", rate, mix="get=1,put=1")["ops"] for name in ("linked", "default")] for _ in range(PASSES)]
+    # One round's p99 varies by a factor of two.
+    rounds = [[run(east, name, "--rate", rate, mix="get=1,put=1")["ops"] for name in ("linked", "default")] for _ in range(3 * PASSES)]
     for kind in ("get", "put"):
         pair = middle_round([ops[kind]["p99_us"] for ops in both] for both in rounds)
         compared(ROW, f"p99 of {kind}s in a cut, over that without a link", pair, 1.1, digits=0)

@@ -42,6 +42,7 @@ impl Told {
 #[derive(Default)]
 struct Heard {
     resolved: Told,
+    passed: Told,
     /// The highest fence of each vnode, and whether the region is drained at it.
     fences: BTreeMap<u32, (Version, bool)>,
 }
@@ -89,6 +90,7 @@ impl Accord {
     pub fn hear(&mut self, (namespace, from): (NamespaceId, u64), ties: &Ties, news: &News) {
         let heard = self.heard.entry((namespace, from)).or_default();
         heard.resolved.add(news.part, news.resolved_ms);
+        heard.passed.add(news.part, news.passed_ms);
         for notice in news.notices.iter().filter(|notice| stamp_of(notice.fence) == ties.stamp()) {
             let known = heard.fences.entry(notice.vnode).or_default();
             *known = (*known).max((notice.fence, notice.is_drained));
@@ -131,13 +133,15 @@ impl Accord {
     /// Rule S7: the fence of a session that may begin now.
     ///
     /// A fence refuses repair below it until its session ends. So it lies where all cells have arrived in both directions, unless
-    /// some cannot arrive without a higher one.
+    /// some cannot arrive without a higher one. A region with a dead replica cannot follow a new fence, and its late cells would be
+    /// refused for as long. So a new fence waits for all replicas of the other regions.
     pub fn next_fence(&self, pair: Pair, ties: &Ties, Situation { fresh, fence, floor, passed_ms }: Situation) -> Option<Version> {
         let (highest, used) = (self.highest(pair, ties), self.used(pair, fence));
-        let resolved_ms = |sink: u64| self.heard.get(&(pair.0, sink)).map_or(0, |heard| heard.resolved.of(pair.1));
+        let told = |heard: &Heard| if highest > used { heard.resolved.of(pair.1) } else { heard.passed.of(pair.1) };
+        let arrived_ms = |sink: u64| self.heard.get(&(pair.0, sink)).map_or(0, told);
         let mut limit_ms = hlc_ms(fresh.hlc());
         if !self.refused.contains(&pair) && self.planted != Some(Planted::FloorWithoutRegions) {
-            limit_ms = limit_ms.min(ties.regions().map(|sink| resolved_ms(sink.id)).fold(passed_ms, WallMs::min).checked_sub(1)?);
+            limit_ms = limit_ms.min(ties.regions().map(|sink| arrived_ms(sink.id)).fold(passed_ms, WallMs::min).checked_sub(1)?);
         }
         let limit = Version(Version::put(limit_ms << HLC_COUNTER_BITS, 0).0 | u128::from(ties.stamp()));
         let has_failed = used > floor && stamp_of(used) == ties.stamp() && !self.tried.contains_key(&pair);

@@ -80,6 +80,15 @@ impl Resolver {
         Some(Cover { until_ms: next.until_ms.min(bound_ms), ..next }).filter(|next| next.until_ms > known.until_ms)
     }
 
+    /// The time that every replica of the part has passed (S7). It is 0 while one has not told any.
+    pub fn passed_by_all(&self, map: &Description, part: Part) -> WallMs {
+        let of_vnode = |at @ (_, seats): (u32, &Seats)| {
+            let standings = seats.owners.iter().chain(&seats.pending).map(|seat| self.standing(map, at, *seat));
+            standings.map(|standing| standing.map_or(0, |standing| standing.passed_ms)).min()
+        };
+        (0..).zip(&map.vnodes).filter(|(vnode, _)| part.has(*vnode)).filter_map(of_vnode).min().unwrap_or(0)
+    }
+
     /// What all vnodes of the part have reached.
     pub fn advance(&mut self, map: &Description, part: Part) -> Cover {
         self.reports.retain(|(id, _), _| map.nodes.iter().any(|node| node.id == *id));

@@ -138,7 +138,8 @@ impl Shipper {
             let notices = self.source.notices();
             if self.news_at.take_if(|at| *at <= now || notices != self.told && self.trouble.is_none()).is_some() {
                 self.told.clone_from(&notices);
-                let news = Some(News { part: self.part, resolved_ms: self.cover.until_ms, notices });
+                let passed_ms = self.source.resolver.passed_by_all(&self.source.map, self.part);
+                let news = Some(News { part: self.part, resolved_ms: self.cover.until_ms, passed_ms, notices });
                 calls.push((Target::Sink(None), Ask::Deliver { delivery: Delivery { news, ..self.blank.clone() } }));
             }
         }

@@ -203,6 +203,9 @@ fn a_time_is_resolved_by_a_majority_of_the_present_owners() {
     };
     assert_eq!([told(1, 5, 900, 0), told(2, 3, 800, 0), told(2, 6, 800, 0), told(2, 4, 800, 0)], [(0, 0), (0, 0), (0, 0), (0, 800)]);
     assert_eq!([told(1, 5, 9_000, 0), told(2, 5, 9_100, 7_000)], [(0, 800), (7_000, 9_000)], "a scan leaves a gap in the history");
+    assert_eq!(resolver.passed_by_all(&map, Part::default()), 0);
+    resolver.add((3, 0), Report { epoch: 5, cores: 1, time_ms: 60, ..Report::default() });
+    assert_eq!(resolver.passed_by_all(&map, Part::default()), 60);
 }
 
 #[test]
@@ -212,9 +215,13 @@ fn a_fence_lies_where_all_has_arrived_follows_a_higher_one_and_is_never_used_twi
     let (ties, other, mut accord) = (&all[0].map.ties, all[1].map.ties.own.id, Accord::default());
     let fence = |ms: u64| Version(Version::put(ms << 16, 0).0 | u128::from(ties.stamp()));
     let situation = Situation { fresh: Version::put(1_000 << 16, 0), fence: Version::ZERO, floor: Version::ZERO, passed_ms: 900 };
-    let news =
-        |resolved_ms, fence, is_drained| News { part: Part::default(), resolved_ms, notices: vec![Notice { vnode: 0, fence, is_drained }] };
+    let news = |passed_ms, fence, is_drained| {
+        let notices = vec![Notice { vnode: 0, fence, is_drained }];
+        News { part: Part::default(), resolved_ms: 800, passed_ms, notices }
+    };
     assert_eq!(accord.next_fence(PAIR, ties, situation), None);
+    accord.hear((PAIR.0, other), ties, &news(0, at(400), true));
+    assert_eq!(accord.next_fence(PAIR, ties, situation), None, "a region with a silent replica could not follow");
     accord.hear((PAIR.0, other), ties, &news(500, at(400), true));
     assert_eq!(accord.next_fence(PAIR, ties, situation), Some(fence(499)), "a fence of other regions counts for nothing");
     accord.hear((PAIR.0, other), ties, &news(500, fence(450), false));
@@ -223,6 +230,9 @@ fn a_fence_lies_where_all_has_arrived_follows_a_higher_one_and_is_never_used_twi
     assert!(accord.are_drained(PAIR, ties, fence(450)) && !accord.are_drained(PAIR, ties, fence(449)));
     accord.say(PAIR, fence(499), false);
     assert_eq!(accord.next_fence(PAIR, ties, situation), None);
+    accord.hear((PAIR.0, other), ties, &news(500, fence(700), false));
+    assert_eq!(accord.next_fence(PAIR, ties, situation), Some(fence(700)), "that region's other vnodes may lead");
+    accord.say(PAIR, fence(700), false);
     accord.note_refusal(PAIR);
     assert_eq!(accord.next_fence(PAIR, ties, situation), Some(fence(1_000)));
 }

@@ -215,6 +215,8 @@ wire_struct! {
     News {
         part: Part,
         resolved_ms: WallMs,
+        /// All replicas have passed this time, not only a majority.
+        passed_ms: WallMs,
         notices: Vec<Notice>,
     }
 }

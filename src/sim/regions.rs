@@ -213,9 +213,9 @@ impl Story {
             run.air.iter().for_each(crate::cluster::air::Air::clear);
             run.await_version()?;
             let replicas = run.replicas;
+            run.note(format!("the region has {} founders, and {replicas} replicas", run.founding.nodes().len()));
             policies.iter().try_for_each(|policy| create_namespace(run, policy, replicas))?;
             run.resizable = (replicas > 1).then_some((self.names[0], replicas));
-            run.draw_mishaps();
         }
         self.world.run_for(COMPARED);
         self.turn(true);
@@ -233,6 +233,8 @@ impl Story {
         if linked > 1 {
             self.complete("linking", network::link(self.network.clone(), self.names.clone(), linked, false))?;
         }
+        // Until here no operator has worked, who would replace a node that these end.
+        self.runs.iter_mut().for_each(Run::draw_mishaps);
         (0..linked).try_for_each(|region| self.start_clients(region))
     }
 
