@@ -150,7 +150,7 @@ def scans(nodes: list[Node], archive: Archive, archiver: Process, spare: Node) -
 
 def pruned(_: argparse.Namespace) -> None:
     """An archive in S3 prunes its first bases. Keys that were last written before them stay, and so do deletions."""
-    nodes, archive, spare, history = start(), S3Archive(), start_spare(), []
+    nodes, archive, spare, history = start(), S3Archive(), start_spare(), list[tuple[int, dict[bytes, bytes]]]()
     client, keys = nodes[0].client(), dict[bytes, bytes]()
     nodes[0].tool("feed", "on")
     archiver = archive.archiver(nodes[0], "--namespace", "default", "--keep", "2s", "--base-every", "1s")
