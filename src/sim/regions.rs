@@ -1,8 +1,8 @@
 //! `ringkv sim --regions`: two or three clusters of different shapes that share namespaces, with the faults and operator of `cluster`.
 //!
 //! The production shippers and an archive's tap run between them (`carriers`), over a network with delay (`network`). A region is cut off
-//! for moments or for days. Shippers die, lose sight of a node, reach a stranger, and send old deliveries again. Lost disks have left cells
-//! under way (`phantoms`). The last region may join late, and may be lost and joined anew.
+//! for moments or for days. Shippers die, lose sight of a node, reach a stranger, and send old deliveries again. Busy sinks fail
+//! deliveries. Lost disks have left cells under way (`phantoms`). The last region may join late, and may be lost and joined anew.
 //!
 //! Clients in all regions write plain values (`values`), and in some seeds siblings, sets and counters (`clients::writers`). Each read must
 //! show what its region, `each_quorum` and the resolved points have promised. After the faults all replicas of all regions must become
@@ -88,9 +88,8 @@ impl Kind for Regions {
     }
 
     fn lacks(_: &SimRun, all: &Summary) -> Vec<String> {
-        let rare =
-            if all.is_long() { &[THREE, LATE_JOIN, LOST, carriers::STRANGER, carriers::DROPPED, phantoms::PHANTOM][..] } else { &[] };
-        let mut lacks = all.missing(["crash", CUT].iter().chain(rare));
+        let rare = [THREE, LATE_JOIN, LOST, carriers::STRANGER, carriers::DROPPED, carriers::REFUSED, phantoms::PHANTOM];
+        let mut lacks = all.missing(["crash", CUT].iter().chain(rare.iter().filter(|_| all.is_long())));
         let unseen = [DAYS_CUT, PROMISED, MOMENTS].into_iter().filter(|name| all.is_long() && all.counts[name].0 == 0);
         lacks.extend(unseen.map(|name| format!("there were no {name}")));
         lacks
@@ -152,6 +151,7 @@ impl Story {
         names.extend(POLICIES.map(|policy| &policy[..4]).into_iter().filter(|_| setup.seed.is_multiple_of(3)));
         let (machine, io) = add_quick_core(&world);
         let network = Rc::new(Network::new(io, &world, count, pace, prng.fork()));
+        network.has_busy_sinks.set(setup.faults.0.cut && setup.seed % 6 == 4);
         let calendar = &runs[0].shared.calendar;
         let ages = setup.faults.0.time.then(|| Ages::new(setup.seed, calendar, MINUTE_MS).with_gossip());
         let (values, conflicts) = (Rc::new(RefCell::new(values::Ledger::new(pace.skew_ms))), Rc::default());

@@ -10,14 +10,16 @@ use ringkv_regions::source::{Answer, Target};
 use ringkv_regions::tap::Tap;
 use ringkv_regions::ties::{Change, RENEW_EVERY_MS, SinkKind};
 use ringkv_regions::wire::Wire;
-use ringkv_regions::words::{Ask, Description, Part};
+use ringkv_regions::words::{Ask, Description, Fate, Part};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 pub(super) const STRANGER: &str = "delivery reached a stranger";
 pub(super) const DROPPED: &str = "silent archive dropped";
+pub(super) const REFUSED: &str = "delivery failed at a busy sink";
 const AGAIN: Duration = Duration::from_millis(100);
+const REFUSAL_MS_MAX: u64 = 200;
 /// A frozen shipper sends a delivery this much later at most.
 pub(super) const LATE_MS_MAX: u64 = 4_000;
 
@@ -48,6 +50,17 @@ async fn deliver(network: &Rc<Network>, (from, to): (usize, usize), ask: Ask) ->
         network.happened(STRANGER, true);
         let stranger = (to + 1) % network.sites.len();
         return network.call(stranger, None, &ask).await.inspect(|_| network.fail(format!("region {} took another's cells", stranger + 1)));
+    }
+    if let Ask::Deliver { delivery } = &ask
+        && network.is_rough.get()
+        && network.has_busy_sinks.get()
+        && network.one_in(3)
+    {
+        // A node answers so when its replicas are too slow. Later deliveries arrive meanwhile.
+        let cells = delivery.bundles.iter().map(|bundle| cells_of(&bundle.cells.0).expect("the shipper has read them").len()).sum();
+        network.happened(REFUSED, cells > 0);
+        network.io.sleep(Duration::from_millis(network.below(REFUSAL_MS_MAX))).await;
+        return Ok(vec![Fate::Failed; cells].encode());
     }
     let answer = network.call_afar((from, to), &ask).await;
     if network.is_rough.get() && network.one_in(30) {

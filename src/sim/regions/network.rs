@@ -44,6 +44,8 @@ pub(super) struct Network {
     delay: Duration,
     /// Whether deliveries still go astray, and come again.
     pub is_rough: Cell<bool>,
+    /// Whether many of them fail during that time.
+    pub has_busy_sinks: Cell<bool>,
     /// All clusters have recovered from their faults.
     pub is_calm: Cell<bool>,
     /// A tool ends when this changes.
@@ -61,7 +63,7 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(io: Io, world: &World, regions: usize, pace: Pace, mut prng: Prng) -> Network {
         let (sites, delay) = ((0..regions).map(|_| Site::default()).collect(), Duration::from_millis(prng.between(1, 40)));
-        let (cut, is_calm, generation, shipped, resolved, phantoms, timeline, faults, failures) = Default::default();
+        let (cut, has_busy_sinks, is_calm, generation, shipped, resolved, phantoms, timeline, faults, failures) = Default::default();
         let (world, is_rough, prng) = (world.clone(), Cell::new(true), RefCell::new(prng));
         Network {
             io,
@@ -71,6 +73,7 @@ impl Network {
             cut,
             delay,
             is_rough,
+            has_busy_sinks,
             is_calm,
             generation,
             prng,
