@@ -28,6 +28,7 @@ runs! {
     planted_clock_not_raised: "--regions --planted clock_not_raised",
     planted_only_first_replica_owes: "--regions --planted only_first_replica_owes",
     planted_confirmed_by_one: "--regions --planted confirmed_by_one --first 9",
+    planted_later_batch_confirms: "--regions --planted later_batch_confirms --first 4",
     planted_overflow_from_now: "--regions --planted overflow_from_now",
     planted_floor_without_regions: "--regions --planted floor_without_regions",
     planted_each_quorum_does_not_wait: "--regions --planted each_quorum_does_not_wait",
