@@ -59,4 +59,5 @@ runs! {
     a_late_delete_whose_key_has_a_newer_deadline: "--cluster --upgrades --seed 1886452616614903873",
     a_set_back_node_whose_link_comes_before_its_question: "--cluster --seed 1886453007299641618",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
+    a_write_at_each_quorum_whose_node_has_not_heard_of_the_link: "--regions --seed 1886488637658365972",
 }

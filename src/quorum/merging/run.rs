@@ -80,8 +80,7 @@ impl Merging {
             if has_written && self.check_tenure(key, &open).is_err() {
                 return Err(Failure::unknown());
             }
-            if let Some(cluster) =
-                self.cluster.as_ref().filter(|it| ran.is_over && row.is_write && it.awaits_regions(key.namespace, levels.write))
+            if let Some(cluster) = self.cluster.as_ref().filter(|it| ran.is_over && row.is_write && it.awaits_regions(levels.write))
                 && !Box::pin(cluster.reach_regions(key.namespace, key.token, deadline)).await
             {
                 return Err(Failure::unknown());

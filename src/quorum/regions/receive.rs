@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::repair::antientropy::{parts, parts_of, write};
 use crate::serving::replicate::refusal_of;
 use crate::serving::shares::first;
+use ringkv_base::limits::REGIONS_VERSION;
 use ringkv_base::record::{NamespaceId, Record, Token, Version, core_of, join, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{BEHIND_RETRY, Roster};
@@ -236,10 +237,10 @@ impl Cluster {
         if is_ours() { Ok(Vec::new()) } else { Err(Refusal::NotReplica) }
     }
 
-    /// Whether a write of this level must wait for other regions.
+    /// Whether a write of this level must wait for other regions. This node may not have heard of a link, so it always asks the owners.
     #[inline]
-    pub(crate) fn awaits_regions(&self, namespace: NamespaceId, level: Level) -> bool {
-        level == Level::EACH_QUORUM && self.sinks.stamp(namespace) != 0 && self.sinks.planted != Some(Planted::EachQuorumDoesNotWait)
+    pub(crate) fn awaits_regions(&self, level: Level) -> bool {
+        level == Level::EACH_QUORUM && self.sinks.planted != Some(Planted::EachQuorumDoesNotWait)
     }
 
     /// Ends an admitted write that a quorum has stored here.
@@ -256,18 +257,17 @@ impl Cluster {
 
     /// Waits until all other regions have the writes of a vnode that a quorum has acknowledged here. False: the deadline has passed.
     ///
-    /// One replica of that quorum is in every majority that passes a later barrier (S6).
+    /// One replica of that quorum is in every majority that passes a later barrier (S6). Each of them must know the same links as this
+    /// node. A link is complete only when a majority knows it, so a node that is behind gets no majority.
     pub(crate) async fn reach_regions(self: &Rc<Cluster>, namespace: NamespaceId, token: Token, deadline: Mono) -> bool {
         let vnode = vnode_of(token, self.node.vnodes);
-        while self.io.now() < deadline && !self.is_ending() {
+        while self.io.now() < deadline && !self.is_ending() && self.has_namespace(namespace) {
             let (stamp, roster) = (self.sinks.stamp(namespace), self.roster(namespace, token));
-            if stamp == 0 {
-                // The operator has unlinked the last region, or removed the namespace.
-                return self.has_namespace(namespace);
-            }
             let question = Errand::AwaitRegions { namespace, vnode, stamp };
             let ask = async |node: &u64| self.ask_about_cells((*node, self.core_at(*node, token)?), &question, deadline).await;
-            if first(roster.owners().len() / 2 + 1, roster.owners().iter().map(ask)).await.is_some() {
+            // Older nodes do not know the question.
+            let may_ask = self.borrow_topology().version() >= REGIONS_VERSION;
+            if may_ask && first(roster.owners().len() / 2 + 1, roster.owners().iter().map(ask)).await.is_some() {
                 return true;
             }
             self.io.sleep(BEHIND_RETRY).await;

@@ -330,7 +330,7 @@ impl Requests {
                 }
                 drop(held);
                 match outcome {
-                    Outcome::Done { version } if cluster.awaits_regions(running.namespace, running.levels.write) => {
+                    Outcome::Done { version } if cluster.awaits_regions(running.levels.write) => {
                         cluster.answer_after_regions(ticket, (running.namespace, running.token), version, running.deadline);
                     }
                     _ => {

@@ -307,7 +307,7 @@ impl Cluster {
                 }
             }
         }
-        if failed.is_none() && self.awaits_regions(request.namespace, levels.write) {
+        if failed.is_none() && self.awaits_regions(levels.write) {
             let tokens = items.iter().map(|item| token_of(item.key));
             let vnodes = BTreeMap::from_iter(tokens.map(|token| (vnode_of(token, self.node.vnodes), token)));
             let reached = all(vnodes.into_values().map(|token| self.reach_regions(request.namespace, token, deadline)).collect()).await;
