@@ -228,6 +228,8 @@ pub(super) struct Core {
     pub(super) namespaces: RefCell<Vec<NamespaceId>>,
     /// Namespaces whose floors a lone node does not raise.
     pub(super) unforgotten: RefCell<Vec<NamespaceId>>,
+    /// See `Engine::set_linked`.
+    pub(super) linked: RefCell<Vec<NamespaceId>>,
     pub(super) has_floors: Cell<bool>,
     pub(super) remnant_floors: RemnantFloors,
     pub(super) room: Room,

@@ -291,7 +291,9 @@ impl Common {
     /// In a cluster, `Cluster::set_namespaces` does this.
     pub fn set_namespaces(&self, table: Arc<NamespaceTable>) {
         self.engine.set_packed(&table.packed());
-        self.engine.set_unforgotten(table.rows().iter().filter(|row| row.has_sink(SinkKind::Loader)).map(|row| row.id).collect());
+        let with_sink = |kind| table.rows().iter().filter(|row| row.has_sink(kind)).map(|row| row.id).collect();
+        self.engine.set_unforgotten(with_sink(SinkKind::Loader));
+        self.engine.set_linked(with_sink(SinkKind::Region));
         *self.namespaces.borrow_mut() = table;
     }
 

@@ -60,4 +60,5 @@ runs! {
     a_set_back_node_whose_link_comes_before_its_question: "--cluster --seed 1886453007299641618",
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
     a_write_at_each_quorum_whose_node_has_not_heard_of_the_link: "--regions --seed 1886488637658365972",
+    a_freed_value_whose_deadline_another_region_renews_before_a_crash: "--regions --seed 1886488908890374463",
 }

@@ -318,6 +318,7 @@ pub(crate) fn assemble(
         cells: CellCache::new(config.cache_bytes / 2, config.hash_seed),
         namespaces: RefCell::new(Vec::from_iter(namespaces)),
         unforgotten: RefCell::default(),
+        linked: RefCell::default(),
         has_floors: Cell::new(has_floors),
         remnant_floors: RemnantFloors::new(io.wall_ms().max(hlc_ms(above))),
         room: Room::new(config.memtable_bytes_min()),

@@ -245,8 +245,9 @@ fn expire_in_memory(core: &Core) -> bool {
     let Mems { active, sealed } = &mut *mems;
     let newest = |place: &[u8], version: Version| {
         let above = sealed.iter().all(|one| one.table.get(place).is_none_or(|(cell, _)| cell.expiry.version <= version));
-        // A value that the horizon may need is only counted. A merge reclaims it later.
-        above && core.tables.reclaim_ms_at(place) >= now_ms && core.tables.is_newest_in_memory(place, version)
+        // A value that the horizon or another region may need is only counted. A merge reclaims it later.
+        let is_linked = core.linked.borrow().contains(&crate::format::place_namespace_token(place).0);
+        above && !is_linked && core.tables.reclaim_ms_at(place) >= now_ms && core.tables.is_newest_in_memory(place, version)
     };
     let mut lags = core.counters.lags.borrow_mut();
     expire_memory(active, now_ms, EXPIRY_BATCH, &mut lags, newest, |expired| {
@@ -282,6 +283,12 @@ impl Engine {
     /// Keeps the tombstones of these namespaces on a lone node, because a restore stores old cells there.
     pub fn set_unforgotten(&self, namespaces: Vec<NamespaceId>) {
         *self.core.unforgotten.borrow_mut() = namespaces;
+    }
+
+    /// Keeps the expired values of these namespaces until their memtable is flushed. The log does not record that a value was freed, and
+    /// another region may still renew its deadline. A replay would then revive the value in this region alone.
+    pub fn set_linked(&self, namespaces: Vec<NamespaceId>) {
+        *self.core.linked.borrow_mut() = namespaces;
     }
 
     /// Writes everything that is in memory as tables.

@@ -11,7 +11,8 @@ use ringkv_base::record::{NamespaceId, Record, Token, Version, core_of, join, to
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{BEHIND_RETRY, Roster};
 use ringkv_cluster::forget::{Admit, Road, admits_cell};
-use ringkv_engine::{Cause, EngineError};
+use ringkv_engine::store_repair::FoundCell;
+use ringkv_engine::{Cause, EngineError, Versions};
 use ringkv_io::{Class, within};
 use ringkv_regions::Planted;
 use ringkv_regions::cell::{Cell, cells_of};
@@ -162,14 +163,26 @@ impl Cluster {
         Ok(Vec::new())
     }
 
+    /// The versions at a place, and its value if `shipped` renews the deadline. A merge under way may have found that value expired, so it
+    /// is stored again.
+    async fn read_held(&self, place: &[u8], shipped: Option<Record<'_>>) -> Result<(Versions, Vec<FoundCell>), EngineError> {
+        let versions = self.engine.read_versions(place, Cause::Repair).await?;
+        let is_renewed = versions.cell.zip(shipped).is_some_and(|(held, shipped)| {
+            held.expiry.deadline_ms != 0 && shipped.version <= held.version && held.expiry.version < shipped.expiry.version
+        });
+        let found = if is_renewed { self.engine.cells_at(&[place.to_vec()], 0, self.now_ms()).await?.1 } else { Vec::new() };
+        Ok((versions, found))
+    }
+
     /// As a replica. All that the answer calls held is durable.
     async fn store_shipped(&self, (namespace, from): (NamespaceId, u64), epoch: u64, bundles: &[Bundle]) -> Result<Vec<u8>, Refusal> {
         let (shipped, mut read) = (unpack(bundles).ok_or(Refusal::NotReplica)?, Vec::new());
-        for Shipped { cell, .. } in &shipped {
+        for Shipped { cell, is_offer, .. } in &shipped {
             let key = self.key(namespace, cell.key);
             let place = key.place(cell.kind(), cell.element.unwrap_or_default());
             let is_here = self.owner(key.token) == self.core();
-            read.push((key, if is_here { self.engine.read_versions(&place, Cause::Repair).await.ok() } else { None }, place));
+            let held = if is_here { self.read_held(&place, (!is_offer).then_some(cell.record)).await.ok() } else { None };
+            read.push((key, held, place));
             if self.io.slice_is_over() {
                 self.io.yield_now().await;
             }
@@ -178,7 +191,7 @@ impl Cluster {
         self.check_sink(namespace, from).map_err(|_| Refusal::NotReplica)?;
         let (mut fates, mut admitted, mut owed, mut settled) = (Vec::new(), Vec::<(&[u8], Record<'_>)>::new(), Vec::new(), 0);
         for (shipped, (key, held, place)) in shipped.iter().zip(&read) {
-            let verdict = held.as_ref().filter(|_| self.may_read(Head { epoch, deadline_ms: 1 }, *key).is_ok()).and_then(|held| {
+            let verdict = held.as_ref().filter(|_| self.may_read(Head { epoch, deadline_ms: 1 }, *key).is_ok()).and_then(|(held, _)| {
                 settled = settled.max(held.settled);
                 self.judge_shipped((namespace, self.engine.vnode_of(*key)), shipped, held.cell)
             });
@@ -192,6 +205,9 @@ impl Cluster {
                 Some(_) if shipped.is_offer => Fate::Wanted,
                 Some(verdict) => {
                     admitted.extend(parts_of(shipped.cell.record, verdict).map(|kept| (&place[..], kept)));
+                    let renewed = held.iter().flat_map(|(_, renewed)| renewed).map(FoundCell::cell).filter(|_| verdict.1 == Admit::Store);
+                    let is_kept = |cell: &Record<'_>| !self.engine.may_forget(namespace, self.engine.vnode_of(*key), cell);
+                    admitted.extend(renewed.filter(is_kept).map(|cell| (&place[..], cell)));
                     owed.push((*key, shipped.cell));
                     Fate::Held
                 }
