@@ -210,10 +210,15 @@ async fn ask_marks(cluster: &Rc<Cluster>) {
             let question = MoveMessage::AskMarks(some.to_vec());
             let answer = cluster.requests.ask_move(cluster, At { node, core }, &question, deadline).await;
             let Some(MoveMessage::Marks(marks)) = answer else { break };
-            for marks in &marks {
+            for mut marks in marks {
+                // S1: a majority of the owners knows each link, and a move must keep that so. The namespaces come within seconds.
+                let links = marks.namespaces.pop_if(|last| last.namespace == NAMESPACE_SYSTEM);
+                if links.is_some() && links != cluster.sinks.links() {
+                    continue;
+                }
                 let opens = cluster.moves.with(marks.part, |take| {
                     let was_open = take.is_open();
-                    take.told(node, marks);
+                    take.told(node, &marks);
                     !was_open && take.is_open()
                 });
                 opened |= opens == Some(true);
@@ -577,7 +582,7 @@ impl Cluster {
                         let is_empty = !has_lost && self.engine.newest_version(row.id, part.of.vnode).is_none();
                         MarksIn { namespace: row.id, fence, floor, is_empty }
                     });
-                    MarksOf { part, namespaces: marks.collect() }
+                    MarksOf { part, namespaces: marks.chain(self.sinks.links()).collect() }
                 });
                 self.answer_move(&ticket, &MoveMessage::Marks(told.collect()));
             }

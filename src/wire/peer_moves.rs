@@ -136,7 +136,8 @@ pub struct Part {
     pub rf: u8,
 }
 
-/// An old owner's marks of a part that moves, in every namespace of it that it knows.
+/// An old owner's marks of a part that moves, in every namespace of it that it knows. If it knows links to other regions, the
+/// system's namespace comes last, and its fence is a digest of those.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MarksOf {
     pub part: Part,
@@ -316,7 +317,7 @@ pub fn decode_body(kind: u16, bytes: &[u8]) -> Result<(Head, MoveMessage), WireE
             kind::ASK_MARKS => MoveMessage::AskMarks(body.parts(MARKS_VNODES_MAX)?),
             kind::MARKS => MoveMessage::Marks(body.counted(MARKS_VNODES_MAX, |body| {
                 let part = body.part()?;
-                let namespaces = body.counted(NAMESPACES_MAX, Cursor::marks_in)?;
+                let namespaces = body.counted(NAMESPACES_MAX + 1, Cursor::marks_in)?;
                 Ok(MarksOf { part, namespaces })
             })?),
             kind::ASK_TAKEN => MoveMessage::AskTaken,

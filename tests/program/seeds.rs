@@ -61,4 +61,5 @@ runs! {
     a_log_that_closes_on_a_full_disk: "--stress --seed 2008",
     a_write_at_each_quorum_whose_node_has_not_heard_of_the_link: "--regions --seed 1886488637658365972",
     a_freed_value_whose_deadline_another_region_renews_before_a_crash: "--regions --seed 1886488908890374463",
+    new_owners_that_have_not_heard_of_the_link: "--regions --seed 100515",
 }

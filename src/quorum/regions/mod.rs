@@ -8,7 +8,7 @@ mod receive;
 mod sessions;
 
 use crate::cluster::Cluster;
-use ringkv_base::record::{NamespaceId, Record, Version};
+use ringkv_base::record::{NAMESPACE_SYSTEM, NamespaceId, Record, Version};
 use ringkv_base::time::Mono;
 use ringkv_cluster::forget::SessionId;
 use ringkv_engine::format::{parse_place, unescape};
@@ -21,6 +21,7 @@ use ringkv_regions::backlog::Backlog;
 use ringkv_regions::cell::Cell;
 use ringkv_regions::ties::{SinkKind, Ties};
 use ringkv_runtime::flow::budget::Budget;
+use ringkv_wire::peer_moves::MarksIn;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -87,6 +88,12 @@ impl Sinks {
     pub(crate) fn region(&self, namespace: NamespaceId) -> Option<u16> {
         let is_named = self.planted != Some(Planted::VersionWithoutRegion);
         self.ties.borrow().get(&namespace).map(|ties| if is_named { ties.own.region } else { 0 })
+    }
+
+    /// The links of all namespaces, as an old owner tells them to a new one.
+    pub(crate) fn links(&self) -> Option<MarksIn> {
+        let digest: u128 = self.ties.borrow().values().map(|ties| u128::from(ties.stamp())).sum();
+        (digest != 0).then_some(MarksIn { namespace: NAMESPACE_SYSTEM, fence: Version(digest), floor: Version::ZERO, is_empty: true })
     }
 
     fn stamp(&self, namespace: NamespaceId) -> u64 {
