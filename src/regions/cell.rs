@@ -55,7 +55,8 @@ impl<'a> Cell<'a> {
         let Record { version, body, expiry } = self.record;
         let form = match body {
             Body::Silent => 0,
-            Body::Tombstone => 1,
+            // The remnant of a deadline without a value is still only a deadline.
+            Body::Tombstone => u8::from(version != Version::ZERO),
             Body::Bytes(_) => 2,
             Body::Chunked { .. } | Body::Collection { .. } => unreachable!("cells leave a node whole, and databases have no sinks"),
         };

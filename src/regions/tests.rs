@@ -249,6 +249,9 @@ fn cells_and_requests_read_back_and_no_change_of_their_bytes_panics() {
     let mut bytes = Vec::new();
     cells.iter().for_each(|cell| cell.put(&mut bytes));
     assert_eq!(cells_of(&bytes).unwrap(), cells);
+    let (deadline, mut remnant) = (Record::expire(at(5), 1), Vec::new());
+    Cell { record: deadline.remnant(), ..cells[2] }.put(&mut remnant);
+    assert_eq!(cells_of(&remnant).unwrap()[0].record, deadline);
     let bundles = vec![Bundle { fence: at(1), is_offer: true, cells: Bytes(bytes.clone()) }];
     let deliver = Ask::Deliver { delivery: Delivery { name: "carts".to_owned(), from: 1, to: 2, bundles, news: Some(News::default()) } };
     let change = Ask::Change { name: "carts".to_owned(), change: Change::Drop { id: 3 } };
