@@ -50,7 +50,7 @@ pub use around::Outage;
 pub(super) const FACTORS_DEFAULT: u8 = 1 << RF_DEFAULT;
 
 /// That of the founders' list.
-pub(crate) const FOUNDING_EPOCH: u64 = 1;
+pub const FOUNDING_EPOCH: u64 = 1;
 
 /// What a node says of itself when it joins.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@ use crate::serving::replicate::refusal_of;
 use ringkv_base::time::Mono;
 use ringkv_cluster::decide::{self, Outcome, Step};
 use ringkv_cluster::quorum::majority;
+use ringkv_cluster::topology::FOUNDING_EPOCH;
 use ringkv_io::signal::all;
 use ringkv_runtime::errand::{DECIDES_NAMESPACES, Errand};
 use ringkv_runtime::flow::receipt::Receipt;
@@ -136,6 +137,10 @@ impl Cluster {
         let (0, Some(MoveMessage::Decide(ask))) = (self.core(), decode(bytes)) else {
             return self.refuse_peer(ticket, Refusal::NotReplica);
         };
+        // M3: a founder that has lost its disk has forgotten its promises. It finds that out when it learns the topology.
+        if (head.epoch > FOUNDING_EPOCH) != self.topology().is_founded() {
+            return self.refuse_peer(ticket, Refusal::Behind { epoch: self.epoch() });
+        }
         let epoch = self.namespaces_epoch();
         let follows = |next: &[u8]| read_namespaces(next).is_some_and(|(version, _)| version.hlc() > epoch);
         let step = self.namespaces_acceptor.borrow_mut().on_ask(epoch, ask, follows);
