@@ -62,4 +62,7 @@ runs! {
     a_write_at_each_quorum_whose_node_has_not_heard_of_the_link: "--regions --seed 1886488637658365972",
     a_freed_value_whose_deadline_another_region_renews_before_a_crash: "--regions --seed 1886488908890374463",
     new_owners_that_have_not_heard_of_the_link: "--regions --seed 100515",
+    a_replica_that_tidies_before_it_has_heard_of_the_link: "--regions --seed 100743",
+    an_emptied_founder_that_is_asked_about_namespaces: "--regions --seed 100768",
+    a_scan_that_meets_an_expired_deadline_without_a_value: "--regions --seed 100828",
 }

@@ -20,6 +20,9 @@ use ringkv_wire::peer::{Head, Refusal};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+/// In the clock value of a comparison: the replica that tidies knows that the namespace is linked (S9).
+pub(super) const KNOWS_LINK: u64 = 1 << 63;
+
 /// A key that is being worked on, and for how long.
 #[derive(Clone, Copy)]
 pub(super) struct Work<'a> {
@@ -138,6 +141,10 @@ impl Merging {
         if self.owner(key.token) != self.core() || !self.is_merging(key.namespace) {
             return Err(Refusal::NotReplica);
         }
+        if (1..KNOWS_LINK).contains(&above) && cluster.sinks.ties(key.namespace).is_some_and(|ties| ties.stamp() != 0) {
+            return Err(Refusal::NotReplica);
+        }
+        let above = above & !KNOWS_LINK;
         // Below the ceiling the promise outlasts a restart.
         self.engine.make_ceiling_durable(Version::put(above, 0)).await.map_err(|error| refusal_of(&error))?;
         let open = self.keys.open(self, key).await.map_err(|error| refusal_of(&error))?;
