@@ -16,7 +16,6 @@ use ringkv_conflict::state::ShareCell;
 use ringkv_engine::KeyRef;
 use ringkv_io::signal::{Either, either};
 use ringkv_io::within;
-use ringkv_regions::ties::SinkKind;
 use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::pace;
 use ringkv_runtime::namespaces::NamespaceTable;
@@ -158,7 +157,7 @@ impl Merging {
         let mut edit = Edit::new(&mut state, writer);
         let done = run(&mut edit, args, &mut Answer { out: &mut answer, is_resp3: true });
         // In a linked namespace a read writes nothing back. That would outlive a delete in another region.
-        let may_store = is_write || !namespace.has_sink(SinkKind::Region);
+        let may_store = is_write || !self.is_linked(key.namespace);
         let (found, cells) = (std::mem::take(&mut edit.found), if may_store { edit.cells() } else { Vec::new() });
         self.figures.note(self.io.now(), &namespace.name, key.key, &found, state.bytes());
         drop(state);

@@ -6,7 +6,7 @@ use super::open::OpenKey;
 use crate::cluster::Cluster;
 use crate::serving::replicate::refusal_of;
 use crate::serving::shares::first;
-use ringkv_base::record::{Kind, Version};
+use ringkv_base::record::{Kind, NamespaceId, Version};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::BEHIND_RETRY;
 use ringkv_conflict::compare::{self, Differences, RANGES_MAX};
@@ -20,7 +20,8 @@ use ringkv_wire::peer::{Head, Refusal};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-/// In the clock value of a comparison: the replica that tidies knows that the namespace is linked (S9).
+/// In the clock value of a comparison: the asking replica knows that the namespace is linked. One that does not is refused, because it
+/// would tidy and merge as if its region were alone (S9).
 pub(super) const KNOWS_LINK: u64 = 1 << 63;
 
 /// A key that is being worked on, and for how long.
@@ -49,6 +50,10 @@ impl Merging {
             cluster.owe(key, &Cell { key: key.key, element: Some(&cell.element), record: cell.cell() }, seq);
         }
         Ok(())
+    }
+
+    pub(super) fn is_linked(&self, namespace: NamespaceId) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.sinks.stamp(namespace) != 0)
     }
 
     /// The vnode has not left this node since the key was opened.
@@ -106,7 +111,7 @@ impl Merging {
         let begun = self.engine.with_clock(|clock| clock.last());
         while !open.is_empty() {
             let ranges = open.split_off(open.len().saturating_sub(RANGES_MAX));
-            let found = self.compare(cluster, node, work, &ranges, 0).await?;
+            let found = self.compare(cluster, node, work, &ranges, if self.is_linked(work.key.namespace) { KNOWS_LINK } else { 0 }).await?;
             self.store(work, &found.theirs).ok()?;
             lacking.extend(found.ours.into_iter().filter(|cell| cell.version.hlc() <= begun));
             open.extend(found.open);
@@ -141,7 +146,7 @@ impl Merging {
         if self.owner(key.token) != self.core() || !self.is_merging(key.namespace) {
             return Err(Refusal::NotReplica);
         }
-        if (1..KNOWS_LINK).contains(&above) && cluster.sinks.ties(key.namespace).is_some_and(|ties| ties.stamp() != 0) {
+        if above < KNOWS_LINK && self.is_linked(key.namespace) {
             return Err(Refusal::NotReplica);
         }
         let above = above & !KNOWS_LINK;

@@ -96,7 +96,7 @@ impl Sinks {
         (digest != 0).then_some(MarksIn { namespace: NAMESPACE_SYSTEM, fence: Version(digest), floor: Version::ZERO, is_empty: true })
     }
 
-    fn stamp(&self, namespace: NamespaceId) -> u64 {
+    pub(crate) fn stamp(&self, namespace: NamespaceId) -> u64 {
         self.ties.borrow().get(&namespace).map_or(0, |ties| ties.stamp())
     }
 }
