@@ -150,6 +150,7 @@ impl Story {
         runs.iter_mut().filter(|_| names[0] == "default").for_each(|run| run.replicas = RF_DEFAULT);
         names.extend(POLICIES.map(|policy| &policy[..4]).into_iter().filter(|_| setup.seed.is_multiple_of(3)));
         let (machine, io) = add_quick_core(&world);
+        runs.iter_mut().for_each(|run| run.users.push(machine));
         let network = Rc::new(Network::new(io, &world, count, pace, prng.fork()));
         network.has_busy_sinks.set(setup.faults.0.cut && setup.seed % 6 == 4);
         let calendar = &runs[0].shared.calendar;

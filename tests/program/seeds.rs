@@ -65,4 +65,5 @@ runs! {
     a_replica_that_tidies_before_it_has_heard_of_the_link: "--regions --seed 100743",
     an_emptied_founder_that_is_asked_about_namespaces: "--regions --seed 100768",
     a_scan_that_meets_an_expired_deadline_without_a_value: "--regions --seed 100828",
+    an_archiver_beside_an_emptied_only_founder: "--regions --seed 3002725",
 }
