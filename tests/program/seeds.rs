@@ -66,4 +66,5 @@ runs! {
     an_emptied_founder_that_is_asked_about_namespaces: "--regions --seed 100768",
     a_scan_that_meets_an_expired_deadline_without_a_value: "--regions --seed 100828",
     an_archiver_beside_an_emptied_only_founder: "--regions --seed 3002725",
+    two_fences_in_one_millisecond: "--regions --seed 1886494820348723240",
 }

@@ -76,7 +76,9 @@ pub(super) fn look(network: &Rc<Network>, ledger: &RefCell<Ledger>, (name, way):
     // A leader has started again. A cell may have come just before the fence of its failed session.
     let is_over = |(of, _): &(usize, u32), session: &mut Undrained| (*of, session.core) == (way.0, core) && session.life != batch.life;
     for ((_, vnode), Undrained { fence, has_failed, .. }) in Vec::from_iter(seen.undrained.extract_if(.., is_over)) {
-        if has_failed {
+        // After a join, a fence may lie in the millisecond of the last one. No cell below that one can still be owed.
+        let before = seen.drained.range((vnode, Version::ZERO)..(vnode, fence)).next_back();
+        if has_failed && before.is_none_or(|(_, before)| hlc_ms(before.hlc()) < hlc_ms(fence.hlc())) {
             (0..OF_SESSION).for_each(|_| send((vnode, fence), hlc_ms(fence.hlc()) - 1, 2_000));
         }
     }
