@@ -89,6 +89,8 @@ pub(crate) struct Operator {
     promise: RefCell<Option<Promise>>,
     /// Until then, a `cancel` that was sent twice may still undo a later change.
     cancels_until: Cell<Mono>,
+    /// When `may_be_cancelled` was last called.
+    looked: Cell<Mono>,
     /// Why the order is not decided yet.
     pub waits_for: RefCell<String>,
     /// The newest topology that anybody showed.
@@ -112,6 +114,7 @@ impl Operator {
             mistake: Cell::new(Mistake::Never),
             promise: RefCell::default(),
             cancels_until: Cell::default(),
+            looked: Cell::default(),
             waits_for: RefCell::default(),
             known: RefCell::new(founding),
             made: Cell::new(1),
@@ -133,6 +136,15 @@ impl Operator {
     /// Until then a founder that is lost takes the founding with it, and there is nothing to be ordered.
     pub(crate) fn all_know_founding(&self) -> bool {
         self.unaware.borrow().is_empty()
+    }
+
+    /// Whether a `cancel` may still be under way. A leap of time delivers nothing, so it does not count.
+    fn may_be_cancelled(&self, now: Mono) -> bool {
+        let before = self.looked.replace(now);
+        if before < self.cancels_until.get() && now.since(before) > 2 * PATIENCE {
+            self.cancels_until.update(|until| until.plus(now.since(before)));
+        }
+        now < self.cancels_until.get()
     }
 
     /// Stops repeating the order that is not decided yet.
@@ -163,6 +175,7 @@ impl Operator {
 async fn work(io: Io, operator: Rc<Operator>) {
     while !operator.stop.get() {
         io.sleep(LOOK_EVERY).await;
+        operator.may_be_cancelled(io.now());
         let servers = operator.servers.borrow().clone();
         let Some(at) = io.random_u64().checked_rem(servers.len() as u64) else { continue };
         // It may fall in the middle, or be cut off from all others.
@@ -193,7 +206,7 @@ async fn visit(io: &Io, server: SocketAddr, operator: &Operator) -> Result<(), S
                     _ => None,
                 };
                 let is_cancelled = operator.order.borrow().as_ref().is_some_and(|order| order.kind == CANCEL);
-                let is_cancelled = is_cancelled || io.now() < operator.cancels_until.get();
+                let is_cancelled = is_cancelled || operator.may_be_cancelled(io.now());
                 operator.promise.replace(promise.filter(|it| !is_cancelled && said.starts_with(&format!("epoch {}:", it.epoch))));
                 end(operator, kind, true, said);
             }
