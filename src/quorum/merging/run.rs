@@ -64,7 +64,7 @@ impl Merging {
         let (work, mut turn, mut has_written) = (Work { key, open: &open, deadline }, Some(turn), false);
         loop {
             let admitted = if row.is_write { self.admit_write(work, levels.write, args.bytes()).await } else { Ok(()) };
-            let ran = admitted.and_then(|()| self.step(&table, work, (run, row.is_write), args));
+            let ran = admitted.and_then(|()| self.step(&table, work, (run, row.is_write), (args, levels.read)));
             let ran = ran.map_err(|failure| if has_written { Failure::unknown() } else { failure })?;
             has_written |= row.is_write && !ran.cells.is_empty();
             turn.take_if(|_| ran.is_over);
@@ -131,7 +131,13 @@ impl Merging {
     }
 
     /// Runs the command on the key as it is now, and stores its shares here.
-    fn step(&self, table: &NamespaceTable, work: Work<'_>, (run, is_write): (Run, bool), args: Args<'_>) -> Result<Ran, Failure> {
+    fn step(
+        &self,
+        table: &NamespaceTable,
+        work: Work<'_>,
+        (run, is_write): (Run, bool),
+        (args, read): (Args<'_>, Level),
+    ) -> Result<Ran, Failure> {
         let Work { key, open, .. } = work;
         self.check_tenure(key, open)?;
         let namespace = table.get(key.namespace).expect("the command was found by it");
@@ -156,8 +162,7 @@ impl Merging {
         let mut state = open.state.borrow_mut();
         let mut edit = Edit::new(&mut state, writer);
         let done = run(&mut edit, args, &mut Answer { out: &mut answer, is_resp3: true });
-        // In a linked namespace a read writes nothing back. That would outlive a delete in another region.
-        let may_store = is_write || !self.is_linked(key.namespace);
+        let may_store = is_write || may_write && self.may_write_back(key, read);
         let (found, cells) = (std::mem::take(&mut edit.found), if may_store { edit.cells() } else { Vec::new() });
         self.figures.note(self.io.now(), &namespace.name, key.key, &found, state.bytes());
         drop(state);
@@ -172,6 +177,13 @@ impl Merging {
             Err(failure) => return Err(failure),
         };
         Ok(Ran { answer, found, version: Version::put(version.hlc(), 0), reservation, cells, is_over })
+    }
+
+    /// Whether a read may store the value that it has merged. In a linked namespace that would outlive a delete in another region. This
+    /// replica may have missed the link, but then a majority has refused its read (S9).
+    fn may_write_back(&self, key: KeyRef<'_>, level: Level) -> bool {
+        let roster = self.cluster.as_ref().map(|cluster| cluster.roster(key.namespace, key.token));
+        !self.is_linked(key.namespace) && roster.is_none_or(|roster| 2 * roster.readers(level) > roster.owners().len())
     }
 
     fn planted(&self) -> Option<Planted> {
