@@ -55,6 +55,8 @@ pub(crate) mod run;
 #[cfg(test)]
 mod scan_tests;
 pub(crate) mod shape;
+#[cfg(test)]
+mod sink_tests;
 
 use super::scenario::small_engine;
 use super::seeds::{self, Outcome};

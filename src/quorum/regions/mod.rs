@@ -52,6 +52,8 @@ pub(crate) struct Sinks {
     sittings: RefCell<BTreeMap<Pair, Option<Mono>>>,
     /// For the cells that this replica is storing.
     room: Rc<Budget>,
+    /// For the values that it stores again with a renewed deadline. One of any size fits alone.
+    renewals: Rc<Budget>,
     /// Raised when a sink has confirmed cells, or is gone.
     confirmed: Signal,
     /// Tells this start of the core from earlier ones.
@@ -72,6 +74,7 @@ impl Sinks {
             barriers: RefCell::default(),
             sittings: RefCell::default(),
             room: Budget::new((memory_bytes / QUEUE_SHARE).max(ROOM_BYTES_MIN)),
+            renewals: Budget::new(ROOM_BYTES_MIN),
             confirmed: Signal::new(),
             life: seed,
             has_started: false.into(),

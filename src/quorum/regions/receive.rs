@@ -7,7 +7,7 @@ use crate::repair::antientropy::{parts, parts_of, write};
 use crate::serving::replicate::refusal_of;
 use crate::serving::shares::first;
 use ringkv_base::limits::REGIONS_VERSION;
-use ringkv_base::record::{NamespaceId, Record, Token, Version, core_of, join, token_of, vnode_of};
+use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, core_of, join, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{BEHIND_RETRY, Roster};
 use ringkv_cluster::forget::{Admit, Road, admits_cell};
@@ -20,6 +20,7 @@ use ringkv_regions::ties::SinkKind;
 use ringkv_regions::wire::Wire;
 use ringkv_regions::words::{Bundle, Delivery, Errand, Fate, News};
 use ringkv_runtime::errand;
+use ringkv_runtime::flow::budget::Reservation;
 use ringkv_runtime::flow::receipt::Receipt;
 use ringkv_runtime::ticket::Ticket;
 use ringkv_wire::command::{Level, Reply};
@@ -43,6 +44,14 @@ fn unpack(bundles: &[Bundle]) -> Option<Vec<Shipped<'_>>> {
         all.extend(cells_of(&cells.0).ok()?.into_iter().map(|cell| Shipped { cell, fence: *fence, is_offer: *is_offer }));
     }
     Some(all)
+}
+
+/// What a replica has at the place of a shipped cell.
+struct Held {
+    versions: Versions,
+    /// The value, if the cell renews its deadline. A merge under way may have found that value expired, so it is stored again.
+    renewed: Vec<FoundCell>,
+    _room: Option<Reservation>,
 }
 
 /// What the replicas have said of one cell.
@@ -163,15 +172,20 @@ impl Cluster {
         Ok(Vec::new())
     }
 
-    /// The versions at a place, and its value if `shipped` renews the deadline. A merge under way may have found that value expired, so it
-    /// is stored again.
-    async fn read_held(&self, place: &[u8], shipped: Option<Record<'_>>) -> Result<(Versions, Vec<FoundCell>), EngineError> {
-        let versions = self.engine.read_versions(place, Cause::Repair).await?;
-        let is_renewed = versions.cell.zip(shipped).is_some_and(|(held, shipped)| {
+    /// `None`: the disk has failed, or there is no room for the value now. The cell is then sent again.
+    async fn read_held(&self, place: &[u8], shipped: Option<Record<'_>>) -> Option<Held> {
+        let versions = self.engine.read_versions(place, Cause::Repair).await.ok()?;
+        let is_renewed = |(held, shipped): &(Record<'_>, Record<'_>)| {
             held.expiry.deadline_ms != 0 && shipped.version <= held.version && held.expiry.version < shipped.expiry.version
-        });
-        let found = if is_renewed { self.engine.cells_at(&[place.to_vec()], 0, self.now_ms()).await?.1 } else { Vec::new() };
-        Ok((versions, found))
+        };
+        let Some((held, _)) = versions.cell.zip(shipped).filter(is_renewed) else {
+            return Some(Held { versions, renewed: Vec::new(), _room: None });
+        };
+        // Only a large value tells its length before it is read.
+        let room = if let Body::Chunked { len } = held.body { Some(self.sinks.renewals.try_take(len as usize)?) } else { None };
+        let renewed = self.engine.cells_at(&[place.to_vec()], 0, self.now_ms()).await.ok()?.1;
+        let room = room.or_else(|| self.sinks.renewals.try_take(renewed.iter().map(|found| found.bytes.len()).sum()))?;
+        Some(Held { versions, renewed, _room: Some(room) })
     }
 
     /// As a replica. All that the answer calls held is durable.
@@ -181,19 +195,24 @@ impl Cluster {
             let key = self.key(namespace, cell.key);
             let place = key.place(cell.kind(), cell.element.unwrap_or_default());
             let is_here = self.owner(key.token) == self.core();
-            let held = if is_here { self.read_held(&place, (!is_offer).then_some(cell.record)).await.ok() } else { None };
+            let held = if is_here { self.read_held(&place, (!is_offer).then_some(cell.record)).await } else { None };
             read.push((key, held, place));
             if self.io.slice_is_over() {
                 self.io.yield_now().await;
             }
         }
+        // Beside a renewed value of the largest size, a log record has no room for other cells.
+        let is_huge = |held: &Held| held.renewed.iter().any(|found| found.bytes.len() > self.sinks.renewals.max());
+        if read.iter().any(|(_, held, _)| held.as_ref().is_some_and(is_huge)) {
+            read.iter_mut().for_each(|(_, held, _)| _ = held.take_if(|held| !is_huge(held)));
+        }
         // From here to the write is one turn, so no fence rises between them.
         self.check_sink(namespace, from).map_err(|_| Refusal::NotReplica)?;
         let (mut fates, mut admitted, mut owed, mut settled) = (Vec::new(), Vec::<(&[u8], Record<'_>)>::new(), Vec::new(), 0);
         for (shipped, (key, held, place)) in shipped.iter().zip(&read) {
-            let verdict = held.as_ref().filter(|_| self.may_read(Head { epoch, deadline_ms: 1 }, *key).is_ok()).and_then(|(held, _)| {
-                settled = settled.max(held.settled);
-                self.judge_shipped((namespace, self.engine.vnode_of(*key)), shipped, held.cell)
+            let verdict = held.as_ref().filter(|_| self.may_read(Head { epoch, deadline_ms: 1 }, *key).is_ok()).and_then(|held| {
+                settled = settled.max(held.versions.settled);
+                self.judge_shipped((namespace, self.engine.vnode_of(*key)), shipped, held.versions.cell)
             });
             fates.push(match verdict {
                 None => Fate::Failed,
@@ -205,7 +224,7 @@ impl Cluster {
                 Some(_) if shipped.is_offer => Fate::Wanted,
                 Some(verdict) => {
                     admitted.extend(parts_of(shipped.cell.record, verdict).map(|kept| (&place[..], kept)));
-                    let renewed = held.iter().flat_map(|(_, renewed)| renewed).map(FoundCell::cell).filter(|_| verdict.1 == Admit::Store);
+                    let renewed = held.iter().flat_map(|held| &held.renewed).map(FoundCell::cell).filter(|_| verdict.1 == Admit::Store);
                     let is_kept = |cell: &Record<'_>| !self.engine.may_forget(namespace, self.engine.vnode_of(*key), cell);
                     admitted.extend(renewed.filter(is_kept).map(|cell| (&place[..], cell)));
                     owed.push((*key, shipped.cell));
@@ -265,6 +284,9 @@ impl Cluster {
         drop(self.io.spawn(Class::Foreground, async move {
             match cluster.reach_regions(at.0, at.1, deadline).await {
                 true => cluster.answer(&ticket, &Reply::Done { version }),
+                false if cluster.topology().version() < REGIONS_VERSION => {
+                    cluster.unknown(&ticket, version, "a quorum has the write, but each_quorum works only when the upgrade is complete")
+                }
                 false => cluster.unknown(&ticket, version, "this region has the write, but another one has not confirmed it in time"),
             }
             cluster.admit.end();

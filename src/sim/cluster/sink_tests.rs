@@ -1,0 +1,107 @@
+//! What a replica does for the sake of other regions, shown in one cluster.
+
+use crate::checks::final_look::Quiet;
+use crate::clients::writers::{Sort, call, read};
+use crate::cluster::catch_up_tests::three_nodes;
+use crate::cluster::shape::Shape;
+use crate::cluster::{COMPARED, FaultSet, Run, Setup, VNODES, address};
+use crate::conflicts::create_namespace;
+use ringkv_base::record::{Body, Expiry, Record, Version};
+use ringkv_base::time::HLC_COUNTER_BITS;
+use ringkv_client::{Answer, Data};
+use ringkv_regions::cell::Cell;
+use ringkv_regions::ties::Change;
+use ringkv_regions::wire::{Bytes, Wire};
+use ringkv_regions::words::{Ask, Bundle, CELLS, Delivery, Description, Fate, PIECE_BYTES};
+use ringkv_wire::command::{Command, Level, LevelsAsked};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const LOADER: u64 = 7;
+
+/// Talks to one node at one level.
+fn at<T: 'static>(run: &mut Run, node: usize, level: Level, talk: impl AsyncFnOnce(&mut Quiet) -> T + 'static) -> T {
+    let node = address(run.nodes[node].machine);
+    let talked = run.converse("a client", move |io| async move {
+        let mut quiet = Quiet::open(io, node).await?;
+        quiet.set_levels(LevelsAsked::both(level));
+        Ok(talk(&mut quiet).await)
+    });
+    talked.unwrap()
+}
+
+/// A replica may have missed a link. Only a read that asks a majority would learn of that.
+#[test]
+#[ignore = "full tier"]
+fn only_a_read_at_a_majority_stores_a_merged_value() {
+    let (mut run, key) = (three_nodes(), (Sort::Merged, 0));
+    create_namespace(&mut run, "merge:union", 3).unwrap();
+    run.world.run_for(COMPARED);
+    let ways = [(0, 1), (1, 0), (0, 2), (2, 0)].map(|(from, to)| (run.nodes[from].machine, run.nodes[to].machine));
+    ways.iter().for_each(|(from, to)| run.world.cut(*from, *to));
+    for node in 0..2 {
+        at(&mut run, node, Level::One, async move |quiet| call(quiet, "set", key, &[&format!("[{node}]")]).await).unwrap();
+    }
+    ways.iter().for_each(|(from, to)| run.world.heal(*from, *to));
+    run.world.run_for(Duration::from_secs(3));
+    // Each merge takes a new dot, which shows in the context.
+    let merges_again = |run: &mut Run, level| {
+        let [first, second] = [(); 2].map(|()| at(run, 2, level, async move |quiet| read(quiet, key).await).unwrap());
+        assert_eq!([&first.1, &second.1], [&[0, 1]; 2]);
+        first.0 != second.0
+    };
+    assert!(merges_again(&mut run, Level::One));
+    assert!(merges_again(&mut run, Level::Exactly(1)));
+    assert!(!merges_again(&mut run, Level::Quorum));
+    assert!(!merges_again(&mut run, Level::One));
+}
+
+fn ask_cells<T: Wire>(run: &mut Run, ask: &Ask) -> T {
+    let bytes = ask.encode();
+    let answer = at(run, 0, Level::Quorum, async move |quiet| {
+        let words = Vec::from_iter([CELLS, b""].into_iter().chain(bytes.chunks(PIECE_BYTES)));
+        quiet.ask(0, Command::Catalog { words: words.into() }).await
+    });
+    let Ok(Ok(Answer::Called(called))) = answer else { panic!("cells are answered with {answer:?}") };
+    let Ok(Data::Array(pieces)) = called.data() else { panic!("the answer is no array") };
+    let bytes_of = |piece| if let Data::Bytes(bytes) = piece { bytes } else { panic!("a piece is {piece:?}") };
+    T::decode(&Vec::from_iter(pieces.into_iter().flat_map(bytes_of))).unwrap()
+}
+
+/// Delivers one record for each key, and returns the keys that a majority does not hold.
+fn deliver(run: &mut Run, keys: &[u8], record: Record<'_>) -> Vec<u8> {
+    let mut cells = Vec::new();
+    keys.iter().for_each(|key| Cell { key: &[*key], element: None, record }.put(&mut cells));
+    let bundles = vec![Bundle { cells: Bytes(cells), ..Bundle::default() }];
+    let delivery = Delivery { name: "newe".to_owned(), from: LOADER, to: 0, bundles, news: None };
+    let fates: Vec<Fate> = ask_cells(run, &Ask::Deliver { delivery });
+    run.world.run_for(Duration::from_millis(500));
+    keys.iter().zip(fates).filter(|(_, fate)| *fate != Fate::Held).map(|(key, _)| *key).collect()
+}
+
+/// A deadline takes a few bytes, but the replica reads its whole value and stores that again.
+#[test]
+#[ignore = "full tier"]
+fn renewed_deadlines_of_large_values_are_taken_a_few_at_a_time() {
+    // Only gossip raises the cluster's version.
+    let mut run = Run::of_shape(&Setup { faults: FaultSet::NONE, cores: Some(1), ..Setup::of(1, None) }, Shape::of(3));
+    run.found_with(3, VNODES);
+    run.late.is_over.store(true, Ordering::Relaxed);
+    run.memory_bytes = Some(256 << 20);
+    run.boot().unwrap();
+    run.await_version().unwrap();
+    create_namespace(&mut run, "newest", 3).unwrap();
+    let map: Description = ask_cells(&mut run, &Ask::Change { name: "newe".to_owned(), change: Change::Load { id: LOADER } });
+    run.world.run_for(COMPARED);
+    let written = Version::put(map.now_ms << HLC_COUNTER_BITS, 1);
+    let expiry = Expiry { version: written, deadline_ms: map.now_ms + 600_000 };
+    for (key, bytes) in (0..).zip([5_000_000, 1_500_000, 1_500_000, 1_500_000, 10]) {
+        assert_eq!(deliver(&mut run, &[key], Record { expiry, ..Record::value(written, &vec![b'v'; bytes]) }).len(), 0);
+    }
+    // The last key is new, so its deadline needs no room.
+    let (mut keys, expiry) = (vec![0, 1, 2, 3, 4, 5], Expiry { version: Version::put(written.hlc() + 1, 1), deadline_ms: 0 });
+    for left in [&[1, 2, 3, 4, 5][..], &[3], &[]] {
+        keys = deliver(&mut run, &keys, Record { version: Version::ZERO, body: Body::Silent, expiry });
+        assert_eq!(keys, left);
+    }
+}
