@@ -54,6 +54,7 @@ static WAL_SEGMENTS: Meaning = gauge("wal_segments", "Segments of the log.");
 static WAL_LIVE_BYTES: Meaning = gauge("wal_live_bytes", "Bytes of the log that no table holds yet.");
 static DISK_FULL: Meaning = peak("disk_full", "1 while writes are refused for want of room.");
 static DISK_KEPT_FREE: Meaning = gauge("disk_kept_free_bytes", "Free bytes of a full disk that flushes and merges need.");
+static SPOOLED: Meaning = gauge("spooled_bytes", "Bytes of large transactions that wait for their EXEC on the disk.");
 
 impl Engine {
     /// Adds this engine's figures.
@@ -107,6 +108,7 @@ impl Engine {
             (&WAL_LIVE_BYTES, wal.live_bytes),
             (&DISK_FULL, u64::from(stats.disk_full)),
             (&DISK_KEPT_FREE, stats.kept_free_bytes),
+            (&SPOOLED, self.core.room.spooled_bytes.get()),
         ];
         for (meaning, value) in counts {
             report.count(meaning, &[], value);

@@ -403,7 +403,11 @@ impl Io {
     pub async fn remove(&self, path: &Path) -> io::Result<()> {
         self.remove_in_steps(path, driver::files::TRUNCATE_STEP_BYTES).await
     }
-    /// The same with steps of this size. A crash may leave a shortened file.
+    /// The same, but nobody waits for it or learns of an error.
+    pub fn remove_later(&self, path: &Path) {
+        self.inner.forget(Op::Unlink { path: path.into(), step_bytes: driver::files::TRUNCATE_STEP_BYTES });
+    }
+    /// Like `remove`, with steps of this size. A crash may leave a shortened file.
     pub async fn remove_in_steps(&self, path: &Path, step_bytes: u64) -> io::Result<()> {
         assert!(step_bytes > 0);
         self.unit_at(path, Op::Unlink { path: path.into(), step_bytes }).await

@@ -34,6 +34,7 @@ mod round_size;
 mod scatter;
 pub(crate) mod scripting;
 mod sentinel;
+pub(crate) mod spooling;
 mod stream;
 mod users;
 mod woken;

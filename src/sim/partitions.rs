@@ -56,6 +56,8 @@ mod sick_tests;
 #[cfg(test)]
 mod silent_tests;
 #[cfg(test)]
+mod spool_tests;
+#[cfg(test)]
 mod status_tests;
 #[cfg(test)]
 mod stream_tests;

@@ -35,7 +35,7 @@ pub enum Size {
     Loaded,
     /// The work of a slice.
     Slice,
-    /// A commit that is one log record.
+    /// A commit that is one log record, and a transaction that is not spooled.
     Commit,
     /// Replies that go into a deduplication record, or into one message.
     Reply,
@@ -69,10 +69,11 @@ pub enum Path {
     BulkCommit,
     Parcels,
     LongReply,
+    Spooled,
 }
 
 /// The name of each `Path`.
-pub const PATHS: [&str; Path::LongReply as usize + 1] = [
+pub const PATHS: [&str; Path::Spooled as usize + 1] = [
     "cache missed",
     "caches dropped",
     "kept parts dropped",
@@ -95,6 +96,7 @@ pub const PATHS: [&str; Path::LongReply as usize + 1] = [
     "commit past the memtable",
     "commit in parcels",
     "long reply kept by its sender",
+    "transaction spooled",
 ];
 
 /// A forced path is taken once in so many chances, or up to 16 times more seldom.

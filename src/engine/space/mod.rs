@@ -3,4 +3,5 @@
 pub(crate) mod log_size;
 pub(crate) mod room;
 pub(crate) mod size_sample;
+pub mod spool;
 pub mod usage;

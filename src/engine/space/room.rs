@@ -71,6 +71,8 @@ pub(crate) struct Room {
     pub removal_bytes: Cell<usize>,
     /// Since when removals wait for such a merge.
     removals_wait: Cell<Option<Mono>>,
+    /// The files of all `Spool`s.
+    pub spooled_bytes: Cell<u64>,
 }
 
 fn reserve_for(memtable_bytes: usize) -> u64 {
@@ -91,6 +93,7 @@ impl Room {
             merged_changes: Cell::default(),
             removal_bytes: Cell::default(),
             removals_wait: Cell::default(),
+            spooled_bytes: Cell::default(),
         }
     }
 

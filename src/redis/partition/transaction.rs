@@ -7,6 +7,7 @@ use crate::jobs::Job;
 use crate::jobs::lanes::Watching;
 use crate::session::messages::yield_within;
 use crate::session::responder::{Carried, Responder};
+use crate::session::spooling::Spooled;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
@@ -76,6 +77,8 @@ impl Watched {
 pub(crate) struct Transaction {
     /// Set from MULTI until EXEC or DISCARD.
     pub queue: Option<Queued>,
+    /// The first commands of the queue, if those are on the disk.
+    pub spooled: Option<Box<Spooled>>,
     /// At a leader: the queued commands, if they stay in their job.
     pub of_job: Option<Portion>,
     pub watched: Vec<Watched>,
@@ -134,13 +137,12 @@ impl Transaction {
         }
         let queue = self.queue.as_mut().expect("the caller has seen that a transaction is open");
         // The client's node has checked the size of a job.
-        if client.job.is_none() && queue.used_bytes > QUEUED_BYTES_MAX.min(redis.common.admit.limits.queued_bytes) {
+        if client.job.is_none() && queue.spooled_bytes + queue.used_bytes > QUEUED_BYTES_MAX.min(redis.common.admit.limits.queued_bytes) {
             return Err("ERR the transaction is too large: it takes more than half of a core's memory, or 1/16 with --strict-memory");
         }
         queue.used_bytes += queued_bytes(args);
         queue.checked.get_or_insert(redis.common.users.generation());
-        let is_spread = || redis.databases.get(client.about.borrow().database).is_some_and(|database| database.is_spread());
-        queue.add(row, args, client.about.borrow().user, is_spread);
+        queue.add(redis, client, row, args);
         client.queued.set(Some(queue.len()));
         client.tally.queue_bytes.set(queue.bytes());
         Ok(())
@@ -155,12 +157,13 @@ impl Transaction {
     /// Frees the queued commands. The transaction stays open, and the caller makes it void.
     pub(crate) fn drop_commands(&mut self, client: &Client) {
         self.begin(client);
+        self.spooled = None;
         client.tally.queue_bytes.set(0);
     }
 
     /// Drops the queued commands and the watched keys.
     pub(crate) fn forget(&mut self, client: &Client) {
-        self.queue = None;
+        (self.queue, self.spooled) = (None, None);
         self.unwatch(client);
         client.tally.queue_bytes.set(0);
         client.queued.set(None);
@@ -239,7 +242,10 @@ fn cannot_join(row: &CommandSpec) -> Option<&'static str> {
 pub(crate) struct Queued {
     pub program: Program,
     /// The memory that the program has touched.
-    used_bytes: usize,
+    pub used_bytes: usize,
+    /// The commands before those of the program, and the memory that they would take.
+    pub spooled_len: usize,
+    pub spooled_bytes: usize,
     /// Some command may write.
     pub is_write: bool,
     /// Some command may add data.
@@ -258,7 +264,14 @@ pub(crate) struct Queued {
 
 impl Queued {
     pub(crate) fn len(&self) -> usize {
-        self.program.len()
+        self.spooled_len + self.program.len()
+    }
+
+    /// Takes the program out. Its commands count as spooled.
+    pub(crate) fn take_commands(&mut self) -> Program {
+        (self.spooled_len, self.spooled_bytes) = (self.len(), self.spooled_bytes + std::mem::take(&mut self.used_bytes));
+        self.own = Vec::new();
+        std::mem::take(&mut self.program)
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -271,14 +284,23 @@ impl Queued {
         self.may_write |= row.is_write || row.has_flag(Flag::MayWrite);
     }
 
-    fn add(&mut self, row: &'static CommandSpec, args: Args<'_>, user: ringkv_acl::UserId, is_spread: impl Fn() -> bool) {
+    fn add(&mut self, redis: &Redis, client: &Client, row: &'static CommandSpec, args: Args<'_>) {
         self.add_flags(row);
-        let work = match row.how {
-            How::Eval => Work::Script(user),
+        match row.how {
             // The non-blocking form has no timeout in front of its keys.
             How::Wait(run, place) if place > 0 => {
-                return self.program.push(Work::Pure(run), args.iter().enumerate().filter(|(at, _)| *at != place).map(|(_, word)| word));
+                self.program.push(Work::Pure(run), args.iter().enumerate().filter(|(at, _)| *at != place).map(|(_, word)| word));
             }
+            _ => self.add_again(redis, client, row, args),
+        }
+    }
+
+    /// Adds a command in the form that a program has it in.
+    #[inline]
+    pub(crate) fn add_again(&mut self, redis: &Redis, client: &Client, row: &'static CommandSpec, args: Args<'_>) {
+        let is_spread = || redis.databases.get(client.about.borrow().database).is_some_and(|database| database.is_spread());
+        let work = match row.how {
+            How::Eval => Work::Script(client.about.borrow().user),
             How::Between(_) if target_of(args) != Ok(None) => self.add_own(row, target_of(args).ok().flatten()),
             How::Run(run) | How::WaitIf(run) | How::Between(run) | How::Wait(run, _) => Work::Pure(run),
             // So the transaction can run in the partition of its keys.

@@ -189,6 +189,9 @@ async fn serve(redis: Rc<Redis>, _counted: Counted, socket: Socket, (about, sess
             stop_listening(&redis, &client);
             if end == End::Refused {
                 super::listen_on(&redis.common.io, &socket).await;
+            } else if matches!(end, End::Moves(_)) {
+                // A spool stays with its core. After an error, EXEC answers that the transaction was discarded.
+                _ = Box::pin(session.dispatcher.load_transaction()).await;
             }
             (end, session.pack(&client))
         }

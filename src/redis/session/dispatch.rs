@@ -281,7 +281,9 @@ impl Dispatcher {
                     self.enqueue(row, args);
                 }
                 return;
-            } else if matches!(row.how, How::Own(Server::Exec)) && !self.keeps_rights() {
+            } else if matches!(row.how, How::Own(Server::Exec))
+                && (self.transaction.spooled.is_some() && !Box::pin(self.load_for_exec()).await || !self.keeps_rights())
+            {
                 return;
             }
         }

@@ -28,7 +28,8 @@ impl Session {
     }
 
     /// Waits until more of them may arrive.
-    pub(super) async fn reserve_input(&self, reader: &RequestReader) {
+    pub(super) async fn reserve_input(&mut self, reader: &RequestReader) {
+        self.dispatcher.spool_transaction().await;
         let queued = self.dispatcher.transaction.used_bytes();
         self.client.conn.reserve_input(queued + reader.rest().len(), queued + reader.unfinished()).await;
     }

@@ -10,6 +10,7 @@ use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
 use ringkv_client::{Answer, ClientError, Data};
 use ringkv_cluster::topology::Topology;
+use ringkv_engine::EngineConfig;
 use ringkv_io::sim::{Faults, MachineId, World};
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{Class, Io, SocketAddr, Task};
@@ -100,15 +101,21 @@ impl Directed {
     }
 
     fn found<B: Copy + 'static>(seed: u64, founders: usize, cores: u16, planted: Option<B>) -> Run {
-        let mut run = Run::of_shape(&Setup { cores: Some(cores), faults: NO_FAULTS, ..Setup::of(seed, None) }, Shape::of(5));
-        run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
-        run.air = None;
+        let run = Directed::plan(seed, founders, cores);
         run.world.plant(planted);
         Directed::start(run)
     }
 
+    fn plan(seed: u64, founders: usize, cores: u16) -> Run {
+        let mut run = Run::of_shape(&Setup { cores: Some(cores), faults: NO_FAULTS, ..Setup::of(seed, None) }, Shape::of(5));
+        run.founding = Topology::found(CLUSTER, VNODES, run.specs[..founders].to_vec()).unwrap();
+        run.air = None;
+        run
+    }
+
     fn start(mut run: Run) -> Run {
         run.add_groups(1);
+        run.databases = run.memory_bytes.map(|bytes| EngineConfig::new(0, bytes, 1)).or(run.databases.take());
         run.carry_gossip();
         run.late.is_over.store(true, Ordering::Relaxed);
         (0..run.founding.nodes().len()).for_each(|node| run.start(node));
@@ -125,6 +132,13 @@ impl Directed {
     /// Three nodes of one core, with database 0 spread.
     pub(super) fn spread() -> Directed {
         Directed::new(3, 1).with_spread_database()
+    }
+
+    /// The same with the memory of small real nodes.
+    pub(super) fn roomy() -> Directed {
+        let mut run = Directed::plan(1, 3, 1);
+        run.memory_bytes = Some(64 << 20);
+        Directed::with_namespace(Directed::start(run)).with_spread_database()
     }
 
     pub(super) fn with_spread_database(self) -> Directed {
