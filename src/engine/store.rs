@@ -634,7 +634,7 @@ impl Engine {
         }
     }
 
-    /// A batch of at most this many bytes is never `TooLarge`.
+    /// A batch of at most this many bytes is never `TooLarge` for the engine's own log. A journal may take a little less.
     pub fn record_bytes_max(&self) -> usize {
         super::format::wal::RECORD_BYTES_MAX.min(self.core.config.wal_segment_bytes / 32 * 31 - 3 * ringkv_base::limits::BLOCK_BYTES)
     }

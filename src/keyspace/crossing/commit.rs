@@ -86,7 +86,14 @@ impl Transaction {
         if bytes > if is_large { shared.crossing_bytes_max() } else { engine.record_bytes_max() } {
             return Err(Stop::TooLarge);
         }
-        // A delivery cannot be refused, so a full host refuses now.
+        // A delivery cannot be refused, so what a host would refuse is refused now. A Raft entry takes less than a record.
+        let far_bytes = shares.iter().filter(|share| !crossing.databases.is_here(share.part.partition)).map(Share::record_bytes);
+        if !is_large
+            && bytes > shared.commit_bytes_max()
+            && matches!(crossing.common.log_admits(far_bytes.sum()), Err(EngineError::TooLarge))
+        {
+            return Err(Stop::TooLarge);
+        }
         let is_disk_full = self.visited.iter().any(|visited| visited.is_disk_full);
         let admission = Share::admission(&shares, only_removes);
         if is_disk_full && admission == Admission::Data {

@@ -109,3 +109,23 @@ fn a_node_that_does_not_confirm_long_replies_holds_up_one_commit() {
     cluster.pass(2);
     assert!(workers.iter().all(|worker| worker.take_result().flatten().is_some_and(|replies| replies[0][1].len() == LONG_BYTES)));
 }
+
+/// A zero in a key takes two bytes at its host, and one in the outbox. A Raft entry is a little smaller than a record of the engine.
+#[test]
+#[ignore = "full tier"]
+fn a_commit_that_its_host_could_not_log_is_refused_and_stops_nobody() {
+    let cluster = Directed::new(3, 1);
+    let key_of = |host: usize, at: usize| format!("{{k{host}}}{at}{}", "\0".repeat(10_000));
+    let mut refused = 0;
+    for (host, count) in (1..4).flat_map(|host| (20..26).map(move |count| (host, count))) {
+        let keys = Vec::from_iter((0..count).map(|at| key_of(host, at)));
+        // The first keys choose the coordinator.
+        let pairs = ["k0"; 64].into_iter().chain(keys.iter().map(String::as_str)).flat_map(|key| [key, "v"]);
+        let stored = cluster.call(0, None, &Vec::from_iter(["mset"].into_iter().chain(pairs)));
+        assert!(stored.as_ref().err().is_none_or(|why| why.starts_with("TooLarge")), "{count} keys: {stored:?}");
+        refused += usize::from(stored.is_err());
+        cluster.pass(1);
+        assert!(cluster.call(0, None, &["set", &keys[0], "w"]).is_ok(), "{count} keys");
+    }
+    assert!((1..18).contains(&refused), "{refused}");
+}
