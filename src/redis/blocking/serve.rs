@@ -160,7 +160,7 @@ pub(crate) fn serve_waiters(redis: &Rc<Redis>, database: &Rc<DatabasePart>, writ
     if lines.is_empty() {
         return;
     }
-    for write in writes.rows().iter().filter(|write| write.space == Space::Keys) {
+    for write in writes.rows().iter().filter(|write| write.space == Space::Keys && lines.may_have_line_at(&write.key)) {
         lines.changed(&write.key, matches!(write.new, New::Collection(..) | New::Parts));
     }
     serve_ready(redis, database);

@@ -174,12 +174,19 @@ pub(crate) struct Waiters {
 #[derive(Default)]
 pub(crate) struct Lines {
     keys: RefCell<BTreeMap<Vec<u8>, AtKey>>,
+    /// The `bit_of` each key since `keys` was last empty. Every write looks for its key, and most need no more than this.
+    bits: Cell<u64>,
     /// Keys that may have something for those who wait.
     ready: RefCell<VecDeque<Vec<u8>>>,
     /// Somebody is being served. What that writes is looked at afterwards.
     pub is_serving: Cell<bool>,
     /// Counts changes of keys at which somebody waits.
     pub changes: Cell<u64>,
+}
+
+#[inline]
+fn bit_of(key: &[u8]) -> u64 {
+    1 << ((key.len() + 8 * usize::from(key.first().copied().unwrap_or(0))) % 64)
 }
 
 /// Those who wait at a key.
@@ -237,8 +244,10 @@ impl Waiters {
         waiter.is_in_line.set(true);
         waiter.client.is_waiting.set(true);
         self.count.set(self.count.get() + 1);
-        let mut keys = self.of(index).keys.borrow_mut();
+        let Lines { keys, bits, .. } = self.of(index);
+        let mut keys = keys.borrow_mut();
         for (key, wish) in &waiter.wishes {
+            bits.set(bit_of(key) | if keys.is_empty() { 0 } else { bits.get() });
             keys.entry(key.clone()).or_default().lines.entry(wish.clone()).or_default().insert(turn, waiter.clone());
         }
     }
@@ -307,8 +316,14 @@ impl Lines {
         waiter.wishes.iter().any(|(key, wish)| self.next(key, wish, &mut 0).is_some_and(|first| first.turn == waiter.turn))
     }
 
+    #[inline]
+    pub(crate) fn may_have_line_at(&self, key: &[u8]) -> bool {
+        self.bits.get() & bit_of(key) != 0
+    }
+
+    #[inline]
     pub(crate) fn has_line_at(&self, key: &[u8]) -> bool {
-        self.keys.borrow().contains_key(key)
+        self.may_have_line_at(key) && self.keys.borrow().contains_key(key)
     }
 
     /// Somebody waits there for what comes to a group.
