@@ -67,5 +67,6 @@ runs! {
     a_scan_that_meets_an_expired_deadline_without_a_value: "--regions --seed 100828",
     an_archiver_beside_an_emptied_only_founder: "--regions --seed 3002725",
     two_fences_in_one_millisecond: "--regions --seed 1886494820348723240",
+    a_relayed_cell_below_the_floor_that_the_archive_lacks_at_a_crash: "--regions --seed 1886511783153238741",
     a_second_cancel_that_arrives_after_a_leap_of_time: "--regions --seed 1886495039744377582",
 }

@@ -94,6 +94,17 @@ impl Cluster {
         self.io.within(DRAIN_WAIT, sinks.confirmed.until(has_passed)).await.is_some() && self.fits_ties(pair, session.up_to)
     }
 
+    /// Waits until archives and consumers have what this replica holds after the comparison. False: the session is void.
+    ///
+    /// Other regions may have brought cells below the fence after this one was drained. After a crash, no scan would find those below
+    /// the floor (S5).
+    pub(crate) async fn await_taps(&self, pair: Pair, fence: Version) -> bool {
+        let (sinks, barrier) = (&self.sinks, self.sinks.backlog.borrow().barrier());
+        let has_passed =
+            || [SinkKind::Archive, SinkKind::Consumer].iter().all(|kind| sinks.backlog.borrow().has_passed(pair, barrier, Some(*kind)));
+        stamp_of(fence) == 0 || self.io.within(self.patience(), sinks.confirmed.until(has_passed)).await.is_some()
+    }
+
     /// Tells the other regions that a session has begun, or is drained.
     pub(crate) fn say_fence(&self, pair: Pair, fence: Version, is_drained: bool) {
         if self.sinks.ties(pair.0).is_some() {

@@ -206,7 +206,7 @@ impl<'a> Sitting<'a> {
                 continue;
             }
             if is_floor(&out[0]) && !std::mem::replace(&mut has_dwelt, true) {
-                if compares_early && !cluster.await_drained_regions(pair, fence).await {
+                if compares_early && !cluster.await_drained_regions(pair, fence).await || !cluster.await_taps(pair, fence).await {
                     return false;
                 }
                 io.sleep(cluster.forget.times.dwell).await;
