@@ -1,7 +1,7 @@
 //! The nodes that the last crossing command on a key has used, such as the ends of a queue. Pure.
 //!
 //! The next command asks for them together with the key, which saves a round trip for each level of the tree. They are only a guess:
-//! `Fetched::add` takes a node only if a locked parent names it.
+//! `Fetched::add` takes a node only if a locked parent names it. `hints` cannot replace this, because a script does not say what it reads.
 
 /// So many keys are remembered, and so many nodes of each.
 const KEYS: usize = 256;

@@ -2,7 +2,7 @@
 //! Collections of a database also need their change rows (`row_index`).
 //!
 //! The command runs within one turn, so it sees one moment. If it needs the disk it starts again, and uses a loaded cell only while that is
-//! known to be the newest.
+//! known to be the newest. `frozen` could run it too, but a snapshot costs several times as much as a small read.
 
 use crate::readers::row_index::RowIndex;
 use ringkv_base::limits::VALUE_BYTES_MAX;

@@ -2,6 +2,8 @@
 //!
 //! Strings go as SET and small collections as RESTORE, in a pipeline: the node stores one batch while the next is read. A large value
 //! goes in pieces, through the temporary key.
+//!
+//! An import may use only the Redis port, and `restore` needs the native one for namespaces. So each has its loader, and both share `Cut`.
 
 use super::deadlines::Deadlines;
 use super::input::Fault;
