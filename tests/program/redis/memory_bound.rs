@@ -75,6 +75,26 @@ fn the_cores_of_a_node_overdraw_one_at_a_time() {
     assert_eq!((second.answer(), other.ask("dbsize")), (":1".to_owned(), ":301".to_owned()));
 }
 
+#[test]
+#[ignore = "full tier"]
+fn a_spooled_transaction_follows_its_database_to_another_core() {
+    let Some(cores) = two_cores() else { return };
+    let node = Node::fresh(&["--cores", &cores, "--memory", "256MiB"]);
+    let (mut client, value) = (Typed::connect(node.redis), "0123456789".repeat(100_000));
+    assert_eq!(client.ask("multi"), "+OK");
+    for key in 0..20 {
+        if key == 10 {
+            assert!(becomes(PATIENCE, || node.metric("ringkv_spooled_bytes") > 0.0));
+            Typed::connect(node.redis).dialogue("swapdb 0 1 -> +OK");
+        }
+        client.send_words(&["set", &key.to_string(), &value]);
+        assert_eq!(client.answer(), "+QUEUED");
+    }
+    assert_eq!(client.ask("exec").matches("+OK").count(), 20);
+    assert!((0..20).all(|key| client.ask(&format!("get {key}")) == value));
+    assert!(becomes(PATIENCE, || node.metric("ringkv_spooled_bytes") == 0.0));
+}
+
 /// A control group with a limit on its memory. Dropping it removes the group, once it is empty.
 struct Group(PathBuf);
 
