@@ -3,7 +3,7 @@
 //! Each commit logs some KiB of replies, because that costs less than a round trip. Beyond that a note is *shortened*: its replies go to
 //! the sender, as in `kept`. Its turn is not proposed until the sender has confirmed them; earlier turns are. If the sender is late or
 //! gone, the whole note replaces the short one within the same entry. So no job is in doubt, and a sick node delays others only briefly.
-//! The one rule of `kept` would put such a job in doubt; logging all replies would write several times the bytes.
+//! With `kept` alone, a late sender could leave its job in doubt. Logging all replies would write several times the bytes.
 
 use super::notes::WholeNote;
 use super::offers::Offer;
