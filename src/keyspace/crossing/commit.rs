@@ -83,15 +83,9 @@ impl Transaction {
         let (shared, bytes) = (&crossing.databases.shared, shares.iter().map(Share::record_bytes).sum::<usize>());
         let may_be_large = |share: &Share| share.map.is_none() && shared.has_large_values(share.part.volume);
         let is_large = bytes > shared.commit_bytes_max() && shares.iter().all(may_be_large);
-        if bytes > if is_large { shared.crossing_bytes_max() } else { engine.record_bytes_max() } {
-            return Err(Stop::TooLarge);
-        }
-        // A delivery cannot be refused, so what a host would refuse is refused now. A Raft entry takes less than a record.
-        let far_bytes = shares.iter().filter(|share| !crossing.databases.is_here(share.part.partition)).map(Share::record_bytes);
-        if !is_large
-            && bytes > shared.commit_bytes_max()
-            && matches!(crossing.common.log_admits(far_bytes.sum()), Err(EngineError::TooLarge))
-        {
+        // A delivery cannot be refused, so what a host would refuse is refused now.
+        let fits = if is_large { bytes <= shared.crossing_bytes_max() } else { crossing.fits_records(&shares, bytes) };
+        if !fits {
             return Err(Stop::TooLarge);
         }
         let is_disk_full = self.visited.iter().any(|visited| visited.is_disk_full);
@@ -165,6 +159,13 @@ fn row_of(owner: Owner, by: u64, shares: &[Share]) -> Delivery {
 }
 
 impl Crossing {
+    /// Whether this log and those of the hosts take shares of so many bytes whole. A Raft entry takes less than a record of the engine.
+    fn fits_records(&self, shares: &[Share], bytes: usize) -> bool {
+        let far_bytes = shares.iter().filter(|share| !self.databases.is_here(share.part.partition)).map(Share::record_bytes);
+        let is_refused = || matches!(self.common.log_admits(far_bytes.sum()), Err(EngineError::TooLarge));
+        bytes <= self.databases.shared.commit_bytes_max() || bytes <= self.common.engine.record_bytes_max() && !is_refused()
+    }
+
     /// From now on older programs refuse the folder.
     pub(super) async fn allow_partitions(&self) -> Result<(), EngineError> {
         while !self.common.engine.has_partitions() {

@@ -7,13 +7,13 @@ use crate::jobs::Job;
 use crate::jobs::lanes::Watching;
 use crate::session::messages::yield_within;
 use crate::session::responder::{Carried, Responder};
-use crate::session::spooling::Spooled;
 use ringkv_base::time::WallMs;
 use ringkv_command::db::Space;
 use ringkv_command::expiry::pexpiretime;
 use ringkv_command::server::publish;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
 use ringkv_command::words::row_of;
+use ringkv_engine::spool::Spool;
 use ringkv_io::Class;
 use ringkv_keyspace::crossing::commands::{number_of, target_of};
 use ringkv_keyspace::crossing::flags::Watch;
@@ -235,6 +235,15 @@ fn cannot_join(row: &CommandSpec) -> Option<&'static str> {
         How::Own(Server::Swapdb) => Some("ERR SWAPDB is not supported inside a transaction"),
         _ => None,
     }
+}
+
+/// The first commands of a transaction, as RESP requests. `Queued` counts them.
+pub(crate) struct Spooled {
+    pub spool: Spool,
+    pub words: usize,
+    pub word_bytes: usize,
+    /// What the transaction had in memory when the disk last refused it.
+    pub refused_bytes: usize,
 }
 
 /// The commands that a transaction has queued so far.

@@ -4,7 +4,7 @@
 //! not give them back, that EXEC fails.
 
 use super::dispatch::Dispatcher;
-use crate::partition::transaction::{ABORTED, Queued, free_program};
+use crate::partition::transaction::{ABORTED, Queued, Spooled, free_program};
 use ringkv_base::limits::UNFINISHED_BYTES_FREE;
 use ringkv_command::stress::{self, Path, Size};
 use ringkv_command::words::row_of;
@@ -18,15 +18,6 @@ use std::rc::Rc;
 
 /// A transaction keeps at most 1 / this of the memory for requests.
 const MEMORY_PART: usize = 3;
-
-/// The first commands of a transaction, as RESP requests. `Queued` counts them.
-pub(crate) struct Spooled {
-    spool: Spool,
-    words: usize,
-    word_bytes: usize,
-    /// What the transaction had in memory when the disk last refused it.
-    refused_bytes: usize,
-}
 
 /// Large words go to the spool without a further copy.
 async fn write(spool: &mut Spool, program: &Program) -> Result<(), EngineError> {
