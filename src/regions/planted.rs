@@ -20,11 +20,12 @@ pub enum Planted {
     ScanCountsAsHistory,
     EachQuorumDoesNotWait,
     LaterBatchConfirms,
+    FloorBeforeArchives,
 }
 
 impl Planted {
     /// Each with its name in docs/internals/regions.md.
-    pub const NAMED: [(Planted, &str); 18] = [
+    pub const NAMED: [(Planted, &str); 19] = [
         (Planted::VersionWithoutRegion, "version_without_region"),
         (Planted::ClockNotRaised, "clock_not_raised"),
         (Planted::OnlyFirstReplicaOwes, "only_first_replica_owes"),
@@ -43,10 +44,11 @@ impl Planted {
         (Planted::ScanCountsAsHistory, "scan_counts_as_history"),
         (Planted::EachQuorumDoesNotWait, "each_quorum_does_not_wait"),
         (Planted::LaterBatchConfirms, "later_batch_confirms"),
+        (Planted::FloorBeforeArchives, "floor_before_archives"),
     ];
 
-    pub const ALL: [Planted; 18] = {
-        let (mut all, mut at) = ([Planted::NoRelay; 18], 0);
+    pub const ALL: [Planted; 19] = {
+        let (mut all, mut at) = ([Planted::NoRelay; 19], 0);
         while at < all.len() {
             all[at] = Planted::NAMED[at].0;
             at += 1;

@@ -32,6 +32,7 @@ runs! {
     planted_overflow_from_now: "--regions --planted overflow_from_now",
     planted_floor_without_regions: "--regions --planted floor_without_regions",
     planted_each_quorum_does_not_wait: "--regions --planted each_quorum_does_not_wait",
+    planted_floor_before_archives: "--regions --planted floor_before_archives --first 1886511783153238741",
     large_pops_of_many_rounds: "--crowds --seed 1886230143769247823",
     followers_whose_logs_wait_for_a_flush: "--crowds --seed 1886303656047804536",
     long_strings_that_wait_for_their_pieces: "--crowds --seed 1886292121765281988",

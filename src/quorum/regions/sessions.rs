@@ -102,7 +102,8 @@ impl Cluster {
         let (sinks, barrier) = (&self.sinks, self.sinks.backlog.borrow().barrier());
         let has_passed =
             || [SinkKind::Archive, SinkKind::Consumer].iter().all(|kind| sinks.backlog.borrow().has_passed(pair, barrier, Some(*kind)));
-        stamp_of(fence) == 0 || self.io.within(self.patience(), sinks.confirmed.until(has_passed)).await.is_some()
+        let is_hasty = sinks.planted == Some(Planted::FloorBeforeArchives);
+        stamp_of(fence) == 0 || is_hasty || self.io.within(self.patience(), sinks.confirmed.until(has_passed)).await.is_some()
     }
 
     /// Tells the other regions that a session has begun, or is drained.
