@@ -6,7 +6,6 @@ use crate::cluster::Cluster;
 use crate::repair::antientropy::{parts, parts_of, write};
 use crate::serving::replicate::refusal_of;
 use crate::serving::shares::first;
-use ringkv_base::limits::REGIONS_VERSION;
 use ringkv_base::record::{Body, NamespaceId, Record, Token, Version, core_of, join, token_of, vnode_of};
 use ringkv_base::time::Mono;
 use ringkv_cluster::coordinator::{BEHIND_RETRY, Roster};
@@ -284,9 +283,6 @@ impl Cluster {
         drop(self.io.spawn(Class::Foreground, async move {
             match cluster.reach_regions(at.0, at.1, deadline).await {
                 true => cluster.answer(&ticket, &Reply::Done { version }),
-                false if cluster.topology().version() < REGIONS_VERSION => {
-                    cluster.unknown(&ticket, version, "a quorum has the write, but each_quorum works only when the upgrade is complete")
-                }
                 false => cluster.unknown(&ticket, version, "this region has the write, but another one has not confirmed it in time"),
             }
             cluster.admit.end();
@@ -303,9 +299,7 @@ impl Cluster {
             let (stamp, roster) = (self.sinks.stamp(namespace), self.roster(namespace, token));
             let question = Errand::AwaitRegions { namespace, vnode, stamp };
             let ask = async |node: &u64| self.ask_about_cells((*node, self.core_at(*node, token)?), &question, deadline).await;
-            // Older nodes do not know the question.
-            let may_ask = self.borrow_topology().version() >= REGIONS_VERSION;
-            if may_ask && first(roster.owners().len() / 2 + 1, roster.owners().iter().map(ask)).await.is_some() {
+            if first(roster.owners().len() / 2 + 1, roster.owners().iter().map(ask)).await.is_some() {
                 return true;
             }
             self.io.sleep(BEHIND_RETRY).await;

@@ -1,9 +1,9 @@
 //! Changes of the table of namespaces, and the `catalog` command, which is about conflict policies and merge functions. Core 0 does both.
 
-use super::cells;
 use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
+use super::{cells, each_quorum};
 use ringkv_base::drill;
 use ringkv_base::limits::{ALL_TYPES_VERSION, LATER_NAMESPACE_FIRST, REMEDIES_VERSION, RF_DEFAULT};
 use ringkv_base::time::Mono;
@@ -51,6 +51,9 @@ pub(super) async fn change_catalog(shard: &Rc<Shard>, deadline: Mono, change: Ta
         }
         if after.has_strict() && !before.has_strict() {
             probe_partitions(shard, deadline).await?;
+        }
+        if after.rows().iter().any(|row| each_quorum::is_named(row.levels)) {
+            each_quorum::await_upgrade(shard, deadline).await?;
         }
         if after.last_id() >= LATER_NAMESPACE_FIRST && cluster.topology().version() < REMEDIES_VERSION {
             return Err("no more namespaces fit; removed ones count until all nodes run 0.1.15 or later".into());

@@ -5,6 +5,7 @@ pub(crate) mod cells;
 pub(crate) mod census;
 pub(crate) mod clustered;
 mod compare;
+mod each_quorum;
 pub(crate) mod execute;
 pub(crate) mod for_redis;
 pub(crate) mod gather;

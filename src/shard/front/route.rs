@@ -10,7 +10,7 @@ use super::several;
 use super::shard::Shard;
 use super::stamp::{self, keys_to_stamp};
 use super::strict::route::route_strict;
-use super::{execute, perform};
+use super::{each_quorum, execute, perform};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
@@ -99,6 +99,9 @@ impl Shard {
                 Some(row) => self.handle_own(ticket, &Request { namespace: row.id, ..request.clone() }),
                 None => self.common.fail(&ticket, code, message),
             };
+        }
+        if each_quorum::is_named(request.levels) && each_quorum::is_too_new(self) {
+            return each_quorum::hold(self, ticket, (form, body), self.common.deadline(request.deadline_ms));
         }
         let owner = match &request.command {
             command if self.common.is_strict(request.namespace) && command.row().has_keys => {

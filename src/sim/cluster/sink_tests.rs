@@ -6,14 +6,15 @@ use crate::cluster::catch_up_tests::three_nodes;
 use crate::cluster::shape::Shape;
 use crate::cluster::{COMPARED, FaultSet, Run, Setup, VNODES, address};
 use crate::conflicts::create_namespace;
-use ringkv_base::record::{Body, Expiry, Record, Version};
+use ringkv_base::limits::REGIONS_VERSION;
+use ringkv_base::record::{Body, Expiry, NAMESPACE_DEFAULT, Record, Version};
 use ringkv_base::time::HLC_COUNTER_BITS;
-use ringkv_client::{Answer, Data};
+use ringkv_client::{Answer, ClientError, Data};
 use ringkv_regions::cell::Cell;
 use ringkv_regions::ties::Change;
 use ringkv_regions::wire::{Bytes, Wire};
 use ringkv_regions::words::{Ask, Bundle, CELLS, Delivery, Description, Fate, PIECE_BYTES};
-use ringkv_wire::command::{Command, Level, LevelsAsked};
+use ringkv_wire::command::{Command, Condition, Level, LevelsAsked, MultiPut, NamespaceChange, Put, PutItem, WriteOptions};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -79,16 +80,21 @@ fn deliver(run: &mut Run, keys: &[u8], record: Record<'_>) -> Vec<u8> {
     keys.iter().zip(fates).filter(|(_, fate)| *fate != Fate::Held).map(|(key, _)| *key).collect()
 }
 
-/// A deadline takes a few bytes, but the replica reads its whole value and stores that again.
-#[test]
-#[ignore = "full tier"]
-fn renewed_deadlines_of_large_values_are_taken_a_few_at_a_time() {
-    // Only gossip raises the cluster's version.
+/// A cluster with gossip, which alone raises its version. It has not done so yet.
+fn new_cluster() -> Run {
     let mut run = Run::of_shape(&Setup { faults: FaultSet::NONE, cores: Some(1), ..Setup::of(1, None) }, Shape::of(3));
     run.found_with(3, VNODES);
     run.late.is_over.store(true, Ordering::Relaxed);
     run.memory_bytes = Some(256 << 20);
     run.boot().unwrap();
+    run
+}
+
+/// A deadline takes a few bytes, but the replica reads its whole value and stores that again.
+#[test]
+#[ignore = "full tier"]
+fn renewed_deadlines_of_large_values_are_taken_a_few_at_a_time() {
+    let mut run = new_cluster();
     run.await_version().unwrap();
     create_namespace(&mut run, "newest", 3).unwrap();
     let map: Description = ask_cells(&mut run, &Ask::Change { name: "newe".to_owned(), change: Change::Load { id: LOADER } });
@@ -104,4 +110,43 @@ fn renewed_deadlines_of_large_values_are_taken_a_few_at_a_time() {
         keys = deliver(&mut run, &keys, Record { version: Version::ZERO, body: Body::Silent, expiry });
         assert_eq!(keys, left);
     }
+}
+
+/// Each way to name the level: in writes, and as the default of a namespace. Returns the errors.
+fn name_each_quorum(run: &mut Run) -> [Option<ClientError>; 4] {
+    at(run, 0, Level::EACH_QUORUM, async |quiet| {
+        let (write, levels) = (WriteOptions::default(), LevelsAsked::both(Level::EACH_QUORUM));
+        let put = Put { key: b"key", value: b"value", ttl_ms: 0, condition: Condition::Always, write };
+        let several = MultiPut { items: vec![PutItem { key: b"key", value: b"value", ttl_ms: 0 }].into(), write };
+        let change = NamespaceChange { name: "default", default_ttl_ms: None, durability: None, compression: None, levels };
+        let create = ["create", "everywhere", "crdt", "", "0", "sync", "none", "one,each_quorum", "3"].map(str::as_bytes);
+        let mut error = async |command| quiet.ask(NAMESPACE_DEFAULT, command).await.unwrap().err();
+        [
+            error(Command::Put(put)).await,
+            error(Command::MultiPut(several)).await,
+            error(Command::NamespaceChange(change)).await,
+            error(Command::Catalog { words: create[..].into() }).await,
+        ]
+    })
+}
+
+/// An older node could not read a table of namespaces with that level.
+#[test]
+#[ignore = "full tier"]
+fn each_quorum_has_no_effect_until_the_upgrade_is_complete() {
+    let mut run = three_nodes();
+    for error in name_each_quorum(&mut run) {
+        assert!(matches!(&error, Some(ClientError::Failed { message, .. }) if message.contains("0.1.15 on all nodes")), "{error:?}");
+    }
+    let read = at(&mut run, 1, Level::All, async |quiet| quiet.ask(NAMESPACE_DEFAULT, Command::Get { key: b"key" }).await);
+    assert!(matches!(read, Ok(Ok(Answer::Absent))), "{read:?}");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn each_quorum_waits_until_a_new_cluster_has_decided_its_version() {
+    let mut run = new_cluster();
+    assert!(run.operator.known().version() < REGIONS_VERSION);
+    let errors = name_each_quorum(&mut run);
+    assert!(errors.iter().all(Option::is_none), "{errors:?}");
 }
