@@ -8,6 +8,7 @@
 //! It keeps no state in thread-locals or globals: a simulated world turns many executors in one thread.
 
 pub(crate) mod alarm;
+pub(crate) mod race;
 pub(crate) mod ready;
 pub(crate) mod scope;
 pub mod signal;
@@ -15,7 +16,6 @@ pub mod spsc;
 pub(crate) mod tasks;
 pub(crate) mod turn_times;
 pub mod wakers;
-pub(crate) mod within;
 
 use super::driver::Driver;
 use super::{Class, FileHandle, Io, OnSent};

@@ -35,15 +35,15 @@ use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::path::Path;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
 pub use buffer::Chunk;
 pub use executor::alarm::Alarm;
+pub use executor::race::within;
 pub use executor::tasks::Task;
-pub use executor::within::within;
 pub use std::net::{IpAddr, SocketAddr};
 
 /// A future behind a pointer. An `async fn` is compiled again in each crate that awaits it, with all that it awaits. So a large one that
@@ -243,15 +243,10 @@ impl Io {
     pub async fn sleep_until(&self, at: Mono) {
         Sleep::new(&self.inner, at).await;
     }
-    /// The future's result, or `None` if it has none after `limit`; it is dropped then.
-    pub async fn within<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Option<T> {
-        let mut future = pin!(future);
-        let mut sleep = pin!(Sleep::new(&self.inner, self.now().plus(limit)));
-        poll_fn(|context| match future.as_mut().poll(context) {
-            Poll::Ready(result) => Poll::Ready(Some(result)),
-            Poll::Pending => sleep.as_mut().poll(context).map(|()| None),
-        })
-        .await
+    /// The future's result, or `None` if it has none `limit` after this call; it is dropped then.
+    #[inline]
+    pub fn within<T>(&self, limit: Duration, future: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
+        within(self, self.now().plus(limit), future)
     }
     /// Lets the others of its class run first, and the other classes have their shares.
     pub async fn yield_now(&self) {

@@ -6,6 +6,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+pub use super::race::{Either, either, race};
+
 /// Wakes who waits. A waiter looks at its own condition again after each wake, so a signal without a cause is harmless.
 #[derive(Default)]
 pub struct Signal {
@@ -94,32 +96,6 @@ pub async fn all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     })
     .await;
     waiting.into_iter().filter_map(|(_, given)| given).collect()
-}
-
-/// The result of one of two futures.
-pub enum Either<A, B> {
-    One(A),
-    Other(B),
-}
-
-/// The result of the future that completes first; the other is dropped. `one` is polled first.
-pub async fn either<A, B>(one: impl Future<Output = A>, other: impl Future<Output = B>) -> Either<A, B> {
-    let (mut one, mut other) = (std::pin::pin!(one), std::pin::pin!(other));
-    std::future::poll_fn(|context| match one.as_mut().poll(context) {
-        Poll::Ready(result) => Poll::Ready(Either::One(result)),
-        Poll::Pending => other.as_mut().poll(context).map(Either::Other),
-    })
-    .await
-}
-
-/// Completes when either does; the other is dropped.
-pub async fn race(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
-    let (mut one, mut other) = (std::pin::pin!(one), std::pin::pin!(other));
-    std::future::poll_fn(|context| match one.as_mut().poll(context) {
-        Poll::Ready(()) => Poll::Ready(()),
-        Poll::Pending => other.as_mut().poll(context),
-    })
-    .await;
 }
 
 #[cfg(test)]
