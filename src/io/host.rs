@@ -8,6 +8,7 @@ pub mod usage;
 
 use crate::driver::sys::{checked, random_seed};
 use crate::host::cgroup::GroupLimits;
+use crate::unix::{UNIX_ADDRESS, UnixSocket};
 use ringkv_tls::pem::PemFile;
 use std::collections::BTreeSet;
 use std::io;
@@ -68,12 +69,14 @@ pub enum PortsWait {
     Ended,
 }
 
-/// Waits a little for ports that are in use. SIGTERM and SIGINT must be blocked; either ends the wait.
-pub fn await_ports(tcp: &[Option<SocketAddr>], udp: Option<SocketAddr>) -> PortsWait {
+/// Waits a little for ports that are in use. SIGTERM and SIGINT must be blocked; either ends the wait. A Unix socket that stays in use is
+/// reported as `UNIX_ADDRESS`.
+pub fn await_ports(tcp: &[Option<SocketAddr>], udp: Option<SocketAddr>, unix: Option<&UnixSocket>) -> PortsWait {
     let is_taken = |outcome: io::Result<()>| outcome.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
     let taken = || {
         let tcp = tcp.iter().flatten().find(|address| is_taken(TcpListener::bind(address).map(drop)));
-        tcp.copied().or_else(|| udp.filter(|address| is_taken(UdpSocket::bind(address).map(drop))))
+        let port = tcp.copied().or_else(|| udp.filter(|address| is_taken(UdpSocket::bind(address).map(drop))));
+        port.or_else(|| unix.is_some_and(UnixSocket::is_in_use).then_some(UNIX_ADDRESS))
     };
     let until = Instant::now() + PORTS_PATIENCE;
     loop {

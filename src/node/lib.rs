@@ -49,6 +49,7 @@ use ringkv_io::driver::{Backend, Driver};
 use ringkv_io::executor::Executor;
 use ringkv_io::host::{self, PortsWait};
 use ringkv_io::trouble::explain_at;
+use ringkv_io::unix::UNIX_ADDRESS;
 use ringkv_io::wakers::Wakers;
 use ringkv_io::{IpAddr, SocketAddr};
 use ringkv_peers::bridge::DATABASES_FOLDER;
@@ -145,8 +146,7 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
     let guard = security::Guard::new(config).map_err(|why| Failure::new(exit::CONFIG, why))?;
     let (held, is_new) = folder::take(config)?;
     let gossip = config.cluster.as_ref().map(|cluster| cluster.gossip);
-    // Sentinel's answers need the Redis port.
-    let redis = config.sentinel.listen.and(config.redis);
+    let redis = config.redis.filter(|_| !config.is_redis_optional);
     let ports = [
         Some(config.native),
         Some(config.admin),
@@ -157,8 +157,9 @@ fn try_serve(config: &Config, say: &dyn Fn(&str), warn: &dyn Fn(&str)) -> Result
         config.memcached,
         gossip,
     ];
-    match host::await_ports(&ports, gossip) {
-        PortsWait::Free => {}
+    match host::await_ports(&ports, gossip, config.unixsocket.as_ref()) {
+        // `listen_unix` then fails, and names the path.
+        PortsWait::Free | PortsWait::InUse(UNIX_ADDRESS) => {}
         PortsWait::InUse(address) => return Err(port_in_use(config, address)),
         PortsWait::Ended => return Ok(exit::CLEAN),
     }

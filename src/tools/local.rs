@@ -73,7 +73,7 @@ impl Plan<'_> {
     fn await_redis_ports(&mut self, warn: fn(&str)) -> bool {
         let all: Vec<_> =
             (1..=self.run.nodes).map(|node| Some(SocketAddr::from(([127, 0, 0, 1], self.port(node) + REDIS_ABOVE)))).collect();
-        if host::await_ports(&all, None) == PortsWait::Ended {
+        if host::await_ports(&all, None, None) == PortsWait::Ended {
             return false;
         }
         for (node, address) in (1..).zip(all.into_iter().flatten()).filter(|(_, address)| !host::is_port_free(*address)) {
@@ -82,7 +82,7 @@ impl Plan<'_> {
         }
         for (above, clients) in [(SLOTS_ABOVE, "Redis Cluster"), (SENTINEL_ABOVE, "Sentinel")] {
             for port in (1..=self.run.nodes).map(|node| self.port(node) + above).collect::<Vec<_>>() {
-                match host::await_ports(&[Some(SocketAddr::from(([127, 0, 0, 1], port)))], None) {
+                match host::await_ports(&[Some(SocketAddr::from(([127, 0, 0, 1], port)))], None, None) {
                     PortsWait::Free => {}
                     PortsWait::Ended => return false,
                     PortsWait::InUse(_) => {

@@ -177,6 +177,18 @@ fn ports_that_are_free_in_a_moment_are_waited_for() {
 }
 
 #[test]
+fn a_named_redis_port_that_is_free_in_a_moment_is_waited_for() {
+    let busy = TcpListener::bind(("127.0.0.1", free_port())).unwrap();
+    let port = busy.local_addr().unwrap().port();
+    let ends = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(500));
+        drop(busy);
+    });
+    assert_eq!(Node::fresh(&["--redis-port", &port.to_string()]).redis.port(), port);
+    ends.join().unwrap();
+}
+
+#[test]
 fn busy_ports_and_folders_are_refused_with_codes_of_their_own() {
     let folder = Folder::new();
     let data = folder.arg("data");

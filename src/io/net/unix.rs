@@ -43,6 +43,11 @@ fn socket_at(path: &Path, call: AddressCall) -> io::Result<OwnedFd> {
 }
 
 impl UnixSocket {
+    /// Whether a process listens there.
+    pub(crate) fn is_in_use(&self) -> bool {
+        socket_at(&self.path, libc::connect).map_or_else(|error| error.kind() == ErrorKind::WouldBlock, |_| true)
+    }
+
     /// Binds and listens. It replaces a socket at which nobody listens, as a killed process leaves it, and no other file.
     pub(crate) fn listen(&self) -> io::Result<OwnedFd> {
         match std::fs::symlink_metadata(&self.path) {

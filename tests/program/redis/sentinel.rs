@@ -5,7 +5,7 @@ use crate::common::{Folder, Node, PATIENCE, becomes};
 use ringkv::config::exit;
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
 #[test]
@@ -87,6 +87,18 @@ fn a_unix_socket_serves_redis_clients_and_replaces_only_a_dead_socket() {
     std::fs::write(&path, "mine").unwrap();
     assert!(Node::try_start(&folder.data(), &flags).is_err_and(|ended| ended.err.contains("no socket")));
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "mine");
+}
+
+/// The socket of a killed node listens for a moment longer. This one does until the new node has tried it twice.
+#[test]
+fn a_unix_socket_that_is_dead_in_a_moment_is_waited_for() {
+    let folder = Folder::new();
+    let path = folder.path().join("s");
+    let dying = UnixListener::bind(&path).unwrap();
+    let ends = std::thread::spawn(move || dying.incoming().take(2).count());
+    let _node = Node::start(&folder.data(), &["--unixsocket", path.to_str().unwrap()]);
+    assert_eq!(ask_at(&path, "ping"), "+PONG\r\n+OK\r\n");
+    assert_eq!(ends.join().unwrap(), 2);
 }
 
 #[test]
