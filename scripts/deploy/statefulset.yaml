@@ -73,7 +73,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ringkv}
       containers:
         - name: ringkv
-          image: registry.example.com/ringkv:0.1.15
+          image: registry.example.com/ringkv:0.1.16
           env:
             - name: POD
               valueFrom:

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub const BLOCK_BYTES: usize = 4096;
 /// What nodes keep on disk and say to each other, as one number, the newest that this program knows. A cluster is at the newest version
 /// that all its nodes know; what an older program could not read is written and said from then on only.
-pub const CLUSTER_VERSION: u16 = 6;
+pub const CLUSTER_VERSION: u16 = 7;
 /// From this version on, databases may have strings in pieces, JSON documents, Bloom filters and commits of several log records.
 pub const NEW_TYPES_VERSION: u16 = 2;
 /// From this version on, streams may have idempotent producers, and an index of pending entries by time.
@@ -28,6 +28,8 @@ pub const ALL_TYPES_VERSION: u16 = 6;
 pub const ANCHORS_VERSION: u16 = 6;
 /// From this version on, quorum namespaces may have regions, archives and consumers.
 pub const REGIONS_VERSION: u16 = 6;
+/// From this version on, users and namespaces may have limits, and an invalidation names its namespace.
+pub const TENANTS_VERSION: u16 = 7;
 /// The oldest one, at which every cluster and every data folder begins.
 pub const CLUSTER_VERSION_MIN: u16 = 1;
 /// Set in a process that plays a program of the version after `CLUSTER_VERSION`.

@@ -1,7 +1,7 @@
 //! Which releases of other nodes this one works with.
 
 use ringkv_base::limits::{
-    CLUSTER_VERSION, FEED_VERSION, GROUP_REPLICAS_VERSION, NEW_TYPES_VERSION, PORT_CHOICE_VERSION, STREAM_INDEXES_VERSION,
+    CLUSTER_VERSION, FEED_VERSION, GROUP_REPLICAS_VERSION, NEW_TYPES_VERSION, PORT_CHOICE_VERSION, STREAM_INDEXES_VERSION, TENANTS_VERSION,
 };
 
 /// The oldest release that may run beside this one. Older clusters pass through it.
@@ -11,12 +11,13 @@ const OLDEST_COMMIT: &str = "4de23035";
 /// The three numbers of a release.
 pub type Release = [u64; 3];
 /// Each cluster version with the first release that knows it.
-const VERSIONS: [(u16, Release); 5] = [
+const VERSIONS: [(u16, Release); 6] = [
     (NEW_TYPES_VERSION, [0, 1, 6]),
     (STREAM_INDEXES_VERSION, [0, 1, 10]),
     (GROUP_REPLICAS_VERSION, [0, 1, 12]),
     (FEED_VERSION, [0, 1, 13]),
     (PORT_CHOICE_VERSION, [0, 1, 15]),
+    (TENANTS_VERSION, [0, 1, 16]),
 ];
 /// The first release that reports its load and health to other nodes. Status asks each such node, also during an upgrade.
 pub const VITALS: Release = [0, 1, 12];

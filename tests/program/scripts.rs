@@ -7,8 +7,8 @@ use std::process::Command;
 
 /// Stands among the programs of a test that needs root.
 const ROOT: &str = "root";
-/// Release 0.1.14.
-const LAST_RELEASE: &str = "fddb5d27";
+/// Release 0.1.15.
+const LAST_RELEASE: &str = "9fc2c07f";
 
 fn passes(line: &str, needs: &[&str]) {
     needs!("python3");
