@@ -1,7 +1,7 @@
 //! What rules need to know of each command, worked out once.
 
 use ringkv_command::table::{CommandSpec, Flag, TABLE};
-use ringkv_command::words::WORDS;
+use ringkv_command::words::{WORDS, named};
 use std::sync::LazyLock;
 
 /// What a command does to a key, as bits. A command may need neither, as STRLEN does: then any pattern of the key will do.
@@ -17,11 +17,18 @@ pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
     TABLE.iter().chain(WORDS)
 }
 
+/// The row of a command that the source names, such as `config|set`.
+pub fn row_named(name: &str) -> &'static CommandSpec {
+    named(name.as_bytes()).expect("the command exists")
+}
+
 /// Its place in `all`.
 #[inline]
 pub(super) fn number_of(row: &CommandSpec) -> usize {
-    let at = std::ptr::from_ref(row).addr().wrapping_sub(TABLE.as_ptr().addr()) / size_of::<CommandSpec>();
-    if at < TABLE.len() { at } else { all().position(|other| other.name == row.name).expect("every row is in a table") }
+    let place_in = |rows: &[CommandSpec]| {
+        Some(std::ptr::from_ref(row).addr().wrapping_sub(rows.as_ptr().addr()) / size_of::<CommandSpec>()).filter(|at| *at < rows.len())
+    };
+    place_in(TABLE).unwrap_or_else(|| TABLE.len() + place_in(WORDS).expect("every row is in a table"))
 }
 
 /// By the flags of a group of keys.
@@ -36,8 +43,6 @@ pub(super) fn access_of(flags: &str) -> u8 {
 pub(super) struct Facts {
     /// What it needs of its first argument, if that is its only key whatever follows.
     pub one_key: Option<u8>,
-    /// Rules about namespaces hold for it.
-    pub touches_data: bool,
 }
 
 /// In the order of `all`.
@@ -52,8 +57,7 @@ pub(super) static FACTS: LazyLock<Vec<Facts>> = LazyLock::new(|| {
             [(1, flags)] if is_plain => Some(access_of(flags)),
             _ => None,
         };
-        let is_about_data = |category| ["keyspace", "read", "write", "scripting"].contains(&category);
-        Facts { one_key, touches_data: row.keys.0 > 0 && !row.has_flag(Flag::InPubSubGroup) || row.categories().any(is_about_data) }
+        Facts { one_key }
     };
     all().map(facts).collect()
 });

@@ -7,6 +7,7 @@
 //! - [`UserTable`](table::UserTable) holds all users. Nodes merge their tables user by user, and the later change wins.
 //! - [`User`](user::User) has password hashes and one or more selectors.
 //! - [`Selector`](selector::Selector) is one set of rules for commands, keys, channels and namespaces.
+//! - [`Right`](rights::Right) says which places and keys an operation reaches. Each operation has one.
 //! - [`Log`](log::Log) records denied requests and failed logins for ACL LOG.
 //!
 //! # Order of calls
@@ -22,6 +23,7 @@ pub mod commands;
 pub mod files;
 pub mod log;
 mod patterns;
+pub mod rights;
 pub mod selector;
 pub mod table;
 #[cfg(test)]

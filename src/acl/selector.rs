@@ -1,7 +1,8 @@
 //! One set of rules: commands, keys, channels and namespaces. A request is allowed if one selector of its user allows all of it.
 
-use super::commands::{self, CATEGORIES, FACTS, READ, WRITE, access_of, number_of};
+use super::commands::{self, CATEGORIES, FACTS, READ, WRITE, access_of, number_of, row_named};
 use super::patterns::Patterns;
+use super::rights::{self, Keys, Places, Right};
 use ringkv_base::limits::DATABASES;
 use ringkv_command::glob::fits;
 use ringkv_command::table::{CommandSpec, Flag, How, Server};
@@ -29,6 +30,8 @@ const ROLES: [(&str, &str); 3] = [
 pub enum Denial {
     Command,
     Namespace,
+    /// The operation reaches more than the user may. The text says what he needs.
+    Reach(&'static str),
     /// By its place among the arguments.
     Key(usize),
     Channel(usize),
@@ -41,8 +44,26 @@ pub enum Denial {
 pub struct AclRequest<'a> {
     pub row: &'a CommandSpec,
     pub args: Args<'a>,
-    /// None: a strict database.
+    /// None: a database.
     pub namespace: Option<&'a str>,
+    pub right: &'static Right,
+}
+
+impl<'a> AclRequest<'a> {
+    /// A command of Redis, with the right of its row.
+    #[inline]
+    pub fn new(row: &'a CommandSpec, args: Args<'a>, namespace: Option<&'a str>) -> AclRequest<'a> {
+        AclRequest { row, args, namespace, right: rights::of_command(row, args) }
+    }
+}
+
+/// One of the places that a request reaches.
+#[derive(Clone, Copy)]
+pub(crate) enum Place<'a> {
+    None,
+    /// A namespace, or else the databases.
+    In(Option<&'a str>),
+    Everywhere,
 }
 
 /// See the module.
@@ -181,20 +202,49 @@ impl Selector {
     }
 
     #[inline]
-    pub(crate) fn check(&self, AclRequest { row, args, namespace }: AclRequest<'_>) -> Result<(), Denial> {
+    fn has_place(&self, place: Place<'_>) -> bool {
+        let is_here = |rule: &Vec<u8>| match (rule.strip_prefix(b"ns:"), place) {
+            (_, Place::None) | (None, Place::In(None)) => true,
+            (Some(pattern), Place::In(Some(name))) => fits(pattern, name.as_bytes()),
+            _ => false,
+        };
+        self.places.is_empty() || self.places.iter().any(is_here)
+    }
+
+    /// Whether a pattern covers this key, or without one all keys. With `access` 0 that allows only the name.
+    pub(crate) fn covers(&self, place: Place<'_>, key: Option<&[u8]>, access: u8) -> bool {
+        self.has_place(place) && key.map_or_else(|| self.keys.allow_all(access), |key| self.keys.allow(key, access))
+    }
+
+    pub(crate) fn allows_command(&self, name: &str) -> bool {
+        self.allowed[number_of(row_named(name))]
+    }
+
+    fn reaches(&self, right: &Right, place: Place<'_>) -> bool {
+        let has_keys = match right.keys {
+            Keys::Named => true,
+            Keys::All(access) => self.keys.allow_all(access),
+            Keys::Exported => self.keys.list.is_empty() || self.keys.allow_all(READ),
+            Keys::Counted if self.allows_command("info") => return true,
+            Keys::Counted => self.keys.allow_all(0),
+        };
+        has_keys && self.has_place(place) && right.commands.iter().all(|name| self.allows_command(name))
+    }
+
+    #[inline]
+    pub(crate) fn check(&self, AclRequest { row, args, right, .. }: AclRequest<'_>, place: Place<'_>) -> Result<(), Denial> {
         let number = number_of(row);
         let is_first = |(at, word): &(usize, Vec<u8>)| *at == number && args.get(1).is_some_and(|first| first.eq_ignore_ascii_case(word));
-        if !self.allowed[number] && !row.is_open && !self.first_words.iter().any(is_first) {
+        if !self.allowed[number] && right.has_own_rule && !row.is_open && !self.first_words.iter().any(is_first) {
             return Err(Denial::Command);
         }
-        let is_here = |place: &Vec<u8>| match (place.strip_prefix(b"ns:"), namespace) {
-            (Some(pattern), Some(name)) => fits(pattern, name.as_bytes()),
-            (pattern, name) => pattern.is_none() && name.is_none(),
-        };
-        let facts = &FACTS[number];
-        if facts.touches_data && !self.places.is_empty() && !self.places.iter().any(is_here) {
+        if matches!(right.places, Places::Selected | Places::Databases) && !self.has_place(place) {
             return Err(Denial::Namespace);
         }
+        if !right.needs.is_empty() && !self.reaches(right, place) {
+            return Err(Denial::Reach(right.needs));
+        }
+        let facts = &FACTS[number];
         match facts.one_key.zip(args.get(1)) {
             Some((access, key)) => self.keys.allow(key, access).then_some(()).ok_or(Denial::Key(1)),
             None => self.denial_of_arguments(row, args).map_or(Ok(()), Err),
@@ -206,10 +256,13 @@ impl Selector {
             let end = match row.how {
                 How::Own(Server::Publish | Server::Spublish) => args.len().min(2),
                 How::Own(Server::Subscribe | Server::Ssubscribe | Server::Psubscribe) => args.len(),
+                How::Own(Server::Pubsub) if row.name.ends_with("numsub") => args.len(),
                 _ => 0,
             };
             let is_pattern = matches!(row.how, How::Own(Server::Psubscribe));
-            return (1..end).find(|at| !self.allows_channel(&args[*at], is_pattern)).map(Denial::Channel);
+            return (1 + usize::from(row.has_flag(Flag::Subcommand))..end)
+                .find(|at| !self.allows_channel(&args[*at], is_pattern))
+                .map(Denial::Channel);
         }
         if self.keys.allow_all(READ | WRITE) {
             return None;
@@ -219,12 +272,8 @@ impl Selector {
         let mut keys = row.keys_with_flags(args).into_iter().chain((3..args.len()).filter(stores).map(|at| (at, "update")));
         let key = keys.find(|(at, flags)| !self.keys.allow(&args[*at], access_of(flags)));
         let reads_any = |at: &usize| {
-            if row.has_flag(Flag::ReadsByPattern) {
-                args.is(*at, "get") || args.is(*at, "by") && args.get(at + 1).is_some_and(|by| by.contains(&b'*'))
-            } else {
-                // A native scan with values.
-                matches!(row.how, How::Own(Server::Scan)) && args.len() == 3 && args.is(*at, "values")
-            }
+            row.has_flag(Flag::ReadsByPattern)
+                && (args.is(*at, "get") || args.is(*at, "by") && args.get(at + 1).is_some_and(|by| by.contains(&b'*')))
         };
         key.map(|(at, _)| Denial::Key(at))
             .or_else(|| (2..args.len()).find(reads_any).filter(|_| !self.keys.allow_all(READ)).map(Denial::AnyKey))
@@ -243,12 +292,16 @@ pub(super) fn add_once(list: &mut Vec<Vec<u8>>, more: &[u8]) {
     }
 }
 
+fn refused_namespace(acl_request: AclRequest<'_>) -> Option<&str> {
+    acl_request.namespace.filter(|_| acl_request.right.places == Places::Selected)
+}
+
 impl Denial {
     /// As ACL LOG has them: the reason, and what was refused.
     pub fn object<'a>(self, acl_request: AclRequest<'a>) -> (&'static str, &'a [u8]) {
         match self {
-            Denial::Command | Denial::AnyKey(_) => ("command", acl_request.row.name.as_bytes()),
-            Denial::Namespace => ("namespace", acl_request.namespace.unwrap_or("databases").as_bytes()),
+            Denial::Command | Denial::Reach(_) | Denial::AnyKey(_) => ("command", acl_request.row.name.as_bytes()),
+            Denial::Namespace => ("namespace", refused_namespace(acl_request).unwrap_or("databases").as_bytes()),
             Denial::Key(at) => ("key", acl_request.args.get(at).unwrap_or_default()),
             Denial::Channel(at) => ("channel", acl_request.args.get(at).unwrap_or_default()),
         }
@@ -260,11 +313,14 @@ impl Denial {
         let (user, object) = (String::from_utf8_lossy(user), String::from_utf8_lossy(object));
         match self {
             Denial::Command => format!("User {user} has no permissions to run the '{object}' command"),
+            Denial::Reach(needs) => format!("User {user} has no permissions for all that this '{object}' reaches: it needs {needs}"),
             Denial::AnyKey(at) => {
                 let option = String::from_utf8_lossy(&acl_request.args[at]).to_uppercase();
                 format!("{option} option of {} denied due to insufficient ACL permissions.", object.trim_end_matches("_ro").to_uppercase())
             }
-            Denial::Namespace if acl_request.namespace.is_none() => format!("User {user} has no permissions to access the databases"),
+            Denial::Namespace if refused_namespace(acl_request).is_none() => {
+                format!("User {user} has no permissions to access the databases")
+            }
             Denial::Key(_) | Denial::Channel(_) if !is_verbose => format!("No permissions to access a {reason}"),
             _ => format!("User {user} has no permissions to access the '{object}' {reason}"),
         }

@@ -102,6 +102,11 @@ impl UserTable {
         names.into_iter().filter_map(|name| Some(self.named(name)?.1)).collect()
     }
 
+    /// The users whose requests need no check, in the order of their ids.
+    pub fn unbounded(&self) -> Vec<UserId> {
+        self.users.iter().filter(|(_, user)| user.selectors[0].is_unbounded()).map(|(id, _)| *id).collect()
+    }
+
     /// The user `default` needs no password, unless its port has a file with one.
     pub fn is_open(&self) -> bool {
         !self.is_closed && self.get(DEFAULT).is_some_and(|user| user.is_on && user.takes_any_password)

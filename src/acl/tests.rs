@@ -19,7 +19,7 @@ fn allows(user: &User, line: &str) -> bool {
     let (namespace, line) =
         line.strip_prefix("in ").and_then(|rest| rest.split_once(' ')).map_or((None, line), |(name, line)| (Some(name), line));
     let words: OwnedArgs = words_of(line.as_bytes()).collect();
-    user.check(AclRequest { row: row_of(words.args()).unwrap(), args: words.args(), namespace }).is_ok()
+    user.check(AclRequest::new(row_of(words.args()).unwrap(), words.args(), namespace), |_| vec!["shop".to_owned()]).is_ok()
 }
 
 #[test]
@@ -28,15 +28,24 @@ fn rules_allow_what_they_say_and_no_more() {
         ("+@all -@dangerous ~a:*", "get a:1, mset a:1 b a:2 b, ping", "get b, mset a:1 x b x, flushall, rename a:1 b, eval s 1 b"),
         ("+@all %R~r* %W~w*", "get r, set w 1, strlen w, copy r w, lpush w x", "set r 1, get w, set w 1 get, lpop w, copy w r"),
         ("+@all ~a", "sort a by nosort, sort a store a", "sort a by b*, sort_ro a get b*, sort a store b, sort a store a store b"),
-        ("+@all ~a", "georadius a 0 0 1 m store a", "georadius a 0 0 1 m store a store b, georadius a 0 0 1 m storedist b, scan 0 values"),
+        ("+@all ~a", "georadius a 0 0 1 m store a", "georadius a 0 0 1 m store a store b, georadius a 0 0 1 m storedist b"),
         ("+@all ~a ~streams", "xread streams a 0", "xread streams a b 0 0, xreadgroup group streams c streams b >, migrate h 1 b 0 5"),
         ("+get ~a (+set ~b)", "get a, set b 1, auth x", "get b, set a 1"),
         ("+client -client|kill +select|0", "client id, select 0", "client kill id 1, select 1"),
         ("+@pubsub &n*", "publish news x, psubscribe n*, unsubscribe x, spublish n x", "subscribe news x, psubscribe ne*, spublish x x"),
         ("+@all ~* ns:cart*", "in carts get k, ping, select 1", "in default get k, get k, flushall, eval s 0, in default scan 0"),
         ("+@all ~* databases", "get k", "in default get k"),
-        ("role:backup", "in carts get k, dump k, scan 0 values, info", "set k v, config set a b"),
+        ("role:backup", "in carts get k, dump k, scan 0, info, feed forget archive a, cut begin", "set k v, config set a b"),
         ("role:monitor", "info", "get k, scan 0"),
+        ("+@read +@write ~a*", "keys *, scan 0, function load l", "flushdb, swapdb 0 1, randomkey, dbsize, function load replace l"),
+        ("+@read ~a* +info (~* +flushdb)", "dbsize, flushdb", "flushall, randomkey"),
+        ("+@read ~*", "dbsize, randomkey", "feed forget archive a, feed status, cut begin"),
+        ("role:admin ns:shop", "in shop flushall, in shop fcall f 0, info, client list", "in shop function list, in shop monitor"),
+        ("role:admin ns:shop", "config get a", "acl setuser a, acl list, config set a b, sync, shutdown, in shop script flush"),
+        ("role:admin databases", "function load l, sync, swapdb 0 1", "function flush, feed state, cut begin, cut snapshot a"),
+        ("role:admin databases ns:s*", "function flush, feed state, cut begin", "feed on, feed unknown"),
+        ("+sync +config|set", "sync, config set a b", "config set requirepass a"),
+        ("+sync +pubsub ~a &a", "pubsub numsub a, pubsub channels b", "sync, pubsub numsub a b"),
     ] {
         let user = user(rules).unwrap();
         allowed.split(", ").for_each(|line| assert!(allows(&user, line), "{rules}: {line}"));

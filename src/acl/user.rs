@@ -1,6 +1,8 @@
 //! One user: its passwords, its selectors, and the rules that change them.
 
-use super::selector::{AclRequest, Denial, SYNTAX, Selector, add_once, has_blank};
+use super::commands::READ;
+use super::rights::Places;
+use super::selector::{AclRequest, Denial, Place, SYNTAX, Selector, add_once, has_blank};
 use ringkv_base::limits::USER_BYTES_MAX;
 
 const NAME_BYTES_MAX: usize = 256;
@@ -123,11 +125,47 @@ impl User {
         self.hashes.iter().any(|hash| blake3::hash(hash) == given)
     }
 
+    /// Allows a request if, in each place that it reaches, one selector allows all of it.
+    ///
+    /// `strict` gives the names of the strict namespaces for `Places::Ordered` or `History`. A removed one has an empty name.
     #[inline]
-    pub fn check(&self, acl_request: AclRequest<'_>) -> Result<(), Denial> {
+    pub fn check(&self, acl_request: AclRequest<'_>, strict: impl FnOnce(Places) -> Vec<String>) -> Result<(), Denial> {
+        let place = match acl_request.right.places {
+            Places::None => Place::None,
+            Places::Selected => Place::In(acl_request.namespace),
+            Places::Databases => Place::In(None),
+            Places::Everywhere => Place::Everywhere,
+            places @ (Places::Ordered | Places::History) => {
+                strict(places).iter().try_for_each(|name| self.check_in(acl_request, Place::In(Some(name))))?;
+                Place::In(None)
+            }
+        };
+        self.check_in(acl_request, place)
+    }
+
+    /// Whether the user may know the name of a key in a namespace, or else in the databases. Without a key: all names there.
+    pub fn sees(&self, namespace: Option<&str>, key: Option<&[u8]>) -> bool {
+        self.selectors.iter().any(|selector| selector.covers(Place::In(namespace), key, 0))
+    }
+
+    pub fn sees_all_names(&self) -> bool {
+        self.selectors.iter().any(|selector| selector.covers(Place::Everywhere, None, 0))
+    }
+
+    pub fn reads_everything(&self) -> bool {
+        self.selectors.iter().any(|selector| selector.covers(Place::Everywhere, None, READ))
+    }
+
+    /// An administrator can give himself any right.
+    pub fn is_administrator(&self) -> bool {
+        self.selectors.iter().any(|selector| selector.places.is_empty() && selector.allows_command("acl|setuser"))
+    }
+
+    #[inline]
+    fn check_in(&self, acl_request: AclRequest<'_>, place: Place<'_>) -> Result<(), Denial> {
         let mut highest = Denial::Command;
         for selector in &self.selectors {
-            let Err(denial) = selector.check(acl_request) else { return Ok(()) };
+            let Err(denial) = selector.check(acl_request, place) else { return Ok(()) };
             highest = highest.max(denial);
         }
         Err(highest)

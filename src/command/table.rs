@@ -785,8 +785,15 @@ const fn index() -> [u16; SLOTS] {
     index
 }
 
-/// Says why a script's user may not give a command. The flag: a refusal goes into the log.
-pub type Gate = std::rc::Rc<dyn Fn(&CommandSpec, Args<'_>, bool) -> Result<(), String>>;
+/// What a user who may not do everything is allowed in the database of a `Db`.
+pub trait Rules {
+    /// Says why he may not give a command. With `is_logged`, a refusal goes into the log.
+    fn check(&self, row: &CommandSpec, args: Args<'_>, is_logged: bool) -> Result<(), String>;
+    /// Whether he may know the name of a key. Without a key: all names.
+    fn sees(&self, key: Option<&[u8]>) -> bool;
+}
+
+pub type Gate = std::rc::Rc<dyn Rules>;
 
 #[cfg(test)]
 mod tests {

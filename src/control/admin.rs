@@ -4,7 +4,7 @@
 //! `IDLE_MAX` without a finished head, which ends idle connections, clients that drip bytes and clients that never read alike.
 
 use super::secured::Secured;
-use super::{Source, overview, page};
+use super::{Sight, Source, overview, page};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -54,10 +54,8 @@ where
         counted.set(counted.get() + 1);
         let response = match () {
             () if is_refused => text(StatusCode::FORBIDDEN, page::PLAIN, format!("{PLAIN_REFUSED}\n")),
-            () if OPEN_PATHS.contains(&request.uri().path()) || is_admitted(&request, from, source.as_ref()) => {
-                answer(&request, source.as_ref())
-            }
-            () => ask_for_login(),
+            () if OPEN_PATHS.contains(&request.uri().path()) => answer(&request, source.as_ref(), Sight::Figures),
+            () => sight_of(&request, from, source.as_ref()).map_or_else(ask_for_login, |sight| answer(&request, source.as_ref(), sight)),
         };
         async move { Ok::<_, Infallible>(response) }
     });
@@ -78,14 +76,14 @@ async fn idle(requests: &Cell<u64>, idle_max: Duration, sleep: impl AsyncFn(Dura
     }
 }
 
-fn answer(request: &Request<Incoming>, source: &dyn Source) -> Response<Full<Bytes>> {
+fn answer(request: &Request<Incoming>, source: &dyn Source, sight: Sight) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         let mut response = text(StatusCode::METHOD_NOT_ALLOWED, page::PLAIN, "this port is for looking: GET or HEAD\n".to_owned());
         response.headers_mut().insert(ALLOW, hyper::header::HeaderValue::from_static("GET, HEAD"));
         return response;
     }
     match request.uri().path() {
-        "/" => text(StatusCode::OK, page::HTML, overview::html(&source.overview(), request.uri().query() == Some("all"))),
+        "/" => text(StatusCode::OK, page::HTML, overview::html(&source.overview(sight), request.uri().query() == Some("all"))),
         // Names that this version has changed.
         "/metrics" if request.uri().query() == Some("names=old") => {
             text(StatusCode::OK, page::PROMETHEUS, source.metrics() + &source.former_metrics())
@@ -108,7 +106,7 @@ fn verdict(health: Result<(), String>, outages: &[String]) -> Response<Full<Byte
 }
 
 /// By HTTP's basic authentication, RFC 7617.
-fn is_admitted(request: &Request<Incoming>, from: SocketAddr, source: &dyn Source) -> bool {
+fn sight_of(request: &Request<Incoming>, from: SocketAddr, source: &dyn Source) -> Option<Sight> {
     let said = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
     let login =
         said.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic")).and_then(|(_, text)| BASE64_STANDARD.decode(text.trim()).ok());

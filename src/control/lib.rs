@@ -47,6 +47,14 @@ const RING_ENTRIES: usize = 32;
 /// Memory the executor registers for storage I/O, of which it does none: its least.
 const IO_MEMORY_BYTES: usize = 64 * 1024;
 
+/// What a visitor of the admin port may see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sight {
+    Figures,
+    /// Also hot keys and slow commands.
+    KeyNames,
+}
+
 /// What the admin port shows. Called on the control core's thread, one call at a time.
 pub trait Source {
     /// Prometheus' text.
@@ -67,14 +75,14 @@ pub trait Source {
     fn former_metrics(&self) -> String {
         String::new()
     }
-    /// Whether somebody may look, who has given this name and password or none. Anybody may ask for `health`.
-    fn admits(&self, _from: SocketAddr, _login: Option<(&[u8], &[u8])>) -> bool {
-        true
+    /// What somebody may see who has given this name and password, or none. Anybody may ask for `health`.
+    fn admits(&self, _from: SocketAddr, _login: Option<(&[u8], &[u8])>) -> Option<Sight> {
+        Some(Sight::KeyNames)
     }
     /// Told once where the admin port and gossip listen. A port of 0 has been replaced by the real one.
     fn note_addresses(&self, _admin: SocketAddr, _gossip: Option<SocketAddr>) {}
     /// The page for people.
-    fn overview(&self) -> Overview {
+    fn overview(&self, _sight: Sight) -> Overview {
         Overview::of_info(self.health(), &self.info())
     }
 }

@@ -43,6 +43,6 @@ pub mod volumes;
 // Other crates name these modules without their folder.
 pub use capacity::{counts, room};
 pub use collections::ranking;
-pub use execution::{cut_gate, long, program, run, task, turns, unattended, view, watchers};
+pub use execution::{cut_gate, long, program, run, task, turns, unattended, view, watchers, whole};
 pub use messages::{coded, forwarded, outgoing};
 pub use readers::{compare, follower, moment, reading, row_index, streamed, verify};

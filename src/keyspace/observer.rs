@@ -32,7 +32,7 @@ pub trait Observer {
     fn moved(&self, database: &DatabasePart, places: &Range<u64>);
 
     /// Called when a client that caches its reads has read a key in a crossing command.
-    fn has_read(&self, client: u64, key: &[u8]);
+    fn has_read(&self, client: u64, volume: u8, key: &[u8]);
 
     /// Whether a blocked client waits at one of the written keys.
     fn is_awaited(&self, index: u16, writes: &Writes) -> bool;

@@ -19,6 +19,7 @@ use ringkv_base::time::Mono;
 use ringkv_base::units::{bytes, whole};
 use ringkv_config::AdminLogin;
 use ringkv_config::Config;
+use ringkv_control::Sight;
 use ringkv_control::Source;
 use ringkv_control::gossip::GossipFigures;
 use ringkv_control::overview::{Overview, Trouble};
@@ -382,8 +383,9 @@ impl Source for Figures {
         format!("state:{state}\ncores:{}\n{}", self.plan.cores, self.report(host::mono()).info())
     }
 
-    fn overview(&self) -> Overview {
+    fn overview(&self, sight: Sight) -> Overview {
         let mut overview = self.overview_at(host::mono());
+        overview.tables.retain(|table| sight == Sight::KeyNames || !activity::TITLES.contains(&table.title));
         if let Some(taken_s) = self.plan.registry.last_snapshot_s() {
             overview.about +=
                 &format!(", last snapshot {} ago", age(Duration::from_secs((host::wall_ms() / 1000).saturating_sub(taken_s))));
@@ -403,7 +405,7 @@ impl Source for Figures {
         self.bound.get_or_init(|| Bound { admin, gossip });
     }
 
-    fn admits(&self, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> bool {
+    fn admits(&self, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> Option<Sight> {
         super::security::admits(&self.plan, self.admin_login, from, login)
     }
 }

@@ -1,11 +1,13 @@
 //! The main thread's part in TLS and logins: it reads certificates and the aclfile before anything listens, takes new certificates while
 //! the node runs, and writes refused logins into the log.
 
+use ringkv_acl::commands::row_named;
 use ringkv_acl::selector::AclRequest;
 use ringkv_acl::table::UserTable;
 use ringkv_base::limits::USERS_BYTES_MAX;
 use ringkv_base::time::Mono;
 use ringkv_config::{AdminLogin, Config};
+use ringkv_control::Sight;
 use ringkv_io::tls::NodeTls;
 use ringkv_io::{SocketAddr, host};
 use ringkv_runtime::plan::Plan;
@@ -90,21 +92,20 @@ impl Guard<'_> {
     }
 }
 
-/// Whether somebody may look at the admin port: a user who may run INFO, where a login is asked for.
-pub(crate) fn admits(plan: &Plan, when: AdminLogin, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> bool {
+/// What somebody may see at the admin port. Where a login is asked for, he must be a user who may run INFO.
+pub(crate) fn admits(plan: &Plan, when: AdminLogin, from: SocketAddr, login: Option<(&[u8], &[u8])>) -> Option<Sight> {
     let users = &plan.redis.users;
     let table = users.known().table.clone();
     let is_local = from.ip().to_canonical().is_loopback() || from.ip() == plan.listen.ip();
     if when == AdminLogin::Never || when == AdminLogin::Auto && (is_local || NodeTls::current().is_none() && table.is_untouched()) {
-        return true;
+        return Some(Sight::KeyNames);
     }
-    let Some((name, password)) = login else { return false };
+    let (name, password) = login?;
     let words: OwnedArgs = [&b"info"[..]].into_iter().collect();
-    let row = ringkv_acl::commands::all().find(|row| row.name == "info").expect("there is INFO");
     let user = users.log_in(plan.secret.as_deref(), name, password).and_then(|id| table.get(id));
-    let is_admitted = user.is_some_and(|user| user.check(AclRequest { row, args: words.args(), namespace: None }).is_ok());
-    if !is_admitted {
+    let Some(user) = user.filter(|user| user.check(AclRequest::new(row_named("info"), words.args(), None), |_| Vec::new()).is_ok()) else {
         users.note_refused_login(name, from, ("page", &format!("addr={from}")), host::wall_ms());
-    }
-    is_admitted
+        return None;
+    };
+    Some(if user.sees_all_names() { Sight::KeyNames } else { Sight::Figures })
 }

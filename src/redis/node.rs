@@ -1,5 +1,6 @@
 //! What the Redis port needs from the rest of its node. The crate `shard` implements it.
 
+use ringkv_acl::UserId;
 use ringkv_base::record::NamespaceId;
 use ringkv_io::Boxed;
 use ringkv_runtime::namespaces::PortChoice;
@@ -9,7 +10,7 @@ use std::rc::Rc;
 
 pub trait Node {
     /// Begins a command in a namespace with a conflict policy.
-    fn call_namespace(self: Rc<Self>, namespace: NamespaceId, args: Args<'_>) -> Rc<dyn NamespaceCall>;
+    fn call_namespace(self: Rc<Self>, namespace: NamespaceId, user: UserId, args: Args<'_>) -> Rc<dyn NamespaceCall>;
     /// Whether all nodes can read a table of namespaces that has the port's choice.
     fn stores_port_choice(&self) -> bool;
     /// Stores what the port for Redis Cluster clients shows, unless that is stored already. The table of namespaces has the outcome.

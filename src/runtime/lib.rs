@@ -9,6 +9,7 @@ pub mod conn;
 pub mod connections;
 pub mod errand;
 pub mod flow;
+pub mod grant;
 pub mod health;
 pub mod mailbox;
 pub mod namespaces;

@@ -4,6 +4,7 @@ use super::conn::{Conn, Kept};
 use crate::flow::locks::KeyGuard;
 use crate::flow::pace::Later;
 use crate::flow::receipt::Receipt;
+use ringkv_acl::{DEFAULT, NODE, UserId};
 use ringkv_base::record::Token;
 use ringkv_base::time::Mono;
 use ringkv_wire::native::Form;
@@ -58,6 +59,15 @@ impl Ticket {
         }
     }
 
+    /// The user for whom a request runs. One that another core has passed on was checked there.
+    pub fn user(&self) -> UserId {
+        match &self.origin {
+            Origin::Connection(conn) => conn.login.get().map_or(DEFAULT, |(user, _)| user),
+            Origin::Part(whole) => whole.user(),
+            Origin::Core { .. } | Origin::Peer(_) | Origin::Local(_) | Origin::Nobody => NODE,
+        }
+    }
+
     /// The client has written the key of this token: see `OwnWrites`.
     #[inline]
     pub fn note_write(&self, token: Token, receipt: Receipt) {
@@ -80,6 +90,11 @@ pub trait Collector {
     /// The connection that sent the whole request.
     fn client(&self) -> Option<&Conn> {
         None
+    }
+
+    /// The user whose keys a part may list.
+    fn user(&self) -> UserId {
+        NODE
     }
 
     /// One part's answer, in one frame or several.

@@ -3,8 +3,8 @@
 
 use ringkv_acl::files::file_hash;
 use ringkv_acl::log::{Log, Refused};
-use ringkv_acl::selector::{AclRequest, Denial};
 use ringkv_acl::table::UserTable;
+use ringkv_acl::user::User;
 use ringkv_acl::{DEFAULT, UserId};
 use ringkv_base::credential::{plain, user_and_password};
 use ringkv_base::time::WallMs;
@@ -146,6 +146,8 @@ pub struct CoreUsers {
     seen: Cell<u64>,
     table: RefCell<Arc<UserTable>>,
     is_default_unbounded: Cell<bool>,
+    /// See `UserTable::unbounded`.
+    unbounded: RefCell<Vec<UserId>>,
 }
 
 impl std::ops::Deref for CoreUsers {
@@ -158,7 +160,8 @@ impl std::ops::Deref for CoreUsers {
 
 impl CoreUsers {
     pub fn new(shared: &Arc<Users>) -> CoreUsers {
-        CoreUsers { shared: shared.clone(), seen: Cell::new(0), table: RefCell::default(), is_default_unbounded: Cell::new(true) }
+        let (seen, table, unbounded) = Default::default();
+        CoreUsers { shared: shared.clone(), seen, table, is_default_unbounded: Cell::new(true), unbounded }
     }
 
     #[inline]
@@ -174,6 +177,7 @@ impl CoreUsers {
         self.seen.set(self.generation());
         let table = self.known().table.clone();
         self.is_default_unbounded.set(table.get(DEFAULT).is_some_and(|user| user.selectors[0].is_unbounded()));
+        self.unbounded.replace(table.unbounded());
         self.table.replace(table);
     }
 
@@ -181,34 +185,24 @@ impl CoreUsers {
         self.current().clone()
     }
 
-    /// The usual case: nothing has to be checked.
     #[inline]
-    pub fn is_unbounded(&self, user: UserId) -> bool {
+    pub(crate) fn is_unbounded(&self, user: UserId) -> bool {
         drop(self.current());
-        user == DEFAULT && self.is_default_unbounded.get() || user == ringkv_acl::NODE
+        user == DEFAULT && self.is_default_unbounded.get() || self.is_other_unbounded(user)
     }
 
-    /// A deleted user may do nothing.
+    #[inline(never)]
+    fn is_other_unbounded(&self, user: UserId) -> bool {
+        user == ringkv_acl::NODE || self.unbounded.borrow().binary_search(&user).is_ok()
+    }
+
+    /// None: the user was deleted.
     #[inline]
-    pub fn check(&self, user: UserId, acl_request: AclRequest<'_>) -> Result<(), Denial> {
-        self.current().get(user).ok_or(Denial::Command)?.check(acl_request)
+    pub(crate) fn with<R>(&self, user: UserId, look: impl FnOnce(&User) -> R) -> Option<R> {
+        self.current().get(user).map(|user| look(user))
     }
 
     pub fn name(&self, user: UserId) -> Vec<u8> {
         self.current().get(user).map_or_else(|| b"(deleted)".to_vec(), |user| user.name.clone())
-    }
-
-    /// Notes a refusal for ACL LOG, and gives its sentence.
-    pub fn deny(
-        &self,
-        user: UserId,
-        acl_request: AclRequest<'_>,
-        denial: Denial,
-        (context, client): (&'static str, &str),
-        now_ms: WallMs,
-    ) -> String {
-        let ((reason, object), user) = (denial.object(acl_request), &self.name(user));
-        self.known().log.add(&Refused { reason, context, object, user, client }, now_ms);
-        denial.sentence(user, acl_request, false)
     }
 }

@@ -108,7 +108,7 @@ impl Host for Commands<'_, '_> {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }
         self.rights.check(row)?;
-        self.db.gate.iter().try_for_each(|gate| gate(row, args, true)).map_err(|why| format!("ERR ACL failure in script: {why}"))?;
+        self.db.gate.iter().try_for_each(|gate| gate.check(row, args, true)).map_err(|why| format!("ERR ACL failure in script: {why}"))?;
         self.db.work(1)?;
         self.db.set_silent(false);
         self.db.show(args);
@@ -126,7 +126,7 @@ impl Host for Commands<'_, '_> {
     }
 
     fn allows(&mut self, row: &'static CommandSpec, args: Args<'_>) -> bool {
-        self.db.gate.as_ref().is_none_or(|gate| gate(row, args, false).is_ok())
+        self.db.gate.as_ref().is_none_or(|gate| gate.check(row, args, false).is_ok())
     }
 
     fn log(&mut self, line: &[u8]) {

@@ -30,11 +30,15 @@ fn each(db: &mut Db<'_>, show: &mut dyn FnMut(&mut Db<'_>, Listed) -> Done) -> D
     db.written().into_iter().try_for_each(|listed| show(db, listed))
 }
 
+fn is_seen(db: &Db<'_>, key: Option<&[u8]>) -> bool {
+    db.gate.as_ref().is_none_or(|gate| gate.sees(key))
+}
+
 pub(crate) fn keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     glob::check(&args[1])?;
     let (at, mut count, mut quota) = (out.out.len(), 0, db.quota());
     each(db, &mut |db, listed| {
-        if glob::matches(db, &args[1], &listed.key)? {
+        if is_seen(db, Some(&listed.key)) && glob::matches(db, &args[1], &listed.key)? {
             quota.answer(listed.key.len())?;
             out.bulk(&listed.key);
             count += 1;
@@ -45,18 +49,20 @@ pub(crate) fn keys(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Don
     Ok(())
 }
 
-/// What the script has written comes with the first page.
+/// What the script has written comes with the first page. A cursor is the place of a key, so a user who may not see all keys gets his own
+/// in one page.
 pub(crate) fn scan(db: &mut Db<'_>, args: Args<'_>, out: &mut Answer<'_>) -> Done {
     let options = ScanOptions::parse(args, 1)?;
     let mut written = if options.cursor == 0 { db.written() } else { Vec::new() };
     let (mut items, mut found, mut quota) = (Vec::new(), 0, db.quota());
     let mut part = Answer { out: &mut items, is_resp3: false };
     let mut from = Some(options.cursor);
-    for limit in options.key_pages() {
-        let Some(place) = from.filter(|_| part.out.len() < SCANNED_BYTES_MAX) else { break };
+    let sees_all = is_seen(db, None);
+    for limit in options.key_pages().chain(std::iter::repeat(PAGE_KEYS).take_while(|_| !sees_all)) {
+        let Some(place) = from.filter(|_| !sees_all || part.out.len() < SCANNED_BYTES_MAX) else { break };
         let page = db.page(place, limit)?;
         for listed in page.keys.into_iter().chain(written.drain(..)) {
-            if options.wants_type(listed.collection) && options.matches(db, &listed.key)? {
+            if options.wants_type(listed.collection) && is_seen(db, Some(&listed.key)) && options.matches(db, &listed.key)? {
                 quota.answer(listed.key.len())?;
                 part.bulk(&listed.key);
                 found += 1;

@@ -7,9 +7,11 @@ use super::messages::Wishes;
 use super::transaction::{Outcome, Stop, Transaction};
 use crate::execution::program::{Portion, Step, Work};
 use crate::execution::run::{HasRoom, is_nothing, lacks_room, note_misses};
+use crate::execution::scripting::gate_of;
 use crate::execution::yielder::Yielder;
 use crate::places::{VolumeSet, is_strict};
 use crate::volumes::Volumes;
+use ringkv_acl::{NODE, UserId};
 use ringkv_base::limits::DATABASES;
 use ringkv_command::db::{Class, CommandError, Done, NOT_INTEGER, SYNTAX};
 use ringkv_command::keys::{put_copy, take};
@@ -31,6 +33,8 @@ const KEYS_EXPECTED_MAX: usize = 1024;
 /// Replies get room for the fetched values from the start, up to this size.
 const REPLIES_BYTES_USUAL: usize = 32 * 1024;
 
+pub const LEAVES_NAMESPACE: &str = "ERR a key cannot leave a strict namespace";
+
 /// Commands that run atomically.
 pub struct Commands<'a> {
     pub portion: Portion,
@@ -39,6 +43,8 @@ pub struct Commands<'a> {
     pub is_resp3: bool,
     /// The id of the client, or 0.
     pub client: u64,
+    /// KEYS and SCAN list only what this user may see.
+    pub user: UserId,
     /// Watched keys with their volumes. They are locked, too.
     pub watched: &'a [(u8, Vec<u8>)],
     /// Asked once they are. If it says true, nothing runs.
@@ -52,7 +58,17 @@ impl Commands<'_> {
     /// One command without a client.
     pub fn one(number: u8, step: Step<'_>) -> Commands<'static> {
         let portion = Portion::of(&[step]);
-        Commands { portion, number, is_resp3: false, client: 0, watched: &[], is_lost: &|| false, has_room: &|_| true, units: &[] }
+        Commands {
+            portion,
+            number,
+            is_resp3: false,
+            client: 0,
+            user: NODE,
+            watched: &[],
+            is_lost: &|| false,
+            has_room: &|_| true,
+            units: &[],
+        }
     }
 }
 
@@ -149,11 +165,11 @@ impl Transaction {
         if (commands.is_lost)() {
             return Ok(None);
         }
-        let (portion, number, is_resp3) = (commands.portion.clone(), commands.number, commands.is_resp3);
+        let (portion, number, is_resp3, user) = (commands.portion.clone(), commands.number, commands.is_resp3, commands.user);
         let done = if self.is_replay {
             Box::pin(self.compute(move |draft| draft.replay_all(&portion, &volumes))).await?
         } else if commands.units.is_empty() {
-            self.compute(move |draft| draft.run_all(&portion, &volumes, number, is_resp3)).await?
+            self.compute(move |draft| draft.run_all(&portion, &volumes, (number, user), is_resp3)).await?
         } else {
             Box::pin(self.run_batch(commands, volume_of(&volumes, number))).await?
         };
@@ -202,7 +218,7 @@ fn is_about_data(how: How) -> bool {
 
 impl Draft<'_> {
     /// A command that fails gets an error reply, and the others still run: see `DatabasePart::run`.
-    fn run_all(&mut self, portion: &Portion, volumes: &Volumes, number: u8, is_resp3: bool) -> Result<Ran, CommandError> {
+    fn run_all(&mut self, portion: &Portion, volumes: &Volumes, (number, user): (u8, UserId), is_resp3: bool) -> Result<Ran, CommandError> {
         let (mut ran, mut replies) =
             (Ran { number, ..Ran::default() }, Vec::with_capacity((self.fetched.borrow().bytes * 5 / 4).clamp(64, REPLIES_BYTES_USUAL)));
         let (answer, mut own) = (&mut Answer { out: &mut replies, is_resp3 }, None);
@@ -211,7 +227,7 @@ impl Draft<'_> {
             let (at, volume) = (answer.out.len(), volume_of(volumes, ran.number));
             let shared = &self.databases.shared;
             let done = match run {
-                Work::Own(row) if is_about_data(row.how) => self.run_own(row.how, args, volumes, &mut ran, answer),
+                Work::Own(row) if is_about_data(row.how) => self.run_own((row.how, user), args, volumes, &mut ran, answer),
                 Work::Own(_) => {
                     ran.left.push((index, at));
                     continue;
@@ -252,7 +268,14 @@ impl Draft<'_> {
         Ok(Ran { replies, ..ran })
     }
 
-    pub(super) fn run_own(&mut self, how: How, args: Args<'_>, volumes: &Volumes, ran: &mut Ran, answer: &mut Answer<'_>) -> Done {
+    pub(super) fn run_own(
+        &mut self,
+        (how, user): (How, UserId),
+        args: Args<'_>,
+        volumes: &Volumes,
+        ran: &mut Ran,
+        answer: &mut Answer<'_>,
+    ) -> Done {
         let volume = volume_of(volumes, ran.number);
         let writes = matches!(how, How::Between(_) | How::Own(Server::Flushdb | Server::Flushall));
         self.with(volume, |db| if writes { db.check_writable(args).and_then(|()| db.work(1)) } else { db.work(1) })?;
@@ -269,7 +292,13 @@ impl Draft<'_> {
                 self.with(volume, |db| db.record_own(&[], &[name.as_bytes()]));
                 ran.emptied = ran.emptied.and(emptied);
             }
-            How::Own(what) => return self.with(volume, |db| in_script(db, what, args, answer)),
+            How::Own(what) => {
+                let gate = gate_of(&self.databases.shared.common, user, volume, args);
+                return self.with(volume, |db| {
+                    db.gate = gate;
+                    in_script(db, what, args, answer)
+                });
+            }
             _ => {
                 let target = target_of(args)?.map_or(volume, |number| volume_of(volumes, number));
                 answer.int(i64::from(self.copy(args, volume, target)?));
@@ -284,6 +313,9 @@ impl Draft<'_> {
     fn copy(&mut self, args: Args<'_>, source: u8, target: u8) -> Result<bool, CommandError> {
         let is_move = args.is(0, "move");
         let (from, to) = (&args[1], &args[if is_move { 1 } else { 2 }]);
+        if source != target && is_strict(source) {
+            return Err(LEAVES_NAMESPACE.into());
+        }
         if source == target && from == to {
             return Err("ERR source and destination objects are the same".into());
         }

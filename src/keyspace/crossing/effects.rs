@@ -89,6 +89,6 @@ impl Draft<'_> {
             self.with(volume_of(volumes, number), |db| db.remove(&args[1]))?;
         }
         ran.number = effect.number;
-        self.run_own(row.how, args, volumes, ran, &mut Answer { out, is_resp3: false })
+        self.run_own((row.how, ringkv_acl::NODE), args, volumes, ran, &mut Answer { out, is_resp3: false })
     }
 }

@@ -166,7 +166,7 @@ impl Crossing {
             return Ok(Reply::NotOwner((*database.map()).clone()));
         }
         if let Some((reader, observer)) = read.wishes.reader.and_then(|reader| Some((reader, database.shared.observer()?))) {
-            keys.iter().for_each(|key| observer.has_read(reader, key));
+            keys.iter().for_each(|key| observer.has_read(reader, database.volume, key));
         }
         let mut values = Values {
             rows: Vec::with_capacity(keys.len() + read.nodes.len()),

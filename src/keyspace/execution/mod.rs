@@ -19,5 +19,5 @@ pub mod turns;
 pub mod unattended;
 pub mod view;
 pub mod watchers;
-pub(crate) mod whole;
+pub mod whole;
 pub(crate) mod yielder;

@@ -590,7 +590,7 @@ impl Shared {
         match run {
             Work::Pure(run) | Work::Waiting(run) | Work::Trial(run) => db.run(run, args, answer),
             Work::Script(user) => {
-                db.gate = (!self.common.users.is_unbounded(user)).then(|| gate_of(self.common.clone(), user, volume, args));
+                db.gate = gate_of(&self.common, user, volume, args);
                 if let Some(script) = scripting.run(db, args, answer)?
                     && let Some(observer) = self.observer()
                 {

@@ -11,8 +11,9 @@ use ringkv_base::limits::STRICT_RUN_MS_MAX;
 use ringkv_base::time::Mono;
 use ringkv_command::REDIS_VERSION;
 use ringkv_command::db::{CommandError, Db};
-use ringkv_command::table::Gate;
+use ringkv_command::table::{CommandSpec, Gate, Rules};
 use ringkv_runtime::Common;
+use ringkv_runtime::grant::Asker;
 use ringkv_script::{News, Scripts};
 use ringkv_wire::resp::{Answer, Args, OwnedArgs};
 use std::cell::{Cell, OnceCell, RefCell};
@@ -184,15 +185,32 @@ impl Scripting {
     }
 }
 
-/// What checks the commands of a user's script.
-pub(crate) fn gate_of(common: Rc<Common>, user: UserId, volume: u8, script: Args<'_>) -> Gate {
-    let client = format!("cmd={}", script[0].to_ascii_lowercase().escape_ascii());
-    let namespace = common.node.redis().strict.name_of(volume);
-    Rc::new(move |row, args, is_logged| {
-        let acl_request = AclRequest { row, args, namespace: namespace.as_deref() };
-        let say = |denial| {
-            if is_logged { common.users.deny(user, acl_request, denial, ("lua", &client), common.io.wall_ms()) } else { String::new() }
-        };
-        common.users.check(user, acl_request).map_err(say)
-    })
+/// The rights of a user within a script or a transaction.
+struct UserRules {
+    common: Rc<Common>,
+    user: UserId,
+    namespace: Option<String>,
+    client: String,
+}
+
+impl Rules for UserRules {
+    fn check(&self, row: &CommandSpec, args: Args<'_>, is_logged: bool) -> Result<(), String> {
+        let (grant, request) = (self.common.grant(self.user), AclRequest::new(row, args, self.namespace.as_deref()));
+        let asker = Asker { context: "lua", client: &self.client };
+        grant.check(request).map_err(|denial| if is_logged { grant.deny(request, denial, asker) } else { String::new() })
+    }
+
+    fn sees(&self, key: Option<&[u8]>) -> bool {
+        self.common.grant(self.user).sees(self.namespace.as_deref(), key)
+    }
+}
+
+/// None: the user may do everything.
+#[inline]
+pub(crate) fn gate_of(common: &Rc<Common>, user: UserId, volume: u8, command: Args<'_>) -> Option<Gate> {
+    if common.grant(user).is_unbounded() {
+        return None;
+    }
+    let client = format!("cmd={}", command[0].to_ascii_lowercase().escape_ascii());
+    Some(Rc::new(UserRules { common: common.clone(), user, namespace: common.node.redis().strict.name_of(volume), client }))
 }

@@ -4,6 +4,7 @@
 use crate::capacity::counts::Size;
 use crate::database::DatabasePart;
 use crate::places::PLACES;
+use ringkv_acl::UserId;
 use ringkv_base::record::{Kind, Record, Token};
 use ringkv_base::time::WallMs;
 use ringkv_command::db::{CommandError, Listed, Page, Space};
@@ -30,6 +31,16 @@ const EMPTIED_BYTES_MAX: usize = 16 << 20;
 const KEY_FRAME_BYTES: usize = 8;
 /// A filter reads the clock when it has gone through keys of so many bytes.
 const FILTERED_BYTES: usize = 256;
+/// For a user who may not see all keys, one SCAN goes through at least so many pages.
+const HIDING_PAGES: usize = 8;
+
+/// Whom KEYS and SCAN answer.
+#[derive(Clone, Copy)]
+pub struct Viewer<'a> {
+    pub user: UserId,
+    /// A client of Redis Cluster sees only these slots.
+    pub share: Option<&'a SlotShare>,
+}
 
 impl DatabasePart {
     /// Keys from a token on, and where the next ones begin.
@@ -89,20 +100,27 @@ impl DatabasePart {
         Ok(Page { keys: heads.into_iter().map(listed).collect(), next: next.map(|token| self.place_at(token)) })
     }
 
+    /// Whether a user may know the name of a key, or without a key all names.
+    fn shows_to(&self, user: UserId) -> impl Fn(Option<&[u8]>) -> bool {
+        let (grant, namespace) = (self.shared.common.grant(user), self.shared.common.node.redis().strict.name_of(self.volume));
+        move |key| grant.sees(namespace.as_deref(), key)
+    }
+
     /// KEYS.
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn keys(&self, pattern: &[u8], share: Option<&SlotShare>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
+    pub async fn keys(&self, pattern: &[u8], Viewer { user, share }: Viewer<'_>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
         if let Err(why) = glob::check(pattern) {
             answer.error(why);
             return Ok(());
         }
         let (at, mut count, mut from) = (answer.out.len(), 0, Some(0));
-        let mut quota = Quota::new(self.shared.quota_bytes());
+        let (mut quota, shows) = (Quota::new(self.shared.quota_bytes()), self.shows_to(user));
+        let is_wanted = |key: &[u8]| share.is_none_or(|share| share.has_key(key)) && fits(pattern, key) && shows(Some(key));
         while let Some(place) = from {
             let (heads, next) = self.keys_from(place, PAGE_KEYS).await?;
-            for head in self.filter(heads, |head| share.is_none_or(|share| share.has_key(&head.key)) && fits(pattern, &head.key)).await {
+            for head in self.filter(heads, |head| is_wanted(&head.key)).await {
                 if let Err(CommandError::Reply(why)) = quota.answer(head.key.len()) {
                     answer.out.truncate(at);
                     answer.error(&why);
@@ -137,16 +155,23 @@ impl DatabasePart {
         heads
     }
 
-    /// SCAN.
+    /// SCAN. A cursor is the place of a key. So a user who may not see all keys gets a rounded one, which tells no key's hash.
     ///
     /// # Errors
     /// Of the disk.
-    pub async fn scan_keys(&self, options: &ScanOptions, share: Option<&SlotShare>, answer: &mut Answer<'_>) -> Result<(), EngineError> {
+    pub async fn scan_keys(
+        &self,
+        options: &ScanOptions,
+        Viewer { user, share }: Viewer<'_>,
+        answer: &mut Answer<'_>,
+    ) -> Result<(), EngineError> {
         let resumed = share.map_or(Resumed { place: options.cursor, tag: 0 }, |share| share.resume(options.cursor));
-        let (grain, shown) = (if share.is_some() { SlotShare::GRAIN } else { 1 }, share.filter(|_| resumed.is_filtered()));
-        let is_wanted =
-            |head: &Head| options.wants_type(head.collection) && shown.is_none_or(|it| it.has_key(&head.key)) && options.wants(&head.key);
-        let (mut found, mut bytes, mut from, mut pages) = (Vec::new(), 0, Some(resumed.place), options.key_pages());
+        let (mut grain, shown) = (if share.is_some() { SlotShare::GRAIN } else { 1 }, share.filter(|_| resumed.is_filtered()));
+        let shows = self.shows_to(user);
+        let is_shown = |key: &[u8]| shown.is_none_or(|it| it.has_key(key)) && options.wants(key) && shows(Some(key));
+        let (is_wanted, is_hiding) = (|head: &Head| options.wants_type(head.collection) && is_shown(&head.key), !shows(None));
+        let mut pages = std::iter::repeat_n(PAGE_KEYS, if is_hiding { HIDING_PAGES } else { 0 }).chain(options.key_pages());
+        let (mut found, mut bytes, mut from) = (Vec::new(), 0, Some(resumed.place));
         while let Some(place) = from {
             // A coarse cursor must get past the one that came.
             let is_stuck = grain > 1 && place / grain == resumed.place % PLACES / grain;
@@ -156,6 +181,9 @@ impl DatabasePart {
             bytes += heads.iter().map(|head| head.key.len() + KEY_FRAME_BYTES).sum::<usize>();
             found.push(heads);
             from = next;
+        }
+        if let Some(place) = from.filter(|_| is_hiding) {
+            grain = grain.max(1 << (place.saturating_sub(resumed.place % PLACES) / 4).max(1).ilog2());
         }
         let end = from.map(|place| place - place % grain);
         if let Some(end) = end.filter(|_| grain > 1) {

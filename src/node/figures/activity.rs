@@ -8,6 +8,8 @@ use std::time::Duration;
 
 const KEYS_SHOWN: usize = 8;
 const CLIENTS_SHOWN: usize = 3;
+/// These tables name keys, so not every user gets them.
+pub(super) const TITLES: [&str; 2] = ["Hot keys", "Slow commands"];
 /// A key is hot from this percentage of all uses on.
 const HOT_PERCENT: u64 = 2;
 const SAMPLES_MIN: u64 = 3;
@@ -29,7 +31,7 @@ pub(super) fn hot_keys(activity: &Activity) -> Table {
         rows.push(vec![shown(name), Cell::plain(database), Cell::plain(share), Cell::code(clients.join(", "))]);
     }
     let note = if rows.is_empty() { "" } else { "From a sample of the latest requests of this node's clients." };
-    Table { title: "Hot keys", note: note.to_owned(), heads: &["key", "database", "share", "clients"], rows }
+    Table { title: TITLES[0], note: note.to_owned(), heads: &["key", "database", "share", "clients"], rows }
 }
 
 pub(super) fn slow_commands(activity: &Activity, now_s: u64) -> Table {
@@ -38,7 +40,7 @@ pub(super) fn slow_commands(activity: &Activity, now_s: u64) -> Table {
         vec![shown(words), Cell::plain(time(*us as f64 / 1e6)), Cell::plain(format!("{ago} ago")), Cell::code(client)]
     };
     Table {
-        title: "Slow commands",
+        title: TITLES[1],
         note: String::new(),
         heads: &["command", "took", "when", "client"],
         rows: activity.slow.iter().map(row).collect(),

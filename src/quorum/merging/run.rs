@@ -164,7 +164,7 @@ impl Merging {
         let done = run(&mut edit, args, &mut Answer { out: &mut answer, is_resp3: true });
         let may_store = is_write || may_write && self.may_write_back(key, read);
         let (found, cells) = (std::mem::take(&mut edit.found), if may_store { edit.cells() } else { Vec::new() });
-        self.figures.note(self.io.now(), &namespace.name, key.key, &found, state.bytes());
+        self.figures.note(self.io.now(), (&namespace.name, key.key), &found, state.bytes(), |line| self.node.warn(line));
         drop(state);
         let is_over = done != Err(EditError::Again);
         done.or_else(|error| if is_over { Err(error) } else { Ok(()) })?;

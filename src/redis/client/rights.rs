@@ -4,6 +4,7 @@ use crate::Redis;
 use crate::blocking::wait::Waiter;
 use crate::client::{Client, Port, Topic};
 use ringkv_acl::selector::AclRequest;
+use ringkv_acl::user::User;
 use ringkv_command::table::{CommandSpec, How, find};
 use ringkv_command::words::row_of;
 use ringkv_wire::resp::{Args, OwnedArgs};
@@ -38,17 +39,21 @@ pub fn end_forbidden(redis: &Redis) {
     let is_forbidden = |waiter: &Waiter| {
         let Some((row, words)) = as_it_came(waiter.args.args()) else { return false };
         let about = waiter.client.about.borrow();
-        let namespace = redis.common.node.redis().strict.name_of(about.database);
-        redis.common.users.check(about.user, AclRequest { row, args: words.args(), namespace: namespace.as_deref() }).is_err()
+        let namespace = redis.common.namespace_at(about.database);
+        redis.common.grant(about.user).check(AclRequest::new(row, words.args(), namespace.as_deref())).is_err()
     };
     redis.databases.all().for_each(|database| redis.partition.waiters.send_away_if(database.index, is_forbidden));
 }
 
-/// The client's user exists, and may have all that the client has subscribed to.
+/// The client's user exists, and may have all that the client has subscribed to or monitors.
 pub(crate) fn may_stay(redis: &Redis, client: &Client) -> bool {
     let about = client.about.borrow();
-    redis.common.users.table().get(about.user).is_some_and(|user| {
-        let allows = |kind, name: &[u8]| user.selectors.iter().any(|rules| rules.allows_channel(name, kind == Topic::Pattern));
-        about.port == Port::Sentinel || about.all_names().iter().all(|(kind, name)| *kind == Topic::Prefix || allows(*kind, name))
+    redis.common.grant(about.user).has(|user| {
+        let allows = |(kind, name): &(Topic, Vec<u8>)| *kind == Topic::Prefix || has_channel(user, *kind, name);
+        about.port == Port::Sentinel || about.all_names().iter().all(allows) && (!about.is_monitor || user.reads_everything())
     })
+}
+
+pub(crate) fn has_channel(user: &User, kind: Topic, name: &[u8]) -> bool {
+    user.selectors.iter().any(|rules| rules.allows_channel(name, kind == Topic::Pattern))
 }

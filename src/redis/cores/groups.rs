@@ -33,7 +33,14 @@ coded_enum!(Word {
     11 => Settings(bytes),
 });
 coded_enum!(OperatorWord { 0 => Pause { ms, is_for_all }, 1 => Unpause, 2 => Monitors { count }, 3 => Command(line) });
-coded_enum!(News { 0 => Changed { keys, by }, 1 => Read { key, clients, by }, 2 => AllVoid, 3 => Void { to, keys }, 4 => Gone(id) });
+coded_enum!(News {
+    0 => Changed { keys, by },
+    1 => Read { key, clients, by },
+    2 => AllVoid,
+    3 => Void { to, keys },
+    4 => Gone(id),
+    5 => ChangedIn { volume, keys, by },
+});
 coded_enum!(Topic { 0 => Channel, 1 => Pattern, 2 => Shard, 3 => Prefix });
 coded_enum!(Question {
     0 => Nothing,

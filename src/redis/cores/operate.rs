@@ -40,10 +40,10 @@ pub(crate) fn hear_operator(redis: &Rc<Redis>, from: usize, word: OperatorWord) 
 pub(crate) async fn answer_operator(redis: &Rc<Redis>, question: OperatorQuestion) -> Result<Told, EngineError> {
     let mut told = Told::default();
     match question {
-        OperatorQuestion::Log(words, is_resp3) => {
+        OperatorQuestion::Log { words, is_resp3, shows_arguments } => {
             let (args, mut answer) = (words.args(), Answer { out: &mut told.text, is_resp3 });
             let done = if args.is(0, "slowlog") {
-                redis.profiler.slow.command(args, &mut answer)
+                redis.profiler.slow.command(args, shows_arguments, &mut answer)
             } else {
                 redis.profiler.latency.command(args, redis.common.io.wall_ms() / 1000, redis.profiler.latency_threshold_ms(), &mut answer)
             };

@@ -201,7 +201,7 @@ impl Question {
             | Question::Base
             | Question::Functions
             | Question::EndScript(_) => 0,
-            Question::Operator(OperatorQuestion::Log(words, _)) => words.args().bytes(),
+            Question::Operator(OperatorQuestion::Log { words, .. }) => words.args().bytes(),
             Question::Operator(_) => 0,
             Question::Configure(pairs) => pairs.iter().map(|(name, text)| name.len() + text.len()).sum(),
             Question::Clients(words) | Question::Kill(words, _) | Question::Database(words) => words.args().bytes(),
@@ -289,8 +289,8 @@ impl From<OperatorWord> for Word {
 /// What one core asks another.
 #[derive(Clone, Debug)]
 pub(crate) enum OperatorQuestion {
-    /// SLOWLOG or LATENCY with these words, for a client that speaks RESP3 or not.
-    Log(Arc<OwnedArgs>, bool),
+    /// SLOWLOG or LATENCY with these words. Only a user who may read all keys gets the arguments of other users' commands.
+    Log { words: Arc<OwnedArgs>, is_resp3: bool, shows_arguments: bool },
     /// How long your commands took.
     Times,
     /// Wait until all that was written is on the disk.
@@ -303,6 +303,8 @@ pub(crate) enum OperatorQuestion {
 #[derive(Clone, Debug)]
 pub(crate) enum News {
     /// Client `by` has changed these, of which somebody keeps copies by their beginnings.
+    ChangedIn { volume: u8, keys: Arc<[Vec<u8>]>, by: u64 },
+    /// The same while some node runs release 0.1.15.
     Changed { keys: Arc<[Vec<u8>]>, by: u64 },
     /// Client `by` has changed a key that these clients have read, on whichever cores they are.
     Read { key: Arc<[u8]>, clients: Arc<[u64]>, by: u64 },
@@ -317,7 +319,7 @@ pub(crate) enum News {
 impl News {
     fn bytes(&self) -> usize {
         match self {
-            News::Changed { keys, .. } | News::Void { keys: Some(keys), .. } => {
+            News::ChangedIn { keys, .. } | News::Changed { keys, .. } | News::Void { keys: Some(keys), .. } => {
                 keys.iter().map(|key| key.len() + size_of::<Vec<u8>>()).sum()
             }
             News::Read { key, clients, .. } => key.len() + size_of_val(&**clients),

@@ -37,11 +37,6 @@ pub(crate) fn check_size(args: Args<'_>) -> Result<(), &'static str> {
     }
 }
 
-/// Whether the command changes neither the role nor the data.
-pub(crate) fn is_for_readers(args: Args<'_>) -> bool {
-    ["status", "state", "overview", "read", "piece", "report", "forget", "note"].into_iter().any(|word| args.is(1, word))
-}
-
 pub(crate) fn serve<'a>(redis: &'a Rc<Redis>, args: Args<'a>) -> Boxed<'a, FeedReply> {
     Box::pin(async move {
         if args.is(1, "read") && matches!(args.len(), 5..=7) {

@@ -226,7 +226,8 @@ async fn run_batch(redis: &Redis, sort @ Sort { number, is_resp3, writes }: Sort
     let allowance = allowances.fold(units.len().saturating_sub(members.len()) * free_reply_bytes(), usize::saturating_add);
     let has_room = &|bytes| bytes <= allowance && account.fits(Stage::JobReply, bytes);
     let is_lost = &|| may_grow && writes && redis.partition.guests.together.would_double(sort, (count, bytes));
-    let commands = Commands { portion, number, is_resp3, client: 0, watched: &[], is_lost, has_room, units: &units };
+    let commands =
+        Commands { portion, number, is_resp3, client: 0, user: ringkv_acl::NODE, watched: &[], is_lost, has_room, units: &units };
     let mut crossing = pin!(redis.crossing.run(&commands, if writes { Mode::Exclusive } else { Mode::Shared }, Wishes::default()));
     let (mut ns, mut has_effect) = (0, false);
     // Nothing is awaited behind the commit, so the time limit cannot hide one.

@@ -166,8 +166,17 @@ impl CommandRunner<'_> {
     ) -> Result<Option<Ran>, SessionError> {
         let client = self.client.about.borrow().id;
         let Forwarded { number, is_resp3, is_untouched, .. } = self.job();
-        let commands =
-            Commands { portion: steps.to_portion(), number, is_resp3, client, watched: self.watched, is_lost, has_room, units: &[] };
+        let commands = Commands {
+            portion: steps.to_portion(),
+            number,
+            is_resp3,
+            client,
+            user: self.user(),
+            watched: self.watched,
+            is_lost,
+            has_room,
+            units: &[],
+        };
         let reads =
             |step: Step<'_>| matches!(step.run, Work::Script(_)) || row_of(step.args).is_some_and(|row| row.has_flag(Flag::ReadOnly));
         let reader = (self.client.keeps_reads() && commands.portion.steps().any(reads)).then_some(client);

@@ -10,6 +10,7 @@ use ringkv_command::db::{CommandError, NOT_INTEGER};
 use ringkv_command::scan::ScanOptions;
 use ringkv_command::table::Server;
 use ringkv_keyspace::places::PLACES;
+use ringkv_keyspace::whole::Viewer;
 use ringkv_peers::masters::Masters;
 use ringkv_runtime::replies::remaining;
 use ringkv_wire::number::parse_i64;
@@ -32,11 +33,12 @@ pub(crate) async fn whole(executor: &mut CommandRunner<'_>, what: Server, args: 
         }
     }
     let share = share.as_ref();
+    let viewer = Viewer { user: executor.user(), share };
     executor.output.give();
     match what {
-        Server::Keys => database.keys(&args[1], share, &mut executor.output.answer()).await?,
+        Server::Keys => database.keys(&args[1], viewer, &mut executor.output.answer()).await?,
         Server::Scan => match ScanOptions::parse(args, 1) {
-            Ok(options) => database.scan_keys(&options, share, &mut executor.output.answer()).await?,
+            Ok(options) => database.scan_keys(&options, viewer, &mut executor.output.answer()).await?,
             Err(CommandError::Reply(text)) => executor.output.answer().error(&text),
             Err(CommandError::Retry) => {}
         },

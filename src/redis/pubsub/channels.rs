@@ -5,6 +5,7 @@
 
 use crate::client::{About, Client, Port, Topic};
 use crate::cores::words::Word;
+use crate::pubsub::events::Subject;
 use crate::pubsub::flow::Flow;
 use crate::pubsub::post::{HOST, Post, WORD_BYTES, cost};
 use crate::pubsub::subscriptions::{Scope, Subscriptions};
@@ -250,6 +251,7 @@ impl Channels {
             answer.bulk(channel);
             answer.bulk(text);
         };
+        let subject = Subject::of(channel, text);
         for (pattern, subscribers) in self.table.borrow().matching(kind, channel) {
             receivers.count += subscribers.count(Scope::Cluster);
             receivers.peers.extend(subscribers.peers());
@@ -261,7 +263,10 @@ impl Channels {
             };
             let (mut heads, head_bytes) = ([None, None], pattern.map_or(0, <[u8]>::len) + if is_joined { bytes } else { 0 });
             for client in subscribers.clients() {
-                let About { is_resp3, reads_anywhere, is_at_replica_port, .. } = *client.about.borrow();
+                let About { is_resp3, reads_anywhere, is_at_replica_port, user, .. } = *client.about.borrow();
+                if subject.is_some_and(|subject| !subject.is_shown_to(&self.common, user)) {
+                    continue;
+                }
                 has_clients = true;
                 is_at_replica |= reads_anywhere || is_at_replica_port;
                 client.push_shared(

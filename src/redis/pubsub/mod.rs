@@ -1,6 +1,7 @@
 //! Pub/Sub, keyspace notifications and client-side caching.
 
 pub(crate) mod channels;
+pub(crate) mod events;
 mod flow;
 mod gaps;
 pub(crate) mod post;

@@ -6,6 +6,7 @@ use crate::blocking::serve::{serve_all_waiters, serve_ready, serve_waiters};
 use crate::client::Topic;
 use crate::cores::words::Word;
 use crate::functions::{answer_script, know_functions};
+use crate::pubsub::events::{channel_of_event, channel_of_key};
 use crate::stats::monitor::Giver;
 use ringkv_base::codec::Malformed;
 use ringkv_base::time::Mono;
@@ -43,7 +44,7 @@ impl Observer for Redis {
     }
 
     fn delivered(self: Rc<Redis>, database: &Rc<DatabasePart>, writes: &Writes, by: u64, receipt: Receipt) {
-        self.tracking.wrote_as(by, writes, receipt);
+        self.tracking.wrote_as(by, database.volume, writes, receipt);
         serve_waiters(&self, database, writes);
     }
 
@@ -52,12 +53,12 @@ impl Observer for Redis {
     }
 
     fn moved(&self, database: &DatabasePart, places: &Range<u64>) {
-        self.tracking.moved(places, |key| !database.owns(key));
+        self.tracking.moved(database.volume, places, |key| !database.owns(key));
         self.partition.waiters.send_away_if(database.index, |waiter| !waiter.keys().all(|key| database.owns(key)));
     }
 
-    fn has_read(&self, client: u64, key: &[u8]) {
-        self.tracking.has_read(client, key);
+    fn has_read(&self, client: u64, volume: u8, key: &[u8]) {
+        self.tracking.has_read(client, volume, key);
     }
 
     fn is_awaited(&self, index: u16, writes: &Writes) -> bool {
@@ -157,8 +158,8 @@ pub(crate) async fn keep_telling_expired(redis: &Rc<Redis>) {
                 redis.partition.has_expired.until(|| redis.partition.expired.borrow().len() >= EXPIRED_MAX),
             )
             .await;
-            redis.tracking.changed(vec![key.clone()], 0, Receipt::FULFILLED);
             if let Some(database) = redis.databases.at(index) {
+                redis.tracking.changed(database.volume, vec![key.clone()], 0, Receipt::FULFILLED);
                 redis.partition.waiters.of(index).changed(&key, false);
                 serve_ready(redis, database);
                 tell_events(redis, database.number.get(), &[Event { class: Class::Expired, name: "expired", key }], Receipt::FULFILLED);
@@ -180,11 +181,10 @@ fn tell_events(redis: &Redis, number: u8, events: &[Event], receipt: Receipt) {
     let number = redis.common.node.redis().strict.name_of(number).unwrap_or_else(|| number.to_string());
     for event in events.iter().filter(|event| has(event.class as u8 as char)) {
         if has('K') {
-            let channel = [format!("__keyspace@{number}__:").as_bytes(), &event.key].concat();
-            redis.channels.notify(&channel, event.name.as_bytes(), receipt);
+            redis.channels.notify(&channel_of_key(&number, &event.key), event.name.as_bytes(), receipt);
         }
         if has('E') {
-            redis.channels.notify(format!("__keyevent@{number}__:{}", event.name).as_bytes(), &event.key, receipt);
+            redis.channels.notify(channel_of_event(&number, event.name).as_bytes(), &event.key, receipt);
         }
     }
 }

@@ -3,6 +3,9 @@
 //! Each core remembers who has read which of its keys, and tells them once, at the next change. Clients in BCAST mode are told of all keys
 //! that begin with their prefixes, in whatever database; who they are stands with the channels (`Kind::Prefix`).
 //!
+//! As in Redis, the databases share their tracked keys. Each strict namespace has its own. A client in BCAST mode is told only of keys that
+//! its user may see.
+//!
 //! What a client has read stays with the core where it did. When its connection moves to another core, all of its copies are declared void.
 //! So are those of everybody when a database is emptied.
 
@@ -12,11 +15,13 @@ use crate::pubsub::channels::Channels;
 use crate::pubsub::post::HOST;
 use crate::pubsub::subscriptions::Scope;
 use ringkv_base::checksum::hash64;
+use ringkv_base::limits::TENANTS_VERSION;
 use ringkv_base::record::SLOT_BITS;
 use ringkv_command::db::{Space, Writes};
 use ringkv_command::table::{Flag, find};
 use ringkv_io::Class;
 use ringkv_keyspace::database::DatabasePart;
+use ringkv_keyspace::places::is_strict;
 use ringkv_keyspace::program::Step;
 use ringkv_runtime::conn::SharedBytes;
 use ringkv_runtime::flow::receipt::Receipt;
@@ -91,9 +96,13 @@ pub(crate) struct Tracking {
 /// Who has read which keys.
 #[derive(Default)]
 struct Readers {
-    /// By the keys' hashes, so that one is easily drawn.
-    keys: RefCell<BTreeMap<u64, Tracked>>,
+    /// By the keys' hashes, so that one is easily drawn, and then by `scope_of`.
+    keys: RefCell<BTreeMap<(u64, u8), Tracked>>,
     bytes: Cell<usize>,
+}
+
+fn scope_of(volume: u8) -> u8 {
+    if is_strict(volume) { volume } else { 0 }
 }
 
 impl Readers {
@@ -108,9 +117,9 @@ impl Readers {
     }
 
     /// Remembers a reader. Gives who is to be told early because two keys have the same hash.
-    fn add(&self, key: &[u8], client: u64) -> Option<Tracked> {
+    fn add(&self, volume: u8, key: &[u8], client: u64) -> Option<Tracked> {
         let mut keys = self.keys.borrow_mut();
-        let place = hash64(key);
+        let place = (hash64(key), scope_of(volume));
         let other = keys.get(&place).is_some_and(|tracked| *tracked.key != *key).then(|| keys.remove(&place)).flatten();
         let tracked = keys.entry(place).or_insert_with(|| {
             self.bytes.set(self.bytes.get() + KEY_BYTES + key.len());
@@ -128,9 +137,9 @@ impl Readers {
     }
 
     /// Forgets a key: who has read it.
-    fn take(&self, key: &[u8]) -> Option<Tracked> {
+    fn take(&self, volume: u8, key: &[u8]) -> Option<Tracked> {
         let mut keys = self.keys.borrow_mut();
-        let place = hash64(key);
+        let place = (hash64(key), scope_of(volume));
         keys.get(&place).filter(|tracked| *tracked.key == *key)?;
         keys.remove(&place).inspect(|tracked| self.let_go(tracked))
     }
@@ -139,12 +148,12 @@ impl Readers {
     fn take_surplus(&self, keys_max: usize, bytes_max: usize, random: u64) -> Option<Tracked> {
         let mut keys = self.keys.borrow_mut();
         let has_surplus = keys_max > 0 && keys.len() > keys_max || self.bytes.get() > bytes_max;
-        let place = keys.range(random..).next().or_else(|| keys.iter().next()).map(|(place, _)| *place).filter(|_| has_surplus)?;
+        let place = keys.range((random, 0)..).next().or_else(|| keys.iter().next()).map(|(place, _)| *place).filter(|_| has_surplus)?;
         keys.remove(&place).inspect(|tracked| self.let_go(tracked))
     }
 
     /// Forgets all keys, and hands them to who gives their memory back.
-    fn take_all(&self) -> BTreeMap<u64, Tracked> {
+    fn take_all(&self) -> BTreeMap<(u64, u8), Tracked> {
         self.bytes.set(0);
         self.keys.take()
     }
@@ -219,7 +228,7 @@ impl Tracking {
         {
             let count = reads.len();
             for key in reads.drain(..) {
-                self.readers.add(&key, reader).iter().for_each(|early| self.tell_readers(early, 0, receipt));
+                self.readers.add(database.volume, &key, reader).iter().for_each(|early| self.tell_readers(early, 0, receipt));
             }
             self.forget_surplus(count + FORGOTTEN_AT_ONCE);
         }
@@ -236,49 +245,54 @@ impl Tracking {
     /// Commands have run: remembers what they read, and tells who keeps copies of what they wrote.
     pub(crate) fn wrote(&self, database: &DatabasePart, writes: &Writes, receipt: Receipt) {
         self.track_reads(database, receipt);
-        self.wrote_as(self.acting.get(), writes, receipt);
+        self.wrote_as(self.acting.get(), database.volume, writes, receipt);
     }
 
     /// Remembers a read of a crossing command. Its client may be on another core.
-    pub(crate) fn has_read(&self, client: u64, key: &[u8]) {
+    pub(crate) fn has_read(&self, client: u64, volume: u8, key: &[u8]) {
         self.has_far_readers.set(true);
-        self.readers.add(key, client).iter().for_each(|early| self.tell_readers(early, 0, Receipt::FULFILLED));
+        self.readers.add(volume, key, client).iter().for_each(|early| self.tell_readers(early, 0, Receipt::FULFILLED));
         self.forget_surplus(FORGOTTEN_AT_ONCE);
     }
 
     /// Some keys at these places have left for another core, which does not know their readers.
-    pub(crate) fn moved(&self, places: &Range<u64>, has_left: impl Fn(&[u8]) -> bool) {
+    pub(crate) fn moved(&self, volume: u8, places: &Range<u64>, has_left: impl Fn(&[u8]) -> bool) {
         let keys = self.readers.keys.borrow();
-        let within = keys.range(places.start << SLOT_BITS..).take_while(|(hash, _)| **hash >> SLOT_BITS < places.end);
+        let within = keys.range((places.start << SLOT_BITS, 0)..).take_while(|((hash, _), _)| *hash >> SLOT_BITS < places.end);
         let left: Vec<_> = within.map(|(_, tracked)| &tracked.key).filter(|key| has_left(key)).cloned().collect();
         drop(keys);
-        left.iter().filter_map(|key| self.readers.take(key)).for_each(|tracked| self.tell_readers(&tracked, 0, Receipt::FULFILLED));
+        left.iter().filter_map(|key| self.readers.take(volume, key)).for_each(|tracked| self.tell_readers(&tracked, 0, Receipt::FULFILLED));
     }
 
     /// Tells who keeps copies of what the client `by` has written.
     #[inline]
-    pub(crate) fn wrote_as(&self, by: u64, writes: &Writes, receipt: Receipt) {
+    pub(crate) fn wrote_as(&self, by: u64, volume: u8, writes: &Writes, receipt: Receipt) {
         if writes.rows().is_empty() || !self.is_on() {
             return;
         }
         let keys = writes.rows().iter().filter(|write| write.space == Space::Keys).map(|write| write.key.clone()).collect();
-        self.channels.for_commit(|| self.changed(keys, by, receipt));
+        self.channels.for_commit(|| self.changed(volume, keys, by, receipt));
     }
 
     /// These keys have changed, or expired.
-    pub(crate) fn changed(&self, keys: Vec<Vec<u8>>, by: u64, receipt: Receipt) {
+    pub(crate) fn changed(&self, volume: u8, keys: Vec<Vec<u8>>, by: u64, receipt: Receipt) {
         for key in &keys {
-            self.readers.take(key).iter().for_each(|tracked| self.tell_readers(tracked, by, receipt));
+            self.readers.take(volume, key).iter().for_each(|tracked| self.tell_readers(tracked, by, receipt));
         }
         if !keys.is_empty() && self.channels.has_prefixes() {
-            self.broadcast(keys.into(), by, receipt);
+            self.broadcast(Some(volume), keys.into(), by, receipt);
         }
     }
 
-    /// Invalidates keys for the clients in BCAST mode, on all cores and nodes.
-    pub(crate) fn broadcast(&self, keys: Arc<[Vec<u8>]>, by: u64, receipt: Receipt) {
-        self.tell_by_prefix(&keys, by, receipt);
-        self.channels.send_after(receipt, self.channels.peers_tracking(&keys), || Word::Cached(News::Changed { keys, by }));
+    /// Invalidates keys for the clients in BCAST mode, on all cores and nodes. During an upgrade, the volume may be unknown.
+    pub(crate) fn broadcast(&self, volume: Option<u8>, keys: Arc<[Vec<u8>]>, by: u64, receipt: Receipt) {
+        self.tell_by_prefix(volume, &keys, by, receipt);
+        self.channels.send_after(receipt, self.channels.peers_tracking(&keys), || {
+            Word::Cached(match volume.filter(|_| self.clients.shared.has_version(TENANTS_VERSION)) {
+                Some(volume) => News::ChangedIn { volume, keys, by },
+                None => News::Changed { keys, by },
+            })
+        });
     }
 
     fn tell_readers(&self, tracked: &Tracked, by: u64, receipt: Receipt) {
@@ -303,13 +317,24 @@ impl Tracking {
         }
     }
 
-    fn tell_by_prefix(&self, keys: &[Vec<u8>], by: u64, receipt: Receipt) {
+    fn tell_by_prefix(&self, volume: Option<u8>, keys: &[Vec<u8>], by: u64, receipt: Receipt) {
         for (prefix, subscribers) in self.channels.table.borrow().names(Topic::Prefix, Scope::Core) {
             let meant: Vec<Vec<u8>> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
             let invalidation = Invalidation::of(Some(&meant));
             let skips = |client: &Client| is(client, by) && client.about.borrow().tracking.as_ref().is_none_or(|mode| mode.skips_own);
             for client in subscribers.clients().take_while(|_| !meant.is_empty()).filter(|client| !skips(client)) {
-                self.invalidate(client, &invalidation, receipt);
+                let grant = self.clients.common.grant(client.about.borrow().user);
+                if grant.is_unbounded() {
+                    self.invalidate(client, &invalidation, receipt);
+                } else if let Some(volume) = volume {
+                    let namespace = self.clients.common.node.redis().strict.name_of(volume);
+                    let seen = Vec::from_iter(meant.iter().filter(|key| grant.sees(namespace.as_deref(), Some(key))).cloned());
+                    if !seen.is_empty() {
+                        self.void(client, Some(&seen), receipt);
+                    }
+                } else {
+                    self.void(client, None, receipt);
+                }
             }
         }
     }
@@ -448,7 +473,8 @@ impl Tracking {
     /// What another core says of changed keys.
     pub(crate) fn hear(&self, news: News) {
         match news {
-            News::Changed { keys, by } => self.tell_by_prefix(&keys, by, Receipt::FULFILLED),
+            News::Changed { keys, by } => self.tell_by_prefix(None, &keys, by, Receipt::FULFILLED),
+            News::ChangedIn { volume, keys, by } => self.tell_by_prefix(Some(volume), &keys, by, Receipt::FULFILLED),
             News::Read { key, clients, by } => self.tell_readers_here(&key, &clients, by, Receipt::FULFILLED),
             News::Void { to, keys } => {
                 self.clients.get(to).iter().for_each(|client| self.push(client, &Invalidation::of(keys.as_deref()), Receipt::FULFILLED))
@@ -487,12 +513,13 @@ mod tests {
     fn readers_are_remembered_once_and_surplus_keys_are_given_back() {
         let tracking = Readers::default();
         for (key, client) in [("a", 7), ("a", 3), ("a", 7), ("b", 3)] {
-            assert!(tracking.add(key.as_bytes(), client).is_none());
+            assert!(tracking.add(0, key.as_bytes(), client).is_none());
         }
         assert_eq!(tracking.sizes(), (2, 3));
-        assert_eq!(tracking.take(b"a").map(|tracked| tracked.clients), Some(vec![3, 7]));
-        assert!(tracking.take(b"a").is_none());
-        (0..100u8).for_each(|at| _ = tracking.add(&[at], 1));
+        assert!(tracking.take(ringkv_base::limits::DATABASES, b"a").is_none(), "a strict namespace has keys of its own");
+        assert_eq!(tracking.take(1, b"a").map(|tracked| tracked.clients), Some(vec![3, 7]));
+        assert!(tracking.take(0, b"a").is_none());
+        (0..100u8).for_each(|at| _ = tracking.add(0, &[at], 1));
         assert!(tracking.take_surplus(0, usize::MAX, 5).is_none());
         let surplus = (0..200).filter(|at| tracking.take_surplus(10, usize::MAX, hash64(&[*at])).is_some()).count();
         assert_eq!((surplus, tracking.sizes().0), (90, 10));

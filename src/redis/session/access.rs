@@ -9,6 +9,7 @@ use ringkv_acl::selector::{AclRequest, Denial};
 use ringkv_command::db::Done;
 use ringkv_command::table::CommandSpec;
 use ringkv_command::words::row_of;
+use ringkv_runtime::grant::{Asker, Grant};
 use ringkv_wire::resp::Args;
 use std::rc::Rc;
 
@@ -82,23 +83,26 @@ impl Access {
         self.client.about.borrow().user
     }
 
+    #[inline]
+    fn grant(&self) -> Grant<'_> {
+        self.redis.common.grant(self.user())
+    }
+
     /// Calls `look` with the request as the ACL sees it, including the namespace behind the client's database.
     #[inline]
     pub(super) fn with_acl_request<R>(&self, row: &CommandSpec, args: Args<'_>, look: impl FnOnce(AclRequest<'_>) -> R) -> R {
-        let database = self.client.about.borrow().database;
-        let behind = || self.redis.common.namespaces().behind(database).map(|row| row.name.clone()).unwrap_or_default();
-        let namespace = if self.is_merging() { Some(behind()) } else { self.redis.common.node.redis().strict.name_of(database) };
-        look(AclRequest { row, args, namespace: namespace.as_deref() })
+        let namespace = self.redis.common.namespace_at(self.client.about.borrow().database);
+        look(AclRequest::new(row, args, namespace.as_deref()))
     }
 
     #[inline(always)]
     pub(crate) fn has_rights(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        self.redis.common.users.is_unbounded(self.user()) || self.passes_rules(row, args)
+        self.grant().is_unbounded() || self.passes_rules(row, args)
     }
 
     #[inline(never)]
     fn passes_rules(&self, row: &CommandSpec, args: Args<'_>) -> bool {
-        self.with_acl_request(row, args, |acl_request| self.redis.common.users.check(self.user(), acl_request).is_ok())
+        self.with_acl_request(row, args, |acl_request| self.grant().check(acl_request).is_ok())
     }
 
     /// Describes the client for ACL LOG. It also passes the current `acllog-max-len` to the log.
@@ -109,11 +113,10 @@ impl Access {
 
     /// Records a denied command in ACL LOG, and returns the error for the client.
     pub(super) fn denial(&self, row: &CommandSpec, args: Args<'_>, is_in_transaction: bool) -> String {
-        let users = &self.redis.common.users;
         let context = if is_in_transaction { "multi" } else { "toplevel" };
         self.with_acl_request(row, args, |acl_request| {
-            let denial = users.check(self.user(), acl_request).err().unwrap_or(Denial::Command);
-            let why = users.deny(self.user(), acl_request, denial, (context, &self.line_for_log()), self.redis.common.io.wall_ms());
+            let denial = self.grant().check(acl_request).err().unwrap_or(Denial::Command);
+            let why = self.grant().deny(acl_request, denial, Asker { context, client: &self.line_for_log() });
             format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
         })
     }

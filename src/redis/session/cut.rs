@@ -6,12 +6,10 @@ use super::responder::Responder;
 use crate::Redis;
 use crate::cores::words::Question;
 use crate::functions::know_functions;
-use ringkv_acl::{UserId, selector::AclRequest};
 use ringkv_base::codec::{put_bytes, put_varint};
 use ringkv_base::limits::{ANCHORS_VERSION, DATABASES};
 use ringkv_cluster::groups::{FIRST, GroupId};
 use ringkv_command::db::{CommandError, Done, NOT_INTEGER};
-use ringkv_command::words::row_of;
 use ringkv_feed::state::Point;
 use ringkv_keyspace::crossing::cut::Cut;
 use ringkv_keyspace::moment::{Form, Selection, Step};
@@ -19,7 +17,7 @@ use ringkv_keyspace::run::storage_error;
 use ringkv_peers::watcher::LeaderWatcher;
 use ringkv_runtime::node::PARTIAL_SNAPSHOT;
 use ringkv_wire::number::parse_i64;
-use ringkv_wire::resp::{Answer, Args, OwnedArgs};
+use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,22 +28,6 @@ const USAGE: &str = "ERR try CUT BEGIN [FEED], READ id host part piece, FROM|KEY
 
 fn number<T: TryFrom<i64>>(word: &[u8]) -> Result<T, CommandError> {
     parse_i64(word).and_then(|number| number.try_into().ok()).ok_or_else(|| NOT_INTEGER.into())
-}
-
-/// A snapshot counts as SAVE. All other words need the right to read every key.
-pub(super) fn check_rights(redis: &Redis, user: UserId, args: Args<'_>) -> Done {
-    let may = |line: &str, namespace: Option<&str>| {
-        let words: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
-        let row = row_of(words.args()).expect("the command exists");
-        redis.common.users.check(user, AclRequest { row, args: words.args(), namespace }).is_ok()
-    };
-    let reads_all = |namespace: Option<&str>| may("scan 0 values", namespace) && may("dump-piece key 0 0", namespace);
-    let strict = &redis.common.node.redis().strict;
-    match args.is(1, "snapshot") {
-        true if may("save", None) => Ok(()),
-        false if reads_all(None) && strict.volumes().into_iter().all(|volume| reads_all(strict.name_of(volume).as_deref())) => Ok(()),
-        _ => Err("NOPERM this user may not copy all keys; see role:backup".into()),
-    }
 }
 
 /// At the first host: `CUT BEGIN FEED`. The functions do not change meanwhile.
@@ -135,7 +117,6 @@ async fn run(redis: &Rc<Redis>, args: Args<'_>) -> Result<Vec<u8>, CommandError>
 
 impl Responder {
     pub(super) async fn cut(&mut self, args: Args<'_>) -> Done {
-        check_rights(&self.redis, self.user(), args)?;
         self.output.give();
         let reply = run(&self.redis, args).await?;
         self.take_replies(reply);

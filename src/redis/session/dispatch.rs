@@ -225,7 +225,7 @@ impl Dispatcher {
             self.refuse(&format!("ERR {why}"));
             return false;
         }
-        if !self.access.has_rights(row, args) {
+        if !self.access.has_rights(row, args) && !self.frames_native_transaction(row) {
             self.refuse_for_rights(row, args);
             return false;
         }
@@ -249,6 +249,11 @@ impl Dispatcher {
             return false;
         }
         true
+    }
+
+    /// A native transaction needs only the rights of its commands.
+    fn frames_native_transaction(&self, row: &CommandSpec) -> bool {
+        self.responder.deadline.is_some() && matches!(row.how, How::Own(Server::Multi | Server::Exec))
     }
 
     pub(super) fn refuse_for_rights(&mut self, row: &CommandSpec, args: Args<'_>) {

@@ -4,39 +4,41 @@ use super::dispatch::Dispatcher;
 use super::output::End;
 use super::responder::Responder;
 use crate::feed::NO_ANSWER;
-use crate::feed::serve::{check_size, is_for_readers};
+use crate::feed::serve::check_size;
 use crate::feed::stream::{FeedReader, Query, Start, is_transient};
 use crate::partition::blocking::FOREVER;
+use crate::server::clients::line_of;
+use ringkv_acl::commands::row_named;
+use ringkv_acl::rights;
 use ringkv_acl::selector::AclRequest;
 use ringkv_base::time::Mono;
 use ringkv_command::db::{CommandError, Done, TOO_NEW};
 use ringkv_command::table::CommandSpec;
-use ringkv_command::words::row_of;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::within;
-use ringkv_wire::resp::{Args, OwnedArgs};
+use ringkv_runtime::grant::Asker;
+use ringkv_wire::resp::Args;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A native call stops blocking at its deadline. The last reply of the first host may take this long on top.
 const WAY_BACK: Duration = Duration::from_secs(1);
 
+fn feed_request(args: Args<'_>) -> AclRequest<'_> {
+    AclRequest { row: row_named("feed"), args: args.first(1), namespace: None, right: &rights::FEED }
+}
+
 impl Responder {
     fn feed_reader(&self) -> FeedReader {
         FeedReader::new(&self.redis, &self.client.conn, self.client.about.borrow().is_resp3)
     }
 
-    /// The feed shows all keys, as a backup does.
-    fn check_feed_reader(&self) -> Done {
-        super::cut::check_rights(&self.redis, self.user(), OwnedArgs::default().args())
-            .map_err(|_| "NOPERM the change feed shows all keys, so it needs role:backup".into())
-    }
-
-    /// A user who may change users can get any right.
-    fn check_administrator(&self) -> Done {
-        let words: OwnedArgs = [&b"acl"[..], b"setuser", b"name"].into_iter().collect();
-        let request = AclRequest { row: row_of(words.args()).expect("the command exists"), args: words.args(), namespace: None };
-        self.redis.common.users.check(self.user(), request).map_err(|_| "NOPERM this form of FEED needs role:admin".into())
+    /// The stream shows the past of all keys. A strict namespace may be made during a read, so this is called before and after it.
+    fn check_feed_reader(&self, args: Args<'_>) -> Done {
+        let (grant, request) = (self.grant(), feed_request(args));
+        let Err(denial) = grant.check(request) else { return Ok(()) };
+        let asker = Asker { context: "toplevel", client: &line_of(&self.client, &self.redis) };
+        Err(format!("NOPERM {}", grant.deny(request, denial, asker)).into())
     }
 
     /// FEED.
@@ -50,16 +52,13 @@ impl Responder {
     }
 
     async fn run_feed(&mut self, args: Args<'_>) -> Done {
-        if !is_for_readers(args) {
-            self.check_administrator()?;
-        }
-        self.check_feed_reader()?;
         check_size(args)?;
         self.output.give();
         let (mut reader, until) = (self.feed_reader(), self.deadline.unwrap_or(FOREVER));
         self.client.conn.begin_request();
         let reply = within(&self.redis.common.io, until, reader.fetch(Arc::new(args.to_owned()))).await;
         self.client.conn.end_request();
+        self.check_feed_reader(args)?;
         match &reply.ok_or(NO_ANSWER)??[..] {
             [] => self.answer().ok(),
             bytes => {
@@ -84,7 +83,7 @@ impl Dispatcher {
         }
         self.responder.output.give();
         let mut reader = self.responder.feed_reader();
-        match self.read_feed(&mut reader, args).await.and_then(|()| self.responder.check_feed_reader()) {
+        match self.read_feed(&mut reader, args).await.and_then(|()| self.responder.check_feed_reader(args)) {
             Ok(()) => {
                 self.responder.output.cover(reader.out.len(), reader.lease);
                 self.responder.take_replies(reader.out);
@@ -104,10 +103,18 @@ impl Dispatcher {
     /// Leaves the reply in `reader`.
     async fn read_feed(&mut self, reader: &mut FeedReader, args: Args<'_>) -> Done {
         let (io, client, deadline) = (self.redis.common.io.clone(), self.client.clone(), self.responder.deadline);
-        let query = self.responder.check_feed_reader().and_then(|()| Query::parse(args));
+        let is_reader = self.responder.grant().check(feed_request(args)).is_ok();
         let reading = async {
-            match query {
+            match Query::parse(args) {
                 // The request may be right for an ordinary key.
+                _ if !is_reader => {
+                    return reader
+                        .status()
+                        .await
+                        .map_err(CommandError::from)
+                        .and_then(|_| self.responder.check_feed_reader(args))
+                        .and(Err(NO_ANSWER.into()));
+                }
                 Err(error) => return reader.status().await.map_err(CommandError::from).and(Err(error)),
                 Ok(Query::Info) => reader.info().await?,
                 Ok(Query::Range { start, end, count }) => reader.range(start, end, count).await?,

@@ -315,7 +315,6 @@ impl Dispatcher {
     }
 
     async fn forward_cut(&mut self, row: &'static CommandSpec, args: Args<'_>) -> Done {
-        cut::check_rights(&self.redis, self.access.user(), args)?;
         self.responder.output.give();
         let (group, mut job) = (cut::group_for(&self.responder.lanes().watcher, args)?, self.responder.job_of(&[]));
         job.commands.push(row, args, job.caller.user);

@@ -62,7 +62,7 @@ impl Session {
 impl Dispatcher {
     fn ask_namespace(&self, args: Args<'_>) -> Rc<dyn NamespaceCall> {
         let namespace = self.redis.common.namespaces().behind(self.client.about.borrow().database).map_or(0, |row| row.id);
-        self.redis.node().call_namespace(namespace, args)
+        self.redis.node().call_namespace(namespace, self.access.user(), args)
     }
 
     async fn answer_from(&mut self, request: &Rc<dyn NamespaceCall>, args: Args<'_>) {

@@ -2,8 +2,10 @@
 
 use super::output::Output;
 use crate::Redis;
+use crate::client::rights::has_channel;
 use crate::client::{About, Client, Topic};
 use crate::cores::words::Question;
+use crate::pubsub::events::Subject;
 use crate::pubsub::post::GATEWAY;
 use crate::pubsub::subscriptions::Scope;
 use ringkv_command::db::Done;
@@ -89,7 +91,7 @@ pub(super) fn stop_listening(redis: &Rc<Redis>, client: &Rc<Client>) {
 
 /// A client of Redis Cluster asks every master and replica and adds up the answers, so it gets only the counts of its address.
 pub(super) fn pubsub(redis: &Rc<Redis>, client: &Client, output: &mut Output, args: Args<'_>) -> Done {
-    let About { port, is_at_replica_port, .. } = *client.about.borrow();
+    let About { port, is_at_replica_port, user, .. } = *client.about.borrow();
     let scope = match (port.is_for_cluster_clients(), is_at_replica_port) {
         (false, _) => Scope::Cluster,
         (true, true) => Scope::ReplicaPort,
@@ -101,7 +103,11 @@ pub(super) fn pubsub(redis: &Rc<Redis>, client: &Client, output: &mut Output, ar
     if (args.is(1, "channels") || args.is(1, "shardchannels")) && args.len() <= 3 {
         args.get(2).map_or(Ok(()), glob::check)?;
         let matches = |name: &&[u8]| args.get(2).is_none_or(|pattern| glob::fits(pattern, name));
-        let names: Vec<_> = table.names(kind, scope).map(|(name, _)| name).filter(matches).collect();
+        let is_shown = |name: &&[u8]| {
+            redis.common.grant(user).has(|user| has_channel(user, kind, name))
+                && Subject::of(name, b"").is_none_or(|subject| subject.is_shown_to(&redis.common, user))
+        };
+        let names: Vec<_> = table.names(kind, scope).map(|(name, _)| name).filter(matches).filter(is_shown).collect();
         answer.array(names.len());
         for name in names {
             answer.bulk(name);

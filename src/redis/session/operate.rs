@@ -11,6 +11,7 @@ use crate::server::{debug, lolwut};
 use crate::stats::facts::Facts;
 use crate::stats::measure::KEEPER;
 use crate::stats::times::add_times;
+use ringkv_acl::user::User;
 use ringkv_command::db::{CommandError, Done, SYNTAX};
 use ringkv_command::table::{Action, CommandSpec, Server};
 use ringkv_io::host::{Nudge, nudge};
@@ -67,7 +68,8 @@ async fn ask_log(responder: &mut Responder, args: Args<'_>) -> Result<Done, Sess
     responder.redis.profiler.settle(&responder.client.meter);
     responder.output.give();
     let is_resp3 = responder.client.about.borrow().is_resp3;
-    let question = OperatorQuestion::Log(Arc::new(args.to_owned()), is_resp3);
+    let shows_arguments = responder.grant().has(User::reads_everything);
+    let question = OperatorQuestion::Log { words: Arc::new(args.to_owned()), is_resp3, shows_arguments };
     let told = responder.redis.ask_core(KEEPER, Question::Operator(question)).await?;
     responder.output.bytes.extend_from_slice(&told.text);
     Ok(Ok(()))

@@ -14,6 +14,7 @@ use ringkv_keyspace::run::storage_error;
 use ringkv_keyspace::unattended::Forwarded;
 use ringkv_runtime::conn::move_behind;
 use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::grant::Grant;
 use ringkv_wire::call_id::CallId;
 use ringkv_wire::resp::{Answer, Args};
 use std::rc::Rc;
@@ -85,6 +86,10 @@ impl Responder {
     #[inline]
     pub(crate) fn user(&self) -> UserId {
         self.client.about.borrow().user
+    }
+
+    pub(crate) fn grant(&self) -> Grant<'_> {
+        self.redis.common.grant(self.user())
     }
 
     /// Whether this core has a part of the client's database, and that is spread.

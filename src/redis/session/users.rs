@@ -135,13 +135,13 @@ fn show_users(responder: &mut Responder, access: &Access, row: &CommandSpec, arg
             redis.common.users.known().log.answer(count, redis.common.io.wall_ms(), &mut responder.output.answer());
         }
         (Action::AclDryrun, _) => {
-            let (_, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
+            let (id, user) = table.named(&args[2]).ok_or_else(|| format!("ERR User '{}' not found", text(2)))?;
             let tried = row_of(args.from(3)).ok_or_else(|| format!("ERR Command '{}' not found", text(3)))?;
             if !tried.takes(args.len() - 3) {
                 return Err(format!("ERR wrong number of arguments for '{}' command", tried.name).into());
             }
             match access.with_acl_request(tried, args.from(3), |acl_request| {
-                user.check(acl_request).map_err(|denial| denial.sentence(&user.name, acl_request, true))
+                redis.common.grant(id).check(acl_request).map_err(|denial| denial.sentence(&user.name, acl_request, true))
             }) {
                 Ok(()) => responder.output.answer().ok(),
                 Err(why) => responder.output.answer().bulk(why.as_bytes()),

@@ -83,7 +83,7 @@ impl SlowLog {
     }
 
     /// SLOWLOG and its words.
-    pub(crate) fn command(&self, args: Args<'_>, answer: &mut Answer<'_>) -> Done {
+    pub(crate) fn command(&self, args: Args<'_>, shows_arguments: bool, answer: &mut Answer<'_>) -> Done {
         let mut entries = self.entries.borrow_mut();
         if args.is(1, "len") {
             answer.count(entries.len());
@@ -104,8 +104,9 @@ impl SlowLog {
         for (number, entry) in entries.iter().take(count) {
             answer.array(6);
             [*number, entry.at_s, entry.us].into_iter().for_each(|number| answer.int(number as i64));
-            answer.array(entry.words.len());
-            entry.words.iter().for_each(|word| answer.bulk(word));
+            let words = if shows_arguments { &entry.words } else { &entry.words[..1] };
+            answer.array(words.len());
+            words.iter().for_each(|word| answer.bulk(word));
             answer.bulk(entry.address.as_bytes());
             answer.bulk(&entry.name);
         }

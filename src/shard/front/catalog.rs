@@ -1,5 +1,6 @@
 //! Changes of the table of namespaces, and the `catalog` command, which is about conflict policies and merge functions. Core 0 does both.
 
+use super::operations::{Catalog, CatalogRow};
 use super::own::OwnRequest;
 use super::shard::Shard;
 use super::strict::opening::await_open;
@@ -128,8 +129,9 @@ pub(super) async fn answer_catalog(shard: &Rc<Shard>, ticket: &Ticket, words: &[
 
 async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut Answer<'_>) -> Result<(), Failure> {
     let (table, name) = (shard.common.namespaces(), &*String::from_utf8_lossy(words.get(1).copied().unwrap_or_default()));
-    match *words {
-        [b"policies"] => {
+    match CatalogRow::of(words).ok_or_else(|| Failure::new(ErrorCode::BadRequest, UNKNOWN_WORDS))?.operation {
+        Catalog::Routing | Catalog::Cells => unreachable!("these were answered before"),
+        Catalog::Policies => {
             let rows: Vec<_> = table.rows().iter().filter(|row| row.policy != Policy::Newest).collect();
             out.array(rows.len());
             for row in rows {
@@ -139,39 +141,41 @@ async fn catalog(shard: &Rc<Shard>, words: &[&[u8]], deadline: Mono, out: &mut A
                 out.int(row.database.map_or(-1, i64::from));
             }
         }
-        [b"port"] => table.port_choice().iter().for_each(|choice| out.bulk(choice.as_word().as_bytes())),
-        [b"port", word] => choose_for_port(shard, PortChoice::of_word(word).ok_or(NamespaceError::BadName.sentence())?, deadline).await?,
-        [b"functions"] => {
+        Catalog::Port => table.port_choice().iter().for_each(|choice| out.bulk(choice.as_word().as_bytes())),
+        Catalog::ChoosePort => {
+            choose_for_port(shard, PortChoice::of_word(words[1]).ok_or(NamespaceError::BadName.sentence())?, deadline).await?
+        }
+        Catalog::Functions => {
             out.map(table.functions().len());
             table.functions().iter().flat_map(|(name, text)| [name.as_bytes(), text]).for_each(|bytes| out.bulk(bytes));
         }
-        [b"create", _, ref terms @ ..] => create(shard, name, terms, deadline).await?,
-        [word] if word == TTL_COVERS_ALL.as_bytes() => {
+        Catalog::Create => create(shard, name, &words[2..], deadline).await?,
+        Catalog::TtlCoversAll => {
             let rows = Vec::from_iter(table.rows().iter().filter(|row| table.ttl_covers_all(row.id)));
             out.array(rows.len());
             rows.iter().for_each(|row| out.bulk(row.name.as_bytes()));
         }
-        [b"snapshots", ..] => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
-        [b"compare", ..] => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
-        [b"remove", _] => change_catalog(shard, deadline, &|table| table.without(name)).await?,
-        [b"database", _, database] => {
-            let database = free_database(shard, database).await?;
+        Catalog::Snapshots => Box::pin(super::snapshots::manage(shard, &words[1..], out)).await?,
+        Catalog::Compare => Box::pin(super::compare::answer(shard, &words[1..], out)).await?,
+        Catalog::Remove => change_catalog(shard, deadline, &|table| table.without(name)).await?,
+        Catalog::Database => {
+            let database = free_database(shard, words[2]).await?;
             change_catalog(shard, deadline, &|table| table.with_database(name, database)).await?;
         }
-        [b"function", _] | [b"function", _, _] => {
+        Catalog::Function => {
             let change = |table: &NamespaceTable| table.with_function(name, words.get(2).copied());
             change(&table).map_err(NamespaceError::sentence)?;
             words.get(2).map_or(Ok(()), |text| ringkv_script::merge::check(text))?;
             change_catalog(shard, deadline, &change).await?;
         }
-        [word @ (b"cut" | b"heal")] => {
+        Catalog::Drill => {
+            let word = words[0];
             let cluster = shard.cluster.as_ref().filter(|_| drill::set_cut_off(word == b"cut"));
             let cluster = cluster.ok_or("only a node in a cluster of `ringkv local` can be cut off")?;
             for node in cluster.topology().nodes().iter().map(|node| node.spec.id) {
                 if word == b"cut" { cluster.links.cut(node) } else { cluster.links.redial(node) }
             }
         }
-        _ => return Err(Failure::new(ErrorCode::BadRequest, UNKNOWN_WORDS)),
     }
     Ok(())
 }

@@ -33,22 +33,6 @@ pub(super) fn core_for(shard: &Shard, words: &[&[u8]]) -> Option<u16> {
     Some(if Ask::is_change(piece) { 0 } else { named.unwrap_or(shard.common.core()) })
 }
 
-/// Whether the rights of a backup are enough for these words.
-pub(super) fn only_reads(table: &NamespaceTable, words: &[&[u8]]) -> bool {
-    let [CELLS, _, piece, ..] = *words else { return false };
-    if !Ask::is_change(piece) {
-        return !piece.is_empty() && !Ask::is_delivery(piece);
-    }
-    let is_reader = |kind: SinkKind| matches!(kind, SinkKind::Archive | SinkKind::Consumer);
-    match Ask::decode(&words[2..].concat()) {
-        Ok(Ask::Change { change: Change::Enrol { .. }, .. }) => true,
-        Ok(Ask::Change { name, change: Change::Drop { id } }) => {
-            table.by_name(&name).and_then(|row| row.ties.as_ref()?.sink(id)).is_some_and(|sink| is_reader(sink.kind))
-        }
-        _ => false,
-    }
-}
-
 pub(super) async fn answer(shard: &Rc<Shard>, ticket: &Ticket, words: &[&[u8]], deadline: Mono) -> Result<(), Failure> {
     let ask = Ask::decode(&words[2..].concat()).map_err(|why| Failure::new(ErrorCode::BadRequest, why.to_string()))?;
     let cluster = || shard.cluster.as_ref().ok_or(ALONE);

@@ -2,6 +2,7 @@
 
 use super::own::OwnRequest;
 use super::shard::Shard;
+use ringkv_acl::UserId;
 use ringkv_base::limits::PORT_CHOICE_VERSION;
 use ringkv_base::record::NamespaceId;
 use ringkv_base::time::Mono;
@@ -24,9 +25,9 @@ use std::rc::Rc;
 const FAILOVER_MS_MAX: u32 = 1000;
 
 impl Node for Shard {
-    fn call_namespace(self: Rc<Shard>, namespace: NamespaceId, args: Args<'_>) -> Rc<dyn NamespaceCall> {
+    fn call_namespace(self: Rc<Shard>, namespace: NamespaceId, user: UserId, args: Args<'_>) -> Rc<dyn NamespaceCall> {
         let command = Command::NamespaceCall { words: args.iter().collect::<Vec<_>>().into() };
-        OwnRequest::begin(&self, &Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command })
+        OwnRequest::begin_for(&self, user, &Request { deadline_ms: 0, namespace, levels: LevelsAsked::default(), command })
     }
 
     fn stores_port_choice(&self) -> bool {

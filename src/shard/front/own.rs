@@ -1,6 +1,7 @@
 //! Requests that a node makes to itself. They take the same way as a client's, to the core and the node that have their key.
 
 use super::shard::Shard;
+use ringkv_acl::{NODE, UserId};
 use ringkv_base::limits::FRAME_BYTES_MAX;
 use ringkv_io::signal::Signal;
 use ringkv_quorum::merging::failure::Failure;
@@ -15,6 +16,7 @@ use std::rc::Rc;
 /// A request that is under way.
 #[derive(Default)]
 pub(crate) struct OwnRequest {
+    user: UserId,
     frames: RefCell<Vec<u8>>,
     is_over: Cell<bool>,
     ended: Signal,
@@ -23,6 +25,10 @@ pub(crate) struct OwnRequest {
 impl Collector for OwnRequest {
     fn room(&self, _: usize) -> usize {
         usize::MAX
+    }
+
+    fn user(&self) -> UserId {
+        self.user
     }
 
     fn take(&self, _: usize, frames: &[u8], last: bool) {
@@ -38,7 +44,12 @@ impl Collector for OwnRequest {
 
 impl OwnRequest {
     pub(crate) fn begin(shard: &Rc<Shard>, request: &Request<'_>) -> Rc<OwnRequest> {
-        let own = Rc::<OwnRequest>::default();
+        OwnRequest::begin_for(shard, NODE, request)
+    }
+
+    /// The same for a user whose rights were checked. It lists only the keys that he may see.
+    pub(crate) fn begin_for(shard: &Rc<Shard>, user: UserId, request: &Request<'_>) -> Rc<OwnRequest> {
+        let own = Rc::new(OwnRequest { user, ..OwnRequest::default() });
         shard.handle_own(Ticket { origin: Origin::Part(own.clone()), id: 0 }, request);
         own
     }

@@ -45,7 +45,7 @@ pub(crate) const MULTI_GET_ROUNDS: usize = 4;
 
 /// The cursor of a scan is its last key, but an empty cursor ends it. This one stands for the empty key. It lies in the other half of the
 /// ring, so it is no key of that vnode.
-const AFTER_EMPTY_KEY: &[u8] = b"a";
+pub(super) const AFTER_EMPTY_KEY: &[u8] = b"a";
 
 /// Why a multi-get has no answer.
 pub(crate) const MULTI_TOO_LARGE: &str = "the values do not fit into one answer: ask for fewer keys";

@@ -1,95 +1,120 @@
-//! What a native client may do. Each request counts as the command of Redis that does the same, so one set of rules holds for both ports.
+//! The gate of the native port. It finds the row of each request, and asks the user's grant.
+//!
+//! A request counts as the command of Redis that does the same, so one set of rules holds for all ports.
 
-use super::routes::is_for_routing;
+use super::operations::{ANY_USER, Catalog, CatalogRow, MONITORS, Need, OPERATES, SNAPSHOTS, need_of_cells, need_of_cluster};
 use super::shard::Shard;
 use super::stamp::keys_to_stamp;
+use ringkv_acl::commands::row_named;
+use ringkv_acl::rights::{self, Right};
 use ringkv_acl::selector::AclRequest;
-use ringkv_cluster::words::AS_JSON;
+use ringkv_base::limits::DATABASES;
+use ringkv_cluster::words;
+use ringkv_io::SocketAddr;
 use ringkv_redis::rights::row_for_rules;
+use ringkv_regions::wire::Wire;
+use ringkv_regions::words::Ask;
 use ringkv_runtime::conn::Conn;
-use ringkv_runtime::node::PARTIAL_SNAPSHOT;
+use ringkv_runtime::grant::{Asker, Grant};
+use ringkv_wire::call::CANCEL;
 use ringkv_wire::command::{Call, Command, Request};
 use ringkv_wire::native::WireError;
 use ringkv_wire::resp::OwnedArgs;
 use ringkv_wire::transaction::{is_transaction, split};
-
-/// None: every user may.
-fn words_of(command: &Command<'_>) -> Option<OwnedArgs> {
-    if keys_to_stamp(command).is_some() {
-        // A stamp shows and changes nothing. The write that follows it is checked.
-        return None;
-    }
-    let words: &[&[u8]] = match command {
-        Command::Hello(_) | Command::Ping | Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => return None,
-        Command::Get { key } => &[b"get", key],
-        Command::Put(put) => &[b"set", put.key, b""],
-        Command::Delete(delete) => &[b"del", delete.key],
-        Command::Ttl { key } => &[b"ttl", key],
-        Command::Expire { key, .. } => &[b"expire", key, b""],
-        Command::Persist { key, .. } => &[b"persist", key],
-        Command::MultiGet { keys } => return Some(std::iter::once(&b"mget"[..]).chain(keys.iter().copied()).collect()),
-        Command::MultiPut(put) => {
-            return Some(std::iter::once(&b"mset"[..]).chain(put.items.iter().flat_map(|item| [item.key, b""])).collect());
-        }
-        Command::Scan(scan) if scan.with_values => &[b"scan", b"0", b"values"],
-        Command::Scan(_) => &[b"scan", b"0"],
-        Command::Call(call) => &call.words,
-        Command::NamespaceCall { words } => words,
-        Command::Snapshot { .. } => &[b"save"],
-        Command::Info => &[b"info"],
-        Command::Cluster { words } if is_for_monitors(words) => &[b"info"],
-        // Only an administrator may remove a finished snapshot.
-        Command::Catalog { words }
-            if words[0] == b"snapshots" && words.get(2).is_none_or(|name| name.starts_with(PARTIAL_SNAPSHOT.as_bytes())) =>
-        {
-            &[b"save"]
-        }
-        Command::Catalog { words } if matches!(words[..], [b"policies", ..] | [b"port" | b"ttl-covers-all"]) || is_for_routing(words) => {
-            return None;
-        }
-        Command::Catalog { words } if words[0] == b"functions" => &[b"function", b"list"],
-        Command::Catalog { .. }
-        | Command::Cluster { .. }
-        | Command::NamespaceCreate { .. }
-        | Command::NamespaceAlter { .. }
-        | Command::NamespaceMake(_)
-        | Command::NamespaceChange(_) => &[b"config", b"set"],
-    };
-    Some(words.iter().copied().collect())
-}
-
-fn is_for_monitors(words: &str) -> bool {
-    let verb = words.strip_prefix(AS_JSON).unwrap_or(words).split_ascii_whitespace().next();
-    matches!(verb, Some("status" | "databases" | "partitions" | "can-stop" | "damage"))
-}
 
 /// # Errors
 /// Why the connection's user may not ask this.
 #[inline]
 pub(super) fn check_rights(shard: &Shard, conn: &Conn, request: &Result<Request<'_>, WireError>) -> Result<(), String> {
     let (Some((user, from)), Ok(request)) = (conn.login.get(), request) else { return Ok(()) };
-    if shard.common.users.is_unbounded(user) {
-        return Ok(());
+    let grant = shard.common.grant(user);
+    if grant.is_unbounded() { Ok(()) } else { Gate { shard, grant, from }.check(request) }
+}
+
+struct Gate<'a> {
+    shard: &'a Shard,
+    grant: Grant<'a>,
+    from: SocketAddr,
+}
+
+impl Gate<'_> {
+    fn check(&self, request: &Request<'_>) -> Result<(), String> {
+        let table = self.shard.common.namespaces();
+        let namespace = match table.meant_by(request.namespace) {
+            // It is refused for that, in this turn.
+            None if request.command.row().has_keys => return Ok(()),
+            row => row.map(|row| row.name.as_str()),
+        };
+        let on_keys = |command: &'static str, right: &'static Right, words: &mut dyn Iterator<Item = &[u8]>| {
+            let words: OwnedArgs = [command.as_bytes()].into_iter().chain(words).collect();
+            self.ask(AclRequest { row: row_named(command), args: words.args(), namespace, right })
+        };
+        let on_key = |command, words: &[&[u8]]| on_keys(command, &rights::NAMED_KEYS, &mut words.iter().copied());
+        if let Some(keys) = keys_to_stamp(&request.command) {
+            return on_keys("del", &rights::ANY_WRITE, &mut keys.iter().copied());
+        }
+        match &request.command {
+            Command::Get { key } => on_key("get", &[key]),
+            Command::Put(put) => on_key("set", &[put.key, b""]),
+            Command::Delete(delete) => on_key("del", &[delete.key]),
+            Command::Ttl { key } => on_key("ttl", &[key]),
+            Command::Expire { key, .. } => on_key("expire", &[key, b""]),
+            Command::Persist { key, .. } => on_key("persist", &[key]),
+            Command::MultiGet { keys } => on_key("mget", keys),
+            Command::MultiPut(put) => on_keys("mset", &rights::NAMED_KEYS, &mut put.items.iter().flat_map(|item| [item.key, b""])),
+            Command::Scan(scan) if scan.with_values => on_keys("scan", &rights::ALL_READS, &mut std::iter::empty()),
+            Command::Scan(_) => on_key("scan", &[]),
+            Command::NamespaceCall { words } => self.check_call(words, namespace),
+            Command::Call(Call { database, words }) => match u8::try_from(*database) {
+                Ok(number @ 0..DATABASES) => self.check_call(words, self.shard.common.namespace_at(number).as_deref()),
+                _ => self.check_call(words, None),
+            },
+            Command::Hello(_) | Command::Ping | Command::NamespaceList | Command::NamespaceDetails | Command::NamespaceTerms => {
+                self.meet(ANY_USER, None)
+            }
+            Command::Info => self.meet(MONITORS, None),
+            Command::Snapshot { .. } => self.meet(SNAPSHOTS, None),
+            Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } | Command::NamespaceMake(_) | Command::NamespaceChange(_) => {
+                self.meet(OPERATES, None)
+            }
+            Command::Cluster { words } => self.meet(words::parse(words).as_ref().map_or(MONITORS, need_of_cluster), None),
+            Command::Catalog { words } => {
+                let row = CatalogRow::of(words);
+                match row.filter(|row| row.operation == Catalog::Cells).and_then(|_| Ask::decode(&words[2..].concat()).ok()) {
+                    Some(ask) => {
+                        let (need, namespace) = need_of_cells(&table, &ask);
+                        self.meet(need, Some(namespace))
+                    }
+                    None => self.meet(row.map_or(OPERATES, |row| row.need(words)), None),
+                }
+            }
+        }
     }
-    let table = shard.common.namespaces();
-    let namespace =
-        if let Command::Call(call) = &request.command { table.behind(call.database as u8) } else { table.meant_by(request.namespace) };
-    let check = |words: OwnedArgs| {
-        let Some(row) = row_for_rules(words.args()) else { return Ok(()) };
-        let (users, now_ms) = (&shard.common.users, shard.common.io.wall_ms());
-        let acl_request = AclRequest { row, args: words.args(), namespace: namespace.map(|row| row.name.as_str()) };
-        let deny = |denial| format!("NOPERM {}", users.deny(user, acl_request, denial, ("native", &format!("addr={from}")), now_ms));
-        users.check(user, acl_request).map_err(deny)
-    };
-    match &request.command {
-        Command::Call(Call { words, .. }) | Command::NamespaceCall { words } if is_transaction(words) => {
-            // A transaction that cannot be split is refused later.
-            let mut commands = split(words).unwrap_or_default().into_iter().chain([&words[..1], &[b"exec"]]);
-            commands.try_for_each(|words| check(words.iter().copied().collect()))
+
+    /// A transaction needs only the rights of its commands.
+    fn check_call(&self, words: &[&[u8]], namespace: Option<&str>) -> Result<(), String> {
+        let check = |words: &[&[u8]]| {
+            let words: OwnedArgs = words.iter().copied().collect();
+            row_for_rules(words.args()).map_or(Ok(()), |row| self.ask(AclRequest::new(row, words.args(), namespace)))
+        };
+        match words {
+            // It ends a wait of the same connection.
+            [CANCEL, _] => Ok(()),
+            // One that cannot be split is refused later, as is an unknown command.
+            _ if is_transaction(words) => split(words).unwrap_or_default().into_iter().try_for_each(check),
+            _ => check(words),
         }
-        Command::Catalog { words } if super::cells::only_reads(&table, words) => {
-            [&[&b"save"[..]][..], &[b"scan", b"0", b"values"]].into_iter().try_for_each(|words| check(words.iter().copied().collect()))
-        }
-        command => words_of(command).map_or(Ok(()), check),
+    }
+
+    fn meet(&self, need: Option<Need>, namespace: Option<&str>) -> Result<(), String> {
+        let Some(Need { command, right }) = need else { return Ok(()) };
+        let words: OwnedArgs = command.split('|').map(str::as_bytes).collect();
+        self.ask(AclRequest { row: row_named(command), args: words.args(), namespace, right })
+    }
+
+    fn ask(&self, request: AclRequest<'_>) -> Result<(), String> {
+        self.grant.check(request).map_err(|denial| {
+            format!("NOPERM {}", self.grant.deny(request, denial, Asker { context: "native", client: &format!("addr={}", self.from) }))
+        })
     }
 }

@@ -10,7 +10,7 @@ use super::several;
 use super::shard::Shard;
 use super::stamp::{self, keys_to_stamp};
 use super::strict::route::route_strict;
-use super::{each_quorum, execute, perform};
+use super::{each_quorum, execute, own_keys, perform};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
@@ -122,6 +122,7 @@ impl Shard {
             return route_after_upgrade(self, ticket, (form, body), self.common.deadline(request.deadline_ms));
         }
         let owner = match &request.command {
+            Command::Scan(_) if own_keys::hides_some(self, &ticket, request) => return own_keys::serve(self, ticket, form, body),
             command if self.common.is_strict(request.namespace) && command.row().has_keys => {
                 return route_strict(Intake { shard: self, ticket, request, form, body });
             }

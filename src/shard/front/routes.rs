@@ -1,6 +1,7 @@
 //! `catalog routes` and `catalog commands`: the tables by which clients send each request to the node and core that serve it.
 
 use super::leaders::maps::{map_of, watcher_of};
+use super::operations::{Catalog, CatalogRow};
 use super::shard::Shard;
 use super::welcome::{address_of, announced};
 use ringkv_base::limits::{DATABASES, GROUP_REPLICAS_VERSION, RF_MAX};
@@ -28,7 +29,7 @@ const TABLE_BYTES_GUESS: usize = 64 * 1024;
 
 /// Whether these words of a catalog ask for one of the tables. Any user may do that, on any core.
 pub(super) fn is_for_routing(words: &[&[u8]]) -> bool {
-    matches!(words, [b"routes" | b"commands"] | [b"routes", _])
+    CatalogRow::of(words).is_some_and(|row| row.operation == Catalog::Routing)
 }
 
 pub(super) fn answer_routing(shard: &Rc<Shard>, ticket: Ticket, words: &[&[u8]]) {

@@ -3,6 +3,7 @@
 
 use super::own::OwnRequest;
 use super::shard::Shard;
+use ringkv_acl::UserId;
 use ringkv_base::limits::VALUE_BYTES_MAX;
 use ringkv_base::record::{Token, Version, vnode_of};
 use ringkv_command::glob::{self, fits};
@@ -39,7 +40,7 @@ pub(crate) fn serve(shard: &Rc<Shard>, ticket: Ticket, form: Form, body: &[u8]) 
     let (kept, shard, body) = (shard.common.keep(&ticket, body.len() + VALUE_BYTES_MAX / 16), shard.clone(), body.to_vec());
     drop(shard.common.io.clone().spawn(Class::Foreground, async move {
         let (_kept, request) = (kept, decode_request(form, &body).expect("decoded once before"));
-        match (Several { shard: &shard, request: &request }).frames(ticket.id).await {
+        match (Several { shard: &shard, request: &request, user: ticket.user() }).frames(ticket.id).await {
             Ok(frames) => shard.common.answer_frame(&ticket, frames, true),
             Err(failure) => shard.common.answer(&ticket, &failure.reply()),
         }
@@ -54,11 +55,12 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
 struct Several<'a> {
     shard: &'a Rc<Shard>,
     request: &'a Request<'a>,
+    user: UserId,
 }
 
 impl Several<'_> {
     fn ask(&self, command: Command<'_>) -> Rc<OwnRequest> {
-        OwnRequest::begin(self.shard, &Request { command, ..*self.request })
+        OwnRequest::begin_for(self.shard, self.user, &Request { command, ..*self.request })
     }
 
     fn call(&self, name: &[u8], key: &[u8]) -> Rc<OwnRequest> {

@@ -55,7 +55,7 @@ fn siblings_functions_and_sets_outlive_a_kill_and_come_back_from_a_backup() {
     let values: Vec<String> = (0..100).map(|number| number.to_string()).collect();
     carts.multi_put(&values.iter().map(|value| PutItem { key: b"k", value: value.as_bytes(), ttl_ms: 0 }).collect::<Vec<_>>()).unwrap();
     assert!(matches!(carts.put(b"k", b"more"), Err(ClientError::Failed { code: ErrorCode::TooLarge, .. })));
-    assert!(becomes(PATIENCE, || node.ask("/metrics").1.contains("key=\"k\"") && node.metric("ringkv_conflict_siblings") == 100.0));
+    assert!(becomes(PATIENCE, || node.said().contains("the key \"k\"") && node.metric("ringkv_conflict_siblings") == 100.0));
     let read = carts.siblings(b"k").unwrap();
     carts.resolve(b"k", &read.context, b"one", None).unwrap();
     carts.resolve(b"k", &read.context, b"two", Some(Duration::from_secs(3600))).unwrap();

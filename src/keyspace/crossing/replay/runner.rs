@@ -133,7 +133,17 @@ impl Runner<'_> {
             return Ok(());
         }
         let is_lost = &|| self.is_outdated();
-        let commands = Commands { portion, number: 0, is_resp3: false, client: 0, watched: &[], is_lost, has_room: &|_| true, units: &[] };
+        let commands = Commands {
+            portion,
+            number: 0,
+            is_resp3: false,
+            client: 0,
+            user: ringkv_acl::NODE,
+            watched: &[],
+            is_lost,
+            has_room: &|_| true,
+            units: &[],
+        };
         Box::pin(self.crossing.run(&commands, Mode::Exclusive, Wishes::default())).await?.map(drop).ok_or_else(outdated)
     }
 

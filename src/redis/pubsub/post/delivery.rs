@@ -17,7 +17,8 @@ impl Host for Redis {
                 let peers = self.channels.deliver(kind, channel, text, Receipt::FULFILLED).peers;
                 self.post.send(peers, &word);
             }
-            Word::Cached(News::Changed { keys, by }) => self.tracking.broadcast(keys, by, Receipt::FULFILLED),
+            Word::Cached(News::Changed { keys, by }) => self.tracking.broadcast(None, keys, by, Receipt::FULFILLED),
+            Word::Cached(News::ChangedIn { volume, keys, by }) => self.tracking.broadcast(Some(volume), keys, by, Receipt::FULFILLED),
             Word::Operator(OperatorWord::Command(line)) => self.monitors.spread_line(&line),
             word => {
                 self.post.count_sent(&word);

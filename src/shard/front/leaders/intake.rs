@@ -6,7 +6,7 @@ use super::order::Use;
 use super::queue::{Job, Lane};
 use super::translate::Shape;
 use crate::front::shard::Shard;
-use ringkv_acl::{DEFAULT, NODE, UserId};
+use ringkv_acl::NODE;
 use ringkv_base::checksum::hash64;
 use ringkv_base::limits::{DATABASES, GROUP_REPLICAS_VERSION};
 use ringkv_cluster::groups::{FIRST, GroupId, group_of};
@@ -96,13 +96,6 @@ fn written_groups(commands: &CallCommands, map: &KeyMap) -> Vec<GroupId> {
 }
 
 impl Intake<'_> {
-    fn login(&self) -> UserId {
-        match &self.ticket.origin {
-            Origin::Connection(conn) => conn.login.get().map_or(DEFAULT, |(user, _)| user),
-            _ => NODE,
-        }
-    }
-
     pub(crate) fn has_call_id(&self) -> bool {
         self.form.flags & FLAG_CALL_ID != 0
     }
@@ -110,7 +103,7 @@ impl Intake<'_> {
     /// Takes in a call to a database. `serve_call` gets those of a single node, and answers the invalid ones of a cluster.
     pub(crate) fn call(self, call: &Call<'_>) {
         let (redis, common) = (&self.shard.redis, &self.shard.common);
-        let is_valid = || call.database < DATABASES.into() && !lacks_password(redis, self.login());
+        let is_valid = || call.database < DATABASES.into() && !lacks_password(redis, self.ticket.user());
         let needs_check = redis.lanes.is_some() || self.has_call_id() || matches!(self.request.levels.write, Some(Level::Exactly(_)));
         if needs_check
             && is_valid()
@@ -160,7 +153,7 @@ impl Intake<'_> {
     /// Queues the commands for a strict namespace, or for a database of a cluster.
     pub(crate) fn begin(&self, volume: u8, shape: Shape, commands: CallCommands) -> Result<(), Failure> {
         let Intake { shard, ticket, request, .. } = self;
-        let (common, login, is_database) = (&shard.common, self.login(), shape == Shape::Database);
+        let (common, login, is_database) = (&shard.common, self.ticket.user(), shape == Shape::Database);
         let Footprint { first, partition, others, mut uses, is_spread } = map_of(shard, volume, |map| Footprint::of(&commands, map));
         let mut terms = self.terms(volume, &commands)?;
         let is_plain = commands.are_plain() && !commands.iter().any(|(row, args)| shard.redis.needs_session(row, args));
@@ -168,7 +161,7 @@ impl Intake<'_> {
             && is_plain
             && others == 0
             && common.levels(request).read == Level::One
-            && commands.single().is_some_and(|(row, args)| nearest::may_read(row, args, common.users.is_unbounded(login)));
+            && commands.single().is_some_and(|(row, args)| nearest::may_read(row, args, common.grant(login).is_unbounded()));
         if !common.admit.begin() {
             return Err(Failure::new(ErrorCode::Overloaded, TOO_MANY_WAIT));
         }
@@ -188,8 +181,8 @@ impl Intake<'_> {
             _bytes: common.keep(ticket, commands.words.args().bytes() + if is_database { 0 } else { ANSWER_BYTES_GUESS }),
             ticket: ticket.clone(),
             shape,
-            // The connection has checked the rights. The commands behind native requests have other names, so they run as the node.
-            user: if is_database || commands.has_script() && !common.users.is_unbounded(login) { login } else { NODE },
+            // The commands behind get, put and the like have other names, and reach only the keys that the gate has checked.
+            user: if is_database || shape == Shape::Call && !common.grant(login).is_unbounded() { login } else { NODE },
             deadline: common.deadline(request.deadline_ms),
             terms,
             position,

@@ -112,8 +112,11 @@ impl Worker {
     }
 
     /// Whether a call to a database passes a dispatcher on this core. Only that waits for the end of a pause, and feeds monitors.
+    /// It also reads the change feed, for strict namespaces too.
     fn needs_dispatcher(&self, job: &Job) -> bool {
-        job.shape == Shape::Database && (job.is_apart || self.shard.redis.is_paused_or_monitored())
+        let redis = &self.shard.redis;
+        let reads_feed = || self.watcher().is_some() && job.commands.single().is_some_and(|(row, args)| redis.needs_session(row, args));
+        if job.shape == Shape::Database { job.is_apart || redis.is_paused_or_monitored() } else { job.is_apart && reads_feed() }
     }
 
     fn queued<R>(&self, look: impl FnOnce(&mut VecDeque<Job>) -> R) -> R {

@@ -8,6 +8,7 @@ use crate::front::shard::Shard;
 use ringkv_base::record::slot_of;
 use ringkv_command::db::TOO_NEW;
 use ringkv_command::table::{How, Server};
+use ringkv_keyspace::crossing::commands::LEAVES_NAMESPACE;
 use ringkv_quorum::merging::failure::Failure;
 use ringkv_redis::calls::commands::{CallCommands, aborted};
 use ringkv_redis::session::leaves_namespace;
@@ -66,10 +67,8 @@ fn offered(shard: &Shard, words: OwnedArgs) -> Result<CallCommands, String> {
             _ if shard.redis.is_too_new(row) => TOO_NEW.to_owned(),
             How::Own(Dbsize | Echo | Flushdb | Keys | NativeScan | Ping | Randomkey | Scan) => continue,
             How::Own(_) => format!("ERR a strict namespace has no {}", row.name.to_ascii_uppercase()),
-            // A session checks a single command for these.
-            _ if is_single => continue,
-            _ if row.has_words => format!("ERR unknown subcommand of '{}'", row.name),
-            _ if leaves_namespace(row, args) => "ERR a key cannot leave a strict namespace".to_owned(),
+            _ if row.has_words && !is_single => format!("ERR unknown subcommand of '{}'", row.name),
+            _ if leaves_namespace(row, args) => LEAVES_NAMESPACE.to_owned(),
             _ => continue,
         };
         return Err(if is_single { why } else { aborted(&why) });
