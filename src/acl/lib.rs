@@ -8,6 +8,8 @@
 //! - [`User`](user::User) has password hashes and one or more selectors.
 //! - [`Selector`](selector::Selector) is one set of rules for commands, keys, channels and namespaces.
 //! - [`Right`](rights::Right) says which places and keys an operation reaches. Each operation has one.
+//! - [`Meter`](meter::Meter) says when the next request of a user with limits may run.
+//! - [`Audit`](audit::Audit) holds the entries of the audit log until they are written.
 //! - [`Log`](log::Log) records denied requests and failed logins for ACL LOG.
 //!
 //! # Order of calls
@@ -19,9 +21,11 @@
 //! 4. ACL SETUSER applies rules with `User::with` and stores the result with `UserTable::set`. `UserTable::encode` gives the bytes for the
 //!    disk and for other nodes.
 
+pub mod audit;
 pub mod commands;
 pub mod files;
 pub mod log;
+pub mod meter;
 mod patterns;
 pub mod rights;
 pub mod selector;

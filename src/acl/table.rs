@@ -1,5 +1,6 @@
 //! All users. Nodes merge their tables user by user: the later change holds, and a deleted user leaves a mark.
 
+use super::meter::Use;
 use super::user::{User, words_of};
 use super::{DEFAULT, NODE, UserId};
 use ringkv_base::checksum::hash64_seeded;
@@ -105,6 +106,23 @@ impl UserTable {
     /// The users whose requests need no check, in the order of their ids.
     pub fn unbounded(&self) -> Vec<UserId> {
         self.users.iter().filter(|(_, user)| user.selectors[0].is_unbounded()).map(|(id, _)| *id).collect()
+    }
+
+    /// The users that have limits.
+    pub fn limited(&self) -> impl Iterator<Item = (UserId, Use)> {
+        self.users.iter().map(|(id, user)| (*id, user.limits)).filter(|(_, limits)| *limits != Use::default())
+    }
+
+    /// A sentence for each user that differs from an earlier table. It shows no password and no hash.
+    pub fn changes_since(&self, before: &UserTable) -> Vec<String> {
+        let changed = self.changes.iter().filter(|(name, change)| before.changes.get(*name) != Some(change));
+        let sentence = |name: &Vec<u8>| {
+            let (old, new, shown) = (before.named(name), self.named(name), name.escape_ascii());
+            let Some((_, user)) = new else { return old.map(|_| format!("delete the user {shown}")) };
+            let passwords = if old.map_or(&[][..], |(_, old)| &old.hashes) == user.hashes { "" } else { ", with other passwords" };
+            Some(format!("{} the user {shown}{passwords}: {}", if old.is_some() { "change" } else { "make" }, user.public_text()))
+        };
+        changed.filter_map(|(name, _)| sentence(name)).collect()
     }
 
     /// The user `default` needs no password, unless its port has a file with one.

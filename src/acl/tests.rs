@@ -57,7 +57,7 @@ fn rules_allow_what_they_say_and_no_more() {
 fn the_text_of_any_user_makes_the_same_user() {
     let rules = "on off >a <a nopass ~a* %R~a* %W~* %R~* ~ % ~x) allkeys resetkeys &c &* +@all -@all +@read -@string +get -get \
                  +get|a +client \
-                 -client|id +select|0 ns:a databases everywhere ( ) (+set ~b) role:backup clearselectors + +| #1";
+                 -client|id +select|0 ns:a databases everywhere ( ) (+set ~b) role:backup clearselectors + +| #1 maxrequests:2k maxbytes:1MiB";
     let (words, mut prng): (Vec<_>, _) = (rules.split(' ').collect(), Prng::new(1));
     let users = (0..600).filter_map(|_| user(&(0..6).map(|_| *prng.pick(&words).unwrap()).collect::<Vec<_>>().join(" ")).ok());
     let checked = users.inspect(|first| {
@@ -118,6 +118,27 @@ fn marks_tell_old_files_from_new_ones_and_are_no_users() {
     assert_eq!(other.save_missed_by(file_hash(&other.text().unwrap())), None);
     other.close();
     assert!(other.log_in(b"ada", b"b", None).is_none() && !other.is_open());
+}
+
+#[test]
+fn limits_have_units_and_a_wrong_one_is_refused() {
+    let limits = |rules| user(rules).map(|user| (user.limits.requests, user.limits.bytes));
+    assert_eq!(limits("maxrequests:5k MAXBYTES:10MiB"), Ok((5000, 10 << 20)));
+    assert_eq!(limits("maxrequests:5 maxbytes:7 maxbytes:none"), Ok((5, 0)));
+    assert_eq!(limits("maxrequests:5 reset"), Ok((0, 0)));
+    for rules in ["maxrequests:0", "maxrequests:", "maxrequests:-1", "maxrequests:1MiB", "maxbytes:1.5m", "maxbytes:99999999999999g"] {
+        assert!(limits(rules).is_err_and(|why| why.contains("whole number")), "{rules}");
+    }
+}
+
+#[test]
+fn a_change_of_users_is_told_without_passwords() {
+    let mut before = UserTable::default();
+    before.load("user ada on >a\nuser bob on\nuser eve on >e", false, 1).unwrap();
+    let mut after = before.clone();
+    after.load_file("user ada on >b +get\nuser cy off\nuser eve on >e", false, 2).unwrap();
+    let ada = "change the user ada, with other passwords: on sanitize-payload resetchannels -@all +get";
+    assert_eq!(after.changes_since(&before), [ada, "delete the user bob", "make the user cy: off sanitize-payload resetchannels -@all"]);
 }
 
 #[test]

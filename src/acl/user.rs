@@ -1,12 +1,32 @@
 //! One user: its passwords, its selectors, and the rules that change them.
 
 use super::commands::READ;
+use super::meter::Use;
 use super::rights::Places;
 use super::selector::{AclRequest, Denial, Place, SYNTAX, Selector, add_once, has_blank};
 use ringkv_base::limits::USER_BYTES_MAX;
 
 const NAME_BYTES_MAX: usize = 256;
 const BAD_HASH: &str = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters";
+
+const MAX_REQUESTS: &str = "maxrequests:";
+const MAX_BYTES: &str = "maxbytes:";
+const BAD_RATE: &str = "A limit is a whole number above 0 for each second, as in maxrequests:5000 and maxbytes:10MiB, or none";
+/// Each unit with its spellings.
+type Units = &'static [(u64, &'static [&'static str])];
+const REQUEST_UNITS: Units = &[(1, &[""]), (1000, &["k"]), (1_000_000, &["m"])];
+const BYTE_UNITS: Units =
+    &[(1, &["", "b"]), (1 << 10, &["k", "kb", "kib"]), (1 << 20, &["m", "mb", "mib"]), (1 << 30, &["g", "gb", "gib"])];
+
+/// 0 stands for `none`.
+fn rate_of(text: &[u8], units: Units) -> Result<u64, &'static str> {
+    if text == b"none" {
+        return Ok(0);
+    }
+    let (digits, unit) = text.split_at(text.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let (factor, _) = units.iter().find(|(_, names)| names.iter().any(|name| name.as_bytes() == unit)).ok_or(BAD_RATE)?;
+    ringkv_command::stream::number(digits).and_then(|number| number.checked_mul(*factor)).filter(|rate| *rate > 0).ok_or(BAD_RATE)
+}
 
 /// SHA-256 in hexadecimal digits, as Redis keeps a password.
 pub fn hash_of(password: &[u8]) -> Vec<u8> {
@@ -25,13 +45,23 @@ pub struct User {
     skips_sanitizing: bool,
     /// The first one has the rules outside of parentheses.
     pub selectors: Vec<Selector>,
+    /// For each second; 0: no limit.
+    pub limits: Use,
 }
 
 impl User {
     /// It is off and may do nothing. `has_all_channels`: what `acl-pubsub-default` says.
     pub fn new(name: &[u8], has_all_channels: bool) -> User {
         let (hashes, selectors) = (Vec::new(), vec![Selector::new(has_all_channels)]);
-        User { name: name.to_vec(), is_on: false, takes_any_password: false, hashes, skips_sanitizing: false, selectors }
+        User {
+            name: name.to_vec(),
+            is_on: false,
+            takes_any_password: false,
+            hashes,
+            skips_sanitizing: false,
+            selectors,
+            limits: Use::default(),
+        }
     }
 
     /// The same user with more rules. A selector may stand in several words.
@@ -71,6 +101,10 @@ impl User {
             word @ (b"nopass" | b"resetpass") => (self.takes_any_password, self.hashes) = (word == b"nopass", Vec::new()),
             b"clearselectors" => self.selectors.truncate(1),
             b"reset" => *self = User::new(&self.name, has_all_channels),
+            word if word.starts_with(MAX_REQUESTS.as_bytes()) => {
+                self.limits.requests = rate_of(&word[MAX_REQUESTS.len()..], REQUEST_UNITS)?
+            }
+            word if word.starts_with(MAX_BYTES.as_bytes()) => self.limits.bytes = rate_of(&word[MAX_BYTES.len()..], BYTE_UNITS)?,
             [sign @ (b'>' | b'<' | b'#' | b'!'), ..] => {
                 let hash = if matches!(sign, b'>' | b'<') { hash_of(&rule[1..]) } else { rule[1..].to_vec() };
                 if hash.len() != 64 || !hash.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
@@ -105,10 +139,21 @@ impl User {
             .collect()
     }
 
+    pub fn limit_rules(&self) -> Vec<String> {
+        let limits = [(MAX_REQUESTS, self.limits.requests), (MAX_BYTES, self.limits.bytes)];
+        limits.into_iter().filter(|(_, rate)| *rate > 0).map(|(name, rate)| format!("{name}{rate}")).collect()
+    }
+
+    /// Its rules for the audit log, without the hashes of its passwords.
+    pub(crate) fn public_text(&self) -> String {
+        String::from_utf8_lossy(&User { hashes: Vec::new(), ..self.clone() }.text()).into_owned()
+    }
+
     /// The rules that make it, as in an aclfile.
     pub(crate) fn text(&self) -> Vec<u8> {
         let mut words: Vec<Vec<u8>> = self.flags().into_iter().map(Vec::from).collect();
         words.extend(self.hashes.iter().map(|hash| [b"#", &hash[..]].concat()));
+        words.extend(self.limit_rules().into_iter().map(Vec::from));
         words.push(self.selectors[0].text());
         words.extend(self.selectors[1..].iter().map(|selector| [b"(", &selector.text()[..], b")"].concat()));
         words.join(&b' ')

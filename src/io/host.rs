@@ -2,6 +2,7 @@
 //! These calls may block; a shard makes none of them while it serves.
 
 pub(crate) mod cgroup;
+pub mod log_file;
 pub mod notify;
 pub mod probe;
 pub mod usage;

@@ -12,6 +12,7 @@
 //! This crate is internal to ringkv and has no stable API.
 
 mod about;
+mod audit;
 mod check;
 mod cluster;
 mod databases;
@@ -437,8 +438,10 @@ fn watch(
         }
     };
     let (mut is_full, mut health_log) = (false, HealthLog::default());
+    let mut audit_log = audit::AuditLog::new();
     while ended < cores {
         guard.turn(host::mono(), warn);
+        audit_log.turn(plan, false, warn);
         plan.registry.take_warnings().iter().for_each(|line| warn(line));
         resident.turn(host::mono(), &plan.redis.overdraft, warn);
         service.turn(host::mono(), || plan.registry.beats(cores));
@@ -472,6 +475,7 @@ fn watch(
         }
     }
     drop(control);
+    audit_log.turn(plan, true, warn);
     match (failure, plan.registry.trouble()) {
         (Some(failure), _) => Err(failure),
         (None, Some(trouble)) => Err(Failure::new(exit::SHARD_STOPPED, trouble)),

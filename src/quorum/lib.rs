@@ -16,6 +16,6 @@ pub mod status;
 pub mod upkeep;
 
 // Other crates name these modules without their folder.
-pub use metadata::{announce, bridge, care, decisions, namespace_changes, past, users, visit, vitals};
+pub use metadata::{announce, bridge, care, decisions, namespace_changes, past, usage, users, visit, vitals};
 pub use repair::hints;
 pub use serving::{quorum, replicate, requests};

@@ -66,6 +66,8 @@ pub struct Terms {
     pub replicas: Wanted,
     /// Another node or core serves its partition.
     pub is_forwarded: bool,
+    /// The address of its client, if another core has the connection.
+    pub from: Option<Box<ringkv_io::SocketAddr>>,
 }
 
 /// A call on its way.

@@ -16,6 +16,7 @@ mod far;
 mod feed;
 mod forward;
 pub mod gate;
+mod limits;
 mod login;
 mod merging;
 pub(crate) mod messages;
@@ -89,6 +90,7 @@ struct Session {
     round: plan::Round,
     /// Pays for pipelined requests that were received ahead.
     read_ahead: Option<Lease>,
+    owed: limits::Owed,
 }
 
 impl Session {
@@ -102,17 +104,21 @@ impl Session {
         redis.tracking.void_after_move(&client);
         let is_monitor = client.about.borrow().is_monitor;
         redis.monitors.set(&client, is_monitor);
-        Ok(Session { redis, client, dispatcher, pipeline: Pipeline::default(), round: plan::Round::default(), read_ahead: None })
+        let (pipeline, round, owed) = Default::default();
+        Ok(Session { redis, client, dispatcher, pipeline, round, read_ahead: None, owed })
     }
 
     async fn read(&mut self, socket: &Socket, reader: &mut RequestReader) -> End {
         let mut prefetched = 0;
         loop {
             loop {
+                if self.redis.common.users.has_meters() {
+                    Box::pin(self.await_turn(!reader.rest().is_empty())).await;
+                }
                 let is_far =
                     self.dispatcher.access.has_databases_elsewhere && !reader.rest().is_empty() && self.dispatcher.blocking.again.is_none();
                 if is_far && let Some(count) = self.run_ahead(reader).await {
-                    self.release_input(reader);
+                    self.end_batch(reader, count);
                     self.client.take_turns(count).await;
                     match self.dispatcher.responder.output.end_or_give().await {
                         Some(end) => return end,
@@ -134,7 +140,7 @@ impl Session {
                         self.pipeline.run_bundle(runner, &self.dispatcher.access, &self.dispatcher.transaction, reader, prefetched + 1);
                     if bundled > 0 {
                         prefetched = prefetched + 1 - bundled;
-                        self.release_input(reader);
+                        self.end_batch(reader, bundled);
                         self.client.take_turns(bundled).await;
                         if let Some(end) = self.dispatcher.responder.output.end_or_give().await {
                             return end;
@@ -147,7 +153,7 @@ impl Session {
                 match again.as_ref().map_or_else(|| reader.next_request(), |again| Ok(Some(again.words.args()))) {
                     Ok(Some(args)) => {
                         small(self.dispatcher.handle(&mut self.pipeline.last_row, args)).await;
-                        self.release_input(reader);
+                        self.end_batch(reader, 1);
                         self.take_input_behind(reader);
                         self.take_turns().await;
                     }
@@ -165,6 +171,12 @@ impl Session {
                 return end;
             }
         }
+    }
+
+    #[inline(always)]
+    fn end_batch(&mut self, reader: &mut RequestReader, requests: usize) {
+        self.owed.requests += requests as u64;
+        self.release_input(reader);
     }
 
     /// Called when all complete requests have run. It waits until there is room for more.
@@ -255,10 +267,10 @@ impl Session {
         }
         loop {
             let count = self.scatter(reader).await;
-            self.release_input(reader);
+            self.end_batch(reader, count);
             self.client.take_turns(count).await;
             let end = self.dispatcher.responder.output.end_or_give().await;
-            if end.is_some() || !self.plan_round(reader) {
+            if end.is_some() || self.is_limited() || !self.plan_round(reader) {
                 return end;
             }
         }
@@ -281,6 +293,7 @@ impl Session {
         if self.dispatcher.access.has_databases_elsewhere && reader.unfinished() <= plan::BYTES_MAX {
             self.read_ahead(reader).await;
         }
+        self.owed.bytes += bytes as u64;
         let (redis, client) = (&self.redis, &self.client);
         client.conn.has_heard.set(true);
         client.asked.set(redis.common.io.now());

@@ -12,6 +12,7 @@ use crate::flow::backlog::{Backlog, PIECE_BYTES, WHOLE_BYTES_MAX};
 pub use crate::flow::backlog::{MOVED_BYTES_MIN, Piece, SharedBytes, WeakBytes, move_behind};
 use crate::flow::budget::{Budget, Reservation};
 use ringkv_acl::UserId;
+use ringkv_acl::meter::{Meter, Use};
 use ringkv_base::limits::{
     CONNECTION_BYTES_MAX, CONNECTION_OUT_BYTES_FREE, CONNECTION_OUT_BYTES_MAX, CONNECTION_REQUESTS_MAX, FRAME_BYTES_MAX, STALLED_MS_MAX,
     UNFINISHED_BYTES_FREE,
@@ -24,6 +25,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A buffer that grew for one large answer is not kept for small ones.
@@ -88,6 +90,8 @@ pub struct Conn {
     pub is_client: Cell<bool>,
     /// The user and address of a native client.
     pub login: Cell<Option<(UserId, SocketAddr)>>,
+    /// Of its user, if he has limits. It is charged with all that the connection sends.
+    pub meter: RefCell<Option<Arc<Meter>>>,
     /// Whether bytes have arrived since the last call of `is_idle`. A flag is cheaper than reading the clock for each chunk.
     pub has_heard: Cell<bool>,
     /// Since when the connection has had no input and no work.
@@ -169,6 +173,7 @@ impl Conn {
             incoming: Cell::default(),
             is_client: Cell::default(),
             login: Cell::default(),
+            meter: RefCell::default(),
             has_heard: Cell::default(),
             idle_since: Cell::default(),
             pending: Cell::new(0),
@@ -469,6 +474,9 @@ impl Conn {
         } else {
             self.out.replace(self.spare.take())
         };
+        if let Some(meter) = &*self.meter.borrow() {
+            meter.spend(now, Use { requests: 0, bytes: out.len() as u64 });
+        }
         self.sending.set(out.len());
         self.sending_since.set(now);
         out

@@ -2,9 +2,13 @@
 
 use super::Common;
 use super::conn::Conn;
+use ringkv_base::limits::CORE_CONNECTIONS_MAX;
 use ringkv_io::Socket;
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+
+/// The last connections of a core are for administrators, and for other nodes.
+const RESERVED: usize = 64;
 
 /// See the module.
 #[derive(Default)]
@@ -18,6 +22,10 @@ impl Connections {
     /// How many are open, those among them that have said no hello yet.
     pub fn count(&self) -> usize {
         self.count.get()
+    }
+
+    pub fn is_in_reserve(&self) -> bool {
+        self.count() > CORE_CONNECTIONS_MAX - RESERVED
     }
 
     pub fn add(&self, conn: &Rc<Conn>, socket: &Socket) {

@@ -2,11 +2,13 @@
 
 use crate::Common;
 use ringkv_acl::UserId;
+use ringkv_acl::audit::Deed;
 use ringkv_acl::log::Refused;
 use ringkv_acl::rights::Places;
 use ringkv_acl::selector::{AclRequest, Denial};
 use ringkv_acl::user::User;
 use ringkv_base::limits::DATABASES;
+use ringkv_io::SocketAddr;
 
 /// What one user may do now. A deleted user may do nothing.
 #[derive(Clone, Copy)]
@@ -22,6 +24,13 @@ pub struct Asker<'a> {
     pub context: &'static str,
     /// As in CLIENT LIST.
     pub client: &'a str,
+    /// None: a script, which may run on another node than its client.
+    pub from: Option<SocketAddr>,
+}
+
+/// A name for the audit log.
+pub fn shown(name: &[u8]) -> String {
+    name[..name.len().min(256)].escape_ascii().to_string()
 }
 
 impl Common {
@@ -62,10 +71,27 @@ impl Grant<'_> {
     }
 
     /// Records a refusal, and returns its sentence.
-    pub fn deny(self, request: AclRequest<'_>, denial: Denial, Asker { context, client }: Asker<'_>) -> String {
+    pub fn deny(self, request: AclRequest<'_>, denial: Denial, Asker { context, client, from }: Asker<'_>) -> String {
         let ((reason, object), user) = (denial.object(request), &self.common.users.name(self.user));
-        self.common.users.known().log.add(&Refused { reason, context, object, user, client }, self.common.io.wall_ms());
+        let what = match (reason, request.namespace) {
+            ("key", namespace) => format!("{} of the key {} in {}", request.row.name, shown(object), namespace.unwrap_or("the databases")),
+            ("command", _) => request.row.name.to_owned(),
+            _ => format!("{} in the {reason} {}", request.row.name, shown(object)),
+        };
+        let deed = Deed { user: shown(user), from: from.map_or("a script".to_owned(), |from| from.ip().to_string()), what };
+        self.common.users.refuse(&Refused { reason, context, object, user, client }, deed, self.common.io.wall_ms());
         denial.sentence(user, request, false)
+    }
+
+    /// Writes a change that the user has made into the audit log.
+    pub fn audit(self, from: SocketAddr, what: String) {
+        let deed = Deed { user: shown(&self.common.users.name(self.user)), from: from.ip().to_string(), what };
+        self.common.users.audit(deed, self.common.io.wall_ms());
+    }
+
+    /// Whether this core has room for the user's new connection, which it has counted already.
+    pub fn may_connect(self) -> bool {
+        !self.common.connections.is_in_reserve() || self.has(User::is_administrator)
     }
 
     /// Whether the user exists and meets a condition.

@@ -21,6 +21,7 @@ pub mod refusals;
 pub mod replies;
 pub mod stats;
 pub mod strict;
+mod throttle;
 pub mod ticket;
 pub mod tls_acceptor;
 pub mod upkeep;

@@ -1,8 +1,10 @@
 //! The users of a node, which all its threads share. Any thread changes them; core 0 then stores them and tells the other nodes
 //! (`replica::users`). A core keeps the table that it saw last, so a request costs one look at a number that hardly ever changes.
 
+use ringkv_acl::audit::{Audit, Deed};
 use ringkv_acl::files::file_hash;
 use ringkv_acl::log::{Log, Refused};
+use ringkv_acl::meter::Meter;
 use ringkv_acl::table::UserTable;
 use ringkv_acl::user::User;
 use ringkv_acl::{DEFAULT, UserId};
@@ -10,6 +12,7 @@ use ringkv_base::credential::{plain, user_and_password};
 use ringkv_base::time::WallMs;
 use ringkv_io::SocketAddr;
 use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +20,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Lines for the node's log within a minute. Others are counted.
 const LINES_MAX: usize = 60;
+
+pub type Meters = BTreeMap<UserId, Arc<Meter>>;
 
 /// What the lock guards.
 #[derive(Debug, Default)]
@@ -33,6 +38,9 @@ pub struct Known {
     pub fetches_asked: u64,
     pub fetches_done: u64,
     pub log: Log,
+    pub audit: Audit,
+    /// Of the users that have limits.
+    pub meters: Meters,
     /// The generations that are on disk here, and that the other nodes were told and most have on disk.
     pub stored: u64,
     pub settled: u64,
@@ -45,6 +53,16 @@ impl Known {
     /// Core 0 has yet to fetch the users of the other nodes.
     pub fn is_behind(&self) -> bool {
         self.fetches_done < self.fetches_asked
+    }
+
+    /// A user keeps his meter while his limits stay the same.
+    fn renew_meters(&mut self) {
+        let mut old = std::mem::take(&mut self.meters);
+        for (user, limits) in self.table.limited() {
+            let kept = old.extract_if(user..=user, |_, meter| meter.limits == limits).next();
+            self.meters.insert(user, kept.map_or_else(|| Arc::new(Meter::new(limits)), |(_, meter)| meter));
+        }
+        old.values().for_each(|meter| meter.retire());
     }
 }
 
@@ -80,6 +98,7 @@ impl Users {
         let done = change(&mut table)?;
         if (table.encode(), table.is_closed(), file_hash) != (known.table.encode(), known.table.is_closed(), known.file_hash) {
             (known.table, known.file_hash) = (Arc::new(table), file_hash);
+            known.renew_meters();
             self.generation.fetch_add(1, Ordering::AcqRel);
         }
         Ok(done)
@@ -111,9 +130,24 @@ impl Users {
         std::mem::take(&mut known.lines)
     }
 
+    /// Writes a change into the audit log.
+    pub fn audit(&self, deed: Deed, now_ms: WallMs) {
+        self.known().audit.add_change(deed, now_ms);
+    }
+
+    /// Writes a refusal into ACL LOG and into the audit log.
+    pub(crate) fn refuse(&self, refused: &Refused<'_>, deed: Deed, now_ms: WallMs) {
+        let mut known = self.known();
+        known.log.add(refused, now_ms);
+        known.audit.add_refusal(deed, now_ms);
+    }
+
     pub fn note_refused_login(&self, name: &[u8], from: SocketAddr, (context, client): (&'static str, &str), now_ms: WallMs) {
-        self.known().log.add(&Refused { reason: "auth", context, object: b"AUTH", user: name, client }, now_ms);
-        self.say(format!("a login as \"{}\" from {from} is refused", name[..name.len().min(64)].escape_ascii()));
+        // A name that no user has may be a password that was typed in its place.
+        let user = if self.known().table.named(name).is_some() { name.escape_ascii().to_string() } else { "(unknown)".to_owned() };
+        self.say(format!("a login as \"{user}\" from {from} is refused"));
+        let deed = Deed { user, from: from.ip().to_string(), what: "log in".to_owned() };
+        self.refuse(&Refused { reason: "auth", context, object: b"AUTH", user: name, client }, deed, now_ms);
     }
 
     /// A login at the native port or the page, where `secret` is a password of `default`.
@@ -148,6 +182,8 @@ pub struct CoreUsers {
     is_default_unbounded: Cell<bool>,
     /// See `UserTable::unbounded`.
     unbounded: RefCell<Vec<UserId>>,
+    meters: RefCell<Meters>,
+    has_meters: Cell<bool>,
 }
 
 impl std::ops::Deref for CoreUsers {
@@ -160,8 +196,8 @@ impl std::ops::Deref for CoreUsers {
 
 impl CoreUsers {
     pub fn new(shared: &Arc<Users>) -> CoreUsers {
-        let (seen, table, unbounded) = Default::default();
-        CoreUsers { shared: shared.clone(), seen, table, is_default_unbounded: Cell::new(true), unbounded }
+        let (seen, table, unbounded, meters, has_meters) = Default::default();
+        CoreUsers { shared: shared.clone(), seen, table, is_default_unbounded: Cell::new(true), unbounded, meters, has_meters }
     }
 
     #[inline]
@@ -175,7 +211,12 @@ impl CoreUsers {
     #[cold]
     fn refresh(&self) {
         self.seen.set(self.generation());
-        let table = self.known().table.clone();
+        let (table, meters) = {
+            let known = self.known();
+            (known.table.clone(), known.meters.clone())
+        };
+        self.has_meters.set(!meters.is_empty());
+        self.meters.replace(meters);
         self.is_default_unbounded.set(table.get(DEFAULT).is_some_and(|user| user.selectors[0].is_unbounded()));
         self.unbounded.replace(table.unbounded());
         self.table.replace(table);
@@ -194,6 +235,18 @@ impl CoreUsers {
     #[inline(never)]
     fn is_other_unbounded(&self, user: UserId) -> bool {
         user == ringkv_acl::NODE || self.unbounded.borrow().binary_search(&user).is_ok()
+    }
+
+    /// Whether some user had limits at this core's last request.
+    #[inline]
+    pub fn has_meters(&self) -> bool {
+        self.has_meters.get()
+    }
+
+    /// None: the user has no limits.
+    pub fn meter(&self, user: UserId) -> Option<Arc<Meter>> {
+        drop(self.current());
+        self.meters.borrow().get(&user).cloned()
     }
 
     /// None: the user was deleted.

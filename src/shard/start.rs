@@ -551,6 +551,9 @@ async fn tick(shard: Rc<Shard>) {
 fn spawn_errands(shard: &Rc<Shard>) {
     if shard.common.core() == 0 {
         drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::users::keep(shard.common.clone(), shard.cluster.clone())));
+        if let Some(cluster) = &shard.cluster {
+            drop(shard.common.io.spawn(Class::Foreground, ringkv_quorum::usage::keep_reporting(cluster.clone())));
+        }
         drop(shard.common.io.spawn(Class::Background, cells::keep_dropping_silent(shard.clone())));
     }
     drop(shard.common.io.spawn(Class::Background, shard.merging.clone().keep_sweeping()));
@@ -564,6 +567,7 @@ fn spawn_errands(shard: &Rc<Shard>) {
                     Ok(Errand::FetchUsers { hash }) => {
                         shard.cluster.iter().for_each(|cluster| ringkv_quorum::users::give(cluster, &ticket, hash))
                     }
+                    Ok(Errand::Usage { report }) => ringkv_quorum::usage::take(&shard.common, &ticket, report),
                     Ok(Errand::Partitions { bytes }) => convert::on_errand(&shard, ticket, bytes),
                     Ok(Errand::DecideNamespaces { bytes }) => {
                         shard.cluster.iter().for_each(|cluster| cluster.answer_about_namespaces(&ticket, head, bytes));

@@ -90,6 +90,8 @@ scripts! {
     failover_of_sentinel_clients: "python3 -m tests.faults.failover_sentinel --short", ["npm"];
     histories_under_faults: "python3 -m tests.faults.histories --short", [ROOT, "ip", "faketime"];
     flipped_bits: "python3 -m tests.faults.heal", [];
+    limits_of_users: "python3 -m tests.faults.tenants rates rates_in_a_cluster debts reserve", [];
+    audit_log: "python3 -m tests.faults.tenants audit", [];
     remedies_for_a_namespace: "python3 -m tests.faults.remedies", [];
     catch_up_after_a_return: "python3 -m tests.faults.catch_up return --short --rate 500", [];
 }

@@ -301,6 +301,10 @@ impl Draft<'_> {
             }
             _ => {
                 let target = target_of(args)?.map_or(volume, |number| volume_of(volumes, number));
+                // The node replays what an earlier release has allowed.
+                if target != volume && is_strict(volume) && user != NODE {
+                    return Err(LEAVES_NAMESPACE.into());
+                }
                 answer.int(i64::from(self.copy(args, volume, target)?));
                 return Ok(());
             }
@@ -313,9 +317,6 @@ impl Draft<'_> {
     fn copy(&mut self, args: Args<'_>, source: u8, target: u8) -> Result<bool, CommandError> {
         let is_move = args.is(0, "move");
         let (from, to) = (&args[1], &args[if is_move { 1 } else { 2 }]);
-        if source != target && is_strict(source) {
-            return Err(LEAVES_NAMESPACE.into());
-        }
         if source == target && from == to {
             return Err("ERR source and destination objects are the same".into());
         }

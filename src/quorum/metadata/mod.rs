@@ -10,6 +10,7 @@ pub mod past;
 pub(crate) mod proposer;
 pub(crate) mod reach;
 pub(crate) mod stored_routing;
+pub mod usage;
 pub mod users;
 pub mod visit;
 pub mod vitals;

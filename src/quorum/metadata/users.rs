@@ -5,6 +5,7 @@
 
 use crate::cluster::Cluster;
 use crate::metadata::decisions;
+use ringkv_acl::audit::Deed;
 use ringkv_acl::files::{FOUNDING_MS, file_hash};
 use ringkv_acl::table::UserTable;
 use ringkv_base::checksum::hash64;
@@ -73,6 +74,9 @@ pub async fn begin(common: &Common, cluster: Option<&Rc<Cluster>>) {
     let is_founder = table.is_empty() && cluster.is_some_and(|cluster| !cluster.topology().is_founded());
     let now_ms = if is_founder { FOUNDING_MS } else { common.io.wall_ms() };
     users.change(Some(text), |table| table.load_file(text, false, now_ms)).expect("the text was loaded once before the start");
+    for what in users.table().changes_since(&table) {
+        users.audit(Deed { user: String::new(), from: "the aclfile".to_owned(), what }, common.io.wall_ms());
+    }
 }
 
 /// Makes the users durable as they are now; their generation and their bytes. A closed table has no bytes.

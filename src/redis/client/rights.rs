@@ -25,12 +25,15 @@ pub(crate) fn as_it_came(args: Args<'_>) -> Option<(&'static CommandSpec, OwnedA
 }
 
 /// The users have changed. Ends the connections of deleted ones, and of subscribers who have lost a channel, and forbidden waits.
+/// A connection that waits under limits which hold no longer goes on.
 pub fn end_forbidden(redis: &Redis) {
     let table = redis.common.users.table();
     for (conn, socket) in redis.common.connections.all() {
         if conn.login.get().is_some_and(|(user, _)| table.get(user).is_none()) {
             conn.close();
             redis.common.io.close(&socket);
+        } else if conn.meter.borrow().as_ref().is_some_and(|meter| meter.is_retired()) {
+            conn.drained.raise();
         }
     }
     for client in redis.clients.all().iter().filter(|client| !may_stay(redis, client) && !client.tally.changes_users.get()) {

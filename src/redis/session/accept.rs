@@ -1,6 +1,7 @@
 //! How a connection gets its session: from the port, or from another core.
 
 use super::Session;
+use super::limits::keep_reserve_free;
 use super::messages::stop_listening;
 use super::moving::SessionState;
 use super::output::End;
@@ -27,7 +28,7 @@ const MOVE_PAUSE: Duration = Duration::from_millis(1);
 
 const NO_PASSWORD: &str = "DENIED this node has no password for Redis clients, so it serves those of its own machine only: give it a \
                            --redis-password-file";
-const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+pub(super) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 
 /// A connection on its way to another core, with what it has sent and nobody has read.
 pub(crate) struct Moved {
@@ -179,6 +180,9 @@ async fn serve(redis: Rc<Redis>, _counted: Counted, socket: Socket, (about, sess
     redis.common.connections.add(&conn, &socket);
     let client = Rc::new(Client::new(about, conn.clone(), &redis.clients));
     redis.clients.add(&client);
+    if redis.common.connections.is_in_reserve() {
+        drop(redis.common.io.spawn(Class::Foreground, keep_reserve_free(redis.clone(), Rc::downgrade(&client))));
+    }
     let mut reader = RequestReader::new(redis.common.node.request_bytes_max());
     reader.feed(&rest);
     drop(rest);

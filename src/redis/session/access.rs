@@ -116,7 +116,8 @@ impl Access {
         let context = if is_in_transaction { "multi" } else { "toplevel" };
         self.with_acl_request(row, args, |acl_request| {
             let denial = self.grant().check(acl_request).err().unwrap_or(Denial::Command);
-            let why = self.grant().deny(acl_request, denial, Asker { context, client: &self.line_for_log() });
+            let from = Some(self.client.about.borrow().address).filter(|_| self.client.job.is_none());
+            let why = self.grant().deny(acl_request, denial, Asker { context, client: &self.line_for_log(), from });
             format!("{} {why}", if matches!(denial, Denial::AnyKey(_)) { "ERR" } else { "NOPERM" })
         })
     }
@@ -138,11 +139,12 @@ impl Access {
         }
         // Hashes are compared in constant time.
         let by_file = self.password().map(|wanted| blake3::hash(password) == wanted);
-        self.redis.common.users.table().log_in(name, password, by_file).ok_or_else(|| {
+        let user = self.redis.common.users.table().log_in(name, password, by_file).ok_or_else(|| {
             let from = self.client.about.borrow().address;
             self.redis.common.users.note_refused_login(name, from, ("toplevel", &self.line_for_log()), self.redis.common.io.wall_ms());
             "WRONGPASS invalid username-password pair or user is disabled."
-        })
+        })?;
+        if self.redis.common.grant(user).may_connect() { Ok(user) } else { Err(super::accept::TOO_MANY_CLIENTS) }
     }
 
     /// Whether a new client is logged in as `default` without a password.

@@ -20,7 +20,7 @@ use crate::calls::{Job, Lane, NO_ANSWER, Ran, Terms};
 use crate::client::{About, Client};
 use crate::cores::words::Word;
 use crate::jobs::call_ids::{IN_DOUBT, NOT_RECORDED};
-use ringkv_acl::{DEFAULT, NODE, UserId};
+use ringkv_acl::{DEFAULT, UserId};
 use ringkv_base::limits::{CHUNK_BYTES, DATABASES};
 use ringkv_base::record::Version;
 use ringkv_base::time::Mono;
@@ -54,11 +54,20 @@ use std::rc::Rc;
 use std::task::Poll;
 
 const NO_DATABASE: &str = "there are databases 0 to 15";
-/// A call that goes to another core for a user other than `default` begins with a word of this and the user's id.
+/// A call that goes to another core may begin with a word of this, its user's id and its client's address. A plain command of the user
+/// `default` does not.
 const AS_USER: &[u8] = b"\0user";
 
-fn named_user(word: &[u8]) -> Option<UserId> {
-    word.strip_prefix(AS_USER)?.try_into().ok().map(UserId::from_le_bytes)
+fn named_login(word: &[u8]) -> Option<(UserId, Option<SocketAddr>)> {
+    let (user, from) = word.strip_prefix(AS_USER)?.split_first_chunk()?;
+    Some((UserId::from_le_bytes(*user), std::str::from_utf8(from).ok().and_then(|from| from.parse().ok())))
+}
+
+/// The word for `named_login`. Only a command about the server needs the address, for the audit log.
+fn login_word(ticket: &Ticket, user: UserId, name: &[u8]) -> Option<Vec<u8>> {
+    let is_audited = [&b"acl"[..], b"config", b"feed", b"multi"].iter().any(|audited| name.eq_ignore_ascii_case(audited));
+    let from = ticket.client().and_then(|conn| conn.login.get()).filter(|_| is_audited).map(|(_, from)| from.to_string());
+    (user != DEFAULT || from.is_some()).then(|| [AS_USER, &user.to_le_bytes(), from.unwrap_or_default().as_bytes()].concat())
 }
 
 const NO_PASSWORD: &str = "the databases have a password (--redis-password-file), which this port cannot ask for: give the node a \
@@ -73,12 +82,11 @@ const _: () = assert!(DATABASES < FETCH);
 /// A call from a client of this core, or from another core.
 pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call: &Call<'_>) {
     let (database, deadline_ms) = (call.database as u8, request.deadline_ms);
-    let (user, words) = match (&ticket.origin, named_user(call.words[0])) {
-        (Origin::Core { .. }, Some(user)) if database != FETCH => (user, &call.words[1..]),
-        (Origin::Core { .. }, _) => (DEFAULT, &call.words[..]),
+    let ((user, from), words) = match (&ticket.origin, named_login(call.words[0])) {
+        (Origin::Core { .. }, Some(login)) if database != FETCH => (login, &call.words[1..]),
+        (Origin::Core { .. }, _) => ((DEFAULT, None), &call.words[..]),
         (_, Some(_)) => return redis.common.fail(&ticket, ErrorCode::BadRequest, "no command has such a name"),
-        (Origin::Connection(conn), None) => (conn.login.get().map_or(DEFAULT, |(user, _)| user), &call.words[..]),
-        (_, None) => (NODE, &call.words[..]),
+        (_, None) => ((ticket.user(), None), &call.words[..]),
     };
     let lane = match &ticket.origin {
         Origin::Core { .. } if database == FETCH => return give_kept(redis, &ticket, call),
@@ -91,7 +99,7 @@ pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call
             let connection = if let Origin::Connection(conn) = origin { redis.port.calls.number_of(conn) } else { 0 };
             let owner = core_for(redis, origin, database);
             if owner != redis.common.core() {
-                let mark = (user != DEFAULT).then(|| [AS_USER, &user.to_le_bytes()].concat());
+                let mark = login_word(&ticket, user, words[0]);
                 let words = mark.as_deref().map_or(List::Borrowed(words), |mark| [&[mark], words].concat().into());
                 let call = Call { database: connection << 8 | call.database, words };
                 return pass_call_on(redis, owner, ticket, encoded(deadline_ms, call));
@@ -107,7 +115,7 @@ pub fn serve_call(redis: &Rc<Redis>, ticket: Ticket, request: &Request<'_>, call
     }
     let args: OwnedArgs = words.iter().copied().collect();
     let is_forwarded = count_route(redis, &ticket, database, args.args());
-    let terms = Terms { is_forwarded, ..Terms::default() };
+    let terms = Terms { is_forwarded, from: from.map(Box::new), ..Terms::default() };
     begin_call(redis, lane, Job::new(ticket, (database, user), args, redis.common.deadline(deadline_ms), terms, None));
 }
 
@@ -261,6 +269,9 @@ async fn work_off(redis: &Rc<Redis>, lane: Lane, mut job: Job, has_ended: &dyn F
         return redis.common.fail(&job.ticket, ErrorCode::Stopped, GONE);
     }
     let (client, id) = (client_of_call(redis, job.database, job.user), job.ticket.id);
+    if let Some(from) = job.ticket.client().and_then(|conn| conn.login.get()).map(|(_, from)| from).or(job.terms.from.as_deref().copied()) {
+        client.about.borrow_mut().address = from;
+    }
     let mut running = Box::pin(run_and_answer(redis.clone(), client.clone(), job));
     let is_over = poll_fn(|context| match running.as_mut().poll(context) {
         Poll::Ready(()) => Poll::Ready(true),

@@ -16,13 +16,16 @@ use ringkv_command::db::{CommandError, Done, TOO_NEW};
 use ringkv_command::table::CommandSpec;
 use ringkv_io::signal::{Either, either, race};
 use ringkv_io::within;
-use ringkv_runtime::grant::Asker;
+use ringkv_runtime::grant::{Asker, shown};
 use ringkv_wire::resp::Args;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A native call stops blocking at its deadline. The last reply of the first host may take this long on top.
 const WAY_BACK: Duration = Duration::from_secs(1);
+
+/// The words of FEED that change the feed, or the cluster's link to a mirror or an archive.
+const AUDITED: [&str; 8] = ["on", "off", "fence", "load", "follow", "promote", "inherit", "forget"];
 
 fn feed_request(args: Args<'_>) -> AclRequest<'_> {
     AclRequest { row: row_named("feed"), args: args.first(1), namespace: None, right: &rights::FEED }
@@ -37,7 +40,8 @@ impl Responder {
     fn check_feed_reader(&self, args: Args<'_>) -> Done {
         let (grant, request) = (self.grant(), feed_request(args));
         let Err(denial) = grant.check(request) else { return Ok(()) };
-        let asker = Asker { context: "toplevel", client: &line_of(&self.client, &self.redis) };
+        let asker =
+            Asker { context: "toplevel", client: &line_of(&self.client, &self.redis), from: Some(self.client.about.borrow().address) };
         Err(format!("NOPERM {}", grant.deny(request, denial, asker)).into())
     }
 
@@ -58,6 +62,10 @@ impl Responder {
         self.client.conn.begin_request();
         let reply = within(&self.redis.common.io, until, reader.fetch(Arc::new(args.to_owned()))).await;
         self.client.conn.end_request();
+        if AUDITED.iter().any(|word| args.is(1, word)) {
+            let outcome = if matches!(reply, Some(Ok(_))) { "" } else { " (answered with an error)" };
+            self.audit(Vec::from_iter(args.iter().map(shown)).join(" ") + outcome);
+        }
         self.check_feed_reader(args)?;
         match &reply.ok_or(NO_ANSWER)??[..] {
             [] => self.answer().ok(),

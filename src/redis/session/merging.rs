@@ -36,7 +36,9 @@ impl Session {
         {
             let mut asked = Vec::new();
             ahead.clear();
-            while asked.len() < AHEAD_MAX && reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX) {
+            while asked.len() < self.round.size.commands_max.unwrap_or(AHEAD_MAX).min(AHEAD_MAX)
+                && reader.look_ahead(&mut ahead, AHEAD_BYTES_MAX)
+            {
                 let args = reader.args_ahead(&ahead, asked.len());
                 let (Some(own), Some(row)) = (args.get(0).and_then(commands::named), row_of(args)) else { break };
                 let is_small = own.is_write && own.takes(args.len()) || row.has_flag(Flag::SmallRead);
@@ -49,9 +51,10 @@ impl Session {
                 self.dispatcher.answer_from(request, reader.args_ahead(&ahead, at)).await;
             }
             reader.skip(&ahead, asked.len());
+            self.owed.requests += asked.len() as u64;
             redis.figures.add(Count::Commands, asked.len() as u64);
             match self.dispatcher.responder.output.end_or_give().await {
-                None if !asked.is_empty() => self.client.last.set(self.redis.common.io.now()),
+                None if !asked.is_empty() && !self.is_limited() => self.client.last.set(self.redis.common.io.now()),
                 end => return end,
             }
         }

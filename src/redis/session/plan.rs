@@ -55,7 +55,7 @@ pub(super) struct Round {
     pub redirections: Vec<String>,
     /// In a cluster: the first request names keys of several groups.
     pub begins_crossing: bool,
-    size: RoundSize,
+    pub size: RoundSize,
 }
 
 impl Round {

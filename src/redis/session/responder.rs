@@ -92,6 +92,13 @@ impl Responder {
         self.redis.common.grant(self.user())
     }
 
+    /// Writes a change into the audit log of the client's node.
+    pub(crate) fn audit(&self, what: String) {
+        if self.client.job.is_none() {
+            self.grant().audit(self.client.about.borrow().address, what);
+        }
+    }
+
     /// Whether this core has a part of the client's database, and that is spread.
     pub(crate) fn is_in_spread(&self) -> bool {
         self.redis.databases.get(self.client.about.borrow().database).is_some_and(|database| database.is_spread())

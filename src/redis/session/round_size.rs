@@ -13,12 +13,17 @@ pub(super) struct RoundSize {
     /// The count after this session's last round.
     reads_seen: Option<u64>,
     bytes_max: Option<usize>,
+    /// Set for a user with limits.
+    pub commands_max: Option<usize>,
 }
 
 impl RoundSize {
     pub(super) fn begin(&mut self, reads: u64) {
         let has_readers = self.reads_seen.is_some_and(|seen| seen != reads);
         self.bytes_max = if has_readers { Some(STEP_BYTES) } else { self.bytes_max.map(|bytes| bytes.saturating_add(STEP_BYTES)) };
+        if let Some(commands_max) = self.commands_max {
+            self.bytes_max = Some(self.bytes_max.unwrap_or(usize::MAX).min(commands_max * COMMAND_BYTES_MIN));
+        }
     }
 
     pub(super) fn is_full(&self, commands: usize, bytes: usize) -> bool {

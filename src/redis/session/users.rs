@@ -12,7 +12,7 @@ use ringkv_acl::files::file_hash;
 use ringkv_acl::selector::Selector;
 use ringkv_acl::table::UserTable;
 use ringkv_acl::user::{User, hash_of};
-use ringkv_base::limits::USERS_BYTES_MAX;
+use ringkv_base::limits::{TENANTS_VERSION, USERS_BYTES_MAX};
 use ringkv_command::db::{CommandError, Done};
 use ringkv_command::strings::integer;
 use ringkv_command::table::{Action, CommandSpec};
@@ -43,7 +43,8 @@ fn fields_of(selector: &Selector) -> usize {
 }
 
 fn put_user(user: &User, out: &mut Answer<'_>) {
-    out.map(3 + fields_of(&user.selectors[0]));
+    let limits = user.limit_rules().join(" ");
+    out.map(3 + fields_of(&user.selectors[0]) + usize::from(!limits.is_empty()));
     out.bulk(b"flags");
     out.set(user.flags().len());
     user.flags().iter().for_each(|flag| out.bulk(flag.as_bytes()));
@@ -55,6 +56,10 @@ fn put_user(user: &User, out: &mut Answer<'_>) {
     for selector in &user.selectors[1..] {
         out.map(fields_of(selector));
         put_selector(selector, out);
+    }
+    if !limits.is_empty() {
+        out.bulk(b"limits");
+        out.bulk(limits.as_bytes());
     }
 }
 
@@ -179,7 +184,8 @@ async fn change_users(responder: &mut Responder, row: &CommandSpec, args: Args<'
         fetch_users(&responder.redis).await?;
     }
     let redis = responder.redis.clone();
-    let deleted = changed_users(&redis, row, args).map_err(|why| format!("ERR {why}"))?;
+    let (deleted, changes) = changed_users(&redis, row, args).map_err(|why| format!("ERR {why}"))?;
+    changes.into_iter().for_each(|what| responder.audit(what));
     let generation = redis.common.users.generation();
     responder.client.tally.changes_users.set(true);
     end_forbidden(&redis);
@@ -202,22 +208,35 @@ async fn change_users(responder: &mut Responder, row: &CommandSpec, args: Args<'
     Ok(())
 }
 
-/// Gives how many users it has deleted.
-fn changed_users(redis: &Redis, row: &CommandSpec, args: Args<'_>) -> Result<usize, String> {
+/// Changes the table, whole or not at all. Gives how many users are gone, and a sentence for each change.
+fn change_table(redis: &Redis, file: Option<&str>, change: impl FnOnce(&mut UserTable) -> Result<(), String>) -> Result<Changed, String> {
+    let takes_limits = redis.first_watcher().is_none_or(|watcher| watcher.nodes.has_version(TENANTS_VERSION));
+    redis.common.users.change(file, |table| {
+        let before = table.clone();
+        change(table)?;
+        if !takes_limits && table.limited().any(|new| before.limited().all(|old| old != new)) {
+            return Err("limits of users need release 0.1.16 or later on all nodes".to_owned());
+        }
+        Ok((before.all().len().saturating_sub(table.all().len()), table.changes_since(&before)))
+    })
+}
+
+type Changed = (usize, Vec<String>);
+
+fn changed_users(redis: &Redis, row: &CommandSpec, args: Args<'_>) -> Result<Changed, String> {
     let (users, now_ms) = (&redis.common.users, redis.common.io.host_wall_ms());
     let has_all_channels = redis.settings.text_of("acl-pubsub-default") == "allchannels";
     let file = users.file.as_ref().map(|(path, _)| path).ok_or(NO_FILE);
     match row.action {
-        Action::AclSetuser => users.change(None, |table: &mut UserTable| {
+        Action::AclSetuser => change_table(redis, None, |table| {
             let user = table.named(&args[2]).map_or_else(|| User::new(&args[2], has_all_channels), |(_, user)| User::clone(user));
             table.set(&args[2], Some(user.with(args.from(3).iter(), has_all_channels)?), now_ms);
-            table.check_size().map(|()| 0)
+            table.check_size()
         }),
         Action::AclDeluser if args.from(2).iter().any(|name| name == b"default") => Err("The 'default' user cannot be removed".to_owned()),
-        Action::AclDeluser => users.change(None, |table| {
-            let before = table.all().len();
+        Action::AclDeluser => change_table(redis, None, |table| {
             args.from(2).iter().for_each(|name| table.set(name, None, now_ms));
-            Ok(before - table.all().len())
+            Ok(())
         }),
         Action::AclLoad => {
             let (path, text) = (file?, host::read_text(file?, 2 * USERS_BYTES_MAX)?);
@@ -229,14 +248,14 @@ fn changed_users(redis: &Redis, row: &CommandSpec, args: Args<'_>) -> Result<usi
             if may_be_outdated && table.is_file_outdated(hash) && table.differs_from(&text, has_all_channels) {
                 return Err(format!("{} {OUTDATED}", path.display()));
             }
-            let loaded = users.change(Some(&text), |table| table.load_file(&text, has_all_channels, now_ms));
-            loaded.map(|()| 0).map_err(|why| format!("{}, {why}. Nothing has changed", path.display()))
+            let loaded = change_table(redis, Some(&text), |table| table.load_file(&text, has_all_channels, now_ms));
+            loaded.map_err(|why| format!("{}, {why}. Nothing has changed", path.display()))
         }
         _ => {
             // Core 0 of each node writes the file.
             file.and(users.table().text())?;
             users.edit(None, |table| table.note_save(now_ms));
-            Ok(0)
+            Ok(Changed::default())
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The top layer of a core: connections, and the requests of their clients. It imports all other layers, and none of them imports it.
 
+mod audit;
 mod catalog;
 pub(crate) mod cells;
 pub(crate) mod census;

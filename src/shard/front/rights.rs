@@ -114,7 +114,14 @@ impl Gate<'_> {
 
     fn ask(&self, request: AclRequest<'_>) -> Result<(), String> {
         self.grant.check(request).map_err(|denial| {
-            format!("NOPERM {}", self.grant.deny(request, denial, Asker { context: "native", client: &format!("addr={}", self.from) }))
+            format!(
+                "NOPERM {}",
+                self.grant.deny(
+                    request,
+                    denial,
+                    Asker { context: "native", client: &format!("addr={}", self.from), from: Some(self.from) }
+                )
+            )
         })
     }
 }

@@ -10,7 +10,7 @@ use super::several;
 use super::shard::Shard;
 use super::stamp::{self, keys_to_stamp};
 use super::strict::route::route_strict;
-use super::{each_quorum, execute, own_keys, perform};
+use super::{audit, each_quorum, execute, own_keys, perform};
 use arrayvec::ArrayVec;
 use ringkv_base::limits::{CHUNK_BYTES, KEY_BYTES_MAX, MULTI_KEYS_MAX, VALUE_BYTES_MAX};
 use ringkv_base::record::{NAMESPACE_SYSTEM, Token, Version, core_of, token_of, vnode_of};
@@ -138,10 +138,18 @@ impl Shard {
                 _ => return stamp::serve(self, ticket, form, body),
             },
             Command::Catalog { words } if is_for_routing(words) => return answer_routing(self, ticket, words),
-            Command::Catalog { words } => super::cells::core_for(self, words).unwrap_or(0),
-            // Core 0 handles what concerns the whole node.
-            Command::NamespaceCreate { .. } | Command::NamespaceAlter { .. } => 0,
-            Command::NamespaceMake(_) | Command::NamespaceChange(_) | Command::Snapshot { .. } | Command::Cluster { .. } => 0,
+            command @ (Command::Catalog { .. }
+            | Command::Cluster { .. }
+            | Command::Snapshot { .. }
+            | Command::NamespaceCreate { .. }
+            | Command::NamespaceAlter { .. }
+            | Command::NamespaceMake(_)
+            | Command::NamespaceChange(_)) => match (audit::ticket_for(self, &ticket, command), command) {
+                (Some(audited), _) => return self.handle_asked(audited, asked),
+                (None, Command::Catalog { words }) => super::cells::core_for(self, words).unwrap_or(0),
+                // Core 0 handles what concerns the whole node.
+                (None, _) => 0,
+            },
             command if command.key().is_none() => self.common.core(),
             _ => {
                 let owner = self.common.owner(token);

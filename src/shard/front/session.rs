@@ -7,7 +7,9 @@ use super::shard::Shard;
 use super::welcome::welcome;
 use arrayvec::ArrayVec;
 use ringkv_acl::UserId;
+use ringkv_acl::meter::Use;
 use ringkv_base::limits::{CORE_CONNECTIONS_MAX, CORE_REFUSALS_MAX, FRAME_BYTES_MAX, HELLO_BYTES_MAX, HELLO_MS_MAX, UNFINISHED_BYTES_FREE};
+use ringkv_base::time::Mono;
 use ringkv_engine::{KeyRef, PREFETCH_MAX};
 use ringkv_io::SocketAddr;
 use ringkv_io::tls::PLAIN_REFUSED;
@@ -28,7 +30,7 @@ use ringkv_runtime::stats::Timed;
 use ringkv_runtime::ticket::{Origin, Ticket};
 use ringkv_runtime::tls_acceptor::{Dealt, Entered};
 use ringkv_wire::command::{CORE_ANY, Command, ErrorCode, ErrorReply, Hello, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Reply};
-use ringkv_wire::frame::{FrameError, FrameReader, Frames};
+use ringkv_wire::frame::{FrameError, FrameReader, Frames, HEADER_BYTES};
 use ringkv_wire::native::{Form, decode_request, encode_reply, put_goodbye};
 use ringkv_wire::peer_hello;
 use ringkv_wire::peer_hello::PeerHello;
@@ -82,7 +84,6 @@ pub(crate) async fn greet_dealt(shard: Rc<Shard>, Dealt { parcel, from, port }: 
 /// Reads the hello, which says who the caller is and which core it wants. A connection that sends none in time is closed.
 async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
     let io = shard.common.io.clone();
-    let is_full = shard.common.connections.count() >= CORE_CONNECTIONS_MAX;
     let _counted = Counted::new(&shard.common);
     let until = io.now().plus(Duration::from_millis(HELLO_MS_MAX));
     let Some(Some(Entered { mut said, is_refused })) =
@@ -92,7 +93,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
     };
     let verdict = loop {
         if let Some(verdict) = judge(&shard, &said, Caller { from, turn, is_refused, is_anonymous: socket.is_anonymous() }) {
-            break if is_full { verdict.refuse_for_number(&shard) } else { verdict };
+            break verdict;
         }
         match within(&io, until, io.receive(&socket)).await {
             Some(Ok(chunks)) if !chunks.is_empty() => chunks.iter().for_each(|chunk| said.extend_from_slice(chunk)),
@@ -171,16 +172,6 @@ enum Welcomed {
     },
 }
 
-impl Welcomed {
-    /// The verdict if this core has reached its limit of connections. Other cores check their own limits.
-    fn refuse_for_number(self, shard: &Shard) -> Welcomed {
-        match self {
-            Welcomed::Welcome { core, greeting, .. } if core == shard.common.core() => Welcomed::Refuse(too_many(shard, greeting)),
-            other => other,
-        }
-    }
-}
-
 /// The answer to a client above the limit of connections.
 fn too_many(shard: &Shard, greeting: Greeting) -> Vec<u8> {
     shard.common.stats.refusals.add(Reason::Connections);
@@ -213,7 +204,7 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymo
         if is_anonymous {
             return refuse(ErrorCode::Unauthorized, "a node must show a certificate of the cluster's CA");
         }
-        let used = ringkv_wire::frame::HEADER_BYTES + frame.body.len();
+        let used = HEADER_BYTES + frame.body.len();
         let Some(cluster) = &shard.cluster else { return refuse(ErrorCode::Unauthorized, "this node is in no cluster") };
         return Some(match cluster.greet_peer(&frame) {
             FirstFrame::Refuse(bytes) => Welcomed::Refuse(bytes),
@@ -232,7 +223,7 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymo
         Ok(user) => {
             let core = if hello.core == CORE_ANY { turn } else { hello.core };
             let greeting = Greeting { id: frame.id, wants: hello.wants, login: (user, from) };
-            Some(Welcomed::Welcome { core, greeting, used: ringkv_wire::frame::HEADER_BYTES + frame.body.len() })
+            Some(Welcomed::Welcome { core, greeting, used: HEADER_BYTES + frame.body.len() })
         }
     }
 }
@@ -252,19 +243,18 @@ fn check_hello(shard: &Shard, hello: &Hello<'_>, from: SocketAddr) -> Result<Use
 /// Takes over a connection from core 0.
 pub(crate) async fn adopt(shard: Rc<Shard>, parcel: Parcel, greeting: Greeting, rest: Vec<u8>) {
     let _counted = Counted::new(&shard.common);
-    match shard.common.io.attach(parcel).await {
-        Ok(socket) if shard.common.connections.count() <= CORE_CONNECTIONS_MAX => serve(&shard, socket, greeting, rest).await,
-        Ok(socket) => {
-            let until = shard.common.io.now().plus(Duration::from_secs(1));
-            let _ = within(&shard.common.io, until, shard.common.io.send(&socket, too_many(&shard, greeting))).await;
-            shard.common.io.close(&socket);
-        }
-        Err(_) => {}
+    if let Ok(socket) = shard.common.io.attach(parcel).await {
+        serve(&shard, socket, greeting, rest).await;
     }
 }
 
 /// Serves a connection after its hello, until either side closes it.
 async fn serve(shard: &Rc<Shard>, socket: Socket, greeting: Greeting, rest: Vec<u8>) {
+    if shard.common.connections.count() > CORE_CONNECTIONS_MAX || !shard.common.grant(greeting.login.0).may_connect() {
+        let until = shard.common.io.now().plus(Duration::from_secs(1));
+        let _ = within(&shard.common.io, until, shard.common.io.send(&socket, too_many(shard, greeting))).await;
+        return shard.common.io.close(&socket);
+    }
     let conn = Rc::new(Conn::new(&shard.common.admit, Some((shard.common.io.clone(), socket.clone()))));
     conn.is_client.set(true);
     conn.login.set(Some(greeting.login));
@@ -292,11 +282,13 @@ struct Intake {
     /// About how much of a large request has arrived.
     arrived_bytes: usize,
     priority: Priority,
+    /// So many of the next requests are charged to the user's limits already.
+    charged: usize,
 }
 
 /// Reads and runs requests. Returns true if the client ended its stream, and false if the connection failed or was closed.
 async fn read(shard: &Rc<Shard>, socket: &Socket, conn: &Rc<Conn>, rest: Vec<u8>) -> bool {
-    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), arrived_bytes: 0, priority: Priority::default() };
+    let mut intake = Intake { reader: FrameReader::new(FRAME_BYTES_MAX), arrived_bytes: 0, priority: Priority::default(), charged: 0 };
     if !take_in(shard, conn, &mut intake, &rest).await {
         return false;
     }
@@ -323,13 +315,14 @@ async fn take_in(shard: &Rc<Shard>, conn: &Rc<Conn>, intake: &mut Intake, chunk:
     conn.awaits_input.set(false);
     let (mut frames, mut reserved) = (intake.reader.feed(chunk), None);
     loop {
-        match carry_out(shard, conn, reserved.take(), &mut intake.priority, &mut frames) {
+        match carry_out(shard, conn, reserved.take(), (&mut intake.priority, &mut intake.charged), &mut frames) {
             ChunkEnd::End => break,
             ChunkEnd::Closed => return false,
             ChunkEnd::Lost(error) => {
                 say_goodbye(shard, conn, &error).await;
                 return false;
             }
+            ChunkEnd::Slowed { turn } => Box::pin(shard.common.await_turn(conn, turn)).await,
             ChunkEnd::Full { bytes } => {
                 conn.room().await;
                 reserved = Box::pin(conn.room_to_keep(bytes)).await;
@@ -349,6 +342,10 @@ enum ChunkEnd {
     Full {
         bytes: usize,
     },
+    /// The user is past his limits.
+    Slowed {
+        turn: Mono,
+    },
     Lost(FrameError),
     Closed,
 }
@@ -358,7 +355,7 @@ fn carry_out(
     shard: &Rc<Shard>,
     conn: &Rc<Conn>,
     mut reserved: Option<Lease>,
-    priority: &mut Priority,
+    (priority, charged): (&mut Priority, &mut usize),
     frames: &mut Frames<'_>,
 ) -> ChunkEnd {
     loop {
@@ -373,16 +370,23 @@ fn carry_out(
                 None => break,
             }
         }
+        if shard.common.users.has_meters()
+            && let Some(turn) = charge(shard, conn, &ahead, charged)
+        {
+            *frames = at;
+            return ChunkEnd::Slowed { turn };
+        }
         let here = |key: &KeyRef<'_>| shard.common.owner(key.token) == shard.common.core();
         shard.common.engine.prefetch(ahead.iter().filter_map(|(_, asked)| asked.lookup()).filter(here));
-        for (id, asked) in &ahead {
+        let mut left = ahead.iter();
+        while let Some((id, asked)) = left.next() {
             let bytes = asked.body_bytes();
             if conn.closed.get() {
                 return ChunkEnd::Closed;
             }
             let reserved = reserved.take();
             if !conn.has_room() || reserved.is_none() && !conn.may_keep(bytes) {
-                *frames = at;
+                (*frames, *charged) = (at, 1 + left.len());
                 return ChunkEnd::Full { bytes };
             }
             at.next();
@@ -400,12 +404,21 @@ fn carry_out(
                 Err(why) => shard.common.fail(&ticket, ErrorCode::Unauthorized, &why),
             }
         }
+        *charged = 0;
         match error {
             Some(error) => return ChunkEnd::Lost(error),
             None if !ahead.is_full() => return ChunkEnd::End,
             None => {}
         }
     }
+}
+
+/// Charges the requests behind the first `charged` ones to the connection's user. Returns their turn, if they must wait.
+#[inline(never)]
+fn charge(shard: &Shard, conn: &Conn, ahead: &[(u64, RequestFrame<'_>)], charged: &mut usize) -> Option<Mono> {
+    let new = ahead.get(std::mem::replace(charged, ahead.len())..).filter(|new| !new.is_empty())?;
+    let bytes = new.iter().map(|(_, asked)| (HEADER_BYTES + asked.body_bytes()) as u64).sum();
+    shard.common.charge(conn, conn.login.get()?.0, Use { requests: new.len() as u64, bytes })
 }
 
 /// Waits for memory for the next bytes of a large request.

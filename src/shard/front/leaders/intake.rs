@@ -147,7 +147,7 @@ impl Intake<'_> {
             }
         };
         let replicas = Wanted::of(&shard.redis, shard.common.levels(self.request).write, groups).map_err(Failure::unavailable)?;
-        Ok(Terms { id, replicas, is_forwarded: false })
+        Ok(Terms { id, replicas, ..Terms::default() })
     }
 
     /// Queues the commands for a strict namespace, or for a database of a cluster.

@@ -1,0 +1,70 @@
+//! The limits of a session's user: it waits for his turn before each batch of requests, and gives way if only administrators have room.
+
+use super::Session;
+use super::accept::TOO_MANY_CLIENTS;
+use crate::Redis;
+use crate::client::{Client, Port};
+use ringkv_acl::meter::Use;
+use ringkv_runtime::flow::receipt::Receipt;
+use ringkv_runtime::refusals::Reason;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+/// A connection among the reserved ones has so long to log in as an administrator.
+const LOGIN_TIME: Duration = Duration::from_secs(1);
+const GOODBYE_TIME: Duration = Duration::from_millis(100);
+
+/// What a session has run or received, and has not charged yet.
+#[derive(Default)]
+pub(super) struct Owed {
+    pub requests: u64,
+    pub bytes: u64,
+    /// The next request is charged already. It may be a long one that is still arriving.
+    is_next_charged: bool,
+}
+
+impl Session {
+    /// Charges what has run, and the next request if there is one. That then waits for its turn.
+    pub(super) async fn await_turn(&mut self, has_input: bool) {
+        let (common, user) = (&self.redis.common, self.client.about.borrow().user);
+        let Owed { requests, bytes, is_next_charged } = std::mem::take(&mut self.owed);
+        // The counts began before the user had limits, or under another user.
+        let is_new = self.client.conn.meter.borrow().as_ref().is_none_or(|meter| meter.is_retired());
+        let (requests, bytes, is_next_charged) = if is_new { (0, 0, false) } else { (requests, bytes, is_next_charged) };
+        self.owed.is_next_charged = has_input || is_next_charged && requests == 0;
+        let requests = requests + u64::from(self.owed.is_next_charged) - u64::from(is_next_charged);
+        let turn = common.charge(&self.client.conn, user, Use { requests, bytes });
+        self.round.size.commands_max = self.client.conn.meter.borrow().as_ref().map(|meter| meter.batch_max());
+        if let Some(turn) = turn.filter(|_| has_input) {
+            self.dispatcher.responder.deliver_published().await;
+            self.redis.profiler.settle(&self.client.meter);
+            self.dispatcher.responder.output.give();
+            common.await_turn(&self.client.conn, turn).await;
+            self.client.asked.set(common.io.now());
+            self.client.meter.begin(common.io.now());
+        }
+    }
+
+    /// Whether a run of batches must return to the session's loop after each.
+    pub(super) fn is_limited(&self) -> bool {
+        self.round.size.commands_max.is_some()
+    }
+}
+
+/// Ends a connection that has come when only the reserve was free, unless it is an administrator's by now.
+pub(super) async fn keep_reserve_free(redis: Rc<Redis>, client: Weak<Client>) {
+    redis.common.io.sleep(LOGIN_TIME).await;
+    let Some(client) = client.upgrade() else { return };
+    let (user, is_known, port) = {
+        let about = client.about.borrow();
+        (about.user, about.is_known, about.port)
+    };
+    if redis.common.connections.is_in_reserve() && !(is_known && redis.common.grant(user).may_connect()) {
+        redis.common.stats.refusals.add(Reason::Connections);
+        if !matches!(port, Port::Memcached { .. }) {
+            client.push(Receipt::FULFILLED, &mut port.error(TOO_MANY_CLIENTS));
+            redis.common.io.sleep(GOODBYE_TIME).await;
+        }
+        client.end();
+    }
+}
