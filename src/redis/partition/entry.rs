@@ -97,9 +97,7 @@ impl CommandRunner<'_> {
             Server::Migrate => migrate::migrate(self, args).await,
             Server::Flushdb | Server::Flushall => across(self, row, args).await,
             Server::Keys | Server::Scan | Server::NativeScan | Server::Dbsize | Server::Randomkey => whole::whole(self, what, args).await,
-            Server::Debug if args.is(1, "object") && args.len() >= 3 => {
-                self.run(&[Step { run: Work::Pure(describe), args }], None).await.map(drop)
-            }
+            Server::Debug if describes_key(row, args) => self.run(&[Step { run: Work::Pure(describe), args }], None).await.map(drop),
             _ => self.responder.own(blocking, what, row, args).await,
         }
     }
@@ -118,6 +116,11 @@ impl CommandRunner<'_> {
         };
         blocking.run_or_wait(self, row, run, seconds, (args, asked)).await
     }
+}
+
+/// DEBUG OBJECT.
+pub(super) fn describes_key(row: &CommandSpec, args: Args<'_>) -> bool {
+    matches!(row.how, How::Own(Server::Debug)) && args.is(1, "object") && args.len() >= 3
 }
 
 /// MOVE or COPY.

@@ -2,12 +2,14 @@
 //! run in turn instead, and hold the locks of their databases until all are done.
 
 use super::blocking::Blocking;
+use super::entry::describes_key;
 use super::executor::{CommandRunner, Steps};
 use super::transaction::{ABORTED, NO_MULTI, Queued, Transaction, free_program};
 use crate::blocking::serve::serve_all_waiters;
 use crate::session::responder::{Carried, SessionError};
 use crate::session::scripting::yield_between_scripts;
 use ringkv_command::db::CommandError;
+use ringkv_command::describe::describe;
 use ringkv_command::table::{CommandSpec, How, Server};
 use ringkv_command::words::row_of;
 use ringkv_feed::state::Role;
@@ -196,7 +198,12 @@ impl CommandRunner<'_> {
             if end < program.len()
                 && let Step { run: Work::Own(row), args } = program.step(end)
             {
-                self.own_queued(blocking, row, args).await?;
+                if describes_key(row, args) {
+                    // By itself it would wait for the lock that this transaction holds.
+                    self.run_alone(Steps::Few(&[Step { run: Work::Pure(describe), args }]), None).await?;
+                } else {
+                    self.own_queued(blocking, row, args).await?;
+                }
             }
             at = end + 1;
         }
