@@ -113,7 +113,7 @@ impl Session {
         loop {
             loop {
                 if self.redis.common.users.has_meters() {
-                    Box::pin(self.await_turn(!reader.rest().is_empty())).await;
+                    Box::pin(self.await_turn(reader.rest().len())).await;
                 }
                 let is_far =
                     self.dispatcher.access.has_databases_elsewhere && !reader.rest().is_empty() && self.dispatcher.blocking.again.is_none();

@@ -83,7 +83,7 @@ def rates() -> None:
         return sum(link.reader.readline() == b"END\r\n" for _ in range(401))
 
     def new_connections() -> int:
-        return sum(len(Connection(node.redis_port).pipeline([f"auth flood {PASSWORD}", "get a", "get b"])) for _ in range(130))
+        return sum(len(Connection(node.redis_port).pipeline([f"auth flood {PASSWORD}", "get a", "get b"])[1:]) for _ in range(200))
 
     check_rate("Redis pipelines", [pipelines(node, 200), pipelines(node, 200)], ahead)
     check_rate("both ports", [pipelines(node, 200), gets(node, 100), gets(node, 100)], ahead)

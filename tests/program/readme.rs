@@ -256,6 +256,12 @@ fn the_runbooks_run_as_typed() {
 }
 
 #[test]
+fn two_tenants_are_set_up_as_typed() {
+    let reader = Reader::of_pages(&[include_str!("../../docs/operations/tenants.md")]);
+    assert!(reader.folder.path().join("ringkv-local/node1/audit/changes.log").exists());
+}
+
+#[test]
 fn the_examples_of_strict_namespaces_run_as_typed() {
     Reader::of_pages(&[include_str!("../../docs/reference/strict.md")]);
 }

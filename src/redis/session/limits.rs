@@ -25,12 +25,13 @@ pub(super) struct Owed {
 
 impl Session {
     /// Charges what has run, and the next request if there is one. That then waits for its turn.
-    pub(super) async fn await_turn(&mut self, has_input: bool) {
+    pub(super) async fn await_turn(&mut self, unread_bytes: usize) {
+        let has_input = unread_bytes > 0;
         let (common, user) = (&self.redis.common, self.client.about.borrow().user);
         let Owed { requests, bytes, is_next_charged } = std::mem::take(&mut self.owed);
         // The counts began before the user had limits, or under another user.
         let is_new = self.client.conn.meter.borrow().as_ref().is_none_or(|meter| meter.is_retired());
-        let (requests, bytes, is_next_charged) = if is_new { (0, 0, false) } else { (requests, bytes, is_next_charged) };
+        let (requests, bytes, is_next_charged) = if is_new { (0, unread_bytes as u64, false) } else { (requests, bytes, is_next_charged) };
         self.owed.is_next_charged = has_input || is_next_charged && requests == 0;
         let requests = requests + u64::from(self.owed.is_next_charged) - u64::from(is_next_charged);
         let turn = common.charge(&self.client.conn, user, Use { requests, bytes });
