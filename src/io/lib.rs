@@ -18,7 +18,7 @@ mod net;
 pub mod sim;
 
 // Other crates name these modules without their folder.
-pub use disk::{budget, draft, folder, recording, trouble};
+pub use disk::{budget, draft, folder, private, recording, trouble};
 pub use driver::{epoll, op};
 pub use executor::{signal, spsc, wakers};
 pub use host::{notify, probe, usage};

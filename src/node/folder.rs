@@ -7,7 +7,9 @@ use ringkv_config::{Config, exit, in_shell};
 use ringkv_engine::live_files::LiveFiles;
 use ringkv_engine::recover::lasting_parts;
 use ringkv_io::folder::{HeldFolder, Purpose, Watch, hold};
+use ringkv_io::private::make_private;
 use ringkv_io::{host, trouble};
+use ringkv_peers::bridge::group_in;
 use ringkv_runtime::node::{PARTIAL_SNAPSHOT, SNAPSHOTS_FOLDER};
 use ringkv_runtime::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,9 +60,22 @@ fn note_redis_dump(plan: &Plan) -> BTreeSet<String> {
     found
 }
 
+/// Keeps other users of the machine out of the parts of the folder that an earlier release, or a copy, has left open.
+fn keep_private(data: &Path) -> std::io::Result<()> {
+    let names = host::names(data)?;
+    // The folder of a replica has a suffix while it is made or removed.
+    let is_of_replica = |name: &&String| name.split('.').next().and_then(group_in).is_some();
+    let others = names.iter().filter(is_of_replica).map(|name| data.join(name)).chain([data.join(SNAPSHOTS_FOLDER)]);
+    let outcomes = Vec::from_iter(lasting_parts(data, &names).0.into_iter().chain(others).map(|part| make_private(&part)));
+    outcomes.into_iter().collect()
+}
+
 /// Looks after the folder from when the node serves, on a thread of its own, since a disk that is gone may let it wait for ever. The lock
 /// stays until the process has ended.
 pub(super) fn look_after(held: HeldFolder, plan: Arc<Plan>, tell: mpsc::Sender<News>) -> std::io::Result<()> {
+    if let Err(error) = keep_private(&plan.data) {
+        let _ = tell.send(News::Said(format!("other users of this machine may be able to read the data: {}", trouble::explain(&error))));
+    }
     let look = move || {
         let (mut watch, mut missing) = (Watch::new(held), Missing::default());
         let (mut is_known, mut measure_at) = (false, host::mono());

@@ -3,5 +3,6 @@
 pub mod budget;
 pub mod draft;
 pub mod folder;
+pub mod private;
 pub mod recording;
 pub mod trouble;

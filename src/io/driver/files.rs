@@ -6,10 +6,12 @@
 use crate::driver::op::{Entry, OpenHow};
 use crate::driver::sys::{self, checked};
 use crate::memory::buffer::Buf;
+use crate::private::{FILE_MODE, FOLDER_MODE};
 use ringkv_base::limits::BLOCK_BYTES;
 use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -163,7 +165,7 @@ pub(crate) fn list(path: &Path) -> io::Result<Vec<Entry>> {
 
 /// False if the folder was there.
 pub(crate) fn make_dir(path: &Path) -> io::Result<bool> {
-    match std::fs::create_dir(path) {
+    match std::fs::DirBuilder::new().mode(FOLDER_MODE).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(false),
         result => result.map(|()| true),
     }
@@ -186,7 +188,7 @@ fn retried(mut call: impl FnMut() -> isize) -> io::Result<usize> {
 
 fn open_once(path: &CStr, flags: i32) -> io::Result<OwnedFd> {
     // SAFETY: a terminated path; the descriptor is fresh and owned by nobody else.
-    retried(|| unsafe { libc::open(path.as_ptr(), flags, 0o640) } as isize).map(|fd| unsafe { OwnedFd::from_raw_fd(fd as i32) })
+    retried(|| unsafe { libc::open(path.as_ptr(), flags, FILE_MODE) } as isize).map(|fd| unsafe { OwnedFd::from_raw_fd(fd as i32) })
 }
 
 fn open(path: &CStr, how: OpenHow) -> io::Result<OwnedFd> {

@@ -11,6 +11,7 @@ use crate::driver::sys::{self, RawAddress, c_path};
 use crate::driver::uring::{BUFFER_GROUP, SLAB_BUFFER, UringDriver};
 use crate::memory::buffer::{Buf, Chunk};
 use crate::net::unix::UNIX_ADDRESS;
+use crate::private::{FILE_MODE, FOLDER_MODE};
 use io_uring::{cqueue, opcode, squeue, types};
 use ringkv_base::limits::BLOCK_BYTES;
 use std::ffi::CString;
@@ -211,7 +212,7 @@ impl UringDriver {
     fn entry(&self, flight: &mut Flight) -> squeue::Entry {
         match &mut flight.job {
             Job::Open { path, how, buffered, .. } => {
-                opcode::OpenAt::new(HERE, path.as_ptr()).flags(open_flags(*how, *buffered)).mode(0o640).build()
+                opcode::OpenAt::new(HERE, path.as_ptr()).flags(open_flags(*how, *buffered)).mode(FILE_MODE).build()
             }
             Job::Rename { from, to, .. } => opcode::RenameAt::new(HERE, from.as_ptr(), HERE, to.as_ptr()).build(),
             Job::Link { from, to, .. } => opcode::LinkAt::new(HERE, from.as_ptr(), HERE, to.as_ptr()).build(),
@@ -222,7 +223,7 @@ impl UringDriver {
                 Removal::Truncating { file, bytes } => opcode::Ftruncate::new(types::Fd(file.as_raw_fd()), *bytes).build(),
                 Removal::Unlinking => opcode::UnlinkAt::new(HERE, path.as_ptr()).build(),
             },
-            Job::MakeDir { path, .. } => opcode::MkDirAt::new(HERE, path.as_ptr()).mode(0o777).build(),
+            Job::MakeDir { path, .. } => opcode::MkDirAt::new(HERE, path.as_ptr()).mode(FOLDER_MODE).build(),
             Job::RemoveDir { path } => opcode::UnlinkAt::new(HERE, path.as_ptr()).flags(libc::AT_REMOVEDIR).build(),
             Job::SyncDir { path, folder, .. } => match folder {
                 None => opcode::OpenAt::new(HERE, path.as_ptr()).flags(libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC).build(),

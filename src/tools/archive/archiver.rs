@@ -4,7 +4,7 @@
 //! them, and the others go on from that one's segment.
 
 use super::inspect::show_span;
-use super::storage::{Archive, Tail};
+use super::storage::{Archive, Tail, keep_private};
 use super::tracker::{Gathered, Tracker};
 use super::upkeep::{Notes, Upkeep};
 use crate::backup::{quorum_keys, with_all_nodes};
@@ -148,6 +148,9 @@ pub(super) fn run(flags: &ArchiveRun, config: &ClientConfig, screen: Screen) -> 
 
 impl Archiver {
     fn new(flags: &ArchiveRun, config: &ClientConfig, screen: Screen) -> Result<Archiver, String> {
+        if let Err(why) = keep_private(&flags.archive) {
+            (screen.warn)(&format!("other users of this machine may be able to read the archive: {why}"));
+        }
         let mut link = Link::connect(config)?;
         if link.status()?.state.role == Role::Off {
             return Err(OFF.to_owned());

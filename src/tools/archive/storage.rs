@@ -14,6 +14,8 @@ use super::progress::Progress;
 use ringkv_base::codec::Malformed;
 use ringkv_config::command::{Endpoint, moment};
 use ringkv_feed::archive::{Header, LATER_RELEASE, Log, Manifest, Segment, Track, pack_as, unpack};
+use ringkv_io::private::{make_private, restrict_umask};
+use ringkv_io::trouble::explain;
 use ringkv_objects::{Store, is_url};
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -97,6 +99,16 @@ fn manifest_name(base: &str) -> String {
 /// Tells an archive from a backup file and a data folder.
 pub fn is_archive(place: &Path) -> bool {
     is_url(place) || place.join(MARKER).is_file() || place.join(BASES).is_dir()
+}
+
+/// Keeps other users of the machine out of an archive in a folder: out of the objects that it has, and of those that this process adds.
+pub(super) fn keep_private(place: &Path) -> Result<(), String> {
+    if is_url(place) {
+        return Ok(());
+    }
+    restrict_umask();
+    let outcomes = [LOG, BASES].map(|folder| make_private(&place.join(folder)));
+    outcomes.into_iter().collect::<io::Result<()>>().map_err(|error| explain(&error))
 }
 
 #[derive(Default)]
