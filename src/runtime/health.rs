@@ -220,8 +220,9 @@ impl Health {
         standing.databases.down().any(|it| it.group == FIRST) && standing.ailments.is_empty() && standing.minority.is_none()
     }
 
-    fn why_hung(&self, now: Mono) -> Option<String> {
-        lock(&self.heartbeats).iter().find_map(|(core, heartbeat)| {
+    /// The cores and replicas that hang, each with a sentence that names it.
+    pub fn hung_threads(&self, now: Mono) -> Vec<(u16, String)> {
+        let why_hung = |core: &u16, heartbeat: &Heartbeat| {
             let thread = || group_at(*core).map_or_else(|| format!("core {core}"), name_of);
             let silence = now.since(heartbeat.at);
             if silence > HUNG_AFTER {
@@ -229,7 +230,8 @@ impl Health {
             }
             let wait = heartbeat.disk_wait;
             (wait > HUNG_AFTER).then(|| format!("the disk hangs: a write of {} has waited for {} s", thread(), wait.as_secs()))
-        })
+        };
+        lock(&self.heartbeats).iter().filter_map(|(core, heartbeat)| Some((*core, why_hung(core, heartbeat)?))).collect()
     }
 }
 
@@ -254,7 +256,7 @@ pub fn ailments(plan: &Plan, now: Mono, wall_ms: WallMs) -> Vec<Ailment> {
         (Cause::Stopping, plan.stop.load(Ordering::Acquire).then(|| "this node is stopping".to_owned())),
         (Cause::Stopped, registry.trouble()),
         (Cause::DiskFull, registry.is_full().then(full)),
-        (Cause::DiskHangs, registry.health.why_hung(now)),
+        (Cause::DiskHangs, registry.health.hung_threads(now).into_iter().next().map(|(_, why)| why)),
         (Cause::Clock, members.and_then(|members| members.clock_trouble(now, wall_ms))),
         (Cause::Certificate, ended_certificate(wall_ms)),
     ];

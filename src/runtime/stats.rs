@@ -426,16 +426,20 @@ impl StatsRegistry {
         sums
     }
 
+    /// The cores and replicas that have stopped, each with a sentence that names it and the cause.
+    pub fn stopped_threads(&self) -> Vec<(u16, String)> {
+        let say = |(core, why): &(u16, String)| match group_at(*core) {
+            Some(group) => (*core, format!("the replica of {} has stopped: {why}", name_of(group))),
+            None => (*core, format!("core {core} stopped acknowledging: {why}")),
+        };
+        self.rows().stopped.iter().map(say).collect()
+    }
+
     /// Why the node does not acknowledge everything, in words.
     pub fn trouble(&self) -> Option<String> {
-        let rows = self.rows();
-        if let Some(why) = &rows.lost {
+        if let Some(why) = self.lost() {
             return Some(format!("writes are refused: {why}"));
         }
-        let say = |(core, why): &(u16, String)| match group_at(*core) {
-            Some(group) => format!("the replica of {} has stopped: {why}", name_of(group)),
-            None => format!("core {core} stopped acknowledging: {why}"),
-        };
-        (!rows.stopped.is_empty()).then(|| rows.stopped.iter().map(say).collect::<Vec<_>>().join("; "))
+        self.stopped_threads().into_iter().map(|(_, why)| why).reduce(|all, why| format!("{all}; {why}"))
     }
 }

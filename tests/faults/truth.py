@@ -5,16 +5,22 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from tests.harness.nodes import Node, Site, cluster
-from tests.harness.processes import Process, built, defer, new_path, options, output, run_test, scope
+from tests.harness.nodes import HTTP, Node, Site, cluster
+from tests.harness.processes import Process, built, defer, new_path, options, output, run_test, scope, wait_for
 
 SMALL = ["--vnodes", 16, "--quiet", "true"]
 
 
 def lone(*flags: object, site: Site | None = None) -> Node:
     return Node("--cores", 0, "--memory", "64MiB", "--spin-us", 0, *SMALL, *flags, site=site).ready()
+
+
+def page(node: Node) -> str:
+    with HTTP.open(f"http://{node.host}:{node.admin_port}/", timeout=30) as answer:
+        return str(answer.read().decode())
 
 
 def open_to_others(folder: Path) -> list[str]:
@@ -51,7 +57,36 @@ def private_files() -> None:
             node.restart().await_answers("all")
 
 
-PARTS: list[Callable[[], None]] = [private_files]
+@scope()
+def dead_node() -> None:
+    *others, lost = nodes = cluster(3, *SMALL)
+    for node in nodes:
+        wait_for("all nodes are heard", partial(hears_all, node))
+    name = f"node 3 at {lost.host}:{lost.port}"
+    # A slow start may have left lines.
+    for node in others:
+        node.log_start = node.log.stat().st_size
+    lost.kill()
+    for node in others:
+        node.await_line(f"{name} is down")
+    lost.restart()
+    for node in others:
+        node.await_line(f"(?s){name} is down.*{name} is up again")
+
+
+def hears_all(node: Node) -> bool:
+    return "3 of 3 nodes answer" in page(node)
+
+
+@scope()
+def stopped_core() -> None:
+    node = lone()
+    (node.data / "LAYOUT").unlink()
+    wait_for("the core stops", lambda: node.redis().ask("set a b").is_error)
+    node.await_line("core 0 stopped acknowledging: .*LAYOUT")
+
+
+PARTS: list[Callable[[], None]] = [private_files, dead_node, stopped_core]
 
 
 def check(given: argparse.Namespace) -> None:
