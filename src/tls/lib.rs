@@ -6,6 +6,8 @@
 //! 3. [`pipe::Secured`] does that over any stream, and [`pipe::Pipe`] holds the bytes in between.
 
 #[cfg(feature = "server")]
+mod caller;
+#[cfg(feature = "server")]
 pub mod issue;
 #[cfg(feature = "server")]
 pub mod node;

@@ -1,13 +1,15 @@
 //! A node's certificate, key and authorities: checked, and ready for connections in both directions.
 
+use super::caller::CallerCheck;
 use super::pem::PemFile;
-use super::session::{Session, Trust, provider};
+use super::session::{Session, Trust, Verdict, provider};
 use super::x509::Certificate;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, ServerConnection, SignatureScheme};
 use std::io;
@@ -26,6 +28,8 @@ pub struct Files {
 /// See the module.
 pub struct Credentials {
     server: Arc<ServerConfig>,
+    /// In a cluster: verifies the certificates of nodes that call.
+    callers: Option<Arc<dyn ClientCertVerifier>>,
     /// For other nodes.
     client: Option<Trust>,
     /// When the first certificate of its chain ends, or the last of its authorities; seconds since 1970.
@@ -69,6 +73,18 @@ fn oddity(own: &Certificate) -> Option<&'static str> {
     }
 }
 
+fn server_config(
+    provider: Arc<CryptoProvider>,
+    clients: Arc<dyn ClientCertVerifier>,
+    shown: Arc<dyn ResolvesServerCert>,
+) -> Result<ServerConfig, Error> {
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let mut server = builder.with_client_cert_verifier(clients).with_cert_resolver(shown);
+    // Clients of databases keep their connections, and hardly any resumes a session.
+    server.send_tls13_tickets = 0;
+    Ok(server)
+}
+
 impl Credentials {
     /// # Errors
     /// A sentence that names the file and the cause.
@@ -78,7 +94,7 @@ impl Credentials {
         let mut ends_s = end_of(&chain[0], cert, now_s)?;
         // A bundle may keep an ended certificate for old clients.
         ends_s = chain.iter().filter_map(|one| end_of(one, cert, now_s).ok()).fold(ends_s, i64::min);
-        let (mut clients, mut client) = (WebPkiClientVerifier::no_client_auth(), None);
+        let (mut callers, mut client) = (None, None);
         if let Some(ca) = ca {
             let authorities = ca.certificates()?;
             let ends: Vec<_> = authorities.iter().map(|one| end_of(one, ca, now_s)).collect();
@@ -102,22 +118,29 @@ impl Credentials {
             // Only nodes show certificates. A client that is asked for one, such as a browser, may go on without.
             if is_in_cluster {
                 let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).allow_unauthenticated().build();
-                clients = verifier.map_err(|why| why.to_string())?;
-                let as_client = clients.verify_client_cert(&chain[0], &chain[1..], now);
+                let as_client = callers.insert(verifier.map_err(|why| why.to_string())?).verify_client_cert(&chain[0], &chain[1..], now);
                 as_client.map_err(|_| format!("{} lacks the usage clientAuth, which a node of a cluster needs", cert.name))?;
             }
         } else if is_in_cluster {
             return Err("a node of a cluster needs tls-ca, to check the certificates of the others".to_owned());
         }
-        let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(said)?;
-        let mut server = builder.with_client_cert_verifier(clients).with_cert_resolver(shown);
-        // Clients of databases keep their connections, and hardly any resumes a session.
-        server.send_tls13_tickets = 0;
-        Ok(Credentials { server: Arc::new(server), client, ends_s })
+        let server = server_config(provider(), WebPkiClientVerifier::no_client_auth(), shown).map_err(said)?;
+        Ok(Credentials { server: Arc::new(server), callers, client, ends_s })
     }
 
     pub fn accept(&self) -> io::Result<Session> {
-        ServerConnection::new(self.server.clone()).map(Session::of).map_err(io::Error::other)
+        let Some(nodes) = self.callers.clone() else {
+            return ServerConnection::new(self.server.clone()).map(Session::of).map_err(io::Error::other);
+        };
+        // The verifier keeps the verdict, so each connection has its own.
+        let verdict = Verdict::default();
+        let check = Arc::new(CallerCheck { nodes, verdict: verdict.clone() });
+        let config = server_config(self.server.crypto_provider().clone(), check, self.server.cert_resolver.clone());
+        let mut config = config.map_err(io::Error::other)?;
+        // A resumed session shows no certificate, so it is never a node's.
+        config.session_storage = self.server.session_storage.clone();
+        let connection = ServerConnection::new(Arc::new(config)).map_err(io::Error::other)?;
+        Ok(Session::with_verdict(connection, Some(verdict)))
     }
 
     /// To another node.

@@ -5,7 +5,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, ClientConnection, Connection, Error};
 use std::io::{self, BufRead, ErrorKind, Write};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// What the other side may send before the handshake is over.
 const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
@@ -44,17 +44,26 @@ impl Trust {
     }
 }
 
+/// Whether a caller's certificate is a node's. It is empty if the caller has shown none.
+pub(super) type Verdict = Arc<OnceLock<Result<(), Error>>>;
+
 /// See the module.
 #[derive(Debug)]
 pub struct Session {
     connection: Connection,
+    /// Set where a certificate that fails the check ends no handshake.
+    verdict: Option<Verdict>,
     handshake_bytes: usize,
     has_ended: bool,
 }
 
 impl Session {
     pub(super) fn of(connection: impl Into<Connection>) -> Session {
-        Session { connection: connection.into(), handshake_bytes: 0, has_ended: false }
+        Session::with_verdict(connection, None)
+    }
+
+    pub(super) fn with_verdict(connection: impl Into<Connection>, verdict: Option<Verdict>) -> Session {
+        Session { connection: connection.into(), verdict, handshake_bytes: 0, has_ended: false }
     }
 
     /// The client's side. The server's certificate must be for `host`, a name or an address.
@@ -69,7 +78,25 @@ impl Session {
 
     /// The other side has shown a certificate of a trusted authority.
     pub fn is_certified(&self) -> bool {
-        self.connection.peer_certificates().is_some()
+        match &self.verdict {
+            Some(verdict) => matches!(verdict.get(), Some(Ok(()))),
+            None => self.connection.peer_certificates().is_some(),
+        }
+    }
+
+    /// Why the caller does not count as a node, in a sentence for the logs of both sides. None: it has shown a node's certificate.
+    #[cfg(feature = "server")]
+    pub fn why_no_node(&self) -> Option<String> {
+        let why = match self.verdict.as_ref().map(|verdict| verdict.get()) {
+            Some(Some(Ok(()))) => return None,
+            None => "the called node is in no cluster".to_owned(),
+            Some(None) => "the caller has shown no certificate, and a node needs one of the cluster's CA".to_owned(),
+            Some(Some(Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)))) => {
+                "the caller's certificate is not from a CA that the called node trusts".to_owned()
+            }
+            Some(Some(Err(why))) => format!("the caller's certificate is refused: {why}"),
+        };
+        Some(format!("TLS: {why}"))
     }
 
     /// The other side has said that it sends no more.

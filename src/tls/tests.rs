@@ -6,6 +6,7 @@ use super::pem::PemFile;
 use super::session::{Session, Trust};
 use super::x509::parts;
 use std::io;
+use std::sync::Arc;
 
 /// From 2001 to 2128.
 const VALID: std::ops::Range<u64> = 1_000_000_000..5_000_000_000;
@@ -121,8 +122,36 @@ fn both_sides_check_certificates() {
     assert!(meet(node.dial("10.0.0.9").unwrap(), &node).unwrap());
     assert!(!meet(client("db1", None), &node).unwrap());
     assert!(meet(client("db2", None), &node).unwrap_err().to_string().contains("db2"));
-    assert!(meet(client("db1", Some((&theirs.cert, &theirs.key))), &node).unwrap_err().to_string().contains("not from a CA"));
+    assert!(meet(client("db1", Some((&theirs.cert, &theirs.key))), &node).is_ok_and(|is_node| !is_node));
     assert!(meet(node.dial("db1").unwrap(), &stranger).unwrap_err().to_string().contains("not from a CA"));
+}
+
+#[test]
+fn only_the_owner_of_a_nodes_certificate_counts_as_a_node() {
+    use rustls::sign::{CertifiedKey, SingleCertAndKey};
+    let (ours, theirs) = (files(), files());
+    let node = Credentials::new(&ours, true, NOW_S).unwrap();
+    for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
+        let why_no_node = |cert: &Files, key: &Files| {
+            let key = super::session::provider().key_provider.load_private_key(key.key.key().unwrap()).unwrap();
+            let shown = SingleCertAndKey::from(CertifiedKey::new(cert.cert.certificates().unwrap(), key));
+            let builder =
+                rustls::ClientConfig::builder_with_provider(super::session::provider()).with_protocol_versions(&[version]).unwrap();
+            let config =
+                builder.with_root_certificates(ours.ca.as_ref().unwrap().roots().unwrap()).with_client_cert_resolver(Arc::new(shown));
+            let (mut client, mut server) = (Session::client(&Trust(Arc::new(config)), "db1").unwrap(), node.accept().unwrap());
+            for _ in 0..2 {
+                carry(&mut client, &mut server, b"").unwrap();
+                carry(&mut server, &mut client, b"").unwrap();
+            }
+            assert_eq!(carry(&mut client, &mut server, b"ping").unwrap(), b"ping");
+            assert_eq!(server.is_certified(), server.why_no_node().is_none());
+            server.why_no_node()
+        };
+        assert_eq!(why_no_node(&ours, &ours), None);
+        assert!(why_no_node(&theirs, &theirs).unwrap().contains("not from a CA"));
+        assert!(why_no_node(&ours, &theirs).is_some(), "it lacks the key");
+    }
 }
 
 #[test]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import argparse
 import os
+import ssl
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from tests.harness.nodes import HTTP, Node, Site, cluster
+from tests.harness.nodes import HTTP, Node, Site, cluster, member
 from tests.harness.processes import Process, built, defer, new_path, options, output, run_test, scope, wait_for
+from tests.ringkv_client import Client
 
 SMALL = ["--vnodes", 16, "--quiet", "true"]
 
@@ -86,7 +88,38 @@ def stopped_core() -> None:
     node.await_line("core 0 stopped acknowledging: .*LAYOUT")
 
 
-PARTS: list[Callable[[], None]] = [private_files, dead_node, stopped_core]
+def certificates() -> Path:
+    """The files of a node with a CA of its own."""
+    output(built(), "certs", "--dir", path := new_path("certs"), "127.0.0.1")
+    return path / "127.0.0.1"
+
+
+@scope()
+def other_ca() -> None:
+    ours, theirs = certificates(), certificates()
+    (node,) = cluster(1, *SMALL, "--tls-dir", ours)
+    for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
+        context = ssl.create_default_context(cafile=ours / "ca.crt")
+        context.load_cert_chain(theirs / "tls.crt", theirs / "tls.key")
+        context.maximum_version = version
+        assert Client(node.host, node.port, tls=context).ping()
+        with context.wrap_socket(node.redis().socket, server_hostname=node.host) as line:
+            line.sendall(b"PING\r\n")
+            assert line.recv(100) == b"+PONG\r\n"
+
+
+@scope()
+def node_of_other_ca() -> None:
+    ours, theirs, sites = certificates(), certificates(), [Site(), Site()]
+    # The second node trusts the first, so it gets as far as its hello.
+    (theirs / "ca.crt").write_text((theirs / "ca.crt").read_text() + (ours / "ca.crt").read_text())
+    founders = ",".join(f"{number}={site.host}:{site.ports[0]}" for number, site in enumerate(sites, 1))
+    flags = [*SMALL, "--founders", founders, "--tls-plain", "never", "--tls-dir"]
+    for node in [member(1, sites[0], *flags, ours), member(2, sites[1], *flags, theirs)]:
+        node.await_line("the caller's certificate is not from a CA")
+
+
+PARTS: list[Callable[[], None]] = [private_files, dead_node, stopped_core, other_ca, node_of_other_ca]
 
 
 def check(given: argparse.Namespace) -> None:

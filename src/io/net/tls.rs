@@ -48,9 +48,9 @@ impl NodeTls {
 }
 
 impl Socket {
-    /// It has TLS, and the other side has shown no certificate.
-    pub fn is_anonymous(&self) -> bool {
-        self.handle.tls.borrow().as_ref().is_some_and(|session| !session.is_certified())
+    /// If it has TLS, and the caller has shown no certificate of a node: a sentence that says why.
+    pub fn why_no_node(&self) -> Option<String> {
+        self.handle.tls.borrow().as_ref()?.why_no_node()
     }
 
     /// The other side has ended its TLS stream. That may have come in one chunk with its last data, or with its handshake.

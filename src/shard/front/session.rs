@@ -92,7 +92,7 @@ async fn greet(shard: Rc<Shard>, socket: Socket, from: SocketAddr, turn: u16) {
         return io.close(&socket);
     };
     let verdict = loop {
-        if let Some(verdict) = judge(&shard, &said, Caller { from, turn, is_refused, is_anonymous: socket.is_anonymous() }) {
+        if let Some(verdict) = judge(&shard, &said, Caller { from, turn, is_refused, why_no_node: socket.why_no_node() }) {
             break verdict;
         }
         match within(&io, until, io.receive(&socket)).await {
@@ -150,8 +150,8 @@ struct Caller {
     turn: u16,
     /// It has no TLS, although the node requires it.
     is_refused: bool,
-    /// It has TLS, but showed no certificate.
-    is_anonymous: bool,
+    /// Set if it has TLS, but showed no certificate of a node.
+    why_no_node: Option<String>,
 }
 
 enum Welcomed {
@@ -181,7 +181,7 @@ fn too_many(shard: &Shard, greeting: Greeting) -> Vec<u8> {
 }
 
 /// Decides about a connection by its first frame. Returns `None` if that frame is incomplete.
-fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymous }: Caller) -> Option<Welcomed> {
+fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, why_no_node }: Caller) -> Option<Welcomed> {
     let mut reader = FrameReader::new(HELLO_BYTES_MAX);
     let frame = match reader.feed(said).next()? {
         Ok(frame) => frame,
@@ -201,8 +201,9 @@ fn judge(shard: &Shard, said: &[u8], Caller { from, turn, is_refused, is_anonymo
         return refuse(ErrorCode::Unauthorized, PLAIN_REFUSED);
     }
     if frame.kind == peer_hello::kind::HELLO {
-        if is_anonymous {
-            return refuse(ErrorCode::Unauthorized, "a node must show a certificate of the cluster's CA");
+        if let Some(why) = why_no_node {
+            shard.common.users.say(format!("a node that calls from {from} is refused: {why}"));
+            return refuse(ErrorCode::Unauthorized, &why);
         }
         let used = HEADER_BYTES + frame.body.len();
         let Some(cluster) = &shard.cluster else { return refuse(ErrorCode::Unauthorized, "this node is in no cluster") };
